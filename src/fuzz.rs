@@ -8,7 +8,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::api::scan::token::{PageToken, prefix_hash};
 use crate::backup::block::{BlockEncoder, read_block};
-use crate::backup::{Entry, Manifest, manifest};
+use crate::backup::{BackupEntry, Manifest, manifest};
 use crate::peers::frame::{self, Decoder, Frame, PREAMBLE};
 use crate::protocol::codec::Checked as _;
 use crate::protocol::context::Context;
@@ -345,7 +345,7 @@ fn block(bytes: Bytes) -> bool {
     true
 }
 
-fn encode_block(entries: &[Entry]) -> Vec<u8> {
+fn encode_block(entries: &[BackupEntry]) -> Vec<u8> {
     let mut encoder = BlockEncoder::default();
     entries.iter().for_each(|entry| encoder.add(entry));
     encoder.take().unwrap()
@@ -353,11 +353,11 @@ fn encode_block(entries: &[Entry]) -> Vec<u8> {
 
 /// A compressed block, and two that are too short to compress.
 fn block_seeds() -> Vec<Vec<u8>> {
-    let mut entry = Entry::of_record(key(), &record_with_history(), Wall(0)).unwrap();
+    let mut entry = BackupEntry::of_record(key(), &record_with_history(), Wall(0)).unwrap();
     let compressed = encode_block(&[entry.clone(), entry.clone()]);
     entry.values.truncate(1);
     entry.values[0].bytes = "v".into();
-    let register = Entry::register(0, b"r", 0, entry.values[0].clone()).unwrap();
+    let register = BackupEntry::register(0, b"r", 0, entry.values[0].clone()).unwrap();
     vec![compressed, encode_block(&[entry]), encode_block(&[register])]
 }
 

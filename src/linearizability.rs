@@ -57,7 +57,7 @@ pub enum Output {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum HistoryVerdict {
     Linearizable,
     /// No order explains the history up to the end of the call with this index.
     Violated(usize),
@@ -67,7 +67,7 @@ pub enum Verdict {
 
 /// What is known of a register at one point of an order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct State {
+pub struct KnownRegister {
     value: Option<Vec<u8>>,
     /// `None` after an unknown write, until a call shows it.
     version: Option<u64>,
@@ -83,7 +83,7 @@ type Slots = u128;
 /// For each state and set of answered calls, the sets of unknown writes that lead to it. A superset is
 /// left out, because a write that has not taken effect yet can do so later, or never.
 #[derive(Default)]
-struct Configurations(BTreeMap<(State, Slots), Vec<Slots>>);
+struct Configurations(BTreeMap<(KnownRegister, Slots), Vec<Slots>>);
 
 struct Search<'a> {
     calls: &'a [Call],
@@ -94,17 +94,17 @@ struct Search<'a> {
 }
 
 /// Judges the calls on a register that did not exist before them.
-pub fn check(calls: &[Call]) -> Verdict {
+pub fn check(calls: &[Call]) -> HistoryVerdict {
     check_from(calls, Some(0))
 }
 
 /// Like [`check`], for answers that carry no versions. They give 1 for a register that exists.
 #[allow(dead_code, reason = "only the chaos harness has such clients")]
-pub fn check_unversioned(calls: &[Call]) -> Verdict {
+pub fn check_unversioned(calls: &[Call]) -> HistoryVerdict {
     check_from(calls, None)
 }
 
-fn check_from(calls: &[Call], floor: Option<u64>) -> Verdict {
+fn check_from(calls: &[Call], floor: Option<u64>) -> HistoryVerdict {
     let mut answered: Vec<u64> =
         calls.iter().filter(|it| it.output.is_some()).map(|it| it.begin).collect();
     answered.sort_unstable();
@@ -121,27 +121,27 @@ fn check_from(calls: &[Call], floor: Option<u64>) -> Verdict {
     let mut events: Vec<_> = events.filter(|event| event.0 < u64::MAX).collect();
     events.sort_unstable();
     let mut configurations = Configurations::default();
-    configurations.insert(&State { floor, ..State::unused() }, 0, 0);
+    configurations.insert(&KnownRegister { floor, ..KnownRegister::unused() }, 0, 0);
     for (now, is_end, at) in events {
         let wanted = is_end.then_some(at);
         let slot =
             search.running.iter().position(|it| *it == wanted).unwrap_or(search.running.len());
         if slot >= Slots::BITS as usize {
-            return Verdict::Undecided;
+            return HistoryVerdict::Undecided;
         }
         search.running.resize(search.running.len().max(slot + 1), None);
         if is_end {
             let Some(next) = search.finish(configurations, slot, now) else {
-                return Verdict::Undecided;
+                return HistoryVerdict::Undecided;
             };
             if next.0.is_empty() {
-                return Verdict::Violated(at);
+                return HistoryVerdict::Violated(at);
             }
             configurations = next;
         }
         search.running[slot] = (!is_end).then_some(at);
     }
-    Verdict::Linearizable
+    HistoryVerdict::Linearizable
 }
 
 impl Search<'_> {
@@ -215,7 +215,7 @@ impl Search<'_> {
 
 impl Configurations {
     /// Returns false if an existing configuration can do all that this one can.
-    fn insert(&mut self, state: &State, answered: Slots, unknown: Slots) -> bool {
+    fn insert(&mut self, state: &KnownRegister, answered: Slots, unknown: Slots) -> bool {
         let sets = self.0.entry((state.clone(), answered)).or_default();
         if sets.iter().any(|set| set & unknown == *set) {
             return false;
@@ -226,7 +226,7 @@ impl Configurations {
     }
 }
 
-impl State {
+impl KnownRegister {
     /// A register that has never existed.
     pub fn unused() -> Self {
         Self { version: Some(0), floor: Some(0), ..Self::default() }
@@ -340,24 +340,24 @@ mod tests {
     #[test]
     fn a_read_may_be_old_only_while_the_write_runs() {
         let write = wrote((1, 5), set("a", None), 7, None);
-        assert_eq!(check(&[write.clone(), read((4, 9), 0, "")]), Verdict::Linearizable);
-        assert_eq!(check(&[write.clone(), read((6, 9), 0, "")]), Verdict::Violated(1));
+        assert_eq!(check(&[write.clone(), read((4, 9), 0, "")]), HistoryVerdict::Linearizable);
+        assert_eq!(check(&[write.clone(), read((6, 9), 0, "")]), HistoryVerdict::Violated(1));
         assert_eq!(
             check(&[write, read((2, 2), 7, "a"), read((3, 4), 0, "")]),
-            Verdict::Violated(2)
+            HistoryVerdict::Violated(2)
         );
     }
 
     #[test]
     fn concurrent_increments_and_claims_have_one_order() {
         let adds = |second| [wrote((1, 9), ADD, 1, Some("1")), wrote((1, 8), ADD, 2, Some(second))];
-        assert_eq!(check(&adds("2")), Verdict::Linearizable);
-        assert_ne!(check(&adds("1")), Verdict::Linearizable);
+        assert_eq!(check(&adds("2")), HistoryVerdict::Linearizable);
+        assert_ne!(check(&adds("1")), HistoryVerdict::Linearizable);
         let claim = |owner: &str, version| {
             let set = Change::Set { value: owner.into(), ttl: None };
             wrote((1, 9), Input::Write(set, Some(Condition::Exists(false))), version, None)
         };
-        assert_eq!(check(&[claim("a", 1), claim("b", 2)]), Verdict::Violated(1));
+        assert_eq!(check(&[claim("a", 1), claim("b", 2)]), HistoryVerdict::Violated(1));
     }
 
     #[test]
@@ -372,28 +372,28 @@ mod tests {
         };
         assert_eq!(
             [check(&history(8)), check(&history(7))],
-            [Verdict::Linearizable, Verdict::Violated(2)]
+            [HistoryVerdict::Linearizable, HistoryVerdict::Violated(2)]
         );
     }
 
     #[test]
     fn an_unknown_write_runs_at_most_once_and_not_after_it_is_settled() {
         let with = |end, reads: [Call; 2]| check(&[&[unknown((1, end), ADD)], &reads[..]].concat());
-        assert_eq!(with(2, [read((3, 4), 0, ""), read((5, 6), 0, "")]), Verdict::Linearizable);
-        assert_eq!(with(2, [read((3, 4), 9, "1"), read((5, 6), 9, "1")]), Verdict::Linearizable);
-        assert_eq!(with(4, [read((3, 4), 0, ""), read((5, 6), 9, "1")]), Verdict::Linearizable);
-        assert_eq!(with(2, [read((3, 4), 0, ""), read((5, 6), 9, "1")]), Verdict::Violated(2));
-        assert_eq!(with(9, [read((3, 4), 8, "1"), read((5, 6), 9, "2")]), Verdict::Violated(2));
+        assert_eq!(with(2, [read((3, 4), 0, ""), read((5, 6), 0, "")]), HistoryVerdict::Linearizable);
+        assert_eq!(with(2, [read((3, 4), 9, "1"), read((5, 6), 9, "1")]), HistoryVerdict::Linearizable);
+        assert_eq!(with(4, [read((3, 4), 0, ""), read((5, 6), 9, "1")]), HistoryVerdict::Linearizable);
+        assert_eq!(with(2, [read((3, 4), 0, ""), read((5, 6), 9, "1")]), HistoryVerdict::Violated(2));
+        assert_eq!(with(9, [read((3, 4), 8, "1"), read((5, 6), 9, "2")]), HistoryVerdict::Violated(2));
     }
 
     #[test]
     fn a_value_expires_no_sooner_than_its_ttl_and_stays_expired() {
         let write = wrote((1, 2), set("a", Some(10)), 7, None);
-        assert_eq!(check(&[write.clone(), read((9, 10), 0, "")]), Verdict::Violated(1));
-        assert_eq!(check(&[write.clone(), read((9, 11), 0, "")]), Verdict::Linearizable);
+        assert_eq!(check(&[write.clone(), read((9, 10), 0, "")]), HistoryVerdict::Violated(1));
+        assert_eq!(check(&[write.clone(), read((9, 11), 0, "")]), HistoryVerdict::Linearizable);
         assert_eq!(
             check(&[write, read((9, 11), 0, ""), read((12, 13), 7, "a")]),
-            Verdict::Violated(2)
+            HistoryVerdict::Violated(2)
         );
     }
 
@@ -404,7 +404,7 @@ mod tests {
             let add = |n| unknown((1, 2), Input::Write(Change::Increment(delta(n)), None));
             (0..40).map(add).chain([read((3, 4), 9, "33")]).collect::<Vec<_>>()
         };
-        assert_eq!(check(&history(|_| 1)), Verdict::Linearizable);
-        assert_eq!(check(&history(|n| 1 << n)), Verdict::Undecided);
+        assert_eq!(check(&history(|_| 1)), HistoryVerdict::Linearizable);
+        assert_eq!(check(&history(|n| 1 << n)), HistoryVerdict::Undecided);
     }
 }

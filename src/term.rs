@@ -124,7 +124,7 @@ pub fn span(duration: Duration) -> String {
 }
 
 /// A bar on a terminal, a plain line every few seconds elsewhere; both on standard error.
-pub struct Progress {
+pub struct ProgressMeter {
     bar: Option<ProgressBar>,
     title: String,
     total: Option<u64>,
@@ -133,7 +133,7 @@ pub struct Progress {
     spoken: std::sync::Mutex<Instant>,
 }
 
-impl Progress {
+impl ProgressMeter {
     /// Starts a bar toward `total` (a spinner without it); `unit` is a plural, such as `records`.
     #[must_use]
     pub fn start(title: &str, total: Option<u64>, unit: &'static str) -> Self {

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use coterie::harness::bench::clients::Shape;
 use coterie::harness::load::Measured;
-use coterie::term::{self, Progress};
+use coterie::term::{self, ProgressMeter};
 
 use crate::stores::target::Target;
 use crate::usage::{self, Tables};
@@ -59,7 +59,7 @@ impl Series<'_> {
         mut run: impl AsyncFnMut(usize) -> anyhow::Result<Measured>,
     ) -> Vec<anyhow::Result<Runs>> {
         let total = u64::from(self.pairs) * 2 * self.cases.len() as u64;
-        let progress = Progress::start(self.title, Some(total), "runs");
+        let progress = ProgressMeter::start(self.title, Some(total), "runs");
         let mut all: Vec<_> = self.cases.iter().map(|_| Ok(Runs::default())).collect();
         let mut marks: Vec<Mark> = self.cases.iter().map(|case| mark(case.1)).collect();
         for (done, at) in (1..).zip(order(self.cases.len(), self.pairs)) {

@@ -9,7 +9,7 @@ use clap::{CommandFactory as _, Parser};
 use coterie::cli::exit::is_broken_pipe;
 use coterie::collections::SmallMap;
 use coterie::protocol::defect::SeededDefect;
-use coterie::term::{self, Output, Progress};
+use coterie::term::{self, Output, ProgressMeter};
 use serde::Serialize;
 
 use crate::batch::{run_and_shrink, run_seeds};
@@ -276,7 +276,7 @@ fn one(seed: u64, args: &SimArgs, options: &RunConfig) -> anyhow::Result<bool> {
 }
 
 fn many(args: &SimArgs, options: &RunConfig) -> anyhow::Result<bool> {
-    let progress = Progress::start("simulating", Some(args.seeds), "seeds");
+    let progress = ProgressMeter::start("simulating", Some(args.seeds), "seeds");
     let show = |done, failed: &[u64]| {
         let which: Vec<String> = failed.iter().map(u64::to_string).collect();
         let colon = if failed.is_empty() { "" } else { ": " };

@@ -18,7 +18,7 @@ use crate::proto::{
     ClusterView, CollectRequest, InspectRegisterResponse, NodeReport, StatusResponse,
 };
 use crate::protocol::control::PolicyRefused;
-use crate::protocol::control::{Agreed, FeatureReport, Order, PolicyChange, Refusal};
+use crate::protocol::control::{Agreed, FeatureReport, AdminCommand, PolicyChange, Refusal};
 use crate::protocol::op::{Failure, Op, Outcome};
 use crate::protocol::placement::{Placement, View};
 use crate::protocol::quorum::Consistency;
@@ -175,7 +175,7 @@ pub trait Administration: ClusterState {
         key: register::RegisterKey,
     ) -> impl Future<Output = Result<InspectRegisterResponse, RegisterError>> + Send;
     fn hints(&self, limit: Duration) -> impl Future<Output = Result<HintsHeld, ReadFailed>> + Send;
-    fn order(&self, order: Order) -> impl Future<Output = Result<Agreed, Refusal>> + Send;
+    fn order(&self, order: AdminCommand) -> impl Future<Output = Result<Agreed, Refusal>> + Send;
     /// Returns once the cluster has agreed to the change of its healing policy.
     fn change_policy(
         &self,

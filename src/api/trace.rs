@@ -41,13 +41,13 @@ pub(crate) struct Sampling {
 pub(crate) struct Traced {
     method: &'static str,
     caller: Option<Caller>,
-    state: State,
+    state: SpanState,
     /// Of a batch that is answered: the first of its requests that has failed.
     failed: Option<Status>,
     pub(super) details: Details,
 }
 
-enum State {
+enum SpanState {
     /// Spans go nowhere, or it has ended.
     Off,
     Unsampled(Instant, Arc<Sampling>),
@@ -84,16 +84,16 @@ impl Sampling {
         mut caller: Option<Caller>,
     ) -> Traced {
         let state = if !self.traces.are_on() {
-            State::Off
+            SpanState::Off
         } else if self.chooses(caller.as_ref()) {
             let span = self.span(method, caller.clone(), None);
-            span.map_or(State::Off, |span| State::Sampled(Box::new(span), self.clone()))
+            span.map_or(SpanState::Off, |span| SpanState::Sampled(Box::new(span), self.clone()))
         } else {
             // The replicas follow this node's decision, even if the caller's was different.
             if let Some(caller) = &mut caller {
                 caller.context.flags &= !TraceFlags::SAMPLED.to_u8();
             }
-            State::Unsampled(Instant::now(), self.clone())
+            SpanState::Unsampled(Instant::now(), self.clone())
         };
         Traced { method, caller, state, failed: None, details: Details::default() }
     }
@@ -133,8 +133,8 @@ impl Sampling {
 impl Traced {
     /// The request waits on purpose, so its duration is no reason to trace it.
     pub(super) fn expect_slow(&mut self) {
-        if matches!(self.state, State::Unsampled(..)) {
-            self.state = State::Off;
+        if matches!(self.state, SpanState::Unsampled(..)) {
+            self.state = SpanState::Off;
         }
     }
 
@@ -142,15 +142,15 @@ impl Traced {
     pub(crate) fn context(&self) -> Option<TraceContext> {
         let is_large = self.details.batch_size.is_some_and(|keys| keys > DETAILED_KEYS_MAX);
         match &self.state {
-            State::Sampled(..) if is_large && self.caller.is_none() => None,
-            State::Sampled(span, _) => Some(span.context()),
-            State::Off | State::Unsampled(..) => self.caller.as_ref().map(|caller| caller.context),
+            SpanState::Sampled(..) if is_large && self.caller.is_none() => None,
+            SpanState::Sampled(span, _) => Some(span.context()),
+            SpanState::Off | SpanState::Unsampled(..) => self.caller.as_ref().map(|caller| caller.context),
         }
     }
 
     /// Whether the request has a span, or may get one at its end.
     pub(super) fn is_on(&self) -> bool {
-        !matches!(self.state, State::Off)
+        !matches!(self.state, SpanState::Off)
     }
 
     /// Notes who has sent a request for a register.
@@ -186,10 +186,10 @@ impl Traced {
 
     /// Ends its span, which it gets now if it is to have one. A failure has a name and a sentence.
     fn close(&mut self, code: Code, failure: Option<(String, &str)>) {
-        let (mut span, sampling) = match std::mem::replace(&mut self.state, State::Off) {
-            State::Off => return,
-            State::Sampled(span, sampling) => (*span, sampling),
-            State::Unsampled(began, sampling) => {
+        let (mut span, sampling) = match std::mem::replace(&mut self.state, SpanState::Off) {
+            SpanState::Off => return,
+            SpanState::Sampled(span, sampling) => (*span, sampling),
+            SpanState::Unsampled(began, sampling) => {
                 let took = began.elapsed();
                 if failure.is_none() && took <= sampling.slow {
                     return;
@@ -252,7 +252,7 @@ mod tests {
         let context = TraceContext { trace: 1, span: 2, flags: 1 };
         let caller = Caller { context, state: TraceState::default() };
         let traced = sampling.begin("Get", Some(caller));
-        assert!(matches!(traced.state, State::Off));
+        assert!(matches!(traced.state, SpanState::Off));
         assert_eq!(traced.context(), Some(context));
         traced.end(&Ok(()));
     }

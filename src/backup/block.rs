@@ -7,7 +7,7 @@ use flate2::Compression;
 use flate2::bufread::DeflateDecoder;
 use flate2::write::DeflateEncoder;
 
-use super::entry::Entry;
+use super::entry::BackupEntry;
 use crate::protocol::codec::Reader;
 
 const STORED: u8 = 0;
@@ -29,7 +29,7 @@ pub(crate) struct BlockEncoder {
 }
 
 impl BlockEncoder {
-    pub(crate) fn add(&mut self, entry: &Entry) {
+    pub(crate) fn add(&mut self, entry: &BackupEntry) {
         entry.encode(&mut self.body);
         self.entries += 1;
     }
@@ -73,7 +73,7 @@ impl BlockEncoder {
 }
 
 /// Reads the entries of the next block. Returns `None` at the end of the input.
-pub(crate) fn read_block(input: &mut impl BufRead) -> io::Result<Option<Vec<Entry>>> {
+pub(crate) fn read_block(input: &mut impl BufRead) -> io::Result<Option<Vec<BackupEntry>>> {
     if input.fill_buf()?.is_empty() {
         return Ok(None);
     }
@@ -94,7 +94,7 @@ pub(crate) fn read_block(input: &mut impl BufRead) -> io::Result<Option<Vec<Entr
         return Err(io::Error::other("a block is shorter than its header says"));
     }
     let mut reader = Reader::new(Bytes::from(body));
-    let entries = (0..u32::from_le_bytes(entries)).map(|_| Entry::decode(&mut reader));
+    let entries = (0..u32::from_le_bytes(entries)).map(|_| BackupEntry::decode(&mut reader));
     let entries = entries.collect::<Result<_, _>>().map_err(io::Error::other)?;
     reader.end().map_err(io::Error::other)?;
     Ok(Some(entries))

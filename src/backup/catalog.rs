@@ -15,11 +15,11 @@ pub struct Stored {
     pub name: String,
     /// The time that its name stands for. `None` if it is not part of the series.
     pub time: Option<SystemTime>,
-    pub state: State,
+    pub state: BackupState,
 }
 
 /// What the documents of a backup say.
-pub enum State {
+pub enum BackupState {
     Finished(Manifest),
     Unfinished(Manifest),
     /// The manifest or checkpoint is missing, damaged or of a newer format.
@@ -29,8 +29,8 @@ pub enum State {
 impl Stored {
     pub fn manifest(&self) -> Option<&Manifest> {
         match &self.state {
-            State::Finished(manifest) | State::Unfinished(manifest) => Some(manifest),
-            State::Unreadable(_) => None,
+            BackupState::Finished(manifest) | BackupState::Unfinished(manifest) => Some(manifest),
+            BackupState::Unreadable(_) => None,
         }
     }
 
@@ -54,9 +54,9 @@ impl Stored {
     /// Returns `None` if `dir` is not a backup.
     fn read(dir: PathBuf, name: String) -> Option<Self> {
         let state = match manifest::load(&dir, MANIFEST).transpose() {
-            Some(loaded) => loaded.map(State::Finished),
+            Some(loaded) => loaded.map(BackupState::Finished),
             None => match manifest::load(&dir, CHECKPOINT).transpose() {
-                Some(loaded) => loaded.map(State::Unfinished),
+                Some(loaded) => loaded.map(BackupState::Unfinished),
                 None if has_data(&dir) => Err(anyhow::anyhow!("{MANIFEST} is missing")),
                 None => return None,
             },
@@ -64,7 +64,7 @@ impl Stored {
         let time = time_of(&name);
         // Other programs have files named manifest.json too.
         let is_backup = state.is_ok() || time.is_some() || has_data(&dir);
-        is_backup.then(|| Self { dir, name, time, state: state.unwrap_or_else(State::Unreadable) })
+        is_backup.then(|| Self { dir, name, time, state: state.unwrap_or_else(BackupState::Unreadable) })
     }
 }
 

@@ -10,7 +10,7 @@ use anyhow::Context as _;
 use tokio::sync::mpsc;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::entry::{Entry, Value};
+use super::entry::{BackupEntry, Value};
 use super::online::Pages;
 use super::reader::Backup;
 use super::restore_marker::Marker;
@@ -24,12 +24,12 @@ pub enum Holds {
     /// Only data of the backup, and some of that is selected.
     Selected,
     /// This key or register, with a value that the backup lacks.
-    Other(Entry),
+    Other(BackupEntry),
 }
 
 /// The part of a backup around the position of a scan.
 struct Window {
-    batches: mpsc::Receiver<anyhow::Result<Vec<Entry>>>,
+    batches: mpsc::Receiver<anyhow::Result<Vec<BackupEntry>>>,
     backup_partitions: u16,
     cluster_partitions: u16,
     /// The backup's partition of the last entry that was read.
@@ -73,7 +73,7 @@ impl Window {
     }
 
     /// Whether the backup has every value of `entry`. Entries must come in the cluster's order.
-    async fn contains(&mut self, entry: &Entry) -> anyhow::Result<bool> {
+    async fn contains(&mut self, entry: &BackupEntry) -> anyhow::Result<bool> {
         let partition = entry.partition(self.cluster_partitions);
         while self.reached <= Some(entry.partition(self.backup_partitions))
             && let Some(batch) = self.batches.recv().await
@@ -92,7 +92,7 @@ impl Window {
 }
 
 /// Covers the type and whether the value expires, but not when: a restore shifts the expiry slightly.
-fn fingerprint(entry: &Entry, value: &Value) -> u64 {
+fn fingerprint(entry: &BackupEntry, value: &Value) -> u64 {
     let about = (entry.kind as u64) << 1 | u64::from(value.expires_ms.is_some());
     xxh3_64_with_seed(&value.bytes, entry.key.hash()) ^ about
 }
@@ -118,7 +118,7 @@ mod tests {
                 changed.values.push(Value::new("other".into(), 0));
                 assert!(!window.contains(&changed).await.unwrap());
                 let retyped =
-                    Entry { kind: Kind::ALL[(entry.kind as usize + 1) % 5], ..entry.clone() };
+                    BackupEntry { kind: Kind::ALL[(entry.kind as usize + 1) % 5], ..entry.clone() };
                 assert!(!window.contains(&retyped).await.unwrap());
                 held_max = held_max.max(window.values.len());
             }

@@ -7,7 +7,7 @@ use crate::item::{exact_label, printable};
 use crate::proto::{RegisterEntry, ScanEntry, Sibling};
 use crate::protocol::codec::{DecodeError, Reader, Write};
 use crate::protocol::record::Record;
-use crate::protocol::register::{Kind, RegisterKey, State};
+use crate::protocol::register::{Kind, RegisterKey, RegisterState};
 use crate::register_item::{self, ItemName};
 use crate::types::{Key, Partition, Wall};
 
@@ -23,7 +23,7 @@ pub enum KeySpace {
 
 /// A key with its concurrent values, or a register with its value.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Entry {
+pub struct BackupEntry {
     pub space: KeySpace,
     /// For a register, this is its [stored key](RegisterKey::stored).
     pub key: Key,
@@ -41,7 +41,7 @@ pub struct Value {
     pub expires_ms: Option<u64>,
 }
 
-impl Entry {
+impl BackupEntry {
     pub fn ordinary(key: Key, values: Vec<Value>) -> Self {
         Self { space: KeySpace::Ordinary, key, kind: Kind::String, values }
     }
@@ -83,7 +83,7 @@ impl Entry {
         record: &Record,
         now: Wall,
     ) -> anyhow::Result<Option<Self>> {
-        let Some(stored) = State::of(record).value else { return Ok(None) };
+        let Some(stored) = RegisterState::of(record).value else { return Ok(None) };
         let value = Value { bytes: stored.bytes, expires_ms: stored.expiry.map(|expiry| expiry.0) };
         let (database, name) = (key.bytes()[0].into(), &key.bytes()[1..]);
         let is_live = value.is_live(now.0);

@@ -3,7 +3,7 @@
 //! The answer comes from the manifest alone. Formats 1 and 2 record three of the flaws only as warnings, so the
 //! parts of those sentences that are named below belong to the format.
 
-use super::entry::Entry;
+use super::entry::BackupEntry;
 use super::manifest::Manifest;
 use crate::item::printable;
 
@@ -52,7 +52,7 @@ impl<'a> Flaws<'a> {
     }
 
     /// Whether this entry may belong to a transaction of which the backup holds only half.
-    pub fn may_tear(&self, entry: &Entry) -> bool {
+    pub fn may_tear(&self, entry: &BackupEntry) -> bool {
         match entry.register_item() {
             Some(item) => {
                 self.has_unchecked_groups || self.torn_groups.contains(&printable(&item.group))
@@ -90,7 +90,7 @@ mod tests {
     fn each_report_of_a_scan_tears_only_the_entries_that_it_covers() {
         let names = ["a\n{a\n}x", "b{b}x", "{app}x", "plain"];
         let register =
-            |name: &str| Entry::register(0, name.as_bytes(), 0, Value::new("".into(), 0)).unwrap();
+            |name: &str| BackupEntry::register(0, name.as_bytes(), 0, Value::new("".into(), 0)).unwrap();
         let none = GroupReport::default;
         for (report, torn) in [
             (none(), &[][..]),

@@ -6,7 +6,7 @@ use std::path::Path;
 use rand::rngs::ChaCha8Rng;
 use rand::{Rng as _, SeedableRng as _};
 
-use super::entry::{Entry, Value};
+use super::entry::{BackupEntry, Value};
 use super::manifest::{
     self, CHECKPOINT, Incomplete, MANIFEST, Manifest, Method, REGISTERS_POSITION, Source,
 };
@@ -36,7 +36,7 @@ fn create(dir: &Path, source: Source) -> anyhow::Result<Writer> {
 }
 
 /// Entries in backup order, with binary keys, random values, and some siblings and expiries.
-pub(super) fn entries(count: u32, value_bytes: usize) -> Vec<Entry> {
+pub(super) fn entries(count: u32, value_bytes: usize) -> Vec<BackupEntry> {
     let mut random = ChaCha8Rng::seed_from_u64(1);
     let entry = |number: u32| {
         let mut bytes = vec![0; value_bytes];
@@ -44,16 +44,16 @@ pub(super) fn entries(count: u32, value_bytes: usize) -> Vec<Entry> {
         let mut values = vec![Value::new(bytes.into(), (number % 3).into())];
         values.extend(number.is_multiple_of(10).then(|| Value::new("".into(), u64::MAX)));
         let key = Key::new(number.to_le_bytes().to_vec()).unwrap();
-        Entry::ordinary(key, values)
+        BackupEntry::ordinary(key, values)
     };
-    let mut entries: Vec<Entry> = (0..count).map(entry).collect();
+    let mut entries: Vec<BackupEntry> = (0..count).map(entry).collect();
     entries.sort_by_key(|entry| (entry.key.partition(PARTITIONS), entry.key.clone()));
     entries
 }
 
 /// Registers in backup order. They have the names of [`entries`], the empty name, and every
 /// database and type.
-pub(super) fn registers(count: u32) -> Vec<Entry> {
+pub(super) fn registers(count: u32) -> Vec<BackupEntry> {
     let register = |number: u32| {
         let name = if number == 0 { &[][..] } else { &number.to_le_bytes()[..] };
         let (kind, text) = (Kind::ALL[number as usize % 5], number.to_string().into());
@@ -65,28 +65,28 @@ pub(super) fn registers(count: u32) -> Vec<Entry> {
             Kind::Hash | Kind::Set | Kind::List => encode_elements(&["".into(), text]),
         };
         let value = Value::new(bytes, (number % 2).into());
-        Entry::register((number / 4 % 16).into(), name, kind as i32, value).unwrap()
+        BackupEntry::register((number / 4 % 16).into(), name, kind as i32, value).unwrap()
     };
-    let mut registers: Vec<Entry> = (0..count).map(register).collect();
+    let mut registers: Vec<BackupEntry> = (0..count).map(register).collect();
     registers.sort_by_key(|entry| (entry.partition(PARTITIONS), entry.key.clone()));
     registers
 }
 
 /// Adds entries from `first` on, with the number of added entries as the position.
-fn add(writer: &mut Writer, entries: &[Entry], first: usize) {
+fn add(writer: &mut Writer, entries: &[BackupEntry], first: usize) {
     for (index, entry) in entries.iter().enumerate().skip(first) {
         writer.add(entry).unwrap();
         writer.advance(&(index + 1).to_le_bytes()).unwrap();
     }
 }
 
-pub(super) fn write(dir: &Path, entries: &[Entry]) -> Manifest {
+pub(super) fn write(dir: &Path, entries: &[BackupEntry]) -> Manifest {
     let mut writer = create(dir, source("a")).unwrap();
     add(&mut writer, entries, 0);
     writer.finish(Incomplete::default()).unwrap()
 }
 
-fn read(dir: &Path) -> Result<Vec<Entry>, String> {
+fn read(dir: &Path) -> Result<Vec<BackupEntry>, String> {
     let entries = Backup::open(dir).and_then(|backup| backup.entries().collect());
     entries.map_err(|error| format!("{error:#}"))
 }
@@ -200,7 +200,7 @@ fn an_unknown_database_or_type_and_an_invalid_collection_are_refused() {
         registers(1)[0].encode(&mut bytes);
         assert_eq!(bytes, [0, 0, 0, 0, 0, 1, b'0']);
         bytes[at] = number;
-        let error = Entry::decode(&mut Reader::new(bytes.into())).unwrap_err().to_string();
+        let error = BackupEntry::decode(&mut Reader::new(bytes.into())).unwrap_err().to_string();
         assert!(error.contains(cause), "{error}");
     }
 }
@@ -272,7 +272,7 @@ fn the_fixture_of_format_1_is_read() {
     entries.sort_by_key(|entry| entry.key.clone());
     let entry = |key: &'static [u8], values: &[(&[u8], u64)]| {
         let values = values.iter().map(|it| Value::new(it.0.to_vec().into(), it.1));
-        Entry::ordinary(Key::new(key).unwrap(), values.collect())
+        BackupEntry::ordinary(Key::new(key).unwrap(), values.collect())
     };
     let expected = [
         entry(b"binary\xff", &[(b"\x00\xfe\n", 0)]),
@@ -289,11 +289,11 @@ fn the_fixture_of_format_2_is_read() {
     let mut entries = read(&dir).unwrap();
     entries[1..].sort_by_key(|entry| entry.key.clone());
     let register = |name: &[u8], value: &'static [u8], expires_ms| {
-        Entry::register(0, name, 0, Value::new(value.into(), expires_ms)).unwrap()
+        BackupEntry::register(0, name, 0, Value::new(value.into(), expires_ms)).unwrap()
     };
     let (key, values) = (Key::new("shared").unwrap(), vec![Value::new("ordinary".into(), 0)]);
     let expected = [
-        Entry::ordinary(key, values),
+        BackupEntry::ordinary(key, values),
         register(b"", b"", 0),
         register(b"lock", b"owner", 4_563_055_698_991),
         register(b"shared", b"register", 0),
@@ -308,7 +308,7 @@ fn the_fixture_of_format_2_with_every_type_is_read() {
     let mut entries = read(&dir).unwrap();
     entries.sort_by_key(|entry| entry.key.clone());
     let register = |database, name: &[u8], kind: Kind, value: &'static [u8], expires_ms| {
-        Entry::register(database, name, kind as i32, Value::new(value.into(), expires_ms)).unwrap()
+        BackupEntry::register(database, name, kind as i32, Value::new(value.into(), expires_ms)).unwrap()
     };
     let expected = [
         register(0, b"hash", Kind::Hash, b"\x01a\x011\x01b\x012", 0),

@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
-use super::entry::{Entry, KeySpace};
+use super::entry::{BackupEntry, KeySpace};
 use crate::files::{AtomicFile, DirectorySync, sync_parent};
 use crate::protocol::register::Ballot;
 use crate::text::{count, grouped};
@@ -161,7 +161,7 @@ impl Manifest {
 }
 
 impl Totals {
-    pub(super) fn add(&mut self, entry: &Entry) {
+    pub(super) fn add(&mut self, entry: &BackupEntry) {
         let expiring = entry.values.iter().filter(|value| value.expires_ms.is_some());
         self.bytes += entry.bytes() as u64;
         match entry.space {

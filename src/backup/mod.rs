@@ -35,7 +35,7 @@ pub(crate) mod writer;
 #[cfg(test)]
 mod format_tests;
 
-pub(crate) use self::entry::{Entry, KeySpace};
+pub(crate) use self::entry::{BackupEntry, KeySpace};
 pub(crate) use self::manifest::{Incomplete, Manifest, Method, Source, ranges};
 pub(crate) use self::reader::Backup;
 pub(crate) use self::writer::Writer;

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use tokio::task::spawn_blocking;
 
-use super::entry::Entry;
+use super::entry::BackupEntry;
 use super::fencing::highest_ballot;
 use super::manifest::{Incomplete, Manifest, REGISTERS_POSITION, Totals};
 use super::writer::Writer;
@@ -28,7 +28,7 @@ pub(super) struct Pages {
 }
 
 pub(super) struct Page {
-    pub(super) entries: Vec<Entry>,
+    pub(super) entries: Vec<BackupEntry>,
     /// Starts from 0 again with the registers.
     pub(super) partitions_done: u32,
     /// Where a scan can resume after this page. Empty if no page follows.
@@ -76,7 +76,7 @@ impl Page {
                 let token = &page.page_token[..];
                 let position = if token.is_empty() { REGISTERS_POSITION } else { token }.to_vec();
                 (
-                    page.entries.into_iter().map(Entry::of_scan).collect(),
+                    page.entries.into_iter().map(BackupEntry::of_scan).collect(),
                     page.partitions_done,
                     position,
                 )
@@ -89,7 +89,7 @@ impl Page {
                     [REGISTERS_POSITION, token].concat()
                 };
                 version = page.entries.iter().map(|entry| entry.version).fold(0, u64::max);
-                let entries = page.entries.into_iter().map(Entry::of_register_scan).collect();
+                let entries = page.entries.into_iter().map(BackupEntry::of_register_scan).collect();
                 (entries, page.partitions_done, position)
             }
         };

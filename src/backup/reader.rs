@@ -9,7 +9,7 @@ use anyhow::{Context as _, bail, ensure};
 use tokio::sync::mpsc;
 
 use super::block::read_block;
-use super::entry::Entry;
+use super::entry::BackupEntry;
 use super::manifest::{self, CHECKPOINT, DataFile, MANIFEST, Manifest, Totals};
 use crate::types::{Key, Partition};
 
@@ -30,7 +30,7 @@ pub(super) struct Entries {
     /// Files that have been opened.
     opened: usize,
     file: Option<BufReader<File>>,
-    block: std::vec::IntoIter<Entry>,
+    block: std::vec::IntoIter<BackupEntry>,
     last: Option<(Partition, Key)>,
     totals: Totals,
 }
@@ -51,7 +51,7 @@ impl Backup {
     }
 
     /// Every entry. The backup is intact if this ends without an error.
-    pub fn entries(&self) -> impl Iterator<Item = anyhow::Result<Entry>> + use<> {
+    pub fn entries(&self) -> impl Iterator<Item = anyhow::Result<BackupEntry>> + use<> {
         self.reader().into_iter()
     }
 
@@ -69,17 +69,17 @@ impl Backup {
     /// Reads the wanted entries in batches on a blocking thread, which ends with the receiver.
     pub(super) fn batches(
         &self,
-        is_wanted: impl Fn(&Entry) -> bool + Send + 'static,
-    ) -> mpsc::Receiver<anyhow::Result<Vec<Entry>>> {
+        is_wanted: impl Fn(&BackupEntry) -> bool + Send + 'static,
+    ) -> mpsc::Receiver<anyhow::Result<Vec<BackupEntry>>> {
         batches(self.entries(), is_wanted)
     }
 }
 
 /// The same for any entries.
 pub(super) fn batches(
-    entries: impl Iterator<Item = anyhow::Result<Entry>> + Send + 'static,
-    is_wanted: impl Fn(&Entry) -> bool + Send + 'static,
-) -> mpsc::Receiver<anyhow::Result<Vec<Entry>>> {
+    entries: impl Iterator<Item = anyhow::Result<BackupEntry>> + Send + 'static,
+    is_wanted: impl Fn(&BackupEntry) -> bool + Send + 'static,
+) -> mpsc::Receiver<anyhow::Result<Vec<BackupEntry>>> {
     let (sender, receiver) = mpsc::channel(2);
     tokio::task::spawn_blocking(move || {
         let entries = entries.take_while(|_| !sender.is_closed());
@@ -93,14 +93,14 @@ pub(super) fn batches(
 
 impl Entries {
     /// It ends after an error.
-    pub(super) fn into_iter(self) -> impl Iterator<Item = anyhow::Result<Entry>> {
+    pub(super) fn into_iter(self) -> impl Iterator<Item = anyhow::Result<BackupEntry>> {
         let mut entries = Some(self);
         std::iter::from_fn(move || {
             entries.as_mut()?.read_next().inspect_err(|_| entries = None).transpose()
         })
     }
 
-    pub(super) fn read_next(&mut self) -> anyhow::Result<Option<Entry>> {
+    pub(super) fn read_next(&mut self) -> anyhow::Result<Option<BackupEntry>> {
         self.read().with_context(|| unusable(&self.backup.dir))
     }
 
@@ -127,7 +127,7 @@ impl Entries {
         })
     }
 
-    fn read(&mut self) -> anyhow::Result<Option<Entry>> {
+    fn read(&mut self) -> anyhow::Result<Option<BackupEntry>> {
         let Backup { dir, manifest } = &self.backup;
         loop {
             if let Some(entry) = self.block.next() {
@@ -173,8 +173,8 @@ fn read_manifest(dir: &Path) -> anyhow::Result<Manifest> {
 }
 
 fn next_batch(
-    entries: &mut impl Iterator<Item = anyhow::Result<Entry>>,
-) -> anyhow::Result<Option<Vec<Entry>>> {
+    entries: &mut impl Iterator<Item = anyhow::Result<BackupEntry>>,
+) -> anyhow::Result<Option<Vec<BackupEntry>>> {
     let (mut batch, mut bytes) = (Vec::new(), 0);
     while batch.len() < BATCH_KEYS
         && bytes < BATCH_BYTES

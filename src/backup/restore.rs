@@ -19,7 +19,7 @@ use bytes::Bytes;
 use tokio::task::JoinSet;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 
-use super::entry::{Entry, KeySpace, Value};
+use super::entry::{BackupEntry, KeySpace, Value};
 use super::online::{RETRY_PAUSE, is_transient, unfinished};
 use super::reader::Backup;
 use super::restore_groups::{Batch, restore_unit};
@@ -43,14 +43,14 @@ const DISTANT: std::ops::Range<u64> = 10_000..1_000_000;
 #[derive(Debug, Default)]
 pub struct Extremes {
     /// The size and the entry, for the value size, the number of siblings and the record size.
-    largest: [Option<(usize, Entry)>; 3],
+    largest: [Option<(usize, BackupEntry)>; 3],
     /// Whether some register has not expired.
     pub has_registers: bool,
 }
 
 /// One attempt to write an entry.
 struct Job {
-    entry: Entry,
+    entry: BackupEntry,
     /// The context of the read that found the key missing. Without one, the entry replaces the key.
     read: Option<Bytes>,
     /// Values that were acknowledged.
@@ -109,7 +109,7 @@ impl Restore {
                 done.push(entry.clone());
             }
         }
-        let is_left = move |entry: &Entry| selection.contains(entry) && !done.contains(entry);
+        let is_left = move |entry: &BackupEntry| selection.contains(entry) && !done.contains(entry);
         let (mut batches, mut tasks) = (units::read(backup, is_left), JoinSet::new());
         loop {
             while tasks.len() < BATCHES_IN_FLIGHT + window.extra()
@@ -155,7 +155,7 @@ impl Restore {
         Ok((total, planned))
     }
 
-    async fn restore(&self, mut entries: Vec<Entry>, seed: u64) -> Result<Batch, Error> {
+    async fn restore(&self, mut entries: Vec<BackupEntry>, seed: u64) -> Result<Batch, Error> {
         let mut restored = Restored { processed: entries.len() as u64, ..Restored::default() };
         let mut planned = Vec::new();
         let registers =
@@ -177,7 +177,7 @@ impl Restore {
         } else if self.mode.keeps_values() {
             self.write(&mut jobs, seed).await?;
             let written = jobs.iter().filter(|job| job.written > 0);
-            let written: Vec<Entry> = written.map(|job| job.entry.clone()).collect();
+            let written: Vec<BackupEntry> = written.map(|job| job.entry.clone()).collect();
             restore_missing::read_back(self, &written, &mut restored).await?;
         } else {
             let refused: Vec<Job> = jobs.extract_if(.., |job| job.oversized.is_some()).collect();
@@ -282,7 +282,7 @@ impl Restore {
 }
 
 impl Job {
-    fn new(entry: Entry, read: Option<Bytes>) -> Self {
+    fn new(entry: BackupEntry, read: Option<Bytes>) -> Self {
         Self { entry, read, written: 0, in_doubt: false, oversized: None }
     }
 
@@ -323,7 +323,7 @@ impl Job {
 
 impl Extremes {
     /// Takes an entry into account, unless its values have expired at `now_ms`.
-    pub fn observe(&mut self, entry: &Entry, now_ms: u64) {
+    pub fn observe(&mut self, entry: &BackupEntry, now_ms: u64) {
         let lengths = entry.live(now_ms).map(|value| value.bytes.len());
         let sizes = [lengths.clone().max().unwrap_or(0), lengths.clone().count(), lengths.sum()];
         self.has_registers |= entry.space == KeySpace::Registers && sizes[1] > 0;
@@ -335,7 +335,7 @@ impl Extremes {
     }
 
     fn refusal(&self, label: &str, why: &str) -> anyhow::Error {
-        let size = |it: &Option<(usize, Entry)>| it.as_ref().map_or(0, |it| it.0 as u64);
+        let size = |it: &Option<(usize, BackupEntry)>| it.as_ref().map_or(0, |it| it.0 as u64);
         let [value, siblings, record] = self.largest.each_ref().map(size);
         anyhow::anyhow!("{why}").context(format!(
             "the key `{label}` exceeds the cluster's limits, so the restore stopped. The backup has up \

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 use tokio::sync::mpsc;
 
-use super::entry::Entry;
+use super::entry::BackupEntry;
 use super::restore_registers::WRITES_IN_FLIGHT;
 use super::restore_target::Restore;
 use super::units::Unit;
@@ -27,8 +27,8 @@ pub(super) struct Difference {
 
 /// The entries of a unit, in order.
 struct Saved {
-    batches: mpsc::Receiver<anyhow::Result<Vec<Entry>>>,
-    batch: Peekable<std::vec::IntoIter<Entry>>,
+    batches: mpsc::Receiver<anyhow::Result<Vec<BackupEntry>>>,
+    batch: Peekable<std::vec::IntoIter<BackupEntry>>,
 }
 
 impl Difference {
@@ -38,7 +38,7 @@ impl Difference {
     }
 
     /// Counts a saved entry, given the type and the value that the cluster has. Returns whether it is missing.
-    fn add(&mut self, entry: &Entry, present: Option<(&str, &Bytes)>, now_ms: u64) -> bool {
+    fn add(&mut self, entry: &BackupEntry, present: Option<(&str, &Bytes)>, now_ms: u64) -> bool {
         let is_changed =
             present.is_some_and(|it| it != (entry.kind.name(), &entry.values[0].bytes));
         let is_live = entry.values[0].is_live(now_ms);
@@ -62,8 +62,8 @@ impl Saved {
 
     async fn next_if(
         &mut self,
-        is_wanted: impl FnOnce(&Entry) -> bool,
-    ) -> anyhow::Result<Option<Entry>> {
+        is_wanted: impl FnOnce(&BackupEntry) -> bool,
+    ) -> anyhow::Result<Option<BackupEntry>> {
         if self.batch.peek().is_none()
             && let Some(batch) = self.batches.recv().await
         {
@@ -87,10 +87,10 @@ pub(super) async fn visit(
     restore: &Restore,
     unit: &Unit,
     prefixes: &[Bytes],
-    mut on_missing: impl FnMut(&Entry),
+    mut on_missing: impl FnMut(&BackupEntry),
 ) -> anyhow::Result<Difference> {
     let (mut found, mut unsaved) = (Difference::default(), 0);
-    let mut add = |entry: &Entry, present: Option<(&str, &Bytes)>| {
+    let mut add = |entry: &BackupEntry, present: Option<(&str, &Bytes)>| {
         if found.add(entry, present, restore.now_ms()) {
             on_missing(entry);
         }
@@ -158,7 +158,7 @@ pub(super) async fn delete_others(
 }
 
 /// The type and the value that the cluster has for a register.
-async fn read(restore: &Restore, entry: &Entry) -> anyhow::Result<Option<(&'static str, Bytes)>> {
+async fn read(restore: &Restore, entry: &BackupEntry) -> anyhow::Result<Option<(&'static str, Bytes)>> {
     let (registers, name) = (restore.client.registers(), Bytes::copy_from_slice(entry.name()));
     let dump = Box::pin(registers.dump(entry.database(), &name, restore.patience)).await?;
     let kind = Kind::from_wire(dump.r#type).map_or("unknown", Kind::name);

@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 
-use super::entry::Entry;
+use super::entry::BackupEntry;
 use super::restore_difference::{self, Difference};
 use super::restore_registers::{self, WRITES_IN_FLIGHT, load_of};
 use super::restore_target::{Mode, Restore, Restored, is_oversized};
@@ -58,11 +58,11 @@ fn keeps_changes(restore: &Restore, unit: &Unit) -> bool {
 async fn at_once(
     restore: &Restore,
     unit: &Unit,
-    entries: &[Entry],
+    entries: &[BackupEntry],
     prefixes: &[Bytes],
 ) -> anyhow::Result<Loaded> {
     let now_ms = restore.now_ms();
-    let is_live = |entry: &&Entry| entry.values[0].is_live(now_ms);
+    let is_live = |entry: &&BackupEntry| entry.values[0].is_live(now_ms);
     let load = GroupLoad {
         registers: entries.iter().filter(is_live).map(|entry| load_of(entry, now_ms)).collect(),
         group: unit.tag.clone(),

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use tonic::Code;
 
-use super::entry::{Entry, KeySpace};
+use super::entry::{BackupEntry, KeySpace};
 use super::manifest::Manifest;
 use super::online::{RETRY_PAUSE, is_transient};
 use crate::client::{Client, Error, ReadOptions, WriteOptions};
@@ -42,7 +42,7 @@ impl Marker {
     }
 
     /// Whether this is the marker of any restore.
-    pub(super) fn is_one(entry: &Entry) -> bool {
+    pub(super) fn is_one(entry: &BackupEntry) -> bool {
         entry.space == KeySpace::Ordinary && entry.name().starts_with(PREFIX.as_bytes())
     }
 

@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
-use super::entry::Entry;
+use super::entry::BackupEntry;
 use super::online::{RETRY_PAUSE, is_transient};
 use super::restore_target::{Conflict, Restore, Restored};
 use crate::client::{BatchOptions, Error, Reading};
@@ -17,9 +17,9 @@ use crate::proto::Sibling;
 /// Returns the entries to write, each with the context of its read. The others are counted.
 pub(super) async fn find_missing(
     restore: &Restore,
-    mut entries: Vec<Entry>,
+    mut entries: Vec<BackupEntry>,
     restored: &mut Restored,
-) -> Result<Vec<(Entry, Bytes)>, Error> {
+) -> Result<Vec<(BackupEntry, Bytes)>, Error> {
     let now_ms = restore.now_ms();
     let expired = entries.extract_if(.., |entry| entry.live(now_ms).next().is_none());
     restored.expired_values += expired.map(|entry| entry.values.len() as u64).sum::<u64>();
@@ -42,7 +42,7 @@ pub(super) async fn find_missing(
 /// Reads the keys that were just written, and records their conflicts.
 pub(super) async fn read_back(
     restore: &Restore,
-    entries: &[Entry],
+    entries: &[BackupEntry],
     restored: &mut Restored,
 ) -> Result<(), Error> {
     for (entry, reading) in entries.iter().zip(read(restore, entries).await?) {
@@ -54,7 +54,7 @@ pub(super) async fn read_back(
 }
 
 /// Reads every key strictly, and fails after the restore's patience without progress.
-async fn read(restore: &Restore, entries: &[Entry]) -> Result<Vec<Reading>, Error> {
+async fn read(restore: &Restore, entries: &[BackupEntry]) -> Result<Vec<Reading>, Error> {
     let options =
         BatchOptions { strict: Some(true), all_siblings: true, ..BatchOptions::default() };
     let (mut readings, mut progressed) = (vec![None; entries.len()], Instant::now());
@@ -80,7 +80,7 @@ async fn read(restore: &Restore, entries: &[Entry]) -> Result<Vec<Reading>, Erro
 
 /// Compares a key's siblings, latest first, with its entry. A sibling counts as restored if the entry
 /// has its value, and it was written at `since_ms` or later.
-fn conflict(entry: &Entry, found: &[Sibling], since_ms: u64, now_ms: u64) -> Option<Conflict> {
+fn conflict(entry: &BackupEntry, found: &[Sibling], since_ms: u64, now_ms: u64) -> Option<Conflict> {
     let is_saved = |it: &Sibling| entry.values.iter().any(|value| value.bytes == it.value);
     found.iter().find(|it| is_saved(it) && it.written_ms >= since_ms)?;
     if !found.iter().all(is_saved) {

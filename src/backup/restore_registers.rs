@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use super::entry::Entry;
+use super::entry::BackupEntry;
 use super::restore_target::{EXPIRY_DELAY_MAX, Restore, Restored, is_oversized};
 use crate::client::Error;
 use crate::client::registers::Load;
@@ -33,7 +33,7 @@ enum Outcome {
 /// Writes a batch of registers. A dry run adds their labels to `planned` instead.
 pub(super) async fn write_all(
     restore: &Restore,
-    entries: &[Entry],
+    entries: &[BackupEntry],
     planned: &mut Vec<String>,
 ) -> Result<Restored, Error> {
     let mut restored = Restored::default();
@@ -54,7 +54,7 @@ pub(super) async fn write_all(
     Ok(restored)
 }
 
-async fn restore_one(restore: &Restore, entry: &Entry) -> Result<Outcome, Error> {
+async fn restore_one(restore: &Restore, entry: &BackupEntry) -> Result<Outcome, Error> {
     let result = match restore.size_refusal(entry) {
         Some(why) => Ok(Outcome::Oversized(why)),
         None if restore.dry_run => predict(restore, entry).await,
@@ -66,7 +66,7 @@ async fn restore_one(restore: &Restore, entry: &Entry) -> Result<Outcome, Error>
     }
 }
 
-async fn write(restore: &Restore, entry: &Entry) -> Result<Outcome, Error> {
+async fn write(restore: &Restore, entry: &BackupEntry) -> Result<Outcome, Error> {
     let registers = restore.client.registers();
     let (mut version, mut conflicts, mut is_repeated) = (0, 0, false);
     loop {
@@ -91,7 +91,7 @@ async fn write(restore: &Restore, entry: &Entry) -> Result<Outcome, Error> {
 }
 
 /// The write of an entry at `now_ms`, without a condition.
-pub(super) fn load_of(entry: &Entry, now_ms: u64) -> Load {
+pub(super) fn load_of(entry: &BackupEntry, now_ms: u64) -> Load {
     let value = &entry.values[0];
     Load {
         database: entry.database(),
@@ -104,7 +104,7 @@ pub(super) fn load_of(entry: &Entry, now_ms: u64) -> Load {
 }
 
 /// What [`write()`] would do. A Get cannot tell, because it reads only the strings of database 0.
-async fn predict(restore: &Restore, entry: &Entry) -> Result<Outcome, Error> {
+async fn predict(restore: &Restore, entry: &BackupEntry) -> Result<Outcome, Error> {
     if !entry.values[0].is_live(restore.now_ms()) {
         return Ok(Outcome::Expired);
     }

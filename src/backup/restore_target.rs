@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use super::entry::Entry;
+use super::entry::BackupEntry;
 use super::selection::Selection;
 use crate::client::{Client, Error, ErrorKind};
 use crate::health::now_ms;
@@ -128,7 +128,7 @@ impl Restore {
     }
 
     /// Why the cluster would refuse one of the entry's values.
-    pub(super) fn size_refusal(&self, entry: &Entry) -> Option<String> {
+    pub(super) fn size_refusal(&self, entry: &BackupEntry) -> Option<String> {
         let limit = self.value_bytes_max;
         let largest = entry
             .live(self.now_ms())
@@ -167,12 +167,12 @@ impl Restored {
         self.conflicts.truncate(CONFLICTS_NAMED_MAX);
     }
 
-    pub(super) fn add_oversized(&mut self, entry: &Entry, why: String) {
+    pub(super) fn add_oversized(&mut self, entry: &BackupEntry, why: String) {
         self.oversized_keys += 1;
         self.oversized.push((entry.label(), why));
     }
 
-    pub(super) fn add_conflict(&mut self, entry: &Entry, conflict: Conflict) {
+    pub(super) fn add_conflict(&mut self, entry: &BackupEntry, conflict: Conflict) {
         self.conflicting_keys += 1;
         self.conflicts.push((entry.name().to_vec(), conflict));
     }

@@ -10,7 +10,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context as _, ensure};
 
-use super::catalog::{self, State, Stored};
+use super::catalog::{self, BackupState, Stored};
 use super::flaws::Flaws;
 use super::lineage::{Lineage, Relation};
 use super::manifest::{CHECKPOINT, DataFile, MANIFEST, Manifest, Source, TEMPORARY};
@@ -64,7 +64,7 @@ pub fn prune(root: &Path, source: &Source, keep: u32) -> anyhow::Result<Pruned> 
         (Pruned::default(), quota(), quota(), quota());
     for stored in backups.into_iter().rev() {
         let wanted = match stored.state {
-            State::Unreadable(error) => {
+            BackupState::Unreadable(error) => {
                 pruned.damaged.push((stored.dir, error));
                 continue;
             }
@@ -72,8 +72,8 @@ pub fn prune(root: &Path, source: &Source, keep: u32) -> anyhow::Result<Pruned> 
                 pruned.foreign += 1;
                 continue;
             }
-            State::Unfinished(_) => None,
-            State::Finished(ref manifest) => {
+            BackupState::Unfinished(_) => None,
+            BackupState::Finished(ref manifest) => {
                 let day = day_of(&stored, manifest);
                 let is_recent = whole.wants(day);
                 let own = match (manifest.totals.entries(), Flaws::of(manifest).is_whole()) {
@@ -109,7 +109,7 @@ fn day_of(stored: &Stored, manifest: &Manifest) -> u64 {
 pub(super) fn delete_abandoned(root: &Path, source: &Source) -> anyhow::Result<()> {
     let backups = catalog::members(root)?;
     let is_ours = ownership(source, &backups);
-    let unfinished = backups.iter().filter(|it| matches!(it.state, State::Unfinished(_)));
+    let unfinished = backups.iter().filter(|it| matches!(it.state, BackupState::Unfinished(_)));
     unfinished.filter(|it| is_ours(it)).try_for_each(|it| delete_unless_running(it).map(drop))
 }
 
@@ -128,7 +128,7 @@ pub fn older_than(root: &Path, name: &str) -> anyhow::Result<Vec<Stored>> {
     verify(&backups[at].dir).context("the backup to keep is not intact, so nothing was deleted")?;
     backups.truncate(at);
     // An unreadable directory may belong to another program, or to a later release.
-    backups.retain(|stored| !matches!(stored.state, State::Unreadable(_)));
+    backups.retain(|stored| !matches!(stored.state, BackupState::Unreadable(_)));
     // A salvage may be the only copy of a lost cluster's last writes.
     backups.retain(|stored| !stored.is_salvage());
     Ok(backups)
@@ -180,7 +180,7 @@ fn delete_unless_running(stored: &Stored) -> anyhow::Result<bool> {
         let lock = File::open(dir)?;
         // Another process may have finished it since it was listed.
         let has_finished =
-            || matches!(stored.state, State::Unfinished(_)) && dir.join(MANIFEST).exists();
+            || matches!(stored.state, BackupState::Unfinished(_)) && dir.join(MANIFEST).exists();
         if is_locked(&lock) || has_finished() {
             return Ok(false);
         }

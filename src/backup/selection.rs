@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::entry::{Entry, KeySpace};
+use super::entry::{BackupEntry, KeySpace};
 use crate::collections::ColdSort as _;
 use crate::item::item_of;
 use crate::register_item;
@@ -31,7 +31,7 @@ impl Selection {
         self.patterns.is_empty() && self.space.is_none() && self.database.is_none()
     }
 
-    pub fn contains(&self, entry: &Entry) -> bool {
+    pub fn contains(&self, entry: &BackupEntry) -> bool {
         let database = (entry.space == KeySpace::Registers).then(|| entry.database());
         self.space.is_none_or(|space| space == entry.space)
             && (self.database.is_none() || self.database == database)
@@ -57,7 +57,7 @@ impl Selection {
 }
 
 impl Pattern {
-    pub fn matches(&self, entry: &Entry) -> bool {
+    pub fn matches(&self, entry: &BackupEntry) -> bool {
         match self {
             Self::Prefix(prefix) => entry.name().starts_with(prefix),
             Self::Group(group) => {
@@ -67,7 +67,7 @@ impl Pattern {
     }
 }
 
-fn group_of(entry: &Entry) -> Option<Bytes> {
+fn group_of(entry: &BackupEntry) -> Option<Bytes> {
     match entry.space {
         KeySpace::Ordinary => item_of(entry.name()).map(|item| item.group),
         KeySpace::Registers => entry.register_item().map(|item| item.group),

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use super::catalog::{State, Stored, list, members};
+use super::catalog::{BackupState, Stored, list, members};
 use super::lineage::{Lineage, Relation};
 use super::manifest::{CHECKPOINT, MANIFEST, Manifest, Source};
 use super::retention;
@@ -43,7 +43,7 @@ pub fn next(root: &Path, source: Source) -> anyhow::Result<Writer> {
 
 /// The cluster of the last backup in `backups` that is finished and has a readable manifest.
 pub fn newest_cluster(backups: &[Stored]) -> Option<Lineage> {
-    let newest = backups.iter().rfind(|stored| matches!(stored.state, State::Finished(_)))?;
+    let newest = backups.iter().rfind(|stored| matches!(stored.state, BackupState::Finished(_)))?;
     Some(Lineage::of(newest.source()?).with(backups.iter().filter_map(Stored::source)))
 }
 

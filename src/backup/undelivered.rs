@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use super::entry::Entry;
+use super::entry::BackupEntry;
 use super::manifest::Incomplete;
 use super::salvage::origin;
 use super::writer::Writer;
@@ -49,17 +49,17 @@ impl Undelivered {
 
     /// The keys that have a value at `now`, in the order of a backup, and the number of the other keys.
     /// A backup cannot express a delete.
-    pub(crate) fn into_entries(self, now: Wall) -> (Vec<Entry>, usize) {
+    pub(crate) fn into_entries(self, now: Wall) -> (Vec<BackupEntry>, usize) {
         let keys = self.records.len();
-        let entry = |((_, key), record)| Entry::of_record(key, &record, now);
-        let entries: Vec<Entry> = self.records.into_iter().filter_map(entry).collect();
+        let entry = |((_, key), record)| BackupEntry::of_record(key, &record, now);
+        let entries: Vec<BackupEntry> = self.records.into_iter().filter_map(entry).collect();
         let deleted = keys - entries.len();
         (entries, deleted)
     }
 }
 
 /// Durably writes a backup of `cluster` with these entries into the new directory `dir`.
-pub(crate) fn write(dir: &Path, cluster: &StoredCluster, entries: &[Entry]) -> anyhow::Result<()> {
+pub(crate) fn write(dir: &Path, cluster: &StoredCluster, entries: &[BackupEntry]) -> anyhow::Result<()> {
     let mut writer = Writer::create(dir, origin(Some(cluster), cluster.partitions))?;
     entries.iter().try_for_each(|entry| writer.add(entry))?;
     writer.warn(WARNING.to_owned());

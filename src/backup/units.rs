@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
-use super::entry::Entry;
+use super::entry::BackupEntry;
 use super::manifest::{Incomplete, Manifest};
 use super::reader::{self, BATCH_BYTES, BATCH_KEYS, Backup, Entries};
 use super::selection::Selection;
@@ -26,7 +26,7 @@ const TAGGED_BYTES_MAX: usize = 64 << 20;
 
 pub(super) enum Work {
     /// Entries that are independent of each other.
-    Single(Vec<Entry>),
+    Single(Vec<BackupEntry>),
     Units(Vec<Unit>),
 }
 
@@ -37,7 +37,7 @@ pub(super) struct Unit {
     /// Whether it is a group of which the backup may lack items.
     pub(super) is_partial: bool,
     /// All of its entries, unless it has a `rest`.
-    pub(super) head: Vec<Entry>,
+    pub(super) head: Vec<BackupEntry>,
     bytes: usize,
     /// Where a group goes on that is too large to hold in memory.
     rest: Option<Arc<Mutex<Entries>>>,
@@ -55,7 +55,7 @@ struct Sorter {
 
 #[derive(Default)]
 struct SingleBatch {
-    entries: Vec<Entry>,
+    entries: Vec<BackupEntry>,
     bytes: usize,
 }
 
@@ -92,9 +92,9 @@ impl Unit {
     pub(super) fn batches(
         &self,
         selection: &Selection,
-    ) -> anyhow::Result<mpsc::Receiver<anyhow::Result<Vec<Entry>>>> {
+    ) -> anyhow::Result<mpsc::Receiver<anyhow::Result<Vec<BackupEntry>>>> {
         let (tag, selection) = (self.tag.clone(), selection.clone());
-        let is_inside = move |it: &anyhow::Result<Entry>| {
+        let is_inside = move |it: &anyhow::Result<BackupEntry>| {
             it.as_ref().map_or(true, |it| it.register_item().is_some_and(|it| it.group == tag))
         };
         let rest = self.rest.as_ref().map(|it| lock(it).fork()).transpose()?;
@@ -103,7 +103,7 @@ impl Unit {
         Ok(reader::batches(entries, move |it| selection.contains(it)))
     }
 
-    fn push(&mut self, entry: Entry) {
+    fn push(&mut self, entry: BackupEntry) {
         self.bytes += entry.bytes();
         self.head.push(entry);
     }
@@ -112,7 +112,7 @@ impl Unit {
 /// Reads the wanted entries on a blocking thread, which ends with the receiver.
 pub(super) fn read(
     backup: &Backup,
-    is_wanted: impl Fn(&Entry) -> bool + Send + 'static,
+    is_wanted: impl Fn(&BackupEntry) -> bool + Send + 'static,
 ) -> mpsc::Receiver<anyhow::Result<Work>> {
     let (sender, receiver) = mpsc::channel(2);
     let (entries, manifest) = (backup.reader(), backup.manifest().clone());
@@ -140,7 +140,7 @@ impl Sorter {
         &mut self,
         mut entries: Entries,
         manifest: &Manifest,
-        is_wanted: impl Fn(&Entry) -> bool,
+        is_wanted: impl Fn(&BackupEntry) -> bool,
     ) -> anyhow::Result<()> {
         let (partitions, Incomplete { minority, missing }) =
             (manifest.source.partitions, &manifest.incomplete);
@@ -190,7 +190,7 @@ impl Sorter {
         }
     }
 
-    fn add_single(&mut self, entry: Entry) {
+    fn add_single(&mut self, entry: BackupEntry) {
         let batch = &mut self.singles;
         batch.bytes += entry.bytes();
         batch.entries.push(entry);
@@ -222,7 +222,7 @@ impl TaggedKeys {
         self.partition == Some(partition) && self.bytes <= TAGGED_BYTES_MAX
     }
 
-    fn push(&mut self, partition: Partition, tag: Bytes, entry: Entry) {
+    fn push(&mut self, partition: Partition, tag: Bytes, entry: BackupEntry) {
         self.partition = Some(partition);
         self.bytes += entry.bytes();
         self.by_tag.entry(tag.clone()).or_insert_with(|| Unit::new(tag, false)).push(entry);

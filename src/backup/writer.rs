@@ -13,7 +13,7 @@ use base64::engine::general_purpose::STANDARD;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::block::BlockEncoder;
-use super::entry::Entry;
+use super::entry::BackupEntry;
 use super::lineage::{Lineage, Relation};
 use super::manifest::{
     self, CHECKPOINT, Checkpoint, DataFile, FORMAT_KEYS, FORMAT_REGISTERS, Incomplete, MANIFEST,
@@ -104,7 +104,7 @@ impl Writer {
     }
 
     /// Adds an entry. Entries must ascend by partition, and then by key.
-    pub fn add(&mut self, entry: &Entry) -> anyhow::Result<()> {
+    pub fn add(&mut self, entry: &BackupEntry) -> anyhow::Result<()> {
         let place = Some((entry.partition(self.manifest.source.partitions), entry.key.clone()));
         ensure!(self.last < place, "the key {:?} is out of order", entry.key);
         ensure!(!entry.values.is_empty(), "the key {:?} has no value", entry.key);

@@ -54,12 +54,12 @@ pub struct Cluster {
 struct Document {
     current: Option<String>,
     #[serde(default, rename = "contexts")]
-    clusters: SmallMap<String, Entry>,
+    clusters: SmallMap<String, ContextEntry>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Entry {
+struct ContextEntry {
     addr: Vec<String>,
     ca_file: Option<PathBuf>,
     token_file: Option<PathBuf>,
@@ -80,7 +80,7 @@ impl Cluster {
     }
 }
 
-impl Entry {
+impl ContextEntry {
     /// Paths are relative to the directory of `file`, or start with `~/`.
     fn credentials(self, file: &Path) -> Credentials {
         let resolve = |path: PathBuf| match (path.strip_prefix("~"), std::env::home_dir()) {

@@ -17,10 +17,10 @@ use super::{failure, local_path};
 use crate::backup::flaws::Flaws;
 use crate::backup::hints::{HintWait, Pending};
 use crate::backup::manifest::Totals;
-use crate::backup::{Backup, Entry, Manifest, Method, Source, Writer, online, retention};
+use crate::backup::{Backup, BackupEntry, Manifest, Method, Source, Writer, online, retention};
 use crate::client::{Client, Options};
 use crate::proto::{ClusterView, CollectRequest, StatusResponse};
-use crate::term::{self, Output, Progress};
+use crate::term::{self, Output, ProgressMeter};
 
 /// The longest that one call may take. A call that fails is retried until `--timeout`.
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
@@ -176,8 +176,8 @@ async fn take_or_verify(args: &BackupArgs) -> anyhow::Result<ExitCode> {
 }
 
 /// Reads the whole backup, and shows each entry to `visit`.
-pub(super) fn verify(backup: &Backup, mut visit: impl FnMut(&Entry)) -> anyhow::Result<()> {
-    let progress = Progress::start("verify", Some(backup.manifest().totals.entries()), "keys");
+pub(super) fn verify(backup: &Backup, mut visit: impl FnMut(&BackupEntry)) -> anyhow::Result<()> {
+    let progress = ProgressMeter::start("verify", Some(backup.manifest().totals.entries()), "keys");
     let read = (1_u64..).zip(backup.entries()).try_for_each(|(keys, entry)| {
         if keys.is_multiple_of(PROGRESS_KEYS) {
             progress.set(keys);
@@ -269,7 +269,7 @@ async fn take(args: &BackupArgs) -> anyhow::Result<(PathBuf, Manifest, bool)> {
     } else if let Some(warning) = wait_for_hints(&client, args.hints_timeout).await?.warning() {
         writer.warn(warning);
     }
-    let progress = Progress::start("backup", Some(view.asked().partitions.into()), "partitions");
+    let progress = ProgressMeter::start("backup", Some(view.asked().partitions.into()), "partitions");
     let show = |partitions: u32, totals: &Totals| {
         progress.show(partitions.into(), &format!("partitions, {}", totals.describe()));
     };
@@ -285,7 +285,7 @@ pub(super) async fn wait_for_hints(client: &Client, patience: Duration) -> anyho
     let mut wait = HintWait::new(&view, view.asked().replicas as usize, term::now_ms());
     let mut pending = wait.observe(&view);
     let (mut fewest, mut progressed) = (pending.deliverable, Instant::now());
-    let progress = Progress::start("waiting for hints", None, "hints");
+    let progress = ProgressMeter::start("waiting for hints", None, "hints");
     while pending.deliverable > 0 && progressed.elapsed() < patience {
         progress.show(pending.deliverable, "left");
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -45,7 +45,7 @@ pub struct CanRestartArgs {
 
 /// The answer.
 #[derive(Debug, Default, PartialEq, Eq, Serialize)]
-struct Verdict {
+struct RestartVerdict {
     name: String,
     can_restart: bool,
     /// Whether most members would remain. Only for a zone.
@@ -92,11 +92,11 @@ pub async fn can_restart(args: CanRestartArgs) -> anyhow::Result<Exit> {
     }
     if !answer.is_member && !is_running && was_healed(&client, &name).await {
         exit::told(match args.show.output {
-            Output::Json => term::json(&Verdict {
+            Output::Json => term::json(&RestartVerdict {
                 name,
                 can_restart: true,
                 partitions: ring.partitions,
-                ..Verdict::default()
+                ..RestartVerdict::default()
             }),
             Output::Text => {
                 term::line(format_args!("yes: healing has removed {name}, so it holds no replica"))
@@ -110,7 +110,7 @@ pub async fn can_restart(args: CanRestartArgs) -> anyhow::Result<Exit> {
         let told = format!("{name} is not a member; the members are {}", names.join(", "));
         return Err(Coded::error(Exit::NotFound, told));
     }
-    let verdict = Verdict {
+    let verdict = RestartVerdict {
         name,
         keeps_majority,
         can_restart: answer.can_restart,
@@ -132,8 +132,8 @@ async fn was_healed(client: &Client, name: &str) -> bool {
     ask_any(client, ask).await.is_ok_and(|report| report.removed.iter().any(|it| it == name))
 }
 
-fn print(verdict: &Verdict, ring: &RingResponse) -> anyhow::Result<()> {
-    let Verdict { name, short, partitions, .. } = verdict;
+fn print(verdict: &RestartVerdict, ring: &RingResponse) -> anyhow::Result<()> {
+    let RestartVerdict { name, short, partitions, .. } = verdict;
     let name = if verdict.keeps_majority.is_some() { format!("zone {name}") } else { name.clone() };
     let majority = ring.replicas / 2 + 1;
     if verdict.can_restart {

@@ -28,13 +28,13 @@ use crate::backup::restore::Extremes;
 use crate::backup::restore_marker::Marker;
 use crate::backup::restore_target::{Conflict, Mode, Named, Restore, Restored};
 use crate::backup::selection::{Pattern, Selection};
-use crate::backup::{Backup, Entry, KeySpace};
+use crate::backup::{Backup, BackupEntry, KeySpace};
 use crate::client::Client;
 use crate::collections::ColdSort as _;
 use crate::item::{exact_label, item_of, printable};
 use crate::proto::{ClusterView, CollectRequest};
 use crate::protocol::register::RegisterKey;
-use crate::term::{self, Output, Progress};
+use crate::term::{self, Output, ProgressMeter};
 use crate::text::put_bytes;
 
 /// The conflicts that the text names. JSON has more.
@@ -254,7 +254,7 @@ fn select(backup: &Backup, selection: Selection) -> anyhow::Result<Selected> {
     let (mut extremes, mut entries, now_ms) = (Extremes::default(), 0, term::now_ms());
     let mut unmatched = selection.patterns.clone();
     let (flaws, mut is_torn) = (Flaws::of(backup.manifest()), false);
-    let may_tear = |entry: &Entry| flaws.is_torn() && flaws.may_tear(entry);
+    let may_tear = |entry: &BackupEntry| flaws.is_torn() && flaws.may_tear(entry);
     verify(backup, |entry| {
         if selection.contains(entry) {
             entries += 1;
@@ -362,7 +362,7 @@ async fn run(
     entries: u64,
     output: Output,
 ) -> anyhow::Result<Restored> {
-    let progress = Progress::start("restore", Some(entries), "keys");
+    let progress = ProgressMeter::start("restore", Some(entries), "keys");
     let show = |processed: u64, planned: &[String]| {
         progress.set(processed);
         for label in planned {

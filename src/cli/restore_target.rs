@@ -9,10 +9,10 @@ use crate::backup::compare::{Holds, compare};
 use crate::backup::lineage::Relation;
 use crate::backup::restore_marker::Mark;
 use crate::backup::restore_target::Restore;
-use crate::backup::{Backup, Entry, KeySpace};
+use crate::backup::{Backup, BackupEntry, KeySpace};
 use crate::client::Client;
 use crate::proto::StatusResponse;
-use crate::term::{self, Progress};
+use crate::term::{self, ProgressMeter};
 
 /// Without a flag, a restore goes into a new cluster, or resumes there. A scan does not show which keys were
 /// deleted, so it cannot find the danger in the backup's own cluster, or after a finished restore.
@@ -23,7 +23,7 @@ pub(super) async fn require_new(
     relation: Relation,
     mark: Mark,
 ) -> anyhow::Result<()> {
-    let progress = Progress::start("checking the cluster", Some(status.partitions.into()), "");
+    let progress = ProgressMeter::start("checking the cluster", Some(status.partitions.into()), "");
     let show = |done: u32| progress.show(done.into(), "partitions");
     let holds = compare(restore, status.partitions.try_into()?, backup, show).await;
     progress.finish();
@@ -70,7 +70,7 @@ pub(super) async fn require_delivered_hints(
     Ok(())
 }
 
-fn other_data(status: &StatusResponse, entry: &Entry) -> anyhow::Error {
+fn other_data(status: &StatusResponse, entry: &BackupEntry) -> anyhow::Error {
     let noun = if entry.space == KeySpace::Registers { "the register " } else { "" };
     let database = match entry.database() {
         0 => String::new(),

@@ -12,7 +12,7 @@ use super::exit::{self, Coded, Exit};
 use super::local_path;
 use crate::backup::salvage::{DirectoryReport, Salvage};
 use crate::backup::{Incomplete, Manifest, Writer, ranges};
-use crate::term::{self, Output, Progress};
+use crate::term::{self, Output, ProgressMeter};
 
 use crate::types::Wall;
 
@@ -118,14 +118,14 @@ fn run(args: &SalvageArgs, salvage: &mut Salvage) -> anyhow::Result<Option<Manif
     let writer = (is_occupied || args.accept_loss).then(|| create(salvage)).transpose()?;
 
     let total = Some(salvage.partitions().into());
-    let progress = Progress::start("checking", total, "partitions");
+    let progress = ProgressMeter::start("checking", total, "partitions");
     salvage.survey(|done| progress.show(done.into(), "partitions"));
     progress.finish();
     if !may_write(salvage) {
         return Ok(None);
     }
     let mut writer = writer.map_or_else(|| create(salvage), Ok)?;
-    let progress = Progress::start("salvage", total, "partitions");
+    let progress = ProgressMeter::start("salvage", total, "partitions");
     let now = Wall(term::now_ms());
     let written = salvage.write(&mut writer, now, |done| progress.show(done.into(), "partitions"));
     progress.finish();

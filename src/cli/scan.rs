@@ -16,7 +16,7 @@ use super::kv::SiblingDocument;
 use super::namesakes::{not_found, note_on_prefix};
 use crate::client::{Entry, Options, Scan, ScanOptions};
 use crate::item::item_of;
-use crate::term::{self, Progress};
+use crate::term::{self, ProgressMeter};
 use crate::transfer::syntax::ndjson::Line;
 use crate::transfer::syntax::tsv;
 
@@ -164,7 +164,7 @@ async fn run(
         out.flush()?;
         if bar {
             let total = page.partitions_total.into();
-            let progress = progress.get_or_insert_with(|| Progress::start("scan", Some(total), ""));
+            let progress = progress.get_or_insert_with(|| ProgressMeter::start("scan", Some(total), ""));
             let keys = term::count(shown.keys, "key");
             progress.show(page.partitions_done.into(), &format!("partitions, {keys}"));
         }

@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use super::backup_summary::Summary;
 use super::exit;
-use crate::backup::catalog::{self, State, Stored};
+use crate::backup::catalog::{self, BackupState, Stored};
 use crate::backup::flaws::Flaws;
 use crate::backup::lineage::Relation;
 use crate::backup::{Backup, Source, retention, series};
@@ -92,9 +92,9 @@ pub(super) fn list(root: &Path, output: Output) -> anyhow::Result<()> {
     let rows = backups.iter().map(|stored| Row {
         name: &stored.name,
         state: match stored.state {
-            State::Finished(_) => "finished",
-            State::Unfinished(_) => "unfinished",
-            State::Unreadable(_) => "unreadable",
+            BackupState::Finished(_) => "finished",
+            BackupState::Unfinished(_) => "unfinished",
+            BackupState::Unreadable(_) => "unreadable",
         },
         cluster: match (&newest, stored.source()) {
             (Some(newest), Some(source)) => newest.relation(source),
@@ -119,8 +119,8 @@ pub(super) fn list(root: &Path, output: Output) -> anyhow::Result<()> {
             Relation::Unknown => "unknown",
         };
         let whole = match &stored.state {
-            State::Finished(manifest) => Flaws::of(manifest).label().unwrap_or("yes"),
-            State::Unfinished(_) | State::Unreadable(_) => "-",
+            BackupState::Finished(manifest) => Flaws::of(manifest).label().unwrap_or("yes"),
+            BackupState::Unfinished(_) | BackupState::Unreadable(_) => "-",
         };
         table.add_row([row.name, row.state, &keys, &registers, &bytes, cluster, whole]);
     }

@@ -21,7 +21,7 @@ use crate::item::item_of;
 use crate::proto::request_details::Scope;
 use crate::proto::top_key::Kind;
 use crate::proto::{LargeKey, RequestDetails, SlowRequest, TopKey, TopResponse};
-use crate::term::{self, Output, Progress, table};
+use crate::term::{self, Output, ProgressMeter, table};
 
 /// A longer name loses its middle in a table, because long keys often share their start.
 const NAME_CHARS_MAX: usize = 60;
@@ -80,7 +80,7 @@ async fn scan(args: &TopArgs) -> anyhow::Result<Exit> {
     let prefix = args.prefix.as_ref().map(bytes_of).unwrap_or_default();
     let options = ScanOptions { prefix, all_siblings: true, ..ScanOptions::default() };
     let mut scan = FullScan::new(&client.throttled(PAGE_TIMEOUT), options);
-    let (progress, limit) = (Progress::start("scan", None, "keys"), args.limit);
+    let (progress, limit) = (ProgressMeter::start("scan", None, "keys"), args.limit);
     let row = |kind, name: &[u8], database, bytes| {
         // A slice would keep the whole page in memory.
         let key = TopKey::new(kind, name.to_vec().into(), database);

@@ -39,7 +39,7 @@ pub(super) struct Sources {
 
 /// Credentials that were loaded.
 #[derive(Debug)]
-pub(super) struct Credentials(Mutex<State>);
+pub(super) struct Credentials(Mutex<CredentialsState>);
 
 /// The credentials at one time.
 #[derive(Debug)]
@@ -53,7 +53,7 @@ pub(super) struct Current {
 }
 
 #[derive(Debug)]
-struct State {
+struct CredentialsState {
     sources: Sources,
     roots: Roots,
     identity: Option<Identity>,
@@ -113,7 +113,7 @@ impl Credentials {
         let config = security::client_config(&roots, identity.as_ref(), &[HTTP2]);
         let current = Arc::new(Current { version: 0, config, authorization });
         let (read_at, rejected) = (Instant::now(), Vec::new());
-        Ok(Self(Mutex::new(State { sources, roots, identity, current, read_at, rejected })))
+        Ok(Self(Mutex::new(CredentialsState { sources, roots, identity, current, read_at, rejected })))
     }
 
     /// The credentials as the files held them at most a second ago.
@@ -135,7 +135,7 @@ impl Credentials {
     }
 }
 
-impl State {
+impl CredentialsState {
     fn reload(&mut self) {
         let mut rejected = Vec::new();
         let roots = reload(&mut self.sources.ca, parse_roots, &mut rejected);

@@ -24,9 +24,9 @@ pub(super) struct Lanes {
     pub(super) writes: Lane<Sets>,
 }
 
-pub(super) struct Lane<K: Kind>(Mutex<State<K>>);
+pub(super) struct Lane<K: Kind>(Mutex<LaneState<K>>);
 
-struct State<K: Kind> {
+struct LaneState<K: Kind> {
     /// The [`Flight`]s of the current epoch.
     in_flight: usize,
     /// Rises when the flights turn out to be slow, so that they no longer count.
@@ -101,7 +101,7 @@ impl<K: Kind> Lane<K> {
     }
 }
 
-impl<K: Kind> State<K> {
+impl<K: Kind> LaneState<K> {
     /// Queues a call. If it begins a new queue, the result needs a task that sends it.
     fn push(&mut self, call: Waiting<K>) -> Option<Started<K>> {
         let mut started = None;
@@ -147,7 +147,7 @@ pub(super) fn send_alone<K: Kind>(replies: impl IntoIterator<Item = Reply<K>>) {
 
 impl<K: Kind> Default for Lane<K> {
     fn default() -> Self {
-        Self(Mutex::new(State { in_flight: 0, epoch: 0, queue: None }))
+        Self(Mutex::new(LaneState { in_flight: 0, epoch: 0, queue: None }))
     }
 }
 

@@ -43,14 +43,14 @@ impl Overload for Status {
 #[derive(Debug)]
 pub(crate) struct Throttle {
     patience: Duration,
-    state: Mutex<State>,
+    state: Mutex<ThrottleState>,
     /// Admits requests in order, so that small ones cannot starve a large one.
     queue: tokio::sync::Mutex<()>,
     released: Notify,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct ThrottleState {
     /// At least 1.
     window: usize,
     in_flight: usize,
@@ -71,7 +71,7 @@ pub(super) struct Permit<'a> {
 
 impl Throttle {
     pub(crate) fn new(patience: Duration) -> Self {
-        let state = Mutex::new(State { window: usize::MAX, ..State::default() });
+        let state = Mutex::new(ThrottleState { window: usize::MAX, ..ThrottleState::default() });
         Self { patience, state, queue: tokio::sync::Mutex::default(), released: Notify::new() }
     }
 

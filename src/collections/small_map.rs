@@ -16,7 +16,7 @@ pub struct SmallMap<K, V> {
 }
 
 /// The place of a key in a map, which may be vacant.
-pub struct Entry<'a, K, V> {
+pub struct MapEntry<'a, K, V> {
     entries: &'a mut Vec<(K, V)>,
     key: K,
     position: Result<usize, usize>,
@@ -143,8 +143,8 @@ impl<K: Ord, V> SmallMap<K, V> {
         Some(self.entries.remove(index).1)
     }
 
-    pub fn entry(&mut self, key: K) -> Entry<'_, K, V> {
-        Entry { position: self.position(&key), entries: &mut self.entries, key }
+    pub fn entry(&mut self, key: K) -> MapEntry<'_, K, V> {
+        MapEntry { position: self.position(&key), entries: &mut self.entries, key }
     }
 
     /// Panics if the range ends before it starts, and has keys between its ends.
@@ -173,7 +173,7 @@ impl<K: Ord, V> SmallMap<K, V> {
     }
 }
 
-impl<'a, K, V> Entry<'a, K, V> {
+impl<'a, K, V> MapEntry<'a, K, V> {
     pub fn and_modify(self, change: impl FnOnce(&mut V)) -> Self {
         if let Ok(index) = self.position {
             change(&mut self.entries[index].1);

@@ -17,7 +17,7 @@ use super::mailbox::{Letters, Mail, Mailbox};
 use super::seeds::{RESOLVE_EVERY, RESOLVE_EVERY_SETTLED, Resolver, Seed};
 use crate::peers::quiet::Quiet;
 use crate::protocol::control::{
-    Agreed, ConnId, ControlEffect, ControlInput, Level, OrderId, Refusal,
+    Agreed, ConnId, ControlEffect, ControlInput, Level, AdminCommandId, Refusal,
 };
 use crate::protocol::placement::View;
 use crate::protocol::step::{Change, Conditions, Reach};
@@ -74,7 +74,7 @@ pub trait Outlet: Send + Sync + 'static {
     /// The node has left the ring: it must stop, and has done what it was told to.
     fn decommissioned(&self, reason: String);
     /// An operator's order was carried out, or refused.
-    fn answer(&self, id: OrderId, answer: Result<Agreed, Refusal>);
+    fn answer(&self, id: AdminCommandId, answer: Result<Agreed, Refusal>);
 }
 
 /// What the thread needs to begin.

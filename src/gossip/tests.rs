@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::mailbox::MESSAGES_MAX;
 use super::*;
-use crate::protocol::control::{Agreed, ConnId, ControlEffect, ControlInput, OrderId, Refusal};
+use crate::protocol::control::{Agreed, ConnId, ControlEffect, ControlInput, AdminCommandId, Refusal};
 use crate::protocol::placement::View;
 use crate::protocol::step::{Change, Conditions, Reach, Space};
 use crate::types::{Mono, NodeId, Now};
@@ -78,7 +78,7 @@ impl Outlet for Log {
     fn decommissioned(&self, reason: String) {
         self.stop(reason);
     }
-    fn answer(&self, id: OrderId, answer: Result<Agreed, Refusal>) {
+    fn answer(&self, id: AdminCommandId, answer: Result<Agreed, Refusal>) {
         self.note(format!("answer: {id:?} {answer:?}"));
     }
     fn stop(&self, reason: String) {

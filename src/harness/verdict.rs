@@ -61,7 +61,7 @@ pub enum Finding {
 
 /// A count of everything.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Verdict {
+pub struct WriteVerdict {
     /// Attempts that were answered with OK.
     pub acknowledged: u64,
     /// Of these, those that a later acknowledged write of the same writer superseded.
@@ -146,7 +146,7 @@ pub type Histories = BTreeMap<Vec<u8>, History>;
 /// Judges answers one by one.
 pub struct Checker<'a> {
     histories: &'a Histories,
-    verdict: Verdict,
+    verdict: WriteVerdict,
     unknown_seen: std::collections::BTreeSet<(&'a [u8], usize)>,
 }
 
@@ -154,7 +154,7 @@ impl<'a> Checker<'a> {
     /// A checker that has seen no answer.
     #[must_use]
     pub fn new(histories: &'a Histories) -> Self {
-        let mut verdict = Verdict::default();
+        let mut verdict = WriteVerdict::default();
         for history in histories.values() {
             let last = history.last_acknowledged();
             verdict.keys += u64::from(last.is_some());
@@ -195,13 +195,13 @@ impl<'a> Checker<'a> {
 
     /// The count.
     #[must_use]
-    pub fn finish(mut self) -> Verdict {
+    pub fn finish(mut self) -> WriteVerdict {
         self.verdict.unknown_seen = self.unknown_seen.len() as u64;
         self.verdict
     }
 }
 
-impl Verdict {
+impl WriteVerdict {
     /// Whether every answer was read and none was wrong.
     #[must_use]
     pub fn is_clean(&self) -> bool {

@@ -46,7 +46,7 @@ use crate::proto::{
 };
 use crate::protocol::capacity::DiskUse;
 use crate::protocol::control::{
-    Agreed, Control, FeatureReport, NotReady, Order, PolicyChange, Refusal,
+    Agreed, Control, FeatureReport, NotReady, AdminCommand, PolicyChange, Refusal,
 };
 use crate::protocol::op::{Failure, Op, Outcome};
 use crate::protocol::placement::{Placement, View};
@@ -537,7 +537,7 @@ impl Administration for NodeHandle {
         inspect::hints(self.0.store.clone(), limit).await
     }
 
-    async fn order(&self, order: Order) -> Result<Agreed, Refusal> {
+    async fn order(&self, order: AdminCommand) -> Result<Agreed, Refusal> {
         // If the running change waits for a full disk, another may start before it ends.
         if self.view().is_some_and(|view| view.is_changing()) {
             node_reports::refresh(self, &self.0.node).await;

@@ -56,7 +56,7 @@ pub(crate) enum Slot {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Entry {
+pub(crate) struct ChangeLogEntry {
     pub(crate) partition: Partition,
     pub(crate) sequence: u64,
     /// Zero, unless the commit builds on an unreported commit of its key. That is then one of this
@@ -94,7 +94,7 @@ impl Stream {
     }
 
     /// The change that stores an entry. Its bytes are split off `buffer`.
-    pub(crate) fn append(self, entry: &Entry, buffer: &mut BytesMut) -> Change {
+    pub(crate) fn append(self, entry: &ChangeLogEntry, buffer: &mut BytesMut) -> Change {
         let bytes = OVERHEAD_BYTES + entry.key.bytes().len();
         if buffer.capacity() < bytes {
             buffer.reserve(BUFFER_BYTES);
@@ -135,7 +135,7 @@ impl Stream {
     }
 }
 
-impl Entry {
+impl ChangeLogEntry {
     /// Decodes a value of the log, whose key names the sequence number `last`.
     pub(crate) fn decode_all(mut value: Bytes, last: u64) -> Result<Vec<Self>, DecodeError> {
         let mut entries = Vec::new();
@@ -194,9 +194,9 @@ mod tests {
 
     const STREAM: Stream = Stream { generation: 7, workers: 2, worker: 1 };
 
-    fn entry(sequence: u64) -> Entry {
+    fn entry(sequence: u64) -> ChangeLogEntry {
         let key = Key::new("k").unwrap();
-        Entry { partition: Partition(3), sequence, unreported: 1, key, delta: 5 }
+        ChangeLogEntry { partition: Partition(3), sequence, unreported: 1, key, delta: 5 }
     }
 
     fn append(stream: Stream, sequence: u64) -> Change {
@@ -228,12 +228,12 @@ mod tests {
             (&append(STREAM, 2).key, &[append(other, 9)][..])
         );
         let value = changes[0].value.clone().unwrap();
-        assert_eq!(Entry::decode_all(value.clone(), 2), Ok(vec![entry(1), entry(2)]));
+        assert_eq!(ChangeLogEntry::decode_all(value.clone(), 2), Ok(vec![entry(1), entry(2)]));
         for at in 0..value.len() {
             let mut flipped = value.to_vec();
             flipped[at] ^= 1;
-            assert!(Entry::decode_all(flipped.into(), 2).is_err(), "byte {at} was flipped");
-            assert!(Entry::decode_all(value.slice(..at), 2).is_err(), "it ends at byte {at}");
+            assert!(ChangeLogEntry::decode_all(flipped.into(), 2).is_err(), "byte {at} was flipped");
+            assert!(ChangeLogEntry::decode_all(value.slice(..at), 2).is_err(), "it ends at byte {at}");
         }
     }
 }

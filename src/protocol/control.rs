@@ -57,7 +57,7 @@ use super::codec::DecodeError;
 use crate::types::{Boot, NodeName, Wall};
 
 pub use self::absences::Departure;
-pub use self::command::{Agreed, Order, Refusal};
+pub use self::command::{Agreed, AdminCommand, Refusal};
 pub(crate) use self::connections::discovery::{SeedKind, Site};
 pub use self::dispatch::Control;
 pub use self::env::Traffic;
@@ -69,7 +69,7 @@ pub use self::healing::policy::{PolicyChange, PolicyRefused};
 pub use self::healing::status::{Activity, HealingState};
 pub(crate) use self::healing::status::{HealingStatus, explain as explain_guard};
 pub use self::interface::{
-    ConnId, ControlConfig, ControlEffect, ControlError, ControlInput, Identity, Level, OrderId,
+    ConnId, ControlConfig, ControlEffect, ControlError, ControlInput, Identity, Level, AdminCommandId,
 };
 pub(crate) use self::membership::joins::SPARE_VERSIONS;
 pub(crate) use self::membership::report::MembershipReport;

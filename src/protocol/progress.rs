@@ -14,7 +14,7 @@ use super::message::PlacementTag;
 /// A node has come as far as the last of its workers: see [`Progresses`]. It makes that durable
 /// before it tells anyone.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Progress {
+pub struct RingProgress {
     /// No running write, strict read, repair or replay of hints ignores this version, nor does this node
     /// still drop what it gives it.
     pub acked: PlacementTag,
@@ -44,7 +44,7 @@ pub struct Waiting {
 /// What the workers of a node have told of their progress, and what it comes to.
 #[derive(Clone, Debug)]
 pub struct Progresses {
-    told: Vec<Option<Progress>>,
+    told: Vec<Option<RingProgress>>,
 }
 
 impl Progresses {
@@ -56,20 +56,20 @@ impl Progresses {
 
     /// What the workers have told last.
     #[must_use]
-    pub fn last(&self) -> &[Option<Progress>] {
+    pub fn last(&self) -> &[Option<RingProgress>] {
         &self.told
     }
 
     /// Worker `index` has told this: what the node has come to. None while some worker has told
     /// nothing, or while workers speak of rivals: not all have taken in the same view.
-    pub fn told(&mut self, index: usize, progress: Progress) -> Option<Progress> {
+    pub fn told(&mut self, index: usize, progress: RingProgress) -> Option<RingProgress> {
         self.told[index] = Some(progress);
         let mut all = self.told.iter().copied();
         all.next()?.and_then(|first| all.try_fold(first, |sum, next| sum.with(&next?)))
     }
 }
 
-impl Progress {
+impl RingProgress {
     /// The lesser of two workers' progress, and the sum of what they wait for; none if they speak of
     /// rivals.
     fn with(&self, other: &Self) -> Option<Self> {
@@ -97,10 +97,10 @@ impl Progress {
 mod tests {
     use super::*;
 
-    fn at(number: u32, hash: u64) -> Progress {
+    fn at(number: u32, hash: u64) -> RingProgress {
         let tag = PlacementTag { number, hash };
         let waiting = Waiting { ops: 1, ..Waiting::default() };
-        Progress { acked: tag, synced: tag, reads_ended: tag, waiting }
+        RingProgress { acked: tag, synced: tag, reads_ended: tag, waiting }
     }
 
     #[test]

@@ -80,7 +80,7 @@ pub struct Stay {
 
 /// What is to be done about a message of a round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum RoundVerdict {
     /// What it asks for.
     Go,
     /// Nothing: it is done.
@@ -163,38 +163,38 @@ impl Cut {
 impl Rounds {
     /// Whether to open a round, of which its driver says that `closed` is the last that was closed.
     #[must_use]
-    pub fn judge_open(&self, number: RoundNumber, closed: RoundNumber, id: CutId) -> Verdict {
+    pub fn judge_open(&self, number: RoundNumber, closed: RoundNumber, id: CutId) -> RoundVerdict {
         if let Some(verdict) = self.judge_news(closed) {
             verdict
         } else if number > self.number {
-            Verdict::Go
+            RoundVerdict::Go
         } else if number == self.number && id == self.id {
-            Verdict::Done
+            RoundVerdict::Done
         } else {
-            Verdict::Behind
+            RoundVerdict::Behind
         }
     }
 
     /// Whether to look for what is older than a round, and to say that there is nothing.
     #[must_use]
-    pub fn judge_drain(&self, number: RoundNumber, id: CutId) -> Verdict {
+    pub fn judge_drain(&self, number: RoundNumber, id: CutId) -> RoundVerdict {
         if number != self.number || id != self.id {
-            Verdict::Behind
+            RoundVerdict::Behind
         } else if self.drained >= number {
-            Verdict::Done
+            RoundVerdict::Done
         } else {
-            Verdict::Go
+            RoundVerdict::Go
         }
     }
 
     /// Whether to close a round that all members have drained.
     #[must_use]
-    pub fn judge_close(&self, number: RoundNumber, id: CutId) -> Verdict {
+    pub fn judge_close(&self, number: RoundNumber, id: CutId) -> RoundVerdict {
         match self.judge_news(number) {
-            Some(Verdict::CloseFirst) if id != self.id => Verdict::Late,
-            Some(Verdict::CloseFirst) => Verdict::Go,
+            Some(RoundVerdict::CloseFirst) if id != self.id => RoundVerdict::Late,
+            Some(RoundVerdict::CloseFirst) => RoundVerdict::Go,
             Some(verdict) => verdict,
-            None => Verdict::Done,
+            None => RoundVerdict::Done,
         }
     }
 
@@ -203,14 +203,14 @@ impl Rounds {
     /// A round closes only when every member has opened and drained it. Whoever has not is not the
     /// copy that the members spoke for.
     #[must_use]
-    pub fn judge_news(&self, closed: RoundNumber) -> Option<Verdict> {
+    pub fn judge_news(&self, closed: RoundNumber) -> Option<RoundVerdict> {
         let is_unconfirmed = closed > self.number
             || (closed == self.number && self.drained < closed)
             || (self.never_opened() && closed > self.closed);
         if is_unconfirmed {
-            Some(Verdict::Late)
+            Some(RoundVerdict::Late)
         } else if closed == self.number && self.closed < closed {
-            Some(Verdict::CloseFirst)
+            Some(RoundVerdict::CloseFirst)
         } else {
             None
         }
@@ -486,20 +486,20 @@ mod tests {
     fn a_round_that_was_closed_without_this_copy_makes_it_late() {
         let (id, n) = (CutId(1), RoundNumber);
         let fresh = Rounds::default();
-        assert_eq!(fresh.judge_open(n(1), n(0), id), Verdict::Go);
-        assert_eq!(fresh.judge_open(n(2), n(1), id), Verdict::Late);
-        assert_eq!(fresh.judge_close(n(1), id), Verdict::Late);
+        assert_eq!(fresh.judge_open(n(1), n(0), id), RoundVerdict::Go);
+        assert_eq!(fresh.judge_open(n(2), n(1), id), RoundVerdict::Late);
+        assert_eq!(fresh.judge_close(n(1), id), RoundVerdict::Late);
         let opened = fresh.after_opening(n(1), id, None);
-        assert_eq!(opened.judge_open(n(1), n(0), id), Verdict::Done);
-        assert_eq!(opened.judge_open(n(1), n(0), CutId(2)), Verdict::Behind);
-        assert_eq!(opened.judge_close(n(1), id), Verdict::Late, "it has not drained");
+        assert_eq!(opened.judge_open(n(1), n(0), id), RoundVerdict::Done);
+        assert_eq!(opened.judge_open(n(1), n(0), CutId(2)), RoundVerdict::Behind);
+        assert_eq!(opened.judge_close(n(1), id), RoundVerdict::Late, "it has not drained");
         let drained = opened.after_draining();
-        assert_eq!(drained.judge_close(n(1), CutId(2)), Verdict::Late);
-        assert_eq!(drained.judge_close(n(1), id), Verdict::Go);
-        assert_eq!(drained.judge_open(n(2), n(1), id), Verdict::CloseFirst);
-        assert_eq!(drained.judge_open(n(2), n(0), id), Verdict::Go, "an abandoned round");
-        assert_eq!(drained.after_closing().judge_open(n(2), n(1), id), Verdict::Go);
-        assert_eq!(drained.after_closing().judge_close(n(1), id), Verdict::Done);
+        assert_eq!(drained.judge_close(n(1), CutId(2)), RoundVerdict::Late);
+        assert_eq!(drained.judge_close(n(1), id), RoundVerdict::Go);
+        assert_eq!(drained.judge_open(n(2), n(1), id), RoundVerdict::CloseFirst);
+        assert_eq!(drained.judge_open(n(2), n(0), id), RoundVerdict::Go, "an abandoned round");
+        assert_eq!(drained.after_closing().judge_open(n(2), n(1), id), RoundVerdict::Go);
+        assert_eq!(drained.after_closing().judge_close(n(1), id), RoundVerdict::Done);
     }
 
     #[test]

@@ -8,7 +8,7 @@ use super::interpreter::INTERPRETER;
 use super::program::{self, Block, Limits};
 use super::reply::Protocol;
 use super::table::{Command, Run};
-use crate::protocol::register::{Effort, Kind, Output, State, Step, Time};
+use crate::protocol::register::{Effort, Kind, Output, RegisterState, Step, Time};
 use crate::types::Wall;
 
 const LIMITS: Limits = Limits { value_bytes: 1 << 10, script_time: Duration::from_secs(1) };
@@ -51,7 +51,7 @@ pub(crate) fn command_seeds() -> Vec<Vec<u8>> {
 
 /// Runs commands that are separated by semicolons. Scripts are left out, since they may not end.
 pub(crate) fn commands(input: Bytes) -> bool {
-    let mut state = State::default();
+    let mut state = RegisterState::default();
     Vec::from(input).split(|byte| *byte == b';').map(words).all(|args| {
         let is_pure =
             Command::of(&args).is_ok_and(|it| matches!(it.run, Run::Pure(_) | Run::Keys(_)));
@@ -67,13 +67,13 @@ pub(crate) fn json(input: Bytes) -> bool {
     #[cfg(test)]
     super::script::TEST_WAIT.set(Some(Duration::from_secs(60)));
     let args = vec!["EVAL".into(), ROUND_TRIP.into(), "0".into(), input];
-    let Some(reply) = run(&mut State::default(), args) else { return false };
+    let Some(reply) = run(&mut RegisterState::default(), args) else { return false };
     assert!(reply.starts_with(b":"), "{reply:?}");
     reply == ":1\r\n"
 }
 
 /// Asserts that a command stores only valid values, and none if it fails. `None` if it is refused.
-fn run(state: &mut State, args: Vec<Bytes>) -> Option<Bytes> {
+fn run(state: &mut RegisterState, args: Vec<Bytes>) -> Option<Bytes> {
     let (protocol, channels) = (Protocol::Resp2, Some(Vec::new()));
     let block = Block::Commands { protocol, watched: Vec::new(), commands: vec![args], channels };
     let code = program::encode_plain(LIMITS, &[block]);
@@ -106,7 +106,7 @@ mod tests {
 
     #[test]
     fn a_sorted_set_replies_as_in_valkey() {
-        let mut state = State::default();
+        let mut state = RegisterState::default();
         for (line, expected) in examples() {
             let reply = run(&mut state, words(line.as_bytes())).unwrap();
             assert_eq!(

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::commands::{Entry, Keyspace};
+use super::commands::{KeyEntry, Keyspace};
 use super::program::{self, Block, Decoder, Limits, Messages, Publishes, Replies};
 use super::reply::{Error, ErrorKind, Protocol, Reply};
 use super::script::{self, Allowance, Permissions};
@@ -15,7 +15,7 @@ use super::table::{Command, Run};
 use crate::protocol::broadcast::publish::Content;
 use crate::protocol::codec::DecodeError;
 use crate::protocol::register::{
-    Effort, Extras, Interpreter, Output, RegisterKey, State, Step, Time,
+    Effort, Extras, Interpreter, Output, RegisterKey, RegisterState, Step, Time,
 };
 
 /// No further block starts once a program has replied or copied this much.
@@ -37,7 +37,7 @@ pub(crate) const INTERPRETER: Interpreter = Interpreter {
 struct Machine<'a> {
     keyspace: Keyspace,
     /// Those of the keys before the program.
-    states: &'a [State],
+    states: &'a [RegisterState],
     limits: Limits,
     script_time_used: Duration,
     /// `None` once a script has needed more. The program then has no result.
@@ -48,21 +48,21 @@ struct Machine<'a> {
 
 fn on_key(
     code: &Bytes,
-    state: &State,
+    state: &RegisterState,
     time: Time,
     effort: Effort,
 ) -> Result<Option<Output>, DecodeError> {
     let code = Decoder::new(code.clone())?;
-    let keyspace = Keyspace::of_one(Entry::new(state.value.clone(), time, code.limits.value_bytes));
+    let keyspace = Keyspace::of_one(KeyEntry::new(state.value.clone(), time, code.limits.value_bytes));
     let machine = Machine::new(keyspace, std::slice::from_ref(state), code.limits, effort);
     machine
-        .run(code, |keyspace| keyspace.into_entries().next().map_or(Step::Keep, Entry::into_step))
+        .run(code, |keyspace| keyspace.into_entries().next().map_or(Step::Keep, KeyEntry::into_step))
 }
 
 fn on_keys(
     code: &Bytes,
     keys: &[RegisterKey],
-    states: &[State],
+    states: &[RegisterState],
     time: Time,
     effort: Effort,
 ) -> Result<Option<Output<Vec<Step>>>, DecodeError> {
@@ -71,15 +71,15 @@ fn on_keys(
     if keys.windows(2).any(|pair| pair[0].database() != pair[1].database()) {
         return Err(DecodeError::Malformed("databases"));
     }
-    let entry = |state: &State| Entry::new(state.value.clone(), time, code.limits.value_bytes);
+    let entry = |state: &RegisterState| KeyEntry::new(state.value.clone(), time, code.limits.value_bytes);
     let named = keys.iter().map(RegisterKey::name).zip(states.iter().map(entry));
     let keyspace = Keyspace::of_named(named).ok_or(DecodeError::Malformed("keys"))?;
     let machine = Machine::new(keyspace, states, code.limits, effort);
-    machine.run(code, |keyspace| keyspace.into_entries().map(Entry::into_step).collect())
+    machine.run(code, |keyspace| keyspace.into_entries().map(KeyEntry::into_step).collect())
 }
 
 impl<'a> Machine<'a> {
-    fn new(keyspace: Keyspace, states: &'a [State], limits: Limits, effort: Effort) -> Self {
+    fn new(keyspace: Keyspace, states: &'a [RegisterState], limits: Limits, effort: Effort) -> Self {
         let script_time_used = Duration::ZERO;
         Self { keyspace, states, limits, script_time_used, effort: Some(effort), work: 0 }
     }
@@ -263,7 +263,7 @@ pub(crate) fn check_stored(kind: u8, bytes: Bytes) -> bool {
 
     let is_canonical = Kind::from_number(kind).is_none_or(|it| it.decode(bytes.clone()).is_ok());
     let value = Some(Value { kind, bytes, expiry: None, margin_ms: 0 });
-    let mut entry = Entry::new(value.clone(), Time { earliest: Wall(0), latest: Wall(0) }, 0);
+    let mut entry = KeyEntry::new(value.clone(), Time { earliest: Wall(0), latest: Wall(0) }, 0);
     let is_valid = entry.decode().is_ok() && is_canonical;
     assert_eq!(entry.stored(), value);
     is_valid

@@ -11,7 +11,7 @@ const NOW: u64 = 1_800_000_000_000;
 
 /// One key, on which each call is one program.
 struct Key {
-    state: State,
+    state: RegisterState,
     limits: Limits,
 }
 
@@ -19,7 +19,7 @@ impl Key {
     fn new() -> Self {
         TEST_WAIT.set(Some(Duration::from_secs(60)));
         let limits = Limits { value_bytes: 1 << 20, script_time: Duration::from_millis(20) };
-        Self { state: State::default(), limits }
+        Self { state: RegisterState::default(), limits }
     }
 
     fn run(&mut self, blocks: &[Block]) -> Vec<Replies> {
@@ -33,7 +33,7 @@ impl Key {
             (INTERPRETER.on_key)(&code, &self.state, time, Effort::Full).unwrap();
         if let Step::Store(value) | Step::StoreUntil(value) = step {
             let stamp = Stamp(self.state.stamp.0 + 1);
-            self.state = State { stamp, changed: stamp, value };
+            self.state = RegisterState { stamp, changed: stamp, value };
         }
         decode_output(output).unwrap()
     }
@@ -54,7 +54,7 @@ impl Key {
     /// What a script costs on an empty key. Unlike elapsed time, it does not depend on other processes.
     fn cpu_time(&self, source: &str) -> Duration {
         let (time, limits) = (Time { earliest: Wall(NOW), latest: Wall(NOW) }, self.limits);
-        let mut keyspace = Keyspace::of_one(Entry::new(None, time, limits.value_bytes));
+        let mut keyspace = Keyspace::of_one(KeyEntry::new(None, time, limits.value_bytes));
         let args = ["EVAL", source, "1", "k"].map(|it| Bytes::from(it.to_owned())).into();
         let (time, room) = (limits.script_time, limits.message_bytes());
         let permissions = Permissions { channels: Vec::new(), needs_order: false };

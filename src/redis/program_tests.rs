@@ -1,7 +1,7 @@
 //! The bytes that 0.1.5 sends and expects.
 
 use super::*;
-use crate::protocol::register::{Effort, State, Time};
+use crate::protocol::register::{Effort, RegisterState, Time};
 use crate::redis::INTERPRETER;
 use crate::redis::script::TEST_WAIT;
 
@@ -23,7 +23,7 @@ fn output(blocks: &[Block]) -> Bytes {
 fn run(code: &Bytes) -> Bytes {
     TEST_WAIT.set(Some(LIMITS.script_time));
     let time = Time { earliest: Wall(1), latest: Wall(1) };
-    (INTERPRETER.on_key)(code, &State::default(), time, Effort::Full).unwrap().bytes
+    (INTERPRETER.on_key)(code, &RegisterState::default(), time, Effort::Full).unwrap().bytes
 }
 
 #[test]

@@ -13,7 +13,7 @@ use super::commands::lists::End::{Left, Right};
 use super::commands::sorted_sets::By::{Lex, Rank, Score};
 use super::commands::sorted_sets::Order::{Ascending, Descending};
 use super::commands::{
-    self, Entry, Keyspace, bits, hashes, keys, lists, select, sets, sorted_sets, strings,
+    self, KeyEntry, Keyspace, bits, hashes, keys, lists, select, sets, sorted_sets, strings,
 };
 use super::reply::{Error, OK, Outcome, Reply, integer};
 use super::unsupported::unknown_command;
@@ -69,7 +69,7 @@ pub(super) enum Access {
 #[derive(Clone, Copy)]
 pub(super) enum Run {
     /// On the proposer of its only key, or in place if it has none.
-    Pure(fn(&mut Entry, &[Bytes]) -> Outcome),
+    Pure(fn(&mut KeyEntry, &[Bytes]) -> Outcome),
     /// On the proposer of its keys, which must all belong to its program.
     Keys(fn(&mut Keyspace, &[Bytes]) -> Outcome),
     /// Like `Keys`, but never from within a script.

@@ -14,7 +14,7 @@ const LIMITS: Limits = Limits { value_bytes: 8, script_time: Duration::from_secs
 /// The keys `a`, `b` and `c`, on which each call is one program.
 #[derive(Default)]
 struct Keys {
-    states: [State; 3],
+    states: [RegisterState; 3],
     version: u64,
 }
 
@@ -35,7 +35,7 @@ impl Keys {
         let stamp = Stamp(self.version);
         for (state, step) in self.states.iter_mut().zip(output.step) {
             if let Step::Store(value) | Step::StoreUntil(value) = step {
-                *state = State { stamp, changed: stamp, value };
+                *state = RegisterState { stamp, changed: stamp, value };
             }
         }
         program::decode_output(output.bytes).unwrap()
@@ -174,7 +174,7 @@ fn a_program_on_one_key_refuses_a_command_on_two() {
     TEST_WAIT.set(Some(LIMITS.script_time));
     let runs = |commands| {
         let code = program::encode_plain(LIMITS, &[block(&[], commands)]);
-        let output = (INTERPRETER.on_key)(&code, &State::default(), TIME, Effort::Full).unwrap();
+        let output = (INTERPRETER.on_key)(&code, &RegisterState::default(), TIME, Effort::Full).unwrap();
         program::decode_output(output.bytes).unwrap()[0].is_ok()
     };
     assert!(runs("MSETNX a 1 a 2; RENAME a a; EVAL return 2 a a"));

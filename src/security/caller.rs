@@ -12,7 +12,7 @@ use crate::sync::lock;
 #[derive(Debug, Default)]
 pub(crate) struct Caller {
     chain: Vec<CertificateDer<'static>>,
-    verdict: Mutex<Option<Verdict>>,
+    verdict: Mutex<Option<ChainVerdict>>,
 }
 
 /// Why a request has no user. The text is for the caller.
@@ -36,7 +36,7 @@ type Outcome = Result<Arc<Principal>, AuthError>;
 
 /// Verifying a chain costs more than serving a request, so the outcome is kept.
 #[derive(Debug)]
-struct Verdict {
+struct ChainVerdict {
     generation: u64,
     /// The last second in which it holds.
     until: u64,
@@ -79,7 +79,7 @@ impl Caller {
 
     pub(super) fn by_certificate(&self, snapshot: &Snapshot, now: UnixTime) -> Outcome {
         let mut verdict = lock(&self.verdict);
-        if let Some(Verdict { generation, until, outcome }) = &*verdict
+        if let Some(ChainVerdict { generation, until, outcome }) = &*verdict
             && *generation == snapshot.generation
             && now.as_secs() <= *until
         {
@@ -98,7 +98,7 @@ impl Caller {
             Err(error) => (now.as_secs(), Err(AuthError::Certificate(error.to_string()))),
         };
         *verdict =
-            Some(Verdict { generation: snapshot.generation, until, outcome: outcome.clone() });
+            Some(ChainVerdict { generation: snapshot.generation, until, outcome: outcome.clone() });
         outcome
     }
 }

@@ -60,12 +60,12 @@ pub(crate) struct TlsPeer {
 pub(crate) struct Sessions {
     security: Security,
     /// Oldest first.
-    entries: Mutex<Vec<Entry>>,
+    entries: Mutex<Vec<SessionEntry>>,
     rejected: [(AtomicU64, Quiet); Rejected::ALL.len()],
 }
 
 #[derive(Debug)]
-struct Entry {
+struct SessionEntry {
     session: Arc<Session>,
     sent: u64,
     received: Window,
@@ -115,8 +115,8 @@ impl Sessions {
     /// Adds the session of a stream that was just accepted.
     pub(crate) fn add(&self, session: Session) {
         let mut entries = lock(&self.entries);
-        let is_closed = |entry: &Entry| entry.session.closing.is_cancelled();
-        let is_former = |entry: &Entry| entry.session.peer == session.peer && is_closed(entry);
+        let is_closed = |entry: &SessionEntry| entry.session.closing.is_cancelled();
+        let is_former = |entry: &SessionEntry| entry.session.peer == session.peer && is_closed(entry);
         let former = entries.iter().filter(|entry| is_former(entry)).count();
         let mut excess = former.saturating_sub(CLOSED_MAX);
         entries.retain(|entry| {
@@ -128,7 +128,7 @@ impl Sessions {
             let oldest = entries.iter().position(is_closed).unwrap_or(0);
             entries.remove(oldest);
         }
-        entries.push(Entry { session: Arc::new(session), sent: 0, received: Window::default() });
+        entries.push(SessionEntry { session: Arc::new(session), sent: 0, received: Window::default() });
     }
 
     /// Ends the sessions, and closes the streams, of peers whose certificates are no longer valid.

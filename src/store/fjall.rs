@@ -44,7 +44,7 @@ use super::flush_note::FlushNotes;
 use super::folder::sync_folder_of;
 use super::layout::{KEYSPACES, index};
 use super::paths::KEYSPACES_DIRECTORY;
-use super::range::{self, Bounds, Entry, Live};
+use super::range::{self, Bounds, RangeEntry, Live};
 use super::reclaim::Reclaimer;
 use super::tables::is_system_error;
 use super::trees::{ABSENT, Trees};
@@ -203,7 +203,7 @@ impl FjallStore {
         let begin = || gaps[index(space)].begin_read(&bounds, visible);
         let page = if let Some((view, reading)) = views.covering(index(space), begin) {
             Live::new(view.sources(), bounds, direction, reading)
-                .and_then(|live| Page::fill_lazily(live, Entry::bytes, Entry::load, limits))
+                .and_then(|live| Page::fill_lazily(live, RangeEntry::bytes, RangeEntry::load, limits))
                 .map_err(EngineError::from)
         } else {
             let snapshot = database.snapshot();

@@ -24,7 +24,7 @@ use super::loss::Loss;
 use super::mark::{Mark, MarkError};
 use super::point::{BatchPoint, COMMIT_KEY, CommitPoint, Secret};
 use super::quarantine::quarantine;
-use super::verify::{Verdict, find_unreadable_table, verify};
+use super::verify::{EngineVerdict, find_unreadable_table, verify};
 use crate::protocol::control::META_PREFIX;
 use crate::protocol::worker::TREE_PREFIX;
 use crate::types::{CommitNumber, NodeId, NodeName};
@@ -53,7 +53,7 @@ pub enum OpenError {
     Folder(#[from] FolderError),
     /// Acknowledged writes are missing.
     #[error(transparent)]
-    Amnesia(#[from] Amnesia),
+    Amnesia(#[from] LostWrites),
     /// The mark cannot be read or written.
     #[error(transparent)]
     Mark(MarkError),
@@ -89,7 +89,7 @@ pub enum OpenError {
     "{folder}: {loss}. Writes that this node had acknowledged are missing from its disk; keep the \
      directory unless other replicas hold the data"
 )]
-pub struct Amnesia {
+pub struct LostWrites {
     /// The data folder.
     pub folder: PathBuf,
     /// What shows it.
@@ -127,7 +127,7 @@ pub(crate) fn open_anew(
 ) -> Result<(Opened, Option<Loss>), OpenError> {
     let loss = match open_folder(DataFolder::open(path, name)?, options, resources) {
         Ok(opened) => return Ok((opened, None)),
-        Err(OpenError::Amnesia(Amnesia { loss, .. })) => loss,
+        Err(OpenError::Amnesia(LostWrites { loss, .. })) => loss,
         Err(error) => return Err(error),
     };
     let mut folder = DataFolder::open(path, name)?;
@@ -143,7 +143,7 @@ pub(crate) fn open_anew(
         | Loss::DamagedTable(_)
         | Loss::DamagedManifest { .. } => true,
         // Nobody has looked further.
-        Loss::DamagedMark(_) => matches!(verify_engine(&folder, true)?, Verdict::Lost(_)),
+        Loss::DamagedMark(_) => matches!(verify_engine(&folder, true)?, EngineVerdict::Lost(_)),
         Loss::Short { .. } | Loss::NoMark { .. } | Loss::NoNumber | Loss::DamagedNumber(_) => false,
     };
     // A start that was killed in the midst of this has set it aside already.
@@ -229,7 +229,7 @@ fn open_folder(
     options: &StoreOptions,
     resources: Resources,
 ) -> Result<Opened, OpenError> {
-    let amnesia = |loss| OpenError::Amnesia(Amnesia { folder: folder.path().into(), loss });
+    let amnesia = |loss| OpenError::Amnesia(LostWrites { folder: folder.path().into(), loss });
     let mark = match Mark::open(&folder.mark()) {
         Ok(mark) => mark,
         Err(damaged @ MarkError::Damaged { .. }) => {
@@ -248,9 +248,9 @@ fn open_folder(
         return Err(amnesia(Loss::Short { recovered: CommitNumber(0), marked }));
     }
     let is_unproven = match verify_engine(&folder, was_open)? {
-        Verdict::Lost(loss) => return Err(amnesia(loss)),
-        Verdict::Unproven => true,
-        Verdict::Sound => false,
+        EngineVerdict::Lost(loss) => return Err(amnesia(loss)),
+        EngineVerdict::Unproven => true,
+        EngineVerdict::Sound => false,
     };
     let failed = |source| OpenError::Engine { folder: engine.clone(), source };
     let store = match FjallStore::open_with(&engine, options, resources) {
@@ -286,7 +286,7 @@ fn open_folder(
     Ok(Opened { folder, store: Arc::new(store), recovered, mark })
 }
 
-fn verify_engine(folder: &DataFolder, was_open: bool) -> Result<Verdict, OpenError> {
+fn verify_engine(folder: &DataFolder, was_open: bool) -> Result<EngineVerdict, OpenError> {
     verify(&folder.engine(), folder.secret(), was_open).map_err(OpenError::Journal)
 }
 

@@ -17,7 +17,7 @@ const VERSION_BYTES: &[u8] = b"FJL\x03";
 const LOCK: &str = "lock";
 
 /// What the files of an engine show.
-pub(super) enum Verdict {
+pub(super) enum EngineVerdict {
     Sound,
     /// Nothing shows a loss, but older records may be missing: see [`Findings::is_unproven`].
     Unproven,
@@ -30,22 +30,22 @@ pub(super) fn verify(
     engine: &Path,
     secret: Secret,
     was_open: bool,
-) -> Result<Verdict, JournalError> {
+) -> Result<EngineVerdict, JournalError> {
     if let Some(loss) = manifest::check(engine, was_open)? {
-        return Ok(Verdict::Lost(loss));
+        return Ok(EngineVerdict::Lost(loss));
     }
     let findings = match examine(engine, secret, was_open) {
         Ok(Ok(findings)) => findings,
-        Ok(Err(loss)) => return Ok(Verdict::Lost(loss)),
+        Ok(Err(loss)) => return Ok(EngineVerdict::Lost(loss)),
         Err(Unreadable::Journal(error)) => return Err(error),
-        Err(Unreadable::Table(error)) => return damage(error).map(Verdict::Lost),
+        Err(Unreadable::Table(error)) => return damage(error).map(EngineVerdict::Lost),
     };
     findings.left_over.iter().try_for_each(journal::Journal::delete_left_over)?;
     findings.scan.cut_torn_tails(engine)?;
     if was_open {
         restore_lock(engine)?;
     }
-    Ok(if findings.is_unproven { Verdict::Unproven } else { Verdict::Sound })
+    Ok(if findings.is_unproven { EngineVerdict::Unproven } else { EngineVerdict::Sound })
 }
 
 fn examine(

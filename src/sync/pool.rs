@@ -29,12 +29,12 @@ struct Shared {
     nice: i32,
     queued_max: usize,
     threads_max: usize,
-    state: Mutex<State>,
+    state: Mutex<PoolState>,
     work: Condvar,
 }
 
 #[derive(Default)]
-struct State {
+struct PoolState {
     jobs: VecDeque<Job>,
     /// Jobs that were ever queued.
     total: u64,
@@ -102,7 +102,7 @@ impl Drop for ThreadPool {
 }
 
 impl Shared {
-    fn wake(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
+    fn wake(self: &Arc<Self>, mut state: MutexGuard<'_, PoolState>) {
         let is_saturated = state.idle == 0 && state.threads == self.threads_max;
         if state.jobs.is_empty() || state.is_waking || is_saturated {
             return;

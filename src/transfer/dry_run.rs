@@ -9,7 +9,7 @@ use super::source::{Remarks, Source};
 use super::syntax::ndjson::Line;
 use crate::item::printable;
 use crate::protocol::register::{Kind, RegisterKey};
-use crate::term::{self, Progress};
+use crate::term::{self, ProgressMeter};
 use crate::types::Key;
 
 /// Records that are shown, and failures that are named. All are counted.
@@ -55,7 +55,7 @@ impl Report {
     /// Reads all of `input`, however many records fail.
     pub fn of(mut input: impl Source, value_bytes_max: usize) -> Self {
         let mut report = Self::default();
-        let progress = Progress::start("check", input.total(), "records");
+        let progress = ProgressMeter::start("check", input.total(), "records");
         let now_ms = term::now_ms();
         loop {
             match input.next() {

@@ -12,7 +12,7 @@ use super::format;
 use super::sink::{Form, Sink, Summary};
 use crate::client::{Error as CallError, FullPage, FullScan, Overload as _};
 use crate::files::{AtomicFile, DirectorySync, sync_parent};
-use crate::term::{self, Progress};
+use crate::term::{self, ProgressMeter};
 
 /// Walks that fail this often in a row, without a page between, are given up.
 const FAILURES_MAX: u32 = 5;
@@ -118,7 +118,7 @@ pub async fn run(
         written.context("cannot write the records")?;
         if bar {
             let progress =
-                progress.get_or_insert_with(|| Progress::start("export", Some(total.into()), ""));
+                progress.get_or_insert_with(|| ProgressMeter::start("export", Some(total.into()), ""));
             let records = term::count(sink.records(), "record");
             progress.show(done.into(), &format!("partitions, {records}"));
         }

@@ -36,7 +36,7 @@ use super::record::Place;
 use super::source::{Remarks, Source};
 use crate::client::Client;
 use crate::sync::lock;
-use crate::term::Progress;
+use crate::term::ProgressMeter;
 
 /// Batches under way at a time: enough that nodes have one to work at while others travel.
 const BATCHES_MAX: usize = 8;
@@ -107,7 +107,7 @@ pub async fn run(
             .context("cannot start a thread")?
     };
     let verb = if mode == Mode::Verify { "verify" } else { "import" };
-    let (progress, tally) = (Progress::start(verb, total, "records"), &shared.tally);
+    let (progress, tally) = (ProgressMeter::start(verb, total, "records"), &shared.tally);
     let mut every = tokio::time::interval(Duration::from_millis(100));
     let sender = Sender { client, shared: &shared, in_flight: in_flight.max(1).into() };
     let mut sending = std::pin::pin!(sender.run(queue));

@@ -22,7 +22,7 @@ use coterie::proto::kv_client::KvClient;
 use coterie::proto::{ClusterView, CollectRequest, InspectRegisterResponse};
 use coterie::proto::{MemberStatus, NodeReport, StatusResponse};
 use coterie::protocol::control::{
-    Agreed, FeatureReport, Order, PolicyChange, PolicyRefused, Refusal,
+    Agreed, FeatureReport, AdminCommand, PolicyChange, PolicyRefused, Refusal,
 };
 use coterie::protocol::op::{
     Action, Failure, Op, Outcome, ReadOutcome, Reason, Receipt, VisibleSibling,
@@ -112,7 +112,7 @@ pub struct State {
     /// Whether the store cannot be read.
     pub unreadable: bool,
     /// What was ordered, in order.
-    pub ordered: Vec<Order>,
+    pub ordered: Vec<AdminCommand>,
     /// What the next order ends with; none: it is never answered.
     pub order_ends: Option<Result<Agreed, Refusal>>,
     /// Scans of partitions from this one on fail.
@@ -515,7 +515,7 @@ impl Administration for Fake {
         Ok(HintsHeld { targets: vec![held], complete: false })
     }
 
-    async fn order(&self, order: Order) -> Result<Agreed, Refusal> {
+    async fn order(&self, order: AdminCommand) -> Result<Agreed, Refusal> {
         let ends = {
             let mut state = self.state();
             state.ordered.push(order);

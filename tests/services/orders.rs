@@ -5,7 +5,7 @@ use std::time::Duration;
 use coterie::client::{Client, Error, ErrorKind, Options};
 use coterie::proto::{ApplyRequest, PlanRequest, RemoveRequest, RingChange};
 use coterie::proto::{MemberStatus, StatusResponse};
-use coterie::protocol::control::{Agreed, ChangeReport, GaveWay, Order, Refusal, Waits};
+use coterie::protocol::control::{Agreed, ChangeReport, GaveWay, AdminCommand, Refusal, Waits};
 use coterie::protocol::message::PlacementTag;
 use coterie::protocol::placement::PlanRefused;
 use coterie::protocol::progress::Waiting;
@@ -55,7 +55,7 @@ async fn a_plan_is_ordered_on_the_version_that_it_was_made_on() {
     let agreed = client.apply(&server.address, asked.clone()).await.unwrap();
     assert_eq!((agreed.name.as_str(), agreed.tag.as_str()), ("node-0", "2:00000000000000ab"));
     let ordered = node.state().ordered.remove(0);
-    let Order::Apply { expected, change } = ordered else { panic!("{ordered:?}") };
+    let AdminCommand::Apply { expected, change } = ordered else { panic!("{ordered:?}") };
     assert_eq!(format!("{}:{:016x}", expected.number, expected.hash), asked.parent);
     assert_eq!((change.joins[0].name.as_str(), change.joins[0].weight), ("node-4", 2));
 }
@@ -94,7 +94,7 @@ async fn a_removal_has_no_version_yet_and_says_what_it_accepts() {
         RemoveRequest { name: "node-3".to_owned(), force: true, ..RemoveRequest::default() };
     let agreed = client.remove(&server.address, asked).await.unwrap();
     assert_eq!(agreed.tag, "");
-    let want = Order::Remove { name: name("node-3"), force: true, accept_loss: false };
+    let want = AdminCommand::Remove { name: name("node-3"), force: true, accept_loss: false };
     assert_eq!(node.state().ordered, [want]);
     let refused = client.decommission(&server.address, "Not A Name").await.unwrap_err();
     assert_eq!(refused.code(), Code::InvalidArgument);

@@ -3,7 +3,7 @@
 use coterie::protocol::lost::lost_marker;
 use coterie::protocol::quorum::majority;
 use coterie::protocol::register::{
-    Answer, Operation, RegisterKey, State, Status, StepResults, Transaction, TransactionBody,
+    Answer, Operation, RegisterKey, RegisterState, Status, StepResults, Transaction, TransactionBody,
 };
 use coterie::protocol::step::Space;
 
@@ -33,7 +33,7 @@ impl World {
         let place = Place { hint_for: None, partition, key: key.stored().clone() };
         let counts = |&at: &usize| {
             let held = held_at(&nodes[at], &place).unwrap_or_default();
-            State::of(&observer.collected.known_everywhere(&place.key, &held)).stamp.0 >= version
+            RegisterState::of(&observer.collected.known_everywhere(&place.key, &held)).stamp.0 >= version
                 || observer.is_lost(at)
                 || observer.is_gone(at)
                 || observer.was_damaged(at, &place.key)

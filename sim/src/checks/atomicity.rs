@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BinaryHeap};
 
 use coterie::collections::ColdSort as _;
-use coterie::linearizability::{self, Condition, Output, State, Verdict};
+use coterie::linearizability::{self, Condition, Output, KnownRegister, HistoryVerdict};
 
 /// Orders that the search may extend, beyond one for each call, before the history counts as undecided.
 const VISITS_MAX: usize = 10_000;
@@ -49,7 +49,7 @@ pub(super) enum Test {
 }
 
 impl Guard {
-    fn allows(&self, states: &[State]) -> bool {
+    fn allows(&self, states: &[KnownRegister]) -> bool {
         let passes = |(register, test): &(usize, Test)| {
             let state = &states[*register];
             match test {
@@ -79,23 +79,23 @@ struct Order {
 struct Position {
     /// The answered calls that have not taken effect. The one that ends first is last.
     pending: Vec<usize>,
-    states: Vec<State>,
+    states: Vec<KnownRegister>,
 }
 
 /// Judges the calls on so many registers, which did not exist before them.
-pub(super) fn check(calls: &[Call], registers: usize) -> Verdict {
+pub(super) fn check(calls: &[Call], registers: usize) -> HistoryVerdict {
     let (mut pending, open): (Vec<_>, Vec<_>) =
         (0..calls.len()).partition(|&at| calls[at].is_answered);
     pending.cold_sort_by_key(|&at| std::cmp::Reverse(calls[at].end));
     let mut furthest = pending.clone();
-    let position = Position { pending, states: vec![State::unused(); registers] };
+    let position = Position { pending, states: vec![KnownRegister::unused(); registers] };
     let mut queue = BinaryHeap::from([Order { score: 0, position, open }]);
     let mut seen = BTreeMap::<Position, Vec<Vec<usize>>>::new();
     for _ in 0..VISITS_MAX + calls.len() {
         let Some(order) = queue.pop() else {
-            return Verdict::Violated(furthest[furthest.len() - 1]);
+            return HistoryVerdict::Violated(furthest[furthest.len() - 1]);
         };
-        let Some(&due) = order.position.pending.last() else { return Verdict::Linearizable };
+        let Some(&due) = order.position.pending.last() else { return HistoryVerdict::Linearizable };
         if order.position.pending.len() < furthest.len() {
             furthest.clone_from(&order.position.pending);
         }
@@ -111,7 +111,7 @@ pub(super) fn check(calls: &[Call], registers: usize) -> Verdict {
             }
         }
     }
-    Verdict::Undecided
+    HistoryVerdict::Undecided
 }
 
 impl Order {
@@ -160,7 +160,7 @@ impl Position {
 
 impl Call {
     /// The states after it, if it can take effect now with its outputs.
-    fn run(&self, before: &[State]) -> Option<Vec<State>> {
+    fn run(&self, before: &[KnownRegister]) -> Option<Vec<KnownRegister>> {
         if !self.guards.iter().all(|it| it.allows(before)) {
             return None;
         }
@@ -237,8 +237,8 @@ mod tests {
 
     fn passes(calls: &[Call]) -> bool {
         let verdict = check(calls, 3);
-        assert_ne!(verdict, Verdict::Undecided);
-        verdict == Verdict::Linearizable
+        assert_ne!(verdict, HistoryVerdict::Undecided);
+        verdict == HistoryVerdict::Linearizable
     }
 
     #[test]
@@ -269,7 +269,7 @@ mod tests {
     fn a_read_after_the_answer_shows_the_transaction() {
         let history = |at| [set_both(1, 5, 7, true), read(Transaction, at, &[(0, 0), (1, 0)])];
         assert!(passes(&history(5)));
-        assert_eq!(check(&history(6), 2), Verdict::Violated(1));
+        assert_eq!(check(&history(6), 2), HistoryVerdict::Violated(1));
     }
 
     #[test]
@@ -331,6 +331,6 @@ mod tests {
         let add = |bit: u8| (0, Input::Write(Change::Increment(2 << bit), None), None);
         let adds = (0..16).map(|bit| call(Transaction, 1, 2, &[add(bit)]));
         let history: Vec<_> = adds.chain([read(Single, 3, &[(0, 33)])]).collect();
-        assert_eq!(check(&history, 1), Verdict::Undecided);
+        assert_eq!(check(&history, 1), HistoryVerdict::Undecided);
     }
 }

@@ -1,6 +1,6 @@
 //! What nodes report about lagging replicas, and what their disks hold.
 
-use coterie::protocol::register::{State, Status};
+use coterie::protocol::register::{RegisterState, Status};
 use coterie::protocol::worker::{ReplicaLag, Worker};
 
 use crate::model::history::End;
@@ -54,7 +54,7 @@ impl World {
             let place = Place { hint_for: None, partition, key: key.stored().clone() };
             let state = |name| {
                 let held = held_at(&self.nodes[self.names[name]], &place);
-                held.as_ref().map(State::of).unwrap_or_default()
+                held.as_ref().map(RegisterState::of).unwrap_or_default()
             };
             let replicas = self.observer.homes(partition);
             let written = replicas.iter().map(state).find(|it| it.version() == version)?;

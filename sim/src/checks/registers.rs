@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 pub(crate) use super::observed::Guarantees;
 use coterie::collections::{InsertAll as _, SmallMap};
-use coterie::linearizability::{self, Verdict};
+use coterie::linearizability::{self, HistoryVerdict};
 use coterie::protocol::register::RegisterKey;
 
 use super::observed::Observed;
@@ -55,15 +55,15 @@ impl World {
 
 impl Histories {
     /// Counts the verdict on the calls with these numbers, and on the scans.
-    fn add(&mut self, world: &World, verdict: Verdict, numbers: &[usize], scans: &[&GroupScan]) {
+    fn add(&mut self, world: &World, verdict: HistoryVerdict, numbers: &[usize], scans: &[&GroupScan]) {
         self.checked += 1;
         match verdict {
-            Verdict::Linearizable => {}
-            Verdict::Undecided => self.undecided += 1,
-            Verdict::Violated(at) if at >= numbers.len() => {
+            HistoryVerdict::Linearizable => {}
+            HistoryVerdict::Undecided => self.undecided += 1,
+            HistoryVerdict::Violated(at) if at >= numbers.len() => {
                 self.violations.push(format!("no order explains {:?}", scans[at - numbers.len()]));
             }
-            Verdict::Violated(at) => {
+            HistoryVerdict::Violated(at) => {
                 let call = numbers[at];
                 let RegisterCall { request, end, .. } = &world.history.registers[call];
                 self.violations

@@ -1,7 +1,7 @@
 //! Splits the transactions, queries and other calls of one slot into steps on its registers, and judges them.
 
 use coterie::collections::{SmallMap, SmallSet};
-use coterie::linearizability::{self, Change, Condition, Input, Output, Verdict};
+use coterie::linearizability::{self, Change, Condition, Input, Output, HistoryVerdict};
 use coterie::protocol::register::{
     self, Answer, Form, Operation, Query, QueryPage, RangeAction, Ranges, RegisterKey, Status,
     StepResults, Transaction, TransactionBody, TransactionStep, Write,
@@ -25,7 +25,7 @@ struct Splitter<'a> {
 }
 
 /// Judges the calls with these numbers, and the scans. A violation has an index into both, in that order.
-pub(super) fn judge(observed: Observed<'_>, numbers: &[usize], scans: &[&GroupScan]) -> Verdict {
+pub(super) fn judge(observed: Observed<'_>, numbers: &[usize], scans: &[&GroupScan]) -> HistoryVerdict {
     let records = numbers.iter().map(|&number| &observed.world.history.registers[number]);
     let keys: SmallSet<&RegisterKey> = records.clone().flat_map(named_keys).collect();
     let keys: Vec<_> = keys.into_iter().collect();
@@ -43,13 +43,13 @@ pub(super) fn judge(observed: Observed<'_>, numbers: &[usize], scans: &[&GroupSc
                 indexes.push(index);
                 calls.push(call);
             }
-            Err(Malformed) => return Verdict::Violated(index),
+            Err(Malformed) => return HistoryVerdict::Violated(index),
         }
     }
     indexes.extend(numbers.len()..numbers.len() + scans.len());
     calls.extend(scans.iter().map(|scan| split_scan(observed, &keys, scan)));
     match atomicity::check(&calls, keys.len()) {
-        Verdict::Violated(at) => Verdict::Violated(indexes[at]),
+        HistoryVerdict::Violated(at) => HistoryVerdict::Violated(indexes[at]),
         verdict => verdict,
     }
 }

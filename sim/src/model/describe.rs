@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use coterie::item;
 use coterie::protocol::message::{
-    Body, PassAnswer, PeerMessage, ReadAnswer, ScanAnswer, SearchAnswer, SearchAsk, SyncAnswer,
+    Body, ForwardAnswer, PeerMessage, ReadAnswer, ScanAnswer, SearchAnswer, SearchAsk, SyncAnswer,
     SyncAsk, SyncDifference, WriteAnswer, WriteRequest,
 };
 use coterie::protocol::op::{Action, Failure, Op, Outcome, Put};
@@ -175,10 +175,10 @@ fn data_message(partition: Partition, message: &PeerMessage) -> String {
         ),
         PeerMessage::PassReply(call, answer) => {
             let said = match answer {
-                PassAnswer::Ended(end) => outcome(end),
-                PassAnswer::Unchecked(receipt) => format!("unchecked {}", dot(receipt.dot)),
-                PassAnswer::NotBegun => "not started".into(),
-                PassAnswer::NoSession => "no such session".into(),
+                ForwardAnswer::Ended(end) => outcome(end),
+                ForwardAnswer::Unchecked(receipt) => format!("unchecked {}", dot(receipt.dot)),
+                ForwardAnswer::NotBegun => "not started".into(),
+                ForwardAnswer::NoSession => "no such session".into(),
             };
             format!("PassReply {said}, call {}", call.0)
         }

@@ -83,7 +83,7 @@ enum Phase {
 
 /// What the committer wants next.
 #[derive(Debug)]
-pub(crate) enum Progress {
+pub(crate) enum CommitProgress {
     /// Nothing is under way.
     Idle,
     /// Step again after so long.
@@ -284,39 +284,39 @@ impl Disk {
     }
 
     /// Takes the committer one step on.
-    pub(crate) fn step(&mut self, rng: &mut impl Rng) -> Progress {
+    pub(crate) fn step(&mut self, rng: &mut impl Rng) -> CommitProgress {
         let progress = self.advance(rng);
         self.awake = match progress {
-            Progress::Wait(_) => true,
-            Progress::Synced(_) => !self.queue.is_empty(),
-            Progress::Idle | Progress::Failed => false,
+            CommitProgress::Wait(_) => true,
+            CommitProgress::Synced(_) => !self.queue.is_empty(),
+            CommitProgress::Idle | CommitProgress::Failed => false,
         };
         progress
     }
 
-    fn advance(&mut self, rng: &mut impl Rng) -> Progress {
+    fn advance(&mut self, rng: &mut impl Rng) -> CommitProgress {
         match self.phase {
-            Phase::Idle if self.queue.is_empty() => Progress::Idle,
+            Phase::Idle if self.queue.is_empty() => CommitProgress::Idle,
             Phase::Idle => {
                 self.form_group(rng);
                 self.phase = Phase::Writing;
-                Progress::Wait(rng.random_range(5..200))
+                CommitProgress::Wait(rng.random_range(5..200))
             }
             Phase::Writing => {
                 self.phase = Phase::Syncing;
-                Progress::Wait(self.sync_time(rng))
+                CommitProgress::Wait(self.sync_time(rng))
             }
-            Phase::Syncing if self.stalled => Progress::Idle,
+            Phase::Syncing if self.stalled => CommitProgress::Idle,
             Phase::Syncing => {
                 self.phase = Phase::Idle;
                 if rng.random_range(0..10_000) < self.weather.fail_sync {
-                    return Progress::Failed;
+                    return CommitProgress::Failed;
                 }
                 let group = std::mem::take(&mut self.group);
                 for pending in &group {
                     self.apply(pending);
                 }
-                Progress::Synced(group)
+                CommitProgress::Synced(group)
             }
         }
     }
@@ -609,10 +609,10 @@ mod tests {
     fn a_commit_is_invisible_until_it_is_synced() {
         let (mut disk, mut rng) = disk();
         put(&mut disk, 1);
-        assert!(matches!(disk.step(&mut rng), Progress::Wait(_)));
-        assert!(matches!(disk.step(&mut rng), Progress::Wait(_)));
+        assert!(matches!(disk.step(&mut rng), CommitProgress::Wait(_)));
+        assert!(matches!(disk.step(&mut rng), CommitProgress::Wait(_)));
         assert_eq!(disk.read(Space::Records, b"1"), None);
-        assert!(matches!(disk.step(&mut rng), Progress::Synced(group) if group.len() == 1));
+        assert!(matches!(disk.step(&mut rng), CommitProgress::Synced(group) if group.len() == 1));
         assert!(disk.read(Space::Records, b"1").is_some());
         assert_eq!(disk.clock(), Stamp(1));
     }
@@ -650,7 +650,7 @@ mod tests {
         put(&mut disk, 1);
         disk.step(&mut rng);
         disk.step(&mut rng);
-        assert!(matches!(disk.step(&mut rng), Progress::Synced(group) if group[0].refused));
+        assert!(matches!(disk.step(&mut rng), CommitProgress::Synced(group) if group[0].refused));
         assert_eq!(disk.read(Space::Records, b"1"), None);
     }
 

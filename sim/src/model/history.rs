@@ -7,7 +7,7 @@ use coterie::collections::SmallMap;
 use coterie::protocol::op::{Failure, Op, ReadOutcome, Receipt};
 use coterie::protocol::query::Query;
 use coterie::protocol::quorum::Consistency;
-use coterie::protocol::register::{Mark, RegisterKey, RegisterResult, Request, State};
+use coterie::protocol::register::{Mark, RegisterKey, RegisterResult, Request, RegisterState};
 use coterie::protocol::scan::{Agreement, Direction, ScanFilter};
 use coterie::protocol::step::MergedPage;
 use coterie::types::{Key, Partition};
@@ -80,7 +80,7 @@ pub(crate) struct GroupScan {
     pub(crate) prefix: RegisterKey,
     pub(crate) begin: Time,
     pub(crate) end: Time,
-    pub(crate) states: Vec<(RegisterKey, State)>,
+    pub(crate) states: Vec<(RegisterKey, RegisterState)>,
     pub(crate) stage: GroupScanStage,
 }
 

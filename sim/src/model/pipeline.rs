@@ -14,7 +14,7 @@ pub(crate) struct Pipeline {
     /// Whether its only command is sent as a transaction.
     pub(crate) is_transaction: bool,
     pub(crate) window: Window,
-    pub(crate) state: State,
+    pub(crate) state: PipelineState,
 }
 
 #[derive(Debug)]
@@ -44,7 +44,7 @@ pub(crate) enum Outcome {
 }
 
 #[derive(Debug)]
-pub(crate) enum State {
+pub(crate) enum PipelineState {
     Reserving(Candidates, Vec<Option<Reservation>>),
     /// The call of each request of the round, and its commands.
     Running(Vec<(usize, Vec<usize>)>),

@@ -4,7 +4,7 @@
 use bytes::{BufMut as _, Bytes};
 use coterie::protocol::broadcast::publish::Content;
 use coterie::protocol::register::{
-    Effort, Extras, Interpreter, Operation, Output, Program, State, Step, TransactionBody, Value,
+    Effort, Extras, Interpreter, Operation, Output, Program, RegisterState, Step, TransactionBody, Value,
     Write, integer,
 };
 
@@ -30,7 +30,7 @@ pub(crate) const INTERPRETER: Interpreter = Interpreter {
     on_keys: |code, _, states, _, effort| run_on_keys(code, states, effort),
 };
 
-fn run_on_key(code: &Bytes, state: &State, effort: Effort) -> Option<Output> {
+fn run_on_key(code: &Bytes, state: &RegisterState, effort: Effort) -> Option<Output> {
     if let Some(commands) = code.strip_prefix(&[COMMANDS]) {
         return run_commands(commands.as_chunks().0, state, effort);
     }
@@ -44,13 +44,13 @@ fn run_on_key(code: &Bytes, state: &State, effort: Effort) -> Option<Output> {
     Some(Output::new(Step::Store(Some(Value { bytes: bytes.clone(), ..old })), bytes))
 }
 
-fn run_on_keys(code: &Bytes, states: &[State], effort: Effort) -> Option<Output<Vec<Step>>> {
+fn run_on_keys(code: &Bytes, states: &[RegisterState], effort: Effort) -> Option<Output<Vec<Step>>> {
     if code.starts_with(&[COMMANDS]) {
         let Output { step, bytes, extras } = run_on_key(code, &states[0], effort)?;
         return Some(Output { step: vec![step], bytes, extras });
     }
     let steps = states.iter().map(|state| Some(run_on_key(code, state, effort)?.step));
-    let show = |state: &State| {
+    let show = |state: &RegisterState| {
         let value = state.value.as_ref().map_or(&[][..], |it| &it.bytes);
         format!("{} {}\n", state.version(), value.escape_ascii())
     };
@@ -106,7 +106,7 @@ pub(crate) fn compile(commands: &[(Verb, u32)]) -> Program {
     Program { code: code.into(), writes: commands.iter().any(|it| it.0 != Verb::Get) }
 }
 
-fn run_commands(commands: &[[u8; 5]], state: &State, effort: Effort) -> Option<Output> {
+fn run_commands(commands: &[[u8; 5]], state: &RegisterState, effort: Effort) -> Option<Output> {
     let mut value = state.value.as_ref().map_or(Bytes::from_static(&[0; 4]), |it| it.bytes.clone());
     let (mut step, mut output, mut extras) = (Step::Keep, Vec::new(), Extras::default());
     for (at, command) in commands.iter().enumerate() {

@@ -1,7 +1,7 @@
 //! What happens in a cluster's life.
 
 use coterie::proto::Act;
-use coterie::protocol::control::{Order, PolicyChange};
+use coterie::protocol::control::{AdminCommand, PolicyChange};
 use coterie::protocol::message::PlacementTag;
 use coterie::protocol::placement::Change;
 use rand::RngExt;
@@ -150,7 +150,7 @@ impl Cluster {
             }
             Event::Shrink => {
                 let name = oldest.map(|at| self.world.nodes[at].name.clone());
-                name.into_iter().for_each(|name| _ = self.order(|_| Order::Decommission(name)));
+                name.into_iter().for_each(|name| _ = self.order(|_| AdminCommand::Decommission(name)));
             }
             Event::Retire => {
                 oldest.into_iter().filter(|_| running.len() > 2).for_each(|at| self.take_away(at));
@@ -175,7 +175,7 @@ impl Cluster {
             Event::TurnOffHealing => _ = self.change_policy(Some(0), None),
             Event::Copies(replicas) => {
                 let change = Change { replicas: Some(replicas), ..Change::default() };
-                _ = self.order(|expected| Order::Apply { expected, change });
+                _ = self.order(|expected| AdminCommand::Apply { expected, change });
                 return self.run(SECOND);
             }
             Event::Pause(seconds) => return self.run(seconds * SECOND),
@@ -261,7 +261,7 @@ impl Cluster {
     }
 
     /// Gives a command to a ready member. Returns whether there is one.
-    pub(super) fn order(&mut self, order: impl FnOnce(PlacementTag) -> Order) -> bool {
+    pub(super) fn order(&mut self, order: impl FnOnce(PlacementTag) -> AdminCommand) -> bool {
         let Some(taker) = self.any_ready_member() else { return false };
         self.world.give(taker, None, order(self.world.observer.placement().tag));
         true

@@ -1,7 +1,7 @@
 //! The operator. It reads `status`, picks any way out that it has the means for, and does just that.
 
 use coterie::proto::{Act, Advice, Problem, WayOut};
-use coterie::protocol::control::{Consent, Order, Refusal};
+use coterie::protocol::control::{Consent, AdminCommand, Refusal};
 use coterie::protocol::placement::Change;
 use coterie::protocol::quorum::majority;
 use coterie::types::{NodeId, NodeName};
@@ -259,7 +259,7 @@ impl Cluster {
                     .filter(|(at, _)| named.contains(at))
                     .map(|(_, it)| it.member.clone())
                     .collect();
-                self.order(|expected| Order::Apply {
+                self.order(|expected| AdminCommand::Apply {
                     expected,
                     change: Change { joins, ..Change::default() },
                 });
@@ -295,7 +295,7 @@ impl Cluster {
         }
         self.world.observer.disk_lost(at);
         let name = self.world.nodes[at].name.clone();
-        self.order(|_| Order::Remove { name, force: true, accept_loss });
+        self.order(|_| AdminCommand::Remove { name, force: true, accept_loss });
         Ok(())
     }
 

@@ -8,7 +8,7 @@ use coterie::protocol::message::{
 use coterie::protocol::placement::{Change, Member, Placement};
 use coterie::protocol::record::Sealed;
 use coterie::protocol::register::{
-    Answer, Journal, Operation, RegisterKey, RegisterResult, Request, State, Write,
+    Answer, Journal, Operation, RegisterKey, RegisterResult, Request, RegisterState, Write,
 };
 use coterie::protocol::scan::Direction;
 use coterie::protocol::step::{Reach, Space, Tuning};
@@ -331,8 +331,8 @@ impl Script {
     }
 
     /// What a node durably holds of the register.
-    pub(super) fn stored(&self, node: usize) -> Option<State> {
-        held_at(&self.world.nodes[node], &self.place()).as_ref().map(State::of)
+    pub(super) fn stored(&self, node: usize) -> Option<RegisterState> {
+        held_at(&self.world.nodes[node], &self.place()).as_ref().map(RegisterState::of)
     }
 
     pub(super) fn place(&self) -> Place {

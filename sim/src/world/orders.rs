@@ -4,9 +4,9 @@
 //! gives orders to whichever member it meets, now and then two to two members at once, and starts again
 //! who has left. What is live follows from the views that the cores give their workers.
 
-use coterie::protocol::control::{ControlInput, Order, OrderId, Refusal};
+use coterie::protocol::control::{ControlInput, AdminCommand, AdminCommandId, Refusal};
 use coterie::protocol::placement::Change;
-use coterie::protocol::progress::{Progress, Waiting};
+use coterie::protocol::progress::{RingProgress, Waiting};
 use coterie::protocol::step::Space;
 use rand::RngExt;
 use rand::seq::IndexedRandom;
@@ -58,35 +58,35 @@ impl World {
         let (expected, takers) =
             (newest.tag, (0..self.config.nodes).filter(takes).collect::<Vec<_>>());
         if let Some(&taker) = takers.choose(&mut self.rng) {
-            self.give(taker, None, Order::Apply { expected, change });
+            self.give(taker, None, AdminCommand::Apply { expected, change });
         }
     }
 
-    pub(crate) fn give(&mut self, taker: usize, what: Option<Move>, order: Order) {
+    pub(crate) fn give(&mut self, taker: usize, what: Option<Move>, order: AdminCommand) {
         if self.lifecycle.is_some() {
             self.collect_reports(taker);
         }
         self.orders.given.push(what);
         self.orders.is_pending = true;
-        let id = OrderId(self.orders.given.len() as u64 - 1);
+        let id = AdminCommandId(self.orders.given.len() as u64 - 1);
         self.trace.say(self.time, Some(taker), || format!("receives the admin command {order:?}"));
         self.control(taker, ControlInput::Order(id, order));
         self.settle(taker);
     }
 
-    fn to_order(&self, taker: usize, what: Move) -> Option<Order> {
+    fn to_order(&self, taker: usize, what: Move) -> Option<AdminCommand> {
         let process = self.nodes[taker].process.as_ref()?;
         let view = process.view.as_ref()?;
         let name = |at: usize| self.nodes[at].name.clone();
         Some(match what {
-            Move::Leave(at) => Order::Decommission(name(at)),
+            Move::Leave(at) => AdminCommand::Decommission(name(at)),
             Move::Remove(at) => {
                 let accept_loss = process.brain.mind()?.control.is_in_the_way(&name(at));
-                Order::Remove { name: name(at), force: true, accept_loss }
+                AdminCommand::Remove { name: name(at), force: true, accept_loss }
             }
             Move::Join(_) | Move::Reweigh(..) | Move::Rezone(..) | Move::Resize(_) => {
                 let change = what.change(what.node().map(name));
-                Order::Apply { expected: view.newest().tag(), change }
+                AdminCommand::Apply { expected: view.newest().tag(), change }
             }
         })
     }
@@ -125,7 +125,7 @@ impl World {
     }
 
     /// A member has answered an order.
-    pub(crate) fn order_answered(&mut self, order: OrderId, refused: Option<&Refusal>) {
+    pub(crate) fn order_answered(&mut self, order: AdminCommandId, refused: Option<&Refusal>) {
         let given = usize::try_from(order.0).ok().and_then(|at| *self.orders.given.get(at)?);
         (self.orders.is_pending, self.orders.refusal) = (false, refused.cloned());
         if let Some(Refusal::Lives(_)) = refused {
@@ -197,7 +197,7 @@ impl World {
             };
             let own = process.progress.last();
             let newest = self.observer.placement().tag;
-            let done = |worker: &Progress| {
+            let done = |worker: &RingProgress| {
                 worker.waiting == Waiting::default()
                     && [worker.acked, worker.synced].iter().all(|tag| *tag == newest)
             };

@@ -14,7 +14,7 @@ use super::registers::WAY;
 use super::state::World;
 use crate::model::clock::SECOND;
 use crate::model::event::Event;
-use crate::model::pipeline::{Command, Outcome, Pipeline, State};
+use crate::model::pipeline::{Command, Outcome, Pipeline, PipelineState};
 use crate::model::program::{self, Verb};
 
 impl World {
@@ -56,7 +56,7 @@ impl World {
             commands,
             is_transaction: false,
             window,
-            state: State::Over,
+            state: PipelineState::Over,
         });
         index
     }
@@ -65,7 +65,7 @@ impl World {
     pub(super) fn advance_pipeline(&mut self, index: usize) {
         let Pipeline { state, window, commands, .. } = &mut self.history.pipelines[index];
         match state {
-            State::Reserving(candidates, answers) => {
+            PipelineState::Reserving(candidates, answers) => {
                 let Some(answers) = answers.iter().copied().collect::<Option<Vec<_>>>() else {
                     return;
                 };
@@ -77,19 +77,19 @@ impl World {
                 self.release(index, unused);
                 self.send_round(index, round);
             }
-            State::Running(requests)
+            PipelineState::Running(requests)
                 if requests.iter().all(|it| self.history.registers[it.0].end.is_some()) =>
             {
                 let requests = std::mem::take(requests);
                 self.end_round(index, &requests);
             }
-            State::Running(_) | State::Over => {}
+            PipelineState::Running(_) | PipelineState::Over => {}
         }
     }
 
     pub(super) fn reserved(&mut self, worker: usize, ticket: Ticket, answers: Vec<Reservation>) {
         let (index, config) = (usize::try_from(ticket.0).unwrap(), &self.config);
-        let State::Reserving(candidates, all) = &mut self.history.pipelines[index].state else {
+        let PipelineState::Reserving(candidates, all) = &mut self.history.pipelines[index].state else {
             unreachable!("claims are answered once");
         };
         let own =
@@ -152,7 +152,7 @@ impl World {
             by_worker.entry(worker).or_default().push(claim.clone());
         }
         let (node, answers) = (*node, vec![None; candidates.claims.len()]);
-        *state = State::Reserving(candidates, answers);
+        *state = PipelineState::Reserving(candidates, answers);
         for (worker, claims) in by_worker {
             self.send_input(node, worker, WorkerInput::Reserve(Ticket(index as u64), claims));
         }
@@ -194,7 +194,7 @@ impl World {
             calls.push((call, own));
         }
         self.history.pipelines[index].state =
-            if calls.is_empty() { State::Over } else { State::Running(calls) };
+            if calls.is_empty() { PipelineState::Over } else { PipelineState::Running(calls) };
     }
 
     fn end_round(&mut self, index: usize, requests: &[(usize, Vec<usize>)]) {
@@ -203,7 +203,7 @@ impl World {
         for (call, own) in requests {
             let call = &self.history.registers[*call];
             let Some((_, Some(result))) = &call.end else {
-                *state = State::Over;
+                *state = PipelineState::Over;
                 return;
             };
             for (position, &at) in own.iter().enumerate() {

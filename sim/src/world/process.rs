@@ -23,7 +23,7 @@ use super::state::World;
 use crate::model::brain::Brain;
 use crate::model::clock::Time;
 use crate::model::describe;
-use crate::model::disk::{Applied, Progress, Source};
+use crate::model::disk::{Applied, CommitProgress, Source};
 use crate::model::event::{Asked, Event};
 use crate::model::node::{Process, Reports, Todo};
 use crate::model::program;
@@ -462,13 +462,13 @@ impl World {
             return;
         }
         match self.nodes[at].disk.step(&mut self.rng) {
-            Progress::Idle => {}
-            Progress::Wait(after) => self.schedule(after, Event::Disk { node: at, life }),
-            Progress::Failed => {
+            CommitProgress::Idle => {}
+            CommitProgress::Wait(after) => self.schedule(after, Event::Disk { node: at, life }),
+            CommitProgress::Failed => {
                 let how = "stops: an fsync has failed; it";
                 self.end_process(at, how, true, Some(FaultKind::FailedFsync));
             }
-            Progress::Synced(group) => {
+            CommitProgress::Synced(group) => {
                 self.trace.event(self.time, at, b's', &(group.len() as u64).to_le_bytes());
                 self.counts.commits += group.len() as u64;
                 if self.nodes[at].disk.is_awake() {

@@ -15,7 +15,7 @@ use coterie::collections::InsertAll as _;
 use coterie::protocol::feature::FeatureLevel;
 use coterie::protocol::message::PlacementTag;
 use coterie::protocol::placement::{LIVE_MAX, Placement, View};
-use coterie::protocol::progress::Progress;
+use coterie::protocol::progress::RingProgress;
 use coterie::types::Boot;
 use rand::RngExt;
 
@@ -70,7 +70,7 @@ impl World {
     }
 
     /// The workers of a node have told how far they have come.
-    pub(crate) fn ring_progress(&mut self, at: usize, progress: Progress) {
+    pub(crate) fn ring_progress(&mut self, at: usize, progress: RingProgress) {
         let Some(told) = self.ring.told.get_mut(at).filter(|_| !self.config.control) else {
             return;
         };

@@ -31,7 +31,7 @@ pub(super) async fn read_until_full(
     trace: Option<TraceContext>,
 ) -> Vec<Option<Outcome>> {
     let deadline = Instant::now() + timeout;
-    let mut progress = Progress::new(ops.len());
+    let mut progress = EndedReads::new(ops.len());
     let (mut waiting, mut running) = (ops.into_iter(), SelectAll::new());
     while !progress.is_full() {
         let first = progress.outcomes.len() - waiting.len();
@@ -57,13 +57,13 @@ pub(super) async fn read_until_full(
 }
 
 /// The reads of a batch that have ended.
-struct Progress {
+struct EndedReads {
     outcomes: Vec<Option<Outcome>>,
     succeeded: usize,
     value_bytes: usize,
 }
 
-impl Progress {
+impl EndedReads {
     fn new(keys: usize) -> Self {
         Self { outcomes: vec![None; keys], succeeded: 0, value_bytes: 0 }
     }

@@ -17,7 +17,7 @@ use crate::api::node::{DataPath, NodeApi};
 use crate::api::scan::names::Names;
 use crate::protocol::quorum::Consistency;
 use crate::protocol::record::Record;
-use crate::protocol::register::{RegisterKey, State, Value};
+use crate::protocol::register::{RegisterKey, RegisterState, Value};
 use crate::protocol::scan::just_after;
 use crate::types::{Key, Partition};
 use crate::{item, proto, register_item};
@@ -86,7 +86,7 @@ fn report(holder: Holder, record: &Record, response: &mut proto::FindResponse) {
         Holder::RegisterGroup => response.register_group = true,
         Holder::Register { database } => response.registers.push(proto::find_response::Register {
             database: database.into(),
-            is_collection: State::of(record).value.is_some_and(|it| it.kind != Value::PLAIN),
+            is_collection: RegisterState::of(record).value.is_some_and(|it| it.kind != Value::PLAIN),
         }),
     }
 }

@@ -16,7 +16,7 @@ use crate::api::node::NodeApi;
 use crate::api::request::{Fields, timeout};
 use crate::proto;
 use crate::proto::admin_server::Admin;
-use crate::protocol::control::Order;
+use crate::protocol::control::AdminCommand;
 use crate::protocol::op::{Action, Failure, Reason};
 use crate::protocol::placement::{Placement, View};
 use crate::types::Key;
@@ -107,7 +107,7 @@ impl<B: NodeApi> Admin for AdminService<B> {
     ) -> Result<Response<proto::OrderResponse>, Status> {
         Grant::of(&request).describe(request.get_ref());
         let within = timeout(request.metadata(), orders::ANSWER_WITHIN);
-        let order = Order::Decommission(orders::name(&request.into_inner().name)?);
+        let order = AdminCommand::Decommission(orders::name(&request.into_inner().name)?);
         orders::give(&self.0, order, within).await.map(Response::new)
     }
 
@@ -118,7 +118,7 @@ impl<B: NodeApi> Admin for AdminService<B> {
         Grant::of(&request).describe(request.get_ref());
         let within = timeout(request.metadata(), orders::ANSWER_WITHIN);
         let proto::RemoveRequest { name, force, accept_loss } = request.into_inner();
-        let order = Order::Remove { name: orders::name(&name)?, force, accept_loss };
+        let order = AdminCommand::Remove { name: orders::name(&name)?, force, accept_loss };
         if force && !accept_loss {
             orders::check_hints(&self.0, &name).await?;
         }

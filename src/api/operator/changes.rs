@@ -13,7 +13,7 @@ use crate::api::error;
 use crate::api::request::Fields;
 use crate::collections::{InsertAll as _, SmallMap, SmallSet};
 use crate::proto::{self, MemberStatus, StatusResponse};
-use crate::protocol::control::Order;
+use crate::protocol::control::AdminCommand;
 use crate::protocol::placement::{Change, MEMBERS_MAX, Placement, Plan, Stage, View};
 use crate::types::NodeName;
 
@@ -83,7 +83,7 @@ pub(super) fn apply(
     request: proto::ApplyRequest,
     view: &View,
     status: &StatusResponse,
-) -> Result<Order, Status> {
+) -> Result<AdminCommand, Status> {
     let parent = &view.newest().placement;
     let expected = orders::newest(&request.parent, parent)?;
     let mut fields = Fields::default();
@@ -101,7 +101,7 @@ pub(super) fn apply(
         );
         return Err(error::not_begun("PLAN_STALE", Code::Aborted, message));
     }
-    Ok(Order::Apply { expected, change: asked.change })
+    Ok(AdminCommand::Apply { expected, change: asked.change })
 }
 
 fn stage(stage: Stage) -> proto::Stage {

@@ -18,7 +18,7 @@ use crate::api::node::Administration;
 use crate::api::request::Fields;
 use crate::health::lost_hints;
 use crate::proto;
-use crate::protocol::control::{Agreed, Order, Refusal};
+use crate::protocol::control::{Agreed, AdminCommand, Refusal};
 use crate::protocol::message::PlacementTag;
 use crate::protocol::placement::{Placement, PlanRefused};
 use crate::types::NodeName;
@@ -29,7 +29,7 @@ pub(super) const ANSWER_WITHIN: Duration = Duration::from_secs(25);
 /// Gives an order to the node, and tells what came of it.
 pub(super) async fn give<B: Administration>(
     backend: &B,
-    order: Order,
+    order: AdminCommand,
     within: Duration,
 ) -> Result<proto::OrderResponse, Status> {
     let answer = tokio::time::timeout(within, backend.order(order)).await;

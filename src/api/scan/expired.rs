@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use crate::api::node::DataPath;
 use crate::collections::ColdSort as _;
 use crate::protocol::record::Record;
-use crate::protocol::register::{Operation, Refusal, RegisterError, RegisterKey, Request, State};
+use crate::protocol::register::{Operation, Refusal, RegisterError, RegisterKey, Request, RegisterState};
 use crate::types::{Key, Wall};
 
 /// Beyond its margin, a proposer's time is at most this far behind.
@@ -33,7 +33,7 @@ pub(super) async fn remove(
     for (key, record) in &*entries {
         let expiry = record.siblings().last().and_then(|it| it.expiry);
         if let Some(age_ms) = expiry.and_then(|at| now.0.checked_sub(at.0))
-            && State::of(record).value.is_some()
+            && RegisterState::of(record).value.is_some()
         {
             recent.extend(RegisterKey::from_stored(key.clone()).map(|key| (key, age_ms)));
         }

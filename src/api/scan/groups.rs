@@ -20,7 +20,7 @@ use crate::api::node::DataPath;
 use crate::proto;
 use crate::protocol::record::Record;
 use crate::protocol::register::{
-    Form, Mark, Query, QueryItem, QueryPage, Refusal, RegisterError, RegisterKey, SortRange, State,
+    Form, Mark, Query, QueryItem, QueryPage, Refusal, RegisterError, RegisterKey, SortRange, RegisterState,
     Value, is_one_instant,
 };
 use crate::protocol::scan::{Agreement, Direction, just_after};
@@ -39,7 +39,7 @@ pub(crate) struct Groups<B> {
     position: Position,
     ready: VecDeque<(Page, Position)>,
     due: Option<Due>,
-    progress: Progress,
+    progress: PartitionRead,
     /// What the client has not been told yet.
     pub(super) report: proto::RegisterScanPage,
 }
@@ -55,7 +55,7 @@ struct Due {
 
 /// How a partition has been read so far.
 #[derive(Default)]
-struct Progress {
+struct PartitionRead {
     partition: Option<Partition>,
     /// Snapshots have replaced the records before this key.
     covered: Bytes,
@@ -67,7 +67,7 @@ struct Progress {
     journal: Option<Mark>,
 }
 
-impl Progress {
+impl PartitionRead {
     fn note_journal(&mut self, mark: Mark) {
         self.had_transactions |= *self.journal.get_or_insert(mark) != mark;
     }
@@ -83,14 +83,14 @@ impl<B: DataPath> Groups<B> {
             position,
             ready: VecDeque::new(),
             due: None,
-            progress: Progress::default(),
+            progress: PartitionRead::default(),
             report: proto::RegisterScanPage::default(),
         };
         // It cannot know what has happened since the pages before its token.
         let Position { partition, after } = this.position.clone();
         if !after.is_empty() {
             let (partition, journal) = (Some(partition), Some(Mark::ABSENT));
-            this.progress = Progress { partition, instants: 1, journal, ..Progress::default() };
+            this.progress = PartitionRead { partition, instants: 1, journal, ..PartitionRead::default() };
         }
         if let Some(group) = group_prefix(&after).filter(|it| after != end_marker(it)) {
             this.report_changed(&group);
@@ -279,7 +279,7 @@ impl<B: DataPath> Groups<B> {
 
     fn end_partition(&mut self) {
         self.can_snapshot = true;
-        let Progress { instants, has_loose_tags, had_transactions, .. } =
+        let PartitionRead { instants, has_loose_tags, had_transactions, .. } =
             std::mem::take(&mut self.progress);
         self.report.split_partitions +=
             u32::from(instants > 1 && has_loose_tags && had_transactions);
@@ -313,7 +313,7 @@ fn end_marker(prefix: &[u8]) -> Bytes {
 fn entry(item: QueryItem, time: Wall) -> Option<(Key, Record)> {
     let expiry = item.ttl_ms.map(|ms| Wall(time.0.saturating_add(ms)));
     let value = Some(Value { kind: item.kind, bytes: item.value, expiry, margin_ms: 0 });
-    let state = State { stamp: Stamp(item.version), changed: Stamp(item.version), value };
+    let state = RegisterState { stamp: Stamp(item.version), changed: Stamp(item.version), value };
     Some((Key::new(item.sort).ok()?, state.to_record()))
 }
 

@@ -28,7 +28,7 @@ use crate::proto;
 use crate::protocol::context::Context;
 use crate::protocol::quorum::Consistency;
 use crate::protocol::record::{Record, Sibling};
-use crate::protocol::register::{RegisterKey, State};
+use crate::protocol::register::{RegisterKey, RegisterState};
 use crate::types::{ClusterId, Key, Partition, Wall};
 
 /// A message is sent once it has this many bytes, or after this time so that progress can be shown.
@@ -320,7 +320,7 @@ impl Show {
                 (key.bytes().clone(), context.map(|context| context.encode()).unwrap_or_default())
             }
             Scope::Registers(_) => {
-                let (key, state) = (RegisterKey::from_stored(key.clone())?, State::of(record));
+                let (key, state) = (RegisterKey::from_stored(key.clone())?, RegisterState::of(record));
                 let about = [key.database(), state.value.as_ref()?.kind];
                 (key.name(), [&state.version().to_le_bytes()[..], &about].concat().into())
             }

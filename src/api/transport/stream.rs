@@ -23,11 +23,11 @@ use crate::security::{self, Caller, Port, Security, Stream};
 const HANDSHAKE_WITHIN: Duration = Duration::from_secs(10);
 
 pub(super) struct Transport {
-    state: State,
+    state: StreamState,
     remote: Option<Arc<Remote>>,
 }
 
-enum State {
+enum StreamState {
     Handshake(Pin<Box<dyn Future<Output = io::Result<Stream>> + Send>>),
     Open(Stream),
     Failed,
@@ -36,7 +36,7 @@ enum State {
 impl Transport {
     /// It fails once `remote` is closed.
     pub(super) fn plain(tcp: TcpStream, remote: Option<Arc<Remote>>) -> Self {
-        Self { state: State::Open(Stream::Plain(tcp)), remote }
+        Self { state: StreamState::Open(Stream::Plain(tcp)), remote }
     }
 
     pub(super) fn secured(
@@ -46,7 +46,7 @@ impl Transport {
         remote: Arc<Remote>,
     ) -> Self {
         let handshake = Box::pin(handshake(tcp, security, port, remote.clone()));
-        Self { state: State::Handshake(handshake), remote: Some(remote) }
+        Self { state: StreamState::Handshake(handshake), remote: Some(remote) }
     }
 
     pub(super) fn remote(&self) -> Option<Arc<Remote>> {
@@ -55,7 +55,7 @@ impl Transport {
 
     /// Whether anything can have been written.
     pub(super) fn is_open(&self) -> bool {
-        matches!(self.state, State::Open(_))
+        matches!(self.state, StreamState::Open(_))
     }
 
     /// Completes the handshake, and then polls `operation`.
@@ -65,16 +65,16 @@ impl Transport {
         operation: impl FnOnce(Pin<&mut Stream>, &mut Context<'_>) -> Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
         if self.remote.as_ref().is_some_and(|remote| remote.poll_closed(cx)) {
-            self.state = State::Failed;
+            self.state = StreamState::Failed;
         }
-        if let State::Handshake(handshake) = &mut self.state {
+        if let StreamState::Handshake(handshake) = &mut self.state {
             let ended = ready!(handshake.as_mut().poll(cx));
-            self.state = State::Failed;
-            self.state = State::Open(ended?);
+            self.state = StreamState::Failed;
+            self.state = StreamState::Open(ended?);
         }
         match &mut self.state {
-            State::Open(stream) => operation(Pin::new(stream), cx),
-            State::Handshake(_) | State::Failed => {
+            StreamState::Open(stream) => operation(Pin::new(stream), cx),
+            StreamState::Handshake(_) | StreamState::Failed => {
                 Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()))
             }
         }

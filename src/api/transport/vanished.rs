@@ -26,9 +26,9 @@ const UNANSWERED_PACKETS_MIN: u32 = 2;
 
 /// The open connections of a port, by the inodes of their sockets.
 #[derive(Default)]
-pub(super) struct Lookout(Mutex<FxHashMap<u64, Entry>>);
+pub(super) struct Lookout(Mutex<FxHashMap<u64, WatchedConnection>>);
 
-struct Entry {
+struct WatchedConnection {
     remote: Arc<Remote>,
     unanswered_since: Option<Instant>,
 }
@@ -50,7 +50,7 @@ impl Lookout {
     /// `remote` is closed if the client of `tcp` vanishes.
     pub(super) fn watch(self: &Arc<Self>, tcp: &TcpStream, remote: Arc<Remote>) -> Option<Watched> {
         let inode = rustix::fs::fstat(tcp).ok()?.st_ino;
-        lock(&self.0).insert(inode, Entry { remote, unanswered_since: None });
+        lock(&self.0).insert(inode, WatchedConnection { remote, unanswered_since: None });
         Some(Watched { lookout: self.clone(), inode })
     }
 

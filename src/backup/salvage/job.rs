@@ -10,13 +10,13 @@ use super::journal::Replay;
 use super::membership::{self, Membership};
 use super::merge::Merge;
 use super::source::{Kind, PartitionState, Source};
-use crate::backup::entry::Entry;
+use crate::backup::entry::BackupEntry;
 use crate::backup::manifest::{self, Incomplete, Method, ranges};
 use crate::backup::writer::Writer;
 use crate::collections::SmallSet;
 use crate::protocol::control::StoredCluster;
 use crate::protocol::register::{Ballot, Journal};
-use crate::protocol::rounds::Verdict;
+use crate::protocol::rounds::RoundVerdict;
 use crate::store::offline::OfflineStore;
 use crate::text::count;
 use crate::types::{NodeName, Partition, RoundNumber, Stamp, Wall};
@@ -156,9 +156,9 @@ impl Salvage {
             {
                 let entry = if partition.holds_registers() {
                     writer.note_ballot(Ballot::of(record.seen().highest()).0);
-                    Entry::of_register_record(&key, &record, now)?
+                    BackupEntry::of_register_record(&key, &record, now)?
                 } else {
-                    Entry::of_record(key, &record, now)
+                    BackupEntry::of_record(key, &record, now)
                 };
                 if let Some(entry) = entry {
                     writer.add(&entry)?;
@@ -281,7 +281,7 @@ impl Salvage {
         let (mut parts, mut facts) = (Vec::new(), Vec::new());
         for (at, (source, state)) in self.sources.iter().zip(&states).enumerate() {
             let tally = &mut tallies[at];
-            let is_late = state.rounds.judge_news(closed) == Some(Verdict::Late);
+            let is_late = state.rounds.judge_news(closed) == Some(RoundVerdict::Late);
             for (index, stream) in source.streams.iter().enumerate() {
                 let mut found = source.records(stream, partition, self.membership.partitions);
                 let records = (found.by_ref().count() + found.journal.journal.entries.len()) as u64;
@@ -425,8 +425,8 @@ fn ghosts_known_after(
 ) -> Option<RoundNumber> {
     let since = match state.rounds.judge_news(closed) {
         None => state.rounds.past.since,
-        Some(Verdict::CloseFirst) => state.rounds.after_closing().past.since,
-        Some(Verdict::Go | Verdict::Done | Verdict::Behind | Verdict::Late) => return None,
+        Some(RoundVerdict::CloseFirst) => state.rounds.after_closing().past.since,
+        Some(RoundVerdict::Go | RoundVerdict::Done | RoundVerdict::Behind | RoundVerdict::Late) => return None,
     };
     (!state.is_damaged && source.cuts(partition).1).then_some(since.min(closed))
 }

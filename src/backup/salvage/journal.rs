@@ -5,13 +5,13 @@ use std::iter::Peekable;
 
 use crate::collections::InsertAll as _;
 use crate::protocol::record::Record;
-use crate::protocol::register::{Journal, State};
+use crate::protocol::register::{Journal, RegisterState};
 use crate::types::Key;
 
 /// The records of a partition as a replay of its journal would leave them, in key order.
 pub(super) struct Replay<I: Iterator> {
     records: Peekable<I>,
-    entries: BTreeMap<Key, State>,
+    entries: BTreeMap<Key, RegisterState>,
 }
 
 impl<I: Iterator<Item = (Key, Record)>> Replay<I> {
@@ -35,7 +35,7 @@ impl<I: Iterator<Item = (Key, Record)>> Iterator for Replay<I> {
         let (key, entry) = self.entries.pop_first()?;
         // Stamps cannot decide: a successor may have stored the older state under its higher ballot.
         let stored = self.records.next_if(|(other, _)| *other == key);
-        let newer = stored.filter(|(_, record)| State::of(record).changed >= entry.changed);
+        let newer = stored.filter(|(_, record)| RegisterState::of(record).changed >= entry.changed);
         Some(newer.unwrap_or_else(|| (key, entry.to_record())))
     }
 }

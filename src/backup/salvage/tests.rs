@@ -17,7 +17,7 @@ use crate::backup::writer::Writer;
 use crate::protocol::lost::Mark;
 use crate::protocol::meta::partition_key;
 use crate::protocol::record::{Content, Record, Sealed, Sibling};
-use crate::protocol::register::{Ballot, Journal, RegisterKey, State, Value};
+use crate::protocol::register::{Ballot, Journal, RegisterKey, RegisterState, Value};
 use crate::protocol::rounds::{Cut, Ghosts, Past, PastCut, Rounds};
 use crate::protocol::worker::{CUTS_PREFIX, ROUNDS_PREFIX};
 use crate::store::{Change, Durability, Space, Store, StoreOptions};
@@ -119,25 +119,25 @@ fn register(name: &str, ballot: u32, value: Option<&'static str>, expiry: Option
     let (key, stamp) = (RegisterKey::new(name.as_bytes()).unwrap(), Ballot(ballot).stamp(1));
     let value =
         value.map(|bytes| Value { kind: Value::PLAIN, bytes: bytes.into(), expiry, margin_ms: 0 });
-    let record = State { stamp, changed: stamp, value }.to_record();
+    let record = RegisterState { stamp, changed: stamp, value }.to_record();
     put_in(key.partition(PARTITIONS), key.stored(), &record)
 }
 
 /// An item of the register group `g`, as the change with this sequence number has left it.
-fn item(sort: &str, sequence: u32, value: Option<&'static str>) -> (RegisterKey, State) {
+fn item(sort: &str, sequence: u32, value: Option<&'static str>) -> (RegisterKey, RegisterState) {
     let key = RegisterKey::new(format!("g{{g}}{sort}").as_bytes()).unwrap();
     let stamp = Ballot(1).stamp(sequence);
     let value =
         value.map(|it| Value { kind: Value::PLAIN, bytes: it.into(), expiry: None, margin_ms: 0 });
-    (key, State { stamp, changed: stamp, value })
+    (key, RegisterState { stamp, changed: stamp, value })
 }
 
-fn applied((key, state): (RegisterKey, State)) -> Change {
+fn applied((key, state): (RegisterKey, RegisterState)) -> Change {
     put_in(key.partition(PARTITIONS), key.stored(), &state.to_record())
 }
 
 /// The journal of the partition of `g`.
-fn journal(sequence: u32, entries: Vec<(RegisterKey, State)>) -> Change {
+fn journal(sequence: u32, entries: Vec<(RegisterKey, RegisterState)>) -> Change {
     let record = Journal { entries }.to_commit(Ballot(1).stamp(sequence));
     put_in(item("", 0, None).0.partition(PARTITIONS), RegisterKey::journal().stored(), &record)
 }
@@ -291,7 +291,7 @@ fn a_half_applied_transaction_is_completed_from_the_journal() {
         journal(1, vec![]),
         applied(item("applied", 2, Some("new"))),
         applied(item("later", 4, Some("newer"))),
-        applied((key, State { stamp: Ballot(2).stamp(1), ..state })),
+        applied((key, RegisterState { stamp: Ballot(2).stamp(1), ..state })),
     ];
     fixture.commit("node-0", &changes);
     let salvaged = fixture.salvage(&["node-0", "node-2"]);

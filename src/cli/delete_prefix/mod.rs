@@ -27,7 +27,7 @@ use super::shutdown::Signals;
 use super::suggestion::Suggestion;
 use crate::client::{Client, Error as CallError, Options};
 use crate::protocol::register::RegisterKey;
-use crate::term::{self, Output, Progress};
+use crate::term::{self, Output, ProgressMeter};
 
 /// The deletes that share one timeout.
 const BATCH_KEYS: usize = 1024;
@@ -132,7 +132,7 @@ impl Deletion<'_> {
         title: &str,
         mut visit: impl FnMut(&Seen) -> anyhow::Result<()>,
     ) -> anyhow::Result<Tally> {
-        let progress = Progress::start(title, None, "found");
+        let progress = ProgressMeter::start(title, None, "found");
         let mut listing = self.space.list(&self.client, &self.prefix);
         let mut tally = Tally::new(self.space);
         while let Some(page) = listing.next().await.context("the scan failed")? {
@@ -189,7 +189,7 @@ impl Deletion<'_> {
     /// Returns how many were deleted.
     async fn delete(&self, mut spooled: Spooled, total: u64) -> anyhow::Result<u64> {
         let mut signals = Signals::install()?;
-        let progress = Progress::start("delete", Some(total), "deleted");
+        let progress = ProgressMeter::start("delete", Some(total), "deleted");
         let mut done = 0;
         let work = async {
             loop {

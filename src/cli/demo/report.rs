@@ -265,13 +265,13 @@ fn describe(report: &Report, key: &[u8], nodes: &[usize]) -> String {
 mod tests {
     use super::*;
     use crate::harness::cluster::Durability;
-    use crate::harness::verdict::Verdict;
+    use crate::harness::verdict::WriteVerdict;
 
     fn plan() -> Plan {
         Plan::new(5, "dir".into(), 7400, Durability::Fsync).unwrap()
     }
 
-    fn text(verdict: Verdict) -> String {
+    fn text(verdict: WriteVerdict) -> String {
         conclusion(&Report { verdict, seed: 7, ..Report::default() }, &plan())
     }
 
@@ -284,11 +284,11 @@ mod tests {
 
     #[test]
     fn the_first_line_says_whether_anything_was_lost() {
-        assert!(text(Verdict::default()).starts_with("VERDICT: no acknowledged write was lost"));
+        assert!(text(WriteVerdict::default()).starts_with("VERDICT: no acknowledged write was lost"));
         let key = || BTreeMap::from([(b"k".to_vec(), vec![1])]);
-        let lost = Verdict { lost: key(), ..Verdict::default() };
+        let lost = WriteVerdict { lost: key(), ..WriteVerdict::default() };
         assert!(text(lost).starts_with("VERDICT: FAILED"));
-        let unread = text(Verdict { unread: key(), ..Verdict::default() });
+        let unread = text(WriteVerdict { unread: key(), ..WriteVerdict::default() });
         assert!(unread.starts_with("VERDICT: not proven"));
         assert!(unread.contains("1 key could not be read"));
     }
@@ -332,6 +332,6 @@ mod tests {
 
     #[test]
     fn the_seed_is_given_to_repeat_the_run() {
-        assert!(text(Verdict::default()).contains("--seed 7"));
+        assert!(text(WriteVerdict::default()).contains("--seed 7"));
     }
 }

@@ -9,7 +9,7 @@ use crate::cli::name::NameArgs;
 use crate::cli::nodes::{ask_any, client};
 use crate::cli::register_name::{NameDocument, register_key};
 use crate::client::Client;
-use crate::health::explain::register::{Explanation, Replica, State};
+use crate::health::explain::register::{Explanation, Replica, RegisterCopyState};
 use crate::register_item;
 use crate::term::{self, Output};
 
@@ -61,12 +61,12 @@ fn print(label: &str, found: &Explanation) -> anyhow::Result<()> {
 
 fn row(replica: &Replica) -> Vec<String> {
     let state = match replica.state {
-        State::Current => "current",
-        State::Nothing => "absent",
-        State::Stale => "STALE",
-        State::Differs => "DIFFERS",
-        State::Damaged => "CORRUPT",
-        State::Unknown => "UNKNOWN",
+        RegisterCopyState::Current => "current",
+        RegisterCopyState::Nothing => "absent",
+        RegisterCopyState::Stale => "STALE",
+        RegisterCopyState::Differs => "DIFFERS",
+        RegisterCopyState::Damaged => "CORRUPT",
+        RegisterCopyState::Unknown => "UNKNOWN",
     };
     let rebuilding = if replica.rebuilding { ", being rebuilt" } else { "" };
     let promise = replica.promise.map_or_else(|| "-".to_owned(), |ballot| ballot.to_string());

@@ -5,7 +5,7 @@ use serde::Serialize;
 
 use crate::health::explain::document::Document;
 use crate::health::explain::held::{Described, Held};
-use crate::health::explain::judge::{Findings, State, Verdict};
+use crate::health::explain::judge::{Findings, CopyState, KeyVerdict};
 use crate::item;
 use crate::proto::LocateResponse;
 use crate::term;
@@ -25,7 +25,7 @@ pub(super) fn json(
     key: &[u8],
     located: &LocateResponse,
     findings: &Findings,
-    verdict: &Verdict,
+    verdict: &KeyVerdict,
 ) -> anyhow::Result<()> {
     keyed_json(Line::of_key_or_item(key, None), Document::new(located, findings, verdict))
 }
@@ -40,7 +40,7 @@ pub(super) fn text(
     key: &[u8],
     located: &LocateResponse,
     findings: &Findings,
-    verdict: &Verdict,
+    verdict: &KeyVerdict,
 ) -> anyhow::Result<()> {
     term::line(&verdict.sentence)?;
     term::line(format_args!(
@@ -73,24 +73,24 @@ pub(super) fn text(
     }
     term::line(rows)?;
     for (home, state) in findings.homes.iter().zip(&verdict.states) {
-        if let State::Unknown { because } = state {
+        if let CopyState::Unknown { because } = state {
             term::line(format_args!("{}: {because}", home.name))?;
         }
     }
     Ok(())
 }
 
-fn word(state: &State) -> String {
+fn word(state: &CopyState) -> String {
     match state {
-        State::Nothing => "absent".to_owned(),
-        State::Current => "current".to_owned(),
-        State::Stale { lacks, superseded } if lacks.is_empty() => {
+        CopyState::Nothing => "absent".to_owned(),
+        CopyState::Current => "current".to_owned(),
+        CopyState::Stale { lacks, superseded } if lacks.is_empty() => {
             format!("STALE ({} superseded)", superseded.len())
         }
-        State::Stale { lacks, .. } => format!("STALE ({} missing)", lacks.len()),
-        State::Differs => "DIFFERS".to_owned(),
-        State::Damaged => "CORRUPT".to_owned(),
-        State::Unknown { .. } => "UNKNOWN".to_owned(),
+        CopyState::Stale { lacks, .. } => format!("STALE ({} missing)", lacks.len()),
+        CopyState::Differs => "DIFFERS".to_owned(),
+        CopyState::Damaged => "CORRUPT".to_owned(),
+        CopyState::Unknown { .. } => "UNKNOWN".to_owned(),
     }
 }
 

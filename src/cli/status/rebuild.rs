@@ -3,13 +3,13 @@
 use std::fmt::Display;
 
 use crate::proto::StatusResponse;
-use crate::term::{self, Progress};
+use crate::term::{self, ProgressMeter};
 
 /// Lost partitions of all nodes together, from when most of them were left.
 #[derive(Default)]
 pub(super) struct Rebuild {
     most: u64,
-    bar: Option<Progress>,
+    bar: Option<ProgressMeter>,
 }
 
 impl Rebuild {
@@ -18,7 +18,7 @@ impl Rebuild {
         let (done, most) = self.progress(left(nodes));
         if most != self.most {
             self.finish();
-            self.bar = (most > 0).then(|| Progress::start("rebuild", Some(most), "partitions"));
+            self.bar = (most > 0).then(|| ProgressMeter::start("rebuild", Some(most), "partitions"));
             self.most = most;
         }
         if let Some(bar) = &self.bar {

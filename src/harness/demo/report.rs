@@ -6,7 +6,7 @@ use super::counters::Count;
 use super::pace::Calibration;
 use super::plain::Tally;
 use crate::harness::load::Measured;
-use crate::harness::verdict::{Histories, Verdict};
+use crate::harness::verdict::{Histories, WriteVerdict};
 
 /// The phases of the mixed load, relative to the faults.
 pub const PHASES: [&str; 3] = ["before", "during", "after"];
@@ -52,7 +52,7 @@ pub struct Report {
     /// The totals for each of [`PHASES`].
     pub phases: Vec<Measured>,
     /// The result of reading those writes back.
-    pub verdict: Verdict,
+    pub verdict: WriteVerdict,
     /// The result of the plain-write workload.
     pub plain: Tally,
     /// The result of the register counters.

@@ -17,7 +17,7 @@ use crate::client::{Client, Options};
 use crate::harness::cluster::{Cluster, Signal};
 use crate::harness::load::{Done, Load, Phases};
 use crate::harness::verdict::{Fate, Histories, History};
-use crate::term::{self, Output, Progress};
+use crate::term::{self, Output, ProgressMeter};
 
 /// Founding takes a second or two; a loaded machine may need longer.
 const READY_WITHIN: Duration = Duration::from_secs(60);
@@ -162,7 +162,7 @@ async fn load_records(writers: &mut [Writer], records: u32, story: &Story) -> an
 /// What the acts under load have in common.
 struct Acts<'a> {
     story: &'a Story,
-    bar: &'a Progress,
+    bar: &'a ProgressMeter,
     load: &'a Load<Writer, Phases>,
     /// The time that write histories count from.
     epoch: Instant,

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use crate::sync::lock;
-use crate::term::{self, Output, Progress};
+use crate::term::{self, Output, ProgressMeter};
 
 /// The clock of the demo, and the bar that lines must not tear. Cheap to clone.
 #[derive(Clone)]
@@ -13,7 +13,7 @@ pub struct Story {
     started: Instant,
     /// Where it is told: beside the report, or, if that is for programs, to whoever watches.
     output: Output,
-    bar: Arc<Mutex<Option<Arc<Progress>>>>,
+    bar: Arc<Mutex<Option<Arc<ProgressMeter>>>>,
 }
 
 impl Story {
@@ -25,8 +25,8 @@ impl Story {
 
     /// Shows a bar until [`Story::bar_done`].
     #[must_use]
-    pub fn bar(&self, title: &str, total: Option<u64>, unit: &'static str) -> Arc<Progress> {
-        let bar = Arc::new(Progress::start(title, total, unit));
+    pub fn bar(&self, title: &str, total: Option<u64>, unit: &'static str) -> Arc<ProgressMeter> {
+        let bar = Arc::new(ProgressMeter::start(title, total, unit));
         *lock(&self.bar) = Some(bar.clone());
         bar
     }

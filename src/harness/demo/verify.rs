@@ -8,7 +8,7 @@ use super::mixed::WRITERS;
 use super::story::Story;
 use crate::client::{Client, Consistency, Options, ReadOptions};
 use crate::harness::load::concurrently;
-use crate::harness::verdict::{Checker, Histories, Verdict};
+use crate::harness::verdict::{Checker, Histories, WriteVerdict};
 
 /// A read of one key from one node may take this long, retries included.
 const READ_WITHIN: Duration = Duration::from_secs(10);
@@ -26,7 +26,7 @@ pub async fn verify(
     histories: &Histories,
     addresses: &[String],
     story: &Story,
-) -> anyhow::Result<Verdict> {
+) -> anyhow::Result<WriteVerdict> {
     let clients = addresses.iter().map(|address| bound_to(address, Consistency::Quorum));
     let clients = clients.collect::<anyhow::Result<Vec<_>>>()?;
     let reads = clients.iter().enumerate().map(|(node, client)| {

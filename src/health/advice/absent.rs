@@ -6,7 +6,7 @@ use super::{growth, space};
 use crate::collections::SmallMap;
 use crate::health::{in_sync_without, lost_hints, removal_risks};
 use crate::proto::{Advice, ClusterView, NodeView, NotReadyCause, Problem, StatusResponse, WayOut};
-use crate::protocol::control::guards::{self, Facts, Verdict};
+use crate::protocol::control::guards::{self, Facts, HealingVerdict};
 use crate::protocol::control::{NodeReport, Policy, Room, Situation, may_be_last_copy};
 use crate::protocol::quorum::is_majority_lost;
 use crate::types::{NodeName, Wall};
@@ -146,7 +146,7 @@ fn healing(known: &Known<'_>, dead: &NodeName) -> Option<WayOut> {
             reports: Some(reports.iter().collect()),
             defects: situation.defects,
         });
-        !matches!(verdict, Verdict::Blocked(_))
+        !matches!(verdict, HealingVerdict::Blocked(_))
     };
     let purpose = format!("to let healing replace {dead}");
     let heals_unheld = healing.hold_ms == 0 && would_heal(membership.baseline);

@@ -1,7 +1,7 @@
 use std::sync::Arc;
 
 use super::*;
-use crate::health::console::State;
+use crate::health::console::ConsoleState;
 use crate::health::{Health, judge};
 use crate::proto::{
     HealingActivity, Left, MemberStatus, MembershipState, NewWeight, NodeReport, OutlookRequest,
@@ -311,7 +311,7 @@ fn the_console_counts_down_with_status_while_a_dead_member_is_replaced() {
         cluster.own(1).status.as_mut().unwrap().change = Some(change(left));
         let judgement = judge(cluster.view.clone(), &[]);
         let status = serde_json::json!(Health::new(&judgement.health));
-        let console = serde_json::json!(State::new(&judgement, &[], Some(&ring), &[]));
+        let console = serde_json::json!(ConsoleState::new(&judgement, &[], Some(&ring), &[]));
         assert_eq!(status["change"]["partitions_left"], left);
         assert_eq!(console["ring"]["change"]["transfers_left"], left);
     }

@@ -26,7 +26,7 @@ pub(super) enum Sight {
 
 /// An event of the timeline.
 #[derive(Debug, Serialize)]
-pub(super) struct Entry {
+pub(super) struct TimelineEntry {
     #[serde(flatten)]
     event: MembershipEvent,
     seen_by: Vec<String>,
@@ -113,7 +113,7 @@ fn state(name: &str) -> MemberState {
 }
 
 /// Merges every node's events, newest first, by the collecting node's clock.
-pub(super) fn timeline(view: &ClusterView) -> Vec<Entry> {
+pub(super) fn timeline(view: &ClusterView) -> Vec<TimelineEntry> {
     let mut events = Vec::new();
     for (node, report) in view.reports() {
         // Whole seconds, so that the times do not jitter with the delay of each call.
@@ -124,7 +124,7 @@ pub(super) fn timeline(view: &ClusterView) -> Vec<Entry> {
         }
     }
     events.cold_sort_by_key(|(event, _)| event.at_ms);
-    let mut entries: Vec<Entry> = Vec::new();
+    let mut entries: Vec<TimelineEntry> = Vec::new();
     for (event, observer) in events {
         let recent = entries.iter_mut().rev();
         let same = recent
@@ -132,7 +132,7 @@ pub(super) fn timeline(view: &ClusterView) -> Vec<Entry> {
             .find(|entry| entry.event.member == event.member && entry.event.kind == event.kind);
         match same.filter(|entry| !entry.seen_by.contains(observer)) {
             Some(entry) => entry.seen_by.push(observer.clone()),
-            None => entries.push(Entry { event, seen_by: vec![observer.clone()] }),
+            None => entries.push(TimelineEntry { event, seen_by: vec![observer.clone()] }),
         }
     }
     entries.reverse();

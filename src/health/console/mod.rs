@@ -9,7 +9,7 @@ mod tests;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
-use self::gossip::{Downtime, Entry, Sight};
+use self::gossip::{Downtime, TimelineEntry, Sight};
 pub(crate) use self::key::KeyDocument;
 use self::ring::Ring;
 use super::builds::Build;
@@ -24,7 +24,7 @@ use crate::protocol::placement::View;
 
 /// The state of the cluster, as one node has collected it.
 #[derive(Debug, Serialize)]
-pub(crate) struct State {
+pub(crate) struct ConsoleState {
     served_by: String,
     cluster: String,
     /// As in the JSON of `coterie status`.
@@ -45,7 +45,7 @@ pub(crate) struct State {
     /// In order of name.
     nodes: Vec<Node>,
     /// Newest first.
-    events: Vec<Entry>,
+    events: Vec<TimelineEntry>,
     /// `None` before bootstrap.
     ring: Option<Ring>,
 }
@@ -85,7 +85,7 @@ struct Report {
     rebuild_waits_for: Vec<String>,
 }
 
-impl State {
+impl ConsoleState {
     /// `differences` and `ring` are those of the collecting node.
     pub(crate) fn new(
         judgement: &Judgement,

@@ -26,7 +26,7 @@ pub(super) struct Ring {
     first_replicas: Vec<usize>,
     /// The worst and largest first.
     causes: Vec<Cause>,
-    change: Option<Progress>,
+    change: Option<RingChangeDocument>,
 }
 
 /// The partitions that are in the same bad state, and miss the same replicas.
@@ -49,7 +49,7 @@ struct Owner {
 }
 
 #[derive(Debug, Serialize)]
-struct Progress {
+struct RingChangeDocument {
     /// From which version to which.
     way: String,
     stage: String,
@@ -81,7 +81,7 @@ impl Ring {
             replicas: newest.replicas.into(),
             partitions: newest.partitions,
             owners: owners.into_values().collect(),
-            change: change.map(|change| Progress::new(&change, ring, health.view())),
+            change: change.map(|change| RingChangeDocument::new(&change, ring, health.view())),
         }
     }
 }
@@ -125,7 +125,7 @@ fn add_owners(
     }
 }
 
-impl Progress {
+impl RingChangeDocument {
     fn new(change: &UnderWay, ring: &View, view: &ClusterView) -> Self {
         let moving = (0..ring.partitions()).map(Partition).filter(|at| !ring.is_unmoved(*at));
         let mut by_sender: SmallMap<&NodeName, u64> = SmallMap::new();

@@ -46,7 +46,7 @@ fn state(mut view: ClusterView, events: &[(&str, u64, &str, &str)], differences:
         peers.events.push(MembershipEvent { at_ms, member: member.into(), kind: kind.into() });
     }
     let differences: Vec<Difference> = serde_json::from_value(differences).unwrap();
-    json!(State::new(&judge(view, &[]), &differences, None, &[]))
+    json!(ConsoleState::new(&judge(view, &[]), &differences, None, &[]))
 }
 
 fn column(state: &Value, field: &str) -> Value {

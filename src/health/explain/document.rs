@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use super::held::{Described, Held};
-use super::judge::{Findings, State, Verdict};
+use super::judge::{Findings, CopyState, KeyVerdict};
 use crate::proto::LocateResponse;
 
 /// Everything but the key itself.
@@ -23,7 +23,7 @@ pub(crate) struct Document<'a> {
 struct HomeDocument<'a> {
     name: &'a str,
     #[serde(flatten)]
-    state: &'a State,
+    state: &'a CopyState,
     rebuilding: bool,
     #[serde(flatten)]
     copy: CopyDocument<'a>,
@@ -50,7 +50,7 @@ impl<'a> Document<'a> {
     pub(crate) fn new(
         located: &'a LocateResponse,
         findings: &'a Findings,
-        verdict: &'a Verdict,
+        verdict: &'a KeyVerdict,
     ) -> Self {
         let homes = findings.homes.iter().zip(&verdict.states).map(|(home, state)| HomeDocument {
             name: &home.name,

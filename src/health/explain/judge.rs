@@ -16,7 +16,7 @@ use crate::types::Dot;
 /// What is known of a home's own copy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "state", rename_all = "snake_case")]
-pub enum State {
+pub enum CopyState {
     /// It holds all that anyone holds.
     Current,
     /// It holds nothing, and nor does anyone else.
@@ -72,11 +72,11 @@ pub struct Findings {
 
 /// What follows.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Verdict {
+pub struct KeyVerdict {
     /// Everything that matters, in a sentence.
     pub sentence: String,
     /// Of each home.
-    pub states: Vec<State>,
+    pub states: Vec<CopyState>,
     /// Whether all homes were asked and agree.
     pub agree: bool,
     /// Whether everyone was asked and nobody holds anything.
@@ -119,17 +119,17 @@ fn own_words(answer: &Answer<Inspected>) -> Result<&Inspected, String> {
 
 /// Judges what was found.
 #[must_use]
-pub fn judge(findings: &Findings) -> Verdict {
+pub fn judge(findings: &Findings) -> KeyVerdict {
     let merged = merged(findings);
-    let mut states: Vec<State> = findings.homes.iter().map(|home| state(home, &merged)).collect();
+    let mut states: Vec<CopyState> = findings.homes.iter().map(|home| state(home, &merged)).collect();
     tell_bytes_apart(findings, &mut states);
     let rebuilding = |home: &Home| home.own.as_ref().is_ok_and(|own| own.rebuilding);
-    let all_current = states.iter().all(|state| matches!(state, State::Current | State::Nothing));
+    let all_current = states.iter().all(|state| matches!(state, CopyState::Current | CopyState::Nothing));
     let agree = all_current && !findings.homes.iter().any(rebuilding);
     let damaged = findings.elsewhere.iter().any(|copy| copy.held == Held::Damaged);
     let nobody = agree && merged.is_empty() && findings.silent.is_empty() && !damaged;
     let sentence = sentence(findings, &states, &merged, agree);
-    Verdict { sentence, states, agree, nobody }
+    KeyVerdict { sentence, states, agree, nobody }
 }
 
 fn merged(findings: &Findings) -> Writes {
@@ -139,19 +139,19 @@ fn merged(findings: &Findings) -> Writes {
     all.filter_map(Held::writes).fold(Writes::default(), |sum, one| sum.merge(one))
 }
 
-fn state(home: &Home, merged: &Writes) -> State {
+fn state(home: &Home, merged: &Writes) -> CopyState {
     let held = match &home.own {
-        Err(because) => return State::Unknown { because: because.clone() },
+        Err(because) => return CopyState::Unknown { because: because.clone() },
         Ok(holding) => &holding.held,
     };
     let nothing = Writes::default();
     let writes = match held {
-        Held::Damaged => return State::Damaged,
+        Held::Damaged => return CopyState::Damaged,
         Held::Nothing => &nothing,
         Held::Record(record) => &record.writes,
     };
     if writes == merged {
-        return if *held == Held::Nothing { State::Nothing } else { State::Current };
+        return if *held == Held::Nothing { CopyState::Nothing } else { CopyState::Current };
     }
     let dots = |record: &Writes, but: &dyn Fn(Dot) -> bool| {
         let dots = record.siblings().iter().map(|sibling| sibling.dot);
@@ -159,12 +159,12 @@ fn state(home: &Home, merged: &Writes) -> State {
     };
     let lacks = dots(merged, &|dot| writes.seen().covers(dot));
     let kept = |dot| merged.siblings().iter().any(|sibling| sibling.dot == dot);
-    State::Stale { lacks, superseded: dots(writes, &kept) }
+    CopyState::Stale { lacks, superseded: dots(writes, &kept) }
 }
 
 /// Equal writes have equal bytes: where they have not, nobody can tell who is right. Replicas free
 /// expired values at different times, so only copies that have freed the same ones are compared.
-fn tell_bytes_apart(findings: &Findings, states: &mut [State]) {
+fn tell_bytes_apart(findings: &Findings, states: &mut [CopyState]) {
     let is_freed = |it: &Described| it.kind == "expired" && it.value_bytes == 0;
     let hash = |home: &Home| match &home.own {
         Ok(Holding { held: Held::Record(record), .. }) => {
@@ -172,17 +172,17 @@ fn tell_bytes_apart(findings: &Findings, states: &mut [State]) {
         }
         _ => None,
     };
-    let current = |state: &State| *state == State::Current;
+    let current = |state: &CopyState| *state == CopyState::Current;
     let hashes = findings.homes.iter().zip(&*states).filter(|(_, state)| current(state));
     let mut hashes: Vec<_> = hashes.filter_map(|(home, _)| hash(home)).collect();
     hashes.cold_sort();
     hashes.dedup();
     if hashes.windows(2).any(|pair| pair[0].0 == pair[1].0) {
-        states.iter_mut().filter(|state| current(state)).for_each(|state| *state = State::Differs);
+        states.iter_mut().filter(|state| current(state)).for_each(|state| *state = CopyState::Differs);
     }
 }
 
-fn sentence(findings: &Findings, states: &[State], merged: &Writes, agree: bool) -> String {
+fn sentence(findings: &Findings, states: &[CopyState], merged: &Writes, agree: bool) -> String {
     let homes = findings.homes.len();
     let mut parts = Vec::new();
     if agree {
@@ -237,26 +237,26 @@ fn gone(findings: &Findings, merged: &Writes) -> Option<&'static str> {
 }
 
 /// What there is to say of one home, with who keeps what for it.
-fn trouble(findings: &Findings, home: &Home, state: &State) -> Option<String> {
+fn trouble(findings: &Findings, home: &Home, state: &CopyState) -> Option<String> {
     let name = &home.name;
     let rebuilding = home.own.as_ref().is_ok_and(|own| own.rebuilding);
     let said = match state {
-        State::Current | State::Nothing if rebuilding => format!("{name} is being rebuilt"),
-        State::Current | State::Nothing => return None,
-        State::Stale { lacks, superseded } if lacks.is_empty() => match superseded.len() {
+        CopyState::Current | CopyState::Nothing if rebuilding => format!("{name} is being rebuilt"),
+        CopyState::Current | CopyState::Nothing => return None,
+        CopyState::Stale { lacks, superseded } if lacks.is_empty() => match superseded.len() {
             0 => format!("{name} is stale: its version vector is behind"),
             1 => format!("{name} is stale: it still has 1 superseded write"),
             n => format!("{name} is stale: it still has {n} superseded writes"),
         },
-        State::Stale { lacks, .. } if lacks.len() == 1 => {
+        CopyState::Stale { lacks, .. } if lacks.len() == 1 => {
             format!("{name} is stale: it is missing 1 write")
         }
-        State::Stale { lacks, .. } => {
+        CopyState::Stale { lacks, .. } => {
             format!("{name} is stale: it is missing {} writes", lacks.len())
         }
-        State::Differs => format!("{name} stores different data for the same writes"),
-        State::Damaged => format!("{name}'s copy is corrupt"),
-        State::Unknown { .. } => format!("{name} did not respond"),
+        CopyState::Differs => format!("{name} stores different data for the same writes"),
+        CopyState::Damaged => format!("{name}'s copy is corrupt"),
+        CopyState::Unknown { .. } => format!("{name} did not respond"),
     };
     let keepers: Vec<&str> = findings
         .elsewhere

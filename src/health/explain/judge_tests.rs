@@ -92,9 +92,9 @@ fn a_home_that_lacks_a_write_is_stale_and_whoever_keeps_it_is_named() {
     let verdict = judge(&found);
     assert_eq!(verdict.sentence, "c is stale: it is missing 1 write; b holds a hint for it");
     assert!(!verdict.agree);
-    let State::Stale { lacks, superseded } = &verdict.states[2] else { panic!("{verdict:?}") };
+    let CopyState::Stale { lacks, superseded } = &verdict.states[2] else { panic!("{verdict:?}") };
     assert_eq!((lacks.len(), superseded.len()), (1, 1));
-    assert_eq!(verdict.states[..2], [State::Current, State::Current]);
+    assert_eq!(verdict.states[..2], [CopyState::Current, CopyState::Current]);
     found.homes[2] = home("c", Held::Nothing);
     assert!(judge(&found).sentence.starts_with("c is stale: it is missing 1 write"));
 }
@@ -104,7 +104,7 @@ fn a_write_that_only_a_hint_holds_makes_every_home_stale() {
     let old = put(&Record::default(), 1);
     let kept = hint("d", "a", held(&put(&old, 2)));
     let verdict = judge(&findings(whole(&old), vec![kept]));
-    assert!(verdict.states.iter().all(|state| matches!(state, State::Stale { .. })), "{verdict:?}");
+    assert!(verdict.states.iter().all(|state| matches!(state, CopyState::Stale { .. })), "{verdict:?}");
 }
 
 #[test]

@@ -21,7 +21,7 @@ pub(crate) struct Explanation {
 #[derive(Debug, Serialize)]
 pub(crate) struct Replica {
     pub(crate) name: String,
-    pub(crate) state: State,
+    pub(crate) state: RegisterCopyState,
     /// Why it did not respond.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(crate) because: String,
@@ -34,7 +34,7 @@ pub(crate) struct Replica {
 /// The names are those of an ordinary key's explanation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum State {
+pub(crate) enum RegisterCopyState {
     Current,
     /// No replica that responded has a record.
     Nothing,
@@ -80,7 +80,7 @@ impl Explanation {
 
     /// Whether all replicas responded, and none has a record.
     pub(crate) fn is_absent(&self) -> bool {
-        self.agree && self.replicas.iter().all(|replica| replica.state == State::Nothing)
+        self.agree && self.replicas.iter().all(|replica| replica.state == RegisterCopyState::Nothing)
     }
 }
 
@@ -92,12 +92,12 @@ impl Replica {
             other.stamp == own.stamp && is_freed(other) == is_freed(own) && other.hash != own.hash
         };
         let state = match own.kind() {
-            Kind::Unspecified => State::Unknown,
-            Kind::Corrupt => State::Damaged,
-            _ if all.iter().any(|other| other.stamp > own.stamp) => State::Stale,
-            Kind::Absent => State::Nothing,
-            _ if all.iter().any(differs) => State::Differs,
-            Kind::Value | Kind::Tombstone | Kind::Expired => State::Current,
+            Kind::Unspecified => RegisterCopyState::Unknown,
+            Kind::Corrupt => RegisterCopyState::Damaged,
+            _ if all.iter().any(|other| other.stamp > own.stamp) => RegisterCopyState::Stale,
+            Kind::Absent => RegisterCopyState::Nothing,
+            _ if all.iter().any(differs) => RegisterCopyState::Differs,
+            Kind::Value | Kind::Tombstone | Kind::Expired => RegisterCopyState::Current,
         };
         let kind = match own.kind() {
             Kind::Value => Some("value"),
@@ -121,13 +121,13 @@ impl Replica {
 
     fn troubles(&self) -> impl Iterator<Item = String> {
         let of_state = match self.state {
-            State::Current | State::Nothing => None,
-            State::Stale => Some(" is stale"),
-            State::Differs => Some(" stores different data for the same stamp"),
-            State::Damaged => Some("'s copy is corrupt"),
-            State::Unknown => Some(" did not respond"),
+            RegisterCopyState::Current | RegisterCopyState::Nothing => None,
+            RegisterCopyState::Stale => Some(" is stale"),
+            RegisterCopyState::Differs => Some(" stores different data for the same stamp"),
+            RegisterCopyState::Damaged => Some("'s copy is corrupt"),
+            RegisterCopyState::Unknown => Some(" did not respond"),
         };
-        let lacks_promise = self.promise.is_none() && self.state != State::Unknown;
+        let lacks_promise = self.promise.is_none() && self.state != RegisterCopyState::Unknown;
         let troubles = [
             of_state,
             lacks_promise.then_some("'s promise is corrupt"),

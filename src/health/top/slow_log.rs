@@ -31,7 +31,7 @@ pub(crate) const OK: &str = "ok";
 
 pub struct SlowLog {
     threshold_micros: AtomicU64,
-    state: Mutex<State>,
+    state: Mutex<SlowLogState>,
 }
 
 /// A request as its client has sent it.
@@ -56,7 +56,7 @@ pub(crate) struct Explanation {
 
 /// Each list has its newest entry first.
 #[derive(Default)]
-struct State {
+struct SlowLogState {
     rows: VecDeque<Row>,
     /// Of requests that have not ended.
     explanations: VecDeque<Explanation>,
@@ -143,7 +143,7 @@ impl SlowLog {
 
     /// Of the parts of one request, the first that has failed explains it, or else the last.
     pub(crate) fn explain(&self, new: Explanation) {
-        let State { rows, explanations, .. } = &mut *lock(&self.state);
+        let SlowLogState { rows, explanations, .. } = &mut *lock(&self.state);
         let known = match rows.iter_mut().find(|row| row.origin == new.origin) {
             Some(row) => Some(row.explanation.get_or_insert_default()),
             None => explanations.iter_mut().find(|it| it.origin == new.origin),
@@ -171,7 +171,7 @@ impl SlowLog {
     }
 }
 
-impl State {
+impl SlowLogState {
     /// The rows of the last second that have this operation and outcome.
     fn count_alike(&self, operation: &str, outcome: &str, now: Instant) -> usize {
         let recent = self.rows.iter().take_while(|row| now - row.ended < Duration::from_secs(1));

@@ -140,7 +140,7 @@ async fn encoded_state(backend: &impl NodeApi) -> Bytes {
     }
     let ring = backend.view();
     let encode = move || {
-        let state = console::State::new(&judgement, &differences, ring.as_deref(), LATENCIES);
+        let state = console::ConsoleState::new(&judgement, &differences, ring.as_deref(), LATENCIES);
         // All its keys are text, so encoding does not fail.
         Bytes::from(serde_json::to_vec(&state).unwrap_or_default())
     };

@@ -17,7 +17,7 @@ use crate::config::budget::Files;
 use crate::gossip::Outlet;
 use crate::health::refusals::RecentRefusals;
 use crate::health::{self, ANSWER_WITHIN, Reply, previous_release};
-use crate::node::returning::progress::Progress;
+use crate::node::returning::progress::DeliveryProgress;
 use crate::node::telemetry::membership_log::Timeline;
 use crate::node::top::recorder::Recorder;
 use crate::peers::Peers;
@@ -44,7 +44,7 @@ pub(crate) struct Collector {
     pub(crate) gauges: LastGauges,
     pub(crate) read_failures: ReadFailures,
     pub(crate) refusals: Arc<RecentRefusals>,
-    pub(crate) returned: Progress,
+    pub(crate) returned: DeliveryProgress,
     mode: Mode,
     cache: Cache<ClusterView>,
     ring: std::sync::Mutex<RingChange>,
@@ -71,7 +71,7 @@ impl Collector {
             gauges: LastGauges::default(),
             read_failures: ReadFailures::default(),
             refusals: Arc::default(),
-            returned: Progress::new(&settings.node.data),
+            returned: DeliveryProgress::new(&settings.node.data),
             mode,
             cache: Cache::default(),
             ring: RingChange::Never.into(),

@@ -29,15 +29,15 @@ pub(crate) struct DirectoryWatch {
 /// The files that the node opened.
 struct Directory {
     path: PathBuf,
-    fixed: Vec<Entry>,
+    fixed: Vec<WatchedPath>,
     /// The newest journal that was seen, and its number.
-    journal: (u64, Entry),
+    journal: (u64, WatchedPath),
     /// Holding the fixed entries open keeps their inode numbers from changing or being reused.
     _open: Vec<File>,
 }
 
 /// A path, and the device and inode numbers that it had.
-struct Entry {
+struct WatchedPath {
     path: PathBuf,
     id: (u64, u64),
 }
@@ -85,13 +85,13 @@ impl Directory {
         let path = std::path::absolute(path)?;
         let paths = [path.clone()].into_iter().chain(FIXED.map(|name| path.join(name)));
         let open = paths.clone().map(File::open).collect::<io::Result<_>>()?;
-        let fixed = paths.map(Entry::at).collect::<io::Result<_>>()?;
+        let fixed = paths.map(WatchedPath::at).collect::<io::Result<_>>()?;
         let journal = newest_journal(&path)?;
         Ok(Self { path, fixed, journal, _open: open })
     }
 
     fn check(&mut self) -> Result<(), Lost> {
-        self.fixed.iter().try_for_each(Entry::check)?;
+        self.fixed.iter().try_for_each(WatchedPath::check)?;
         // The engine deletes a journal only after it has created the next one. So a journal that is
         // gone before the listing has a successor in it.
         let known = self.journal.1.check();
@@ -106,7 +106,7 @@ impl Directory {
     }
 }
 
-impl Entry {
+impl WatchedPath {
     fn at(path: PathBuf) -> io::Result<Self> {
         Ok(Self { id: id_of(&path)?, path })
     }
@@ -146,7 +146,7 @@ fn is_gone(error: &io::Error) -> bool {
 }
 
 /// The active journal, which has the highest number.
-fn newest_journal(directory: &Path) -> io::Result<(u64, Entry)> {
+fn newest_journal(directory: &Path) -> io::Result<(u64, WatchedPath)> {
     let mut newest = None;
     for entry in std::fs::read_dir(directory.join(ENGINE))? {
         let path = entry?.path();
@@ -155,7 +155,7 @@ fn newest_journal(directory: &Path) -> io::Result<(u64, Entry)> {
     }
     let (number, path) = newest.ok_or(ErrorKind::NotFound)?;
     // A journal that was listed and is already gone may have been rotated: the next check decides.
-    let entry = Entry::at(path).map_err(io::Error::other)?;
+    let entry = WatchedPath::at(path).map_err(io::Error::other)?;
     Ok((number, entry))
 }
 

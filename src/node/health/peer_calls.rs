@@ -113,14 +113,14 @@ pub(crate) struct PeerCalls {
     is_permissive: bool,
     /// It stays locked while a frame is queued, so that no frame overtakes a newer announcement.
     redis: Mutex<RedisPorts>,
-    state: Mutex<State>,
+    state: Mutex<PeerCallsState>,
     probe_answered: Notify,
     incoming: mpsc::Sender<Call>,
     queue: tokio::sync::Mutex<mpsc::Receiver<Call>>,
 }
 
 #[derive(Default)]
-struct State {
+struct PeerCallsState {
     /// Those that have had a stream.
     peers: SmallSet<NodeId>,
     /// The [`kept_part`] of each peer's last report.

@@ -40,7 +40,7 @@ use self::publisher::Publisher;
 use self::script_pool::ScriptPool;
 pub use self::surroundings::{Commits, Surroundings};
 pub(super) use self::turn::Attempt;
-use self::turn::{NEVER, Shared, Slot, State, Turn, Waiter};
+use self::turn::{NEVER, Shared, Slot, HostedState, Turn, Waiter};
 use super::telemetry::slow_nodes::SlowNodes;
 use super::top::recorder::Recorder;
 use crate::api::node::Reply;
@@ -89,7 +89,7 @@ impl<C: HostedWorker> Host<C> {
         let slot = |core: C| Slot {
             next: AtomicU64::new(core.next_timer().map_or(NEVER, |next| next.0)),
             read: Mutex::default(),
-            state: Mutex::new(State::new(core, traces.clone())),
+            state: Mutex::new(HostedState::new(core, traces.clone())),
         };
         Self(Arc::new(Shared {
             scripts: ScriptPool::new(

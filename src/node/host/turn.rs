@@ -29,7 +29,7 @@ use crate::protocol::late::LateOutcome;
 use crate::protocol::message::{Body, Header, Packet, PlacementTag};
 use crate::protocol::op::{Failure, Outcome, Reason};
 use crate::protocol::placement::View;
-use crate::protocol::progress::{Progress, Progresses};
+use crate::protocol::progress::{RingProgress, Progresses};
 use crate::protocol::register::{Job, Refusal, RegisterError, RegisterResult, Reservation};
 use crate::protocol::scan::Agreement;
 use crate::protocol::step::{Conditions, MergedPage, Page, ReadFailed, Space, Ticket, Token};
@@ -73,7 +73,7 @@ pub(super) struct Shared<C> {
 
 /// One worker.
 pub(super) struct Slot<C> {
-    pub state: Mutex<State<C>>,
+    pub state: Mutex<HostedState<C>>,
     /// Its next timer, in microseconds; the maximum if it has none.
     pub next: AtomicU64,
     /// Inputs from other threads. While there are any, a task is about to deliver them.
@@ -176,7 +176,7 @@ impl<C> Shared<C> {
 }
 
 /// One worker and whatever its steps touch.
-pub(super) struct State<C> {
+pub(super) struct HostedState<C> {
     pub core: C,
     effects: Vec<WorkerEffect>,
     /// Answers of the store that the worker has not been given yet.
@@ -203,7 +203,7 @@ pub(super) enum Waiter {
     Late(oneshot::Sender<LateOutcome>),
 }
 
-impl<C> State<C> {
+impl<C> HostedState<C> {
     pub fn new(core: C, traces: Traces) -> Self {
         Self {
             core,
@@ -226,7 +226,7 @@ impl<C> State<C> {
     }
 }
 
-impl<C: HostedWorker> State<C> {
+impl<C: HostedWorker> HostedState<C> {
     /// When the worker needs [`WorkerInput::Tick`], for the core or for an unanswered span.
     pub fn next_timer(&self) -> Option<Mono> {
         self.core.next_timer().into_iter().chain(self.spans.next_deadline()).min()
@@ -239,7 +239,7 @@ pub(super) struct Turn<'a, C> {
     index: usize,
     pub now: Now,
     synced: CommitNumber,
-    pub state: &'a mut State<C>,
+    pub state: &'a mut HostedState<C>,
     wakeups: Wakeups,
 }
 
@@ -253,7 +253,7 @@ struct Wakeups {
 }
 
 impl<'a, C: HostedWorker> Turn<'a, C> {
-    fn new(host: &'a Arc<Shared<C>>, index: usize, state: &'a mut State<C>) -> Self {
+    fn new(host: &'a Arc<Shared<C>>, index: usize, state: &'a mut HostedState<C>) -> Self {
         let (now, synced) = (host.around.clock.now(), host.around.commits.announced());
         Self { host, index, now, synced, state, wakeups: Wakeups::default() }
     }
@@ -384,7 +384,7 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
         }
     }
 
-    fn report_progress(&self, progress: Progress) {
+    fn report_progress(&self, progress: RingProgress) {
         if let Ok(mut told) = self.host.progress.lock()
             && let Some(progress) = told.told(self.index, progress)
         {
@@ -397,7 +397,7 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
     }
 
     fn send(&mut self, to: NodeId, trace: Option<TraceContext>, body: Body) {
-        let (around, State { placement, conditions, .. }) = (&self.host.around, &*self.state);
+        let (around, HostedState { placement, conditions, .. }) = (&self.host.around, &*self.state);
         let (from, placement, confirmed) = (around.me, *placement, conditions.confirmed);
         let header = Header { from, placement, synced: self.synced, confirmed, trace };
         if let Some(wake) = around.peers.send(to, &Packet { header, body }) {

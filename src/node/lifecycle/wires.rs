@@ -21,12 +21,12 @@ use crate::collections::SmallMap;
 use crate::gossip::{Mail, Mailbox, Outlet, SystemClock};
 use crate::node::health::collector::Collector;
 use crate::node::host::{Commits, Host};
-use crate::node::requests::orders::Orders;
+use crate::node::requests::orders::PendingCommands;
 use crate::node::telemetry::membership_log::{MembershipLog, Timeline};
 use crate::peers::bus::Bus;
 use crate::peers::{Inbox, Peers};
 use crate::protocol::broadcast;
-use crate::protocol::control::{Agreed, ConnId, Control, ControlInput, OrderId, Refusal};
+use crate::protocol::control::{Agreed, ConnId, Control, ControlInput, AdminCommandId, Refusal};
 use crate::protocol::message::{Body, Header, Packet};
 use crate::protocol::placement::View;
 use crate::protocol::step::{Change, CommitId, Conditions, Reach};
@@ -221,7 +221,7 @@ pub(crate) struct Switchboard {
     pub(crate) bus: Bus,
     pub(crate) committer: Arc<Committer>,
     pub(crate) mailbox: Mailbox,
-    pub(crate) orders: Orders,
+    pub(crate) orders: PendingCommands,
     pub(crate) collector: Collector,
     /// How many notes were kept.
     pub(crate) notes: AtomicU64,
@@ -327,7 +327,7 @@ impl Outlet for Switchboard {
         self.ending.leave(&reason);
     }
 
-    fn answer(&self, id: OrderId, answer: Result<Agreed, Refusal>) {
+    fn answer(&self, id: AdminCommandId, answer: Result<Agreed, Refusal>) {
         self.orders.answer(id, answer);
     }
 }

@@ -5,7 +5,7 @@ use crate::node::health::collector::LocalNode;
 use crate::proto::register_replica::Kind;
 use crate::proto::{InspectRegisterResponse, RegisterReplica};
 use crate::protocol::record::{Content, Record, Sibling};
-use crate::protocol::register::{Ballot, Refusal, RegisterError, RegisterKey, State};
+use crate::protocol::register::{Ballot, Refusal, RegisterError, RegisterKey, RegisterState};
 use crate::protocol::worker::inspect::StoredCopy;
 use crate::types::{Key, NodeId, Wall};
 
@@ -52,7 +52,7 @@ pub(crate) async fn own(node: &impl LocalNode, stored: &[u8]) -> Result<Register
         promise: match promise.own {
             StoredCopy::Absent => Some(0),
             StoredCopy::Damaged => None,
-            StoredCopy::Whole(_, record) => Some(Ballot::of(State::of(&record).stamp).0),
+            StoredCopy::Whole(_, record) => Some(Ballot::of(RegisterState::of(&record).stamp).0),
         },
         ..described(&register.own, node.expiry_time())
     })
@@ -101,9 +101,9 @@ fn described(copy: &StoredCopy, now: Wall) -> RegisterReplica {
     }
 }
 
-/// Like [`State::of`], but a freed value is empty, so that its version, type and expiry show.
-fn state_with_header(record: &Record) -> State {
-    let ([freed], true) = (record.siblings(), record.has_freed()) else { return State::of(record) };
+/// Like [`RegisterState::of`], but a freed value is empty, so that its version, type and expiry show.
+fn state_with_header(record: &Record) -> RegisterState {
+    let ([freed], true) = (record.siblings(), record.has_freed()) else { return RegisterState::of(record) };
     let empty = Sibling { content: Content::Value(bytes::Bytes::new()), ..*freed };
-    State::of(&Record::from_parts(record.seen().clone(), vec![empty]).unwrap_or_default())
+    RegisterState::of(&Record::from_parts(record.seen().clone(), vec![empty]).unwrap_or_default())
 }

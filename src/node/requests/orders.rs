@@ -6,28 +6,28 @@ use tokio::sync::oneshot;
 
 use crate::collections::SmallMap;
 use crate::gossip::Mailbox;
-use crate::protocol::control::{Agreed, ControlInput, Order, OrderId, Refusal};
+use crate::protocol::control::{Agreed, ControlInput, AdminCommand, AdminCommandId, Refusal};
 use crate::sync::lock;
 
 /// Orders that wait for their answer. The core works on one at a time and refuses others at once, so
 /// that there are as many as there are callers within one turn of its loop.
 #[derive(Debug, Default)]
-pub(crate) struct Orders(Mutex<Waiting>);
+pub(crate) struct PendingCommands(Mutex<Waiting>);
 
 #[derive(Debug, Default)]
 struct Waiting {
     count: u64,
-    callers: SmallMap<OrderId, oneshot::Sender<Result<Agreed, Refusal>>>,
+    callers: SmallMap<AdminCommandId, oneshot::Sender<Result<Agreed, Refusal>>>,
 }
 
-impl Orders {
+impl PendingCommands {
     /// Hands an order in, and waits for its answer.
-    pub(crate) async fn give(&self, order: Order, mailbox: &Mailbox) -> Result<Agreed, Refusal> {
+    pub(crate) async fn give(&self, order: AdminCommand, mailbox: &Mailbox) -> Result<Agreed, Refusal> {
         let (sender, receiver) = oneshot::channel();
         let id = {
             let mut waiting = lock(&self.0);
             waiting.count += 1;
-            let id = OrderId(waiting.count);
+            let id = AdminCommandId(waiting.count);
             waiting.callers.insert(id, sender);
             id
         };
@@ -37,7 +37,7 @@ impl Orders {
     }
 
     /// An order's answer. Whoever gave it may have gone.
-    pub(crate) fn answer(&self, id: OrderId, answer: Result<Agreed, Refusal>) {
+    pub(crate) fn answer(&self, id: AdminCommandId, answer: Result<Agreed, Refusal>) {
         let mut waiting = lock(&self.0);
         if let Some(caller) = waiting.callers.remove(&id) {
             let _ = caller.send(answer);
@@ -51,12 +51,12 @@ mod tests {
 
     #[tokio::test]
     async fn an_answer_finds_whoever_gave_the_order() {
-        let (orders, (mailbox, _letters)) = (Orders::default(), Mailbox::new());
-        let order = || Order::Decommission(crate::types::NodeName::new("a").unwrap());
+        let (orders, (mailbox, _letters)) = (PendingCommands::default(), Mailbox::new());
+        let order = || AdminCommand::Decommission(crate::types::NodeName::new("a").unwrap());
         let answers = async {
-            orders.answer(OrderId(2), Err(Refusal::NotReady("x".into())));
-            orders.answer(OrderId(1), Err(Refusal::Busy));
-            orders.answer(OrderId(1), Ok(Agreed { placement: None }));
+            orders.answer(AdminCommandId(2), Err(Refusal::NotReady("x".into())));
+            orders.answer(AdminCommandId(1), Err(Refusal::Busy));
+            orders.answer(AdminCommandId(1), Ok(Agreed { placement: None }));
         };
         let (first, second, ()) =
             tokio::join!(orders.give(order(), &mailbox), orders.give(order(), &mailbox), answers);

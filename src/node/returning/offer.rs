@@ -6,7 +6,7 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::mpsc;
 
-use super::progress::Progress;
+use super::progress::DeliveryProgress;
 use crate::backup::undelivered::Undelivered;
 use crate::protocol::late::{LateOutcome, LateWrite};
 
@@ -22,7 +22,7 @@ const STALLED_AFTER: Duration = Duration::from_secs(120);
 pub(super) async fn all<F: Future<Output = LateOutcome>>(
     mut writes: mpsc::Receiver<LateWrite>,
     offer: impl Fn(LateWrite) -> F,
-    progress: &Progress,
+    progress: &DeliveryProgress,
 ) -> Undelivered {
     let (mut in_flight, mut refused) = (FuturesUnordered::new(), Undelivered::default());
     let (mut bytes, mut is_open) = (0, true);
@@ -130,7 +130,7 @@ mod tests {
             })
         };
         let directory = tempfile::tempdir().unwrap();
-        let progress = Progress::new(directory.path());
+        let progress = DeliveryProgress::new(directory.path());
         let (entries, deleted) = all(writes, offer, &progress).await.into_entries(Wall(0));
         assert_eq!((progress.delivered(), deleted), (1, 1));
 
@@ -139,7 +139,7 @@ mod tests {
         let saved = Backup::open(&path).unwrap().entries().map(Result::unwrap);
         let saved: BTreeSet<_> = saved.map(|it| (it.label(), it.values.len())).collect();
         assert_eq!(saved, [("a".to_owned(), 1), ("z".to_owned(), 2)].into());
-        let after_restart = Progress::new(directory.path()).report().unwrap();
+        let after_restart = DeliveryProgress::new(directory.path()).report().unwrap();
         assert_eq!(after_restart.refused, 2);
         assert_eq!(after_restart.refused_path, Some(path.display().to_string()));
     }

@@ -11,7 +11,7 @@ use crate::store::removed::{self, Stage};
 use crate::sync::lock;
 
 /// Reading it does not touch the disk.
-pub(crate) struct Progress {
+pub(crate) struct DeliveryProgress {
     directory: PathBuf,
     /// The engines that the node had to deliver or delete when it started, oldest first.
     unfinished: Vec<(PathBuf, Stage)>,
@@ -31,7 +31,7 @@ struct Listing {
     backups: Vec<(PathBuf, u64)>,
 }
 
-impl Progress {
+impl DeliveryProgress {
     /// Lists the data directory. Call it before the node can report to a peer.
     pub(crate) fn new(directory: &Path) -> Self {
         let listing = Listing::default().updated(directory);
@@ -138,12 +138,12 @@ mod tests {
     #[tokio::test]
     async fn a_kept_engine_delays_no_join_and_is_reported_until_an_operator_deletes_it() {
         let directory = tempfile::tempdir().unwrap();
-        assert!(Progress::new(directory.path()).report().is_none());
+        assert!(DeliveryProgress::new(directory.path()).report().is_none());
         let engine = directory.path().join("forgotten-2");
         fs::create_dir(&engine).unwrap();
         fs::write(engine.join("0.jnl"), [1; 100]).unwrap();
 
-        let progress = Progress::new(directory.path());
+        let progress = DeliveryProgress::new(directory.path());
         let report = progress.report().unwrap();
         assert!(!report.is_delivering && !report.holds_join);
         let path = engine.display().to_string();
@@ -163,7 +163,7 @@ mod tests {
         fs::create_dir(&engine).unwrap();
         fs::write(engine.join("UNDELIVERED"), []).unwrap();
 
-        let progress = Progress::new(directory.path());
+        let progress = DeliveryProgress::new(directory.path());
         assert!(progress.report().unwrap().holds_join);
         progress.release_join();
         let report = progress.report().unwrap();

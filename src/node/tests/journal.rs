@@ -19,7 +19,7 @@ use crate::node::lifecycle::start::Node;
 use crate::proto::BallotsRequest;
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::record::Record;
-use crate::protocol::register::{Ballot, Journal, RegisterKey, State, Value};
+use crate::protocol::register::{Ballot, Journal, RegisterKey, RegisterState, Value};
 use crate::store::{self, Change, Durability, Space, Store as _, StoreOptions};
 use crate::types::Key;
 
@@ -47,12 +47,12 @@ fn key(group: &str, sort: &str) -> RegisterKey {
     RegisterKey::new(format!("{group}{{{group}}}{sort}").as_bytes()).unwrap()
 }
 
-fn state(sequence: u32, bytes: Option<Bytes>) -> State {
+fn state(sequence: u32, bytes: Option<Bytes>) -> RegisterState {
     let value = bytes.map(|bytes| Value { kind: Value::PLAIN, bytes, expiry: None, margin_ms: 0 });
-    State { stamp: PROPOSER.stamp(sequence), changed: PROPOSER.stamp(sequence), value }
+    RegisterState { stamp: PROPOSER.stamp(sequence), changed: PROPOSER.stamp(sequence), value }
 }
 
-fn transaction(group: &str) -> Vec<(RegisterKey, State)> {
+fn transaction(group: &str) -> Vec<(RegisterKey, RegisterState)> {
     let set = |sort| (key(group, sort), state(2, Some("new".into())));
     let mut entries = ["applied", "created", "updated"].map(set).to_vec();
     entries.push((key(group, "deleted"), state(2, None)));

@@ -12,7 +12,7 @@ use crate::node::handle::NodeHandle;
 use crate::proto::BallotsRequest;
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::quorum::Consistency;
-use crate::protocol::register::{Operation, RegisterKey, Request, State, Write};
+use crate::protocol::register::{Operation, RegisterKey, Request, RegisterState, Write};
 use crate::protocol::scan::{ScanFilter, ScanQuery};
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -61,7 +61,7 @@ async fn a_scan_makes_an_expiry_final_and_the_raised_ballot_outlives_the_registe
     };
     let (stored, _) = handle.scan(query, PATIENCE).await.unwrap();
     let lock = stored.entries.iter().find(|(key, _)| key.bytes().ends_with(b"lock")).unwrap();
-    assert_eq!(State::of(&lock.1).value, None);
+    assert_eq!(RegisterState::of(&lock.1).value, None);
     assert!(u64::from(ballots(false, 0).await.unwrap().ballot) >= token >> 32);
 
     server.abort();

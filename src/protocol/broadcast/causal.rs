@@ -48,7 +48,7 @@ pub(super) struct Frontier(SmallMap<Boot, (u64, Mono)>);
 
 /// Releases items after their causes, and those of one process in order. Time starts with this process.
 pub(super) struct HoldQueue<T> {
-    processes: SmallMap<Boot, Progress>,
+    processes: SmallMap<Boot, CallerProgress>,
     /// No queue is empty.
     queues: SmallMap<Boot, VecDeque<Held<T>>>,
     bytes: u64,
@@ -57,7 +57,7 @@ pub(super) struct HoldQueue<T> {
 }
 
 #[derive(Default)]
-struct Progress {
+struct CallerProgress {
     released: u64,
     is_silent: bool,
     heard: Mono,
@@ -196,7 +196,7 @@ impl<T> HoldQueue<T> {
         chain.take(self.queues.len() + 1).find(|boot| !self.queues.contains_key(boot))
     }
 
-    fn progress(&mut self, now: Mono, boot: Boot) -> &mut Progress {
+    fn progress(&mut self, now: Mono, boot: Boot) -> &mut CallerProgress {
         if self.processes.len() >= PROCESSES_MAX
             && !self.processes.contains_key(&boot)
             && let Some((&oldest, _)) = self.processes.iter().min_by_key(|(_, it)| it.heard)

@@ -35,7 +35,7 @@ const BLIP_MS_MAX: u64 = 10_000;
 
 /// What is worth a line in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Verdict {
+enum ClockVerdict {
     Agrees,
     /// The local clock is further than `clock.max_skew` from the cluster time.
     Suspect,
@@ -85,7 +85,7 @@ pub(crate) struct Clocks {
     pub(crate) probes: Probes,
     skew_ms_max: u64,
     published: ExpiryClock,
-    verdict: Verdict,
+    verdict: ClockVerdict,
     /// The time that a majority has confirmed.
     time: Option<Interval>,
     /// A later time that no majority has confirmed or ruled out. It only lengthens new TTLs.
@@ -109,7 +109,7 @@ impl Clocks {
             probes: Probes::default(),
             skew_ms_max,
             published: ExpiryClock::Unverified,
-            verdict: Verdict::Agrees,
+            verdict: ClockVerdict::Agrees,
             time: None,
             ahead: None,
             may_be_tied: false,
@@ -126,7 +126,7 @@ impl Clocks {
     }
 
     pub(crate) fn is_suspect(&self) -> bool {
-        self.verdict == Verdict::Suspect
+        self.verdict == ClockVerdict::Suspect
     }
 
     /// The cluster time, if this node is sure of it or has inherited it.
@@ -307,22 +307,22 @@ impl Clocks {
         let lead_ms = i128::from(env.now.wall.0) - i128::from(clock.earliest.read(env.now).0);
         let verdict = match clock.fault {
             Some(ClockFault::Unconfirmed) => return,
-            Some(ClockFault::Disputed | ClockFault::Stepped) => Verdict::Disputed,
-            None if lead_ms.unsigned_abs() > self.skew_ms_max.into() => Verdict::Suspect,
-            None => Verdict::Agrees,
+            Some(ClockFault::Disputed | ClockFault::Stepped) => ClockVerdict::Disputed,
+            None if lead_ms.unsigned_abs() > self.skew_ms_max.into() => ClockVerdict::Suspect,
+            None => ClockVerdict::Agrees,
         };
         if verdict == std::mem::replace(&mut self.verdict, verdict) {
             return;
         }
         let line = match verdict {
-            Verdict::Agrees => "this node's clock agrees with the other members again".to_owned(),
-            Verdict::Suspect => format!(
+            ClockVerdict::Agrees => "this node's clock agrees with the other members again".to_owned(),
+            ClockVerdict::Suspect => format!(
                 "this node's clock differs from a majority of members by more than clock.max_skew \
                  ({:+} s): it uses their time for expiry and forwards writes to other \
                  coordinators; check its time synchronization",
                 lead_ms / 1000
             ),
-            Verdict::Disputed => "the members' clocks differ, and no majority is known to agree: \
+            ClockVerdict::Disputed => "the members' clocks differ, and no majority is known to agree: \
                  requests that depend on a TTL may fail; check time synchronization on all nodes"
                 .to_owned(),
         };

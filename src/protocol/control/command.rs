@@ -6,7 +6,7 @@ use crate::types::NodeName;
 
 /// What an operator wants done.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Order {
+pub enum AdminCommand {
     /// Carry out a plan that was made on this version.
     Apply {
         /// The newest version when the plan was made.

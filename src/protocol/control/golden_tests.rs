@@ -5,7 +5,7 @@ use bytes::Bytes;
 use foca::{Codec as _, PostcardCodec};
 
 use super::failure_detection::swim::DatagramHeader;
-use super::wire::admission::{Admission, Ballot, Claim, Ruling, Verdict};
+use super::wire::admission::{Admission, Ballot, Claim, Ruling, ClaimVerdict};
 use super::wire::features::{Announcement, Requirement, Steps};
 use super::wire::gossip_id::GossipId;
 use super::wire::messages::{
@@ -141,7 +141,7 @@ fn control_messages_are_encoded_as_in_22ef933() {
         Ruling::IsMember,
         Ruling::NotYet,
     ];
-    let verdict = |ruling| Box::new(Verdict { number: 21, ballot: BALLOT, ruling });
+    let verdict = |ruling| Box::new(ClaimVerdict { number: 21, ballot: BALLOT, ruling });
     messages.extend(rulings.map(verdict).map(ControlMessage::Verdict));
     let said = |message| Said { boot: Boot(13), cluster: Some(CLUSTER), wall: WALL, message };
     let samples: Vec<Said> = messages.into_iter().map(said).collect();

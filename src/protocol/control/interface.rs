@@ -6,17 +6,17 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::command::{Agreed, Order, Refusal};
+use super::command::{Agreed, AdminCommand, Refusal};
 use super::wire::messages::{ADDRESS_BYTES_MAX, CLUSTER_NAME_BYTES_MAX};
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::placement::{MEMBERS_MAX, View, ZONE_BYTES_MAX};
-use crate::protocol::progress::Progress;
+use crate::protocol::progress::RingProgress;
 use crate::protocol::step::{Change, Conditions, Reach};
 use crate::types::{Boot, CommitNumber, Generation, NodeId, NodeName};
 
 /// A driver's name for one order of an operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct OrderId(pub u64);
+pub struct AdminCommandId(pub u64);
 
 /// A driver's name for one stream to or from a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -94,9 +94,9 @@ pub enum ControlInput {
     /// Changes of [`ControlEffect::Persist`] are durable; the numbers come in order.
     Persisted(u64),
     /// How far all workers have come with the live placement versions.
-    Progress(Progress),
+    Progress(RingProgress),
     /// An operator wants something; answered by [`ControlEffect::Answer`].
-    Order(OrderId, Order),
+    Order(AdminCommandId, AdminCommand),
     /// The node begins to stop.
     Draining,
     /// A timer may be due: see `next_timer`.
@@ -140,7 +140,7 @@ pub enum ControlEffect {
     /// This node has left the ring for good: its process ends, and has done what it was told to.
     Decommissioned(String),
     /// An operator's order was carried out as far as this node can, or refused.
-    Answer(OrderId, Result<Agreed, Refusal>),
+    Answer(AdminCommandId, Result<Agreed, Refusal>),
 }
 
 /// How urgent a line of the log is.

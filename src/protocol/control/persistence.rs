@@ -7,8 +7,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::cluster::Cluster;
-use super::interface::OrderId;
-use super::wire::admission::{Admission, Verdict};
+use super::interface::AdminCommandId;
+use super::wire::admission::{Admission, ClaimVerdict};
 use super::wire::features::Steps;
 use super::wire::messages::{Promise, Trackers};
 use crate::protocol::message::PlacementTag;
@@ -25,7 +25,7 @@ pub(crate) enum Pending {
     Promise(Promise),
     Bootstrap(Box<Cluster>),
     /// A vote, and the proposer to send it to.
-    Verdict(NodeId, Box<Verdict>),
+    Verdict(NodeId, Box<ClaimVerdict>),
     Admissions(Vec<Admission>),
     /// Placement versions from peers.
     Versions(Vec<Arc<Placement>>),
@@ -33,7 +33,7 @@ pub(crate) enum Pending {
     /// The new oldest version, and this node's trackers if it has left the ring.
     Retired(PlacementTag, Option<Trackers>),
     /// A version that this node created, and the command that asked for it.
-    Planned(Arc<Placement>, Option<OrderId>),
+    Planned(Arc<Placement>, Option<AdminCommandId>),
     /// The node must restart with a new node ID, for this reason.
     Restart(String),
     /// The removal of the lost-partition markers of a node that replaces nobody.

@@ -2,7 +2,7 @@
 
 use crate::protocol::context::ContextError;
 use crate::protocol::message::{
-    CallId, Known, OpenSession, PartialRecord, Pass, PassAnswer, PeerMessage, Reached, ReadAnswer,
+    CallId, Known, OpenSession, PartialRecord, ForwardRequest, ForwardAnswer, PeerMessage, Reached, ReadAnswer,
     ReadRequest, Refusal, RoundMessage, ScanAnswer, ScanRequest, Session, SyncAnswer, SyncAsk,
     SyncDifference, SyncRange, WriteAnswer, WriteRequest,
 };
@@ -116,7 +116,7 @@ fn forwarding(record: &Record) -> Vec<PeerMessage> {
     let delete = Put { value: None, ttl_ms: None, context: None, request: None };
     let pass = |put, consistency, strict, again| {
         let (call, session, sequence, deadline, key) = (CALL, 11, 12, Mono(13), key());
-        let pass = Pass { call, session, sequence, deadline, key, put, consistency, strict, again };
+        let pass = ForwardRequest { call, session, sequence, deadline, key, put, consistency, strict, again };
         PeerMessage::Pass(Box::new(pass))
     };
     let receipt = |partial| Receipt {
@@ -127,15 +127,15 @@ fn forwarding(record: &Record) -> Vec<PeerMessage> {
         hints: vec![name(3)],
         placement: 7,
     };
-    let ended = |outcome| PeerMessage::PassReply(CALL, PassAnswer::Ended(outcome));
+    let ended = |outcome| PeerMessage::PassReply(CALL, ForwardAnswer::Ended(outcome));
     let mut all = vec![
         PeerMessage::OpenSession(OpenSession { boot: Boot(21) }),
         PeerMessage::Session(Session { boot: Boot(21), nonce: 22, now: Mono(23) }),
         pass(set.clone(), Consistency::One, true, false),
         pass(set, Consistency::Quorum, false, true),
         pass(delete, Consistency::All, false, false),
-        PeerMessage::PassReply(CALL, PassAnswer::NotBegun),
-        PeerMessage::PassReply(CALL, PassAnswer::NoSession),
+        PeerMessage::PassReply(CALL, ForwardAnswer::NotBegun),
+        PeerMessage::PassReply(CALL, ForwardAnswer::NoSession),
         ended(Outcome::Written(receipt(false))),
         ended(Outcome::Written(receipt(true))),
     ];

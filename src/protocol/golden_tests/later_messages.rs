@@ -7,7 +7,7 @@ use crate::protocol::allowance::{Allowance, Oversized};
 use crate::protocol::expiry::TimeRange;
 use crate::protocol::message::{
     Cursor, GcBatch, GcEntry, GcRequest, GcStep, Gossip, Heartbeat, Hop, KeyList, Offer,
-    OfferAnswer, OpenSessions, Pass, PassAnswer, PeerMessage, PlacementTag, Pong, ProbeAnswer,
+    OfferAnswer, OpenSessions, ForwardRequest, ForwardAnswer, PeerMessage, PlacementTag, Pong, ProbeAnswer,
     ProbeRequest, RangeRequest, ReadAnswer, ReadRequest, Report, ScanRequest, SearchAnswer,
     SearchAsk, Session, Sessions, SyncAsk, SyncDifference, WriteRequest,
 };
@@ -52,7 +52,7 @@ fn reads_and_offers(record: &Record) -> Vec<PeerMessage> {
 }
 
 fn forwarding(record: &Record) -> Vec<PeerMessage> {
-    let pass = Box::new(Pass {
+    let pass = Box::new(ForwardRequest {
         call: CALL,
         session: 11,
         sequence: 12,
@@ -81,7 +81,7 @@ fn forwarding(record: &Record) -> Vec<PeerMessage> {
         PeerMessage::Pass(pass.clone()).limited(ALLOWANCE),
         PeerMessage::TwoZonePass(pass.clone()),
         PeerMessage::TwoZonePass(pass).limited(ALLOWANCE),
-        PeerMessage::PassReply(CALL, PassAnswer::Unchecked(receipt)),
+        PeerMessage::PassReply(CALL, ForwardAnswer::Unchecked(receipt)),
         PeerMessage::ZoneFailure(CALL, ZoneShortage::Layout, failure.clone()),
         PeerMessage::ZoneFailure(CALL, ZoneShortage::Unreachable, failure),
     ]

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use crate::protocol::allowance::{Allowance, Oversized};
 use crate::protocol::expiry::TimeRange;
 use crate::protocol::message::{
-    CallId, Confirmation, Disk, Forward, Grant, PeerMessage, PlacementTag, Question,
+    CallId, Confirmation, DiskCondition, Forward, Grant, PeerMessage, PlacementTag, Question,
     RegisterMessage, Session, Vote,
 };
 use crate::protocol::record::Sealed;
@@ -73,7 +73,7 @@ fn turn_samples() -> Vec<RegisterMessage> {
     let listed = Vote::Granted(Grant { listing, ..Grant::default() });
     (transactions.into_iter().chain(queries).chain([with_ranges]).map(forward))
         .chain([Question::List(scan), commit].map(|it| RegisterMessage::Ask(call, Ballot(4), it)))
-        .chain([RegisterMessage::Vote(call, Disk::Good, listed)])
+        .chain([RegisterMessage::Vote(call, DiskCondition::Good, listed)])
         .collect()
 }
 
@@ -104,7 +104,7 @@ fn single_key_samples() -> Vec<RegisterMessage> {
         Forward { call, session, sequence, start_by, timeout, may_relay, request, confirmation }
     };
     let questions = [
-        Question::Handover { disk: Disk::Full, reaches: vec![NodeId(3)] },
+        Question::Handover { disk: DiskCondition::Full, reaches: vec![NodeId(3)] },
         Question::Prepare,
         Question::Confirm,
         Question::Compare,
@@ -143,7 +143,7 @@ fn single_key_samples() -> Vec<RegisterMessage> {
     let results = Status::ALL.map(answer);
     (operations.map(forward).map(RegisterMessage::Forward).into_iter())
         .chain(questions.map(|it| RegisterMessage::Ask(call, Ballot(4), it)))
-        .chain(votes.map(|it| RegisterMessage::Vote(call, Disk::Faulty, it)))
+        .chain(votes.map(|it| RegisterMessage::Vote(call, DiskCondition::Faulty, it)))
         .chain(results.map(|it| RegisterMessage::Reply(call, it)))
         .chain([RegisterMessage::Session(
             Session { boot: Boot(1), nonce: 2, now: Mono(3) },

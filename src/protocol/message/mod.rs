@@ -47,7 +47,7 @@ pub(crate) use self::heartbeat::{Gossip, Heartbeat, Pong, Report};
 pub use self::packet::{Body, Header, Packet};
 pub(crate) use self::peer::Offer;
 pub use self::peer::{OfferAnswer, PeerMessage};
-pub(crate) use self::register::{Confirmation, Disk, Forward, Grant, Vote};
+pub(crate) use self::register::{Confirmation, DiskCondition, Forward, Grant, Vote};
 pub use self::register::{Question, RegisterMessage};
 pub(crate) use self::relay::{GcBatch, GcEntry, GcRequest, GcStep, Hop};
 pub use self::round::{Reached, RoundMessage};
@@ -220,7 +220,7 @@ pub struct Session {
 
 /// A write to be coordinated by its receiver, at most once.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Pass {
+pub struct ForwardRequest {
     /// For the answer.
     pub call: CallId,
     /// The session.
@@ -243,7 +243,7 @@ pub struct Pass {
 
 /// What became of a passed request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum PassAnswer {
+pub enum ForwardAnswer {
     /// It ran, and this is how it ended.
     Ended(Outcome),
     /// It certainly was not begun, and never will be.

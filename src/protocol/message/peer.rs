@@ -6,7 +6,7 @@ use super::relay::GcBatch;
 use super::scan::RangeRequest;
 use super::sessions::{OpenSessions, Sessions};
 use super::{
-    CallId, OpenSession, Pass, PassAnswer, ProbeAnswer, ProbeRequest, ReadAnswer, ReadRequest,
+    CallId, OpenSession, ForwardRequest, ForwardAnswer, ProbeAnswer, ProbeRequest, ReadAnswer, ReadRequest,
     RoundMessage, ScanAnswer, ScanRequest, SearchAnswer, SearchAsk, Session, SyncAnswer, SyncAsk,
     WriteAnswer, WriteRequest,
 };
@@ -41,17 +41,17 @@ pub enum PeerMessage {
     Session(Session),
     OpenSessions(OpenSessions),
     Sessions(Box<Sessions>),
-    Pass(Box<Pass>),
-    PassReply(CallId, PassAnswer),
+    Pass(Box<ForwardRequest>),
+    PassReply(CallId, ForwardAnswer),
 
     // Zones.
-    /// A `Pass` from a node with `replication.min_zones = 2`.
-    TwoZonePass(Box<Pass>),
+    /// A `ForwardRequest` from a node with `replication.min_zones = 2`.
+    TwoZonePass(Box<ForwardRequest>),
     /// Fails such a call for lack of a second zone.
     ZoneFailure(CallId, ZoneShortage, Failure),
 
     // Admission.
-    /// A `Read` or a `Pass` with its request's allowance.
+    /// A `Read` or a `ForwardRequest` with its request's allowance.
     Limited(Allowance, Box<Self>),
     /// Refuses such a call, or a bounded page of a scan.
     Oversized(CallId, Oversized),
@@ -108,7 +108,7 @@ impl OfferAnswer {
 }
 
 impl PeerMessage {
-    /// Attaches an allowance to a `Read` or a `Pass`, unless it is unlimited.
+    /// Attaches an allowance to a `Read` or a `ForwardRequest`, unless it is unlimited.
     pub(crate) fn limited(self, allowance: Allowance) -> Self {
         if allowance == Allowance::UNLIMITED { self } else { Self::Limited(allowance, self.into()) }
     }

@@ -59,7 +59,7 @@ pub enum RegisterMessage {
     /// The sender does not know the session of a forward. It has run for this many microseconds.
     UnknownSession(CallId, u64),
     Ask(CallId, Ballot, Question),
-    Vote(CallId, Disk, Vote),
+    Vote(CallId, DiskCondition, Vote),
     /// Claims for keys of the worker that receives them.
     Reserve(CallId, Vec<Claim>),
     /// The answers in their order. The sender has this many workers.
@@ -99,7 +99,7 @@ pub struct Confirmation {
 pub enum Question {
     /// May the sender take over? It has this disk, and asks only the replicas that it `reaches`.
     Handover {
-        disk: Disk,
+        disk: DiskCondition,
         reaches: Vec<NodeId>,
     },
     Prepare,
@@ -154,7 +154,7 @@ pub struct Grant {
 
 /// The state of a replica's disk, best first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Disk {
+pub enum DiskCondition {
     Good,
     /// It refuses new values.
     Full,
@@ -163,7 +163,7 @@ pub enum Disk {
 }
 
 // The encodings of enums without fields are their positions in these tables.
-const DISKS: [Disk; 3] = [Disk::Good, Disk::Full, Disk::Faulty];
+const DISKS: [DiskCondition; 3] = [DiskCondition::Good, DiskCondition::Full, DiskCondition::Faulty];
 /// A forward's `may_relay` and `min_zones`.
 const MODES: [(bool, MinZones); 4] =
     [(false, MinZones::One), (true, MinZones::One), (false, MinZones::Two), (true, MinZones::Two)];

@@ -10,8 +10,8 @@ use super::relay::GcBatch;
 use super::scan::{ProbeAnswer, ProbeRequest, decode_filter, encode_filter};
 use super::sessions::{OpenSessions, Sessions};
 use super::{
-    CallId, Known, Offer, OfferAnswer, OpenSession, PartialRecord, PartialSibling, Pass,
-    PassAnswer, PeerMessage, RangeRequest, ReadAnswer, ReadRequest, Refusal, RoundMessage,
+    CallId, Known, Offer, OfferAnswer, OpenSession, PartialRecord, PartialSibling, ForwardRequest,
+    ForwardAnswer, PeerMessage, RangeRequest, ReadAnswer, ReadRequest, Refusal, RoundMessage,
     ScanAnswer, ScanRequest, SearchAnswer, SearchAsk, Session, WriteAnswer, WriteRequest, sync,
 };
 use crate::protocol::allowance::{Allowance, Oversized};
@@ -283,33 +283,33 @@ fn decode_write_answer(r: &mut Reader) -> Result<WriteAnswer, DecodeError> {
     })
 }
 
-fn encode_pass_answer(answer: &PassAnswer, out: &mut impl Write) {
+fn encode_pass_answer(answer: &ForwardAnswer, out: &mut impl Write) {
     match answer {
-        PassAnswer::NotBegun => out.put_u8(0),
-        PassAnswer::NoSession => out.put_u8(1),
-        PassAnswer::Ended(Outcome::Written(receipt)) => {
+        ForwardAnswer::NotBegun => out.put_u8(0),
+        ForwardAnswer::NoSession => out.put_u8(1),
+        ForwardAnswer::Ended(Outcome::Written(receipt)) => {
             out.put_u8(2);
             encode_receipt(receipt, out);
         }
-        PassAnswer::Ended(Outcome::Failed(failure)) => {
+        ForwardAnswer::Ended(Outcome::Failed(failure)) => {
             out.put_u8(3);
             encode_failure(failure, out);
         }
-        PassAnswer::Unchecked(receipt) => {
+        ForwardAnswer::Unchecked(receipt) => {
             out.put_u8(4);
             encode_receipt(receipt, out);
         }
-        PassAnswer::Ended(Outcome::Read(_)) => unreachable!("only writes are passed"),
+        ForwardAnswer::Ended(Outcome::Read(_)) => unreachable!("only writes are passed"),
     }
 }
 
-fn decode_pass_answer(r: &mut Reader) -> Result<PassAnswer, DecodeError> {
+fn decode_pass_answer(r: &mut Reader) -> Result<ForwardAnswer, DecodeError> {
     Ok(match r.u8()? {
-        0 => PassAnswer::NotBegun,
-        1 => PassAnswer::NoSession,
-        2 => PassAnswer::Ended(Outcome::Written(decode_receipt(r)?)),
-        3 => PassAnswer::Ended(Outcome::Failed(decode_failure(r)?)),
-        4 => PassAnswer::Unchecked(decode_receipt(r)?),
+        0 => ForwardAnswer::NotBegun,
+        1 => ForwardAnswer::NoSession,
+        2 => ForwardAnswer::Ended(Outcome::Written(decode_receipt(r)?)),
+        3 => ForwardAnswer::Ended(Outcome::Failed(decode_failure(r)?)),
+        4 => ForwardAnswer::Unchecked(decode_receipt(r)?),
         _ => return Err(DecodeError::Malformed("answer to a passed request")),
     })
 }
@@ -424,7 +424,7 @@ fn decode_read_answer(r: &mut Reader) -> Result<ReadAnswer, DecodeError> {
     })
 }
 
-fn encode_pass(tag: u8, pass: &Pass, out: &mut impl Write) {
+fn encode_pass(tag: u8, pass: &ForwardRequest, out: &mut impl Write) {
     out.put_u8(tag);
     out.put_u64_le(pass.call.0);
     out.put_u64_le(pass.session);
@@ -457,8 +457,8 @@ fn encode_pass(tag: u8, pass: &Pass, out: &mut impl Write) {
     }
 }
 
-fn decode_pass(r: &mut Reader) -> Result<Pass, DecodeError> {
-    Ok(Pass {
+fn decode_pass(r: &mut Reader) -> Result<ForwardRequest, DecodeError> {
+    Ok(ForwardRequest {
         call: CallId(r.u64()?),
         session: r.u64()?,
         sequence: r.u64()?,

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::program::{Step, Time};
 use super::result::RegisterError;
-use super::state::{State, Value};
+use super::state::{RegisterState, Value};
 use crate::types::Wall;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,7 +48,7 @@ impl Condition {
         if let Self::Value(value) = self { value.len() } else { 0 }
     }
 
-    pub(super) fn holds(&self, state: &State) -> Result<bool, RegisterError> {
+    pub(super) fn holds(&self, state: &RegisterState) -> Result<bool, RegisterError> {
         Ok(match self {
             Self::Exists(exists) => state.value.is_some() == *exists,
             Self::Version(version) => state.version() == *version,
@@ -66,7 +66,7 @@ impl Write {
     pub(super) fn evaluate(
         &self,
         condition: Option<&Condition>,
-        state: &State,
+        state: &RegisterState,
         time: Time,
     ) -> Result<Step, RegisterError> {
         let expiry = |ttl_ms| Wall(time.latest.0.saturating_add(ttl_ms));
@@ -109,7 +109,7 @@ impl Write {
     }
 }
 
-fn counter(state: &State) -> Result<i64, RegisterError> {
+fn counter(state: &RegisterState) -> Result<i64, RegisterError> {
     state.plain()?.map_or(Some(0), |text| integer(text)).ok_or(RegisterError::NotAnInteger)
 }
 
@@ -132,16 +132,16 @@ mod tests {
 
     const TIME: Time = Time { earliest: Wall(1000), latest: Wall(1000) };
 
-    fn holding(text: &str) -> State {
+    fn holding(text: &str) -> RegisterState {
         let bytes = Bytes::from(text.to_owned());
         let value = Some(Value { kind: Value::PLAIN, bytes, expiry: Some(Wall(5)), margin_ms: 0 });
-        State { stamp: Stamp(9), changed: Stamp(7), value }
+        RegisterState { stamp: Stamp(9), changed: Stamp(7), value }
     }
 
     fn run(
         write: Write,
         condition: Option<Condition>,
-        state: &State,
+        state: &RegisterState,
     ) -> Result<Step, RegisterError> {
         write.evaluate(condition.as_ref(), state, TIME)
     }
@@ -158,8 +158,8 @@ mod tests {
     #[test]
     fn an_increment_needs_an_exact_integer_and_keeps_the_expiry() {
         let add =
-            |delta, state: &State| run(Write::Increment { delta, ttl_ms: Some(1) }, None, state);
-        assert_eq!(add(-3, &State::default()), Ok(stores("-3", Some(1001))));
+            |delta, state: &RegisterState| run(Write::Increment { delta, ttl_ms: Some(1) }, None, state);
+        assert_eq!(add(-3, &RegisterState::default()), Ok(stores("-3", Some(1001))));
         assert_eq!(add(2, &holding("40")), Ok(stores("42", Some(5))));
         assert_eq!(add(1, &holding(&i64::MAX.to_string())), Err(RegisterError::Overflow));
         assert_eq!(add(i64::MIN, &holding("-1")), Err(RegisterError::Overflow));
@@ -170,7 +170,7 @@ mod tests {
 
     #[test]
     fn conditions_see_a_deleted_register_as_absent() {
-        let (present, deleted) = (holding(""), State { value: None, ..holding("") });
+        let (present, deleted) = (holding(""), RegisterState { value: None, ..holding("") });
         for (condition, expected) in [
             (Condition::Exists(true), [true, false]),
             (Condition::Exists(false), [false, true]),
@@ -193,7 +193,7 @@ mod tests {
         assert_eq!(run(set(true), None, &holding("a")), Ok(stores("v", Some(5))));
         let expire = Write::Expire { ttl_ms: Some(8) };
         assert_eq!(run(expire.clone(), None, &holding("a")), Ok(stores("a", Some(1008))));
-        assert_eq!(run(expire, None, &State::default()), Ok(Step::ConditionFailed));
+        assert_eq!(run(expire, None, &RegisterState::default()), Ok(Step::ConditionFailed));
     }
 
     #[test]

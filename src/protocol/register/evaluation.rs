@@ -10,7 +10,7 @@ use super::operation::Operation;
 use super::place::PlaceId;
 use super::program::{Effort, Interpreter, Output, Program, Step, Time};
 use super::result::{Answer, Refusal, RegisterError, RegisterResult, Status};
-use super::state::{Ballot, State, Value};
+use super::state::{Ballot, RegisterState, Value};
 use super::transaction::Transaction;
 use super::workspace::Workspace;
 use crate::protocol::allowance::Allowance;
@@ -49,7 +49,7 @@ pub struct Stamps {
 #[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub struct Evaluation {
     /// The state after the operations that have a result.
-    pub state: State,
+    pub state: RegisterState,
     /// Takes the place of `state` in a turn.
     pub(crate) workspace: Option<Box<Workspace>>,
     pub results: SmallVec<[RegisterResult; 1]>,
@@ -116,7 +116,7 @@ impl Stamps {
 
 impl Evaluation {
     /// `state` must not have expired.
-    pub(crate) fn new(state: State, time: Time, has_room: bool) -> Self {
+    pub(crate) fn new(state: RegisterState, time: Time, has_room: bool) -> Self {
         Self {
             state,
             workspace: None,
@@ -184,7 +184,7 @@ impl Evaluation {
                 self.check_store(&self.state, value.as_ref())?;
                 request.admit(size(value.as_ref()))?;
                 let stamp = stamps.next();
-                (Status::Changed, Some(State { stamp, changed: stamp, value }))
+                (Status::Changed, Some(RegisterState { stamp, changed: stamp, value }))
             }
         };
         let after = changed.as_ref().unwrap_or(&self.state);
@@ -214,7 +214,7 @@ impl Evaluation {
         if self.is_time_unknown && self.meets_ttl(transaction, &states) {
             return Err(RegisterError::NotStarted(Refusal::UncertainClock));
         }
-        Transaction::admit(states.iter().map(State::size).sum(), allowance)?;
+        Transaction::admit(states.iter().map(RegisterState::size).sum(), allowance)?;
         // An attempt that needs more effort must not use up a stamp.
         let stamp = stamps.clone().next();
         let evaluated =
@@ -229,13 +229,13 @@ impl Evaluation {
                 Step::ConditionFailed => status = Status::ConditionFailed,
                 Step::Store(value) | Step::StoreUntil(value) => {
                     self.check_store(&states[index], value.as_ref())?;
-                    states[index] = State { stamp, changed: stamp, value };
+                    states[index] = RegisterState { stamp, changed: stamp, value };
                     changes.push((index, is_relative));
                     status = Status::Changed;
                 }
             }
         }
-        Transaction::admit(states.iter().map(State::size).sum(), allowance)?;
+        Transaction::admit(states.iter().map(RegisterState::size).sum(), allowance)?;
         allowance.check(bytes.len())?;
         stamps.next();
         let workspace = self.workspace();
@@ -243,7 +243,7 @@ impl Evaluation {
             workspace.store(&keys[index], states[index].clone(), is_relative);
         }
         for key in &ranges.deleted {
-            workspace.store(key, State { stamp, changed: stamp, value: None }, false);
+            workspace.store(key, RegisterState { stamp, changed: stamp, value: None }, false);
             status = Status::Changed;
         }
         let version = states.first().map_or(0, |state| state.changed.0);
@@ -252,10 +252,10 @@ impl Evaluation {
     }
 
     /// A transaction with ranges may depend on any register of the turn.
-    fn meets_ttl(&mut self, transaction: &Transaction, states: &[State]) -> bool {
+    fn meets_ttl(&mut self, transaction: &Transaction, states: &[RegisterState]) -> bool {
         let has_ranges = transaction.ranges().is_some_and(|it| !it.steps.is_empty());
-        states.iter().any(State::has_ttl)
-            || has_ranges && self.workspace().all().values().any(State::has_ttl)
+        states.iter().any(RegisterState::has_ttl)
+            || has_ranges && self.workspace().all().values().any(RegisterState::has_ttl)
     }
 
     fn workspace(&mut self) -> &mut Workspace {
@@ -263,7 +263,7 @@ impl Evaluation {
     }
 
     /// Fails if `value` must not replace `state` now.
-    fn check_store(&self, state: &State, value: Option<&Value>) -> Result<(), RegisterError> {
+    fn check_store(&self, state: &RegisterState, value: Option<&Value>) -> Result<(), RegisterError> {
         let expiry = value.and_then(|it| it.expiry);
         if value.is_some() && !self.has_room {
             Err(RegisterError::NotStarted(Refusal::DiskFull))
@@ -295,7 +295,7 @@ impl Job {
             confirmed: None,
             place: None,
         };
-        let evaluation = Evaluation::new(State::default(), time, true);
+        let evaluation = Evaluation::new(RegisterState::default(), time, true);
         Self { key: None, evaluation, requests: vec![request], stamps: Stamps::default() }
     }
 

@@ -13,7 +13,7 @@
 use bytes::BufMut as _;
 
 use super::key::RegisterKey;
-use super::state::{State, Value, marker};
+use super::state::{RegisterState, Value, marker};
 use crate::protocol::codec::{DecodeError, Reader, Write as _};
 use crate::protocol::record::Record;
 use crate::types::{Key, Stamp, Wall};
@@ -21,19 +21,19 @@ use crate::types::{Key, Stamp, Wall};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Journal {
     /// An entry replaces a state only if its `changed` is higher.
-    pub entries: Vec<(RegisterKey, State)>,
+    pub entries: Vec<(RegisterKey, RegisterState)>,
 }
 
 impl Journal {
     pub fn of(record: &Record) -> Result<Self, DecodeError> {
-        let mut r = Reader::new(State::of(record).value.map(|it| it.bytes).unwrap_or_default());
+        let mut r = Reader::new(RegisterState::of(record).value.map(|it| it.bytes).unwrap_or_default());
         let mut entries = Vec::new();
         while !r.is_at_end() {
             let key = Key::new(r.bytes()?).ok().and_then(RegisterKey::from_stored);
             let key = key.ok_or(DecodeError::Malformed("register key"))?;
             let version = Stamp(r.u64()?);
             let value = if r.bool()? { Some(decode_value(&mut r)?) } else { None };
-            entries.push((key, State { stamp: version, changed: version, value }));
+            entries.push((key, RegisterState { stamp: version, changed: version, value }));
         }
         Ok(Self { entries })
     }
@@ -66,7 +66,7 @@ impl Journal {
             }
         }
         let value = Value { kind: Value::PLAIN, bytes: out.into(), expiry: None, margin_ms: 0 };
-        State { stamp, changed, value: Some(value) }.to_record()
+        RegisterState { stamp, changed, value: Some(value) }.to_record()
     }
 }
 
@@ -93,7 +93,7 @@ mod tests {
                 margin_ms: 3,
             });
             let key = RegisterKey::new(&index.to_le_bytes()).unwrap();
-            (key, State { stamp: Stamp(7), changed: Stamp(7), value })
+            (key, RegisterState { stamp: Stamp(7), changed: Stamp(7), value })
         };
         Journal { entries: values.iter().copied().enumerate().map(entry).collect() }
     }

@@ -5,7 +5,7 @@
 //! transaction was half applied. Writes of single registers bypass the journal. If a majority returns the same records,
 //! and they have such a write, they also have every write that was acknowledged before it began.
 
-use super::state::State;
+use super::state::RegisterState;
 use crate::protocol::record::Record;
 use crate::protocol::scan::Agreement;
 use crate::types::Stamp;
@@ -23,7 +23,7 @@ impl Mark {
     pub const ABSENT: Self = Self::Empty(Stamp(0));
 
     pub fn of(record: &Record) -> Self {
-        let state = State::of(record);
+        let state = RegisterState::of(record);
         if state.size() == 0 { Self::Empty(state.stamp) } else { Self::Busy }
     }
 

@@ -40,7 +40,7 @@ pub(crate) use self::range::Snapshot;
 pub use self::range::{RangeAction, RangeStep, Ranges, SortRange, digest};
 pub use self::result::{Answer, Refusal, RegisterError, RegisterResult, Status};
 pub(crate) use self::score::Score;
-pub use self::state::{Ballot, State, Value};
+pub use self::state::{Ballot, RegisterState, Value};
 pub(crate) use self::state::{Purpose, is_register};
 pub use self::transaction::{StepResults, Transaction, TransactionBody, TransactionStep};
 pub(crate) use self::workspace::Workspace;

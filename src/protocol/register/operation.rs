@@ -8,7 +8,7 @@ use super::place::Place;
 use super::program::{Effort, Interpreter, Output, Program, Step, Time};
 use super::query::Query;
 use super::result::{Answer, RegisterError, Status};
-use super::state::{Ballot, State};
+use super::state::{Ballot, RegisterState};
 use super::transaction::Transaction;
 use crate::protocol::allowance::Allowance;
 use crate::protocol::zones::MinZones;
@@ -103,7 +103,7 @@ impl Operation {
     /// Returns `None` if a program needs more effort. `state` must not have expired.
     pub(crate) fn evaluate(
         &self,
-        state: &State,
+        state: &RegisterState,
         time: Time,
         interpreter: Interpreter,
         effort: Effort,
@@ -119,7 +119,7 @@ impl Operation {
     }
 
     /// The answer of this operation, which has left `state` at the time `now`.
-    pub fn answer(&self, status: Status, output: Bytes, state: &State, now: Wall) -> Answer {
+    pub fn answer(&self, status: Status, output: Bytes, state: &RegisterState, now: Wall) -> Answer {
         let is_omitted = match self {
             Self::Run(_) | Self::Transact(_) | Self::Query(_) => {
                 return Answer::with_output(status, state.changed.0, output);
@@ -152,7 +152,7 @@ mod tests {
         };
         let run = |writes| {
             let operation = Operation::Run(Program { code: "code".into(), writes });
-            let output = operation.evaluate(&State::default(), TIME, deletes, Effort::Inline);
+            let output = operation.evaluate(&RegisterState::default(), TIME, deletes, Effort::Inline);
             output.unwrap().map(|it| (it.step, it.bytes)).unwrap()
         };
         assert_eq!(run(true), (Step::Store(None), "code".into()));

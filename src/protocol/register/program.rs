@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::key::RegisterKey;
-use super::state::{State, Value};
+use super::state::{RegisterState, Value};
 use crate::protocol::broadcast::publish::{Content, Position};
 use crate::types::Wall;
 
@@ -22,12 +22,12 @@ pub struct Program {
 /// Runs a program's code on states that have not expired. Returns `None` if that needs more effort.
 #[derive(Clone, Copy, Debug)]
 pub struct Interpreter {
-    pub on_key: fn(&Bytes, &State, Time, Effort) -> Option<Output>,
+    pub on_key: fn(&Bytes, &RegisterState, Time, Effort) -> Option<Output>,
     /// For a transaction. It gets a state for each key, and returns a step for each.
     pub on_keys: OnKeys,
 }
 
-pub type OnKeys = fn(&Bytes, &[RegisterKey], &[State], Time, Effort) -> Option<Output<Vec<Step>>>;
+pub type OnKeys = fn(&Bytes, &[RegisterKey], &[RegisterState], Time, Effort) -> Option<Output<Vec<Step>>>;
 
 /// What a program does to the state, and what it returns.
 pub struct Output<S = Step> {
@@ -105,7 +105,7 @@ impl Program {
     pub fn run(
         &self,
         interpreter: Interpreter,
-        state: &State,
+        state: &RegisterState,
         time: Time,
         effort: Effort,
     ) -> Option<Output> {
@@ -117,7 +117,7 @@ impl Program {
         &self,
         interpreter: Interpreter,
         keys: &[RegisterKey],
-        states: &[State],
+        states: &[RegisterState],
         time: Time,
         effort: Effort,
     ) -> Option<Output<Vec<Step>>> {

@@ -9,7 +9,7 @@ use bytes::{BufMut as _, Bytes};
 
 use super::key::RegisterKey;
 use super::range::{Snapshot, SortRange};
-use super::state::State;
+use super::state::RegisterState;
 use crate::protocol::codec::{DecodeError, Reader, Write as _};
 use crate::protocol::scan::{Direction, RangeScan};
 use crate::types::Wall;
@@ -125,7 +125,7 @@ impl Query {
     pub(crate) fn coverage(
         &self,
         listing: &Listing,
-        states: &BTreeMap<RegisterKey, State>,
+        states: &BTreeMap<RegisterKey, RegisterState>,
     ) -> Coverage {
         let (mut records, mut bytes, mut items) = (0, 0, 0);
         for key in &listing.keys {
@@ -153,7 +153,7 @@ impl Query {
         key: &RegisterKey,
         listing: &Listing,
         coverage: &Coverage,
-        states: &BTreeMap<RegisterKey, State>,
+        states: &BTreeMap<RegisterKey, RegisterState>,
         now: Wall,
     ) -> QueryPage {
         let covered = &listing.keys[..coverage.records];
@@ -347,8 +347,8 @@ mod tests {
     #[test]
     fn a_page_skips_tombstones_and_says_where_to_go_on() {
         let value = Value { kind: Value::PLAIN, bytes: "v".into(), expiry: None, margin_ms: 0 };
-        let live = State { stamp: Stamp(1), changed: Stamp(1), value: Some(value) };
-        let states = [('a', live.clone()), ('b', State::default()), ('c', live)];
+        let live = RegisterState { stamp: Stamp(1), changed: Stamp(1), value: Some(value) };
+        let states = [('a', live.clone()), ('b', RegisterState::default()), ('c', live)];
         let states = states.into_iter().map(|(sort, state)| (key(sort), state)).collect();
         let prefix = RegisterKey::new(b"{g}").unwrap();
         let page = |limit, listed: &str| {

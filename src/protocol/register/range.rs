@@ -8,7 +8,7 @@ use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use super::key::RegisterKey;
 use super::result::{Answer, Status};
-use super::state::State;
+use super::state::RegisterState;
 
 /// The most that a proposer reads at one instant. It holds all of it in memory, and writers wait meanwhile.
 pub(crate) struct Snapshot;
@@ -78,7 +78,7 @@ impl Ranges {
     /// `states` must have every register of the ranges.
     pub(super) fn evaluate(
         &self,
-        states: &BTreeMap<RegisterKey, State>,
+        states: &BTreeMap<RegisterKey, RegisterState>,
         written: &BTreeSet<&RegisterKey>,
     ) -> RangeResults {
         let prefix = self.group.stored().bytes().len();

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::program::Extras;
-use super::state::{State, Value};
+use super::state::{RegisterState, Value};
 use crate::protocol::allowance::Oversized;
 use crate::protocol::zones::ZoneShortage;
 use crate::types::Wall;
@@ -75,7 +75,7 @@ pub enum Refusal {
 
 impl Answer {
     /// An answer that shows a state at the time `now`. The value of a collection is left out.
-    pub(super) fn showing(status: Status, state: &State, now: Wall) -> Self {
+    pub(super) fn showing(status: Status, state: &RegisterState, now: Wall) -> Self {
         let value = state.plain().ok().flatten().cloned().unwrap_or_default();
         Self { status, version: state.version(), value, ttl_ms: state.ttl_ms(now), extras: None }
     }
@@ -90,7 +90,7 @@ impl Answer {
     }
 }
 
-impl State {
+impl RegisterState {
     /// Its value, unless it holds a collection.
     pub(super) fn plain(&self) -> Result<Option<&Bytes>, RegisterError> {
         match &self.value {

@@ -31,7 +31,7 @@ pub struct Ballot(pub u32);
 
 /// A register, as one batch of operations has left it. The default is a key without a record.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct State {
+pub struct RegisterState {
     pub stamp: Stamp,
     /// The stamp of the last change. A new proposer may store the same state under a higher stamp.
     pub changed: Stamp,
@@ -101,7 +101,7 @@ impl Value {
     }
 }
 
-impl State {
+impl RegisterState {
     pub(crate) fn has_ttl(&self) -> bool {
         self.expiry().is_some()
     }
@@ -158,7 +158,7 @@ impl State {
 
 impl Purpose {
     pub(crate) fn of(record: &Record) -> Self {
-        let State { stamp, changed, value } = State::of(record);
+        let RegisterState { stamp, changed, value } = RegisterState::of(record);
         if record.siblings().iter().any(|sibling| sibling.request.is_none()) {
             Self::Promise
         } else if value.is_none() || changed != stamp {
@@ -193,14 +193,14 @@ fn record(
 mod tests {
     use super::*;
 
-    fn state(stamp: Stamp, changed: Stamp, bytes: Option<&'static str>) -> State {
+    fn state(stamp: Stamp, changed: Stamp, bytes: Option<&'static str>) -> RegisterState {
         let value = bytes.map(|it| Value {
             kind: 3,
             bytes: it.into(),
             expiry: Some(Wall(9)),
             margin_ms: 4,
         });
-        State { stamp, changed, value }
+        RegisterState { stamp, changed, value }
     }
 
     #[test]
@@ -208,8 +208,8 @@ mod tests {
         let (early, late) = (Ballot(1).stamp(u32::MAX), Ballot(2).stamp(1));
         for (old, new) in [(Some("a"), Some("b")), (Some("a"), None), (None, Some(""))] {
             let (old, new) = (state(early, early, old), state(late, early, new));
-            assert_eq!(State::of(&old.to_record().merge(&new.to_record())), new);
-            assert_eq!(State::of(&new.to_record().merge(&old.to_record())), new);
+            assert_eq!(RegisterState::of(&old.to_record().merge(&new.to_record())), new);
+            assert_eq!(RegisterState::of(&new.to_record().merge(&old.to_record())), new);
         }
     }
 

@@ -9,7 +9,7 @@ use super::key::RegisterKey;
 use super::program::{Effort, Interpreter, Output, Program, Step, Time};
 use super::range::{RangeAction, RangeResults, Ranges, Snapshot};
 use super::result::{Answer, RegisterError, Status};
-use super::state::State;
+use super::state::RegisterState;
 use super::workspace::Workspace;
 use crate::collections::InsertAll as _;
 use crate::protocol::allowance::Allowance;
@@ -139,7 +139,7 @@ impl Transaction {
     /// Returns `None` if a program needs more effort.
     pub(super) fn evaluate(
         &self,
-        (states, ranges): (&[State], &mut RangeResults),
+        (states, ranges): (&[RegisterState], &mut RangeResults),
         version: Stamp,
         time: Time,
         interpreter: Interpreter,
@@ -170,7 +170,7 @@ impl TransactionStep {
             + self.condition.as_ref().map_or(0, Condition::value_bytes)
     }
 
-    fn evaluate(&self, state: &State, time: Time) -> Result<Step, RegisterError> {
+    fn evaluate(&self, state: &RegisterState, time: Time) -> Result<Step, RegisterError> {
         match (&self.write, &self.condition) {
             (Some(write), condition) => write.evaluate(condition.as_ref(), state, time),
             (None, Some(condition)) if !condition.holds(state)? => Ok(Step::ConditionFailed),
@@ -224,7 +224,7 @@ impl StepResults {
 /// After either, `ranges` deletes nothing.
 fn evaluate_steps(
     steps: &[TransactionStep],
-    states: &[State],
+    states: &[RegisterState],
     ranges: &mut RangeResults,
     version: Stamp,
     time: Time,
@@ -248,11 +248,11 @@ fn evaluate_steps(
             Err(error) => return (Vec::new(), StepResults::Rejected(index, error)),
         });
     }
-    let answer = |((step, state), effect): ((&TransactionStep, &State), &Step)| match effect {
+    let answer = |((step, state), effect): ((&TransactionStep, &RegisterState), &Step)| match effect {
         Step::Keep => Answer::showing(Status::Unchanged, state, time.latest),
         Step::ConditionFailed => Answer::showing(Status::ConditionFailed, state, time.latest),
         Step::Store(value) | Step::StoreUntil(value) => {
-            let after = State { stamp: version, changed: version, value: value.clone() };
+            let after = RegisterState { stamp: version, changed: version, value: value.clone() };
             let answer = Answer::showing(Status::Changed, &after, time.latest);
             let shows_value = matches!(step.write, Some(Write::Increment { .. }));
             if shows_value { answer } else { Answer { value: Bytes::new(), ..answer } }
@@ -272,9 +272,9 @@ mod tests {
     const TIME: Time = Time { earliest: Wall(1000), latest: Wall(1000) };
     const ADD: Write = Write::Increment { delta: 1, ttl_ms: None };
 
-    fn holding(text: &'static str) -> State {
+    fn holding(text: &'static str) -> RegisterState {
         let value = Value { kind: Value::PLAIN, bytes: text.into(), expiry: None, margin_ms: 0 };
-        State { stamp: Stamp(7), changed: Stamp(7), value: Some(value) }
+        RegisterState { stamp: Stamp(7), changed: Stamp(7), value: Some(value) }
     }
 
     fn step(condition: Option<Condition>, write: Option<Write>) -> TransactionStep {
@@ -282,7 +282,7 @@ mod tests {
     }
 
     /// The number of registers that change, and the results as a client decodes them.
-    fn run(steps: &[TransactionStep], states: &[State]) -> (usize, StepResults) {
+    fn run(steps: &[TransactionStep], states: &[RegisterState]) -> (usize, StepResults) {
         let (effects, results) =
             evaluate_steps(steps, states, &mut RangeResults::default(), Stamp(9), TIME);
         let changes = effects.iter().filter(|it| matches!(it, Step::Store(_))).count();

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::journal::Journal;
 use super::key::RegisterKey;
-use super::state::State;
+use super::state::RegisterState;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Workspace {
-    states: BTreeMap<RegisterKey, State>,
+    states: BTreeMap<RegisterKey, RegisterState>,
     changed: BTreeSet<RegisterKey>,
     /// The registers whose expiry a transaction has set as a TTL.
     new_ttls: BTreeSet<RegisterKey>,
@@ -17,7 +17,7 @@ pub(crate) struct Workspace {
 }
 
 impl Workspace {
-    pub(crate) fn new(states: BTreeMap<RegisterKey, State>) -> Self {
+    pub(crate) fn new(states: BTreeMap<RegisterKey, RegisterState>) -> Self {
         Self { states, ..Self::default() }
     }
 
@@ -32,11 +32,11 @@ impl Workspace {
     }
 
     /// All of the keys must have been loaded.
-    pub(super) fn states(&self, keys: &[RegisterKey]) -> Vec<State> {
+    pub(super) fn states(&self, keys: &[RegisterKey]) -> Vec<RegisterState> {
         keys.iter().map(|key| self.states[key].clone()).collect()
     }
 
-    pub(super) fn all(&self) -> &BTreeMap<RegisterKey, State> {
+    pub(super) fn all(&self) -> &BTreeMap<RegisterKey, RegisterState> {
         &self.states
     }
 
@@ -45,7 +45,7 @@ impl Workspace {
     }
 
     /// `is_relative` if a new expiry was given as a TTL.
-    pub(super) fn store(&mut self, key: &RegisterKey, state: State, is_relative: bool) {
+    pub(super) fn store(&mut self, key: &RegisterKey, state: RegisterState, is_relative: bool) {
         if state.expiry() != self.states[key].expiry() {
             if is_relative && state.has_ttl() {
                 self.new_ttls.insert(key.clone());

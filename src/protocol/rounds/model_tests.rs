@@ -8,7 +8,7 @@ use bytes::Bytes;
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
 
-use super::{Cut, CutId, Rounds, Verdict, remainder, ripe};
+use super::{Cut, CutId, Rounds, RoundVerdict, remainder, ripe};
 use crate::protocol::record::{Content, Record, Sibling};
 use crate::types::{Actor, Dot, Key, Partition, RecordHash, RoundNumber, Stamp, Wall};
 
@@ -260,7 +260,7 @@ impl Model {
         let node = &mut self.nodes[at];
         let (number, id) = (self.number, cut.id());
         let closed = RoundNumber(number.0 - 1).min(node.rounds.closed);
-        if node.rounds.judge_open(number, closed, id) != Verdict::Go {
+        if node.rounds.judge_open(number, closed, id) != RoundVerdict::Go {
             return;
         }
         let is_home = at < HOMES;
@@ -275,7 +275,7 @@ impl Model {
 
     fn drain_at(&mut self, at: usize, number: RoundNumber, id: CutId) {
         let node = &mut self.nodes[at];
-        if node.hint.is_none() && node.rounds.judge_drain(number, id) == Verdict::Go {
+        if node.hint.is_none() && node.rounds.judge_drain(number, id) == RoundVerdict::Go {
             node.rounds = node.rounds.after_draining();
             self.note(1, at);
         }

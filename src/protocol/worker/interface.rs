@@ -22,7 +22,7 @@ use crate::protocol::late::{LateOutcome, LateWrite};
 use crate::protocol::message::{CallId, PeerMessage, PlacementTag};
 use crate::protocol::op::{Failure, Op, Outcome, Receipt};
 use crate::protocol::placement::View;
-use crate::protocol::progress::Progress;
+use crate::protocol::progress::RingProgress;
 use crate::protocol::query::RangeQuery;
 use crate::protocol::register::{Answer, Claim, Job, Place, RegisterResult, Request, Reservation};
 use crate::protocol::scan::{ProbeQuery, RangeScan, ScanQuery};
@@ -192,7 +192,7 @@ pub enum WorkerEffect {
 
     // The node.
     /// Report progress in a ring change. Every worker does so at least once after its first view.
-    Progress(Progress),
+    Progress(RingProgress),
     /// Pass this to the first worker.
     Activity(Activity),
     /// Tell every worker, and the operator, that just these nodes are slow now.

@@ -39,11 +39,11 @@ use crate::protocol::allowance::{Allowance, Oversized};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::message::{
-    CallId, Pass, PeerMessage, PlacementTag, Session, SyncAsk, WriteRequest,
+    CallId, ForwardRequest, PeerMessage, PlacementTag, Session, SyncAsk, WriteRequest,
 };
 use crate::protocol::op::{Action, Failure, Op as ClientOp, Outcome, Put, Reason, Receipt};
 use crate::protocol::placement::{Member, Placement, View};
-use crate::protocol::progress::Progress;
+use crate::protocol::progress::RingProgress;
 use crate::protocol::quorum::Consistency;
 use crate::protocol::record::{Content, Record, Sealed, Sibling, VersionVector};
 use crate::protocol::scan::{ScanFilter, ScanQuery};
@@ -115,7 +115,7 @@ struct Cluster {
     allowance: Allowance,
     oversized: Vec<Oversized>,
     tickets: u64,
-    progress: Vec<Progress>,
+    progress: Vec<RingProgress>,
     /// Who has found whom silent, or answering again.
     found: Vec<(usize, NodeId, bool)>,
 }
@@ -148,7 +148,7 @@ impl Cluster {
             allowance: Allowance::UNLIMITED,
             oversized: vec![],
             tickets: 0,
-            progress: vec![Progress::default(); count],
+            progress: vec![RingProgress::default(); count],
             found: vec![],
         };
         for node in 0..count {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::Entry;
+use super::KeyEntry;
 use super::strings::{is_reversed, string_range};
 use crate::redis::reply::{Error, Outcome, Reply, SYNTAX, integer, is};
 
@@ -13,12 +13,12 @@ struct Span {
     unit_bits: usize,
 }
 
-pub(in crate::redis) fn get(entry: &mut Entry, args: &[Bytes]) -> Outcome {
+pub(in crate::redis) fn get(entry: &mut KeyEntry, args: &[Bytes]) -> Outcome {
     let (at, mask) = parse_offset(&args[2])?;
     Ok(Reply::count(entry.bytes()?.get(at).is_some_and(|byte| byte & mask != 0)))
 }
 
-pub(in crate::redis) fn set(entry: &mut Entry, args: &[Bytes]) -> Outcome {
+pub(in crate::redis) fn set(entry: &mut KeyEntry, args: &[Bytes]) -> Outcome {
     let (at, mask) = parse_offset(&args[2])?;
     let bit = match &args[3][..] {
         b"0" => 0,
@@ -33,13 +33,13 @@ pub(in crate::redis) fn set(entry: &mut Entry, args: &[Bytes]) -> Outcome {
     Ok(Reply::count(old.unwrap_or(0) & mask != 0))
 }
 
-pub(in crate::redis) fn count(entry: &mut Entry, args: &[Bytes]) -> Outcome {
+pub(in crate::redis) fn count(entry: &mut KeyEntry, args: &[Bytes]) -> Outcome {
     let span = Span::parse(&args[2..])?;
     let ones = span.select(entry.bytes()?, 0).map(|(_, byte)| i64::from(byte.count_ones()));
     Ok(Reply::Integer(if is_reversed(span.first, span.last) { 0 } else { ones.sum() }))
 }
 
-pub(in crate::redis) fn position(entry: &mut Entry, args: &[Bytes]) -> Outcome {
+pub(in crate::redis) fn position(entry: &mut KeyEntry, args: &[Bytes]) -> Outcome {
     let bit @ (0 | 1) = integer(&args[2])? else {
         return Err(Error::fixed("The bit argument must be 1 or 0."));
     };

@@ -25,7 +25,7 @@ thread_local! {
 }
 
 #[derive(Clone, Debug)]
-pub(in crate::redis) struct Entry {
+pub(in crate::redis) struct KeyEntry {
     /// Its bytes are empty once `collection` has changed.
     value: Option<Value>,
     collection: Option<Arc<Collection>>,
@@ -45,7 +45,7 @@ enum ExpiryOrigin {
     Fixed,
 }
 
-impl Entry {
+impl KeyEntry {
     pub(in crate::redis) fn new(value: Option<Value>, time: Time, size_max: usize) -> Self {
         let origin = ExpiryOrigin::Stored;
         Self { value, collection: None, size_max, is_changed: false, origin, time }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Entry, Keyspace};
+use super::{KeyEntry, Keyspace};
 use crate::protocol::register::Kind;
 use crate::redis::reply::{Error, OK, Outcome, Reply, integer, is, quoted};
 
@@ -34,7 +34,7 @@ impl Unit {
     }
 }
 
-pub(in crate::redis) fn expire(entry: &mut Entry, args: &[Bytes], unit: Unit) -> Outcome {
+pub(in crate::redis) fn expire(entry: &mut KeyEntry, args: &[Bytes], unit: Unit) -> Outcome {
     let (names, mut flags) = (["nx", "xx", "gt", "lt"], [false; 4]);
     for option in &args[3..] {
         let at = names.iter().position(|name| is(option, name));
@@ -59,7 +59,7 @@ pub(in crate::redis) fn expire(entry: &mut Entry, args: &[Bytes], unit: Unit) ->
     Ok(Reply::count(!is_refused))
 }
 
-pub(in crate::redis) fn ttl(entry: &Entry, unit: Unit) -> Reply {
+pub(in crate::redis) fn ttl(entry: &KeyEntry, unit: Unit) -> Reply {
     let Some(expiry) = entry.expiry() else {
         return Reply::Integer(if entry.exists() { -1 } else { -2 });
     };
@@ -68,7 +68,7 @@ pub(in crate::redis) fn ttl(entry: &Entry, unit: Unit) -> Reply {
     Reply::Integer(millis.saturating_add(unit.millis() / 2) / unit.millis())
 }
 
-pub(in crate::redis) fn persist(entry: &mut Entry) -> Reply {
+pub(in crate::redis) fn persist(entry: &mut KeyEntry) -> Reply {
     let had_expiry = entry.expiry().is_some();
     if had_expiry {
         entry.set_expiry(None, false);
@@ -77,7 +77,7 @@ pub(in crate::redis) fn persist(entry: &mut Entry) -> Reply {
 }
 
 pub(in crate::redis) fn delete(keyspace: &mut Keyspace, args: &[Bytes]) -> Outcome {
-    count(keyspace, &args[1..], Entry::delete)
+    count(keyspace, &args[1..], KeyEntry::delete)
 }
 
 /// A key counts as often as it is named.
@@ -103,7 +103,7 @@ pub(in crate::redis) fn rename_if_absent(keyspace: &mut Keyspace, args: &[Bytes]
     rename(keyspace, args).map(|_| Reply::Integer(1))
 }
 
-pub(in crate::redis) fn kind(entry: &Entry) -> Reply {
+pub(in crate::redis) fn kind(entry: &KeyEntry) -> Reply {
     Reply::status(entry.kind().map_or("none", Kind::name))
 }
 
@@ -112,7 +112,7 @@ pub(super) fn invalid_expiry(args: &[Bytes]) -> Error {
 }
 
 /// The number of names for whose entry `visit` returns true.
-fn count(keyspace: &mut Keyspace, names: &[Bytes], visit: fn(&mut Entry) -> bool) -> Outcome {
+fn count(keyspace: &mut Keyspace, names: &[Bytes], visit: fn(&mut KeyEntry) -> bool) -> Outcome {
     let counts = names.iter().map(|name| keyspace.entry(name).map(visit).map(i64::from));
     counts.sum::<Result<_, _>>().map(Reply::Integer)
 }

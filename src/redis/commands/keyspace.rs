@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use smallvec::{SmallVec, smallvec};
 
-use super::Entry;
+use super::KeyEntry;
 use crate::redis::reply::{Error, ErrorKind};
 
 /// The port sends no such program.
@@ -17,37 +17,37 @@ const NOT_LOADED: Error =
 #[derive(Clone, Debug)]
 pub(in crate::redis) struct Keyspace {
     /// In the order of the program's keys.
-    entries: SmallVec<[Entry; 1]>,
+    entries: SmallVec<[KeyEntry; 1]>,
     /// The index of each name. `None` in a program on one key, which is not told that key's name.
     indexes: Option<Arc<BTreeMap<Bytes, usize>>>,
 }
 
 impl Keyspace {
     /// Every name stands for this entry.
-    pub(in crate::redis) fn of_one(entry: Entry) -> Self {
+    pub(in crate::redis) fn of_one(entry: KeyEntry) -> Self {
         Self { entries: smallvec![entry], indexes: None }
     }
 
     /// The names must be distinct. `None` if there are none.
-    pub(in crate::redis) fn of_named(named: impl Iterator<Item = (Bytes, Entry)>) -> Option<Self> {
+    pub(in crate::redis) fn of_named(named: impl Iterator<Item = (Bytes, KeyEntry)>) -> Option<Self> {
         let (names, entries): (Vec<Bytes>, SmallVec<_>) = named.unzip();
         let indexes = Arc::new(names.into_iter().zip(0..).collect());
         (!entries.is_empty()).then_some(Self { entries, indexes: Some(indexes) })
     }
 
-    pub(in crate::redis) fn entries(&self) -> &[Entry] {
+    pub(in crate::redis) fn entries(&self) -> &[KeyEntry] {
         &self.entries
     }
 
-    pub(in crate::redis) fn into_entries(self) -> impl Iterator<Item = Entry> {
+    pub(in crate::redis) fn into_entries(self) -> impl Iterator<Item = KeyEntry> {
         self.entries.into_iter()
     }
 
-    pub(in crate::redis) fn first(&mut self) -> &mut Entry {
+    pub(in crate::redis) fn first(&mut self) -> &mut KeyEntry {
         &mut self.entries[0]
     }
 
-    pub(in crate::redis) fn entry(&mut self, name: &[u8]) -> Result<&mut Entry, Error> {
+    pub(in crate::redis) fn entry(&mut self, name: &[u8]) -> Result<&mut KeyEntry, Error> {
         let index = self.indexes.as_ref().map_or(Some(&0), |indexes| indexes.get(name));
         Ok(&mut self.entries[*index.ok_or(NOT_LOADED)?])
     }
@@ -66,6 +66,6 @@ impl Keyspace {
 
     /// The stored size of all values.
     pub(in crate::redis) fn size(&self) -> usize {
-        self.entries.iter().map(Entry::size).sum()
+        self.entries.iter().map(KeyEntry::size).sum()
     }
 }

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::{Entry, Keyspace, directed, index_range, unsigned};
+use super::{KeyEntry, Keyspace, directed, index_range, unsigned};
 use crate::protocol::register::Kind::List;
 use crate::redis::reply::{Error, OK, Outcome, Reply, SYNTAX, integer, is, quoted};
 
@@ -31,11 +31,11 @@ impl End {
     }
 }
 
-pub(in crate::redis) fn length(entry: &mut Entry) -> Outcome {
+pub(in crate::redis) fn length(entry: &mut KeyEntry) -> Outcome {
     Ok(Reply::count(entry.collection(List)?.len()))
 }
 
-pub(in crate::redis) fn push(entry: &mut Entry, args: &[Bytes], end: End) -> Outcome {
+pub(in crate::redis) fn push(entry: &mut KeyEntry, args: &[Bytes], end: End) -> Outcome {
     let (mut new, mut at) = (args[2..].to_vec(), 0);
     match end {
         End::Left => new.reverse(),
@@ -45,11 +45,11 @@ pub(in crate::redis) fn push(entry: &mut Entry, args: &[Bytes], end: End) -> Out
     length(entry)
 }
 
-pub(in crate::redis) fn push_if_present(entry: &mut Entry, args: &[Bytes], end: End) -> Outcome {
+pub(in crate::redis) fn push_if_present(entry: &mut KeyEntry, args: &[Bytes], end: End) -> Outcome {
     if entry.exists() { push(entry, args, end) } else { Ok(Reply::Integer(0)) }
 }
 
-pub(in crate::redis) fn pop(entry: &mut Entry, args: &[Bytes], end: End) -> Outcome {
+pub(in crate::redis) fn pop(entry: &mut KeyEntry, args: &[Bytes], end: End) -> Outcome {
     let count = match &args[2..] {
         [] => None,
         [count] => Some(unsigned(count)?),
@@ -102,7 +102,7 @@ pub(in crate::redis) fn move_element(
     Ok(Reply::optional(moved.first()))
 }
 
-pub(in crate::redis) fn index(entry: &mut Entry, args: &[Bytes]) -> Outcome {
+pub(in crate::redis) fn index(entry: &mut KeyEntry, args: &[Bytes]) -> Outcome {
     if entry.collection(List)?.is_empty() {
         return Ok(Reply::Null);
     }
@@ -110,17 +110,17 @@ pub(in crate::redis) fn index(entry: &mut Entry, args: &[Bytes]) -> Outcome {
     Ok(read(entry, range)?.pop().unwrap_or(Reply::Null))
 }
 
-pub(in crate::redis) fn range(entry: &mut Entry, args: &[Bytes]) -> Outcome {
+pub(in crate::redis) fn range(entry: &mut KeyEntry, args: &[Bytes]) -> Outcome {
     let range = parse_range(entry, &args[2], &args[3])?;
     read(entry, range).map(Reply::Array)
 }
 
-pub(in crate::redis) fn trim(entry: &mut Entry, args: &[Bytes]) -> Outcome {
+pub(in crate::redis) fn trim(entry: &mut KeyEntry, args: &[Bytes]) -> Outcome {
     let (kept, length) = (parse_range(entry, &args[2], &args[3])?, entry.collection(List)?.len());
     entry.edit(List, &[(0..kept.start, &[][..]), (kept.end..length, &[][..])]).map(|()| OK)
 }
 
-pub(in crate::redis) fn set(entry: &mut Entry, args: &[Bytes]) -> Outcome {
+pub(in crate::redis) fn set(entry: &mut KeyEntry, args: &[Bytes]) -> Outcome {
     if entry.collection(List)?.is_empty() {
         return Err(Error::fixed("no such key"));
     }
@@ -131,7 +131,7 @@ pub(in crate::redis) fn set(entry: &mut Entry, args: &[Bytes]) -> Outcome {
     entry.edit(List, &[(range, &args[3..])]).map(|()| OK)
 }
 
-pub(in crate::redis) fn insert(entry: &mut Entry, args: &[Bytes]) -> Outcome {
+pub(in crate::redis) fn insert(entry: &mut KeyEntry, args: &[Bytes]) -> Outcome {
     let side = ["before", "after"].iter().position(|it| is(&args[2], it)).ok_or(SYNTAX)?;
     let pivot = entry.collection(List)?.iter().position(|item| args[3] == item.0);
     let Some(pivot) = pivot else { return Ok(Reply::Integer(-i64::from(entry.exists()))) };
@@ -139,14 +139,14 @@ pub(in crate::redis) fn insert(entry: &mut Entry, args: &[Bytes]) -> Outcome {
     length(entry)
 }
 
-pub(in crate::redis) fn remove(entry: &mut Entry, args: &[Bytes]) -> Outcome {
+pub(in crate::redis) fn remove(entry: &mut KeyEntry, args: &[Bytes]) -> Outcome {
     let (count, is_backward) = directed(&args[2])?;
     let mut found = search(entry, &args[3], is_backward, usize::MAX)?;
     found.truncate(or_unlimited(count));
     entry.remove_at(List, found).map(Reply::count)
 }
 
-pub(in crate::redis) fn position(entry: &mut Entry, args: &[Bytes]) -> Outcome {
+pub(in crate::redis) fn position(entry: &mut KeyEntry, args: &[Bytes]) -> Outcome {
     let (mut rank, mut is_backward, mut count, mut depth) = (1, false, None, usize::MAX);
     let limit = |name: &str, text: &Bytes| {
         unsigned(text).map(or_unlimited).map_err(|_| format!("{name} can't be negative"))
@@ -170,7 +170,7 @@ pub(in crate::redis) fn position(entry: &mut Entry, args: &[Bytes]) -> Outcome {
 
 /// The indexes of `wanted` among the `depth` elements at one end, nearest first.
 fn search(
-    entry: &mut Entry,
+    entry: &mut KeyEntry,
     wanted: &[u8],
     is_backward: bool,
     depth: usize,
@@ -189,11 +189,11 @@ fn or_unlimited(count: usize) -> usize {
     if count == 0 { usize::MAX } else { count }
 }
 
-fn read(entry: &mut Entry, range: Range<usize>) -> Result<Vec<Reply>, Error> {
+fn read(entry: &mut KeyEntry, range: Range<usize>) -> Result<Vec<Reply>, Error> {
     let items = entry.collection(List)?.starting_at(range.start).take(range.len());
     Ok(items.map(|item| Reply::Bulk(item.0)).collect())
 }
 
-fn parse_range(entry: &mut Entry, first: &[u8], last: &[u8]) -> Result<Range<usize>, Error> {
+fn parse_range(entry: &mut KeyEntry, first: &[u8], last: &[u8]) -> Result<Range<usize>, Error> {
     Ok(index_range(integer(first)?, integer(last)?, entry.collection(List)?.len()))
 }

@@ -22,11 +22,11 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-pub(super) use self::entry::{Entry, WRONG_TYPE, check_size};
+pub(super) use self::entry::{KeyEntry, WRONG_TYPE, check_size};
 pub(super) use self::keyspace::Keyspace;
 use super::reply::{Error, Outcome, Reply, integer};
 
-pub(super) fn ping(_: &mut Entry, args: &[Bytes]) -> Outcome {
+pub(super) fn ping(_: &mut KeyEntry, args: &[Bytes]) -> Outcome {
     match args {
         [_] => Ok(Reply::status("PONG")),
         [_, message] => Ok(Reply::Bulk(message.clone())),
@@ -34,7 +34,7 @@ pub(super) fn ping(_: &mut Entry, args: &[Bytes]) -> Outcome {
     }
 }
 
-pub(super) fn time(entry: &Entry) -> Reply {
+pub(super) fn time(entry: &KeyEntry) -> Reply {
     let parts = [entry.now() / 1000, entry.now() % 1000 * 1000];
     Reply::Array(parts.map(|part| Reply::text(part.to_string())).into())
 }

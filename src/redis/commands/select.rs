@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Entry, bulk, directed};
+use super::{KeyEntry, bulk, directed};
 use crate::protocol::register::{Kind, Score};
 use crate::redis::glob::Glob;
 use crate::redis::reply::{Error, Outcome, Reply, SYNTAX, integer, is};
@@ -13,7 +13,7 @@ const DRAWS_MAX: usize = 1 << 18;
 const MATCH_STEPS_MAX: usize = 1 << 24;
 
 /// Returns every match in one call, as Redis does for a small collection.
-pub(in crate::redis) fn scan(entry: &mut Entry, args: &[Bytes], kind: Kind) -> Outcome {
+pub(in crate::redis) fn scan(entry: &mut KeyEntry, args: &[Bytes], kind: Kind) -> Outcome {
     if !str::from_utf8(&args[2]).is_ok_and(|cursor| cursor.parse::<u64>().is_ok()) {
         return Err(Error::fixed("invalid cursor"));
     }
@@ -38,7 +38,7 @@ pub(in crate::redis) fn scan(entry: &mut Entry, args: &[Bytes], kind: Kind) -> O
 }
 
 /// A negative count allows repeats.
-pub(in crate::redis) fn random(entry: &mut Entry, args: &[Bytes], kind: Kind) -> Outcome {
+pub(in crate::redis) fn random(entry: &mut KeyEntry, args: &[Bytes], kind: Kind) -> Outcome {
     if kind == Kind::Set && args.len() > 3 {
         return Err(SYNTAX);
     }

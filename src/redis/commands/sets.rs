@@ -3,32 +3,32 @@
 use bytes::Bytes;
 
 use super::select::sample;
-use super::{Entry, Keyspace, bulk, unsigned};
+use super::{KeyEntry, Keyspace, bulk, unsigned};
 use crate::protocol::register::Kind;
 use crate::redis::reply::{Outcome, Reply, SYNTAX};
 
-pub(in crate::redis) fn length(entry: &mut Entry) -> Outcome {
+pub(in crate::redis) fn length(entry: &mut KeyEntry) -> Outcome {
     Ok(Reply::count(entry.collection(Kind::Set)?.len()))
 }
 
-pub(in crate::redis) fn get_all(entry: &mut Entry) -> Outcome {
+pub(in crate::redis) fn get_all(entry: &mut KeyEntry) -> Outcome {
     Ok(Reply::Set(entry.collection(Kind::Set)?.iter().map(|item| bulk(item.0)).collect()))
 }
 
-pub(in crate::redis) fn contains(entry: &mut Entry, args: &[Bytes]) -> Outcome {
+pub(in crate::redis) fn contains(entry: &mut KeyEntry, args: &[Bytes]) -> Outcome {
     Ok(Reply::count(entry.collection(Kind::Set)?.find(&args[2]).len()))
 }
 
-pub(in crate::redis) fn contains_many(entry: &mut Entry, args: &[Bytes]) -> Outcome {
+pub(in crate::redis) fn contains_many(entry: &mut KeyEntry, args: &[Bytes]) -> Outcome {
     let set = entry.collection(Kind::Set)?;
     Ok(Reply::Array(args[2..].iter().map(|name| Reply::count(set.find(name).len())).collect()))
 }
 
-pub(in crate::redis) fn add(entry: &mut Entry, args: &[Bytes]) -> Outcome {
+pub(in crate::redis) fn add(entry: &mut KeyEntry, args: &[Bytes]) -> Outcome {
     entry.insert(Kind::Set, args[2..].chunks(1)).map(Reply::count)
 }
 
-pub(in crate::redis) fn remove(entry: &mut Entry, args: &[Bytes]) -> Outcome {
+pub(in crate::redis) fn remove(entry: &mut KeyEntry, args: &[Bytes]) -> Outcome {
     entry.remove(Kind::Set, &args[2..]).map(Reply::count)
 }
 
@@ -49,7 +49,7 @@ pub(in crate::redis) fn move_member(keyspace: &mut Keyspace, args: &[Bytes]) -> 
     Ok(Reply::count(is_member))
 }
 
-pub(in crate::redis) fn pop(entry: &mut Entry, args: &[Bytes]) -> Outcome {
+pub(in crate::redis) fn pop(entry: &mut KeyEntry, args: &[Bytes]) -> Outcome {
     let count = match &args[2..] {
         [] => 1,
         [count] => unsigned(count)?,

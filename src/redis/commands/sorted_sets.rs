@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use super::collection::Collection;
 use super::float::NOT_A_FLOAT;
-use super::{Entry, bulk, index_range, select, unsigned};
+use super::{KeyEntry, bulk, index_range, select, unsigned};
 use crate::protocol::register::{Kind, Score};
 use crate::redis::reply::{Error, Outcome, Reply, SYNTAX, integer, is};
 
@@ -48,7 +48,7 @@ enum Member<'a> {
     AboveAll,
 }
 
-pub(in crate::redis) fn add(entry: &mut Entry, args: &[Bytes]) -> Outcome {
+pub(in crate::redis) fn add(entry: &mut KeyEntry, args: &[Bytes]) -> Outcome {
     const OPTIONS: [&str; 6] = ["nx", "xx", "gt", "lt", "ch", "incr"];
     let given = args[2..].iter().take_while(|word| OPTIONS.iter().any(|name| is(word, name)));
     let (options, words) = args[2..].split_at(given.count());
@@ -88,29 +88,29 @@ pub(in crate::redis) fn add(entry: &mut Entry, args: &[Bytes]) -> Outcome {
     Ok(if incr { last.map_or(Reply::Null, double) } else { Reply::count(counted) })
 }
 
-pub(in crate::redis) fn increment(entry: &mut Entry, args: &[Bytes]) -> Outcome {
+pub(in crate::redis) fn increment(entry: &mut KeyEntry, args: &[Bytes]) -> Outcome {
     add(entry, &[&args[..2], &[Bytes::from("incr")][..], &args[2..]].concat())
 }
 
-pub(in crate::redis) fn remove(entry: &mut Entry, args: &[Bytes]) -> Outcome {
+pub(in crate::redis) fn remove(entry: &mut KeyEntry, args: &[Bytes]) -> Outcome {
     entry.remove(KIND, &args[2..]).map(Reply::count)
 }
 
-pub(in crate::redis) fn length(entry: &mut Entry) -> Outcome {
+pub(in crate::redis) fn length(entry: &mut KeyEntry) -> Outcome {
     Ok(Reply::count(entry.collection(KIND)?.len()))
 }
 
-pub(in crate::redis) fn score(entry: &mut Entry, args: &[Bytes]) -> Outcome {
+pub(in crate::redis) fn score(entry: &mut KeyEntry, args: &[Bytes]) -> Outcome {
     Ok(score_of(entry.collection(KIND)?, &args[2]).map_or(Reply::Null, double))
 }
 
-pub(in crate::redis) fn scores(entry: &mut Entry, args: &[Bytes]) -> Outcome {
+pub(in crate::redis) fn scores(entry: &mut KeyEntry, args: &[Bytes]) -> Outcome {
     let all = entry.collection(KIND)?;
     let found = args[2..].iter().map(|member| score_of(all, member).map_or(Reply::Null, double));
     Ok(Reply::Array(found.collect()))
 }
 
-pub(in crate::redis) fn rank(entry: &mut Entry, args: &[Bytes], order: Order) -> Outcome {
+pub(in crate::redis) fn rank(entry: &mut KeyEntry, args: &[Bytes], order: Order) -> Outcome {
     let with_score = match &args[3..] {
         [] => false,
         [word] if is(word, "withscore") => true,
@@ -128,14 +128,14 @@ pub(in crate::redis) fn rank(entry: &mut Entry, args: &[Bytes], order: Order) ->
     Ok(if with_score { Reply::Array(vec![rank, double(score)]) } else { rank })
 }
 
-pub(in crate::redis) fn count(entry: &mut Entry, args: &[Bytes], by: By) -> Outcome {
+pub(in crate::redis) fn count(entry: &mut KeyEntry, args: &[Bytes], by: By) -> Outcome {
     let interval = Interval::parse(by, &args[2], &args[3])?;
     Ok(Reply::count(items(entry.collection(KIND)?).filter(|it| interval.admits(*it)).count()))
 }
 
 /// The older forms of ZRANGE have a `form` in their name, and refuse the options that would set it.
 pub(in crate::redis) fn range(
-    entry: &mut Entry,
+    entry: &mut KeyEntry,
     args: &[Bytes],
     form: Option<(By, Order)>,
 ) -> Outcome {
@@ -176,13 +176,13 @@ pub(in crate::redis) fn range(
     })
 }
 
-pub(in crate::redis) fn trim(entry: &mut Entry, args: &[Bytes], by: By) -> Outcome {
+pub(in crate::redis) fn trim(entry: &mut KeyEntry, args: &[Bytes], by: By) -> Outcome {
     let interval = Interval::parse(by, &args[2], &args[3])?;
     let names = members(&interval.find(entry.collection(KIND)?, Order::Ascending, EVERYTHING));
     entry.remove(KIND, &names).map(Reply::count)
 }
 
-pub(in crate::redis) fn pop(entry: &mut Entry, args: &[Bytes], order: Order) -> Outcome {
+pub(in crate::redis) fn pop(entry: &mut KeyEntry, args: &[Bytes], order: Order) -> Outcome {
     let count = match &args[2..] {
         [] => 1,
         [count] => unsigned(count)?,
@@ -194,11 +194,11 @@ pub(in crate::redis) fn pop(entry: &mut Entry, args: &[Bytes], order: Order) -> 
     Ok(if args.len() == 2 { Reply::Array(popped) } else { Reply::Pairs(popped) })
 }
 
-pub(in crate::redis) fn random(entry: &mut Entry, args: &[Bytes]) -> Outcome {
+pub(in crate::redis) fn random(entry: &mut KeyEntry, args: &[Bytes]) -> Outcome {
     select::random(entry, args, KIND)
 }
 
-pub(in crate::redis) fn scan(entry: &mut Entry, args: &[Bytes]) -> Outcome {
+pub(in crate::redis) fn scan(entry: &mut KeyEntry, args: &[Bytes]) -> Outcome {
     select::scan(entry, args, KIND)
 }
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::float::{Float, NOT_A_FLOAT};
 use super::keys::{Unit, invalid_expiry};
-use super::{Entry, Keyspace, add, bulk, from_start, index_range};
+use super::{KeyEntry, Keyspace, add, bulk, from_start, index_range};
 use crate::metrics::Reason;
 use crate::redis::reply::{Error, NOT_AN_INTEGER, OK, Outcome, Reply, SYNTAX, integer, is};
 
@@ -116,7 +116,7 @@ pub(in crate::redis) fn as_blind_write(
     (!options.reads() && !is_absolute && value.len() <= size_max).then(|| (value.clone(), ttl_ms))
 }
 
-pub(in crate::redis) fn get(entry: &Entry) -> Outcome {
+pub(in crate::redis) fn get(entry: &KeyEntry) -> Outcome {
     entry.string().map(Reply::optional)
 }
 
@@ -126,15 +126,15 @@ pub(in crate::redis) fn get_many(keyspace: &mut Keyspace, args: &[Bytes]) -> Out
     values.collect::<Result<_, _>>().map(Reply::Array)
 }
 
-pub(in crate::redis) fn set(entry: &mut Entry, args: &[Bytes]) -> Outcome {
+pub(in crate::redis) fn set(entry: &mut KeyEntry, args: &[Bytes]) -> Outcome {
     store(entry, args, &args[2], &Options::of_set(args)?)
 }
 
-pub(in crate::redis) fn set_with_ttl(entry: &mut Entry, args: &[Bytes], unit: Unit) -> Outcome {
+pub(in crate::redis) fn set_with_ttl(entry: &mut KeyEntry, args: &[Bytes], unit: Unit) -> Outcome {
     store(entry, args, &args[3], &with_ttl(unit, &args[2]))
 }
 
-pub(in crate::redis) fn set_if_absent(entry: &mut Entry, args: &[Bytes]) -> Outcome {
+pub(in crate::redis) fn set_if_absent(entry: &mut KeyEntry, args: &[Bytes]) -> Outcome {
     let options = Options { must_exist: Some(false), ..Options::default() };
     Ok(Reply::count(store(entry, args, &args[2], &options)? == OK))
 }
@@ -153,17 +153,17 @@ pub(in crate::redis) fn set_many_if_absent(keyspace: &mut Keyspace, args: &[Byte
     store_all(keyspace, pairs).map(|()| Reply::Integer(1))
 }
 
-pub(in crate::redis) fn get_and_set(entry: &mut Entry, args: &[Bytes]) -> Outcome {
+pub(in crate::redis) fn get_and_set(entry: &mut KeyEntry, args: &[Bytes]) -> Outcome {
     store(entry, args, &args[2], &Options { returns_old: true, ..Options::default() })
 }
 
-pub(in crate::redis) fn get_and_delete(entry: &mut Entry) -> Outcome {
+pub(in crate::redis) fn get_and_delete(entry: &mut KeyEntry) -> Outcome {
     let old = get(entry)?;
     entry.delete();
     Ok(old)
 }
 
-pub(in crate::redis) fn get_and_expire(entry: &mut Entry, args: &[Bytes]) -> Outcome {
+pub(in crate::redis) fn get_and_expire(entry: &mut KeyEntry, args: &[Bytes]) -> Outcome {
     let options = Some(Options::parse(&args[2..])?).filter(|it| !it.reads()).ok_or(SYNTAX)?;
     let (expiry, old) = (options.expiry(args, entry.now())?, get(entry)?);
     if options.ttl.is_some() && expiry.or(entry.expiry()).is_some() {
@@ -172,39 +172,39 @@ pub(in crate::redis) fn get_and_expire(entry: &mut Entry, args: &[Bytes]) -> Out
     Ok(old)
 }
 
-pub(in crate::redis) fn increment(entry: &mut Entry, delta: i64) -> Outcome {
+pub(in crate::redis) fn increment(entry: &mut KeyEntry, delta: i64) -> Outcome {
     let sum = add(entry.string()?, delta, NOT_AN_INTEGER)?;
     entry.set_string(sum.to_string().into())?;
     Ok(Reply::Integer(sum))
 }
 
-pub(in crate::redis) fn decrement_by(entry: &mut Entry, args: &[Bytes]) -> Outcome {
+pub(in crate::redis) fn decrement_by(entry: &mut KeyEntry, args: &[Bytes]) -> Outcome {
     let delta = integer(&args[2])?.checked_neg();
     increment(entry, delta.ok_or(Error::fixed("decrement would overflow"))?)
 }
 
-pub(in crate::redis) fn length(entry: &Entry) -> Outcome {
+pub(in crate::redis) fn length(entry: &KeyEntry) -> Outcome {
     Ok(Reply::count(entry.string()?.map_or(0, Bytes::len)))
 }
 
-pub(in crate::redis) fn increment_float(entry: &mut Entry, args: &[Bytes]) -> Outcome {
+pub(in crate::redis) fn increment_float(entry: &mut KeyEntry, args: &[Bytes]) -> Outcome {
     let old = Float::stored(entry.string()?).ok_or(NOT_A_FLOAT)?;
     let sum = old.sum(Float::parse(&args[2]).ok_or(NOT_A_FLOAT)?)?;
     entry.set_string(sum.clone())?;
     Ok(Reply::Bulk(sum))
 }
 
-pub(in crate::redis) fn append(entry: &mut Entry, args: &[Bytes]) -> Outcome {
+pub(in crate::redis) fn append(entry: &mut KeyEntry, args: &[Bytes]) -> Outcome {
     entry.overwrite(entry.size(), &args[2]).map(Reply::count)
 }
 
-pub(in crate::redis) fn get_range(entry: &mut Entry, args: &[Bytes]) -> Outcome {
+pub(in crate::redis) fn get_range(entry: &mut KeyEntry, args: &[Bytes]) -> Outcome {
     let (first, last, string) = (integer(&args[2])?, integer(&args[3])?, entry.bytes()?);
     let length = if is_reversed(first, last) { 0 } else { string.len() };
     Ok(bulk(&string[string_range(first, last, length)]))
 }
 
-pub(in crate::redis) fn set_range(entry: &mut Entry, args: &[Bytes]) -> Outcome {
+pub(in crate::redis) fn set_range(entry: &mut KeyEntry, args: &[Bytes]) -> Outcome {
     let offset = usize::try_from(integer(&args[2])?);
     let offset = offset.map_err(|_| Error::fixed("offset is out of range"))?;
     let old_length = length(entry)?;
@@ -252,7 +252,7 @@ fn with_ttl(unit: Unit, number: &Bytes) -> Options<'_> {
     Options { ttl: Some(Ttl::Set(unit, number)), ..Options::default() }
 }
 
-fn store(entry: &mut Entry, args: &[Bytes], value: &Bytes, options: &Options<'_>) -> Outcome {
+fn store(entry: &mut KeyEntry, args: &[Bytes], value: &Bytes, options: &Options<'_>) -> Outcome {
     let expiry = options.expiry(args, entry.now())?;
     let old = options.returns_old.then(|| get(entry)).transpose()?;
     if options.must_exist.is_some_and(|must_exist| must_exist != entry.exists()) {

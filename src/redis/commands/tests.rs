@@ -6,7 +6,7 @@ use bytes::Bytes;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::{Entry, Keyspace};
+use super::{KeyEntry, Keyspace};
 use crate::protocol::register::{Kind, Step, Time, encode_elements};
 use crate::redis::reply::{Protocol, Reply};
 use crate::redis::table::Command;
@@ -29,7 +29,7 @@ fn commands_handle_their_edge_cases() {
         RPUSH k a b a => :3; LINSERT k AFTER b a => :4; LPOS k a RANK -2 COUNT 0 => *2 :2 :0;
         LPOS k b MAXLEN 1 => $-1; LREM k -2 a => :2; LSET k -1 c => +OK;
         LSET k 2 c => -ERR index; LRANGE k 0 -1 => *2 $1 a $1 c; SET k a IFEQ b => -REFUSED";
-    let mut keyspace = Keyspace::of_one(Entry::new(None, TIME, 1 << 20));
+    let mut keyspace = Keyspace::of_one(KeyEntry::new(None, TIME, 1 << 20));
     for (line, expected) in lines.split(';').map(|it| it.split_once(" => ").unwrap()) {
         let args: Vec<_> = line.split_whitespace().map(Bytes::from).collect();
         let outcome = Command::of(&args).unwrap().run_on(&mut keyspace, &args);
@@ -42,7 +42,7 @@ fn commands_handle_their_edge_cases() {
 #[test]
 fn edits_across_pages_and_programs_match_a_model() {
     let (mut rng, mut model) = (SmallRng::seed_from_u64(1), BTreeMap::<Bytes, Bytes>::new());
-    let mut entry = Entry::new(None, TIME, 1 << 20);
+    let mut entry = KeyEntry::new(None, TIME, 1 << 20);
     for round in 1..500 {
         let words: Vec<Bytes> =
             (0..12).map(|_| vec![7_u8; rng.random_range(0..200)].into()).collect();
@@ -61,6 +61,6 @@ fn edits_across_pages_and_programs_match_a_model() {
         entry.insert(Kind::Hash, words.chunks(2)).unwrap();
         let Step::Store(Some(value)) = entry.into_step() else { panic!("nothing was stored") };
         assert_eq!(value.bytes, encode_elements(model.iter().flat_map(<[_; 2]>::from)));
-        entry = Entry::new(Some(value), TIME, 1 << 20);
+        entry = KeyEntry::new(Some(value), TIME, 1 << 20);
     }
 }

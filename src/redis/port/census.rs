@@ -10,7 +10,7 @@ use crate::api::node::DataPath;
 use crate::api::scan::pager::{Order, Pager, Position, Selection};
 use crate::collections::SmallMap;
 use crate::protocol::quorum::Consistency;
-use crate::protocol::register::{RegisterKey, State};
+use crate::protocol::register::{RegisterKey, RegisterState};
 use crate::sync::lock;
 use crate::types::Partition;
 
@@ -107,7 +107,7 @@ async fn count(
     while let Some(page) = pager.next().await.ok()? {
         for (key, record) in page.entries {
             let Some(key) = RegisterKey::from_stored(key) else { continue };
-            let Some(value) = State::of(&record).value else { continue };
+            let Some(value) = RegisterState::of(&record).value else { continue };
             let database = databases.entry(key.database()).or_default();
             database.keys += 1;
             if let Some(expiry) = value.expiry {

@@ -23,7 +23,7 @@ use crate::api::scan::groups::Groups;
 use crate::api::scan::pager::{Order, Page, Position, Selection};
 use crate::metrics::Reason;
 use crate::protocol::quorum::Consistency;
-use crate::protocol::register::{Kind, Refusal, RegisterError, RegisterKey, State};
+use crate::protocol::register::{Kind, Refusal, RegisterError, RegisterKey, RegisterState};
 use crate::redis::glob::Glob;
 use crate::redis::reply::{Error, Reply, SYNTAX, integer, is, quoted};
 use crate::types::Partition;
@@ -223,7 +223,7 @@ impl<'a, B: NodeApi> Walk<'a, B> {
         let page = self.pages.next().await.map_err(|it| unavailable(self.node, &it))?;
         let Some(Page { partition, entries, .. }) = page else { return Ok(None) };
         let found = entries.into_iter().filter_map(|(key, record)| {
-            let value = State::of(&record).value?;
+            let value = RegisterState::of(&record).value?;
             let cursor = u64::from(partition.0) << 32 | xxh3_64(key.bytes()) >> 32;
             Some(Found {
                 key: RegisterKey::from_stored(key)?,

@@ -10,7 +10,7 @@ use super::*;
 use crate::config::PipelineOrder::{Concurrent, Runs, Strict};
 use crate::protocol::broadcast::publish::Content;
 use crate::protocol::codec::Write as _;
-use crate::protocol::register::{Answer, Effort, Extras, PlaceId, State, Status, Time};
+use crate::protocol::register::{Answer, Effort, Extras, PlaceId, RegisterState, Status, Time};
 use crate::redis::INTERPRETER;
 use crate::redis::reply::{Protocol, is};
 use crate::redis::table::Command;
@@ -263,7 +263,7 @@ fn interpret(it: &mut Pipeline) -> Vec<Publisher> {
     let round = it.next_round(None);
     let run = |request| {
         let Operation::Run(program) = it.operation(request, limits) else { panic!("no program") };
-        let output = (INTERPRETER.on_key)(&program.code, &State::default(), time, Effort::Full);
+        let output = (INTERPRETER.on_key)(&program.code, &RegisterState::default(), time, Effort::Full);
         Returned::Output(output.unwrap().bytes)
     };
     let returned = round.iter().map(run).collect();

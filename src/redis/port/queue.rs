@@ -23,10 +23,10 @@ pub(super) struct Queued {
     pub(super) bytes: usize,
     /// The size of the replies that it holds.
     pub(super) reply_bytes: usize,
-    state: State,
+    state: CommandState,
 }
 
-enum State {
+enum CommandState {
     /// The tasks from this one on may lack a result.
     Waiting {
         next: usize,
@@ -54,25 +54,25 @@ impl Queued {
     pub(super) fn new(plan: Plan, position: Position) -> Self {
         let bytes = plan.size();
         let mut queued =
-            Self { plan, position, bytes, reply_bytes: 0, state: State::Waiting { next: 0 } };
+            Self { plan, position, bytes, reply_bytes: 0, state: CommandState::Waiting { next: 0 } };
         queued.advance();
         queued
     }
 
     pub(super) fn has_run(&self) -> bool {
-        matches!(self.state, State::Publishing { .. } | State::Done)
+        matches!(self.state, CommandState::Publishing { .. } | CommandState::Done)
     }
 
     pub(super) fn is_done(&self) -> bool {
-        matches!(self.state, State::Done)
+        matches!(self.state, CommandState::Done)
     }
 
     pub(super) fn is_reserved(&self) -> bool {
-        matches!(self.state, State::Reserved { .. })
+        matches!(self.state, CommandState::Reserved { .. })
     }
 
     pub(super) fn publishes_in_places(&self) -> bool {
-        matches!(self.state, State::Publishing { holds_places: true, .. })
+        matches!(self.state, CommandState::Publishing { holds_places: true, .. })
     }
 
     /// The tasks that have no result, with their indexes.
@@ -83,16 +83,16 @@ impl Queued {
 
     /// What it still has to publish.
     pub(super) fn messages(&self) -> &[Outgoing] {
-        if let State::Publishing { messages, .. } = &self.state { messages } else { &[] }
+        if let CommandState::Publishing { messages, .. } = &self.state { messages } else { &[] }
     }
 
     pub(super) fn messages_mut(&mut self) -> &mut [Outgoing] {
-        if let State::Publishing { messages, .. } = &mut self.state { messages } else { &mut [] }
+        if let CommandState::Publishing { messages, .. } = &mut self.state { messages } else { &mut [] }
     }
 
     pub(super) fn reserve(&mut self) {
-        if let State::Waiting { next } = self.state {
-            self.state = State::Reserved { next };
+        if let CommandState::Waiting { next } = self.state {
+            self.state = CommandState::Reserved { next };
         }
     }
 
@@ -113,20 +113,20 @@ impl Queued {
             task.result = None;
         }
         self.reply_bytes = 0;
-        self.state = State::Waiting { next: 0 };
+        self.state = CommandState::Waiting { next: 0 };
     }
 
     /// Moves on to the next state, if all its tasks have a result.
     pub(super) fn advance(&mut self) {
         let holds_places = self.is_reserved();
-        let (State::Waiting { next } | State::Reserved { next }) = &mut self.state else { return };
+        let (CommandState::Waiting { next } | CommandState::Reserved { next }) = &mut self.state else { return };
         *next += self.plan.tasks[*next..].iter().take_while(|task| task.result.is_some()).count();
         if *next == self.plan.tasks.len() {
             let messages = self.plan.messages();
             self.state = if messages.is_empty() {
-                State::Done
+                CommandState::Done
             } else {
-                State::Publishing { messages, holds_places }
+                CommandState::Publishing { messages, holds_places }
             };
         }
     }
@@ -136,18 +136,18 @@ impl Queued {
         &mut self,
         receivers: &mut impl Iterator<Item = Result<usize, Failure>>,
     ) {
-        if let State::Publishing { messages, .. } = &self.state {
+        if let CommandState::Publishing { messages, .. } = &self.state {
             for (message, receivers) in messages.iter().zip(receivers) {
                 self.plan.end_message(message, receivers);
             }
-            self.state = State::Done;
+            self.state = CommandState::Done;
         }
     }
 
     fn next_task(&self) -> usize {
         match self.state {
-            State::Waiting { next } | State::Reserved { next } => next,
-            State::Publishing { .. } | State::Done => self.plan.tasks.len(),
+            CommandState::Waiting { next } | CommandState::Reserved { next } => next,
+            CommandState::Publishing { .. } | CommandState::Done => self.plan.tasks.len(),
         }
     }
 }

@@ -27,7 +27,7 @@ use crate::health::top::subject::Subject;
 use crate::metrics::{Reason, RequestResult};
 use crate::protocol::broadcast::publish::Content;
 use crate::protocol::register::RegisterKey;
-use crate::redis::commands::{Entry, check_size};
+use crate::redis::commands::{KeyEntry, check_size};
 use crate::redis::reply::{Error, ErrorKind, OK, Outcome, Protocol, Reply, SYNTAX, integer, is};
 use crate::redis::table::{
     Access, Command, ConnectionCommand, ExclusiveCommand, Keys, Run, TransactionCommand,
@@ -463,7 +463,7 @@ impl<'a, B: NodeApi> Session<'a, B> {
                 return self.connection_command(which, command, &args, grant, plan);
             }
             (Run::Pure(run), Keys::NoKey) => {
-                let reply = run(&mut Entry::new(None, cluster_time(&self.node.backend), 0), &args)?;
+                let reply = run(&mut KeyEntry::new(None, cluster_time(&self.node.backend), 0), &args)?;
                 let is_listening =
                     self.client.protocol == Protocol::Resp2 && !self.subscriptions.is_empty();
                 let reply = if is_listening && command.name == "ping" {

@@ -22,7 +22,7 @@ pub(super) use self::machine::sha1_hex;
 pub(super) use self::runner::TEST_WAIT;
 use self::runner::{WAIT_MAX, with_machine};
 pub(super) use self::running::{Allowance, Permissions};
-use super::commands::{Entry, Keyspace};
+use super::commands::{KeyEntry, Keyspace};
 use super::reply::{Error, Reply};
 use super::table::script_keys;
 use crate::protocol::broadcast::publish::Content;
@@ -36,7 +36,7 @@ pub(super) fn run(
     // The copy shares the decoded elements, and later commands need not decode them again. A command
     // that needs them reports a failure.
     for name in script_keys(&args).unwrap_or_default() {
-        let _ = keyspace.entry(name).and_then(Entry::decode);
+        let _ = keyspace.entry(name).and_then(KeyEntry::decode);
     }
     let call = Call { keyspace: keyspace.clone(), args, allowance };
     match with_machine(|machine| machine.run(call)) {

@@ -7,7 +7,7 @@ use crate::redis::reply::Protocol;
 use crate::types::Wall;
 
 fn eval(source: &str) -> Result<(Reply, running::Running), Error> {
-    let entry = Entry::new(None, Time { earliest: Wall(0), latest: Wall(0) }, 1 << 20);
+    let entry = KeyEntry::new(None, Time { earliest: Wall(0), latest: Wall(0) }, 1 << 20);
     let args = vec!["EVAL".into(), source.to_owned().into(), "1".into(), "k".into()];
     let channels = vec!["a".into(), "+".into()];
     let permissions = Permissions { channels, needs_order: false };

@@ -12,7 +12,7 @@ use crate::store::blocks::{Blocks, Keep, decoded};
 /// alive, most of which it fills.
 const COPIED_BYTES_MAX: usize = 4 << 10;
 
-pub struct Entry<'a> {
+pub struct RangeEntry<'a> {
     pub key: Slice,
     pub seqno: SeqNo,
     pub value: Value<'a>,
@@ -26,7 +26,7 @@ pub enum Value<'a> {
     LastOf(Blocks<'a>, BlockHandle),
 }
 
-impl Entry<'_> {
+impl RangeEntry<'_> {
     pub fn is_removed(&self) -> bool {
         matches!(self.value, Value::Removed)
     }
@@ -57,7 +57,7 @@ impl Entry<'_> {
     }
 }
 
-impl From<InternalValue> for Entry<'_> {
+impl From<InternalValue> for RangeEntry<'_> {
     fn from(entry: InternalValue) -> Self {
         let (is_removed, all) = (entry.is_tombstone(), 0..entry.value.len());
         let value = if is_removed { Value::Removed } else { Value::Within(entry.value, all) };

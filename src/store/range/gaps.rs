@@ -26,10 +26,10 @@ const OVERHEAD_BYTES: usize = 96;
 
 /// The gaps of one keyspace.
 #[derive(Default)]
-pub struct Gaps(Mutex<State>);
+pub struct Gaps(Mutex<GapsState>);
 
 #[derive(Default)]
-struct State {
+struct GapsState {
     /// Each read keeps the map as it was at its sequence number.
     map: Arc<GapMap>,
     /// The number of writes in progress, and their keys.
@@ -148,7 +148,7 @@ impl Drop for Reading<'_> {
     }
 }
 
-impl State {
+impl GapsState {
     fn split_at(&mut self, key: &Slice) {
         let Some((start, gap)) = self.map.around(key) else { return };
         let (start, gap) = (start.clone(), gap.clone());

@@ -7,7 +7,7 @@ use std::collections::binary_heap::PeekMut;
 use lsm_tree::{Result, SeqNo};
 
 use super::bounds::Bounds;
-use super::entry::Entry;
+use super::entry::RangeEntry;
 use super::versions::{Newest, Source};
 use crate::protocol::scan::Direction;
 
@@ -19,7 +19,7 @@ pub struct Merge<'a> {
 
 /// The greatest is the next in the direction, and the newest of its key.
 struct Head<'a> {
-    entry: Entry<'a>,
+    entry: RangeEntry<'a>,
     source: usize,
     direction: Direction,
 }
@@ -40,7 +40,7 @@ impl<'a> Merge<'a> {
         Ok(Self { sources, heads })
     }
 
-    pub fn next(&mut self) -> Result<Option<Entry<'a>>> {
+    pub fn next(&mut self) -> Result<Option<RangeEntry<'a>>> {
         let Some(newest) = self.pop()? else { return Ok(None) };
         while self.heads.peek().is_some_and(|it| it.entry.key == newest.key) {
             self.pop()?;
@@ -48,7 +48,7 @@ impl<'a> Merge<'a> {
         Ok(Some(newest))
     }
 
-    fn pop(&mut self) -> Result<Option<Entry<'a>>> {
+    fn pop(&mut self) -> Result<Option<RangeEntry<'a>>> {
         let Some(mut head) = self.heads.peek_mut() else { return Ok(None) };
         Ok(Some(match self.sources[head.source].next()? {
             Some(next) => std::mem::replace(&mut head.entry, next),

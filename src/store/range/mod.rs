@@ -22,7 +22,7 @@ mod versions;
 use lsm_tree::{Result, Slice};
 
 pub(super) use self::bounds::Bounds;
-pub(super) use self::entry::{Entry, to_bytes};
+pub(super) use self::entry::{RangeEntry, to_bytes};
 pub(super) use self::gaps::{Gaps, Reading};
 use self::merge::Merge;
 pub(super) use self::versions::Source;
@@ -61,7 +61,7 @@ impl<'a> Live<'a> {
         Ok(Self { sources, bounds, direction, reading, merge })
     }
 
-    fn next_live(&mut self) -> Result<Option<Entry<'a>>> {
+    fn next_live(&mut self) -> Result<Option<RangeEntry<'a>>> {
         let mut markers: Option<Markers> = None;
         let live = loop {
             let key = match self.merge.next()? {
@@ -93,7 +93,7 @@ impl<'a> Live<'a> {
 
 /// It must not be used after an error.
 impl<'a> Iterator for Live<'a> {
-    type Item = Result<Entry<'a>>;
+    type Item = Result<RangeEntry<'a>>;
 
     fn next(&mut self) -> Option<Self::Item> {
         self.next_live().transpose()

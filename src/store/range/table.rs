@@ -7,7 +7,7 @@ use lsm_tree::table::BlockHandle;
 use lsm_tree::{Result, Slice, ValueType};
 
 use super::bounds::Bounds;
-use super::entry::{Entry, Value};
+use super::entry::{RangeEntry, Value};
 use crate::store::blocks::{
     Blocks, Decoded, Entries, Keep, Listed, SMALL_BLOCK_BYTES, decoded, listed,
 };
@@ -16,7 +16,7 @@ use crate::store::blocks::{
 pub fn entries<'a>(
     blocks: Blocks<'a>,
     bounds: &Bounds,
-) -> impl DoubleEndedIterator<Item = Result<Entry<'a>>> + use<'a> {
+) -> impl DoubleEndedIterator<Item = Result<RangeEntry<'a>>> + use<'a> {
     let regions = &blocks.table.regions;
     let indexes = match regions.index {
         Some(_) => listed_within(blocks, regions.tli, bounds).map(handles),
@@ -46,13 +46,13 @@ fn entries_within<'a>(
     blocks: Blocks<'a>,
     block: &Listed,
     bounds: &Bounds,
-) -> Result<Vec<Entry<'a>>> {
+) -> Result<Vec<RangeEntry<'a>>> {
     let (handle, added_seqno) = (block.handle, blocks.table.global_seqno());
     if blocks.are_single_entries()
         && handle.size() as usize > SMALL_BLOCK_BYTES + block.last_key().len()
     {
         let (key, seqno) = (Slice::new(block.last_key()), block.last_seqno + added_seqno);
-        let entry = Entry { key, seqno, value: Value::LastOf(blocks, handle) };
+        let entry = RangeEntry { key, seqno, value: Value::LastOf(blocks, handle) };
         return Ok(Vec::from_iter((!bounds.ends_before(&entry.key)).then_some(entry)));
     }
     // The scan may soon reach a large value that it does not need yet.
@@ -65,7 +65,7 @@ fn entries_within<'a>(
         } else {
             Value::Within(data.as_slice().clone(), value)
         };
-        Entry { key, seqno: seqno + added_seqno, value }
+        RangeEntry { key, seqno: seqno + added_seqno, value }
     };
     let within = decoded(&data, bounds.start_key())
         .skip_while(|it| bounds.starts_after(&it.key))

@@ -6,7 +6,7 @@ use std::ops::Bound::{self, Excluded, Included, Unbounded};
 use lsm_tree::{InternalValue, Memtable, Result, SeqNo, Slice, Table};
 
 use super::bounds::Bounds;
-use super::entry::Entry;
+use super::entry::RangeEntry;
 use super::table;
 use crate::protocol::scan::Direction;
 use crate::store::blocks::{Blocks, Files, Reach};
@@ -14,7 +14,7 @@ use crate::store::blocks::{Blocks, Files, Reach};
 /// Stepping over this many versions of a key costs about as much as seeking past the rest.
 const SEEK_AFTER: usize = 8;
 
-type Entries<'a> = Box<dyn Iterator<Item = Result<Entry<'a>>> + 'a>;
+type Entries<'a> = Box<dyn Iterator<Item = Result<RangeEntry<'a>>> + 'a>;
 
 /// Entries in order of key, and for each key from newest to oldest.
 #[derive(Clone, Copy)]
@@ -38,7 +38,7 @@ impl<'a> Newest<'a> {
         Self { source, bounds, direction, seqno, entries }
     }
 
-    pub fn next(&mut self) -> Result<Option<Entry<'a>>> {
+    pub fn next(&mut self) -> Result<Option<RangeEntry<'a>>> {
         while let Some(first) = self.entries.next().transpose()? {
             if let Some(newest) = self.newest_of_key(first)? {
                 return Ok(Some(newest));
@@ -48,13 +48,13 @@ impl<'a> Newest<'a> {
     }
 
     /// Moves past the other versions of an entry's key, and returns the newest visible one of all.
-    fn newest_of_key(&mut self, first: Entry<'a>) -> Result<Option<Entry<'a>>> {
+    fn newest_of_key(&mut self, first: RangeEntry<'a>) -> Result<Option<RangeEntry<'a>>> {
         let seqno = self.seqno;
-        let visible_seqno = |it: &Entry<'_>| Some(it.seqno).filter(|own| *own < seqno);
+        let visible_seqno = |it: &RangeEntry<'_>| Some(it.seqno).filter(|own| *own < seqno);
         let mut newest = first;
         for _ in 0..SEEK_AFTER {
             // An error may hide a newer version, so it is taken too.
-            let is_other_key = |it: &Entry<'_>| it.key != newest.key;
+            let is_other_key = |it: &RangeEntry<'_>| it.key != newest.key;
             let Some(version) = self.entries.next_if(|it| !it.as_ref().is_ok_and(is_other_key))
             else {
                 return Ok(visible_seqno(&newest).map(|_| newest));
@@ -86,7 +86,7 @@ impl<'a> Source<'a> {
 fn memtable_entries<'a>(
     memtable: &'a Memtable,
     bounds: &Bounds,
-) -> impl DoubleEndedIterator<Item = Result<Entry<'a>>> + use<'a> {
+) -> impl DoubleEndedIterator<Item = Result<RangeEntry<'a>>> + use<'a> {
     // `outer` is the end of a key's versions that faces away from the range.
     let internal = |bound: &Bound<Slice>, outer: SeqNo, inner: SeqNo| match bound {
         Included(key) => Included(InternalValue::new_tombstone(key.clone(), outer).key),
@@ -102,7 +102,7 @@ fn run_entries<'a>(
     files: &'a Files,
     tables: &'a [Table],
     bounds: Bounds,
-) -> impl DoubleEndedIterator<Item = Result<Entry<'a>>> {
+) -> impl DoubleEndedIterator<Item = Result<RangeEntry<'a>>> {
     let first = tables.partition_point(|it| bounds.starts_after(it.metadata.key_range.max()));
     let count =
         tables[first..].partition_point(|it| !bounds.ends_before(it.metadata.key_range.min()));
@@ -112,7 +112,7 @@ fn run_entries<'a>(
 }
 
 fn directed<'a>(
-    entries: impl DoubleEndedIterator<Item = Result<Entry<'a>>> + 'a,
+    entries: impl DoubleEndedIterator<Item = Result<RangeEntry<'a>>> + 'a,
     direction: Direction,
 ) -> Entries<'a> {
     #[cfg(test)]

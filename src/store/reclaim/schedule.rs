@@ -43,11 +43,11 @@ struct Policy {
 #[derive(Default)]
 pub struct Schedule {
     policy: Option<Policy>,
-    keyspaces: [Progress; 3],
+    keyspaces: [ReclaimProgress; 3],
 }
 
 #[derive(Default)]
-struct Progress {
+struct ReclaimProgress {
     rest_until: Option<Instant>,
     backoff: Duration,
     /// The table list, the newest write and the threshold at which a pass was last found not to pay.
@@ -116,7 +116,7 @@ impl Policy {
     }
 }
 
-impl Progress {
+impl ReclaimProgress {
     fn reclaim_if_it_pays(
         &mut self,
         trees: &Arc<Trees>,

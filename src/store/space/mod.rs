@@ -61,10 +61,10 @@ pub(super) struct Disk {
     quota_room: AtomicU64,
     /// Shared by writers of the journal. A test of the quota excludes them.
     journal: RwLock<()>,
-    state: Mutex<State>,
+    state: Mutex<SpaceState>,
 }
 
-struct State {
+struct SpaceState {
     ballast: Ballast,
     quota: Option<Quota>,
     merge: Option<Merge>,
@@ -106,7 +106,7 @@ pub(super) struct Reading {
 impl Disk {
     pub fn new(directory: &Path, min_free: u64) -> Self {
         let (ballast, quota) = (Ballast::open(directory), Quota::recall(directory));
-        let state = State { ballast, quota, merge: None, wanted: 0, logged: None }.into();
+        let state = SpaceState { ballast, quota, merge: None, wanted: 0, logged: None }.into();
         let (reserved, needed, quota_room) = (0.into(), min_free.into(), u64::MAX.into());
         Self {
             directory: directory.into(),
@@ -249,7 +249,7 @@ impl Disk {
         state.grow_ballast(disk, usage);
     }
 
-    fn reading(&self, state: &mut State, usage: Usage) -> Reading {
+    fn reading(&self, state: &mut SpaceState, usage: Usage) -> Reading {
         let (directory, ballast) = (&self.directory, state.ballast.bytes());
         let room = state.quota.as_mut().map(|it| it.room(directory, usage.tables, ballast));
         self.quota_room.store(room.unwrap_or(u64::MAX), Ordering::Relaxed);
@@ -272,7 +272,7 @@ impl Disk {
         }
     }
 
-    fn log(&self, state: &mut State, disk: Reading, usage: Usage) {
+    fn log(&self, state: &mut SpaceState, disk: Reading, usage: Usage) {
         let (directory, Reading { free, min_free, .. }) = (self.directory.display(), disk);
         if free >= min_free {
             // Near the minimum, space comes and goes many times a second.
@@ -295,7 +295,7 @@ impl Disk {
     }
 }
 
-impl State {
+impl SpaceState {
     /// The ballast takes at most half of the available space, and none from a merge.
     fn grow_ballast(&mut self, disk: Reading, usage: Usage) {
         let bytes = ballast_bytes(usage).min(disk.available / 2 / BALLAST_STEP * BALLAST_STEP);

@@ -43,7 +43,7 @@ pub struct DataFile {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Entry {
+struct ManifestEntry {
     item_count: Option<u64>,
     data_file_s3_key: PathBuf,
 }
@@ -164,7 +164,7 @@ fn listed(
         findings.add_gap(format!("{why}; download the manifests again"));
     }
     let (mut files, mut missing) = (Vec::new(), Vec::new());
-    for Entry { item_count, data_file_s3_key } in manifest {
+    for ManifestEntry { item_count, data_file_s3_key } in manifest {
         // Only the name is used, because the S3 prefix is not part of the copy.
         let name = data_file_s3_key.file_name().unwrap_or_default();
         let places = ["data", "../data", "."].map(|place| export.join(place).join(name));
@@ -232,7 +232,7 @@ fn unlisted(
     Ok(paths.into_iter().map(|path| DataFile { path, items: None }).collect())
 }
 
-fn read_manifest(export: &Path) -> anyhow::Result<Vec<Entry>> {
+fn read_manifest(export: &Path) -> anyhow::Result<Vec<ManifestEntry>> {
     let path = export.join(MANIFEST);
     let context = || format!("cannot read {}", path.display());
     let text = fs::read(&path).with_context(context)?;

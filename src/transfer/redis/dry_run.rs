@@ -9,7 +9,7 @@ use super::keys::Keys;
 use crate::collections::SmallMap;
 use crate::protocol::register::Kind;
 use crate::redis::support::Support;
-use crate::term::{self, Progress};
+use crate::term::{self, ProgressMeter};
 use crate::transfer::record::key_label;
 use crate::transfer::skipped::Skipped;
 use crate::transfer::source::Source as _;
@@ -103,7 +103,7 @@ impl Report {
     }
 
     fn add_keys(&mut self, keys: &mut Keys) -> io::Result<()> {
-        let progress = Progress::start("dry run", keys.total(), "keys");
+        let progress = ProgressMeter::start("dry run", keys.total(), "keys");
         // For each kind of problem, the number of keys and the first one.
         let mut faults = SmallMap::<&str, (u64, String)>::new();
         let mut fault = |what, example| faults.entry(what).or_insert((0, example)).0 += 1;

@@ -4,7 +4,7 @@ use super::calls::{Keys, describe};
 use crate::checkers::Judgement;
 use crate::history::registers::{Condition, Op, Outcome, Protocol, Request, Setup};
 use crate::history::{Fault, History, faults};
-use coterie::linearizability::{self as model, Change, Input, Output, Verdict};
+use coterie::linearizability::{self as model, Change, Input, Output, HistoryVerdict};
 
 /// The run is inconclusive if undecided histories hold more of its calls than this.
 const UNDECIDED_PERCENT_MAX: usize = 1;
@@ -32,12 +32,12 @@ pub fn judge(history: &History, setup: &Setup, keys: &Keys<'_>) -> Judgement {
             ops.iter().filter_map(|&op| Some((op, observer.call(op)?))).unzip();
         (all, longest) = (all + calls.len(), longest.max(calls.len()));
         match check(&calls) {
-            Verdict::Linearizable => judgement.judged += 1,
-            Verdict::Violated(at) => {
+            HistoryVerdict::Linearizable => judgement.judged += 1,
+            HistoryVerdict::Violated(at) => {
                 judgement.judged += 1;
                 judgement.wrong(key, format!("no order explains {}", describe(ops[at])));
             }
-            Verdict::Undecided => {
+            HistoryVerdict::Undecided => {
                 judgement.open += 1;
                 undecided += calls.len();
             }

@@ -28,7 +28,7 @@ use std::time::Duration;
 use opentelemetry::trace::SpanKind;
 
 use self::tables::{Call, Calls, ENTRIES_MAX, Recent};
-use crate::protocol::message::{CallId, PassAnswer, PeerMessage, WriteAnswer};
+use crate::protocol::message::{CallId, ForwardAnswer, PeerMessage, WriteAnswer};
 use crate::protocol::placement::View;
 use crate::protocol::record::Sealed;
 use crate::protocol::step::{Change, CommitId, Reach, Space};
@@ -399,7 +399,7 @@ fn part(message: &PeerMessage) -> Part {
             Part::Answer(*call, matches!(answer, WriteAnswer::Stored(_)))
         }
         PeerMessage::PassReply(call, answer) => {
-            Part::Answer(*call, matches!(answer, PassAnswer::Ended(_) | PassAnswer::Unchecked(_)))
+            Part::Answer(*call, matches!(answer, ForwardAnswer::Ended(_) | ForwardAnswer::Unchecked(_)))
         }
         PeerMessage::OpenSession(_)
         | PeerMessage::Session(_)

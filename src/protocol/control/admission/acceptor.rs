@@ -8,7 +8,7 @@ use crate::protocol::control::connections::peers::Peers;
 use crate::protocol::control::env::Env;
 use crate::protocol::control::persistence::Pending;
 use crate::protocol::control::topology::state::Topology;
-use crate::protocol::control::wire::admission::{Admission, Claim, Ruling, Verdict};
+use crate::protocol::control::wire::admission::{Admission, Claim, Ruling, ClaimVerdict};
 use crate::protocol::control::wire::encoding::put;
 use crate::protocol::control::wire::messages::Push;
 use crate::protocol::control::wire::note::Note;
@@ -45,9 +45,9 @@ impl Acceptor {
         topology: &Topology,
         from: NodeId,
         claim: &Claim,
-    ) -> Option<Verdict> {
+    ) -> Option<ClaimVerdict> {
         let (cluster, admission) = (topology.cluster()?, &claim.admission);
-        let verdict = |ruling| Verdict { number: admission.number, ballot: claim.ballot, ruling };
+        let verdict = |ruling| ClaimVerdict { number: admission.number, ballot: claim.ballot, ruling };
         if admission.number < cluster.next_number() {
             peers.push(env, from, cluster.to_push());
             return None;

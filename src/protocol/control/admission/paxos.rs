@@ -56,7 +56,7 @@ pub(crate) struct Bid {
 
 /// What an answer brings a bid to.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Progress {
+pub(crate) enum BidProgress {
     Waiting,
     /// Ask for votes for this.
     Ask(Admission),
@@ -96,24 +96,24 @@ impl Bid {
         by: NodeId,
         before: Option<(Ballot, Admission)>,
         members: usize,
-    ) -> Progress {
+    ) -> BidProgress {
         if self.vote.is_some() {
-            return Progress::Waiting;
+            return BidProgress::Waiting;
         }
         self.promised.insert(by, before);
         if self.promised.len() < majority(members) {
-            return Progress::Waiting;
+            return BidProgress::Waiting;
         }
         if let Some(chosen) = self.chosen(members) {
-            return Progress::Chosen(chosen.clone());
+            return BidProgress::Chosen(chosen.clone());
         }
         let bound = self.maybe_chosen(members);
         if bound.is_some() && bound == self.vetoed.as_ref() && self.promised.len() < members {
-            return Progress::Waiting;
+            return BidProgress::Waiting;
         }
         let admission = bound.unwrap_or(&self.own).clone();
         self.vote = Some((admission.clone(), Vec::new()));
-        Progress::Ask(admission)
+        BidProgress::Ask(admission)
     }
 
     /// What a majority says that it had voted for in one ballot.
@@ -138,15 +138,15 @@ impl Bid {
     }
 
     /// A member has voted.
-    pub(crate) fn accepted(&mut self, by: NodeId, members: usize) -> Progress {
-        let Some((admission, voters)) = &mut self.vote else { return Progress::Waiting };
+    pub(crate) fn accepted(&mut self, by: NodeId, members: usize) -> BidProgress {
+        let Some((admission, voters)) = &mut self.vote else { return BidProgress::Waiting };
         if !voters.contains(&by) {
             voters.push(by);
         }
         if voters.len() < majority(members) {
-            return Progress::Waiting;
+            return BidProgress::Waiting;
         }
-        Progress::Chosen(admission.clone())
+        BidProgress::Chosen(admission.clone())
     }
 }
 
@@ -212,13 +212,13 @@ mod tests {
                     Ruling::Promised(before) => bid.promised(by, before, MEMBERS),
                     Ruling::Accepted => bid.accepted(by, MEMBERS),
                     Ruling::Outbid(_) | Ruling::Lives(_) | Ruling::IsMember | Ruling::NotYet => {
-                        Progress::Waiting
+                        BidProgress::Waiting
                     }
                 };
                 match progress {
-                    Progress::Waiting => {}
-                    Progress::Ask(admission) => asked[claimant] = Some(admission),
-                    Progress::Chosen(admission) => chosen.push(admission),
+                    BidProgress::Waiting => {}
+                    BidProgress::Ask(admission) => asked[claimant] = Some(admission),
+                    BidProgress::Chosen(admission) => chosen.push(admission),
                 }
             }
             chosen.dedup();
@@ -237,7 +237,7 @@ mod tests {
             progress.extend((1..5).map(|by| bid.promised(NodeId(by), None, MEMBERS)));
             progress
         };
-        let (waiting, ask) = (|| Progress::Waiting, |of| Progress::Ask(admission(of)));
+        let (waiting, ask) = (|| BidProgress::Waiting, |of| BidProgress::Ask(admission(of)));
         // The two who are silent may have voted for it, too.
         let bound = [waiting(), waiting(), ask(1), waiting(), waiting()];
         assert_eq!(answers(None), bound);
@@ -257,7 +257,7 @@ mod tests {
         let progress = answers.into_iter().zip(0..);
         let progress = progress.map(|(before, by)| bid.promised(NodeId(by), before, MEMBERS));
         let [_, _, _, fourth, fifth] = progress.collect::<Vec<_>>().try_into().unwrap();
-        assert_eq!((fourth, fifth), (Progress::Waiting, Progress::Chosen(admission(1))));
+        assert_eq!((fourth, fifth), (BidProgress::Waiting, BidProgress::Chosen(admission(1))));
     }
 
     #[test]

@@ -8,7 +8,7 @@ use std::borrow::Cow;
 use rand::seq::IndexedRandom;
 
 use super::acceptor::Acceptor;
-use super::paxos::{ADMISSION_PREFIX, Bid, Progress};
+use super::paxos::{ADMISSION_PREFIX, Bid, BidProgress};
 use crate::collections::SmallMap;
 use crate::protocol::control::cluster::{Cluster, Standing};
 use crate::protocol::control::connections::peers::Peers;
@@ -21,7 +21,7 @@ use crate::protocol::control::recovery::lost_majority::advice_without_majority;
 use crate::protocol::control::rejection::STOP_ONE;
 use crate::protocol::control::topology::state::Topology;
 use crate::protocol::control::wire::admission::{
-    Admission, Ballot, Claim, NOBODY, Ruling, Verdict,
+    Admission, Ballot, Claim, NOBODY, Ruling, ClaimVerdict,
 };
 use crate::protocol::control::wire::encoding::put;
 use crate::protocol::control::wire::messages::ControlMessage;
@@ -366,7 +366,7 @@ impl Admissions {
         peers: &Peers,
         topology: &Topology,
         to: NodeId,
-        verdict: Verdict,
+        verdict: ClaimVerdict,
     ) {
         if to == env.identity.id {
             return self.on_verdict(env, peers, topology, to, verdict);
@@ -380,14 +380,14 @@ impl Admissions {
         peers: &Peers,
         topology: &Topology,
         from: NodeId,
-        verdict: Verdict,
+        verdict: ClaimVerdict,
     ) {
         let acceptors = self.acceptors(env, peers, topology);
         let Some((_, by)) = acceptors.into_iter().find(|(id, _)| *id == from) else { return };
         let (Some(cluster), Some(bid)) = (topology.cluster(), &mut self.round) else { return };
         // A name has one vote, whichever node casts it.
         let from = cluster.ids[by];
-        let Verdict { number, ballot, ruling } = verdict;
+        let ClaimVerdict { number, ballot, ruling } = verdict;
         if (number, ballot) != (bid.number(), bid.ballot) {
             return;
         }
@@ -438,11 +438,11 @@ impl Admissions {
             }
         };
         match progress {
-            Progress::Waiting => {}
-            Progress::Ask(value) => {
+            BidProgress::Waiting => {}
+            BidProgress::Ask(value) => {
                 self.request(env, peers, topology, &self.claim(topology, ballot, value, true));
             }
-            Progress::Chosen(value) => {
+            BidProgress::Chosen(value) => {
                 (self.round, self.decided) = (None, Some(value.number));
                 self.store(env, vec![value]);
             }

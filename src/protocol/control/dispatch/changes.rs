@@ -3,8 +3,8 @@
 use super::Control;
 use crate::protocol::control::admission::handshake::disconnect_misnamed;
 use crate::protocol::control::cluster::Cluster;
-use crate::protocol::control::command::{Order, Refusal};
-use crate::protocol::control::interface::{ControlEffect, Level, OrderId};
+use crate::protocol::control::command::{AdminCommand, Refusal};
+use crate::protocol::control::interface::{ControlEffect, Level, AdminCommandId};
 use crate::protocol::control::membership::changes::ChangeContext;
 use crate::protocol::control::persistence::Pending;
 use crate::protocol::control::recovery::fencing::AfterLeaving;
@@ -124,7 +124,7 @@ impl Control {
         }
     }
 
-    pub(super) fn on_command(&mut self, id: OrderId, command: Order) {
+    pub(super) fn on_command(&mut self, id: AdminCommandId, command: AdminCommand) {
         if let Some(why) = self.not_ready() {
             return self.env.emit(ControlEffect::Answer(id, Err(Refusal::NotReady(why))));
         }

@@ -43,7 +43,7 @@ pub(crate) struct Facts<'a> {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum HealingVerdict {
     Off,
     /// The delay has so many milliseconds left.
     Wait(u64),
@@ -81,29 +81,29 @@ pub(crate) enum Guard {
     UnknownSpace(NodeName),
 }
 
-pub(crate) fn judge(facts: &Facts<'_>) -> Verdict {
+pub(crate) fn judge(facts: &Facts<'_>) -> HealingVerdict {
     let verdict = judge_locally(facts).and_then(|verdict| match (verdict, &facts.reports) {
-        (Verdict::NeedsReports, Some(reports)) => judge_reports(facts, reports),
+        (HealingVerdict::NeedsReports, Some(reports)) => judge_reports(facts, reports),
         (verdict, _) => Ok(verdict),
     });
-    verdict.unwrap_or_else(Verdict::Blocked)
+    verdict.unwrap_or_else(HealingVerdict::Blocked)
 }
 
 /// Whether the verdict depends on the reports of the other members.
 pub(crate) fn needs_reports(facts: &Facts<'_>) -> bool {
-    judge_locally(facts) == Ok(Verdict::NeedsReports)
+    judge_locally(facts) == Ok(HealingVerdict::NeedsReports)
 }
 
 /// Whether the guards that need no report let the member's silence count toward the delay.
 pub(crate) fn is_exposed(facts: &Facts<'_>) -> bool {
-    judge_locally(facts).is_ok_and(|verdict| verdict != Verdict::Off)
+    judge_locally(facts).is_ok_and(|verdict| verdict != HealingVerdict::Off)
 }
 
 /// The guards that need no report.
-fn judge_locally(facts: &Facts<'_>) -> Result<Verdict, Guard> {
+fn judge_locally(facts: &Facts<'_>) -> Result<HealingVerdict, Guard> {
     let policy = facts.policy;
     if policy.after_ms == 0 {
-        return Ok(Verdict::Off);
+        return Ok(HealingVerdict::Off);
     }
     if policy.hold_until > facts.time.unwrap_or_default() {
         return Err(Guard::Hold);
@@ -114,15 +114,15 @@ fn judge_locally(facts: &Facts<'_>) -> Result<Verdict, Guard> {
     }
     check_ring(facts.live, facts.dead, facts.baseline)?;
     if facts.silent_ms < policy.after_ms {
-        return Ok(Verdict::Wait(policy.after_ms - facts.silent_ms));
+        return Ok(HealingVerdict::Wait(policy.after_ms - facts.silent_ms));
     }
-    Ok(Verdict::NeedsReports)
+    Ok(HealingVerdict::NeedsReports)
 }
 
 fn judge_reports(
     facts: &Facts<'_>,
     reports: &SmallMap<&NodeName, &NodeReport>,
-) -> Result<Verdict, Guard> {
+) -> Result<HealingVerdict, Guard> {
     let Facts { policy, dead, .. } = *facts;
     let newest = &facts.live[facts.live.len() - 1];
     let survivors = survivors(facts);
@@ -131,7 +131,7 @@ fn judge_reports(
     silences.cold_sort_by(|a, b| b.cmp(a));
     let agreed = silences.get(majority(survivors.len() + 1) - 1).copied().unwrap_or(0);
     if agreed < policy.after_ms {
-        return Ok(Verdict::Wait(policy.after_ms - agreed));
+        return Ok(HealingVerdict::Wait(policy.after_ms - agreed));
     }
 
     let disks = reports.iter().filter_map(|(name, it)| Some(((*name).clone(), it.disk?))).collect();
@@ -143,15 +143,15 @@ fn judge_reports(
         let ring = Situation { defects: facts.defects, ..ring };
         let next = ring.without(std::slice::from_ref(dead));
         let overflow = ring.short_of_margin(next.as_ref().unwrap_or(newest)).into_iter().next();
-        return overflow.map_or(Ok(Verdict::TakeOut), |it| Err(Guard::WouldFill(it)));
+        return overflow.map_or(Ok(HealingVerdict::TakeOut), |it| Err(Guard::WouldFill(it)));
     }
     let has_copied = |name: &&NodeName| reports[*name].copied == Some(newest.tag);
     let is_copied = newest.member(dead).is_none() && survivors.iter().all(has_copied);
     if is_copied || facts.defects.has(SeededDefect::FenceBeforeCopy) {
-        return Ok(Verdict::Remove);
+        return Ok(HealingVerdict::Remove);
     }
     low_copy_receiver(facts.reads, newest, &disks)
-        .map_or(Ok(Verdict::Copying), |it| Err(Guard::Low(it.clone())))
+        .map_or(Ok(HealingVerdict::Copying), |it| Err(Guard::Low(it.clone())))
 }
 
 fn survivors<'a>(facts: &Facts<'a>) -> SmallSet<&'a NodeName> {
@@ -276,7 +276,7 @@ mod tests {
             }
         }
 
-        fn verdict(&self) -> Verdict {
+        fn verdict(&self) -> HealingVerdict {
             judge(&self.facts())
         }
     }
@@ -289,34 +289,34 @@ mod tests {
     fn a_majority_must_have_counted_the_whole_delay() {
         let silent =
             |ms| move |report: &mut NodeReport| report.silent.values_mut().for_each(|it| *it = ms);
-        assert_eq!(four().verdict(), Verdict::TakeOut);
-        assert_eq!(judge(&Facts { silent_ms: 50_000, ..four().facts() }), Verdict::Wait(10_000));
-        assert_eq!(four().with(2, silent(20_000)).verdict(), Verdict::Wait(40_000));
-        assert_eq!(Case::new("aaaaa", 3).with(2, silent(20_000)).verdict(), Verdict::TakeOut);
-        assert_eq!(four().with(2, silent(100)).verdict(), Verdict::Blocked(Guard::Heard(name(2))));
-        assert_eq!(judge(&Facts { policy: Policy::default(), ..four().facts() }), Verdict::Off);
+        assert_eq!(four().verdict(), HealingVerdict::TakeOut);
+        assert_eq!(judge(&Facts { silent_ms: 50_000, ..four().facts() }), HealingVerdict::Wait(10_000));
+        assert_eq!(four().with(2, silent(20_000)).verdict(), HealingVerdict::Wait(40_000));
+        assert_eq!(Case::new("aaaaa", 3).with(2, silent(20_000)).verdict(), HealingVerdict::TakeOut);
+        assert_eq!(four().with(2, silent(100)).verdict(), HealingVerdict::Blocked(Guard::Heard(name(2))));
+        assert_eq!(judge(&Facts { policy: Policy::default(), ..four().facts() }), HealingVerdict::Off);
     }
 
     #[test]
     fn every_other_member_must_answer_reach_all_and_be_in_sync() {
-        let (second, blocked) = (name(2), Verdict::Blocked(Guard::SecondMember(name(2))));
+        let (second, blocked) = (name(2), HealingVerdict::Blocked(Guard::SecondMember(name(2))));
         assert_eq!(judge(&Facts { others_down: [&second].into(), ..four().facts() }), blocked);
         assert_eq!(four().with(3, |it| _ = it.silent.insert(name(2), 0)).verdict(), blocked);
         let mut case = four();
         case.reports.remove(&second);
         assert_eq!(case.verdict(), blocked);
         let rebuilding = four().with(3, |it| it.is_in_sync = false);
-        assert_eq!(rebuilding.verdict(), Verdict::Blocked(Guard::Rebuilding(name(3))));
+        assert_eq!(rebuilding.verdict(), HealingVerdict::Blocked(Guard::Rebuilding(name(3))));
     }
 
     #[test]
     fn the_ring_keeps_its_copies_its_zones_and_three_quarters_of_its_size() {
-        assert_eq!(Case::new("aaa", 3).verdict(), Verdict::Blocked(Guard::Replicas(3)));
-        assert_eq!(Case::new("aaaa", 2).verdict(), Verdict::Blocked(Guard::Replicas(2)));
-        assert_eq!(Case::new("aabc", 3).verdict(), Verdict::Blocked(Guard::Zone("c".into())));
+        assert_eq!(Case::new("aaa", 3).verdict(), HealingVerdict::Blocked(Guard::Replicas(3)));
+        assert_eq!(Case::new("aaaa", 2).verdict(), HealingVerdict::Blocked(Guard::Replicas(2)));
+        assert_eq!(Case::new("aabc", 3).verdict(), HealingVerdict::Blocked(Guard::Zone("c".into())));
         assert_eq!(
             judge(&Facts { baseline: 5, ..four().facts() }),
-            Verdict::Blocked(Guard::Shrunk(5))
+            HealingVerdict::Blocked(Guard::Shrunk(5))
         );
     }
 
@@ -328,9 +328,9 @@ mod tests {
         };
         assert_eq!(
             [None, Some(Wall(499))].map(verdict),
-            [(); 2].map(|()| Verdict::Blocked(Guard::Hold))
+            [(); 2].map(|()| HealingVerdict::Blocked(Guard::Hold))
         );
-        assert_eq!(verdict(Some(Wall(500))), Verdict::TakeOut);
+        assert_eq!(verdict(Some(Wall(500))), HealingVerdict::TakeOut);
     }
 
     #[test]
@@ -339,15 +339,15 @@ mod tests {
             |gib| move |report: &mut NodeReport| report.disk.as_mut().unwrap().free = gib * GIB;
         assert!(matches!(
             four().with(1, free(20)).verdict(),
-            Verdict::Blocked(Guard::WouldFill(_))
+            HealingVerdict::Blocked(Guard::WouldFill(_))
         ));
         let mut case = four();
         case.live.push(Arc::new(case.live[0].without(vec![name(4)]).unwrap()));
         let copied = Some(case.live[1].tag);
         let case = case.with(1, |it| it.copied = copied).with(2, |it| it.copied = copied);
-        assert_eq!(case.verdict(), Verdict::Copying);
+        assert_eq!(case.verdict(), HealingVerdict::Copying);
         let case = case.with(1, free(1));
-        assert_eq!(case.verdict(), Verdict::Blocked(Guard::Low(name(1))));
-        assert_eq!(case.with(3, |it| it.copied = copied).verdict(), Verdict::Remove);
+        assert_eq!(case.verdict(), HealingVerdict::Blocked(Guard::Low(name(1))));
+        assert_eq!(case.with(3, |it| it.copied = copied).verdict(), HealingVerdict::Remove);
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::delay::{Delays, Poll};
-use super::guards::{Facts, Verdict, is_exposed, judge, needs_reports};
+use super::guards::{Facts, HealingVerdict, is_exposed, judge, needs_reports};
 use super::policy::PolicyRequests;
 use super::status::{Activity, HealingState};
 use crate::collections::InsertAll as _;
@@ -121,7 +121,7 @@ impl Healer {
         if !is_coordinator {
             return None;
         }
-        let verdict = self.poll.objection.clone().map_or_else(|| judge(&facts), Verdict::Blocked);
+        let verdict = self.poll.objection.clone().map_or_else(|| judge(&facts), HealingVerdict::Blocked);
         // A guard that needs no reports, such as a hold, may block for days.
         if polls || needs_reports(&facts) {
             cx.reports.want(cx.env.now.mono);
@@ -140,16 +140,16 @@ impl Healer {
             cx.env.log(Level::Warn, format!("healing: {}{help}", activity.text));
         }
         let note = match verdict {
-            Verdict::TakeOut => Note::Out(cx.seat_of(dead)),
-            Verdict::Remove => {
+            HealingVerdict::TakeOut => Note::Out(cx.seat_of(dead)),
+            HealingVerdict::Remove => {
                 let at = time.unwrap_or(cx.env.now.wall);
                 Note::Healed { at, last_contact: Wall(at.0.saturating_sub(silent_ms)) }
             }
-            Verdict::Off
-            | Verdict::Wait(_)
-            | Verdict::NeedsReports
-            | Verdict::Blocked(_)
-            | Verdict::Copying => {
+            HealingVerdict::Off
+            | HealingVerdict::Wait(_)
+            | HealingVerdict::NeedsReports
+            | HealingVerdict::Blocked(_)
+            | HealingVerdict::Copying => {
                 return None;
             }
         };

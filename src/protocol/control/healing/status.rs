@@ -1,6 +1,6 @@
 //! What operators are told about healing.
 
-use super::guards::{Guard, Verdict};
+use super::guards::{Guard, HealingVerdict};
 use crate::types::NodeName;
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -57,36 +57,36 @@ impl HealingState {
 }
 
 impl Activity {
-    pub(super) fn of(verdict: &Verdict, dead: &NodeName) -> Self {
+    pub(super) fn of(verdict: &HealingVerdict, dead: &NodeName) -> Self {
         match verdict {
-            Verdict::Off => {
+            HealingVerdict::Off => {
                 Self::new(HealingState::Off, format!("healing is off, so {dead} stays a member"))
             }
-            Verdict::Wait(ms) => Self::new(
+            HealingVerdict::Wait(ms) => Self::new(
                 HealingState::Waiting,
                 format!(
                     "the other members replace {dead} if it stays down for another {}",
                     duration(*ms)
                 ),
             ),
-            Verdict::NeedsReports => Self::new(
+            HealingVerdict::NeedsReports => Self::new(
                 HealingState::Waiting,
                 format!("checking whether {dead} can be replaced safely"),
             ),
-            Verdict::Blocked(guard) => {
+            HealingVerdict::Blocked(guard) => {
                 let (guard, why) = explain(guard, dead);
                 Self {
                     guard: guard.to_owned(),
                     ..Self::new(HealingState::Blocked, format!("{dead} is not replaced: {why}"))
                 }
             }
-            Verdict::TakeOut | Verdict::Copying => Self::new(
+            HealingVerdict::TakeOut | HealingVerdict::Copying => Self::new(
                 HealingState::Copying,
                 format!(
                     "the other members are restoring the copies that {dead} held, and then remove it"
                 ),
             ),
-            Verdict::Remove => Self::new(
+            HealingVerdict::Remove => Self::new(
                 HealingState::Removing,
                 format!("the copies that {dead} held are restored; removing it"),
             ),

@@ -7,9 +7,9 @@ use std::task::Poll;
 
 use super::changes::ChangeContext;
 use crate::protocol::control::cluster::Cluster;
-use crate::protocol::control::command::{Agreed, Order, Refusal};
+use crate::protocol::control::command::{Agreed, AdminCommand, Refusal};
 use crate::protocol::control::connections::peers::Peers;
-use crate::protocol::control::interface::{ControlEffect, OrderId};
+use crate::protocol::control::interface::{ControlEffect, AdminCommandId};
 use crate::protocol::control::topology::report::describe_stragglers;
 use crate::protocol::control::wire::admission::NOBODY;
 use crate::protocol::control::wire::note::Note;
@@ -31,7 +31,7 @@ enum Task {
 
 #[derive(Default)]
 pub(crate) struct Commands {
-    running: Option<(OrderId, Task, Mono)>,
+    running: Option<(AdminCommandId, Task, Mono)>,
 }
 
 impl Commands {
@@ -40,7 +40,7 @@ impl Commands {
     }
 
     /// Validates and starts a command on a node that is ready.
-    pub(crate) fn start(&mut self, cx: &mut ChangeContext<'_>, id: OrderId, command: Order) {
+    pub(crate) fn start(&mut self, cx: &mut ChangeContext<'_>, id: AdminCommandId, command: AdminCommand) {
         let task = match self.validate(cx, command) {
             Ok(task) => task,
             Err(refusal) => return cx.env.emit(ControlEffect::Answer(id, Err(refusal))),
@@ -90,7 +90,7 @@ impl Commands {
         self.running = None;
     }
 
-    fn validate(&self, cx: &ChangeContext<'_>, command: Order) -> Result<Task, Refusal> {
+    fn validate(&self, cx: &ChangeContext<'_>, command: AdminCommand) -> Result<Task, Refusal> {
         if !cx.topology.is_voter() || !cx.env.conditions().confirmed {
             let why = "a majority of members has not confirmed its data yet";
             return Err(Refusal::NotReady(why.to_owned()));
@@ -99,22 +99,22 @@ impl Commands {
             return Err(Refusal::NotReady("no placement is known".to_owned()));
         };
         // A removal plans no version itself, so it need not wait for one that healing is storing.
-        let plans = !matches!(command, Order::Remove { .. });
+        let plans = !matches!(command, AdminCommand::Remove { .. });
         if self.is_running() || plans && cx.planner.is_writing() {
             return Err(Refusal::Busy);
         }
         match command {
-            Order::Apply { expected, .. } if expected != newest.tag => {
+            AdminCommand::Apply { expected, .. } if expected != newest.tag => {
                 Err(Refusal::Stale { expected, newest: newest.tag })
             }
-            Order::Apply { change, .. } => validate_change(cx, cluster, newest, change),
-            Order::Decommission(name) => validate_change(
+            AdminCommand::Apply { change, .. } => validate_change(cx, cluster, newest, change),
+            AdminCommand::Decommission(name) => validate_change(
                 cx,
                 cluster,
                 newest,
                 Change { leaves: vec![name], ..Change::default() },
             ),
-            Order::Remove { name, force, accept_loss } => {
+            AdminCommand::Remove { name, force, accept_loss } => {
                 validate_removal(cx, cluster, newest, name, force, accept_loss)
             }
         }
@@ -187,7 +187,7 @@ fn reachable_id(peers: &Peers, name: &NodeName) -> Option<NodeId> {
 fn change_ring(
     cx: &mut ChangeContext<'_>,
     cluster: &Cluster,
-    id: OrderId,
+    id: AdminCommandId,
     change: &Change,
     base: PlacementTag,
 ) -> Result<Poll<()>, Refusal> {
@@ -214,7 +214,7 @@ fn change_ring(
 fn remove_member(
     cx: &mut ChangeContext<'_>,
     cluster: &Cluster,
-    id: OrderId,
+    id: AdminCommandId,
     name: &NodeName,
     accept_loss: bool,
 ) -> Result<Poll<()>, Refusal> {
@@ -246,8 +246,8 @@ mod tests {
         let reports = &mut NodeReports::default();
         let cx = ChangeContext { env, peers, topology, admissions, planner, reports };
         let (commands, name) = (Commands::default(), fixtures::name(3));
-        assert!(commands.validate(&cx, Order::Decommission(name.clone())).is_ok());
-        let remove = Order::Remove { name: name.clone(), force: true, accept_loss: true };
+        assert!(commands.validate(&cx, AdminCommand::Decommission(name.clone())).is_ok());
+        let remove = AdminCommand::Remove { name: name.clone(), force: true, accept_loss: true };
         assert_eq!(commands.validate(&cx, remove).err(), Some(Refusal::Lives(name)));
     }
 }

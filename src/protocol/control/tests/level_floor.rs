@@ -5,7 +5,7 @@ use super::net::{Hold, Index, World, address, name};
 use super::upgrades::{assert_connected, assert_reaches, cluster_of, join, levels, restart_as};
 use crate::protocol::control::upgrade::FEATURE_KEY;
 use crate::protocol::control::wire::messages::Hello;
-use crate::protocol::control::{ConnId, ControlInput, Order, OrderId, SeedKind, Site};
+use crate::protocol::control::{ConnId, ControlInput, AdminCommand, AdminCommandId, SeedKind, Site};
 use crate::protocol::feature::FeatureLevel;
 
 const OLDEST: u16 = FeatureLevel::OLDEST.0;
@@ -86,8 +86,8 @@ fn a_ring_change_with_a_dead_member_ends_after_the_upgrade() {
     let mut world = cluster_of(4, &[Build::Older; 4]);
     world.nodes[0].holds = Hold::Syncs;
     world.kill_for(3, 10_000);
-    let order = Order::Remove { name: name("node-3"), force: true, accept_loss: false };
-    world.step(0, ControlInput::Order(OrderId(1), order));
+    let order = AdminCommand::Remove { name: name("node-3"), force: true, accept_loss: false };
+    world.step(0, ControlInput::Order(AdminCommandId(1), order));
     world.reach(10_000, |w| (0..3).all(|index| w.view(index).is_changing()));
     upgrade_stopped(&mut world, &[0, 1, 2]);
     assert_reaches(&mut world, &[OLDEST; 3]);

@@ -18,7 +18,7 @@ use crate::protocol::control::*;
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::message::PlacementTag;
 use crate::protocol::placement::View;
-use crate::protocol::progress::{Progress, Waiting};
+use crate::protocol::progress::{RingProgress, Waiting};
 use crate::protocol::step::Conditions;
 use crate::types::*;
 
@@ -65,7 +65,7 @@ pub struct Node {
     pub holds: Hold,
     /// It was decommissioned.
     pub left: Option<String>,
-    pub answers: BTreeMap<OrderId, Result<Agreed, Refusal>>,
+    pub answers: BTreeMap<AdminCommandId, Result<Agreed, Refusal>>,
 }
 
 /// What the workers of a node never come to the end of.
@@ -646,7 +646,7 @@ impl World {
         let Some(view) = &node.view else { return };
         let oldest = view.oldest().tag();
         let upto = |hold, tag: PlacementTag| if node.holds > hold { tag } else { oldest };
-        let progress = Progress {
+        let progress = RingProgress {
             acked: upto(Hold::Acks, view.newest().tag()),
             synced: upto(Hold::Syncs, view.all_acked.unwrap_or(oldest)),
             reads_ended: upto(Hold::Reads, view.reads().tag()),

@@ -7,18 +7,18 @@ use crate::protocol::control::*;
 use crate::protocol::placement::{Change, Member, PlanRefused};
 use crate::types::NodeName;
 
-fn remove(node: &str, force: bool) -> Order {
-    Order::Remove { name: name(node), force, accept_loss: false }
+fn remove(node: &str, force: bool) -> AdminCommand {
+    AdminCommand::Remove { name: name(node), force, accept_loss: false }
 }
 
-fn answer(world: &mut World, at: Index, order: Order) -> Result<Agreed, Refusal> {
+fn answer(world: &mut World, at: Index, order: AdminCommand) -> Result<Agreed, Refusal> {
     let id = give(world, at, order);
     let answered = |w: &World| w.nodes[at].answers.contains_key(&id);
     assert!(world.run_until(CHANGE_MS, answered).is_some(), "no answer");
     world.nodes[at].answers[&id].clone()
 }
 
-fn refusal(world: &mut World, order: Order) -> Refusal {
+fn refusal(world: &mut World, order: AdminCommand) -> Refusal {
     let before = newest(world, 0);
     let refusal = answer(world, 0, order).expect_err("it was agreed to");
     world.run_ms(1_000);
@@ -26,14 +26,14 @@ fn refusal(world: &mut World, order: Order) -> Refusal {
     refusal
 }
 
-fn apply(world: &World, change: Change) -> Order {
-    Order::Apply { expected: newest(world, 0), change }
+fn apply(world: &World, change: Change) -> AdminCommand {
+    AdminCommand::Apply { expected: newest(world, 0), change }
 }
 
 #[test]
 fn what_would_leave_too_few_is_refused() {
     let mut world = settled(200, 3);
-    let refused = refusal(&mut world, Order::Decommission(name("node-2")));
+    let refused = refusal(&mut world, AdminCommand::Decommission(name("node-2")));
     assert!(
         matches!(refused, Refusal::Plan(PlanRefused::TooFew { wanted: 3, left: 2 })),
         "{refused}"
@@ -42,7 +42,7 @@ fn what_would_leave_too_few_is_refused() {
     let refused = refusal(&mut world, remove("node-2", true));
     assert!(matches!(refused, Refusal::Plan(PlanRefused::TooFew { .. })), "{refused}");
     let mut world = settled(201, 1);
-    let refused = refusal(&mut world, Order::Decommission(name("node-0")));
+    let refused = refusal(&mut world, AdminCommand::Decommission(name("node-0")));
     assert_eq!(refused, Refusal::Plan(PlanRefused::NobodyLeft), "the last copy");
 }
 
@@ -53,9 +53,9 @@ fn a_stale_plan_and_unknown_names_are_refused() {
     let change = Change { reweighed, ..Change::default() };
     let mut expected = newest(&world, 0);
     expected.hash ^= 1;
-    let refused = refusal(&mut world, Order::Apply { expected, change: change.clone() });
+    let refused = refusal(&mut world, AdminCommand::Apply { expected, change: change.clone() });
     assert!(matches!(refused, Refusal::Stale { .. }), "{refused}");
-    let refused = refusal(&mut world, Order::Decommission(name("nobody")));
+    let refused = refusal(&mut world, AdminCommand::Decommission(name("nobody")));
     assert_eq!(refused, Refusal::Plan(PlanRefused::MemberUnknown(name("nobody"))));
     let refused = refusal(&mut world, remove("nobody", true));
     assert_eq!(refused, Refusal::Plan(PlanRefused::MemberUnknown(name("nobody"))));
@@ -87,7 +87,7 @@ fn the_living_are_not_removed_and_the_dead_not_decommissioned() {
     world.heal();
     world.run_ms(5_000);
     world.kill_for(4, 10_000);
-    let refused = refusal(&mut world, Order::Decommission(name("node-4")));
+    let refused = refusal(&mut world, AdminCommand::Decommission(name("node-4")));
     assert_eq!(refused, Refusal::Unreachable(name("node-4")));
     assert!(refused.to_string().contains("start it, or see the advice of `coterie status`"));
     let leaves = vec![name("node-4")];
@@ -128,7 +128,7 @@ fn a_second_removal_before_the_first_is_over_asks_for_consent() {
     let refused = refusal(&mut world, remove("node-5", true));
     let earlier: Vec<NodeName> = vec![name("node-6")];
     assert_eq!(refused, Refusal::NotRepaired { name: name("node-5"), earlier });
-    let order = Order::Remove { name: name("node-5"), force: true, accept_loss: true };
+    let order = AdminCommand::Remove { name: name("node-5"), force: true, accept_loss: true };
     assert!(answer(&mut world, 0, order).is_ok());
     world.release(0);
     settles(&mut world, &[0, 1, 2, 3, 4]);
@@ -162,9 +162,9 @@ fn a_removal_that_no_majority_can_agree_to_is_refused() {
 fn a_removal_that_leaves_too_few_leaves_fewer_homes_until_others_join() {
     let mut world = settled(206, 4);
     world.kill_for(3, 10_000);
-    let orders = [(0, remove("node-3", true)), (1, Order::Decommission(name("node-2")))];
+    let orders = [(0, remove("node-3", true)), (1, AdminCommand::Decommission(name("node-2")))];
     let given = orders.map(|(at, order)| (at, give(&mut world, at, order)));
-    let agreed = |w: &World, (at, id): (Index, OrderId)| {
+    let agreed = |w: &World, (at, id): (Index, AdminCommandId)| {
         w.nodes[at].answers.get(&id).is_some_and(Result::is_ok)
     };
     let both = |w: &World| given.iter().all(|&order| agreed(w, order));
@@ -237,7 +237,7 @@ fn a_second_order_is_refused_until_the_first_is_answered() {
     for first in [apply(&world, reweigh), remove("node-4", true)] {
         let first = give(&mut world, 0, first);
         world.run_ms(1);
-        let second = give(&mut world, 0, Order::Decommission(name("node-3")));
+        let second = give(&mut world, 0, AdminCommand::Decommission(name("node-3")));
         assert_eq!(world.nodes[0].answers.get(&second), Some(&Err(Refusal::Busy)));
         world.reach(CHANGE_MS, |w| w.nodes[0].answers.contains_key(&first));
         assert!(world.nodes[0].answers[&first].is_ok(), "the second has ended the first");
@@ -245,7 +245,7 @@ fn a_second_order_is_refused_until_the_first_is_answered() {
 }
 
 /// Two orders, given to nodes 0 and 1 at the same moment: what they were told, and what then is said of them.
-fn at_once(world: &mut World, orders: [Order; 2]) -> Vec<(String, Option<GaveWay>)> {
+fn at_once(world: &mut World, orders: [AdminCommand; 2]) -> Vec<(String, Option<GaveWay>)> {
     let given = [0, 1].into_iter().zip(orders);
     let given: Vec<_> = given.map(|(at, order)| (at, give(world, at, order))).collect();
     world.run_ms(CHANGE_MS);
@@ -261,7 +261,7 @@ fn at_once(world: &mut World, orders: [Order; 2]) -> Vec<(String, Option<GaveWay
 #[test]
 fn of_two_orders_at_once_that_leave_too_few_together_one_is_given_up_and_its_node_says_why() {
     let mut world = settled(209, 4);
-    let orders = ["node-2", "node-3"].map(|leaves| Order::Decommission(name(leaves)));
+    let orders = ["node-2", "node-3"].map(|leaves| AdminCommand::Decommission(name(leaves)));
     let told = at_once(&mut world, orders);
     let gave_way: Vec<_> = told.iter().filter(|(_, gave_way)| gave_way.is_some()).collect();
     let [(version, Some(gave_way))] = gave_way[..] else { panic!("{told:?}") };

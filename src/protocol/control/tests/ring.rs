@@ -35,8 +35,8 @@ pub fn add(world: &mut World, node: &str) -> Index {
     index
 }
 
-pub fn give(world: &mut World, at: Index, order: Order) -> OrderId {
-    let id = OrderId(world.now);
+pub fn give(world: &mut World, at: Index, order: AdminCommand) -> AdminCommandId {
+    let id = AdminCommandId(world.now);
     world.step(at, ControlInput::Order(id, order));
     id
 }
@@ -74,17 +74,17 @@ pub fn settles(world: &mut World, members: &[Index]) {
     assert!(took.is_some(), "{reports:#?}\n{logs:#?}");
 }
 
-fn reweigh(world: &World, at: Index) -> Order {
+fn reweigh(world: &World, at: Index) -> AdminCommand {
     let name = world.nodes[at].name.clone();
     let change = placement::Change { reweighed: vec![(name, 3)], ..placement::Change::default() };
-    Order::Apply { expected: newest(world, at), change }
+    AdminCommand::Apply { expected: newest(world, at), change }
 }
 
-fn remove(world: &World, at: Index) -> Order {
-    Order::Remove { name: world.nodes[at].name.clone(), force: true, accept_loss: false }
+fn remove(world: &World, at: Index) -> AdminCommand {
+    AdminCommand::Remove { name: world.nodes[at].name.clone(), force: true, accept_loss: false }
 }
 
-pub(super) fn order_removal(world: &mut World, at: Index, of: Index) -> OrderId {
+pub(super) fn order_removal(world: &mut World, at: Index, of: Index) -> AdminCommandId {
     give(world, at, remove(world, of))
 }
 
@@ -152,7 +152,7 @@ fn with_automatic_joining_off_a_node_waits_for_an_operator() {
     assert_eq!(newest(&world, 0).number, 1);
     let member = placement::Member { name: name("node-3"), zone: String::new(), weight: 1 };
     let change = placement::Change { joins: vec![member], ..placement::Change::default() };
-    let order = Order::Apply { expected: newest(&world, 1), change };
+    let order = AdminCommand::Apply { expected: newest(&world, 1), change };
     let id = give(&mut world, 1, order);
     settles(&mut world, &[0, 1, 2, d]);
     assert_eq!(world.nodes[1].answers[&id], Ok(Agreed { placement: Some(newest(&world, 0)) }));
@@ -242,7 +242,7 @@ fn of_two_changes_of_one_number_one_stays_and_the_other_is_made_anew() {
 fn a_decommissioned_node_hands_over_leaves_and_ends() {
     let mut world = settled(100, 4);
     world.nodes[3].holds = Hold::Syncs;
-    let id = give(&mut world, 0, Order::Decommission(name("node-3")));
+    let id = give(&mut world, 0, AdminCommand::Decommission(name("node-3")));
     world.run_ms(20_000);
     assert!(world.nodes[0].answers[&id].is_ok() && world.nodes[3].left.is_none());
     world.release(3);
@@ -360,7 +360,7 @@ fn a_joiner_for_whose_removal_too_few_had_voted_is_reaffirmed_before_its_version
 #[test]
 fn a_removal_that_keeps_a_lost_disk_from_its_place_is_decided_with_the_vote_of_who_is_removed() {
     let mut world = founded(195, 4);
-    let with_consent = Order::Remove { name: name("node-3"), force: true, accept_loss: true };
+    let with_consent = AdminCommand::Remove { name: name("node-3"), force: true, accept_loss: true };
     [1, 2].into_iter().for_each(|voter| has_voted_for_the_removal(&mut world, voter, 3, 1));
     let is_refused = |world: &mut World, order| {
         world.run_ms(10_000);
@@ -510,7 +510,7 @@ fn one_that_dies_while_it_leaves_can_be_given_up() {
     let mut world = settled(126, 4);
     world.nodes[2].holds = Hold::Reads;
     let name = world.nodes[3].name.clone();
-    give(&mut world, 0, Order::Decommission(name));
+    give(&mut world, 0, AdminCommand::Decommission(name));
     world.reach(CHANGE_MS, |w| (0..3).all(|at| newest(w, at).number == 2));
     world.kill_for(3, 10_000);
     order_removal(&mut world, 0, 3);

@@ -200,8 +200,8 @@ fn ruling() -> impl Strategy<Value = Ruling> {
 }
 
 prop_compose! {
-    fn verdict()(number: u64, ballot in ballot(), ruling in ruling()) -> Verdict {
-        Verdict { number, ballot, ruling }
+    fn verdict()(number: u64, ballot in ballot(), ruling in ruling()) -> ClaimVerdict {
+        ClaimVerdict { number, ballot, ruling }
     }
 }
 

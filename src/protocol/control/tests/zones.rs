@@ -55,7 +55,7 @@ fn nodes_in_a_zone_that_no_member_is_in_wait_for_an_operator_who_says_that_it_is
     }
     let member = |text| Member { name: name(text), zone: "esat".to_owned(), weight: 1 };
     let change = Change { joins: vec![member("node-3")], ..Change::default() };
-    let order = Order::Apply { expected: newest(&world, 1), change };
+    let order = AdminCommand::Apply { expected: newest(&world, 1), change };
     give(&mut world, 1, order);
     // From now on there is such a zone.
     settles(&mut world, &[0, 1, 2, d, e]);
@@ -85,7 +85,7 @@ fn a_founder_that_was_alone_in_its_zone_comes_back_to_it_by_itself() {
     let mut world = founded(303, ["east", "west", "north"]);
     let d = add_in(&mut world, "node-3", "west");
     settles(&mut world, &[0, 1, 2, d]);
-    give(&mut world, 0, Order::Decommission(name("node-2")));
+    give(&mut world, 0, AdminCommand::Decommission(name("node-2")));
     settles(&mut world, &[0, 1, d]);
     world.reach(JOINED_MS, |w| w.nodes[2].left.is_some());
     world.start(2);
@@ -101,7 +101,7 @@ fn a_lost_zone_is_removed_without_consent_to_a_loss() {
     world.run_ms(10_000);
     for lost in 5..9 {
         let name = world.nodes[lost].name.clone();
-        let id = give(&mut world, 0, Order::Remove { name, force: true, accept_loss: false });
+        let id = give(&mut world, 0, AdminCommand::Remove { name, force: true, accept_loss: false });
         world.reach(JOINED_MS, |w| w.nodes[0].answers.contains_key(&id));
         assert_eq!(world.nodes[0].answers[&id], Ok(Agreed { placement: None }));
         world.run_ms(1_000);
@@ -141,7 +141,7 @@ fn a_detected_zone_waits_while_the_ring_has_other_names_for_the_zones() {
 
     let rezoned = world.nodes.iter().map(|it| it.name.clone()).zip(detected.map(String::from));
     let change = Change { rezoned: rezoned.collect(), ..Change::default() };
-    let order = Order::Apply { expected: newest(&world, 0), change };
+    let order = AdminCommand::Apply { expected: newest(&world, 0), change };
     give(&mut world, 0, order);
     settles(&mut world, &[0, 1, 2, d]);
 }

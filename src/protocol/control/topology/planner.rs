@@ -10,7 +10,7 @@ use crate::protocol::codec::{DecodeError, Reader, Write};
 use crate::protocol::control::command::Agreed;
 use crate::protocol::control::connections::peers::Peers;
 use crate::protocol::control::env::Env;
-use crate::protocol::control::interface::{ControlEffect, Level, OrderId};
+use crate::protocol::control::interface::{ControlEffect, Level, AdminCommandId};
 use crate::protocol::control::persistence::Pending;
 use crate::protocol::control::wire::encoding::{
     decode_list, decode_name, decode_option, decode_tag, delete, encode_list, encode_option,
@@ -112,7 +112,7 @@ impl Planner {
         env: &mut Env,
         topology: &Topology,
         change: Change,
-        command: Option<OrderId>,
+        command: Option<AdminCommandId>,
     ) -> Result<(), PlanRefused> {
         let version = topology.successor(&change)?;
         let plan = self.plan.insert(Plan { tag: version.tag, change, told: version.tag });
@@ -144,7 +144,7 @@ impl Planner {
         peers: &Peers,
         topology: &mut Topology,
         version: Arc<Placement>,
-        command: Option<OrderId>,
+        command: Option<AdminCommandId>,
     ) {
         self.writing = false;
         let (tag, tables) = (version.tag, vec![version.encode().into()]);

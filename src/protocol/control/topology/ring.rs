@@ -10,7 +10,7 @@ use crate::protocol::control::wire::messages::Trackers;
 use crate::protocol::defect::{Defects, SeededDefect};
 use crate::protocol::message::PlacementTag;
 use crate::protocol::placement::Placement;
-use crate::protocol::progress::Progress;
+use crate::protocol::progress::RingProgress;
 use crate::types::{NodeId, NodeName};
 
 /// Which of a member's trackers.
@@ -33,7 +33,7 @@ impl Stage {
 
 /// Which disk each name is, by the log of admissions.
 #[derive(Clone, Copy)]
-pub(super) struct Disks<'a> {
+pub(super) struct MemberIds<'a> {
     pub(super) ids: &'a BTreeMap<NodeName, NodeId>,
     pub(super) removed: &'a SmallSet<NodeName>,
 }
@@ -46,7 +46,7 @@ pub(super) struct Ring {
     /// This disk's trackers, durable; default before the first.
     pub(super) own: Trackers,
     /// What this node's workers last said.
-    pub(super) progress: Progress,
+    pub(super) progress: RingProgress,
     /// Trackers, a version or a retirement are on their way to the disk.
     pub(super) writing: bool,
     /// The version that it was last decided to read from for good: it is durable soon, if not yet.
@@ -69,7 +69,7 @@ impl Ring {
             chain: Chain::new(oldest),
             heard: Heard::default(),
             own,
-            progress: Progress::default(),
+            progress: RingProgress::default(),
             writing: false,
             pledged: none,
             incoming: SmallSet::new(),
@@ -97,7 +97,7 @@ impl Ring {
     }
 
     /// How far a member has come: a place in the chain, and beyond its end if the name was removed.
-    pub(super) fn reached(&self, name: &NodeName, stage: Stage, disks: Disks<'_>) -> usize {
+    pub(super) fn reached(&self, name: &NodeName, stage: Stage, disks: MemberIds<'_>) -> usize {
         match disks.ids.get(name) {
             None if disks.removed.contains(name) => usize::MAX,
             None => 0,
@@ -114,7 +114,7 @@ impl Ring {
     }
 
     /// How far all members of these versions have come.
-    fn all_reached(&self, of: &[Arc<Placement>], stage: Stage, disks: Disks<'_>) -> usize {
+    fn all_reached(&self, of: &[Arc<Placement>], stage: Stage, disks: MemberIds<'_>) -> usize {
         // Asked after every input; most of the time nothing changes.
         if self.chain.live().len() == 1 {
             return 0;
@@ -130,12 +130,12 @@ impl Ring {
     }
 
     /// The place of the newest version that every member has acked.
-    pub(super) fn all_acked(&self, disks: Disks<'_>) -> usize {
+    pub(super) fn all_acked(&self, disks: MemberIds<'_>) -> usize {
         self.all_reached(self.chain.live(), Stage::Ack, disks)
     }
 
     /// The place of the version that reads ask.
-    pub(super) fn reads(&self, disks: Disks<'_>) -> usize {
+    pub(super) fn reads(&self, disks: MemberIds<'_>) -> usize {
         if self.chain.live().len() == 1 {
             return 0;
         }
@@ -147,7 +147,7 @@ impl Ring {
     }
 
     /// The version that is the oldest from now on, if the oldest has retired.
-    pub(super) fn retires(&self, disks: Disks<'_>) -> Option<PlacementTag> {
+    pub(super) fn retires(&self, disks: MemberIds<'_>) -> Option<PlacementTag> {
         if let Some(told) = self.chain.told_oldest() {
             return Some(told);
         }
@@ -161,7 +161,7 @@ impl Ring {
     /// This node's trackers once everything before `oldest` has retired, if it has left the ring with that: whoever
     /// leaves has said before that it reads from the next version. One whose name was removed, and that is about
     /// to join anew, has not left.
-    pub(super) fn leaves(&self, oldest: PlacementTag, disks: Disks<'_>) -> Option<Trackers> {
+    pub(super) fn leaves(&self, oldest: PlacementTag, disks: MemberIds<'_>) -> Option<Trackers> {
         let live = self.chain.live();
         let names_me = |v: &Arc<Placement>| v.member(&self.own.name).is_some();
         let left = self.chain.place(oldest).is_some_and(|at| !live[at..].iter().any(names_me));
@@ -179,7 +179,7 @@ impl Ring {
 
     /// This node's trackers as they are to be published next, if they have changed; at most the version in
     /// the place `acks` is acknowledged.
-    pub(super) fn advance(&self, disks: Disks<'_>, acks: usize) -> Option<Trackers> {
+    pub(super) fn advance(&self, disks: MemberIds<'_>, acks: usize) -> Option<Trackers> {
         let live = self.chain.live();
         let names_me = |v: &Arc<Placement>| v.member(&self.own.name).is_some();
         // Where there was one version only, nobody asks how far anybody is.
@@ -247,7 +247,7 @@ mod tests {
     fn trackers_of_a_rival_acknowledge_nothing_and_as_bare_numbers_they_would() {
         let (mut ring, winner, loser, ids) = ring();
         let removed = SmallSet::new();
-        let disks = Disks { ids: &ids, removed: &removed };
+        let disks = MemberIds { ids: &ids, removed: &removed };
         ring.own = trackers("a", 1, winner.tag);
         ring.heard.hear(&trackers("b", 2, winner.tag));
         ring.heard.hear(&trackers("c", 3, loser.tag));
@@ -263,11 +263,11 @@ mod tests {
         ring.heard.hear(&trackers("b", 2, winner.tag));
         let (none, gone) = (SmallSet::new(), SmallSet::from([name("c")]));
         ids.remove(&name("c"));
-        let disks = |removed| Disks { ids: &ids, removed };
+        let disks = |removed| MemberIds { ids: &ids, removed };
         assert_eq!(ring.all_acked(disks(&none)), 0, "nobody has said what disk c is");
         assert_eq!(ring.retires(disks(&gone)), Some(winner.tag));
         let replaced = BTreeMap::from([(name("a"), NodeId(1)), (name("b"), NodeId(9))]);
-        let disks = Disks { ids: &replaced, removed: &gone };
+        let disks = MemberIds { ids: &replaced, removed: &gone };
         assert_eq!(ring.retires(disks), None, "b is another disk");
         assert_eq!(ring.reads(disks), 1, "what this node has read from it reads from");
     }
@@ -284,7 +284,7 @@ mod tests {
         ring.chain.choose(&Evidence::default());
         let (here, gone) = (BTreeMap::from([(name("a"), NodeId(1))]), BTreeMap::new());
         let removed = SmallSet::new();
-        let disks = |ids| Disks { ids, removed: &removed };
+        let disks = |ids| MemberIds { ids, removed: &removed };
         assert_eq!(ring.leaves(next.tag, disks(&here)), None, "it has not come so far");
         ring.own = trackers("a", 1, next.tag);
         assert!(ring.leaves(next.tag, disks(&here)).is_some_and(|own| own.left));
@@ -295,14 +295,14 @@ mod tests {
     fn a_node_that_turns_to_a_rival_takes_back_what_it_had_acknowledged() {
         let (mut ring, winner, loser, ids) = ring();
         let removed = SmallSet::new();
-        let disks = Disks { ids: &ids, removed: &removed };
+        let disks = MemberIds { ids: &ids, removed: &removed };
         ring.own = trackers("a", 1, loser.tag);
         let next = ring.advance(disks, usize::MAX).unwrap();
         let parent = ring.chain.oldest().tag;
         assert_eq!((next.count, next.ack, next.sync, next.sync_ack), (2, parent, parent, parent));
         ring.own = next;
         let (acked, synced) = (winner.tag, winner.tag);
-        ring.progress = Progress { acked, synced, ..Progress::default() };
+        ring.progress = RingProgress { acked, synced, ..RingProgress::default() };
         let next = ring.advance(disks, usize::MAX).unwrap();
         assert_eq!((next.ack, next.sync), (winner.tag, parent), "no sync before all have acked");
     }

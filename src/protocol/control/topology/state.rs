@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::chain::{Chain, NotTaken, Taken};
-use super::ring::{Disks, Ring, Stage};
+use super::ring::{MemberIds, Ring, Stage};
 use super::situation::{self, Situation};
 use crate::collections::{ColdSort as _, InsertAll as _, SmallMap};
 use crate::protocol::control::cluster::{Cluster, Standing};
@@ -23,7 +23,7 @@ use crate::protocol::control::wire::messages::{Push, Trackers, decode_trackers, 
 use crate::protocol::defect::{Defects, SeededDefect};
 use crate::protocol::message::PlacementTag;
 use crate::protocol::placement::{self, LIVE_MAX, Placement, PlanRefused};
-use crate::protocol::progress::{Progress, Waiting};
+use crate::protocol::progress::{RingProgress, Waiting};
 use crate::protocol::step::Change;
 use crate::types::{Mono, NodeId, NodeName};
 
@@ -142,7 +142,7 @@ impl Topology {
         self.state.as_ref().map(|(cluster, _)| cluster)
     }
 
-    pub(super) fn ring(&self) -> Option<(&Ring, Disks<'_>)> {
+    pub(super) fn ring(&self) -> Option<(&Ring, MemberIds<'_>)> {
         self.state.as_ref().map(|(cluster, ring)| (ring, disks_of(cluster)))
     }
 
@@ -280,7 +280,7 @@ impl Topology {
         !admission.reaffirms()
     }
 
-    pub(crate) fn on_progress(&mut self, progress: Progress) {
+    pub(crate) fn on_progress(&mut self, progress: RingProgress) {
         if let Some((_, ring)) = &mut self.state {
             ring.progress = progress;
         }
@@ -458,8 +458,8 @@ pub(crate) fn is_too_soon_to_rejoin(env: &Env, since: Mono) -> bool {
     env.is_within(since, env.config.settle_ms.saturating_mul(1000 * REJOIN_SETTLES))
 }
 
-fn disks_of(cluster: &Cluster) -> Disks<'_> {
-    Disks { ids: &cluster.ids, removed: &cluster.removed }
+fn disks_of(cluster: &Cluster) -> MemberIds<'_> {
+    MemberIds { ids: &cluster.ids, removed: &cluster.removed }
 }
 
 /// Writes the new versions among `tables`, which lists parents first. Returns missing parents.

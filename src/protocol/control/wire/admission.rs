@@ -106,7 +106,7 @@ pub(crate) struct Claim {
 
 /// A member's answer to a claim.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Verdict {
+pub(crate) struct ClaimVerdict {
     pub(crate) number: u64,
     pub(crate) ballot: Ballot,
     pub(crate) ruling: Ruling,
@@ -199,7 +199,7 @@ impl Claim {
     }
 }
 
-impl Verdict {
+impl ClaimVerdict {
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         put_u64(out, self.number);
         self.ballot.encode(out);

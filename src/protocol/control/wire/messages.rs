@@ -27,7 +27,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::admission::{ADMISSIONS_MAX, Admission, Claim, Verdict};
+use super::admission::{ADMISSIONS_MAX, Admission, Claim, ClaimVerdict};
 use super::encoding::{
     decode_list, decode_long_list, decode_name, decode_option, decode_tag, encode_list,
     encode_option, encode_tag, put_u64, short_text,
@@ -117,7 +117,7 @@ pub(crate) enum ControlMessage {
     /// A disk asks for a place.
     Claim(Box<Claim>),
     /// The answer.
-    Verdict(Box<Verdict>),
+    Verdict(Box<ClaimVerdict>),
     /// The sender's feature levels.
     Features(Announcement),
     /// Replaces `Alive` in the answer to a clock probe, and adds the cluster time.
@@ -364,7 +364,7 @@ impl Said {
             5 => ControlMessage::Digest(decode_digests(&mut r)?),
             6 => ControlMessage::Push(Box::new(decode_push(&mut r)?)),
             7 => ControlMessage::Claim(Box::new(Claim::decode(&mut r)?)),
-            8 => ControlMessage::Verdict(Box::new(Verdict::decode(&mut r)?)),
+            8 => ControlMessage::Verdict(Box::new(ClaimVerdict::decode(&mut r)?)),
             9 => ControlMessage::Features(Announcement::decode(&mut r)?),
             18 => ControlMessage::ClusterTime(Boot(r.u64()?), Wall(r.u64()?)),
             19 => ControlMessage::WantLog(r.u64()?),

@@ -13,7 +13,7 @@ use crate::types::{NodeId, Partition, RoundNumber};
 /// The batches in progress: at most one for each session, and one for each push being served.
 #[derive(Debug, Default)]
 pub struct Batches {
-    open: SmallMap<BatchId, Progress>,
+    open: SmallMap<BatchId, BatchProgress>,
     last_id: u64,
 }
 
@@ -33,7 +33,7 @@ pub enum Owner {
 }
 
 #[derive(Debug)]
-struct Progress {
+struct BatchProgress {
     /// Records that are not durable yet.
     pending: usize,
     failed: bool,
@@ -58,7 +58,7 @@ impl Batches {
         }
         self.last_id += 1;
         let id = BatchId(self.last_id);
-        self.open.insert(id, Progress { pending: records.len(), failed: false, owner });
+        self.open.insert(id, BatchProgress { pending: records.len(), failed: false, owner });
         for Received { key, record, sealed } in records {
             let incoming = Incoming { record: Arc::new(record), sealed: Some(sealed), round };
             let task = Task::Merge(incoming, Waiter::Batch(id));
@@ -81,7 +81,7 @@ impl Batches {
         if progress.pending > 0 {
             return None;
         }
-        let Progress { failed, owner, .. } = self.open.remove(&id)?;
+        let BatchProgress { failed, owner, .. } = self.open.remove(&id)?;
         owner.notify(!failed, cx)
     }
 }

@@ -9,7 +9,7 @@ use bytes::{Bytes, BytesMut};
 use rustc_hash::FxHashMap;
 
 use crate::collections::ColdSort as _;
-use crate::protocol::change_log::{Entry, Position, Slot, Stream};
+use crate::protocol::change_log::{ChangeLogEntry, Position, Slot, Stream};
 use crate::protocol::step::{Change, Page, ReadFailed, Space};
 use crate::protocol::worker::continuation::{Reading, RecordId, Timer, Waiter};
 use crate::protocol::worker::services::{Context, Env};
@@ -67,11 +67,11 @@ pub struct ChangeLog {
     trimmed: Bytes,
     /// Whether the own stream may have stored entries.
     has_entries: bool,
-    state: State,
+    state: CheckpointState,
 }
 
 #[derive(Debug)]
-enum State {
+enum CheckpointState {
     Idle,
     Scheduled(Mono),
     /// The partitions that are left, the next one last.
@@ -97,7 +97,7 @@ impl ChangeLog {
             old_streams: VecDeque::new(),
             trimmed: Bytes::new(),
             has_entries: false,
-            state: State::Idle,
+            state: CheckpointState::Idle,
         }
     }
 
@@ -125,12 +125,12 @@ impl ChangeLog {
     pub fn append(&mut self, id: &RecordId, delta: u128, cx: &mut Context) -> Change {
         let (partition, sequence, key) = (id.partition, self.issued, id.key.clone());
         let unreported = if cx.store.is_durable(id) { 0 } else { sequence - 1 - self.reported };
-        let entry = Entry { partition, sequence, unreported, key, delta };
+        let entry = ChangeLogEntry { partition, sequence, unreported, key, delta };
         let change = self.stream.append(&entry, &mut self.buffer);
         self.bytes += change.value.as_ref().map_or(0, Bytes::len);
         self.has_entries = true;
         if self.bytes > LOG_BYTES_MIN.max(self.unsaved.len() * LOG_BYTES_PER_TREE)
-            && matches!(self.state, State::Scheduled(at) if at > cx.env.now.mono)
+            && matches!(self.state, CheckpointState::Scheduled(at) if at > cx.env.now.mono)
         {
             self.schedule_at(cx.env.now.mono, &mut cx.env);
         }
@@ -177,7 +177,7 @@ impl ChangeLog {
 
     /// Starts a checkpoint if one is due. Returns whether the caller must [advance](Self::advance) it.
     pub fn on_timer(&mut self, may_start: bool, env: &mut Env) -> bool {
-        if !matches!(self.state, State::Scheduled(at) if at <= env.now.mono) {
+        if !matches!(self.state, CheckpointState::Scheduled(at) if at <= env.now.mono) {
             return false;
         }
         let logged = std::mem::take(&mut self.bytes);
@@ -188,16 +188,16 @@ impl ChangeLog {
         }
         let mut left: Vec<Partition> = self.unsaved.keys().copied().collect();
         left.cold_sort_by(|a, b| b.cmp(a));
-        self.state = State::Saving(left);
+        self.state = CheckpointState::Saving(left);
         true
     }
 
     /// A commit of the checkpoint has ended. The caller must advance it.
     pub fn on_commit(&mut self, durable: bool, env: &mut Env) {
-        match std::mem::replace(&mut self.state, State::Reading) {
-            State::Deleting(_) if !durable => self.finish(env),
-            State::Deleting(Some(last)) => self.trimmed = last,
-            State::Deleting(None) => _ = self.old_streams.pop_front(),
+        match std::mem::replace(&mut self.state, CheckpointState::Reading) {
+            CheckpointState::Deleting(_) if !durable => self.finish(env),
+            CheckpointState::Deleting(Some(last)) => self.trimmed = last,
+            CheckpointState::Deleting(None) => _ = self.old_streams.pop_front(),
             state => {
                 self.state = state;
                 self.on_saved(durable, env);
@@ -209,7 +209,7 @@ impl ChangeLog {
     pub fn advance(&mut self, mut save: impl FnMut(Partition) -> Save, cx: &mut Context) {
         let (mut all, mut saving, reported) = (Vec::new(), Vec::new(), self.reported());
         while saving.len() < TREES_PER_COMMIT
-            && let State::Saving(left) = &mut self.state
+            && let CheckpointState::Saving(left) = &mut self.state
         {
             let Some(partition) = left.pop() else { break };
             if let Some(&position) = self.unsaved.get(&partition)
@@ -224,7 +224,7 @@ impl ChangeLog {
         if !saving.is_empty() {
             self.saving.push_back(saving);
             cx.store.commit(all, Waiter::Checkpoint, &mut cx.env);
-        } else if matches!(self.state, State::Saving(_) | State::Reading) {
+        } else if matches!(self.state, CheckpointState::Saving(_) | CheckpointState::Reading) {
             self.trim(cx);
         }
     }
@@ -246,7 +246,7 @@ impl ChangeLog {
             return self.finish(&mut cx.env);
         }
         let last = changes.last().map(|change| change.key.clone());
-        self.state = State::Deleting(last.filter(|_| !is_last || self.old_streams.is_empty()));
+        self.state = CheckpointState::Deleting(last.filter(|_| !is_last || self.old_streams.is_empty()));
         cx.store.commit(changes, Waiter::Checkpoint, &mut cx.env);
     }
 
@@ -258,11 +258,11 @@ impl ChangeLog {
         if let Some(OldStream { stream, receipts }) = old
             && stream.lanes() & !(receipts | own.lanes()) != 0
         {
-            self.state = State::Deleting(None);
+            self.state = CheckpointState::Deleting(None);
             let receipt = stream.receipt(own.lanes());
             return cx.store.commit(vec![receipt], Waiter::Checkpoint, &mut cx.env);
         }
-        self.state = State::Reading;
+        self.state = CheckpointState::Reading;
         let (prefix, after) = (old.map_or(own, |it| it.stream).prefix(), self.trimmed.clone());
         cx.store.scan(Space::Meta, prefix, after, self.trim_bytes, Reading::ChangeLog, &mut cx.env);
     }
@@ -279,12 +279,12 @@ impl ChangeLog {
     }
 
     fn finish(&mut self, env: &mut Env) {
-        self.state = State::Idle;
+        self.state = CheckpointState::Idle;
         self.schedule(env);
     }
 
     fn schedule(&mut self, env: &mut Env) {
-        if matches!(self.state, State::Idle)
+        if matches!(self.state, CheckpointState::Idle)
             && (!self.unsaved.is_empty() || self.has_entries || !self.old_streams.is_empty())
         {
             let interval = env.config.tuning.sync_interval / INTERVAL_DIVISOR;
@@ -293,7 +293,7 @@ impl ChangeLog {
     }
 
     fn schedule_at(&mut self, at: Mono, env: &mut Env) {
-        self.state = State::Scheduled(at);
+        self.state = CheckpointState::Scheduled(at);
         env.arm(at, Timer::SaveTrees);
     }
 }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::checkpoint::OldStream;
 use super::recent::RecentKeys;
 use super::saved_tree::{Summary, TREE_PREFIX};
-use crate::protocol::change_log::{Entry, LOG_PREFIX, Position, Slot, Stream};
+use crate::protocol::change_log::{ChangeLogEntry, LOG_PREFIX, Position, Slot, Stream};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::step::Page;
 use crate::protocol::worker::continuation::Reading;
@@ -81,7 +81,7 @@ impl Recovery {
             Slot::Receipt(lanes) => {
                 self.streams.last_mut().into_iter().for_each(|it| it.receipts |= lanes);
             }
-            Slot::Entries(last) => match Entry::decode_all(value, last) {
+            Slot::Entries(last) => match ChangeLogEntry::decode_all(value, last) {
                 Ok(entries) => entries.iter().for_each(|it| self.replay(stream, it, recent, env)),
                 Err(_) => {
                     for (partition, saved) in &mut self.trees {
@@ -94,7 +94,7 @@ impl Recovery {
         }
     }
 
-    fn replay(&mut self, stream: Stream, entry: &Entry, recent: &mut RecentKeys, env: &Env) {
+    fn replay(&mut self, stream: Stream, entry: &ChangeLogEntry, recent: &mut RecentKeys, env: &Env) {
         if entry.sequence.saturating_sub(1) != self.sequence {
             self.missing = entry.sequence.saturating_sub(1);
         }

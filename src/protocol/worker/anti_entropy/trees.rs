@@ -46,7 +46,7 @@ const SCRUB_CHECKS: u64 = 32;
 pub struct MerkleTrees {
     /// The partitions that this worker replicates, in order.
     partitions: Vec<Partition>,
-    entries: FxHashMap<Partition, Entry>,
+    entries: FxHashMap<Partition, TreeEntry>,
     log: ChangeLog,
     recent: RecentKeys,
     /// Partitions that had a dirty marker at startup, or got one before the trees were loaded.
@@ -58,7 +58,7 @@ pub struct MerkleTrees {
 
 /// The state of one partition.
 #[derive(Debug, Default)]
-struct Entry {
+struct TreeEntry {
     summary: Summary,
     is_known: bool,
     /// When each other replica was last seen to hold the same data.
@@ -515,12 +515,12 @@ impl MerkleTrees {
         self.entries.get(&partition).is_some_and(|entry| entry.outstanding > 0)
     }
 
-    fn entry(&mut self, partition: Partition) -> &mut Entry {
+    fn entry(&mut self, partition: Partition) -> &mut TreeEntry {
         self.entries.entry(partition).or_default()
     }
 }
 
-impl Entry {
+impl TreeEntry {
     fn save(&mut self, partition: Partition, reported: Position) -> Save {
         if self.unlogged > reported.sequence {
             return Save::Later;

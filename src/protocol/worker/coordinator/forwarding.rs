@@ -24,7 +24,7 @@ use super::write::ClientWrite;
 use crate::protocol::allowance::{Allowance, Oversized};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::message::{
-    CallId, OpenSession, Pass, PassAnswer, PeerMessage, RegisterMessage, Session,
+    CallId, OpenSession, ForwardRequest, ForwardAnswer, PeerMessage, RegisterMessage, Session,
 };
 use crate::protocol::op::{Action, Failure, Op, Outcome, Reason};
 use crate::protocol::placement::Version;
@@ -124,7 +124,7 @@ impl Forwarder {
         for (origin, write) in coordinator.take_declined() {
             let partition = write.key.partition(partitions);
             if let Origin::Peer { from, call, .. } = origin {
-                let answer = PeerMessage::PassReply(call, PassAnswer::NotBegun);
+                let answer = PeerMessage::PassReply(call, ForwardAnswer::NotBegun);
                 cx.env.send(from, partition, write.trace, answer);
             } else {
                 let candidates = other_replicas(partition, cx);
@@ -208,13 +208,13 @@ impl Forwarder {
         &mut self,
         sender: Sender,
         partition: Partition,
-        (pass, min_zones): (Pass, MinZones),
+        (pass, min_zones): (ForwardRequest, MinZones),
         allowance: Allowance,
         coordinator: &mut Coordinator,
         cx: &mut Context,
     ) {
         let Sender { from, trace, .. } = sender;
-        let Pass { call, session, sequence, deadline, key, put, consistency, strict, again } = pass;
+        let ForwardRequest { call, session, sequence, deadline, key, put, consistency, strict, again } = pass;
         let write = ClientWrite {
             key,
             put,
@@ -227,7 +227,7 @@ impl Forwarder {
             trace,
         };
         let answer = match self.inbound.receive((from, partition.lane()), session, sequence) {
-            Delivery::UnknownSession => PassAnswer::NoSession,
+            Delivery::UnknownSession => ForwardAnswer::NoSession,
             // The first delivery was or will be answered.
             Delivery::Duplicate if !cx.env.has(SeededDefect::RunPassedTwice) => return,
             Delivery::First | Delivery::Duplicate => {
@@ -236,7 +236,7 @@ impl Forwarder {
                     let origin = Origin::Peer { from, call, partition, allowance };
                     return coordinator.put(origin, write, cx);
                 }
-                PassAnswer::NotBegun
+                ForwardAnswer::NotBegun
             }
         };
         cx.env.send(from, partition, trace, PeerMessage::PassReply(call, answer));
@@ -295,17 +295,17 @@ impl Forwarder {
     pub fn on_reply(
         &mut self,
         op: OpId,
-        answer: PassAnswer,
+        answer: ForwardAnswer,
         coordinator: &mut Coordinator,
         cx: &mut Context,
     ) {
         let Some(forwarded) = self.writes.get_mut(&op) else { return };
         let Some((node, _)) = forwarded.sent.take() else { return };
         let (outcome, unchecked) = match answer {
-            PassAnswer::Ended(outcome) => (outcome, false),
-            PassAnswer::Unchecked(receipt) => (Outcome::Written(receipt), true),
-            PassAnswer::NotBegun => return self.forward_elsewhere(op, node, coordinator, cx),
-            PassAnswer::NoSession => {
+            ForwardAnswer::Ended(outcome) => (outcome, false),
+            ForwardAnswer::Unchecked(receipt) => (Outcome::Written(receipt), true),
+            ForwardAnswer::NotBegun => return self.forward_elsewhere(op, node, coordinator, cx),
+            ForwardAnswer::NoSession => {
                 self.outbound.expire_link((node, forwarded.partition.lane()));
                 return self.forward(op, coordinator, cx);
             }
@@ -419,7 +419,7 @@ impl Forwarder {
                     MinZones::Two => PeerMessage::TwoZonePass,
                 };
                 let message = |call| {
-                    kind(Box::new(Pass {
+                    kind(Box::new(ForwardRequest {
                         call,
                         session,
                         sequence,

@@ -1,7 +1,7 @@
 //! Replying to whoever sent a request.
 
 use crate::protocol::allowance::{Allowance, Oversized};
-use crate::protocol::message::{CallId, PassAnswer, PeerMessage};
+use crate::protocol::message::{CallId, ForwardAnswer, PeerMessage};
 use crate::protocol::op::{Failure, Outcome, Reason, Receipt};
 use crate::protocol::step::Ticket;
 use crate::protocol::worker::interface::WorkerEffect;
@@ -52,7 +52,7 @@ impl Origin {
         match self {
             Self::Client(ticket, _) => env.emit(WorkerEffect::Reply(ticket, outcome)),
             Self::Peer { from, call, partition, .. } => {
-                let message = PeerMessage::PassReply(call, PassAnswer::Ended(outcome));
+                let message = PeerMessage::PassReply(call, ForwardAnswer::Ended(outcome));
                 env.send(from, partition, None, message);
             }
         }
@@ -79,7 +79,7 @@ impl Origin {
         let effect = match self {
             Self::Client(ticket, _) => WorkerEffect::UncheckedReply(ticket, receipt),
             Self::Peer { from, call, partition, .. } => {
-                let message = PeerMessage::PassReply(call, PassAnswer::Unchecked(receipt));
+                let message = PeerMessage::PassReply(call, ForwardAnswer::Unchecked(receipt));
                 WorkerEffect::Send { to: from, trace: None, partition, message }
             }
         };

@@ -37,7 +37,7 @@ const DISTANT_WINDOW: usize = 1024;
 pub struct Replay {
     target: NodeName,
     node: Option<NodeId>,
-    state: State,
+    state: ReplayState,
     pass: Pass,
     /// Hints of the current page that have not been sent yet.
     unsent: VecDeque<(RecordId, Sealed)>,
@@ -52,7 +52,7 @@ pub struct Replay {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum State {
+enum ReplayState {
     Waiting,
     Scanning,
     Sending,
@@ -84,7 +84,7 @@ impl Replay {
         Self {
             target,
             node,
-            state: State::Waiting,
+            state: ReplayState::Waiting,
             pass: Pass::default(),
             unsent: VecDeque::new(),
             is_last_page: false,
@@ -97,17 +97,17 @@ impl Replay {
     }
 
     pub fn is_waiting(&self) -> bool {
-        self.state == State::Waiting
+        self.state == ReplayState::Waiting
     }
 
     /// Whether hints of `partition` may have been read and not sent yet.
     pub fn holds(&self, partition: Partition) -> bool {
-        self.state == State::Scanning || self.unsent.iter().any(|(id, _)| id.partition == partition)
+        self.state == ReplayState::Scanning || self.unsent.iter().any(|(id, _)| id.partition == partition)
     }
 
     /// Waits for the next pass.
     pub fn schedule(&mut self, env: &mut Env) {
-        self.state = State::Waiting;
+        self.state = ReplayState::Waiting;
         self.unsent.clear();
         env.retry(Timer::Replay(self.target.clone()));
     }
@@ -153,7 +153,7 @@ impl Replay {
 
     /// Queues the intact hints of a page that belong to this worker.
     pub fn load(&mut self, page: Page, cx: &mut Context) {
-        self.state = State::Sending;
+        self.state = ReplayState::Sending;
         self.is_last_page = page.done;
         if let Some((key, _)) = page.entries.last() {
             self.pass.cursor = key.clone();
@@ -177,7 +177,7 @@ impl Replay {
         let window = cx.env.config.tuning.replay_window + self.window.extra();
         let limit = if self.is_probing { 1 } else { window };
         loop {
-            if self.state != State::Sending || self.in_flight >= limit {
+            if self.state != ReplayState::Sending || self.in_flight >= limit {
                 return false;
             }
             let Some((hint, sealed)) = self.unsent.pop_front() else { break };
@@ -255,7 +255,7 @@ impl Replay {
     }
 
     fn scan(&mut self, cx: &mut Context) {
-        self.state = State::Scanning;
+        self.state = ReplayState::Scanning;
         let mut prefix = BytesMut::new();
         put_hint_prefix(&mut prefix, &self.target);
         let (after, reading) = (self.pass.cursor.clone(), Reading::Replay(self.target.clone()));

@@ -51,7 +51,7 @@ use crate::collections::ColdSort as _;
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::message::PlacementTag;
 use crate::protocol::placement::{Version, View};
-use crate::protocol::progress::{Progress, Waiting};
+use crate::protocol::progress::{RingProgress, Waiting};
 use crate::types::{Mono, NodeId, Partition};
 
 /// The interval between progress checks during a ring change, in milliseconds.
@@ -190,7 +190,7 @@ impl Rebalance {
         if let Some(early) = &mut self.early {
             waiting.exchanges = exchanges.max(early.poll(self.synced, movers, cx));
         }
-        let progress = Progress { acked, synced: self.synced, reads_ended, waiting };
+        let progress = RingProgress { acked, synced: self.synced, reads_ended, waiting };
         self.progress.report(progress, &mut cx.env);
         let soon = is_behind.then(|| cx.env.now.mono.after_millis(POLL_MS));
         let due = soon.or_else(|| self.early.as_ref()?.due());

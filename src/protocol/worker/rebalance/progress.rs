@@ -5,7 +5,7 @@
 
 use crate::protocol::message::PlacementTag;
 use crate::protocol::placement::View;
-use crate::protocol::progress::Progress;
+use crate::protocol::progress::RingProgress;
 use crate::protocol::worker::interface::WorkerEffect;
 use crate::protocol::worker::services::Env;
 
@@ -14,7 +14,7 @@ use crate::protocol::worker::services::Env;
 pub struct ProgressTracker {
     /// The live versions, oldest first, each with the first view epoch that included it.
     since: Vec<(PlacementTag, u64)>,
-    reported: Option<Progress>,
+    reported: Option<RingProgress>,
 }
 
 impl ProgressTracker {
@@ -58,7 +58,7 @@ impl ProgressTracker {
     }
 
     /// Reports `progress` to the control core if it has changed.
-    pub fn report(&mut self, progress: Progress, env: &mut Env) {
+    pub fn report(&mut self, progress: RingProgress, env: &mut Env) {
         if self.reported.replace(progress) != Some(progress) {
             env.emit(WorkerEffect::Progress(progress));
         }
@@ -85,8 +85,8 @@ mod tests {
     #[test]
     fn unchanged_progress_is_reported_once() {
         let (mut tracker, mut cx) = (ProgressTracker::default(), Context::for_test(1));
-        tracker.report(Progress::default(), &mut cx.env);
-        tracker.report(Progress::default(), &mut cx.env);
+        tracker.report(RingProgress::default(), &mut cx.env);
+        tracker.report(RingProgress::default(), &mut cx.env);
         assert!(matches!(cx.env.take_effects()[..], [WorkerEffect::Progress(_)]));
     }
 }

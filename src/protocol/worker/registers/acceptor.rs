@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use rustc_hash::FxHashMap;
 
-use super::disks::Disks;
+use super::disks::DiskConditions;
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::message::{Confirmation, Grant, Question, RegisterMessage, Vote};
 use crate::protocol::record::Record;
@@ -43,7 +43,7 @@ struct Promise {
 }
 
 impl Acceptor {
-    pub fn on_ask(&mut self, asked: Asked, disks: &Disks, cx: &mut Context) {
+    pub fn on_ask(&mut self, asked: Asked, disks: &DiskConditions, cx: &mut Context) {
         let Asked { sender, partition, .. } = asked;
         // A sender that lacks a placement version has not addressed all replicas.
         let knows_ring = cx.env.view().is_some_and(|view| {
@@ -82,7 +82,7 @@ impl Acceptor {
         id: &RecordId,
         held: &Arc<Record>,
         mut asked: Box<Asked>,
-        disks: &Disks,
+        disks: &DiskConditions,
         cx: &mut Context,
     ) -> Option<(Incoming, Waiter)> {
         let written = if !may_answer(&asked, cx) {
@@ -115,7 +115,7 @@ impl Acceptor {
         &mut self,
         id: &RecordId,
         mut asked: Box<Asked>,
-        disks: &Disks,
+        disks: &DiskConditions,
         cx: &mut Context,
     ) {
         let is_voter = may_answer(&asked, cx);
@@ -184,7 +184,7 @@ impl Acceptor {
     }
 
     /// The promise is durably at least the ballot of a question within a term.
-    fn on_promised(&mut self, asked: Asked, disks: &Disks, cx: &mut Context) {
+    fn on_promised(&mut self, asked: Asked, disks: &DiskConditions, cx: &mut Context) {
         if let Err(answer) = self.check_ballot(&asked, cx) {
             return vote(&asked, answer, disks, cx);
         }
@@ -261,7 +261,7 @@ impl Promise {
     }
 }
 
-pub fn vote(asked: &Asked, vote: Vote, disks: &Disks, cx: &mut Context) {
+pub fn vote(asked: &Asked, vote: Vote, disks: &DiskConditions, cx: &mut Context) {
     let message = RegisterMessage::Vote(asked.call, disks.own(cx), vote);
     cx.env.send_register(asked.sender.from, asked.partition, asked.sender.trace, message);
 }

@@ -16,7 +16,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use super::disks::Disks;
+use super::disks::DiskConditions;
 use super::duty::{Conditions, Done, Duty, Load};
 use super::round::{Round, Tally};
 use crate::protocol::defect::SeededDefect;
@@ -25,7 +25,7 @@ use crate::protocol::message::{Grant, Question, Vote};
 use crate::protocol::record::Sealed;
 use crate::protocol::register::{
     Ballot, Effort, Evaluation, Interpreter, Job, Refusal, RegisterError, RegisterKey,
-    RegisterResult, State, Status, Time,
+    RegisterResult, RegisterState, Status, Time,
 };
 pub(super) use crate::protocol::register::{Queued, Stamps};
 use crate::protocol::worker::continuation::OpId;
@@ -74,7 +74,7 @@ struct AwaitedJob {
 /// What a batch borrows from its term.
 pub struct Proposing<'a> {
     pub stamps: &'a mut Stamps,
-    pub disks: &'a Disks,
+    pub disks: &'a DiskConditions,
     pub interpreter: Interpreter,
     /// Whether another replica may have taken over unnoticed.
     pub is_in_doubt: bool,
@@ -87,7 +87,7 @@ pub struct Proposing<'a> {
 /// The state that a batch starts from.
 #[derive(Debug, Default)]
 struct Base {
-    state: State,
+    state: RegisterState,
     is_final: bool,
     /// Whether a quorum has confirmed the ballot since each request arrived.
     is_confirmed: bool,
@@ -97,7 +97,7 @@ struct Base {
 /// A batch's operations, applied to a base.
 struct Applied {
     results: Vec<(OpId, Queued, RegisterResult)>,
-    state: State,
+    state: RegisterState,
     /// The last round, if one is needed.
     question: Option<Question>,
 }
@@ -162,7 +162,7 @@ impl Batch {
                 let state = record.seal(route.partition, key.stored());
                 let accept = Question::Accept { key: key.clone(), state, round: gc_round };
                 let round = Round::start(ballot, accept, route, trace, cx);
-                let version = Some(State::of(&record).version());
+                let version = Some(RegisterState::of(&record).version());
                 Self { duty: running(None), version, ttl_clock, ..Self::new(key, round, gc_round) }
             }
         }
@@ -382,7 +382,7 @@ impl Batch {
         let Ok(record) = state.open(route.partition, key.stored()) else {
             return Some(Tally::Lost);
         };
-        let mut state = State { stamp: term.stamps.next(), ..State::of(&record) };
+        let mut state = RegisterState { stamp: term.stamps.next(), ..RegisterState::of(&record) };
         let expiry = state.value.as_mut()?.expiry.as_mut()?;
         expiry.0 = expiry.0.saturating_add(right.distance_ms(used));
         let state = state.to_record().seal(route.partition, key.stored());
@@ -474,7 +474,7 @@ impl Batch {
         let partition = self.round.route().partition;
         let record = grant.state.as_ref().map(|it| it.open(partition, self.key.stored()));
         let record = record.transpose().map_err(|_| Tally::Lost)?.unwrap_or_default();
-        let (state, is_final) = (State::of(&record), is_final && !record.has_freed());
+        let (state, is_final) = (RegisterState::of(&record), is_final && !record.has_freed());
         (state.stamp == grant.stamp)
             .then_some(Base { state, is_final, is_confirmed, voids_places: self.voids_places })
             .ok_or(Tally::Lost)
@@ -493,7 +493,7 @@ fn read(key: &RegisterKey, known: Stamp) -> Question {
 
 /// An evaluation under the present conditions of the disks and clocks.
 pub fn begin_evaluation(
-    state: State,
+    state: RegisterState,
     route: &Route,
     term: &Proposing<'_>,
     cx: &Context,
@@ -574,7 +574,7 @@ fn ttl_clock(env: &Env) -> ClockBase {
 }
 
 /// An earlier proposer's clock may have been behind this one, so its expiry times get a margin.
-pub fn has_expired(state: &mut State, ballot: Ballot, now: Wall, env: &Env) -> bool {
+pub fn has_expired(state: &mut RegisterState, ballot: Ballot, now: Wall, env: &Env) -> bool {
     let is_inherited = Ballot::of(state.stamp) < ballot;
     let Some(value) = &mut state.value else { return false };
     if is_inherited {

@@ -5,7 +5,7 @@
 
 use super::round::{is_majority, is_quorum};
 use crate::collections::SmallMap;
-use crate::protocol::message::Disk;
+use crate::protocol::message::DiskCondition;
 use crate::protocol::worker::services::{Context, Env, Route};
 use crate::types::{Mono, NodeId};
 
@@ -15,46 +15,46 @@ const FAULTY_MS: u64 = 10_000;
 const REFUSED_MS: u64 = 2_000;
 
 #[derive(Debug, Default)]
-pub struct Disks {
+pub struct DiskConditions {
     refused_until: Mono,
     faulty_until: Mono,
     /// What each node's last vote said, unless its disk was good.
-    reported: SmallMap<NodeId, Disk>,
+    reported: SmallMap<NodeId, DiskCondition>,
 }
 
-impl Disks {
-    pub fn own(&self, cx: &Context) -> Disk {
+impl DiskConditions {
+    pub fn own(&self, cx: &Context) -> DiskCondition {
         let now = cx.env.now.mono;
         if cx.store.is_full || now < self.refused_until {
-            Disk::Full
+            DiskCondition::Full
         } else if now < self.faulty_until || cx.store.is_stalled(&cx.env) {
-            Disk::Faulty
+            DiskCondition::Faulty
         } else {
-            Disk::Good
+            DiskCondition::Good
         }
     }
 
-    pub fn of(&self, peer: NodeId) -> Disk {
-        self.reported.get(&peer).copied().unwrap_or(Disk::Good)
+    pub fn of(&self, peer: NodeId) -> DiskCondition {
+        self.reported.get(&peer).copied().unwrap_or(DiskCondition::Good)
     }
 
     /// The disk of a replica, which may be this node.
-    pub fn of_replica(&self, node: NodeId, route: &Route, cx: &Context) -> Disk {
+    pub fn of_replica(&self, node: NodeId, route: &Route, cx: &Context) -> DiskCondition {
         if node == route.view.me { self.own(cx) } else { self.of(node) }
     }
 
     /// Whether a quorum is expected to store a new value.
     pub fn have_room(&self, route: &Route, cx: &Context) -> bool {
         let has_room = |node| {
-            node == route.view.me || self.of(node) != Disk::Full && cx.rpc.peers.should_send(node)
+            node == route.view.me || self.of(node) != DiskCondition::Full && cx.rpc.peers.should_send(node)
         };
-        let is_any_full = route.others().flatten().any(|node| self.of(node) == Disk::Full);
-        self.own(cx) != Disk::Full && (!is_any_full || is_quorum(route, has_room, &cx.env))
+        let is_any_full = route.others().flatten().any(|node| self.of(node) == DiskCondition::Full);
+        self.own(cx) != DiskCondition::Full && (!is_any_full || is_quorum(route, has_room, &cx.env))
     }
 
     /// Whether so many disks are full that every quorum has one.
     pub fn block_quorum(&self, route: &Route, cx: &Context) -> bool {
-        !is_majority(route, |node| self.of_replica(node, route, cx) != Disk::Full, &cx.env)
+        !is_majority(route, |node| self.of_replica(node, route, cx) != DiskCondition::Full, &cx.env)
     }
 
     pub fn on_refusal(&mut self, env: &Env) {
@@ -65,8 +65,8 @@ impl Disks {
         self.faulty_until = env.now.mono.after_millis(FAULTY_MS);
     }
 
-    pub fn on_report(&mut self, node: NodeId, disk: Disk) {
-        if disk == Disk::Good {
+    pub fn on_report(&mut self, node: NodeId, disk: DiskCondition) {
+        if disk == DiskCondition::Good {
             self.reported.remove(&node);
         } else {
             self.reported.insert(node, disk);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::protocol::expiry::ClockBase;
 use crate::protocol::record::Record;
-use crate::protocol::register::{RegisterKey, State};
+use crate::protocol::register::{RegisterKey, RegisterState};
 use crate::protocol::zones::MinZones;
 use crate::types::{RoundNumber, TraceContext};
 
@@ -21,7 +21,7 @@ pub struct Load {
     /// Whether the turn may change something.
     pub writes: bool,
     /// In a replay, the journal's entry. It is one more candidate for the base.
-    pub entry: Option<State>,
+    pub entry: Option<RegisterState>,
     /// The largest local record that it may load.
     pub bytes_max: usize,
 }
@@ -30,7 +30,7 @@ pub struct Load {
 #[derive(Debug)]
 pub enum Done {
     Stored,
-    Loaded(State),
+    Loaded(RegisterState),
     /// The load has found a record of this size, and has not kept it.
     Oversized(usize),
 }

@@ -13,7 +13,7 @@ pub struct Line {
     /// The requests before the first empty place. The next batch takes them.
     pub ready: Requests,
     /// The first empty place, and everything behind it.
-    held: VecDeque<Entry>,
+    held: VecDeque<LineEntry>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -23,7 +23,7 @@ pub struct EmptyPlace {
 }
 
 #[derive(Debug)]
-enum Entry {
+enum LineEntry {
     Empty(EmptyPlace),
     Request(OpId, Queued),
 }
@@ -45,7 +45,7 @@ impl Line {
     /// Appends an empty place, unless it would have to wait for another.
     pub fn reserve(&mut self, place: EmptyPlace) -> bool {
         let is_free = self.passes(place.writes, self.held.len());
-        self.held.extend(is_free.then_some(Entry::Empty(place)));
+        self.held.extend(is_free.then_some(LineEntry::Empty(place)));
         is_free
     }
 
@@ -62,14 +62,14 @@ impl Line {
         if self.passes(writes, at) {
             return Entered::Ready(request);
         }
-        self.held.insert(at, Entry::Request(op, request));
+        self.held.insert(at, LineEntry::Request(op, request));
         Entered::Held
     }
 
     /// Makes the requests ready that no place holds back any longer.
     pub fn advance(&mut self) {
-        while let Some(Entry::Request(..)) = self.held.front()
-            && let Some(Entry::Request(op, request)) = self.held.pop_front()
+        while let Some(LineEntry::Request(..)) = self.held.front()
+            && let Some(LineEntry::Request(op, request)) = self.held.pop_front()
         {
             self.ready.push_back((op, request));
         }
@@ -78,9 +78,9 @@ impl Line {
     /// Puts an empty place before everything else.
     pub fn reopen(&mut self, place: EmptyPlace) {
         for (op, request) in self.ready.drain(..).rev() {
-            self.held.push_front(Entry::Request(op, request));
+            self.held.push_front(LineEntry::Request(op, request));
         }
-        self.held.push_front(Entry::Empty(place));
+        self.held.push_front(LineEntry::Empty(place));
     }
 
     pub fn drop_place(&mut self, id: PlaceId) {
@@ -93,8 +93,8 @@ impl Line {
         let mut dropped = Vec::new();
         for entry in self.held.drain(..) {
             match entry {
-                Entry::Empty(place) => dropped.push(place.id),
-                Entry::Request(op, request) => self.ready.push_back((op, request)),
+                LineEntry::Empty(place) => dropped.push(place.id),
+                LineEntry::Request(op, request) => self.ready.push_back((op, request)),
             }
         }
         dropped
@@ -106,27 +106,27 @@ impl Line {
     }
 
     pub fn has_held_requests(&self) -> bool {
-        self.held.iter().any(|it| matches!(it, Entry::Request(..)))
+        self.held.iter().any(|it| matches!(it, LineEntry::Request(..)))
     }
 
     /// Withdraws a request, and returns whether it was here.
     pub fn remove(&mut self, op: OpId) -> bool {
         let held =
-            self.held.iter().position(|it| matches!(it, Entry::Request(own, _) if *own == op));
+            self.held.iter().position(|it| matches!(it, LineEntry::Request(own, _) if *own == op));
         held.and_then(|at| self.held.remove(at)).is_some() || remove(&mut self.ready, op)
     }
 
     /// Whether an entry may run before the first `count` held ones.
     fn passes(&self, writes: bool, count: usize) -> bool {
-        count == 0 || !writes && !self.held.iter().take(count).any(Entry::writes)
+        count == 0 || !writes && !self.held.iter().take(count).any(LineEntry::writes)
     }
 
     fn position(&self, id: PlaceId) -> Option<usize> {
-        self.held.iter().position(|it| matches!(it, Entry::Empty(place) if place.id == id))
+        self.held.iter().position(|it| matches!(it, LineEntry::Empty(place) if place.id == id))
     }
 }
 
-impl Entry {
+impl LineEntry {
     fn writes(&self) -> bool {
         match self {
             Self::Empty(place) => place.writes,

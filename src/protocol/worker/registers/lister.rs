@@ -7,7 +7,7 @@ use super::round::{Round, Tally};
 use super::shared::Lost;
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::message::Question;
-use crate::protocol::register::{Ballot, Listing, RegisterKey, Snapshot, State};
+use crate::protocol::register::{Ballot, Listing, RegisterKey, Snapshot, RegisterState};
 use crate::protocol::scan::RangeScan;
 use crate::protocol::worker::services::{Context, Route};
 use crate::types::TraceContext;
@@ -86,7 +86,7 @@ impl Lister {
 
     /// Adds the loaded registers. Two quorums can list different unfinished creates, and all pages of a turn
     /// must show the same ones.
-    pub fn include(&mut self, states: &BTreeMap<RegisterKey, State>) {
+    pub fn include(&mut self, states: &BTreeMap<RegisterKey, RegisterState>) {
         self.listing.include(states.keys(), &self.scan);
     }
 }

@@ -17,7 +17,7 @@ use crate::protocol::defect::SeededDefect;
 use crate::protocol::message::CallId;
 use crate::protocol::register::{
     Answer, Ballot, Condition, Form, Listing, Operation, PageInstant, Query, RangeAction, Refusal,
-    RegisterError, RegisterKey, RegisterResult, Snapshot, State, Status, Transaction,
+    RegisterError, RegisterKey, RegisterResult, Snapshot, RegisterState, Status, Transaction,
 };
 use crate::protocol::scan::{Direction, RangeScan};
 use crate::protocol::worker::continuation::OpId;
@@ -41,7 +41,7 @@ pub type Wave = BTreeMap<RegisterKey, usize>;
 #[derive(Debug, Default)]
 pub struct Loading {
     pub transactions: Requests,
-    pub states: BTreeMap<RegisterKey, State>,
+    pub states: BTreeMap<RegisterKey, RegisterState>,
     /// The sizes of the records that were too large for their loads.
     pub sizes: SmallMap<RegisterKey, usize>,
     /// Requests for the same range share one. A running round finishes, even if its requests have left.
@@ -64,7 +64,7 @@ struct Reader {
 
 /// Chooses the loads of one wave.
 struct Planner<'a> {
-    states: &'a BTreeMap<RegisterKey, State>,
+    states: &'a BTreeMap<RegisterKey, RegisterState>,
     sizes: &'a SmallMap<RegisterKey, usize>,
     ballot: Ballot,
     route: &'a Arc<Route>,
@@ -197,7 +197,7 @@ impl Planner<'_> {
             keys.extend(listed);
         }
         let loaded: usize =
-            keys.iter().filter_map(|key| self.states.get(*key)).map(State::size).sum();
+            keys.iter().filter_map(|key| self.states.get(*key)).map(RegisterState::size).sum();
         Transaction::admit(loaded, Allowance::UNLIMITED)?;
         keys.retain(|key| !self.states.contains_key(*key));
         let expected: usize = keys.iter().map(|key| self.size_of(key, cx)).sum();
@@ -273,7 +273,7 @@ impl Reader {
     fn result(
         &self,
         listing: &Listing,
-        states: &BTreeMap<RegisterKey, State>,
+        states: &BTreeMap<RegisterKey, RegisterState>,
         versions: &mut GroupVersions,
         stamps: &mut Stamps,
         env: &Env,

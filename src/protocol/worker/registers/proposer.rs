@@ -12,17 +12,17 @@ use rustc_hash::FxHashMap;
 
 use super::acceptor::is_stranded;
 use super::batch::Queued;
-use super::disks::Disks;
+use super::disks::DiskConditions;
 use super::places::{Overdue, Places};
 use super::round::is_quorum;
 use super::settlement::can_settle;
 use super::shared::{Lost, Results, Shared};
 use super::stats::RegisterStats;
-use super::takeover::{Progress, Takeover, rank};
+use super::takeover::{TakeoverProgress, Takeover, rank};
 use super::term::Term;
 use crate::collections::{ColdSort as _, SmallSet};
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::message::{CallId, Disk, Vote};
+use crate::protocol::message::{CallId, DiskCondition, Vote};
 use crate::protocol::placement::Version;
 use crate::protocol::register::{
     Access, Ballot, Claim, Interpreter, Job, Operation, Place, PlaceId, Refusal, RegisterError,
@@ -41,7 +41,7 @@ const DEFER_TIMEOUTS: u64 = 2;
 
 #[derive(Debug, Default)]
 pub struct Proposer {
-    pub disks: Disks,
+    pub disks: DiskConditions,
     pub interpreter: Interpreter,
     terms: FxHashMap<Partition, Term>,
     places: Places,
@@ -172,7 +172,7 @@ impl Proposer {
         }
         let Some(route) = cx.env.route(partition) else { return false };
         let is_due = route.own == Some(0)
-            && self.disks.own(cx) == Disk::Good
+            && self.disks.own(cx) == DiskCondition::Good
             && !cx.rpc.peers.should_avoid(route.view.me)
             && !cx.store.is_backlogged(&cx.env)
             && self.pause(partition, &cx.env).is_none()
@@ -220,7 +220,7 @@ impl Proposer {
     pub fn on_handover(
         &mut self,
         candidate: NodeId,
-        disk: Disk,
+        disk: DiskCondition,
         partition: Partition,
         cx: &mut Context,
     ) -> bool {
@@ -448,10 +448,10 @@ impl Proposer {
         }
     }
 
-    fn on_takeover(&mut self, partition: Partition, progress: Progress, cx: &mut Context) {
+    fn on_takeover(&mut self, partition: Partition, progress: TakeoverProgress, cx: &mut Context) {
         match progress {
-            Progress::Pending => {}
-            Progress::Won(ballot) => {
+            TakeoverProgress::Pending => {}
+            TakeoverProgress::Won(ballot) => {
                 self.stats.takeovers += 1;
                 let Some(Takeover { round, .. }) = self.takeovers.remove(&partition) else {
                     return;
@@ -462,11 +462,11 @@ impl Proposer {
                     Ok(())
                 });
             }
-            Progress::Failed(Some(node)) => {
+            TakeoverProgress::Failed(Some(node)) => {
                 self.defer(partition, node, &cx.env);
                 self.resign(partition, cx);
             }
-            Progress::Failed(None) => {
+            TakeoverProgress::Failed(None) => {
                 if self.takeovers.get(&partition).is_some_and(|it| it.round.lacks_own_vote()) {
                     self.disks.on_fault(&cx.env);
                 }

@@ -17,7 +17,7 @@ use crate::protocol::defect::SeededDefect;
 use crate::protocol::message::{CallId, Question};
 use crate::protocol::register::{
     Answer, Ballot, Effort, Interpreter, Output, Refusal, RegisterError, RegisterKey,
-    RegisterResult, State, Status,
+    RegisterResult, RegisterState, Status,
 };
 use crate::protocol::worker::continuation::OpId;
 use crate::protocol::worker::services::{Context, Env, RecordId, Route};
@@ -65,11 +65,11 @@ pub fn cached_state(
     ballot: Ballot,
     is_partition_settled: bool,
     cx: &mut Context,
-) -> Option<State> {
+) -> Option<RegisterState> {
     let id = RecordId::own(partition, key.stored());
     let (stored, settled) = cx.store.cached_at_rest(&id)?;
     let record = id.open(stored).ok().filter(|record| !record.has_freed())?;
-    let mut state = State::of(&record);
+    let mut state = RegisterState::of(&record);
     let is_final = is_partition_settled
         || [Ballot::of(state.stamp), settled].contains(&ballot)
         || cx.env.has(SeededDefect::TrustColdCopy);

@@ -22,13 +22,13 @@ type Root = (NodeId, u128);
 
 #[derive(Debug, Default)]
 pub struct Settlement {
-    state: State,
+    state: SettlementState,
     retry_at: Mono,
     doublings: u32,
 }
 
 #[derive(Debug, Default)]
-enum State {
+enum SettlementState {
     #[default]
     Unsettled,
     Comparing(CallId, Vec<Root>),
@@ -37,12 +37,12 @@ enum State {
 
 impl Settlement {
     pub fn is_settled(&self) -> bool {
-        matches!(self.state, State::Settled)
+        matches!(self.state, SettlementState::Settled)
     }
 
     /// Also abandons a running comparison.
     pub fn clear(&mut self) {
-        self.state = State::Unsettled;
+        self.state = SettlementState::Unsettled;
     }
 
     /// Starts a comparison if one is due and can succeed. Returns whether it did.
@@ -55,7 +55,7 @@ impl Settlement {
         self.retry_at = now.after_micros(timeouts * cx.env.config.tuning.replica_timeout);
         self.doublings = (self.doublings + 1).min(DOUBLINGS_MAX);
         let call = cx.rpc.next_call(&cx.env);
-        self.state = State::Comparing(call, Vec::new());
+        self.state = SettlementState::Comparing(call, Vec::new());
         for node in route.targets.iter().filter_map(|target| target.node) {
             let message = RegisterMessage::Ask(call, ballot, Question::Compare);
             cx.env.send_register(node, route.partition, None, message);
@@ -66,7 +66,7 @@ impl Settlement {
     /// Returns whether this root has settled the partition.
     pub fn on_root(&mut self, call: CallId, vote: Root, route: &Route, env: &Env) -> bool {
         let (from, root) = vote;
-        let State::Comparing(running, roots) = &mut self.state else { return false };
+        let SettlementState::Comparing(running, roots) = &mut self.state else { return false };
         if *running != call || roots.iter().any(|(node, _)| *node == from) {
             return false;
         }
@@ -75,7 +75,7 @@ impl Settlement {
         if route.targets.iter().all(|target| target.node.is_some_and(agrees))
             || env.has(SeededDefect::MajoritySettles) && is_quorum(route, agrees, env)
         {
-            (self.state, self.doublings) = (State::Settled, 0);
+            (self.state, self.doublings) = (SettlementState::Settled, 0);
         }
         self.is_settled()
     }

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use super::batch::{Proposing, Queued, Stamps};
-use super::disks::Disks;
+use super::disks::DiskConditions;
 use super::places::Places;
 use crate::protocol::register::{Interpreter, Refusal, RegisterError, RegisterResult, Status};
 use crate::protocol::worker::continuation::OpId;
@@ -26,7 +26,7 @@ pub fn ended((op, _, result): Finished, refusal: Refusal) -> (OpId, RegisterResu
 
 /// What a term borrows from the proposer.
 pub struct Shared<'a> {
-    pub disks: &'a mut Disks,
+    pub disks: &'a mut DiskConditions,
     pub results: &'a mut Results,
     pub places: &'a mut Places,
     pub batches: &'a mut u64,

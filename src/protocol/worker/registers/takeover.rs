@@ -7,9 +7,9 @@
 
 use std::sync::Arc;
 
-use super::disks::Disks;
+use super::disks::DiskConditions;
 use super::round::{Round, Tally};
-use crate::protocol::message::{Disk, Grant, Question, Vote};
+use crate::protocol::message::{DiskCondition, Grant, Question, Vote};
 use crate::protocol::register::{Ballot, Journal, RegisterKey};
 use crate::protocol::worker::services::{Context, Route};
 use crate::types::{Mono, NodeId, Partition, TraceContext};
@@ -28,7 +28,7 @@ pub struct Takeover {
     started: Mono,
 }
 
-pub enum Progress {
+pub enum TakeoverProgress {
     Pending,
     Won(Ballot),
     /// With the replica that should be the proposer instead, if one is known.
@@ -38,7 +38,7 @@ pub enum Progress {
 impl Takeover {
     pub fn start(
         route: Arc<Route>,
-        disk: Disk,
+        disk: DiskCondition,
         floor: Ballot,
         trace: Option<TraceContext>,
         cx: &mut Context,
@@ -54,14 +54,14 @@ impl Takeover {
         &mut self,
         from: NodeId,
         mut vote: Vote,
-        disks: &Disks,
+        disks: &DiskConditions,
         cx: &mut Context,
-    ) -> Progress {
+    ) -> TakeoverProgress {
         if self.ballot == Ballot::default() && from != self.round.route().view.me {
             cx.rpc.peers.on_round_trip(from, self.started, cx.env.now.mono);
         }
         if let Vote::Deferred(node) = vote {
-            return Progress::Failed(Some(node));
+            return TakeoverProgress::Failed(Some(node));
         }
         if let Vote::Granted(grant) = &vote
             && grant.state.is_some()
@@ -73,30 +73,30 @@ impl Takeover {
         self.advance(disks, cx)
     }
 
-    pub fn advance(&mut self, disks: &Disks, cx: &mut Context) -> Progress {
+    pub fn advance(&mut self, disks: &DiskConditions, cx: &mut Context) -> TakeoverProgress {
         let round = &mut self.round;
         let is_handover = self.ballot == Ballot::default();
         match round.tally(cx) {
-            Tally::Lost => Progress::Failed(None),
-            _ if is_handover && round.expects_more(HANDOVER_TIMEOUTS, cx) => Progress::Pending,
+            Tally::Lost => TakeoverProgress::Failed(None),
+            _ if is_handover && round.expects_more(HANDOVER_TIMEOUTS, cx) => TakeoverProgress::Pending,
             Tally::Won if is_handover => self.prepare(disks, cx),
             // A later proposer has written the journal since this ballot was promised.
             Tally::Won
                 if round.grants().any(|(_, grant)| Ballot::of(grant.stamp) > self.ballot) =>
             {
-                Progress::Failed(None)
+                TakeoverProgress::Failed(None)
             }
-            Tally::Won => Progress::Won(self.ballot),
+            Tally::Won => TakeoverProgress::Won(self.ballot),
             Tally::Pending => {
                 if !round.is_open() && round.own_grant().is_some() {
                     round.open(None, cx);
                 }
-                Progress::Pending
+                TakeoverProgress::Pending
             }
         }
     }
 
-    fn prepare(&mut self, disks: &Disks, cx: &mut Context) -> Progress {
+    fn prepare(&mut self, disks: &DiskConditions, cx: &mut Context) -> TakeoverProgress {
         let (route, own) = (self.round.route().clone(), disks.own(cx));
         let is_slow = |node| cx.rpc.peers.should_avoid(node);
         let is_better =
@@ -106,17 +106,17 @@ impl Takeover {
         if let Some(better) =
             peers.filter(is_better).min_by_key(|&node| rank(node, disks.of(node), &route, cx))
         {
-            return Progress::Failed(Some(better));
+            return TakeoverProgress::Failed(Some(better));
         }
         let promise = self.round.grants().map(|(_, grant)| Ballot::of(grant.stamp)).max();
         let now = cx.env.expiry_clock().earliest(cx.env.now);
         let Some(ballot) = promise.unwrap_or_default().max(self.floor).next(now) else {
-            return Progress::Failed(None);
+            return TakeoverProgress::Failed(None);
         };
         self.round.cancel(&mut cx.env);
         self.round = Round::local(ballot, Question::Prepare, route, self.trace, cx);
         self.ballot = ballot;
-        Progress::Pending
+        TakeoverProgress::Pending
     }
 }
 
@@ -134,7 +134,7 @@ fn journal_in(grant: &Grant, partition: Partition) -> Option<Journal> {
 
 /// Orders the replicas by how well they suit as the proposer, best first: by their disk and their speed,
 /// then by whether they remain a replica after a ring change, and then by the preference list.
-pub fn rank(node: NodeId, disk: Disk, route: &Route, cx: &Context) -> impl Ord + use<> {
+pub fn rank(node: NodeId, disk: DiskCondition, route: &Route, cx: &Context) -> impl Ord + use<> {
     let position = route.targets.iter().position(|target| target.node == Some(node));
     (disk, cx.rpc.peers.should_avoid(node), !route.stays(position), position.unwrap_or(usize::MAX))
 }

@@ -22,7 +22,7 @@ use super::round::{Round, Tally};
 use super::settlement::Settlement;
 use super::shared::{Lost, Results, Shared, ended};
 use super::takeover::newest_journal;
-use super::turn::{Progress, Surroundings, Turn};
+use super::turn::{TurnProgress, Surroundings, Turn};
 use super::turns::Turns;
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::message::{CallId, Question, Vote};
@@ -429,7 +429,7 @@ impl Term {
         &mut self,
         shared: &mut Shared<'_>,
         cx: &mut Context,
-    ) -> Result<Option<Progress>, Lost> {
+    ) -> Result<Option<TurnProgress>, Lost> {
         let (Some(turns), Some(stamps)) = (&mut self.turns, &mut self.stamps) else {
             return Ok(None);
         };
@@ -453,7 +453,7 @@ impl Term {
             reserved_slots
                 .extend(keys.iter().filter(|it| it.1.has_places()).map(|it| it.0.own_slot()));
         }
-        Ok(turns.start(&reserved_slots, around, cx).then(Progress::default))
+        Ok(turns.start(&reserved_slots, around, cx).then(TurnProgress::default))
     }
 
     fn start_due_batches(&mut self, shared: &mut Shared<'_>, cx: &mut Context) {

@@ -25,7 +25,7 @@ use crate::protocol::defect::SeededDefect;
 use crate::protocol::expiry::ClockBase;
 use crate::protocol::message::CallId;
 use crate::protocol::register::{
-    Answer, Effort, Evaluation, Job, Journal, Refusal, RegisterError, RegisterKey, State, Workspace,
+    Answer, Effort, Evaluation, Job, Journal, Refusal, RegisterError, RegisterKey, RegisterState, Workspace,
 };
 use crate::protocol::timers::TimerKey;
 use crate::protocol::worker::continuation::{RegisterTimer, Timer};
@@ -78,7 +78,7 @@ pub struct Surroundings<'a> {
 
 /// What the term must do after a turn has advanced.
 #[derive(Default)]
-pub struct Progress {
+pub struct TurnProgress {
     /// Results that changed nothing. They are valid once a quorum has confirmed the ballot.
     pub unconfirmed: Vec<Finished>,
     pub finished: Vec<Finished>,
@@ -132,7 +132,7 @@ impl Turn {
         }
         // A job that is late has changed nothing, so its requests are refused.
         let refused = || {
-            let mut refused = Evaluation::new(State::default(), time(env), false);
+            let mut refused = Evaluation::new(RegisterState::default(), time(env), false);
             let stale = Err(RegisterError::NotStarted(Refusal::Stale));
             refused.results.resize(awaited.transactions.len(), stale);
             refused
@@ -147,14 +147,14 @@ impl Turn {
         around: &mut Surroundings<'_>,
         versions: &mut GroupVersions,
         cx: &mut Context,
-    ) -> Result<Option<Progress>, Lost> {
+    ) -> Result<Option<TurnProgress>, Lost> {
         if let Stage::Loading(loading) = &mut self.stage {
             loading.tally(cx)?;
         }
         if !self.duties.is_empty() {
             return Ok(None);
         }
-        let mut progress = Progress::default();
+        let mut progress = TurnProgress::default();
         self.stage = match std::mem::replace(&mut self.stage, Stage::Over) {
             Stage::Loading(mut loading) => {
                 let wave =
@@ -270,12 +270,12 @@ impl Turn {
     fn evaluate(
         &mut self,
         Loading { transactions, states, .. }: Loading,
-        progress: &mut Progress,
+        progress: &mut TurnProgress,
         around: &mut Surroundings<'_>,
         cx: &mut Context,
     ) -> Stage {
         let Surroundings { term, route, .. } = around;
-        let mut evaluation = begin_evaluation(State::default(), route, term, cx);
+        let mut evaluation = begin_evaluation(RegisterState::default(), route, term, cx);
         evaluation.workspace = Some(Box::new(Workspace::new(states)));
         let clock = ClockBase::of(Now { wall: evaluation.time.latest, ..cx.env.now });
         let now =
@@ -308,7 +308,7 @@ impl Turn {
         mut transactions: Requests,
         evaluation: Evaluation,
         clock: ClockBase,
-        progress: &mut Progress,
+        progress: &mut TurnProgress,
         around: &mut Surroundings<'_>,
         env: &Env,
     ) -> Stage {
@@ -332,7 +332,7 @@ impl Turn {
         let record = journal.to_commit(around.term.stamps.next());
         self.duties.add(RegisterKey::journal(), Duty::Store(record, None));
         let new_ttls = workspace.into_new_ttls();
-        let apply = |(key, state): &(RegisterKey, State)| {
+        let apply = |(key, state): &(RegisterKey, RegisterState)| {
             (key.clone(), Duty::Store(state.to_record(), new_ttls.contains(key).then_some(clock)))
         };
         if env.has(SeededDefect::ApplyWithCommit) {

@@ -12,7 +12,7 @@ use super::group_versions::GroupVersions;
 use super::line;
 use super::loading::{Loading, key_of, keys_of};
 use super::shared::{Lost, Results};
-use super::turn::{Progress, Surroundings, Turn};
+use super::turn::{TurnProgress, Surroundings, Turn};
 use crate::collections::InsertAll as _;
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::register::{
@@ -184,7 +184,7 @@ impl Turns {
         &mut self,
         around: &mut Surroundings<'_>,
         cx: &mut Context,
-    ) -> Result<Option<Progress>, Lost> {
+    ) -> Result<Option<TurnProgress>, Lost> {
         let Some(turn) = &mut self.running else { return Ok(None) };
         let Some(mut progress) = turn.advance(around, &mut self.versions, cx)? else {
             return Ok(None);

@@ -61,7 +61,7 @@ struct Position {
 type Slot = (usize, u32);
 
 /// The bytes of one entry.
-pub struct Entry<B>(B);
+pub struct CacheEntry<B>(B);
 
 impl CacheLog {
     pub fn new(bytes_max: usize, hasher: Seeded) -> Self {
@@ -79,17 +79,17 @@ impl CacheLog {
     }
 
     /// Finds an entry without counting that as a use.
-    pub fn peek(&self, partition: Partition, key: &[u8]) -> Option<Entry<&[u8]>> {
+    pub fn peek(&self, partition: Partition, key: &[u8]) -> Option<CacheEntry<&[u8]>> {
         let (table, hash) = self.slot(partition, key);
         let entry = self.at(*self.index[table].get(&hash)?);
         (entry.key() == (partition, key)).then_some(entry)
     }
 
-    pub fn get(&mut self, partition: Partition, key: &[u8]) -> Option<Entry<&mut [u8]>> {
+    pub fn get(&mut self, partition: Partition, key: &[u8]) -> Option<CacheEntry<&mut [u8]>> {
         let (table, hash) = self.slot(partition, key);
         let Position { segment, offset } = *self.index[table].get(&hash)?;
         let segment = &mut self.segments[segment.wrapping_sub(self.oldest) as usize];
-        let entry = Entry(&mut segment[offset as usize..]);
+        let entry = CacheEntry(&mut segment[offset as usize..]);
         if entry.key() != (partition, key) {
             return None;
         }
@@ -157,8 +157,8 @@ impl CacheLog {
         ((hash >> 32) as usize & (self.index.len() - 1), hash as u32)
     }
 
-    fn at(&self, Position { segment, offset }: Position) -> Entry<&[u8]> {
-        Entry(&self.segments[segment.wrapping_sub(self.oldest) as usize][offset as usize..])
+    fn at(&self, Position { segment, offset }: Position) -> CacheEntry<&[u8]> {
+        CacheEntry(&self.segments[segment.wrapping_sub(self.oldest) as usize][offset as usize..])
     }
 
     fn unlink(&mut self, (table, hash): Slot) {
@@ -206,7 +206,7 @@ impl CacheLog {
         let (segment, mut offset, mut room) = (self.oldest, 0, bytes.len() / 2);
         self.oldest = self.oldest.wrapping_add(1);
         while (offset as usize) < bytes.len() {
-            let entry = Entry(&mut bytes[offset as usize..]);
+            let entry = CacheEntry(&mut bytes[offset as usize..]);
             let (size, (partition, key)) = (entry.size(), entry.key());
             let slot @ (table, hash) = self.slot(partition, key);
             if self.index[table].get(&hash) == Some(&Position { segment, offset }) {
@@ -225,7 +225,7 @@ impl CacheLog {
     }
 }
 
-impl<B: AsRef<[u8]>> Entry<B> {
+impl<B: AsRef<[u8]>> CacheEntry<B> {
     pub fn value(&self) -> &[u8] {
         &self.0.as_ref()[self.value_range()]
     }
@@ -254,7 +254,7 @@ impl<B: AsRef<[u8]>> Entry<B> {
     }
 }
 
-impl Entry<&mut [u8]> {
+impl CacheEntry<&mut [u8]> {
     pub fn set_mark(&mut self, mark: u32) {
         self.0[MARK].copy_from_slice(&mark.to_le_bytes());
     }

@@ -13,7 +13,7 @@ use crate::types::{Key, NodeId, Partition, RoundNumber};
 
 /// Where a disk's data comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum DiskOrigin {
+enum DirectoryOrigin {
     /// It is an initial member, or it keeps data and GC state from an earlier node ID.
     Existing,
     /// It started empty, when it joined or replaced another disk.
@@ -69,9 +69,9 @@ impl Context {
     /// from a peer. Until then it accepts nothing for the partition.
     pub fn lacks_gc_state(&self, partition: Partition) -> bool {
         let lacks = match self.disk_origin() {
-            DiskOrigin::Existing => self.losses.has_forgotten_rounds(partition),
-            DiskOrigin::Empty => self.gc.get(partition).is_none(),
-            DiskOrigin::Rejoined => !self.gc.has_opened(partition),
+            DirectoryOrigin::Existing => self.losses.has_forgotten_rounds(partition),
+            DirectoryOrigin::Empty => self.gc.get(partition).is_none(),
+            DirectoryOrigin::Rejoined => !self.gc.has_opened(partition),
         };
         lacks && !self.has_learned_gc_state(partition) && !self.env.has(SeededDefect::TakeUntold)
     }
@@ -92,7 +92,7 @@ impl Context {
     /// data is new or came from peers. Any other disk that missed a round may have been rolled
     /// back.
     pub fn is_gc_newcomer(&self, partition: Partition) -> bool {
-        self.disk_origin() == DiskOrigin::Empty
+        self.disk_origin() == DirectoryOrigin::Empty
             && !self.gc.has_opened(partition)
             && !self.gc.is_unreadable(partition)
     }
@@ -179,15 +179,15 @@ impl Context {
         }
     }
 
-    fn disk_origin(&self) -> DiskOrigin {
+    fn disk_origin(&self) -> DirectoryOrigin {
         let Some(view) = self.env.view().filter(|view| !view.has_past) else {
-            return DiskOrigin::Existing;
+            return DirectoryOrigin::Existing;
         };
         match self.gc.joined(view.me) {
-            Some(joined) if joined.is_first => DiskOrigin::Empty,
-            Some(_) => DiskOrigin::Rejoined,
-            None if view.is_replacement => DiskOrigin::Empty,
-            None => DiskOrigin::Existing,
+            Some(joined) if joined.is_first => DirectoryOrigin::Empty,
+            Some(_) => DirectoryOrigin::Rejoined,
+            None if view.is_replacement => DirectoryOrigin::Empty,
+            None => DirectoryOrigin::Existing,
         }
     }
 

@@ -28,7 +28,7 @@ const LIFETIME_TIMEOUTS: u64 = 4;
 /// The results of reads that precede a write, by store key.
 #[derive(Debug)]
 pub struct Prefetch {
-    entries: HashMap<Bytes, Entry, Seeded>,
+    entries: HashMap<Bytes, PrefetchEntry, Seeded>,
     /// The reads in flight.
     keys: FxHashMap<Token, Bytes>,
     /// The weight of the entries that have been read.
@@ -36,7 +36,7 @@ pub struct Prefetch {
 }
 
 #[derive(Debug)]
-enum Entry {
+enum PrefetchEntry {
     Reading(Token),
     Read { record: Prefetched, expires: Mono },
 }
@@ -54,13 +54,13 @@ impl Prefetch {
     pub fn start(&mut self, key: Bytes, token: Token) {
         self.forget(&key);
         self.keys.insert(token, key.clone());
-        self.entries.insert(key, Entry::Reading(token));
+        self.entries.insert(key, PrefetchEntry::Reading(token));
     }
 
     /// Keeps the result of a read, if it was started here and its key has not changed since.
     pub fn on_read(&mut self, token: Token, result: &Result<Option<Bytes>, ReadFailed>, env: &Env) {
         let Some(key) = self.keys.remove(&token) else { return };
-        if !matches!(self.entries.get(&key), Some(Entry::Reading(newest)) if *newest == token) {
+        if !matches!(self.entries.get(&key), Some(PrefetchEntry::Reading(newest)) if *newest == token) {
             return;
         }
         let Ok(stored) = result else { return self.forget(&key) };
@@ -71,12 +71,12 @@ impl Prefetch {
         }
         self.bytes += record.weight(&key);
         let expires = env.now.mono.after_micros(LIFETIME_TIMEOUTS * tuning.replica_timeout);
-        self.entries.insert(key, Entry::Read { record, expires });
+        self.entries.insert(key, PrefetchEntry::Read { record, expires });
     }
 
     /// Removes the entry of `key`, and returns its record if that is known.
     pub fn take(&mut self, key: &[u8], now: Mono) -> Option<Prefetched> {
-        let Entry::Read { record, expires } = self.remove(key)? else { return None };
+        let PrefetchEntry::Read { record, expires } = self.remove(key)? else { return None };
         (now < expires).then_some(record)
     }
 
@@ -89,12 +89,12 @@ impl Prefetch {
         self.bytes = 0;
     }
 
-    fn remove(&mut self, key: &[u8]) -> Option<Entry> {
+    fn remove(&mut self, key: &[u8]) -> Option<PrefetchEntry> {
         if self.entries.is_empty() {
             return None;
         }
         let entry = self.entries.remove(key)?;
-        if let Entry::Read { record, .. } = &entry {
+        if let PrefetchEntry::Read { record, .. } = &entry {
             self.bytes -= record.weight(key);
         }
         Some(entry)

@@ -63,7 +63,7 @@ pub struct Storage {
     pub is_low: bool,
     /// The newest commit that changes records without loading them.
     last_bypass: CommitId,
-    records: HashMap<RecordId, Entry, Seeded>,
+    records: HashMap<RecordId, ActiveRecord, Seeded>,
     /// Tasks that the dispatcher has yet to start.
     tasks: VecDeque<(RecordId, Task)>,
     /// In the order of their IDs.
@@ -84,7 +84,7 @@ pub struct Storage {
 }
 
 #[derive(Debug)]
-enum Entry {
+enum ActiveRecord {
     Reading(Vec<Task>),
     Loaded(Loaded),
 }
@@ -461,8 +461,8 @@ impl Storage {
     pub fn open(&mut self, id: &RecordId, task: Task, env: &mut Env) -> Opened {
         let bytes = peer_write_bytes(&task);
         match self.records.get_mut(id) {
-            Some(Entry::Loaded(_)) => return Opened::Ready(task),
-            Some(Entry::Reading(waiting)) => waiting.push(task),
+            Some(ActiveRecord::Loaded(_)) => return Opened::Ready(task),
+            Some(ActiveRecord::Reading(waiting)) => waiting.push(task),
             None => {
                 if id.hint_for.is_none()
                     && let Some(stored) = self.cache.get(id)
@@ -475,7 +475,7 @@ impl Storage {
                 {
                     return Opened::Cached(stored, task);
                 }
-                self.records.insert(id.clone(), Entry::Reading(vec![task]));
+                self.records.insert(id.clone(), ActiveRecord::Reading(vec![task]));
                 self.read(space, key, Reading::Record(id.clone(), self.cache.version()), env);
             }
         }
@@ -485,7 +485,7 @@ impl Storage {
 
     /// Ends the read of a record, and returns the tasks that waited for it.
     pub fn take_waiting(&mut self, id: &RecordId) -> Option<Vec<Task>> {
-        let Some(Entry::Reading(waiting)) = self.records.get_mut(id) else { return None };
+        let Some(ActiveRecord::Reading(waiting)) = self.records.get_mut(id) else { return None };
         let waiting = std::mem::take(waiting);
         self.waiting_bytes -= waiting.iter().map(peer_write_bytes).sum::<usize>();
         self.records.remove(id);
@@ -505,7 +505,7 @@ impl Storage {
         let is_intact = record.is_ok();
         let (record, hash) = (record.unwrap_or_default(), hash.filter(|_| is_intact));
         let loaded = Loaded { record, hash, pending_commits: 0, last_commit: CommitId(0) };
-        self.records.insert(id.clone(), Entry::Loaded(loaded));
+        self.records.insert(id.clone(), ActiveRecord::Loaded(loaded));
         is_intact
     }
 
@@ -528,7 +528,7 @@ impl Storage {
     /// Replaces a loaded record in memory. Returns `None` if it already has that value. Otherwise
     /// the caller must [commit](Self::commit_record) the update.
     pub fn update(&mut self, id: &RecordId, new: Incoming) -> Option<Update> {
-        let Some(Entry::Loaded(loaded)) = self.records.get_mut(id) else {
+        let Some(ActiveRecord::Loaded(loaded)) = self.records.get_mut(id) else {
             unreachable!("a record is loaded before it is changed: {id:?}");
         };
         if loaded.record == new.record {
@@ -563,8 +563,8 @@ impl Storage {
 
     fn loaded(&self, id: &RecordId) -> Option<&Loaded> {
         match self.records.get(id)? {
-            Entry::Loaded(loaded) => Some(loaded),
-            Entry::Reading(_) => None,
+            ActiveRecord::Loaded(loaded) => Some(loaded),
+            ActiveRecord::Reading(_) => None,
         }
     }
 }
@@ -590,7 +590,7 @@ impl Storage {
         self.last_commit.0 += 1;
         let id = self.last_commit;
         let entry = commit.record.as_ref().and_then(|record| self.records.get_mut(record));
-        if let Some(Entry::Loaded(loaded)) = entry {
+        if let Some(ActiveRecord::Loaded(loaded)) = entry {
             loaded.pending_commits += 1;
             loaded.last_commit = id;
         }
@@ -672,7 +672,7 @@ impl Storage {
         self.commit_bytes -= commit.bytes();
         self.hint_bytes_freeing -= commit.hint.bytes_freed();
         let Some(id) = &commit.record else { return false };
-        let Some(Entry::Loaded(loaded)) = self.records.get_mut(id) else { return false };
+        let Some(ActiveRecord::Loaded(loaded)) = self.records.get_mut(id) else { return false };
         loaded.pending_commits -= 1;
         let has_later = loaded.pending_commits > 0;
         if !has_later {

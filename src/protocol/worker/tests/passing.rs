@@ -4,7 +4,7 @@ use super::*;
 use crate::protocol::zones::MinZones;
 
 /// The first forwarded write, with its sender and its receiver.
-fn first_pass(cluster: &Cluster) -> (usize, NodeId, Box<Pass>) {
+fn first_pass(cluster: &Cluster) -> (usize, NodeId, Box<ForwardRequest>) {
     let passed = cluster.sent.iter().find_map(|(from, to, message)| match message {
         PeerMessage::Pass(pass) => Some((*from, *to, pass.clone())),
         _ => None,
@@ -28,8 +28,8 @@ fn a_passed_write_of_a_dead_session_or_past_its_deadline_does_not_run() {
     let (mut cluster, key, homes, other) = Cluster::new(5, 3).with_roles();
     cluster.set(other, &key, "first");
     let (from, to, pass) = first_pass(&cluster);
-    let stale = Pass { session: pass.session ^ 1, sequence: pass.sequence + 1, ..*pass.clone() };
-    let late = Pass { sequence: pass.sequence + 2, deadline: Mono(0), ..*pass };
+    let stale = ForwardRequest { session: pass.session ^ 1, sequence: pass.sequence + 1, ..*pass.clone() };
+    let late = ForwardRequest { sequence: pass.sequence + 2, deadline: Mono(0), ..*pass };
     for pass in [stale, late].map(Box::new) {
         cluster.messages.push_back((from, to, key.partition(64), PeerMessage::Pass(pass)));
     }

@@ -49,7 +49,7 @@ pub struct ExpirySweep {
     queue: Vec<Range>,
     /// The range that is being scanned, and the cursor of its next page.
     current: Option<(Range, Bytes)>,
-    state: State,
+    state: FreeingState,
     /// When the last pass began.
     last_pass: Mono,
     /// How long GC may currently take to remove a dead value.
@@ -64,7 +64,7 @@ pub struct ExpirySweep {
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
-enum State {
+enum FreeingState {
     /// The worker does not serve yet.
     #[default]
     Starting,
@@ -107,7 +107,7 @@ impl ExpirySweep {
 
     pub fn on_timer(&mut self, has_hints: bool, cx: &mut Context) {
         if self.window_bytes >= WINDOW_BYTES {
-            self.state = State::Committing;
+            self.state = FreeingState::Committing;
             return;
         }
         if std::mem::take(&mut self.has_failed) {
@@ -125,7 +125,7 @@ impl ExpirySweep {
                 let cutoff = cutoff(self.grace_ms, &cx.env).unwrap_or(Wall(0));
                 source::read(Sweeper::Expiry, range, after, cutoff, cx);
             }
-            None if self.expiries.is_empty() => self.state = State::Idle,
+            None if self.expiries.is_empty() => self.state = FreeingState::Idle,
             None => self.schedule(PASS_PAUSE_MS * 1_000, &mut cx.env),
         }
     }
@@ -186,7 +186,7 @@ impl ExpirySweep {
         self.pending -= 1;
         if self.pending == 0 {
             self.window_bytes = 0;
-            if self.state == State::Committing {
+            if self.state == FreeingState::Committing {
                 self.schedule(0, env);
             }
         }
@@ -258,13 +258,13 @@ impl ExpirySweep {
     pub fn note_expiry(&mut self, range: Range, expiry: Wall, env: &mut Env) {
         let earliest = self.expiries.entry(range).or_insert(expiry);
         *earliest = expiry.min(*earliest);
-        if self.state == State::Idle {
+        if self.state == FreeingState::Idle {
             self.schedule(PASS_PAUSE_MS * 1_000, env);
         }
     }
 
     fn schedule(&mut self, micros: u64, env: &mut Env) {
-        self.state = State::Running;
+        self.state = FreeingState::Running;
         env.arm(env.now.mono.after_micros(micros), Timer::Expired);
     }
 }

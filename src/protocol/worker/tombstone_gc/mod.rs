@@ -55,7 +55,7 @@ use super::services::{Context, Env};
 use crate::protocol::message::{GcBatch, GcEntry, GcRequest, GcStep, Hop, Reached, RoundMessage};
 use crate::protocol::placement::View;
 use crate::protocol::record::Record;
-use crate::protocol::rounds::{Ghosts, Missed, Rounds, Verdict};
+use crate::protocol::rounds::{Ghosts, Missed, Rounds, RoundVerdict};
 use crate::protocol::step::{Page, ReadFailed};
 use crate::types::{Mono, NodeId, Partition, RecordHash, RoundNumber, Wall};
 
@@ -501,7 +501,7 @@ impl TombstoneGc {
         // A partition that has any state may also have data.
         let is_empty = cx.is_gc_newcomer(partition) && cx.gc.get(partition).is_none();
         let state = if is_empty { Rounds::told(number, closed) } else { cx.gc.state(partition) };
-        if state.judge_news(closed) == Some(Verdict::Late) {
+        if state.judge_news(closed) == Some(RoundVerdict::Late) {
             return self.catch_up(partition, closed, data, cx);
         }
         // Nothing is accepted until this is durable. Otherwise, after a restart, the node could

@@ -15,7 +15,7 @@ use super::look::{Look, Looks};
 use super::shared_commit::SharedCommit;
 use super::stored::{self, past_change, past_key, state_changes};
 use crate::protocol::message::{Reached, RoundMessage};
-use crate::protocol::rounds::{Cut, CutId, Ghosts, Missed, PastCut, Rounds, Verdict};
+use crate::protocol::rounds::{Cut, CutId, Ghosts, Missed, PastCut, Rounds, RoundVerdict};
 use crate::protocol::step::{Change, Page, ReadFailed, Space};
 use crate::protocol::worker::continuation::{
     AfterCommit, Durable, LookId, PastRead, Reading, RecordId, Task,
@@ -138,20 +138,20 @@ impl Participant {
         }
         let state = cx.gc.state(partition);
         match state.judge_open(number, closed, id) {
-            Verdict::Late => return Some(MissedRound(closed)),
-            Verdict::CloseFirst => self.close(partition, None, cx),
+            RoundVerdict::Late => return Some(MissedRound(closed)),
+            RoundVerdict::CloseFirst => self.close(partition, None, cx),
             // The previous cut is applied first.
-            Verdict::Go if state.is_applying() => self.apply_cut(partition, None, cx),
-            Verdict::Go => match &cut {
+            RoundVerdict::Go if state.is_applying() => self.apply_cut(partition, None, cx),
+            RoundVerdict::Go => match &cut {
                 Some(cut) => self.look(Look::open(from, partition, number, cut), cut, cx),
                 None => self.open(request, number, id, None, cx),
             },
             // It was not a replica when it opened the round, so it may lack the records.
-            Verdict::Done if cut.is_some_and(|cut| !cut.is_empty()) && state.lacks_cut() => {
+            RoundVerdict::Done if cut.is_some_and(|cut| !cut.is_empty()) && state.lacks_cut() => {
                 request.reply_with_state(cx);
             }
-            Verdict::Done => request.reply(RoundMessage::Opened(number, id), cx),
-            Verdict::Behind => request.reply_with_state(cx),
+            RoundVerdict::Done => request.reply(RoundMessage::Opened(number, id), cx),
+            RoundVerdict::Behind => request.reply_with_state(cx),
         }
         None
     }
@@ -175,11 +175,11 @@ impl Participant {
             return;
         }
         match cx.gc.state(partition).judge_drain(number, id) {
-            Verdict::Done => request.reply(RoundMessage::Drained(number, id), cx),
-            Verdict::Go => self.drains.start(from, partition, number, data, cx),
+            RoundVerdict::Done => request.reply(RoundMessage::Drained(number, id), cx),
+            RoundVerdict::Go => self.drains.start(from, partition, number, data, cx),
             // The replica that opened the round was quarantined, so this node will never drain it.
-            Verdict::Behind if !cx.lacks_gc_state(partition) => request.reply_with_state(cx),
-            Verdict::CloseFirst | Verdict::Behind | Verdict::Late => {}
+            RoundVerdict::Behind if !cx.lacks_gc_state(partition) => request.reply_with_state(cx),
+            RoundVerdict::CloseFirst | RoundVerdict::Behind | RoundVerdict::Late => {}
         }
     }
 
@@ -219,13 +219,13 @@ impl Participant {
         }
         let state = cx.gc.state(partition);
         match state.judge_close(number, id) {
-            Verdict::Go => self.close(partition, Some(from), cx),
-            Verdict::Done if number == state.number && state.is_applying() => {
+            RoundVerdict::Go => self.close(partition, Some(from), cx),
+            RoundVerdict::Done if number == state.number && state.is_applying() => {
                 self.apply_cut(partition, Some(from), cx);
             }
-            Verdict::Done => request.reply(RoundMessage::Closed(number), cx),
-            Verdict::Late => return Some(MissedRound(number)),
-            Verdict::CloseFirst | Verdict::Behind => {}
+            RoundVerdict::Done => request.reply(RoundMessage::Closed(number), cx),
+            RoundVerdict::Late => return Some(MissedRound(number)),
+            RoundVerdict::CloseFirst | RoundVerdict::Behind => {}
         }
         None
     }
@@ -242,8 +242,8 @@ impl Participant {
         }
         let (state, Reached { number, closed, id }) = (cx.gc.state(partition), reached);
         match state.judge_news(closed)? {
-            Verdict::Late => return Some(MissedRound(closed)),
-            Verdict::CloseFirst if number == closed && id == state.id => {
+            RoundVerdict::Late => return Some(MissedRound(closed)),
+            RoundVerdict::CloseFirst if number == closed && id == state.id => {
                 self.close(partition, None, cx);
             }
             _ => {}
@@ -290,7 +290,7 @@ impl Participant {
             Missed::Unknown
         } else if self.is_busy(partition, cx) {
             return;
-        } else if state.judge_news(closed) == Some(Verdict::CloseFirst) {
+        } else if state.judge_news(closed) == Some(RoundVerdict::CloseFirst) {
             // No `Close` may ever come, because the late replica may be the driver.
             return self.close(partition, None, cx);
         } else if state.judge_news(closed).is_some() {

@@ -24,7 +24,7 @@ pub use self::job::Outcome;
 use self::job::pause;
 pub use self::keys::QUARANTINE_PREFIX;
 use self::release::Release;
-use self::sift::Progress;
+use self::sift::SiftProgress;
 pub use self::sift::Sift;
 use crate::protocol::worker::continuation::{QuarantineJob, Timer};
 use crate::protocol::worker::services::{Context, Env};
@@ -86,13 +86,13 @@ impl Quarantine {
         (!self.sifts.contains_key(&partition)).then_some(partition)
     }
 
-    fn end_turn(&mut self, partition: Partition, progress: Progress, cx: &mut Context) {
+    fn end_turn(&mut self, partition: Partition, progress: SiftProgress, cx: &mut Context) {
         let env = &mut cx.env;
         let timer = Timer::Quarantine(QuarantineJob::Sift(partition));
         match progress {
-            Progress::Running => return,
-            Progress::Failed => env.retry(timer),
-            Progress::Paused { bytes, has_moved } => {
+            SiftProgress::Running => return,
+            SiftProgress::Failed => env.retry(timer),
+            SiftProgress::Paused { bytes, has_moved } => {
                 self.paid_at = env.now.mono.max(self.paid_at).after_micros(pause(bytes, env));
                 if has_moved && cx.store.is_full {
                     // A move needs no space, but only once the store has reclaimed the originals.
@@ -104,7 +104,7 @@ impl Quarantine {
                     self.release.on_quarantined(env);
                 }
             }
-            Progress::Done => drop(self.sifts.remove(&partition)),
+            SiftProgress::Done => drop(self.sifts.remove(&partition)),
         }
         self.pages_in_flight -= 1;
     }

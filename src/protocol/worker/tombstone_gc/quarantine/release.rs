@@ -47,8 +47,8 @@ enum Stage {
     /// Waiting for the rate limit, or to repeat a page.
     Paused(Mono),
     Reading,
-    Probing(Vec<Entry>, Probe),
-    Comparing(Vec<Entry>),
+    Probing(Vec<QuarantinedEntry>, Probe),
+    Comparing(Vec<QuarantinedEntry>),
     Committing(Step),
 }
 
@@ -65,7 +65,7 @@ struct Pass {
 }
 
 #[derive(Debug)]
-struct Entry {
+struct QuarantinedEntry {
     key: Bytes,
     id: RecordId,
     stored: Bytes,
@@ -117,7 +117,7 @@ impl Release {
                 }
             }
             (Stage::Comparing(entries), Outcome::Read(Ok(local))) => {
-                let judge = |(entry, (_, local)): (Entry, _)| {
+                let judge = |(entry, (_, local)): (QuarantinedEntry, _)| {
                     let is_contained = entry.is_contained_in(local);
                     (entry, is_contained)
                 };
@@ -143,7 +143,7 @@ impl Release {
         };
         let parse = |(key, stored)| {
             let (missed, id) = keys::parse(&key).filter(|(_, id)| cx.env.owns(id.partition))?;
-            Some((missed, Entry { key, id, stored }))
+            Some((missed, QuarantinedEntry { key, id, stored }))
         };
         let owned: Vec<_> = page.entries.into_iter().filter_map(parse).collect();
         let Some((missed, id)) = owned.first().map(|(missed, it)| (*missed, it.id.clone())) else {
@@ -151,7 +151,7 @@ impl Release {
             return self.read(cx);
         };
         let is_alike =
-            |(round, it): &(_, Entry)| *round == missed && it.id.partition == id.partition;
+            |(round, it): &(_, QuarantinedEntry)| *round == missed && it.id.partition == id.partition;
         let entries = owned.into_iter().take_while(is_alike).map(|(_, entry)| entry).collect();
         match Probe::start(JOB, &id, missed, witnesses, cx) {
             Some(probe) => self.stage = Stage::Probing(entries, probe),
@@ -159,7 +159,7 @@ impl Release {
         }
     }
 
-    fn read_local_records(&mut self, entries: Vec<Entry>, cx: &mut Context) {
+    fn read_local_records(&mut self, entries: Vec<QuarantinedEntry>, cx: &mut Context) {
         let keys: Vec<_> = entries.iter().map(|entry| entry.id.key.clone()).collect();
         let partition = entries[0].id.partition;
         cx.store.read_keys(partition, &keys, PAGE_BYTES, Reading::Quarantine(JOB), &mut cx.env);
@@ -167,10 +167,10 @@ impl Release {
     }
 
     /// Takes each entry with whether it may be deleted.
-    fn delete(&mut self, entries: impl Iterator<Item = (Entry, bool)>, cx: &mut Context) {
+    fn delete(&mut self, entries: impl Iterator<Item = (QuarantinedEntry, bool)>, cx: &mut Context) {
         let mut step = Step::default();
         let mut changes = Vec::new();
-        for (Entry { key, stored, .. }, may_delete) in entries {
+        for (QuarantinedEntry { key, stored, .. }, may_delete) in entries {
             let bytes = if may_delete { &mut step.freed } else { &mut step.kept };
             *bytes += key.len() + stored.len();
             step.cursor = key.clone();
@@ -215,7 +215,7 @@ impl Release {
     }
 }
 
-impl Entry {
+impl QuarantinedEntry {
     /// Whether the stored local record has everything that this entry has, or has superseded it.
     fn is_contained_in(&self, local: Bytes) -> bool {
         let records = self.id.open(local).ok().zip(self.id.open(self.stored.clone()).ok());

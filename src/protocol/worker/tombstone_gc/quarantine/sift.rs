@@ -53,7 +53,7 @@ pub struct Sift {
 
 /// How far a turn is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Progress {
+pub enum SiftProgress {
     Running,
     /// A page of this size is done.
     Paused {
@@ -71,7 +71,7 @@ enum Stage {
     Reading,
     Comparing(Batch),
     Probing(Batch, Probe),
-    Committing(Batch, Progress),
+    Committing(Batch, SiftProgress),
 }
 
 /// A page of one source.
@@ -134,12 +134,12 @@ impl Sift {
         outcome: Outcome,
         witnesses: &Witnesses,
         cx: &mut Context,
-    ) -> Progress {
+    ) -> SiftProgress {
         match (mem::replace(&mut self.stage, Stage::Reading), outcome) {
             (Stage::Marking, Outcome::Committed { is_durable: true }) => self.read(cx),
             (Stage::Marking, _) => {
                 self.stage = Stage::Marking;
-                Progress::Failed
+                SiftProgress::Failed
             }
             (Stage::Reading, Outcome::Read(Ok(page))) => self.on_page(page, witnesses, cx),
             (Stage::Comparing(mut batch), Outcome::Compared(SyncAnswer::Page(theirs)))
@@ -154,7 +154,7 @@ impl Sift {
                 match probe.on_call_ended(&outcome, cx) {
                     Evidence::Pending => {
                         self.stage = Stage::Probing(batch, probe);
-                        Progress::Running
+                        SiftProgress::Running
                     }
                     evidence => self.commit(batch, evidence, cx),
                 }
@@ -163,21 +163,21 @@ impl Sift {
                 self.cursor = Some(batch.end);
                 progress
             }
-            (Stage::Reading | Stage::Committing(..), _) => Progress::Failed,
+            (Stage::Reading | Stage::Committing(..), _) => SiftProgress::Failed,
         }
     }
 
-    fn read(&mut self, cx: &mut Context) -> Progress {
-        let Some(source) = self.sources.front() else { return Progress::Done };
+    fn read(&mut self, cx: &mut Context) -> SiftProgress {
+        let Some(source) = self.sources.front() else { return SiftProgress::Done };
         let space = if source.is_some() { Space::Hints } else { Space::Records };
         let prefix = data_prefix(self.partition, source.as_ref());
         let after = self.cursor.as_ref().map(|key| [&prefix[..], key.bytes()].concat().into());
         let reading = Reading::Quarantine(self.job());
         cx.store.scan(space, prefix, after.unwrap_or_default(), PAGE_BYTES, reading, &mut cx.env);
-        Progress::Running
+        SiftProgress::Running
     }
 
-    fn on_page(&mut self, page: Page, witnesses: &Witnesses, cx: &mut Context) -> Progress {
+    fn on_page(&mut self, page: Page, witnesses: &Witnesses, cx: &mut Context) -> SiftProgress {
         let are_hints = self.sources.front().is_some_and(Option::is_some);
         let Some(batch) = Batch::new(page, are_hints) else {
             self.sources.pop_front();
@@ -201,7 +201,7 @@ impl Sift {
         let (purpose, env) = (Purpose::Quarantine(self.job()), &mut cx.env);
         cx.rpc.call_within(replica, COMPARE_TIMEOUT, purpose, self.partition, None, ask, env);
         self.stage = Stage::Comparing(batch);
-        Progress::Running
+        SiftProgress::Running
     }
 
     /// A reachable replica, if possible one that is known to have a newer copy.
@@ -225,28 +225,28 @@ impl Sift {
         batch: Batch,
         witnesses: &Witnesses,
         cx: &mut Context,
-    ) -> Progress {
+    ) -> SiftProgress {
         self.failures += 1;
         self.failures_in_a_row += 1;
         if self.failures_in_a_row <= FAILURES_MAX {
-            return Progress::Failed;
+            return SiftProgress::Failed;
         }
         self.probe(batch, witnesses, cx)
     }
 
     /// Looks for evidence that the unmatched entries are ghosts.
-    fn probe(&mut self, batch: Batch, witnesses: &Witnesses, cx: &mut Context) -> Progress {
+    fn probe(&mut self, batch: Batch, witnesses: &Witnesses, cx: &mut Context) -> SiftProgress {
         let start = |(id, _): &(_, _)| Probe::start(self.job(), id, self.missed, witnesses, cx);
         match batch.unmatched.first().and_then(start) {
             Some(probe) => {
                 self.stage = Stage::Probing(batch, probe);
-                Progress::Running
+                SiftProgress::Running
             }
             None => self.commit(batch, Evidence::Lacking, cx),
         }
     }
 
-    fn commit(&mut self, batch: Batch, evidence: Evidence, cx: &mut Context) -> Progress {
+    fn commit(&mut self, batch: Batch, evidence: Evidence, cx: &mut Context) -> SiftProgress {
         let mut changes = Vec::new();
         for id in batch.unmatched.iter().map(|(id, _)| id).chain(&batch.superseded) {
             if id.hint_for.is_none() {
@@ -262,14 +262,14 @@ impl Sift {
                 value: Some(stored.clone()),
             }));
         }
-        let progress = Progress::Paused { bytes: batch.bytes, has_moved };
+        let progress = SiftProgress::Paused { bytes: batch.bytes, has_moved };
         if changes.is_empty() {
             self.cursor = Some(batch.end);
             return progress;
         }
         cx.store.commit(changes, Waiter::Quarantine(self.job()), &mut cx.env);
         self.stage = Stage::Committing(batch, progress);
-        Progress::Running
+        SiftProgress::Running
     }
 
     fn job(&self) -> QuarantineJob {
