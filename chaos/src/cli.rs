@@ -195,14 +195,14 @@ fn act(command: Command) -> anyhow::Result<Verdict> {
     match command {
         Command::Run(args) => {
             let mut job = job(&args)?;
-            let folder = Folder::make(args.keep.clone())?;
-            job.dir.clone_from(&folder.path);
+            let directory = Directory::make(args.keep.clone())?;
+            job.dir.clone_from(&directory.path);
             let runtime = tokio::runtime::Runtime::new().context("cannot start a runtime")?;
             let ran = runtime.block_on(run::run(&job));
             drop(runtime);
             let is_whole = ran.is_ok();
             if let Err(error) = ran {
-                folder.last_words();
+                directory.last_words();
                 // Without a history nothing was begun; one that ends early tells that it does.
                 if !job.history.exists() {
                     return Err(error);
@@ -214,15 +214,15 @@ fn act(command: Command) -> anyhow::Result<Verdict> {
             Ok(if is_whole || verdict != Verdict::Pass { verdict } else { Verdict::Invalid })
         }
         Command::SickNode(args) => {
-            let (program, folder) = (program(args.program.as_ref())?, Folder::make(args.keep)?);
-            let job = sick_node::Job { program, dir: folder.path.clone(), seconds: args.seconds };
+            let (program, directory) = (program(args.program.as_ref())?, Directory::make(args.keep)?);
+            let job = sick_node::Job { program, dir: directory.path.clone(), seconds: args.seconds };
             let runtime = tokio::runtime::Runtime::new().context("cannot start a runtime")?;
             runtime.block_on(sick_node::run(&job, &args.ways))
         }
         Command::Zones(args) => {
-            let (program, folder) = (program(args.program.as_ref())?, Folder::make(args.keep)?);
+            let (program, directory) = (program(args.program.as_ref())?, Directory::make(args.keep)?);
             let runtime = tokio::runtime::Runtime::new().context("cannot start a runtime")?;
-            runtime.block_on(zones::run(program, folder.path.clone(), args.round_trip))
+            runtime.block_on(zones::run(program, directory.path.clone(), args.round_trip))
         }
         Command::List { folder } => list(&folder).map(|()| Verdict::Pass),
         Command::Check { history, report, json } => {
@@ -354,7 +354,7 @@ fn program(given: Option<&PathBuf>) -> anyhow::Result<PathBuf> {
             program.display()
         );
     }
-    // Nodes are started from other folders.
+    // Nodes are started from other directories.
     program.canonicalize().with_context(|| format!("cannot find {}", program.display()))
 }
 
@@ -375,9 +375,9 @@ fn old_program(args: &RunArgs, scenario: &Scenario) -> anyhow::Result<Option<Pat
     }
 }
 
-fn list(folder: &Path) -> anyhow::Result<()> {
-    let files = std::fs::read_dir(folder);
-    let files = files.with_context(|| format!("cannot read the directory {}", folder.display()))?;
+fn list(directory: &Path) -> anyhow::Result<()> {
+    let files = std::fs::read_dir(directory);
+    let files = files.with_context(|| format!("cannot read the directory {}", directory.display()))?;
     let mut paths: Vec<PathBuf> = files.filter_map(|file| Some(file.ok()?.path())).collect();
     paths.retain(|path| path.extension().is_some_and(|ending| ending == "toml"));
     paths.sort();
@@ -482,13 +482,13 @@ fn tell(
     writeln!(out, "  repeat with   {}", history.header.command)
 }
 
-/// The folder of a run: removed with it, unless it is to be kept.
-struct Folder {
+/// The directory of a run: removed with it, unless it is to be kept.
+struct Directory {
     path: PathBuf,
     keep: bool,
 }
 
-impl Folder {
+impl Directory {
     fn make(keep: Option<PathBuf>) -> anyhow::Result<Self> {
         let temporary =
             || std::env::temp_dir().join(format!("coterie-chaos-{}", std::process::id()));
@@ -515,7 +515,7 @@ impl Folder {
     }
 }
 
-impl Drop for Folder {
+impl Drop for Directory {
     fn drop(&mut self) {
         if !self.keep {
             let _ = std::fs::remove_dir_all(&self.path);

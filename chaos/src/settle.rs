@@ -20,7 +20,7 @@ use crate::workload::TTL_MS;
 
 /// How long hints may take to be delivered, and then copies to become equal once they were compared.
 const REST_WITHIN: Duration = Duration::from_secs(120);
-/// How often homes must have compared their copies before those are found to differ: what one comparison has
+/// How often replicas must have compared their copies before those are found to differ: what one comparison has
 /// missed, because it was under way or broke off, the next one has not.
 const COMPARISONS: u32 = 2;
 /// How often it is looked at.
@@ -49,7 +49,7 @@ pub struct Settle {
     pub recorder: Arc<Recorder>,
     /// One for each group of register clients, to read its keys as they do.
     pub registers: Vec<registers::Caller>,
-    /// How many homes each key has.
+    /// How many replicas each key has.
     pub replicas: usize,
     /// How often these compare what they hold.
     pub compares_every: Duration,
@@ -70,7 +70,7 @@ impl Settle {
         let states = poll(|| self.states(), are_at_rest, hints_deadline).await;
         unsettled.extend(states.iter().filter_map(not_at_rest));
         let keys = written_keys(history);
-        // A write that failed may have reached one home only. Nobody has read it since: what makes
+        // A write that failed may have reached one replica only. Nobody has read it since: what makes
         // its copies equal is the store's own anti-entropy, and no repair of a read of ours.
         for copies in self.equal_copies(&keys).await.into_values() {
             self.recorder.record(&Event::Copies(copies));
@@ -279,7 +279,7 @@ fn written_keys(history: &History) -> BTreeSet<String> {
     history.ops.iter().filter(|op| op.writes()).map(|op| op.invoke.key.clone()).collect()
 }
 
-/// How long copies may differ, if homes compare them so often.
+/// How long copies may differ, if replicas compare them so often.
 fn equal_within(compares_every: Duration) -> Duration {
     REST_WITHIN + COMPARISONS * compares_every
 }

@@ -20,7 +20,7 @@ fn meant_for(defect: SeededDefect) -> &'static [Check] {
         SeededDefect::AckBeforeFsync
         | SeededDefect::AckEqualMergeEarly
         | SeededDefect::CountNodeTwice
-        | SeededDefect::CountHomeAndHint => &[Z],
+        | SeededDefect::CountReplicaAndHint => &[Z],
         SeededDefect::KeepActorAfterRestart
         | SeededDefect::KeepActorAfterRefusal
         | SeededDefect::KeepActorAfterLoss
@@ -43,7 +43,7 @@ fn meant_for(defect: SeededDefect) -> &'static [Check] {
         SeededDefect::RunPassedTwice => &[P],
         SeededDefect::ClockBelowLast => &[D3],
         SeededDefect::LoseContext | SeededDefect::DeleteOnePage => &[C3],
-        SeededDefect::ScanFirstHome
+        SeededDefect::ScanFirstReplica
         | SeededDefect::ShortReadForward
         | SeededDefect::ShortReadBackward => &[S],
         SeededDefect::SkipLeaf => &[C6],
@@ -113,7 +113,7 @@ const KNOWN_SEEDS: [(SeededDefect, u64); 18] = [
     (SeededDefect::AcceptOverRound, 76),
     (SeededDefect::BareTrackers, 29),
     (SeededDefect::ConfirmWithoutBarrier, 75),
-    (SeededDefect::CountHomeAndHint, 48),
+    (SeededDefect::CountReplicaAndHint, 48),
     (SeededDefect::CountRebuilding, 213),
     (SeededDefect::HealWithTwoDown, 29),
     (SeededDefect::IgnorePeerTime, 177),
@@ -124,7 +124,7 @@ const KNOWN_SEEDS: [(SeededDefect, u64); 18] = [
     (SeededDefect::MinorityConfirmsTime, 173),
     (SeededDefect::RelabelLateWrites, 19),
     (SeededDefect::RunPassedTwice, 149),
-    (SeededDefect::ScanFirstHome, 61),
+    (SeededDefect::ScanFirstReplica, 61),
     (SeededDefect::ShortReadBackward, 92),
     (SeededDefect::ShortReadForward, 88),
     (SeededDefect::SkipTooManyReplicas, 330),

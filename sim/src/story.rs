@@ -25,7 +25,7 @@ pub enum Story {
     /// acknowledged additions there.
     Riak1754,
     /// Any world, with any faults, in which the ring changes. Its nodes decide about that themselves, so that there are rivals; and
-    /// up to three join, so that a partition may keep none of its homes.
+    /// up to three join, so that a partition may keep none of its replicas.
     RingChanges,
 }
 

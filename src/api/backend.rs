@@ -11,10 +11,10 @@ pub struct HintsHeld {
     pub complete: bool,
 }
 
-/// What a node keeps for one home.
+/// What a node keeps for one replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TargetHints {
-    /// The home.
+    /// The replica.
     pub target: NodeName,
     /// How many keys have a hint.
     pub hints: u64,

@@ -317,7 +317,7 @@ fn told(reason: Reason) -> Told {
     let soon = Some(Duration::from_millis(200));
     let later = Some(Duration::from_secs(1));
     let (name, code, retry_after) = match reason {
-        Reason::NotFounded => ("NOT_FOUNDED", Code::Unavailable, later),
+        Reason::NotBootstrapped => ("NOT_FOUNDED", Code::Unavailable, later),
         Reason::QuorumNotReached => ("QUORUM_NOT_REACHED", Code::Unavailable, soon),
         Reason::HintsFull => ("HINTS_FULL", Code::Unavailable, later),
         Reason::CoordinatorSilent => ("COORDINATOR_SILENT", Code::Unavailable, soon),

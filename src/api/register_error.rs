@@ -80,7 +80,7 @@ pub(crate) fn explain(
         }
         RegisterError::NotStarted(Refusal::NotBootstrapped) => {
             let why = backend.not_ready().unwrap_or_else(|| "it is starting".to_owned());
-            refused(Reason::NotFounded, &format!("this node is not ready: {why}"))
+            refused(Reason::NotBootstrapped, &format!("this node is not ready: {why}"))
         }
         RegisterError::Unknown => {
             let message = format!(

@@ -178,9 +178,9 @@ impl AddressBook {
 
 /// Where the file is; an empty variable counts as none.
 fn path(variable: impl Fn(&str) -> Option<OsString>) -> Option<PathBuf> {
-    let folder = |name| variable(name).filter(|value| !value.is_empty()).map(PathBuf::from);
-    folder("COTERIE_CLIENT_CONFIG").or_else(|| {
-        let base = folder("XDG_CONFIG_HOME").or_else(|| Some(folder("HOME")?.join(".config")))?;
+    let directory = |name| variable(name).filter(|value| !value.is_empty()).map(PathBuf::from);
+    directory("COTERIE_CLIENT_CONFIG").or_else(|| {
+        let base = directory("XDG_CONFIG_HOME").or_else(|| Some(directory("HOME")?.join(".config")))?;
         Some(base.join("coterie").join("client.toml"))
     })
 }

@@ -103,17 +103,17 @@ impl Shape {
 "
         .to_owned();
         for nodes in NODES {
-            let founded = Placement::found(self.members(0..nodes)?, REPLICAS, PARTITIONS);
-            write!(text, "| {nodes} | {:.3} |", evenness(&founded))?;
+            let bootstrapped = Placement::found(self.members(0..nodes)?, REPLICAS, PARTITIONS);
+            write!(text, "| {nodes} | {:.3} |", evenness(&bootstrapped))?;
             let join = |count| -> anyhow::Result<Change> {
                 Ok(Change { joins: self.members(nodes..nodes + count)?, ..Change::default() })
             };
             let leaves = vec![self.member(nodes / 2)?.name];
             let leave = Change { leaves, ..Change::default() };
             for change in [join(1)?, join(3)?, leave] {
-                match founded.next(&change) {
+                match bootstrapped.next(&change) {
                     Ok(next) => {
-                        let (moved, ratio) = (moved(&founded, &next), ratio(&founded, &next));
+                        let (moved, ratio) = (moved(&bootstrapped, &next), ratio(&bootstrapped, &next));
                         write!(text, " {moved} | {ratio:.2} | {:.3} |", evenness(&next))?;
                     }
                     Err(_) => text.push_str(" – | – | – |"),
@@ -167,8 +167,8 @@ fn moved(old: &Placement, new: &Placement) -> u32 {
     let now: Vec<Option<u16>> = old.members.iter().map(|member| new.member(&member.name)).collect();
     let pairs = old.table.chunks(old.replicas.into()).zip(new.table.chunks(new.replicas.into()));
     let fetched = pairs.map(|(before, after)| {
-        let had = |home: &u16| before.iter().any(|&old| now[usize::from(old)] == Some(*home));
-        after.iter().filter(|home| !had(home)).map(|_| 1).sum::<u32>()
+        let had = |replica: &u16| before.iter().any(|&old| now[usize::from(old)] == Some(*replica));
+        after.iter().filter(|replica| !had(replica)).map(|_| 1).sum::<u32>()
     });
     fetched.sum()
 }

@@ -360,7 +360,7 @@ impl Write {
             Output::Json => term::json(&WrittenDocument::new(&written, id, unchecked))?,
             Output::Text => {
                 let receipt = &written.receipt;
-                let homes = if receipt.homes.is_empty() {
+                let replicas = if receipt.homes.is_empty() {
                     "no replica".to_owned()
                 } else {
                     receipt.homes.join(", ")
@@ -370,7 +370,7 @@ impl Write {
                 } else {
                     format!(", hints on {}", receipt.hints.join(", "))
                 };
-                term::line(format_args!("OK {} on {homes}{hints}", receipt.dot))?;
+                term::line(format_args!("OK {} on {replicas}{hints}", receipt.dot))?;
             }
         }
         Ok(Exit::Ok)

@@ -99,7 +99,7 @@ struct RedisAddresses {
 /// Runs the command.
 ///
 /// # Errors
-/// If a port is in use, a folder cannot be written or a node does not start.
+/// If a port is in use, a directory cannot be written or a node does not start.
 pub async fn local(args: LocalArgs) -> anyhow::Result<Exit> {
     if args.zones > Some(args.nodes) {
         return Err(Coded::error(Exit::Usage, "--zones cannot exceed --nodes"));

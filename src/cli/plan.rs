@@ -179,8 +179,8 @@ impl ChangeArgs {
         if !self.configured_zones {
             return Ok(());
         }
-        for MemberStatus { name, zone, home, .. } in nodes {
-            let stays = (*home || change.joins.contains(name)) && !change.leaves.contains(name);
+        for MemberStatus { name, zone, home: replica, .. } in nodes {
+            let stays = (*replica || change.joins.contains(name)) && !change.leaves.contains(name);
             if !stays || change.zones.iter().any(|it| it.name == *name) {
                 continue;
             }

@@ -64,12 +64,12 @@ pub struct RepairArgs {
 struct Summary {
     /// Keys that the walk has shown.
     keys: u64,
-    /// Of them, those that all homes have answered for.
+    /// Of them, those that all replicas have answered for.
     checked: u64,
     not_checked: u64,
     /// Some of the keys that were not checked, each with why.
     examples: Vec<Example>,
-    /// Records sent to homes that lacked something; none if a node's counter is not known.
+    /// Records sent to replicas that lacked something; none if a node's counter is not known.
     mended: Option<u64>,
     /// Members whose counters are not known.
     unknown: Vec<String>,
@@ -149,7 +149,7 @@ async fn walk(client: &Client, args: &RepairArgs, summary: &mut Summary) -> anyh
     Ok(())
 }
 
-/// Reads a key from all homes: none, or why that could not be done.
+/// Reads a key from all replicas: none, or why that could not be done.
 async fn read(client: &Client, key: Bytes) -> Option<(Bytes, String)> {
     let options = ReadOptions { consistency: Some(Consistency::All), ..ReadOptions::default() };
     let read = client.get_with(key.clone(), &options).await;

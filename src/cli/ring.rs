@@ -144,8 +144,8 @@ fn print_ring(ring: &RingResponse, partitions: bool) -> anyhow::Result<()> {
     term::line(members)?;
     if partitions {
         let mut rows = table(&["PARTITION", "REPLICAS"]);
-        for (partition, homes) in homes(ring).iter().enumerate() {
-            rows.add_row([partition.to_string(), homes.join(", ")]);
+        for (partition, replicas) in replicas(ring).iter().enumerate() {
+            rows.add_row([partition.to_string(), replicas.join(", ")]);
         }
         term::line(format_args!("\n{rows}"))?;
     }
@@ -183,12 +183,12 @@ fn balance(members: &[RingMember], load: impl Fn(&RingMember) -> u32) -> f64 {
     if total > 0.0 { most / mean } else { 1.0 }
 }
 
-/// The names of the homes of each partition. An index that is no member's is left out: a node
+/// The names of the replicas of each partition. An index that is no member's is left out: a node
 /// that sends one is defective, and the rest of its answer may still help.
-fn homes(ring: &RingResponse) -> Vec<Vec<&str>> {
-    let name = |home: &u32| ring.members.get(*home as usize).map(|member| member.name.as_str());
+fn replicas(ring: &RingResponse) -> Vec<Vec<&str>> {
+    let name = |replica: &u32| ring.members.get(*replica as usize).map(|member| member.name.as_str());
     let each = ring.homes.chunks(ring.replicas.max(1) as usize);
-    each.map(|homes| homes.iter().filter_map(name).collect()).collect()
+    each.map(|replicas| replicas.iter().filter_map(name).collect()).collect()
 }
 
 impl<'a> RingDocument<'a> {
@@ -202,7 +202,7 @@ impl<'a> RingDocument<'a> {
             balance: balance(&ring.members, |member| member.partitions),
             balance_of_primaries: balance(&ring.members, |member| member.primaries),
             members: &ring.members,
-            homes: if partitions { homes(ring) } else { vec![] },
+            homes: if partitions { replicas(ring) } else { vec![] },
         }
     }
 }

@@ -15,7 +15,7 @@ use crate::config::budget::{Budget, allocator};
 use crate::config::{Config, LogFormat, Redis, SecurityMode};
 use crate::node::{self, Reserved};
 use crate::security::{self, Security};
-use crate::store::DataFolder;
+use crate::store::DataDirectory;
 use crate::telemetry::{self, log_queue};
 use crate::term;
 use crate::term::Output;
@@ -166,7 +166,7 @@ impl ServeArgs {
 /// from another directory would start an empty one.
 fn require_fixed_directory(settings: Config) -> anyhow::Result<Config> {
     let data = &settings.node.data;
-    if data.is_absolute() || DataFolder::holds_a_node(data) {
+    if data.is_absolute() || DataDirectory::holds_a_node(data) {
         return Ok(settings);
     }
     let message = format!(
@@ -177,7 +177,7 @@ fn require_fixed_directory(settings: Config) -> anyhow::Result<Config> {
     Err(Coded::error(Exit::Usage, message))
 }
 
-/// Starts this very command again, in this very process: the folder goes on as another disk. Returns
+/// Starts this very command again, in this very process: the directory goes on as another disk. Returns
 /// only if that is not possible.
 fn start_again() -> anyhow::Error {
     // `exec` runs no destructors.
@@ -202,7 +202,7 @@ struct CheckDocument<'a> {
     node: &'a str,
     cluster: &'a str,
     data: &'a Path,
-    /// The disk's id; none if the folder is to be made.
+    /// The disk's id; none if the directory is to be made.
     disk: Option<String>,
     client: SocketAddr,
     internal: SocketAddr,
@@ -260,12 +260,12 @@ fn check(settings: &Config, output: Output) -> anyhow::Result<Exit> {
     Ok(Exit::Ok)
 }
 
-/// The id of the disk in the data folder, if there is one and the node could run on it.
+/// The id of the disk in the data directory, if there is one and the node could run on it.
 fn look(settings: &Config) -> Result<Option<NodeId>, Box<dyn std::error::Error + Send + Sync>> {
     let (node, cluster) = (&settings.node, &settings.cluster.name);
-    let id = DataFolder::look(&node.data, &node.name)?;
+    let id = DataDirectory::look(&node.data, &node.name)?;
     node::enforced::check(settings)?;
-    match DataFolder::noted_cluster(&node.data)? {
+    match DataDirectory::noted_cluster(&node.data)? {
         Some(found) if found != *cluster => Err(format!(
             "the data directory {} belongs to cluster `{found}`, but cluster.name is `{cluster}`: \
              correct node.data or cluster.name",

@@ -252,8 +252,8 @@ mod tests {
     fn every_literal_of_a_setting_is_json() {
         let text = "[node]\nname = \"node-0\"\ndata = \"/a\\\"\\\\\\u0001\\n\\tü\"\n[bootstrap]\n\
                     seeds = [\"127.0.0.1:1\", \"dns:///x:1\"]\n[telemetry]\nsample_ratio = 1.0\n";
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("node.toml");
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("node.toml");
         std::fs::write(&file, text).unwrap();
         let all = Config::effective_here(&[file], &[]).unwrap();
         for one in &all {

@@ -145,7 +145,7 @@ impl Client {
         self.ask(address, message, async |mut admin, request| admin.inspect(request).await).await
     }
 
-    /// What the disk of the node at `address` keeps for other homes.
+    /// What the disk of the node at `address` keeps for other replicas.
     ///
     /// # Errors
     /// See [`Error`].

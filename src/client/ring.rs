@@ -159,11 +159,11 @@ impl Ring {
 
     /// Returns `None` if the table does not fit the members and partitions.
     fn parse(response: RingResponse) -> Option<Self> {
-        let RingResponse { hash, replicas, partitions, members, homes, .. } = response;
+        let RingResponse { hash, replicas, partitions, members, homes: table, .. } = response;
         let replicas = usize::from(u8::try_from(replicas).ok()?);
         let partitions = u16::try_from(partitions).ok()?;
-        let index = |home| u16::try_from(home).ok().filter(|&it| usize::from(it) < members.len());
-        let table: Vec<u16> = homes.into_iter().map(index).collect::<Option<_>>()?;
+        let index = |replica| u16::try_from(replica).ok().filter(|&it| usize::from(it) < members.len());
+        let table: Vec<u16> = table.into_iter().map(index).collect::<Option<_>>()?;
         let is_complete = !table.is_empty() && table.len() == replicas * usize::from(partitions);
         let members = members.into_iter().map(|member| member.name).collect();
         is_complete.then_some(Self { hash, members, replicas, partitions, table })
@@ -183,9 +183,9 @@ mod tests {
 
     #[test]
     fn a_ring_whose_table_does_not_fit_is_ignored() {
-        let parses = |replicas, partitions, homes: &[u32]| {
-            let (members, homes) = (vec![RingMember::default(); 2], homes.to_vec());
-            let ring = RingResponse { replicas, partitions, members, homes, ..Default::default() };
+        let parses = |replicas, partitions, table: &[u32]| {
+            let (members, table) = (vec![RingMember::default(); 2], table.to_vec());
+            let ring = RingResponse { replicas, partitions, members, homes: table, ..Default::default() };
             Ring::parse(ring).is_some()
         };
         assert!(parses(1, 2, &[0, 1]));

@@ -15,7 +15,7 @@ use super::{file, otel, slips};
 use crate::collections::SmallMap;
 use crate::protocol::spelling::distance;
 use crate::security::secrets::{REDACTED, holds_secret, if_ordinary, redact_setting};
-use crate::store::DataFolder;
+use crate::store::DataDirectory;
 
 /// All settings with their meaning, units and defaults.
 pub const DEFAULTS: &str = include_str!("../../config/coterie.toml");
@@ -242,7 +242,7 @@ impl Layers {
         };
         let resolved = base.join(&given);
         // Releases up to 0.1.5 resolved it against the working directory.
-        if DataFolder::holds_a_node(&given)
+        if DataDirectory::holds_a_node(&given)
             && let Ok(old) = given.canonicalize()
             && !resolved.canonicalize().is_ok_and(|new| new == old)
         {

@@ -27,7 +27,7 @@ pub struct Effective {
 pub struct NodeSettings {
     /// Its place on the ring.
     pub name: NodeName,
-    /// Its folder.
+    /// Its directory.
     pub data: PathBuf,
     /// Its failure domain; may be empty.
     pub zone: String,
@@ -150,7 +150,7 @@ pub struct Hints {
     pub replay_window: usize,
 }
 
-/// How homes compare what they hold.
+/// How replicas compare what they hold.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AntiEntropy {
     /// From one round to the next.

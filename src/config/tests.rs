@@ -556,8 +556,8 @@ proptest! {
 
 #[test]
 fn every_setting_is_told_with_the_layer_that_has_set_it() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("node.toml");
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("node.toml");
     std::fs::write(&file, "[node]\nname = \"node-0\"\nweight = 2\n").unwrap();
     let environment = [("COTERIE__LOG__LEVEL".to_owned(), "debug".to_owned())];
     let flags = ["node.weight=3".to_owned()];

@@ -69,7 +69,7 @@ pub trait Outlet: Send + Sync + 'static {
     fn conditions(&self, conditions: Conditions);
     /// The node must stop, and why.
     fn stop(&self, reason: String);
-    /// The node must stop, and start again from its folder at once; and why.
+    /// The node must stop, and start again from its directory at once; and why.
     fn come_back(&self, reason: String);
     /// The node has left the ring: it must stop, and has done what it was told to.
     fn decommissioned(&self, reason: String);

@@ -112,8 +112,8 @@ impl Server {
     }
 
     fn receipt(&self) -> proto::Receipt {
-        let homes = vec![self.name.clone()];
-        proto::Receipt { dot: "0@1.0".to_owned(), homes, hints: vec![], placement: 1 }
+        let replicas = vec![self.name.clone()];
+        proto::Receipt { dot: "0@1.0".to_owned(), homes: replicas, hints: vec![], placement: 1 }
     }
 }
 

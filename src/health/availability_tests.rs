@@ -24,10 +24,10 @@ struct Cluster {
     rings: Vec<RingResponse>,
 }
 
-fn ring(number: u32, replicas: u32, homes: &[u32]) -> RingResponse {
+fn ring(number: u32, replicas: u32, table: &[u32]) -> RingResponse {
     let member = |name: &str| RingMember { name: name.to_owned(), ..RingMember::default() };
-    let (members, homes) = (NAMES.map(member).to_vec(), homes.to_vec());
-    RingResponse { number, replicas, partitions: 2, members, homes, ..RingResponse::default() }
+    let (members, table) = (NAMES.map(member).to_vec(), table.to_vec());
+    RingResponse { number, replicas, partitions: 2, members, homes: table, ..RingResponse::default() }
 }
 
 impl Cluster {

@@ -80,7 +80,7 @@ pub struct Row {
     pub grade: Grade,
     /// Its name.
     pub name: String,
-    /// Whether it may be home to something.
+    /// Whether it may be a replica of something.
     pub home: bool,
     /// What is wrong with it, in phrases.
     pub troubles: Vec<String>,

@@ -241,7 +241,7 @@ fn own_troubles(asked: &StatusResponse, status: &StatusResponse) -> Vec<String> 
     }
     // The sentence of a lost disk says it, and more.
     let rebuilds = |repair: &&Repair| {
-        // A node that waits to join is home to nothing yet.
+        // A node that waits to join is a replica of nothing yet.
         repair.rebuilding > 0 && repair.partitions > 0 && status.rebuilding.is_empty()
     };
     if let Some(repair) = status.repair.as_ref().filter(rebuilds) {

@@ -24,8 +24,8 @@ fn verdict(view: ClusterView) -> ClusterHealth {
     let StatusResponse { members, replicas, placement_number, .. } = view.asked().clone();
     let member = |it: MemberStatus| RingMember { name: it.name, ..RingMember::default() };
     let members = members.into_iter().filter(|it| it.home).map(member).collect();
-    let homes = (0..replicas).collect();
-    let ring = RingResponse { replicas, partitions: 1, members, homes, ..RingResponse::default() };
+    let table = (0..replicas).collect();
+    let ring = RingResponse { replicas, partitions: 1, members, homes: table, ..RingResponse::default() };
     let layout = (placement_number > 0).then(|| Layout::of_ring(&ring));
     super::judge::judge_layouts(view, layout.as_slice()).health
 }
@@ -168,7 +168,7 @@ fn a_link_that_only_one_node_sees_broken_is_told() {
 }
 
 #[test]
-fn before_the_founding_nothing_is_fine() {
+fn before_the_bootstrap_nothing_is_fine() {
     let mut cluster = cluster();
     cluster[0].placement_number = 0;
     let health = judge(&cluster);

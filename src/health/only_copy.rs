@@ -29,9 +29,9 @@ fn waits_for(repair: &Repair, name: &str) -> bool {
 
 /// Members that are there with another disk, which has not their place yet.
 fn claimants<'a>(members: &'a [MemberStatus], name: &'a str) -> impl Iterator<Item = String> + 'a {
-    let is_home = |name: &str| members.iter().any(|member| member.home && member.name == name);
+    let is_replica = |name: &str| members.iter().any(|member| member.home && member.name == name);
     let comes = members.iter().filter(|member| !member.home && member.reachable);
-    let comes = comes.filter(move |member| member.name != name && is_home(&member.name));
+    let comes = comes.filter(move |member| member.name != name && is_replica(&member.name));
     comes.map(|member| format!("{} lost its disk and has not been rebuilt yet", member.name))
 }
 
@@ -50,8 +50,8 @@ fn why(answer: &Answer<StatusResponse>, name: &str) -> Option<String> {
 mod tests {
     use super::*;
 
-    fn member(name: &str, home: bool, reachable: bool) -> MemberStatus {
-        MemberStatus { name: name.to_owned(), home, reachable, ..MemberStatus::default() }
+    fn member(name: &str, replica: bool, reachable: bool) -> MemberStatus {
+        MemberStatus { name: name.to_owned(), home: replica, reachable, ..MemberStatus::default() }
     }
 
     #[test]

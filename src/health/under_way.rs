@@ -26,7 +26,7 @@ pub struct UnderWay {
     operations_left: u64,
     /// Reads of an older version.
     reads_left: u64,
-    /// Partitions that are not known to be at all their new homes, as their old homes count them.
+    /// Partitions that are not known to be at all their new replicas, as their old replicas count them.
     partitions_left: u64,
     /// Targets whose hints are not known to have been delivered.
     hints_left: u64,

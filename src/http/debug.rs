@@ -6,7 +6,7 @@ use crate::api::backend::HintsHeld;
 use crate::proto::{Change, StatusResponse};
 use crate::protocol::placement::View;
 
-/// The newest placement, with the homes of each partition, and how far a change of it is, and the rebuilding
+/// The newest placement, with the replicas of each partition, and how far a change of it is, and the rebuilding
 /// of what this node has lost.
 pub(super) fn ring(view: &View, status: &StatusResponse) -> Value {
     let version = view.newest();
@@ -21,9 +21,9 @@ pub(super) fn ring(view: &View, status: &StatusResponse) -> Value {
         })
     });
     let table = placement.table.chunks(usize::from(placement.replicas)).enumerate();
-    let homes = table.map(|(partition, homes)| {
+    let replicas = table.map(|(partition, replicas)| {
         let names: Vec<&str> =
-            homes.iter().map(|&home| version.member_name(home).as_str()).collect();
+            replicas.iter().map(|&replica| version.member_name(replica).as_str()).collect();
         json!({ "partition": partition, "homes": names })
     });
     let repair = status.repair.clone().unwrap_or_default();
@@ -42,7 +42,7 @@ pub(super) fn ring(view: &View, status: &StatusResponse) -> Value {
             "waits_for": waits_for.collect::<Map<_, _>>(),
         },
         "members": members.collect::<Vec<_>>(),
-        "homes": homes.collect::<Vec<_>>(),
+        "homes": replicas.collect::<Vec<_>>(),
     })
 }
 

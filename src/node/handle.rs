@@ -633,7 +633,7 @@ fn partition_bytes(tables: u64, partitions: u64) -> u64 {
     if tables < TABLE_BYTES_TELLING { 0 } else { tables.checked_div(partitions).unwrap_or(0) }
 }
 
-/// What a disk lacks of the partitions that are at home on it, and what that waits for.
+/// What a disk lacks of the partitions that are at replica on it, and what that waits for.
 fn rebuilding(
     lost: u64,
     partitions: u64,

@@ -10,7 +10,7 @@
 //!  a few more                scans of the store, and what operators look up there
 //! ```
 //!
-//! Start: reserve every port, open the data folder, start the committer, the workers, the streams,
+//! Start: reserve every port, open the data directory, start the committer, the workers, the streams,
 //! the gossip, the services; a port refuses connections until it is served.
 //! Stop: no new requests, wait for those under way, commit and sync
 //! what is queued, write the mark, close. A store that failed, or a defect, stops the node at

@@ -169,7 +169,7 @@ fn moved<'a>(from: &'a Placement, to: &'a Placement) -> SmallMap<&'a NodeName, M
     let mut moved: SmallMap<_, _> = members.map(|it| (&it.name, Moved::default())).collect();
     for partition in (0..from.partitions.min(to.partitions)).map(Partition) {
         let names = |version: &'a Placement| {
-            version.homes(partition).iter().map(|&at| &version.members[usize::from(at)].name)
+            version.replicas(partition).iter().map(|&at| &version.members[usize::from(at)].name)
         };
         for name in names(to).filter(|name| names(from).all(|old| old != *name)) {
             moved.entry(name).or_default().gained += 1;

@@ -26,7 +26,7 @@ seeded_defects! {
     KeepActorAfterRestart,
     /// Send the new sibling alone instead of the whole record.
     LoneSibling,
-    /// Count acknowledgements, not distinct nodes in distinct home slots.
+    /// Count acknowledgements, not distinct nodes in distinct replica slots.
     CountNodeTwice,
     /// Delete a hint on its acknowledgement even if it has changed since.
     DeleteChangedHint,
@@ -44,8 +44,8 @@ seeded_defects! {
     DropHintBeforeAck,
     /// Take a late answer of the store for what is stored now.
     KeepLateRead,
-    /// Answer a scan with what the first home holds.
-    ScanFirstHome,
+    /// Answer a scan with what the first replica holds.
+    ScanFirstReplica,
     /// Skip the first leaf that differs when two trees are compared.
     SkipLeaf,
     /// Change a leaf of the tree when a commit is queued, not when it is done.
@@ -66,13 +66,13 @@ seeded_defects! {
     KeepActorAfterLoss,
     /// Found the cluster with a majority of its founders.
     FoundWithoutAll,
-    /// Count a home and the hint for it twice toward W.
-    CountHomeAndHint,
-    /// Delete a hint when any home acknowledges what is in it.
+    /// Count a replica and the hint for it twice toward W.
+    CountReplicaAndHint,
+    /// Delete a hint when any replica acknowledges what is in it.
     DeleteHintOnAnyAck,
     /// Show a recent record as it was before the newest commit, while more are on their way.
     LagRecent,
-    /// Write to the homes of the newest live placement version only.
+    /// Write to the replicas of the newest live placement version only.
     SkipOlderVersion,
     /// Say that all was brought to a new version as soon as it is known.
     SyncEarly,

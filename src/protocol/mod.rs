@@ -1,7 +1,7 @@
 //! The pure core: it decides, and does nothing.
 //!
 //! ```text
-//!   machines      control    founding, membership, placement, admissions: one a node
+//!   machines      control    bootstrap, membership, placement, admissions: one a node
 //!                 worker     reads, writes, hints, repair, collection: one or more a node
 //!                 broadcast  calls to all nodes, for publish/subscribe: one a node
 //!   interfaces    step       what the inputs and effects of a machine carry

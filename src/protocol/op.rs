@@ -48,7 +48,7 @@ pub struct Put {
 pub enum Outcome {
     /// A get was answered.
     Read(ReadOutcome),
-    /// A write is durable on W distinct nodes in W distinct home slots.
+    /// A write is durable on W distinct nodes in W distinct replica slots.
     Written(Receipt),
     /// It failed; the failure says what is known.
     Failed(Failure),
@@ -83,9 +83,9 @@ pub struct Receipt {
     pub seen: VersionVector,
     /// Whether the new record holds siblings that the writer has not seen.
     pub partial: bool,
-    /// Homes that hold it durably.
+    /// Replicas that hold it durably.
     pub homes: Vec<NodeName>,
-    /// Nodes that hold it durably as a hint for a home.
+    /// Nodes that hold it durably as a hint for a replica.
     pub hints: Vec<NodeName>,
     /// The placement version that it was written under.
     pub placement: u32,
@@ -109,19 +109,19 @@ pub struct Failure {
 /// Why an op failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Reason {
-    /// The cluster has not been founded as far as this node knows.
+    /// The cluster has not been bootstrapped as far as this node knows.
     #[error(
         "the cluster has not bootstrapped yet, or has not admitted this node: `coterie status` \
          says what it is waiting for"
     )]
-    NotFounded,
+    NotBootstrapped,
     /// Too few nodes took part in time.
     #[error("too few replicas responded in time")]
     QuorumNotReached,
-    /// Too few homes took part, and who would have kept the record for them has no room for hints.
+    /// Too few replicas took part, and who would have kept the record for them has no room for hints.
     #[error("too few replicas responded in time, and hint storage is full (hints.max_bytes)")]
     HintsFull,
-    /// The request was passed to a home, which has not answered.
+    /// The request was passed to a replica, which has not answered.
     #[error("the request was forwarded to a replica that did not respond in time")]
     CoordinatorSilent,
     /// The context is refused.

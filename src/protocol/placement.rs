@@ -1,7 +1,7 @@
-//! Placement: which nodes are home to a partition.
+//! Placement: which nodes are a replica of a partition.
 //!
 //! ```text
-//!  key ──xxh3──▶ partition ──table──▶ homes: N members, in order of preference
+//!  key ──xxh3──▶ partition ──table──▶ replicas: N members, in order of preference
 //!                            ──ring──▶ fallbacks: all other members, clockwise
 //! ```
 //!
@@ -12,7 +12,7 @@
 //!
 //! Invariants of a [`Placement`], kept by [`Placement::found`] and [`Placement::next`] and checked
 //! by [`Placement::decode`]: members are sorted by name and distinct;
-//! `replicas = min(wanted, members) ≥ 1`; `table.len() = partitions · replicas`; the homes of a partition are distinct members;
+//! `replicas = min(wanted, members) ≥ 1`; `table.len() = partitions · replicas`; the replicas of a partition are distinct members;
 //! `tag.hash` is the hash of the encoding.
 
 mod fair;

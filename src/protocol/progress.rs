@@ -19,8 +19,8 @@ pub struct RingProgress {
     /// still drop what it gives it.
     pub acked: PlacementTag,
     /// All records and hints that were held here when every member had acknowledged this version
-    /// have been merged by all homes that it gives them to, save those that were removed. A partition
-    /// whose homes are the same in all live versions has nothing to be brought anywhere.
+    /// have been merged by all replicas that it gives them to, save those that were removed. A partition
+    /// whose replicas are the same in all live versions has nothing to be brought anywhere.
     pub synced: PlacementTag,
     /// No read is running that asks a version older than this one.
     pub reads_ended: PlacementTag,
@@ -35,9 +35,9 @@ pub struct Waiting {
     pub ops: u64,
     /// Reads of an older version than the one to be read.
     pub reads: u64,
-    /// Partitions that are not known to be at all homes that the version gives them.
+    /// Partitions that are not known to be at all replicas that the version gives them.
     pub exchanges: u64,
-    /// Targets whose hints are not known to have reached all homes.
+    /// Targets whose hints are not known to have reached all replicas.
     pub hints: u64,
 }
 

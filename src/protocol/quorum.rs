@@ -25,7 +25,7 @@ pub struct Tally {
 }
 
 impl Tally {
-    /// Counts that `node` has acknowledged for the home slot `slot`.
+    /// Counts that `node` has acknowledged for the replica slot `slot`.
     pub fn ack(&mut self, slot: usize, node: NodeId) {
         if !self.acks.contains(&(slot, node)) {
             self.acks.push((slot, node));
@@ -43,14 +43,14 @@ impl Tally {
         self.acks.iter().any(|ack| ack.0 == slot)
     }
 
-    /// How many distinct nodes hold it, for distinct slots, now and later. `home` says which node a slot is, as far as that is known.
+    /// How many distinct nodes hold it, for distinct slots, now and later. `replica` says which node a slot is, as far as that is known.
     #[must_use]
-    pub fn count(&self, home: impl Fn(usize) -> Option<NodeId>) -> usize {
+    pub fn count(&self, replica: impl Fn(usize) -> Option<NodeId>) -> usize {
         let ends = |&(slot, node): &(usize, NodeId)| {
-            [End::Node(node), home(slot).map_or(End::Slot(slot), End::Node)]
+            [End::Node(node), replica(slot).map_or(End::Slot(slot), End::Node)]
         };
         let all = || self.acks.iter().map(ends);
-        // The usual case: each home has answered for itself.
+        // The usual case: each replica has answered for itself.
         let meets = |ack: [End; 2], other: [End; 2]| other.iter().any(|end| ack.contains(end));
         if all().enumerate().all(|(at, ack)| !all().take(at).any(|other| meets(ack, other))) {
             return self.acks.len();
@@ -60,14 +60,14 @@ impl Tally {
     }
 }
 
-/// Where a record is that was acknowledged: with a node, or with a home that no node is known for.
+/// Where a record is that was acknowledged: with a node, or with a replica that no node is known for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum End {
     Node(NodeId),
     Slot(usize),
 }
 
-/// Whether so many disks suffice to have an end of each acknowledgement. They are as few as homes: the search is short.
+/// Whether so many disks suffice to have an end of each acknowledgement. They are as few as replicas: the search is short.
 fn are_met_by(count: usize, acks: &[[End; 2]]) -> bool {
     let Some((first, rest)) = acks.split_first() else { return true };
     count > 0
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn a_home_and_the_hint_for_it_count_once() {
+    fn a_replica_and_the_hint_for_it_count_once() {
         let mut tally = Tally::default();
         tally.ack(0, NodeId(1));
         tally.ack(0, NodeId(9));
@@ -128,18 +128,18 @@ mod tests {
         assert_eq!(tally.count(|_| None), 2);
     }
 
-    /// Seed 21333: the one hint was delivered, and then the other home's disk was lost.
+    /// Seed 21333: the one hint was delivered, and then the other replica's disk was lost.
     #[test]
-    fn a_hint_for_a_home_that_keeps_one_for_another_counts_no_more_than_that() {
-        let home = |slot| Some(NodeId(slot as u128));
+    fn a_hint_for_a_replica_that_keeps_one_for_another_counts_no_more_than_that() {
+        let replica = |slot| Some(NodeId(slot as u128));
         let mut tally = Tally::default();
         tally.ack(4, NodeId(5));
         tally.ack(5, NodeId(1));
-        assert_eq!((tally.count(home), tally.count(|_| None)), (1, 2));
+        assert_eq!((tally.count(replica), tally.count(|_| None)), (1, 2));
         tally.ack(5, NodeId(5));
-        assert_eq!(tally.count(home), 1);
+        assert_eq!(tally.count(replica), 1);
         tally.ack(4, NodeId(2));
-        assert_eq!(tally.count(home), 2);
+        assert_eq!(tally.count(replica), 2);
     }
 
     #[test]

@@ -1,13 +1,13 @@
 //! Rounds of collection: what a member keeps of each partition so that dead records can go for good.
 //!
 //! ```text
-//!             every member                 every member            the homes
+//!             every member                 every member            the replicas
 //!   opened ───────────────▶ drained ──────────────────▶ closed ──────────────▶ applied
 //!   confirms one cut        holds nothing older,         own copies take        the cut's records
 //!                           keeps nothing older          nothing older          are gone
 //! ```
 //!
-//! Every copy of a record that is no home's own carries a number: the lowest round that it was formed
+//! Every copy of a record that is no replica's own carries a number: the lowest round that it was formed
 //! from. The proof that nothing comes back and nothing is lost is in `docs/internals/collection.md`; here is the
 //! arithmetic that it rests on.
 //!
@@ -29,7 +29,7 @@ use crate::types::{Key, NodeId, RecordHash, RoundNumber};
 
 /// The version of the encoding. The first one knew of no past rounds, the second of no stay.
 const FORMAT: u8 = 3;
-/// Bytes that the keys of one cut may take, and what their records had seen; one more may come on top. Every home keeps the
+/// Bytes that the keys of one cut may take, and what their records had seen; one more may come on top. Every replica keeps the
 /// cut of a round in memory until the round is over, and on disk for some more.
 pub const CUT_BYTES_MAX: usize = 64 << 10;
 /// The fewest bytes that an entry takes: a key of one byte, with its length, and a hash.
@@ -39,7 +39,7 @@ const ENTRY_BYTES_MIN: usize = 18;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CutId(pub u128);
 
-/// Records that every home holds and that are wholly dead, or have seen too many actors: sorted by key, each once. An empty
+/// Records that every replica holds and that are wholly dead, or have seen too many actors: sorted by key, each once. An empty
 /// one brings all members to one number, after a round that some have opened and others never will.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cut {
@@ -58,7 +58,7 @@ pub struct Rounds {
     pub closed: RoundNumber,
     /// The cut that was confirmed for `number`; the default if no round was ever opened here.
     pub id: CutId,
-    /// That cut itself, at a home, until the round is over everywhere.
+    /// That cut itself, at a replica, until the round is over everywhere.
     pub cut: Option<Cut>,
     /// Whether the cut's records are gone from the own copy.
     pub applied: bool,
@@ -216,7 +216,7 @@ impl Rounds {
         }
     }
 
-    /// The state after opening a round; `cut` is kept at a home.
+    /// The state after opening a round; `cut` is kept at a replica.
     #[must_use]
     pub fn after_opening(&self, number: RoundNumber, id: CutId, cut: Option<Cut>) -> Self {
         // If the one before was drained, it may be closed elsewhere.
@@ -231,7 +231,7 @@ impl Rounds {
         Self { drained: self.number, ..self.clone() }
     }
 
-    /// The state after closing the round that is open: nothing older is merged from now on. At a home the cut is
+    /// The state after closing the round that is open: nothing older is merged from now on. At a replica the cut is
     /// still to be applied.
     #[must_use]
     pub fn after_closing(&self) -> Self {
@@ -319,7 +319,7 @@ impl Rounds {
         number >= if rebuilding { self.floor_of_rebuilding() } else { self.closed }
     }
 
-    /// Whether the round that is open was opened as no home: its cut is not here.
+    /// Whether the round that is open was opened as no replica: its cut is not here.
     #[must_use]
     pub fn lacks_cut(&self) -> bool {
         self.closed < self.number && self.cut.is_none()
@@ -331,7 +331,7 @@ impl Rounds {
         self.closed == self.number && self.cut.is_some() && !self.applied
     }
 
-    /// The hash of the record of a key that the last round cut: what comes back of it, from a home which has not yet
+    /// The hash of the record of a key that the last round cut: what comes back of it, from a replica which has not yet
     /// applied the round, counts only for what that will leave of it.
     #[must_use]
     pub fn gone(&self, key: &Key) -> Option<RecordHash> {
@@ -339,7 +339,7 @@ impl Rounds {
     }
 
     /// What there is to merge into the own copy `held` of a record that comes in; none if it is the whole. If the last round
-    /// cut just that one, it comes from a home which has not applied the cut yet, and only what that will keep counts.
+    /// cut just that one, it comes from a replica which has not applied the cut yet, and only what that will keep counts.
     #[must_use]
     pub fn kept_of(
         &self,
@@ -419,9 +419,9 @@ mod tests {
         Cut::new(keys.iter().filter_map(entry).collect())
     }
 
-    /// Its value expires; by some homes' clocks it has, and by others' a round is about what it has seen.
+    /// Its value expires; by some replicas' clocks it has, and by others' a round is about what it has seen.
     #[test]
-    fn a_wrong_clock_never_has_a_home_drop_what_lives_elsewhere() {
+    fn a_wrong_clock_never_has_a_replica_drop_what_lives_elsewhere() {
         let write = |number: u64| Sibling {
             dot: Dot::new(Actor(number), Stamp(number)),
             content: Content::Value("v".into()),
@@ -436,7 +436,7 @@ mod tests {
         // Where only the dead are ripe, all have called it dead.
         assert!(!ripe(&many, 10, 3) && ripe(&many, 2_000, 3));
         assert!(remainder(&many, 3).is_empty());
-        // A home that runs with another setting keeps what cannot die.
+        // A replica that runs with another setting keeps what cannot die.
         let immortal = many.write(many.seen(), Sibling { expiry: None, ..write(5) });
         assert_eq!(remainder(&immortal, 99).siblings(), immortal.siblings());
     }

@@ -11,7 +11,7 @@ use crate::types::{Key, NodeName, Wall};
 /// One of the ordered maps of a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Space {
-    /// Records of the partitions that this node is home to: `partition (2, big-endian) ‖ key`.
+    /// Records of the partitions that this node is a replica of: `partition (2, big-endian) ‖ key`.
     Records,
     /// Hints: `target name's length (1) ‖ name ‖ partition (2, big-endian) ‖ key`.
     Hints,
@@ -137,7 +137,7 @@ pub struct Conditions {
     pub draining: bool,
 }
 
-/// A page of a partition, merged from R homes.
+/// A page of a partition, merged from R replicas.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct MergedPage {
     /// Keys in order, each with the merged record.
@@ -169,11 +169,11 @@ pub struct Stats {
     pub hints_refused: u64,
     /// Hints refused because their target is no member.
     pub hints_unknown: u64,
-    /// Records sent to a home whose answer to a read lacked something.
+    /// Records sent to a replica whose answer to a read lacked something.
     pub repairs_sent: u64,
     /// Reads for which another replica was asked because one was slow.
     pub hedges: u64,
-    /// Writes passed to a home.
+    /// Writes passed to a replica.
     pub passed: u64,
     /// Records lost here to damage.
     pub records_lost: u64,
@@ -185,15 +185,15 @@ pub struct Stats {
     pub records_refused: u64,
     /// Ops under way now.
     pub in_flight: u64,
-    /// Comparisons with another home, of a lane each, that came to their end.
+    /// Comparisons with another replica, of a lane each, that came to their end.
     pub syncs: u64,
     /// Those of them that found everything equal at once.
     pub syncs_equal: u64,
-    /// Exchanges with another home that came to no end: silence, or a refusal.
+    /// Exchanges with another replica that came to no end: silence, or a refusal.
     pub syncs_failed: u64,
-    /// Exchanges that were ended because the other home's part made no sense.
+    /// Exchanges that were ended because the other replica's part made no sense.
     pub syncs_refused: u64,
-    /// Records fetched from, and sent to, other homes because they differed.
+    /// Records fetched from, and sent to, other replicas because they differed.
     pub sync_records: u64,
     /// Bytes of records fetched and sent so.
     pub sync_bytes: u64,
@@ -226,13 +226,13 @@ pub struct Stats {
 /// How whole a node's copies are.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct RepairReport {
-    /// Partitions that the node is home to.
+    /// Partitions that the node is a replica of.
     pub partitions: u64,
     /// Those that were lost, and are being rebuilt.
     pub rebuilding: u64,
-    /// The homes that these wait for, each with how many of them do.
+    /// The replicas that these wait for, each with how many of them do.
     pub waits_for: BTreeMap<NodeName, u64>,
-    /// Partitions that were read again and verified, and that all other homes hold alike.
+    /// Partitions that were read again and verified, and that all other replicas hold alike.
     pub whole: u64,
     /// Since when at least that is known of all of those.
     pub whole_since: Option<Wall>,
@@ -275,7 +275,7 @@ pub struct Tuning {
     pub is_buffered: bool,
     /// How far clocks may differ, in milliseconds.
     pub skew_ms_max: u64,
-    /// After this a silent home gets a hint elsewhere, and counts as having timed out once. What was passed to a
+    /// After this a silent replica gets a hint elsewhere, and counts as having timed out once. What was passed to a
     /// peer that is silent is waited for three times as long.
     pub replica_timeout: u64,
     /// A read waits at least this long before it asks another replica.
@@ -289,9 +289,9 @@ pub struct Tuning {
     /// Ops that may be under way at a time; beyond, requests are refused as overload.
     pub in_flight_max: usize,
     /// Bytes of records on their way to the disk with which no further writes are taken: a disk that is slower than
-    /// those of the other homes would else fall ever further behind.
+    /// those of the other replicas would else fall ever further behind.
     pub commit_bytes_max: usize,
-    /// How often two homes compare what they hold.
+    /// How often two replicas compare what they hold.
     pub sync_interval: u64,
     /// Bytes a second that this worker exchanges for that, or reads to know its trees; at least 1.
     pub sync_bytes_per_second: u64,

@@ -1,4 +1,4 @@
-//! The hash tree by which two homes of a partition find out where they differ.
+//! The hash tree by which two replicas of a partition find out where they differ.
 //!
 //! ```text
 //!   fold       one number over the roots of all partitions of a lane that two nodes share

@@ -63,7 +63,7 @@ pub struct Committer {
 
 impl Committer {
     /// Starts the committer behind `start`, the point that the store was recovered to (and that
-    /// is durable), with the secret of its folder. `complete` is called once a batch, on the committer's thread;
+    /// is durable), with the secret of its directory. `complete` is called once a batch, on the committer's thread;
     /// it must not block for long, nor call the committer.
     ///
     /// # Errors

@@ -72,7 +72,7 @@ struct Rig {
     committer: Committer,
     store: Arc<Watched>,
     reports: Receiver<Vec<Completion>>,
-    folder: tempfile::TempDir,
+    directory: tempfile::TempDir,
 }
 
 impl Rig {
@@ -95,8 +95,8 @@ impl Rig {
         adapt: fn(Mark) -> Mark,
         before_report: fn(),
     ) -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let mark = Mark::create(&folder.path().join("MARK"), CommitPoint::default()).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let mark = Mark::create(&directory.path().join("MARK"), CommitPoint::default()).unwrap();
         let store = Arc::new(Watched::default());
         let (report, reports) = channel();
         let complete = move |done: &[Completion]| {
@@ -105,7 +105,7 @@ impl Rig {
         };
         let committer =
             Committer::start(store.clone(), durability, adapt(mark), (start, SECRET), complete);
-        Self { committer: committer.unwrap(), store, reports, folder }
+        Self { committer: committer.unwrap(), store, reports, directory }
     }
 
     fn submit(&self, source: u32, id: u64) {
@@ -143,7 +143,7 @@ impl Rig {
     }
 
     fn mark(&self) -> CommitPoint {
-        Mark::open(&self.folder.path().join("MARK")).unwrap().unwrap().at()
+        Mark::open(&self.directory.path().join("MARK")).unwrap().unwrap().at()
     }
 }
 
@@ -349,7 +349,7 @@ fn the_mark_follows_within_100_ms_and_rests_when_nothing_changes() {
     });
     assert!(followed);
     until("at rest", || rig.committer.beat() == Beat::Idle);
-    let path = rig.folder.path().join("MARK");
+    let path = rig.directory.path().join("MARK");
     let written = std::fs::metadata(&path).unwrap().modified().unwrap();
     std::thread::sleep(Duration::from_millis(150));
     assert_eq!(std::fs::metadata(&path).unwrap().modified().unwrap(), written);

@@ -38,7 +38,7 @@ impl Node {
     fn commit(&mut self, space: Space, key: &str, value: Option<Bytes>) {
         let synced = self.opened.recovered.number;
         let point = CommitPoint { number: CommitNumber(synced.0 + 1), clock: Stamp(0) };
-        let encoded = BatchPoint { point, synced }.encode(self.opened.folder.secret());
+        let encoded = BatchPoint { point, synced }.encode(self.opened.directory.secret());
         let changes = [
             Change { space, key: key.to_owned().into(), value },
             Change { space: Space::Meta, key: COMMIT_KEY.into(), value: Some(encoded) },
@@ -86,7 +86,7 @@ impl Node {
     }
 
     fn journal_ids(&self) -> Vec<u64> {
-        journals(&self.opened.folder.engine()).unwrap().iter().map(|it| it.id).collect()
+        journals(&self.opened.directory.engine()).unwrap().iter().map(|it| it.id).collect()
     }
 
     /// What a kill would leave.

@@ -87,7 +87,7 @@ impl std::fmt::Debug for Desk {
 }
 
 impl Desk {
-    /// A desk behind `start`, the point that the store was recovered to, with the secret of its folder.
+    /// A desk behind `start`, the point that the store was recovered to, with the secret of its directory.
     pub fn new(
         shared: Arc<Shared>,
         store: Arc<dyn Store>,

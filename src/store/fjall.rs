@@ -41,7 +41,7 @@ use super::engine::{
     scan_each,
 };
 use super::flush_note::FlushNotes;
-use super::folder::sync_folder_of;
+use super::directory::sync_directory_of;
 use super::layout::{KEYSPACES, index};
 use super::paths::KEYSPACES_DIRECTORY;
 use super::range::{self, Bounds, RangeEntry, Live};
@@ -68,7 +68,7 @@ const BACKGROUND_NICE: i32 = 8;
 /// engine lets go of a journal once each keyspace has a *table* that is newer. One whose entries have all been deleted
 /// has no table any more, and nothing that would make one: no journal would ever go again.
 const JOURNALS_MAX: usize = 4;
-/// Beside the engine's folder: a background thread has failed, and the tables have to be read before they are trusted.
+/// Beside the engine's directory: a background thread has failed, and the tables have to be read before they are trusted.
 const SUSPECT: &str = "suspect";
 /// Beside the engine's directory: a read has met a corrupt block.
 const CORRUPT: &str = "corrupt";
@@ -131,17 +131,17 @@ impl std::fmt::Debug for FjallStore {
 
 impl FjallStore {
     #[cfg(test)]
-    pub fn open(folder: &Path, options: &StoreOptions) -> Result<Self, StoreError> {
-        Self::open_with(folder, options, Resources::default())
+    pub fn open(directory: &Path, options: &StoreOptions) -> Result<Self, StoreError> {
+        Self::open_with(directory, options, Resources::default())
     }
 
-    /// Opens the engine's folder, making it if there is none, and recovers what it holds.
+    /// Opens the engine's directory, making it if there is none, and recovers what it holds.
     ///
     /// # Errors
-    /// [`StoreError::Read`] if the folder cannot be read, is in use, or is damaged where the
+    /// [`StoreError::Read`] if the directory cannot be read, is in use, or is damaged where the
     /// engine notices it.
     pub(crate) fn open_with(
-        folder: &Path,
+        directory: &Path,
         options: &StoreOptions,
         resources: Resources,
     ) -> Result<Self, StoreError> {
@@ -149,7 +149,7 @@ impl FjallStore {
         let opened = std::thread::scope(|scope| {
             let open = || {
                 give_way();
-                open_or_make(folder, options, resources)
+                open_or_make(directory, options, resources)
             };
             scope.spawn(open).join()
         });
@@ -294,7 +294,7 @@ pub(super) fn corrupt(engine: &Path) -> PathBuf {
     engine.with_extension(CORRUPT)
 }
 
-/// The note that the tables of the engine in this folder have to be read before they are trusted.
+/// The note that the tables of the engine in this directory have to be read before they are trusted.
 pub(super) fn suspect(engine: &Path) -> PathBuf {
     engine.with_extension(SUSPECT)
 }
@@ -312,32 +312,32 @@ fn give_way() {
 /// Opens the engine; if there is none, it is made under another name first, and closed: a kill would leave files that the engine
 /// takes for whole, or that it does not open.
 fn open_or_make(
-    folder: &Path,
+    directory: &Path,
     options: &StoreOptions,
     resources: Resources,
 ) -> Result<FjallStore, EngineError> {
-    let is_there = match std::fs::read_dir(folder) {
+    let is_there = match std::fs::read_dir(directory) {
         Ok(mut entries) => entries.next().is_some(),
         Err(error) if error.kind() == ErrorKind::NotFound => false,
         Err(error) => return Err(error.into()),
     };
     if !is_there {
-        let new = folder.with_extension("new");
+        let new = directory.with_extension("new");
         if new.exists() {
             std::fs::remove_dir_all(&new)?;
         }
         private::create_dir_all(&new)?;
         drop(open_engine(&new, options, resources)?);
-        std::fs::rename(&new, folder)?;
-        sync_folder_of(folder)?;
+        std::fs::rename(&new, directory)?;
+        sync_directory_of(directory)?;
     }
-    layout::upgrade(folder)?;
-    let (database, keyspaces) = open_engine(folder, options, resources)?;
+    layout::upgrade(directory)?;
+    let (database, keyspaces) = open_engine(directory, options, resources)?;
     if !layout::is_current(&keyspaces) {
         return Err(io::Error::other("the options of the storage engine were not upgraded").into());
     }
     let cache = CacheSize { initial: options.cache_bytes, growth_max: resources.cache_growth_max };
-    let trees = Arc::new(Trees::new(database, keyspaces, folder, options.min_free, cache)?);
+    let trees = Arc::new(Trees::new(database, keyspaces, directory, options.min_free, cache)?);
     trees.disk.fit_ballast(trees.usage());
     Ok(FjallStore {
         reclaimer: Reclaimer::start(&trees)?,
@@ -352,11 +352,11 @@ fn open_or_make(
 }
 
 fn open_engine(
-    folder: &Path,
+    directory: &Path,
     options: &StoreOptions,
     resources: Resources,
 ) -> Result<(Database, [Keyspace; 3]), EngineError> {
-    let database = Database::builder(folder)
+    let database = Database::builder(directory)
         .cache_size(options.cache_bytes / ENGINE_CACHE_DIVISOR)
         .max_cached_files(Some(resources.open_files))
         .max_journaling_size(JOURNAL_BYTES_MAX)
@@ -370,9 +370,9 @@ fn open_engine(
     let keyspace = |space| database.keyspace(KEYSPACES[index(space)], || layout::options(space));
     let [records, hints, meta] = layout::SPACES;
     let keyspaces = [keyspace(records)?, keyspace(hints)?, keyspace(meta)?];
-    // The engine syncs what is in a keyspace's folder, but not that the folder is there: a power
+    // The engine syncs what is in a keyspace's directory, but not that the directory is there: a power
     // cut could take the name of it, and all that was ever stored in it.
-    for names in [folder.join(KEYSPACES_DIRECTORY), folder.to_path_buf()] {
+    for names in [directory.join(KEYSPACES_DIRECTORY), directory.to_path_buf()] {
         std::fs::File::open(names)?.sync_all()?;
     }
     Ok((database, keyspaces))
@@ -545,9 +545,9 @@ mod tests {
 
     #[test]
     fn a_memtable_is_freed_by_tidying_and_not_under_the_lock_that_reads_take() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let options = StoreOptions { cache_bytes: 1 << 20, min_free: 0 };
-        let store = FjallStore::open(&folder.path().join("engine"), &options).unwrap();
+        let store = FjallStore::open(&directory.path().join("engine"), &options).unwrap();
         let records = store.keyspace(Space::Records);
         let write_a_table = || {
             let memtable = Arc::downgrade(&records.tree.active_memtable());
@@ -572,9 +572,9 @@ mod tests {
 
     #[test]
     fn the_commit_that_fills_a_small_memtable_seals_it() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let options = StoreOptions { cache_bytes: 1 << 20, min_free: 0 };
-        let store = FjallStore::open(&folder.path().join("engine"), &options).unwrap();
+        let store = FjallStore::open(&directory.path().join("engine"), &options).unwrap();
         for space in [Space::Hints, Space::Meta] {
             let change = Change { space, key: "k".into(), value: Some(vec![7; 5 << 20].into()) };
             store.commit(&[change], Durability::Buffered).unwrap();
@@ -622,9 +622,9 @@ mod tests {
 
     #[test]
     fn a_restart_does_not_load_what_was_deleted_and_compacted() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let options = StoreOptions { cache_bytes: 1 << 20, min_free: 0 };
-        let open = || FjallStore::open(&folder.path().join("engine"), &options).unwrap();
+        let open = || FjallStore::open(&directory.path().join("engine"), &options).unwrap();
         let store = open();
         for value in [Some("of a write".into()), None] {
             let change = Change { space: Space::Hints, key: "hint".into(), value };
@@ -642,9 +642,9 @@ mod tests {
     /// The engine kept every journal from then on, until the disk was full.
     #[test]
     fn journals_go_though_every_hint_was_deleted() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let options = StoreOptions { cache_bytes: 1 << 20, min_free: 0 };
-        let store = FjallStore::open(&folder.path().join("engine"), &options).unwrap();
+        let store = FjallStore::open(&directory.path().join("engine"), &options).unwrap();
         let commit = |space, key: String, value: Option<Bytes>| {
             let change = Change { space, key: key.into(), value };
             store.commit(&[change], Durability::Buffered).unwrap();

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 
-use super::folder::replace;
+use super::directory::replace;
 
 /// A fact that is known without the engine, because an empty file stands for it.
 #[derive(Clone, Copy, Debug)]

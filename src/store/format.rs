@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::engine::{Change, DiskReserve, DiskSpace, Durability, Page, Space, Store, StoreError};
-use super::folder::raise_format;
+use super::directory::raise_format;
 use crate::protocol::control::level_to_store;
 use crate::protocol::scan::RangeScan;
 
@@ -78,7 +78,7 @@ impl Store for FormatGuard {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::{DataFolder, MemoryStore};
+    use crate::store::{DataDirectory, MemoryStore};
     use crate::types::NodeName;
 
     const LEVEL_ONE_PREPARED: &[u8] = &[1, 0, 0, 0, 0, 0];
@@ -95,23 +95,23 @@ mod tests {
     fn the_format_rises_with_the_feature_level_and_stays() {
         let (directory, name) = (tempfile::tempdir().unwrap(), NodeName::new("node-0").unwrap());
         let directory = directory.path();
-        drop(DataFolder::open(directory, &name).unwrap());
+        drop(DataDirectory::open(directory, &name).unwrap());
         let store = FormatGuard::new(Arc::new(MemoryStore::default()), directory);
         store.commit(&put("control/vote", b"anything"), Durability::Fsync).unwrap();
         assert_eq!(format(directory), "coterie data folder, format 4\n");
         store.commit(&put("control/feature", LEVEL_ONE_PREPARED), Durability::Fsync).unwrap();
         assert_eq!(format(directory), "coterie data folder, format 5\n");
-        drop(DataFolder::open(directory, &name).unwrap());
+        drop(DataDirectory::open(directory, &name).unwrap());
         assert_eq!(format(directory), "coterie data folder, format 5\n");
     }
 
     #[test]
     fn feature_level_6_has_format_10_which_this_build_opens() {
         let (directory, name) = (tempfile::tempdir().unwrap(), NodeName::new("node-0").unwrap());
-        drop(DataFolder::open(directory.path(), &name).unwrap());
+        drop(DataDirectory::open(directory.path(), &name).unwrap());
         let store = FormatGuard::new(Arc::new(MemoryStore::default()), directory.path());
         store.commit(&put("control/feature", &[6, 0, 0, 0, 0, 0]), Durability::Fsync).unwrap();
-        drop(DataFolder::open(directory.path(), &name).unwrap());
+        drop(DataDirectory::open(directory.path(), &name).unwrap());
         assert_eq!(format(directory.path()), "coterie data folder, format 10\n");
     }
 

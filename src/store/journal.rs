@@ -358,7 +358,7 @@ pub(super) fn entries(directory: &Path) -> io::Result<Vec<PathBuf>> {
     }
 }
 
-/// The journals of an engine's folder, oldest first.
+/// The journals of an engine's directory, oldest first.
 pub(super) fn journals(engine: &Path) -> Result<Vec<Journal>, JournalError> {
     let mut found = Vec::new();
     for path in entries(engine).map_err(|error| failure("find", engine, error))? {
@@ -405,11 +405,11 @@ fn read(file: &File, range: Range<u64>) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Copies a tail beside the engine's folder, durably, and cuts it off.
+/// Copies a tail beside the engine's directory, durably, and cuts it off.
 fn set_aside(engine: &Path, path: &Path, cut: u64, tail: &[u8]) -> Result<(), JournalError> {
     let name = path.file_stem().unwrap_or_default().to_string_lossy();
     let aside = engine.with_file_name(format!("torn-{name}-{cut}"));
-    super::folder::replace(&aside, tail).map_err(|error| failure("quarantine", path, error))?;
+    super::directory::replace(&aside, tail).map_err(|error| failure("quarantine", path, error))?;
     let file = OpenOptions::new().write(true).open(path);
     file.and_then(|file| file.set_len(cut).and_then(|()| file.sync_all()))
         .map_err(|error| failure("cut", path, error))?;

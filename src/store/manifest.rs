@@ -32,7 +32,7 @@ const CURRENT: &str = "current";
 /// The version, the checksum, and how that was made.
 const CURRENT_BYTES: usize = 8 + 16 + 1;
 
-/// Looks at the manifests of an engine's folder, which may not exist yet. `is_marked` says that the
+/// Looks at the manifests of an engine's directory, which may not exist yet. `is_marked` says that the
 /// engine was open once.
 ///
 /// # Errors
@@ -40,13 +40,13 @@ const CURRENT_BYTES: usize = 8 + 16 + 1;
 pub(super) fn check(engine: &Path, is_marked: bool) -> Result<Option<Loss>, JournalError> {
     let damaged = |path: &Path, how| Loss::DamagedManifest { path: path.into(), how };
     let keyspaces = engine.join(KEYSPACES_DIRECTORY);
-    let mut folders = entries(&keyspaces).map_err(|source| unreadable(&keyspaces, source))?;
-    folders.cold_sort();
-    if is_marked && folders.len() < KEYSPACES {
+    let mut directories = entries(&keyspaces).map_err(|source| unreadable(&keyspaces, source))?;
+    directories.cold_sort();
+    if is_marked && directories.len() < KEYSPACES {
         return Ok(Some(damaged(&keyspaces, "is missing or incomplete")));
     }
-    for folder in folders {
-        let path = folder.join(CURRENT);
+    for directory in directories {
+        let path = directory.join(CURRENT);
         let Some(current) = content(&path)? else {
             if is_marked {
                 return Ok(Some(damaged(&path, "is missing")));
@@ -56,7 +56,7 @@ pub(super) fn check(engine: &Path, is_marked: bool) -> Result<Option<Loss>, Jour
         let Some((version, checksum)) = decode(&current) else {
             return Ok(Some(damaged(&path, "is damaged")));
         };
-        let path = folder.join(format!("v{version}"));
+        let path = directory.join(format!("v{version}"));
         let Some(tables) = content(&path)? else {
             return Ok(Some(damaged(&path, "is missing")));
         };

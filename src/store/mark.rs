@@ -21,14 +21,14 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
-use super::folder::replace;
+use super::directory::replace;
 use super::point::{CommitPoint, POINT_BYTES};
 use crate::protocol::codec::DecodeError;
 
 /// Slots lie this far apart: a page, the most that a torn write is expected to spoil.
 const SLOT_BYTES: usize = 4096;
 
-/// The mark of one data folder, open for writing.
+/// The mark of one data directory, open for writing.
 #[derive(Debug)]
 pub struct Mark {
     file: File,
@@ -172,8 +172,8 @@ mod tests {
 
     #[test]
     fn a_mark_comes_back_after_any_number_of_raises() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("MARK");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("MARK");
         assert!(Mark::open(&path).unwrap().is_none());
         let mut mark = Mark::create(&path, CommitPoint::default()).unwrap();
         for number in [1, 2, 3, 7, 8, 20] {
@@ -188,8 +188,8 @@ mod tests {
 
     #[test]
     fn a_torn_write_leaves_the_slot_before_it() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("MARK");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("MARK");
         let mut mark = Mark::create(&path, CommitPoint::default()).unwrap();
         for number in 1..=6 {
             mark.raise(point(number)).unwrap();
@@ -202,8 +202,8 @@ mod tests {
 
     #[test]
     fn a_mark_without_a_valid_slot_is_an_error_and_not_a_fresh_one() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("MARK");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("MARK");
         for bytes in [vec![], vec![0; 2 * SLOT_BYTES], vec![0xff; 30]] {
             std::fs::write(&path, bytes).unwrap();
             assert!(matches!(Mark::open(&path), Err(MarkError::Damaged { .. })));
@@ -212,8 +212,8 @@ mod tests {
 
     #[test]
     fn a_mark_that_stands_is_not_written_again() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("MARK");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("MARK");
         let mut mark = Mark::create(&path, CommitPoint::default()).unwrap();
         mark.raise(point(5)).unwrap();
         let mut mark = mark.read_only();
@@ -225,8 +225,8 @@ mod tests {
     #[test]
     #[should_panic(expected = "the mark sinks")]
     fn a_mark_never_sinks() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut mark = Mark::create(&folder.path().join("MARK"), point(5)).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let mut mark = Mark::create(&directory.path().join("MARK"), point(5)).unwrap();
         let _ = mark.raise(point(4));
     }
 
@@ -236,8 +236,8 @@ mod tests {
             head in prop::collection::vec(any::<u8>(), 0..64),
             tail in prop::collection::vec(any::<u8>(), 0..64),
         ) {
-            let folder = tempfile::tempdir().unwrap();
-            let path = folder.path().join("MARK");
+            let directory = tempfile::tempdir().unwrap();
+            let path = directory.path().join("MARK");
             let mut bytes = head;
             if !tail.is_empty() {
                 bytes.resize(SLOT_BYTES, 0);

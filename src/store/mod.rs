@@ -8,7 +8,7 @@
 //!            ▲                            │  │                       │ journal synced
 //!            └────────── complete ────────┘  └── ≤ 100 ms behind ──▶ Mark
 //!
-//!  open():  DataFolder (lock, format, identity, generation) → journals looked through
+//!  open():  DataDirectory (lock, format, identity, generation) → journals looked through
 //!           → engine recovers, synced → what it recovered is held against the mark
 //! ```
 //!
@@ -16,7 +16,7 @@
 //!
 //! - mark ≤ synced commit ≤ newest commit; a write is acknowledged between its own sync and the
 //!   mark that covers it;
-//! - a folder that recovers to less than its mark is never served;
+//! - a directory that recovers to less than its mark is never served;
 //! - after a failed write nothing is acknowledged any more.
 
 mod admission;
@@ -38,7 +38,7 @@ mod fjall;
 mod fjall_tests;
 mod flag;
 mod flush_note;
-mod folder;
+mod directory;
 mod format;
 pub(crate) mod journal;
 mod layout;
@@ -78,8 +78,8 @@ pub use self::engine::{
 pub(crate) use self::fjall::Resources;
 pub use self::fjall::{FjallStore, StoreOptions};
 pub(crate) use self::flag::Flag;
-pub use self::folder::DataFolder;
-pub(crate) use self::folder::{IF_NOT_RESTORED, replace as replace_file};
+pub use self::directory::DataDirectory;
+pub(crate) use self::directory::{IF_NOT_RESTORED, replace as replace_file};
 pub(crate) use self::format::FormatGuard;
 pub use self::loss::Loss;
 #[cfg(test)]

@@ -7,7 +7,7 @@
 //!
 //! What recovery read is made durable before anyone can see it: a reader could otherwise be shown
 //! a write that the next power cut takes back. A recovery that ends below the mark has lost
-//! writes that were acknowledged; such a folder is not served as the disk that it was ([`open`]), and
+//! writes that were acknowledged; such a directory is not served as the disk that it was ([`open`]), and
 //! goes on as another one ([`open_anew`]).
 
 use std::path::{Path, PathBuf};
@@ -17,8 +17,8 @@ use bytes::Bytes;
 
 use super::engine::{Change, Durability, Space, Store, StoreError};
 use super::fjall::{FjallStore, Resources, StoreOptions, corrupt, is_damage, suspect};
-use super::folder::repair::repair_files;
-use super::folder::{DataFolder, ENGINE, FolderError, IF_NOT_RESTORED};
+use super::directory::repair::repair_files;
+use super::directory::{DataDirectory, ENGINE, DirectoryError, IF_NOT_RESTORED};
 use super::journal::JournalError;
 use super::loss::Loss;
 use super::mark::{Mark, MarkError};
@@ -35,8 +35,8 @@ const META_PAGE_BYTES: usize = 1 << 20;
 /// Everything that a node starts from.
 #[derive(Debug)]
 pub struct Opened {
-    /// Whose the folder is; holds its lock.
-    pub folder: DataFolder,
+    /// Whose the directory is; holds its lock.
+    pub directory: DataDirectory,
     /// The engine, recovered and synced.
     pub store: Arc<FjallStore>,
     /// The newest commit, and the clock at it: the node's clock starts above it.
@@ -45,12 +45,12 @@ pub struct Opened {
     pub mark: Mark,
 }
 
-/// Why a node cannot start from its folder. Nothing was served.
+/// Why a node cannot start from its directory. Nothing was served.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// The folder cannot be used.
+    /// The directory cannot be used.
     #[error(transparent)]
-    Folder(#[from] FolderError),
+    Directory(#[from] DirectoryError),
     /// Acknowledged writes are missing.
     #[error(transparent)]
     Amnesia(#[from] LostWrites),
@@ -62,22 +62,22 @@ pub enum OpenError {
     Journal(JournalError),
     /// The engine does not open.
     #[error(
-        "cannot open the storage engine in {folder}. No requests were served. {IF_NOT_RESTORED}"
+        "cannot open the storage engine in {directory}. No requests were served. {IF_NOT_RESTORED}"
     )]
     Engine {
-        /// The engine's folder.
-        folder: PathBuf,
+        /// The engine's directory.
+        directory: PathBuf,
         /// Why.
         source: StoreError,
     },
     /// A damaged engine cannot be set aside.
     #[error(
-        "cannot quarantine the damaged storage engine {folder}: check the disk and its \
+        "cannot quarantine the damaged storage engine {directory}: check the disk and its \
          permissions"
     )]
     Aside {
-        /// The engine's folder.
-        folder: PathBuf,
+        /// The engine's directory.
+        directory: PathBuf,
         /// Why.
         source: std::io::Error,
     },
@@ -86,22 +86,22 @@ pub enum OpenError {
 /// The disk has lost writes that this node had acknowledged.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "{folder}: {loss}. Writes that this node had acknowledged are missing from its disk; keep the \
+    "{directory}: {loss}. Writes that this node had acknowledged are missing from its disk; keep the \
      directory unless other replicas hold the data"
 )]
 pub struct LostWrites {
-    /// The data folder.
-    pub folder: PathBuf,
+    /// The data directory.
+    pub directory: PathBuf,
     /// What shows it.
     pub loss: Loss,
 }
 
-/// Opens the data folder of the node `name` at `path`, making it if there is none.
+/// Opens the data directory of the node `name` at `path`, making it if there is none.
 ///
 /// # Errors
 /// [`OpenError`]; each says what to do.
 pub fn open(path: &Path, name: &NodeName, options: &StoreOptions) -> Result<Opened, OpenError> {
-    open_folder(DataFolder::open(path, name)?, options, Resources::default())
+    open_directory(DataDirectory::open(path, name)?, options, Resources::default())
 }
 
 /// What a disk is to become that has lost acknowledged writes: its next id, and what is to be durable
@@ -109,12 +109,12 @@ pub fn open(path: &Path, name: &NodeName, options: &StoreOptions) -> Result<Open
 /// left, and the id that it has.
 pub type Begin<'a> = &'a dyn Fn(&[(Bytes, Bytes)], bool, NodeId) -> (NodeId, Vec<Change>);
 
-/// As [`open`], but a folder that has lost acknowledged writes goes on as another disk, and what is
+/// As [`open`], but a directory that has lost acknowledged writes goes on as another disk, and what is
 /// left in it is input to its rebuilding. Says what was lost.
 ///
 /// The order, each step durable before the next: an engine that cannot be trusted is set aside; what
 /// `begin` says; the identity; the mark. Until the last step the loss is found again at the next start,
-/// or what `begin` has left says that the folder is to go on as another disk.
+/// or what `begin` has left says that the directory is to go on as another disk.
 ///
 /// # Errors
 /// [`OpenError`], save amnesia; each says what to do.
@@ -125,34 +125,34 @@ pub(crate) fn open_anew(
     resources: Resources,
     begin: Begin<'_>,
 ) -> Result<(Opened, Option<Loss>), OpenError> {
-    let loss = match open_folder(DataFolder::open(path, name)?, options, resources) {
+    let loss = match open_directory(DataDirectory::open(path, name)?, options, resources) {
         Ok(opened) => return Ok((opened, None)),
         Err(OpenError::Amnesia(LostWrites { loss, .. })) => loss,
         Err(error) => return Err(error),
     };
-    let mut folder = DataFolder::open(path, name)?;
-    let marked = match Mark::open(&folder.mark()) {
+    let mut directory = DataDirectory::open(path, name)?;
+    let marked = match Mark::open(&directory.mark()) {
         Ok(mark) => mark.map(|mark| mark.at()).unwrap_or_default(),
         Err(MarkError::Damaged { .. }) => CommitPoint::default(),
         Err(error @ MarkError::Io { .. }) => return Err(OpenError::Mark(error)),
     };
-    let engine = folder.engine();
+    let engine = directory.engine();
     let is_unsound = match loss {
         Loss::DamagedJournal { .. }
         | Loss::DisorderedJournal { .. }
         | Loss::DamagedTable(_)
         | Loss::DamagedManifest { .. } => true,
         // Nobody has looked further.
-        Loss::DamagedMark(_) => matches!(verify_engine(&folder, true)?, EngineVerdict::Lost(_)),
+        Loss::DamagedMark(_) => matches!(verify_engine(&directory, true)?, EngineVerdict::Lost(_)),
         Loss::Short { .. } | Loss::NoMark { .. } | Loss::NoNumber | Loss::DamagedNumber(_) => false,
     };
     // A start that was killed in the midst of this has set it aside already.
     if is_unsound && engine.exists() {
-        quarantine_engine(&folder)?;
+        quarantine_engine(&directory)?;
     }
-    let failed = |source| OpenError::Engine { folder: engine.clone(), source };
+    let failed = |source| OpenError::Engine { directory: engine.clone(), source };
     let store = FjallStore::open_with(&engine, options, resources).map_err(failed)?;
-    let left = recovered(&store, folder.secret()).map_err(failed)?.unwrap_or_default();
+    let left = recovered(&store, directory.secret()).map_err(failed)?.unwrap_or_default();
     let recovered = CommitPoint {
         number: CommitNumber(left.number.max(marked.number).0 + 1),
         clock: left.clock.max(marked.clock),
@@ -161,27 +161,27 @@ pub(crate) fn open_anew(
     // What cannot be read is there.
     let is_empty = |space| store.scan(space, b"", b"", 1).is_ok_and(|page| page.entries.is_empty());
     let has_past = ![Space::Records, Space::Hints, Space::Meta].into_iter().all(is_empty);
-    let (id, mut changes) = begin(&durable, has_past, folder.id());
+    let (id, mut changes) = begin(&durable, has_past, directory.id());
     // Between what is left and this batch nothing is in the journal.
     let point = BatchPoint { point: recovered, synced: left.number };
-    let (key, value) = (Bytes::from_static(COMMIT_KEY), Some(point.encode(folder.secret())));
+    let (key, value) = (Bytes::from_static(COMMIT_KEY), Some(point.encode(directory.secret())));
     changes.push(Change { space: Space::Meta, key, value });
     store.commit(&changes, Durability::Fsync).map_err(failed)?;
     store.sync().map_err(failed)?;
-    folder.become_disk(id)?;
-    let mark = Mark::create(&folder.mark(), recovered).map_err(OpenError::Mark)?;
-    Ok((Opened { folder, store: Arc::new(store), recovered, mark }, Some(loss)))
+    directory.become_disk(id)?;
+    let mark = Mark::create(&directory.mark(), recovered).map_err(OpenError::Mark)?;
+    Ok((Opened { directory, store: Arc::new(store), recovered, mark }, Some(loss)))
 }
 
-/// Sets everything that a folder holds aside, for good; says where it is now. The folder then opens
+/// Sets everything that a directory holds aside, for good; says where it is now. The directory then opens
 /// as one that has lost everything: see [`open_anew`].
 ///
 /// # Errors
 /// [`OpenError::Aside`]; nothing was changed, or it is not known to be durable.
 pub fn set_aside(opened: Opened) -> Result<PathBuf, OpenError> {
-    let Opened { folder, store, .. } = opened;
+    let Opened { directory, store, .. } = opened;
     drop(store);
-    quarantine_engine(&folder)
+    quarantine_engine(&directory)
 }
 
 /// As [`open_anew`], for an operator who has asked for a recovery. It also quarantines an engine
@@ -196,10 +196,10 @@ pub(crate) fn open_for_recovery(
     let engine = path.join(ENGINE);
     if !corrupt(&engine).exists() {
         match open_anew(path, name, options, resources, begin) {
-            Err(OpenError::Folder(FolderError::Missing { .. } | FolderError::Damaged { .. })) => {}
-            Err(OpenError::Engine { folder, source }) if is_damage(&source) => {
+            Err(OpenError::Directory(DirectoryError::Missing { .. } | DirectoryError::Damaged { .. })) => {}
+            Err(OpenError::Engine { directory, source }) if is_damage(&source) => {
                 let noted = std::fs::write(corrupt(&engine), b"");
-                noted.map_err(|source| OpenError::Aside { folder, source })?;
+                noted.map_err(|source| OpenError::Aside { directory, source })?;
             }
             opened => return opened,
         }
@@ -219,18 +219,18 @@ pub(super) fn recovery_directory(engine: &Path) -> PathBuf {
     engine.with_extension("recovered")
 }
 
-fn quarantine_engine(folder: &DataFolder) -> Result<PathBuf, OpenError> {
-    quarantine(folder.path(), folder.generation().0)
-        .map_err(|source| OpenError::Aside { folder: folder.engine(), source })
+fn quarantine_engine(directory: &DataDirectory) -> Result<PathBuf, OpenError> {
+    quarantine(directory.path(), directory.generation().0)
+        .map_err(|source| OpenError::Aside { directory: directory.engine(), source })
 }
 
-fn open_folder(
-    folder: DataFolder,
+fn open_directory(
+    directory: DataDirectory,
     options: &StoreOptions,
     resources: Resources,
 ) -> Result<Opened, OpenError> {
-    let amnesia = |loss| OpenError::Amnesia(LostWrites { folder: folder.path().into(), loss });
-    let mark = match Mark::open(&folder.mark()) {
+    let amnesia = |loss| OpenError::Amnesia(LostWrites { directory: directory.path().into(), loss });
+    let mark = match Mark::open(&directory.mark()) {
         Ok(mark) => mark,
         Err(damaged @ MarkError::Damaged { .. }) => {
             return Err(amnesia(Loss::DamagedMark(damaged)));
@@ -238,21 +238,21 @@ fn open_folder(
         Err(error @ MarkError::Io { .. }) => return Err(OpenError::Mark(error)),
     };
     let marked = mark.as_ref().map(|mark| mark.at().number).unwrap_or_default();
-    let engine = folder.engine();
+    let engine = directory.engine();
     // An interrupted recovery has left it. It holds only copies.
     let _ = std::fs::remove_dir_all(recovery_directory(&engine));
     // If the block is still corrupt, a read notes that again.
-    forget_corrupt_block(folder.path());
-    let was_open = mark.is_some() || folder.had_engine();
+    forget_corrupt_block(directory.path());
+    let was_open = mark.is_some() || directory.had_engine();
     if marked > CommitNumber(0) && !engine.exists() {
         return Err(amnesia(Loss::Short { recovered: CommitNumber(0), marked }));
     }
-    let is_unproven = match verify_engine(&folder, was_open)? {
+    let is_unproven = match verify_engine(&directory, was_open)? {
         EngineVerdict::Lost(loss) => return Err(amnesia(loss)),
         EngineVerdict::Unproven => true,
         EngineVerdict::Sound => false,
     };
-    let failed = |source| OpenError::Engine { folder: engine.clone(), source };
+    let failed = |source| OpenError::Engine { directory: engine.clone(), source };
     let store = match FjallStore::open_with(&engine, options, resources) {
         Ok(store) => store,
         Err(error) => {
@@ -272,7 +272,7 @@ fn open_folder(
         delete_saved_trees(&store).map_err(failed)?;
     }
     store.sync().map_err(failed)?;
-    let recovered = recovered(&store, folder.secret()).map_err(failed)?.map_err(amnesia)?;
+    let recovered = recovered(&store, directory.secret()).map_err(failed)?.map_err(amnesia)?;
     let mark = match mark {
         Some(_) if marked > recovered.number => {
             return Err(amnesia(Loss::Short { recovered: recovered.number, marked }));
@@ -281,13 +281,13 @@ fn open_folder(
         None if was_open || recovered.number > CommitNumber(0) => {
             return Err(amnesia(Loss::NoMark { recovered: recovered.number }));
         }
-        None => Mark::create(&folder.mark(), recovered).map_err(OpenError::Mark)?,
+        None => Mark::create(&directory.mark(), recovered).map_err(OpenError::Mark)?,
     };
-    Ok(Opened { folder, store: Arc::new(store), recovered, mark })
+    Ok(Opened { directory, store: Arc::new(store), recovered, mark })
 }
 
-fn verify_engine(folder: &DataFolder, was_open: bool) -> Result<EngineVerdict, OpenError> {
-    verify(&folder.engine(), folder.secret(), was_open).map_err(OpenError::Journal)
+fn verify_engine(directory: &DataDirectory, was_open: bool) -> Result<EngineVerdict, OpenError> {
+    verify(&directory.engine(), directory.secret(), was_open).map_err(OpenError::Journal)
 }
 
 /// Has the node compute its Merkle trees from its records, so that anti-entropy finds a gap in them.

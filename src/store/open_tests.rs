@@ -1,7 +1,7 @@
-//! Starts from folders in every state that a disk or an operator may leave them in.
+//! Starts from directories in every state that a disk or an operator may leave them in.
 //!
-//! Closing the engine syncs it, so a folder that was closed proves nothing. What a kill leaves is
-//! had by copying the folder while it is in use; what a power cut or a bad disk leaves, by
+//! Closing the engine syncs it, so a directory that was closed proves nothing. What a kill leaves is
+//! had by copying the directory while it is in use; what a power cut or a bad disk leaves, by
 //! changing the copy.
 
 use std::fs;
@@ -24,12 +24,12 @@ fn reopen(path: &Path) -> Result<Opened, OpenError> {
     open(path, &name(), &OPTIONS)
 }
 
-/// A node's folder, in use.
+/// A node's directory, in use.
 struct Node {
-    folder: tempfile::TempDir,
+    directory: tempfile::TempDir,
     store: Arc<FjallStore>,
     committer: Committer,
-    _data: DataFolder,
+    _data: DataDirectory,
 }
 
 fn key(id: u64) -> Bytes {
@@ -46,14 +46,14 @@ impl Node {
         Self::within(tempfile::tempdir().unwrap(), count, durability)
     }
 
-    /// The same in a folder of which nothing was acknowledged yet.
-    fn within(folder: tempfile::TempDir, count: u64, durability: Durability) -> Self {
-        let opened = reopen(folder.path()).unwrap();
+    /// The same in a directory of which nothing was acknowledged yet.
+    fn within(directory: tempfile::TempDir, count: u64, durability: Durability) -> Self {
+        let opened = reopen(directory.path()).unwrap();
         assert_eq!(opened.recovered, CommitPoint::default());
         let (report, reports) = channel();
         let complete = move |done: &[Completion]| drop(report.send(done.to_vec()));
         let store: Arc<dyn Store> = Arc::<FjallStore>::clone(&opened.store);
-        let start = (opened.recovered, opened.folder.secret());
+        let start = (opened.recovered, opened.directory.secret());
         let committer = Committer::start(store, durability, opened.mark, start, complete).unwrap();
         for id in 1..=count {
             let value = Some(value(id));
@@ -62,19 +62,19 @@ impl Node {
             let report = reports.recv_timeout(Duration::from_secs(10)).unwrap();
             assert_eq!(report, [Completion::Done { source: 0, through: id }]);
         }
-        Self { folder, store: opened.store, committer, _data: opened.folder }
+        Self { directory, store: opened.store, committer, _data: opened.directory }
     }
 
     /// What a kill of the process would leave now.
     fn killed(&self) -> tempfile::TempDir {
         let copy = tempfile::tempdir().unwrap();
-        copy_folder(self.folder.path(), copy.path());
+        copy_directory(self.directory.path(), copy.path());
         copy
     }
 
     /// The same with the mark where the last commit is.
     fn killed_later(&self) -> tempfile::TempDir {
-        let mark = self.folder.path().join("MARK");
+        let mark = self.directory.path().join("MARK");
         for _ in 0..1000 {
             if Mark::open(&mark).unwrap().unwrap().at().number == self.committer.synced() {
                 return self.killed();
@@ -85,22 +85,22 @@ impl Node {
     }
 }
 
-fn copy_folder(from: &Path, to: &Path) {
+fn copy_directory(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for entry in fs::read_dir(from).unwrap() {
         let entry = entry.unwrap();
         let target = to.join(entry.file_name());
         if entry.file_type().unwrap().is_dir() {
-            copy_folder(&entry.path(), &target);
+            copy_directory(&entry.path(), &target);
         } else {
             fs::copy(entry.path(), target).unwrap();
         }
     }
 }
 
-/// The journal of a folder, and its bytes without the zeros at its end.
-fn journal(folder: &Path) -> (PathBuf, Vec<u8>) {
-    let files = fs::read_dir(folder.join("engine")).unwrap().map(|entry| entry.unwrap().path());
+/// The journal of a directory, and its bytes without the zeros at its end.
+fn journal(directory: &Path) -> (PathBuf, Vec<u8>) {
+    let files = fs::read_dir(directory.join("engine")).unwrap().map(|entry| entry.unwrap().path());
     let path = files.filter(|path| path.extension().is_some_and(|e| e == "jnl")).max().unwrap();
     let mut bytes = fs::read(&path).unwrap();
     let end = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
@@ -115,8 +115,8 @@ fn position(journal: &[u8], id: u64) -> usize {
 }
 
 /// Flips bits of the journal at `offset` from the key of a submission. Returns the damaged journal.
-fn spoil(folder: &Path, id: u64, offset: isize, bits: u8) -> (PathBuf, Vec<u8>) {
-    let (path, mut bytes) = journal(folder);
+fn spoil(directory: &Path, id: u64, offset: isize, bits: u8) -> (PathBuf, Vec<u8>) {
+    let (path, mut bytes) = journal(directory);
     let at = position(&bytes, id).checked_add_signed(offset).unwrap();
     bytes[at] ^= bits;
     fs::write(&path, &bytes).unwrap();
@@ -127,15 +127,15 @@ fn point(id: u64) -> CommitPoint {
     CommitPoint { number: CommitNumber(id), clock: Stamp(id) }
 }
 
-fn set_mark(folder: &Path, id: u64) {
-    Mark::create(&folder.join("MARK"), point(id)).unwrap();
+fn set_mark(directory: &Path, id: u64) {
+    Mark::create(&directory.join("MARK"), point(id)).unwrap();
 }
 
 /// Writes batch `id` as the committer would when it has synced up to `synced`.
 fn commit_buffered(opened: &Opened, id: u64, synced: u64, value: Bytes) {
     let batch = BatchPoint { point: point(id), synced: CommitNumber(synced) };
     let record = Change { space: Space::Records, key: key(id), value: Some(value) };
-    let value = Some(batch.encode(opened.folder.secret()));
+    let value = Some(batch.encode(opened.directory.secret()));
     let point = Change { space: Space::Meta, key: COMMIT_KEY.into(), value };
     opened.store.commit(&[record, point], Durability::Buffered).unwrap();
 }
@@ -144,16 +144,16 @@ fn records(store: &FjallStore) -> usize {
     store.scan(Space::Records, b"", b"", usize::MAX).unwrap().entries.len()
 }
 
-fn loss(folder: &Path) -> Loss {
-    match reopen(folder) {
+fn loss(directory: &Path) -> Loss {
+    match reopen(directory) {
         Err(OpenError::Amnesia(amnesia)) => amnesia.loss,
         Err(other) => panic!("{other}: {:?}", std::error::Error::source(&other)),
         Ok(opened) => panic!("served from {:?}", opened.recovered),
     }
 }
 
-fn recovered(folder: &Path) -> (u64, usize) {
-    let opened = reopen(folder).unwrap();
+fn recovered(directory: &Path) -> (u64, usize) {
+    let opened = reopen(directory).unwrap();
     (opened.recovered.number.0, records(&opened.store))
 }
 
@@ -168,7 +168,7 @@ fn what_was_acknowledged_is_there_after_a_kill_whatever_the_durability() {
             let found = opened.store.get(Space::Records, &key(id)).unwrap();
             assert_eq!(found.as_deref(), Some(&value(id)[..]));
         }
-        assert_eq!(opened.folder.generation().0, 2);
+        assert_eq!(opened.directory.generation().0, 2);
     }
 }
 
@@ -177,14 +177,14 @@ fn what_was_acknowledged_is_there_after_a_kill_whatever_the_durability() {
 #[test]
 fn a_first_start_that_was_killed_while_the_engine_was_made_costs_nothing_later() {
     for engine in ["engine", "engine.new"] {
-        let folder = tempfile::tempdir().unwrap();
-        drop(DataFolder::open(folder.path(), &name()).unwrap());
-        let engine = folder.path().join(engine);
+        let directory = tempfile::tempdir().unwrap();
+        drop(DataDirectory::open(directory.path(), &name()).unwrap());
+        let engine = directory.path().join(engine);
         fs::create_dir_all(engine.join("keyspaces")).unwrap();
         fs::write(engine.join("lock"), "").unwrap();
         fs::write(engine.join("0.jnl"), vec![0; 1 << 20]).unwrap();
         fs::write(engine.join("version"), b"FJL\x03").unwrap();
-        let node = Node::within(folder, 5, Durability::Fsync);
+        let node = Node::within(directory, 5, Durability::Fsync);
         let copy = node.killed_later();
         assert_eq!(recovered(copy.path()), (5, 5));
         assert_eq!(recovered(copy.path()), (5, 5));
@@ -193,10 +193,10 @@ fn a_first_start_that_was_killed_while_the_engine_was_made_costs_nothing_later()
 }
 
 #[test]
-fn a_folder_in_use_is_not_opened_twice() {
+fn a_directory_in_use_is_not_opened_twice() {
     let node = Node::with(1, Durability::Fsync);
-    let refused = reopen(node.folder.path());
-    assert!(matches!(refused, Err(OpenError::Folder(FolderError::Locked { .. }))));
+    let refused = reopen(node.directory.path());
+    assert!(matches!(refused, Err(OpenError::Directory(DirectoryError::Locked { .. }))));
 }
 
 #[test]
@@ -207,23 +207,23 @@ fn a_torn_last_write_that_nobody_was_promised_is_dropped() {
     fs::copy(copy.path().join("MARK"), copy.path().join("mark before")).unwrap();
     // The last commit's acknowledgement is taken back: its mark and its end.
     for torn in [bytes.len() - 1, bytes.len() - 20, position(&bytes, 8)] {
-        let folder = node.killed();
-        set_mark(folder.path(), 7);
-        fs::write(folder.path().join("engine").join(path.file_name().unwrap()), &bytes[..torn])
+        let directory = node.killed();
+        set_mark(directory.path(), 7);
+        fs::write(directory.path().join("engine").join(path.file_name().unwrap()), &bytes[..torn])
             .unwrap();
-        assert_eq!(recovered(folder.path()), (7, 7), "torn at {torn} of {}", bytes.len());
-        assert_eq!(recovered(folder.path()), (7, 7), "and once more");
+        assert_eq!(recovered(directory.path()), (7, 7), "torn at {torn} of {}", bytes.len());
+        assert_eq!(recovered(directory.path()), (7, 7), "and once more");
     }
 }
 
 #[test]
 fn a_torn_last_write_that_looks_whole_is_set_aside_and_does_not_keep_the_node_down() {
     let node = Node::with(8, Durability::Fsync);
-    let folder = node.killed();
-    let (_, bytes) = spoil(folder.path(), 8, 40, 0xff);
-    set_mark(folder.path(), 7);
-    assert_eq!(recovered(folder.path()), (7, 7));
-    let aside = fs::read_dir(folder.path()).unwrap().map(|entry| entry.unwrap());
+    let directory = node.killed();
+    let (_, bytes) = spoil(directory.path(), 8, 40, 0xff);
+    set_mark(directory.path(), 7);
+    assert_eq!(recovered(directory.path()), (7, 7));
+    let aside = fs::read_dir(directory.path()).unwrap().map(|entry| entry.unwrap());
     let aside: Vec<_> =
         aside.filter(|e| e.file_name().to_string_lossy().starts_with("torn-")).collect();
     assert_eq!(aside.len(), 1);
@@ -235,25 +235,25 @@ fn a_torn_last_write_that_looks_whole_is_set_aside_and_does_not_keep_the_node_do
 fn damage_in_the_middle_of_the_journal_is_amnesia_even_before_the_mark_has_followed() {
     let node = Node::with(20, Durability::Fsync);
     for (offset, damage) in [(0, 0x40), (40, 0xff), (-20, 0xff)] {
-        let folder = node.killed();
-        set_mark(folder.path(), 3);
-        let (path, bytes) = spoil(folder.path(), 10, offset, damage);
-        let found = loss(folder.path());
+        let directory = node.killed();
+        set_mark(directory.path(), 3);
+        let (path, bytes) = spoil(directory.path(), 10, offset, damage);
+        let found = loss(directory.path());
         assert!(matches!(found, Loss::DamagedJournal { .. }), "{found}");
         assert_eq!(fs::read(&path).unwrap(), bytes, "the evidence was changed");
-        loss(folder.path());
+        loss(directory.path());
     }
 }
 
 #[test]
 fn damage_is_found_among_batches_that_exceed_one_read() {
-    let folder = tempfile::tempdir().unwrap();
-    let opened = reopen(folder.path()).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let opened = reopen(directory.path()).unwrap();
     (1..=3).for_each(|id| commit_buffered(&opened, id, id - 1, vec![7; 1_500_000].into()));
     drop(opened);
-    assert_eq!(reopen(folder.path()).unwrap().recovered, point(3));
-    spoil(folder.path(), 2, -20, 0xff);
-    assert!(matches!(loss(folder.path()), Loss::DamagedJournal { whole: 3_000_000.., .. }));
+    assert_eq!(reopen(directory.path()).unwrap().recovered, point(3));
+    spoil(directory.path(), 2, -20, 0xff);
+    assert!(matches!(loss(directory.path()), Loss::DamagedJournal { whole: 3_000_000.., .. }));
 }
 
 #[test]
@@ -261,9 +261,9 @@ fn a_damaged_order_of_batches_is_noticed_although_their_checksums_fit() {
     let node = Node::with(20, Durability::Fsync);
     // The sequence number's lowest and highest byte lie 29 and 22 bytes before the key.
     for (id, before, flip) in [(10, 29, 0x40), (10, 22, 0x01), (20, 22, 0x77)] {
-        let folder = node.killed_later();
-        spoil(folder.path(), id, -before, flip);
-        let found = loss(folder.path());
+        let directory = node.killed_later();
+        spoil(directory.path(), id, -before, flip);
+        let found = loss(directory.path());
         assert!(matches!(found, Loss::DisorderedJournal { .. }), "{found}");
     }
 }
@@ -272,40 +272,40 @@ fn a_damaged_order_of_batches_is_noticed_although_their_checksums_fit() {
 #[test]
 fn what_looks_like_commits_in_a_value_does_not_make_a_torn_write_a_loss() {
     let fake = journal(Node::with(60, Durability::Fsync).killed().path()).1;
-    let folder = Node::with(3, Durability::Fsync).killed();
-    let opened = reopen(folder.path()).unwrap();
+    let directory = Node::with(3, Durability::Fsync).killed();
+    let opened = reopen(directory.path()).unwrap();
     commit_buffered(&opened, 4, 3, fake.clone().into());
     drop(opened);
-    let (path, bytes) = journal(folder.path());
+    let (path, bytes) = journal(directory.path());
     assert!(bytes.windows(fake.len()).any(|window| window == fake), "it lies there as it is");
     fs::write(&path, &bytes[..bytes.len() - 10]).unwrap();
-    assert_eq!(recovered(folder.path()), (3, 3));
+    assert_eq!(recovered(directory.path()), (3, 3));
 }
 
 #[test]
 fn a_hole_in_buffered_writes_is_no_amnesia_for_none_of_them_was_promised() {
-    let folder = tempfile::tempdir().unwrap();
-    let opened = reopen(folder.path()).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let opened = reopen(directory.path()).unwrap();
     // As the committer would before its first sync, however long that takes.
     for id in 1..=20 {
         commit_buffered(&opened, id, 0, value(id));
     }
     drop(opened);
-    let (path, mut bytes) = journal(folder.path());
+    let (path, mut bytes) = journal(directory.path());
     let spoilt = position(&bytes, 10) - 21;
     bytes[spoilt] = 0x77;
     fs::write(&path, &bytes).unwrap();
-    assert_eq!(recovered(folder.path()), (9, 9));
+    assert_eq!(recovered(directory.path()), (9, 9));
 }
 
 #[test]
 fn a_journal_that_ends_short_of_the_mark_is_amnesia() {
     let node = Node::with(12, Durability::Fsync);
-    let folder = node.killed_later();
-    let (path, bytes) = journal(folder.path());
+    let directory = node.killed_later();
+    let (path, bytes) = journal(directory.path());
     fs::write(&path, &bytes[..bytes.len() - 1]).unwrap();
     for _ in 0..2 {
-        let found = loss(folder.path());
+        let found = loss(directory.path());
         let (recovered, marked) = (CommitNumber(11), CommitNumber(12));
         assert!(
             matches!(found, Loss::Short { recovered: r, marked: m } if (r, m) == (recovered, marked)),
@@ -317,24 +317,24 @@ fn a_journal_that_ends_short_of_the_mark_is_amnesia() {
 #[test]
 fn amnesia_says_what_happened() {
     let node = Node::with(3, Durability::Fsync);
-    let folder = node.killed_later();
-    fs::remove_dir_all(folder.path().join("engine")).unwrap();
-    let error = reopen(folder.path()).unwrap_err().to_string();
+    let directory = node.killed_later();
+    fs::remove_dir_all(directory.path().join("engine")).unwrap();
+    let error = reopen(directory.path()).unwrap_err().to_string();
     assert!(error.contains("recovered up to commit 0, but had reached 3"), "{error}");
     assert!(error.contains("acknowledged") && error.contains("other replicas hold"), "{error}");
-    assert!(!folder.path().join("engine").exists(), "an empty engine was made");
+    assert!(!directory.path().join("engine").exists(), "an empty engine was made");
 }
 
 #[test]
 fn a_mark_that_is_gone_or_damaged_is_amnesia() {
     let node = Node::with(3, Durability::Fsync);
-    let folder = node.killed_later();
-    let mark = folder.path().join("MARK");
+    let directory = node.killed_later();
+    let mark = directory.path().join("MARK");
     fs::remove_file(&mark).unwrap();
-    assert!(matches!(loss(folder.path()), Loss::NoMark { recovered: CommitNumber(3) }));
+    assert!(matches!(loss(directory.path()), Loss::NoMark { recovered: CommitNumber(3) }));
     assert!(!mark.exists(), "a new mark was made");
     fs::write(&mark, [7; 9000]).unwrap();
-    assert!(matches!(loss(folder.path()), Loss::DamagedMark(_)));
+    assert!(matches!(loss(directory.path()), Loss::DamagedMark(_)));
 }
 
 #[test]
@@ -342,11 +342,11 @@ fn a_list_of_tables_that_is_gone_or_damaged_or_not_the_newest_is_amnesia() {
     type Damage = fn(&Path);
     let node = Node::with(3, Durability::Fsync);
     let damages: [(&str, Damage); 5] = [
-        ("current is gone", |folder| fs::remove_file(folder.join("current")).unwrap()),
-        ("current is cut", |folder| fs::write(folder.join("current"), [0; 24]).unwrap()),
-        ("another version", |folder| flip(&folder.join("current"), 0)),
-        ("another checksum", |folder| flip(&folder.join("current"), 20)),
-        ("the list itself", |folder| flip(&folder.join("v0"), 30)),
+        ("current is gone", |directory| fs::remove_file(directory.join("current")).unwrap()),
+        ("current is cut", |directory| fs::write(directory.join("current"), [0; 24]).unwrap()),
+        ("another version", |directory| flip(&directory.join("current"), 0)),
+        ("another checksum", |directory| flip(&directory.join("current"), 20)),
+        ("the list itself", |directory| flip(&directory.join("v0"), 30)),
     ];
     // That of the records: nothing else of the store would miss them.
     let keyspace = "engine/keyspaces/1";
@@ -395,76 +395,76 @@ fn says(opened: &Opened) -> Option<Bytes> {
     opened.store.get(Space::Meta, SAYS).unwrap()
 }
 
-/// What a disk can do to a folder, and how many records are left then.
+/// What a disk can do to a directory, and how many records are left then.
 type Damage = (fn(&Path), usize);
 
 const DAMAGES: [Damage; 4] = [
-    (|folder| fs::remove_dir_all(folder.join("engine")).unwrap(), 0),
-    (|folder| fs::remove_file(folder.join("MARK")).unwrap(), 12),
-    (|folder| fs::write(folder.join("MARK"), [7; 9000]).unwrap(), 12),
-    (|folder| drop(spoil(folder, 6, 0, 0x40)), 0),
+    (|directory| fs::remove_dir_all(directory.join("engine")).unwrap(), 0),
+    (|directory| fs::remove_file(directory.join("MARK")).unwrap(), 12),
+    (|directory| fs::write(directory.join("MARK"), [7; 9000]).unwrap(), 12),
+    (|directory| drop(spoil(directory, 6, 0, 0x40)), 0),
 ];
 
 #[test]
-fn a_folder_that_lost_writes_goes_on_as_another_disk_with_what_is_left() {
+fn a_directory_that_lost_writes_goes_on_as_another_disk_with_what_is_left() {
     let node = Node::with(12, Durability::Fsync);
     for (at, (damage, left)) in DAMAGES.into_iter().enumerate() {
-        let folder = node.killed_later();
-        damage(folder.path());
+        let directory = node.killed_later();
+        damage(directory.path());
         let (opened, loss) =
-            open_anew(folder.path(), &name(), &OPTIONS, Resources::default(), &begin).unwrap();
+            open_anew(directory.path(), &name(), &OPTIONS, Resources::default(), &begin).unwrap();
         assert!(loss.is_some(), "damage {at} was not noticed");
-        assert_eq!(opened.folder.id(), NEXT);
+        assert_eq!(opened.directory.id(), NEXT);
         let before = says(&opened).expect("it says what it is now");
         assert_ne!(before[..16], NEXT.0.to_le_bytes());
         assert_eq!(before[16] == 1, left > 0, "damage {at}: whether anything is left");
         let at_start = opened.recovered;
         drop(opened);
-        // From now on it is a folder like any other.
+        // From now on it is a directory like any other.
         let (opened, loss) =
-            open_anew(folder.path(), &name(), &OPTIONS, Resources::default(), &begin).unwrap();
+            open_anew(directory.path(), &name(), &OPTIONS, Resources::default(), &begin).unwrap();
         assert!(loss.is_none(), "damage {at}: {loss:?}");
-        assert_eq!((opened.folder.id(), opened.recovered), (NEXT, at_start));
+        assert_eq!((opened.directory.id(), opened.recovered), (NEXT, at_start));
         assert_eq!(records(&opened.store), left, "damage {at}");
     }
 }
 
 #[test]
-fn a_folder_that_is_set_aside_keeps_its_records_and_goes_on_as_an_empty_disk() {
+fn a_directory_that_is_set_aside_keeps_its_records_and_goes_on_as_an_empty_disk() {
     let node = Node::with(12, Durability::Fsync);
-    let folder = node.killed_later();
-    let aside = set_aside(reopen(folder.path()).unwrap()).unwrap();
+    let directory = node.killed_later();
+    let aside = set_aside(reopen(directory.path()).unwrap()).unwrap();
     let kept = FjallStore::open(&aside, &OPTIONS).unwrap();
     assert_eq!(records(&kept), 12);
     let (opened, loss) =
-        open_anew(folder.path(), &name(), &OPTIONS, Resources::default(), &begin).unwrap();
+        open_anew(directory.path(), &name(), &OPTIONS, Resources::default(), &begin).unwrap();
     assert!(loss.is_some());
-    assert_eq!(opened.folder.id(), NEXT);
+    assert_eq!(opened.directory.id(), NEXT);
     assert_eq!(records(&opened.store), 0);
 }
 
 #[test]
-fn a_crash_while_a_folder_becomes_another_disk_is_made_good_at_the_next_start() {
+fn a_crash_while_a_directory_becomes_another_disk_is_made_good_at_the_next_start() {
     let node = Node::with(12, Durability::Fsync);
     for (at, (damage, _)) in DAMAGES.into_iter().enumerate() {
         // What is written last is taken back: the mark, then the identity as well.
         for undone in [&["MARK"][..], &["MARK", "IDENTITY"]] {
-            let folder = node.killed_later();
-            damage(folder.path());
-            let kept = undone.iter().map(|file| (file, fs::read(folder.path().join(file)).ok()));
+            let directory = node.killed_later();
+            damage(directory.path());
+            let kept = undone.iter().map(|file| (file, fs::read(directory.path().join(file)).ok()));
             let kept: Vec<_> = kept.collect();
             drop(
-                open_anew(folder.path(), &name(), &OPTIONS, Resources::default(), &begin).unwrap(),
+                open_anew(directory.path(), &name(), &OPTIONS, Resources::default(), &begin).unwrap(),
             );
             for (file, bytes) in kept {
-                let path = folder.path().join(file);
+                let path = directory.path().join(file);
                 match bytes {
                     Some(bytes) => fs::write(path, bytes).unwrap(),
                     None => fs::remove_file(path).unwrap(),
                 }
             }
             let (opened, _) =
-                open_anew(folder.path(), &name(), &OPTIONS, Resources::default(), &begin).unwrap();
+                open_anew(directory.path(), &name(), &OPTIONS, Resources::default(), &begin).unwrap();
             assert!(says(&opened).is_some(), "damage {at}: it would be served as it was");
         }
     }
@@ -472,8 +472,8 @@ fn a_crash_while_a_folder_becomes_another_disk_is_made_good_at_the_next_start() 
 
 #[test]
 fn a_full_disk_refuses_writes_and_serves_reads() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path();
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path();
     let change = |value| [Change { space: Space::Records, key: key(1), value: Some(value) }];
     let store = FjallStore::open(path, &OPTIONS).unwrap();
     store.commit(&change(Bytes::from_static(b"old")), Durability::Fsync).unwrap();
@@ -487,22 +487,22 @@ fn a_full_disk_refuses_writes_and_serves_reads() {
 
 #[test]
 fn restarts_go_on_counting_and_keep_everything() {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let mut expected = CommitPoint::default();
     for round in 1..=4 {
-        let opened = reopen(folder.path()).unwrap();
+        let opened = reopen(directory.path()).unwrap();
         assert_eq!(opened.recovered, expected);
-        assert_eq!(opened.folder.generation().0, round);
+        assert_eq!(opened.directory.generation().0, round);
         let store: Arc<dyn Store> = Arc::<FjallStore>::clone(&opened.store);
         let complete = |_: &[Completion]| ();
-        let (fsync, start) = (Durability::Fsync, (expected, opened.folder.secret()));
+        let (fsync, start) = (Durability::Fsync, (expected, opened.directory.secret()));
         let committer = Committer::start(store, fsync, opened.mark, start, complete).unwrap();
         let changes = vec![Change { space: Space::Hints, key: key(round), value: Some(key(1)) }];
         committer.submit(Submission { source: 1, id: 1, changes, clock: Stamp(round * 7) });
         committer.stop();
         expected = CommitPoint { number: CommitNumber(round), clock: Stamp(round * 7) };
     }
-    let opened = reopen(folder.path()).unwrap();
+    let opened = reopen(directory.path()).unwrap();
     assert_eq!(opened.store.scan(Space::Hints, b"", b"", 1 << 20).unwrap().entries.len(), 4);
 }
 
@@ -510,7 +510,7 @@ proptest! {
     #![proptest_config(ProptestConfig {
         cases: 32, failure_persistence: None, ..Default::default()
     })]
-    /// Every acknowledged write is there, or the folder is not served: nothing in between, and
+    /// Every acknowledged write is there, or the directory is not served: nothing in between, and
     /// no panic, whatever bytes of the journal are changed.
     #[test]
     fn a_damaged_journal_is_served_whole_or_not_at_all(
@@ -520,15 +520,15 @@ proptest! {
         thread_local! {
             static KILLED: tempfile::TempDir = Node::with(12, Durability::Fsync).killed_later();
         }
-        let folder = tempfile::tempdir().unwrap();
-        KILLED.with(|killed| copy_folder(killed.path(), folder.path()));
-        let (path, mut bytes) = journal(folder.path());
+        let directory = tempfile::tempdir().unwrap();
+        KILLED.with(|killed| copy_directory(killed.path(), directory.path()));
+        let (path, mut bytes) = journal(directory.path());
         for (index, flip) in damage {
             let at = index.index(bytes.len());
             bytes[at] = if zero { 0 } else { bytes[at] ^ flip };
         }
         fs::write(&path, &bytes).unwrap();
-        if let Ok(opened) = reopen(folder.path()) {
+        if let Ok(opened) = reopen(directory.path()) {
             prop_assert_eq!(opened.recovered.number, CommitNumber(12));
             for id in 1..=12 {
                 let found = opened.store.get(Space::Records, &key(id)).unwrap();
@@ -542,8 +542,8 @@ proptest! {
         bytes in prop::collection::vec(any::<u8>(), 0..300),
         tags in any::<bool>(),
     ) {
-        let folder = tempfile::tempdir().unwrap();
-        let engine = folder.path().join("engine");
+        let directory = tempfile::tempdir().unwrap();
+        let engine = directory.path().join("engine");
         fs::create_dir(&engine).unwrap();
         let bytes = if tags { bytes.iter().map(|byte| byte % 5).collect() } else { bytes };
         fs::write(engine.join("1.jnl"), bytes).unwrap();
@@ -567,7 +567,7 @@ fn a_table_that_cannot_be_read_is_found_once_the_engine_has_failed() {
     let (opened, loss) =
         open_anew(copy.path(), &name(), &OPTIONS, Resources::default(), &begin).unwrap();
     assert!(matches!(loss, Some(Loss::DamagedTable(_))), "{loss:?}");
-    assert_eq!(opened.folder.id(), NodeId(7));
+    assert_eq!(opened.directory.id(), NodeId(7));
     drop(opened);
     assert!(
         open_anew(copy.path(), &name(), &OPTIONS, Resources::default(), &begin)

@@ -3,7 +3,7 @@
 //! Every batch carries a [`BatchPoint`] under [`COMMIT_KEY`]; the mark's slots hold a
 //! [`CommitPoint`] each. Layouts, little-endian: `format (1) ‖ number (8) ‖ clock (8)`, in a batch
 //! `‖ synced (8)`, then `crc32 (4)`. The checksum begins with the place that the point was
-//! written for, so that one cannot be taken for the other; in a batch, it goes on with the folder's [`Secret`].
+//! written for, so that one cannot be taken for the other; in a batch, it goes on with the directory's [`Secret`].
 
 use bytes::{BufMut, Bytes};
 
@@ -23,7 +23,7 @@ const IN_MARK: &str = "coterie mark";
 /// Bytes of an encoded [`CommitPoint`].
 pub(super) const POINT_BYTES: usize = 21;
 
-/// A number that only the data folder knows. A value may hold what looks like a batch, and lie in the journal where one would show
+/// A number that only the data directory knows. A value may hold what looks like a batch, and lie in the journal where one would show
 /// that others were lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Secret(pub(super) u64);
@@ -121,7 +121,7 @@ pub(super) fn unseal(
 fn checksum(place: &str, secret: Option<Secret>, body: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(place.as_bytes());
-    // The folders of older builds have none.
+    // The directories of older builds have none.
     if let Some(Secret(secret @ 1..)) = secret {
         hasher.update(&secret.to_le_bytes());
     }

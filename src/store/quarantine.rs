@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::fjall::{corrupt, suspect};
-use super::folder::{ENGINE, IDENTITY, MARK, QUARANTINED, sync_folder_of};
+use super::directory::{ENGINE, IDENTITY, MARK, QUARANTINED, sync_directory_of};
 use super::journal::entries;
 use super::space;
 use crate::collections::ColdSort as _;
@@ -38,7 +38,7 @@ pub(super) fn quarantine(directory: &Path, generation: u64) -> io::Result<PathBu
     let number = generation.max(newest.map_or(1, |newest| newest.saturating_add(1)));
     let target = directory.join(format!("{QUARANTINED}{number}"));
     std::fs::rename(&engine, &target)?;
-    sync_folder_of(&target)?;
+    sync_directory_of(&target)?;
     // The rest only helps, and must not keep a node with a full disk from starting.
     space::remove_ballast(&target);
     let _ = std::fs::remove_file(suspect(&engine));

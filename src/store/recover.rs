@@ -12,7 +12,7 @@ use bytes::Bytes;
 use super::engine::{Change, Durability, Space, Store as _, StoreError};
 use super::fjall::{FjallStore, Resources, StoreOptions};
 use super::flush_note::FLUSH_NOTE_KEY;
-use super::folder::sync_folder_of;
+use super::directory::sync_directory_of;
 use super::layout::index;
 use super::manifest;
 use super::offline::OfflineStore;
@@ -60,7 +60,7 @@ impl Recovery<'_> {
         options: &StoreOptions,
         resources: Resources,
     ) -> Result<(), RecoveryError> {
-        let engine = opened.folder.engine();
+        let engine = opened.directory.engine();
         let new = recovery_directory(&engine);
         // Reads work on a volume below storage.min_free, and deletes can then make room.
         let options = StoreOptions { min_free: 0, ..options.clone() };
@@ -68,14 +68,14 @@ impl Recovery<'_> {
             let _ = std::fs::remove_dir_all(&new);
             return Err(error);
         }
-        let Opened { folder: _locked, store, .. } = opened;
+        let Opened { directory: _locked, store, .. } = opened;
         drop(store);
         // A crash here leaves no engine, and the node waits for another recovery.
         let old = new.join("replaced");
         std::fs::rename(&engine, &old)?;
         std::fs::remove_dir_all(&old)?;
         std::fs::rename(&new, &engine)?;
-        Ok(sync_folder_of(&engine)?)
+        Ok(sync_directory_of(&engine)?)
     }
 
     fn build(
@@ -111,7 +111,7 @@ impl Recovery<'_> {
             point.clock = point.clock.max(source.clock);
         }
         let point = CommitPoint { number: CommitNumber(point.number.0 + 1), ..point };
-        let point = BatchPoint { point, synced: CommitNumber(0) }.encode(opened.folder.secret());
+        let point = BatchPoint { point, synced: CommitNumber(0) }.encode(opened.directory.secret());
         let mut last = self.control;
         last.push(Change { space: Space::Meta, key: COMMIT_KEY.into(), value: Some(point) });
         store.commit(&last, Durability::Fsync)?;

@@ -15,7 +15,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::folder::{ENGINE, IDENTITY, MARK, sync_folder_of};
+use super::directory::{ENGINE, IDENTITY, MARK, sync_directory_of};
 use super::journal::entries;
 use super::quarantine::{copy_into, suffix};
 use crate::collections::ColdSort as _;
@@ -61,7 +61,7 @@ pub(crate) fn note_removal(directory: &Path) -> io::Result<()> {
         private::create_file(&marker)?;
     }
     File::open(&marker)?.sync_all()?;
-    sync_folder_of(&marker)
+    sync_directory_of(&marker)
 }
 
 /// Durably moves an undelivered engine to [`Stage::Delivered`], or else to [`Stage::Kept`].
@@ -72,14 +72,14 @@ pub(crate) fn end_delivery(engine: &Path, may_delete: bool) -> io::Result<()> {
     } else {
         fs::remove_file(&marker)?;
     }
-    sync_folder_of(&marker)
+    sync_directory_of(&marker)
 }
 
 /// Durably moves a delivered engine to [`Stage::Kept`].
 pub(crate) fn keep(engine: &Path) -> io::Result<()> {
     let marker = engine.join(DELIVERED);
     fs::remove_file(&marker)?;
-    sync_folder_of(&marker)
+    sync_directory_of(&marker)
 }
 
 /// Has `write` fill a new directory with the engine's refused writes, and then durably moves that
@@ -98,7 +98,7 @@ pub(crate) fn save_backup(
         target.as_mut_os_string().push("-again");
     }
     fs::rename(draft, &target)?;
-    sync_folder_of(&target)?;
+    sync_directory_of(&target)?;
     Ok(target)
 }
 
@@ -111,7 +111,7 @@ pub(crate) fn backups(directory: &Path) -> Vec<PathBuf> {
 pub(crate) fn delete(engine: &Path) -> io::Result<()> {
     let doomed = sibling(engine, DELETING_PREFIX);
     fs::rename(engine, &doomed)?;
-    sync_folder_of(&doomed)?;
+    sync_directory_of(&doomed)?;
     fs::remove_dir_all(doomed)
 }
 

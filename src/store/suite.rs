@@ -39,7 +39,7 @@ impl Engine for MemoryStore {
 }
 
 struct Fjall {
-    folder: tempfile::TempDir,
+    directory: tempfile::TempDir,
     store: Option<FjallStore>,
 }
 
@@ -48,16 +48,16 @@ const OPTIONS: StoreOptions = StoreOptions { cache_bytes: 1 << 20, min_free: 0 }
 impl Engine for Fjall {
     const CASES: u32 = 12;
     fn new() -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let store = FjallStore::open(folder.path(), &OPTIONS).unwrap();
-        Self { folder, store: Some(store) }
+        let directory = tempfile::tempdir().unwrap();
+        let store = FjallStore::open(directory.path(), &OPTIONS).unwrap();
+        Self { directory, store: Some(store) }
     }
     fn store(&self) -> &dyn Store {
         self.store.as_ref().unwrap()
     }
     fn reopen(&mut self) {
         self.store = None;
-        self.store = Some(FjallStore::open(self.folder.path(), &OPTIONS).unwrap());
+        self.store = Some(FjallStore::open(self.directory.path(), &OPTIONS).unwrap());
     }
 }
 

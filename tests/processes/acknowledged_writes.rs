@@ -131,7 +131,7 @@ async fn a_write_to_a_sloppy_quorum_succeeds_and_is_reported_as_unchecked() {
     let mut cluster = Cluster::start(5).await;
     let located = cluster.client_of(0).locate(&cluster.address(0), "key").await.unwrap();
     let number = |name: &str| name.strip_prefix("node-").unwrap().parse::<usize>().unwrap();
-    let replicas: Vec<usize> = located.homes.iter().map(|home| number(&home.name)).collect();
+    let replicas: Vec<usize> = located.homes.iter().map(|replica| number(&replica.name)).collect();
     // One node coordinates the write itself, and the other forwards it.
     let entry_nodes = [replicas[0], number(&located.fallbacks[0].name)];
     let set = || SetRequest { key: "key".into(), value: "value".into(), ..SetRequest::default() };

@@ -11,7 +11,7 @@ use coterie::client::{Client, ReadOptions, ScanOptions, SetEntry, WriteOptions};
 use coterie::harness::cluster::{Cluster as Launcher, Durability, Plan};
 use coterie::proto::Sibling;
 
-use crate::cluster::{Cluster, FULL_SIZE, address, folder};
+use crate::cluster::{Cluster, FULL_SIZE, address, directory};
 use crate::common::{assert_says, wait_until};
 use crate::process::{self, PROGRAM, Said, coterie};
 use crate::turn;
@@ -79,7 +79,7 @@ pub async fn write_siblings(client: &Client, key: String, count: usize) {
 async fn killed_backups_and_restores_are_repeated_without_loss_or_extra_siblings() {
     // With few partitions, the backup would end before the kill.
     let mut source = Cluster::start_with(3, FULL_SIZE).await;
-    let (client, dir) = (source.client_of(0), folder());
+    let (client, dir) = (source.client_of(0), directory());
     source.kill(2);
     for first in (0..6_000_u32).step_by(500) {
         let entry = |n: u32| SetEntry::set(n.to_le_bytes().to_vec(), n.to_le_bytes().repeat(1_000));
@@ -124,7 +124,7 @@ async fn killed_backups_and_restores_are_repeated_without_loss_or_extra_siblings
 async fn a_restore_skips_expired_values_and_stops_at_smaller_limits() {
     // With few partitions, the backup ends long before the value expires.
     let source = Cluster::start_with(1, "partitions = 16\n").await;
-    let (client, dir) = (source.client_of(0), folder());
+    let (client, dir) = (source.client_of(0), directory());
     client.set("small", "value").await.unwrap();
     let expected = contents(&client).await;
     client.set("large", vec![7; 2_000]).await.unwrap();
@@ -186,7 +186,7 @@ async fn replace_disk(cluster: &mut Cluster, node: usize) {
 #[ignore = "long soak: takes over 25 s"]
 async fn a_cluster_is_the_same_to_its_backups_after_every_disk_was_replaced() {
     const SMALL: &str = "partitions = 16\n";
-    let (mut cluster, dir) = (Cluster::start_with(3, SMALL).await, folder());
+    let (mut cluster, dir) = (Cluster::start_with(3, SMALL).await, directory());
     let root = dir.path();
     cluster.client_of(0).set("deleted", "value").await.unwrap();
     // These backups have neither the initial members nor any of the last ones.
@@ -207,8 +207,8 @@ async fn a_cluster_is_the_same_to_its_backups_after_every_disk_was_replaced() {
         let said = run(&cluster, "restore", backup, &[]).await.exits(1);
         assert_says(&said.err, &["was taken from this cluster"]);
     }
-    let copy = folder();
-    process::copy_folder(&backups[0], copy.path());
+    let copy = directory();
+    process::copy_directory(&backups[0], copy.path());
     // An empty backup would displace none.
     cluster.client_of(0).set("newer", "value").await.unwrap();
     run(&cluster, "backup", root, &["--keep", "1"]).await.exits(0);
@@ -234,7 +234,7 @@ fn assert_private(path: &Path, expected: bool) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_the_owner_reads_data_backups_and_exports() {
     for secure in [true, false] {
-        let (_turn, dir) = (turn::shared().await, folder());
+        let (_turn, dir) = (turn::shared().await, directory());
         let dir = dir.path();
         let mut plan = Plan::new(2, dir.to_owned(), 7400, Durability::Buffered).unwrap();
         (plan.first, plan.program, plan.secure) = (address(2), PROGRAM.into(), secure);

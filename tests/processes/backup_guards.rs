@@ -10,7 +10,7 @@ use prost::Message as _;
 use serde_json::{Value, json};
 
 use crate::backup::{contents, edit_manifest, series};
-use crate::cluster::{Cluster, folder};
+use crate::cluster::{Cluster, directory};
 use crate::common::{PATIENCE, assert_says, wait_until};
 use crate::process::{Said, coterie};
 use crate::register_tools::contents as registers_of;
@@ -53,7 +53,7 @@ async fn values(cluster: &Cluster, prefix: &str) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_that_is_not_whole_needs_a_flag_and_displaces_no_whole_one() {
-    let ((cluster, registers), dir) = (start().await, folder());
+    let ((cluster, registers), dir) = (start().await, directory());
     let (address, root) = (cluster.address(0), dir.path());
     for name in ["{app}a", "{app}b", "busy{busy}a", "calm{calm}a"] {
         registers.set(name, "old").await.unwrap();
@@ -97,7 +97,7 @@ async fn a_backup_that_is_not_whole_needs_a_flag_and_displaces_no_whole_one() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_of_an_emptied_cluster_neither_displaces_nor_hides_the_data() {
-    let ((cluster, _), dir) = (start().await, folder());
+    let ((cluster, _), dir) = (start().await, directory());
     let (client, address, root) = (cluster.client_of(0), cluster.address(0), dir.path());
     client.set("precious", "saved").await.unwrap();
     run(&address, "backup", root, "--keep 1").await.exits(0);
@@ -117,7 +117,7 @@ async fn a_backup_of_an_emptied_cluster_neither_displaces_nor_hides_the_data() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deleted_items_are_merged_with_newer_ones_or_the_restore_fails() {
-    let ((cluster, registers), dir) = (start().await, folder());
+    let ((cluster, registers), dir) = (start().await, directory());
     let dir = dir.path();
     // The last two exceed a snapshot.
     let units = [("inbox{inbox}", 1), ("{tag}", 1), ("big{big}", 300_000), ("{bigtag}", 300_000)];
@@ -148,7 +148,7 @@ async fn deleted_items_are_merged_with_newer_ones_or_the_restore_fails() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_write_to_a_group_between_the_steps_of_its_restore_fails_the_restore() {
-    let ((cluster, registers), dir) = (start().await, folder());
+    let ((cluster, registers), dir) = (start().await, directory());
     let group = registers.group("big");
     group.set("a", "first item").await.unwrap();
     for sort in ["b", "c", "d", "e", "f"] {
@@ -164,7 +164,7 @@ async fn a_write_to_a_group_between_the_steps_of_its_restore_fails_the_restore()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restore_resumes_until_it_has_finished_and_is_then_refused() {
-    let ((source, registers), dir) = (start().await, folder());
+    let ((source, registers), dir) = (start().await, directory());
     let dir = dir.path();
     for key in ["cart/1", "session/1", "session/2"] {
         source.client_of(0).set(key, "saved").await.unwrap();

@@ -32,8 +32,8 @@ async fn a_batch_written_through_one_node_is_read_through_another_with_siblings_
     let mut cluster = Cluster::start(3).await;
     let (one, other) = (cluster.client_of(0), cluster.client_of(1));
     for written in one.set_many(entries("many", "")).await {
-        let homes = written.unwrap().receipt.homes.len();
-        assert!(homes >= 2, "{homes} homes");
+        let replicas = written.unwrap().receipt.homes.len();
+        assert!(replicas >= 2, "{replicas} homes");
     }
     let names: Vec<String> = (0..ENTRIES).map(|i| format!("many/{i}")).collect();
     for (i, got) in other.get_many(names).await.into_iter().enumerate() {

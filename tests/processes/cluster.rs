@@ -69,7 +69,7 @@ pub fn new_place(dir: &Path, first: SocketAddr, index: u16) -> Place {
 
 /// A single-node cluster that is not running yet, with its turn and directory.
 pub async fn single_node() -> (Turn, TempDir, Place) {
-    let (turn, dir) = (turn::shared().await, folder());
+    let (turn, dir) = (turn::shared().await, directory());
     let place = new_place(dir.path(), address(1), 0);
     (turn, dir, place)
 }
@@ -136,8 +136,8 @@ pub async fn refuses(place: &Place, code: i32, parts: &[&str]) -> String {
     said
 }
 
-/// A folder for a test, which goes with it.
-pub fn folder() -> TempDir {
+/// A directory for a test, which goes with it.
+pub fn directory() -> TempDir {
     temporary_dir("processes").unwrap()
 }
 
@@ -208,7 +208,7 @@ impl Cluster {
 
     /// A cluster of which nothing runs yet.
     pub fn plan(turn: Option<Turn>, count: u16) -> Self {
-        let dir = folder();
+        let dir = directory();
         let mut plan = Plan::new(count, dir.path().to_owned(), PORT, Durability::Fsync).unwrap();
         (plan.first, plan.program) = (address(count), PROGRAM.into());
         let mut nodes = launcher::Cluster::new(plan).unwrap();

@@ -34,13 +34,13 @@ impl Explained {
         self.document["verdict"].as_str().unwrap()
     }
 
-    fn home(&self, name: &str) -> &Value {
-        let homes = self.document["homes"].as_array().unwrap();
-        homes.iter().find(|home| home["name"] == name).unwrap()
+    fn replica(&self, name: &str) -> &Value {
+        let replicas = self.document["homes"].as_array().unwrap();
+        replicas.iter().find(|replica| replica["name"] == name).unwrap()
     }
 
     fn state(&self, name: &str) -> &str {
-        self.home(name)["state"].as_str().unwrap()
+        self.replica(name)["state"].as_str().unwrap()
     }
 
     /// Who keeps a hint for a node, and the hash of it.
@@ -73,7 +73,7 @@ fn on_disk(data: &Path, node: &str, hint_for: Option<&str>) -> Option<String> {
     Some(sealed.hash().to_string())
 }
 
-/// What is explained once all homes agree: a third replica may be later than the OK.
+/// What is explained once all replicas agree: a third replica may be later than the OK.
 async fn agreed(cluster: &Cluster) -> Explained {
     eventually(PATIENCE, async || {
         let explained = explain(cluster, &[0, 1, 2]).await;
@@ -118,7 +118,7 @@ async fn what_explain_says_of_each_replica_is_what_its_disk_holds() {
     for node in 0..3 {
         let place = cluster.place(node);
         let hash = on_disk(&place.data, &place.name, None).unwrap();
-        let told = if node == 2 { first.home("node-2") } else { killed.home(&place.name) };
+        let told = if node == 2 { first.replica("node-2") } else { killed.replica(&place.name) };
         assert_eq!(told["hash"], hash.as_str(), "{}", place.name);
         let hint = on_disk(&place.data, &place.name, Some("node-2"));
         assert_eq!(hint, (place.name == holder).then(|| kept[0].1.clone()), "{}", place.name);
@@ -139,7 +139,7 @@ async fn what_explain_says_of_each_replica_is_what_its_disk_holds() {
         stale.verdict()
     );
     assert!(stale.hints_for("node-2").is_empty());
-    assert_eq!(stale.home("node-2")["hash"], first.home("node-2")["hash"]);
+    assert_eq!(stale.replica("node-2")["hash"], first.replica("node-2")["hash"]);
 
     // All are back: the hint is handed over.
     cluster.kill(2);
@@ -151,7 +151,7 @@ async fn what_explain_says_of_each_replica_is_what_its_disk_holds() {
     for node in 0..3 {
         let place = cluster.place(node);
         let hash = on_disk(&place.data, &place.name, None).unwrap();
-        assert_eq!(whole.home(&place.name)["hash"], hash.as_str());
+        assert_eq!(whole.replica(&place.name)["hash"], hash.as_str());
         assert_eq!(hash, kept[0].1, "{} holds what was kept for node-2", place.name);
         assert_eq!(on_disk(&place.data, &place.name, Some("node-2")), None);
     }

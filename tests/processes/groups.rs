@@ -16,7 +16,7 @@ use coterie::proto::{
     RegisterScanRequest, SortRange, StatusResponse,
 };
 
-use crate::cluster::{Cluster, NO_EARLY_HINTS, Threads, address, folder};
+use crate::cluster::{Cluster, NO_EARLY_HINTS, Threads, address, directory};
 use crate::common::{assert_says, wait_until};
 use crate::process::{PROGRAM, coterie};
 use crate::turn;
@@ -353,7 +353,7 @@ async fn items_and_page_tokens_survive_a_ring_change() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_and_a_salvage_restore_groups_into_another_partition_count() {
-    let (mut source, dir) = (Cluster::start_with(3, SMALL).await, folder());
+    let (mut source, dir) = (Cluster::start_with(3, SMALL).await, directory());
     let [backup, rescue] = ["backup", "rescue"].map(|it| dir.path().join(it).display().to_string());
     let names: Vec<String> = (0..10).map(|number| format!("inbox/{number}")).collect();
     source.kill(2);
@@ -380,7 +380,7 @@ async fn a_backup_and_a_salvage_restore_groups_into_another_partition_count() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_user_without_the_role_learns_nothing_of_a_group() {
-    let (_turn, dir) = (turn::shared().await, folder());
+    let (_turn, dir) = (turn::shared().await, directory());
     let mut plan = Plan::new(1, dir.path().to_owned(), 7400, Durability::Buffered).unwrap();
     (plan.first, plan.program, plan.secure) = (address(1), PROGRAM.into(), true);
     let mut cluster = Launcher::new(plan).unwrap();

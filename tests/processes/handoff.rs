@@ -8,7 +8,7 @@ use crate::cluster::{Cluster, http_get};
 use crate::common::{PATIENCE, assert_says, eventually, wait_until};
 use crate::process::coterie;
 
-/// Keys, and how often each is written while a home of all of them is dead.
+/// Keys, and how often each is written while a replica of all of them is dead.
 const KEYS: usize = 2_000;
 const ROUNDS: usize = 10;
 /// Entries of a batch.
@@ -70,7 +70,7 @@ async fn hints_beyond_their_bound_are_refused_and_the_bound_outlives_a_restart()
             Err(error) => refused.push(error.to_string()),
         }
     }
-    // Keys with one home that is gone need no hint to be written; those with two do.
+    // Keys with one replica that is gone need no hint to be written; those with two do.
     assert!(!refused.is_empty() && !written.is_empty(), "{} refused", refused.len());
     for why in &refused {
         assert_says(why, &["hints.max_bytes", "outcome unknown"]);

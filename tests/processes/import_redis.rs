@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::cluster::{Cluster, folder};
+use crate::cluster::{Cluster, directory};
 use crate::common::{assert_says, wait_until};
 use crate::process::coterie;
 
@@ -168,7 +168,7 @@ async fn every_type_and_database_is_copied_and_the_rest_is_reported() {
     let (mock, address) = Mock { keys, stale_types: 1.into(), ..Mock::default() }.start();
     let cluster =
         Cluster::start_with(1, "partitions = 16\n[limits]\nvalue_bytes = \"1KiB\"\n").await;
-    let (dir, target) = (folder(), cluster.address(0));
+    let (dir, target) = (directory(), cluster.address(0));
     let import = async |url: &str, flags: &[&str]| {
         let said =
             coterie(&[&["import", "--addr", &target, "--from-redis", url][..], flags].concat())

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use crate::cluster::{Cluster, Place, address, new_place};
 use crate::common::assert_says;
 use crate::load::Load;
-use crate::process::{Process, copy_folder};
+use crate::process::{Process, copy_directory};
 use crate::turn;
 
 /// Whoever does not belong has stopped by itself within this.
@@ -25,7 +25,7 @@ pub async fn stops(process: &mut Process, place: &Place, parts: &[&str]) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "soak: waits for gossip under load"]
-async fn a_copied_folder_beside_its_original_stops_and_the_original_goes_on() {
+async fn a_copied_directory_beside_its_original_stops_and_the_original_goes_on() {
     let mut cluster = Cluster::start(3).await;
     let load = Load::warm(&cluster, "copied", 100).await;
     let original = cluster.place(1).clone();
@@ -37,7 +37,7 @@ async fn a_copied_folder_beside_its_original_stops_and_the_original_goes_on() {
     for (name, restarts) in [("copy-0", 0), ("copy-2", 2)] {
         copy.data = cluster.dir().join(name);
         cluster.kill(1);
-        copy_folder(&original.data, &copy.data);
+        copy_directory(&original.data, &copy.data);
         cluster.start_nodes([1]).await;
         for _ in 0..restarts {
             cluster.restart(1).await;

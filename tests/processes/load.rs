@@ -46,7 +46,7 @@ pub enum Fate {
     Failed(String),
     /// A read that did not show what had been acknowledged before, and was promised to.
     Wrong(String),
-    /// A read that did not show a write that counted a hint: its homes may be behind the hint for a time.
+    /// A read that did not show a write that counted a hint: its replicas may be behind the hint for a time.
     Hidden(String),
 }
 
@@ -282,7 +282,7 @@ impl History {
         missing(&cluster.client_of(node), &self.acknowledged(), Consistency::Quorum).await.len()
     }
 
-    /// A node has on its own disk whatever was acknowledged before some time, as far as it is a home. Looking repairs nothing.
+    /// A node has on its own disk whatever was acknowledged before some time, as far as it is a replica. Looking repairs nothing.
     pub async fn assert_on_disk(&self, cluster: &Cluster, node: usize, before: Instant) {
         let (client, mut held) = (cluster.client_of(node), 0);
         for (key, _) in self.writes().filter(|(_, write)| write.began + write.took < before) {

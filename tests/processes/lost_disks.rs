@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 use crate::cluster::{Cluster, FULL_SIZE, Threads, until_logged};
 use crate::impostors::stops;
 use crate::load::{History, Load};
-use crate::process::copy_folder;
+use crate::process::copy_directory;
 
-/// Kills a node under load, and starts it with an empty folder. Its old folder is at `kept`.
+/// Kills a node under load, and starts it with an empty directory. Its old directory is at `kept`.
 async fn wiped_under_load(cluster: &mut Cluster, node: usize, kept: &Path) -> History {
     let load = Load::warm(cluster, "wiped", 200).await;
     let old = cluster.answer(node).await.node_id;
@@ -32,7 +32,7 @@ async fn wiped_under_load(cluster: &mut Cluster, node: usize, kept: &Path) -> Hi
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long soak: takes over 25 s"]
-async fn a_wiped_node_of_three_comes_back_in_its_place_and_its_old_folder_is_refused() {
+async fn a_wiped_node_of_three_comes_back_in_its_place_and_its_old_directory_is_refused() {
     let mut cluster = Cluster::start_with(3, FULL_SIZE).await;
     let kept = cluster.dir().join("kept");
     let history = wiped_under_load(&mut cluster, 1, &kept).await;
@@ -70,7 +70,7 @@ async fn a_restored_snapshot_is_not_served_as_the_disk_that_it_was_and_loses_not
     let old = cluster.answer(1).await.node_id;
     cluster.kill(1);
     let snapshot = cluster.dir().join("snapshot");
-    copy_folder(&cluster.place(1).data, &snapshot);
+    copy_directory(&cluster.place(1).data, &snapshot);
     cluster.start_nodes([1]).await;
     load.progress(200).await;
     // What it has synced by now, others have made a note of.
@@ -78,7 +78,7 @@ async fn a_restored_snapshot_is_not_served_as_the_disk_that_it_was_and_loses_not
     let began = Instant::now();
     cluster.kill(1);
     std::fs::remove_dir_all(&cluster.place(1).data).unwrap();
-    copy_folder(&snapshot, &cluster.place(1).data);
+    copy_directory(&snapshot, &cluster.place(1).data);
     cluster.spawn(1);
     cluster.until(1, "ready with a new ID", |status| status.ready && status.node_id != old).await;
     cluster.wait_ready().await;

@@ -2,7 +2,7 @@
 //! simulator cannot cover (the engine, the transports, the kernel) is covered here.
 //!
 //! ```text
-//!   test ── spawn, SIGKILL, SIGSTOP, SIGTERM ──▶ coterie serve × n     a folder and an address
+//!   test ── spawn, SIGKILL, SIGSTOP, SIGTERM ──▶ coterie serve × n     a directory and an address
 //!     ├──── load: unique keys, request ids ────▶ client ports          of its own for each test
 //!     ├──── garbage ───────────────────────────▶ every port
 //!     └──── verify: every acknowledged write, from each node
@@ -33,7 +33,7 @@ mod damage;
 mod disks;
 mod explain;
 mod exports;
-mod folders;
+mod directories;
 mod foreign;
 mod garbage;
 mod group_snapshots;

@@ -11,7 +11,7 @@ use coterie::proto::{BatchGetRequest, BatchSetEntry, BatchSetRequest};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::cluster::{Cluster, NO_EARLY_HINTS, folder, http_get};
+use crate::cluster::{Cluster, NO_EARLY_HINTS, directory, http_get};
 use crate::common::{PATIENCE, eventually, wait_until};
 use crate::process::{PROGRAM, Signal};
 
@@ -37,7 +37,7 @@ impl Scrape {
 
     /// Adds the metrics that a node exports only with security files, or after a Redis command.
     async fn with_optional(mut self) -> Self {
-        let dir = folder();
+        let dir = directory();
         let mut init = std::process::Command::new(PROGRAM);
         let output = init.args(["security", "init", "--dir"]).arg(dir.path()).output().unwrap();
         assert!(output.status.success(), "{output:?}");
@@ -404,7 +404,7 @@ async fn counters_move_by_exactly_what_was_done() {
     exactly("puts", counter("coterie_puts_total"), 8.0);
     exactly("failures", counter("coterie_failures_total"), 0.0);
     exactly("hints", counter("coterie_hints_written_total"), 0.0);
-    // One node of three: each key's home, so each write is one commit here at least.
+    // One node of three: each key's replica, so each write is one commit here at least.
     wait_until(SEEN_WITHIN, "the commits are not counted", async || {
         let now = Scrape::of(&cluster, 0).await;
         let counter = |name: &str| now.value(name) - before.value(name);

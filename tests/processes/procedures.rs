@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::cluster::{Cluster, Threads};
 use crate::common::{PATIENCE, eventually, wait_until};
-use crate::process::{Said, copy_folder, coterie};
+use crate::process::{Said, copy_directory, coterie};
 
 const REPLACE: &str = include_str!("../../docs/replace-a-node.md");
 const KUBERNETES: &str = include_str!("../../docs/kubernetes.md");
@@ -181,7 +181,7 @@ async fn recover(state: State) {
     let snapshot = |cluster: &Cluster, node: usize| cluster.dir().join(format!("snapshot-{node}"));
     for node in [0, 1] {
         cluster.kill(node);
-        copy_folder(&cluster.place(node).data, &snapshot(&cluster, node));
+        copy_directory(&cluster.place(node).data, &snapshot(&cluster, node));
         cluster.start_nodes([node]).await;
     }
     write(&cluster, "new").await;

@@ -68,15 +68,15 @@ pub async fn run(mut command: Command, change: impl FnOnce(&mut Command) -> &mut
     }
 }
 
-/// Every file below a folder with its bytes, save the names to be left out.
-pub fn files_of(folder: &Path, but: &[&str]) -> Vec<(PathBuf, Vec<u8>)> {
+/// Every file below a directory with its bytes, save the names to be left out.
+pub fn files_of(directory: &Path, but: &[&str]) -> Vec<(PathBuf, Vec<u8>)> {
     let mut found = Vec::new();
-    let mut folders = vec![folder.to_owned()];
-    while let Some(next) = folders.pop() {
+    let mut directories = vec![directory.to_owned()];
+    while let Some(next) = directories.pop() {
         for entry in std::fs::read_dir(&next).unwrap() {
             let path = entry.unwrap().path();
             if path.is_dir() {
-                folders.push(path);
+                directories.push(path);
             } else if !but.iter().any(|name| path.ends_with(name)) {
                 let bytes = std::fs::read(&path).unwrap();
                 found.push((path, bytes));
@@ -87,8 +87,8 @@ pub fn files_of(folder: &Path, but: &[&str]) -> Vec<(PathBuf, Vec<u8>)> {
     found
 }
 
-/// Copies a folder and all below it.
-pub fn copy_folder(from: &Path, to: &Path) {
+/// Copies a directory and all below it.
+pub fn copy_directory(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).unwrap();
     for (path, bytes) in files_of(from, &[]) {
         let copy = to.join(path.strip_prefix(from).unwrap());

@@ -7,7 +7,7 @@ use coterie::client::{Consistency, WriteOptions};
 
 use crate::cluster::{Cluster, until_logged};
 use crate::common::{eventually, unwrapped};
-use crate::process::{Signal, copy_folder, coterie};
+use crate::process::{Signal, copy_directory, coterie};
 
 /// Waits until the headline of `status` has all of `parts`.
 async fn summary_with(cluster: &Cluster, node: usize, parts: &[&str]) {
@@ -76,7 +76,7 @@ async fn a_cluster_restored_from_snapshots_of_different_times_resumes_with_conse
             tokio::time::sleep(Duration::from_secs(2)).await;
         }
         cluster.signal(node, Signal::STOP);
-        copy_folder(&cluster.place(node).data, snapshot);
+        copy_directory(&cluster.place(node).data, snapshot);
         cluster.signal(node, Signal::CONT);
     }
     cluster.kill_at_once(&[0, 1, 2]);

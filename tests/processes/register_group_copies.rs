@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use coterie::client::registers::{Query, Step};
 
-use crate::cluster::{Cluster, folder};
+use crate::cluster::{Cluster, directory};
 use crate::common::{assert_says, wait_until};
 use crate::process::{Said, coterie};
 
@@ -61,7 +61,7 @@ async fn an_export_selects_one_register_group_and_an_import_reads_it_back() {
     run(&source, &["export", "--group", "a", "--prefix", "a"]).await.exits(2);
     drop(source);
 
-    let (target, dir) = (Cluster::start_with(1, SMALL).await, folder());
+    let (target, dir) = (Cluster::start_with(1, SMALL).await, directory());
     let file = dir.path().join("inbox.ndjson");
     let added = r#"{"register_group":"new","sort":"a","value":"b"}"#;
     std::fs::write(&file, exported + added).unwrap();
@@ -74,7 +74,7 @@ async fn an_export_selects_one_register_group_and_an_import_reads_it_back() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restore_selects_one_register_group_of_a_backup_or_a_salvage() {
     let mut source = filled().await;
-    let dir = folder();
+    let dir = directory();
     let [backup, rescue] = ["backup", "rescue"].map(|it| dir.path().join(it).display().to_string());
     run(&source, &["backup", &backup]).await.exits(0);
     source.kill(0);

@@ -14,7 +14,7 @@ use tempfile::TempDir;
 use tonic::Code;
 use tonic::transport::Channel;
 
-use crate::cluster::{Cluster, folder};
+use crate::cluster::{Cluster, directory};
 use crate::common::{assert_says, wait_until};
 use crate::process::{Said, Signal, coterie};
 
@@ -118,7 +118,7 @@ fn json(text: &str) -> Value {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_and_a_salvage_restore_the_registers() {
-    let (mut source, dir) = (Cluster::start_with(3, SMALL).await, folder());
+    let (mut source, dir) = (Cluster::start_with(3, SMALL).await, directory());
     let [backup, rescue] = ["backup", "rescue"].map(|name| path(&dir, name));
     let expected = fill(&source).await;
     source.kill(2);
@@ -155,7 +155,7 @@ async fn a_backup_and_a_salvage_restore_the_registers() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_whose_value_limit_is_too_low_gets_nothing_unless_oversized_registers_are_skipped()
  {
-    let (source, dir) = (Cluster::start_with(1, SMALL).await, folder());
+    let (source, dir) = (Cluster::start_with(1, SMALL).await, directory());
     let backup = path(&dir, "backup");
     fill(&source).await;
     run(&source, &["backup", &backup]).await.exits(0);
@@ -171,7 +171,7 @@ async fn a_cluster_whose_value_limit_is_too_low_gets_nothing_unless_oversized_re
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_export_has_the_registers_or_counts_them_and_an_import_reads_them_back() {
-    let (mut source, dir) = (Cluster::start_with(2, SMALL).await, folder());
+    let (mut source, dir) = (Cluster::start_with(2, SMALL).await, directory());
     let (file, expected) = (path(&dir, "all.ndjson"), fill(&source).await);
     assert_says(&run(&source, &["export", &file]).await.exits(0).err, &["including 9 registers"]);
     for format in ["tsv", "csv"] {

@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::cluster::{Cluster, address, folder};
+use crate::cluster::{Cluster, address, directory};
 use crate::common::wait_until;
 use crate::process::{PROGRAM, Signal, coterie};
 use crate::turn;
@@ -307,7 +307,7 @@ async fn a_lock_has_one_holder_and_rising_tokens(registers: &Registers) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn roles_cover_prefixes_and_a_user_who_cannot_read_learns_no_state() {
-    let (_turn, dir) = (turn::shared().await, folder());
+    let (_turn, dir) = (turn::shared().await, directory());
     let mut plan = Plan::new(1, dir.path().to_owned(), 7400, Durability::Buffered).unwrap();
     (plan.first, plan.program, plan.secure) = (address(1), PROGRAM.into(), true);
     let mut cluster = Launcher::new(plan).unwrap();

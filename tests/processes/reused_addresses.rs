@@ -6,7 +6,7 @@ use coterie::client::{Client, Options, ScanOptions, SetEntry};
 
 use crate::cluster::Cluster;
 use crate::common::scan_keys;
-use crate::process::copy_folder;
+use crate::process::copy_directory;
 use crate::turn;
 
 fn patient() -> Options {
@@ -58,7 +58,7 @@ async fn a_restore_drill_forms_its_own_cluster_while_an_original_is_stopped() {
     original.kill_at_once(&[0, 1, 2]);
     let mut drill = Cluster::plan(None, 3);
     for node in 0..3 {
-        copy_folder(&original.place(node).data, &drill.place(node).data);
+        copy_directory(&original.place(node).data, &drill.place(node).data);
         original.spawn(node);
     }
     original.wait_ready().await;

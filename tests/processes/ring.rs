@@ -34,8 +34,8 @@ async fn type_at(cluster: &Cluster, nodes: &[usize], line: &str) -> Said {
 }
 
 fn members(status: &StatusResponse) -> Vec<&str> {
-    let homes = status.members.iter().filter(|member| member.home);
-    homes.map(|member| member.name.as_str()).collect()
+    let replicas = status.members.iter().filter(|member| member.home);
+    replicas.map(|member| member.name.as_str()).collect()
 }
 
 /// Waits until one version is live, of so many members.

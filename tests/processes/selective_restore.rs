@@ -15,7 +15,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 
 use crate::backup::{contents as keys_of, write_siblings};
-use crate::cluster::{Cluster, folder};
+use crate::cluster::{Cluster, directory};
 use crate::common::{PATIENCE, assert_says, wait_until};
 use crate::process::{Said, coterie};
 use crate::register_tools::contents as registers_of;
@@ -154,7 +154,7 @@ async fn bad_selections_change_nothing(cluster: &Cluster, dir: &Path) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_mistaken_delete_is_undone_and_nothing_else_changes() {
-    let (cluster, dir) = (Cluster::start_with(1, SMALL).await, folder());
+    let (cluster, dir) = (Cluster::start_with(1, SMALL).await, directory());
     let (client, address, dir) = (cluster.client_of(0), cluster.address(0), dir.path());
     let (registers, hostile) = (client.registers(), "u/\x1b[2J\né");
     let has_registers = async || registers.set("u/count", "saved").await.is_ok();
@@ -264,7 +264,7 @@ async fn parts_of_released_backups_are_restored_into_another_cluster() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "soak: several races and faults"]
 async fn missing_keys_are_restored_without_losing_a_write_through_races_and_faults() {
-    let (mut cluster, dir) = (Cluster::start_with(3, SMALL).await, folder());
+    let (mut cluster, dir) = (Cluster::start_with(3, SMALL).await, directory());
     let (client, address, dir) = (cluster.client_of(0), cluster.address(0), dir.path());
     let hour = WriteOptions { ttl: Some(HOUR), ..WriteOptions::default() };
     for key in ["raced", "retried", "hinted"] {

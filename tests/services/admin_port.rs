@@ -106,7 +106,7 @@ async fn ring_and_hints_are_json_or_tables_as_asked_for() {
     assert_eq!(rebuild["waits_for"]["node-1"], 7);
 
     node.state().unreadable = true;
-    node.state().unfounded = true;
+    node.state().unbootstrapped = true;
     for path in ["/debug/ring", "/debug/hints"] {
         let answer = get(&admin, path, "").await;
         assert!(answer.starts_with("HTTP/1.1 503"), "{answer}");

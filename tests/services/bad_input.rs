@@ -190,9 +190,9 @@ async fn failures_say_what_is_known() {
 }
 
 #[tokio::test]
-async fn before_the_founding_requests_are_asked_to_wait() {
+async fn before_the_bootstrap_requests_are_asked_to_wait() {
     let node = Fake::default();
-    node.state().unfounded = true;
+    node.state().unbootstrapped = true;
     let (_server, mut kv) = node.serve_kv().await;
     for status in [
         kv.get(get("k")).await.unwrap_err(),

@@ -142,9 +142,9 @@ async fn refused_calls_do_not_close_a_connection() {
     client.be_refused(GET, &[("coterie-expected-node", "2")], b"").await;
     let too_large = [0, 0x7f, 0, 0, 0];
     client.be_refused(GET, &[], &too_large).await;
-    node.state().unfounded = true;
+    node.state().unbootstrapped = true;
     client.be_refused(GET, &[("coterie-expected-cluster", "1")], b"").await;
-    node.state().unfounded = false;
+    node.state().unbootstrapped = false;
     assert!(client.call(GET, &get("k").encode_to_vec(), 0).await);
 }
 

@@ -96,8 +96,8 @@ pub struct State {
     pub begun: usize,
     /// What was asked, in order.
     pub asked: Vec<(Op, Duration, Option<TraceContext>)>,
-    /// Whether the cluster is not founded.
-    pub unfounded: bool,
+    /// Whether the cluster is not bootstrapped.
+    pub unbootstrapped: bool,
     pub not_ready: Option<String>,
     pub stuck: Option<String>,
     /// What it says of itself and the cluster, if not what every fake says.
@@ -248,9 +248,9 @@ impl State {
         let record = record.write(&base, Sibling { dot, content, expiry, request: put.request });
         let seen = record.seen().clone();
         self.records.insert(op.key.bytes().clone(), record);
-        let homes = vec![NodeName::new("node-0").unwrap(), NodeName::new("node-1").unwrap()];
+        let replicas = vec![NodeName::new("node-0").unwrap(), NodeName::new("node-1").unwrap()];
         let hints = vec![];
-        Outcome::Written(Receipt { dot, seen, partial: false, homes, hints, placement: 1 })
+        Outcome::Written(Receipt { dot, seen, partial: false, homes: replicas, hints, placement: 1 })
     }
 }
 
@@ -396,8 +396,8 @@ impl DataPath for Fake {
 
 impl ClusterState for Fake {
     fn cluster(&self) -> Option<(ClusterId, u16)> {
-        let unfounded = self.state().unfounded;
-        (!unfounded).then_some((CLUSTER, PARTITIONS))
+        let unbootstrapped = self.state().unbootstrapped;
+        (!unbootstrapped).then_some((CLUSTER, PARTITIONS))
     }
 
     fn view(&self) -> Option<Arc<View>> {
@@ -501,8 +501,8 @@ impl Administration for Fake {
         let hints =
             if damaged { vec![(NodeName::new("node-1").unwrap(), stored.clone())] } else { vec![] };
         let own = if damaged { StoredCopy::Damaged } else { stored };
-        let home = view.newest().homes(partition).contains(&0);
-        Ok(Inspection { partition, home, rebuilding: damaged, own, hints })
+        let replica = view.newest().replicas(partition).contains(&0);
+        Ok(Inspection { partition, home: replica, rebuilding: damaged, own, hints })
     }
 
     async fn hints(&self, _: Duration) -> Result<HintsHeld, ReadFailed> {

@@ -18,14 +18,14 @@ async fn the_ring_is_told_whole_and_its_counts_fit_its_table() {
     assert_eq!(ring.homes.len(), 3 * usize::from(PARTITIONS));
     assert_eq!(ring.members[1].zone, "zone-node-1");
     for (index, member) in (0..).zip(&ring.members) {
-        let homes = ring.homes.iter().filter(|home| **home == index).count();
-        let firsts = ring.homes.chunks(3).filter(|homes| homes[0] == index).count();
-        assert_eq!((member.partitions as usize, member.primaries as usize), (homes, firsts));
+        let replicas = ring.homes.iter().filter(|replica| **replica == index).count();
+        let firsts = ring.homes.chunks(3).filter(|replicas| replicas[0] == index).count();
+        assert_eq!((member.partitions as usize, member.primaries as usize), (replicas, firsts));
     }
 }
 
 #[tokio::test]
-async fn a_key_has_n_homes_and_all_others_as_fallbacks() {
+async fn a_key_has_n_replicas_and_all_others_as_fallbacks() {
     let (server, client) = Fake::default().serve_client().await;
     let found = client.locate(&server.address, "key").await.unwrap();
     let partition = Key::new("key").unwrap().partition(PARTITIONS);
@@ -33,8 +33,8 @@ async fn a_key_has_n_homes_and_all_others_as_fallbacks() {
     assert_eq!((found.homes.len(), found.fallbacks.len()), (3, 1));
     let ring = client.ring(&server.address).await.unwrap();
     let start = usize::from(partition.0) * 3;
-    for (place, home) in found.homes.iter().zip(&ring.homes[start..start + 3]) {
-        assert_eq!(place.name, ring.members[*home as usize].name);
+    for (place, replica) in found.homes.iter().zip(&ring.homes[start..start + 3]) {
+        assert_eq!(place.name, ring.members[*replica as usize].name);
     }
     // A node reaches itself; of the others it has not heard.
     for place in found.homes.iter().chain(&found.fallbacks) {
@@ -122,9 +122,9 @@ async fn members_and_repair_are_told_by_themselves_as_the_status_tells_them() {
 }
 
 #[tokio::test]
-async fn before_the_founding_there_is_no_ring_to_be_told() {
+async fn before_the_bootstrap_there_is_no_ring_to_be_told() {
     let node = Fake::default();
-    node.state().unfounded = true;
+    node.state().unbootstrapped = true;
     let (server, client) = node.serve_client().await;
     let errors = [
         client.ring(&server.address).await.unwrap_err(),

@@ -9,12 +9,12 @@ use crate::fake::{Fake, PARTITIONS};
 
 /// node-0 of four members, which reaches all of them, and has heard of node-4.
 fn node() -> Fake {
-    let member = |name: &str, zone: &str, home| MemberStatus {
+    let member = |name: &str, zone: &str, replica| MemberStatus {
         name: name.to_owned(),
         zone: zone.to_owned(),
         weight: 2,
         reachable: name != "node-3",
-        home,
+        home: replica,
         ..MemberStatus::default()
     };
     let node = Fake::default();

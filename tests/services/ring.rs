@@ -51,7 +51,7 @@ async fn cluster(edit: impl Fn(&mut [MemberStatus])) -> Vec<Node> {
 fn replicas(key: impl Into<Bytes>) -> Vec<usize> {
     let partition = Key::new(key).unwrap().partition(PARTITIONS);
     let view = Fake::default().view().unwrap();
-    view.newest().homes(partition).iter().map(|&member| member.into()).collect()
+    view.newest().replicas(partition).iter().map(|&member| member.into()).collect()
 }
 
 /// The node that is no replica of [`KEY`].

@@ -96,7 +96,7 @@ async fn a_walk_that_fails_goes_on_at_another_node_where_it_was() {
 #[tokio::test]
 async fn a_walk_on_a_node_that_stops_says_so_and_not_that_there_is_no_cluster() {
     let node = filled();
-    node.fail_scans(0, Failure::before(Reason::NotFounded));
+    node.fail_scans(0, Failure::before(Reason::NotBootstrapped));
     node.state().not_ready = Some("it is stopping".to_owned());
     let (_server, mut kv) = node.serve_kv().await;
     let mut pages = kv.scan(ScanRequest::default()).await.unwrap().into_inner();

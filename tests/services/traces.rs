@@ -98,7 +98,7 @@ async fn what_is_turned_away_leaves_a_span_though_nobody_chose_it() {
     }
 
     let node = Fake::default();
-    node.state().unfounded = true;
+    node.state().unbootstrapped = true;
     let (kept, _, server) = traced(node, settings(), 0.0).await;
     let codes = one_of_each(&mut kv(&server).await).await;
     assert_eq!(codes, [Code::Unavailable; 5]);

@@ -2,7 +2,7 @@
 //! when the first one fails: only a small part fails, and never for long, neither everywhere nor for
 //! one key. What the harness's own clients reach by further attempts is not counted as an answer.
 //!
-//! A quorum lives while fewer nodes are impaired than a key can lose of its homes. Impaired is a node
+//! A quorum lives while fewer nodes are impaired than a key can lose of its replicas. Impaired is a node
 //! from the beginning of a fault that takes it away until it is ready again. The loss of a zone leaves
 //! a quorum, but not for that zone's own clients.
 

@@ -1,4 +1,4 @@
-//! C6: convergence. In bounded time after the last fault every home of a key holds the same, nobody
+//! C6: convergence. In bounded time after the last fault every replica of a key holds the same, nobody
 //! keeps anything for others, and every node says that it is ready.
 
 use super::judgement::Judgement;
@@ -9,16 +9,16 @@ pub fn judge(history: &History) -> Judgement {
     let promise =
         "after the last fault, all replicas converge, no hints remain and every node is healthy";
     let mut judgement = Judgement::new("C6", promise);
-    let homes = history.header.replicas;
+    let replicas = history.header.replicas;
     for (key, told) in &history.copies {
         judgement.judged += 1;
-        if told.are_equal(homes) {
+        if told.are_equal(replicas) {
             continue;
         }
         let mut each: Vec<_> =
             told.homes.iter().map(|copy| format!("{}: {}", copy.node, shown(copy))).collect();
         each.extend(told.unanswered.iter().map(|node| format!("{node}: no response")));
-        judgement.wrong(key, format!("the {homes} replicas differ: {}", each.join(", ")));
+        judgement.wrong(key, format!("the {replicas} replicas differ: {}", each.join(", ")));
     }
     for node in history.nodes.iter().filter(|node| !node.ready) {
         judgement.wrong("", format!("{} is not ready: {}", node.node, node.state));

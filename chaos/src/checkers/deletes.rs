@@ -41,9 +41,9 @@ pub fn judge(history: &History) -> Judgement {
                 continue;
             }
             (judgement.judged, deleted) = (judgement.judged + 1, deleted + 1);
-            let homes = history.copies.get(key);
+            let replicas = history.copies.get(key);
             collected +=
-                usize::from(homes.is_some_and(|told| told.homes.iter().all(|c| c.hash.is_empty())));
+                usize::from(replicas.is_some_and(|told| told.homes.iter().all(|c| c.hash.is_empty())));
             if values != Some(&[]) {
                 judgement.wrong(
                     key,
@@ -69,10 +69,10 @@ pub fn judge(history: &History) -> Judgement {
     judgement
 }
 
-/// Whether the disk of some home holds a write under its name.
+/// Whether the disk of some replica holds a write under its name.
 fn holds(history: &History, key: &str, dot: Option<&str>) -> bool {
-    let homes = history.copies.get(key).map_or(&[][..], |told| &told.homes);
-    homes.iter().flat_map(|copy| &copy.dots).any(|held| Some(held.as_str()) == dot)
+    let replicas = history.copies.get(key).map_or(&[][..], |told| &told.homes);
+    replicas.iter().flat_map(|copy| &copy.dots).any(|held| Some(held.as_str()) == dot)
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
 //! C3: dots, as far as they show outside. A receipt names the write that it is for: no two writes
-//! have one name, and what nothing has superseded is on every home's disk under its name.
+//! have one name, and what nothing has superseded is on every replica's disk under its name.
 
 use std::collections::HashMap;
 
@@ -43,8 +43,8 @@ fn follow(history: &History, key: &str, dot: &str, judgement: &mut Judgement) {
         .map(|copy| copy.node.as_str())
         .collect();
     if told.homes.is_empty() || !without.is_empty() {
-        let homes = without.join(", ");
-        judgement.lost(key, format!("write {dot} was acknowledged but is missing on {homes}"));
+        let replicas = without.join(", ");
+        judgement.lost(key, format!("write {dot} was acknowledged but is missing on {replicas}"));
     }
 }
 

@@ -65,7 +65,7 @@ pub fn judge(history: &History) -> Judgement {
     judgement
 }
 
-/// Whether the disks of all homes of a key were looked at, and hold no dot as high as this.
+/// Whether the disks of all replicas of a key were looked at, and hold no dot as high as this.
 fn is_older(history: &History, key: &str, acknowledged: Parts) -> bool {
     let Some(told) = history.copies.get(key).filter(|told| told.unanswered.is_empty()) else {
         return false;

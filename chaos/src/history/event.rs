@@ -41,7 +41,7 @@ pub enum Event {
     Final(Final),
     /// What a key reads as in a new cluster into which the backup was restored.
     Restored(Final),
-    /// What the disks of its homes hold of a key when all is over.
+    /// What the disks of its replicas hold of a key when all is over.
     Copies(Copies),
     /// How a node is when all is over.
     Node(NodeState),
@@ -277,12 +277,12 @@ pub struct Final {
     pub values: Option<Vec<String>>,
 }
 
-/// What the disks of its homes hold of a key when all is over.
+/// What the disks of its replicas hold of a key when all is over.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Copies {
     /// Of which key.
     pub key: String,
-    /// One a home.
+    /// One a replica.
     #[serde(rename = "copies")]
     pub homes: Vec<Copy>,
     /// The nodes that did not tell whether they hold it.
@@ -331,9 +331,9 @@ pub struct Settled {
 }
 
 impl Copies {
-    /// Whether every home is known to hold the same.
-    pub fn are_equal(&self, homes: usize) -> bool {
-        let all = self.unanswered.is_empty() && self.homes.len() == homes;
+    /// Whether every replica is known to hold the same.
+    pub fn are_equal(&self, replicas: usize) -> bool {
+        let all = self.unanswered.is_empty() && self.homes.len() == replicas;
         let alike = |copy: &Copy| copy.hash == self.homes[0].hash && copy.hash != DAMAGED;
         all && self.homes.iter().all(alike)
     }

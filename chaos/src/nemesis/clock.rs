@@ -19,7 +19,7 @@ use super::Watch;
 use crate::credentials::Credentials;
 use crate::scrape::scrape;
 
-/// Values that are written: the node is home to some of them, and others coordinate some of those.
+/// Values that are written: the node is a replica of some of them, and others coordinate some of those.
 const PROBES: usize = 20;
 /// How much of a jump ahead a value's life takes up.
 const AHEAD_SEEN: f64 = 0.7;

@@ -63,7 +63,7 @@ impl Standstill {
     }
 }
 
-/// How many partitions a node has still to rebuild, or to bring to new homes.
+/// How many partitions a node has still to rebuild, or to bring to new replicas.
 fn left_of(status: &StatusResponse) -> u64 {
     let moving = status.change.as_ref().and_then(|change| change.left.as_ref());
     let lost = status.counters.unwrap_or_default().partitions_lost;
@@ -91,8 +91,8 @@ impl Health {
         if !status.ready {
             return Some(format!("is not ready: {}", status.not_ready_because));
         }
-        let homes = status.members.iter().filter(|member| member.home);
-        let (count, alive) = (homes.clone().count(), homes.filter(|m| m.state == "alive").count());
+        let replicas = status.members.iter().filter(|member| member.home);
+        let (count, alive) = (replicas.clone().count(), replicas.filter(|m| m.state == "alive").count());
         if (count, alive) != (members, members) {
             return Some(format!("sees {count} members ({alive} alive) instead of {members}"));
         }

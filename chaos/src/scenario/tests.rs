@@ -117,9 +117,9 @@ fn transfers_run_beside_the_default_workloads_and_beside_register_clients() {
 
 #[test]
 fn the_scenarios_that_ship_make_sense() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios");
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios");
     let mut seen = 0;
-    for file in std::fs::read_dir(folder).unwrap() {
+    for file in std::fs::read_dir(directory).unwrap() {
         Scenario::read(&file.unwrap().path()).unwrap();
         seen += 1;
     }

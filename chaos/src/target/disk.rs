@@ -1,4 +1,4 @@
-//! A disk of a node's own: a file system in a file, mounted over the node's data folder. It can
+//! A disk of a node's own: a file system in a file, mounted over the node's data directory. It can
 //! fill up, and it can stall: a frozen file system lets every write and fsync wait until it thaws.
 //! Needs root, loop devices, mkfs.ext4 and fsfreeze.
 
@@ -45,18 +45,18 @@ impl OwnDisk {
     /// Below this the node refuses writes.
     pub const MIN_FREE_MIB: u64 = 64;
 
-    /// Makes a file system beside a folder, and mounts it there.
+    /// Makes a file system beside a directory, and mounts it there.
     ///
     /// # Errors
     /// If that cannot be done; then nothing is mounted.
-    pub async fn make(folder: &Path) -> anyhow::Result<Self> {
-        let image = folder.with_extension("image");
+    pub async fn make(directory: &Path) -> anyhow::Result<Self> {
+        let image = directory.with_extension("image");
         let size = format!("{SIZE_MIB}M");
-        let (from, to) = (image.to_string_lossy(), folder.to_string_lossy());
+        let (from, to) = (image.to_string_lossy(), directory.to_string_lossy());
         run(&["truncate", "-s", &size, &from]).await?;
         run(&["mkfs.ext4", "-q", "-F", &from]).await?;
         run(&["mount", "-o", "loop", &from, &to]).await?;
-        Ok(Self { mounted: folder.to_owned(), image: image.clone(), stalling: None })
+        Ok(Self { mounted: directory.to_owned(), image: image.clone(), stalling: None })
     }
 
     fn ballast(&self) -> PathBuf {

@@ -102,7 +102,7 @@ pub fn can_be_had() -> Result<(), String> {
         return Err("/dev/net/tun does not exist".to_owned());
     }
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let found = std::env::split_paths(&path).any(|folder| folder.join("socat").is_file());
+    let found = std::env::split_paths(&path).any(|directory| directory.join("socat").is_file());
     if found { Ok(()) } else { Err("socat is not installed".to_owned()) }
 }
 

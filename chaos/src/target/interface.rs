@@ -11,7 +11,7 @@ use crate::partition::Wire;
 use crate::scenario::{Durability, Network};
 use crate::spelling::parse_span;
 
-/// How often homes compare what they hold: often, so that a run need not wait for it.
+/// How often replicas compare what they hold: often, so that a run need not wait for it.
 pub const ANTI_ENTROPY: &str = "2s";
 /// How often dead records are looked for: often, so that what was deleted is also collected in a run.
 pub const COLLECTION: &str = "2s";
@@ -31,7 +31,7 @@ pub struct Plan {
     pub program: PathBuf,
     /// The binary that nodes start with, if the scenario upgrades them.
     pub old_program: Option<PathBuf>,
-    /// A folder for configuration, data and logs.
+    /// A directory for configuration, data and logs.
     pub dir: PathBuf,
     /// How many nodes found the cluster.
     pub nodes: usize,
@@ -118,7 +118,7 @@ pub trait Target {
         false
     }
 
-    /// How often homes compare what they hold.
+    /// How often replicas compare what they hold.
     async fn compares_every(&self) -> anyhow::Result<Duration> {
         parse_span(ANTI_ENTROPY).map_err(anyhow::Error::msg)
     }

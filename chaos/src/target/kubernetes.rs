@@ -4,7 +4,7 @@
 //! cannot kill a pod: even with the shortest grace period, the kubelet runs the preStop hook, sends SIGTERM and
 //! waits at least 2 s. That is a graceful stop, and is reported as one. Where the
 //! cluster's machines are containers of k3d, the pod's process is killed from there first. A deletion without any
-//! grace is not waited for by the next pod, which would find the folder in use.
+//! grace is not waited for by the next pod, which would find the directory in use.
 //!
 //! Pods come and go by the scale of their `StatefulSet`: the next number joins, and the highest leaves. A member
 //! that was told to leave ends its process; the kubelet starts it again, as a node without data that is let in again after a
@@ -60,7 +60,7 @@ const ARGUMENTS: &str = "{.spec.containers[0].args}";
 /// Empty if the pod has no Redis port.
 const REDIS_PORT: &str = "{.spec.containers[0].ports[?(@.name==\"redis\")].containerPort}";
 
-/// The setting that says how often homes compare what they hold.
+/// The setting that says how often replicas compare what they hold.
 const INTERVAL: &str = "anti_entropy.interval";
 
 /// See the module.

@@ -36,8 +36,8 @@ impl Checkout {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let at = |path: &str| dir.path().join(path);
-        for folder in ["bin", "chaos/scenarios", "k8s/overlays/k3d", "target/release"] {
-            fs::create_dir_all(at(folder)).unwrap();
+        for directory in ["bin", "chaos/scenarios", "k8s/overlays/k3d", "target/release"] {
+            fs::create_dir_all(at(directory)).unwrap();
         }
         fs::write(at("fake"), FAKE).unwrap();
         fs::write(at("chaos/scenarios/kubernetes.toml"), "").unwrap();

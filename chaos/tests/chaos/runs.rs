@@ -58,16 +58,16 @@ fn coterie() -> PathBuf {
 }
 
 struct Run {
-    folder: tempfile::TempDir,
+    directory: tempfile::TempDir,
 }
 
 impl Run {
     fn new() -> Self {
-        Self { folder: tempfile::tempdir().unwrap() }
+        Self { directory: tempfile::tempdir().unwrap() }
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.directory.path().join(name)
     }
 
     fn read(&self, name: &str) -> String {
@@ -91,10 +91,10 @@ impl Run {
 
     /// Whether a loop device holds a file of this run.
     fn has_loop_device(&self) -> bool {
-        let folder = self.folder.path().canonicalize().unwrap();
+        let directory = self.directory.path().canonicalize().unwrap();
         std::fs::read_dir("/sys/block").unwrap().any(|device| {
             let backing = std::fs::read_to_string(device.unwrap().path().join("loop/backing_file"));
-            backing.is_ok_and(|file| Path::new(&file).starts_with(&folder))
+            backing.is_ok_and(|file| Path::new(&file).starts_with(&directory))
         })
     }
 
@@ -141,7 +141,7 @@ impl Kept {
     fn scenario(&self, seconds: u32, faults: &str) -> Output {
         let text = "about = 'x'\ntarget = 'kubernetes'\nnodes = 1\nclients = 20\nrate = 1000\n";
         let path = std::env::var("PATH").unwrap();
-        let path = format!("{}:{path}", self.run.folder.path().display());
+        let path = format!("{}:{path}", self.run.directory.path().display());
         let mut command = self.run.command(&format!("{text}seconds = {seconds}\n{faults}"));
         command.env("PATH", path).env("COTERIE", coterie()).output().unwrap()
     }

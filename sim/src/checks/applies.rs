@@ -40,7 +40,7 @@ impl World {
                 || nodes[at].disk.read(Space::Meta, &lost_marker(partition)).is_some()
         };
         let holders = (0..self.config.nodes).filter(counts).count();
-        observer.live().iter().any(|it| holders >= majority(it.homes(partition).len()))
+        observer.live().iter().any(|it| holders >= majority(it.replicas(partition).len()))
     }
 }
 

@@ -56,7 +56,7 @@ impl World {
                 let held = held_at(&self.nodes[self.names[name]], &place);
                 held.as_ref().map(RegisterState::of).unwrap_or_default()
             };
-            let replicas = self.observer.homes(partition);
+            let replicas = self.observer.replicas(partition);
             let written = replicas.iter().map(state).find(|it| it.version() == version)?;
             written.value.as_ref().filter(|value| value.expiry.is_none())?;
             let stale = replicas.iter().find(|&name| state(name).stamp < written.changed)?;

@@ -115,14 +115,14 @@ impl World {
 
     fn is_oldest_replica(&self, at: usize, partition: Partition) -> bool {
         let oldest = &self.observer.live()[0];
-        oldest.member(&self.nodes[at].name).is_some_and(|it| oldest.homes(partition).contains(&it))
+        oldest.member(&self.nodes[at].name).is_some_and(|it| oldest.replicas(partition).contains(&it))
     }
 
     fn is_on_new_majority(&self, partition: Partition, key: &Key) -> bool {
         let newest = self.observer.placement();
         let place = Place { hint_for: None, partition, key: key.clone() };
         let node = |at: &u16| &self.nodes[self.names[&newest.members[usize::from(*at)].name]];
-        let replicas = newest.homes(partition);
+        let replicas = newest.replicas(partition);
         let holders = replicas.iter().filter(|at| held_at(node(at), &place).is_some());
         holders.count() >= majority(replicas.len())
     }
@@ -136,7 +136,7 @@ impl World {
         }
         for ((partition, key), record) in records {
             let names = |version: &coterie::protocol::placement::Placement| -> Vec<NodeName> {
-                let replicas = version.homes(partition).iter();
+                let replicas = version.replicas(partition).iter();
                 replicas.map(|at| version.members[usize::from(*at)].name.clone()).collect()
             };
             let (before, place) = (names(&oldest), Place { hint_for: None, partition, key });

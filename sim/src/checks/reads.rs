@@ -2,9 +2,9 @@
 //!
 //! - None shows a sibling that it knows to be superseded: its `seen` covers a write that was made
 //!   with a context, and that context covers the sibling.
-//! - A read that began after a write was acknowledged by so many homes that any R homes have one of
+//! - A read that began after a write was acknowledged by so many replicas that any R replicas have one of
 //!   them among them knows that write, if no hint of the key had been kept: a fallback that answers
-//!   for a home knows only what it was given. What was collected by the time at which the read ended
+//!   for a replica knows only what it was given. What was collected by the time at which the read ended
 //!   need not be known any more.
 
 use coterie::protocol::op::{Action, Op, ReadOutcome};
@@ -17,7 +17,7 @@ use crate::model::history::{End, OpRecord};
 use crate::model::trace::clock_face;
 use crate::observer::Observer;
 
-/// How many of `n` homes take part in an op.
+/// How many of `n` replicas take part in an op.
 pub(crate) fn taking_part(op: &Op, n: usize) -> usize {
     let majority = if op.strict { Consistency::Quorum.of(n) } else { 0 };
     op.consistency.of(n).max(majority)
@@ -71,12 +71,12 @@ fn written_over<'a>(observer: &Observer, op: &'a OpRecord) -> Vec<(Dot, &'a Vers
     observer.dots_of(request).map(|dot| (dot, context)).collect()
 }
 
-/// Whether any R homes that answer `read` have one among them that acknowledged `write` before.
+/// Whether any R replicas that answer `read` have one among them that acknowledged `write` before.
 fn is_owed(observer: &Observer, read: &OpRecord, write: &OpRecord) -> bool {
     let Some(receipt) = write.receipt() else { return false };
     let asked = |n| taking_part(&read.op, n);
     // W was reached in every live version, and a read asks one of them: majorities meet, whatever has become of the
-    // homes since.
+    // replicas since.
     let majority = |op: &Op| op.strict || op.consistency >= Consistency::Quorum;
     let overlap = observer.is_among(&receipt.homes, read.key(), asked)
         || (majority(&write.op) && majority(&read.op));

@@ -15,7 +15,7 @@
 //! that attempt, reads must order the retry before that write, although its dot is higher.
 //!
 //! A read that shows a higher dot must know the lower one too, or the two stand side by side: unless a round of collection
-//! has made the homes forget it.
+//! has made the replicas forget it.
 
 use coterie::types::Dot;
 
@@ -36,7 +36,7 @@ struct Event<'a> {
 
 /// Judges the strict ops of one key: what was violated, in words. `is_excused` says of when one ran whether
 /// it is held to nothing: a disk that is set back is found out once somebody answers who remembers more
-/// of it, and a majority may have answered before. `is_forgotten` says whether a home need not know a dot any more, by
+/// of it, and a majority may have answered before. `is_forgotten` says whether a replica need not know a dot any more, by
 /// some time. `is_replaced` says whether a write replaced an earlier attempt of a retry.
 pub(crate) fn judge(
     ops: &[&OpRecord],
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_round_has_made_the_homes_forget_a_read_need_not_know() {
+    fn what_a_round_has_made_the_replicas_forget_a_read_need_not_know() {
         let history = [read(1, 5, &[5], (0, 10)), read(2, 7, &[7], (11, 20))];
         assert_eq!(checks_forgetting(&history, |is, _| is == dot(5)), []);
         assert_eq!(checks_forgetting(&history, |is, _| is == dot(7)), [Check::C4]);

@@ -37,9 +37,9 @@ impl World {
                 || node.disk.read(Space::Meta, &lost_marker(partition)).is_some();
             !is_excused && !held_at(node, &place).is_some_and(|held| held.seen().covers(dot))
         };
-        let replicas = version.home_names(partition).filter_map(|name| self.names.get(name));
+        let replicas = version.replica_names(partition).filter_map(|name| self.names.get(name));
         let lacking: Vec<usize> = replicas.copied().filter(lacks).collect();
-        let is_hidden = lacking.len() >= majority(version.homes(partition).len());
+        let is_hidden = lacking.len() >= majority(version.replicas(partition).len());
         (is_hidden && !self.observer.collected.covers(&place.key, dot)).then(|| {
             let (number, dot, key) =
                 (version.tag().number, describe::dot(dot), describe::key(&place.key));

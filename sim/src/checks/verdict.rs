@@ -23,22 +23,22 @@ use crate::observer::violation::Check;
 use crate::workload::mixed::{Class, added, value_to_elements};
 use crate::world::state::World;
 
-/// A key and what each of its homes holds.
+/// A key and what each of its replicas holds.
 pub(crate) struct Copies {
     pub(crate) key: Key,
     pub(crate) homes: Vec<(NodeName, Record)>,
 }
 
 impl World {
-    /// What each home of a key holds durably.
+    /// What each replica of a key holds durably.
     pub(crate) fn copies(&self, key: &Key) -> Copies {
         let partition = key.partition(self.config.partitions);
-        let homes = self.observer.homes(partition).into_iter().map(|home| {
+        let replicas = self.observer.replicas(partition).into_iter().map(|replica| {
             let place = Place { hint_for: None, partition, key: key.clone() };
-            let at = self.names.get(&home).copied().unwrap_or_default();
-            (home, held_at(&self.nodes[at], &place).unwrap_or_default())
+            let at = self.names.get(&replica).copied().unwrap_or_default();
+            (replica, held_at(&self.nodes[at], &place).unwrap_or_default())
         });
-        Copies { key: key.clone(), homes: homes.collect() }
+        Copies { key: key.clone(), homes: replicas.collect() }
     }
 
     /// How many hints are on all disks.
@@ -47,12 +47,12 @@ impl World {
         nodes.map(|(_, node)| node.disk.len(Space::Hints)).sum()
     }
 
-    /// How many records homes have exchanged because they differed, since they started.
+    /// How many records replicas have exchanged because they differed, since they started.
     pub(crate) fn exchanged(&self) -> u64 {
         self.nodes.iter().map(|node| node.stats().sync_records).sum()
     }
 
-    /// The first key whose homes differ.
+    /// The first key whose replicas differ.
     pub(crate) fn divergent(&self, keys: &BTreeSet<Key>) -> Option<Copies> {
         let copies = keys.iter().map(|key| self.copies(key));
         copies.into_iter().find(|copies| !copies.agree())
@@ -74,12 +74,12 @@ impl World {
             };
             let merged = copies.merged();
             found.phantoms(key, &ops, &merged);
-            for (home, held) in &copies.homes {
+            for (replica, held) in &copies.homes {
                 let record = &self.observer.accounted_for(key, held);
                 self.judge_kept(&mut found, key, &ops, held);
-                found.acknowledged_dots(key, home, &ops, record);
-                found.additions(key, home, &ops, record);
-                found.superseded(key, home, &ops, record);
+                found.acknowledged_dots(key, replica, &ops, record);
+                found.additions(key, replica, &ops, record);
+                found.superseded(key, replica, &ops, record);
             }
             let is_excused = |begun, ended| self.observer.was_set_back(begun, ended);
             let is_forgotten = |dot, by| self.observer.collected.covers_by(key, dot, by);
@@ -119,7 +119,7 @@ impl World {
         }
     }
 
-    /// P: a request is written at most once for each attempt of the client, and for each home that it was passed to after one
+    /// P: a request is written at most once for each attempt of the client, and for each replica that it was passed to after one
     /// that is gone, however often the network duplicates what one node passes to another.
     fn count_writes(&self, found: &mut Findings) {
         let mut attempts = vec![0; self.history.ops.len()];
@@ -145,10 +145,10 @@ impl World {
     fn judge_collected(&mut self) {
         let mut found = Vec::new();
         for (since, key, gone) in &self.observer.collected.records {
-            for (home, held) in self.copies(key).homes {
+            for (replica, held) in self.copies(key).homes {
                 if let Some(sibling) = revived(&held, gone) {
                     let dot = describe::dot(sibling.dot);
-                    found.push(format!("{home} holds {dot} of {} again", describe::key(key)));
+                    found.push(format!("{replica} holds {dot} of {} again", describe::key(key)));
                 }
             }
             for op in self.history.ops.iter().filter(|op| op.key() == key && op.invoked > *since) {
@@ -202,19 +202,19 @@ impl World {
 }
 
 impl Copies {
-    /// Whether all homes hold the same.
+    /// Whether all replicas hold the same.
     pub(crate) fn agree(&self) -> bool {
         self.homes.windows(2).all(|pair| pair[0].1 == pair[1].1)
     }
 
-    /// What all homes hold together.
+    /// What all replicas hold together.
     pub(crate) fn merged(&self) -> Record {
         self.homes.iter().fold(Record::default(), |sum, (_, record)| sum.merge(record))
     }
 
     /// In words.
     pub(crate) fn describe(&self) -> String {
-        let each = self.homes.iter().map(|(home, r)| format!("{home} {}", describe::record(r)));
+        let each = self.homes.iter().map(|(replica, r)| format!("{replica} {}", describe::record(r)));
         format!("{}: {}", describe::key(&self.key), each.collect::<Vec<_>>().join(", "))
     }
 }
@@ -261,12 +261,12 @@ impl Findings {
         }
     }
 
-    /// C3, C5: an acknowledged dot is known to every home, and held by it unless something
+    /// C3, C5: an acknowledged dot is known to every replica, and held by it unless something
     /// superseded it that was allowed to.
     fn acknowledged_dots(
         &mut self,
         key: &Key,
-        home: &NodeName,
+        replica: &NodeName,
         ops: &[&OpRecord],
         record: &Record,
     ) {
@@ -278,7 +278,7 @@ impl Findings {
             let name = || format!("{} of {}", describe::dot(dot), describe::key(key));
             if !record.seen().covers(dot) {
                 let what = format!(
-                    "acknowledged {} is unknown to {home}, which holds {}: {}",
+                    "acknowledged {} is unknown to {replica}, which holds {}: {}",
                     name(),
                     describe::record(record),
                     describe::op(&op.op)
@@ -296,7 +296,7 @@ impl Findings {
             } else if !(by_context && newer) {
                 let check = if policy { Check::C5 } else { Check::C3 };
                 let what = format!(
-                    "acknowledged {} is gone from {home}, which holds {}, and nothing superseded it",
+                    "acknowledged {} is gone from {replica}, which holds {}, and nothing superseded it",
                     name(),
                     describe::record(record)
                 );
@@ -306,12 +306,12 @@ impl Findings {
     }
 
     /// C3, the other way round: what the context of an acknowledged write covered is gone.
-    fn superseded(&mut self, key: &Key, home: &NodeName, ops: &[&OpRecord], record: &Record) {
+    fn superseded(&mut self, key: &Key, replica: &NodeName, ops: &[&OpRecord], record: &Record) {
         for op in ops.iter().filter(|op| op.receipt().is_some()) {
             let Some(context) = context_of(op) else { continue };
             for sibling in record.siblings().iter().filter(|s| context.covers(s.dot)) {
                 let what = format!(
-                    "{home} still holds {} of {}, which an acknowledged write superseded: {}",
+                    "{replica} still holds {} of {}, which an acknowledged write superseded: {}",
                     describe::dot(sibling.dot),
                     describe::key(key),
                     describe::op(&op.op)
@@ -322,7 +322,7 @@ impl Findings {
     }
 
     /// C1, C2: every acknowledged addition is in the union of the siblings.
-    fn additions(&mut self, key: &Key, home: &NodeName, ops: &[&OpRecord], record: &Record) {
+    fn additions(&mut self, key: &Key, replica: &NodeName, ops: &[&OpRecord], record: &Record) {
         let check = match Class::of(key) {
             Some(Class::Unique | Class::Expiring) => Check::C1,
             Some(Class::Causal) => Check::C2,
@@ -336,7 +336,7 @@ impl Findings {
             let is_freed = op.receipt().is_some_and(|receipt| record.is_freed(receipt.dot));
             if !held.contains(&element) && !is_freed {
                 let what = format!(
-                    "acknowledged {element} is lost from {} on {home}, which holds {}",
+                    "acknowledged {element} is lost from {} on {replica}, which holds {}",
                     describe::key(key),
                     describe::record(record)
                 );
@@ -396,7 +396,7 @@ mod tests {
         Dot::new(Actor(number), Stamp(number))
     }
 
-    /// What is found if the write 5 was acknowledged, and a home has seen these and holds the last.
+    /// What is found if the write 5 was acknowledged, and a replica has seen these and holds the last.
     fn found(key: &str, held: &[u64]) -> (Vec<Check>, u64) {
         let key = Key::new(key.to_owned()).unwrap();
         let mut seen = VersionVector::default();
@@ -405,13 +405,13 @@ mod tests {
         let content = Content::Value("v".into());
         let sibling = Sibling { dot: last, content, expiry: None, request: None };
         let record = Record::from_parts(seen.clone(), vec![sibling]).unwrap();
-        let (homes, hints) = (vec![], vec![]);
-        let receipt = Receipt { dot: dot(5), seen, partial: false, homes, hints, placement: 1 };
+        let (replicas, hints) = (vec![], vec![]);
+        let receipt = Receipt { dot: dot(5), seen, partial: false, homes: replicas, hints, placement: 1 };
         let op = Op::set(key.clone(), "v".into(), Consistency::Quorum);
         let op = OpRecord::of_the_past(1, op, (0, 10), End::Written(receipt));
         let mut found = Findings { time: 0, list: vec![], overwritten: 0 };
-        let home = NodeName::new("node-0").unwrap();
-        found.acknowledged_dots(&key, &home, &[&op], &record);
+        let replica = NodeName::new("node-0").unwrap();
+        found.acknowledged_dots(&key, &replica, &[&op], &record);
         (found.list.into_iter().map(|(check, _)| check).collect(), found.overwritten)
     }
 
@@ -421,8 +421,8 @@ mod tests {
         let replaces = |context, sibling: &Sibling| {
             let put = Put { value: Some("v".into()), ttl_ms: None, context, request };
             let set = Op::set(Key::new("u0".to_owned()).unwrap(), "v".into(), Consistency::Quorum);
-            let (seen, homes, hints) = (VersionVector::default(), vec![], vec![]);
-            let receipt = Receipt { dot: dot(5), seen, partial: false, homes, hints, placement: 1 };
+            let (seen, replicas, hints) = (VersionVector::default(), vec![], vec![]);
+            let receipt = Receipt { dot: dot(5), seen, partial: false, homes: replicas, hints, placement: 1 };
             let op = Op { action: Action::Put(put), ..set };
             let op = OpRecord::of_the_past(1, op, (0, 10), End::Written(receipt));
             replaces_offer(sibling, &op, dot(5))

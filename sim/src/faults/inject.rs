@@ -47,7 +47,7 @@ pub(crate) enum Fault {
     Snapshot(usize),
     /// The last snapshot of a disk is put back.
     Restore(usize),
-    /// A process is started on a copy of a live node's folder.
+    /// A process is started on a copy of a live node's directory.
     Twin(usize),
     /// So many requests reach a node at once.
     Overload(usize, usize),

@@ -130,7 +130,7 @@ pub(crate) struct Cast {
     pub(crate) nodes: usize,
     /// The first so many nodes.
     pub(crate) founders: usize,
-    /// N at the founding.
+    /// N at the bootstrap.
     pub(crate) replicas: u8,
     /// Whether whole disks may be lost.
     pub(crate) disks: bool,
@@ -386,7 +386,7 @@ impl World {
                 self.start(node);
             }
         }
-        let has_zones = self.observer.founded().members.iter().any(|it| !it.zone.is_empty());
+        let has_zones = self.observer.bootstrapped().members.iter().any(|it| !it.zone.is_empty());
         if plan.distances == Distances::Any && has_zones && self.config.seed % 4 == 3 {
             let way: Time = self.rng.random_range(30_000..=100_000);
             self.trace.say(self.time, None, || format!("zones are {way} µs apart each way"));
@@ -435,7 +435,7 @@ impl Kind {
     }
 
     /// Whether the first of two processes with one identity can always be asked for. Where it
-    /// cannot, whoever is there takes its place: a folder that was moved looks like that, too.
+    /// cannot, whoever is there takes its place: a directory that was moved looks like that, too.
     fn spares_the_first(self) -> bool {
         match self {
             Self::Kill

@@ -227,7 +227,7 @@ impl Disk {
         *self = Self { full, capacity: self.capacity, weather, took_effect, ..older };
     }
 
-    /// A copy of what is durable, as copying the folder of a running node leaves it.
+    /// A copy of what is durable, as copying the directory of a running node leaves it.
     pub(crate) fn copy(&self) -> Self {
         let (spaces, number) = (self.spaces.clone(), self.number);
         Self { spaces, number, announced: self.announced, clock: self.clock, ..Self::new() }

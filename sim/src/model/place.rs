@@ -41,7 +41,7 @@ impl Place {
         stored.into()
     }
 
-    /// The same key, as a home's own record.
+    /// The same key, as a replica's own record.
     pub(crate) fn own(&self) -> Self {
         Self { hint_for: None, ..self.clone() }
     }

@@ -43,7 +43,7 @@ pub enum FaultKind {
     RefusedCommit,
     /// A commit was refused by a full disk.
     FullDisk,
-    /// A process on a copy of a live node's folder was turned away.
+    /// A process on a copy of a live node's directory was turned away.
     DuplicateIdentity,
     /// A message was lost between two sides that did not hear each other.
     CutSymmetric,

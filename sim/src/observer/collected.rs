@@ -1,10 +1,10 @@
 //! C7: what was collected stays gone, and nothing was collected too early.
 //!
 //! The observer sees each dead record leave a disk, and each living one forget actors none of whose writes is left. At that moment no disk, wherever it is and whether its
-//! node runs or not, may hold anything that the record had superseded: as a home's own copy or as a hint
+//! node runs or not, may hold anything that the record had superseded: as a replica's own copy or as a hint
 //! (but one that has not drained the round, and will have to catch up).
-//! At the end no home may, and no read that began later may have shown it. What a disk has collected is
-//! remembered here: other checkers ask what a home *knows*, which is what it holds and what it collected.
+//! At the end no replica may, and no read that began later may have shown it. What a disk has collected is
+//! remembered here: other checkers ask what a replica *knows*, which is what it holds and what it collected.
 
 use coterie::collections::SmallMap;
 use coterie::protocol::record::{Content, Record, Sibling};
@@ -17,7 +17,7 @@ use crate::model::clock::Time;
 pub(crate) struct Collected {
     /// From each disk.
     by_node: SmallMap<(usize, Key), Record>,
-    /// Of each key, everything that was collected anywhere. Every home held it when the round was opened.
+    /// Of each key, everything that was collected anywhere. Every replica held it when the round was opened.
     by_key: SmallMap<Key, Record>,
     /// Each one, and since when.
     pub(crate) records: Vec<(Time, Key, Record)>,
@@ -34,7 +34,7 @@ impl Collected {
         self.by_key.contains_key(key)
     }
 
-    /// What a home knows of a key: what it holds, and what it has collected.
+    /// What a replica knows of a key: what it holds, and what it has collected.
     pub(crate) fn known(&self, node: usize, key: &Key, held: Option<Record>) -> Option<Record> {
         let gone = self.by_node.get(&(node, key.clone()));
         match (held, gone) {
@@ -43,7 +43,7 @@ impl Collected {
         }
     }
 
-    /// What every home knows of a key that holds this.
+    /// What every replica knows of a key that holds this.
     pub(crate) fn known_everywhere(&self, key: &Key, held: &Record) -> Record {
         self.by_key.get(key).map_or_else(|| held.clone(), |gone| held.merge(gone))
     }
@@ -53,7 +53,7 @@ impl Collected {
         self.by_key.get(key).is_some_and(|gone| gone.seen().covers(dot))
     }
 
-    /// Whether a write was seen by a record that some home had collected by then.
+    /// Whether a write was seen by a record that some replica had collected by then.
     pub(crate) fn covers_by(&self, key: &Key, dot: Dot, by: Time) -> bool {
         let mut gone = self.records.iter().filter(|(since, of, _)| *since <= by && of == key);
         gone.any(|(_, _, record)| record.seen().covers(dot))

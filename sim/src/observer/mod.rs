@@ -3,7 +3,7 @@
 //! The observer sees what no node can: every commit as it is formed, every disk as it is synced,
 //! every acknowledgement as it leaves. It checks
 //!
-//! - **Z**: an acknowledged write is durable on W distinct nodes in W distinct home slots when
+//! - **Z**: an acknowledged write is durable on W distinct nodes in W distinct replica slots when
 //!   the acknowledgement leaves;
 //! - **C3**, first half: one dot never has two contents, anywhere, ever;
 //! - **D1**: what is durable of a record only grows: a new state contains the old one, or the record was
@@ -49,12 +49,12 @@ const IN_FLIGHT: Time = 5_000;
 
 /// Sees everything.
 pub(crate) struct Observer {
-    founded: Arc<Placement>,
+    bootstrapped: Arc<Placement>,
     /// The live versions, oldest first.
     live: Vec<Arc<Placement>>,
     /// All versions that there ever were.
     ever: Vec<Arc<Placement>>,
-    /// How many nodes there are, beside a process on a copied folder.
+    /// How many nodes there are, beside a process on a copied directory.
     nodes: usize,
     /// Nodes that are no members any more: what is on their disks is of another time.
     gone: SmallSet<usize>,
@@ -67,7 +67,7 @@ pub(crate) struct Observer {
     passed_again: SmallMap<RequestId, usize>,
     /// The requests that had a second coordinator. Only such a retry excuses a late attempt.
     pub(crate) forwarded_twice: SmallSet<RequestId>,
-    /// All that a node has ever durably held of a key for a home, or what superseded it.
+    /// All that a node has ever durably held of a key for a replica, or what superseded it.
     held: SmallMap<Key, SmallMap<(NodeName, usize), VersionVector>>,
     /// Writes that were acknowledged.
     acked: SmallSet<(Key, Dot)>,
@@ -97,7 +97,7 @@ pub(crate) struct Observer {
 impl Observer {
     pub(crate) fn new(placement: Arc<Placement>, nodes: usize) -> Self {
         Self {
-            founded: placement.clone(),
+            bootstrapped: placement.clone(),
             live: vec![placement.clone()],
             ever: vec![placement],
             nodes,
@@ -137,8 +137,8 @@ impl Observer {
     }
 
     /// The first version.
-    pub(crate) fn founded(&self) -> &Arc<Placement> {
-        &self.founded
+    pub(crate) fn bootstrapped(&self) -> &Arc<Placement> {
+        &self.bootstrapped
     }
 
     pub(crate) fn set_live(&mut self, live: &[Arc<Placement>]) {
@@ -184,8 +184,8 @@ impl Observer {
         self.gone.contains(&node)
     }
 
-    /// Whether one of these nodes is among any homes of a key that are asked, of whichever version; `asked`: how many
-    /// of N homes.
+    /// Whether one of these nodes is among any replicas of a key that are asked, of whichever version; `asked`: how many
+    /// of N replicas.
     pub(crate) fn is_among(
         &self,
         names: &[NodeName],
@@ -193,25 +193,25 @@ impl Observer {
         asked: impl Fn(usize) -> usize,
     ) -> bool {
         self.ever.iter().all(|version| {
-            let homes = home_names(version, key.partition(version.partitions));
+            let replicas = replica_names(version, key.partition(version.partitions));
             let n = usize::from(version.replicas);
-            homes.filter(|home| names.contains(home)).count() + asked(n) > n
+            replicas.filter(|replica| names.contains(replica)).count() + asked(n) > n
         })
     }
 
-    /// The names of a partition's homes, in order.
-    pub(crate) fn homes(&self, partition: Partition) -> Vec<NodeName> {
+    /// The names of a partition's replicas, in order.
+    pub(crate) fn replicas(&self, partition: Partition) -> Vec<NodeName> {
         let placement = self.placement();
-        let homes = placement.homes(partition).iter();
-        homes.map(|at| placement.members[usize::from(*at)].name.clone()).collect()
+        let replicas = placement.replicas(partition).iter();
+        replicas.map(|at| placement.members[usize::from(*at)].name.clone()).collect()
     }
 
-    /// Whoever was passed a request may have written it, and another home does now.
+    /// Whoever was passed a request may have written it, and another replica does now.
     pub(crate) fn passed_again(&mut self, request: RequestId) {
         *self.passed_again.entry(request).or_default() += 1;
     }
 
-    /// How often a request was passed to another home after one that may have written it.
+    /// How often a request was passed to another replica after one that may have written it.
     pub(crate) fn passes_again(&self, request: RequestId) -> usize {
         self.passed_again.get(&request).copied().unwrap_or_default()
     }
@@ -404,7 +404,7 @@ impl Observer {
             place.hint_for.is_none() && self.damaged.remove(&(node, change.key.clone()));
         let Some(before) = before else { return };
         let grows = after.as_ref().is_some_and(|after| after.contains(&before));
-        // What an older state of a disk holds may be set aside, to be rebuilt from the other homes.
+        // What an older state of a disk holds may be set aside, to be rebuilt from the other replicas.
         let set_aside = after.is_none() && self.lost.contains(&node);
         if grows || was_damaged || set_aside {
             return;
@@ -463,9 +463,9 @@ impl Observer {
         }
     }
 
-    /// Whether a node drops its copy of a partition of which it is no home, as far as it has acknowledged,
+    /// Whether a node drops its copy of a partition of which it is no replica, as far as it has acknowledged,
     /// or a hint for one that is none, as far as it or anybody has heard: its target may have dropped what it had
-    /// taken before the removal of the hint is durable here. What it held was acknowledged elsewhere, or not at all: some home
+    /// taken before the removal of the hint is durable here. What it held was acknowledged elsewhere, or not at all: some replica
     /// has to know each acknowledged write by then, or somebody keep it for one.
     fn is_given_up(
         &mut self,
@@ -476,32 +476,32 @@ impl Observer {
         place: &Place,
         before: &Record,
     ) -> bool {
-        // A version that nobody reads yet gives a home what it lacks before it is read.
+        // A version that nobody reads yet gives a replica what it lacks before it is read.
         let views = nodes.iter().filter_map(|node| node.process.as_ref()?.view.as_ref());
         let read = views.map(|view| view.reads().tag().number).max().unwrap_or_default();
-        let homes_up_to = |newest: u32| {
+        let replicas_up_to = |newest: u32| {
             let versions = self.live.iter().filter(move |version| version.tag.number <= newest);
-            versions.flat_map(|version| home_names(version, place.partition))
+            versions.flat_map(|version| replica_names(version, place.partition))
         };
-        let is_read = |target: &NodeName| homes_up_to(read).any(|home| home == target);
-        if is_home(&nodes[node], place) && place.hint_for.as_ref().is_none_or(is_read) {
+        let is_read = |target: &NodeName| replicas_up_to(read).any(|replica| replica == target);
+        if is_replica(&nodes[node], place) && place.hint_for.as_ref().is_none_or(is_read) {
             return false;
         }
-        let homes: SmallSet<&NodeName> = homes_up_to(u32::MAX).collect();
+        let replicas: SmallSet<&NodeName> = replicas_up_to(u32::MAX).collect();
         let knows = |&at: &usize| {
             let own = held_at(&nodes[at], &place.own());
             self.collected.known(at, &place.key, own)
         };
-        let known = homes.iter().filter_map(|home| names.get(*home)).filter_map(knows);
-        // A hint for a home counts as much. (Seeds 67690 and 82639.)
-        let hints = homes.iter().flat_map(|home| {
-            let there = Place { hint_for: Some((*home).clone()), ..place.clone() };
+        let known = replicas.iter().filter_map(|replica| names.get(*replica)).filter_map(knows);
+        // A hint for a replica counts as much. (Seeds 67690 and 82639.)
+        let hints = replicas.iter().flat_map(|replica| {
+            let there = Place { hint_for: Some((*replica).clone()), ..place.clone() };
             nodes.iter().filter_map(move |node| held_at(node, &there))
         });
         let known = known.chain(hints).fold(Record::default(), |sum, record| sum.merge(&record));
         // If every replica is destroyed at once, a deletion may be under way before the news arrives.
         let are_all_lost =
-            homes.iter().filter_map(|home| names.get(*home)).all(|at| self.is_lost(*at));
+            replicas.iter().filter_map(|replica| names.get(*replica)).all(|at| self.is_lost(*at));
         let is_excused = self.has_accepted_loss || are_all_lost && time - self.wiped_at < IN_FLIGHT;
         let acked = |dot: Dot| !is_excused && self.acked.contains(&(place.key.clone(), dot));
         let mut dots = before.siblings().iter().map(|sibling| sibling.dot);
@@ -516,7 +516,7 @@ impl Observer {
         true
     }
 
-    /// A home's own record has left its disk, or holds less than before: whether a round has collected it, because it was dead,
+    /// A replica's own record has left its disk, or holds less than before: whether a round has collected it, because it was dead,
     /// or what it had seen of actors none of whose writes is left.
     fn is_collected(
         &mut self,
@@ -538,7 +538,7 @@ impl Observer {
         let gone = after.map_or_else(|| before.clone(), less);
         let record = &gone;
         // What an old snapshot brings back nobody else can know of: its process finds out, and nothing
-        // that it holds counts until it has been merged from the other homes.
+        // that it holds counts until it has been merged from the other replicas.
         // Nor does what one holds that was set back, has found out, and has not drained the round: it is late, and drops it before anyone
         // uses it. (Seed 23215: the round closed with what it had drained before.)
         let closed = rounds_of(&nodes[node], place.partition).closed;
@@ -601,25 +601,25 @@ impl Observer {
         version: &Placement,
     ) {
         let partition = op.partition(version.partitions);
-        let replicas = usize::from(version.replicas);
-        let homes: Vec<&NodeName> = home_names(version, partition).collect();
-        let mut needed = op.consistency.of(replicas);
+        let factor = usize::from(version.replicas);
+        let replicas: Vec<&NodeName> = replica_names(version, partition).collect();
+        let mut needed = op.consistency.of(factor);
         if op.strict {
-            needed = needed.max(Consistency::Quorum.of(replicas));
+            needed = needed.max(Consistency::Quorum.of(factor));
         }
         let mut tally = Tally::default();
         let past = self.held.get(&op.key);
         let is_member = |at: &usize| version.member(&nodes[*at].name).is_some();
         let past = past.into_iter().flatten().filter(|((_, at), _)| is_member(at));
         for ((owner, holder), _) in past.filter(|(_, seen)| seen.covers(receipt.dot)) {
-            if let Some(slot) = homes.iter().position(|home| *home == owner) {
+            if let Some(slot) = replicas.iter().position(|replica| *replica == owner) {
                 tally.ack(slot, nodes[*holder].id);
             }
         }
-        for (slot, &home) in homes.iter().enumerate() {
+        for (slot, &replica) in replicas.iter().enumerate() {
             for at in (0..self.nodes).filter(is_member) {
                 let holder = &nodes[at];
-                let hint_for = (holder.name != *home).then(|| home.clone());
+                let hint_for = (holder.name != *replica).then(|| replica.clone());
                 let place = Place { hint_for, partition, key: op.key.clone() };
                 let covers = |record: &Record| record.seen().covers(receipt.dot);
                 let counts = !op.strict || place.hint_for.is_none();
@@ -675,16 +675,16 @@ fn is_handed_off(
     let newest = view.map(|view| view.newest()).filter(|newest| newest.my_member().is_none());
     newest.filter(|_| place.hint_for.is_some()).is_some_and(|newest| {
         let is_replica =
-            |at: &usize| newest.home_names(place.partition).any(|it| *it == nodes[*at].name);
+            |at: &usize| newest.replica_names(place.partition).any(|it| *it == nodes[*at].name);
         let holders = (0..nodes.len()).filter(is_replica).filter(|at| has_it(*at)).count();
         holders >= Consistency::Quorum.of(newest.placement.replicas.into())
     })
 }
 
-/// Whether a node takes the owner of what it holds at a place for a home: itself by the versions that it has
+/// Whether a node takes the owner of what it holds at a place for a replica: itself by the versions that it has
 /// acknowledged, for until then a page may be on its way out; a hint's target by all, unless the
-/// node has heard that its disk was removed: then every other home gets the hint.
-fn is_home(node: &SimNode, place: &Place) -> bool {
+/// node has heard that its disk was removed: then every other replica gets the hint.
+fn is_replica(node: &SimNode, place: &Place) -> bool {
     let Some(process) = &node.process else { return false };
     let is_removed = |target| process.view.as_ref().is_some_and(|view| view.is_removed(target));
     if place.hint_for.as_ref().is_some_and(is_removed) {
@@ -696,15 +696,15 @@ fn is_home(node: &SimNode, place: &Place) -> bool {
     let acked = worker.copied().flatten().map_or(0, |worker| worker.acked.number);
     let most = if place.hint_for.is_some() { u32::MAX } else { acked };
     let live = process.view.iter().flat_map(|view| view.live());
-    let mut homes = live
+    let mut replicas = live
         .filter(|version| version.tag().number <= most)
-        .flat_map(|version| version.home_names(place.partition));
-    homes.any(|home| home == owner)
+        .flat_map(|version| version.replica_names(place.partition));
+    replicas.any(|replica| replica == owner)
 }
 
-/// The homes of a partition in a version, in order.
-fn home_names(version: &Placement, partition: Partition) -> impl Iterator<Item = &NodeName> {
-    version.homes(partition).iter().map(|&home| &version.members[usize::from(home)].name)
+/// The replicas of a partition in a version, in order.
+fn replica_names(version: &Placement, partition: Partition) -> impl Iterator<Item = &NodeName> {
+    version.replicas(partition).iter().map(|&replica| &version.members[usize::from(replica)].name)
 }
 
 /// Where the rounds of a partition are, as a disk has it.

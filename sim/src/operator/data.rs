@@ -114,7 +114,7 @@ impl Cluster {
     }
 
     fn copies(&self, place: &Place) -> usize {
-        let replicas = self.world.observer.homes(place.partition);
+        let replicas = self.world.observer.replicas(place.partition);
         replicas
             .iter()
             .filter(|name| held_at(&self.world.nodes[self.world.names[*name]], place).is_some())

@@ -9,11 +9,11 @@ use crate::model::lifecycle::Host;
 
 impl Cluster {
     pub(super) fn bootstrap(&mut self) {
-        let founded = self.world.observer.founded().clone();
-        self.hosts.used = founded.members.len();
+        let bootstrapped = self.world.observer.bootstrapped().clone();
+        self.hosts.used = bootstrapped.members.len();
         let seeds: Vec<_> =
             self.world.nodes[..self.hosts.used].iter().map(|it| it.address).collect();
-        for member in &founded.members {
+        for member in &bootstrapped.members {
             let at = self.world.names[&member.name];
             self.set_host(
                 at,
@@ -32,7 +32,7 @@ impl Cluster {
     pub(super) fn add_node(&mut self, zone: Option<String>, weight: u32, free_bytes: Option<u64>) {
         let at = self.hosts.used;
         self.hosts.used += 1;
-        let has_zones = !self.world.observer.founded().members[0].zone.is_empty();
+        let has_zones = !self.world.observer.bootstrapped().members[0].zone.is_empty();
         let zone =
             zone.or_else(|| has_zones.then(|| format!("zone-{}", at % 3))).unwrap_or_default();
         let member = Member { name: self.world.nodes[at].name.clone(), zone, weight };

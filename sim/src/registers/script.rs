@@ -410,7 +410,7 @@ impl Drop for Script {
 pub(super) fn replicas(placement: &Placement, key: &RegisterKey) -> Vec<usize> {
     let name = |member: &u16| placement.members[usize::from(*member)].name.as_str();
     let number = |name: &str| name.strip_prefix("node-").unwrap().parse::<usize>().unwrap();
-    placement.homes(key.partition(PARTITIONS)).iter().map(name).map(number).collect()
+    placement.replicas(key.partition(PARTITIONS)).iter().map(name).map(number).collect()
 }
 
 /// `None` for a message of the control core.

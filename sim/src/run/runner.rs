@@ -1,7 +1,7 @@
 //! One seed, one run.
 //!
 //! ```text
-//!   start ── safety: clients and faults ── heal ── hints drain ── homes agree ── ALL read of every key ── judge
+//!   start ── safety: clients and faults ── heal ── hints drain ── replicas agree ── ALL read of every key ── judge
 //!            until everybody is tired      late    bounded        bounded        bounded
 //! ```
 //!
@@ -39,13 +39,13 @@ use crate::world::state::{Notice, World};
 const LATE: Time = 12 * SECOND;
 /// Hints must be gone this long after the healing.
 const DRAIN_MAX: Time = 90 * SECOND;
-/// Homes must agree this long after the hints are gone, by what they do of their own accord: two
+/// Replicas must agree this long after the hints are gone, by what they do of their own accord: two
 /// rounds of comparisons, and the scrub that finds what was damaged behind their backs.
 const AGREE_MAX: Time = 210 * SECOND;
-/// In one seed of so many it is seen that the round after that finds nothing to do: homes that exchange what they have
+/// In one seed of so many it is seen that the round after that finds nothing to do: replicas that exchange what they have
 /// agreed on would do so in most worlds, and the wait takes a tenth of a run.
 const IDLE_ROUND_EVERY: u64 = 9;
-/// Exchanges that are under way when homes agree are over by then.
+/// Exchanges that are under way when replicas agree are over by then.
 const EXCHANGE: Time = 3 * SECOND;
 /// Every key must have been read at ALL within this, and every replica repaired.
 const REPAIR_MAX: Time = 60 * SECOND;
@@ -213,7 +213,7 @@ impl Runner {
         }
     }
 
-    /// Homes come to agree without a reader's help; in some worlds, the next round is seen to find nothing to do.
+    /// Replicas come to agree without a reader's help; in some worlds, the next round is seen to find nothing to do.
     fn agree(&mut self, options: &RunConfig) {
         let until = self.world.time + self.world.paced(AGREE_MAX);
         let divergent = |runner: &Self| runner.world.divergent(&runner.workload.keys);
@@ -234,7 +234,7 @@ impl Runner {
         let (before, collected) = (self.world.exchanged(), self.world.counts.collected);
         self.until(self.world.time + self.world.paced(ROUND + EXCHANGE), |_| false);
         let more = self.world.exchanged() - before;
-        // Homes apply a round of collection one after the other, and differ in between.
+        // Replicas apply a round of collection one after the other, and differ in between.
         // The same goes for a value that none of them had freed when they agreed.
         let frees = self
             .workload
@@ -247,10 +247,10 @@ impl Runner {
         }
     }
 
-    /// After the ALL reads all homes are equal, and everything comes to rest.
+    /// After the ALL reads all replicas are equal, and everything comes to rest.
     fn settle(&mut self, read_at: Time) {
         let began = self.world.time;
-        // A home that has just collected a record takes no repair with it, though others may: that is left to comparisons.
+        // A replica that has just collected a record takes no repair with it, though others may: that is left to comparisons.
         // So is a value that was first freed after its read.
         let repaired =
             self.until(began + self.world.paced(REPAIR_MAX), |Self { world, workload, .. }| {

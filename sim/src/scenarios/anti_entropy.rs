@@ -1,4 +1,4 @@
-//! What homes do of their own accord, as stories: they compare, scrub, and mend. No reader helps.
+//! What replicas do of their own accord, as stories: they compare, scrub, and mend. No reader helps.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -30,7 +30,7 @@ fn a_hint_that_was_refused_is_made_up_for_by_comparing() {
     s.kill(2);
     s.run(500);
     s.put(0, "k", "meanwhile").unwrap();
-    assert!((0..3).all(|home| s.hint_holders(home, "k").is_empty()), "a hint was kept");
+    assert!((0..3).all(|replica| s.hint_holders(replica, "k").is_empty()), "a hint was kept");
     s.start(2);
     let mended = |s: &Scenario| values(s.stored(2, "k").as_ref()) == ["meanwhile"];
     assert!(s.wait(2 * ROUND, mended), "nobody told the home what it had missed");
@@ -38,13 +38,13 @@ fn a_hint_that_was_refused_is_made_up_for_by_comparing() {
 }
 
 #[test]
-fn a_power_cut_of_all_leaves_homes_that_agree_again_without_a_reader() {
+fn a_power_cut_of_all_leaves_replicas_that_agree_again_without_a_reader() {
     let mut s = Scenario::with_tuning(3, tuning());
     s.run(2 * ROUND);
     for number in 0..20 {
         s.put(number % 3, &format!("k{number}"), "value").unwrap();
     }
-    // One home never syncs what it was sent; nobody keeps a hint, for it was not silent.
+    // One replica never syncs what it was sent; nobody keeps a hint, for it was not silent.
     s.stall_disk(1);
     s.put(0, "k3", "newer").unwrap();
     s.lose_power_everywhere();
@@ -97,7 +97,7 @@ fn a_value_that_has_expired_by_one_clock_is_the_same_record_to_all() {
 }
 
 #[test]
-fn what_two_homes_have_lost_the_third_gives_back_to_both() {
+fn what_two_replicas_have_lost_the_third_gives_back_to_both() {
     let mut s = Scenario::with_tuning(3, tuning());
     s.put(0, "k", "value").unwrap();
     s.run(500);

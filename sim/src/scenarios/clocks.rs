@@ -206,7 +206,7 @@ fn a_step_of_all_clocks_is_followed_and_shortens_no_new_ttl() {
 #[test]
 fn tombstone_gc_follows_the_majority_whether_a_clock_is_ahead_or_behind() {
     let mut s = cluster(5);
-    let (live, expired) = (s.homes("live"), s.homes("expired"));
+    let (live, expired) = (s.replicas("live"), s.replicas("expired"));
     let behind = expired[0];
     let ahead = *live.iter().find(|&&node| node != behind).unwrap();
     s.wall_clock(behind, -SKEW_MS);
@@ -324,7 +324,7 @@ fn a_paused_machine_shortens_no_lock() {
 fn a_paused_machine_shortens_no_ttl_on_any_path_of_a_write() {
     for path in ["read", "context", "offer", "retry", "hints"] {
         let mut s = Scenario::new(if path == "hints" { 5 } else { 3 });
-        let replicas = s.homes("k");
+        let replicas = s.replicas("k");
         let via = replicas[0];
         if path == "offer" {
             s.run(12_000);
@@ -382,7 +382,7 @@ fn a_node_that_starts_beside_a_paused_machine_shortens_no_ttl() {
 #[test]
 fn a_replica_without_a_confirmed_time_still_shows_that_its_coordinator_was_paused() {
     let mut s = cluster(5);
-    let [paused, started, ..] = s.homes("k")[..] else { unreachable!() };
+    let [paused, started, ..] = s.replicas("k")[..] else { unreachable!() };
     (0..5).filter(|&node| node != paused).for_each(|node| s.kill(node));
     pause_machine(&mut s, paused, 30_000);
     s.start(started);

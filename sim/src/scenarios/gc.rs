@@ -45,7 +45,7 @@ fn is_close(message: &PeerMessage) -> bool {
     matches!(message, PeerMessage::Round(RoundMessage::Close(..)))
 }
 
-/// Every home's copy is gone within so many seconds.
+/// Every replica's copy is gone within so many seconds.
 fn is_collected(s: &mut Scenario, key: &str, seconds: u64) -> bool {
     s.wait(seconds * 1_000, |s| holders(s, key) == 0)
 }
@@ -175,7 +175,7 @@ fn an_old_hint_that_arrives_after_a_collection_is_refused() {
     }
 }
 
-/// A write to a home is sent twice, and arrives again after the collection and a restart of everyone.
+/// A write to a replica is sent twice, and arrives again after the collection and a restart of everyone.
 fn old_write(defect: Option<SeededDefect>) -> (Scenario, String) {
     let (mut s, k) = scenario(defect);
     s.intercept(|_, to, message| match message {
@@ -205,7 +205,7 @@ fn the_numbers_of_rounds_survive_a_restart_and_refuse_an_old_write() {
 }
 
 #[test]
-fn a_tombstone_outlives_an_absent_home() {
+fn a_tombstone_outlives_an_absent_replica() {
     let (mut s, k) = scenario(None);
     s.put(0, &k, "old").unwrap();
     s.run(1_000);
@@ -221,8 +221,8 @@ fn a_tombstone_outlives_an_absent_home() {
     assert_eq!(s.get(2, &k, Consistency::All).unwrap(), [""; 0]);
 }
 
-/// A home does not hear that a round was closed, and takes a new write over what the others have dropped.
-fn late_home(defect: Option<SeededDefect>) -> (Scenario, String) {
+/// A replica does not hear that a round was closed, and takes a new write over what the others have dropped.
+fn late_replica(defect: Option<SeededDefect>) -> (Scenario, String) {
     let (mut s, k) = scenario(defect);
     s.put(0, &k, "old").unwrap();
     s.delete(0, &k).unwrap();
@@ -239,16 +239,16 @@ fn late_home(defect: Option<SeededDefect>) -> (Scenario, String) {
 
 #[test]
 fn a_late_copy_is_cut_and_not_discarded() {
-    let (mut s, k) = late_home(None);
+    let (mut s, k) = late_replica(None);
     assert_eq!(values_at(&s, 2, &k), ["new"]);
     s.settle();
     assert_eq!(s.get(0, &k, Consistency::All).unwrap(), ["new"]);
-    let (s, _) = late_home(Some(SeededDefect::CutChangedRecord));
+    let (s, _) = late_replica(Some(SeededDefect::CutChangedRecord));
     assert!(hit(&s, Check::D1), "nobody noticed that a new write was discarded");
 }
 
 #[test]
-fn a_home_that_was_away_when_a_round_closed_applies_it_when_it_is_back() {
+fn a_replica_that_was_away_when_a_round_closed_applies_it_when_it_is_back() {
     let (mut s, k) = scenario(None);
     s.put(0, &k, "old").unwrap();
     s.delete(0, &k).unwrap();
@@ -268,7 +268,7 @@ fn a_read_that_still_holds_an_old_copy_pins_collection() {
     let (mut s, k) = scenario(None);
     s.put(0, &k, "old").unwrap();
     s.run(1_000);
-    // The answer of one home, with the old value, is on its way for a long time.
+    // The answer of one replica, with the old value, is on its way for a long time.
     let parked = Rc::new(Cell::new(false));
     let seen = Rc::clone(&parked);
     s.intercept(move |from, to, message| match message {
@@ -292,11 +292,11 @@ fn a_read_that_still_holds_an_old_copy_pins_collection() {
 }
 
 #[test]
-fn a_home_that_refuses_to_open_spends_the_number_and_no_more() {
+fn a_replica_that_refuses_to_open_spends_the_number_and_no_more() {
     let (mut s, k) = scenario(None);
     s.put(0, &k, "old").unwrap();
     s.delete(0, &k).unwrap();
-    // Between the survey and the opening one home's copy grows.
+    // Between the survey and the opening one replica's copy grows.
     let opens = Rc::new(RefCell::new(0));
     let counted = Rc::clone(&opens);
     s.intercept(move |_, to, message| match message {

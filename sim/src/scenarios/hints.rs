@@ -18,10 +18,10 @@ fn hints_beyond_their_bound_are_refused_across_restarts_and_what_was_kept_is_han
     s.kill(1);
     s.kill(2);
     s.run(200);
-    // Keys at home on the two that are gone: each write needs node 3 to keep a hint.
+    // Keys at replica on the two that are gone: each write needs node 3 to keep a hint.
     let keys: Vec<String> = (0..)
         .map(|number| format!("k{number}"))
-        .filter(|key| !s.homes(key).contains(&3))
+        .filter(|key| !s.replicas(key).contains(&3))
         .take(8)
         .collect();
     let mut written = vec![];
@@ -55,9 +55,9 @@ fn hints_beyond_their_bound_are_refused_across_restarts_and_what_was_kept_is_han
 }
 
 #[test]
-fn what_was_acknowledged_on_hints_can_be_read_while_their_homes_are_away() {
+fn what_was_acknowledged_on_hints_can_be_read_while_their_replicas_are_away() {
     let (mut s, k) = cluster_with_key(6);
-    (0..3).for_each(|home| s.kill(home));
+    (0..3).for_each(|replica| s.kill(replica));
     s.run(200);
     s.put(3, &k, "v").expect("two fallbacks are two nodes in two slots");
     for reader in 3..6 {
@@ -68,11 +68,11 @@ fn what_was_acknowledged_on_hints_can_be_read_while_their_homes_are_away() {
 }
 
 #[test]
-fn a_key_of_which_no_hint_is_kept_is_not_read_as_absent_while_its_homes_are_away() {
+fn a_key_of_which_no_hint_is_kept_is_not_read_as_absent_while_its_replicas_are_away() {
     let (mut s, k) = cluster_with_key(6);
     s.put(0, &k, "v").unwrap();
     s.run(1_000);
-    (0..3).for_each(|home| s.kill(home));
+    (0..3).for_each(|replica| s.kill(replica));
     s.run(200);
     for reader in 3..6 {
         assert_eq!(s.get(reader, &k, Consistency::One), None, "through node-{reader}");

@@ -100,9 +100,9 @@ fn a_write_builds_on_what_is_queued_and_not_only_on_what_is_stored() {
 }
 
 #[test]
-fn a_coordinator_that_is_no_home_keeps_its_actor_only_over_all_that_it_wrote() {
+fn a_coordinator_that_is_no_replica_keeps_its_actor_only_over_all_that_it_wrote() {
     let (mut s, k) = cluster_with_key(5);
-    (0..3).for_each(|home| s.kill(home));
+    (0..3).for_each(|replica| s.kill(replica));
     s.run(200);
     let first = s.put(3, &k, "first").expect("two fallbacks are two nodes in two slots");
     let second = s.put(3, &k, "second").expect("two fallbacks are two nodes in two slots");
@@ -111,7 +111,7 @@ fn a_coordinator_that_is_no_home_keeps_its_actor_only_over_all_that_it_wrote() {
     // Its hints are delivered, and it holds nothing of the key any more.
     s.settle();
     assert_eq!(s.get(0, &k, Consistency::All).unwrap(), ["second"]);
-    (0..3).for_each(|home| s.kill(home));
+    (0..3).for_each(|replica| s.kill(replica));
     s.run(200);
     let third = s.put(3, &k, "third").expect("two fallbacks are two nodes in two slots");
     assert_ne!(third.actor, second.actor, "it does not hold what that actor wrote before");

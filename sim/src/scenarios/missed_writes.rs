@@ -21,7 +21,7 @@ fn cluster(nodes: usize, hint_bytes_max: u64) -> Scenario {
 
 /// Writes keys whose replicas are the first three nodes.
 fn write(s: &mut Scenario, via: usize) -> Vec<String> {
-    let is_first = |name: &String| s.homes(name).iter().all(|&node| node < 3);
+    let is_first = |name: &String| s.replicas(name).iter().all(|&node| node < 3);
     let keys: Vec<_> = (0..).map(|number| format!("k{number}")).filter(is_first).take(12).collect();
     for key in &keys {
         s.put(via, key, "v").unwrap();

@@ -70,8 +70,8 @@ fn collect_again(s: &mut Scenario, key: &str) {
 #[test]
 fn a_second_empty_replica_waits_until_the_first_is_rebuilt_and_reads_fail() {
     let mut s = Scenario::replicated(5, 2, Tuning::default());
-    let key = (0..999).map(|n| format!("k{n}")).find(|key| s.homes(key).contains(&0)).unwrap();
-    let [first, second] = s.homes(&key).try_into().unwrap();
+    let key = (0..999).map(|n| format!("k{n}")).find(|key| s.replicas(key).contains(&0)).unwrap();
+    let [first, second] = s.replicas(&key).try_into().unwrap();
     s.put(0, &key, "v").unwrap();
     s.intercept(|_, _, it| if matches!(it, PeerMessage::Sync(..)) { Tap::Drop } else { Tap::Pass });
     s.wipe(first);

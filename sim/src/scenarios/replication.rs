@@ -181,7 +181,7 @@ fn a_passed_request_that_the_network_duplicates_runs_once() {
     });
     s.put(3, &k, "early").unwrap();
     assert!(*passes.borrow() > 0, "node 3 is no home: it must pass the request");
-    for via in s.homes(&k) {
+    for via in s.replicas(&k) {
         s.put(via, &k, "late").unwrap();
     }
     s.run(4_000);
@@ -286,7 +286,7 @@ fn a_node_counts_once_however_many_hints_it_keeps() {
 }
 
 #[test]
-fn two_fallbacks_with_hints_of_two_dead_homes_make_a_quorum_with_none() {
+fn two_fallbacks_with_hints_of_two_dead_replicas_make_a_quorum_with_none() {
     let (mut s, k) = cluster_with_key(5);
     s.kill(1);
     s.kill(2);

@@ -63,7 +63,7 @@ fn view(s: &Scenario) -> &View {
 
 fn replicas(s: &Scenario, placement: &Placement, place: &Place) -> Vec<usize> {
     let name = |member: &u16| &placement.members[usize::from(*member)].name;
-    placement.homes(place.partition).iter().map(|it| s.world.names[name(it)]).collect()
+    placement.replicas(place.partition).iter().map(|it| s.world.names[name(it)]).collect()
 }
 
 /// Whether every replica of the newest version, except these, stores all the records.

@@ -5,7 +5,7 @@
 //!   s.kill(2);
 //!   s.put(0, "k", "v");          // waits for the answer
 //!   s.start(2);
-//!   s.settle();                  // hints are gone, homes agree, nothing was violated
+//!   s.settle();                  // hints are gone, replicas agree, nothing was violated
 //! ```
 //!
 //! The network is calm and the disks are good unless the script says otherwise; everything that
@@ -35,8 +35,8 @@ use crate::world::state::{Tap, World, WorldConfig};
 
 /// A cluster has come up after this long.
 const COMES_UP: Time = 3_000_000;
-/// A cluster of real control cores has been founded, and all have met, after this long.
-const IS_FOUNDED: Time = 8_000_000;
+/// A cluster of real control cores has been bootstrapped, and all have met, after this long.
+const IS_BOOTSTRAPPED: Time = 8_000_000;
 /// A scripted op is given this long by its node, in microseconds.
 const PATIENCE: Time = 1_000_000;
 /// Settling takes at most so long.
@@ -75,7 +75,7 @@ impl Scenario {
         Self::made(WorldConfig { seed, ..Self::plan(nodes, Tuning::default()) })
     }
 
-    /// The same with real control cores: the cluster has been founded.
+    /// The same with real control cores: the cluster has been bootstrapped.
     #[must_use]
     pub fn governed(nodes: usize) -> Self {
         Self::made(WorldConfig { control: true, ..Self::plan(nodes, Tuning::default()) })
@@ -130,7 +130,7 @@ impl Scenario {
             world.begin_streams();
         }
         let mut scenario = Self { world, keys: std::collections::BTreeSet::new() };
-        scenario.run_until(if control { IS_FOUNDED } else { COMES_UP });
+        scenario.run_until(if control { IS_BOOTSTRAPPED } else { COMES_UP });
         scenario
     }
 
@@ -319,28 +319,28 @@ impl Scenario {
         self.world.parked.len()
     }
 
-    /// A key whose homes are these nodes, in any order.
+    /// A key whose replicas are these nodes, in any order.
     ///
     /// # Panics
     /// If there is none among the first thousands.
     #[must_use]
-    pub fn key_of(&self, homes: &[usize]) -> String {
-        let mut wanted = homes.to_vec();
+    pub fn key_of(&self, replicas: &[usize]) -> String {
+        let mut wanted = replicas.to_vec();
         wanted.cold_sort();
         let fits = |name: &String| {
-            let mut homes = self.homes(name);
-            homes.cold_sort();
-            homes == wanted
+            let mut replicas = self.replicas(name);
+            replicas.cold_sort();
+            replicas == wanted
         };
         let mut names = (0..10_000).map(|number| format!("k{number}"));
-        names.find(fits).unwrap_or_else(|| panic!("no key has the homes {homes:?}"))
+        names.find(fits).unwrap_or_else(|| panic!("no key has the homes {replicas:?}"))
     }
 
-    /// The homes of a key, in order of preference.
+    /// The replicas of a key, in order of preference.
     #[must_use]
-    pub fn homes(&self, key: &str) -> Vec<usize> {
-        let homes = self.world.observer.homes(self.place(key).partition);
-        homes.iter().filter_map(|home| self.world.names.get(home).copied()).collect()
+    pub fn replicas(&self, key: &str) -> Vec<usize> {
+        let replicas = self.world.observer.replicas(self.place(key).partition);
+        replicas.iter().filter_map(|replica| self.world.names.get(replica).copied()).collect()
     }
 
     fn place(&self, key: &str) -> Place {
@@ -420,7 +420,7 @@ impl Scenario {
         }
     }
 
-    /// What a node durably holds of a key as its home.
+    /// What a node durably holds of a key as its replica.
     #[must_use]
     pub fn stored(&self, node: usize, key: &str) -> Option<Record> {
         held_at(&self.world.nodes[node], &self.place(key))
@@ -453,17 +453,17 @@ impl Scenario {
         self.place(one).partition == self.place(other).partition
     }
 
-    /// The hint that a node durably holds of a key for a home.
+    /// The hint that a node durably holds of a key for a replica.
     #[must_use]
-    pub fn hint(&self, node: usize, home: usize, key: &str) -> Option<Record> {
-        let hint_for = Some(self.world.nodes[home].name.clone());
+    pub fn hint(&self, node: usize, replica: usize, key: &str) -> Option<Record> {
+        let hint_for = Some(self.world.nodes[replica].name.clone());
         held_at(&self.world.nodes[node], &Place { hint_for, ..self.place(key) })
     }
 
-    /// Which nodes hold a hint of a key for a home.
+    /// Which nodes hold a hint of a key for a replica.
     #[must_use]
-    pub fn hint_holders(&self, home: usize, key: &str) -> Vec<usize> {
-        let holds = |node: &usize| self.hint(*node, home, key).is_some();
+    pub fn hint_holders(&self, replica: usize, key: &str) -> Vec<usize> {
+        let holds = |node: &usize| self.hint(*node, replica, key).is_some();
         (0..self.world.nodes.len()).filter(holds).collect()
     }
 
@@ -480,7 +480,7 @@ impl Scenario {
     }
 
     /// Heals everything, waits until no hint is left, reads every key at ALL, and waits until
-    /// the homes agree.
+    /// the replicas agree.
     ///
     /// # Panics
     /// If that takes more than a minute of the world's time, or the observer has found a

@@ -168,7 +168,7 @@ fn a_new_disk_is_not_held_to_what_its_predecessor_has_read() {
 
 /// Each exchange that had waited for it was begun all the same, and timed out four times.
 #[test]
-fn a_rebuilding_does_not_wait_for_a_home_that_has_left() {
+fn a_rebuilding_does_not_wait_for_a_replica_that_has_left() {
     assert_passes(Some(Story::RingChanges), 17_248);
 }
 
@@ -178,7 +178,7 @@ fn a_removal_that_is_waited_for_is_ordered_from_a_member() {
     assert_passes(Some(Story::RingChanges), 888);
 }
 
-/// A last read met homes that had collected a record and one that had not yet, and repaired some of them.
+/// A last read met replicas that had collected a record and one that had not yet, and repaired some of them.
 #[test]
 fn a_dead_record_that_a_read_brings_back_is_left_to_comparisons() {
     assert_passes(Some(Story::RingChanges), 16_063);

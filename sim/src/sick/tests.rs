@@ -33,7 +33,7 @@ fn set(request: u8) -> Op {
 }
 
 fn replicas_and_other(run: &Run) -> (Vec<usize>, usize) {
-    let replicas = run.world.observer.homes(set(0).partition(16));
+    let replicas = run.world.observer.replicas(set(0).partition(16));
     let replicas: Vec<usize> = replicas.iter().map(|name| run.world.names[name]).collect();
     let other = (0..5).find(|node| !replicas.contains(node)).unwrap();
     (replicas, other)

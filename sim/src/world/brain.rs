@@ -57,7 +57,7 @@ impl World {
         let host = self.lifecycle.as_ref().and_then(|it| it.hosts.get(&at)).cloned();
         let all = || members.iter().map(|node| node.address).collect();
         let seeds: Vec<SocketAddr> = host.as_ref().map_or_else(all, |it| it.seeds.clone());
-        let placement = self.observer.founded();
+        let placement = self.observer.bootstrapped();
         let spare = host.as_ref().map(|it| it.member.clone()).or_else(|| self.spare_member(at));
         let member =
             placement.members.iter().find(|m| m.name == self.nodes[at].name).or(spare.as_ref());
@@ -199,7 +199,7 @@ impl World {
                 self.order_answered(order, answer.as_ref().err());
             }
             ControlEffect::Stop(why) => {
-                // A lost disk goes on as another, and a copied folder is gone: nothing justifies it.
+                // A lost disk goes on as another, and a copied directory is gone: nothing justifies it.
                 let what = format!("node-{at} stops itself: {why}");
                 self.observer.violate(Check::M, self.time, what);
                 self.kill(at);
@@ -258,7 +258,7 @@ impl World {
     }
 
     fn view_of(&self, at: usize) -> Arc<View> {
-        self.oracle_view(at, self.observer.founded().cluster_id(CLUSTER))
+        self.oracle_view(at, self.observer.bootstrapped().cluster_id(CLUSTER))
     }
 
     fn tell_reachability(&mut self, at: usize, peer: NodeId, reach: Reach) {

@@ -218,7 +218,7 @@ impl World {
 /// Whether the same request, sent to another node, may fare better.
 fn is_worth_a_retry(failure: &Failure, action: &Action) -> bool {
     let elsewhere = match failure.reason {
-        Reason::NotFounded
+        Reason::NotBootstrapped
         | Reason::QuorumNotReached
         | Reason::HintsFull
         | Reason::CoordinatorSilent

@@ -35,7 +35,7 @@ impl World {
     /// What a spare is configured to become: a heavy member, in the next zone if the ring has zones.
     pub(crate) fn spare_member(&self, at: usize) -> Option<Member> {
         let spares = self.config.nodes - self.lifecycle.as_ref()?.spares..self.config.nodes;
-        let zone = self.observer.founded().members[at % 3].zone.clone();
+        let zone = self.observer.bootstrapped().members[at % 3].zone.clone();
         spares.contains(&at).then(|| Member { name: self.nodes[at].name.clone(), zone, weight: 8 })
     }
 

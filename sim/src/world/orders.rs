@@ -151,16 +151,16 @@ impl World {
         self.remove_process(at);
     }
 
-    /// Whether some home lacks what a node holds as a hint. What all have, a node may leave behind: a disk that
+    /// Whether some replica lacks what a node holds as a hint. What all have, a node may leave behind: a disk that
     /// could not be read just then may have kept it from being deleted.
     fn is_undelivered(&self, at: usize, hint: &Place) -> bool {
         let Some(held) = held_at(&self.nodes[at], hint) else { return false };
         let own = Place { hint_for: None, ..hint.clone() };
-        let homes = self.observer.homes(hint.partition);
-        let homes = homes.iter().filter_map(|name| self.names.get(name));
-        let mut homes = homes.filter(|&&home| !self.observer.is_lost(home));
-        homes.any(|&home| {
-            let record = held_at(&self.nodes[home], &own).unwrap_or_default();
+        let replicas = self.observer.replicas(hint.partition);
+        let replicas = replicas.iter().filter_map(|name| self.names.get(name));
+        let mut replicas = replicas.filter(|&&replica| !self.observer.is_lost(replica));
+        replicas.any(|&replica| {
+            let record = held_at(&self.nodes[replica], &own).unwrap_or_default();
             record.merge(&held) != record
         })
     }

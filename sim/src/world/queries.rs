@@ -39,7 +39,7 @@ impl World {
         let op = &self.history.ops[op];
         let (key, Some(receipt)) = (op.key(), op.receipt()) else { return };
         let partition = key.partition(self.config.partitions);
-        let replicas = self.observer.homes(partition).into_iter();
+        let replicas = self.observer.replicas(partition).into_iter();
         let lagging = replicas.filter(|name| !receipt.homes.contains(name));
         let Some(node) = lagging.choose(&mut self.rng).map(|name| self.names[&name]) else {
             return;

@@ -114,7 +114,7 @@ impl World {
         }
     }
 
-    /// The versions of which W homes each have to hold a write whose coordinator's newest was this one:
+    /// The versions of which W replicas each have to hold a write whose coordinator's newest was this one:
     /// that one, and those before it that someone may still read. (A coordinator that had not heard of a
     /// later one had not acknowledged it either, when it answered.)
     pub(crate) fn versions_to_hold(&self, newest: u32) -> Vec<Arc<Placement>> {

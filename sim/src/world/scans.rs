@@ -5,8 +5,8 @@
 //! - its keys are of the partition, in order, and behind those of the page before;
 //! - it shows no value that nobody has tried to write;
 //! - it knows every write that ended before the page was asked for, was acknowledged, and of
-//!   which so many homes have testified that any R homes have one of them among them. Hints are
-//!   left out of that sum: only homes answer a scan. What a home held durably it holds for ever
+//!   which so many replicas have testified that any R replicas have one of them among them. Hints are
+//!   left out of that sum: only replicas answer a scan. What a replica held durably it holds for ever
 //!   (D1), or knows that it has lost it and does not answer.
 //!
 //! With a prefix, the last rule covers the keys that have it. It also applies to every partition that

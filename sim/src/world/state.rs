@@ -286,7 +286,7 @@ impl World {
             agenda: Agenda::default(),
             ids: members.iter().enumerate().map(|(at, m)| (m.id, at)).collect(),
             names: members.iter().enumerate().map(|(at, m)| (m.name.clone(), at)).collect(),
-            // One more place, for a process on a copied folder.
+            // One more place, for a process on a copied directory.
             network: Network::new(config.nodes + 1, Weather::calm()),
             trace: Trace::new(config.trace, config.nodes),
             ring: Ring::new(placement.clone(), config.nodes),

@@ -1,4 +1,4 @@
-//! A second process with one identity: a copied folder that is started beside its original.
+//! A second process with one identity: a copied directory that is started beside its original.
 //!
 //! It has a place and an address of its own, behind those of the members, and the name, the id and
 //! the data of one of them. The others know the first process by its boot, ask it, and turn the
@@ -13,7 +13,7 @@ use crate::model::node::{Member, SimNode};
 use crate::model::tally::FaultKind;
 
 impl World {
-    /// Starts a process on a copy of a live node's folder, unless there is one already.
+    /// Starts a process on a copy of a live node's directory, unless there is one already.
     pub(crate) fn start_twin(&mut self, of: usize) {
         let place = self.config.nodes;
         let original = &self.nodes[of];
@@ -39,18 +39,18 @@ impl World {
         self.start(place);
     }
 
-    /// Whether a node is no member but a process on a copied folder.
+    /// Whether a node is no member but a process on a copied directory.
     pub(crate) fn is_twin(&self, node: usize) -> bool {
         node >= self.config.nodes
     }
 
-    /// A process on a copied folder has been told to stop, and does.
+    /// A process on a copied directory has been told to stop, and does.
     pub(crate) fn twin_stops(&mut self) {
         self.count(FaultKind::DuplicateIdentity);
         self.end_twin();
     }
 
-    /// The copy is gone, and its folder with it.
+    /// The copy is gone, and its directory with it.
     pub(crate) fn end_twin(&mut self) {
         let place = self.config.nodes;
         if self.nodes.get(place).is_some_and(|twin| twin.process.is_some()) {

@@ -34,7 +34,7 @@ impl World {
                 self.count(FaultKind::Rival);
             }
             let name = &self.nodes[at].name;
-            if version.placement.parent == 0 && version.tag() != self.observer.founded().tag {
+            if version.placement.parent == 0 && version.tag() != self.observer.bootstrapped().tag {
                 let what =
                     format!("{name} has a different first placement than the initial members");
                 self.observer.violate(Check::M, self.time, what);

@@ -36,7 +36,7 @@ pub(crate) fn check(
             Some(view) => check_cluster(expected, view)?,
             // The node could join another cluster before the request has arrived.
             None if is_for_keys => {
-                return Err(error::failed(&Failure::before(Reason::NotFounded), &Action::Get));
+                return Err(error::failed(&Failure::before(Reason::NotBootstrapped), &Action::Get));
             }
             None => {}
         }

@@ -109,8 +109,8 @@ impl<B: NodeApi> KvService<B> {
     }
 
     pub(super) fn cluster(&self) -> Result<(ClusterId, u16), Status> {
-        let not_founded = || error::failed(&Failure::before(Reason::NotFounded), &Action::Get);
-        self.backend.cluster().ok_or_else(not_founded)
+        let not_bootstrapped = || error::failed(&Failure::before(Reason::NotBootstrapped), &Action::Get);
+        self.backend.cluster().ok_or_else(not_bootstrapped)
     }
 
     /// Begins a call: before anything can refuse it.

@@ -28,8 +28,8 @@ pub(crate) struct AdminService<B>(pub(crate) B);
 
 impl<B: NodeApi> AdminService<B> {
     fn view(&self) -> Result<Arc<View>, Status> {
-        let not_founded = || error::failed(&Failure::before(Reason::NotFounded), &Action::Get);
-        self.0.view().ok_or_else(not_founded)
+        let not_bootstrapped = || error::failed(&Failure::before(Reason::NotBootstrapped), &Action::Get);
+        self.0.view().ok_or_else(not_bootstrapped)
     }
 }
 
@@ -178,7 +178,7 @@ pub fn ring(name: String, placement: &Placement) -> proto::RingResponse {
         replicas: placement.replicas.into(),
         partitions: placement.partitions.into(),
         members: members.collect(),
-        homes: placement.table.iter().map(|&home| home.into()).collect(),
+        homes: placement.table.iter().map(|&replica| replica.into()).collect(),
     }
 }
 
@@ -201,7 +201,7 @@ pub(crate) fn locate(
         name: view.name.to_string(),
         partition: partition.0.into(),
         placement_number: version.tag().number,
-        homes: version.homes(partition).iter().map(place).collect(),
+        homes: version.replicas(partition).iter().map(place).collect(),
         fallbacks: version.fallbacks(partition).iter().map(place).collect(),
     }
 }

@@ -45,12 +45,12 @@ pub(super) fn view(full: ClusterView) -> ClusterView {
 }
 
 fn member(full: MemberStatus) -> MemberStatus {
-    let MemberStatus { name, node_id, client_address, home, relay, reachable, .. } = full;
+    let MemberStatus { name, node_id, client_address, home: replica, relay, reachable, .. } = full;
     MemberStatus {
         name,
         node_id,
         client_address,
-        home,
+        home: replica,
         relay,
         reachable,
         ..MemberStatus::default()

@@ -455,7 +455,7 @@ pub(super) fn group_prefix(stored: &Bytes) -> Option<Bytes> {
 /// Why there is no page. A walk begins only where the cluster is known: a worker that then speaks of none does not serve yet, or
 /// no longer.
 fn refused(backend: &impl DataPath, failure: &Failure) -> Status {
-    if failure.reason != Reason::NotFounded {
+    if failure.reason != Reason::NotBootstrapped {
         return error::failed(failure, &Action::Get);
     }
     let because = Some(backend.status().not_ready_because).filter(|it| !it.is_empty());

@@ -160,7 +160,7 @@ impl Membership {
     /// The replicas of a partition in each placement version that matters.
     pub(super) fn replicas(&self, partition: Partition) -> Vec<Vec<&NodeName>> {
         let names = self.versions.iter().map(|version| {
-            let replicas = version.homes(partition).iter();
+            let replicas = version.replicas(partition).iter();
             replicas.map(|&member| &version.members[usize::from(member)].name).collect()
         });
         names.collect()

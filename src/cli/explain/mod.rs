@@ -1,9 +1,9 @@
 //! `explain`: who holds what of a key, asked of every member itself.
 //!
 //! ```text
-//!   one node ── locate ──▶ homes, fallbacks, addresses
+//!   one node ── locate ──▶ replicas, fallbacks, addresses
 //!   every member ── inspect ──▶ its own copy and the hints that it keeps, from its own disk
-//!        └── judge: what all have, merged, against what each home has ──▶ a verdict, a table
+//!        └── judge: what all have, merged, against what each replica has ──▶ a verdict, a table
 //! ```
 
 mod register;

@@ -53,11 +53,11 @@ pub(super) fn text(
     let mut rows = table(&[
         "NODE", "ROLE", "STATE", "HASH", "WRITE", "KIND", "BYTES", "WRITTEN", "EXPIRES", "REQUEST",
     ]);
-    for (number, (home, state)) in (1..).zip(findings.homes.iter().zip(&verdict.states)) {
-        let rebuilding = home.own.as_ref().is_ok_and(|own| own.rebuilding);
+    for (number, (replica, state)) in (1..).zip(findings.homes.iter().zip(&verdict.states)) {
+        let rebuilding = replica.own.as_ref().is_ok_and(|own| own.rebuilding);
         let rebuilding = if rebuilding { ", being rebuilt" } else { "" };
-        let held = home.own.as_ref().map_or(&Held::Nothing, |own| &own.held);
-        let place = [home.name.clone(), format!("replica {number}"), word(state) + rebuilding];
+        let held = replica.own.as_ref().map_or(&Held::Nothing, |own| &own.held);
+        let place = [replica.name.clone(), format!("replica {number}"), word(state) + rebuilding];
         add(&mut rows, place, held);
     }
     for copy in &findings.elsewhere {
@@ -72,9 +72,9 @@ pub(super) fn text(
         rows.add_row([name.as_str(), "fallback", "UNKNOWN"]);
     }
     term::line(rows)?;
-    for (home, state) in findings.homes.iter().zip(&verdict.states) {
+    for (replica, state) in findings.homes.iter().zip(&verdict.states) {
         if let CopyState::Unknown { because } = state {
-            term::line(format_args!("{}: {because}", home.name))?;
+            term::line(format_args!("{}: {because}", replica.name))?;
         }
     }
     Ok(())

@@ -62,9 +62,9 @@ mod tests {
             ("a-db-10", true, true),
             ("a-db-x-7", true, true),
         ]
-        .map(|(name, home, reachable)| MemberStatus {
+        .map(|(name, replica, reachable)| MemberStatus {
             name: name.to_owned(),
-            home,
+            home: replica,
             reachable,
             ..MemberStatus::default()
         });

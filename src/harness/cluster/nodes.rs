@@ -56,7 +56,7 @@ impl Cluster {
     /// # Errors
     /// If a port is in use, a file cannot be written, or a process cannot be started.
     pub fn start(plan: Plan) -> anyhow::Result<Self> {
-        plan.check_folders()?;
+        plan.check_directories()?;
         plan.check_ports()?;
         plan.write_configs()?;
         let mut cluster = Self::new(plan)?;

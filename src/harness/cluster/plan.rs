@@ -12,7 +12,7 @@ use super::redis::RedisPorts;
 use super::secure::SecurityFiles;
 use crate::client::{Client, ClientBuilder};
 use crate::security::Directory;
-use crate::store::DataFolder;
+use crate::store::DataDirectory;
 use crate::text::some_of;
 use crate::types::NodeName;
 
@@ -140,14 +140,14 @@ impl Plan {
         REPLICAS.min(self.nodes)
     }
 
-    /// Finds out whether every node could open its data folder. Changes nothing.
+    /// Finds out whether every node could open its data directory. Changes nothing.
     ///
     /// # Errors
-    /// If a process runs on one of them, or it is no folder of that node.
-    pub fn check_folders(&self) -> anyhow::Result<()> {
+    /// If a process runs on one of them, or it is no directory of that node.
+    pub fn check_directories(&self) -> anyhow::Result<()> {
         for place in self.places() {
             let name = NodeName::new(&place.name).context("invalid node name")?;
-            DataFolder::look(&place.data, &name)
+            DataDirectory::look(&place.data, &name)
                 .with_context(|| format!("{} cannot start; nothing was changed", place.name))?;
         }
         Ok(())
@@ -192,7 +192,7 @@ impl Plan {
     /// Writes every node's configuration.
     ///
     /// # Errors
-    /// If the folder cannot be made or written.
+    /// If the directory cannot be made or written.
     pub fn write_configs(&self) -> anyhow::Result<()> {
         let made = std::fs::create_dir_all(&self.dir);
         made.with_context(|| format!("cannot create the directory {}", self.dir.display()))?;

@@ -8,7 +8,7 @@ use anyhow::bail;
 use super::plan::{NODES_MAX, Plan};
 use crate::collections::SmallSet;
 use crate::config::Config;
-use crate::store::DataFolder;
+use crate::store::DataDirectory;
 use crate::text::count;
 
 impl Plan {
@@ -55,7 +55,7 @@ impl Plan {
     /// The size of the cluster in the directory, or `None` if no node has data there.
     fn existing_nodes(&self) -> Option<u16> {
         let data = |index: u16| self.dir.join(format!("node-{index}"));
-        let is_member = |index| matches!(DataFolder::noted_cluster(&data(index)), Ok(Some(_)));
+        let is_member = |index| matches!(DataDirectory::noted_cluster(&data(index)), Ok(Some(_)));
         (0..NODES_MAX).find(|&index| data(index).exists())?;
         let members = (0..NODES_MAX).rfind(|&index| is_member(index)).map_or(0, |last| last + 1);
         if members >= self.nodes {
@@ -81,7 +81,7 @@ mod tests {
         plan(made).write_configs().unwrap();
         for place in &plan(made).places()[..kept] {
             std::fs::create_dir(&place.data).unwrap();
-            DataFolder::note_cluster(&place.data, "local").unwrap();
+            DataDirectory::note_cluster(&place.data, "local").unwrap();
         }
         plan(nodes).check_size().map_err(|error| error.to_string())
     }

@@ -19,7 +19,7 @@ use crate::harness::load::{Done, Load, Phases};
 use crate::harness::verdict::{Fate, Histories, History};
 use crate::term::{self, Output, ProgressMeter};
 
-/// Founding takes a second or two; a loaded machine may need longer.
+/// Bootstrap takes a second or two; a loaded machine may need longer.
 const READY_WITHIN: Duration = Duration::from_secs(60);
 /// A node that is back has its hints within this, or the demo has failed.
 const HANDOFF_WITHIN: Duration = Duration::from_secs(60);

@@ -63,7 +63,7 @@ async fn read(client: &Client, key: &[u8]) -> Result<Vec<u64>, crate::client::Er
 }
 
 /// How many of `keys` a node answers correctly when it asks no more than one replica, itself if it
-/// is a home: what handoff has brought to it.
+/// is a replica: what handoff has brought to it.
 ///
 /// # Errors
 /// If a client cannot be made.

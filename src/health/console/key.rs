@@ -39,7 +39,7 @@ impl<'a> KeyDocument<'a> {
 
 impl Read {
     pub(super) fn of(findings: &Findings) -> Option<Self> {
-        let replicas = findings.homes.iter().filter_map(|home| home.own.as_ref().ok());
+        let replicas = findings.homes.iter().filter_map(|replica| replica.own.as_ref().ok());
         let in_sync = replicas.clone().filter(|own| !own.rebuilding).map(|own| &own.held);
         // A read uses a hint only in place of a replica that does not answer.
         let is_silent =

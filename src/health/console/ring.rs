@@ -69,7 +69,7 @@ impl Ring {
         let change = UnderWay::explained(health).filter(|_| ring.is_changing());
         let names: Vec<&NodeName> = owners.keys().collect();
         let first_replica = |partition| {
-            let first = ring.newest().home_names(Partition(partition)).next();
+            let first = ring.newest().replica_names(Partition(partition)).next();
             first.and_then(|name| names.binary_search(&name).ok()).unwrap_or(0)
         };
         let digit = |state: &PartitionState| char::from(b'0' + severity(*state));
@@ -129,7 +129,7 @@ impl RingChangeDocument {
     fn new(change: &UnderWay, ring: &View, view: &ClusterView) -> Self {
         let moving = (0..ring.partitions()).map(Partition).filter(|at| !ring.is_unmoved(*at));
         let mut by_sender: SmallMap<&NodeName, u64> = SmallMap::new();
-        for name in moving.flat_map(|partition| ring.oldest().home_names(partition)) {
+        for name in moving.flat_map(|partition| ring.oldest().replica_names(partition)) {
             *by_sender.entry(name).or_default() += 1;
         }
         by_sender.retain(|name, _| {

@@ -3,7 +3,7 @@ use serde_json::{Value, json};
 use super::key::Read;
 use super::*;
 use crate::health::explain::held::{Held, Holding};
-use crate::health::explain::judge::{Elsewhere, Findings, Home};
+use crate::health::explain::judge::{Elsewhere, Findings, Replica};
 use crate::health::judge;
 use crate::proto::stored_sibling::Kind;
 use crate::proto::{
@@ -118,15 +118,15 @@ fn a_get_returns_the_last_live_sibling_of_the_copies_that_a_read_uses() {
         }
         Held::of(Some(&copy)).unwrap()
     };
-    let home =
-        |name: &str, held| Home { name: name.into(), own: Ok(Holding { held, rebuilding: false }) };
+    let replica =
+        |name: &str, held| Replica { name: name.into(), own: Ok(Holding { held, rebuilding: false }) };
     let current = copy(&[(1, 20, Kind::Value), (2, 30, Kind::Value), (3, 40, Kind::Expired)]);
     let hint = copy(&[(4, 50, Kind::Value)]);
     let mut findings = Findings {
         homes: vec![
-            home("a", copy(&[(1, 10, Kind::Value)])),
-            home("b", current),
-            home("c", Held::Nothing),
+            replica("a", copy(&[(1, 10, Kind::Value)])),
+            replica("b", current),
+            replica("c", Held::Nothing),
         ],
         elsewhere: vec![Elsewhere { holder: "d".into(), target: Some("c".into()), held: hint }],
         silent: vec![],

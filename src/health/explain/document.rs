@@ -14,13 +14,13 @@ pub(crate) struct Document<'a> {
     partition: u32,
     placement_number: u32,
     located_by: &'a str,
-    homes: Vec<HomeDocument<'a>>,
+    homes: Vec<ReplicaDocument<'a>>,
     elsewhere: Vec<ElsewhereDocument<'a>>,
     unknown_fallbacks: &'a [String],
 }
 
 #[derive(Serialize)]
-struct HomeDocument<'a> {
+struct ReplicaDocument<'a> {
     name: &'a str,
     #[serde(flatten)]
     state: &'a CopyState,
@@ -52,11 +52,11 @@ impl<'a> Document<'a> {
         findings: &'a Findings,
         verdict: &'a KeyVerdict,
     ) -> Self {
-        let homes = findings.homes.iter().zip(&verdict.states).map(|(home, state)| HomeDocument {
-            name: &home.name,
+        let replicas = findings.homes.iter().zip(&verdict.states).map(|(replica, state)| ReplicaDocument {
+            name: &replica.name,
             state,
-            rebuilding: home.own.as_ref().is_ok_and(|own| own.rebuilding),
-            copy: home.own.as_ref().map(|own| CopyDocument::of(&own.held)).unwrap_or_default(),
+            rebuilding: replica.own.as_ref().is_ok_and(|own| own.rebuilding),
+            copy: replica.own.as_ref().map(|own| CopyDocument::of(&own.held)).unwrap_or_default(),
         });
         let elsewhere = findings.elsewhere.iter().map(|copy| ElsewhereDocument {
             holder: &copy.holder,
@@ -70,7 +70,7 @@ impl<'a> Document<'a> {
             partition: located.partition,
             placement_number: located.placement_number,
             located_by: &located.name,
-            homes: homes.collect(),
+            homes: replicas.collect(),
             elsewhere: elsewhere.collect(),
             unknown_fallbacks: &findings.silent,
         }
@@ -78,8 +78,8 @@ impl<'a> Document<'a> {
 
     /// Drops the request IDs, and the hashes with which a reader could test guesses of a value.
     pub(crate) fn redacted(mut self) -> Self {
-        let homes = self.homes.iter_mut().map(|home| &mut home.copy);
-        for copy in homes.chain(self.elsewhere.iter_mut().map(|other| &mut other.copy)) {
+        let replicas = self.homes.iter_mut().map(|replica| &mut replica.copy);
+        for copy in replicas.chain(self.elsewhere.iter_mut().map(|other| &mut other.copy)) {
             copy.hash = None;
             copy.siblings.iter_mut().for_each(|sibling| sibling.request_id = None);
         }

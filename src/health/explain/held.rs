@@ -65,7 +65,7 @@ pub struct Described {
 pub struct Holding {
     /// What is stored.
     pub held: Held,
-    /// Whether it was damaged and has not been merged from all other homes since.
+    /// Whether it was damaged and has not been merged from all other replicas since.
     pub rebuilding: bool,
 }
 

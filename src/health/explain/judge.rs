@@ -1,8 +1,8 @@
-//! From what every member's disk holds of a key to what is known of each home: a pure function,
+//! From what every member's disk holds of a key to what is known of each replica: a pure function,
 //! so that its every branch can be tested.
 //!
-//! What all have, merged as replicas merge, is the measure: a home is current if it holds that,
-//! and stale if it lacks a write of it, or still shows one that it supersedes. A home that cannot
+//! What all have, merged as replicas merge, is the measure: a replica is current if it holds that,
+//! and stale if it lacks a write of it, or still shows one that it supersedes. A replica that cannot
 //! be asked is unknown, whatever others keep for it.
 
 use serde::Serialize;
@@ -13,7 +13,7 @@ use crate::health::view::Answer;
 use crate::proto::LocateResponse;
 use crate::types::Dot;
 
-/// What is known of a home's own copy.
+/// What is known of a replica's own copy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "state", rename_all = "snake_case")]
 pub enum CopyState {
@@ -39,21 +39,21 @@ pub enum CopyState {
     },
 }
 
-/// A home, and what its disk holds.
+/// A replica, and what its disk holds.
 #[derive(Clone, Debug)]
-pub struct Home {
+pub struct Replica {
     /// Its name.
     pub name: String,
     /// Its copy, or why that is not known.
     pub own: Result<Holding, String>,
 }
 
-/// A copy that a node keeps for a home, or holds without being a home.
+/// A copy that a node keeps for a replica, or holds without being a replica.
 #[derive(Clone, Debug)]
 pub struct Elsewhere {
     /// Who holds it.
     pub holder: String,
-    /// The home that it is kept for; none: it is the holder's own copy.
+    /// The replica that it is kept for; none: it is the holder's own copy.
     pub target: Option<String>,
     /// The copy.
     pub held: Held,
@@ -62,11 +62,11 @@ pub struct Elsewhere {
 /// Everything that was found out.
 #[derive(Clone, Debug)]
 pub struct Findings {
-    /// The homes, in order of preference.
-    pub homes: Vec<Home>,
+    /// The replicas, in order of preference.
+    pub homes: Vec<Replica>,
     /// All other copies.
     pub elsewhere: Vec<Elsewhere>,
-    /// Members that are no homes and could not be asked: they may keep hints.
+    /// Members that are no replicas and could not be asked: they may keep hints.
     pub silent: Vec<String>,
 }
 
@@ -75,17 +75,17 @@ pub struct Findings {
 pub struct KeyVerdict {
     /// Everything that matters, in a sentence.
     pub sentence: String,
-    /// Of each home.
+    /// Of each replica.
     pub states: Vec<CopyState>,
-    /// Whether all homes were asked and agree.
+    /// Whether all replicas were asked and agree.
     pub agree: bool,
     /// Whether everyone was asked and nobody holds anything.
     pub nobody: bool,
 }
 
-/// Sorts the answers: homes come first among them, in their order.
+/// Sorts the answers: replicas come first among them, in their order.
 pub fn found(located: &LocateResponse, answers: &[Answer<Inspected>]) -> Findings {
-    let (homes, others) = answers.split_at(located.homes.len().min(answers.len()));
+    let (replicas, others) = answers.split_at(located.homes.len().min(answers.len()));
     let mut elsewhere = Vec::new();
     let mut silent = Vec::new();
     for answer in answers {
@@ -106,11 +106,11 @@ pub fn found(located: &LocateResponse, answers: &[Answer<Inspected>]) -> Finding
             }
         }
     }
-    let home = |answer: &Answer<Inspected>| Home {
+    let replica = |answer: &Answer<Inspected>| Replica {
         name: answer.name.clone(),
         own: own_words(answer).and_then(Holding::of),
     };
-    Findings { homes: homes.iter().map(home).collect(), elsewhere, silent }
+    Findings { homes: replicas.iter().map(replica).collect(), elsewhere, silent }
 }
 
 fn own_words(answer: &Answer<Inspected>) -> Result<&Inspected, String> {
@@ -121,9 +121,9 @@ fn own_words(answer: &Answer<Inspected>) -> Result<&Inspected, String> {
 #[must_use]
 pub fn judge(findings: &Findings) -> KeyVerdict {
     let merged = merged(findings);
-    let mut states: Vec<CopyState> = findings.homes.iter().map(|home| state(home, &merged)).collect();
+    let mut states: Vec<CopyState> = findings.homes.iter().map(|replica| state(replica, &merged)).collect();
     tell_bytes_apart(findings, &mut states);
-    let rebuilding = |home: &Home| home.own.as_ref().is_ok_and(|own| own.rebuilding);
+    let rebuilding = |replica: &Replica| replica.own.as_ref().is_ok_and(|own| own.rebuilding);
     let all_current = states.iter().all(|state| matches!(state, CopyState::Current | CopyState::Nothing));
     let agree = all_current && !findings.homes.iter().any(rebuilding);
     let damaged = findings.elsewhere.iter().any(|copy| copy.held == Held::Damaged);
@@ -133,14 +133,14 @@ pub fn judge(findings: &Findings) -> KeyVerdict {
 }
 
 fn merged(findings: &Findings) -> Writes {
-    let own = findings.homes.iter().filter_map(|home| home.own.as_ref().ok());
+    let own = findings.homes.iter().filter_map(|replica| replica.own.as_ref().ok());
     let own = own.map(|holding| &holding.held);
     let all = own.chain(findings.elsewhere.iter().map(|copy| &copy.held));
     all.filter_map(Held::writes).fold(Writes::default(), |sum, one| sum.merge(one))
 }
 
-fn state(home: &Home, merged: &Writes) -> CopyState {
-    let held = match &home.own {
+fn state(replica: &Replica, merged: &Writes) -> CopyState {
+    let held = match &replica.own {
         Err(because) => return CopyState::Unknown { because: because.clone() },
         Ok(holding) => &holding.held,
     };
@@ -166,7 +166,7 @@ fn state(home: &Home, merged: &Writes) -> CopyState {
 /// expired values at different times, so only copies that have freed the same ones are compared.
 fn tell_bytes_apart(findings: &Findings, states: &mut [CopyState]) {
     let is_freed = |it: &Described| it.kind == "expired" && it.value_bytes == 0;
-    let hash = |home: &Home| match &home.own {
+    let hash = |replica: &Replica| match &replica.own {
         Ok(Holding { held: Held::Record(record), .. }) => {
             Some((record.siblings.iter().map(is_freed).collect::<Vec<_>>(), record.hash.clone()))
         }
@@ -174,7 +174,7 @@ fn tell_bytes_apart(findings: &Findings, states: &mut [CopyState]) {
     };
     let current = |state: &CopyState| *state == CopyState::Current;
     let hashes = findings.homes.iter().zip(&*states).filter(|(_, state)| current(state));
-    let mut hashes: Vec<_> = hashes.filter_map(|(home, _)| hash(home)).collect();
+    let mut hashes: Vec<_> = hashes.filter_map(|(replica, _)| hash(replica)).collect();
     hashes.cold_sort();
     hashes.dedup();
     if hashes.windows(2).any(|pair| pair[0].0 == pair[1].0) {
@@ -183,28 +183,28 @@ fn tell_bytes_apart(findings: &Findings, states: &mut [CopyState]) {
 }
 
 fn sentence(findings: &Findings, states: &[CopyState], merged: &Writes, agree: bool) -> String {
-    let homes = findings.homes.len();
+    let count = findings.homes.len();
     let mut parts = Vec::new();
     if agree {
-        let replicas = if homes == 1 {
+        let replicas = if count == 1 {
             "the only replica".to_owned()
         } else {
-            format!("all {homes} replicas")
+            format!("all {count} replicas")
         };
         parts.push(if merged.is_empty() {
             format!("{replicas} responded: no record of the key")
         } else {
-            format!("{replicas} agree{}", if homes == 1 { "s with all other copies" } else { "" })
+            format!("{replicas} agree{}", if count == 1 { "s with all other copies" } else { "" })
         });
         parts.extend(gone(findings, merged).map(str::to_owned));
     } else {
-        if findings.homes.iter().all(|home| home.own.is_err()) {
+        if findings.homes.iter().all(|replica| replica.own.is_err()) {
             parts.push("no replica responded, so the state of the key is unknown".to_owned());
         } else if merged.is_empty() {
             parts.push("no node that responded has the key".to_owned());
         }
-        for (home, state) in findings.homes.iter().zip(states) {
-            parts.extend(trouble(findings, home, state));
+        for (replica, state) in findings.homes.iter().zip(states) {
+            parts.extend(trouble(findings, replica, state));
         }
     }
     parts.extend(findings.elsewhere.iter().filter_map(stray));
@@ -215,7 +215,7 @@ fn sentence(findings: &Findings, states: &[CopyState], merged: &Writes, agree: b
     parts.join("; ")
 }
 
-/// Why a reader of homes that agree would find nothing, if it would.
+/// Why a reader of replicas that agree would find nothing, if it would.
 fn gone(findings: &Findings, merged: &Writes) -> Option<&'static str> {
     if merged.is_empty() {
         return None;
@@ -236,10 +236,10 @@ fn gone(findings: &Findings, merged: &Writes) -> Option<&'static str> {
         .then_some("its value has expired")
 }
 
-/// What there is to say of one home, with who keeps what for it.
-fn trouble(findings: &Findings, home: &Home, state: &CopyState) -> Option<String> {
-    let name = &home.name;
-    let rebuilding = home.own.as_ref().is_ok_and(|own| own.rebuilding);
+/// What there is to say of one replica, with who keeps what for it.
+fn trouble(findings: &Findings, replica: &Replica, state: &CopyState) -> Option<String> {
+    let name = &replica.name;
+    let rebuilding = replica.own.as_ref().is_ok_and(|own| own.rebuilding);
     let said = match state {
         CopyState::Current | CopyState::Nothing if rebuilding => format!("{name} is being rebuilt"),
         CopyState::Current | CopyState::Nothing => return None,

@@ -133,7 +133,7 @@ fn slow(
 
 fn with_replicas(key: &TopKey, view: Option<&View>) -> TopKey {
     let names = view.and_then(|view| {
-        Some(view.reads().home_names(key.partition(view.partitions())?).map(ToString::to_string))
+        Some(view.reads().replica_names(key.partition(view.partitions())?).map(ToString::to_string))
     });
     TopKey { replicas: names.into_iter().flatten().collect(), ..key.clone() }
 }

@@ -124,7 +124,7 @@ fn count_quorums(live: &[Arc<Placement>], reached: &[String]) -> (usize, usize) 
     let quorums = |side: bool| {
         let has_quorum = |partition: &u16| {
             live.iter().zip(&sides).all(|(version, sides)| {
-                let replicas = version.homes(Partition(*partition));
+                let replicas = version.replicas(Partition(*partition));
                 let on_side = replicas.iter().filter(|&&at| sides[usize::from(at)] == side);
                 on_side.count() >= majority(replicas.len())
             })

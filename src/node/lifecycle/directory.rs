@@ -12,7 +12,7 @@ use crate::gossip::SystemClock;
 use crate::protocol::control::{self, META_PREFIX};
 use crate::store::offline::OfflineStore;
 use crate::store::removed::{self, Stage};
-use crate::store::{self, DataFolder, Flag, Opened, Resources, StoreOptions};
+use crate::store::{self, DataDirectory, Flag, Opened, Resources, StoreOptions};
 use crate::types::NodeId;
 
 /// An open data directory.
@@ -37,7 +37,7 @@ impl Directory {
         let opener = Opener::new(settings);
         let path = &settings.node.data;
         let mut directory = opener.open()?;
-        let id = directory.opened.folder.id();
+        let id = directory.opened.directory.id();
         if control::was_removed(&directory.meta, id) {
             if let Err(error) = removed::note_removal(path) {
                 tracing::warn!(
@@ -56,7 +56,7 @@ impl Directory {
         }
         if settings.recovery.rollback
             && !opener.is_consent_stale
-            && DataFolder::has_past(path)
+            && DataDirectory::has_past(path)
             && control::needs_recovery(&directory.meta, &settings.node.name, id)
         {
             let Self { opened, meta } = directory;
@@ -88,7 +88,7 @@ impl<'a> Opener<'a> {
         let mut is_consent_stale = false;
         if settings.recovery.rollback {
             // Read before the engine may be quarantined.
-            let entries = OfflineStore::read_meta(&DataFolder::engine_in(path), META_PREFIX);
+            let entries = OfflineStore::read_meta(&DataDirectory::engine_in(path), META_PREFIX);
             is_consent_stale = control::is_consent_stale(&entries, Flag::Consent.is_set(path));
             if control::has_consent_expired(&entries) {
                 store::forget_corrupt_block(path);
@@ -104,7 +104,7 @@ impl<'a> Opener<'a> {
             tracing::warn!(
                 "{loss}: acknowledged writes are missing from this node's disk; it gets a new \
                  node ID ({}) and is rebuilt from the other replicas",
-                directory.opened.folder.id()
+                directory.opened.directory.id()
             );
         }
         Ok(directory)
@@ -132,12 +132,12 @@ impl<'a> Opener<'a> {
         })?;
         // A disk that has forgotten something says so before it is known under another id.
         if let Some(id) = control::goes_on_as(&meta) {
-            if id != opened.folder.id() {
-                opened.folder.become_disk(id)?;
+            if id != opened.directory.id() {
+                opened.directory.become_disk(id)?;
             }
             // If it has forgotten its cluster too, a trace must keep it from bootstrapping.
-            if !control::knows_cluster(&meta) && !DataFolder::has_past(&node.data) {
-                DataFolder::note_cluster(&node.data, &cluster.name)
+            if !control::knows_cluster(&meta) && !DataDirectory::has_past(&node.data) {
+                DataDirectory::note_cluster(&node.data, &cluster.name)
                     .context("recording the cluster's name in the data directory")?;
             }
         }

@@ -12,7 +12,7 @@ use crate::sync::lock;
 #[error("{0}")]
 pub struct Failed(pub(crate) String);
 
-/// A node had to stop, and is to be started again from its folder: it goes on as another disk.
+/// A node had to stop, and is to be started again from its directory: it goes on as another disk.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct ComesBack(pub(crate) String);

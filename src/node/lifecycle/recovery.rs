@@ -16,7 +16,7 @@ use crate::protocol::meta::partition_key;
 use crate::protocol::register::belongs_to;
 use crate::store::offline::OfflineStore;
 use crate::store::{
-    self, DataFolder, Flag, Opened, Recovery, Resources, Space, Store as _, StoreOptions,
+    self, DataDirectory, Flag, Opened, Recovery, Resources, Space, Store as _, StoreOptions,
 };
 use crate::text::{count, some_of};
 use crate::types::{Boot, CommitNumber, Generation, Key, NodeId, Partition};
@@ -59,7 +59,7 @@ pub(super) fn recover(
     let survey = survey.unwrap_or_default();
     let node = Recovered {
         name: &settings.node.name,
-        waiting: opened.folder.id(),
+        waiting: opened.directory.id(),
         id: NodeId(rand::random()),
         partitions: settings.control().partitions,
         now: SystemClock::start().now().wall,
@@ -125,10 +125,10 @@ pub(super) fn traces_of_past(settings: &Config, current: &[(Bytes, Bytes)]) -> O
     let directory = &settings.node.data;
     // With consent, the node joins any cluster.
     let needs_fingerprint = !control::knows_cluster(current) && !settings.recovery.rollback;
-    DataFolder::has_past(directory).then(|| Traces {
+    DataDirectory::has_past(directory).then(|| Traces {
         was_resized: Flag::Resized.is_set(directory),
         fingerprint: if needs_fingerprint { former_cluster(directory) } else { None },
-        has_older_format: DataFolder::has_older_format(directory),
+        has_older_format: DataDirectory::has_older_format(directory),
     })
 }
 

@@ -75,10 +75,10 @@ mod tests {
                 'w' => status.set_not_ready_cause(NotReadyCause::Replacing),
                 _ => {}
             }
-            let (home, reachable) = (state != 'w', state != 'd');
+            let (replica, reachable) = (state != 'w', state != 'd');
             let report = NodeReport { status: Some(status), ..Default::default() };
             NodeView {
-                member: Some(MemberStatus { name, node_id, reachable, home, ..Default::default() }),
+                member: Some(MemberStatus { name, node_id, reachable, home: replica, ..Default::default() }),
                 report: (reachable && state != 's').then_some(report),
                 ..Default::default()
             }

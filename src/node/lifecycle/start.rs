@@ -1,4 +1,4 @@
-//! Wiring: from a data folder and bound ports to a node that runs.
+//! Wiring: from a data directory and bound ports to a node that runs.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -28,7 +28,7 @@ use crate::peers::bus::Bus;
 use crate::peers::{Limits, Peers};
 use crate::protocol::control::{ControlInput, Identity};
 use crate::security::Security;
-use crate::store::{self, Committer, DataFolder, FjallStore, Flag, Opened};
+use crate::store::{self, Committer, DataDirectory, FjallStore, Flag, Opened};
 use crate::telemetry::Traces;
 use crate::types::{Boot, NodeId, NodeName};
 
@@ -58,12 +58,12 @@ pub struct Node {
     tasks: CancellationToken,
     directory: DirectoryWatch,
     store: Arc<FjallStore>,
-    /// Holds the folder's lock until everything else is gone.
-    _folder: DataFolder,
+    /// Holds the directory's lock until everything else is gone.
+    _directory: DataDirectory,
 }
 
 impl Prepared {
-    /// Reads the security files, then opens the data folder and reads what the control core needs.
+    /// Reads the security files, then opens the data directory and reads what the control core needs.
     ///
     /// # Errors
     /// Each says what to do.
@@ -76,18 +76,18 @@ impl Prepared {
         Ok(Self { directory, security })
     }
 
-    /// The id of the data folder's disk.
+    /// The id of the data directory's disk.
     #[must_use]
     pub fn node_id(&self) -> NodeId {
-        self.directory.opened.folder.id()
+        self.directory.opened.directory.id()
     }
 }
 
-fn identity(Opened { folder, recovered, .. }: &Opened) -> Identity {
+fn identity(Opened { directory, recovered, .. }: &Opened) -> Identity {
     Identity {
-        id: folder.id(),
-        name: folder.name().clone(),
-        generation: folder.generation(),
+        id: directory.id(),
+        name: directory.name().clone(),
+        generation: directory.generation(),
         boot: Boot(rand::random()),
         recovered: recovered.number,
     }
@@ -110,14 +110,14 @@ impl Node {
         budget.log(settings);
         let Prepared { directory: Directory { opened, meta }, security } = prepared;
         let identity = identity(&opened);
-        let Opened { folder, store, recovered, mark } = opened;
+        let Opened { directory, store, recovered, mark } = opened;
         if let Some(security) = &security {
             security.watch_files().context("watching the security files")?;
         }
         inject_read_delay(&store)?;
         let watched = WatchedStore::new(store.clone());
         let (clock, ending) = (SystemClock::start(), Ending::default());
-        let directory = DirectoryWatch::start(folder.path(), ending.clone())
+        let directory = DirectoryWatch::start(directory.path(), ending.clone())
             .context("watching the data directory")?;
         let (mailbox, letters) = Mailbox::new();
 
@@ -126,10 +126,10 @@ impl Node {
         let workers = (0..workers).map(worker).collect();
         let core = Arc::new(Mutex::new(cores::control(settings, identity, meta, now)?));
 
-        let (durability, recovered) = (settings.storage.durability, (recovered, folder.secret()));
+        let (durability, recovered) = (settings.storage.durability, (recovered, directory.secret()));
         let completions = Completions::new(&mailbox, &ending, clock);
         let reports = completions.clone();
-        let guarded = Arc::new(store::FormatGuard::new(store.clone(), folder.path()));
+        let guarded = Arc::new(store::FormatGuard::new(store.clone(), directory.path()));
         let committer = Committer::start(guarded, durability, mark, recovered, move |batch| {
             reports.push(batch);
         });
@@ -186,7 +186,7 @@ impl Node {
             watched,
             Window::new(budget.memory.write_window()),
         );
-        Ok(Self { handle, switchboard, gossip, tasks, directory, store, _folder: folder })
+        Ok(Self { handle, switchboard, gossip, tasks, directory, store, _directory: directory })
     }
 
     /// Waits briefly until a member of a cluster can serve quorum requests.
@@ -296,7 +296,7 @@ async fn note_cluster(host: Host, settings: Config) {
         tokio::time::sleep(BEAT_EVERY).await;
     }
     let (directory, initial) = (settings.node.data.clone(), settings.control().founders);
-    let note = move || DataFolder::note_cluster(&settings.node.data, &settings.cluster.name);
+    let note = move || DataDirectory::note_cluster(&settings.node.data, &settings.cluster.name);
     if let Ok(Err(error)) = tokio::task::spawn_blocking(note).await {
         tracing::warn!(%error, "failed to record the cluster name in the data directory");
     }

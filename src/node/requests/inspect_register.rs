@@ -18,7 +18,7 @@ pub(crate) async fn collect(
     let (partition, members) = (key.partition(view.partitions()), node.status().members);
     let (mut names, mut calls) = (Vec::new(), Vec::new());
     for version in view.live().iter().rev() {
-        for &replica in version.homes(partition) {
+        for &replica in version.replicas(partition) {
             let name = version.member_name(replica).as_str();
             if !names.contains(&name) {
                 names.push(name);

@@ -34,7 +34,7 @@ use crate::proto;
 use crate::protocol::capacity::DiskUse;
 use crate::protocol::control::{Departure, StoredCluster};
 use crate::store::removed::{self, Stage};
-use crate::store::{self, DataFolder};
+use crate::store::{self, DataDirectory};
 use crate::text::count;
 use crate::types::{NodeId, Wall};
 
@@ -272,8 +272,8 @@ async fn delete(handle: &NodeHandle, engine: PathBuf) {
     let (directory, cluster) = (settings.node.data.clone(), settings.cluster.name.clone());
     let deletion = move || {
         // The engine may be the only sign that the directory has a past, and must not bootstrap.
-        if DataFolder::noted_cluster(&directory)?.is_none() {
-            DataFolder::note_cluster(&directory, &cluster)?;
+        if DataDirectory::noted_cluster(&directory)?.is_none() {
+            DataDirectory::note_cluster(&directory, &cluster)?;
         }
         // An operator may have deleted it meanwhile.
         if store::quarantined_engines(&directory)?.contains(&engine) {

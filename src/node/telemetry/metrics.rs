@@ -265,8 +265,8 @@ pub(crate) fn repair(report: &RepairReport, page: &mut Page) {
     }
     let help = "Lost partitions whose rebuild is waiting for this replica.";
     let family = page.family("coterie_rebuilding_waits_for", Kind::Gauge, help);
-    for (home, partitions) in &report.waits_for {
-        family.sample(&[("peer", home.as_str())], partitions);
+    for (replica, partitions) in &report.waits_for {
+        family.sample(&[("peer", replica.as_str())], partitions);
     }
 }
 

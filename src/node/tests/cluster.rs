@@ -17,11 +17,11 @@ use crate::protocol::quorum::Consistency;
 use crate::telemetry::Traces;
 use crate::types::Key;
 
-pub(super) fn all_settings(folder: &Path) -> Vec<Config> {
+pub(super) fn all_settings(directory: &Path) -> Vec<Config> {
     let internal: [SocketAddr; 3] = std::array::from_fn(|_| free_address());
     let seeds = internal.map(|address| format!("\"{address}\""));
     let one = |(i, internal): (usize, &SocketAddr)| {
-        let data = folder.join(format!("node-{i}"));
+        let data = directory.join(format!("node-{i}"));
         let (client, admin, seeds) = (free_address(), free_address(), seeds.join(", "));
         let text = format!(
             "[node]\nname = \"node-{i}\"\ndata = {data:?}\n\
@@ -65,8 +65,8 @@ pub(super) async fn get(handle: &NodeHandle, key: &str) -> Option<Bytes> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 3)]
 async fn three_nodes_find_each_other_serve_lose_one_and_take_it_back() {
-    let folder = tempfile::tempdir().unwrap();
-    let settings = all_settings(folder.path());
+    let directory = tempfile::tempdir().unwrap();
+    let settings = all_settings(directory.path());
     let [a, b, c] = [0, 1, 2].map(|i| start_node(&settings[i]));
     let ready = |handle: &NodeHandle| handle.not_ready().is_none();
     until("ready", &[&a.handle, &b.handle, &c.handle], ready).await;

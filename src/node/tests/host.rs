@@ -299,7 +299,7 @@ async fn a_write_is_answered_when_its_commit_is_reported_and_not_before() {
 }
 
 /// A host whose workers know that there are partitions.
-fn founded(workers: usize) -> (Host<Toy>, Arc<Queue>, Ending) {
+fn bootstrapped(workers: usize) -> (Host<Toy>, Arc<Queue>, Ending) {
     let (host, commits, ending) = rig(workers);
     let name = NodeName::new("node-0").unwrap();
     let member = Member { name: name.clone(), zone: String::new(), weight: 1 };
@@ -312,7 +312,7 @@ fn founded(workers: usize) -> (Host<Toy>, Arc<Queue>, Ending) {
 
 #[tokio::test]
 async fn the_ops_of_a_batch_share_turns_and_their_outcomes_come_in_their_order() {
-    let (host, commits, _) = founded(4);
+    let (host, commits, _) = bootstrapped(4);
     let key = |i: usize| Key::new(format!("k{i}")).unwrap();
     let op = |i: usize| Op::set(key(i), Bytes::new(), Consistency::One);
     let ops: Vec<Op> = (0..100).map(op).collect();
@@ -337,7 +337,7 @@ async fn the_ops_of_a_batch_share_turns_and_their_outcomes_come_in_their_order()
 
 #[tokio::test]
 async fn a_large_batch_leaves_room_for_others_and_a_failed_node_answers_all_of_it() {
-    let (host, commits, ending) = founded(1);
+    let (host, commits, ending) = bootstrapped(1);
     let ops = vec![set(); 300];
     let batch = spawn_many(&host, ops.clone());
     commits.until(300).await;

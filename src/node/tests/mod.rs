@@ -92,11 +92,11 @@ impl Running {
 
 #[tokio::test]
 async fn a_node_serves_stops_and_finds_what_it_stored_when_it_starts_again() {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let mut stored = None;
     for durability in ["fsync", "buffered", "fsync"] {
         let more = format!("durability = \"{durability}\"");
-        let settings = settings(&folder.path().join("data"), &more);
+        let settings = settings(&directory.path().join("data"), &more);
         let node = start(&settings);
         node.until_ready();
         assert!(node.get("/healthz").unwrap().contains("200 OK"));
@@ -111,8 +111,8 @@ async fn a_node_serves_stops_and_finds_what_it_stored_when_it_starts_again() {
 
 #[test]
 fn a_port_in_use_is_an_error_before_anything_is_written() {
-    let folder = tempfile::tempdir().unwrap();
-    let data = folder.path().join("data");
+    let directory = tempfile::tempdir().unwrap();
+    let data = directory.path().join("data");
     let settings = settings(&data, "");
     let _taken = TcpListener::bind(settings.listen.client).unwrap();
     let error = start(&settings).end().unwrap_err().to_string();
@@ -122,10 +122,10 @@ fn a_port_in_use_is_an_error_before_anything_is_written() {
 
 #[test]
 fn a_node_refuses_connections_while_it_opens_its_directory() {
-    let folder = tempfile::tempdir().unwrap();
-    let settings = settings(&folder.path().join("data"), "");
+    let directory = tempfile::tempdir().unwrap();
+    let settings = settings(&directory.path().join("data"), "");
     // The start waits for as long as a process in another container seems to hold the lock.
-    let held = crate::store::DataFolder::open(&settings.node.data, &settings.node.name).unwrap();
+    let held = crate::store::DataDirectory::open(&settings.node.data, &settings.node.name).unwrap();
     std::fs::write(settings.node.data.join("LOCK"), "1\n").unwrap();
     let ((bound, is_bound), listen) = (std::sync::mpsc::channel(), &settings.listen);
     let node = start_and(&settings, move || bound.send(()).unwrap());
@@ -142,29 +142,29 @@ fn a_node_refuses_connections_while_it_opens_its_directory() {
 
 #[test]
 fn a_node_that_is_told_to_stop_before_it_has_opened_its_store_opens_none() {
-    let folder = tempfile::tempdir().unwrap();
-    let data = folder.path().join("data");
+    let directory = tempfile::tempdir().unwrap();
+    let data = directory.path().join("data");
     run_server(&settings(&data, ""), std::future::ready(())).unwrap();
     assert!(!data.exists(), "something was written");
 }
 
 #[test]
-fn a_second_node_on_one_folder_is_refused() {
-    let folder = tempfile::tempdir().unwrap();
-    let first = start(&settings(&folder.path().join("data"), ""));
+fn a_second_node_on_one_directory_is_refused() {
+    let directory = tempfile::tempdir().unwrap();
+    let first = start(&settings(&directory.path().join("data"), ""));
     first.until_ready();
-    let error = start(&settings(&folder.path().join("data"), "")).end().unwrap_err().to_string();
+    let error = start(&settings(&directory.path().join("data"), "")).end().unwrap_err().to_string();
     assert!(error.contains("in use by process"), "{error}");
     first.stop().unwrap();
 }
 
 #[test]
 fn a_node_that_fails_stops_with_its_reason() {
-    let folder = tempfile::tempdir().unwrap();
-    let data = folder.path().join("data");
+    let directory = tempfile::tempdir().unwrap();
+    let data = directory.path().join("data");
     let node = start(&settings(&data, ""));
     node.until_ready();
-    std::fs::rename(&data, folder.path().join("moved")).unwrap();
+    std::fs::rename(&data, directory.path().join("moved")).unwrap();
     let error = node.end().unwrap_err();
     assert!(error.is::<super::Failed>(), "{error}");
     assert!(error.to_string().contains("the data directory is no longer intact"), "{error}");

@@ -94,7 +94,7 @@ impl Sizes {
                 }
                 let row = match split(&position) {
                     // It may still store a stale copy of a partition that has moved.
-                    Some((partition, _)) if !view.is_home(partition.ordinary()) => {
+                    Some((partition, _)) if !view.is_replica(partition.ordinary()) => {
                         Some(LargeKey::default())
                     }
                     _ if is_group => measure_group(store, &position, now, halfway(until)),

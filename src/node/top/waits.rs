@@ -122,7 +122,7 @@ impl Waits {
         partition: Partition,
         view: &View,
     ) -> Vec<String> {
-        let replicas = view.other_homes(partition.ordinary()).into_iter();
+        let replicas = view.other_replicas(partition.ordinary()).into_iter();
         let peers = replicas.filter_map(|id| Some((Party::Peer(id), self.peers.get(&id)?)));
         let all = peers.chain([(Party::Disk, &self.disk), (Party::Script, &self.scripts)]);
         let stalled = all.filter(|it| it.1.has_stalled(start, now, self.stall_min));

@@ -20,7 +20,7 @@ use super::env::Env;
 use super::interface::Level;
 use super::persistence::Pending;
 use super::wire::encoding::put;
-use super::wire::messages::{Descriptor, Founded, Promise, Push};
+use super::wire::messages::{Descriptor, Bootstrapped, Promise, Push};
 use crate::collections::{SmallMap, SmallSet};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::placement::Placement;
@@ -145,7 +145,7 @@ impl Bootstrap {
         if !may_finish || all - self.disagreeing(env).len() < needed {
             return None;
         }
-        let record = Founded {
+        let record = Bootstrapped {
             placement: first_placement(env, founders).encode().into(),
             ids: founders.iter().map(|d| (d.name.clone(), d.id)).collect(),
         };
@@ -167,7 +167,7 @@ impl Bootstrap {
         &mut self,
         env: &mut Env,
         known: Option<&Cluster>,
-        record: Founded,
+        record: Bootstrapped,
         by: &NodeName,
     ) -> Adoption {
         let me = &env.identity.name;

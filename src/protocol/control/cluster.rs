@@ -10,7 +10,7 @@ use super::absences::{Absences, Departure};
 use super::interface::{ControlError, Identity};
 use super::wire::admission::{ADMISSIONS_PAGE, Admission, NOBODY};
 use super::wire::encoding::{put, whole};
-use super::wire::messages::{Founded, Push};
+use super::wire::messages::{Bootstrapped, Push};
 use crate::collections::{SmallMap, SmallSet};
 use crate::protocol::codec::Write;
 use crate::protocol::placement::Placement;
@@ -19,7 +19,7 @@ use crate::protocol::step::Change;
 use crate::types::{ClusterId, NodeId, NodeName};
 
 /// Where the cluster's name and bootstrap record are stored.
-pub(crate) const FOUNDED_KEY: &[u8] = b"control/founded";
+pub(crate) const BOOTSTRAPPED_KEY: &[u8] = b"control/founded";
 /// The entries of a long log that a push carries. A peer that is further behind asks for pages.
 const PUSHED_ENTRIES: usize = 16;
 
@@ -33,7 +33,7 @@ pub(crate) struct Cluster {
     pub(crate) ids: BTreeMap<NodeName, NodeId>,
     /// Names that were removed and have not joined again.
     pub(crate) removed: SmallSet<NodeName>,
-    pub(crate) record: Founded,
+    pub(crate) record: Bootstrapped,
     /// In order of number, from 1.
     pub(crate) admissions: Vec<Admission>,
     /// Node IDs that were replaced or removed, and by which admission.
@@ -58,7 +58,7 @@ pub(crate) enum Standing {
 
 impl Cluster {
     /// Validates a bootstrap record: it needs a placement, and a distinct node ID for each member.
-    pub(crate) fn read(record: Founded, cluster_name: &str) -> Option<Self> {
+    pub(crate) fn read(record: Bootstrapped, cluster_name: &str) -> Option<Self> {
         let placement = Placement::decode(&record.placement).ok()?;
         let sorted = record.ids.is_sorted_by(|a, b| a.0 < b.0);
         let names = record.ids.iter().map(|(name, _)| name);
@@ -82,20 +82,20 @@ impl Cluster {
     }
 
     pub(crate) fn to_stored(&self, cluster_name: &str) -> Change {
-        put(FOUNDED_KEY, |out| {
+        put(BOOTSTRAPPED_KEY, |out| {
             out.bytes(cluster_name.as_bytes());
             self.record.encode(out);
         })
     }
 
     /// Decodes the cluster name and the record that [`Self::to_stored`] wrote.
-    pub(crate) fn decode_stored(value: &Bytes) -> Option<(String, Founded)> {
-        whole(value, |r| Ok((r.text()?, Founded::decode(r)?)))
+    pub(crate) fn decode_stored(value: &Bytes) -> Option<(String, Bootstrapped)> {
+        whole(value, |r| Ok((r.text()?, Bootstrapped::decode(r)?)))
     }
 
     /// The message that carries the bootstrap record and the log.
     pub(crate) fn to_push(&self) -> Push {
-        Push { founded: Some(self.record.clone()), ..self.log_to_push() }
+        Push { bootstrapped: Some(self.record.clone()), ..self.log_to_push() }
     }
 
     /// The message that carries the log, or the end of a long one.

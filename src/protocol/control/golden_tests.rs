@@ -9,7 +9,7 @@ use super::wire::admission::{Admission, Ballot, Claim, Ruling, ClaimVerdict};
 use super::wire::features::{Announcement, Requirement, Steps};
 use super::wire::gossip_id::GossipId;
 use super::wire::messages::{
-    ControlMessage, Descriptor, Digests, Founded, Hello, Mark, MemberState, NodeView, PeerRecord,
+    ControlMessage, Descriptor, Digests, Bootstrapped, Hello, Mark, MemberState, NodeView, PeerRecord,
     Promise, Push, Said, Sight, Trackers, ViewVersion,
 };
 use super::wire::note::{Note, Policy, Seat};
@@ -22,7 +22,7 @@ const CLUSTER: ClusterId = ClusterId(0x0c0d_0e0f);
 const WALL: Wall = Wall(1_790_000_000_000);
 const BALLOT: Ballot = Ballot { round: 51, boot: 52 };
 const DIGESTS: Digests =
-    Digests { records: 1, founded: 2, promises: 3, trackers: 4, views: 5, placements: 6 };
+    Digests { records: 1, bootstrapped: 2, promises: 3, trackers: 4, views: 5, placements: 6 };
 
 fn name() -> NodeName {
     NodeName::new("node-1").unwrap()
@@ -65,7 +65,7 @@ fn full_push() -> Push {
     Push {
         digests: Some(DIGESTS),
         records: Some(vec![peer("192.0.2.1:7401")]),
-        founded: Some(Founded { placement: "first".into(), ids: vec![(name(), id)] }),
+        bootstrapped: Some(Bootstrapped { placement: "first".into(), ids: vec![(name(), id)] }),
         admissions: Some(vec![admission()]),
         promises: Some(vec![Promise {
             name: name(),

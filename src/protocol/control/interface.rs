@@ -134,7 +134,7 @@ pub enum ControlEffect {
     Log(Level, String),
     /// The node must stop: going on could lose data. The sentence says why and what to do.
     Stop(String),
-    /// The node must stop, and start again from its folder at once: it has forgotten something, and
+    /// The node must stop, and start again from its directory at once: it has forgotten something, and
     /// goes on as another disk, whose id is durable (see `goes_on_as`). The sentence says why.
     ComeBack(String),
     /// This node has left the ring for good: its process ends, and has done what it was told to.
@@ -164,13 +164,13 @@ pub enum ControlError {
          one"
     )]
     Damaged(String),
-    /// The data folder is another cluster's.
+    /// The data directory is another cluster's.
     #[error(
         "this data directory does not belong to the cluster {0:?}: check cluster.name and \
          node.data"
     )]
     OtherCluster(String),
-    /// The data folder is another node's.
+    /// The data directory is another node's.
     #[error(
         "this data directory does not belong to {name} ({why}): check node.name and node.data; \
          to replace a disk, start with an empty directory"
@@ -178,10 +178,10 @@ pub enum ControlError {
     OtherNode {
         /// The configured name.
         name: NodeName,
-        /// What the folder says.
+        /// What the directory says.
         why: String,
     },
-    /// The data folder's disk was replaced.
+    /// The data directory's disk was replaced.
     #[error("{0}")]
     Fenced(String),
 }

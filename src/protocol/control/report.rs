@@ -26,13 +26,13 @@ pub struct GossipReport {
     pub boot: String,
     /// `cluster.name`.
     pub cluster_name: String,
-    /// The cluster's id; empty before the founding.
+    /// The cluster's id; empty before the bootstrap.
     pub cluster_id: String,
-    /// The placement's number; 0 before the founding.
+    /// The placement's number; 0 before the bootstrap.
     pub placement_number: u32,
-    /// The placement's hash; empty before the founding.
+    /// The placement's hash; empty before the bootstrap.
     pub placement_hash: String,
-    /// `founded`, or what the founding waits for.
+    /// `bootstrapped`, or what the bootstrap waits for.
     pub founding: String,
     /// Every node that is known, this one included, in order of name.
     pub members: Vec<MemberReport>,
@@ -108,7 +108,7 @@ pub struct TrackersReport {
     pub id: String,
     /// Nothing that runs there ignores this version.
     pub ack: String,
-    /// What it held has been merged by this version's homes.
+    /// What it held has been merged by this version's replicas.
     pub sync: String,
     /// It reads from this version.
     pub sync_ack: String,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::admission::paxos::ADMISSION_PREFIX;
-use super::cluster::{Cluster, FOUNDED_KEY};
+use super::cluster::{Cluster, BOOTSTRAPPED_KEY};
 use super::recovery::marks::{MARK_PREFIX, Marks};
 use super::topology::state::StoredRing;
 use super::wire::admission::Admission;
@@ -47,8 +47,8 @@ impl StoredCluster {
         entries: &[(Bytes, Bytes)],
         node: Option<&(NodeId, NodeName)>,
     ) -> Option<Self> {
-        let (_, founded) = entries.iter().find(|(key, _)| key == FOUNDED_KEY)?;
-        let (name, record) = Cluster::decode_stored(founded)?;
+        let (_, bootstrapped) = entries.iter().find(|(key, _)| key == BOOTSTRAPPED_KEY)?;
+        let (name, record) = Cluster::decode_stored(bootstrapped)?;
         let mut cluster = Cluster::read(record, &name)?;
         let (mut ring, mut marks) = (StoredRing::default(), Marks::default());
         for (key, value) in entries {

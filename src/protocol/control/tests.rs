@@ -20,23 +20,23 @@ mod zones;
 use self::net::{World, address, name};
 use super::MemberState;
 use super::bootstrap::PROMISE_KEY;
-use super::cluster::FOUNDED_KEY;
+use super::cluster::BOOTSTRAPPED_KEY;
 use crate::protocol::step::Conditions;
 use crate::types::{NodeId, Partition};
 
-const FOUNDING_MS: u64 = 5_000;
+const BOOTSTRAP_MS: u64 = 5_000;
 
-fn founded(seed: u64, count: usize) -> World {
+fn bootstrapped(seed: u64, count: usize) -> World {
     let mut world = World::cluster(seed, count);
     world.start_all();
-    let took = world.run_until(FOUNDING_MS, |w| w.all_founded() && w.all_alive());
+    let took = world.run_until(BOOTSTRAP_MS, |w| w.all_bootstrapped() && w.all_alive());
     assert!(took.is_some(), "{:?}", world.report(0));
     world
 }
 
 /// A cluster whose nodes have stored each other's addresses.
 fn settled(seed: u64, count: usize) -> World {
-    let mut world = founded(seed, count);
+    let mut world = bootstrapped(seed, count);
     world.run_ms(3_000);
     world
 }
@@ -45,7 +45,7 @@ fn settled(seed: u64, count: usize) -> World {
 fn three_and_five_founders_found_one_cluster_unanimously() {
     for count in [1, 2, 3, 5] {
         for seed in 0..10 {
-            let world = founded(seed, count);
+            let world = bootstrapped(seed, count);
             let first = world.nodes[0].view.clone().unwrap();
             for node in &world.nodes {
                 let view = node.view.as_ref().unwrap();
@@ -56,7 +56,7 @@ fn three_and_five_founders_found_one_cluster_unanimously() {
                 assert_eq!(view.ids, first.ids);
                 assert_eq!(view.ids[&node.name], node.id);
                 assert_eq!(view.newest().my_member(), view.newest().placement.member(&node.name));
-                assert_eq!(view.newest().homes(Partition(0)).len(), count.min(3));
+                assert_eq!(view.newest().replicas(Partition(0)).len(), count.min(3));
                 assert_eq!(node.control.as_ref().unwrap().not_ready(), None);
                 assert_eq!(node.persists, 3, "the level, a promise and the bootstrap record");
             }
@@ -65,30 +65,30 @@ fn three_and_five_founders_found_one_cluster_unanimously() {
 }
 
 #[test]
-fn founding_survives_loss_and_duplication_of_datagrams() {
+fn bootstrap_survives_loss_and_duplication_of_datagrams() {
     for seed in 0..10 {
         let mut world = World::cluster(seed, 5);
         (world.loss, world.duplication) = (0.3, 0.5);
         world.start_all();
-        world.reach(10_000, |w| w.all_founded() && w.all_alive());
+        world.reach(10_000, |w| w.all_bootstrapped() && w.all_alive());
     }
 }
 
 #[test]
-fn nothing_is_founded_while_a_founder_is_missing() {
+fn nothing_is_bootstrapped_while_a_founder_is_missing() {
     let mut world = World::cluster(1, 3);
     world.start(0);
     world.start(1);
     world.run_ms(60_000);
     for node in &world.nodes {
         assert!(node.view.is_none());
-        assert!(![PROMISE_KEY, FOUNDED_KEY].iter().any(|key| node.disk.contains_key(*key)));
+        assert!(![PROMISE_KEY, BOOTSTRAPPED_KEY].iter().any(|key| node.disk.contains_key(*key)));
     }
     let waits = world.control(0).not_ready();
     assert_eq!(waits.as_deref(), Some("waiting for initial members node-2"));
     assert_eq!(world.report(0).cluster_id, "");
     world.start(2);
-    world.reach(FOUNDING_MS, World::all_founded);
+    world.reach(BOOTSTRAP_MS, World::all_bootstrapped);
 }
 
 #[test]
@@ -103,11 +103,11 @@ fn a_founder_with_an_emptied_disk_promises_the_same_again() {
     world.nodes[1].persist_delay = 2_000;
     world.start(0);
     assert!(world.nodes.iter().all(|node| node.view.is_none()));
-    assert!(world.run_until(10_000, World::all_founded).is_some(), "{:?}", world.report(0));
+    assert!(world.run_until(10_000, World::all_bootstrapped).is_some(), "{:?}", world.report(0));
     let view = world.nodes[2].view.clone().unwrap();
     assert_ne!(view.ids[&name("node-0")], old);
     assert_eq!(view.ids[&name("node-0")], world.nodes[0].id);
-    let expected = founded(9, 3).nodes[0].view.clone().unwrap();
+    let expected = bootstrapped(9, 3).nodes[0].view.clone().unwrap();
     assert_eq!(view.cluster, expected.cluster, "the disks are no part of the cluster's id");
 }
 
@@ -126,12 +126,12 @@ fn founders_whose_configurations_differ_wait_and_say_who() {
     world.kill(2);
     world.nodes[2].config.replicas = 3;
     world.start(2);
-    world.reach(FOUNDING_MS, World::all_founded);
+    world.reach(BOOTSTRAP_MS, World::all_bootstrapped);
 }
 
 #[test]
 fn a_restart_with_durable_state_serves_at_once_with_all_others_down() {
-    let mut world = founded(4, 3);
+    let mut world = bootstrapped(4, 3);
     let cluster = world.view(0).cluster;
     world.run_ms(3_000);
     (0..3).for_each(|index| world.kill(index));
@@ -147,11 +147,11 @@ fn a_restart_with_durable_state_serves_at_once_with_all_others_down() {
 }
 
 #[test]
-fn a_joiner_adopts_the_cluster_of_its_name_and_is_no_home() {
-    let mut world = founded(5, 3);
+fn a_joiner_adopts_the_cluster_of_its_name_and_is_no_replica() {
+    let mut world = bootstrapped(5, 3);
     let joiner = world.add_node("extra", &[address(1)]);
     world.start(joiner);
-    world.reach(FOUNDING_MS, |w| w.all_founded() && w.all_alive());
+    world.reach(BOOTSTRAP_MS, |w| w.all_bootstrapped() && w.all_alive());
     let view = world.view(joiner);
     assert_eq!(view.newest().my_member(), None);
     assert_eq!(view.newest().placement.members.len(), 3);
@@ -172,7 +172,7 @@ fn clusters_of_different_names_never_merge() {
     }
     world.start_all();
     world.run_ms(30_000);
-    assert!(world.all_founded());
+    assert!(world.all_bootstrapped());
     for (index, node) in world.nodes.iter().enumerate() {
         assert_eq!(node.view.as_ref().unwrap().ids.len(), 3);
         let report = world.report(index);
@@ -195,7 +195,7 @@ fn two_clusters_of_one_name_and_different_ids_never_merge() {
     }
     (0..3).for_each(|a| (3..6).for_each(|b| world.cut(a, b)));
     world.start_all();
-    world.reach(FOUNDING_MS, World::all_founded);
+    world.reach(BOOTSTRAP_MS, World::all_bootstrapped);
     world.heal();
     world.run_ms(30_000);
     let clusters: Vec<_> = world.nodes.iter().map(|n| n.view.as_ref().unwrap().cluster).collect();
@@ -210,7 +210,7 @@ fn two_clusters_of_one_name_and_different_ids_never_merge() {
 #[test]
 fn a_broken_stream_makes_a_node_unreachable_at_once_and_gossip_follows_within_8_s() {
     for (seed, count) in [(8, 3), (9, 5), (10, 5), (11, 10)] {
-        let mut world = founded(seed, count);
+        let mut world = bootstrapped(seed, count);
         world.run_ms(5_000);
         let id = world.nodes[1].id;
         world.kill(1);
@@ -266,7 +266,7 @@ fn the_same_seed_gives_the_same_effects() {
 
 #[test]
 fn an_idle_cluster_writes_nothing_and_says_little() {
-    let mut world = founded(40, 3);
+    let mut world = bootstrapped(40, 3);
     world.write(0);
     world.run_ms(20_000);
     let marks = world.nodes[1].disk.keys().filter(|k| k.starts_with(b"control/mark/")).count();
@@ -283,7 +283,7 @@ fn an_idle_cluster_writes_nothing_and_says_little() {
 
 #[test]
 fn what_a_peer_announced_is_durable_within_a_second() {
-    let mut world = founded(41, 3);
+    let mut world = bootstrapped(41, 3);
     world.run_ms(5_000);
     world.write(0);
     let number = world.nodes[0].announced;
@@ -309,7 +309,7 @@ fn what_a_peer_announced_is_durable_within_a_second() {
 #[test]
 fn a_killed_process_among_ten_is_known_dead_in_5_s_however_probes_fall() {
     for seed in 50..54 {
-        let mut world = founded(seed, 10);
+        let mut world = bootstrapped(seed, 10);
         world.run_ms(5_000);
         world.kill(7);
         world.reach(5_000, |w| w.all_say(7, MemberState::Down));

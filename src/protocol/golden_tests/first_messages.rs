@@ -140,7 +140,7 @@ fn forwarding(record: &Record) -> Vec<PeerMessage> {
         ended(Outcome::Written(receipt(true))),
     ];
     let reasons = [
-        Reason::NotFounded,
+        Reason::NotBootstrapped,
         Reason::QuorumNotReached,
         Reason::CoordinatorSilent,
         Reason::Context(ContextError::Ahead),

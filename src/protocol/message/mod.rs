@@ -1,22 +1,22 @@
 //! Every message between nodes.
 //!
 //! ```text
-//!  coordinator                    home replica                fallback
+//!  coordinator                    replica replica                fallback
 //!      │ Read{known hash, dots} ──────▶│                          │
 //!      │◀────── ReadReply{Equal|Record}│                          │
 //!      │ Write{record} ───────────────▶│                          │
 //!      │◀──────────── WriteReply{Stored}  (after its commit)      │
-//!      │ Write{record, hint for home} ───────────────────────────▶│
+//!      │ Write{record, hint for replica} ───────────────────────────▶│
 //!      │◀───────────────────────────────────── WriteReply{Stored} │
 //!
-//!  any node                       a home
+//!  any node                       a replica
 //!      │ OpenSession ─────────────────▶│   once; the answer's nonce makes a passed
 //!      │◀───────────────────── Session │   request run at most once
 //!      │ Pass{nonce, sequence, put} ──▶│
 //!      │◀──────────── PassReply{outcome}
 //! ```
 //!
-//! How two homes compare what they hold is drawn in `sync`.
+//! How two replicas compare what they hold is drawn in `sync`.
 //!
 //! A message is lost, duplicated, delayed or reordered at will: nothing here relies on the
 //! stream it travels on. Records travel sealed, whole, each with the lowest round of collection that it
@@ -69,7 +69,7 @@ pub const FORMAT: u8 = 8;
 /// A placement version as requests and trackers name it: never a bare number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct PlacementTag {
-    /// Counts up from 1; 0 before the founding.
+    /// Counts up from 1; 0 before the bootstrap.
     pub number: u32,
     /// The hash of the whole version.
     pub hash: u64,
@@ -101,7 +101,7 @@ pub struct ReadRequest {
     pub call: CallId,
     /// The key.
     pub key: Key,
-    /// If set, the receiver is asked for the hint that it holds for this home, not for its own.
+    /// If set, the receiver is asked for the hint that it holds for this replica, not for its own.
     pub hint_for: Option<NodeName>,
     /// What the asker holds itself.
     pub known: Option<Known>,
@@ -121,7 +121,7 @@ pub struct Known {
 pub enum ReadAnswer {
     /// The same as the asker.
     Equal,
-    /// Nothing, and a home may say so.
+    /// Nothing, and a replica may say so.
     Absent,
     /// This, whole.
     Record(Sealed),
@@ -129,9 +129,9 @@ pub enum ReadAnswer {
     Partial(PartialRecord),
     /// The record with fingerprints in place of its values, for a digest read.
     Digest(Sealed),
-    /// No answer: I keep no hint for that home and key. It does not count toward R.
+    /// No answer: I keep no hint for that replica and key. It does not count toward R.
     NoHint,
-    /// No answer: I am no home of the key in the placement that I hold.
+    /// No answer: I am no replica of the key in the placement that I hold.
     NotMine,
     /// No answer: my copy was lost or could not be read, and is being rebuilt.
     Rebuilding,
@@ -166,7 +166,7 @@ pub struct WriteRequest {
     pub key: Key,
     /// The whole record.
     pub record: Sealed,
-    /// If set, the receiver keeps it as a hint for this home.
+    /// If set, the receiver keeps it as a hint for this replica.
     pub hint_for: Option<NodeName>,
     /// The lowest round that the record was formed from.
     pub round: RoundNumber,
@@ -187,7 +187,7 @@ pub enum WriteAnswer {
 /// Why a replica did not keep a record. Nothing changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// It is no home of the key in the placement that it holds.
+    /// It is no replica of the key in the placement that it holds.
     NotMine,
     /// It keeps as many bytes of hints as it may.
     HintsFull,
@@ -237,7 +237,7 @@ pub struct ForwardRequest {
     pub consistency: Consistency,
     /// Whether it is strict.
     pub strict: bool,
-    /// Whether another home may have begun it: R homes are asked for what that has written.
+    /// Whether another replica may have begun it: R replicas are asked for what that has written.
     pub again: bool,
 }
 
@@ -277,7 +277,7 @@ pub enum ScanAnswer {
         /// The round that it was read in.
         round: RoundNumber,
     },
-    /// No answer: not a home of this partition, or not able to read it all.
+    /// No answer: not a replica of this partition, or not able to read it all.
     NotMine,
 }
 

@@ -1,10 +1,10 @@
 //! The messages of a round of collection: see [`crate::protocol::rounds`].
 //!
 //! ```text
-//!  driver (a home)              every home      every member
+//!  driver (a replica)              every replica      every member
 //!      │ Survey{records} ───────────▶│                │   which of these do you hold, dead, on disk?
 //!      │◀──────────────────  Surveyed│                │
-//!      │ Open{number, cut} ──────────┼───────────────▶│   homes only if they still hold all of it
+//!      │ Open{number, cut} ──────────┼───────────────▶│   replicas only if they still hold all of it
 //!      │◀────────────────────────────┴──────── Opened │   durable
 //!      │ Drain{number} ──────────────┬───────────────▶│   once all have opened
 //!      │◀────────────────────────────┴─────── Drained │   durable, once nothing older is held
@@ -12,11 +12,11 @@
 //!      │◀────────────────────────────┴──────── Closed │   once the cut is applied
 //!      │ Over{number} ───────────────┴───────────────▶│   the cut may be forgotten
 //!
-//!  newcomer (a home)             every other home
+//!  newcomer (a replica)             every other replica
 //!      │ Where{partitions of a lane} ▶│                    which rounds do you know of?
 //!      │◀───────────────────── There │                    of each, unless it cannot vouch for that
 //!
-//!  late copy                     every other home
+//!  late copy                     every other replica
 //!      │ Missed{after, closed} ─────▶│                    what did the next round cut?
 //!      │◀──────────────────── WasCut │
 //! ```
@@ -33,7 +33,7 @@ use crate::types::{Partition, RoundNumber};
 pub enum RoundMessage {
     /// Which of these do you hold durably, and hold for ripe?
     Survey(RoundNumber, Cut),
-    /// The answer, record by record. To an Open, too, if a home does not hold all of the cut any more: the
+    /// The answer, record by record. To an Open, too, if a replica does not hold all of the cut any more: the
     /// number is spent.
     Surveyed(RoundNumber, Vec<bool>),
     /// Confirm this cut; `closed` is the last round that was closed.
@@ -59,7 +59,7 @@ pub enum RoundMessage {
     Over(RoundNumber),
     /// What you sent is of the past: where I am.
     Behind(Reached),
-    /// To whoever drives, from a home that has opened this round and waits for copies of others to be as new: the
+    /// To whoever drives, from a replica that has opened this round and waits for copies of others to be as new: the
     /// next round brings them there, if nobody ends this one.
     Wanted(RoundNumber),
     /// Which rounds do you know of, of each of these partitions of one lane? I take nothing of them before I am told.

@@ -1,4 +1,4 @@
-//! The messages by which two homes compare what they hold, and exchange what differs.
+//! The messages by which two replicas compare what they hold, and exchange what differs.
 //!
 //! ```text
 //!  who asks                               who answers
@@ -25,7 +25,7 @@ use crate::protocol::record::Sealed;
 use crate::protocol::tree::{LeafSet, Tree};
 use crate::types::{Key, Partition, RecordHash, RoundNumber};
 
-/// A question of one home to another, about the envelope's partition.
+/// A question of one replica to another, about the envelope's partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SyncAsk {
     /// Is this your fold, too, over all partitions of this one's lane that we share?
@@ -36,7 +36,7 @@ pub enum SyncAsk {
     Page(SyncRange),
     /// Merge these records, of this round or a later one, as yours.
     Push(RoundNumber, Vec<(Key, Sealed)>),
-    /// What do you hold of this key, whole or not? Asked by a home that has lost its copy.
+    /// What do you hold of this key, whole or not? Asked by a replica that has lost its copy.
     Key(Key),
 }
 
@@ -52,7 +52,7 @@ impl SyncAsk {
     }
 }
 
-/// What a home holds of a range of keys, in some leaves.
+/// What a replica holds of a range of keys, in some leaves.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SyncRange {
     /// The round that the asker's copy is of.
@@ -84,7 +84,7 @@ pub enum SyncAnswer {
     Key(RoundNumber, Option<Sealed>),
     /// Not now: my tree is not known yet, I am busy, or my store did not take or tell it.
     NotNow,
-    /// I am no home of this partition in the placement that you name.
+    /// I am no replica of this partition in the placement that you name.
     NotMine,
 }
 

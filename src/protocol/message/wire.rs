@@ -503,7 +503,7 @@ fn decode_receipt(r: &mut Reader) -> Result<Receipt, DecodeError> {
 
 /// The reasons that a coordinator can give for a write, in the order of their codes.
 const REASONS: [Reason; 14] = [
-    Reason::NotFounded,
+    Reason::NotBootstrapped,
     Reason::QuorumNotReached,
     Reason::CoordinatorSilent,
     Reason::Context(ContextError::Ahead),

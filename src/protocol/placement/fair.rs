@@ -10,7 +10,7 @@ use crate::collections::SmallMap;
 const HALVINGS: u32 = 200;
 
 impl Placement {
-    /// Of how many partitions each member would be a home, if fractions of one could be given out.
+    /// Of how many partitions each member would be a replica, if fractions of one could be given out.
     #[must_use]
     pub fn fair_shares(&self) -> Vec<f64> {
         let q = f64::from(self.partitions);

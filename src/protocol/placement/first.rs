@@ -16,7 +16,7 @@ pub(super) fn first_table(members: &[Member], replicas: u8, partitions: u16) -> 
     let zone_ring = ring.by_zone(zone_of, zoning.members.len());
     let extras = vec![shares.extras; usize::from(partitions)];
     let extras = deal(&zone_ring, &extras, shares.extra.clone());
-    let mut homes: Vec<Vec<u16>> = vec![Vec::new(); usize::from(partitions)];
+    let mut owners: Vec<Vec<u16>> = vec![Vec::new(); usize::from(partitions)];
     let inside = ring.of_each_zone(zone_of, &zoning.members);
     for (zone, (room, inside)) in shares.nodes.into_iter().zip(inside).enumerate() {
         let need = |extras: &Vec<u16>| {
@@ -24,15 +24,15 @@ pub(super) fn first_table(members: &[Member], replicas: u8, partitions: u16) -> 
         };
         let needs: Vec<u8> = extras.iter().map(need).collect();
         let of_zone = &zoning.members[zone];
-        for (homes, items) in homes.iter_mut().zip(deal(&inside, &needs, room)) {
-            homes.extend(items.into_iter().map(|item| of_zone[usize::from(item)]));
+        for (owners, items) in owners.iter_mut().zip(deal(&inside, &needs, room)) {
+            owners.extend(items.into_iter().map(|item| of_zone[usize::from(item)]));
         }
     }
-    let mut table = Vec::with_capacity(homes.len() * usize::from(replicas));
-    for (partition, homes) in (0..partitions).zip(&homes) {
+    let mut table = Vec::with_capacity(owners.len() * usize::from(replicas));
+    for (partition, owners) in (0..partitions).zip(&owners) {
         let clockwise = ring.walk(partition, partitions);
         let clockwise: Vec<u16> =
-            clockwise.filter(|member| homes.contains(member)).take(homes.len()).collect();
+            clockwise.filter(|member| owners.contains(member)).take(owners.len()).collect();
         table.extend(distinct_zones_first(&clockwise, zone_of));
     }
     table

@@ -28,9 +28,9 @@ pub struct Plan {
 /// Copies that one node fetches from another.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Move {
-    /// Whose place is taken, if that member is alive; else the first living home.
+    /// Whose place is taken, if that member is alive; else the first living replica.
     pub from: NodeName,
-    /// Who becomes a home.
+    /// Who becomes a replica.
     pub to: NodeName,
     /// Of how many partitions.
     pub partitions: u32,
@@ -43,7 +43,7 @@ pub struct Move {
 pub struct Stage {
     /// The fewest whole copies on living members that any partition has.
     pub copies_min: u8,
-    /// Partitions that are not writable by quorum: in some live version, no majority of their homes
+    /// Partitions that are not writable by quorum: in some live version, no majority of their replicas
     /// is alive.
     pub unwritable: u32,
 }
@@ -111,9 +111,9 @@ impl Plan {
 }
 
 fn stage(placement: &Placement, living: &[bool]) -> Stage {
-    let homes = || placement.table.chunks(usize::from(placement.replicas));
-    let fewest = homes().map(|homes| alive_of(homes, living)).min().unwrap_or(0);
-    let short = homes().filter(|homes| !majority_of(homes, living)).count();
+    let replicas = || placement.table.chunks(usize::from(placement.replicas));
+    let fewest = replicas().map(|replicas| alive_of(replicas, living)).min().unwrap_or(0);
+    let short = replicas().filter(|replicas| !majority_of(replicas, living)).count();
     Stage {
         copies_min: u8::try_from(fewest).unwrap_or(u8::MAX),
         unwritable: u32::try_from(short).unwrap_or(u32::MAX),
@@ -127,18 +127,18 @@ fn unwritable_in_either(
 ) -> u32 {
     let (before, after) = (living(parent), living(next));
     let short = |p: &u16| {
-        let (old, new) = (parent.homes(Partition(*p)), next.homes(Partition(*p)));
+        let (old, new) = (parent.replicas(Partition(*p)), next.replicas(Partition(*p)));
         !majority_of(old, &before) || !majority_of(new, &after)
     };
     u32::try_from((0..parent.partitions).filter(short).count()).unwrap_or(u32::MAX)
 }
 
-fn alive_of(homes: &[u16], living: &[bool]) -> usize {
-    homes.iter().filter(|&&home| living[usize::from(home)]).count()
+fn alive_of(replicas: &[u16], living: &[bool]) -> usize {
+    replicas.iter().filter(|&&replica| living[usize::from(replica)]).count()
 }
 
-fn majority_of(homes: &[u16], living: &[bool]) -> bool {
-    alive_of(homes, living) > homes.len() / 2
+fn majority_of(replicas: &[u16], living: &[bool]) -> bool {
+    alive_of(replicas, living) > replicas.len() / 2
 }
 
 fn moves(
@@ -151,13 +151,13 @@ fn moves(
         parent.members.iter().map(|member| next.member(&member.name)).collect();
     let mut sums: BTreeMap<(u16, u16), (u32, u64)> = BTreeMap::new();
     for partition in (0..parent.partitions).map(Partition) {
-        let (old, new) = (parent.homes(partition), next.homes(partition));
-        let stays = |home: &u16| now[usize::from(*home)].is_some_and(|home| new.contains(&home));
-        let mut given_up = old.iter().filter(|&home| !stays(home));
-        let was = |home: &u16| old.iter().any(|&before| now[usize::from(before)] == Some(*home));
-        for &taker in new.iter().filter(|&home| !was(home)) {
+        let (old, new) = (parent.replicas(partition), next.replicas(partition));
+        let stays = |replica: &u16| now[usize::from(*replica)].is_some_and(|replica| new.contains(&replica));
+        let mut given_up = old.iter().filter(|&replica| !stays(replica));
+        let was = |replica: &u16| old.iter().any(|&before| now[usize::from(before)] == Some(*replica));
+        for &taker in new.iter().filter(|&replica| !was(replica)) {
             let relieved = given_up.next();
-            let lives = |home: &&u16| living[usize::from(**home)];
+            let lives = |replica: &&u16| living[usize::from(**replica)];
             let source = relieved.filter(lives).or_else(|| old.iter().find(lives));
             let Some(&giver) = source.or(relieved).or(old.first()) else { continue };
             let sum = sums.entry((giver, taker)).or_default();

@@ -71,8 +71,8 @@ fn a_range_without_a_majority_in_either_version_is_told_as_not_writable() {
     let five = Placement::found(plain(5), 3, 512);
     let plan = plan(&five, &leaves([0]), &[1, 2]);
     let dead = |placement: &Placement, p| {
-        let homes = placement.homes(Partition(p)).iter();
-        homes
+        let replicas = placement.replicas(Partition(p)).iter();
+        replicas
             .filter(|&&h| [1, 2].map(name).contains(&placement.members[usize::from(h)].name))
             .count()
     };
@@ -112,8 +112,8 @@ proptest! {
         let size = |partition: Partition| u64::from(partition.0) + 1;
         let Ok(plan) = Plan::new(&parent, &change, lives, size) else { return Ok(()) };
         let names = |placement: &Placement, p| -> BTreeSet<NodeName> {
-            let homes = placement.homes(Partition(p)).iter();
-            homes.map(|&home| placement.members[usize::from(home)].name.clone()).collect()
+            let replicas = placement.replicas(Partition(p)).iter();
+            replicas.map(|&replica| placement.members[usize::from(replica)].name.clone()).collect()
         };
         let mut lacking: BTreeMap<NodeName, (u32, u64)> = BTreeMap::new();
         for p in 0..256 {

@@ -1,7 +1,7 @@
 //! The table of a later version: its parent's, with as little of it stolen as must be.
 //!
 //! *Settling* makes each partition by itself one that the new members, zones and N allow (see
-//! `share`): of a zone that has too many homes now, those with the least room for what they hold
+//! `share`): of a zone that has too many replicas now, those with the least room for what they hold
 //! give it up; what is missing goes to the members with the most room.
 //!
 //! *Levelling* brings every member to its exact share. A member with room takes, in some
@@ -10,7 +10,7 @@
 //! (see `share`), so that as long as one is not, the flow that meets them has an augmenting path
 //! from a member that holds too much to this one, and a breadth-first search finds a shortest.
 //!
-//! Whoever takes a place takes it in the order of preference, too: a newcomer is the first home
+//! Whoever takes a place takes it in the order of preference, too: a newcomer is the first replica
 //! as often as those whom it relieved were.
 
 use std::cmp::Reverse;
@@ -24,7 +24,7 @@ use super::zoning::{Zoning, distinct_zones_first};
 use crate::collections::{ColdSort as _, SmallSet};
 
 /// The table of `members`, for each partition `replicas` of them in order of preference; `old`
-/// holds, for each partition, who of them is home to it already, in order of preference, with
+/// holds, for each partition, who of them is a replica of it already, in order of preference, with
 /// `None` in the place of one that is no member any more.
 pub(super) fn steal(members: &[Member], replicas: u8, old: &[Vec<Option<u16>>]) -> Vec<u16> {
     let partitions = u16::try_from(old.len()).unwrap_or(u16::MAX);
@@ -40,11 +40,11 @@ pub(super) fn steal(members: &[Member], replicas: u8, old: &[Vec<Option<u16>>]) 
         let start = xxh3_64(of.name.as_str().as_bytes()) % u64::from(partitions);
         table.level(member, usize::try_from(start).unwrap_or(0));
     }
-    let in_order = |homes: &Vec<Option<u16>>| {
-        let homes: Vec<u16> = homes.iter().copied().flatten().collect();
-        distinct_zones_first(&homes, &zoning.zone_of)
+    let in_order = |row: &Vec<Option<u16>>| {
+        let row: Vec<u16> = row.iter().copied().flatten().collect();
+        distinct_zones_first(&row, &zoning.zone_of)
     };
-    table.homes.iter().flat_map(in_order).collect()
+    table.replicas.iter().flat_map(in_order).collect()
 }
 
 /// A step of an exchange: in the partition, the giver's place goes to the taker.
@@ -57,7 +57,7 @@ struct Exchange {
 /// A table in the making.
 struct Table<'a> {
     zone_of: &'a [usize],
-    /// Of each zone, how many homes every partition has at least, and at most.
+    /// Of each zone, how many replicas every partition has at least, and at most.
     base: &'a [u8],
     top: Vec<u8>,
     base_sum: usize,
@@ -66,7 +66,7 @@ struct Table<'a> {
     /// Members by room: mirrors `room`.
     by_room: SmallSet<(i64, Reverse<u16>)>,
     /// Of each partition; `None` is a vacancy.
-    homes: Vec<Vec<Option<u16>>>,
+    replicas: Vec<Vec<Option<u16>>>,
     old: &'a [Vec<Option<u16>>],
 }
 
@@ -93,7 +93,7 @@ impl<'a> Table<'a> {
             base_sum: shares.base.iter().map(|&base| usize::from(base)).sum(),
             by_room: (0u16..).zip(&room).map(|(member, &room)| (room, Reverse(member))).collect(),
             room,
-            homes: old.to_vec(),
+            replicas: old.to_vec(),
             old,
         }
     }
@@ -130,13 +130,13 @@ impl<'a> Table<'a> {
         }
     }
 
-    /// Of the homes that `may` go, the one with the least room goes.
+    /// Of the replicas that `may` go, the one with the least room goes.
     fn drop_one(&mut self, partition: usize, may: impl Fn(&Self, u16) -> bool) {
         let goes = self.members(partition).filter(|&member| may(self, member));
         let goes = goes.min_by_key(|&member| (self.room[usize::from(member)], member));
         let goes = goes.expect("a partition beyond its bounds has a home beyond them");
-        let place = self.homes[partition].iter().position(|&home| home == Some(goes));
-        place.into_iter().for_each(|place| self.homes[partition][place] = None);
+        let place = self.replicas[partition].iter().position(|&replica| replica == Some(goes));
+        place.into_iter().for_each(|place| self.replicas[partition][place] = None);
         self.make_room(goes, 1);
     }
 
@@ -150,10 +150,10 @@ impl<'a> Table<'a> {
         let comes = self.by_room.iter().rev().map(|&(_, Reverse(member))| member);
         let comes = comes.into_iter().find(|&member| may(member));
         let comes = comes.expect("there are at least N members, as the bounds of zones allow");
-        let homes = &mut self.homes[partition];
-        match homes.iter().position(Option::is_none) {
-            Some(vacant) => homes[vacant] = Some(comes),
-            None => homes.push(Some(comes)),
+        let replicas = &mut self.replicas[partition];
+        match replicas.iter().position(Option::is_none) {
+            Some(vacant) => replicas[vacant] = Some(comes),
+            None => replicas.push(Some(comes)),
         }
         self.make_room(comes, -1);
     }
@@ -161,11 +161,11 @@ impl<'a> Table<'a> {
     /// Brings a member with room to its share; `start` is where it begins to look.
     fn level(&mut self, member: u16, start: usize) {
         for anyway in [true, false] {
-            for step in 0..self.homes.len() {
+            for step in 0..self.replicas.len() {
                 if self.room[usize::from(member)] <= 0 {
                     return;
                 }
-                let partition = (start + step) % self.homes.len();
+                let partition = (start + step) % self.replicas.len();
                 if !self.holds(partition, member)
                     && let Some(giver) = self.giver(partition, member, anyway)
                 {
@@ -179,16 +179,16 @@ impl<'a> Table<'a> {
         }
     }
 
-    /// Who of a partition's homes gives its place to `taker`: the one that holds most beyond its
+    /// Who of a partition's replicas gives its place to `taker`: the one that holds most beyond its
     /// share. With `anyway`, only places that the parent gave to others count.
     fn giver(&self, partition: usize, taker: u16, anyway: bool) -> Option<u16> {
-        let gives = |&home: &u16| {
-            self.room[usize::from(home)] < 0
-                && !(anyway && self.old[partition].contains(&Some(home)))
-                && self.may(partition, home, taker)
+        let gives = |&replica: &u16| {
+            self.room[usize::from(replica)] < 0
+                && !(anyway && self.old[partition].contains(&Some(replica)))
+                && self.may(partition, replica, taker)
         };
         let givers = self.members(partition).filter(gives);
-        givers.min_by_key(|&home| (self.room[usize::from(home)], home))
+        givers.min_by_key(|&replica| (self.room[usize::from(replica)], replica))
     }
 
     /// A shortest chain of exchanges that leads from a member that holds too much to this one,
@@ -197,7 +197,7 @@ impl<'a> Table<'a> {
         let mut next: Vec<Option<(usize, u16)>> = vec![None; self.room.len()];
         let mut queue = VecDeque::from([to]);
         while let Some(taker) = queue.pop_front() {
-            for partition in (0..self.homes.len()).filter(|&p| !self.holds(p, taker)) {
+            for partition in (0..self.replicas.len()).filter(|&p| !self.holds(p, taker)) {
                 for giver in self.members(partition) {
                     let seen = giver == to || next[usize::from(giver)].is_some();
                     if seen || !self.may(partition, giver, taker) {
@@ -220,7 +220,7 @@ impl<'a> Table<'a> {
         None
     }
 
-    /// Whether zones allow that a home gives its place to one that is none.
+    /// Whether zones allow that a replica gives its place to one that is none.
     fn may(&self, partition: usize, giver: u16, taker: u16) -> bool {
         let (from, to) = (self.zone(giver), self.zone(taker));
         from == to
@@ -229,9 +229,9 @@ impl<'a> Table<'a> {
     }
 
     fn exchange(&mut self, step: &Exchange) {
-        let place = self.homes[step.partition].iter().position(|&home| home == Some(step.giver));
+        let place = self.replicas[step.partition].iter().position(|&replica| replica == Some(step.giver));
         let place = place.expect("who gives a place has it");
-        self.homes[step.partition][place] = Some(step.taker);
+        self.replicas[step.partition][place] = Some(step.taker);
         self.make_room(step.giver, 1);
         self.make_room(step.taker, -1);
     }
@@ -244,18 +244,18 @@ impl<'a> Table<'a> {
     }
 
     fn members(&self, partition: usize) -> impl Iterator<Item = u16> {
-        self.homes[partition].iter().copied().flatten()
+        self.replicas[partition].iter().copied().flatten()
     }
 
     fn holds(&self, partition: usize, member: u16) -> bool {
-        self.homes[partition].contains(&Some(member))
+        self.replicas[partition].contains(&Some(member))
     }
 
     fn zone(&self, member: u16) -> usize {
         self.zone_of[usize::from(member)]
     }
 
-    /// How many homes of a partition are in a zone.
+    /// How many replicas of a partition are in a zone.
     fn count(&self, partition: usize, zone: usize) -> u8 {
         let count = self.members(partition).filter(|&member| self.zone(member) == zone).count();
         u8::try_from(count).unwrap_or(u8::MAX)

@@ -130,7 +130,7 @@ impl Placement {
     }
 
     /// The version that follows on this one once members were removed, which nothing can bring back. If too few are left for N,
-    /// each partition has fewer homes until others join.
+    /// each partition has fewer replicas until others join.
     ///
     /// # Errors
     /// [`PlanRefused`] if nobody is left.
@@ -169,7 +169,7 @@ impl Placement {
         }
         let number = self.tag.number.checked_add(1).ok_or(PlanRefused::NumbersUsedUp)?;
         let stays: Vec<Option<u16>> = base.members.iter().map(|old| index(&members, old)).collect();
-        let kept = |homes: &[u16]| homes.iter().map(|&home| stays[usize::from(home)]).collect();
+        let kept = |row: &[u16]| row.iter().map(|&replica| stays[usize::from(replica)]).collect();
         let old: Vec<_> = base.table.chunks(usize::from(base.replicas)).map(kept).collect();
         Ok(Self {
             tag: PlacementTag { number, hash: 0 },

@@ -20,14 +20,14 @@ fn leave(leaves: impl IntoIterator<Item = usize>) -> Change {
     Change { leaves: leaves.into_iter().map(name).collect(), ..Change::default() }
 }
 
-fn homes_of(placement: &Placement, partition: u16) -> BTreeSet<&str> {
-    let homes = placement.homes(Partition(partition)).iter();
-    homes.map(|&home| placement.members[usize::from(home)].name.as_str()).collect()
+fn replicas_of(placement: &Placement, partition: u16) -> BTreeSet<&str> {
+    let replicas = placement.replicas(Partition(partition)).iter();
+    replicas.map(|&replica| placement.members[usize::from(replica)].name.as_str()).collect()
 }
 
 /// Copies that a change makes somebody fetch, and how many of them no table could avoid.
 fn moved_and_ideal(old: &Placement, new: &Placement) -> (f64, f64) {
-    let fetched = |p| homes_of(new, p).difference(&homes_of(old, p)).count();
+    let fetched = |p| replicas_of(new, p).difference(&replicas_of(old, p)).count();
     let moved: usize = (0..new.partitions).map(fetched).sum();
     (moved as f64, new.unavoidable(old))
 }
@@ -91,7 +91,7 @@ fn nobody_gives_a_partition_up_for_a_fraction_of_one() {
 }
 
 #[test]
-fn a_joiner_is_the_first_home_as_often_as_others() {
+fn a_joiner_is_the_first_replica_as_often_as_others() {
     let old = Placement::found(plain(9), 3, 4096);
     let loads = old.next(&join(vec![member(9, "", 1)])).unwrap().loads();
     let first = loads.iter().map(|load| load.primaries).collect::<Vec<_>>();
@@ -114,7 +114,7 @@ fn the_wanted_replicas_are_met_as_members_join_and_others_when_asked() {
     let less = five.next(&Change { replicas: Some(3), ..Change::default() }).unwrap();
     assert_sound(&less);
     for p in 0..64 {
-        assert!(homes_of(&less, p).is_subset(&homes_of(&five, p)), "fewer replicas move nothing");
+        assert!(replicas_of(&less, p).is_subset(&replicas_of(&five, p)), "fewer replicas move nothing");
     }
 }
 
@@ -236,7 +236,7 @@ proptest! {
             prop_assert_eq!(next.tag.number, placement.tag.number + 1);
             prop_assert_eq!(next.parent, placement.tag.hash);
             assert_sound(&next);
-            // Zones, and members that are home to most partitions, may force more than shares tell.
+            // Zones, and members that are a replica of most partitions, may force more than shares tell.
             let most = next.fair_shares().into_iter().fold(0.0, f64::max);
             if zones == 1 && most <= f64::from(q) / 2.0 {
                 let fractions = next.members.len();

@@ -22,9 +22,9 @@ pub const REPLICAS_MAX: u8 = 15;
 /// How much of the ring a member has.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Load {
-    /// Partitions that it is home to.
+    /// Partitions that it is a replica of.
     pub partitions: u32,
-    /// Partitions that it is the first home of.
+    /// Partitions that it is the first replica of.
     pub primaries: u32,
 }
 
@@ -37,7 +37,7 @@ pub struct Placement {
     pub parent: u64,
     /// Sorted by name.
     pub members: Vec<Member>,
-    /// Home replicas a partition: the least of `wanted` and the number of members.
+    /// Replica replicas a partition: the least of `wanted` and the number of members.
     pub replicas: u8,
     /// N as the operator wants it: met as soon as there are as many members.
     pub wanted: u8,
@@ -74,12 +74,12 @@ impl Placement {
         self
     }
 
-    /// The homes of a partition: indexes of members, in order of preference.
+    /// The replicas of a partition: indexes of members, in order of preference.
     ///
     /// # Panics
     /// If the ring has no such partition.
     #[must_use]
-    pub fn homes(&self, partition: Partition) -> &[u16] {
+    pub fn replicas(&self, partition: Partition) -> &[u16] {
         let replicas = usize::from(self.replicas);
         let start = usize::from(partition.ordinary().0) * replicas;
         &self.table[start..start + replicas]
@@ -89,9 +89,9 @@ impl Placement {
     #[must_use]
     pub fn loads(&self) -> Vec<Load> {
         let mut loads = vec![Load::default(); self.members.len()];
-        for homes in self.table.chunks(usize::from(self.replicas)) {
-            homes.iter().for_each(|&home| loads[usize::from(home)].partitions += 1);
-            homes.iter().take(1).for_each(|&home| loads[usize::from(home)].primaries += 1);
+        for replicas in self.table.chunks(usize::from(self.replicas)) {
+            replicas.iter().for_each(|&replica| loads[usize::from(replica)].partitions += 1);
+            replicas.iter().take(1).for_each(|&replica| loads[usize::from(replica)].primaries += 1);
         }
         loads
     }
@@ -117,8 +117,8 @@ impl Placement {
             out.bytes(member.zone.as_bytes());
             out.extend_from_slice(&member.weight.to_le_bytes());
         }
-        for &home in &self.table {
-            out.extend_from_slice(&home.to_le_bytes());
+        for &replica in &self.table {
+            out.extend_from_slice(&replica.to_le_bytes());
         }
         out
     }
@@ -158,11 +158,11 @@ impl Placement {
         for _ in 0..partitions {
             let start = table.len();
             for _ in 0..replicas {
-                let home = r.u16()?;
-                if usize::from(home) >= count || table[start..].contains(&home) {
+                let replica = r.u16()?;
+                if usize::from(replica) >= count || table[start..].contains(&replica) {
                     return Err(DecodeError::Malformed("home"));
                 }
-                table.push(home);
+                table.push(replica);
             }
         }
         r.end()?;

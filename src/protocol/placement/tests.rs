@@ -19,7 +19,7 @@ pub(super) fn plain(count: usize) -> Vec<Member> {
 
 fn loads(placement: &Placement) -> Vec<f64> {
     let mut loads = vec![0.0; placement.members.len()];
-    placement.table.iter().for_each(|&home| loads[usize::from(home)] += 1.0);
+    placement.table.iter().for_each(|&replica| loads[usize::from(replica)] += 1.0);
     loads
 }
 
@@ -28,10 +28,10 @@ pub(super) fn assert_sound(placement: &Placement) {
     placement.members.iter().for_each(|m| *of_zone.entry(&m.zone).or_default() += 1);
     let n = usize::from(placement.replicas);
     for p in 0..placement.partitions {
-        let homes = placement.homes(Partition(p));
-        assert_eq!(homes.iter().collect::<BTreeSet<_>>().len(), n, "distinct homes");
-        let zone = |&home: &u16| placement.members[usize::from(home)].zone.as_str();
-        let first: BTreeSet<&str> = homes.iter().take(of_zone.len()).map(zone).collect();
+        let replicas = placement.replicas(Partition(p));
+        assert_eq!(replicas.iter().collect::<BTreeSet<_>>().len(), n, "distinct homes");
+        let zone = |&replica: &u16| placement.members[usize::from(replica)].zone.as_str();
+        let first: BTreeSet<&str> = replicas.iter().take(of_zone.len()).map(zone).collect();
         assert_eq!(first.len(), n.min(of_zone.len()), "distinct zones first, in partition {p}");
     }
     for ((load, ideal), member) in
@@ -58,7 +58,7 @@ fn from_3_to_100_equal_nodes_the_greatest_load_is_within_a_twentieth_of_the_mean
 fn more_replicas_than_founders_means_every_founder() {
     let placement = Placement::found(plain(2), 3, 64);
     assert_eq!(placement.replicas, 2);
-    assert_eq!(placement.homes(Partition(63)).len(), 2);
+    assert_eq!(placement.replicas(Partition(63)).len(), 2);
 }
 
 #[test]
@@ -66,17 +66,17 @@ fn three_equal_zones_hold_one_replica_each() {
     let members = (0..9).map(|i| member(i, ["a", "b", "c"][i % 3], 1)).collect();
     let placement = Placement::found(members, 3, 4096);
     for p in 0..4096 {
-        let homes = placement.homes(Partition(p)).iter();
-        let zones: BTreeSet<_> = homes.map(|&h| &placement.members[usize::from(h)].zone).collect();
+        let replicas = placement.replicas(Partition(p)).iter();
+        let zones: BTreeSet<_> = replicas.map(|&h| &placement.members[usize::from(h)].zone).collect();
         assert_eq!(zones.len(), 3);
     }
 }
 
 #[test]
-fn a_first_home_is_spread_over_all_members() {
+fn a_first_replica_is_spread_over_all_members() {
     let placement = Placement::found(plain(5), 3, 4096);
     let mut first = vec![0; 5];
-    (0..4096).for_each(|p| first[usize::from(placement.homes(Partition(p))[0])] += 1);
+    (0..4096).for_each(|p| first[usize::from(placement.replicas(Partition(p))[0])] += 1);
     assert!(first.iter().all(|&count| (570..=1070).contains(&count)), "{first:?}");
 }
 
@@ -105,7 +105,7 @@ fn a_view_answers_by_member_and_by_id() {
     assert_eq!(view.newest().id(99), None);
     for p in (0..64).map(Partition) {
         let mut all = view.newest().fallbacks(p);
-        all.extend_from_slice(view.newest().homes(p));
+        all.extend_from_slice(view.newest().replicas(p));
         all.sort_unstable();
         assert_eq!(all, [0, 1, 2, 3, 4], "homes and fallbacks are all members, once");
     }
@@ -162,13 +162,13 @@ proptest! {
 }
 
 #[test]
-fn founding_by_100_nodes_takes_less_than_100_ms_unoptimised() {
-    let founding = || {
+fn bootstrap_by_100_nodes_takes_less_than_100_ms_unoptimised() {
+    let bootstrap = || {
         let start = std::time::Instant::now();
         assert_eq!(Placement::found(plain(100), 3, 4096).members.len(), 100);
         start.elapsed()
     };
-    let best = (0..3).map(|_| founding()).min().unwrap();
+    let best = (0..3).map(|_| bootstrap()).min().unwrap();
     assert!(best.as_millis() < 100, "{best:?}");
 }
 

@@ -61,7 +61,7 @@ pub struct View {
     /// Disks that were replaced or removed: nothing that they say counts any more.
     pub fenced: Arc<BTreeSet<NodeId>>,
     /// The newest version that every member has acknowledged: no write ignores it, so what is held
-    /// under older ones may be brought to its homes. None: only the oldest.
+    /// under older ones may be brought to its replicas. None: only the oldest.
     pub all_acked: Option<PlacementTag>,
     live: Vec<Version>,
     /// The place of the version that reads ask.
@@ -138,27 +138,27 @@ impl Version {
         self.placement.tag
     }
 
-    /// The homes of a partition: indexes of members, in order of preference.
+    /// The replicas of a partition: indexes of members, in order of preference.
     ///
     /// # Panics
     /// If the ring has no such partition.
     #[must_use]
-    pub fn homes(&self, partition: Partition) -> &[u16] {
-        self.placement.homes(partition)
+    pub fn replicas(&self, partition: Partition) -> &[u16] {
+        self.placement.replicas(partition)
     }
 
-    /// The names of the homes of a partition, in order of preference.
-    pub fn home_names(&self, partition: Partition) -> impl Iterator<Item = &NodeName> {
-        self.homes(partition).iter().map(|&home| self.member_name(home))
+    /// The names of the replicas of a partition, in order of preference.
+    pub fn replica_names(&self, partition: Partition) -> impl Iterator<Item = &NodeName> {
+        self.replicas(partition).iter().map(|&replica| self.member_name(replica))
     }
 
-    /// The fallbacks of a partition: all members that are no homes, clockwise. Costs a walk
+    /// The fallbacks of a partition: all members that are no replicas, clockwise. Costs a walk
     /// round the ring, a microsecond or a few.
     #[must_use]
     pub fn fallbacks(&self, partition: Partition) -> Vec<u16> {
-        let homes = self.homes(partition);
+        let replicas = self.replicas(partition);
         let walk = self.ring.walk(partition.ordinary().0, self.placement.partitions);
-        walk.filter(|member| !homes.contains(member)).collect()
+        walk.filter(|member| !replicas.contains(member)).collect()
     }
 
     /// The present disk of a member, if known; none if there is no such member.
@@ -182,10 +182,10 @@ impl Version {
         self.my_member
     }
 
-    /// Whether this node is home to a partition in this version.
+    /// Whether this node is a replica of a partition in this version.
     #[must_use]
-    pub fn is_home(&self, partition: Partition) -> bool {
-        self.my_member.is_some_and(|me| self.homes(partition).contains(&me))
+    pub fn is_replica(&self, partition: Partition) -> bool {
+        self.my_member.is_some_and(|me| self.replicas(partition).contains(&me))
     }
 }
 
@@ -368,36 +368,36 @@ impl View {
         self.ids.get(&self.name) == Some(&self.me)
     }
 
-    /// Whether this node is home to a partition in any live version.
+    /// Whether this node is a replica of a partition in any live version.
     #[must_use]
-    pub fn is_home(&self, partition: Partition) -> bool {
-        self.live.iter().any(|version| version.is_home(partition))
+    pub fn is_replica(&self, partition: Partition) -> bool {
+        self.live.iter().any(|version| version.is_replica(partition))
     }
 
-    /// Whether the homes of a partition are the same in all live versions.
+    /// Whether the replicas of a partition are the same in all live versions.
     #[must_use]
     pub fn is_unmoved(&self, partition: Partition) -> bool {
         let newest = self.newest();
-        let is_home = |name: &NodeName| newest.home_names(partition).any(|home| home == name);
+        let is_replica = |name: &NodeName| newest.replica_names(partition).any(|replica| replica == name);
         let same = |version: &Version| {
-            version.homes(partition).len() == newest.homes(partition).len()
-                && version.home_names(partition).all(is_home)
+            version.replicas(partition).len() == newest.replicas(partition).len()
+                && version.replica_names(partition).all(is_replica)
         };
         self.live.iter().all(same)
     }
 
-    /// The disks of a partition's homes in all live versions, as far as they are known, each once; not this one.
+    /// The disks of a partition's replicas in all live versions, as far as they are known, each once; not this one.
     #[must_use]
-    pub fn other_homes(&self, partition: Partition) -> Vec<NodeId> {
-        let mut homes = Vec::new();
+    pub fn other_replicas(&self, partition: Partition) -> Vec<NodeId> {
+        let mut replicas = Vec::new();
         for version in &self.live {
-            for home in version.homes(partition).iter().filter_map(|&home| version.id(home)) {
-                if home != self.me && !homes.contains(&home) {
-                    homes.push(home);
+            for replica in version.replicas(partition).iter().filter_map(|&replica| version.id(replica)) {
+                if replica != self.me && !replicas.contains(&replica) {
+                    replicas.push(replica);
                 }
             }
         }
-        homes
+        replicas
     }
 
     /// The live versions of which a name is a member.

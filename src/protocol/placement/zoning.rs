@@ -45,13 +45,13 @@ impl Zoning {
     }
 }
 
-/// Puts homes in order of preference without moving more than it must: distinct zones first.
-pub(super) fn distinct_zones_first(homes: &[u16], zone_of: &[usize]) -> Vec<u16> {
+/// Puts replicas in order of preference without moving more than it must: distinct zones first.
+pub(super) fn distinct_zones_first(replicas: &[u16], zone_of: &[usize]) -> Vec<u16> {
     let round = |at: usize| {
-        let zone = zone_of[usize::from(homes[at])];
-        homes[..at].iter().filter(|&&before| zone_of[usize::from(before)] == zone).count()
+        let zone = zone_of[usize::from(replicas[at])];
+        replicas[..at].iter().filter(|&&before| zone_of[usize::from(before)] == zone).count()
     };
-    let mut order: Vec<usize> = (0..homes.len()).collect();
+    let mut order: Vec<usize> = (0..replicas.len()).collect();
     order.cold_sort_by_key(|&at| round(at));
-    order.into_iter().map(|at| homes[at]).collect()
+    order.into_iter().map(|at| replicas[at]).collect()
 }

@@ -1,4 +1,4 @@
-//! A model of the rounds alone: three homes and a fallback, one key, messages that wait, come twice or
+//! A model of the rounds alone: three replicas and a fallback, one key, messages that wait, come twice or
 //! never, and steps of a round in any order that the protocol allows. Many random schedules; nothing may
 //! come back and nothing may be lost. Each rule left out must be found by some schedule.
 
@@ -12,8 +12,8 @@ use super::{Cut, CutId, Rounds, RoundVerdict, remainder, ripe};
 use crate::protocol::record::{Content, Record, Sibling};
 use crate::types::{Actor, Dot, Key, Partition, RecordHash, RoundNumber, Stamp, Wall};
 
-const HOMES: usize = 3;
-/// The node that is no home and keeps hints.
+const REPLICAS: usize = 3;
+/// The node that is no replica and keeps hints.
 const FALLBACK: usize = 3;
 const NODES: usize = 4;
 const STEPS: usize = 50;
@@ -25,13 +25,13 @@ enum Variant {
     Sound,
     /// A member says that it holds nothing older, and takes older hints afterwards.
     Snapshot,
-    /// A home that has closed a round merges what is older.
+    /// A replica that has closed a round merges what is older.
     NoFloor,
     /// A round is closed without having been drained.
     Undrained,
-    /// A home drops what the cut lists though it has changed since.
+    /// A replica drops what the cut lists though it has changed since.
     Discard,
-    /// A home refuses what is older as soon as it has drained, not when it closes.
+    /// A replica refuses what is older as soon as it has drained, not when it closes.
     RefuseAtDrain,
     /// A round is closed without the slowest member's having opened it.
     WithoutAll,
@@ -49,7 +49,7 @@ enum Wrong {
 struct Node {
     rounds: Rounds,
     own: Record,
-    /// For which home, and what.
+    /// For which replica, and what.
     hint: Option<(usize, Record)>,
 }
 
@@ -71,7 +71,7 @@ struct Model {
     /// The round that is open: its cut, and who has opened, drained and closed it.
     open: Option<(Cut, [BTreeSet<usize>; 3])>,
     number: RoundNumber,
-    /// What homes have forgotten to have seen: all of a dead record, and the bygone actors of a living one.
+    /// What replicas have forgotten to have seen: all of a dead record, and the bygone actors of a living one.
     gone: Vec<Record>,
     /// Values that a later write, or a client's context, superseded.
     superseded: BTreeSet<Dot>,
@@ -117,33 +117,33 @@ impl Model {
 
     /// At first mostly writes; later mostly steps of rounds, so that some reach their end.
     fn step(&mut self, early: bool) {
-        let home = self.rng.random_range(0..HOMES);
+        let replica = self.rng.random_range(0..REPLICAS);
         match (early, self.rng.random_range(0..20)) {
-            (true, 0..=4) => self.write(home, false),
-            (true, 5..=9) => self.write(home, true),
-            (true, 10..=13) | (false, 1..=3) => self.repair(home),
+            (true, 0..=4) => self.write(replica, false),
+            (true, 5..=9) => self.write(replica, true),
+            (true, 10..=13) | (false, 1..=3) => self.repair(replica),
             (true, 14) | (false, 4) => self.replay(),
             (true, _) | (false, 5..=7) => self.deliver(),
             (false, 0) => {
                 let delete = self.rng.random_ratio(1, 2);
-                self.write(home, delete);
+                self.write(replica, delete);
             }
             (false, _) => self.advance(),
         }
     }
 
-    /// A home writes over its own copy, and tells two others, perhaps the fallback for one of them.
-    fn write(&mut self, home: usize, delete: bool) {
+    /// A replica writes over its own copy, and tells two others, perhaps the fallback for one of them.
+    fn write(&mut self, replica: usize, delete: bool) {
         self.stamp += 1;
-        let held = self.nodes[home].own.clone();
+        let held = self.nodes[replica].own.clone();
         self.superseded.extend(held.siblings().iter().map(|sibling| sibling.dot));
         let content = if delete { Content::Tombstone } else { Content::Value(Bytes::new()) };
-        let dot = Dot::new(Actor(home as u64), Stamp(self.stamp));
+        let dot = Dot::new(Actor(replica as u64), Stamp(self.stamp));
         let sibling = Sibling { dot, content, expiry: None, request: None };
         let record = held.write(held.seen(), sibling);
-        let round = self.nodes[home].rounds.number;
-        self.nodes[home].own = record.clone();
-        for other in (0..HOMES).filter(|&other| other != home) {
+        let round = self.nodes[replica].rounds.number;
+        self.nodes[replica].own = record.clone();
+        for other in (0..REPLICAS).filter(|&other| other != replica) {
             let hint = self.rng.random_ratio(1, 3);
             let (to, hint_for) = if hint { (FALLBACK, Some(other)) } else { (other, None) };
             let record = record.clone();
@@ -151,11 +151,11 @@ impl Model {
         }
     }
 
-    /// A home sends what it holds to all homes.
-    fn repair(&mut self, home: usize) {
-        let Node { rounds, own, .. } = self.nodes[home].clone();
+    /// A replica sends what it holds to all replicas.
+    fn repair(&mut self, replica: usize) {
+        let Node { rounds, own, .. } = self.nodes[replica].clone();
         let round = rounds.number;
-        for to in 0..HOMES {
+        for to in 0..REPLICAS {
             let record = own.clone();
             self.arrive(&Write { to, hint_for: None, record, round, replay: false });
         }
@@ -248,7 +248,7 @@ impl Model {
 
     fn begin_round(&mut self) {
         let first = self.nodes[0].own.clone();
-        let same = self.nodes[..HOMES].iter().all(|node| node.own == first);
+        let same = self.nodes[..REPLICAS].iter().all(|node| node.own == first);
         if same && ripe(&first, Wall(0), 0, 0).is_some() {
             self.number.0 += 1;
             let cut = Cut::new(vec![(key(), hash(&first))]).unwrap();
@@ -263,13 +263,13 @@ impl Model {
         if node.rounds.judge_open(number, closed, id) != RoundVerdict::Go {
             return;
         }
-        let is_home = at < HOMES;
-        if is_home && !cut.lists(&key(), hash(&node.own)) {
-            // A home no longer holds it: the round is given up.
+        let is_replica = at < REPLICAS;
+        if is_replica && !cut.lists(&key(), hash(&node.own)) {
+            // A replica no longer holds it: the round is given up.
             self.open = None;
             return;
         }
-        node.rounds = node.rounds.after_opening(number, id, is_home.then(|| cut.clone()));
+        node.rounds = node.rounds.after_opening(number, id, is_replica.then(|| cut.clone()));
         self.note(0, at);
     }
 
@@ -324,7 +324,7 @@ impl Model {
         self.acknowledged.extend(held.windows(2).filter(|p| p[0] == p[1]).map(|p| p[0]));
     }
 
-    /// Everything is delivered, every hint replayed, every home repaired: what is left?
+    /// Everything is delivered, every hint replayed, every replica repaired: what is left?
     fn end(mut self) -> Option<Wrong> {
         for write in std::mem::take(&mut self.network) {
             self.arrive(&write);
@@ -336,14 +336,14 @@ impl Model {
                 return Some(Wrong::Stuck);
             }
         }
-        for (from, to) in (0..2 * HOMES).flat_map(|from| (0..HOMES).map(move |to| (from, to))) {
-            let Node { rounds, own, .. } = self.nodes[from % HOMES].clone();
+        for (from, to) in (0..2 * REPLICAS).flat_map(|from| (0..REPLICAS).map(move |to| (from, to))) {
+            let Node { rounds, own, .. } = self.nodes[from % REPLICAS].clone();
             let (record, round) = (own, rounds.number);
             self.arrive(&Write { to, hint_for: None, record, round, replay: false });
         }
-        let homes = &self.nodes[..HOMES];
+        let replicas = &self.nodes[..REPLICAS];
         let values =
-            homes.iter().flat_map(|node| node.own.siblings().iter().filter(|s| is_value(s)));
+            replicas.iter().flat_map(|node| node.own.siblings().iter().filter(|s| is_value(s)));
         let values: BTreeSet<Dot> = values.map(|sibling| sibling.dot).collect();
         if values.iter().any(|dot| self.gone.iter().any(|gone| gone.seen().covers(*dot))) {
             return Some(Wrong::CameBack);

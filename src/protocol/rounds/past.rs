@@ -14,7 +14,7 @@ use crate::types::{Actor, Dot, Key, RoundNumber, Stamp};
 const FORMAT: u8 = 1;
 /// Records that one cut may list.
 pub const CUT_ENTRIES_MAX: usize = 1024;
-/// Past rounds of which a home remembers what was cut.
+/// Past rounds of which a replica remembers what was cut.
 pub const PAST_ROUNDS_MAX: usize = 4;
 /// The fewest bytes that a record takes: a key of one byte with its length, and two counts.
 const GHOSTS_BYTES_MIN: usize = 4;
@@ -31,23 +31,23 @@ pub struct Ghosts {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PastCut(pub Vec<(Key, Ghosts)>);
 
-/// Of which past rounds a home remembers what was cut.
+/// Of which past rounds a replica remembers what was cut.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Past {
     /// Every round above this one that cut something and was closed anywhere is listed.
     pub since: RoundNumber,
-    /// In order. Some may never have been closed: what they cut all homes held nevertheless.
+    /// In order. Some may never have been closed: what they cut all replicas held nevertheless.
     pub rounds: Vec<RoundNumber>,
 }
 
-/// What a home says to a copy that has missed a round, of those above a certain one.
+/// What a replica says to a copy that has missed a round, of those above a certain one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Missed {
     /// The next round that cut something, and what.
     Cut(RoundNumber, PastCut),
     /// Nothing more was cut up to this round, which is closed.
     Nothing(RoundNumber),
-    /// This home does not know (any more).
+    /// This replica does not know (any more).
     Unknown,
 }
 

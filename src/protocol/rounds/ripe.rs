@@ -38,10 +38,10 @@ pub fn ripe(record: &Record, wall: Wall, skew_ms_max: u64, bygone_max: usize) ->
     is_spent.then_some(Ripe::Bygone)
 }
 
-/// What a home keeps of a record over which a round has closed: its siblings, and what their actors wrote, if it had seen too
-/// many others; else nothing, for then all homes have called it dead. No clock has a say in that: one that is wrong at some
-/// homes would have them drop what lives at another. (So a dead record that has seen many actors takes two rounds.) What cannot
-/// die is never dropped, even if homes differ in `bygone_max`.
+/// What a replica keeps of a record over which a round has closed: its siblings, and what their actors wrote, if it had seen too
+/// many others; else nothing, for then all replicas have called it dead. No clock has a say in that: one that is wrong at some
+/// replicas would have them drop what lives at another. (So a dead record that has seen many actors takes two rounds.) What cannot
+/// die is never dropped, even if replicas differ in `bygone_max`.
 #[must_use]
 pub fn remainder(record: &Record, bygone_max: usize) -> Record {
     let lives = record.bygone() > bygone_max || !may_die(record);

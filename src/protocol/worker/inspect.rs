@@ -31,20 +31,20 @@ pub enum StoredCopy {
 pub struct Inspection {
     /// The key's partition.
     pub partition: Partition,
-    /// Whether the node is one of the key's homes.
+    /// Whether the node is one of the key's replicas.
     pub home: bool,
-    /// Whether its copy was damaged and has not been merged from all other homes since.
+    /// Whether its copy was damaged and has not been merged from all other replicas since.
     pub rebuilding: bool,
     /// Its own copy.
     pub own: StoredCopy,
-    /// The hints that it keeps of the key, by the home they are for; sorted.
+    /// The hints that it keeps of the key, by the replica they are for; sorted.
     pub hints: Vec<(NodeName, StoredCopy)>,
 }
 
 /// A hint as it lies in the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredHint {
-    /// The home it is kept for.
+    /// The replica it is kept for.
     pub target: NodeName,
     /// What is kept; never [`StoredCopy::Absent`].
     pub copy: StoredCopy,
@@ -74,8 +74,8 @@ pub(crate) fn inspect<E>(
     for marked in SmallSet::from([partition.ordinary(), partition]) {
         rebuilding |= get(Space::Meta, &lost_marker(marked))?.is_some_and(|it| Mark::is_loss(&it));
     }
-    let home = view.is_home(partition);
-    Ok(Inspection { partition, home, rebuilding, own, hints })
+    let replica = view.is_replica(partition);
+    Ok(Inspection { partition, home: replica, rebuilding, own, hints })
 }
 
 /// Reads an entry of [`Space::Hints`]; none if its key is no hint's.

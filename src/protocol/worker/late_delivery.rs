@@ -163,7 +163,7 @@ impl Offer {
         }
         let mut outcome = LateOutcome::Delivered;
         for version in self.route.view.live() {
-            let replicas = version.homes(self.write.partition);
+            let replicas = version.replicas(self.write.partition);
             let count = |state| {
                 let nodes = replicas.iter().filter_map(|&member| version.id(member));
                 nodes.filter(|node| self.replicas.get(node) == Some(&state)).count()

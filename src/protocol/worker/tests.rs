@@ -527,15 +527,15 @@ impl Cluster {
         }
     }
 
-    fn homes(&self, key: &Key) -> Vec<usize> {
-        let homes = self.placement.homes(key.partition(64));
-        homes.iter().map(|&member| usize::from(member)).collect()
+    fn replicas(&self, key: &Key) -> Vec<usize> {
+        let replicas = self.placement.replicas(key.partition(64));
+        replicas.iter().map(|&member| usize::from(member)).collect()
     }
 
-    /// The first node that is no home of the key.
+    /// The first node that is no replica of the key.
     fn stranger(&self, key: &Key) -> usize {
-        let homes = self.homes(key);
-        (0..self.nodes.len()).find(|node| !homes.contains(node)).unwrap()
+        let replicas = self.replicas(key);
+        (0..self.nodes.len()).find(|node| !replicas.contains(node)).unwrap()
     }
 
     fn stored(&self, node: usize, key: &Key) -> Option<Record> {
@@ -567,8 +567,8 @@ impl Cluster {
     /// Adds the key `k`, its replicas, and the first node that is not one of them.
     fn with_roles(self) -> (Self, Key, Vec<usize>, usize) {
         let key = key("k");
-        let (homes, stranger) = (self.homes(&key), self.stranger(&key));
-        (self, key, homes, stranger)
+        let (replicas, stranger) = (self.replicas(&key), self.stranger(&key));
+        (self, key, replicas, stranger)
     }
 
     fn kill_all(&mut self, nodes: impl IntoIterator<Item = usize>) {

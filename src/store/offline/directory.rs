@@ -11,7 +11,7 @@ use super::keyspace::{Entries, Keyspace};
 use super::replay::Replay;
 use crate::collections::ColdSort as _;
 use crate::store::engine::Space;
-use crate::store::folder::{self, FolderError};
+use crate::store::directory::{self, DirectoryError};
 use crate::store::journal::{self, Journal};
 use crate::store::layout::index;
 use crate::store::paths::KEYSPACES_DIRECTORY;
@@ -39,7 +39,7 @@ pub(crate) enum OfflineError {
     )]
     Running { path: PathBuf },
     #[error(transparent)]
-    Newer(FolderError),
+    Newer(DirectoryError),
 }
 
 /// One engine of a stopped node. No node can start on its directory while it is open.
@@ -77,18 +77,18 @@ impl OfflineStore {
             return Err(OfflineError::NotData { path: path.into(), example });
         }
         let lock = Rc::new(lock_shared(path)?);
-        let own = [folder::FORMAT, folder::IDENTITY, folder::MARK, folder::ENGINE];
+        let own = [directory::FORMAT, directory::IDENTITY, directory::MARK, directory::ENGINE];
         own.iter().try_for_each(|name| check_permissions(&path.join(name)))?;
-        folder::check_not_newer(path).map_err(OfflineError::Newer)?;
+        directory::check_not_newer(path).map_err(OfflineError::Newer)?;
 
-        let identity = folder::stored_identity(path);
+        let identity = directory::stored_identity(path);
         let secret = identity.as_ref().map(|(_, _, secret)| *secret).unwrap_or_default();
-        let mut current = Self::open(&path.join(folder::ENGINE), secret);
+        let mut current = Self::open(&path.join(directory::ENGINE), secret);
         current.path = path.into();
         match identity {
             Some((id, name, _)) => {
                 current.node = Some((id, name));
-                current.check_mark(&path.join(folder::MARK));
+                current.check_mark(&path.join(directory::MARK));
             }
             None => current.note_loss("IDENTITY is missing or corrupt".to_owned()),
         }
@@ -101,15 +101,15 @@ impl OfflineStore {
     pub(crate) fn open_quarantined(engine: &Path) -> Result<Self, OfflineError> {
         check_permissions(engine)?;
         // Earlier releases did not copy IDENTITY and MARK into it. A node keeps its secret.
-        let own = folder::stored_identity(engine);
-        let identity = own.clone().or_else(|| folder::stored_identity(&engine.join("..")));
+        let own = directory::stored_identity(engine);
+        let identity = own.clone().or_else(|| directory::stored_identity(&engine.join("..")));
         let secret = identity.as_ref().map(|(_, _, secret)| *secret).unwrap_or_default();
         let mut store = Self::open(engine, secret);
         store.is_quarantined = true;
         store.former_node = identity.map(|(_, name, _)| name);
         store.former_id = own.map(|(id, ..)| id);
         if store.former_id.is_some() {
-            store.check_mark(&engine.join(folder::MARK));
+            store.check_mark(&engine.join(directory::MARK));
         } else {
             store.problems.push("it has no MARK, so lost writes cannot be ruled out".to_owned());
         }
@@ -119,8 +119,8 @@ impl OfflineStore {
     /// The readable entries under a prefix of an engine's metadata, in key order. It opens no table of
     /// records or hints.
     pub(crate) fn read_meta(engine: &Path, prefix: &[u8]) -> Vec<(Bytes, Bytes)> {
-        let beside = || folder::stored_identity(crate::files::parent(engine));
-        let secret = folder::stored_identity(engine).or_else(beside).map(|(_, _, secret)| secret);
+        let beside = || directory::stored_identity(crate::files::parent(engine));
+        let secret = directory::stored_identity(engine).or_else(beside).map(|(_, _, secret)| secret);
         let tables = Tables::new(engine);
         let mut meta = Keyspace::open(&tables, keyspace_ids(&tables)[index(Space::Meta)], false);
         let journals = journal::journals(engine).unwrap_or_default();
@@ -134,7 +134,7 @@ impl OfflineStore {
 
     /// The node ID that a quarantined engine had, if it has its own copy of `IDENTITY`.
     pub(crate) fn former_id(engine: &Path) -> Option<NodeId> {
-        folder::stored_identity(engine).map(|(id, ..)| id)
+        directory::stored_identity(engine).map(|(id, ..)| id)
     }
 
     /// The readable entries under `prefix`, in key order.
@@ -158,13 +158,13 @@ impl OfflineStore {
     fn open_given_engine(path: &Path) -> Result<Self, OfflineError> {
         let engine = path.canonicalize().unwrap_or_else(|_| path.into());
         let directory = crate::files::parent(&engine);
-        if engine.ends_with(folder::ENGINE) && is_data_directory(directory) {
+        if engine.ends_with(directory::ENGINE) && is_data_directory(directory) {
             return Err(OfflineError::NotData {
                 path: path.into(),
                 example: Some(directory.into()),
             });
         }
-        folder::check_not_newer(directory).map_err(OfflineError::Newer)?;
+        directory::check_not_newer(directory).map_err(OfflineError::Newer)?;
         Self::open_quarantined(path)
     }
 
@@ -255,13 +255,13 @@ fn is_engine(path: &Path) -> bool {
 
 fn is_data_directory(path: &Path) -> bool {
     let has = |name| path.join(name).is_file();
-    path.join(folder::ENGINE).join(KEYSPACES_DIRECTORY).is_dir()
-        || has(folder::FORMAT) && has(folder::IDENTITY)
+    path.join(directory::ENGINE).join(KEYSPACES_DIRECTORY).is_dir()
+        || has(directory::FORMAT) && has(directory::IDENTITY)
 }
 
 /// Takes the directory's lock for reading, if it has one and the file system supports locks.
 fn lock_shared(path: &Path) -> Result<Option<File>, OfflineError> {
-    let file = path.join(folder::LOCK);
+    let file = path.join(directory::LOCK);
     check_permissions(&file)?;
     let Ok(lock) = File::open(file) else { return Ok(None) };
     match lock.try_lock_shared() {

@@ -38,7 +38,7 @@ impl Node {
             };
             let synced = self.opened.recovered.number;
             let point = CommitPoint { number: CommitNumber(synced.0 + 1), clock: Stamp(0) };
-            let encoded = BatchPoint { point, synced }.encode(self.opened.folder.secret());
+            let encoded = BatchPoint { point, synced }.encode(self.opened.directory.secret());
             let commit =
                 Change { space: Space::Meta, key: COMMIT_KEY.into(), value: Some(encoded) };
             let changes = [Change { space: Space::Records, key, value }, commit];

@@ -4,7 +4,7 @@ use std::fs;
 use std::process::Command;
 
 use super::power::{Cut, Disk};
-use crate::cluster::{Cluster, folder};
+use crate::cluster::{Cluster, directory};
 use crate::load::patient;
 use crate::{process, turn};
 
@@ -12,7 +12,7 @@ use crate::{process, turn};
 async fn a_power_cut_does_not_undo_a_finished_export() {
     let cluster = Cluster::plan(Some(turn::shared().await), 1).run().await;
     cluster.client(patient()).set("key", "value").await.unwrap();
-    let root = folder();
+    let root = directory();
     let dir = root.path().join("exports");
     fs::create_dir(&dir).unwrap();
     fs::write(dir.join("old"), "old").unwrap();

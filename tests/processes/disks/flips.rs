@@ -1,7 +1,7 @@
 //! One bit of a file is wrong, or a file is cut short: of every kind of file that a node writes.
 //!
 //! The node either refuses to start, with a sentence that says where and what to do, or it serves,
-//! and then never anything wrong: what it cannot read it leaves to the other homes. Nothing that
+//! and then never anything wrong: what it cannot read it leaves to the other replicas. Nothing that
 //! was acknowledged is lost to the cluster. What happens to which kind of file stands in the table
 //! of `docs/internals/storage.md`; a file of a kind that is not in it fails the test, and so does a kind of which no file
 //! is there.
@@ -16,9 +16,9 @@ use coterie::client::{Client, Consistency, ReadOptions};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use crate::cluster::{Cluster, address, folder, new_place};
+use crate::cluster::{Cluster, address, directory, new_place};
 use crate::common::{assert_says, eventually, wait_until};
-use crate::process::{copy_folder, coterie, files_of};
+use crate::process::{copy_directory, coterie, files_of};
 use crate::turn;
 
 /// Values of which some tens make the engine write tables.
@@ -182,7 +182,7 @@ async fn decides(cluster: &mut Cluster) -> Option<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long soak: restarts a node for each kind of damage to each kind of file"]
-async fn a_damaged_file_of_any_kind_is_refused_or_left_to_the_other_homes_and_loses_nothing() {
+async fn a_damaged_file_of_any_kind_is_refused_or_left_to_the_other_replicas_and_loses_nothing() {
     let mut cluster = Cluster::plan(Some(turn::shared().await), 3);
     // With this budget, a memtable holds 16 MiB.
     cluster.tell_all("[memory]\nbudget = \"232MiB\"\n");
@@ -212,7 +212,7 @@ async fn a_damaged_file_of_any_kind_is_refused_or_left_to_the_other_homes_and_lo
             };
             let sound = std::fs::read(&path).unwrap();
             let _ = std::fs::remove_dir_all(&whole);
-            copy_folder(&data, &whole);
+            copy_directory(&data, &whole);
             harm(&path, way, &mut rng);
             let harmed = std::fs::read(&path).unwrap();
             let after = format!("{way:?} of {kind} ({})", path.display());
@@ -255,7 +255,7 @@ async fn a_damaged_file_of_any_kind_is_refused_or_left_to_the_other_homes_and_lo
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_damaged_configuration_is_refused_by_name_or_says_something_else_that_is_sound() {
-    let dir = folder();
+    let dir = directory();
     let place = new_place(dir.path(), address(1), 0);
     place.write().unwrap();
     let whole = std::fs::read(&place.config).unwrap();

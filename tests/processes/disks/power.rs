@@ -23,7 +23,7 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng as _};
 
-use crate::cluster::{Cluster, folder};
+use crate::cluster::{Cluster, directory};
 
 /// What a disk writes whole or not at all.
 const SECTOR: usize = 512;
@@ -47,7 +47,7 @@ enum Field {
 pub enum Cut {
     /// All of it is gone.
     All,
-    /// Each file and folder fares as this seed says.
+    /// Each file and directory fares as this seed says.
     BySeed(u64),
 }
 
@@ -66,11 +66,11 @@ struct Content {
     length: u64,
 }
 
-/// The names in a folder: whether each is a folder, and its inode.
+/// The names in a directory: whether each is a directory, and its inode.
 type Names = BTreeMap<OsString, (bool, u64)>;
 
 impl Disk {
-    /// A disk for the folder `data`, which need not exist yet. What is there counts as synced.
+    /// A disk for the directory `data`, which need not exist yet. What is there counts as synced.
     pub fn new(data: &Path) -> Self {
         let beside = |what: &str| data.with_extension(what);
         let disk =
@@ -155,7 +155,7 @@ impl Disk {
         self.adopt();
     }
 
-    /// Collects what is left of a folder and below; folders come before what is in them.
+    /// Collects what is left of a directory and below; directories come before what is in them.
     fn survivors(
         &self,
         inode: u64,
@@ -166,9 +166,9 @@ impl Disk {
     ) {
         let unsynced = rng.as_mut().is_some_and(RngExt::random);
         let names = if unsynced { names_in(path) } else { self.synced_names(inode) };
-        for (name, (is_folder, inode)) in names {
+        for (name, (is_directory, inode)) in names {
             let below = inside.join(&name);
-            if is_folder {
+            if is_directory {
                 after.insert(below.clone(), None);
                 self.survivors(inode, &below, &path.join(&name), rng, after);
             } else {
@@ -186,14 +186,14 @@ impl Disk {
         }
     }
 
-    fn synced_names(&self, folder: u64) -> Names {
-        let list = self.shadow.join("dirs").join(folder.to_string());
+    fn synced_names(&self, directory: u64) -> Names {
+        let list = self.shadow.join("dirs").join(directory.to_string());
         let list = fs::read_to_string(list).unwrap_or_default();
         let name = |line: &str| {
             let mut words = line.splitn(3, ' ');
-            let is_folder = words.next()? == "d";
+            let is_directory = words.next()? == "d";
             let inode = words.next()?.parse().ok()?;
-            Some((OsString::from(words.next()?), (is_folder, inode)))
+            Some((OsString::from(words.next()?), (is_directory, inode)))
         };
         list.lines().map(|line| name(line).expect("a list of names")).collect()
     }
@@ -205,18 +205,18 @@ impl Disk {
             fs::create_dir_all(self.shadow.join(kind)).unwrap();
         }
         if self.data.exists() {
-            self.adopt_folder(&self.data);
+            self.adopt_directory(&self.data);
         }
     }
 
-    fn adopt_folder(&self, path: &Path) {
+    fn adopt_directory(&self, path: &Path) {
         let mut list = String::new();
-        for (name, (is_folder, inode)) in names_in(path) {
+        for (name, (is_directory, inode)) in names_in(path) {
             let below = path.join(&name);
-            let kind = if is_folder { 'd' } else { 'f' };
+            let kind = if is_directory { 'd' } else { 'f' };
             let _ = writeln!(list, "{kind} {inode} {}", name.display());
-            if is_folder {
-                self.adopt_folder(&below);
+            if is_directory {
+                self.adopt_directory(&below);
             } else {
                 let in_shadow = |kind| self.shadow.join(kind).join(inode.to_string());
                 Content::read(&below).unwrap().write(&in_shadow("files"));
@@ -263,8 +263,8 @@ fn torn(synced: Content, live: Content, rng: &mut StdRng) -> Content {
     Content { bytes, length }
 }
 
-fn names_in(folder: &Path) -> Names {
-    let entries = fs::read_dir(folder).into_iter().flatten().map(Result::unwrap);
+fn names_in(directory: &Path) -> Names {
+    let entries = fs::read_dir(directory).into_iter().flatten().map(Result::unwrap);
     let name = |entry: fs::DirEntry| {
         let about = entry.metadata().unwrap();
         (entry.file_name(), (about.is_dir(), about.ino()))
@@ -272,7 +272,7 @@ fn names_in(folder: &Path) -> Names {
     entries.map(name).collect()
 }
 
-/// Compiles a file of this folder; gcc is needed to build the project anyway.
+/// Compiles a file of this directory; gcc is needed to build the project anyway.
 fn compile(source: &str, flags: &[&str], to: &str) -> PathBuf {
     let out = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{}-{to}", std::process::id()));
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/processes/disks").join(source);
@@ -304,7 +304,7 @@ pub fn disks_of(cluster: &mut Cluster) -> Vec<Disk> {
 fn a_power_cut_leaves_what_was_synced_and_by_its_seed_some_of_the_rest() {
     let probe = compile("probe.c", &[], "probe");
     let after = |cut| {
-        let dir = folder();
+        let dir = directory();
         let data = dir.path().join("data");
         fs::create_dir(&data).unwrap();
         let disk = Disk::new(&data);

@@ -60,9 +60,9 @@ struct Step {
 
 #[test]
 fn every_command_has_a_session_of_every_kind() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/processes/sessions/snapshots");
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/processes/sessions/snapshots");
     let (mut steps, mut files) = (vec![], BTreeSet::new());
-    for entry in std::fs::read_dir(folder).unwrap() {
+    for entry in std::fs::read_dir(directory).unwrap() {
         let path = entry.unwrap().path();
         let name = path.file_stem().unwrap().to_str().unwrap().to_owned();
         if !name.starts_with("help") {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use coterie::harness::cluster::{Cluster, Durability, Plan};
 
 use super::session::{Session, free_port};
-use crate::cluster::{address, folder};
+use crate::cluster::{address, directory};
 use crate::process::PROGRAM;
 use crate::turn;
 
@@ -21,18 +21,18 @@ const FILTERS: &[(&str, &str)] = &[
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn commands_take_credentials_and_name_what_is_wrong_with_them() {
-    let (_turn, folder) = (turn::shared().await, folder());
-    let mut plan = Plan::new(1, folder.path().to_owned(), 7400, Durability::Buffered).unwrap();
+    let (_turn, directory) = (turn::shared().await, directory());
+    let mut plan = Plan::new(1, directory.path().to_owned(), 7400, Durability::Buffered).unwrap();
     (plan.first, plan.program, plan.secure) = (address(1), PROGRAM.into(), true);
     let mut cluster = Cluster::new(plan).unwrap();
-    let mut session = Session::new(folder.path(), cluster.address(0));
+    let mut session = Session::new(directory.path(), cluster.address(0));
     let contexts = format!(
         "[contexts.app]\naddr = [\"{0}\"]\nca_file = \"security/ca.crt\"\n\
          cert_file = \"security/clients/app.crt\"\nkey_file = \"security/clients/app.key\"\n\
          [contexts.old]\naddr = [\"{0}\"]\nca_file = \"security/ca.crt\"\ntoken = \"hunter2\"\n",
         cluster.address(0)
     );
-    std::fs::write(folder.path().join("client.toml"), contexts).unwrap();
+    std::fs::write(directory.path().join("client.toml"), contexts).unwrap();
     let users = "coterie security add-client app --dir security --role read:app/ && \
                  coterie security init --dir foreign";
     session.unrecorded(users).await.exits(0);
@@ -71,8 +71,8 @@ async fn commands_take_credentials_and_name_what_is_wrong_with_them() {
 
 #[tokio::test]
 async fn a_secured_local_cluster_prints_how_to_connect() {
-    let (_turn, folder) = (turn::shared().await, folder());
-    let mut session = Session::new(folder.path(), String::new());
+    let (_turn, directory) = (turn::shared().await, directory());
+    let mut session = Session::new(directory.path(), String::new());
     let line = format!(
         "coterie local --secure --nodes 1 --port {} > said 2>&1 & \
          until grep -qs Ctrl-C said; do kill -0 $! || break; sleep 0.1; done; \

@@ -1,7 +1,7 @@
 //! What a new user tries first.
 
 use super::session::{Session, free_port};
-use crate::cluster::folder;
+use crate::cluster::directory;
 use crate::turn;
 
 /// A shell line that runs `local` until every node has joined the cluster, and then stops it.
@@ -16,8 +16,8 @@ fn local(nodes: u16, port: u16) -> String {
 
 #[tokio::test]
 async fn bare_serve_points_to_local_and_dev() {
-    let folder = folder();
-    let session = Session::new(folder.path(), String::new());
+    let directory = directory();
+    let session = Session::new(directory.path(), String::new());
     let bare = session.unrecorded("coterie serve").await;
     assert_eq!(bare.code, Some(2));
     assert!(bare.err.contains("coterie local") && bare.err.contains("serve --dev"), "{}", bare.err);
@@ -29,8 +29,8 @@ async fn bare_serve_points_to_local_and_dev() {
 #[tokio::test]
 async fn a_dev_node_serves_put_get_and_del_and_keeps_its_data() {
     let _turn = turn::shared().await;
-    let (folder, port) = (folder(), free_port());
-    let session = Session::new(folder.path(), format!("127.0.0.1:{port}"));
+    let (directory, port) = (directory(), free_port());
+    let session = Session::new(directory.path(), format!("127.0.0.1:{port}"));
     let with_node = |commands: &str| {
         format!(
             "coterie serve --dev --set listen.client=127.0.0.1:{port} \
@@ -43,7 +43,7 @@ async fn a_dev_node_serves_put_get_and_del_and_keeps_its_data() {
     };
     let first = session.unrecorded(&with_node("coterie put greeting hello")).await;
     assert_eq!((first.code, first.err.as_str()), (Some(0), ""));
-    assert!(folder.path().join("coterie-dev-data").is_dir());
+    assert!(directory.path().join("coterie-dev-data").is_dir());
     let commands = "coterie get greeting && coterie del greeting >&2 && coterie get greeting";
     let second = session.unrecorded(&with_node(commands)).await;
     assert_eq!((second.code, second.out.as_str()), (Some(3), "hello"), "{}", second.err);
@@ -51,8 +51,8 @@ async fn a_dev_node_serves_put_get_and_del_and_keeps_its_data() {
 
 #[tokio::test]
 async fn the_environment_and_flags_override_dev_settings() {
-    let (folder, port) = (folder(), free_port());
-    let session = Session::new(folder.path(), String::new());
+    let (directory, port) = (directory(), free_port());
+    let session = Session::new(directory.path(), String::new());
     let line = format!(
         "COTERIE__NODE__DATA=elsewhere coterie serve --dev --check -o json --set cluster.name=mine \
          --set listen.client=127.0.0.1:{port} --set listen.internal=127.0.0.1:{} \
@@ -68,8 +68,8 @@ async fn the_environment_and_flags_override_dev_settings() {
 
 #[tokio::test]
 async fn rm_suggests_delete_and_not_remove() {
-    let folder = folder();
-    let said = Session::new(folder.path(), String::new()).unrecorded("coterie rm greeting").await;
+    let directory = directory();
+    let said = Session::new(directory.path(), String::new()).unrecorded("coterie rm greeting").await;
     assert_eq!(said.code, Some(2));
     assert!(said.err.contains("'delete'") && !said.err.contains("remove"), "{}", said.err);
 }
@@ -78,11 +78,11 @@ async fn rm_suggests_delete_and_not_remove() {
 async fn local_refuses_a_size_that_does_not_fit_its_directory() {
     let _turn = turn::shared().await;
     for (made, asked) in [(1, 3), (3, 1)] {
-        let (folder, port) = (folder(), free_port());
-        let session = Session::new(folder.path(), String::new());
+        let (directory, port) = (directory(), free_port());
+        let session = Session::new(directory.path(), String::new());
         let said = session.unrecorded(&local(made, port)).await;
         assert_eq!(said.code, Some(0), "{}", said.err);
-        let config = || std::fs::read(folder.path().join("coterie-data/node-0.toml")).unwrap();
+        let config = || std::fs::read(directory.path().join("coterie-data/node-0.toml")).unwrap();
         let before = config();
 
         let said =
@@ -96,8 +96,8 @@ async fn local_refuses_a_size_that_does_not_fit_its_directory() {
 #[tokio::test]
 async fn a_copy_of_the_binary_runs_the_demo_from_any_directory() {
     let _turn = turn::shared().await;
-    let (folder, port) = (folder(), free_port());
-    let session = Session::new(folder.path(), String::new());
+    let (directory, port) = (directory(), free_port());
+    let session = Session::new(directory.path(), String::new());
     let line = format!(
         "mkdir bin empty && cp \"$(command -v coterie)\" bin && cd empty && PATH=../bin \
          coterie demo --nodes 3 --seconds 5 --records 200 --port {port} -o json"
@@ -115,14 +115,14 @@ async fn a_copy_of_the_binary_runs_the_demo_from_any_directory() {
     for count in ["acknowledged", "retried", "reads"] {
         assert!(report["plain_writes"][count].as_u64() > Some(0), "{count}: {report}");
     }
-    assert_eq!(std::fs::read_dir(folder.path().join("empty")).unwrap().count(), 0);
+    assert_eq!(std::fs::read_dir(directory.path().join("empty")).unwrap().count(), 0);
 }
 
 #[tokio::test]
 async fn a_local_cluster_in_three_zones_can_lose_one() {
     let _turn = turn::shared().await;
-    let (folder, port) = (folder(), free_port());
-    let session = Session::new(folder.path(), format!("127.0.0.1:{port}"));
+    let (directory, port) = (directory(), free_port());
+    let session = Session::new(directory.path(), format!("127.0.0.1:{port}"));
     let line = format!(
         "COTERIE__REPLICATION__MIN_ZONES=2 coterie local --zones 3 --port {port} > log 2>&1 & \
          coterie status --exit-when-healthy; coterie can-restart --zone b; \

@@ -3,7 +3,7 @@
 //! review like any other text.
 //!
 //! ```text
-//!   test ─ "coterie get k" ─▶ sh, in a folder of its own ─▶ the binary ─▶ a cluster on loopback
+//!   test ─ "coterie get k" ─▶ sh, in a directory of its own ─▶ the binary ─▶ a cluster on loopback
 //!     └── text of the session ─ what varies made stable ─▶ snapshots/NAME.snap, or a failure
 //! ```
 //!

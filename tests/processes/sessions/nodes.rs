@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use super::session::{Session, free_port};
-use crate::cluster::{Cluster, FULL_SIZE, NO_EARLY_HINTS, folder};
+use crate::cluster::{Cluster, FULL_SIZE, NO_EARLY_HINTS, directory};
 use crate::process::Signal;
 
 /// A third replica may have a write a little later than the OK.
@@ -239,13 +239,13 @@ async fn a_cluster_is_measured() {
 
 #[tokio::test]
 async fn a_local_cluster_is_measured_and_verified() {
-    let (_turn, folder) = (crate::turn::shared().await, folder());
+    let (_turn, directory) = (crate::turn::shared().await, directory());
     let line = format!(
         "coterie bench --local 1 --secure --workload set --verify --keys 10 --clients 2 \
          --warm-up 0s --duration 1s --port {} -o json",
         free_port()
     );
-    let said = Session::new(folder.path(), String::new()).unrecorded(&line).await.exits(0);
+    let said = Session::new(directory.path(), String::new()).unrecorded(&line).await.exits(0);
     let report: serde_json::Value = serde_json::from_str(&said.out).unwrap();
     assert_eq!(report["rows"][0]["served_by"], "secured cluster", "{report}");
     assert!(report["rows"][0]["cpu_us"].is_f64(), "{report}");
@@ -262,8 +262,8 @@ const PORTS: &[(&str, &str)] = &[
 
 #[tokio::test]
 async fn a_cluster_of_ones_own_runs_until_it_is_stopped() {
-    let folder = folder();
-    let mut session = Session::new(folder.path(), String::new());
+    let directory = directory();
+    let mut session = Session::new(directory.path(), String::new());
     let port = free_port();
     for more in ["", " -o json"] {
         let line = format!(

@@ -1,12 +1,12 @@
 //! What happens without a cluster.
 
 use super::session::Session;
-use crate::cluster::{address, folder};
+use crate::cluster::{address, directory};
 
 #[tokio::test]
 async fn a_cluster_that_is_not_there_is_named() {
-    let folder = folder();
-    let mut session = Session::new(folder.path(), address(1).to_string());
+    let directory = directory();
+    let mut session = Session::new(directory.path(), address(1).to_string());
     for line in [
         "coterie get key",
         "coterie set key value --request-id 00000000000000000000000000000001",
@@ -37,8 +37,8 @@ async fn a_cluster_that_is_not_there_is_named() {
 
 #[tokio::test]
 async fn a_node_that_cannot_start_says_why() {
-    let folder = folder();
-    let mut session = Session::new(folder.path(), String::new());
+    let directory = directory();
+    let mut session = Session::new(directory.path(), String::new());
     for line in [
         "coterie serve",
         "coterie serve --config absent.toml",
@@ -62,8 +62,8 @@ async fn a_node_that_cannot_start_says_why() {
 
 #[tokio::test]
 async fn settings_are_told_with_where_they_came_from() {
-    let folder = folder();
-    let mut session = Session::new(folder.path(), String::new());
+    let directory = directory();
+    let mut session = Session::new(directory.path(), String::new());
     for line in [
         "printf '[node]\\nname = \"node-0\"\\n[listen]\\nclient = \"127.0.0.1:7400\"\\n' > node.toml",
         "coterie config show --config node.toml",
@@ -80,15 +80,15 @@ async fn settings_are_told_with_where_they_came_from() {
 
 #[tokio::test]
 async fn clusters_have_names() {
-    let folder = folder();
-    let mut session = Session::new(folder.path(), String::new());
+    let directory = directory();
+    let mut session = Session::new(directory.path(), String::new());
     let nobody = address(1).ip();
-    std::fs::create_dir_all(folder.path().join(".config/coterie")).unwrap();
+    std::fs::create_dir_all(directory.path().join(".config/coterie")).unwrap();
     let text = format!(
         "current = \"dev\"\n[contexts.dev]\naddr = [\"{nobody}:7400\"]\n\
          [contexts.prod]\naddr = [\"node-0.prod:7400\", \"node-1.prod:7400\"]\n"
     );
-    std::fs::write(folder.path().join(".config/coterie/client.toml"), text).unwrap();
+    std::fs::write(directory.path().join(".config/coterie/client.toml"), text).unwrap();
     for line in [
         "cat .config/coterie/client.toml",
         "coterie config contexts",
@@ -112,8 +112,8 @@ async fn clusters_have_names() {
 
 #[tokio::test]
 async fn shells_complete_commands() {
-    let folder = folder();
-    let mut session = Session::new(folder.path(), String::new());
+    let directory = directory();
+    let mut session = Session::new(directory.path(), String::new());
     for line in [
         "coterie completions bash | head -3",
         "coterie completions zsh | grep --quiet explain",
@@ -127,8 +127,8 @@ async fn shells_complete_commands() {
 
 #[tokio::test]
 async fn invalid_values_of_flags_are_usage_errors() {
-    let folder = folder();
-    let mut session = Session::new(folder.path(), String::new());
+    let directory = directory();
+    let mut session = Session::new(directory.path(), String::new());
     for line in [
         "coterie demo --nodes 1",
         "coterie demo --nodes 1 -o json",

@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use super::session::{Session, free_port};
-use crate::cluster::folder;
+use crate::cluster::directory;
 use crate::common::{PATIENCE, eventually, is_free, wait_until};
 use crate::process::{PROGRAM, Signal};
 use crate::turn;
@@ -91,9 +91,9 @@ fn ports(client: u16, admin: u16) -> String {
 
 #[tokio::test]
 async fn local_skips_a_taken_port_and_a_node_started_from_its_file_gets_one() {
-    let (_turn, folder, port) = (turn::shared().await, folder(), free_port());
+    let (_turn, directory, port) = (turn::shared().await, directory(), free_port());
     let taken = TcpListener::bind(("127.0.0.1", port + 3)).unwrap();
-    let mut local = Background::start(folder.path(), &format!("local --port {port}"), None);
+    let mut local = Background::start(directory.path(), &format!("local --port {port}"), None);
     let said = local.ready().await;
     assert!(said.contains(&format!("which are in use: {} (node-0).\n", port + 3)), "{said}");
     assert!(said.contains(&format!("redis-cli -h 127.0.0.1 -p {}\n", port + 13)), "{said}");
@@ -103,10 +103,10 @@ async fn local_skips_a_taken_port_and_a_node_started_from_its_file_gets_one() {
     // A fourth node reuses a file, and overrides only the settings of earlier releases.
     let line = format!(
         "serve --config coterie-data/node-1.toml --set node.name=node-3 --set node.data={} {}",
-        folder.path().join("node-3").display(),
+        directory.path().join("node-3").display(),
         ports(port + 30, port + 32)
     );
-    let mut added = Background::start(folder.path(), &line, None);
+    let mut added = Background::start(directory.path(), &line, None);
     added.listens(port + 33).await;
     assert_pong(port + 33).await;
 
@@ -114,27 +114,27 @@ async fn local_skips_a_taken_port_and_a_node_started_from_its_file_gets_one() {
     drop((added, local, taken));
     wait_until(PATIENCE, "a child still holds the port", async || is_free(address)).await;
     let line = "serve --config coterie-data/node-0.toml";
-    let mut restarted = Background::start(folder.path(), line, None);
+    let mut restarted = Background::start(directory.path(), line, None);
     restarted.listens(port + 3).await;
     assert_pong(port + 3).await;
 }
 
 #[tokio::test]
 async fn the_environment_closes_or_moves_the_ports_of_local() {
-    let (_turn, folder, port) = (turn::shared().await, folder(), free_port());
+    let (_turn, directory, port) = (turn::shared().await, directory(), free_port());
     let line = format!("local --nodes 2 --port {port}");
-    let mut closed = Background::start(folder.path(), &line, Some(""));
+    let mut closed = Background::start(directory.path(), &line, Some(""));
     assert!(!closed.ready().await.to_lowercase().contains("redis"), "{}", closed.text());
     assert!(!is_open(port + 3).await);
     drop(closed);
 
     let address = format!("127.0.0.1:{}", port + 5);
-    let mut moved = Background::start(folder.path(), &line, Some(&address));
+    let mut moved = Background::start(directory.path(), &line, Some(&address));
     moved.ready().await;
     assert_pong(port + 15).await;
     assert!(!is_open(port + 3).await);
 
-    let session = Session::new(folder.path(), String::new());
+    let session = Session::new(directory.path(), String::new());
     for (value, code, text) in [(&*address, 1, "not available"), ("6379", 2, "must be empty")] {
         let line = format!("{VARIABLE}={value} coterie local --data other --port {}", port + 20);
         let said = session.unrecorded(&line).await.exits(code);
@@ -144,10 +144,10 @@ async fn the_environment_closes_or_moves_the_ports_of_local() {
 
 #[tokio::test]
 async fn a_dev_node_opens_its_port_unless_it_is_taken_or_set() {
-    let (_turn, folder, port) = (turn::shared().await, folder(), free_port());
+    let (_turn, directory, port) = (turn::shared().await, directory(), free_port());
     let start = |admin: u16, more: &str, redis: Option<&str>| {
         let line = format!("serve --dev {}{more}", ports(port, admin));
-        Background::start(folder.path(), &line, redis)
+        Background::start(directory.path(), &line, redis)
     };
     let mut node = start(port + 2, "", None);
     let said = node.listens(port + 3).await;
@@ -172,6 +172,6 @@ async fn a_dev_node_opens_its_port_unless_it_is_taken_or_set() {
 
     let (flags, address) = (ports(port, port + 2), format!("127.0.0.1:{}", port + 3));
     let line = format!("coterie serve --dev --check {flags} --set listen.redis={address}");
-    let said = Session::new(folder.path(), String::new()).unrecorded(&line).await.exits(2);
+    let said = Session::new(directory.path(), String::new()).unrecorded(&line).await.exits(2);
     assert!(said.err.contains("listen.redis"), "{}", said.err);
 }

@@ -1,12 +1,12 @@
 //! The `security` commands, which need no cluster.
 
 use super::session::Session;
-use crate::cluster::folder;
+use crate::cluster::directory;
 
 #[tokio::test]
 async fn security_files_are_created_rotated_and_revoked() {
-    let folder = folder();
-    let mut session = Session::new(folder.path(), String::new());
+    let directory = directory();
+    let mut session = Session::new(directory.path(), String::new());
     for line in [
         "coterie security list",
         "coterie security list -o json",

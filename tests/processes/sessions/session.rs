@@ -80,12 +80,12 @@ pub struct Session {
 }
 
 impl Session {
-    /// Before a cluster: `coterie` is led to all of its nodes, and works in its folder.
+    /// Before a cluster: `coterie` is led to all of its nodes, and works in its directory.
     pub fn of(cluster: &Cluster) -> Self {
         Self::new(cluster.dir(), cluster.addresses().join(","))
     }
 
-    /// In a folder, with these addresses of nodes.
+    /// In a directory, with these addresses of nodes.
     pub fn new(dir: &Path, addresses: String) -> Self {
         Self { dir: dir.to_owned(), addresses, text: String::new() }
     }

@@ -10,7 +10,7 @@ use anyhow::ensure;
 use tokio::process::{Child, Command};
 
 use super::session::{Session, free_port};
-use crate::cluster::folder;
+use crate::cluster::directory;
 use crate::common::{PATIENCE, eventually};
 use crate::process::PROGRAM;
 use crate::turn;
@@ -20,15 +20,15 @@ const PAGE: &str = include_str!("../../../docs/tutorial.md");
 #[tokio::test]
 async fn the_tutorial_prints_what_it_shows() {
     let _turn = turn::shared().await;
-    let (folder, port) = (folder(), free_port());
-    let session = Session::new(folder.path(), format!("127.0.0.1:{port}"));
+    let (directory, port) = (directory(), free_port());
+    let session = Session::new(directory.path(), format!("127.0.0.1:{port}"));
     assert!(PAGE.contains("--port 7400"), "the test cannot move the cluster to free ports");
     let page = PAGE.replace("--port 7400", &format!("--port {port}"));
 
     let mut jobs = Vec::new();
     for (command, shown) in steps(&page) {
         if let Some(command) = command.strip_suffix(" &") {
-            jobs.push(spawn(folder.path(), command));
+            jobs.push(spawn(directory.path(), command));
         } else if shown.is_empty() {
             let said = session.unrecorded(command).await;
             assert_eq!(said.code, Some(0), "`{command}`: {}", said.err);

@@ -92,8 +92,8 @@ impl Control {
         self.refresh_view();
         // Initial members compute the record from the promises, or else get it in an exchange.
         for id in self.peers.connected().into_iter().filter(|id| !cluster.is_voter(*id)) {
-            let founded = Some(cluster.record.clone());
-            self.peers.push(&mut self.env, id, Push { founded, ..Push::default() });
+            let bootstrapped = Some(cluster.record.clone());
+            self.peers.push(&mut self.env, id, Push { bootstrapped, ..Push::default() });
         }
         disconnect_misnamed(&mut self.env, &mut self.peers, &cluster);
     }

@@ -39,13 +39,13 @@ impl Control {
         hello.encode()
     }
 
-    /// The cluster, once it is known to be founded.
+    /// The cluster, once it is known to be bootstrapped.
     #[must_use]
     pub fn cluster(&self) -> Option<ClusterId> {
         self.env.cluster_id
     }
 
-    /// What workers were last told of the cluster; none before the founding.
+    /// What workers were last told of the cluster; none before the bootstrap.
     #[must_use]
     pub fn view(&self) -> Option<&Arc<View>> {
         self.view.current()

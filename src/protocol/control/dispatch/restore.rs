@@ -11,7 +11,7 @@ use crate::protocol::control::admission::paxos::{ADMISSION_PREFIX, VOTE_KEY, Vot
 use crate::protocol::control::admission::proposer::Admissions;
 use crate::protocol::control::bootstrap::{Bootstrap, PROMISE_KEY};
 use crate::protocol::control::clocks::Clocks;
-use crate::protocol::control::cluster::{Cluster, FOUNDED_KEY};
+use crate::protocol::control::cluster::{Cluster, BOOTSTRAPPED_KEY};
 use crate::protocol::control::connections::discovery::{
     Discovery, LOCATION_KEY, Location, PEER_PREFIX, SeedKind, Site,
 };
@@ -44,7 +44,7 @@ impl Control {
     /// begin with `control/`.
     ///
     /// # Errors
-    /// [`ControlError`]: a configuration or a data folder that cannot be used.
+    /// [`ControlError`]: a configuration or a data directory that cannot be used.
     pub fn new(
         config: ControlConfig,
         identity: Identity,
@@ -111,7 +111,7 @@ impl Control {
             let damaged = || ControlError::Damaged(String::from_utf8_lossy(&key).into_owned());
             if key == PROMISE_KEY {
                 self.bootstrap.restore(env, whole(&value, Promise::decode).ok_or_else(damaged)?);
-            } else if key == FOUNDED_KEY {
+            } else if key == BOOTSTRAPPED_KEY {
                 let (name, record) = Cluster::decode_stored(&value).ok_or_else(damaged)?;
                 if name != env.config.cluster_name {
                     return Err(ControlError::OtherCluster(env.config.cluster_name.clone()));

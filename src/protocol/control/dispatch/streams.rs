@@ -254,7 +254,7 @@ impl Control {
     fn on_push(&mut self, from: NodeId, mut push: Push) {
         let Some(peer) = self.peers.get(from) else { return };
         let (name, address) = (peer.record.descriptor.name.clone(), peer.record.internal);
-        if let Some(record) = push.founded.take() {
+        if let Some(record) = push.bootstrapped.take() {
             let Self { env, peers, recovery, .. } = self;
             if let Err(rejection) =
                 recovery.past.check_cluster(env, &recovery.consent, from, &record)

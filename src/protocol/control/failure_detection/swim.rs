@@ -341,7 +341,7 @@ fn tuning(members: u32) -> Config {
 pub(crate) struct DatagramHeader {
     /// The hash of `cluster.name`.
     pub(crate) cluster_name: u64,
-    /// 0 before the founding.
+    /// 0 before the bootstrap.
     pub(crate) cluster: u128,
     pub(crate) from: NodeId,
     pub(crate) boot: Boot,

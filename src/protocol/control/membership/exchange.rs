@@ -29,12 +29,12 @@ pub(crate) struct Sections<'a> {
 
 impl Sections<'_> {
     pub(crate) fn digests(&self) -> Digests {
-        let founded = self.topology.cluster().map_or(0, Cluster::digest);
+        let bootstrapped = self.topology.cluster().map_or(0, Cluster::digest);
         let mut tags = Vec::new();
         self.topology.live().iter().for_each(|version| encode_tag(version.tag, &mut tags));
         Digests {
             records: section_hash(&self.records(), |record, out| encode_record(record, out)),
-            founded,
+            bootstrapped,
             promises: section_hash(&self.promises, Promise::encode),
             trackers: section_hash(&self.topology.trackers(), encode_trackers),
             views: self.views.digest(),
@@ -86,7 +86,7 @@ impl Sections<'_> {
     }
 
     fn differing(&self, mine: Digests, theirs: Digests) -> Push {
-        let cluster = self.topology.cluster().filter(|_| mine.founded != theirs.founded);
+        let cluster = self.topology.cluster().filter(|_| mine.bootstrapped != theirs.bootstrapped);
         let placements = (mine.placements != theirs.placements).then(|| self.topology.tags());
         Push {
             records: (mine.records != theirs.records)

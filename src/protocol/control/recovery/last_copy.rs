@@ -171,7 +171,7 @@ impl Exposure {
         let Some(own) = version.member(me) else { return exposure };
         let copies: Vec<bool> = version.members.iter().map(|it| has_copy(&it.name)).collect();
         for partition in (0..version.partitions).map(Partition) {
-            let replicas = version.homes(partition);
+            let replicas = version.replicas(partition);
             let others = || replicas.iter().filter(|it| **it != own).map(|it| usize::from(*it));
             if replicas.contains(&own) && !others().any(|at| copies[at]) {
                 exposure.partitions += 1;

@@ -19,13 +19,13 @@ use bytes::Bytes;
 use super::consent::{Consent, EXPIRED_KEY};
 use super::fencing::{ANEW_KEY, REMOVED_KEY, forget, stored_replacement};
 use crate::protocol::control::bootstrap::Bootstrap;
-use crate::protocol::control::cluster::{Cluster, FOUNDED_KEY};
+use crate::protocol::control::cluster::{Cluster, BOOTSTRAPPED_KEY};
 use crate::protocol::control::connections::peers::{PEERS_MAX, Peers};
 use crate::protocol::control::env::Env;
 use crate::protocol::control::not_ready::{Cause, NotReady};
 use crate::protocol::control::rejection::{Rejection, RejectionCode};
 use crate::protocol::control::stored::StoredCluster;
-use crate::protocol::control::wire::messages::Founded;
+use crate::protocol::control::wire::messages::Bootstrapped;
 use crate::protocol::step::{Change, Space};
 use crate::types::{NodeId, NodeName, Wall};
 
@@ -89,7 +89,7 @@ impl Past {
         env: &Env,
         consent: &Consent,
         peer: NodeId,
-        record: &Founded,
+        record: &Bootstrapped,
     ) -> Result<(), Rejection> {
         let must_match = env.cluster_id.is_none() && !consent.rollback;
         let Some(ours) = self.traces.fingerprint.filter(|_| must_match) else { return Ok(()) };
@@ -234,7 +234,7 @@ pub(crate) fn predecessor(entries: &Entries) -> Option<NodeId> {
 
 /// Whether control entries include a bootstrap record.
 pub(crate) fn knows_cluster(entries: &Entries) -> bool {
-    has(entries, FOUNDED_KEY)
+    has(entries, BOOTSTRAPPED_KEY)
 }
 
 fn has(entries: &Entries, key: &[u8]) -> bool {

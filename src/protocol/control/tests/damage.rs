@@ -112,7 +112,7 @@ fn without_any_membership_nodes_bootstrap_only_if_each_replicates_everything() {
         quarantine(&mut world, nodes);
         (0..nodes).for_each(|index| recover(&mut world, index, &Vec::new()));
         world.run_ms(20_000);
-        assert_eq!(world.all_founded(), may_bootstrap);
+        assert_eq!(world.all_bootstrapped(), may_bootstrap);
         if !may_bootstrap {
             assert_waits(&world, 0, &["coterie salvage"]);
         }

@@ -2,7 +2,7 @@
 
 use super::net::{World, address, name};
 use super::ring::{add, settles};
-use super::{FOUNDING_MS, founded, settled};
+use super::{BOOTSTRAP_MS, bootstrapped, settled};
 use crate::protocol::control::admission::paxos::{ADMISSION_PREFIX, VOTE_KEY};
 use crate::protocol::control::forget;
 use crate::protocol::lost::LOST_PREFIX;
@@ -22,7 +22,7 @@ fn is_in_place(world: &World, index: usize) -> bool {
 
 fn comes_back(world: &mut World, index: usize) {
     let took = world.run_until(ADMITTED_MS, |world| is_in_place(world, index));
-    assert!(took.is_some(), "{:?}\n{:#?}", world.report(index).founding, world.nodes[index].log);
+    assert!(took.is_some(), "{:?}\n{:#?}", world.report(index).bootstrap, world.nodes[index].log);
 }
 
 fn markers(world: &World, index: usize) -> usize {
@@ -59,22 +59,22 @@ fn workers_hear_of_the_cluster_only_when_the_markers_are_durable_and_the_disk_is
 }
 
 #[test]
-fn a_founder_wiped_between_the_first_founding_and_the_last_comes_back() {
+fn a_founder_wiped_between_the_first_bootstrap_and_the_last_comes_back() {
     let mut world = World::cluster(2, 3);
     world.start_all();
-    // Node 2 founds late: node 0 has founded by then, and node 1 has lost its disk.
+    // Node 2 founds late: node 0 has bootstrapped by then, and node 1 has lost its disk.
     world.nodes[2].persist_delay = 1_000_000;
     world.reach(3_000, |w| w.nodes[0].view.is_some());
     assert!(world.nodes[2].view.is_none());
     world.replace_disk(1);
-    world.run_ms(FOUNDING_MS);
+    world.run_ms(BOOTSTRAP_MS);
     comes_back(&mut world, 1);
     let (a, b) = (&world.nodes[0], &world.nodes[2]);
     assert_eq!(a.view.as_ref().unwrap().ids, b.view.as_ref().unwrap().ids);
 }
 
 #[test]
-fn an_old_fenced_folder_is_refused_by_name_and_says_what_to_do() {
+fn an_old_fenced_directory_is_refused_by_name_and_says_what_to_do() {
     for count in [3, 5] {
         let mut world = settled(4, count);
         let snapshot = world.snapshot(1);
@@ -206,7 +206,7 @@ fn a_majority_of_lost_disks_is_refused_with_what_an_operator_can_do() {
     world.run_ms(30_000);
     for index in [1, 2] {
         assert!(world.nodes[index].view.is_none() && world.nodes[index].stopped.is_none());
-        let said = world.report(index).founding;
+        let said = world.report(index).bootstrap;
         for part in ["1 of 2 required members", "too few members", "export", "node-"] {
             assert!(said.contains(part), "{part} is not in {said}");
         }
@@ -246,7 +246,7 @@ fn an_admission_survives_the_crash_of_each_participant_at_each_step() {
 #[test]
 fn a_disk_that_began_anew_with_another_number_of_partitions_marks_all_that_the_ring_has() {
     for (seed, configured) in [(33, 16), (34, 128)] {
-        let mut world = founded(seed, 3);
+        let mut world = bootstrapped(seed, 3);
         let d = add(&mut world, "node-3");
         settles(&mut world, &[0, 1, 2, d]);
         let old = world.nodes[d].id;
@@ -273,7 +273,7 @@ fn a_restored_snapshot_goes_on_as_another_disk_and_not_as_the_one_that_it_was() 
         world.put_back(1, snapshot.clone());
         world.nodes[1].id = old;
         if turn == 2 {
-            // The old folder is fenced by now: it can only be set aside.
+            // The old directory is fenced by now: it can only be set aside.
             world.start(1);
             world.reach(10_000, |w| w.nodes[1].stopped.is_some());
             let said = world.nodes[1].stopped.clone().unwrap();

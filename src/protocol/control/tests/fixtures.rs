@@ -6,7 +6,7 @@ use crate::protocol::control::env::Env;
 use crate::protocol::control::interface::{ConnId, ControlConfig, Identity};
 use crate::protocol::control::topology::state::{StoredRing, Topology};
 use crate::protocol::control::wire::admission::{Admission, NOBODY};
-use crate::protocol::control::wire::messages::{Descriptor, Founded, Hello, PeerRecord};
+use crate::protocol::control::wire::messages::{Descriptor, Bootstrapped, Hello, PeerRecord};
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::placement::Placement;
 use crate::protocol::step::Conditions;
@@ -81,7 +81,7 @@ pub fn cluster() -> Cluster {
     let members = (1..=3).map(|node| record(node).descriptor.to_member()).collect();
     let placement = Placement::found(members, 2, 16).encode().into();
     let ids = (1..=3).map(|node| (name(node), NodeId(node))).collect();
-    Cluster::read(Founded { placement, ids }, "test").unwrap()
+    Cluster::read(Bootstrapped { placement, ids }, "test").unwrap()
 }
 
 pub fn topology() -> Topology {

@@ -87,7 +87,7 @@ fn grown_from_one() -> World {
     let mut world = World::cluster(4, 1);
     world.nodes[0].seeds = (0..3).map(address).collect();
     world.start(0);
-    world.reach(50, World::all_founded);
+    world.reach(50, World::all_bootstrapped);
     grow(&mut world, 3);
     settles(&mut world, &[0, 1, 2]);
     world.run_ms(10_000);
@@ -121,7 +121,7 @@ fn a_node_does_not_bootstrap_after_a_seed_has_known_one() {
 fn bootstrap_second_cluster(world: &mut World) {
     (1..3).for_each(|node| world.kill(node));
     world.replace_disk(0);
-    world.reach(50, World::all_founded);
+    world.reach(50, World::all_bootstrapped);
     (1..3).for_each(|node| world.start(node));
 }
 

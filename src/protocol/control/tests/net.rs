@@ -736,7 +736,7 @@ impl World {
         self.control(index).gossip_report(self.clock(index))
     }
 
-    pub fn all_founded(&self) -> bool {
+    pub fn all_bootstrapped(&self) -> bool {
         self.nodes.iter().filter(|node| node.control.is_some()).all(|node| node.view.is_some())
     }
 

@@ -159,7 +159,7 @@ fn a_removal_that_no_majority_can_agree_to_is_refused() {
 
 /// Seeds 2007462, 69927 and 8: each of two changes left enough members, both together too few; and then nobody could join.
 #[test]
-fn a_removal_that_leaves_too_few_leaves_fewer_homes_until_others_join() {
+fn a_removal_that_leaves_too_few_leaves_fewer_replicas_until_others_join() {
     let mut world = settled(206, 4);
     world.kill_for(3, 10_000);
     let orders = [(0, remove("node-3", true)), (1, AdminCommand::Decommission(name("node-2")))];

@@ -15,14 +15,14 @@ pub(super) fn cluster(seed: u64, nodes: usize, replicas: u8) -> World {
     let mut world = World::cluster(seed, nodes);
     world.nodes.iter_mut().for_each(|node| node.config.replicas = replicas);
     world.start_all();
-    world.reach(5_000, |w| w.all_founded() && w.all_alive());
+    world.reach(5_000, |w| w.all_bootstrapped() && w.all_alive());
     world.run_ms(3_000);
     world
 }
 
 /// The replicas of the first partition.
 fn replicas(world: &World) -> Vec<Index> {
-    world.view(0).newest().homes(Partition(0)).iter().map(|it| usize::from(*it)).collect()
+    world.view(0).newest().replicas(Partition(0)).iter().map(|it| usize::from(*it)).collect()
 }
 
 pub(super) fn is_admitted(world: &World, index: Index) -> bool {

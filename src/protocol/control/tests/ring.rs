@@ -7,7 +7,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use bytes::Bytes;
 
 use super::net::{Hold, Index, World, address, name};
-use super::{FOUNDING_MS, founded, settled};
+use super::{BOOTSTRAP_MS, bootstrapped, settled};
 use crate::protocol::control::admission::paxos::{VOTE_KEY, Vote};
 use crate::protocol::control::wire::admission::{Admission, Ballot, NOBODY};
 use crate::protocol::control::wire::note::Note;
@@ -97,13 +97,13 @@ fn node_3_is_given_up(world: &mut World) {
 
 #[test]
 fn a_node_that_appears_becomes_a_member_by_itself_and_is_ready_once_all_know() {
-    let mut world = founded(60, 3);
+    let mut world = bootstrapped(60, 3);
     let d = add(&mut world, "node-3");
     let waits = |w: &World| {
         let said = w.control(d).not_ready();
         said.is_some_and(|said| said.contains("is not a member yet"))
     };
-    world.reach(FOUNDING_MS, waits);
+    world.reach(BOOTSTRAP_MS, waits);
     settles(&mut world, &[0, 1, 2, d]);
     assert_eq!(newest(&world, 0).number, 2);
     let report = world.report(0);
@@ -116,7 +116,7 @@ fn a_node_that_appears_becomes_a_member_by_itself_and_is_ready_once_all_know() {
 
 #[test]
 fn three_that_start_together_join_in_one_change() {
-    let mut world = founded(61, 3);
+    let mut world = bootstrapped(61, 3);
     let joiners: Vec<Index> = (3..6).map(|i| add(&mut world, &format!("node-{i}"))).collect();
     settles(&mut world, &[0, 1, 2, joiners[0], joiners[1], joiners[2]]);
     assert_eq!(newest(&world, 0).number, 2, "one version for all");
@@ -127,7 +127,7 @@ fn three_that_start_together_join_in_one_change() {
 #[test]
 fn a_disk_that_lacks_the_admission_before_holds_the_next_one_up_by_a_turn_at_most() {
     const TURN_MS: u64 = 1_500;
-    let mut world = founded(63, 3);
+    let mut world = bootstrapped(63, 3);
     (1..3).for_each(|slow| world.nodes[slow].persist_delay = 50_000);
     let settle_ms = world.nodes[0].config.settle_ms;
     let names = ["node-3", "node-4", "node-5"].map(name);
@@ -141,7 +141,7 @@ fn a_disk_that_lacks_the_admission_before_holds_the_next_one_up_by_a_turn_at_mos
 
 #[test]
 fn with_automatic_joining_off_a_node_waits_for_an_operator() {
-    let mut world = founded(62, 3);
+    let mut world = bootstrapped(62, 3);
     (0..3).for_each(|index| {
         world.kill(index);
         world.nodes[index].config.auto_join = false;
@@ -161,7 +161,7 @@ fn with_automatic_joining_off_a_node_waits_for_an_operator() {
 #[test]
 fn a_join_outlives_the_death_of_the_steward_at_each_moment() {
     for step in 0..8 {
-        let mut world = founded(70 + step, 3);
+        let mut world = bootstrapped(70 + step, 3);
         let d = add(&mut world, "node-3");
         assert!(comes_to_say(&mut world, 0, "was admitted"));
         world.run_ms(step * 300);
@@ -176,7 +176,7 @@ fn a_join_outlives_the_death_of_the_steward_at_each_moment() {
 #[test]
 fn a_version_retires_only_once_all_its_members_have_passed_it() {
     for (hold, stage) in [(Hold::Acks, "ack"), (Hold::Syncs, "sync"), (Hold::Reads, "sync-ack")] {
-        let mut world = founded(80, 3);
+        let mut world = bootstrapped(80, 3);
         world.nodes[2].holds = hold;
         let d = add(&mut world, "node-3");
         world.run_ms(30_000);
@@ -260,7 +260,7 @@ fn a_decommissioned_node_hands_over_leaves_and_ends() {
 
 #[test]
 fn a_node_that_dies_while_it_joins_is_removed_by_force_in_the_midst_of_the_change() {
-    let mut world = founded(110, 3);
+    let mut world = bootstrapped(110, 3);
     let d = add(&mut world, "node-3");
     world.nodes[1].holds = Hold::Syncs;
     world.reach(CHANGE_MS, |w| w.view(0).is_changing());
@@ -314,7 +314,7 @@ fn has_voted(world: &mut World, voter: Index, admission: Admission) {
 /// Three members, and one that has entered; so many members have voted that it be cleared away, and nobody has
 /// learnt what came of that. Then it becomes a member.
 fn a_joiner_was_voted_away(seed: u64, voters: usize) -> (World, Index) {
-    let mut world = founded(seed, 3);
+    let mut world = bootstrapped(seed, 3);
     let d = add(&mut world, "node-3");
     assert!(comes_to_say(&mut world, 0, "node-3 was admitted"));
     (0..voters).for_each(|voter| has_voted_for_the_removal(&mut world, voter, d, 2));
@@ -359,7 +359,7 @@ fn a_joiner_for_whose_removal_too_few_had_voted_is_reaffirmed_before_its_version
 /// there was no majority: the lost disk could never be replaced. Seed 2753 of `ring-changes`.
 #[test]
 fn a_removal_that_keeps_a_lost_disk_from_its_place_is_decided_with_the_vote_of_who_is_removed() {
-    let mut world = founded(195, 4);
+    let mut world = bootstrapped(195, 4);
     let with_consent = AdminCommand::Remove { name: name("node-3"), force: true, accept_loss: true };
     [1, 2].into_iter().for_each(|voter| has_voted_for_the_removal(&mut world, voter, 3, 1));
     let is_refused = |world: &mut World, order| {
@@ -380,7 +380,7 @@ fn a_removal_that_keeps_a_lost_disk_from_its_place_is_decided_with_the_vote_of_w
 /// Seed 6310 of `ring-changes`.
 #[test]
 fn a_removal_that_keeps_a_lost_disk_from_its_place_is_decided_though_it_leaves_too_few() {
-    let mut world = founded(196, 3);
+    let mut world = bootstrapped(196, 3);
     has_voted_for_the_removal(&mut world, 0, 2, 1);
     world.replace_disk(2);
     assert!(comes_to_say(&mut world, 2, "`coterie remove node-2 --force`"));
@@ -495,7 +495,7 @@ fn a_live_member_stays_if_too_few_have_voted_to_take_it_out() {
 /// version without it. It knew nothing of having left, and was taken for one who had, for ever.
 #[test]
 fn a_node_that_does_not_know_that_it_has_left_joins_again() {
-    let mut world = founded(128, 3);
+    let mut world = bootstrapped(128, 3);
     let d = add(&mut world, "node-3");
     let id = world.nodes[d].id;
     for node in &mut world.nodes[..3] {
@@ -557,7 +557,7 @@ fn an_emptied_disk_whose_name_is_removed_has_nothing_to_set_aside_and_joins() {
 
 #[test]
 fn a_disk_that_is_replaced_in_the_midst_of_a_change_starts_its_trackers_anew() {
-    let mut world = founded(130, 3);
+    let mut world = bootstrapped(130, 3);
     let d = add(&mut world, "node-3");
     world.nodes[2].holds = Hold::Reads;
     world.reach(CHANGE_MS, |w| w.view(0).reads().tag().number == 2);
@@ -580,7 +580,7 @@ fn a_disk_that_is_replaced_in_the_midst_of_a_change_starts_its_trackers_anew() {
 fn a_change_outlives_the_restart_of_each_member_at_each_moment() {
     for victim in 0..4 {
         for step in 0..6 {
-            let mut world = founded(140 + step, 3);
+            let mut world = bootstrapped(140 + step, 3);
             let d = add(&mut world, "node-3");
             world.reach(CHANGE_MS, |w| w.view(0).is_changing());
             world.run_ms(step * 15);
@@ -594,10 +594,10 @@ fn a_change_outlives_the_restart_of_each_member_at_each_moment() {
 
 #[test]
 fn a_node_of_another_cluster_is_never_admitted() {
-    let mut world = founded(150, 3);
+    let mut world = bootstrapped(150, 3);
     let other = world.add("other-0", "other", &[name("other-0")], &seeds(3));
     world.start(other);
-    // Of the same name, but founded by itself.
+    // Of the same name, but bootstrapped by itself.
     let twin = world.add("twin-0", "demo", &[name("twin-0")], &[]);
     world.start(twin);
     world.run_ms(3_000);
@@ -614,7 +614,7 @@ fn a_node_of_another_cluster_is_never_admitted() {
 
 #[test]
 fn an_idle_node_that_dies_before_it_joins_is_cleared_away() {
-    let mut world = founded(160, 3);
+    let mut world = bootstrapped(160, 3);
     let d = add(&mut world, "node-3");
     assert!(comes_to_say(&mut world, 0, "node-3 was admitted"));
     // Before the version that names it.
@@ -626,7 +626,7 @@ fn an_idle_node_that_dies_before_it_joins_is_cleared_away() {
 #[test]
 fn a_member_that_a_steward_took_for_idle_while_it_was_cut_off_is_not_cleared_away_when_it_dies_later()
  {
-    let mut world = founded(161, 3);
+    let mut world = bootstrapped(161, 3);
     let d = add(&mut world, "node-3");
     assert!(comes_to_say(&mut world, 0, "node-3 was admitted"));
     (1..4).for_each(|other| world.cut(0, other));

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use super::founded;
+use super::bootstrapped;
 use super::net::address;
 use crate::protocol::control::failure_detection::swim::DatagramHeader;
 use crate::protocol::control::topology::planner::Plan;
@@ -112,17 +112,17 @@ prop_compose! {
 }
 
 prop_compose! {
-    fn founding()(placement: Vec<u8>, ids in proptest::collection::vec((node_name(), any::<u128>()), 0..4))
-        -> Founded
+    fn bootstrap()(placement: Vec<u8>, ids in proptest::collection::vec((node_name(), any::<u128>()), 0..4))
+        -> Bootstrapped
     {
         let ids = ids.into_iter().map(|(name, id)| (name, NodeId(id))).collect();
-        Founded { placement: placement.into(), ids }
+        Bootstrapped { placement: placement.into(), ids }
     }
 }
 
 fn digests() -> impl Strategy<Value = Digests> {
-    any::<[u64; 6]>().prop_map(|[records, founded, promises, trackers, views, placements]| {
-        Digests { records, founded, promises, trackers, views, placements }
+    any::<[u64; 6]>().prop_map(|[records, bootstrapped, promises, trackers, views, placements]| {
+        Digests { records, bootstrapped, promises, trackers, views, placements }
     })
 }
 
@@ -130,7 +130,7 @@ prop_compose! {
     fn push()(
         digests in proptest::option::of(digests()),
         records in proptest::option::of(proptest::collection::vec(record(), 0..4)),
-        founded in proptest::option::of(founding()),
+        bootstrapped in proptest::option::of(bootstrap()),
         admissions in proptest::option::of(proptest::collection::vec(admission(), 0..4)),
         promises in proptest::option::of(proptest::collection::vec(promise(), 0..4)),
         trackers in proptest::option::of(proptest::collection::vec(trackers(), 0..4)),
@@ -142,7 +142,7 @@ prop_compose! {
     ) -> Push {
         let tables = tables.into_iter().map(Bytes::from).collect();
         Push {
-            digests, records, founded, admissions, promises, trackers, views, versions, placements,
+            digests, records, bootstrapped, admissions, promises, trackers, views, versions, placements,
             wanted, tables,
         }
     }
@@ -310,7 +310,7 @@ proptest! {
         junk in proptest::collection::vec(any::<Vec<u8>>(), 1..20),
         reason in "\\PC{0,40}",
     ) {
-        let mut world = founded(50, 3);
+        let mut world = bootstrapped(50, 3);
         let cluster = world.view(0).cluster;
         let (id, boot) = (world.nodes[1].id, world.nodes[1].boot);
         let header = DatagramHeader::new("demo", Some(cluster), id, boot);

@@ -1,13 +1,13 @@
 //! Claims about disks, processes and clocks that are not what they should be.
 
 use super::net::{World, address, name};
-use super::{FOUNDING_MS, founded, settled};
+use super::{BOOTSTRAP_MS, bootstrapped, settled};
 use crate::protocol::control::connections::peers::Challenge;
 use crate::protocol::control::{ConnId, ControlError, ControlInput, MemberState};
 use crate::types::{Boot, NodeId};
 
 #[test]
-fn a_process_on_a_copied_folder_is_refused_and_stops_and_the_first_lives_on() {
+fn a_process_on_a_copied_directory_is_refused_and_stops_and_the_first_lives_on() {
     for seed in 10..15 {
         let mut world = settled(seed, 3);
         let copy = world.add_node("node-1", &[address(0), address(2)]);
@@ -30,7 +30,7 @@ fn a_process_on_a_copied_folder_is_refused_and_stops_and_the_first_lives_on() {
 #[test]
 fn what_a_process_answered_before_it_died_does_not_make_its_next_start_a_copy() {
     for seed in 60..65 {
-        let mut world = founded(seed, 3);
+        let mut world = bootstrapped(seed, 3);
         world.run_ms(5_000);
         let id = world.nodes[1].id;
         world.power_off(1);
@@ -99,7 +99,7 @@ fn a_node_from_another_cluster_of_the_same_names_stops_and_no_other_node_does() 
 
 #[test]
 fn nobody_who_merely_calls_can_make_a_node_stop() {
-    let mut world = founded(60, 3);
+    let mut world = bootstrapped(60, 3);
     for reason in ["other-disk: go away", "duplicate-id: go away"] {
         for conn in 1_000_000..1_000_010 {
             world.step(0, ControlInput::Rejected(ConnId(conn), reason.to_owned()));
@@ -111,7 +111,7 @@ fn nobody_who_merely_calls_can_make_a_node_stop() {
 
 #[test]
 fn a_hello_that_cannot_be_read_is_told_of_with_the_address_that_it_came_from() {
-    let mut world = founded(61, 3);
+    let mut world = bootstrapped(61, 3);
     for conn in 1..10 {
         let (conn, junk) = (ConnId(1_000_000 + conn), bytes::Bytes::from_static(b"junk"));
         world.step(0, ControlInput::Hello(conn, address(7), junk));
@@ -138,7 +138,7 @@ fn a_node_back_after_a_power_loss_that_nobody_noticed_is_let_in_again() {
 
 #[test]
 fn an_honest_restart_is_no_amnesia_however_often() {
-    let mut world = founded(21, 3);
+    let mut world = bootstrapped(21, 3);
     for _ in 0..5 {
         (0..50).for_each(|_| world.write(1));
         world.run_ms(3_000);
@@ -151,8 +151,8 @@ fn an_honest_restart_is_no_amnesia_however_often() {
 }
 
 #[test]
-fn a_folder_of_another_name_or_cluster_is_refused_at_the_start() {
-    let mut world = founded(22, 3);
+fn a_directory_of_another_name_or_cluster_is_refused_at_the_start() {
+    let mut world = bootstrapped(22, 3);
     world.run_ms(1_000);
     world.kill(1);
     let config = world.nodes[1].config.clone();
@@ -201,7 +201,7 @@ fn a_frozen_machine_becomes_unreachable_though_its_streams_stand() {
 
 #[test]
 fn a_node_that_workers_find_silent_is_unreachable_until_it_answers() {
-    let mut world = founded(25, 3);
+    let mut world = bootstrapped(25, 3);
     let id = world.nodes[1].id;
     world.step(0, ControlInput::Answering(id, false));
     assert!(!world.nodes[0].reachable[&id]);
@@ -248,7 +248,7 @@ fn a_partition_shows_as_a_difference_of_views() {
 
 #[test]
 fn draining_says_goodbye() {
-    let mut world = founded(28, 3);
+    let mut world = bootstrapped(28, 3);
     world.run_ms(2_000);
     world.step(1, ControlInput::Draining);
     assert!(world.nodes[1].conditions.draining);
@@ -260,7 +260,7 @@ fn draining_says_goodbye() {
     world.run_ms(5_000);
     world.kill(1);
     world.start(1);
-    world.reach(FOUNDING_MS, World::all_alive);
+    world.reach(BOOTSTRAP_MS, World::all_alive);
 }
 
 #[test]
@@ -329,7 +329,7 @@ fn a_node_that_comes_back_at_another_address_is_found_there_and_keeps_its_place(
             let found = found.is_some_and(|m| m.internal_address == moved.to_string() && m.home);
             found && w.all_alive()
         };
-        assert!(world.run_until(FOUNDING_MS, is_there).is_some(), "{:?}", world.report(0));
+        assert!(world.run_until(BOOTSTRAP_MS, is_there).is_some(), "{:?}", world.report(0));
         assert_eq!(world.control(1).not_ready(), None);
         let after = world.nodes[0].view.clone().unwrap();
         assert_eq!((&after.ids, after.newest().tag()), (&before.ids, before.newest().tag()));

@@ -19,7 +19,7 @@ pub fn cluster_of(seed: u64, builds: &[Build]) -> World {
     let mut world = World::cluster(seed, builds.len());
     world.nodes.iter_mut().zip(builds).for_each(|(node, build)| node.build = *build);
     world.start_all();
-    world.reach(5_000, |w| w.all_founded() && w.all_alive());
+    world.reach(5_000, |w| w.all_bootstrapped() && w.all_alive());
     world.run_ms(2_000);
     world
 }

@@ -1,6 +1,6 @@
 //! Claims about zones that are new or lost.
 
-use super::FOUNDING_MS;
+use super::BOOTSTRAP_MS;
 use super::net::{Index, World, name};
 use super::ring::{add, give, newest, settles};
 use crate::protocol::control::*;
@@ -10,13 +10,13 @@ use crate::protocol::placement::{Change, Member};
 const JOINED_MS: u64 = 20_000;
 
 /// Founders in these zones.
-fn founded<const N: usize>(seed: u64, zones: [&str; N]) -> World {
+fn bootstrapped<const N: usize>(seed: u64, zones: [&str; N]) -> World {
     let mut world = World::cluster(seed, zones.len());
     for (node, zone) in world.nodes.iter_mut().zip(zones) {
         node.config.zone = zone.to_owned();
     }
     world.start_all();
-    world.reach(FOUNDING_MS, |w| w.all_founded() && w.all_alive());
+    world.reach(BOOTSTRAP_MS, |w| w.all_bootstrapped() && w.all_alive());
     world
 }
 
@@ -39,7 +39,7 @@ fn waits_for(world: &World, at: Index) -> String {
 
 #[test]
 fn nodes_in_a_zone_that_no_member_is_in_wait_for_an_operator_who_says_that_it_is_new() {
-    let mut world = founded(300, ["east", "west", "north"]);
+    let mut world = bootstrapped(300, ["east", "west", "north"]);
     let (d, e) = (add_in(&mut world, "node-3", "esat"), add_in(&mut world, "node-4", "esat"));
     world.run_ms(JOINED_MS);
     assert_eq!(newest(&world, 0).number, 1, "two with the same mistake are no proof of a zone");
@@ -63,7 +63,7 @@ fn nodes_in_a_zone_that_no_member_is_in_wait_for_an_operator_who_says_that_it_is
 
 #[test]
 fn a_node_whose_zone_was_corrected_joins_by_itself() {
-    let mut world = founded(301, ["east", "west", "north"]);
+    let mut world = bootstrapped(301, ["east", "west", "north"]);
     let d = add_in(&mut world, "node-3", "esat");
     world.run_ms(JOINED_MS);
     assert_eq!(newest(&world, 0).number, 1);
@@ -74,7 +74,7 @@ fn a_node_whose_zone_was_corrected_joins_by_itself() {
 #[test]
 fn where_a_member_has_no_zone_or_a_newcomer_says_none_it_joins_by_itself() {
     for (zones, own) in [(["east", "west", ""], "esat"), (["east", "west", "north"], "")] {
-        let mut world = founded(302, zones);
+        let mut world = bootstrapped(302, zones);
         let d = add_in(&mut world, "node-3", own);
         settles(&mut world, &[0, 1, 2, d]);
     }
@@ -82,7 +82,7 @@ fn where_a_member_has_no_zone_or_a_newcomer_says_none_it_joins_by_itself() {
 
 #[test]
 fn a_founder_that_was_alone_in_its_zone_comes_back_to_it_by_itself() {
-    let mut world = founded(303, ["east", "west", "north"]);
+    let mut world = bootstrapped(303, ["east", "west", "north"]);
     let d = add_in(&mut world, "node-3", "west");
     settles(&mut world, &[0, 1, 2, d]);
     give(&mut world, 0, AdminCommand::Decommission(name("node-2")));
@@ -95,7 +95,7 @@ fn a_founder_that_was_alone_in_its_zone_comes_back_to_it_by_itself() {
 /// It takes more removals than there can be live versions.
 #[test]
 fn a_lost_zone_is_removed_without_consent_to_a_loss() {
-    let mut world = founded(304, ["a", "b", "a", "b", "a", "c", "c", "c", "c"]);
+    let mut world = bootstrapped(304, ["a", "b", "a", "b", "a", "c", "c", "c", "c"]);
     world.run_ms(5_000);
     (5..9).for_each(|lost| world.kill(lost));
     world.run_ms(10_000);
@@ -112,7 +112,7 @@ fn a_lost_zone_is_removed_without_consent_to_a_loss() {
 #[test]
 fn a_detected_zone_needs_no_confirmation_but_never_enters_a_ring_without_zones() {
     for (zones, expected) in [(["east", "west", "north"], "south"), ([""; 3], "")] {
-        let mut world = founded(310, zones);
+        let mut world = bootstrapped(310, zones);
         // A failed lookup does not contradict the ring.
         move_to(&mut world, 2, "");
         let d = add_in(&mut world, "node-3", "south");
@@ -126,7 +126,7 @@ fn a_detected_zone_needs_no_confirmation_but_never_enters_a_ring_without_zones()
 
 #[test]
 fn a_detected_zone_waits_while_the_ring_has_other_names_for_the_zones() {
-    let (mut world, detected) = (founded(311, ["a", "b", "c"]), ["east", "west", "north"]);
+    let (mut world, detected) = (bootstrapped(311, ["a", "b", "c"]), ["east", "west", "north"]);
     for (at, zone) in detected.into_iter().enumerate() {
         move_to(&mut world, at, zone);
     }

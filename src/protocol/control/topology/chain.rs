@@ -15,7 +15,7 @@ const RIVALS_MAX: usize = 32;
 pub(super) struct Evidence {
     /// Versions that somebody reads from.
     pub(super) sync_acked: SmallSet<PlacementTag>,
-    /// Versions whose homes have merged what somebody held.
+    /// Versions whose replicas have merged what somebody held.
     pub(super) synced: SmallSet<PlacementTag>,
 }
 

@@ -24,13 +24,13 @@ pub struct ChangeReport {
     pub reads: String,
     /// The newest version that all members have acknowledged.
     pub all_acked: String,
-    /// The least N of the live versions: so many homes has each partition at least.
+    /// The least N of the live versions: so many replicas has each partition at least.
     pub replicas: u8,
     /// How many members the live versions have together.
     pub members: usize,
     /// How many of those have acknowledged the newest version, or were removed.
     pub acked: usize,
-    /// How many have brought what they held to its homes, or were removed.
+    /// How many have brought what they held to its replicas, or were removed.
     pub synced: usize,
     /// How many ask it only when they read, or were removed.
     pub reading: usize,

@@ -60,7 +60,7 @@ pub(super) struct Ring {
 }
 
 impl Ring {
-    /// The ring of a founded cluster, as a disk knows it that has published nothing.
+    /// The ring of a bootstrapped cluster, as a disk knows it that has published nothing.
     pub(super) fn new(oldest: Arc<Placement>, name: NodeName, id: NodeId) -> Self {
         let none = PlacementTag::default();
         let own =
@@ -165,10 +165,10 @@ impl Ring {
         let live = self.chain.live();
         let names_me = |v: &Arc<Placement>| v.member(&self.own.name).is_some();
         let left = self.chain.place(oldest).is_some_and(|at| !live[at..].iter().any(names_me));
-        let was_home = names_me(self.chain.oldest())
+        let was_replica = names_me(self.chain.oldest())
             && disks.ids.contains_key(&self.own.name)
             && self.place_of(self.own.sync_ack) > 0;
-        let (count, left) = (self.own.count + 1, left && was_home);
+        let (count, left) = (self.own.count + 1, left && was_replica);
         left.then(|| Trackers { count, left, ..self.own.clone() })
     }
 

@@ -62,7 +62,7 @@ pub(crate) struct PeerRecord {
     pub(crate) admin: String,
 }
 
-/// What founding needs to know of a node.
+/// What bootstrap needs to know of a node.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Descriptor {
     pub(crate) name: NodeName,
@@ -140,7 +140,7 @@ pub(crate) struct Mark {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub(crate) struct Digests {
     pub(crate) records: u64,
-    pub(crate) founded: u64,
+    pub(crate) bootstrapped: u64,
     pub(crate) promises: u64,
     pub(crate) trackers: u64,
     pub(crate) views: u64,
@@ -153,7 +153,7 @@ pub(crate) struct Push {
     /// If set, an answer is wanted with what differs from these.
     pub(crate) digests: Option<Digests>,
     pub(crate) records: Option<Vec<PeerRecord>>,
-    pub(crate) founded: Option<Founded>,
+    pub(crate) bootstrapped: Option<Bootstrapped>,
     /// In order of number. A long log has only its last entries here.
     pub(crate) admissions: Option<Vec<Admission>>,
     pub(crate) promises: Option<Vec<Promise>>,
@@ -182,12 +182,12 @@ pub(crate) struct Promise {
     pub(crate) founders: Arc<[Descriptor]>,
 }
 
-/// What every member learns of the founding.
+/// What every member learns of the bootstrap.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Founded {
+pub(crate) struct Bootstrapped {
     /// The encoding of the first placement version.
     pub(crate) placement: Bytes,
-    /// The disk of each member at the founding, sorted by name.
+    /// The disk of each member at the bootstrap, sorted by name.
     pub(crate) ids: Vec<(NodeName, NodeId)>,
 }
 
@@ -202,7 +202,7 @@ pub struct Trackers {
     pub count: u64,
     /// Nothing that runs there ignores this version.
     pub ack: PlacementTag,
-    /// Everything that it held when all had acked this version has been merged by its homes.
+    /// Everything that it held when all had acked this version has been merged by its replicas.
     pub sync: PlacementTag,
     /// It reads from this version.
     pub sync_ack: PlacementTag,
@@ -409,7 +409,7 @@ impl Promise {
     }
 }
 
-impl Founded {
+impl Bootstrapped {
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         out.bytes(&self.placement);
         encode_list(&self.ids, out, |(name, id), out| {
@@ -500,8 +500,8 @@ pub(crate) fn decode_record(r: &mut Reader) -> Result<PeerRecord, DecodeError> {
 }
 
 fn encode_digests(digests: &Digests, out: &mut Vec<u8>) {
-    let Digests { records, founded, promises, trackers, views, placements } = *digests;
-    for hash in [records, founded, promises, trackers, views, placements] {
+    let Digests { records, bootstrapped, promises, trackers, views, placements } = *digests;
+    for hash in [records, bootstrapped, promises, trackers, views, placements] {
         put_u64(out, hash);
     }
 }
@@ -509,7 +509,7 @@ fn encode_digests(digests: &Digests, out: &mut Vec<u8>) {
 fn decode_digests(r: &mut Reader) -> Result<Digests, DecodeError> {
     Ok(Digests {
         records: r.u64()?,
-        founded: r.u64()?,
+        bootstrapped: r.u64()?,
         promises: r.u64()?,
         trackers: r.u64()?,
         views: r.u64()?,
@@ -586,7 +586,7 @@ fn decode_admissions(r: &mut Reader) -> Result<Vec<Admission>, DecodeError> {
 fn encode_push(push: &Push, out: &mut Vec<u8>) {
     encode_option(push.digests.as_ref(), out, encode_digests);
     encode_option(push.records.as_ref(), out, |list, out| encode_list(list, out, encode_record));
-    encode_option(push.founded.as_ref(), out, Founded::encode);
+    encode_option(push.bootstrapped.as_ref(), out, Bootstrapped::encode);
     encode_option(push.admissions.as_ref(), out, |list, out| {
         encode_list(list, out, Admission::encode);
     });
@@ -608,7 +608,7 @@ fn decode_push(r: &mut Reader) -> Result<Push, DecodeError> {
     Ok(Push {
         digests: decode_option(r, decode_digests)?,
         records: decode_option(r, |r| decode_list(r, 46, decode_record))?,
-        founded: decode_option(r, Founded::decode)?,
+        bootstrapped: decode_option(r, Bootstrapped::decode)?,
         admissions: decode_option(r, decode_admissions)?,
         promises: decode_option(r, |r| decode_list(r, 34, Promise::decode))?,
         trackers: decode_option(r, |r| decode_list(r, 63, decode_trackers))?,

@@ -96,7 +96,7 @@ impl CatchUp {
         if view.me == node {
             return self.on_lost_write(partition, env);
         }
-        if partition.holds_registers() || view.reads().is_home(partition) {
+        if partition.holds_registers() || view.reads().is_replica(partition) {
             self.mark(node, partition, true);
         } else {
             self.referrals.add(partition, node, env);
@@ -350,9 +350,9 @@ fn lane_of(partition: Partition) -> u16 {
 /// The peers that serve reads of a partition together with this node. Transfers fill any others, which
 /// are verified when the ring change ends.
 fn other_replicas(partition: Partition, env: &Env) -> impl Iterator<Item = NodeId> {
-    let view = env.view().filter(|view| view.reads().is_home(partition));
+    let view = env.view().filter(|view| view.reads().is_replica(partition));
     view.into_iter().flat_map(move |view| {
-        let replicas = view.reads().homes(partition).iter();
+        let replicas = view.reads().replicas(partition).iter();
         replicas.filter_map(|&member| view.reads().id(member)).filter(|&node| node != view.me)
     })
 }

@@ -40,9 +40,9 @@ impl<'a> Overlap<'a> {
     /// Whether each node is a replica in at least one of `oldest`, a prefix of the live versions.
     fn is_shared_in(&self, oldest: &[Version], partition: Partition) -> bool {
         let has_peer = |(version, peer): (&Version, Option<u16>)| {
-            peer.is_some_and(|peer| version.homes(partition).contains(&peer))
+            peer.is_some_and(|peer| version.replicas(partition).contains(&peer))
         };
-        oldest.iter().any(|version| version.is_home(partition))
+        oldest.iter().any(|version| version.is_replica(partition))
             && oldest.iter().zip(self.peer).any(has_peer)
     }
 }

@@ -18,14 +18,14 @@ pub fn intake(partition: Partition, cx: &Context) -> Intake {
     let Some(view) = cx.env.view().filter(|_| is_short) else { return Intake::Store };
     let unread = &view.live()[view.reads_place()..];
     // A replica of the version that is read has its copy, and a former one needs none.
-    let Some(first @ 1..) = unread.iter().position(|version| version.is_home(partition)) else {
+    let Some(first @ 1..) = unread.iter().position(|version| version.is_replica(partition)) else {
         return Intake::Store;
     };
     let Some(acked) = unread[first..].iter().find(|it| Some(it.tag()) == view.all_acked) else {
         return Intake::Pause;
     };
     // If a later version has taken the partition back, the copy would only be deleted again.
-    let is_useless = !acked.is_home(partition);
+    let is_useless = !acked.is_replica(partition);
     if (cx.store.is_full || is_useless) && !cx.gc.is_late(partition) {
         Intake::Defer
     } else {

@@ -284,10 +284,10 @@ impl MerkleTrees {
     ) {
         let Some(view) = cx.env.view() else { return };
         let all = view.all_partitions();
-        let replicated = all.filter(|&it| cx.env.owns(it) && view.is_home(it)).collect();
+        let replicated = all.filter(|&it| cx.env.owns(it) && view.is_replica(it)).collect();
         let before = std::mem::replace(&mut self.partitions, replicated);
         let seen = self.entries.keys().chain(&self.dirty_at_start).copied();
-        let mut orphaned: Vec<Partition> = seen.filter(|it| !view.is_home(*it)).collect();
+        let mut orphaned: Vec<Partition> = seen.filter(|it| !view.is_replica(*it)).collect();
         orphaned.cold_sort();
         for partition in orphaned {
             cx.env.signal(Signal::Orphaned(partition));

@@ -211,7 +211,7 @@ impl Acks {
                 usize::MAX
             } else if env.has(SeededDefect::CountNodeTwice) {
                 self.total
-            } else if env.has(SeededDefect::CountHomeAndHint) {
+            } else if env.has(SeededDefect::CountReplicaAndHint) {
                 let counted = self.stored_asks().filter(|ask| !(ask.hint && self.strict));
                 counted.map(|ask| ask.node).collect::<SmallSet<_>>().len()
             } else {

@@ -85,7 +85,7 @@ impl Forwarder {
     ) {
         let Some(partition) = cx.env.view().map(|view| request.key.partition(view.partitions()))
         else {
-            return origin.reject(Reason::NotFounded, &mut cx.env);
+            return origin.reject(Reason::NotBootstrapped, &mut cx.env);
         };
         if let Some(reason) = self.refusal(request.strict, coordinator, &cx.env) {
             return origin.reject(reason, &mut cx.env);

@@ -221,12 +221,12 @@ impl Tally {
     /// The local copy is asked if it counts toward R. Unreachable replicas are not asked.
     fn new(view: &View, partition: Partition, consistency: Consistency, cx: &Context) -> Self {
         let reads = view.reads();
-        let counts = reads.is_home(partition) && !cx.is_any_rebuilding(partition);
-        let replicas = reads.homes(partition);
+        let counts = reads.is_replica(partition) && !cx.is_any_rebuilding(partition);
+        let replicas = reads.replicas(partition);
         let nodes = replicas.iter().filter_map(|&member| reads.id(member));
         let local = counts.then(|| (view.me, cx.store.is_stalled_for_scans(&cx.env)));
         let candidates = cx.rpc.peers.order(nodes, local, Prefer::Any).into_vec();
-        let size = if cx.env.has(SeededDefect::ScanFirstHome) { 1 } else { replicas.len() };
+        let size = if cx.env.has(SeededDefect::ScanFirstReplica) { 1 } else { replicas.len() };
         Self { needed: consistency.of(size), candidates, pending: 0, late: 0 }
     }
 }

@@ -97,7 +97,7 @@ impl Coordinator {
         cx: &mut Context,
     ) {
         let Some(route) = cx.env.route(partition) else {
-            return origin.reject(Reason::NotFounded, &mut cx.env);
+            return origin.reject(Reason::NotBootstrapped, &mut cx.env);
         };
         if origin.refuse_above(cx.store.cache.size_hint(partition, &request.key), &mut cx.env) {
             return;
@@ -111,7 +111,7 @@ impl Coordinator {
     pub(super) fn put(&mut self, origin: Origin, write: ClientWrite, cx: &mut Context) {
         let partition = partition_of(&write.key, &cx.env);
         let Some(route) = cx.env.route(partition) else {
-            return origin.reject(Reason::NotFounded, &mut cx.env);
+            return origin.reject(Reason::NotBootstrapped, &mut cx.env);
         };
         if cx.lacks_gc_state(partition) {
             cx.ask_members_for_gc_state(partition);
@@ -153,7 +153,7 @@ impl Coordinator {
                 return self.insert(op, Request::Scan(scan), status, cx);
             }
             (Some(_), Some(reason)) | (None, Some(reason @ Reason::ShuttingDown)) => reason,
-            (None, _) => Reason::NotFounded,
+            (None, _) => Reason::NotBootstrapped,
         };
         cx.env.emit(WorkerEffect::ScanReply(ticket, Err(Failure::before(reason))));
     }
@@ -168,7 +168,7 @@ impl Coordinator {
         cx: &mut Context,
     ) {
         if cx.env.view().is_none() && query.scan.direction == Direction::Backward {
-            let refusal = Failure::before(Reason::NotFounded);
+            let refusal = Failure::before(Reason::NotBootstrapped);
             return cx.env.emit(WorkerEffect::ScanReply(ticket, Err(refusal)));
         }
         self.scan(ticket, query.as_scan(), Some(query), deadline, forwarded, cx);

@@ -81,7 +81,7 @@ impl PageScan {
         let mut candidates = peers.order(route.replicas(), local, Prefer::Near).into_vec();
         candidates
             .extend(route.replicas().filter(|&it| !query.partial && peers.may_return(it, &cx.env)));
-        let replicas = if cx.env.has(SeededDefect::ScanFirstHome) { 1 } else { route.slots.len() };
+        let replicas = if cx.env.has(SeededDefect::ScanFirstReplica) { 1 } else { route.slots.len() };
         Self {
             op,
             ticket,
@@ -308,7 +308,7 @@ impl PageScan {
     fn fail(&self, env: &mut Env) -> Status {
         let mut failure = Failure::before(Reason::QuorumNotReached);
         failure.needed = u32::try_from(self.needed).unwrap_or(u32::MAX);
-        let names = self.route.view.reads().home_names(self.route.partition);
+        let names = self.route.view.reads().replica_names(self.route.partition);
         for (name, (_, node)) in names.zip(&self.route.slots) {
             let answered = self.pages.iter().any(|page| Some(page.from) == *node);
             let list = if answered { &mut failure.reached } else { &mut failure.missing };

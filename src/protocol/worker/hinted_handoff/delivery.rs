@@ -42,7 +42,7 @@ impl Delivery {
     pub fn is_complete(&self, env: &Env) -> bool {
         let is_on_majority = |view: &View| {
             let (newest, stored) = (view.newest(), Some(Answer::Stored));
-            let replicas = newest.homes(self.hint.partition);
+            let replicas = newest.replicas(self.hint.partition);
             let holders =
                 replicas.iter().filter(|it| self.answers.contains(&(newest.id(**it), stored)));
             view.all_acked == Some(newest.tag()) && holders.count() >= majority(replicas.len())

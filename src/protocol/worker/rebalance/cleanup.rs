@@ -85,7 +85,7 @@ impl Cleanup {
         let Some(view) = cx.env.view() else { return };
         let epoch = cx.env.view_epoch();
         if self.pruned_in.replace(epoch) != Some(epoch) {
-            self.pending.retain(|partition| !view.is_home(*partition));
+            self.pending.retain(|partition| !view.is_replica(*partition));
         }
         // Saved trees must match the store until all of them are loaded.
         let may_delete = self.active.is_none()
@@ -170,7 +170,7 @@ impl Cleanup {
     fn next_idle(&self, cx: &Context) -> Option<Partition> {
         let newest = cx.env.view()?.newest();
         let is_idle = |partition: &Partition| {
-            let mut replicas = newest.homes(*partition).iter().filter_map(|&at| newest.id(at));
+            let mut replicas = newest.replicas(*partition).iter().filter_map(|&at| newest.id(at));
             replicas.any(|replica| cx.rpc.peers.is_connected(replica))
                 && !cx.store.in_use().any(|id| id.hint_for.is_none() && id.partition == *partition)
         };

@@ -89,7 +89,7 @@ impl Rebalance {
             return;
         }
         let has_moved =
-            |&partition: &Partition| before.is_home(partition) != view.is_home(partition);
+            |&partition: &Partition| before.is_replica(partition) != view.is_replica(partition);
         let mut moved: Vec<Partition> = cx.epochs.partitions().filter(has_moved).collect();
         moved.cold_sort();
         for partition in moved {

@@ -197,7 +197,7 @@ fn moving_partitions(
     cx: &Context,
 ) -> BTreeSet<Partition> {
     let moves = |&partition: &Partition| {
-        view.live()[..to].iter().any(|version| version.is_home(partition))
+        view.live()[..to].iter().any(|version| version.is_replica(partition))
             && !cx.env.has(SeededDefect::SyncEarly)
             && !view.is_unmoved(partition)
     };

@@ -558,7 +558,7 @@ fn is_leaving(route: &Route, env: &Env) -> bool {
     let newest = route.view.newest();
     let stays = |name| newest.placement.member(name).is_some();
     newest.my_member().is_none()
-        && route.view.reads().home_names(route.partition).any(stays)
+        && route.view.reads().replica_names(route.partition).any(stays)
         && !env.has(SeededDefect::LeavingProposer)
 }
 

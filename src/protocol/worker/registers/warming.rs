@@ -76,7 +76,7 @@ impl Warming {
         while left > 0 && self.next < view.partitions() {
             let partition = Partition(self.next).registers();
             self.next += 1;
-            if cx.env.owns(partition) && view.is_home(partition) && proposer.warm(partition, cx) {
+            if cx.env.owns(partition) && view.is_replica(partition) && proposer.warm(partition, cx) {
                 left -= 1;
             }
         }

@@ -156,7 +156,7 @@ impl Env {
 
     /// Whether this node is a replica of a partition in any live placement version.
     pub fn is_replica(&self, partition: Partition) -> bool {
-        self.view().is_some_and(|view| view.has_partition(partition) && view.is_home(partition))
+        self.view().is_some_and(|view| view.has_partition(partition) && view.is_replica(partition))
     }
 
     pub fn key_belongs_to(&self, partition: Partition, key: &Key) -> bool {

@@ -127,7 +127,7 @@ impl Context {
     /// The node that drives a partition's rounds: its first replica.
     pub fn gc_driver(&self, partition: Partition) -> Option<NodeId> {
         let newest = self.env.view()?.newest();
-        newest.id(*newest.homes(partition).first()?)
+        newest.id(*newest.replicas(partition).first()?)
     }
 
     /// Sends a GC message to a member, which may be this node.

@@ -58,12 +58,12 @@ pub struct Target {
 impl Route {
     pub fn new(view: Arc<View>, partition: Partition, epoch: u64, only_newest: bool) -> Self {
         let reads = view.reads();
-        let homes = reads.homes(partition);
-        let slots = homes.iter().map(|&member| (member, reads.id(member))).collect();
-        let own = homes.iter().position(|&member| Some(member) == reads.my_member());
+        let replicas = reads.replicas(partition);
+        let slots = replicas.iter().map(|&member| (member, reads.id(member))).collect();
+        let own = replicas.iter().position(|&member| Some(member) == reads.my_member());
         let zone = |member: u16| reads.placement.members[usize::from(member)].zone.as_str();
         let own_zone = reads.my_member().map(zone).filter(|zone| !zone.is_empty());
-        let near = homes.iter().filter(|&&member| Some(zone(member)) == own_zone);
+        let near = replicas.iter().filter(|&&member| Some(zone(member)) == own_zone);
         let mut route = Self {
             partition,
             epoch,
@@ -76,7 +76,7 @@ impl Route {
             live: view.live().len(),
             view: view.clone(),
         };
-        for name in reads.home_names(partition) {
+        for name in reads.replica_names(partition) {
             route.add_target(name, Versions::NONE);
         }
         for (place, version) in view.live().iter().enumerate() {
@@ -84,7 +84,7 @@ impl Route {
                 continue;
             }
             route.sizes[place] = usize::from(version.placement.replicas);
-            for name in version.home_names(partition) {
+            for name in version.replica_names(partition) {
                 route.add_target(name, Versions::NONE.with(place));
             }
         }

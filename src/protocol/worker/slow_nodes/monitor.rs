@@ -304,7 +304,7 @@ fn include_all_replicas(nodes: &[NodeId], view: &View) -> bool {
     let version = view.reads();
     let is_listed = |&member: &u16| version.id(member).is_some_and(|id| nodes.contains(&id));
     nodes.len() >= usize::from(version.placement.replicas).max(2)
-        && (0..view.partitions()).any(|it| version.homes(Partition(it)).iter().all(is_listed))
+        && (0..view.partitions()).any(|it| version.replicas(Partition(it)).iter().all(is_listed))
 }
 
 /// The first partition belongs to the first worker on every node.

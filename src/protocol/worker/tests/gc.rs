@@ -116,7 +116,7 @@ impl Lone {
         }
     }
 
-    /// The other homes do not know any more what was cut in the rounds that it has missed.
+    /// The other replicas do not know any more what was cut in the rounds that it has missed.
     fn learns_nothing(&mut self) {
         let after = self.state().closed;
         self.hears_from_both(&RoundMessage::WasCut(after, Missed::Unknown));
@@ -130,7 +130,7 @@ impl Lone {
         }
     }
 
-    /// It drives a round over nothing, and the other homes have no objection.
+    /// It drives a round over nothing, and the other replicas have no objection.
     fn opens_a_round(&mut self) -> (RoundNumber, CutId) {
         let number = RoundNumber(1);
         for node in [1, 2] {
@@ -305,7 +305,7 @@ fn a_round_that_a_member_will_never_drain_is_given_up_and_another_follows() {
     assert!(lone.worker.gc.driver().is_abandoned(Partition(1)), "some have opened it");
 }
 
-/// It may yet take the place of one that is a member, and does not know what that is home of.
+/// It may yet take the place of one that is a member, and does not know what that is replica of.
 #[test]
 fn a_disk_that_is_no_members_keeps_its_marks() {
     let disk: BTreeMap<_, _> =
@@ -347,7 +347,7 @@ fn who_surveys_under_a_number_that_is_taken_is_told_so() {
 
 /// It never looked whether it holds what is to be cut; and while it does not, a ghost can come to it.
 #[test]
-fn who_opened_a_round_as_no_home_does_not_confirm_it_as_one() {
+fn who_opened_a_round_as_no_replica_does_not_confirm_it_as_one() {
     let (first, closed) = (RoundNumber(1), RoundNumber(0));
     let opened = |kept| Rounds::default().after_opening(first, cut(7).id(), kept).encode();
     let behind = RoundMessage::Behind(Reached { number: first, closed, id: cut(7).id() });
@@ -384,7 +384,7 @@ fn a_relayed_request_opens_a_round_only_on_a_non_replica_with_the_drivers_ring_v
         let placement = Arc::new(Placement::found((0..5).map(member).collect(), 3, 16));
         let ids = (0..5).map(|node| (name(node), NodeId(node))).collect();
         let view = View::new(NodeId(0), name(0), Boot(1), ClusterId(1), placement, ids);
-        let partition = view.all_partitions().find(|&it| view.is_home(it) == is_replica).unwrap();
+        let partition = view.all_partitions().find(|&it| view.is_replica(it) == is_replica).unwrap();
         let (driver, placement) = (NodeId(1), view.newest().tag());
         let request = GcRequest {
             driver,

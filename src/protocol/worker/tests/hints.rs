@@ -11,10 +11,10 @@ impl Cluster {
     }
 }
 
-/// Keys that are all at home on node 0, and not on node 3.
+/// Keys that are all at replica on node 0, and not on node 3.
 fn keys(cluster: &Cluster, count: usize) -> Vec<Key> {
     numbered("key")
-        .filter(|key| cluster.homes(key).iter().all(|home| *home < 3))
+        .filter(|key| cluster.replicas(key).iter().all(|replica| *replica < 3))
         .take(count)
         .collect()
 }
@@ -27,10 +27,10 @@ fn reason(outcome: Outcome) -> Reason {
 
 #[test]
 fn a_hint_beyond_the_bound_does_not_count_and_the_write_fails_for_that_reason() {
-    let (mut cluster, key, homes, fallback) = Cluster::new(4, 3).with_roles();
+    let (mut cluster, key, replicas, fallback) = Cluster::new(4, 3).with_roles();
     cluster.bound(fallback, 10);
-    cluster.kill_all([homes[1], homes[2]]);
-    let outcome = cluster.run(homes[0], put(&key, "v", None, None));
+    cluster.kill_all([replicas[1], replicas[2]]);
+    let outcome = cluster.run(replicas[0], put(&key, "v", None, None));
     assert_eq!(reason(outcome), Reason::HintsFull);
     assert_eq!(cluster.hints(fallback), 0);
     assert_eq!(cluster.stats(fallback).hints_refused, 1);
@@ -39,7 +39,7 @@ fn a_hint_beyond_the_bound_does_not_count_and_the_write_fails_for_that_reason() 
 }
 
 #[test]
-fn a_bound_that_is_reached_fails_no_write_that_has_its_homes() {
+fn a_bound_that_is_reached_fails_no_write_that_has_its_replicas() {
     let mut cluster = Cluster::new(3, 3);
     (0..3).for_each(|node| cluster.bound(node, 0));
     cluster.kill(2);
@@ -65,7 +65,7 @@ fn the_bound_counts_hints_that_are_queued_and_those_found_at_the_start() {
     cluster.nodes[3].held = true;
     let all: Vec<Ticket> =
         keys[..3].iter().map(|key| cluster.start(0, put(key, "value", None, None))).collect();
-    // Each write wants a hint kept here, for one of the homes: the third finds no room.
+    // Each write wants a hint kept here, for one of the replicas: the third finds no room.
     assert!(cluster.stats(3).hint_bytes <= room, "{:?}", cluster.stats(3));
     assert_eq!(cluster.stats(3).hints_held, 2);
     cluster.release(3);
@@ -163,17 +163,17 @@ fn hints_of_one_key_are_one_hint_however_often_it_is_written() {
 }
 
 #[test]
-fn a_hint_answers_for_its_home_and_the_absence_of_one_is_no_answer() {
+fn a_hint_answers_for_its_replica_and_the_absence_of_one_is_no_answer() {
     let mut cluster = Cluster::new(5, 3);
     let (old, new) = (key("old"), key("k"));
     cluster.set(0, &old, "old");
     for key in [&old, &new] {
-        let homes = cluster.homes(key);
-        homes[1..].iter().for_each(|&home| cluster.kill(home));
+        let replicas = cluster.replicas(key);
+        replicas[1..].iter().for_each(|&replica| cluster.kill(replica));
         let reader = cluster.stranger(key);
         if *key == new {
-            cluster.set(homes[0], key, "new");
-            // The value is on one home, and as a hint on the fallbacks: two nodes in two slots.
+            cluster.set(replicas[0], key, "new");
+            // The value is on one replica, and as a hint on the fallbacks: two nodes in two slots.
             assert_eq!(cluster.get(reader, key, Consistency::Quorum), ["new"]);
         } else {
             // Nobody keeps a hint of what was written before: "not found" would be a lie.
@@ -181,19 +181,19 @@ fn a_hint_answers_for_its_home_and_the_absence_of_one_is_no_answer() {
             let failure = failed(cluster.run(reader, read));
             assert_eq!(failure.reason, Reason::QuorumNotReached, "one home of three is no quorum");
         }
-        homes[1..].iter().for_each(|&home| cluster.restart(home));
+        replicas[1..].iter().for_each(|&replica| cluster.restart(replica));
         cluster.pass(5 * SECOND);
     }
 }
 
 #[test]
 fn a_node_that_keeps_two_hints_counts_once_toward_r() {
-    let (mut cluster, key, homes, fallback) = Cluster::new(4, 3).with_roles();
-    cluster.kill_all([homes[1], homes[2]]);
-    cluster.set(homes[0], &key, "v");
+    let (mut cluster, key, replicas, fallback) = Cluster::new(4, 3).with_roles();
+    cluster.kill_all([replicas[1], replicas[2]]);
+    cluster.set(replicas[0], &key, "v");
     assert_eq!(cluster.hints(fallback), 1, "the coordinator keeps the second");
-    // The other slot's hint lies beside the home's own copy, which counts already.
-    cluster.kill(homes[0]);
+    // The other slot's hint lies beside the replica's own copy, which counts already.
+    cluster.kill(replicas[0]);
     let read = ClientOp::get(key, Consistency::Quorum);
     assert!(matches!(cluster.run(fallback, read), Outcome::Failed(_)), "one node is no quorum");
 }
@@ -220,7 +220,7 @@ fn a_hint_for_a_node_that_is_no_member_is_refused_and_counted_and_told_once_a_pe
 }
 
 #[test]
-fn a_home_takes_what_it_keeps_for_another_home_into_its_own_copy() {
+fn a_replica_takes_what_it_keeps_for_another_replica_into_its_own_copy() {
     let mut cluster = Cluster::new(3, 3);
     let key = key("k");
     cluster.nodes[0].refuses = true;
@@ -233,7 +233,7 @@ fn a_home_takes_what_it_keeps_for_another_home_into_its_own_copy() {
     assert_eq!(cluster.stored(0, &key), Some(written));
 }
 
-/// With the home whose place it took, it was an acknowledged write.
+/// With the replica whose place it took, it was an acknowledged write.
 #[test]
 fn a_hint_outlives_a_round_that_its_holder_has_missed() {
     let mut cluster = Cluster::new(4, 3);
@@ -266,56 +266,56 @@ fn what_no_hint_is_kept_of_is_brought_by_comparing_soon_whoever_has_the_lower_na
     }
 }
 
-/// A key of which two homes have slow disks.
-fn slow_homes() -> (Cluster, Key, Vec<usize>) {
-    let (mut cluster, key, homes, _) = Cluster::new(5, 3).with_roles();
-    homes[1..].iter().for_each(|&home| cluster.nodes[home].held = true);
-    (cluster, key, homes)
+/// A key of which two replicas have slow disks.
+fn slow_replicas() -> (Cluster, Key, Vec<usize>) {
+    let (mut cluster, key, replicas, _) = Cluster::new(5, 3).with_roles();
+    replicas[1..].iter().for_each(|&replica| cluster.nodes[replica].held = true);
+    (cluster, key, replicas)
 }
 
 /// A write whose coordinator alone has committed it in time.
-fn write_past_slow_homes(micros: u64) -> (Cluster, Ticket, Vec<usize>) {
-    let (mut cluster, key, homes) = slow_homes();
-    let ticket = cluster.start_within(homes[0], put(&key, "v", None, None), micros);
-    (cluster, ticket, homes)
+fn write_past_slow_replicas(micros: u64) -> (Cluster, Ticket, Vec<usize>) {
+    let (mut cluster, key, replicas) = slow_replicas();
+    let ticket = cluster.start_within(replicas[0], put(&key, "v", None, None), micros);
+    (cluster, ticket, replicas)
 }
 
 #[test]
-fn hints_do_not_count_when_many_late_answers_at_once_make_a_home_silent() {
-    let (mut cluster, key, homes) = slow_homes();
+fn hints_do_not_count_when_many_late_answers_at_once_make_a_replica_silent() {
+    let (mut cluster, key, replicas) = slow_replicas();
     // The comparisons after a start would show that the replicas answer.
     cluster.pass(SECOND);
     for value in ["1", "2", "3", "4"] {
-        cluster.start(homes[0], put(&key, value, None, None));
+        cluster.start(replicas[0], put(&key, value, None, None));
     }
     cluster.pass(600_000);
     assert!(
-        !cluster.workers[homes[0]].cx.rpc.peers.should_ask(id(homes[1])),
+        !cluster.workers[replicas[0]].cx.rpc.peers.should_ask(id(replicas[1])),
         "four answers are late"
     );
     assert!(cluster.replies.is_empty(), "{:?}", cluster.replies);
-    homes[1..].iter().for_each(|&home| cluster.release(home));
+    replicas[1..].iter().for_each(|&replica| cluster.release(replica));
     assert_eq!(cluster.replies.len(), 4, "late answers count");
     cluster.assert_over();
 }
 
 #[test]
-fn a_hint_for_a_home_that_is_only_late_is_kept_and_does_not_count() {
-    let (mut cluster, ticket, homes) = write_past_slow_homes(5 * SECOND);
+fn a_hint_for_a_replica_that_is_only_late_is_kept_and_does_not_count() {
+    let (mut cluster, ticket, replicas) = write_past_slow_replicas(5 * SECOND);
     cluster.pass(600_000);
     let kept: u64 = (0..5).map(|node| cluster.stats(node).hints_held).sum();
     assert_eq!((kept, cluster.replies.len()), (2, 0));
-    cluster.release(homes[2]);
+    cluster.release(replicas[2]);
     let receipt = cluster.assert_written(ticket);
-    assert_eq!(receipt.homes, [name(homes[0].min(homes[2])), name(homes[0].max(homes[2]))]);
-    cluster.release(homes[1]);
+    assert_eq!(receipt.homes, [name(replicas[0].min(replicas[2])), name(replicas[0].max(replicas[2]))]);
+    cluster.release(replicas[1]);
     cluster.assert_over();
 }
 
 #[test]
-fn a_hint_counts_once_its_home_has_been_late_for_long_or_half_of_what_is_left() {
+fn a_hint_counts_once_its_replica_has_been_late_for_long_or_half_of_what_is_left() {
     for (deadline, from, to) in [(5 * SECOND, 740_000, 760_000), (SECOND, 615_000, 635_000)] {
-        let (mut cluster, ticket, _) = write_past_slow_homes(deadline);
+        let (mut cluster, ticket, _) = write_past_slow_replicas(deadline);
         cluster.pass(from);
         assert!(cluster.replies.is_empty(), "within {from} µs of {deadline}");
         cluster.pass(to - from);
@@ -325,12 +325,12 @@ fn a_hint_counts_once_its_home_has_been_late_for_long_or_half_of_what_is_left() 
 
 #[test]
 fn a_hint_counts_at_once_when_too_few_late_replicas_are_left_for_a_majority() {
-    let (mut cluster, ticket, homes) = write_past_slow_homes(5 * SECOND);
+    let (mut cluster, ticket, replicas) = write_past_slow_replicas(5 * SECOND);
     cluster.pass(300_000);
     assert!(cluster.replies.is_empty());
-    cluster.kill(homes[1]);
+    cluster.kill(replicas[1]);
     assert!(cluster.replies.is_empty(), "the other late replica can still make a majority");
-    cluster.kill(homes[2]);
+    cluster.kill(replicas[2]);
     cluster.assert_written(ticket);
 }
 

@@ -1,4 +1,4 @@
-//! What a disk has lost is rebuilt from all other homes, and counts for nothing until then.
+//! What a disk has lost is rebuilt from all other replicas, and counts for nothing until then.
 
 use super::sync::{ROUND, name_of, record};
 use super::*;
@@ -39,7 +39,7 @@ fn reads(cluster: &mut Cluster, via: usize, key: &Key, r: Consistency) -> bool {
 }
 
 #[test]
-fn a_lost_partition_does_not_answer_until_all_other_homes_are_merged() {
+fn a_lost_partition_does_not_answer_until_all_other_replicas_are_merged() {
     let mut cluster = Cluster::new(3, 3);
     for number in 0..200 {
         cluster.plant(1, &name_of(number), "one");
@@ -109,7 +109,7 @@ fn a_tree_saved_before_a_loss_is_not_met_after_the_rebuilding() {
     cluster.assert_trees_are_true(0);
 }
 
-/// Homes 0 and 1 have acknowledged a write; 0 has lost it, 1 cannot be reached, 2 never had it.
+/// Replicas 0 and 1 have acknowledged a write; 0 has lost it, 1 cannot be reached, 2 never had it.
 /// Whether a quorum is found that has not heard of the write.
 fn an_acknowledged_write_is_missed(defect: Option<SeededDefect>) -> bool {
     let mut cluster = Cluster::new(3, 3);
@@ -174,7 +174,7 @@ fn two_damaged_copies_of_a_key_do_not_wait_for_each_other() {
     }
 }
 
-/// Some have opened a round, and others never will: who had begun it is no home any more. Seed 85835: whoever had
+/// Some have opened a round, and others never will: who had begun it is no replica any more. Seed 85835: whoever had
 /// opened it waited for ever for the others' copies to be as new.
 #[test]
 fn a_damaged_record_is_rebuilt_though_others_never_opened_the_last_round() {
@@ -192,7 +192,7 @@ fn a_damaged_record_is_rebuilt_though_others_never_opened_the_last_round() {
 }
 
 #[test]
-fn a_partition_is_known_to_be_whole_once_it_was_scrubbed_and_all_homes_agree() {
+fn a_partition_is_known_to_be_whole_once_it_was_scrubbed_and_all_replicas_agree() {
     let mut cluster = Cluster::new(2, 2);
     let k = key("k");
     cluster.plant(0, &k, "value");
@@ -244,7 +244,7 @@ fn a_write_that_began_before_its_copy_was_late_is_not_formed() {
 }
 
 #[test]
-fn who_is_rebuilding_leaves_the_coordination_of_writes_to_another_home() {
+fn who_is_rebuilding_leaves_the_coordination_of_writes_to_another_replica() {
     let mut cluster = Cluster::new(3, 3);
     let key = key("k");
     let partition = key.partition(64);
@@ -272,9 +272,9 @@ fn a_damaged_record_goes_in_the_same_commit_that_marks_it_as_lost() {
     assert!(changes.iter().any(|change| change.key.starts_with(b"rebuilding/")), "{changes:?}");
 }
 
-/// Node 0 rebuilds a hundred records, of which each other home lacks so many, while trees are known or not.
+/// Node 0 rebuilds a hundred records, of which each other replica lacks so many, while trees are known or not.
 /// How many records have travelled, and how many pages were asked for.
-fn rebuilt_from_homes_that_lack(lacking: usize, trees_are_known: bool) -> (u64, usize) {
+fn rebuilt_from_replicas_that_lack(lacking: usize, trees_are_known: bool) -> (u64, usize) {
     let mut cluster = Cluster::new(3, 3);
     // The comparisons after a start would spread the records before the loss.
     cluster.pass(SECOND);
@@ -305,21 +305,21 @@ fn rebuilt_from_homes_that_lack(lacking: usize, trees_are_known: bool) -> (u64, 
 }
 
 #[test]
-fn what_both_other_homes_hold_travels_once_and_what_one_holds_travels_too() {
+fn what_both_other_replicas_hold_travels_once_and_what_one_holds_travels_too() {
     for trees_are_known in [false, true] {
-        // The second home is sent what it lacks.
-        assert_eq!(rebuilt_from_homes_that_lack(1, trees_are_known), (100 + 1, 2));
+        // The second replica is sent what it lacks.
+        assert_eq!(rebuilt_from_replicas_that_lack(1, trees_are_known), (100 + 1, 2));
     }
 }
 
 #[test]
-fn a_home_whose_tree_equals_what_was_rebuilt_is_not_read() {
-    assert_eq!(rebuilt_from_homes_that_lack(0, true), (100, 1));
-    assert_eq!(rebuilt_from_homes_that_lack(0, false), (100, 2));
+fn a_replica_whose_tree_equals_what_was_rebuilt_is_not_read() {
+    assert_eq!(rebuilt_from_replicas_that_lack(0, true), (100, 1));
+    assert_eq!(rebuilt_from_replicas_that_lack(0, false), (100, 2));
 }
 
 #[test]
-fn a_home_whose_disk_is_full_does_not_hold_a_rebuilding_up_and_is_mended_later() {
+fn a_replica_whose_disk_is_full_does_not_hold_a_rebuilding_up_and_is_mended_later() {
     for (holds, full) in [(1, 2), (2, 1)] {
         let mut cluster = Cluster::new(3, 3);
         let k = name_of(7);
@@ -335,7 +335,7 @@ fn a_home_whose_disk_is_full_does_not_hold_a_rebuilding_up_and_is_mended_later()
     }
 }
 
-/// It may be all that a copy that was set back ever asks of this home.
+/// It may be all that a copy that was set back ever asks of this replica.
 #[test]
 fn who_asks_for_leaves_is_told_of_closed_rounds_first() {
     let mut cluster = Cluster::new(3, 3);
@@ -351,7 +351,7 @@ fn who_asks_for_leaves_is_told_of_closed_rounds_first() {
 }
 
 #[test]
-fn a_home_that_dies_in_a_rebuilding_keeps_nothing_from_being_fetched_from_the_other() {
+fn a_replica_that_dies_in_a_rebuilding_keeps_nothing_from_being_fetched_from_the_other() {
     let mut cluster = Cluster::new(3, 3);
     (0..500).for_each(|number| cluster.plant(1, &name_of(number), "value"));
     for partition in (0..64).map(Partition) {
@@ -468,16 +468,16 @@ fn a_rebuild_finishes_if_the_replicas_are_reachable_one_at_a_time() {
 
 #[test]
 fn a_rebuild_finishes_if_a_member_seems_reachable_and_never_answers() {
-    let (mut cluster, k, homes, stranger) = Cluster::new(4, 3).with_roles();
-    cluster.set(homes[0], &k, "v");
+    let (mut cluster, k, replicas, stranger) = Cluster::new(4, 3).with_roles();
+    cluster.set(replicas[0], &k, "v");
     cluster.nodes[stranger].down = true;
-    cluster.damage(homes[0], &k);
-    cluster.get(homes[0], &k, Consistency::One);
+    cluster.damage(replicas[0], &k);
+    cluster.get(replicas[0], &k, Consistency::One);
     cluster.pass(4 * SECOND);
-    assert!(!cluster.is_rebuilding(homes[0]));
-    cluster.lose_while_running(homes[0], k.partition(64));
+    assert!(!cluster.is_rebuilding(replicas[0]));
+    cluster.lose_while_running(replicas[0], k.partition(64));
     cluster.pass(20 * SECOND);
-    assert!(!cluster.is_marked(homes[0]));
+    assert!(!cluster.is_marked(replicas[0]));
 }
 
 #[test]

@@ -158,7 +158,7 @@ fn a_copy_that_has_missed_a_round_drops_what_was_collected_and_keeps_the_rest() 
 }
 
 #[test]
-fn a_home_that_may_know_what_was_collected_is_given_up_only_by_a_disk_that_was_set_back() {
+fn a_replica_that_may_know_what_was_collected_is_given_up_only_by_a_disk_that_was_set_back() {
     for (was_set_back, away) in [(true, 20), (true, 40), (false, 40)] {
         let (mut cluster, key, new) = joined(None);
         let (partition, other) = (key.partition(64), beside(&key, &new));
@@ -170,7 +170,7 @@ fn a_home_that_may_know_what_was_collected_is_given_up_only_by_a_disk_that_was_s
         }
         cluster.collected(&[1], &key, partition);
         cluster.kill(1);
-        // It was no home when it took part in the round.
+        // It was no replica when it took part in the round.
         cluster.took_part(&[0], partition, true);
         cluster.tell(3, partition, 4, 4);
         cluster.pass(away * SECOND);
@@ -186,7 +186,7 @@ fn a_home_that_may_know_what_was_collected_is_given_up_only_by_a_disk_that_was_s
 
 /// Nodes 3 to 5 became the replicas of a partition while [`ROUND`] was open, and were down when it closed. Returns a key
 /// that they have acknowledged, and one that the round has collected, of which node 3 still holds a value.
-fn replaced_in_a_round(former_homes_know: bool, join_twice: bool) -> (Cluster, Key, Key) {
+fn replaced_in_a_round(former_replicas_know: bool, join_twice: bool) -> (Cluster, Key, Key) {
     let mut cluster = Cluster::of(6, Placement::found(members(0..3), 3, 64), None);
     let mut old = cluster.placement.clone();
     if join_twice {
@@ -195,7 +195,7 @@ fn replaced_in_a_round(former_homes_know: bool, join_twice: bool) -> (Cluster, K
         cluster.live(&[&old], 0, 0);
     }
     let new = next(&old, 0..6);
-    let moves_wholly = |key: &Key| new.homes(key.partition(64)).iter().all(|home| *home >= 3);
+    let moves_wholly = |key: &Key| new.replicas(key.partition(64)).iter().all(|replica| *replica >= 3);
     let kept = moved(&new, 500).into_iter().find(moves_wholly).expect("one in twenty does");
     let (partition, deleted) = (kept.partition(64), beside(&kept, &new));
     cluster.took_part(&[0, 1, 2], partition, false);
@@ -205,7 +205,7 @@ fn replaced_in_a_round(former_homes_know: bool, join_twice: bool) -> (Cluster, K
     cluster.set(3, &kept, "acknowledged");
     cluster.bring(&deleted, 3);
     cluster.kill_all(3..6);
-    if former_homes_know {
+    if former_replicas_know {
         cluster.collected(&[0, 1, 2], &deleted, partition);
     } else {
         cluster.took_part(&[0, 1, 2], partition, true);
@@ -217,18 +217,18 @@ fn replaced_in_a_round(former_homes_know: bool, join_twice: bool) -> (Cluster, K
     (cluster, kept, deleted)
 }
 
-/// They were told of a round while it was open, and no home has taken part in it. After a restart each had missed it, none
+/// They were told of a round while it was open, and no replica has taken part in it. After a restart each had missed it, none
 /// knew what it had cut, and all set the partition aside: it was empty, though no disk had failed.
 #[test]
-fn a_partition_whose_homes_have_all_joined_in_a_round_outlives_their_restart() {
-    for (former_homes_know, join_twice) in [(true, false), (false, false), (false, true)] {
-        let (mut cluster, kept, deleted) = replaced_in_a_round(former_homes_know, join_twice);
+fn a_partition_whose_replicas_have_all_joined_in_a_round_outlives_their_restart() {
+    for (former_replicas_know, join_twice) in [(true, false), (false, false), (false, true)] {
+        let (mut cluster, kept, deleted) = replaced_in_a_round(former_replicas_know, join_twice);
         let partition = kept.partition(64);
         (3..6).for_each(|node| cluster.receives(node, partition, behind(4, 4)));
         cluster.pass(10 * SECOND);
         assert_eq!(cluster.get(0, &kept, Consistency::All), ["acknowledged"]);
         assert!((3..6).all(|node| !cluster.was_set_aside(node, partition)));
-        assert_eq!(cluster.stored(3, &deleted).is_none(), former_homes_know);
+        assert_eq!(cluster.stored(3, &deleted).is_none(), former_replicas_know);
     }
 }
 
@@ -247,9 +247,9 @@ fn a_replica_that_has_caught_up_takes_no_ghost_from_one_that_has_opened_a_rival_
     assert_eq!(holders(&cluster), [false; 3], "{steps:?} {:?}", cluster.events);
 }
 
-/// Whoever drives the round says that it is closed to one home, and is late itself after that.
+/// Whoever drives the round says that it is closed to one replica, and is late itself after that.
 #[test]
-fn a_home_that_has_drained_a_round_hears_from_a_late_copy_that_it_is_closed() {
+fn a_replica_that_has_drained_a_round_hears_from_a_late_copy_that_it_is_closed() {
     let (mut cluster, key, _) = joined(None);
     let partition = key.partition(64);
     let state = Rounds::default().after_opening(ROUND, Cut::default().id(), Some(Cut::default()));
@@ -399,7 +399,7 @@ fn what_a_newcomer_answers_is_of_the_lowest_round_that_it_was_brought_by_then() 
 }
 
 #[test]
-fn if_no_home_can_say_where_the_rounds_are_they_begin_anew() {
+fn if_no_replica_can_say_where_the_rounds_are_they_begin_anew() {
     let mut cluster = Cluster::new(3, 3);
     let key = key("k");
     cluster.kill_all(0..3);
@@ -434,7 +434,7 @@ fn who_is_no_member_heeds_no_round() {
 /// It said that there were none. A newcomer took that for true, and took in what was older than a closed round: both would
 /// have set it aside, with what they had acknowledged. (Seed 44591.)
 #[test]
-fn a_disk_that_was_set_back_cannot_tell_of_rounds_of_what_it_was_no_home_of() {
+fn a_disk_that_was_set_back_cannot_tell_of_rounds_of_what_it_was_no_replica_of() {
     let (mut cluster, key, _) = joined(None);
     let partition = key.partition(64);
     cluster.with_past.insert(2);
@@ -451,7 +451,7 @@ fn a_disk_that_was_set_back_cannot_tell_of_rounds_of_what_it_was_no_home_of() {
     }
 }
 
-/// Node 2 was set back to before rounds that nobody remembers, and has been rebuilt. It is no home of the key.
+/// Node 2 was set back to before rounds that nobody remembers, and has been rebuilt. It is no replica of the key.
 fn set_back_and_rebuilt() -> (Cluster, Key, Arc<Placement>) {
     let (mut cluster, key, new) = joined(None);
     cluster.took_part(&[0, 1, 3], key.partition(64), true);
@@ -478,7 +478,7 @@ fn a_disk_that_was_set_back_hears_of_the_rounds_before_it_keeps_a_hint() {
 
 /// Nothing is brought of a partition that is empty, so that nobody told it.
 #[test]
-fn a_disk_that_was_set_back_hears_of_the_rounds_before_it_is_a_home() {
+fn a_disk_that_was_set_back_hears_of_the_rounds_before_it_is_a_replica() {
     let (mut cluster, key, old) = set_back_and_rebuilt();
     let new = next(&old, 0..3);
     cluster.live(&[&old, &new], 0, 0);

@@ -25,7 +25,7 @@ fn scan_partially(cluster: &mut Cluster, node: usize, key: &Key) -> Option<(Vec<
 #[test]
 fn a_partial_scan_merges_every_replica_that_is_left_without_waiting() {
     let (mut cluster, key) = Cluster::new(6, 5).with_value("value");
-    let (replicas, other) = (cluster.homes(&key), cluster.stranger(&key));
+    let (replicas, other) = (cluster.replicas(&key), cluster.stranger(&key));
     let found = |is_complete| Some((vec![key.clone()], is_complete));
     cluster.kill_all(replicas[3..].to_vec());
     assert_eq!(scan_partially(&mut cluster, other, &key), found(true));

@@ -14,18 +14,18 @@ fn first_pass(cluster: &Cluster) -> (usize, NodeId, Box<ForwardRequest>) {
 
 #[test]
 fn a_passed_write_that_the_network_duplicates_runs_once() {
-    let (mut cluster, key, homes, other) = Cluster::new(5, 3).with_roles();
+    let (mut cluster, key, replicas, other) = Cluster::new(5, 3).with_roles();
     cluster.set(other, &key, "first");
     let (from, to, pass) = first_pass(&cluster);
-    cluster.set(homes[0], &key, "second");
+    cluster.set(replicas[0], &key, "second");
     cluster.messages.push_back((from, to, key.partition(64), PeerMessage::Pass(pass)));
     cluster.deliver();
-    assert_eq!(cluster.get(homes[0], &key, Consistency::All), ["second"]);
+    assert_eq!(cluster.get(replicas[0], &key, Consistency::All), ["second"]);
 }
 
 #[test]
 fn a_passed_write_of_a_dead_session_or_past_its_deadline_does_not_run() {
-    let (mut cluster, key, homes, other) = Cluster::new(5, 3).with_roles();
+    let (mut cluster, key, replicas, other) = Cluster::new(5, 3).with_roles();
     cluster.set(other, &key, "first");
     let (from, to, pass) = first_pass(&cluster);
     let stale = ForwardRequest { session: pass.session ^ 1, sequence: pass.sequence + 1, ..*pass.clone() };
@@ -33,8 +33,8 @@ fn a_passed_write_of_a_dead_session_or_past_its_deadline_does_not_run() {
     for pass in [stale, late].map(Box::new) {
         cluster.messages.push_back((from, to, key.partition(64), PeerMessage::Pass(pass)));
     }
-    cluster.set(homes[0], &key, "second");
-    assert_eq!(cluster.get(homes[0], &key, Consistency::All), ["second"]);
+    cluster.set(replicas[0], &key, "second");
+    assert_eq!(cluster.get(replicas[0], &key, Consistency::All), ["second"]);
 }
 
 #[test]
@@ -54,7 +54,7 @@ fn a_session_for_an_earlier_process_is_ignored() {
     assert!(cluster.sent.iter().all(|sent| !matches!(sent.2, PeerMessage::Pass(_))));
 }
 
-/// A write that a node which is no home has passed to one. No disk carries out what it is told.
+/// A write that a node which is no replica has passed to one. No disk carries out what it is told.
 struct Passed {
     cluster: Cluster,
     ticket: Ticket,
@@ -67,11 +67,11 @@ impl Passed {
         let (mut cluster, key, _, gateway) = Cluster::new(5, 3).with_roles();
         cluster.nodes.iter_mut().for_each(|node| node.held = true);
         let ticket = cluster.start_within(gateway, put(&key, "v", None, request), micros);
-        let home = index(first_pass(&cluster).1);
-        Self { cluster, ticket, gateway, home }
+        let replica = index(first_pass(&cluster).1);
+        Self { cluster, ticket, gateway, home: replica }
     }
 
-    /// The home stands still after a while, and the gateway finds it silent: three reads that it asks it for are not
+    /// The replica stands still after a while, and the gateway finds it silent: three reads that it asks it for are not
     /// answered in time.
     fn silent_within(micros: u64) -> Self {
         let mut passed = Self::within(micros, None);
@@ -106,7 +106,7 @@ impl Passed {
 }
 
 #[test]
-fn what_was_passed_to_a_home_that_stands_still_for_less_than_a_second_is_answered() {
+fn what_was_passed_to_a_replica_that_stands_still_for_less_than_a_second_is_answered() {
     let mut passed = Passed::silent_within(5 * SECOND);
     passed.cluster.pass(700_000);
     assert!(passed.is_waited_for());
@@ -115,7 +115,7 @@ fn what_was_passed_to_a_home_that_stands_still_for_less_than_a_second_is_answere
 }
 
 #[test]
-fn what_was_passed_to_a_home_that_is_back_before_its_disk_is_waited_for_until_the_deadline() {
+fn what_was_passed_to_a_replica_that_is_back_before_its_disk_is_waited_for_until_the_deadline() {
     let mut passed = Passed::silent_within(5 * SECOND);
     passed.cluster.nodes[passed.home].down = false;
     passed.cluster.pass(600_000);
@@ -126,7 +126,7 @@ fn what_was_passed_to_a_home_that_is_back_before_its_disk_is_waited_for_until_th
 }
 
 #[test]
-fn what_was_passed_to_a_home_that_stays_silent_ends_at_the_deadline_and_if_it_is_gone_at_once() {
+fn what_was_passed_to_a_replica_that_stays_silent_ends_at_the_deadline_and_if_it_is_gone_at_once() {
     let mut passed = Passed::silent_within(5 * SECOND);
     passed.cluster.pass(4_140_000);
     assert!(passed.is_waited_for());
@@ -140,30 +140,30 @@ fn what_was_passed_to_a_home_that_stays_silent_ends_at_the_deadline_and_if_it_is
     assert!(passed.is_unknown());
 }
 
-/// The home may have written it, and another does so too: who reads sees one value.
+/// The replica may have written it, and another does so too: who reads sees one value.
 #[test]
-fn what_was_passed_to_a_home_that_is_gone_is_passed_to_another_if_it_bears_a_request_id() {
+fn what_was_passed_to_a_replica_that_is_gone_is_passed_to_another_if_it_bears_a_request_id() {
     for is_written in [false, true] {
-        let Passed { mut cluster, ticket, gateway, home } = Passed::within(5 * SECOND, Some(7));
+        let Passed { mut cluster, ticket, gateway, home: replica } = Passed::within(5 * SECOND, Some(7));
         if is_written {
-            cluster.release(home);
+            cluster.release(replica);
         }
-        cluster.kill(home);
+        cluster.kill(replica);
         assert!(!cluster.replies.contains_key(&ticket), "another home has it");
         (0..5).for_each(|node| cluster.release(node));
         cluster.assert_written(ticket);
-        cluster.restart(home);
+        cluster.restart(replica);
         cluster.pass(5 * SECOND);
         assert_eq!(cluster.get(gateway, &key("k"), Consistency::All), ["v"]);
     }
 }
 
 #[test]
-fn what_no_home_has_answered_of_those_it_was_passed_to_ends_as_unknown() {
+fn what_no_replica_has_answered_of_those_it_was_passed_to_ends_as_unknown() {
     let mut passed = Passed::within(5 * SECOND, Some(7));
-    for home in passed.cluster.homes(&key("k")) {
+    for replica in passed.cluster.replicas(&key("k")) {
         assert!(passed.is_waited_for());
-        passed.cluster.kill(home);
+        passed.cluster.kill(replica);
     }
     assert!(passed.is_unknown());
 }
@@ -172,10 +172,10 @@ fn what_no_home_has_answered_of_those_it_was_passed_to_ends_as_unknown() {
 fn a_write_with_a_request_id_is_forwarded_again_when_its_coordinator_stays_silent() {
     let (mut cluster, key, _, gateway) = Cluster::new(5, 3).with_roles();
     cluster.set(gateway, &key, "opens a session");
-    let home = index(first_pass(&cluster).1);
-    cluster.nodes[home].down = true;
+    let replica = index(first_pass(&cluster).1);
+    cluster.nodes[replica].down = true;
     let ticket = cluster.start(gateway, put(&key, "v", None, Some(7)));
-    cluster.input(gateway, WorkerInput::Reachability(id(home), Reach::Silent));
+    cluster.input(gateway, WorkerInput::Reachability(id(replica), Reach::Silent));
     cluster.pass(700_000);
     assert!(!cluster.replies.contains_key(&ticket));
     cluster.pass(SECOND);
@@ -196,22 +196,22 @@ fn a_passed_write_is_waited_for_until_its_deadline_and_leaves_nothing_behind() {
 
 #[test]
 fn a_forwarded_write_without_a_quorum_blames_the_dead_replicas_even_over_a_slow_link() {
-    let (mut cluster, key, homes, gateway) = Cluster::new(5, 3).with_roles();
-    cluster.kill_all([homes[1], homes[2]]);
+    let (mut cluster, key, replicas, gateway) = Cluster::new(5, 3).with_roles();
+    cluster.kill_all([replicas[1], replicas[2]]);
     let ticket = cluster.start(gateway, ClientOp { strict: true, ..put(&key, "v", None, None) });
     // The link delays what the coordinator sends in the last 20 ms until after the deadline.
     cluster.pass(5 * SECOND - 20_000);
-    cluster.nodes[homes[0]].down = true;
+    cluster.nodes[replicas[0]].down = true;
     cluster.pass(20_000);
     let Outcome::Failed(failure) = &cluster.replies[&ticket] else { panic!("it has no quorum") };
     assert_eq!((&failure.reason, failure.maybe_applied), (&Reason::QuorumNotReached, false));
-    assert_eq!(failure.reached, [name(homes[0])]);
+    assert_eq!(failure.reached, [name(replicas[0])]);
 }
 
 #[test]
-fn nothing_is_passed_to_a_home_that_went_away_while_another_was_asked_for_a_session() {
-    let (mut cluster, key, homes, gateway) = Cluster::new(5, 3).with_roles();
-    let [first, known, last] = homes[..] else { panic!("three homes") };
+fn nothing_is_passed_to_a_replica_that_went_away_while_another_was_asked_for_a_session() {
+    let (mut cluster, key, replicas, gateway) = Cluster::new(5, 3).with_roles();
+    let [first, known, last] = replicas[..] else { panic!("three homes") };
     cluster.kill_all([first, last]);
     cluster.set(gateway, &key, "opens a session");
     cluster.restart_all([first, last]);
@@ -232,7 +232,7 @@ fn nothing_is_passed_to_a_home_that_went_away_while_another_was_asked_for_a_sess
 }
 
 #[test]
-fn who_has_a_suspect_clock_leaves_the_coordination_of_writes_to_another_home() {
+fn who_has_a_suspect_clock_leaves_the_coordination_of_writes_to_another_replica() {
     let mut cluster = Cluster::new(3, 3);
     let key = key("k");
     let conditions = Conditions { confirmed: true, clock_suspect: true, ..Conditions::default() };
@@ -265,20 +265,20 @@ fn a_node_that_has_just_started_holds_a_write_until_it_has_connected() {
 
 #[test]
 fn a_node_that_has_just_started_returns_a_forwarded_write() {
-    let (mut cluster, key, homes, gateway) = Cluster::new(5, 3).with_roles();
-    restart_unconnected(&mut cluster, homes[0]);
+    let (mut cluster, key, replicas, gateway) = Cluster::new(5, 3).with_roles();
+    restart_unconnected(&mut cluster, replicas[0]);
     let receipt = cluster.set(gateway, &key, "v");
-    assert_eq!(first_pass(&cluster).1, id(homes[0]));
+    assert_eq!(first_pass(&cluster).1, id(replicas[0]));
     assert!(receipt.homes.len() >= 2 && receipt.hints.is_empty(), "{receipt:?}");
 }
 
 #[test]
 fn a_node_that_starts_while_two_replicas_are_dead_writes_to_a_sloppy_quorum_at_once() {
-    let (mut cluster, key, homes, _) = Cluster::new(5, 3).with_roles();
-    cluster.kill_all(homes.clone());
-    cluster.restart(homes[0]);
-    let ticket = cluster.start(homes[0], put(&key, "v", None, None));
-    assert_eq!(cluster.assert_written(ticket).homes, [name(homes[0])]);
+    let (mut cluster, key, replicas, _) = Cluster::new(5, 3).with_roles();
+    cluster.kill_all(replicas.clone());
+    cluster.restart(replicas[0]);
+    let ticket = cluster.start(replicas[0], put(&key, "v", None, None));
+    assert_eq!(cluster.assert_written(ticket).homes, [name(replicas[0])]);
 }
 
 #[test]

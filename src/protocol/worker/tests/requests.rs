@@ -1,4 +1,4 @@
-//! What becomes of a client's request, with homes that are there, that are dead, and whose copies are damaged.
+//! What becomes of a client's request, with replicas that are there, that are dead, and whose copies are damaged.
 
 use super::*;
 
@@ -67,22 +67,22 @@ fn a_request_id_with_another_value_is_refused() {
 }
 
 #[test]
-fn a_dead_home_gets_its_writes_as_hints_when_it_is_back() {
+fn a_dead_replica_gets_its_writes_as_hints_when_it_is_back() {
     for count in [3, 5] {
         let mut cluster = Cluster::new(count, 3);
         let key = key("k");
-        let homes = cluster.homes(&key);
-        cluster.kill(homes[1]);
-        let receipt = cluster.set(homes[0], &key, "v");
+        let replicas = cluster.replicas(&key);
+        cluster.kill(replicas[1]);
+        let receipt = cluster.set(replicas[0], &key, "v");
         assert!(receipt.homes.len() >= 2 || !receipt.hints.is_empty());
         let held: usize = (0..count).map(|node| cluster.hints(node)).sum();
         assert_eq!(held, 1, "{count} nodes");
-        cluster.restart(homes[1]);
+        cluster.restart(replicas[1]);
         cluster.pass(3 * SECOND);
         let held: usize = (0..count).map(|node| cluster.hints(node)).sum();
         assert_eq!(held, 0, "{count} nodes");
-        assert_eq!(cluster.stored(homes[1], &key), cluster.stored(homes[0], &key));
-        assert!(cluster.stored(homes[1], &key).is_some());
+        assert_eq!(cluster.stored(replicas[1], &key), cluster.stored(replicas[0], &key));
+        assert!(cluster.stored(replicas[1], &key).is_some());
     }
 }
 
@@ -100,9 +100,9 @@ fn hints_are_replayed_by_a_holder_that_was_restarted() {
 }
 
 #[test]
-fn a_write_succeeds_on_fallbacks_when_all_homes_are_dead() {
-    let (mut cluster, key, homes, other) = Cluster::new(5, 3).with_roles();
-    homes.iter().for_each(|&home| cluster.kill(home));
+fn a_write_succeeds_on_fallbacks_when_all_replicas_are_dead() {
+    let (mut cluster, key, replicas, other) = Cluster::new(5, 3).with_roles();
+    replicas.iter().for_each(|&replica| cluster.kill(replica));
     let receipt = cluster.set(other, &key, "v");
     assert_eq!((receipt.homes.len(), receipt.hints.len()), (0, 2));
     assert_eq!(
@@ -110,17 +110,17 @@ fn a_write_succeeds_on_fallbacks_when_all_homes_are_dead() {
         ["v"],
         "hints answer for their homes"
     );
-    homes.iter().for_each(|&home| cluster.restart(home));
+    replicas.iter().for_each(|&replica| cluster.restart(replica));
     cluster.pass(5 * SECOND);
-    for home in homes {
-        assert!(cluster.stored(home, &key).is_some());
+    for replica in replicas {
+        assert!(cluster.stored(replica, &key).is_some());
     }
 }
 
 #[test]
 fn a_node_that_keeps_two_hints_counts_once_toward_w() {
-    let (mut cluster, key, homes, other) = Cluster::new(4, 3).with_roles();
-    homes.iter().for_each(|&home| cluster.kill(home));
+    let (mut cluster, key, replicas, other) = Cluster::new(4, 3).with_roles();
+    replicas.iter().for_each(|&replica| cluster.kill(replica));
     // One disk is not a quorum.
     assert!(failed(cluster.run(other, put(&key, "v", None, None))).maybe_applied);
 }
@@ -269,10 +269,10 @@ fn a_context_from_the_future_that_no_replica_bears_out_is_refused() {
 
 #[test]
 fn a_strict_write_counts_no_hint() {
-    let (mut cluster, key, homes, _) = Cluster::new(5, 3).with_roles();
-    cluster.kill_all([homes[1], homes[2]]);
+    let (mut cluster, key, replicas, _) = Cluster::new(5, 3).with_roles();
+    cluster.kill_all([replicas[1], replicas[2]]);
     let op = strict(put(&key, "v", None, None));
-    assert_eq!(failed(cluster.run(homes[0], op)).reason, Reason::QuorumNotReached);
+    assert_eq!(failed(cluster.run(replicas[0], op)).reason, Reason::QuorumNotReached);
 }
 
 #[test]
@@ -286,7 +286,7 @@ fn a_strict_read_makes_durable_what_it_shows() {
 }
 
 #[test]
-fn a_strict_read_counts_no_home_that_nobody_has_confirmed() {
+fn a_strict_read_counts_no_replica_that_nobody_has_confirmed() {
     let (mut cluster, key) = Cluster::new(3, 3).with_value("v");
     cluster.pass(SECOND);
     cluster.kill(2);
@@ -300,25 +300,25 @@ fn a_strict_read_counts_no_home_that_nobody_has_confirmed() {
 /// The new disk was rebuilt without what the old one alone had shown.
 #[test]
 fn a_strict_read_does_not_count_a_disk_that_was_replaced_since_it_answered() {
-    let (mut cluster, key, homes, reader) = Cluster::new(4, 3).with_roles();
-    cluster.set(homes[0], &key, "v");
+    let (mut cluster, key, replicas, reader) = Cluster::new(4, 3).with_roles();
+    cluster.set(replicas[0], &key, "v");
     cluster.pass(SECOND);
-    for &home in &homes[1..] {
-        cluster.nodes[home].late_reads = Some(vec![]);
+    for &replica in &replicas[1..] {
+        cluster.nodes[replica].late_reads = Some(vec![]);
     }
     let read = strict(ClientOp::get(key.clone(), Consistency::Quorum));
     let ticket = cluster.start(reader, read);
-    let present = |node: usize| if node == homes[0] { NodeId(99) } else { id(node) };
+    let present = |node: usize| if node == replicas[0] { NodeId(99) } else { id(node) };
     let ids = (0..4).map(|node| (name(node), present(node))).collect();
     let boot = cluster.workers[reader].cx.env.config.boot;
     let placement = cluster.placement.clone();
     let view = View::new(id(reader), name(reader), boot, ClusterId(1), placement, ids);
     cluster.input(reader, WorkerInput::View(Arc::new(view)));
     cluster.deliver();
-    for (home, is_enough) in [(homes[1], false), (homes[2], true)] {
-        for (token, space, key) in cluster.nodes[home].late_reads.take().unwrap() {
-            let held = cluster.nodes[home].disk.get(&(space, key)).cloned();
-            cluster.input(home, WorkerInput::ReadDone(token, Ok(held)));
+    for (replica, is_enough) in [(replicas[1], false), (replicas[2], true)] {
+        for (token, space, key) in cluster.nodes[replica].late_reads.take().unwrap() {
+            let held = cluster.nodes[replica].disk.get(&(space, key)).cloned();
+            cluster.input(replica, WorkerInput::ReadDone(token, Ok(held)));
         }
         cluster.deliver();
         assert_eq!(cluster.replies.contains_key(&ticket), is_enough);

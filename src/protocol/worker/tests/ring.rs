@@ -42,28 +42,28 @@ fn moving_value(defect: Option<SeededDefect>, value: &'static str) -> Changing {
 fn leaving(is_replica: bool) -> Changing {
     let cluster = Cluster::new(4, 3);
     let (old, new) = (cluster.placement.clone(), next(&cluster.placement, 0..3));
-    let key = numbered("key").find(|key| homes_in(&old, key).contains(&3) == is_replica).unwrap();
+    let key = numbered("key").find(|key| replicas_in(&old, key).contains(&3) == is_replica).unwrap();
     (cluster, old, new, key)
 }
 
-fn homes_in(placement: &Placement, key: &Key) -> Vec<usize> {
-    let homes = placement.homes(key.partition(64)).iter();
-    let named = homes.map(|&home| placement.members[usize::from(home)].name.clone());
-    named.map(|home| (0..9).find(|&node| name(node) == home).unwrap()).collect()
+fn replicas_in(placement: &Placement, key: &Key) -> Vec<usize> {
+    let replicas = placement.replicas(key.partition(64)).iter();
+    let named = replicas.map(|&replica| placement.members[usize::from(replica)].name.clone());
+    named.map(|replica| (0..9).find(|&node| name(node) == replica).unwrap()).collect()
 }
 
 /// Keys that node 3 gains from node 2.
 pub(super) fn moved(new: &Placement, count: usize) -> Vec<Key> {
     let gains = |key: &Key| {
-        let homes = homes_in(new, key);
-        homes.contains(&3) && !homes.contains(&2)
+        let replicas = replicas_in(new, key);
+        replicas.contains(&3) && !replicas.contains(&2)
     };
     numbered("moved").filter(gains).take(count).collect()
 }
 
-/// A key whose homes stay 0, 1 and 2.
+/// A key whose replicas stay 0, 1 and 2.
 fn unmoved(new: &Placement) -> Key {
-    numbered("unmoved").find(|key| !homes_in(new, key).contains(&3)).unwrap()
+    numbered("unmoved").find(|key| !replicas_in(new, key).contains(&3)).unwrap()
 }
 
 impl Cluster {
@@ -110,7 +110,7 @@ fn a_write_needs_its_quorum_in_every_live_version() {
     assert!(written(&cluster.run(0, strict(put(&key, "all", None, None)))));
     // What it reads first, it reads of the new version.
     cluster.live(&[&old, &new], 1, 1);
-    // Node 0 and node 3 are two of the three new homes, and one of the old ones.
+    // Node 0 and node 3 are two of the three new replicas, and one of the old ones.
     cluster.kill_all([1, 2]);
     let refused = cluster.run(0, strict(put(&key, "new only", None, None)));
     assert!(matches!(refused, Outcome::Failed(_)), "{refused:?}");
@@ -141,7 +141,7 @@ fn a_transfer_goes_on_after_a_restart_of_all_and_brings_nothing_again() {
 }
 
 #[test]
-fn what_several_hold_is_brought_to_its_new_home_about_once() {
+fn what_several_hold_is_brought_to_its_new_replica_about_once() {
     let (mut cluster, old, new) = joining(None);
     cluster.live(&[&old], 0, 0);
     let keys = moved(&new, 300);
@@ -155,13 +155,13 @@ fn what_several_hold_is_brought_to_its_new_home_about_once() {
     assert!(brought < 400, "{brought} records were sent");
 }
 
-/// Three nodes become six; a key of which the first stays home, beside two that join. Those of `told` have heard of it.
+/// Three nodes become six; a key of which the first stays replica, beside two that join. Those of `told` have heard of it.
 fn heard_by(told: Range<usize>) -> Changing {
     let mut cluster = Cluster::of(6, Placement::found(members(0..3), 3, 64), None);
     let (old, new) = (cluster.placement.clone(), next(&cluster.placement, 0..6));
-    let joined = |key: &Key| homes_in(&new, key).into_iter().filter(|home| *home > 2).count();
+    let joined = |key: &Key| replicas_in(&new, key).into_iter().filter(|replica| *replica > 2).count();
     let key =
-        numbered("key").find(|key| joined(key) == 2 && homes_in(&new, key).contains(&0)).unwrap();
+        numbered("key").find(|key| joined(key) == 2 && replicas_in(&new, key).contains(&0)).unwrap();
     cluster.live = (vec![old.clone(), new.clone()], 0, 0);
     told.for_each(|node| cluster.show(node));
     cluster.deliver();
@@ -174,7 +174,7 @@ fn last_to_hear() -> Changing {
 }
 
 #[test]
-fn a_write_by_the_first_who_hears_of_a_version_waits_for_its_homes_to_hear_of_it() {
+fn a_write_by_the_first_who_hears_of_a_version_waits_for_its_replicas_to_hear_of_it() {
     let (mut cluster, old, new, key) = heard_by(0..1);
     let ticket = cluster.start(0, put(&key, "v", None, None));
     cluster.pass(100_000);
@@ -231,7 +231,7 @@ fn a_write_by_one_who_does_not_hear_of_a_version_fails_before_its_deadline() {
     cluster.assert_over();
 }
 
-/// The old version has retired for all but its coordinator, who hears of it once the homes have answered, or before.
+/// The old version has retired for all but its coordinator, who hears of it once the replicas have answered, or before.
 #[test]
 fn a_write_that_is_under_way_when_the_old_version_retires_does_not_need_it() {
     for hears_first in [false, true] {
@@ -256,7 +256,7 @@ fn a_write_that_is_under_way_when_the_old_version_retires_does_not_need_it() {
 
 /// None of the versions that it was begun for is left: that is no reason to take it for done.
 #[test]
-fn a_write_that_no_home_of_now_was_sent_is_not_acknowledged() {
+fn a_write_that_no_replica_of_now_was_sent_is_not_acknowledged() {
     let (mut cluster, _, new, key) = heard_by(0..0);
     cluster.nodes[0].held = true;
     let ticket = cluster.submit(0, put(&key, "v", None, None), 5 * SECOND);
@@ -275,9 +275,9 @@ fn disks_that_are_replaced_at_once_count_no_more_at_once() {
     let (old, new) = (cluster.placement.clone(), next(&cluster.placement, 0..8));
     cluster.live(&[&old, &new], 0, 0);
     let view = cluster.workers[0].cx.env.view().cloned().unwrap();
-    // One home stays, two join; and who keeps hints for them comes after the first of these by name.
+    // One replica stays, two join; and who keeps hints for them comes after the first of these by name.
     let joined = |key: &Key| {
-        let mut joined: Vec<_> = homes_in(&new, key).into_iter().filter(|&home| home > 0).collect();
+        let mut joined: Vec<_> = replicas_in(&new, key).into_iter().filter(|&replica| replica > 0).collect();
         joined.sort_unstable();
         joined
     };
@@ -290,7 +290,7 @@ fn disks_that_are_replaced_at_once_count_no_more_at_once() {
                 && next[..2].iter().all(|&f| usize::from(f) > joined[0])
         })
         .unwrap();
-    let home = joined(&key)[0];
+    let replica = joined(&key)[0];
     let late: Vec<usize> = [1, 2].into_iter().chain(joined(&key)).collect();
     let begin = |cluster: &mut Cluster| {
         late.iter().for_each(|&node| cluster.nodes[node].held = true);
@@ -304,25 +304,25 @@ fn disks_that_are_replaced_at_once_count_no_more_at_once() {
     cluster.pass(20 * SECOND);
     cluster.replies.clear();
     let ticket = begin(&mut cluster);
-    let keeps = |node: &usize| cluster.hint_names(*node).contains(&name(home).to_string());
+    let keeps = |node: &usize| cluster.hint_names(*node).contains(&name(replica).to_string());
     let fallback = (1..8).find(keeps).unwrap();
-    cluster.release(home);
+    cluster.release(replica);
     assert!(cluster.replies.is_empty(), "of the old version, one home holds it");
 
     let mut ids = view.ids.clone();
-    ids.extend([(name(home), NodeId(100)), (name(fallback), NodeId(101))]);
+    ids.extend([(name(replica), NodeId(100)), (name(fallback), NodeId(101))]);
     let view = View::new(id(0), name(0), view.boot, ClusterId(1), new.clone(), ids);
-    let view = view.fencing([id(home), id(fallback)]);
+    let view = view.fencing([id(replica), id(fallback)]);
     cluster.input(0, WorkerInput::View(Arc::new(view)));
     assert!(cluster.replies.is_empty(), "this node alone holds it");
     cluster.live = (vec![new], 0, 0);
-    (1..8).filter(|&node| ![home, fallback].contains(&node)).for_each(|node| cluster.show(node));
+    (1..8).filter(|&node| ![replica, fallback].contains(&node)).for_each(|node| cluster.show(node));
     cluster.pass(SECOND);
     cluster.assert_written(ticket);
 }
 
 #[test]
-fn homes_that_wait_for_the_coordinator_and_go_away_are_not_waited_for() {
+fn replicas_that_wait_for_the_coordinator_and_go_away_are_not_waited_for() {
     let (mut cluster, _, _, key) = last_to_hear();
     let ticket = cluster.start(0, put(&key, "v", None, None));
     cluster.pass(50_000);
@@ -332,7 +332,7 @@ fn homes_that_wait_for_the_coordinator_and_go_away_are_not_waited_for() {
 }
 
 #[test]
-fn a_write_that_two_new_homes_hold_and_one_old_one_is_acknowledged_only_by_mistake() {
+fn a_write_that_two_new_replicas_hold_and_one_old_one_is_acknowledged_only_by_mistake() {
     for (defect, passes) in [(None, false), (Some(SeededDefect::SkipOlderVersion), true)] {
         let (mut cluster, old, new, key) = moving(defect);
         cluster.live(&[&old, &new], 0, 0);
@@ -369,13 +369,13 @@ fn a_node_has_synced_only_once_the_hints_that_it_holds_are_delivered() {
 }
 
 #[test]
-fn reads_ask_the_version_that_is_synced_and_never_an_empty_new_home() {
+fn reads_ask_the_version_that_is_synced_and_never_an_empty_new_replica() {
     let (mut cluster, old, new) = joining(None);
     let keys = moved(&new, 5);
     keys.iter().for_each(|key| drop(cluster.set(0, key, "value")));
     cluster.live(&[&old, &new], 0, 0);
     for key in &keys {
-        // The new home first: whoever reads there repairs it.
+        // The new replica first: whoever reads there repairs it.
         for reader in [3, 0, 1, 2] {
             for consistency in [Consistency::One, Consistency::Quorum, Consistency::All] {
                 assert_eq!(cluster.get(reader, key, consistency), ["value"], "{reader}");
@@ -396,7 +396,7 @@ fn a_node_that_says_so_too_early_has_brought_nothing() {
 }
 
 #[test]
-fn what_is_held_is_at_all_new_homes_before_a_node_has_synced_and_goes_when_the_old_version_has() {
+fn what_is_held_is_at_all_new_replicas_before_a_node_has_synced_and_goes_when_the_old_version_has() {
     let (mut cluster, old, new) = joining(None);
     let keys = moved(&new, 20);
     keys.iter().for_each(|key| drop(cluster.set(0, key, "value")));
@@ -422,7 +422,7 @@ fn what_is_held_is_at_all_new_homes_before_a_node_has_synced_and_goes_when_the_o
 }
 
 #[test]
-fn a_new_home_that_cannot_be_reached_is_waited_for() {
+fn a_new_replica_that_cannot_be_reached_is_waited_for() {
     let (mut cluster, old, new, key) = moving_value(None, "value");
     cluster.live(&[&old, &new], 0, 0);
     cluster.pass(SECOND);
@@ -441,7 +441,7 @@ fn a_new_home_that_cannot_be_reached_is_waited_for() {
 fn a_disk_that_is_replaced_in_mid_change_is_brought_everything_anew() {
     let mut cluster = Cluster::of(5, Placement::found(members(0..3), 3, 64), None);
     let (old, new) = (cluster.placement.clone(), next(&cluster.placement, 0..5));
-    let has_both = |key: &Key| [3, 4].iter().all(|node| homes_in(&new, key).contains(node));
+    let has_both = |key: &Key| [3, 4].iter().all(|node| replicas_in(&new, key).contains(node));
     let key = numbered("key").find(has_both).unwrap();
     cluster.set(0, &key, "value");
     cluster.kill(4);
@@ -463,7 +463,7 @@ fn a_disk_that_is_replaced_in_mid_change_is_brought_everything_anew() {
 }
 
 #[test]
-fn a_hint_is_replayed_to_the_homes_of_all_live_versions_before_it_goes() {
+fn a_hint_is_replayed_to_the_replicas_of_all_live_versions_before_it_goes() {
     let (mut cluster, old, new, key) = moving(None);
     cluster.kill(2);
     cluster.set(0, &key, "value");
@@ -482,7 +482,7 @@ fn a_hint_is_replayed_to_the_homes_of_all_live_versions_before_it_goes() {
 }
 
 #[test]
-fn a_hint_for_a_node_that_is_no_home_any_more_goes_to_the_homes_of_now() {
+fn a_hint_for_a_node_that_is_no_replica_any_more_goes_to_the_replicas_of_now() {
     let (mut cluster, old, new, key) = moving(None);
     cluster.kill(2);
     cluster.set(0, &key, "value");
@@ -494,13 +494,13 @@ fn a_hint_for_a_node_that_is_no_home_any_more_goes_to_the_homes_of_now() {
     cluster.restart(2);
     cluster.pass(5 * SECOND);
     assert!(cluster.hint_names(0).is_empty());
-    for home in homes_in(&new, &key) {
-        assert!(cluster.stored(home, &key).is_some(), "node-{home}");
+    for replica in replicas_in(&new, &key) {
+        assert!(cluster.stored(replica, &key).is_some(), "node-{replica}");
     }
 }
 
 #[test]
-fn a_write_through_a_new_home_is_one_write_over_what_is_known() {
+fn a_write_through_a_new_replica_is_one_write_over_what_is_known() {
     let (mut cluster, old, new, key) = moving_value(None, "first");
     cluster.live(&[&old, &new], 0, 0);
     cluster.set(3, &key, "second");
@@ -617,7 +617,7 @@ fn a_node_that_is_no_member_drops_nothing() {
 }
 
 #[test]
-fn a_lost_partition_is_rebuilt_from_the_homes_of_all_live_versions() {
+fn a_lost_partition_is_rebuilt_from_the_replicas_of_all_live_versions() {
     let (mut cluster, old, new, key) = moving(None);
     cluster.live(&[&old, &new], 0, 0);
     cluster.pass(SECOND);
@@ -631,7 +631,7 @@ fn a_lost_partition_is_rebuilt_from_the_homes_of_all_live_versions() {
 }
 
 #[test]
-fn an_old_home_that_has_lost_what_it_held_hands_over_once_it_is_rebuilt() {
+fn an_old_replica_that_has_lost_what_it_held_hands_over_once_it_is_rebuilt() {
     let (mut cluster, old, new, key) = moving_value(None, "value");
     cluster.nodes[2].refuses = true;
     cluster.partition_lost(2, key.partition(64));
@@ -685,7 +685,7 @@ fn a_partition_that_comes_back_while_it_is_dropped_is_acknowledged_once_that_is_
     assert!(cluster.stored(2, &key).is_some(), "it was not brought back");
 }
 
-/// Seed 201199: the rebuilding went on for ever, fetching what a home that is none does not keep.
+/// Seed 201199: the rebuilding went on for ever, fetching what a replica that is none does not keep.
 #[test]
 fn what_is_lost_is_not_fetched_for_a_partition_that_was_given_up() {
     let (mut cluster, _, new, key) = moving(None);

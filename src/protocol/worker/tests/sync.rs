@@ -1,4 +1,4 @@
-//! Homes compare what they hold: what it costs, what it mends, what it refuses.
+//! Replicas compare what they hold: what it costs, what it mends, what it refuses.
 
 use super::*;
 use crate::protocol::message::{Body, Header, Packet, SyncAnswer, SyncDifference};
@@ -66,7 +66,7 @@ impl Cluster {
         (count, out.len())
     }
 
-    /// A coordinator's write comes to one home only.
+    /// A coordinator's write comes to one replica only.
     fn write_at(&mut self, node: usize, key: &Key, value: &str) {
         self.sends_write(0, node, write_request(0, key, &record(value)));
         self.deliver();
@@ -78,7 +78,7 @@ impl Cluster {
 }
 
 #[test]
-fn equal_homes_pay_two_small_messages_a_lane_however_much_they_hold() {
+fn equal_replicas_pay_two_small_messages_a_lane_however_much_they_hold() {
     let mut cluster = Cluster::new(2, 2);
     for number in 0..4_000 {
         (0..2).for_each(|node| cluster.plant(node, &name_of(number), "value"));
@@ -123,10 +123,10 @@ fn one_record_of_a_million_that_differs_is_mended_within_a_round_by_16_kb_more()
 }
 
 #[test]
-fn what_either_home_lacks_it_gets_in_pages() {
+fn what_either_replica_lacks_it_gets_in_pages() {
     let mut cluster = Cluster::new(2, 2);
     let value = |at: usize| format!("{at:0>900}");
-    // One partition, of which each home has another half: a megabyte.
+    // One partition, of which each replica has another half: a megabyte.
     let keys: Vec<Key> =
         (0..80_000).map(name_of).filter(|k| k.partition(64) == Partition(5)).collect();
     for (at, key) in keys.iter().enumerate() {

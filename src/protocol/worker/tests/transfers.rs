@@ -4,7 +4,7 @@ use super::ring::{joining, moved};
 use super::sync::ROUND;
 use super::*;
 
-/// The old homes have records that node 3 gains, and a round of comparisons passes, in which the others have acknowledged the
+/// The old replicas have records that node 3 gains, and a round of comparisons passes, in which the others have acknowledged the
 /// version at this place. By a seeded defect nothing is transferred: what node 3 holds, comparisons have brought.
 fn compared_in_a_change(acked: usize) -> (Cluster, Vec<Key>, [Arc<Placement>; 2]) {
     let (mut cluster, old, new) = joining(Some(SeededDefect::SyncEarly));
@@ -17,7 +17,7 @@ fn compared_in_a_change(acked: usize) -> (Cluster, Vec<Key>, [Arc<Placement>; 2]
 }
 
 #[test]
-fn comparisons_leave_a_new_home_to_transfers_and_are_made_up_for_once_it_is_read() {
+fn comparisons_leave_a_new_replica_to_transfers_and_are_made_up_for_once_it_is_read() {
     let (mut cluster, keys, [old, new]) = compared_in_a_change(1);
     assert_eq!([1, 2, 3].map(|node| cluster.held(node, &keys)), [20, 20, 0]);
     cluster.live(&[&old, &new], 1, 1);
@@ -25,9 +25,9 @@ fn comparisons_leave_a_new_home_to_transfers_and_are_made_up_for_once_it_is_read
     assert_eq!(cluster.held(3, &keys), 20);
 }
 
-/// As while a dead member holds the change up: the new home has the third live copy.
+/// As while a dead member holds the change up: the new replica has the third live copy.
 #[test]
-fn comparisons_fill_a_new_home_while_no_transfer_can_begin() {
+fn comparisons_fill_a_new_replica_while_no_transfer_can_begin() {
     let (cluster, keys, _) = compared_in_a_change(0);
     assert_eq!(cluster.held(3, &keys), 20);
 }
@@ -105,7 +105,7 @@ fn a_transfer_keeps_its_rate_while_clients_write() {
 }
 
 #[test]
-fn a_node_that_was_killed_does_not_go_again_through_what_all_homes_have() {
+fn a_node_that_was_killed_does_not_go_again_through_what_all_replicas_have() {
     let (mut cluster, old, new) = joining(None);
     cluster.live(&[&old, &new], 0, 0);
     moved(&new, 300).iter().for_each(|key| drop(cluster.set(0, key, "v")));

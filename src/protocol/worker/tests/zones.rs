@@ -9,13 +9,13 @@ use crate::protocol::zones::MinZones;
 fn a_bounded_page_fails_if_any_replica_that_it_asks_has_a_larger_record() {
     for slot in 0..2 {
         let (mut cluster, key) = (Cluster::new(3, 3), key("huge"));
-        let homes = cluster.homes(&key);
-        cluster.plant(homes[slot], &key, &"x".repeat(5_000));
+        let replicas = cluster.replicas(&key);
+        cluster.plant(replicas[slot], &key, &"x".repeat(5_000));
         let (partition, after, filter) = (key.partition(64), Bytes::new(), ScanFilter::default());
         let (consistency, bytes_max) = (Consistency::Quorum, BOUNDED + 1_000);
         let query = ScanQuery { partition, after, bytes_max, consistency, partial: false, filter };
         let deadline = cluster.now.mono.after_micros(SECOND);
-        cluster.input(homes[0], WorkerInput::ScanPage { ticket: Ticket(0), query, deadline });
+        cluster.input(replicas[0], WorkerInput::ScanPage { ticket: Ticket(0), query, deadline });
         cluster.deliver();
         assert!(matches!(cluster.pages[..], [Err(_)]), "slot {slot}: {:?}", cluster.pages);
     }

@@ -38,7 +38,7 @@ impl StateQueries {
         let Some(view) = cx.env.view().cloned() else { return };
         let owned = view.all_partitions().filter(|&it| cx.env.owns(it));
         let unknown: Vec<_> =
-            owned.filter(|&it| view.is_home(it) && cx.lacks_gc_state(it)).collect();
+            owned.filter(|&it| view.is_replica(it) && cx.lacks_gc_state(it)).collect();
         // A joining node asks about thousands of partitions, so each lane shares one message.
         let mut queries: SmallMap<(NodeId, u16), Vec<Partition>> = SmallMap::new();
         let is_alone = other_members(&view).next().is_none();
@@ -48,7 +48,7 @@ impl StateQueries {
                 cx.send_gc(view.me, partition, RoundMessage::There(vec![(partition, None)]));
                 continue;
             }
-            let mut asked: Vec<_> = cx.rpc.peers.to_ask(view.other_homes(partition)).collect();
+            let mut asked: Vec<_> = cx.rpc.peers.to_ask(view.other_replicas(partition)).collect();
             if asked.is_empty() {
                 let members = view.members().into_iter();
                 asked = members.filter_map(|name| view.ids.get(name).copied()).collect();

@@ -107,7 +107,7 @@ impl Round {
         (self.stage, self.relay_due) = (stage, cx.env.now.mono);
         self.wait_ms = if stage == Stage::Surveying { RESEND_MS } else { FIRST_RESEND_MS };
         self.waiting = if stage == Stage::Surveying {
-            let replicas = view.live().iter().flat_map(|it| it.home_names(self.partition));
+            let replicas = view.live().iter().flat_map(|it| it.replica_names(self.partition));
             replicas.filter(|name| !view.is_removed(name)).cloned().collect()
         } else {
             round_members(view).cloned().collect()
@@ -272,7 +272,7 @@ impl Round {
 
     /// Whether a member gets this round's messages one by one, and with the cut.
     fn is_direct(&self, name: &NodeName, view: &View) -> bool {
-        let mut replicas = view.live().iter().flat_map(|it| it.home_names(self.partition));
+        let mut replicas = view.live().iter().flat_map(|it| it.replica_names(self.partition));
         *name == view.name || replicas.any(|it| it == name)
     }
 }

@@ -1,13 +1,13 @@
-//! The data folder of one node: whose it is, who uses it, and in which format.
+//! The data directory of one node: whose it is, who uses it, and in which format.
 //!
 //! ```text
-//!  LOCK        held while a process uses the folder; holds that process's id
-//!  FORMAT      one line of text: the folder's format version
+//!  LOCK        held while a process uses the directory; holds that process's id
+//!  FORMAT      one line of text: the directory's format version
 //!  IDENTITY    format ‖ node id ‖ name ‖ secret ‖ crc32: fsynced before it is used; replaced only by a disk
 //!              that has forgotten something
 //!  GENERATION  format ‖ number ‖ crc32: raised and fsynced at every opening
 //!  MARK        how far the engine had come: see `mark`
-//!  CLUSTER     the name of the cluster, once founded: for who looks without opening the engine,
+//!  CLUSTER     the name of the cluster, once bootstrapped: for who looks without opening the engine,
 //!              which holds the truth
 //!  SECURED     empty; exists if the node last ran enforced. Releases up to 0.1.5 also wrote it when permissive
 //!  RESIZED     empty; exists if a member is not an initial one, or there are more members than replicas
@@ -18,7 +18,7 @@
 //!  undelivered-N  a backup of the writes in it that the cluster refused
 //! ```
 //!
-//! Invariants: nothing is written into a folder that is not ours, nor before the lock is held;
+//! Invariants: nothing is written into a directory that is not ours, nor before the lock is held;
 //! an id that anyone may have heard of is on the disk; no two openings have one generation.
 
 pub(super) mod repair;
@@ -48,7 +48,7 @@ pub(super) const ENGINE: &str = "engine";
 /// What the name of a quarantined engine starts with.
 pub(super) const QUARANTINED: &str = "forgotten-";
 
-/// The version of everything in the folder; older builds refuse a newer one. Since 2, a round of collection may list records that
+/// The version of everything in the directory; older builds refuse a newer one. Since 2, a round of collection may list records that
 /// live: builds of 1 would remove them. Since 3, the identity has a secret, which the commits in the journal are checked with. Since 4, the
 /// state of rounds has more in it: builds of 3 would take it for damaged.
 const FORMAT_VERSION: u32 = 4;
@@ -61,7 +61,7 @@ const FORMAT_TEXT: &str = "coterie data folder, format ";
 const FILE_FORMAT: u8 = 1;
 /// No small file of ours is longer; more is not read.
 const SMALL_FILE_BYTES_MAX: u64 = 4096;
-/// What a folder may hold before it is ours: an interrupted first start, a new volume's own.
+/// What a directory may hold before it is ours: an interrupted first start, a new volume's own.
 const HARMLESS: [&str; 3] = [LOCK, "FORMAT.tmp", "lost+found"];
 
 /// The advice for a damaged directory that the node does not open.
@@ -72,9 +72,9 @@ pub(crate) const IF_NOT_RESTORED: &str = "If the other replicas are healthy, you
 /// How long a process in another container may take to end that was killed: Kubernetes gives it as much.
 const ENDS_WITHIN: Duration = Duration::from_secs(30);
 
-/// A data folder, locked for this process.
+/// A data directory, locked for this process.
 #[derive(Debug)]
-pub struct DataFolder {
+pub struct DataDirectory {
     path: PathBuf,
     id: NodeId,
     name: NodeName,
@@ -84,55 +84,55 @@ pub struct DataFolder {
     _lock: File,
 }
 
-/// Why a data folder cannot be used. None of these has changed what is stored.
+/// Why a data directory cannot be used. None of these has changed what is stored.
 #[derive(Debug, thiserror::Error)]
-pub enum FolderError {
-    /// Another process uses the folder.
+pub enum DirectoryError {
+    /// Another process uses the directory.
     #[error(
         "the data directory {path} is in use by {}: stop that process, or give this node its own \
          data directory", told(*holder)
     )]
     Locked {
-        /// The folder.
+        /// The directory.
         path: PathBuf,
         /// The process, as the lock file names it.
         holder: Option<u32>,
     },
-    /// The path names something that is no folder.
+    /// The path names something that is no directory.
     #[error("{path} is not a directory: specify a directory, or a path that does not exist yet")]
-    NotAFolder {
+    NotADirectory {
         /// The path.
         path: PathBuf,
     },
-    /// The folder holds someone else's files.
+    /// The directory holds someone else's files.
     #[error(
         "{path} contains files that are not Coterie's (such as `{found}`); nothing was written \
          there: specify an empty directory, or one that does not exist yet"
     )]
     Foreign {
-        /// The folder.
+        /// The directory.
         path: PathBuf,
         /// One of the files.
         found: String,
     },
-    /// The folder was written by a newer build.
+    /// The directory was written by a newer build.
     #[error(
         "the data directory {path} has format {found}, but this build supports only formats up \
          to {FORMAT_NEWEST}: run the version that wrote it, or a newer one"
     )]
     Newer {
-        /// The folder.
+        /// The directory.
         path: PathBuf,
         /// Its format.
         found: u32,
     },
-    /// The folder belongs to another node.
+    /// The directory belongs to another node.
     #[error(
         "the data directory {path} belongs to node `{found}`, but this node is `{expected}`: \
          correct node.data or node.name; a directory cannot be moved to another name"
     )]
     OtherNode {
-        /// The folder.
+        /// The directory.
         path: PathBuf,
         /// Whose it is.
         found: NodeName,
@@ -191,14 +191,14 @@ pub enum FolderError {
     },
 }
 
-impl DataFolder {
-    /// Opens the folder of the node `name`, making it if there is none, and locks it until the
+impl DataDirectory {
+    /// Opens the directory of the node `name`, making it if there is none, and locks it until the
     /// value is dropped. Every opening has a higher generation than the one before. Waits for a while if a process in another
-    /// container uses the folder.
+    /// container uses the directory.
     ///
     /// # Errors
-    /// [`FolderError`]; each says what to do.
-    pub fn open(path: &Path, name: &NodeName) -> Result<Self, FolderError> {
+    /// [`DirectoryError`]; each says what to do.
+    pub fn open(path: &Path, name: &NodeName) -> Result<Self, DirectoryError> {
         make(path)?;
         // Before anything is written, the lock file included: is it ours to write into?
         let _ = recognise(path)?;
@@ -240,16 +240,16 @@ impl DataFolder {
         holds_an_engine(path)
     }
 
-    /// Whether the node `name` could open the folder, as far as can be told without writing: its
+    /// Whether the node `name` could open the directory, as far as can be told without writing: its
     /// id, or none if nothing was ever stored there. Who opens it in this very moment may be
     /// refused.
     ///
     /// # Errors
-    /// [`FolderError`]; each says what to do.
-    pub fn look(path: &Path, name: &NodeName) -> Result<Option<NodeId>, FolderError> {
+    /// [`DirectoryError`]; each says what to do.
+    pub fn look(path: &Path, name: &NodeName) -> Result<Option<NodeId>, DirectoryError> {
         if !is_there(path)? {
             let above = path.ancestors().skip(1).find(|above| above.exists());
-            // Above a relative path lies the folder that this process works in.
+            // Above a relative path lies the directory that this process works in.
             let above = above.filter(|above| !above.as_os_str().is_empty());
             may_write(above.unwrap_or(Path::new(".")))
                 .map_err(|error| failure("create", path, error))?;
@@ -268,12 +268,12 @@ impl DataFolder {
         Ok(known_identity(path, name)?.map(|(id, _)| id))
     }
 
-    /// The name of the cluster that the folder's data is of, as [`DataFolder::note_cluster`] has
+    /// The name of the cluster that the directory's data is of, as [`DataDirectory::note_cluster`] has
     /// left it; none if it never has.
     ///
     /// # Errors
-    /// [`FolderError`], if the note cannot be read.
-    pub fn noted_cluster(path: &Path) -> Result<Option<String>, FolderError> {
+    /// [`DirectoryError`], if the note cannot be read.
+    pub fn noted_cluster(path: &Path) -> Result<Option<String>, DirectoryError> {
         let note = read(&path.join(CLUSTER))?;
         Ok(note.map(|text| String::from_utf8_lossy(&text).trim_end().to_owned()))
     }
@@ -297,11 +297,11 @@ impl DataFolder {
         self.id
     }
 
-    /// The folder goes on as another disk, durably. What it holds must say so already.
+    /// The directory goes on as another disk, durably. What it holds must say so already.
     ///
     /// # Errors
-    /// [`FolderError`]: the identity is then the old one or the new one, and never half.
-    pub fn become_disk(&mut self, id: NodeId) -> Result<(), FolderError> {
+    /// [`DirectoryError`]: the identity is then the old one or the new one, and never half.
+    pub fn become_disk(&mut self, id: NodeId) -> Result<(), DirectoryError> {
         write(&self.path.join(IDENTITY), &encode_identity(id, &self.name, self.secret))?;
         self.id = id;
         Ok(())
@@ -313,7 +313,7 @@ impl DataFolder {
         &self.name
     }
 
-    /// What nobody knows but this folder.
+    /// What nobody knows but this directory.
     #[must_use]
     pub fn secret(&self) -> Secret {
         self.secret
@@ -325,7 +325,7 @@ impl DataFolder {
         self.generation
     }
 
-    /// The folder itself.
+    /// The directory itself.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
@@ -359,7 +359,7 @@ fn stored_format(path: &Path) -> Option<u32> {
 }
 
 /// Durably marks the directory at `path` so that builds without `level` refuse to open it.
-pub(super) fn raise_format(path: &Path, level: FeatureLevel) -> Result<(), FolderError> {
+pub(super) fn raise_format(path: &Path, level: FeatureLevel) -> Result<(), DirectoryError> {
     let (file, format) = (path.join(FORMAT), format_of(level));
     let found = read(&file)?.and_then(|bytes| parse_format(&bytes));
     if found.is_some_and(|found| found >= format) {
@@ -369,9 +369,9 @@ pub(super) fn raise_format(path: &Path, level: FeatureLevel) -> Result<(), Folde
 }
 
 /// Fails only if the directory says that it has a newer format than this build reads.
-pub(super) fn check_not_newer(path: &Path) -> Result<(), FolderError> {
+pub(super) fn check_not_newer(path: &Path) -> Result<(), DirectoryError> {
     match recognise(path) {
-        Err(newer @ FolderError::Newer { .. }) => Err(newer),
+        Err(newer @ DirectoryError::Newer { .. }) => Err(newer),
         Ok(_) | Err(_) => Ok(()),
     }
 }
@@ -393,7 +393,7 @@ pub(crate) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     new.sync()?.commit(path, DirectorySync::Required)
 }
 
-/// What is in a folder that has not been locked yet.
+/// What is in a directory that has not been locked yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Recognised {
     /// Nothing, or what an interrupted first start leaves.
@@ -404,38 +404,38 @@ enum Recognised {
     Older,
 }
 
-fn recognise(path: &Path) -> Result<Recognised, FolderError> {
+fn recognise(path: &Path) -> Result<Recognised, DirectoryError> {
     let format = path.join(FORMAT);
     if let Some(bytes) = read(&format)? {
         let unusable = || {
             if holds_an_engine(path) {
-                FolderError::Damaged { path: format, source: DecodeError::Malformed("format") }
+                DirectoryError::Damaged { path: format, source: DecodeError::Malformed("format") }
             } else {
-                FolderError::Foreign { path: path.into(), found: FORMAT.into() }
+                DirectoryError::Foreign { path: path.into(), found: FORMAT.into() }
             }
         };
         return match parse_format(&bytes).ok_or_else(unusable)? {
             FORMAT_VERSION..=FORMAT_NEWEST => Ok(Recognised::Ours),
             1..FORMAT_VERSION => Ok(Recognised::Older),
-            found => Err(FolderError::Newer { path: path.into(), found }),
+            found => Err(DirectoryError::Newer { path: path.into(), found }),
         };
     }
     if holds_an_engine(path) {
-        return Err(FolderError::Missing { path: format });
+        return Err(DirectoryError::Missing { path: format });
     }
     let failed = |error| failure("list", path, error);
     let mut stranger = None;
     for entry in std::fs::read_dir(path).map_err(failed)? {
         let found = entry.map_err(failed)?.file_name();
         if [IDENTITY, GENERATION, MARK].iter().any(|name| found == *name) {
-            return Err(FolderError::Missing { path: format });
+            return Err(DirectoryError::Missing { path: format });
         }
         if !HARMLESS.iter().any(|name| found == *name) {
             stranger = Some(found.to_string_lossy().into_owned());
         }
     }
     match stranger {
-        Some(found) => Err(FolderError::Foreign { path: path.into(), found }),
+        Some(found) => Err(DirectoryError::Foreign { path: path.into(), found }),
         None => Ok(Recognised::Empty),
     }
 }
@@ -451,34 +451,34 @@ fn parse_format(bytes: &[u8]) -> Option<u32> {
     text.strip_prefix(FORMAT_TEXT)?.trim_end().parse().ok()
 }
 
-/// Whether there is a folder; something else in its place is an error.
-fn is_there(path: &Path) -> Result<bool, FolderError> {
+/// Whether there is a directory; something else in its place is an error.
+fn is_there(path: &Path) -> Result<bool, DirectoryError> {
     match std::fs::metadata(path) {
         Ok(found) if found.is_dir() => Ok(true),
-        Ok(_) => Err(FolderError::NotAFolder { path: path.into() }),
+        Ok(_) => Err(DirectoryError::NotADirectory { path: path.into() }),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
         Err(error) if error.kind() == io::ErrorKind::NotADirectory => {
-            Err(FolderError::NotAFolder { path: path.into() })
+            Err(DirectoryError::NotADirectory { path: path.into() })
         }
         Err(error) => Err(failure("inspect", path, error)),
     }
 }
 
-/// Whether this process may put files into a folder, as far as can be told without doing it.
-fn may_write(folder: &Path) -> io::Result<()> {
+/// Whether this process may put files into a directory, as far as can be told without doing it.
+fn may_write(directory: &Path) -> io::Result<()> {
     use rustix::fs::{Access, access};
-    Ok(access(folder, Access::WRITE_OK | Access::EXEC_OK)?)
+    Ok(access(directory, Access::WRITE_OK | Access::EXEC_OK)?)
 }
 
-/// Makes the folder and whatever lies above it, durably.
-fn make(path: &Path) -> Result<(), FolderError> {
+/// Makes the directory and whatever lies above it, durably.
+fn make(path: &Path) -> Result<(), DirectoryError> {
     if is_there(path)? {
         return Ok(());
     }
     let absent: Vec<&Path> = path.ancestors().take_while(|above| !above.exists()).collect();
     private::create_dir_all(path).map_err(|error| failure("create", path, error))?;
     for made in absent.into_iter().filter(|made| !made.as_os_str().is_empty()) {
-        sync_folder_of(made).map_err(|error| failure("sync", made, error))?;
+        sync_directory_of(made).map_err(|error| failure("sync", made, error))?;
     }
     Ok(())
 }
@@ -500,12 +500,12 @@ fn is_elsewhere(pid: u32) -> bool {
 
 /// The same as [`lock`], but waits for a while if a process in another container holds it: a container that was killed
 /// may end only after the one that takes its place has begun.
-fn lock_in_time(path: &Path) -> Result<File, FolderError> {
+fn lock_in_time(path: &Path) -> Result<File, DirectoryError> {
     let until = Instant::now() + ENDS_WITHIN;
     let mut is_told = false;
     loop {
         match lock(path) {
-            Err(error @ FolderError::Locked { holder: Some(pid), .. })
+            Err(error @ DirectoryError::Locked { holder: Some(pid), .. })
                 if is_elsewhere(pid) && Instant::now() < until =>
             {
                 if !std::mem::replace(&mut is_told, true) {
@@ -520,7 +520,7 @@ fn lock_in_time(path: &Path) -> Result<File, FolderError> {
     }
 }
 
-fn lock(path: &Path) -> Result<File, FolderError> {
+fn lock(path: &Path) -> Result<File, DirectoryError> {
     let file = path.join(LOCK);
     let mut lock = OpenOptions::new()
         .read(true)
@@ -538,13 +538,13 @@ fn lock(path: &Path) -> Result<File, FolderError> {
 }
 
 /// Locks an open lock file until it is closed.
-fn try_lock(path: &Path, lock: &File) -> Result<(), FolderError> {
+fn try_lock(path: &Path, lock: &File) -> Result<(), DirectoryError> {
     let file = path.join(LOCK);
     match lock.try_lock() {
         Ok(()) => Ok(()),
         Err(TryLockError::WouldBlock) => {
             let holder = read(&file)?.and_then(|text| parse_pid(&text));
-            Err(FolderError::Locked { path: path.into(), holder })
+            Err(DirectoryError::Locked { path: path.into(), holder })
         }
         Err(TryLockError::Error(error)) => Err(failure("lock", &file, error)),
     }
@@ -554,50 +554,50 @@ fn parse_pid(bytes: &[u8]) -> Option<u32> {
     std::str::from_utf8(bytes).ok()?.trim().parse().ok()
 }
 
-/// Reads the folder's identity, or makes one if nothing was ever stored here.
-fn identity(folder: &Path, name: &NodeName) -> Result<(NodeId, Secret), FolderError> {
-    if let Some(known) = known_identity(folder, name)? {
+/// Reads the directory's identity, or makes one if nothing was ever stored here.
+fn identity(directory: &Path, name: &NodeName) -> Result<(NodeId, Secret), DirectoryError> {
+    if let Some(known) = known_identity(directory, name)? {
         return Ok(known);
     }
     let (id, secret) = (NodeId(rand::random()), Secret(rand::random()));
-    write(&folder.join(IDENTITY), &encode_identity(id, name, secret))?;
+    write(&directory.join(IDENTITY), &encode_identity(id, name, secret))?;
     Ok((id, secret))
 }
 
-/// The folder's identity; none if nothing was ever stored here.
-fn known_identity(folder: &Path, name: &NodeName) -> Result<Option<(NodeId, Secret)>, FolderError> {
-    let path = folder.join(IDENTITY);
+/// The directory's identity; none if nothing was ever stored here.
+fn known_identity(directory: &Path, name: &NodeName) -> Result<Option<(NodeId, Secret)>, DirectoryError> {
+    let path = directory.join(IDENTITY);
     let Some(bytes) = read(&path)? else {
-        if [GENERATION, MARK, ENGINE].iter().any(|other| folder.join(other).exists()) {
-            return Err(FolderError::Missing { path });
+        if [GENERATION, MARK, ENGINE].iter().any(|other| directory.join(other).exists()) {
+            return Err(DirectoryError::Missing { path });
         }
         return Ok(None);
     };
     match decode_identity(&bytes) {
         Ok((id, found, secret)) if found == *name => Ok(Some((id, secret))),
         Ok((_, found, _)) => {
-            Err(FolderError::OtherNode { path: folder.into(), found, expected: name.clone() })
+            Err(DirectoryError::OtherNode { path: directory.into(), found, expected: name.clone() })
         }
-        Err(source) => Err(FolderError::Damaged { path, source }),
+        Err(source) => Err(DirectoryError::Damaged { path, source }),
     }
 }
 
 /// Counts this opening, durably.
-fn raise_generation(folder: &Path) -> Result<Generation, FolderError> {
-    let path = folder.join(GENERATION);
+fn raise_generation(directory: &Path) -> Result<Generation, DirectoryError> {
+    let path = directory.join(GENERATION);
     let before = match read(&path)? {
         Some(bytes) => match decode_generation(&bytes) {
             Ok(generation) => generation.0,
-            Err(source) => return Err(FolderError::Damaged { path, source }),
+            Err(source) => return Err(DirectoryError::Damaged { path, source }),
         },
-        None if folder.join(MARK).exists() || folder.join(ENGINE).exists() => {
-            return Err(FolderError::Missing { path });
+        None if directory.join(MARK).exists() || directory.join(ENGINE).exists() => {
+            return Err(DirectoryError::Missing { path });
         }
         None => 0,
     };
     let Some(number) = before.checked_add(1) else {
         let source = DecodeError::Malformed("generation");
-        return Err(FolderError::Damaged { path, source });
+        return Err(DirectoryError::Damaged { path, source });
     };
     write(&path, &encode_generation(Generation(number)))?;
     Ok(Generation(number))
@@ -640,7 +640,7 @@ fn decode_generation(bytes: &Bytes) -> Result<Generation, DecodeError> {
 }
 
 /// A small file's bytes; none if there is no such file.
-fn read(path: &Path) -> Result<Option<Bytes>, FolderError> {
+fn read(path: &Path) -> Result<Option<Bytes>, DirectoryError> {
     let mut bytes = Vec::new();
     let read = File::open(path)
         .and_then(|file| file.take(SMALL_FILE_BYTES_MAX).read_to_end(&mut bytes).map(drop));
@@ -651,24 +651,24 @@ fn read(path: &Path) -> Result<Option<Bytes>, FolderError> {
     }
 }
 
-fn write(path: &Path, bytes: &[u8]) -> Result<(), FolderError> {
+fn write(path: &Path, bytes: &[u8]) -> Result<(), DirectoryError> {
     replace(path, bytes).map_err(|error| failure("write", path, error))
 }
 
 /// Makes the name of `path` durable.
-pub(super) fn sync_folder_of(path: &Path) -> io::Result<()> {
+pub(super) fn sync_directory_of(path: &Path) -> io::Result<()> {
     sync_parent(path, DirectorySync::Required)
 }
 
-fn failure(doing: &'static str, path: &Path, source: io::Error) -> FolderError {
+fn failure(doing: &'static str, path: &Path, source: io::Error) -> DirectoryError {
     let path = path.into();
     match source.kind() {
-        io::ErrorKind::PermissionDenied => FolderError::Denied { doing, path, source },
-        io::ErrorKind::ReadOnlyFilesystem => FolderError::ReadOnly { doing, path, source },
-        _ => FolderError::Io { doing, path, source },
+        io::ErrorKind::PermissionDenied => DirectoryError::Denied { doing, path, source },
+        io::ErrorKind::ReadOnlyFilesystem => DirectoryError::ReadOnly { doing, path, source },
+        _ => DirectoryError::Io { doing, path, source },
     }
 }
 
 #[cfg(test)]
-#[path = "folder_tests.rs"]
+#[path = "directory_tests.rs"]
 mod tests;

@@ -1,4 +1,4 @@
-//! Folders in every state that an operator or an interrupted start may leave them in.
+//! Directories in every state that an operator or an interrupted start may leave them in.
 
 use std::os::unix::fs::PermissionsExt;
 
@@ -9,24 +9,24 @@ fn name(text: &str) -> NodeName {
     NodeName::new(text).unwrap()
 }
 
-fn refused(path: &Path) -> FolderError {
-    DataFolder::open(path, &name("node-0")).unwrap_err()
+fn refused(path: &Path) -> DirectoryError {
+    DataDirectory::open(path, &name("node-0")).unwrap_err()
 }
 
 #[test]
 fn an_identity_stays_and_the_generation_rises_at_every_opening() {
     let above = tempfile::tempdir().unwrap();
     let path = above.path().join("deep/data");
-    let first = DataFolder::open(&path, &name("node-0")).unwrap();
+    let first = DataDirectory::open(&path, &name("node-0")).unwrap();
     let id = first.id();
     assert_eq!(first.generation(), Generation(1));
     assert_eq!(first.name(), &name("node-0"));
     drop(first);
     for generation in 2..5 {
-        let again = DataFolder::open(&path, &name("node-0")).unwrap();
+        let again = DataDirectory::open(&path, &name("node-0")).unwrap();
         assert_eq!((again.id(), again.generation()), (id, Generation(generation)));
     }
-    let other = DataFolder::open(&above.path().join("other"), &name("node-0")).unwrap();
+    let other = DataDirectory::open(&above.path().join("other"), &name("node-0")).unwrap();
     assert_ne!(other.id(), id);
 }
 
@@ -34,7 +34,7 @@ fn an_identity_stays_and_the_generation_rises_at_every_opening() {
 fn opening_makes_a_readable_directory_private_and_follows_no_link() {
     let above = tempfile::tempdir().unwrap();
     let (path, outside) = (above.path().join("data"), above.path().join("outside"));
-    drop(DataFolder::open(&path, &name("node-0")).unwrap());
+    drop(DataDirectory::open(&path, &name("node-0")).unwrap());
     let (engine, table) = (path.join(ENGINE), path.join(ENGINE).join("table"));
     std::fs::create_dir(&engine).unwrap();
     let modes = [(&path, 0o2775), (&engine, 0o755), (&table, 0o664), (&outside, 0o644)];
@@ -45,31 +45,31 @@ fn opening_makes_a_readable_directory_private_and_follows_no_link() {
         std::fs::set_permissions(path, PermissionsExt::from_mode(mode)).unwrap();
     }
     std::os::unix::fs::symlink(&outside, path.join("link")).unwrap();
-    drop(DataFolder::open(&path, &name("node-0")).unwrap());
+    drop(DataDirectory::open(&path, &name("node-0")).unwrap());
     let found = modes.map(|(path, _)| path.metadata().unwrap().permissions().mode() & 0o777);
     assert_eq!(found, [0o700, 0o700, 0o600, 0o644]);
 }
 
 #[test]
 fn a_second_user_is_refused_and_told_who_the_first_is() {
-    let folder = tempfile::tempdir().unwrap();
-    let _held = DataFolder::open(folder.path(), &name("node-0")).unwrap();
-    let error = refused(folder.path());
+    let directory = tempfile::tempdir().unwrap();
+    let _held = DataDirectory::open(directory.path(), &name("node-0")).unwrap();
+    let error = refused(directory.path());
     let pid = std::process::id();
-    assert!(matches!(error, FolderError::Locked { holder: Some(holder), .. } if holder == pid));
+    assert!(matches!(error, DirectoryError::Locked { holder: Some(holder), .. } if holder == pid));
     let text = error.to_string();
     assert!(text.contains(&pid.to_string()) && text.contains("stop that process"), "{text}");
-    assert!(text.contains(folder.path().to_str().unwrap()), "{text}");
+    assert!(text.contains(directory.path().to_str().unwrap()), "{text}");
 }
 
 /// Of a pod that is deleted by force, the container may still run when the next one begins.
 #[test]
 fn a_process_in_another_container_is_waited_for() {
-    let folder = tempfile::tempdir().unwrap();
-    let held = DataFolder::open(folder.path(), &name("node-0")).unwrap();
-    std::fs::write(folder.path().join(LOCK), "1\n").unwrap();
-    let path = folder.path().to_owned();
-    let next = std::thread::spawn(move || DataFolder::open(&path, &name("node-0")));
+    let directory = tempfile::tempdir().unwrap();
+    let held = DataDirectory::open(directory.path(), &name("node-0")).unwrap();
+    std::fs::write(directory.path().join(LOCK), "1\n").unwrap();
+    let path = directory.path().to_owned();
+    let next = std::thread::spawn(move || DataDirectory::open(&path, &name("node-0")));
     std::thread::sleep(Duration::from_millis(300));
     assert!(!next.is_finished());
     drop(held);
@@ -78,65 +78,65 @@ fn a_process_in_another_container_is_waited_for() {
 
 #[test]
 fn a_refused_opening_does_not_count() {
-    let folder = tempfile::tempdir().unwrap();
-    let held = DataFolder::open(folder.path(), &name("node-0")).unwrap();
-    refused(folder.path());
+    let directory = tempfile::tempdir().unwrap();
+    let held = DataDirectory::open(directory.path(), &name("node-0")).unwrap();
+    refused(directory.path());
     drop(held);
     assert!(matches!(
-        DataFolder::open(folder.path(), &name("node-1")),
-        Err(FolderError::OtherNode { .. })
+        DataDirectory::open(directory.path(), &name("node-1")),
+        Err(DirectoryError::OtherNode { .. })
     ));
-    let next = DataFolder::open(folder.path(), &name("node-0")).unwrap();
+    let next = DataDirectory::open(directory.path(), &name("node-0")).unwrap();
     assert_eq!(next.generation(), Generation(2));
 }
 
 #[test]
-fn another_nodes_folder_is_refused_by_name() {
-    let folder = tempfile::tempdir().unwrap();
-    drop(DataFolder::open(folder.path(), &name("node-1")).unwrap());
-    let text = refused(folder.path()).to_string();
+fn another_nodes_directory_is_refused_by_name() {
+    let directory = tempfile::tempdir().unwrap();
+    drop(DataDirectory::open(directory.path(), &name("node-1")).unwrap());
+    let text = refused(directory.path()).to_string();
     assert!(text.contains("belongs to node `node-1`") && text.contains("`node-0`"), "{text}");
 }
 
 #[test]
-fn nothing_is_written_into_a_folder_that_is_not_ours() {
-    let folder = tempfile::tempdir().unwrap();
+fn nothing_is_written_into_a_directory_that_is_not_ours() {
+    let directory = tempfile::tempdir().unwrap();
     for (file, bytes) in [("letter.txt", "dear reader"), (FORMAT, "of another program")] {
-        let path = folder.path().join(file.to_lowercase());
+        let path = directory.path().join(file.to_lowercase());
         std::fs::create_dir(&path).unwrap();
         std::fs::write(path.join(file), bytes).unwrap();
-        assert!(matches!(refused(&path), FolderError::Foreign { .. }));
+        assert!(matches!(refused(&path), DirectoryError::Foreign { .. }));
         assert_eq!(std::fs::read_dir(&path).unwrap().count(), 1);
     }
-    let file = folder.path().join("file");
+    let file = directory.path().join("file");
     std::fs::write(&file, "x").unwrap();
-    assert!(matches!(refused(&file), FolderError::NotAFolder { .. }));
-    assert!(matches!(refused(&file.join("below")), FolderError::NotAFolder { .. }));
+    assert!(matches!(refused(&file), DirectoryError::NotADirectory { .. }));
+    assert!(matches!(refused(&file.join("below")), DirectoryError::NotADirectory { .. }));
 }
 
 #[test]
 fn a_newer_format_is_refused() {
-    let folder = tempfile::tempdir().unwrap();
-    drop(DataFolder::open(folder.path(), &name("node-0")).unwrap());
-    std::fs::write(folder.path().join(FORMAT), format!("{FORMAT_TEXT}99\n")).unwrap();
-    let error = refused(folder.path());
-    assert!(matches!(error, FolderError::Newer { found: 99, .. }));
+    let directory = tempfile::tempdir().unwrap();
+    drop(DataDirectory::open(directory.path(), &name("node-0")).unwrap());
+    std::fs::write(directory.path().join(FORMAT), format!("{FORMAT_TEXT}99\n")).unwrap();
+    let error = refused(directory.path());
+    assert!(matches!(error, DirectoryError::Newer { found: 99, .. }));
     assert!(error.to_string().contains("run the version that wrote it"));
 }
 
 #[test]
 fn an_older_format_is_taken_over() {
-    let folder = tempfile::tempdir().unwrap();
-    let first = DataFolder::open(folder.path(), &name("node-0")).unwrap().id();
-    let format = folder.path().join(FORMAT);
+    let directory = tempfile::tempdir().unwrap();
+    let first = DataDirectory::open(directory.path(), &name("node-0")).unwrap().id();
+    let format = directory.path().join(FORMAT);
     // Its identity had no secret.
     let mut identity = vec![FILE_FORMAT];
     identity.put_u128_le(first.0);
     Write::bytes(&mut identity, b"node-0");
-    std::fs::write(folder.path().join(IDENTITY), seal(identity, IDENTITY, None)).unwrap();
+    std::fs::write(directory.path().join(IDENTITY), seal(identity, IDENTITY, None)).unwrap();
     for older in 1..FORMAT_VERSION {
         std::fs::write(&format, format!("{FORMAT_TEXT}{older}\n")).unwrap();
-        let again = DataFolder::open(folder.path(), &name("node-0")).unwrap();
+        let again = DataDirectory::open(directory.path(), &name("node-0")).unwrap();
         assert_eq!((again.id(), again.secret()), (first, Secret::default()));
         let now = std::fs::read_to_string(&format).unwrap();
         assert_eq!(now, format!("{FORMAT_TEXT}{FORMAT_VERSION}\n"));
@@ -146,15 +146,15 @@ fn an_older_format_is_taken_over() {
 #[test]
 fn a_first_start_that_was_interrupted_anywhere_is_finished_by_the_next() {
     let whole = tempfile::tempdir().unwrap();
-    drop(DataFolder::open(whole.path(), &name("node-0")).unwrap());
+    drop(DataDirectory::open(whole.path(), &name("node-0")).unwrap());
     let steps = [LOCK, "FORMAT.tmp", FORMAT, "IDENTITY.tmp", IDENTITY, "GENERATION.tmp"];
     for done in 0..=steps.len() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         for step in &steps[..done] {
             let from = whole.path().join(step.trim_end_matches(".tmp"));
-            std::fs::copy(from, folder.path().join(step)).unwrap();
+            std::fs::copy(from, directory.path().join(step)).unwrap();
         }
-        let opened = DataFolder::open(folder.path(), &name("node-0")).unwrap();
+        let opened = DataDirectory::open(directory.path(), &name("node-0")).unwrap();
         assert_eq!(opened.generation(), Generation(1));
     }
 }
@@ -162,15 +162,15 @@ fn a_first_start_that_was_interrupted_anywhere_is_finished_by_the_next() {
 #[test]
 fn a_file_removed_beside_data_is_missed() {
     for file in [IDENTITY, GENERATION, FORMAT] {
-        let folder = tempfile::tempdir().unwrap();
-        let opened = DataFolder::open(folder.path(), &name("node-0")).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let opened = DataDirectory::open(directory.path(), &name("node-0")).unwrap();
         std::fs::create_dir(opened.engine()).unwrap();
         std::fs::write(opened.mark(), "x").unwrap();
         drop(opened);
-        std::fs::remove_file(folder.path().join(file)).unwrap();
-        let missing = folder.path().join(file);
-        let error = refused(folder.path());
-        assert!(matches!(&error, FolderError::Missing { path } if *path == missing));
+        std::fs::remove_file(directory.path().join(file)).unwrap();
+        let missing = directory.path().join(file);
+        let error = refused(directory.path());
+        assert!(matches!(&error, DirectoryError::Missing { path } if *path == missing));
         assert!(!missing.exists(), "a new {file} was made");
     }
 }
@@ -178,13 +178,13 @@ fn a_file_removed_beside_data_is_missed() {
 #[test]
 fn a_damaged_file_is_named() {
     for file in [IDENTITY, GENERATION] {
-        let folder = tempfile::tempdir().unwrap();
-        drop(DataFolder::open(folder.path(), &name("node-0")).unwrap());
-        let path = folder.path().join(file);
+        let directory = tempfile::tempdir().unwrap();
+        drop(DataDirectory::open(directory.path(), &name("node-0")).unwrap());
+        let path = directory.path().join(file);
         let mut bytes = std::fs::read(&path).unwrap();
         bytes[3] ^= 0x10;
         std::fs::write(&path, &bytes).unwrap();
-        let error = refused(folder.path());
+        let error = refused(directory.path());
         assert!(error.to_string().starts_with(path.to_str().unwrap()), "{error}");
         assert_eq!(std::fs::read(&path).unwrap(), bytes, "the damaged file was replaced");
     }
@@ -206,10 +206,10 @@ proptest! {
         file in prop::sample::select(vec![LOCK, FORMAT, IDENTITY, GENERATION]),
         bytes in prop::collection::vec(any::<u8>(), 0..80),
     ) {
-        let folder = tempfile::tempdir().unwrap();
-        drop(DataFolder::open(folder.path(), &name("node-0")).unwrap());
-        std::fs::write(folder.path().join(file), bytes).unwrap();
-        let _ = DataFolder::open(folder.path(), &name("node-0"));
+        let directory = tempfile::tempdir().unwrap();
+        drop(DataDirectory::open(directory.path(), &name("node-0")).unwrap());
+        std::fs::write(directory.path().join(file), bytes).unwrap();
+        let _ = DataDirectory::open(directory.path(), &name("node-0"));
     }
 
     #[test]
@@ -224,37 +224,37 @@ proptest! {
 fn a_look_tells_what_opening_would_and_writes_nothing() {
     let above = tempfile::tempdir().unwrap();
     let path = above.path().join("data");
-    let look = |who: &str| DataFolder::look(&path, &name(who));
+    let look = |who: &str| DataDirectory::look(&path, &name(who));
     assert!(matches!(look("node-0"), Ok(None)));
     assert!(!path.exists(), "the look has made it");
-    let held = DataFolder::open(&path, &name("node-0")).unwrap();
-    assert!(matches!(look("node-0"), Err(FolderError::Locked { .. })));
+    let held = DataDirectory::open(&path, &name("node-0")).unwrap();
+    assert!(matches!(look("node-0"), Err(DirectoryError::Locked { .. })));
     let id = held.id();
     drop(held);
     assert_eq!(look("node-0").unwrap(), Some(id));
-    assert!(matches!(look("node-1"), Err(FolderError::OtherNode { .. })));
+    assert!(matches!(look("node-1"), Err(DirectoryError::OtherNode { .. })));
     // The looks have not counted as openings, and have not kept the lock.
-    let next = DataFolder::open(&path, &name("node-0")).unwrap();
+    let next = DataDirectory::open(&path, &name("node-0")).unwrap();
     assert_eq!(next.generation(), Generation(2));
     let file = path.join(FORMAT);
-    assert!(matches!(DataFolder::look(&file, &name("x")), Err(FolderError::NotAFolder { .. })));
+    assert!(matches!(DataDirectory::look(&file, &name("x")), Err(DirectoryError::NotADirectory { .. })));
     let foreign = above.path().join("foreign");
     std::fs::create_dir(&foreign).unwrap();
     std::fs::write(foreign.join("letter.txt"), "dear").unwrap();
-    let error = DataFolder::look(&foreign, &name("x")).unwrap_err();
-    assert!(matches!(error, FolderError::Foreign { .. }));
+    let error = DataDirectory::look(&foreign, &name("x")).unwrap_err();
+    assert!(matches!(error, DirectoryError::Foreign { .. }));
 }
 
 #[test]
-fn the_note_of_the_cluster_is_read_without_opening_the_folder() {
+fn the_note_of_the_cluster_is_read_without_opening_the_directory() {
     let temp = tempfile::tempdir().unwrap();
     let path = temp.path().join("node");
-    assert_eq!(DataFolder::noted_cluster(&path).unwrap(), None);
-    drop(DataFolder::open(&path, &name("node-0")).unwrap());
-    assert_eq!(DataFolder::noted_cluster(&path).unwrap(), None);
+    assert_eq!(DataDirectory::noted_cluster(&path).unwrap(), None);
+    drop(DataDirectory::open(&path, &name("node-0")).unwrap());
+    assert_eq!(DataDirectory::noted_cluster(&path).unwrap(), None);
     for cluster in ["one", "one", "two"] {
-        DataFolder::note_cluster(&path, cluster).unwrap();
-        assert_eq!(DataFolder::noted_cluster(&path).unwrap().as_deref(), Some(cluster));
+        DataDirectory::note_cluster(&path, cluster).unwrap();
+        assert_eq!(DataDirectory::noted_cluster(&path).unwrap().as_deref(), Some(cluster));
     }
-    drop(DataFolder::open(&path, &name("node-0")).unwrap());
+    drop(DataDirectory::open(&path, &name("node-0")).unwrap());
 }

@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 
 use super::{
-    FORMAT, FolderError, GENERATION, IDENTITY, check_not_newer, decode_generation,
+    FORMAT, DirectoryError, GENERATION, IDENTITY, check_not_newer, decode_generation,
     encode_generation, encode_identity, failure, known_identity, lock_in_time, parse_format,
     raise_format, read, write,
 };
@@ -18,11 +18,11 @@ pub(in crate::store) fn repair_files(
     path: &Path,
     name: &NodeName,
     prepare: impl FnOnce() -> io::Result<()>,
-) -> Result<(), FolderError> {
+) -> Result<(), DirectoryError> {
     check_not_newer(path)?;
     let _lock = lock_in_time(path)?;
     let identity = match known_identity(path, name) {
-        Err(FolderError::Missing { .. } | FolderError::Damaged { .. }) => None,
+        Err(DirectoryError::Missing { .. } | DirectoryError::Damaged { .. }) => None,
         known => known?,
     };
     prepare().map_err(|error| failure("quarantine the engine in", path, error))?;

@@ -1,4 +1,4 @@
-//! Data folders that a node must not use: each is refused with a sentence that says what to do,
+//! Data directories that a node must not use: each is refused with a sentence that says what to do,
 //! and left as it is.
 
 use std::os::unix::fs::PermissionsExt;
@@ -8,20 +8,20 @@ use std::time::Duration;
 
 use coterie::client::{Client, Options};
 
-use crate::cluster::{Cluster, Place, Threads, address, folder, new_place, refuses, single_node};
+use crate::cluster::{Cluster, Place, Threads, address, directory, new_place, refuses, single_node};
 use crate::common::{assert_says, wait_until};
 use crate::load::Load;
 use crate::process::{PROGRAM, coterie, files_of, run};
 use crate::turn;
 
-/// Held while a process uses the folder; it may name the last one that did.
+/// Held while a process uses the directory; it may name the last one that did.
 const LOCK: &str = "LOCK";
 /// A node that has just started serves within this.
 const SERVES_WITHIN: Duration = Duration::from_secs(60);
 /// A user that owns nothing.
 const NOBODY: u32 = 65_534;
 
-/// Starts a node that must refuse its folder: for that reason, and without touching it.
+/// Starts a node that must refuse its directory: for that reason, and without touching it.
 async fn refuses_and_leaves_alone(place: &Place, parts: &[&str]) {
     let before = files_of(&place.data, &[LOCK]);
     refuses(place, 1, parts).await;
@@ -40,7 +40,7 @@ fn names<'a>(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_second_process_on_a_folder_refuses_and_the_first_goes_on() {
+async fn a_second_process_on_a_directory_refuses_and_the_first_goes_on() {
     let mut cluster = Cluster::start(1).await;
     let load = Load::warm(&cluster, "first", 50).await;
     let began = std::time::Instant::now();
@@ -49,8 +49,8 @@ async fn a_second_process_on_a_folder_refuses_and_the_first_goes_on() {
     second.config = cluster.dir().join("second.toml");
     second.log = cluster.dir().join("second.log");
     let holder = format!("is in use by process {}", cluster.process(0).id());
-    let folder = second.data.display().to_string();
-    refuses(&second, 1, &[&folder, &holder, "give this node its own data directory"]).await;
+    let directory = second.data.display().to_string();
+    refuses(&second, 1, &[&directory, &holder, "give this node its own data directory"]).await;
     load.progress(50).await;
     let history = load.stop_without_failure(began).await;
     history.assert_nothing_lost(&cluster).await;
@@ -60,7 +60,7 @@ async fn a_second_process_on_a_folder_refuses_and_the_first_goes_on() {
     history.assert_nothing_lost(&cluster).await;
 }
 
-/// A folder in which a node has served once, and its place.
+/// A directory in which a node has served once, and its place.
 async fn used(dir: &Path) -> Place {
     let place = new_place(dir, address(1), 0);
     let mut process = place.spawn().unwrap();
@@ -74,7 +74,7 @@ async fn used(dir: &Path) -> Place {
     place
 }
 
-/// The folder still serves its own node, with what was written.
+/// The directory still serves its own node, with what was written.
 async fn still_serves(place: &Place) {
     let process = place.spawn().unwrap();
     let client = Client::connect([place.client.to_string()], Options::default()).unwrap();
@@ -85,9 +85,9 @@ async fn still_serves(place: &Place) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_folder_of_another_node_cluster_or_format_is_refused_and_still_serves_its_own() {
+async fn a_directory_of_another_node_cluster_or_format_is_refused_and_still_serves_its_own() {
     let _turn = turn::shared().await;
-    let dir = folder();
+    let dir = directory();
     let place = used(dir.path()).await;
 
     let mut renamed = place.clone();
@@ -121,7 +121,7 @@ async fn a_folder_of_another_node_cluster_or_format_is_refused_and_still_serves_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_no_folder_or_holds_other_files_is_refused_and_left_alone() {
+async fn what_is_no_directory_or_holds_other_files_is_refused_and_left_alone() {
     let (_turn, dir, place) = single_node().await;
 
     std::fs::create_dir(&place.data).unwrap();
@@ -152,9 +152,9 @@ async fn what_is_no_folder_or_holds_other_files_is_refused_and_left_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_folder_that_may_not_be_read_is_refused_with_what_permission_it_takes() {
+async fn a_directory_that_may_not_be_read_is_refused_with_what_permission_it_takes() {
     let _turn = turn::shared().await;
-    let dir = folder();
+    let dir = directory();
     let mut place = used(dir.path()).await;
     place.write().unwrap();
     let open = std::fs::metadata(&place.data).unwrap().permissions();
@@ -224,20 +224,20 @@ async fn a_directory_that_ran_enforced_starts_open_only_after_permissive() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn another_working_directory_never_starts_an_empty_node() {
     let (_turn, dir, mut place) = single_node().await;
-    let (home, elsewhere) = (dir.path(), dir.path().join("elsewhere"));
+    let (replica, elsewhere) = (dir.path(), dir.path().join("elsewhere"));
     std::fs::create_dir(&elsewhere).unwrap();
-    place.data = home.join("data");
+    place.data = replica.join("data");
     starts(&place).await;
     let text = std::fs::read_to_string(&place.config).unwrap();
     let line = text.lines().find(|line| line.starts_with("data = ")).unwrap();
     let (found, relative) = ("(node ID ", "data = 'data'");
     for (setting, flags, config_in, run_in, code, part) in [
-        ("", &[][..], home, home, 0, found),
-        ("", &[], home, &*elsewhere, 2, "set node.data"),
-        ("", &["--set", "node.data=data"], home, &*elsewhere, 2, "set node.data"),
-        (relative, &[], home, home, 0, found),
-        (relative, &[], home, &*elsewhere, 0, found),
-        (relative, &[], &*elsewhere, home, 2, "set the absolute path"),
+        ("", &[][..], replica, replica, 0, found),
+        ("", &[], replica, &*elsewhere, 2, "set node.data"),
+        ("", &["--set", "node.data=data"], replica, &*elsewhere, 2, "set node.data"),
+        (relative, &[], replica, replica, 0, found),
+        (relative, &[], replica, &*elsewhere, 0, found),
+        (relative, &[], &*elsewhere, replica, 2, "set the absolute path"),
     ] {
         let config = config_in.join("other.toml");
         std::fs::write(&config, text.replace(line, setting)).unwrap();
