@@ -6,22 +6,24 @@
 use bytes::{BufMut as _, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::api::scan::token::{PageToken, prefix_hash};
 use crate::backup::block::{BlockEncoder, read_block};
 use crate::backup::{BackupEntry, Manifest, manifest};
+use crate::base::types::{
+    Actor, ClusterId, CommitNumber, Dot, Key, Partition, RequestId, Stamp, Wall,
+};
 use crate::peers::frame::{self, Decoder, Frame, PREAMBLE};
-use crate::protocol::codec::Checked as _;
-use crate::protocol::context::Context;
+use crate::ports::redis::parser::parse_all;
+use crate::ports::redis::{check_stored, fuzzing};
+use crate::ports::scan::token::{PageToken, prefix_hash};
 use crate::protocol::control::{Hello, Said};
-use crate::protocol::message::Packet;
-use crate::protocol::placement::Placement;
-use crate::protocol::record::{Content, Record, Sealed, Sibling};
-use crate::redis::parser::parse_all;
-use crate::redis::{check_stored, fuzzing};
+use crate::protocol::model::context::Context;
+use crate::protocol::model::record::{Content, Record, Sealed, Sibling};
+use crate::protocol::ring::placement::Placement;
+use crate::protocol::wire::codec::Checked as _;
+use crate::protocol::wire::message::Packet;
 use crate::store::point::{BatchPoint, Secret};
 use crate::store::window::Window;
 use crate::store::{COMMIT_KEY, CommitPoint, journal};
-use crate::types::{Actor, ClusterId, CommitNumber, Dot, Key, Partition, RequestId, Stamp, Wall};
 
 /// The cluster and the partition of the wire fixtures.
 const CLUSTER: ClusterId = ClusterId(0x0c0d_0e0f);
@@ -255,7 +257,7 @@ fn record_seeds() -> Vec<Vec<u8>> {
 
 fn reseal_record(input: &[u8]) -> Vec<u8> {
     let body = input.get(4..).unwrap_or_default();
-    let crc = crate::protocol::record::checksum(PARTITION, &key(), body);
+    let crc = crate::protocol::model::record::checksum(PARTITION, &key(), body);
     [&crc.to_le_bytes(), body].concat()
 }
 

@@ -35,134 +35,73 @@
 #![cfg_attr(not(feature = "server"), allow(dead_code, unused_imports))]
 #![cfg_attr(internal_docs, allow(missing_docs))]
 
+// The API.
 pub mod client;
-#[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod clock_rate;
-mod codec;
-#[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod collections;
-mod consistency;
-mod files;
-#[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod item;
-mod number;
-mod register_item;
-#[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod security;
-#[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod sync;
-mod text;
-#[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod types;
+pub mod proto;
 
-// The server. Modules are public only for this workspace's tests and tools, and are no API. To see them
-// in the documentation, pass `--cfg internal_docs` in RUSTDOCFLAGS.
-#[cfg(feature = "server")]
-#[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod api;
-#[cfg(feature = "server")]
-mod backup;
+// The map of the rest, from the top layer down. A module imports only those below it, and ARCHITECTURE.md
+// explains them. Some are public for this workspace's tests and tools, but they are no API.
+
+// The `coterie` command.
 #[cfg(feature = "server")]
 #[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod cli;
-#[cfg(feature = "server")]
-#[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod config;
+
+// The entry points of the fuzz targets.
 #[cfg(all(feature = "server", any(test, fuzzing)))]
 pub mod fuzz;
-#[cfg(feature = "server")]
-mod gossip;
-#[cfg(feature = "server")]
-#[doc(hidden)]
-pub mod harness;
-#[cfg(feature = "server")]
-#[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod health;
-#[cfg(feature = "server")]
-#[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod http;
-#[cfg(feature = "server")]
-mod keepalive;
-#[cfg(feature = "server")]
-#[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod linearizability;
-#[cfg(feature = "server")]
-#[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod metrics;
+
+// Starts and stops a node, and connects its core to the drivers and ports.
 #[cfg(feature = "server")]
 mod node;
+
+// Backup, restore and salvage.
+#[cfg(feature = "server")]
+mod backup;
+
+// The servers for gRPC, Redis and HTTP.
 #[cfg(feature = "server")]
 #[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod peers;
-#[cfg(feature = "server")]
-#[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod protocol;
-#[cfg(feature = "server")]
-#[doc(hidden)]
-pub mod redis;
-#[cfg(feature = "server")]
-#[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod store;
+pub mod ports;
+
+// Logs, and the export of metrics and traces.
 #[cfg(feature = "server")]
 #[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod telemetry;
+
+// The settings of a node.
 #[cfg(feature = "server")]
 #[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod term;
+pub mod config;
+
+// The driver for UDP gossip.
 #[cfg(feature = "server")]
-mod transfer;
+mod gossip;
 
-/// The protocol buffers of `proto/coterie/v1`, generated.
-///
-/// A release can add fields, variants and methods. End each message that you construct with
-/// `..Default::default()`, each pattern with `..`, and each `match` with a wildcard arm.
-#[allow(missing_docs, clippy::all, clippy::pedantic)]
-pub mod proto {
-    include!("../proto/generated/coterie.v1.rs");
-    /// The encoded descriptors, for reflection.
-    pub const DESCRIPTORS: &[u8] = include_bytes!("../proto/generated/descriptors.bin");
-    /// The domain of the `google.rpc.ErrorInfo` in every error.
-    pub const ERROR_DOMAIN: &str = crate::codec::ERROR_DOMAIN;
-    /// What the admin port says to a call: clients know it by these words, for it is no node's answer.
-    pub const ADMIN_PORT_SPEAKS_HTTP: &str =
-        "this is the admin port (HTTP); the port for clients is listen.client";
+// The driver for the TCP streams between nodes.
+#[cfg(feature = "server")]
+#[cfg_attr(not(internal_docs), doc(hidden))]
+pub mod peers;
 
-    /// The context of a client that has read nothing. A write with it replaces no value.
-    pub(crate) const EMPTY_CONTEXT: &[u8] = &[0];
+// The driver for the storage engine.
+#[cfg(feature = "server")]
+#[cfg_attr(not(internal_docs), doc(hidden))]
+pub mod store;
 
-    /// The response metadata that reports unchecked writes: `true` for one, a count for a batch.
-    pub(crate) const UNCHECKED: &str = "coterie-unchecked";
+// Certificates, keys, users and the audit log.
+#[cfg_attr(not(internal_docs), doc(hidden))]
+pub mod security;
 
-    /// The response metadata of a health check with a reading of the node's monotonic clock.
-    pub(crate) const CLOCK: &str = "coterie-clock";
-    /// The request metadata of a register write with its deadline on that clock.
-    pub(crate) const DEADLINE: &str = "coterie-deadline";
+// Judges the cluster from the reports of its nodes.
+#[cfg(feature = "server")]
+#[cfg_attr(not(internal_docs), doc(hidden))]
+pub mod health;
 
-    /// The key, in an error's `ErrorInfo`, of the index of a transaction's step that cannot run.
-    pub(crate) const FAILED_STEP: &str = "step";
+// The core, which makes every protocol decision and does no I/O.
+#[cfg(feature = "server")]
+#[cfg_attr(not(internal_docs), doc(hidden))]
+pub mod protocol;
 
-    /// The request metadata that asks for a partial scan. A node that supports those echoes it.
-    pub(crate) const ALLOW_PARTIAL: &str = "coterie-allow-partial";
-    /// The request metadata that asks a register scan to name the groups that have changed. A node echoes it.
-    pub(crate) const GROUP_REPORTS: &str = "coterie-group-reports";
-    /// The request metadata with the consistency level of a register scan, as its number.
-    pub(crate) const SCAN_CONSISTENCY: &str = "coterie-consistency";
-
-    /// The metadata by which a client states whom it expects at an address.
-    pub(crate) mod identity {
-        /// Request metadata: the ID of the node that the call is meant for.
-        pub(crate) const EXPECTED_NODE: &str = "coterie-expected-node";
-        /// Request metadata: the fingerprint of the cluster that the call is meant for.
-        pub(crate) const EXPECTED_CLUSTER: &str = "coterie-expected-cluster";
-        /// The value of [`EXPECTED_CLUSTER`] that asks for [`FINGERPRINT`].
-        pub(crate) const ANY_CLUSTER: &str = "any";
-        /// Response metadata: the fingerprint of the node's cluster.
-        pub(crate) const FINGERPRINT: &str = "coterie-cluster";
-        /// Request metadata: the caller of `Status` needs only the nodes and their addresses.
-        pub(crate) const DISCOVERY: &str = "coterie-discovery";
-        /// The error reason for a call that expected another node.
-        pub(crate) const WRONG_NODE: &str = "WRONG_NODE";
-        /// The error reason for a call that expected another cluster.
-        pub(crate) const WRONG_CLUSTER: &str = "WRONG_CLUSTER";
-    }
-}
+// Types and utilities that know nothing of the protocol.
+#[cfg_attr(not(internal_docs), doc(hidden))]
+pub mod base;

@@ -58,7 +58,7 @@ fn serve(directory: &Path) -> ExitCode {
 
 #[tokio::main(flavor = "current_thread")]
 async fn check() -> ExitCode {
-    let directory = coterie::harness::cluster::temporary_dir("allocations").unwrap();
+    let directory = coterie::cli::harness::cluster::temporary_dir("allocations").unwrap();
     let program = std::env::current_exe().unwrap();
     let mut workload = Workload::start(&program, directory.path()).await.unwrap();
     let processes = workload.processes();

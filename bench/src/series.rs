@@ -10,9 +10,9 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use coterie::harness::bench::clients::Shape;
-use coterie::harness::load::Measured;
-use coterie::term::{self, ProgressMeter};
+use coterie::cli::harness::bench::clients::Shape;
+use coterie::cli::harness::load::Measured;
+use coterie::cli::term::{self, ProgressMeter};
 
 use crate::stores::target::Target;
 use crate::usage::{self, Tables};

@@ -2,8 +2,8 @@
 
 use std::fmt;
 
+use coterie::cli::term;
 use coterie::config::units;
-use coterie::term;
 use serde::{Deserialize, Serialize};
 
 /// The value size of a [`Size`] that names none.

@@ -2,7 +2,7 @@
 
 use clap::Parser;
 use coterie::cli::bench::BenchArgs;
-use coterie::harness::bench::clients::Shape;
+use coterie::cli::harness::bench::clients::Shape;
 
 #[derive(Parser)]
 struct Line {

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
+use coterie::cli::harness::cluster::{Cluster, Durability, Plan};
 use coterie::client::registers::Step;
 use coterie::client::{Client, Options};
-use coterie::harness::cluster::{Cluster, Durability, Plan};
 use coterie::proto::kv_client::KvClient;
 use coterie::proto::registers_client::RegistersClient;
 use coterie::proto::{Consistency, GetRequest, RegisterGetRequest, RegisterSetRequest, SetRequest};

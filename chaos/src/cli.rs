@@ -214,13 +214,16 @@ fn act(command: Command) -> anyhow::Result<Verdict> {
             Ok(if is_whole || verdict != Verdict::Pass { verdict } else { Verdict::Invalid })
         }
         Command::SickNode(args) => {
-            let (program, directory) = (program(args.program.as_ref())?, Directory::make(args.keep)?);
-            let job = sick_node::Job { program, dir: directory.path.clone(), seconds: args.seconds };
+            let (program, directory) =
+                (program(args.program.as_ref())?, Directory::make(args.keep)?);
+            let job =
+                sick_node::Job { program, dir: directory.path.clone(), seconds: args.seconds };
             let runtime = tokio::runtime::Runtime::new().context("cannot start a runtime")?;
             runtime.block_on(sick_node::run(&job, &args.ways))
         }
         Command::Zones(args) => {
-            let (program, directory) = (program(args.program.as_ref())?, Directory::make(args.keep)?);
+            let (program, directory) =
+                (program(args.program.as_ref())?, Directory::make(args.keep)?);
             let runtime = tokio::runtime::Runtime::new().context("cannot start a runtime")?;
             runtime.block_on(zones::run(program, directory.path.clone(), args.round_trip))
         }
@@ -377,7 +380,8 @@ fn old_program(args: &RunArgs, scenario: &Scenario) -> anyhow::Result<Option<Pat
 
 fn list(directory: &Path) -> anyhow::Result<()> {
     let files = std::fs::read_dir(directory);
-    let files = files.with_context(|| format!("cannot read the directory {}", directory.display()))?;
+    let files =
+        files.with_context(|| format!("cannot read the directory {}", directory.display()))?;
     let mut paths: Vec<PathBuf> = files.filter_map(|file| Some(file.ok()?.path())).collect();
     paths.retain(|path| path.extension().is_some_and(|ending| ending == "toml"));
     paths.sort();

@@ -434,7 +434,7 @@ pub mod kv_client {
             &mut self,
             request: impl tonic::IntoRequest<super::GetRequest>,
         ) -> std::result::Result<tonic::Response<super::GetResponse>, tonic::Status> {
-            crate::codec::unary::call(
+            crate::proto::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Kv/Get",
@@ -447,7 +447,7 @@ pub mod kv_client {
             &mut self,
             request: impl tonic::IntoRequest<super::SetRequest>,
         ) -> std::result::Result<tonic::Response<super::SetResponse>, tonic::Status> {
-            crate::codec::unary::call(
+            crate::proto::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Kv/Set",
@@ -460,7 +460,7 @@ pub mod kv_client {
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteRequest>,
         ) -> std::result::Result<tonic::Response<super::DeleteResponse>, tonic::Status> {
-            crate::codec::unary::call(
+            crate::proto::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Kv/Delete",
@@ -475,7 +475,7 @@ pub mod kv_client {
             tonic::Response<super::BatchGetResponse>,
             tonic::Status,
         > {
-            crate::codec::unary::call(
+            crate::proto::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Kv/BatchGet",
@@ -492,7 +492,7 @@ pub mod kv_client {
             tonic::Response<super::BatchSetResponse>,
             tonic::Status,
         > {
-            crate::codec::unary::call(
+            crate::proto::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Kv/BatchSet",
@@ -516,7 +516,7 @@ pub mod kv_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::proto::codec::SmallBuffers::default();
             let path = http::uri::PathAndQuery::from_static("/coterie.v1.Kv/Scan");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("coterie.v1.Kv", "Scan"));
@@ -663,7 +663,7 @@ pub mod kv_server {
             match req.uri().path() {
                 "/coterie.v1.Kv/Get" => {
                     let inner = self.inner.clone();
-                    crate::codec::unary::serve(
+                    crate::proto::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -677,7 +677,7 @@ pub mod kv_server {
                 }
                 "/coterie.v1.Kv/Set" => {
                     let inner = self.inner.clone();
-                    crate::codec::unary::serve(
+                    crate::proto::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -691,7 +691,7 @@ pub mod kv_server {
                 }
                 "/coterie.v1.Kv/Delete" => {
                     let inner = self.inner.clone();
-                    crate::codec::unary::serve(
+                    crate::proto::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -705,7 +705,7 @@ pub mod kv_server {
                 }
                 "/coterie.v1.Kv/BatchGet" => {
                     let inner = self.inner.clone();
-                    crate::codec::unary::serve(
+                    crate::proto::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -719,7 +719,7 @@ pub mod kv_server {
                 }
                 "/coterie.v1.Kv/BatchSet" => {
                     let inner = self.inner.clone();
-                    crate::codec::unary::serve(
+                    crate::proto::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -760,7 +760,7 @@ pub mod kv_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ScanSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::proto::codec::SmallBuffers::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1684,7 +1684,7 @@ pub mod admin_client {
             &mut self,
             request: impl tonic::IntoRequest<super::StatusRequest>,
         ) -> std::result::Result<tonic::Response<super::StatusResponse>, tonic::Status> {
-            crate::codec::unary::call(
+            crate::proto::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Admin/Status",
@@ -1699,7 +1699,7 @@ pub mod admin_client {
             tonic::Response<super::MembersResponse>,
             tonic::Status,
         > {
-            crate::codec::unary::call(
+            crate::proto::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Admin/Members",
@@ -1712,7 +1712,7 @@ pub mod admin_client {
             &mut self,
             request: impl tonic::IntoRequest<super::RepairRequest>,
         ) -> std::result::Result<tonic::Response<super::RepairResponse>, tonic::Status> {
-            crate::codec::unary::call(
+            crate::proto::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Admin/Repair",
@@ -1724,7 +1724,7 @@ pub mod admin_client {
             &mut self,
             request: impl tonic::IntoRequest<super::RingRequest>,
         ) -> std::result::Result<tonic::Response<super::RingResponse>, tonic::Status> {
-            crate::codec::unary::call(
+            crate::proto::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Admin/Ring",
@@ -1736,7 +1736,7 @@ pub mod admin_client {
             &mut self,
             request: impl tonic::IntoRequest<super::PlanRequest>,
         ) -> std::result::Result<tonic::Response<super::PlanResponse>, tonic::Status> {
-            crate::codec::unary::call(
+            crate::proto::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Admin/Plan",
@@ -1750,7 +1750,7 @@ pub mod admin_client {
             &mut self,
             request: impl tonic::IntoRequest<super::ApplyRequest>,
         ) -> std::result::Result<tonic::Response<super::OrderResponse>, tonic::Status> {
-            crate::codec::unary::call(
+            crate::proto::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Admin/Apply",
@@ -1763,7 +1763,7 @@ pub mod admin_client {
             &mut self,
             request: impl tonic::IntoRequest<super::DecommissionRequest>,
         ) -> std::result::Result<tonic::Response<super::OrderResponse>, tonic::Status> {
-            crate::codec::unary::call(
+            crate::proto::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Admin/Decommission",
@@ -1775,7 +1775,7 @@ pub mod admin_client {
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveRequest>,
         ) -> std::result::Result<tonic::Response<super::OrderResponse>, tonic::Status> {
-            crate::codec::unary::call(
+            crate::proto::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Admin/Remove",
@@ -1787,7 +1787,7 @@ pub mod admin_client {
             &mut self,
             request: impl tonic::IntoRequest<super::LocateRequest>,
         ) -> std::result::Result<tonic::Response<super::LocateResponse>, tonic::Status> {
-            crate::codec::unary::call(
+            crate::proto::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Admin/Locate",
@@ -1802,7 +1802,7 @@ pub mod admin_client {
             tonic::Response<super::InspectResponse>,
             tonic::Status,
         > {
-            crate::codec::unary::call(
+            crate::proto::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Admin/Inspect",
@@ -1814,7 +1814,7 @@ pub mod admin_client {
             &mut self,
             request: impl tonic::IntoRequest<super::HintsRequest>,
         ) -> std::result::Result<tonic::Response<super::HintsResponse>, tonic::Status> {
-            crate::codec::unary::call(
+            crate::proto::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Admin/Hints",
@@ -1974,7 +1974,7 @@ pub mod admin_server {
             match req.uri().path() {
                 "/coterie.v1.Admin/Status" => {
                     let inner = self.inner.clone();
-                    crate::codec::unary::serve(
+                    crate::proto::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -1988,7 +1988,7 @@ pub mod admin_server {
                 }
                 "/coterie.v1.Admin/Members" => {
                     let inner = self.inner.clone();
-                    crate::codec::unary::serve(
+                    crate::proto::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -2002,7 +2002,7 @@ pub mod admin_server {
                 }
                 "/coterie.v1.Admin/Repair" => {
                     let inner = self.inner.clone();
-                    crate::codec::unary::serve(
+                    crate::proto::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -2016,7 +2016,7 @@ pub mod admin_server {
                 }
                 "/coterie.v1.Admin/Ring" => {
                     let inner = self.inner.clone();
-                    crate::codec::unary::serve(
+                    crate::proto::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -2030,7 +2030,7 @@ pub mod admin_server {
                 }
                 "/coterie.v1.Admin/Plan" => {
                     let inner = self.inner.clone();
-                    crate::codec::unary::serve(
+                    crate::proto::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -2044,7 +2044,7 @@ pub mod admin_server {
                 }
                 "/coterie.v1.Admin/Apply" => {
                     let inner = self.inner.clone();
-                    crate::codec::unary::serve(
+                    crate::proto::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -2058,7 +2058,7 @@ pub mod admin_server {
                 }
                 "/coterie.v1.Admin/Decommission" => {
                     let inner = self.inner.clone();
-                    crate::codec::unary::serve(
+                    crate::proto::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -2072,7 +2072,7 @@ pub mod admin_server {
                 }
                 "/coterie.v1.Admin/Remove" => {
                     let inner = self.inner.clone();
-                    crate::codec::unary::serve(
+                    crate::proto::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -2086,7 +2086,7 @@ pub mod admin_server {
                 }
                 "/coterie.v1.Admin/Locate" => {
                     let inner = self.inner.clone();
-                    crate::codec::unary::serve(
+                    crate::proto::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -2100,7 +2100,7 @@ pub mod admin_server {
                 }
                 "/coterie.v1.Admin/Inspect" => {
                     let inner = self.inner.clone();
-                    crate::codec::unary::serve(
+                    crate::proto::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -2114,7 +2114,7 @@ pub mod admin_server {
                 }
                 "/coterie.v1.Admin/Hints" => {
                     let inner = self.inner.clone();
-                    crate::codec::unary::serve(
+                    crate::proto::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -2282,7 +2282,7 @@ pub mod upgrade_client {
             tonic::Response<super::FeatureLevelResponse>,
             tonic::Status,
         > {
-            crate::codec::unary::call(
+            crate::proto::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Upgrade/FeatureLevel",
@@ -2391,7 +2391,7 @@ pub mod upgrade_server {
             match req.uri().path() {
                 "/coterie.v1.Upgrade/FeatureLevel" => {
                     let inner = self.inner.clone();
-                    crate::codec::unary::serve(
+                    crate::proto::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -3469,7 +3469,7 @@ pub mod cluster_client {
             &mut self,
             request: impl tonic::IntoRequest<super::ClusterHealthRequest>,
         ) -> std::result::Result<tonic::Response<super::ClusterHealth>, tonic::Status> {
-            crate::codec::unary::call(
+            crate::proto::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Cluster/Health",
@@ -3485,7 +3485,7 @@ pub mod cluster_client {
             tonic::Response<super::CanRestartResponse>,
             tonic::Status,
         > {
-            crate::codec::unary::call(
+            crate::proto::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Cluster/CanRestart",
@@ -3501,7 +3501,7 @@ pub mod cluster_client {
             tonic::Response<super::OutlookResponse>,
             tonic::Status,
         > {
-            crate::codec::unary::call(
+            crate::proto::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Cluster/Outlook",
@@ -3513,7 +3513,7 @@ pub mod cluster_client {
             &mut self,
             request: impl tonic::IntoRequest<super::CollectRequest>,
         ) -> std::result::Result<tonic::Response<super::ClusterView>, tonic::Status> {
-            crate::codec::unary::call(
+            crate::proto::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Cluster/Collect",
@@ -3525,7 +3525,7 @@ pub mod cluster_client {
             &mut self,
             request: impl tonic::IntoRequest<super::CollectRequest>,
         ) -> std::result::Result<tonic::Response<super::NodeReport>, tonic::Status> {
-            crate::codec::unary::call(
+            crate::proto::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Cluster/Report",
@@ -3656,7 +3656,7 @@ pub mod cluster_server {
             match req.uri().path() {
                 "/coterie.v1.Cluster/Health" => {
                     let inner = self.inner.clone();
-                    crate::codec::unary::serve(
+                    crate::proto::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -3670,7 +3670,7 @@ pub mod cluster_server {
                 }
                 "/coterie.v1.Cluster/CanRestart" => {
                     let inner = self.inner.clone();
-                    crate::codec::unary::serve(
+                    crate::proto::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -3684,7 +3684,7 @@ pub mod cluster_server {
                 }
                 "/coterie.v1.Cluster/Outlook" => {
                     let inner = self.inner.clone();
-                    crate::codec::unary::serve(
+                    crate::proto::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -3698,7 +3698,7 @@ pub mod cluster_server {
                 }
                 "/coterie.v1.Cluster/Collect" => {
                     let inner = self.inner.clone();
-                    crate::codec::unary::serve(
+                    crate::proto::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -3712,7 +3712,7 @@ pub mod cluster_server {
                 }
                 "/coterie.v1.Cluster/Report" => {
                     let inner = self.inner.clone();
-                    crate::codec::unary::serve(
+                    crate::proto::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -4099,7 +4099,7 @@ pub mod registers_client {
             &mut self,
             request: impl tonic::IntoRequest<super::RegisterGetRequest>,
         ) -> std::result::Result<tonic::Response<super::RegisterState>, tonic::Status> {
-            crate::codec::unary::call(
+            crate::proto::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Registers/Get",
@@ -4114,7 +4114,7 @@ pub mod registers_client {
             tonic::Response<super::RegisterWriteResponse>,
             tonic::Status,
         > {
-            crate::codec::unary::call(
+            crate::proto::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Registers/Set",
@@ -4129,7 +4129,7 @@ pub mod registers_client {
             tonic::Response<super::RegisterWriteResponse>,
             tonic::Status,
         > {
-            crate::codec::unary::call(
+            crate::proto::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Registers/Delete",
@@ -4145,7 +4145,7 @@ pub mod registers_client {
             tonic::Response<super::RegisterWriteResponse>,
             tonic::Status,
         > {
-            crate::codec::unary::call(
+            crate::proto::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Registers/Increment",
@@ -4160,7 +4160,7 @@ pub mod registers_client {
             tonic::Response<super::RegisterWriteResponse>,
             tonic::Status,
         > {
-            crate::codec::unary::call(
+            crate::proto::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Registers/Expire",
@@ -4173,7 +4173,7 @@ pub mod registers_client {
             &mut self,
             request: impl tonic::IntoRequest<super::RegisterWatchRequest>,
         ) -> std::result::Result<tonic::Response<super::RegisterState>, tonic::Status> {
-            crate::codec::unary::call(
+            crate::proto::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Registers/Watch",
@@ -4200,7 +4200,7 @@ pub mod registers_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::codec::SmallBuffers::default();
+            let codec = crate::proto::codec::SmallBuffers::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/coterie.v1.Registers/Scan",
             );
@@ -4216,7 +4216,7 @@ pub mod registers_client {
             tonic::Response<super::RegisterWriteResponse>,
             tonic::Status,
         > {
-            crate::codec::unary::call(
+            crate::proto::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Registers/Load",
@@ -4228,7 +4228,7 @@ pub mod registers_client {
             &mut self,
             request: impl tonic::IntoRequest<super::RegisterLimitsRequest>,
         ) -> std::result::Result<tonic::Response<super::RegisterLimits>, tonic::Status> {
-            crate::codec::unary::call(
+            crate::proto::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Registers/Limits",
@@ -4401,7 +4401,7 @@ pub mod registers_server {
             match req.uri().path() {
                 "/coterie.v1.Registers/Get" => {
                     let inner = self.inner.clone();
-                    crate::codec::unary::serve(
+                    crate::proto::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -4415,7 +4415,7 @@ pub mod registers_server {
                 }
                 "/coterie.v1.Registers/Set" => {
                     let inner = self.inner.clone();
-                    crate::codec::unary::serve(
+                    crate::proto::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -4429,7 +4429,7 @@ pub mod registers_server {
                 }
                 "/coterie.v1.Registers/Delete" => {
                     let inner = self.inner.clone();
-                    crate::codec::unary::serve(
+                    crate::proto::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -4443,7 +4443,7 @@ pub mod registers_server {
                 }
                 "/coterie.v1.Registers/Increment" => {
                     let inner = self.inner.clone();
-                    crate::codec::unary::serve(
+                    crate::proto::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -4457,7 +4457,7 @@ pub mod registers_server {
                 }
                 "/coterie.v1.Registers/Expire" => {
                     let inner = self.inner.clone();
-                    crate::codec::unary::serve(
+                    crate::proto::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -4471,7 +4471,7 @@ pub mod registers_server {
                 }
                 "/coterie.v1.Registers/Watch" => {
                     let inner = self.inner.clone();
-                    crate::codec::unary::serve(
+                    crate::proto::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -4514,7 +4514,7 @@ pub mod registers_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ScanSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
+                        let codec = crate::proto::codec::SmallBuffers::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -4531,7 +4531,7 @@ pub mod registers_server {
                 }
                 "/coterie.v1.Registers/Load" => {
                     let inner = self.inner.clone();
-                    crate::codec::unary::serve(
+                    crate::proto::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -4545,7 +4545,7 @@ pub mod registers_server {
                 }
                 "/coterie.v1.Registers/Limits" => {
                     let inner = self.inner.clone();
-                    crate::codec::unary::serve(
+                    crate::proto::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -4807,7 +4807,7 @@ pub mod register_admin_client {
             tonic::Response<super::InspectRegisterResponse>,
             tonic::Status,
         > {
-            crate::codec::unary::call(
+            crate::proto::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.RegisterAdmin/Inspect",
@@ -4917,7 +4917,7 @@ pub mod register_admin_server {
             match req.uri().path() {
                 "/coterie.v1.RegisterAdmin/Inspect" => {
                     let inner = self.inner.clone();
-                    crate::codec::unary::serve(
+                    crate::proto::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -5085,7 +5085,7 @@ pub mod fencing_client {
             tonic::Response<super::BallotsResponse>,
             tonic::Status,
         > {
-            crate::codec::unary::call(
+            crate::proto::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Fencing/HighestBallot",
@@ -5100,7 +5100,7 @@ pub mod fencing_client {
             tonic::Response<super::BallotsResponse>,
             tonic::Status,
         > {
-            crate::codec::unary::call(
+            crate::proto::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Fencing/RaiseBallots",
@@ -5212,7 +5212,7 @@ pub mod fencing_server {
             match req.uri().path() {
                 "/coterie.v1.Fencing/HighestBallot" => {
                     let inner = self.inner.clone();
-                    crate::codec::unary::serve(
+                    crate::proto::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -5226,7 +5226,7 @@ pub mod fencing_server {
                 }
                 "/coterie.v1.Fencing/RaiseBallots" => {
                     let inner = self.inner.clone();
-                    crate::codec::unary::serve(
+                    crate::proto::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -5563,7 +5563,7 @@ pub mod groups_client {
             &mut self,
             request: impl tonic::IntoRequest<super::GetItemRequest>,
         ) -> std::result::Result<tonic::Response<super::GetResponse>, tonic::Status> {
-            crate::codec::unary::call(
+            crate::proto::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Groups/Get",
@@ -5574,7 +5574,7 @@ pub mod groups_client {
             &mut self,
             request: impl tonic::IntoRequest<super::SetItemRequest>,
         ) -> std::result::Result<tonic::Response<super::SetResponse>, tonic::Status> {
-            crate::codec::unary::call(
+            crate::proto::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Groups/Set",
@@ -5585,7 +5585,7 @@ pub mod groups_client {
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteItemRequest>,
         ) -> std::result::Result<tonic::Response<super::DeleteResponse>, tonic::Status> {
-            crate::codec::unary::call(
+            crate::proto::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Groups/Delete",
@@ -5599,7 +5599,7 @@ pub mod groups_client {
             tonic::Response<super::BatchGetResponse>,
             tonic::Status,
         > {
-            crate::codec::unary::call(
+            crate::proto::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Groups/BatchGet",
@@ -5613,7 +5613,7 @@ pub mod groups_client {
             tonic::Response<super::BatchSetResponse>,
             tonic::Status,
         > {
-            crate::codec::unary::call(
+            crate::proto::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Groups/BatchSet",
@@ -5627,7 +5627,7 @@ pub mod groups_client {
             &mut self,
             request: impl tonic::IntoRequest<super::QueryRequest>,
         ) -> std::result::Result<tonic::Response<super::QueryResponse>, tonic::Status> {
-            crate::codec::unary::call(
+            crate::proto::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Groups/Query",
@@ -5651,7 +5651,7 @@ pub mod groups_client {
             tonic::Response<super::DeleteRangeResponse>,
             tonic::Status,
         > {
-            crate::codec::unary::call(
+            crate::proto::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Groups/DeleteRange",
@@ -5803,7 +5803,7 @@ pub mod groups_server {
             match req.uri().path() {
                 "/coterie.v1.Groups/Get" => {
                     let inner = self.inner.clone();
-                    crate::codec::unary::serve(
+                    crate::proto::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -5817,7 +5817,7 @@ pub mod groups_server {
                 }
                 "/coterie.v1.Groups/Set" => {
                     let inner = self.inner.clone();
-                    crate::codec::unary::serve(
+                    crate::proto::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -5831,7 +5831,7 @@ pub mod groups_server {
                 }
                 "/coterie.v1.Groups/Delete" => {
                     let inner = self.inner.clone();
-                    crate::codec::unary::serve(
+                    crate::proto::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -5845,7 +5845,7 @@ pub mod groups_server {
                 }
                 "/coterie.v1.Groups/BatchGet" => {
                     let inner = self.inner.clone();
-                    crate::codec::unary::serve(
+                    crate::proto::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -5859,7 +5859,7 @@ pub mod groups_server {
                 }
                 "/coterie.v1.Groups/BatchSet" => {
                     let inner = self.inner.clone();
-                    crate::codec::unary::serve(
+                    crate::proto::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -5873,7 +5873,7 @@ pub mod groups_server {
                 }
                 "/coterie.v1.Groups/Query" => {
                     let inner = self.inner.clone();
-                    crate::codec::unary::serve(
+                    crate::proto::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -5887,7 +5887,7 @@ pub mod groups_server {
                 }
                 "/coterie.v1.Groups/DeleteRange" => {
                     let inner = self.inner.clone();
-                    crate::codec::unary::serve(
+                    crate::proto::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -6099,7 +6099,7 @@ pub mod lookups_client {
             &mut self,
             request: impl tonic::IntoRequest<super::CountRequest>,
         ) -> std::result::Result<tonic::Response<super::CountResponse>, tonic::Status> {
-            crate::codec::unary::call(
+            crate::proto::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Lookups/Count",
@@ -6113,7 +6113,7 @@ pub mod lookups_client {
             &mut self,
             request: impl tonic::IntoRequest<super::FindRequest>,
         ) -> std::result::Result<tonic::Response<super::FindResponse>, tonic::Status> {
-            crate::codec::unary::call(
+            crate::proto::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Lookups/Find",
@@ -6227,7 +6227,7 @@ pub mod lookups_server {
             match req.uri().path() {
                 "/coterie.v1.Lookups/Count" => {
                     let inner = self.inner.clone();
-                    crate::codec::unary::serve(
+                    crate::proto::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -6241,7 +6241,7 @@ pub mod lookups_server {
                 }
                 "/coterie.v1.Lookups/Find" => {
                     let inner = self.inner.clone();
-                    crate::codec::unary::serve(
+                    crate::proto::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -6644,7 +6644,7 @@ pub mod register_groups_client {
             tonic::Response<super::TransactResponse>,
             tonic::Status,
         > {
-            crate::codec::unary::call(
+            crate::proto::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.RegisterGroups/Transact",
@@ -6659,7 +6659,7 @@ pub mod register_groups_client {
             tonic::Response<super::TransactResponse>,
             tonic::Status,
         > {
-            crate::codec::unary::call(
+            crate::proto::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.RegisterGroups/Commit",
@@ -6674,7 +6674,7 @@ pub mod register_groups_client {
             tonic::Response<super::RegisterGroupLoadResponse>,
             tonic::Status,
         > {
-            crate::codec::unary::call(
+            crate::proto::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.RegisterGroups/LoadMany",
@@ -6689,7 +6689,7 @@ pub mod register_groups_client {
             tonic::Response<super::RegisterDumpResponse>,
             tonic::Status,
         > {
-            crate::codec::unary::call(
+            crate::proto::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.RegisterGroups/Dump",
@@ -6705,7 +6705,7 @@ pub mod register_groups_client {
             tonic::Response<super::RegisterQueryResponse>,
             tonic::Status,
         > {
-            crate::codec::unary::call(
+            crate::proto::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.RegisterGroups/Query",
@@ -6718,7 +6718,7 @@ pub mod register_groups_client {
             &mut self,
             request: impl tonic::IntoRequest<super::RegisterCountRequest>,
         ) -> std::result::Result<tonic::Response<super::CountResponse>, tonic::Status> {
-            crate::codec::unary::call(
+            crate::proto::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.RegisterGroups/Count",
@@ -6867,7 +6867,7 @@ pub mod register_groups_server {
             match req.uri().path() {
                 "/coterie.v1.RegisterGroups/Transact" => {
                     let inner = self.inner.clone();
-                    crate::codec::unary::serve(
+                    crate::proto::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -6881,7 +6881,7 @@ pub mod register_groups_server {
                 }
                 "/coterie.v1.RegisterGroups/Commit" => {
                     let inner = self.inner.clone();
-                    crate::codec::unary::serve(
+                    crate::proto::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -6895,7 +6895,7 @@ pub mod register_groups_server {
                 }
                 "/coterie.v1.RegisterGroups/LoadMany" => {
                     let inner = self.inner.clone();
-                    crate::codec::unary::serve(
+                    crate::proto::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -6909,7 +6909,7 @@ pub mod register_groups_server {
                 }
                 "/coterie.v1.RegisterGroups/Dump" => {
                     let inner = self.inner.clone();
-                    crate::codec::unary::serve(
+                    crate::proto::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -6923,7 +6923,7 @@ pub mod register_groups_server {
                 }
                 "/coterie.v1.RegisterGroups/Query" => {
                     let inner = self.inner.clone();
-                    crate::codec::unary::serve(
+                    crate::proto::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -6937,7 +6937,7 @@ pub mod register_groups_server {
                 }
                 "/coterie.v1.RegisterGroups/Count" => {
                     let inner = self.inner.clone();
-                    crate::codec::unary::serve(
+                    crate::proto::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -7315,7 +7315,7 @@ pub mod diagnostics_client {
             &mut self,
             request: impl tonic::IntoRequest<super::TopRequest>,
         ) -> std::result::Result<tonic::Response<super::TopResponse>, tonic::Status> {
-            crate::codec::unary::call(
+            crate::proto::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Diagnostics/Top",
@@ -7422,7 +7422,7 @@ pub mod diagnostics_server {
             match req.uri().path() {
                 "/coterie.v1.Diagnostics/Top" => {
                     let inner = self.inner.clone();
-                    crate::codec::unary::serve(
+                    crate::proto::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -7612,7 +7612,7 @@ pub mod healing_client {
             &mut self,
             request: impl tonic::IntoRequest<super::GetPolicyRequest>,
         ) -> std::result::Result<tonic::Response<super::HealingReport>, tonic::Status> {
-            crate::codec::unary::call(
+            crate::proto::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Healing/GetPolicy",
@@ -7625,7 +7625,7 @@ pub mod healing_client {
             &mut self,
             request: impl tonic::IntoRequest<super::SetPolicyRequest>,
         ) -> std::result::Result<tonic::Response<super::HealingReport>, tonic::Status> {
-            crate::codec::unary::call(
+            crate::proto::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Healing/SetPolicy",
@@ -7737,7 +7737,7 @@ pub mod healing_server {
             match req.uri().path() {
                 "/coterie.v1.Healing/GetPolicy" => {
                     let inner = self.inner.clone();
-                    crate::codec::unary::serve(
+                    crate::proto::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -7751,7 +7751,7 @@ pub mod healing_server {
                 }
                 "/coterie.v1.Healing/SetPolicy" => {
                     let inner = self.inner.clone();
-                    crate::codec::unary::serve(
+                    crate::proto::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,

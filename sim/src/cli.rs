@@ -6,10 +6,10 @@ use std::process::ExitCode;
 
 use clap::error::ErrorKind;
 use clap::{CommandFactory as _, Parser};
+use coterie::base::collections::SmallMap;
 use coterie::cli::exit::is_broken_pipe;
-use coterie::collections::SmallMap;
+use coterie::cli::term::{self, Output, ProgressMeter};
 use coterie::protocol::defect::SeededDefect;
-use coterie::term::{self, Output, ProgressMeter};
 use serde::Serialize;
 
 use crate::batch::{run_and_shrink, run_seeds};

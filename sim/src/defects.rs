@@ -3,7 +3,7 @@
 
 use std::sync::Mutex;
 
-use coterie::collections::ColdSort as _;
+use coterie::base::collections::ColdSort as _;
 use coterie::protocol::defect::SeededDefect;
 
 use super::presets::run;

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use coterie::collections::SmallSet;
-use coterie::protocol::message::PeerMessage;
-use coterie::protocol::op::{Action, Op};
-use coterie::protocol::quorum::Consistency;
-use coterie::protocol::register::{Condition, Operation, RegisterKey, Request, Write};
+use coterie::base::collections::SmallSet;
+use coterie::base::types::{Key, RequestId};
+use coterie::protocol::model::op::{Action, Op};
+use coterie::protocol::model::quorum::Consistency;
+use coterie::protocol::model::register::{Condition, Operation, RegisterKey, Request, Write};
+use coterie::protocol::wire::message::PeerMessage;
 use coterie::protocol::worker::Worker;
-use coterie::types::{Key, RequestId};
 use rand::RngExt;
 
 use super::faults::sickness::Sickness;

@@ -4,11 +4,11 @@
 
 use std::collections::BTreeSet;
 
-use coterie::collections::InsertAll as _;
-use coterie::protocol::op::Op;
-use coterie::protocol::quorum::Consistency;
-use coterie::protocol::register::{Operation, RegisterKey, Request};
-use coterie::types::Key;
+use coterie::base::collections::InsertAll as _;
+use coterie::base::types::Key;
+use coterie::protocol::model::op::Op;
+use coterie::protocol::model::quorum::Consistency;
+use coterie::protocol::model::register::{Operation, RegisterKey, Request};
 use rand::RngExt;
 
 use super::faults::sickness::Sickness;

@@ -8,7 +8,7 @@ use flate2::bufread::DeflateDecoder;
 use flate2::write::DeflateEncoder;
 
 use super::entry::BackupEntry;
-use crate::protocol::codec::Reader;
+use crate::protocol::wire::codec::Reader;
 
 const STORED: u8 = 0;
 const DEFLATED: u8 = 1;

@@ -7,7 +7,7 @@ use std::time::SystemTime;
 use anyhow::Context as _;
 
 use super::manifest::{self, CHECKPOINT, DataFile, MANIFEST, Manifest, Method, Source};
-use crate::collections::ColdSort as _;
+use crate::base::collections::ColdSort as _;
 
 /// A backup in a subdirectory. Its data files have not been checked.
 pub struct Stored {
@@ -64,7 +64,12 @@ impl Stored {
         let time = time_of(&name);
         // Other programs have files named manifest.json too.
         let is_backup = state.is_ok() || time.is_some() || has_data(&dir);
-        is_backup.then(|| Self { dir, name, time, state: state.unwrap_or_else(BackupState::Unreadable) })
+        is_backup.then(|| Self {
+            dir,
+            name,
+            time,
+            state: state.unwrap_or_else(BackupState::Unreadable),
+        })
     }
 }
 

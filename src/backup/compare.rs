@@ -15,7 +15,7 @@ use super::online::Pages;
 use super::reader::Backup;
 use super::restore_marker::Marker;
 use super::restore_target::Restore;
-use crate::types::Partition;
+use crate::base::types::Partition;
 
 /// What a cluster holds before a restore.
 pub enum Holds {
@@ -101,7 +101,7 @@ fn fingerprint(entry: &BackupEntry, value: &Value) -> u64 {
 mod tests {
     use super::*;
     use crate::backup::format_tests::{PARTITIONS, entries, registers, write};
-    use crate::protocol::register::Kind;
+    use crate::protocol::model::register::Kind;
 
     #[tokio::test]
     async fn a_backup_is_recognized_with_any_number_of_partitions() {

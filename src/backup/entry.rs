@@ -3,13 +3,13 @@
 use anyhow::{Context as _, bail, ensure};
 use bytes::{BufMut as _, Bytes};
 
-use crate::item::{exact_label, printable};
+use crate::base::item::{exact_label, printable};
+use crate::base::register_item::{self, ItemName};
+use crate::base::types::{Key, Partition, Wall};
 use crate::proto::{RegisterEntry, ScanEntry, Sibling};
-use crate::protocol::codec::{DecodeError, Reader, Write};
-use crate::protocol::record::Record;
-use crate::protocol::register::{Kind, RegisterKey, RegisterState};
-use crate::register_item::{self, ItemName};
-use crate::types::{Key, Partition, Wall};
+use crate::protocol::model::record::Record;
+use crate::protocol::model::register::{Kind, RegisterKey, RegisterState};
+use crate::protocol::wire::codec::{DecodeError, Reader, Write};
 
 /// An expiry and a length take at least one byte each.
 const VALUE_BYTES_MIN: usize = 2;

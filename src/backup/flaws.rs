@@ -5,7 +5,7 @@
 
 use super::entry::BackupEntry;
 use super::manifest::Manifest;
-use crate::item::printable;
+use crate::base::item::printable;
 
 const TORN_TAGS: &str = "Redis keys with hash tags may show half of a transaction";
 const TORN_GROUPS: &str = "register groups may show half of a transaction";
@@ -89,8 +89,9 @@ mod tests {
     #[test]
     fn each_report_of_a_scan_tears_only_the_entries_that_it_covers() {
         let names = ["a\n{a\n}x", "b{b}x", "{app}x", "plain"];
-        let register =
-            |name: &str| BackupEntry::register(0, name.as_bytes(), 0, Value::new("".into(), 0)).unwrap();
+        let register = |name: &str| {
+            BackupEntry::register(0, name.as_bytes(), 0, Value::new("".into(), 0)).unwrap()
+        };
         let none = GroupReport::default;
         for (report, torn) in [
             (none(), &[][..]),

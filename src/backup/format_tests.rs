@@ -12,9 +12,9 @@ use super::manifest::{
 };
 use super::reader::Backup;
 use super::writer::Writer;
-use crate::protocol::codec::Reader;
-use crate::protocol::register::{Kind, encode_elements};
-use crate::types::Key;
+use crate::base::types::Key;
+use crate::protocol::model::register::{Kind, encode_elements};
+use crate::protocol::wire::codec::Reader;
 
 pub(super) const PARTITIONS: u16 = 64;
 
@@ -308,7 +308,8 @@ fn the_fixture_of_format_2_with_every_type_is_read() {
     let mut entries = read(&dir).unwrap();
     entries.sort_by_key(|entry| entry.key.clone());
     let register = |database, name: &[u8], kind: Kind, value: &'static [u8], expires_ms| {
-        BackupEntry::register(database, name, kind as i32, Value::new(value.into(), expires_ms)).unwrap()
+        BackupEntry::register(database, name, kind as i32, Value::new(value.into(), expires_ms))
+            .unwrap()
     };
     let expected = [
         register(0, b"hash", Kind::Hash, b"\x01a\x011\x01b\x012", 0),

@@ -8,10 +8,10 @@
 //! so hints for fewer nodes than that, or for nodes that are down, hide nothing.
 
 use super::flaws::LACKS_HINTS;
-use crate::collections::{SmallMap, SmallSet};
+use crate::base::collections::{SmallMap, SmallSet};
+use crate::base::text::count;
 use crate::proto::{ClusterView, HintsResponse, NodeView, TargetHints};
-use crate::protocol::quorum::majority;
-use crate::text::count;
+use crate::protocol::model::quorum::majority;
 
 /// Tracks the hints that existed when a backup began.
 #[derive(Debug)]

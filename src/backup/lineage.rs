@@ -8,7 +8,7 @@ use serde::Serialize;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::manifest::{Source, hex};
-use crate::collections::SmallSet;
+use crate::base::collections::SmallSet;
 
 /// Whether a backup is from a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]

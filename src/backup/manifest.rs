@@ -12,10 +12,10 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
 use super::entry::{BackupEntry, KeySpace};
-use crate::files::{AtomicFile, DirectorySync, sync_parent};
-use crate::protocol::register::Ballot;
-use crate::text::{count, grouped};
-use crate::types::Wall;
+use crate::base::files::{AtomicFile, DirectorySync, sync_parent};
+use crate::base::text::{count, grouped};
+use crate::base::types::Wall;
+use crate::protocol::model::register::Ballot;
 
 pub(super) const MANIFEST: &str = "manifest.json";
 pub(super) const CHECKPOINT: &str = "checkpoint.json";

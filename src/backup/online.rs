@@ -9,11 +9,11 @@ use super::entry::BackupEntry;
 use super::fencing::highest_ballot;
 use super::manifest::{Incomplete, Manifest, REGISTERS_POSITION, Totals};
 use super::writer::Writer;
+use crate::base::types::Stamp;
 use crate::client::{
     Client, Consistency, Error, ErrorKind, FullPage, FullScan, Overload as _, ScanOptions,
 };
-use crate::protocol::register::Ballot;
-use crate::types::Stamp;
+use crate::protocol::model::register::Ballot;
 
 /// The pause between attempts while the cluster is unavailable.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(250);

@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 use super::block::read_block;
 use super::entry::BackupEntry;
 use super::manifest::{self, CHECKPOINT, DataFile, MANIFEST, Manifest, Totals};
-use crate::types::{Key, Partition};
+use crate::base::types::{Key, Partition};
 
 /// A batch ends at this many keys or bytes. Larger ones write no faster.
 pub(super) const BATCH_KEYS: usize = 128;

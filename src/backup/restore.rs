@@ -26,12 +26,12 @@ use super::restore_groups::{Batch, restore_unit};
 use super::restore_target::{EXPIRY_DELAY_MAX, Restore, Restored, is_oversized};
 use super::units::{self, Work};
 use super::{restore_missing, restore_registers};
+use crate::base::text::{count, grouped};
+use crate::base::types::ClusterId;
 use crate::client::{BatchOptions, Error, SetEntry};
-use crate::protocol::context::Context;
-use crate::protocol::record::VersionVector;
+use crate::protocol::model::context::Context;
+use crate::protocol::model::record::VersionVector;
 use crate::protocol::window::Window;
-use crate::text::{count, grouped};
-use crate::types::ClusterId;
 
 /// Batches in flight, as in an import, and the most that distant replicas add.
 const BATCHES_IN_FLIGHT: usize = 8;

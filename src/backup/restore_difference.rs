@@ -10,8 +10,8 @@ use super::entry::BackupEntry;
 use super::restore_registers::WRITES_IN_FLIGHT;
 use super::restore_target::Restore;
 use super::units::Unit;
-use crate::protocol::register::Kind;
-use crate::register_item;
+use crate::base::register_item;
+use crate::protocol::model::register::Kind;
 
 /// How the cluster differs from a unit. All but `newer` count saved entries.
 #[derive(Debug, Default)]
@@ -158,7 +158,10 @@ pub(super) async fn delete_others(
 }
 
 /// The type and the value that the cluster has for a register.
-async fn read(restore: &Restore, entry: &BackupEntry) -> anyhow::Result<Option<(&'static str, Bytes)>> {
+async fn read(
+    restore: &Restore,
+    entry: &BackupEntry,
+) -> anyhow::Result<Option<(&'static str, Bytes)>> {
     let (registers, name) = (restore.client.registers(), Bytes::copy_from_slice(entry.name()));
     let dump = Box::pin(registers.dump(entry.database(), &name, restore.patience)).await?;
     let kind = Kind::from_wire(dump.r#type).map_or("unknown", Kind::name);

@@ -13,7 +13,7 @@ use super::restore_registers::{self, WRITES_IN_FLIGHT, load_of};
 use super::restore_target::{Mode, Restore, Restored, is_oversized};
 use super::units::Unit;
 use crate::client::registers::GroupLoad;
-use crate::protocol::register::Ranges;
+use crate::protocol::model::register::Ranges;
 
 /// What a unit has done, and the labels of what a dry run would have written.
 pub(super) type Batch = (Restored, Vec<String>);

@@ -12,9 +12,9 @@ use tonic::Code;
 use super::entry::{BackupEntry, KeySpace};
 use super::manifest::Manifest;
 use super::online::{RETRY_PAUSE, is_transient};
+use crate::base::types::{ClusterId, Key};
 use crate::client::{Client, Error, ReadOptions, WriteOptions};
-use crate::protocol::context::Context;
-use crate::types::{ClusterId, Key};
+use crate::protocol::model::context::Context;
 
 const PREFIX: &str = "coterie/unfinished-restore/";
 

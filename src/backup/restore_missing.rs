@@ -80,7 +80,12 @@ async fn read(restore: &Restore, entries: &[BackupEntry]) -> Result<Vec<Reading>
 
 /// Compares a key's siblings, latest first, with its entry. A sibling counts as restored if the entry
 /// has its value, and it was written at `since_ms` or later.
-fn conflict(entry: &BackupEntry, found: &[Sibling], since_ms: u64, now_ms: u64) -> Option<Conflict> {
+fn conflict(
+    entry: &BackupEntry,
+    found: &[Sibling],
+    since_ms: u64,
+    now_ms: u64,
+) -> Option<Conflict> {
     let is_saved = |it: &Sibling| entry.values.iter().any(|value| value.bytes == it.value);
     found.iter().find(|it| is_saved(it) && it.written_ms >= since_ms)?;
     if !found.iter().all(is_saved) {

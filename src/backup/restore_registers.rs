@@ -12,7 +12,7 @@ use super::entry::BackupEntry;
 use super::restore_target::{EXPIRY_DELAY_MAX, Restore, Restored, is_oversized};
 use crate::client::Error;
 use crate::client::registers::Load;
-use crate::protocol::register::Kind;
+use crate::protocol::model::register::Kind;
 
 /// Concurrent writes of one batch. The API has no batch call for registers.
 pub(super) const WRITES_IN_FLIGHT: usize = 32;

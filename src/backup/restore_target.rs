@@ -6,10 +6,10 @@ use serde::Serialize;
 
 use super::entry::BackupEntry;
 use super::selection::Selection;
+use crate::base::text::count;
+use crate::base::types::ClusterId;
 use crate::client::{Client, Error, ErrorKind};
 use crate::health::now_ms;
-use crate::text::count;
-use crate::types::ClusterId;
 
 /// The API takes a TTL, so a slow write moves the expiry. A write slower than this is repeated once.
 pub(super) const EXPIRY_DELAY_MAX: Duration = Duration::from_secs(1);

@@ -16,7 +16,7 @@ use super::lineage::{Lineage, Relation};
 use super::manifest::{CHECKPOINT, DataFile, MANIFEST, Manifest, Source, TEMPORARY};
 use super::reader::Backup;
 use super::writer::is_locked;
-use crate::collections::SmallSet;
+use crate::base::collections::SmallSet;
 
 const DAY: Duration = Duration::from_secs(24 * 3_600);
 

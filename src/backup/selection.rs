@@ -3,9 +3,9 @@
 use bytes::Bytes;
 
 use super::entry::{BackupEntry, KeySpace};
-use crate::collections::ColdSort as _;
-use crate::item::item_of;
-use crate::register_item;
+use crate::base::collections::ColdSort as _;
+use crate::base::item::item_of;
+use crate::base::register_item;
 
 /// The default selects everything.
 #[derive(Clone, Debug, Default)]

@@ -7,9 +7,9 @@ use super::entry::BackupEntry;
 use super::manifest::Incomplete;
 use super::salvage::origin;
 use super::writer::Writer;
+use crate::base::types::{Key, Partition, Wall};
 use crate::protocol::control::StoredCluster;
-use crate::protocol::record::Record;
-use crate::types::{Key, Partition, Wall};
+use crate::protocol::model::record::Record;
 
 /// A backup must be sorted, so its records wait in memory, beside the node's own budget.
 pub(crate) const BYTES_MAX: usize = 32 << 20;
@@ -59,7 +59,11 @@ impl Undelivered {
 }
 
 /// Durably writes a backup of `cluster` with these entries into the new directory `dir`.
-pub(crate) fn write(dir: &Path, cluster: &StoredCluster, entries: &[BackupEntry]) -> anyhow::Result<()> {
+pub(crate) fn write(
+    dir: &Path,
+    cluster: &StoredCluster,
+    entries: &[BackupEntry],
+) -> anyhow::Result<()> {
     let mut writer = Writer::create(dir, origin(Some(cluster), cluster.partitions))?;
     entries.iter().try_for_each(|entry| writer.add(entry))?;
     writer.warn(WARNING.to_owned());

@@ -14,10 +14,10 @@ use super::entry::BackupEntry;
 use super::manifest::{Incomplete, Manifest};
 use super::reader::{self, BATCH_BYTES, BATCH_KEYS, Backup, Entries};
 use super::selection::Selection;
-use crate::item::printable;
-use crate::protocol::register::Snapshot;
-use crate::sync::lock;
-use crate::types::Partition;
+use crate::base::item::printable;
+use crate::base::sync::lock;
+use crate::base::types::Partition;
+use crate::protocol::model::register::Snapshot;
 
 /// The units of a batch are written concurrently.
 const BATCH_UNITS: usize = 32;

@@ -19,10 +19,10 @@ use super::manifest::{
     self, CHECKPOINT, Checkpoint, DataFile, FORMAT_KEYS, FORMAT_REGISTERS, Incomplete, MANIFEST,
     Manifest, Method, REGISTERS_POSITION, Source, Totals,
 };
+use crate::base::files::{DirectorySync, private, sync_parent};
+use crate::base::types::{Key, Partition};
 use crate::client::registers::{GroupReport, changed_groups_warning};
-use crate::files::{DirectorySync, private, sync_parent};
 use crate::health::now_ms;
-use crate::types::{Key, Partition};
 
 /// A file holds a quarter as much data as all files before it, within these bounds. A kill then
 /// loses little work, and a large backup has few files.

@@ -24,7 +24,7 @@ use serde::Deserialize;
 
 use super::credentials::{Credentials, REDACTED, Secret};
 use super::exit::{Coded, Exit};
-use crate::collections::SmallMap;
+use crate::base::collections::SmallMap;
 
 /// Where commands go if nobody says anything.
 pub const ADDRESS: &str = "127.0.0.1:7400";
@@ -180,7 +180,8 @@ impl AddressBook {
 fn path(variable: impl Fn(&str) -> Option<OsString>) -> Option<PathBuf> {
     let directory = |name| variable(name).filter(|value| !value.is_empty()).map(PathBuf::from);
     directory("COTERIE_CLIENT_CONFIG").or_else(|| {
-        let base = directory("XDG_CONFIG_HOME").or_else(|| Some(directory("HOME")?.join(".config")))?;
+        let base =
+            directory("XDG_CONFIG_HOME").or_else(|| Some(directory("HOME")?.join(".config")))?;
         Some(base.join("coterie").join("client.toml"))
     })
 }

@@ -12,8 +12,8 @@ pub use super::address_book::address;
 use super::address_book::{AddressBook, Cluster};
 use super::credentials::Credentials;
 use super::exit::{Coded, Exit};
+use crate::cli::term::Output;
 use crate::config::units;
-use crate::term::Output;
 use crate::{client, proto};
 
 /// Which nodes to talk to.

@@ -18,9 +18,9 @@ use crate::backup::flaws::Flaws;
 use crate::backup::hints::{HintWait, Pending};
 use crate::backup::manifest::Totals;
 use crate::backup::{Backup, BackupEntry, Manifest, Method, Source, Writer, online, retention};
+use crate::cli::term::{self, Output, ProgressMeter};
 use crate::client::{Client, Options};
 use crate::proto::{ClusterView, CollectRequest, StatusResponse};
-use crate::term::{self, Output, ProgressMeter};
 
 /// The longest that one call may take. A call that fails is retried until `--timeout`.
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
@@ -269,7 +269,8 @@ async fn take(args: &BackupArgs) -> anyhow::Result<(PathBuf, Manifest, bool)> {
     } else if let Some(warning) = wait_for_hints(&client, args.hints_timeout).await?.warning() {
         writer.warn(warning);
     }
-    let progress = ProgressMeter::start("backup", Some(view.asked().partitions.into()), "partitions");
+    let progress =
+        ProgressMeter::start("backup", Some(view.asked().partitions.into()), "partitions");
     let show = |partitions: u32, totals: &Totals| {
         progress.show(partitions.into(), &format!("partitions, {}", totals.describe()));
     };

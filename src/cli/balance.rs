@@ -6,9 +6,9 @@ use std::fmt::Write as _;
 use clap::Args;
 
 use super::exit::Exit;
-use crate::protocol::placement::{Change, Member, Placement};
-use crate::term;
-use crate::types::NodeName;
+use crate::base::types::NodeName;
+use crate::cli::term;
+use crate::protocol::ring::placement::{Change, Member, Placement};
 
 /// How many nodes the clusters have.
 const NODES: [usize; 9] = [3, 4, 5, 7, 10, 20, 30, 50, 100];
@@ -113,7 +113,8 @@ impl Shape {
             for change in [join(1)?, join(3)?, leave] {
                 match bootstrapped.next(&change) {
                     Ok(next) => {
-                        let (moved, ratio) = (moved(&bootstrapped, &next), ratio(&bootstrapped, &next));
+                        let (moved, ratio) =
+                            (moved(&bootstrapped, &next), ratio(&bootstrapped, &next));
                         write!(text, " {moved} | {ratio:.2} | {:.3} |", evenness(&next))?;
                     }
                     Err(_) => text.push_str(" – | – | – |"),

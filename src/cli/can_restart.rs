@@ -8,10 +8,10 @@ use serde::Serialize;
 use super::args::Show;
 use super::exit::{self, Coded, Exit};
 use super::nodes::{ask_any, can_stop, client};
+use crate::base::collections::SmallSet;
+use crate::cli::term::{self, Output};
 use crate::client::Client;
-use crate::collections::SmallSet;
 use crate::proto::{CanRestartRequest, RingResponse};
-use crate::term::{self, Output};
 
 /// Check whether a node or zone can stop without any partition losing its quorum
 #[derive(Args, Debug)]

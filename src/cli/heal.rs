@@ -9,10 +9,10 @@ use super::args::{Show, duration, some_time};
 use super::exit::{self, Exit};
 use super::nodes::{ask_any, client};
 use super::orders::space;
+use crate::cli::term::{self, Output};
 use crate::client::Client;
 use crate::config::{HEALING_TIME_MAX, is_heal_after};
 use crate::proto::{Advice, HealingReport, Problem, SetPolicyRequest, WayOut};
-use crate::term::{self, Output};
 
 /// Show or change when the cluster replaces a member that is down
 #[derive(Args, Debug)]

@@ -6,9 +6,9 @@ use serde::Serialize;
 use super::args::Show;
 use super::exit::{self, Exit};
 use super::nodes::client;
+use crate::cli::term::{self, Output, coarse, now_ms, table};
 use crate::health::{Answer, has_no_room};
 use crate::proto::{CollectRequest, HintsResponse, TargetHints};
-use crate::term::{self, Output, coarse, now_ms, table};
 
 /// Show the hints that are waiting for hinted handoff
 #[derive(Args, Debug)]

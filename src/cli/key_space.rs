@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 
+use crate::base::{item, register_item};
 use crate::client::{self, Client, Error, ScanOptions, registers};
-use crate::{item, register_item};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum KeySpace {

@@ -16,13 +16,13 @@ use super::key_space::KeySpace;
 use super::name::{Name, NameArgs};
 use super::namesakes::{Holder, Intent, Sought};
 use super::value::value_of;
+use crate::base::text::text_or_base64;
+use crate::cli::term::{self, Output};
+use crate::cli::transfer::syntax::tsv;
 use crate::client::{
     Client, Options, ReadOptions, Reading, UpdateOptions, WriteOptions, WriteReply, Written,
 };
 use crate::proto::{EMPTY_CONTEXT, Sibling};
-use crate::term::{self, Output};
-use crate::text::text_or_base64;
-use crate::transfer::syntax::tsv;
 
 const UNCHECKED_WARNING: &str = "warning: this write is unchecked: a majority of the key's replicas \
     did not confirm it, so an earlier value may reappear. Write the key again when `coterie status` \

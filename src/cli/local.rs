@@ -9,11 +9,11 @@ use serde::Serialize;
 
 use super::exit::{Coded, Exit};
 use super::shutdown;
-use crate::harness::cluster::{
+use crate::base::text::some_of;
+use crate::cli::harness::cluster::{
     Cluster, Durability, POLL_INTERVAL, Place, Plan, RedisPorts, SecurityFiles,
 };
-use crate::term::{self, Output};
-use crate::text::some_of;
+use crate::cli::term::{self, Output};
 
 /// Nodes on one machine find each other in a second or two; recovery of much data takes longer.
 const READY_WITHIN: Duration = Duration::from_secs(120);

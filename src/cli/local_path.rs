@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::builder::{PathBufValueParser, TypedValueParser};
 
-use crate::files::local_path::check;
+use crate::base::files::local_path::check;
 
 /// A local directory.
 pub(super) fn directory() -> impl TypedValueParser<Value = PathBuf> {

@@ -34,6 +34,7 @@ pub mod exit;
 mod explain;
 mod export;
 mod failure;
+pub mod harness;
 mod heal;
 mod hints;
 mod import;
@@ -65,8 +66,10 @@ mod settings;
 pub mod shutdown;
 mod status;
 mod suggestion;
+pub mod term;
 mod top;
 mod torn;
+mod transfer;
 mod value;
 mod zone_lookup;
 
@@ -78,7 +81,6 @@ use clap::error::{ContextKind, ContextValue};
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use crate::health::OWN_COMMIT;
-use crate::term;
 use exit::Exit;
 use runtime::on_one_thread;
 
@@ -227,7 +229,7 @@ fn suggest_command(mut error: clap::Error) -> clap::Error {
 fn run(cli: Cli) -> anyhow::Result<ExitCode> {
     // The command that `register lock` runs keeps the user's umask.
     if !matches!(cli.command, Command::Register(_)) {
-        crate::files::private::set_umask();
+        crate::base::files::private::set_umask();
     }
     let exit = match cli.command {
         Command::Serve(args) => serve::serve(&args),

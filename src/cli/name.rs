@@ -6,9 +6,10 @@ use bytes::Bytes;
 use clap::Args;
 
 use super::exit::{Coded, Exit};
+use crate::base::item;
+use crate::base::types::KEY_BYTES_MAX;
+use crate::cli::term;
 use crate::client::{Target, numeric_sort_key};
-use crate::types::KEY_BYTES_MAX;
-use crate::{item, term};
 
 /// A key or an item, as it was typed.
 #[derive(Args, Debug)]

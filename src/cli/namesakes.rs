@@ -12,10 +12,11 @@ use super::exit::{Coded, Exit};
 use super::key_space::KeySpace;
 use super::name::shown_bytes;
 use super::suggestion::Suggestion;
+use crate::base::register_item;
+use crate::cli::term;
 use crate::client::Client;
 use crate::proto::FindResponse;
 use crate::proto::find_response::Register;
-use crate::{register_item, term};
 
 /// The longest that a look-up delays a command.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);

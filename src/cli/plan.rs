@@ -9,14 +9,14 @@ use super::args::Show;
 use super::exit::{self, Coded, Exit};
 use super::nodes::{ask_any, client};
 use super::orders::space::{self, OutlookDocument, Space};
+use crate::base::collections::{InsertAll as _, SmallMap};
+use crate::cli::term::table;
+use crate::cli::term::{self, Output};
 use crate::client::Client;
-use crate::collections::{InsertAll as _, SmallMap};
 use crate::proto::{
     Advice, CanRestartRequest, Capacity, MemberStatus, Move, NewWeight, NewZone, PlanRequest,
     PlanResponse, RingChange, Stage,
 };
-use crate::term::table;
-use crate::term::{self, Output};
 
 /// A change of the ring, in flags.
 #[derive(Args, Clone, Debug, Default)]

@@ -9,8 +9,8 @@ use tonic_health::pb::health_client::HealthClient;
 
 use super::args::{self, Target};
 use super::exit::{Coded, Exit};
+use crate::cli::term;
 use crate::client::Client;
-use crate::term;
 
 /// Shorter than the timeout of the image's health check, so that Docker records the cause.
 const TIMEOUT: Duration = Duration::from_secs(3);

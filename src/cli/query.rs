@@ -14,9 +14,9 @@ use super::name::{bytes_of, item_key, shown};
 use super::namesakes::{Holder, Intent, Sought, not_found};
 use super::range::{Bound, Paging, SortRange, note_page_token, print_count};
 use super::scan::{EntryDocument, ScanOutput};
+use crate::cli::term::{self, Output};
+use crate::cli::transfer::syntax::tsv;
 use crate::client::{Client, Entry, Item, Options, Query};
-use crate::term::{self, Output};
-use crate::transfer::syntax::tsv;
 
 /// List the items of a group, in the order of their sort keys
 #[derive(Args, Debug)]

@@ -7,10 +7,10 @@ use serde::Serialize;
 
 use super::exit::{Coded, Exit};
 use super::name::bytes_of;
-use crate::protocol::register::RegisterKey;
-use crate::register_item;
-use crate::text::text_or_base64;
-use crate::transfer::syntax::ndjson::Line;
+use crate::base::register_item;
+use crate::base::text::text_or_base64;
+use crate::cli::transfer::syntax::ndjson::Line;
+use crate::protocol::model::register::RegisterKey;
 
 /// The key of a register, and the group and sort key of an item.
 #[derive(Serialize)]

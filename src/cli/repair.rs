@@ -11,12 +11,12 @@ use tokio::task::JoinSet;
 use super::args::{self, Show};
 use super::exit::{self, Exit};
 use super::nodes;
+use crate::base::collections::SmallMap;
+use crate::base::item;
+use crate::cli::term::{self, Output, ProgressMeter};
+use crate::cli::transfer::syntax::ndjson::Line;
 use crate::client::{Client, Consistency, Options, ReadOptions, ScanOptions};
-use crate::collections::SmallMap;
-use crate::item;
 use crate::proto::{CollectRequest, Counters, NodeView};
-use crate::term::{self, Output, ProgressMeter};
-use crate::transfer::syntax::ndjson::Line;
 
 /// Of the keys that could not be checked, so many are named.
 const NAMED_MAX: usize = 10;
@@ -134,7 +134,8 @@ async fn walk(client: &Client, args: &RepairArgs, summary: &mut Summary) -> anyh
             reading.spawn(async move { read(&client, entry.key).await });
         }
         let total = page.partitions_total.into();
-        let progress = progress.get_or_insert_with(|| ProgressMeter::start("repair", Some(total), ""));
+        let progress =
+            progress.get_or_insert_with(|| ProgressMeter::start("repair", Some(total), ""));
         let keys = term::count(summary.keys, "key");
         let not_checked = summary.not_checked;
         let message = format!("partitions, {keys}, {not_checked} not checked");

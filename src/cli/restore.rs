@@ -29,13 +29,13 @@ use crate::backup::restore_marker::Marker;
 use crate::backup::restore_target::{Conflict, Mode, Named, Restore, Restored};
 use crate::backup::selection::{Pattern, Selection};
 use crate::backup::{Backup, BackupEntry, KeySpace};
+use crate::base::collections::ColdSort as _;
+use crate::base::item::{exact_label, item_of, printable};
+use crate::base::text::put_bytes;
+use crate::cli::term::{self, Output, ProgressMeter};
 use crate::client::Client;
-use crate::collections::ColdSort as _;
-use crate::item::{exact_label, item_of, printable};
 use crate::proto::{ClusterView, CollectRequest};
-use crate::protocol::register::RegisterKey;
-use crate::term::{self, Output, ProgressMeter};
-use crate::text::put_bytes;
+use crate::protocol::model::register::RegisterKey;
 
 /// The conflicts that the text names. JSON has more.
 const CONFLICTS_SHOWN_MAX: usize = 100;

@@ -10,9 +10,9 @@ use crate::backup::lineage::Relation;
 use crate::backup::restore_marker::Mark;
 use crate::backup::restore_target::Restore;
 use crate::backup::{Backup, BackupEntry, KeySpace};
+use crate::cli::term::{self, ProgressMeter};
 use crate::client::Client;
 use crate::proto::StatusResponse;
-use crate::term::{self, ProgressMeter};
 
 /// Without a flag, a restore goes into a new cluster, or resumes there. A scan does not show which keys were
 /// deleted, so it cannot find the danger in the backup's own cluster, or after a finished restore.

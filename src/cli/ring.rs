@@ -8,11 +8,11 @@ use super::args::Show;
 use super::exit::Exit;
 use super::name::{Name, NameArgs};
 use super::nodes::{ask_any, client};
+use crate::cli::term::{self, Output};
+use crate::cli::term::{table, yes_no};
+use crate::cli::transfer::syntax::ndjson::Line;
 use crate::client::Client;
 use crate::proto::{LocateResponse, Place, RingMember, RingResponse};
-use crate::term::{self, Output};
-use crate::term::{table, yes_no};
-use crate::transfer::syntax::ndjson::Line;
 
 /// Show how partitions are distributed across the nodes
 #[derive(Args, Debug)]
@@ -186,7 +186,8 @@ fn balance(members: &[RingMember], load: impl Fn(&RingMember) -> u32) -> f64 {
 /// The names of the replicas of each partition. An index that is no member's is left out: a node
 /// that sends one is defective, and the rest of its answer may still help.
 fn replicas(ring: &RingResponse) -> Vec<Vec<&str>> {
-    let name = |replica: &u32| ring.members.get(*replica as usize).map(|member| member.name.as_str());
+    let name =
+        |replica: &u32| ring.members.get(*replica as usize).map(|member| member.name.as_str());
     let each = ring.homes.chunks(ring.replicas.max(1) as usize);
     each.map(|replicas| replicas.iter().filter_map(name).collect()).collect()
 }

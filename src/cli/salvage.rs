@@ -12,9 +12,9 @@ use super::exit::{self, Coded, Exit};
 use super::local_path;
 use crate::backup::salvage::{DirectoryReport, Salvage};
 use crate::backup::{Incomplete, Manifest, Writer, ranges};
-use crate::term::{self, Output, ProgressMeter};
+use crate::cli::term::{self, Output, ProgressMeter};
 
-use crate::types::Wall;
+use crate::base::types::Wall;
 
 /// Make a backup from the data directories that survive a lost majority
 #[derive(Args, Debug)]

@@ -14,11 +14,11 @@ use super::exit::{Coded, Exit};
 use super::key_space::KeySpace;
 use super::kv::SiblingDocument;
 use super::namesakes::{not_found, note_on_prefix};
+use crate::base::item::item_of;
+use crate::cli::term::{self, ProgressMeter};
+use crate::cli::transfer::syntax::ndjson::Line;
+use crate::cli::transfer::syntax::tsv;
 use crate::client::{Entry, Options, Scan, ScanOptions};
-use crate::item::item_of;
-use crate::term::{self, ProgressMeter};
-use crate::transfer::syntax::ndjson::Line;
-use crate::transfer::syntax::tsv;
 
 /// How entries are printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Default)]
@@ -164,7 +164,8 @@ async fn run(
         out.flush()?;
         if bar {
             let total = page.partitions_total.into();
-            let progress = progress.get_or_insert_with(|| ProgressMeter::start("scan", Some(total), ""));
+            let progress =
+                progress.get_or_insert_with(|| ProgressMeter::start("scan", Some(total), ""));
             let keys = term::count(shown.keys, "key");
             progress.show(page.partitions_done.into(), &format!("partitions, {keys}"));
         }
@@ -215,8 +216,8 @@ impl EntryDocument {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::harness::fake::FakeCluster;
     use crate::client::Client;
-    use crate::harness::fake::FakeCluster;
 
     async fn printed(
         fake: &FakeCluster,

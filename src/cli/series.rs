@@ -10,7 +10,7 @@ use crate::backup::catalog::{self, BackupState, Stored};
 use crate::backup::flaws::Flaws;
 use crate::backup::lineage::Relation;
 use crate::backup::{Backup, Source, retention, series};
-use crate::term::{self, Output};
+use crate::cli::term::{self, Output};
 
 /// What to do with a series whose newest backup may be the wrong choice.
 #[derive(Clone, Copy)]

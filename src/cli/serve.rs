@@ -11,15 +11,15 @@ use serde::Serialize;
 use super::exit::{self, Coded, Exit};
 use super::settings::Layers;
 use super::{dev, failure, local, shutdown};
+use crate::base::types::{NodeId, NodeName};
+use crate::cli::term;
+use crate::cli::term::Output;
 use crate::config::budget::{Budget, allocator};
 use crate::config::{Config, LogFormat, Redis, SecurityMode};
 use crate::node::{self, Reserved};
 use crate::security::{self, Security};
 use crate::store::DataDirectory;
 use crate::telemetry::{self, log_queue};
-use crate::term;
-use crate::term::Output;
-use crate::types::{NodeId, NodeName};
 
 const FIRST_STEPS: &str = "To try Coterie without a configuration, run one of:
   coterie local          three nodes on this machine

@@ -9,10 +9,10 @@ use serde::Serialize;
 use super::address_book::AddressBook;
 use super::credentials::Credentials;
 use super::exit::{Coded, Exit};
+use crate::cli::term::table;
+use crate::cli::term::{self, Output};
 use crate::config::{Config, ConfigError, Effective};
 use crate::security::secrets::redact_setting;
-use crate::term::table;
-use crate::term::{self, Output};
 
 /// How long a starting node waits for DNS. Kubernetes caches a pod's record for up to 30 s.
 const DNS_WAIT: Duration = Duration::from_secs(30);

@@ -14,14 +14,14 @@ use super::args::Show;
 use super::exit::{self, Exit};
 use super::name::bytes_of;
 use super::nodes::{ask_any, client};
+use crate::base::item::item_of;
+use crate::cli::term::{self, Output, ProgressMeter, table};
 use crate::client::{Client, FullPage, FullScan, Options, ScanOptions};
 use crate::health::top::report::{DEFAULT_ROWS, ROWS_MAX};
 use crate::health::top::{document, merge};
-use crate::item::item_of;
 use crate::proto::request_details::Scope;
 use crate::proto::top_key::Kind;
 use crate::proto::{LargeKey, RequestDetails, SlowRequest, TopKey, TopResponse};
-use crate::term::{self, Output, ProgressMeter, table};
 
 /// A longer name loses its middle in a table, because long keys often share their start.
 const NAME_CHARS_MAX: usize = 60;

@@ -16,10 +16,10 @@ use serde_json::Value;
 use tokio::net::TcpStream;
 
 use super::runtime::on_one_thread;
+use crate::cli::term;
 use crate::config::ZONE_FILE;
 use crate::security::{Roots, client_config, connect};
 use crate::store::replace_file;
-use crate::term;
 
 const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const DEFAULT_LABEL: &str = "topology.kubernetes.io/zone";

@@ -37,7 +37,7 @@ const TIME_MIN: Duration = Duration::from_millis(50);
 /// How far apart the deadlines in a batch may be: this part of the time left, up to a maximum.
 ///
 /// A batch carries its latest deadline. A node stops work a tenth of the time or 100 ms before that
-/// (see `api::request`), which is then still before the earliest deadline.
+/// (see `ports::request`), which is then still before the earliest deadline.
 const SPREAD_DIVISOR: u32 = 32;
 const SPREAD_MAX: Duration = Duration::from_millis(30);
 

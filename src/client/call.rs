@@ -18,7 +18,7 @@ use super::transport::{Effect, is_cut_off, silent};
 use crate::proto::UNCHECKED;
 
 /// A further attempt gets this much time, or it is not begun: a node keeps a part of it for its
-/// answer's way back (see `api::request`), and an attempt that ends in silence turns a failure that
+/// answer's way back (see `ports::request`), and an attempt that ends in silence turns a failure that
 /// is known into an outcome that is not. Of short calls, this part of their time.
 pub(super) const FURTHER_MIN: Duration = Duration::from_millis(250);
 pub(super) const FURTHER_MIN_PART: u32 = 4;

@@ -24,8 +24,8 @@ use tonic::{Code, Status};
 use super::connector::{Check, Connector};
 use super::error::Error;
 use super::tls::{TLS_NOT_OFFERED, Tls, TlsError};
+use crate::base::sync::lock;
 use crate::proto::MemberStatus;
-use crate::sync::lock;
 
 /// How often a node without TLS is offered it again, at the cost of one failed handshake.
 const RETRY_TLS_EVERY: Duration = Duration::from_secs(1);

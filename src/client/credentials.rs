@@ -11,8 +11,8 @@ use bytes::Bytes;
 use rustls::ClientConfig;
 use tonic::codegen::http::HeaderValue;
 
+use crate::base::sync::lock;
 use crate::security::{self, Identity, Roots, Token};
-use crate::sync::lock;
 
 /// The ALPN name of HTTP/2.
 pub(super) const HTTP2: &[u8] = b"h2";
@@ -113,7 +113,14 @@ impl Credentials {
         let config = security::client_config(&roots, identity.as_ref(), &[HTTP2]);
         let current = Arc::new(Current { version: 0, config, authorization });
         let (read_at, rejected) = (Instant::now(), Vec::new());
-        Ok(Self(Mutex::new(CredentialsState { sources, roots, identity, current, read_at, rejected })))
+        Ok(Self(Mutex::new(CredentialsState {
+            sources,
+            roots,
+            identity,
+            current,
+            read_at,
+            rejected,
+        })))
     }
 
     /// The credentials as the files held them at most a second ago.

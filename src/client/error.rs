@@ -8,8 +8,8 @@ use tonic_types::StatusExt;
 
 use super::throttle::Overload;
 use super::tls::{TLS_UNTRUSTED_CERTIFICATE, TLS_WRONG_NAME, TlsError};
+use crate::base::register_item::InvalidName;
 use crate::proto::identity::{WRONG_CLUSTER, WRONG_NODE};
-use crate::register_item::InvalidName;
 
 /// A failed call.
 ///

@@ -23,9 +23,9 @@ use super::nodes::{All, Node, Nodes};
 use super::options::Options;
 use super::ring::Router;
 use super::zone::Zone;
-use crate::collections::ColdSort as _;
+use crate::base::collections::ColdSort as _;
+use crate::base::sync::lock;
 use crate::proto::StatusResponse;
-use crate::sync::lock;
 
 /// How often the members are asked for: they change when an operator wants it.
 const EVERY_MS: u64 = 30_000;

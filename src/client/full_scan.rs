@@ -9,9 +9,9 @@ use super::handle::Client;
 use super::partial::Gaps;
 use super::registers;
 use super::scan::{Scan, ScanOptions, ScanPage};
+use crate::base::{item, register_item};
 use crate::proto::RegisterScanResponse;
-use crate::protocol::register::RegisterKey;
-use crate::{item, register_item};
+use crate::protocol::model::register::RegisterKey;
 
 /// Without a prefix, the registers come in the order of their partitions and stored keys. With a
 /// prefix, they come database by database, because a node can seek a prefix only within one.

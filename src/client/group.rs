@@ -15,8 +15,9 @@ use super::options::{BatchOptions, ReadOptions, WriteOptions, request_id, ttl_ms
 use super::results::{Got, Reading, WriteReply, Written};
 use super::stub::RpcClient;
 use super::transport::Effect;
+use crate::base::item;
+use crate::proto;
 use crate::proto::groups_client::GroupsClient;
-use crate::{item, proto};
 
 /// A group of items, which share a partition and can be [queried](Group::query) in order. It is cheap
 /// to clone.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::error::Error;
 use super::follow::{Owner, Shared};
 use super::throttle::{Overload as _, Throttle};
-use crate::consistency::Consistency;
+use crate::base::consistency::Consistency;
 use crate::proto;
 
 /// A client of one cluster. Cheap to clone; clones share their connections.

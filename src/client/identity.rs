@@ -16,7 +16,7 @@ use super::connection::{Connection, Dialer};
 use super::error::Error;
 use super::options::Options;
 use super::transport::{self, Effect};
-use crate::collections::{ColdSort as _, SmallSet};
+use crate::base::collections::{ColdSort as _, SmallSet};
 use crate::proto::identity::{ANY_CLUSTER, DISCOVERY, EXPECTED_CLUSTER, FINGERPRINT};
 use crate::proto::{StatusRequest, StatusResponse};
 

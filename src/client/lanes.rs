@@ -9,7 +9,7 @@ use tokio::time::{Instant, timeout};
 use tonic::Status;
 
 use super::batch_kind::{Gets, Kind, Sets};
-use crate::sync::lock;
+use crate::base::sync::lock;
 
 /// A queue of this many calls is sent at once, beside the RPCs in flight. A node starts this many
 /// reads of a batch together.

@@ -20,9 +20,9 @@ use super::connector::{BoxError, Check};
 use super::node_clock::NodeClock;
 use super::options::Options;
 use super::transport::{ANSWER_BYTES_MAX, silent};
+use crate::base::sync::lock;
 use crate::proto::register_groups_client::RegisterGroupsClient;
 use crate::proto::registers_client::RegistersClient;
-use crate::sync::lock;
 
 /// See [`Link::is_new`].
 const NEW_FOR: Duration = Duration::from_millis(50);

@@ -110,4 +110,4 @@ pub(crate) use self::tls::{
 pub use self::transport::ANSWER_BYTES_MAX;
 pub(crate) use self::update::Target;
 pub use self::update::UpdateOptions;
-pub use crate::consistency::Consistency;
+pub use crate::base::consistency::Consistency;

@@ -3,7 +3,7 @@
 use tokio::time::Instant;
 use tonic::metadata::{AsciiMetadataValue, MetadataMap};
 
-use crate::clock_rate::least_elapsed;
+use crate::base::clock_rate::least_elapsed;
 use crate::proto::CLOCK;
 
 /// A reading of a node's clock.

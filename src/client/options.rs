@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::error::Error;
-use crate::consistency::Consistency;
+use crate::base::consistency::Consistency;
 
 /// Nodes count TTLs and deadlines in milliseconds.
 pub(super) const DURATION_MIN: Duration = Duration::from_millis(1);

@@ -8,8 +8,8 @@ use prost::Message as _;
 use tonic::Status;
 use tonic::metadata::{MetadataMap, MetadataValue};
 
+use crate::base::sync::lock;
 use crate::proto::{ALLOW_PARTIAL, PartialScanPage};
-use crate::sync::lock;
 
 /// The partitions that a scan could not read at its consistency level.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

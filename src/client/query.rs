@@ -12,7 +12,7 @@ use super::group::Group;
 use super::options::BatchOptions;
 use super::throttle::Overload as _;
 use super::transport::Effect;
-use crate::consistency::Consistency;
+use crate::base::consistency::Consistency;
 use crate::proto;
 use crate::proto::groups_client::GroupsClient;
 

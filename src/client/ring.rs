@@ -12,9 +12,9 @@ use tonic::metadata::AsciiMetadataValue;
 
 use super::nodes::Node;
 use super::transport::{self, Effect};
+use crate::base::types::{Key, Partition};
 use crate::proto::identity::DISCOVERY;
 use crate::proto::{RingRequest, RingResponse, StatusResponse};
-use crate::types::{Key, Partition};
 
 /// If a node does not report the ring within this time, the next refresh asks again.
 const RING_WITHIN: Duration = Duration::from_secs(2);
@@ -162,7 +162,8 @@ impl Ring {
         let RingResponse { hash, replicas, partitions, members, homes: table, .. } = response;
         let replicas = usize::from(u8::try_from(replicas).ok()?);
         let partitions = u16::try_from(partitions).ok()?;
-        let index = |replica| u16::try_from(replica).ok().filter(|&it| usize::from(it) < members.len());
+        let index =
+            |replica| u16::try_from(replica).ok().filter(|&it| usize::from(it) < members.len());
         let table: Vec<u16> = table.into_iter().map(index).collect::<Option<_>>()?;
         let is_complete = !table.is_empty() && table.len() == replicas * usize::from(partitions);
         let members = members.into_iter().map(|member| member.name).collect();
@@ -185,7 +186,8 @@ mod tests {
     fn a_ring_whose_table_does_not_fit_is_ignored() {
         let parses = |replicas, partitions, table: &[u32]| {
             let (members, table) = (vec![RingMember::default(); 2], table.to_vec());
-            let ring = RingResponse { replicas, partitions, members, homes: table, ..Default::default() };
+            let ring =
+                RingResponse { replicas, partitions, members, homes: table, ..Default::default() };
             Ring::parse(ring).is_some()
         };
         assert!(parses(1, 2, &[0, 1]));

@@ -17,9 +17,10 @@ use super::stub::RpcClient as _;
 use super::throttle::Overload as _;
 use super::trace::Attempt;
 use super::transport::silent;
-use crate::consistency::Consistency;
+use crate::base::consistency::Consistency;
+use crate::base::item;
+use crate::proto;
 use crate::proto::kv_client::KvClient;
-use crate::{item, proto};
 
 /// What a walk shows, and where it starts.
 #[derive(Clone, Debug, Default)]

@@ -11,8 +11,8 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
-use crate::collections::ColdSort as _;
-use crate::sync::lock;
+use crate::base::collections::ColdSort as _;
+use crate::base::sync::lock;
 
 /// The window grows by one key after this many successes, which is 6% per round trip.
 const SUCCESSES_PER_STEP: usize = 16;

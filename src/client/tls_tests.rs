@@ -14,11 +14,11 @@ use super::builder::ClientBuilder;
 use super::error::{Error, ErrorKind};
 use super::handle::Client;
 use super::options::Options;
+use crate::base::sync::lock;
 use crate::proto::kv_client::KvClient;
 use crate::proto::{GetRequest, MemberStatus};
 use crate::security::testing::Fixture;
 use crate::security::{self, AuthError, Caller, Mode, Port, Security, Step, Stream};
-use crate::sync::lock;
 
 const DAY: Duration = Duration::from_secs(86_400);
 

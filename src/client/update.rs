@@ -10,7 +10,7 @@ use super::handle::Client;
 use super::kv::{Batched, batched_reply};
 use super::options::{DURATION_MIN, ReadOptions, WriteOptions, ttl_ms};
 use super::results::{Reading, WriteReply};
-use crate::consistency::Consistency;
+use crate::base::consistency::Consistency;
 use crate::proto::EMPTY_CONTEXT;
 
 /// The reasons for which a key has no room for another sibling. The next read covers those in the way.

@@ -12,8 +12,8 @@ use super::identity::Report;
 use super::nodes::{Node, Nodes};
 use super::options::Options;
 use super::ring::fetch_ring;
+use crate::base::sync::lock;
 use crate::proto::StatusResponse;
-use crate::sync::lock;
 
 /// Calls that fail within this time share one new connection to a load balancer.
 const RECONNECT_MS: u64 = 200;

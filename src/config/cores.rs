@@ -5,8 +5,8 @@ use std::time::Duration;
 use super::budget::Budget;
 use super::settings::Config;
 use crate::protocol::control::ControlConfig;
-use crate::protocol::feature::FeatureLevel;
 use crate::protocol::step::Tuning;
+use crate::protocol::wire::feature::FeatureLevel;
 use crate::store::Durability;
 
 impl Config {

@@ -12,8 +12,8 @@ use super::error::{Origin, Problem};
 use super::names::{Address, Names};
 use super::values::{Label, Parse, Raw};
 use super::{file, otel, slips};
-use crate::collections::SmallMap;
-use crate::protocol::spelling::distance;
+use crate::base::collections::SmallMap;
+use crate::base::spelling::distance;
 use crate::security::secrets::{REDACTED, holds_secret, if_ordinary, redact_setting};
 use crate::store::DataDirectory;
 

@@ -51,12 +51,12 @@ use self::values::{
 };
 pub(crate) use self::values::{HEALING_TIME_MAX, is_heal_after};
 pub use self::values::{LogFormat, Seed};
-use crate::collections::ColdSort as _;
+use crate::base::collections::ColdSort as _;
+use crate::base::types::NodeName;
 use crate::protocol::control::Consent;
-use crate::protocol::zones::MinZones;
+use crate::protocol::ring::zones::MinZones;
 use crate::security::secrets::redact_setting;
 pub use crate::security::{Mode as SecurityMode, SecuritySettings};
-use crate::types::NodeName;
 
 /// The largest `limits.value_bytes`.
 pub(crate) const VALUE_BYTES_MAX: u64 = 16 << 20;

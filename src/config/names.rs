@@ -5,7 +5,7 @@ use std::io;
 use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
 
 use super::values::{HostPort, Parse, Raw};
-use crate::collections::SmallSet;
+use crate::base::collections::SmallSet;
 
 /// The value of an address setting.
 pub(super) enum Address {

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use super::error::Origin;
 use super::values::{HostPort, LogFormat, Seed};
-use crate::collections::ColdSort as _;
-use crate::protocol::zones::MinZones;
+use crate::base::collections::ColdSort as _;
+use crate::base::types::NodeName;
+use crate::protocol::ring::zones::MinZones;
 use crate::store::Durability;
-use crate::types::NodeName;
 
 /// A setting as a node runs with it.
 #[derive(Clone, Debug, PartialEq, Eq)]

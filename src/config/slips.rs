@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use crate::files::local_path;
-use crate::protocol::spelling::distance;
+use crate::base::files::local_path;
+use crate::base::spelling::distance;
 
 /// Why the text of a setting was probably not meant literally.
 pub(super) fn in_text(text: &str) -> Option<&'static str> {

@@ -6,10 +6,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::units;
-use crate::protocol::feature::FeatureLevel;
+use crate::base::types::{NAME_BYTES_MAX, NodeId, NodeName};
+use crate::protocol::wire::feature::FeatureLevel;
 use crate::security::{Mode, node_server_name};
 use crate::store::Durability;
-use crate::types::{NAME_BYTES_MAX, NodeId, NodeName};
 
 /// A value as a layer gives it. The environment and flags give only text.
 #[derive(Clone, Debug, PartialEq)]

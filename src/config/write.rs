@@ -3,7 +3,7 @@
 use super::sections::derived_founders;
 use super::settings::Config;
 use super::values::{AUTO, LogFormat, duration_text, list, quoted, size_text};
-use crate::collections::SmallMap;
+use crate::base::collections::SmallMap;
 
 /// How many founders are expected if nobody says otherwise; `config/coterie.toml` agrees.
 const EXPECT: usize = 3;

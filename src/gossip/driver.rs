@@ -15,14 +15,14 @@ use tokio_util::sync::CancellationToken;
 use super::clock::SystemClock;
 use super::mailbox::{Letters, Mail, Mailbox};
 use super::seeds::{RESOLVE_EVERY, RESOLVE_EVERY_SETTLED, Resolver, Seed};
+use crate::base::types::{Mono, NodeId, Now};
 use crate::peers::quiet::Quiet;
 use crate::protocol::control::{
-    Agreed, ConnId, ControlEffect, ControlInput, Level, AdminCommandId, Refusal,
+    AdminCommandId, Agreed, ConnId, ControlEffect, ControlInput, Level, Refusal,
 };
-use crate::protocol::placement::View;
+use crate::protocol::ring::placement::View;
 use crate::protocol::step::{Change, Conditions, Reach};
 use crate::security::gossip::Sessions;
-use crate::types::{Mono, NodeId, Now};
 
 /// The largest datagram that UDP can carry.
 const DATAGRAM_BYTES_MAX: usize = 65_535;

@@ -7,10 +7,12 @@ use bytes::Bytes;
 
 use super::mailbox::MESSAGES_MAX;
 use super::*;
-use crate::protocol::control::{Agreed, ConnId, ControlEffect, ControlInput, AdminCommandId, Refusal};
-use crate::protocol::placement::View;
+use crate::base::types::{Mono, NodeId, Now};
+use crate::protocol::control::{
+    AdminCommandId, Agreed, ConnId, ControlEffect, ControlInput, Refusal,
+};
+use crate::protocol::ring::placement::View;
 use crate::protocol::step::{Change, Conditions, Reach, Space};
-use crate::types::{Mono, NodeId, Now};
 
 /// Answers "ping" with "pong", ticks every 20 ms, and does what the test tells it.
 #[derive(Default)]

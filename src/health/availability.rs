@@ -20,9 +20,9 @@ use serde::Serialize;
 use super::from_core::narrow;
 use super::lag::{KeySpace, Lag};
 use super::replicas::{Coordinates, Evidence, Layout, Node, Nodes, Serves, Version};
-use crate::collections::{ColdSort as _, SmallMap};
+use crate::base::collections::{ColdSort as _, SmallMap};
 use crate::proto::{ClusterView, PartitionCounts};
-use crate::protocol::quorum::majority;
+use crate::protocol::model::quorum::majority;
 
 /// The state of one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -397,9 +397,9 @@ mod tests {
     use rand::{RngExt as _, SeedableRng as _};
 
     use super::*;
+    use crate::base::types::NodeName;
     use crate::proto::{Change, MemberStatus, NodeReport, ReplicaState, StatusResponse};
-    use crate::protocol::placement::{Member, Placement};
-    use crate::types::NodeName;
+    use crate::protocol::ring::placement::{Member, Placement};
 
     /// A cluster in three zones during a ring change. Each link and each node has a fault with this chance.
     fn cluster(size: usize, chance: f64, seed: u64) -> Availability {

@@ -6,7 +6,7 @@ use super::builds::{Build, ClusterLevel};
 use super::capacity::DiskDocument;
 use super::json;
 use super::under_way::UnderWay;
-use crate::collections::ColdSort as _;
+use crate::base::collections::ColdSort as _;
 use crate::proto::{
     ClusterHealth, NodeHealth, NodeView, RedisRefusal, SecurityWarning, StatusResponse,
     ZoneTolerance, node_health,

@@ -1,17 +1,17 @@
 //! Builds the parts of a node's report from what its cores know. The simulator uses the same code.
 
-use crate::collections::SmallMap;
+use crate::base::collections::SmallMap;
+use crate::base::types::{NodeName, Now};
 use crate::proto;
-use crate::protocol::capacity::DiskUse;
 use crate::protocol::control::{
     Cause, ChangeReport, Control, GaveWay, HealingStatus, MemberReport, MemberState,
     MembershipReport, NotReady, Waits,
 };
-use crate::protocol::expiry::ClockFault;
-use crate::protocol::message::PlacementTag;
+use crate::protocol::model::expiry::ClockFault;
+use crate::protocol::ring::capacity::DiskUse;
 use crate::protocol::step::{RepairReport, Stats};
+use crate::protocol::wire::message::PlacementTag;
 use crate::protocol::worker::ReplicaLag;
-use crate::types::{NodeName, Now};
 
 /// A status in which only the fields about readiness are set.
 #[must_use]

@@ -7,13 +7,13 @@ use super::replicas::{Layout, Node, pending_hints, shares_placement};
 use super::tolerance::tolerance;
 use super::under_way::UnderWay;
 use super::{refusals, security, skew, slow};
+use crate::base::text::{count, grouped, some_of};
 use crate::proto::node_health::Grade;
 use crate::proto::{
     ClusterHealth, ClusterView, FullPort, NodeHealth, NodeReport, NodeView, PartitionCounts,
     Repair, StatusResponse, Verdict, ZoneTolerance,
 };
-use crate::protocol::placement::Placement;
-use crate::text::{count, grouped, some_of};
+use crate::protocol::ring::placement::Placement;
 
 /// A write can reach a new replica before the placement version does, and then leaves a hint. Such
 /// hints are expected during a ring change and for this long after it.

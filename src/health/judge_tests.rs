@@ -25,7 +25,8 @@ fn verdict(view: ClusterView) -> ClusterHealth {
     let member = |it: MemberStatus| RingMember { name: it.name, ..RingMember::default() };
     let members = members.into_iter().filter(|it| it.home).map(member).collect();
     let table = (0..replicas).collect();
-    let ring = RingResponse { replicas, partitions: 1, members, homes: table, ..RingResponse::default() };
+    let ring =
+        RingResponse { replicas, partitions: 1, members, homes: table, ..RingResponse::default() };
     let layout = (placement_number > 0).then(|| Layout::of_ring(&ring));
     super::judge::judge_layouts(view, layout.as_slice()).health
 }
@@ -121,7 +122,7 @@ fn only_a_node_that_has_started_and_does_not_wait_for_a_member_can_stand_in_for_
         cluster[at].repair = Some(Repair { partitions, waits_for, ..Repair::default() });
     }
     let in_sync = super::in_sync_without(&view(&cluster), "node-9");
-    assert_eq!(in_sync, [crate::types::NodeId(0)].into());
+    assert_eq!(in_sync, [crate::base::types::NodeId(0)].into());
 }
 
 /// The health of a cluster whose second node reports this change.

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use super::replicas::{Node, Serves};
-use crate::collections::SmallSet;
-use crate::text::count;
+use crate::base::collections::SmallSet;
+use crate::base::text::count;
 
 /// The partitions that are not known to be in sync. Nodes are indexes into the members.
 #[derive(Debug, Default)]

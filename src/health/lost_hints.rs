@@ -4,7 +4,7 @@
 //! another. A network partition has the same effect, but leaves no evidence with the survivors.
 
 use crate::proto::{ClusterView, MemberStatus, StatusResponse};
-use crate::protocol::placement::Placement;
+use crate::protocol::ring::placement::Placement;
 
 /// Why the dead member `name` and those that are being removed may have taken writes alone.
 pub(crate) fn risk(view: &ClusterView, ring: &Placement, name: &str) -> Option<String> {
@@ -31,9 +31,9 @@ pub(crate) fn risk(view: &ClusterView, ring: &Placement, name: &str) -> Option<S
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::types::NodeName;
     use crate::proto::NodeReport;
-    use crate::protocol::placement::Member;
-    use crate::types::NodeName;
+    use crate::protocol::ring::placement::Member;
 
     /// `c` is dead, and `a` and `b` report these states for it.
     fn is_risky(states: [&str; 2]) -> bool {

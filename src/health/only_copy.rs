@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use super::view::Answer;
-use crate::collections::InsertAll as _;
+use crate::base::collections::InsertAll as _;
+use crate::base::types::NodeId;
 use crate::proto::{ClusterView, MemberStatus, Repair, StatusResponse};
-use crate::types::NodeId;
 
 /// The reasons why the dead member `name` may hold the only copy of some data.
 pub(crate) fn removal_risks(view: &ClusterView, knows: &StatusResponse, name: &str) -> Vec<String> {

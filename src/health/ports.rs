@@ -1,7 +1,7 @@
 //! Ports that refuse clients because they are at their connection limit.
 
+use crate::base::text::count;
 use crate::proto::FullPort;
-use crate::text::count;
 
 /// A port for clients. Both Redis listeners share one limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,9 +3,9 @@
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use crate::collections::{ColdSort as _, SmallMap};
+use crate::base::collections::{ColdSort as _, SmallMap};
+use crate::base::sync::lock;
 use crate::proto::RedisRefusal;
-use crate::sync::lock;
 
 const RECENT: Duration = Duration::from_secs(3600);
 /// A longer list would push the rest of `status` off the screen.

@@ -7,13 +7,13 @@ use std::sync::Arc;
 use rustc_hash::FxHashSet;
 
 use super::slow;
-use crate::collections::SmallSet;
+use crate::base::collections::SmallSet;
+use crate::base::text::count;
+use crate::base::types::Partition;
 use crate::proto::{
     ClusterView, NodeReport, NodeView, NotReadyCause, PeerLag, ReplicaState, StatusResponse,
 };
-use crate::protocol::placement::Placement;
-use crate::text::count;
-use crate::types::Partition;
+use crate::protocol::ring::placement::Placement;
 
 /// One placement version.
 #[derive(Clone, Debug)]

@@ -2,13 +2,13 @@
 
 use std::sync::LazyLock;
 
-use crate::collections::InsertAll as _;
+use crate::base::collections::InsertAll as _;
+use crate::base::types::NodeName;
 use crate::proto::{
     MemberStatus, NodeReport, NotReadyCause, PeerObservations, ReplicaState, StatusResponse,
 };
 use crate::protocol::control;
-use crate::protocol::message::PlacementTag;
-use crate::types::NodeName;
+use crate::protocol::wire::message::PlacementTag;
 
 /// The commit of this build, or an empty text if it is unknown.
 pub(crate) const OWN_COMMIT: &str = env!("COTERIE_BUILD_COMMIT");

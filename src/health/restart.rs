@@ -5,9 +5,9 @@ use super::judge::Judgement;
 use super::replicas::{Node, Rebuilding};
 use super::slow;
 use super::under_way::UnderWay;
+use crate::base::text::count;
+use crate::base::types::Partition;
 use crate::proto::{CanRestartResponse, ClusterView, NodeView};
-use crate::text::count;
-use crate::types::Partition;
 
 /// What is to be stopped, by name.
 #[derive(Clone, Copy)]

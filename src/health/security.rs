@@ -3,9 +3,9 @@
 //! They change neither the verdict nor an exit code: a rolling switch to TLS and a certificate renewal
 //! both wait for a healthy cluster after each restart.
 
-use crate::collections::SmallMap;
+use crate::base::collections::SmallMap;
+use crate::base::text::{coarse, some_of};
 use crate::proto::{CertificateExpiry, ClusterHealth, ClusterView, NodeReport, SecurityWarning};
-use crate::text::{coarse, some_of};
 
 /// As in the alert `CoterieCertificateExpiresSoon`.
 const EXPIRY_NOTICE_MS: u64 = 21 * 86_400_000;

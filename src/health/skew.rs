@@ -1,8 +1,8 @@
 //! Clock skew: each node's clock against the median clock of the cluster.
 
-use crate::collections::ColdSort as _;
+use crate::base::collections::ColdSort as _;
+use crate::base::text::coarse;
 use crate::proto::{ClockProblem, ClusterView};
-use crate::text::coarse;
 
 /// A synchronized clock is never this far off.
 const NAMED_ABOVE_MS: u64 = 1_000;

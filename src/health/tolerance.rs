@@ -1,9 +1,9 @@
 //! The second line of `coterie status`: can the cluster tolerate a node failure?
 
 use super::availability::Availability;
+use crate::base::text::{count, some_of};
 use crate::proto::ClusterView;
-use crate::protocol::quorum::majority;
-use crate::text::{count, some_of};
+use crate::protocol::model::quorum::majority;
 
 /// The answer as a sentence, and whether it is yes.
 pub(super) fn tolerance(view: &ClusterView, availability: &Availability) -> (String, bool) {

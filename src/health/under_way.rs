@@ -4,8 +4,8 @@ use std::fmt;
 
 use serde::Serialize;
 
+use crate::base::text::{coarse, grouped};
 use crate::proto::{Capacity, ClusterHealth, ClusterView, NodeView, StatusResponse, Wait};
-use crate::text::{coarse, grouped};
 
 /// A change that is under way.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]

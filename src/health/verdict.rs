@@ -2,8 +2,8 @@
 
 use std::sync::LazyLock;
 
+use crate::base::text::grouped;
 use crate::proto::{Capacity, ClusterHealth, ClusterView, ReturnedData, Verdict};
-use crate::text::grouped;
 
 impl Verdict {
     /// How a summary starts.

@@ -3,9 +3,9 @@
 
 use super::availability::Availability;
 use super::replicas::needs_two_zones;
-use crate::collections::SmallSet;
+use crate::base::collections::SmallSet;
+use crate::base::text::{count, some_of};
 use crate::proto::{ClusterView, ZoneLoss, ZoneTolerance};
-use crate::text::{count, some_of};
 
 impl ZoneTolerance {
     /// `None` if no member has a zone.

@@ -25,14 +25,10 @@ use super::telemetry::capacity;
 use super::telemetry::metrics::{self, Meters, OldestHint};
 use super::top::collect;
 use super::top::recorder::Recorder;
-use crate::api::backend::HintsHeld;
-use crate::api::cache::Cache;
-use crate::api::calls::Calls;
-use crate::api::node::{
-    Administration, ClusterState, DataPath, NodeApi, PolicyFailure, Readiness, Reply, Scanned,
-    Trace,
-};
-use crate::collections::InsertAll as _;
+use crate::base::collections::InsertAll as _;
+use crate::base::metrics::{Page, process};
+use crate::base::sync::lock;
+use crate::base::types::{ClusterId, Key, Mono, NodeId, Now, Partition, Wall};
 use crate::config::budget::Budget;
 use crate::config::{Config, Seed};
 use crate::gossip::Outlet;
@@ -40,26 +36,30 @@ use crate::health::from_core;
 use crate::health::top::merge;
 use crate::health::top::slow_log::SlowLog;
 use crate::health::top::traffic::Traffic;
-use crate::metrics::{Page, process};
+use crate::ports::cache::Cache;
+use crate::ports::calls::Calls;
+use crate::ports::held_hints::HintsHeld;
+use crate::ports::node::{
+    Administration, ClusterState, DataPath, NodeApi, PolicyFailure, Readiness, Reply, Scanned,
+    Trace,
+};
 use crate::proto::{
     ClusterView, CollectRequest, InspectRegisterResponse, MemberStatus, NodeReport, StatusResponse,
 };
-use crate::protocol::capacity::DiskUse;
 use crate::protocol::control::{
-    Agreed, Control, FeatureReport, NotReady, AdminCommand, PolicyChange, Refusal,
+    AdminCommand, Agreed, Control, FeatureReport, NotReady, PolicyChange, Refusal,
 };
-use crate::protocol::op::{Failure, Op, Outcome};
-use crate::protocol::placement::{Placement, View};
-use crate::protocol::quorum::Consistency;
-use crate::protocol::register::{self, RegisterError, RegisterResult};
-use crate::protocol::scan::{ProbeQuery, RangeScan, ScanQuery};
+use crate::protocol::model::op::{Failure, Op, Outcome};
+use crate::protocol::model::quorum::Consistency;
+use crate::protocol::model::register::{self, RegisterError, RegisterResult};
+use crate::protocol::model::scan::{ProbeQuery, RangeScan, ScanQuery};
+use crate::protocol::ring::capacity::DiskUse;
+use crate::protocol::ring::placement::{Placement, View};
 use crate::protocol::step::{MergedPage, ReadFailed};
 use crate::protocol::worker::inspect::Inspection;
 use crate::security::Security;
 use crate::store::{Beat, Store};
-use crate::sync::lock;
 use crate::telemetry::Traces;
-use crate::types::{ClusterId, Key, Mono, NodeId, Now, Partition, Wall};
 
 /// So long after the store has refused something the node calls itself ready again.
 const REFUSED_FOR: Duration = Duration::from_secs(10);

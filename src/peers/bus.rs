@@ -7,9 +7,9 @@ use bytes::Bytes;
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 
+use crate::base::types::{Boot, Mono, NodeId};
 use crate::protocol::broadcast::frame::{self, Body, Counts, Verb};
 use crate::protocol::broadcast::{Asker, Broadcast, Effect, Input, WINDOW, weight};
-use crate::types::{Boot, Mono, NodeId};
 
 /// The inputs between two looks at the deadlines.
 const BATCH_MAX: usize = 256;

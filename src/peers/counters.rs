@@ -4,8 +4,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::inbox::Inbox;
 use super::quiet::{OnceByPeer, Quiet, QuietByCause, QuietByPeer};
-use crate::protocol::codec::DecodeError;
-use crate::types::NodeId;
+use crate::base::types::NodeId;
+use crate::protocol::wire::codec::DecodeError;
 
 /// Counts, as they are kept.
 #[derive(Debug, Default)]

@@ -3,7 +3,7 @@
 use bytes::{BufMut as _, Bytes, BytesMut};
 
 use super::frame::{self, Decoder, Frame};
-use crate::protocol::golden_tests::assert_same_bytes;
+use crate::protocol::wire::golden_tests::assert_same_bytes;
 
 fn encode(frames: &[Frame]) -> Bytes {
     let mut out = BytesMut::new();

@@ -10,9 +10,9 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-use crate::collections::SmallMap;
-use crate::metrics::Limit;
-use crate::sync::lock;
+use crate::base::collections::SmallMap;
+use crate::base::metrics::Limit;
+use crate::base::sync::lock;
 
 /// A new connection is safe from eviction for this long, so that a peer which shares its IP address
 /// with a flood can finish. With 128 slots, a full listen backlog still drains before that peer

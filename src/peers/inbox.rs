@@ -4,10 +4,10 @@ use std::net::SocketAddr;
 
 use bytes::Bytes;
 
-use crate::protocol::codec::DecodeError;
+use crate::base::types::{NodeId, NodeName};
 use crate::protocol::control::{ControlInput, hello_sender};
-use crate::protocol::message::Packet;
-use crate::types::{NodeId, NodeName};
+use crate::protocol::wire::codec::DecodeError;
+use crate::protocol::wire::message::Packet;
 
 /// Where what comes over the streams goes.
 pub(crate) trait Inbox: Send + Sync + 'static {

@@ -20,12 +20,12 @@ use super::inbox::Inbox;
 use super::liveness::{Liveness, SILENCE_MAX};
 use super::pool::Account;
 use super::queue::Queue;
-use crate::metrics::Limit;
+use crate::base::metrics::Limit;
+use crate::base::sync::lock;
+use crate::base::types::NodeId;
 use crate::protocol::control::ConnId;
-use crate::protocol::message::Packet;
+use crate::protocol::wire::message::Packet;
 use crate::security;
-use crate::sync::lock;
-use crate::types::NodeId;
 
 /// How often a write that does not end looks for the peer's acknowledgements.
 const BLOCKED_CHECK_EVERY: Duration = Duration::from_secs(1);

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::sync::lock;
+use crate::base::sync::lock;
 
 const ACK_WITHIN: Duration = Duration::from_secs(3);
 /// This leaves the peer and the network five seconds.

@@ -7,7 +7,7 @@
 use bytes::BytesMut;
 
 use super::frame::{self, MessageTooLarge};
-use crate::protocol::message::{Header, Packet};
+use crate::protocol::wire::message::{Header, Packet};
 
 /// A frame of this size takes no more messages. Any one of them keeps all of it in the receiver's
 /// memory.
@@ -57,10 +57,10 @@ impl Queue {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::types::{CommitNumber, Key, NodeId, Partition, RoundNumber};
     use crate::peers::frame::{Decoder, Frame, PREAMBLE};
-    use crate::protocol::message::{Body, CallId, PeerMessage, PlacementTag, WriteRequest};
-    use crate::protocol::record::Sealed;
-    use crate::types::{CommitNumber, Key, NodeId, Partition, RoundNumber};
+    use crate::protocol::model::record::Sealed;
+    use crate::protocol::wire::message::{Body, CallId, PeerMessage, PlacementTag, WriteRequest};
 
     fn write(bytes: usize) -> Packet {
         let write = WriteRequest {

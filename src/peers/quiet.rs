@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 
-use crate::collections::SmallMap;
-pub(crate) use crate::metrics::quiet::Quiet;
-use crate::sync::lock;
-use crate::types::NodeId;
+use crate::base::collections::SmallMap;
+pub(crate) use crate::base::metrics::quiet::Quiet;
+use crate::base::sync::lock;
+use crate::base::types::NodeId;
 
 /// Peers with lines of their own: more than a cluster has. Others share theirs.
 const PEERS_MAX: usize = 256;

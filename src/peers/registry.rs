@@ -23,13 +23,13 @@ use super::pool::Pool;
 use super::redial::{BACKOFF_MAX, BACKOFF_MIN, Redial};
 use super::streams::{Pending, Streams};
 use super::transport::{self, Socket, Tls};
-use crate::collections::SmallMap;
-use crate::metrics::Limit;
+use crate::base::collections::SmallMap;
+use crate::base::metrics::Limit;
+use crate::base::types::NodeId;
 use crate::protocol::control::{ConnId, ControlInput};
-use crate::protocol::message::Packet;
+use crate::protocol::wire::message::Packet;
 use crate::security::Security;
 use crate::security::gossip::{Session, Sessions, TlsPeer};
-use crate::types::NodeId;
 
 /// From the first byte to the control core's verdict.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);

@@ -10,10 +10,10 @@ use tokio::net::TcpStream;
 
 use super::frame;
 use super::tests::{Received, Toy, next, routes, say, until};
+use crate::base::types::NodeId;
 use crate::protocol::control::ControlInput;
 use crate::security::testing::Fixture;
 use crate::security::{self, Identity, Mode, NODE_DOMAIN, Roots, Security, Step};
-use crate::types::NodeId;
 
 fn fixture() -> Fixture {
     Fixture::new(&["node-1", "node-2", "node-3"])

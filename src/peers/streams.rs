@@ -7,10 +7,10 @@ use tokio::sync::oneshot;
 
 use super::link::Link;
 use super::redial::Redial;
-use crate::collections::SmallMap;
+use crate::base::collections::SmallMap;
+use crate::base::types::NodeId;
 use crate::protocol::control::ConnId;
 use crate::security::gossip::Session;
-use crate::types::NodeId;
 
 /// Streams that one peer may have dialled. One is usual, and more exist while old ones die.
 const STREAMS_PER_PEER: usize = 4;

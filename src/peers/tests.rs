@@ -11,11 +11,11 @@ use tokio::sync::mpsc;
 
 use super::free_ports::free_address;
 use super::*;
-use crate::protocol::codec::DecodeError;
+use crate::base::types::{CommitNumber, NodeId, NodeName};
 use crate::protocol::control::{ConnId, ControlInput};
-use crate::protocol::message::{Body, Header, Packet, PlacementTag};
+use crate::protocol::wire::codec::DecodeError;
+use crate::protocol::wire::message::{Body, Header, Packet, PlacementTag};
 use crate::security::Security;
-use crate::types::{CommitNumber, NodeId, NodeName};
 
 /// Accepts every hello that is sixteen bytes of node id, as a control core would.
 pub(super) struct Toy {

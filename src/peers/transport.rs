@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::link::{Ended, Reader, Writer};
-use crate::keepalive;
+use crate::base::keepalive;
 use crate::security::gossip::TlsPeer;
 use crate::security::{self, Port, Security, Snapshot};
 

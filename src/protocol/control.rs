@@ -53,11 +53,11 @@ use std::net::SocketAddr;
 use bytes::Bytes;
 
 use self::wire::messages::ControlMessage;
-use super::codec::DecodeError;
-use crate::types::{Boot, NodeName, Wall};
+use super::wire::codec::DecodeError;
+use crate::base::types::{Boot, NodeName, Wall};
 
 pub use self::absences::Departure;
-pub use self::command::{Agreed, AdminCommand, Refusal};
+pub use self::command::{AdminCommand, Agreed, Refusal};
 pub(crate) use self::connections::discovery::{SeedKind, Site};
 pub use self::dispatch::Control;
 pub use self::env::Traffic;
@@ -69,7 +69,8 @@ pub use self::healing::policy::{PolicyChange, PolicyRefused};
 pub use self::healing::status::{Activity, HealingState};
 pub(crate) use self::healing::status::{HealingStatus, explain as explain_guard};
 pub use self::interface::{
-    ConnId, ControlConfig, ControlEffect, ControlError, ControlInput, Identity, Level, AdminCommandId,
+    AdminCommandId, ConnId, ControlConfig, ControlEffect, ControlError, ControlInput, Identity,
+    Level,
 };
 pub(crate) use self::membership::joins::SPARE_VERSIONS;
 pub(crate) use self::membership::report::MembershipReport;

@@ -5,8 +5,8 @@ use std::fmt;
 
 use bytes::Bytes;
 
-use super::record::Record;
-use crate::types::{Key, NodeName, Wall};
+use super::model::record::Record;
+use crate::base::types::{Key, NodeName, Wall};
 
 /// One of the ordered maps of a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

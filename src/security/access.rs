@@ -13,8 +13,8 @@ use super::files;
 use super::revoked::{Issuer, Revoked};
 use super::secrets::TOKEN_PREFIX;
 use super::token::{Hash, sha256};
-use crate::collections::SmallMap;
-use crate::text::hex;
+use crate::base::collections::SmallMap;
+use crate::base::text::hex;
 
 const HASH_PREFIX: &str = "sha256:";
 const HEADER: &str = "\

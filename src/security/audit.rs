@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 use rustc_hash::FxHasher;
 
-use crate::metrics::{Kind, Page};
-use crate::sync::lock;
+use crate::base::metrics::{Kind, Page};
+use crate::base::sync::lock;
 
 /// The log target of every audit line.
 pub(crate) const TARGET: &str = "coterie::audit";

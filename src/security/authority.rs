@@ -13,7 +13,7 @@ use super::error::{Error, Result};
 use super::files;
 use super::settings::NODE_DOMAIN;
 use super::token::sha256;
-use crate::text::hex;
+use crate::base::text::hex;
 
 /// The common name of every CA that this module creates starts with this.
 pub(super) const CA_NAME_PREFIX: &str = "Coterie CA ";

@@ -6,7 +6,7 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 
 use super::access::Principal;
 use super::snapshot::Snapshot;
-use crate::sync::lock;
+use crate::base::sync::lock;
 
 /// The other end of one connection to the client or admin port.
 #[derive(Debug, Default)]

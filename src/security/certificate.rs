@@ -7,7 +7,7 @@ use rustls::CertificateError;
 use rustls::pki_types::UnixTime;
 use x509_parser::prelude::{ASN1Time, GeneralName, X509Certificate, X509Name, X509Version};
 
-use crate::text::hex;
+use crate::base::text::hex;
 
 #[derive(Clone, Debug)]
 pub(super) struct Certificate {

@@ -29,8 +29,8 @@ use super::settings::{ACCESS_FILE, CA_FILE, KEYRING_FILE, SHARED_STEM};
 use super::shared_names::SharedNames;
 use super::token::Token;
 use super::usage::Usage;
-use crate::collections::{SmallMap, SmallSet};
-use crate::types::NodeName;
+use crate::base::collections::{SmallMap, SmallSet};
+use crate::base::types::NodeName;
 
 /// In place of a node's name: one certificate for all nodes.
 pub(crate) const WILDCARD: &str = "*";

@@ -6,8 +6,8 @@ use std::os::unix::fs::{MetadataExt as _, fchown};
 use std::path::{Path, PathBuf};
 
 use super::error::{Error, Result};
-use crate::collections::SmallMap;
-use crate::files::{AtomicFile, DirectorySync, Staged, parent, private, sync_parent};
+use crate::base::collections::SmallMap;
+use crate::base::files::{AtomicFile, DirectorySync, Staged, parent, private, sync_parent};
 
 /// Far more than any CA bundle or access file. It keeps a wrong path from exhausting memory.
 const FILE_BYTES_MAX: u64 = 16 << 20;

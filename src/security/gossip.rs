@@ -21,10 +21,10 @@ use rustls::pki_types::CertificateDer;
 use tokio_util::sync::CancellationToken;
 
 use super::handle::Security;
-use crate::metrics::quiet::Quiet;
-use crate::metrics::{Kind, Page};
-use crate::sync::lock;
-use crate::types::NodeName;
+use crate::base::metrics::quiet::Quiet;
+use crate::base::metrics::{Kind, Page};
+use crate::base::sync::lock;
+use crate::base::types::NodeName;
 
 const MAGIC: &[u8; 4] = b"cotx";
 const HEADER_BYTES: usize = MAGIC.len() + 8 + 8;
@@ -116,7 +116,8 @@ impl Sessions {
     pub(crate) fn add(&self, session: Session) {
         let mut entries = lock(&self.entries);
         let is_closed = |entry: &SessionEntry| entry.session.closing.is_cancelled();
-        let is_former = |entry: &SessionEntry| entry.session.peer == session.peer && is_closed(entry);
+        let is_former =
+            |entry: &SessionEntry| entry.session.peer == session.peer && is_closed(entry);
         let former = entries.iter().filter(|entry| is_former(entry)).count();
         let mut excess = former.saturating_sub(CLOSED_MAX);
         entries.retain(|entry| {
@@ -128,7 +129,11 @@ impl Sessions {
             let oldest = entries.iter().position(is_closed).unwrap_or(0);
             entries.remove(oldest);
         }
-        entries.push(SessionEntry { session: Arc::new(session), sent: 0, received: Window::default() });
+        entries.push(SessionEntry {
+            session: Arc::new(session),
+            sent: 0,
+            received: Window::default(),
+        });
     }
 
     /// Ends the sessions, and closes the streams, of peers whose certificates are no longer valid.

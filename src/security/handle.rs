@@ -13,9 +13,9 @@ use super::error::{Error, Result, date};
 use super::reload::{Contents, Loader};
 use super::settings::{Mode, SecuritySettings};
 use super::snapshot::Snapshot;
-use crate::metrics::{Kind, Page};
-use crate::sync::lock;
-use crate::types::NodeName;
+use crate::base::metrics::{Kind, Page};
+use crate::base::sync::lock;
+use crate::base::types::NodeName;
 
 /// Files are polled because Kubernetes replaces them by swapping a symbolic link. A change applies
 /// once two polls agree, so that a half-written file is not used.

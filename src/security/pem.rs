@@ -13,7 +13,7 @@ use super::certificate::Certificate;
 use super::error::{Error, Result, date};
 use super::files;
 use super::sections::Sections;
-use crate::collections::ColdSort as _;
+use crate::base::collections::ColdSort as _;
 
 /// Passed explicitly, so that a program that embeds a node or a client may install another default.
 #[expect(deprecated, reason = "ring has no post-quantum key exchange, but builds with gcc alone")]

@@ -16,8 +16,8 @@ use super::settings::Paths;
 use super::snapshot::Material;
 use super::token::{Hash, sha256};
 use super::verify::Trust;
-use crate::metrics::{Kind, Page};
-use crate::text::hex;
+use crate::base::metrics::{Kind, Page};
+use crate::base::text::hex;
 
 /// Enough of a hash to tell two versions of a file apart.
 const SHOWN_HASH_BYTES: usize = 6;

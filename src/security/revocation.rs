@@ -13,7 +13,7 @@ use super::files::{self, Batch};
 use super::pem::{certificates, leaf};
 use super::revoked::{Issuer, Revoked};
 use super::settings::SHARED_STEM;
-use crate::collections::SmallSet;
+use crate::base::collections::SmallSet;
 
 /// A serial number of this many digits is random, so no other CA has issued it. It is revoked
 /// without its issuer, in the form that older builds read too.

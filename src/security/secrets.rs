@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 use std::ops::Range;
 
-use crate::collections::ColdSort as _;
+use crate::base::collections::ColdSort as _;
 
 /// Lets secret scanners and people recognise a generated token.
 pub(super) const TOKEN_PREFIX: &str = "cot_";

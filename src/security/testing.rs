@@ -8,7 +8,7 @@ use super::error::Result;
 use super::handle::Security;
 use super::revocation::{Revocation, Target};
 use super::settings::{Mode, SecuritySettings};
-use crate::types::NodeName;
+use crate::base::types::NodeName;
 
 pub(crate) struct Fixture {
     pub(crate) directory: Directory,

@@ -16,8 +16,8 @@ use super::authority::{Authority, Request};
 use super::keyring::Keyring;
 use super::testing::Fixture;
 use super::*;
-use crate::metrics::{self, Page};
-use crate::types::NodeName;
+use crate::base::metrics::{self, Page};
+use crate::base::types::NodeName;
 
 const DAY: Duration = Duration::from_secs(86_400);
 const STEPS: [Step; 3] = [Step::Add, Step::Use, Step::Remove];
@@ -197,7 +197,8 @@ fn new_and_reissued_certificates_have_the_names_that_the_other_nodes_share() {
     directory.add_node("c", &options(&[])).unwrap();
     assert_eq!(hosts("c"), usual("c"));
 
-    let authority = Authority::from_pem(&fs::read(directory.path().join("private/ca.key")).unwrap());
+    let authority =
+        Authority::from_pem(&fs::read(directory.path().join("private/ca.key")).unwrap());
     let bare = Request::node("d", &CertificateOptions { hosts: Vec::new(), ..first }).unwrap();
     let bare = authority.unwrap().issue(&bare).unwrap().certificate;
     let lose_the_name = || fs::write(directory.node_files("d").0, &bare).unwrap();

@@ -9,7 +9,7 @@ use ring::rand::SystemRandom;
 use super::error::{Error, Result};
 use super::files;
 use super::secrets::TOKEN_PREFIX;
-use crate::text::hex;
+use crate::base::text::hex;
 
 /// A token must fit in the request headers.
 const TOKEN_BYTES_MAX: usize = 4096;

@@ -10,7 +10,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use super::fjall::{FjallStore, Resources, StoreOptions};
 use super::testing::{MIB, Volume, noise};
 use super::{Change, Durability, Space, Store as _};
-use crate::protocol::scan::{Direction, RangeScan};
+use crate::protocol::model::scan::{Direction, RangeScan};
 
 /// The test store's block cache has no room for one.
 const LARGE: usize = 1_000_000;
@@ -55,7 +55,9 @@ fn count(volume: &Volume, start: u32, end: u32, direction: Direction) -> usize {
         let page = volume.store.scan_range(Space::Records, &scan).unwrap();
         count += page.entries.len();
         match page.entries.last().filter(|_| !page.done) {
-            Some((last, _)) => scan.skip_through(&crate::types::Key::new(last.clone()).unwrap()),
+            Some((last, _)) => {
+                scan.skip_through(&crate::base::types::Key::new(last.clone()).unwrap())
+            }
             None => return count,
         }
     }

@@ -39,8 +39,8 @@ use super::engine::{Durability, Store, assert_keys};
 use super::mark::Mark;
 use super::point::{CommitPoint, Secret};
 use super::queue::{Completion, Meters, Phase, Shared, Submission};
-use crate::sync::lock;
-use crate::types::CommitNumber;
+use crate::base::sync::lock;
+use crate::base::types::CommitNumber;
 
 /// Whether the committer gets on, for health checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

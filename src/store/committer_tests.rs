@@ -12,7 +12,7 @@ use super::super::desk::{BATCH_BYTES_MAX, BATCH_SUBMISSIONS_MAX, SYNC_EVERY, pau
 use super::super::point::{BatchPoint, COMMIT_KEY};
 use super::super::{Change, MemoryStore, NOTES, Page, Space, StoreError};
 use super::*;
-use crate::types::Stamp;
+use crate::base::types::Stamp;
 
 const SECRET: Secret = Secret(7);
 

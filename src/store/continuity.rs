@@ -23,7 +23,7 @@ use super::loss::Loss;
 use super::manifest;
 use super::point::{BatchPoint, COMMIT_KEY, Secret};
 use super::tables::{TableError, Tables};
-use crate::types::CommitNumber;
+use crate::base::types::CommitNumber;
 
 /// What the check has found in an engine without a gap.
 pub(super) struct Findings {

@@ -16,7 +16,7 @@ use super::open::{OpenError, Opened, open, open_anew};
 use super::point::{BatchPoint, COMMIT_KEY, CommitPoint};
 use super::quarantine::quarantined_engines;
 use super::recover::Recovery;
-use crate::types::{CommitNumber, NodeId, NodeName, Stamp};
+use crate::base::types::{CommitNumber, NodeId, NodeName, Stamp};
 
 const OPTIONS: StoreOptions = StoreOptions { cache_bytes: 1 << 20, min_free: 0 };
 const RECORDS: &str = "engine/keyspaces/1";

@@ -12,10 +12,10 @@ use super::engine::{Change, Durability, Space, Store, StoreError};
 use super::point::{BatchPoint, COMMIT_KEY, CommitPoint, Secret};
 use super::queue::{Completion, NOTES, Phase, Shared, Submission, chain};
 use super::space::{Demand, change_bytes};
-use crate::collections::SmallMap;
-use crate::protocol::change_log::Concatenation;
-use crate::sync::lock;
-use crate::types::{CommitNumber, Partition};
+use crate::base::collections::SmallMap;
+use crate::base::sync::lock;
+use crate::base::types::{CommitNumber, Partition};
+use crate::protocol::stored::change_log::Concatenation;
 
 /// Bytes of keys and values after which a batch takes no more submissions: about as much as a
 /// disk writes in the time of two or three syncs. One larger submission still goes in whole.

@@ -33,10 +33,10 @@ use bytes::{BufMut, Bytes};
 use super::paths::{NAMES_ID, keyspace_directory};
 use super::point::{Secret, seal, unseal};
 use super::space;
-use crate::files::{AtomicFile, DirectorySync, private, sync_parent};
-use crate::protocol::codec::{DecodeError, Write};
-use crate::protocol::feature::FeatureLevel;
-use crate::types::{Generation, NodeId, NodeName};
+use crate::base::files::{AtomicFile, DirectorySync, private, sync_parent};
+use crate::base::types::{Generation, NodeId, NodeName};
+use crate::protocol::wire::codec::{DecodeError, Write};
+use crate::protocol::wire::feature::FeatureLevel;
 
 pub(super) const LOCK: &str = "LOCK";
 pub(super) const FORMAT: &str = "FORMAT";
@@ -565,7 +565,10 @@ fn identity(directory: &Path, name: &NodeName) -> Result<(NodeId, Secret), Direc
 }
 
 /// The directory's identity; none if nothing was ever stored here.
-fn known_identity(directory: &Path, name: &NodeName) -> Result<Option<(NodeId, Secret)>, DirectoryError> {
+fn known_identity(
+    directory: &Path,
+    name: &NodeName,
+) -> Result<Option<(NodeId, Secret)>, DirectoryError> {
     let path = directory.join(IDENTITY);
     let Some(bytes) = read(&path)? else {
         if [GENERATION, MARK, ENGINE].iter().any(|other| directory.join(other).exists()) {

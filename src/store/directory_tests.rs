@@ -237,7 +237,10 @@ fn a_look_tells_what_opening_would_and_writes_nothing() {
     let next = DataDirectory::open(&path, &name("node-0")).unwrap();
     assert_eq!(next.generation(), Generation(2));
     let file = path.join(FORMAT);
-    assert!(matches!(DataDirectory::look(&file, &name("x")), Err(DirectoryError::NotADirectory { .. })));
+    assert!(matches!(
+        DataDirectory::look(&file, &name("x")),
+        Err(DirectoryError::NotADirectory { .. })
+    ));
     let foreign = above.path().join("foreign");
     std::fs::create_dir(&foreign).unwrap();
     std::fs::write(foreign.join("letter.txt"), "dear").unwrap();

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::protocol::scan::RangeScan;
+use crate::protocol::model::scan::RangeScan;
 pub use crate::protocol::step::{Change, Page, Space};
 
 /// Longest key that an engine takes, in bytes; the shortest has one.

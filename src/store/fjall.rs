@@ -36,22 +36,22 @@ use super::block_cache::CacheSize;
 use super::blocks::Reach;
 use super::checkpoint::Checkpoints;
 use super::compaction;
+use super::directory::sync_directory_of;
 use super::engine::{
     Change, DiskReserve, DiskSpace, Durability, Page, Space, Store, StoreError, assert_keys,
     scan_each,
 };
 use super::flush_note::FlushNotes;
-use super::directory::sync_directory_of;
 use super::layout::{KEYSPACES, index};
 use super::paths::KEYSPACES_DIRECTORY;
-use super::range::{self, Bounds, RangeEntry, Live};
+use super::range::{self, Bounds, Live, RangeEntry};
 use super::reclaim::Reclaimer;
 use super::tables::is_system_error;
 use super::trees::{ABSENT, Trees};
 use super::{admission, layout};
-use crate::files::private;
-use crate::protocol::scan::{Direction, RangeScan};
-use crate::sync::lock;
+use crate::base::files::private;
+use crate::base::sync::lock;
+use crate::protocol::model::scan::{Direction, RangeScan};
 
 /// Bytes of journals before the slowest keyspace is made to let go of the oldest one. This is
 /// what a start has to replay: well under a second.
@@ -203,7 +203,9 @@ impl FjallStore {
         let begin = || gaps[index(space)].begin_read(&bounds, visible);
         let page = if let Some((view, reading)) = views.covering(index(space), begin) {
             Live::new(view.sources(), bounds, direction, reading)
-                .and_then(|live| Page::fill_lazily(live, RangeEntry::bytes, RangeEntry::load, limits))
+                .and_then(|live| {
+                    Page::fill_lazily(live, RangeEntry::bytes, RangeEntry::load, limits)
+                })
                 .map_err(EngineError::from)
         } else {
             let snapshot = database.snapshot();

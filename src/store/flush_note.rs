@@ -20,7 +20,7 @@ use super::engine::Space;
 use super::journal;
 use super::layout::index;
 use super::trees::{Halt, Trees};
-use crate::protocol::codec::Reader;
+use crate::protocol::wire::codec::Reader;
 
 /// Where the note is stored in the metadata.
 pub(super) const FLUSH_NOTE_KEY: &[u8] = b"flushed";

@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::engine::{Change, DiskReserve, DiskSpace, Durability, Page, Space, Store, StoreError};
 use super::directory::raise_format;
+use super::engine::{Change, DiskReserve, DiskSpace, Durability, Page, Space, Store, StoreError};
 use crate::protocol::control::level_to_store;
-use crate::protocol::scan::RangeScan;
+use crate::protocol::model::scan::RangeScan;
 
 /// A store whose directory older builds refuse from the moment that it prepares a feature level.
 pub(crate) struct FormatGuard {
@@ -78,8 +78,8 @@ impl Store for FormatGuard {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::types::NodeName;
     use crate::store::{DataDirectory, MemoryStore};
-    use crate::types::NodeName;
 
     const LEVEL_ONE_PREPARED: &[u8] = &[1, 0, 0, 0, 0, 0];
 

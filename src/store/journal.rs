@@ -40,8 +40,8 @@ use xxhash_rust::xxh3::Xxh3;
 use super::loss::Loss;
 use super::point::{BatchPoint, COMMIT_KEY, Secret};
 use super::window::Window;
-use crate::collections::ColdSort as _;
-use crate::types::CommitNumber;
+use crate::base::collections::ColdSort as _;
+use crate::base::types::CommitNumber;
 
 pub(super) const START: u8 = 1;
 const ITEM: u8 = 2;

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use super::mark::MarkError;
-use crate::protocol::codec::DecodeError;
-use crate::types::CommitNumber;
+use crate::base::types::CommitNumber;
+use crate::protocol::wire::codec::DecodeError;
 
 /// What shows that writes are missing.
 #[derive(Debug, thiserror::Error)]

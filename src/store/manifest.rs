@@ -23,8 +23,8 @@ use xxhash_rust::xxh3::xxh3_128;
 use super::journal::{JournalError, entries};
 use super::loss::Loss;
 use super::paths::KEYSPACES_DIRECTORY;
-use crate::collections::ColdSort as _;
-use crate::protocol::codec::Reader;
+use crate::base::collections::ColdSort as _;
+use crate::protocol::wire::codec::Reader;
 
 /// How many there are: the engine's own and ours.
 const KEYSPACES: usize = 4;

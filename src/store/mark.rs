@@ -23,7 +23,7 @@ use bytes::Bytes;
 
 use super::directory::replace;
 use super::point::{CommitPoint, POINT_BYTES};
-use crate::protocol::codec::DecodeError;
+use crate::protocol::wire::codec::DecodeError;
 
 /// Slots lie this far apart: a page, the most that a torn write is expected to spoil.
 const SLOT_BYTES: usize = 4096;
@@ -159,7 +159,7 @@ fn slot(bytes: &[u8], index: usize) -> Result<CommitPoint, DecodeError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::{CommitNumber, Stamp};
+    use crate::base::types::{CommitNumber, Stamp};
     use proptest::prelude::*;
 
     fn point(number: u64) -> CommitPoint {

@@ -32,13 +32,13 @@ mod continuity;
 #[cfg(test)]
 mod continuity_tests;
 mod desk;
+mod directory;
 mod engine;
 mod fjall;
 #[cfg(test)]
 mod fjall_tests;
 mod flag;
 mod flush_note;
-mod directory;
 mod format;
 pub(crate) mod journal;
 mod layout;
@@ -72,14 +72,14 @@ mod view;
 pub(crate) mod window;
 
 pub use self::committer::{Beat, Committer};
+pub use self::directory::DataDirectory;
+pub(crate) use self::directory::{IF_NOT_RESTORED, replace as replace_file};
 pub use self::engine::{
     Change, DiskReserve, DiskSpace, Durability, Page, Space, Store, StoreError,
 };
 pub(crate) use self::fjall::Resources;
 pub use self::fjall::{FjallStore, StoreOptions};
 pub(crate) use self::flag::Flag;
-pub use self::directory::DataDirectory;
-pub(crate) use self::directory::{IF_NOT_RESTORED, replace as replace_file};
 pub(crate) use self::format::FormatGuard;
 pub use self::loss::Loss;
 #[cfg(test)]

@@ -15,19 +15,19 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::directory::repair::repair_files;
+use super::directory::{DataDirectory, DirectoryError, ENGINE, IF_NOT_RESTORED};
 use super::engine::{Change, Durability, Space, Store, StoreError};
 use super::fjall::{FjallStore, Resources, StoreOptions, corrupt, is_damage, suspect};
-use super::directory::repair::repair_files;
-use super::directory::{DataDirectory, ENGINE, DirectoryError, IF_NOT_RESTORED};
 use super::journal::JournalError;
 use super::loss::Loss;
 use super::mark::{Mark, MarkError};
 use super::point::{BatchPoint, COMMIT_KEY, CommitPoint, Secret};
 use super::quarantine::quarantine;
 use super::verify::{EngineVerdict, find_unreadable_table, verify};
+use crate::base::types::{CommitNumber, NodeId, NodeName};
 use crate::protocol::control::META_PREFIX;
 use crate::protocol::worker::TREE_PREFIX;
-use crate::types::{CommitNumber, NodeId, NodeName};
 
 /// Bytes of one page of [`scan_meta`].
 const META_PAGE_BYTES: usize = 1 << 20;
@@ -196,7 +196,9 @@ pub(crate) fn open_for_recovery(
     let engine = path.join(ENGINE);
     if !corrupt(&engine).exists() {
         match open_anew(path, name, options, resources, begin) {
-            Err(OpenError::Directory(DirectoryError::Missing { .. } | DirectoryError::Damaged { .. })) => {}
+            Err(OpenError::Directory(
+                DirectoryError::Missing { .. } | DirectoryError::Damaged { .. },
+            )) => {}
             Err(OpenError::Engine { directory, source }) if is_damage(&source) => {
                 let noted = std::fs::write(corrupt(&engine), b"");
                 noted.map_err(|source| OpenError::Aside { directory, source })?;
@@ -229,7 +231,8 @@ fn open_directory(
     options: &StoreOptions,
     resources: Resources,
 ) -> Result<Opened, OpenError> {
-    let amnesia = |loss| OpenError::Amnesia(LostWrites { directory: directory.path().into(), loss });
+    let amnesia =
+        |loss| OpenError::Amnesia(LostWrites { directory: directory.path().into(), loss });
     let mark = match Mark::open(&directory.mark()) {
         Ok(mark) => mark,
         Err(damaged @ MarkError::Damaged { .. }) => {

@@ -12,7 +12,7 @@ use proptest::prelude::*;
 
 use super::super::{Change, Committer, Completion, Durability, Submission};
 use super::*;
-use crate::types::Stamp;
+use crate::base::types::Stamp;
 
 const OPTIONS: StoreOptions = StoreOptions { cache_bytes: 1 << 20, min_free: 0 };
 
@@ -454,7 +454,8 @@ fn a_crash_while_a_directory_becomes_another_disk_is_made_good_at_the_next_start
             let kept = undone.iter().map(|file| (file, fs::read(directory.path().join(file)).ok()));
             let kept: Vec<_> = kept.collect();
             drop(
-                open_anew(directory.path(), &name(), &OPTIONS, Resources::default(), &begin).unwrap(),
+                open_anew(directory.path(), &name(), &OPTIONS, Resources::default(), &begin)
+                    .unwrap(),
             );
             for (file, bytes) in kept {
                 let path = directory.path().join(file);
@@ -464,7 +465,8 @@ fn a_crash_while_a_directory_becomes_another_disk_is_made_good_at_the_next_start
                 }
             }
             let (opened, _) =
-                open_anew(directory.path(), &name(), &OPTIONS, Resources::default(), &begin).unwrap();
+                open_anew(directory.path(), &name(), &OPTIONS, Resources::default(), &begin)
+                    .unwrap();
             assert!(says(&opened).is_some(), "damage {at}: it would be served as it was");
         }
     }

@@ -7,8 +7,8 @@
 
 use bytes::{BufMut, Bytes};
 
-use crate::protocol::codec::{DecodeError, Reader};
-use crate::types::{CommitNumber, Stamp};
+use crate::base::types::{CommitNumber, Stamp};
+use crate::protocol::wire::codec::{DecodeError, Reader};
 
 /// The key in `Space::Meta` under which every batch carries its point.
 pub const COMMIT_KEY: &[u8] = b"commit";

@@ -4,11 +4,11 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::fjall::{corrupt, suspect};
 use super::directory::{ENGINE, IDENTITY, MARK, QUARANTINED, sync_directory_of};
+use super::fjall::{corrupt, suspect};
 use super::journal::entries;
 use super::space;
-use crate::collections::ColdSort as _;
+use crate::base::collections::ColdSort as _;
 
 /// In a quarantined engine: it has met a corrupt block, which a scan need not find.
 const CORRUPT: &str = "CORRUPT";

@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 use super::engine::Change;
 use super::mark::Mark;
 use super::point::CommitPoint;
-use crate::metrics::{COUNTS, Histogram, LATENCIES};
-use crate::sync::lock;
-use crate::types::{CommitNumber, Stamp};
+use crate::base::metrics::{COUNTS, Histogram, LATENCIES};
+use crate::base::sync::lock;
+use crate::base::types::{CommitNumber, Stamp};
 
 /// The mark follows this long after a commit, and is written at most this often. With the time
 /// of the write itself it stays within 100 ms.

@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
+use super::directory::sync_directory_of;
 use super::engine::{Change, Durability, Space, Store as _, StoreError};
 use super::fjall::{FjallStore, Resources, StoreOptions};
 use super::flush_note::FLUSH_NOTE_KEY;
-use super::directory::sync_directory_of;
 use super::layout::index;
 use super::manifest;
 use super::offline::OfflineStore;
@@ -22,8 +22,8 @@ use super::point::{BatchPoint, COMMIT_KEY, CommitPoint};
 use super::quarantine::has_met_corruption;
 use super::space::change_bytes;
 use super::tables::USUAL_IDS;
+use crate::base::types::CommitNumber;
 use crate::protocol::control::META_PREFIX;
-use crate::types::CommitNumber;
 
 /// The size of one commit of copied entries.
 const BATCH_BYTES: usize = 4 << 20;

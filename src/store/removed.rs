@@ -18,8 +18,8 @@ use std::path::{Path, PathBuf};
 use super::directory::{ENGINE, IDENTITY, MARK, sync_directory_of};
 use super::journal::entries;
 use super::quarantine::{copy_into, suffix};
-use crate::collections::ColdSort as _;
-use crate::files::private;
+use crate::base::collections::ColdSort as _;
+use crate::base::files::private;
 
 const UNDELIVERED: &str = "UNDELIVERED";
 const DELIVERED: &str = "DELIVERED";
@@ -148,9 +148,9 @@ fn named(directory: &Path, prefix: &str) -> Vec<PathBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::types::NodeName;
     use crate::store::offline::OfflineStore;
     use crate::store::{StoreOptions, open, quarantined_engines, set_aside};
-    use crate::types::NodeName;
 
     fn quarantined(directory: &Path, is_removed: bool) -> PathBuf {
         let options = StoreOptions { cache_bytes: 1 << 20, min_free: 0 };

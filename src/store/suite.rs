@@ -11,7 +11,7 @@ use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
 
 use super::{Change, Durability, FjallStore, MemoryStore, Space, Store, StoreOptions, scan_meta};
-use crate::protocol::scan::{Direction, RangeScan};
+use crate::protocol::model::scan::{Direction, RangeScan};
 
 const SPACES: [Space; 3] = [Space::Records, Space::Hints, Space::Meta];
 

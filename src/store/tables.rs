@@ -14,7 +14,7 @@ use lsm_tree::{Cache, Checksum, DescriptorTable, InternalValue, SeqNo, Slice, Ta
 use super::layout::KEYSPACES;
 use super::manifest;
 use super::paths::{NAMES_ID, keyspace_directory};
-use crate::collections::ColdSort as _;
+use crate::base::collections::ColdSort as _;
 
 /// Scans read each data block once, so the cache only has to hold the indexes in use.
 const CACHE_BYTES: u64 = 4 << 20;

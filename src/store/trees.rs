@@ -13,8 +13,8 @@ use super::layout::index;
 use super::range::Gaps;
 use super::space::{Disk, Usage};
 use super::view::Views;
+use crate::base::sync::lock;
 use crate::protocol::step::Space;
-use crate::sync::lock;
 
 /// A key that no keyspace holds, and that sorts before all that one does. Removing it changes nothing.
 pub(super) const ABSENT: &[u8] = &[0];

@@ -25,7 +25,7 @@ use super::lookup::Lookup;
 use super::memtables::Memtables;
 use super::range::Source;
 use super::seek;
-use crate::sync::lock;
+use crate::base::sync::lock;
 
 /// Drops values on another thread: freeing a memtable is slow, and a table may delete its file.
 type Disposal = Sender<Box<dyn Send>>;

@@ -18,8 +18,8 @@ use tonic::transport::{Channel, Endpoint, Uri};
 use tonic::{Request, Status};
 
 use super::variables::{Signal, Variables};
+use crate::base::sync::lock;
 use crate::security::{self, Error, Identity, Roots, Stream};
-use crate::sync::lock;
 
 const HTTPS_PORT: u16 = 443;
 /// A shorter word of a header is no credential, and hiding it would garble error messages.

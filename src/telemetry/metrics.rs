@@ -22,7 +22,7 @@ use tonic::{Request, Status};
 use super::collector::Collector;
 use super::points;
 use super::variables::with_variables;
-use crate::metrics::Page;
+use crate::base::metrics::Page;
 
 /// Where and how often a node's metrics are sent.
 #[derive(Clone, Debug)]

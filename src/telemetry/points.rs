@@ -17,7 +17,7 @@ use opentelemetry_proto::tonic::metrics::v1::{
 };
 use opentelemetry_proto::tonic::resource::v1::Resource;
 
-use crate::metrics::{Distribution, Family, Kind, Number, Page, Sample, Value};
+use crate::base::metrics::{Distribution, Family, Kind, Number, Page, Sample, Value};
 
 /// How units end a name, and what they are called in UCUM.
 const UNITS: [(&str, &str); 2] = [("_seconds", "s"), ("_bytes", "By")];
@@ -135,7 +135,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::metrics;
+    use crate::base::metrics;
 
     #[test]
     fn a_page_is_told_whole() {

@@ -14,7 +14,7 @@ use opentelemetry::trace::{
 use opentelemetry::{Context, KeyValue, Value};
 use opentelemetry_sdk::trace::{SdkTracer, Span};
 
-use crate::types::TraceContext;
+use crate::base::types::TraceContext;
 
 /// Where a node's spans go. Cheap to clone; by default nowhere, and then none is built.
 #[derive(Clone, Debug, Default)]

@@ -12,7 +12,7 @@ use tonic::codec::CompressionEncoding;
 use tonic::metadata::{AsciiMetadataKey, AsciiMetadataValue, MetadataMap};
 use tonic::transport::Uri;
 
-use crate::collections::{InsertAll as _, SmallSet};
+use crate::base::collections::{InsertAll as _, SmallSet};
 use crate::config::otel::{self, Sampler};
 
 /// How long one export may take, unless a variable sets the limit.

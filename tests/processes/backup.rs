@@ -7,8 +7,8 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use bytes::Bytes;
+use coterie::cli::harness::cluster::{Cluster as Launcher, Durability, Plan};
 use coterie::client::{Client, ReadOptions, ScanOptions, SetEntry, WriteOptions};
-use coterie::harness::cluster::{Cluster as Launcher, Durability, Plan};
 use coterie::proto::Sibling;
 
 use crate::cluster::{Cluster, FULL_SIZE, address, directory};

@@ -9,9 +9,9 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
+use coterie::cli::harness::cluster::{self as launcher, Durability, Plan, temporary_dir};
+pub use coterie::cli::harness::cluster::{POLL_INTERVAL as LOOK_EVERY, Place};
 use coterie::client::{Client, Options};
-use coterie::harness::cluster::{self as launcher, Durability, Plan, temporary_dir};
-pub use coterie::harness::cluster::{POLL_INTERVAL as LOOK_EVERY, Place};
 use coterie::proto::StatusResponse;
 use tempfile::TempDir;
 

@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use coterie::client::{Client, Options};
 
-use crate::cluster::{Cluster, Place, Threads, address, directory, new_place, refuses, single_node};
+use crate::cluster::{
+    Cluster, Place, Threads, address, directory, new_place, refuses, single_node,
+};
 use crate::common::{assert_says, wait_until};
 use crate::load::Load;
 use crate::process::{PROGRAM, coterie, files_of, run};

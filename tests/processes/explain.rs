@@ -3,9 +3,9 @@
 use std::path::Path;
 
 use anyhow::ensure;
-use coterie::protocol::record::Sealed;
+use coterie::base::types::{Key, NodeName};
+use coterie::protocol::model::record::Sealed;
 use coterie::store::{self, Space, Store as _, StoreOptions};
-use coterie::types::{Key, NodeName};
 use serde_json::Value;
 
 use crate::cluster::{Cluster, FULL_SIZE};

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-#[path = "../../src/harness/cluster/process.rs"]
+#[path = "../../src/cli/harness/cluster/process.rs"]
 #[expect(dead_code, reason = "the library uses the rest")]
 mod launcher;
 

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use bytes::{BufMut, BytesMut};
-use coterie::harness::load::Operation;
+use coterie::cli::harness::load::Operation;
 use coterie::peers::frame::{self, PREAMBLE};
 use rand::rngs::StdRng;
 use rand::{Rng, RngExt, SeedableRng};

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use coterie::cli::harness::cluster::{Cluster as Launcher, Durability, Plan};
 use coterie::client::{
     BatchOptions, Client, Consistency, Error, Group, Options, Query, ReadOptions, ScanOptions,
     SetEntry, UpdateOptions, WriteOptions,
 };
-use coterie::harness::cluster::{Cluster as Launcher, Durability, Plan};
 use coterie::proto::admin_client::AdminClient;
 use coterie::proto::groups_client::GroupsClient;
 use coterie::proto::registers_client::RegistersClient;

@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
+use coterie::cli::harness::load::{self as generator, Operation, Sample, concurrently, latencies};
 use coterie::client::{Client, Consistency, Error, Options, ReadOptions, WriteOptions};
-use coterie::harness::load::{self as generator, Operation, Sample, concurrently, latencies};
 use coterie::proto::Receipt;
 use futures_util::StreamExt as _;
 

@@ -5,9 +5,9 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use coterie::cli::harness::cluster::{Cluster as Launcher, Durability, Plan};
 use coterie::client::registers::{Change, Condition, Register, Registers};
 use coterie::client::{Client, Error, Options};
-use coterie::harness::cluster::{Cluster as Launcher, Durability, Plan};
 use futures_util::future::join_all;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;

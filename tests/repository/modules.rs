@@ -57,10 +57,10 @@ impl Modules {
             match &item {
                 _ if !tests && is_for_tests(&item) => continue,
                 Item::Use(it) => flatten(&it.tree, &[], &mut module.imports),
-                // Only the crate root includes a file: the generated code.
+                // Only `proto/mod.rs` includes a file: the generated code.
                 Item::Macro(it) if segments(&it.mac.path) == ["include"] => {
                     let file = it.mac.parse_body::<syn::LitStr>().unwrap().value();
-                    items.extend(read(&directory.with_file_name(file)));
+                    items.extend(read(&directory.join(file)));
                     continue;
                 }
                 Item::Mod(it) => {

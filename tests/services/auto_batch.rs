@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use coterie::api::Settings;
 use coterie::client::{Client, Consistency, Error, ErrorKind, Options, WriteOptions, Written};
-use coterie::protocol::op::{Failure, Reason};
+use coterie::ports::Settings;
+use coterie::protocol::model::op::{Failure, Reason};
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use opentelemetry::Context;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use coterie::base::types::TraceContext;
 use coterie::client::{BatchOptions, Client, ErrorKind, Options, SetEntry};
 use coterie::proto::batch_get_result::Result as Got;
 use coterie::proto::batch_set_result::Result as Wrote;
@@ -10,8 +11,7 @@ use coterie::proto::kv_client::KvClient;
 use coterie::proto::{
     BatchGetRequest, BatchSetEntry, BatchSetRequest, GetRequest, GetResponse, KeyError, SetRequest,
 };
-use coterie::protocol::op::{Failure, Reason};
-use coterie::types::TraceContext;
+use coterie::protocol::model::op::{Failure, Reason};
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 use tonic_types::StatusExt;
@@ -125,7 +125,7 @@ async fn each_key_fails_by_itself_with_what_the_single_call_would_have_said() {
 #[tokio::test]
 async fn a_batch_that_is_too_large_or_names_a_key_twice_is_refused_whole() {
     let node = Fake::default();
-    let settings = coterie::api::Settings { value_bytes_max: 3 << 20, ..settings() };
+    let settings = coterie::ports::Settings { value_bytes_max: 3 << 20, ..settings() };
     let server = node.serve_with(settings).await;
     let mut kv = kv(&server).await;
     let many = |count: usize| (0..count).map(|i| entry(format!("k{i}"), "v")).collect::<Vec<_>>();
@@ -182,7 +182,8 @@ async fn the_keys_of_a_batch_are_handed_over_together_with_its_deadline_and_trac
 async fn a_batch_takes_as_many_places_as_it_has_keys() {
     let node = Fake::default();
     node.state().delay = FOREVER;
-    let server = node.serve_with(coterie::api::Settings { in_flight_max: 10, ..settings() }).await;
+    let server =
+        node.serve_with(coterie::ports::Settings { in_flight_max: 10, ..settings() }).await;
     let mut kv = kv(&server).await;
     let mut other = kv.clone();
     let first = tokio::spawn(async move { kv.batch_get(keys(["k"; 8])).await });
@@ -201,7 +202,7 @@ async fn a_batch_takes_as_many_places_as_it_has_keys() {
 async fn a_large_write_takes_several_places_alone_or_in_a_batch() {
     let node = Fake::default();
     let limits =
-        coterie::api::Settings { in_flight_max: 10, value_bytes_max: 1 << 20, ..settings() };
+        coterie::ports::Settings { in_flight_max: 10, value_bytes_max: 1 << 20, ..settings() };
     let server = node.serve_with(limits).await;
     let mut kv = kv(&server).await;
     let write = |bytes: usize| crate::common::set("k", vec![0; bytes]);
@@ -295,7 +296,7 @@ async fn what_an_answer_has_no_room_for_is_asked_for_again() {
 #[tokio::test]
 async fn many_keys_are_split_written_and_read_back_in_order() {
     let node = Fake::default();
-    let room = || coterie::api::Settings { in_flight_max: 1000, ..settings() };
+    let room = || coterie::ports::Settings { in_flight_max: 1000, ..settings() };
     let servers = [node.serve_with(room()).await, node.serve_with(room()).await];
     let client = client(&[&servers[0], &servers[1]], Options::default());
     let entries = (0..600).map(|i| SetEntry::set(format!("k{i}"), format!("v{i}")));
@@ -361,7 +362,7 @@ async fn a_key_that_keeps_failing_says_so_and_that_its_outcome_is_unknown() {
 
     let slow = Fake::default();
     slow.state().delay = FOREVER;
-    let room = coterie::api::Settings { in_flight_max: 1000, ..settings() };
+    let room = coterie::ports::Settings { in_flight_max: 1000, ..settings() };
     let server = slow.serve_with(room).await;
     let client = self::client(&[&server], Options { timeout: FOREVER, ..Options::default() });
     let limit = Duration::from_millis(300);

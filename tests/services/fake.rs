@@ -6,42 +6,42 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use coterie::api::backend::{HintsHeld, TargetHints};
-use coterie::api::calls::Calls;
-use coterie::api::node::{
-    Administration, ClusterState, DataPath, NodeApi, PolicyFailure, Readiness, Reply, Scanned,
-    Trace,
+use coterie::base::metrics::Page;
+use coterie::base::types::{
+    Actor, Boot, ClusterId, Dot, Key, NodeId, NodeName, Partition, RequestId, Stamp, TraceContext,
+    Wall,
 };
-use coterie::api::{self, Settings};
 use coterie::client::{Client, Options};
 use coterie::health::top::merge::Reports;
 use coterie::health::top::slow_log::SlowLog;
 use coterie::health::top::traffic::Traffic;
-use coterie::metrics::Page;
+use coterie::ports::calls::Calls;
+use coterie::ports::held_hints::{HintsHeld, TargetHints};
+use coterie::ports::node::{
+    Administration, ClusterState, DataPath, NodeApi, PolicyFailure, Readiness, Reply, Scanned,
+    Trace,
+};
+use coterie::ports::{self, Settings};
 use coterie::proto::kv_client::KvClient;
 use coterie::proto::{ClusterView, CollectRequest, InspectRegisterResponse};
 use coterie::proto::{MemberStatus, NodeReport, StatusResponse};
 use coterie::protocol::control::{
-    Agreed, FeatureReport, AdminCommand, PolicyChange, PolicyRefused, Refusal,
+    AdminCommand, Agreed, FeatureReport, PolicyChange, PolicyRefused, Refusal,
 };
-use coterie::protocol::op::{
+use coterie::protocol::model::op::{
     Action, Failure, Op, Outcome, ReadOutcome, Reason, Receipt, VisibleSibling,
 };
-use coterie::protocol::placement::{Member, Placement, View};
-use coterie::protocol::quorum::Consistency;
-use coterie::protocol::record::{Content, Record, Sibling, VersionVector};
-use coterie::protocol::register::{
+use coterie::protocol::model::quorum::Consistency;
+use coterie::protocol::model::record::{Content, Record, Sibling, VersionVector};
+use coterie::protocol::model::register::{
     self, Claim, Place, Program, RegisterError, RegisterKey, RegisterResult, Reservation, Time,
 };
-use coterie::protocol::scan::{Agreement, ProbeQuery, RangeScan, ScanQuery};
+use coterie::protocol::model::scan::{Agreement, ProbeQuery, RangeScan, ScanQuery};
+use coterie::protocol::ring::placement::{Member, Placement, View};
 use coterie::protocol::step::{MergedPage, ReadFailed};
 use coterie::protocol::worker::inspect::{Inspection, StoredCopy};
 use coterie::security::Security;
 use coterie::telemetry::Traces;
-use coterie::types::{
-    Actor, Boot, ClusterId, Dot, Key, NodeId, NodeName, Partition, RequestId, Stamp, TraceContext,
-    Wall,
-};
 use futures_util::stream::{self, Stream, StreamExt as _};
 use tokio::net::TcpListener;
 use tokio::sync::{Notify, Semaphore, oneshot};
@@ -165,7 +165,8 @@ impl Fake {
     pub async fn serve_at(&self, address: SocketAddr, settings: Settings) -> Server {
         let node = self.clone();
         Server::start(address, |listener, stopped| async move {
-            api::serve(listener, node, settings, async { stopped.await.unwrap_or(()) }).await;
+            ports::grpc::serve(listener, node, settings, async { stopped.await.unwrap_or(()) })
+                .await;
         })
         .await
     }
@@ -250,7 +251,14 @@ impl State {
         self.records.insert(op.key.bytes().clone(), record);
         let replicas = vec![NodeName::new("node-0").unwrap(), NodeName::new("node-1").unwrap()];
         let hints = vec![];
-        Outcome::Written(Receipt { dot, seen, partial: false, homes: replicas, hints, placement: 1 })
+        Outcome::Written(Receipt {
+            dot,
+            seen,
+            partial: false,
+            homes: replicas,
+            hints,
+            placement: 1,
+        })
     }
 }
 

@@ -1,7 +1,7 @@
 //! Compressed requests work on every service, and count at their decompressed size.
 
 use bytes::Bytes;
-use coterie::api::Settings;
+use coterie::ports::Settings;
 use coterie::proto::admin_client::AdminClient;
 use coterie::proto::{BatchGetRequest, GetRequest, StatusRequest};
 use tonic::Code;

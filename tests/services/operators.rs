@@ -1,10 +1,10 @@
 //! What operators ask of one node: the ring, a key's place, and what is stored.
 
+use coterie::base::types::{Key, NodeName};
 use coterie::proto::stored_copy::State;
 use coterie::proto::stored_sibling::Kind;
 use coterie::proto::{MemberStatus, StatusResponse};
 use coterie::protocol::step::RepairReport;
-use coterie::types::{Key, NodeName};
 use tonic::Code;
 
 use crate::fake::{Fake, PARTITIONS};

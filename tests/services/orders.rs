@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
+use coterie::base::types::NodeName;
 use coterie::client::{Client, Error, ErrorKind, Options};
 use coterie::proto::{ApplyRequest, PlanRequest, RemoveRequest, RingChange};
 use coterie::proto::{MemberStatus, StatusResponse};
-use coterie::protocol::control::{Agreed, ChangeReport, GaveWay, AdminCommand, Refusal, Waits};
-use coterie::protocol::message::PlacementTag;
-use coterie::protocol::placement::PlanRefused;
-use coterie::protocol::progress::Waiting;
-use coterie::types::NodeName;
+use coterie::protocol::control::{AdminCommand, Agreed, ChangeReport, GaveWay, Refusal, Waits};
+use coterie::protocol::ring::placement::PlanRefused;
+use coterie::protocol::ring::progress::Waiting;
+use coterie::protocol::wire::message::PlacementTag;
 use tonic::Code;
 
 use crate::fake::{Fake, Server};

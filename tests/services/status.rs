@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
+use coterie::base::types::{Boot, NodeId, NodeName};
 use coterie::proto::{
     ClusterView, DiskUsage, HealingProgress, MemberStatus, MembershipState, NodeReport, NodeView,
     QuarantinedDirectory, RemovedMember, Repair, ReplicaState, ReturnedData, StatusResponse,
 };
-use coterie::protocol::placement::{Member, Placement, View};
-use coterie::types::{Boot, NodeId, NodeName};
+use coterie::protocol::ring::placement::{Member, Placement, View};
 use serde_json::Value;
 
 use crate::common::assert_says;

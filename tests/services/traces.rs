@@ -4,8 +4,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::ensure;
-use coterie::api::Settings;
 use coterie::client::{Client, Options};
+use coterie::ports::Settings;
 use coterie::proto::kv_client::KvClient;
 use coterie::proto::{
     BatchGetRequest, Consistency, DeleteRequest, GetRequest, ScanRequest, SetRequest,

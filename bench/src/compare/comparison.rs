@@ -1,7 +1,7 @@
 //! How the runs of B relate to those of A.
 
-use coterie::harness::bench::conditions::Conditions;
-use coterie::harness::load::Measured;
+use coterie::cli::harness::bench::conditions::Conditions;
+use coterie::cli::harness::load::Measured;
 use serde::Serialize;
 
 use crate::report::summary::{Figure, Ratio};
@@ -74,7 +74,7 @@ fn promise([a, b]: [&Conditions; 2]) -> Option<String> {
 mod tests {
     use super::*;
     use crate::testing::shape;
-    use coterie::harness::bench::request::Workload;
+    use coterie::cli::harness::bench::request::Workload;
 
     #[test]
     fn a_comparison_says_what_it_does_not_prove() {

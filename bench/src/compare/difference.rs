@@ -8,9 +8,9 @@ use anyhow::bail;
 use clap::ValueEnum;
 use coterie::cli::args;
 use coterie::cli::bench::rate;
-use coterie::harness::bench::request::Workload;
-use coterie::harness::cluster::Durability;
-use coterie::harness::load::draw::Distribution;
+use coterie::cli::harness::bench::request::Workload;
+use coterie::cli::harness::cluster::Durability;
+use coterie::cli::harness::load::draw::Distribution;
 
 use super::side::{Side, Who};
 use crate::stores::system::{SERVERS, System};

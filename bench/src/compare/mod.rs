@@ -11,9 +11,9 @@ use anyhow::Context as _;
 use clap::Args;
 use coterie::cli::bench::BenchArgs;
 use coterie::cli::exit::{self, Coded, Exit};
-use coterie::harness::bench::request::Workload;
-use coterie::harness::bench::row::{self, Row};
-use coterie::term::{self, Output};
+use coterie::cli::harness::bench::request::Workload;
+use coterie::cli::harness::bench::row::{self, Row};
+use coterie::cli::term::{self, Output};
 
 use self::comparison::Comparison;
 use self::difference::Difference;

@@ -2,9 +2,9 @@
 
 use coterie::cli::bench::{BenchArgs, READY_WITHIN};
 use coterie::cli::exit::{Coded, Exit};
-use coterie::harness::bench::conditions::Conditions;
-use coterie::harness::bench::link::Endpoints;
-use coterie::harness::cluster::temporary_dir;
+use coterie::cli::harness::bench::conditions::Conditions;
+use coterie::cli::harness::bench::link::Endpoints;
+use coterie::cli::harness::cluster::temporary_dir;
 use tempfile::TempDir;
 
 use super::side::{Side, Who};

@@ -1,7 +1,7 @@
 //! What a run measures: the servers, the load and the requests.
 
-use coterie::harness::bench::clients::Shape;
-use coterie::harness::bench::request::Workload;
+use coterie::cli::harness::bench::clients::Shape;
+use coterie::cli::harness::bench::request::Workload;
 use coterie::proto::Consistency;
 
 use crate::stores::system::System;

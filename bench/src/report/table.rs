@@ -1,7 +1,7 @@
 //! Shows outcomes to people.
 
-use coterie::harness::bench::row::{self, Cells, time};
-use coterie::term;
+use coterie::cli::harness::bench::row::{self, Cells, time};
+use coterie::cli::term;
 
 use super::outcome::{Bound, Compactions, Goal, Outcome};
 use crate::usage::Tables;

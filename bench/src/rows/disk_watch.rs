@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
-use coterie::harness::cluster::Place;
-use coterie::sync::lock;
+use coterie::base::sync::lock;
+use coterie::cli::harness::cluster::Place;
 
 use crate::usage;
 

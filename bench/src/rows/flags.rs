@@ -7,8 +7,8 @@ use clap::Args;
 use coterie::cli::args;
 use coterie::cli::bench::LoadArgs;
 use coterie::cli::exit::{self, Coded, Exit};
+use coterie::cli::term::{self, Output};
 use coterie::config::units;
-use coterie::term::{self, Output};
 
 use super::lineup::BASELINES;
 use super::options::{Options, Peer, Row};

@@ -3,13 +3,13 @@
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
+use coterie::cli::harness::bench::clients::Shape;
+use coterie::cli::harness::bench::request::{Data, Workload};
+use coterie::cli::harness::load::concurrently;
+use coterie::cli::harness::load::draw::Distribution;
+use coterie::cli::term;
 use coterie::client::Client;
-use coterie::harness::bench::clients::Shape;
-use coterie::harness::bench::request::{Data, Workload};
-use coterie::harness::load::concurrently;
-use coterie::harness::load::draw::Distribution;
 use coterie::proto::Consistency;
-use coterie::term;
 use futures_util::StreamExt as _;
 
 use super::data_set::{self, Input};

@@ -19,12 +19,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
-use coterie::harness::bench::clients::{FAILED_BATCHES_MAX, Shape};
-use coterie::harness::bench::link::Link as _;
-use coterie::harness::bench::request::Workload;
-use coterie::harness::load::Measured;
+use coterie::cli::harness::bench::clients::{FAILED_BATCHES_MAX, Shape};
+use coterie::cli::harness::bench::link::Link as _;
+use coterie::cli::harness::bench::request::Workload;
+use coterie::cli::harness::load::Measured;
+use coterie::cli::term;
 use coterie::proto::Consistency;
-use coterie::term;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 use tonic::Status;

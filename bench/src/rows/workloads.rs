@@ -4,11 +4,11 @@ use std::cell::RefCell;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
+use coterie::cli::harness::bench::clients::Shape;
+use coterie::cli::harness::bench::request::Workload;
+use coterie::cli::harness::bench::row;
+use coterie::cli::harness::load::{Done, Measured};
 use coterie::client::Client;
-use coterie::harness::bench::clients::Shape;
-use coterie::harness::bench::request::Workload;
-use coterie::harness::bench::row;
-use coterie::harness::load::{Done, Measured};
 use coterie::proto::Consistency;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
@@ -339,7 +339,7 @@ impl Rows<'_> {
         cases: &[Case<'_>],
         run: impl AsyncFnMut(usize) -> anyhow::Result<Measured>,
     ) -> Vec<anyhow::Result<Runs>> {
-        coterie::term::note(format_args!("measuring {title}, {} …", self.size));
+        coterie::cli::term::note(format_args!("measuring {title}, {} …", self.size));
         Series { title, cases, pairs: self.options.pairs, is_strict: false }.run(run).await
     }
 

@@ -1,8 +1,8 @@
 //! One client's way to any of the stores, in that store's protocol.
 
 use bytes::Bytes;
+use coterie::cli::harness::bench::link::{Grpc, Link};
 use coterie::client::{Client, SetEntry};
-use coterie::harness::bench::link::{Grpc, Link};
 use coterie::proto::{self, Consistency};
 use tonic::Status;
 

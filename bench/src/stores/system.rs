@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
+use coterie::cli::harness::bench::clients::Shape;
+use coterie::cli::harness::bench::link::Endpoints;
+use coterie::cli::harness::bench::link::Link as _;
+use coterie::cli::harness::cluster::{Cluster, Durability, POLL_INTERVAL, Place, Plan, Process};
+use coterie::cli::term;
 use coterie::client::Connection;
-use coterie::harness::bench::clients::Shape;
-use coterie::harness::bench::link::Endpoints;
-use coterie::harness::bench::link::Link as _;
-use coterie::harness::cluster::{Cluster, Durability, POLL_INTERVAL, Place, Plan, Process};
 use coterie::proto::Consistency;
-use coterie::term;
 
 use super::etcd::{self, Etcd};
 use super::kvrocks;

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
+use coterie::cli::harness::bench::clients::{self, Clients, Shape};
+use coterie::cli::harness::bench::link::Endpoints;
+use coterie::cli::harness::bench::request::{Data, Workload};
+use coterie::cli::harness::load::{Done, Measured, Operation};
 use coterie::client::Client;
-use coterie::harness::bench::clients::{self, Clients, Shape};
-use coterie::harness::bench::link::Endpoints;
-use coterie::harness::bench::request::{Data, Workload};
-use coterie::harness::load::{Done, Measured, Operation};
 use coterie::proto::Consistency;
 use futures_util::future::BoxFuture;
 

@@ -42,8 +42,9 @@ pub fn judge(history: &History) -> Judgement {
             }
             (judgement.judged, deleted) = (judgement.judged + 1, deleted + 1);
             let replicas = history.copies.get(key);
-            collected +=
-                usize::from(replicas.is_some_and(|told| told.homes.iter().all(|c| c.hash.is_empty())));
+            collected += usize::from(
+                replicas.is_some_and(|told| told.homes.iter().all(|c| c.hash.is_empty())),
+            );
             if values != Some(&[]) {
                 judgement.wrong(
                     key,

@@ -92,7 +92,8 @@ impl Health {
             return Some(format!("is not ready: {}", status.not_ready_because));
         }
         let replicas = status.members.iter().filter(|member| member.home);
-        let (count, alive) = (replicas.clone().count(), replicas.filter(|m| m.state == "alive").count());
+        let (count, alive) =
+            (replicas.clone().count(), replicas.filter(|m| m.state == "alive").count());
         if (count, alive) != (members, members) {
             return Some(format!("sees {count} members ({alive} alive) instead of {members}"));
         }

@@ -1,4 +1,4 @@
-//! Rewrites the bodies of unary stubs to call `src/codec/unary.rs`. Their signatures stay.
+//! Rewrites the bodies of unary stubs to call `src/proto/codec/unary.rs`. Their signatures stay.
 
 use anyhow::ensure;
 use protox::prost_reflect::{MethodDescriptor, ServiceDescriptor};
@@ -57,7 +57,7 @@ impl VisitMut for Stub {
         }
         let path = &self.path;
         function.block = parse_quote!({
-            crate::codec::unary::call(&mut self.inner, request.into_request(), #path).await
+            crate::proto::codec::unary::call(&mut self.inner, request.into_request(), #path).await
         });
         self.found += 1;
     }
@@ -71,7 +71,7 @@ impl VisitMut for Stub {
         }
         arm.body = parse_quote!({
             let inner = self.inner.clone();
-            crate::codec::unary::serve(
+            crate::proto::codec::unary::serve(
                 (self.accept_compression_encodings, self.send_compression_encodings),
                 (self.max_decoding_message_size, self.max_encoding_message_size),
                 req,

@@ -1,11 +1,12 @@
 //! An acknowledged transaction must be stored in its registers, because scans do not read the journal.
 
-use coterie::protocol::lost::lost_marker;
-use coterie::protocol::quorum::majority;
-use coterie::protocol::register::{
-    Answer, Operation, RegisterKey, RegisterState, Status, StepResults, Transaction, TransactionBody,
+use coterie::protocol::model::quorum::majority;
+use coterie::protocol::model::register::{
+    Answer, Operation, RegisterKey, RegisterState, Status, StepResults, Transaction,
+    TransactionBody,
 };
 use coterie::protocol::step::Space;
+use coterie::protocol::stored::lost::lost_marker;
 
 use crate::model::node::held_at;
 use crate::model::place::Place;
@@ -33,7 +34,8 @@ impl World {
         let place = Place { hint_for: None, partition, key: key.stored().clone() };
         let counts = |&at: &usize| {
             let held = held_at(&nodes[at], &place).unwrap_or_default();
-            RegisterState::of(&observer.collected.known_everywhere(&place.key, &held)).stamp.0 >= version
+            RegisterState::of(&observer.collected.known_everywhere(&place.key, &held)).stamp.0
+                >= version
                 || observer.is_lost(at)
                 || observer.is_gone(at)
                 || observer.was_damaged(at, &place.key)

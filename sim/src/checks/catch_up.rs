@@ -1,6 +1,6 @@
 //! What nodes report about lagging replicas, and what their disks hold.
 
-use coterie::protocol::register::{RegisterState, Status};
+use coterie::protocol::model::register::{RegisterState, Status};
 use coterie::protocol::worker::{ReplicaLag, Worker};
 
 use crate::model::history::End;

@@ -1,11 +1,11 @@
 //! Healing acts only while one member is down, and fences it only after the copy.
 
-use coterie::collections::SmallMap;
+use coterie::base::collections::SmallMap;
+use coterie::base::types::{Key, NodeName, Partition};
 use coterie::protocol::control::{HealingState, HealingStep, healing_step};
-use coterie::protocol::quorum::majority;
-use coterie::protocol::record::Record;
+use coterie::protocol::model::quorum::majority;
+use coterie::protocol::model::record::Record;
 use coterie::protocol::step::Space;
-use coterie::types::{Key, NodeName, Partition};
 
 use crate::model::clock::{SECOND, Time};
 use crate::model::describe;
@@ -115,7 +115,9 @@ impl World {
 
     fn is_oldest_replica(&self, at: usize, partition: Partition) -> bool {
         let oldest = &self.observer.live()[0];
-        oldest.member(&self.nodes[at].name).is_some_and(|it| oldest.replicas(partition).contains(&it))
+        oldest
+            .member(&self.nodes[at].name)
+            .is_some_and(|it| oldest.replicas(partition).contains(&it))
     }
 
     fn is_on_new_majority(&self, partition: Partition, key: &Key) -> bool {
@@ -135,7 +137,7 @@ impl World {
             return;
         }
         for ((partition, key), record) in records {
-            let names = |version: &coterie::protocol::placement::Placement| -> Vec<NodeName> {
+            let names = |version: &coterie::protocol::ring::placement::Placement| -> Vec<NodeName> {
                 let replicas = version.replicas(partition).iter();
                 replicas.map(|at| version.members[usize::from(*at)].name.clone()).collect()
             };

@@ -1,7 +1,7 @@
 //! Translates the core's operations and answers into the terms of the linearizability checkers.
 
-use coterie::linearizability::{Call, Change, Condition, Input, Output};
-use coterie::protocol::register::{self, Answer, Operation, RegisterError, Status, Write};
+use coterie::base::linearizability::{Call, Change, Condition, Input, Output};
+use coterie::protocol::model::register::{self, Answer, Operation, RegisterError, Status, Write};
 
 use crate::model::history::RegisterCall;
 use crate::world::state::World;

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 pub(crate) use super::observed::Guarantees;
-use coterie::collections::{InsertAll as _, SmallMap};
-use coterie::linearizability::{self, HistoryVerdict};
-use coterie::protocol::register::RegisterKey;
+use coterie::base::collections::{InsertAll as _, SmallMap};
+use coterie::base::linearizability::{self, HistoryVerdict};
+use coterie::protocol::model::register::RegisterKey;
 
 use super::observed::Observed;
 use super::{pipelines, slots};
@@ -55,7 +55,13 @@ impl World {
 
 impl Histories {
     /// Counts the verdict on the calls with these numbers, and on the scans.
-    fn add(&mut self, world: &World, verdict: HistoryVerdict, numbers: &[usize], scans: &[&GroupScan]) {
+    fn add(
+        &mut self,
+        world: &World,
+        verdict: HistoryVerdict,
+        numbers: &[usize],
+        scans: &[&GroupScan],
+    ) {
         self.checked += 1;
         match verdict {
             HistoryVerdict::Linearizable => {}

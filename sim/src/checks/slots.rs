@@ -1,12 +1,12 @@
 //! Splits the transactions, queries and other calls of one slot into steps on its registers, and judges them.
 
-use coterie::collections::{SmallMap, SmallSet};
-use coterie::linearizability::{self, Change, Condition, Input, Output, HistoryVerdict};
-use coterie::protocol::register::{
+use coterie::base::collections::{SmallMap, SmallSet};
+use coterie::base::linearizability::{self, Change, Condition, HistoryVerdict, Input, Output};
+use coterie::protocol::model::register::{
     self, Answer, Form, Operation, Query, QueryPage, RangeAction, Ranges, RegisterKey, Status,
     StepResults, Transaction, TransactionBody, TransactionStep, Write,
 };
-use coterie::protocol::scan::Direction;
+use coterie::protocol::model::scan::Direction;
 
 use super::atomicity::{self, Call, Guard, Kind, Test};
 use super::observed::{Observed, condition_of, output};
@@ -25,7 +25,11 @@ struct Splitter<'a> {
 }
 
 /// Judges the calls with these numbers, and the scans. A violation has an index into both, in that order.
-pub(super) fn judge(observed: Observed<'_>, numbers: &[usize], scans: &[&GroupScan]) -> HistoryVerdict {
+pub(super) fn judge(
+    observed: Observed<'_>,
+    numbers: &[usize],
+    scans: &[&GroupScan],
+) -> HistoryVerdict {
     let records = numbers.iter().map(|&number| &observed.world.history.registers[number]);
     let keys: SmallSet<&RegisterKey> = records.clone().flat_map(named_keys).collect();
     let keys: Vec<_> = keys.into_iter().collect();

@@ -1,9 +1,9 @@
 //! When reads move to a placement version, every quorum of it must see every quorum write.
 
-use coterie::protocol::lost::lost_marker;
-use coterie::protocol::placement::Version;
-use coterie::protocol::quorum::{Consistency, majority};
+use coterie::protocol::model::quorum::{Consistency, majority};
+use coterie::protocol::ring::placement::Version;
 use coterie::protocol::step::Space;
+use coterie::protocol::stored::lost::lost_marker;
 
 use crate::model::describe;
 use crate::model::history::OpRecord;

@@ -5,13 +5,13 @@
 
 use std::collections::BTreeSet;
 
-use coterie::collections::{InsertAll as _, SmallMap, SmallSet};
-use coterie::protocol::expiry::TOLERANCE_MS;
-use coterie::protocol::op::{Action, Put};
-use coterie::protocol::quorum::Consistency;
-use coterie::protocol::record::{Record, Sibling};
+use coterie::base::collections::{InsertAll as _, SmallMap, SmallSet};
+use coterie::base::types::{Dot, Key, NodeName, RequestId, Wall};
+use coterie::protocol::model::expiry::TOLERANCE_MS;
+use coterie::protocol::model::op::{Action, Put};
+use coterie::protocol::model::quorum::Consistency;
+use coterie::protocol::model::record::{Record, Sibling};
 use coterie::protocol::step::Space;
-use coterie::types::{Dot, Key, NodeName, RequestId, Wall};
 
 use crate::model::clock::Time;
 use crate::model::describe;
@@ -214,7 +214,8 @@ impl Copies {
 
     /// In words.
     pub(crate) fn describe(&self) -> String {
-        let each = self.homes.iter().map(|(replica, r)| format!("{replica} {}", describe::record(r)));
+        let each =
+            self.homes.iter().map(|(replica, r)| format!("{replica} {}", describe::record(r)));
         format!("{}: {}", describe::key(&self.key), each.collect::<Vec<_>>().join(", "))
     }
 }
@@ -353,7 +354,9 @@ fn value_of<'a>(op: &'a &OpRecord) -> Option<&'a [u8]> {
     }
 }
 
-fn context_of<'a>(op: &'a &OpRecord) -> Option<&'a coterie::protocol::record::VersionVector> {
+fn context_of<'a>(
+    op: &'a &OpRecord,
+) -> Option<&'a coterie::protocol::model::record::VersionVector> {
     match &op.op.action {
         Action::Put(put) => put.context.as_ref(),
         Action::Get => None,
@@ -386,9 +389,9 @@ fn is_void(op: &OpRecord) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use coterie::protocol::op::{Op, Receipt};
-    use coterie::protocol::record::{Content, VersionVector};
-    use coterie::types::{Actor, Stamp};
+    use coterie::base::types::{Actor, Stamp};
+    use coterie::protocol::model::op::{Op, Receipt};
+    use coterie::protocol::model::record::{Content, VersionVector};
 
     use super::*;
 
@@ -406,7 +409,8 @@ mod tests {
         let sibling = Sibling { dot: last, content, expiry: None, request: None };
         let record = Record::from_parts(seen.clone(), vec![sibling]).unwrap();
         let (replicas, hints) = (vec![], vec![]);
-        let receipt = Receipt { dot: dot(5), seen, partial: false, homes: replicas, hints, placement: 1 };
+        let receipt =
+            Receipt { dot: dot(5), seen, partial: false, homes: replicas, hints, placement: 1 };
         let op = Op::set(key.clone(), "v".into(), Consistency::Quorum);
         let op = OpRecord::of_the_past(1, op, (0, 10), End::Written(receipt));
         let mut found = Findings { time: 0, list: vec![], overwritten: 0 };
@@ -422,7 +426,8 @@ mod tests {
             let put = Put { value: Some("v".into()), ttl_ms: None, context, request };
             let set = Op::set(Key::new("u0".to_owned()).unwrap(), "v".into(), Consistency::Quorum);
             let (seen, replicas, hints) = (VersionVector::default(), vec![], vec![]);
-            let receipt = Receipt { dot: dot(5), seen, partial: false, homes: replicas, hints, placement: 1 };
+            let receipt =
+                Receipt { dot: dot(5), seen, partial: false, homes: replicas, hints, placement: 1 };
             let op = Op { action: Action::Put(put), ..set };
             let op = OpRecord::of_the_past(1, op, (0, 10), End::Written(receipt));
             replaces_offer(sibling, &op, dot(5))

@@ -1,6 +1,6 @@
 //! Draws the slow events of a cluster's life: disks that fill with data, and nodes that die.
 
-use coterie::collections::ColdSort as _;
+use coterie::base::collections::ColdSort as _;
 use coterie::protocol::defect::SeededDefect;
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};

@@ -2,16 +2,16 @@
 
 use std::fmt::Write as _;
 
-use coterie::item;
-use coterie::protocol::message::{
+use coterie::base::item;
+use coterie::base::types::{Dot, Key, Partition};
+use coterie::protocol::model::op::{Action, Failure, Op, Outcome, Put};
+use coterie::protocol::model::record::{Content, Record, Sealed, VersionVector};
+use coterie::protocol::step::{Change, CommitId};
+use coterie::protocol::wire::message::{
     Body, ForwardAnswer, PeerMessage, ReadAnswer, ScanAnswer, SearchAnswer, SearchAsk, SyncAnswer,
     SyncAsk, SyncDifference, WriteAnswer, WriteRequest,
 };
-use coterie::protocol::op::{Action, Failure, Op, Outcome, Put};
-use coterie::protocol::record::{Content, Record, Sealed, VersionVector};
-use coterie::protocol::step::{Change, CommitId};
 use coterie::protocol::worker::WorkerEvent;
-use coterie::types::{Dot, Key, Partition};
 
 use super::node::SimNode;
 use super::place::Place;
@@ -127,7 +127,7 @@ fn write(write: &WriteRequest, partition: Partition) -> String {
     format!("{name} {what}{hint}, round {}, call {}", write.round.0, write.call.0)
 }
 
-fn hint_for(name: Option<&coterie::types::NodeName>) -> String {
+fn hint_for(name: Option<&coterie::base::types::NodeName>) -> String {
     name.map(|name| format!(" as hint for {name}")).unwrap_or_default()
 }
 

@@ -16,12 +16,12 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use coterie::collections::SmallMap;
-use coterie::protocol::capacity::DiskUse;
-use coterie::protocol::demand::Demand;
-use coterie::protocol::scan::RangeScan;
+use coterie::base::collections::SmallMap;
+use coterie::base::types::{CommitNumber, Partition, Stamp};
+use coterie::protocol::model::scan::RangeScan;
+use coterie::protocol::ring::capacity::DiskUse;
 use coterie::protocol::step::{Change, CommitId, Page, Space};
-use coterie::types::{CommitNumber, Partition, Stamp};
+use coterie::protocol::stored::demand::Demand;
 use rand::{Rng, RngExt};
 
 use super::clock::Time;

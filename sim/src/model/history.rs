@@ -3,14 +3,16 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use coterie::collections::SmallMap;
-use coterie::protocol::op::{Failure, Op, ReadOutcome, Receipt};
-use coterie::protocol::query::Query;
-use coterie::protocol::quorum::Consistency;
-use coterie::protocol::register::{Mark, RegisterKey, RegisterResult, Request, RegisterState};
-use coterie::protocol::scan::{Agreement, Direction, ScanFilter};
+use coterie::base::collections::SmallMap;
+use coterie::base::types::{Key, Partition};
+use coterie::protocol::model::op::{Failure, Op, ReadOutcome, Receipt};
+use coterie::protocol::model::query::Query;
+use coterie::protocol::model::quorum::Consistency;
+use coterie::protocol::model::register::{
+    Mark, RegisterKey, RegisterResult, RegisterState, Request,
+};
+use coterie::protocol::model::scan::{Agreement, Direction, ScanFilter};
 use coterie::protocol::step::MergedPage;
-use coterie::types::{Key, Partition};
 
 use super::clock::Time;
 use super::pipeline::Pipeline;

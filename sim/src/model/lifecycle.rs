@@ -2,12 +2,12 @@
 
 use std::net::SocketAddr;
 
-use coterie::collections::{SmallMap, SmallSet};
-use coterie::protocol::late::LateWrite;
-use coterie::protocol::placement::Member;
-use coterie::protocol::record::Record;
+use coterie::base::collections::{SmallMap, SmallSet};
+use coterie::base::types::{Key, NodeId, NodeName, Partition};
+use coterie::protocol::model::record::Record;
+use coterie::protocol::ring::placement::Member;
 use coterie::protocol::step::Ticket;
-use coterie::types::{Key, NodeId, NodeName, Partition};
+use coterie::protocol::stored::late::LateWrite;
 
 use super::clock::Time;
 use super::disk::Disk;

@@ -5,13 +5,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use coterie::base::types::{Boot, NodeId, NodeName, Stamp};
 use coterie::protocol::control::{Control, ControlInput};
-use coterie::protocol::placement::View;
-use coterie::protocol::progress::Progresses;
-use coterie::protocol::record::Record;
+use coterie::protocol::model::record::Record;
+use coterie::protocol::ring::placement::View;
+use coterie::protocol::ring::progress::Progresses;
 use coterie::protocol::step::{Space, Stats};
 use coterie::protocol::worker::{Worker, WorkerInput};
-use coterie::types::{Boot, NodeId, NodeName, Stamp};
 use rand::RngExt;
 use rand::rngs::ChaCha8Rng;
 

@@ -1,7 +1,7 @@
 //! A connection that has sent a pipeline, and what became of its commands.
 
-use coterie::protocol::register::window::{Candidates, Window};
-use coterie::protocol::register::{Place, RegisterKey, Reservation};
+use coterie::protocol::model::register::window::{Candidates, Window};
+use coterie::protocol::model::register::{Place, RegisterKey, Reservation};
 
 use super::clock::Time;
 use super::program::Verb;

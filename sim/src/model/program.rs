@@ -3,9 +3,9 @@
 
 use bytes::{BufMut as _, Bytes};
 use coterie::protocol::broadcast::publish::Content;
-use coterie::protocol::register::{
-    Effort, Extras, Interpreter, Operation, Output, Program, RegisterState, Step, TransactionBody, Value,
-    Write, integer,
+use coterie::protocol::model::register::{
+    Effort, Extras, Interpreter, Operation, Output, Program, RegisterState, Step, TransactionBody,
+    Value, Write, integer,
 };
 
 const SCRIPT: &str = "script";
@@ -44,7 +44,11 @@ fn run_on_key(code: &Bytes, state: &RegisterState, effort: Effort) -> Option<Out
     Some(Output::new(Step::Store(Some(Value { bytes: bytes.clone(), ..old })), bytes))
 }
 
-fn run_on_keys(code: &Bytes, states: &[RegisterState], effort: Effort) -> Option<Output<Vec<Step>>> {
+fn run_on_keys(
+    code: &Bytes,
+    states: &[RegisterState],
+    effort: Effort,
+) -> Option<Output<Vec<Step>>> {
     if code.starts_with(&[COMMANDS]) {
         let Output { step, bytes, extras } = run_on_key(code, &states[0], effort)?;
         return Some(Output { step: vec![step], bytes, extras });

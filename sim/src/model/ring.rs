@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use coterie::collections::{SmallMap, SmallSet};
-use coterie::protocol::message::PlacementTag;
-use coterie::protocol::placement::{Change, Member as Named, Placement};
-use coterie::types::{NodeId, NodeName};
+use coterie::base::collections::{SmallMap, SmallSet};
+use coterie::base::types::{NodeId, NodeName};
+use coterie::protocol::ring::placement::{Change, Member as Named, Placement};
+use coterie::protocol::wire::message::PlacementTag;
 
 use super::tally::FaultKind;
 

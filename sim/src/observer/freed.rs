@@ -1,8 +1,8 @@
 //! C1 for freed values: one wrong clock never frees a live value.
 
-use coterie::collections::SmallMap;
-use coterie::protocol::record::Record;
-use coterie::types::{Dot, Key};
+use coterie::base::collections::SmallMap;
+use coterie::base::types::{Dot, Key};
+use coterie::protocol::model::record::Record;
 
 use crate::model::clock::Time;
 use crate::model::describe;

@@ -22,15 +22,15 @@ pub(super) mod violation;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use coterie::collections::{SmallMap, SmallSet};
-use coterie::protocol::meta::partition_key;
-use coterie::protocol::op::{Action, Op, Receipt};
-use coterie::protocol::placement::Placement;
-use coterie::protocol::quorum::{Consistency, Tally};
-use coterie::protocol::record::{Fingerprint, Record, VersionVector};
-use coterie::protocol::rounds::Rounds;
+use coterie::base::collections::{SmallMap, SmallSet};
+use coterie::base::types::{Dot, Key, NodeName, Partition, RequestId, Stamp, Wall};
+use coterie::protocol::model::op::{Action, Op, Receipt};
+use coterie::protocol::model::quorum::{Consistency, Tally};
+use coterie::protocol::model::record::{Fingerprint, Record, VersionVector};
+use coterie::protocol::model::rounds::Rounds;
+use coterie::protocol::ring::placement::Placement;
 use coterie::protocol::step::{Change, Space, Ticket};
-use coterie::types::{Dot, Key, NodeName, Partition, RequestId, Stamp, Wall};
+use coterie::protocol::stored::meta::partition_key;
 
 use self::collected::{Collected, is_mortal, revived};
 use self::freed::Freed;

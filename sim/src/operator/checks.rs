@@ -1,6 +1,6 @@
 //! The rules of membership that hold at all times.
 
-use coterie::collections::SmallSet;
+use coterie::base::collections::SmallSet;
 
 use super::cluster::{Cluster, HEAL_AFTER};
 use crate::model::clock::{SECOND, Time};

@@ -1,6 +1,6 @@
 //! The state of a run.
 
-use coterie::collections::{SmallMap, SmallSet};
+use coterie::base::collections::{SmallMap, SmallSet};
 use rand::rngs::ChaCha8Rng;
 
 use crate::model::clock::{SECOND, Time};

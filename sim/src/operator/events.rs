@@ -2,8 +2,8 @@
 
 use coterie::proto::Act;
 use coterie::protocol::control::{AdminCommand, PolicyChange};
-use coterie::protocol::message::PlacementTag;
-use coterie::protocol::placement::Change;
+use coterie::protocol::ring::placement::Change;
+use coterie::protocol::wire::message::PlacementTag;
 use rand::RngExt;
 use rand::rngs::ChaCha8Rng;
 use rand::seq::{IndexedRandom, SliceRandom};
@@ -150,7 +150,8 @@ impl Cluster {
             }
             Event::Shrink => {
                 let name = oldest.map(|at| self.world.nodes[at].name.clone());
-                name.into_iter().for_each(|name| _ = self.order(|_| AdminCommand::Decommission(name)));
+                name.into_iter()
+                    .for_each(|name| _ = self.order(|_| AdminCommand::Decommission(name)));
             }
             Event::Retire => {
                 oldest.into_iter().filter(|_| running.len() > 2).for_each(|at| self.take_away(at));

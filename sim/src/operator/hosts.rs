@@ -1,6 +1,6 @@
 //! The machines: which exist, how they are configured, and what has happened to them.
 
-use coterie::protocol::placement::Member;
+use coterie::protocol::ring::placement::Member;
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 

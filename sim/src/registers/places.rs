@@ -1,7 +1,7 @@
 //! Reservations under fixed schedules. B coordinates, and A is the proposer of both keys.
 
 use coterie::protocol::defect::SeededDefect;
-use coterie::protocol::register::RegisterKey;
+use coterie::protocol::model::register::RegisterKey;
 use coterie::protocol::step::{Reach, Tuning};
 use coterie::protocol::worker::WorkerInput;
 

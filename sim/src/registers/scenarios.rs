@@ -1,7 +1,7 @@
 //! What clients see of registers under single faults, with the default settings.
 
 use coterie::protocol::control::Consent;
-use coterie::protocol::register::{
+use coterie::protocol::model::register::{
     Ballot, Operation, Refusal, RegisterError, RegisterResult, Status,
 };
 use coterie::protocol::step::Tuning;

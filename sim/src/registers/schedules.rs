@@ -1,11 +1,11 @@
 //! One schedule for each seeded defect. It must pass without the defect, and be caught with it.
 
-use coterie::clock_rate::SLEW_PPM_MAX;
+use coterie::base::clock_rate::SLEW_PPM_MAX;
 use coterie::protocol::defect::SeededDefect;
-use coterie::protocol::lost::Mark;
-use coterie::protocol::record::Sealed;
-use coterie::protocol::register::{Operation, RegisterError, Status, Write};
+use coterie::protocol::model::record::Sealed;
+use coterie::protocol::model::register::{Operation, RegisterError, Status, Write};
 use coterie::protocol::step::{Reach, Tuning};
+use coterie::protocol::stored::lost::Mark;
 use coterie::protocol::worker::WorkerInput;
 
 use super::reads::{questions, settle};

@@ -1,19 +1,19 @@
 //! Scripted runs of one register. A script decides who hears whom, and holds back chosen events.
 
 use bytes::Bytes;
+use coterie::base::types::{Key, RoundNumber};
 use coterie::protocol::defect::SeededDefect;
-use coterie::protocol::message::{
+use coterie::protocol::model::record::Sealed;
+use coterie::protocol::model::register::{
+    Answer, Journal, Operation, RegisterKey, RegisterResult, RegisterState, Request, Write,
+};
+use coterie::protocol::model::scan::Direction;
+use coterie::protocol::ring::placement::{Change, Member, Placement};
+use coterie::protocol::step::{Reach, Space, Tuning};
+use coterie::protocol::wire::message::{
     Body, CallId, Packet, PeerMessage, Question, RegisterMessage, SyncAsk,
 };
-use coterie::protocol::placement::{Change, Member, Placement};
-use coterie::protocol::record::Sealed;
-use coterie::protocol::register::{
-    Answer, Journal, Operation, RegisterKey, RegisterResult, Request, RegisterState, Write,
-};
-use coterie::protocol::scan::Direction;
-use coterie::protocol::step::{Reach, Space, Tuning};
 use coterie::protocol::worker::{Sender, WorkerInput};
-use coterie::types::{Key, RoundNumber};
 
 use crate::checks::registers::Guarantees;
 use crate::model::clock::{SECOND, Time};

@@ -1,7 +1,7 @@
 //! Registers on clocks that time synchronization slews.
 
-use coterie::clock_rate::SLEW_PPM_MAX;
-use coterie::protocol::register::RegisterError;
+use coterie::base::clock_rate::SLEW_PPM_MAX;
+use coterie::protocol::model::register::RegisterError;
 use coterie::protocol::step::Tuning;
 
 use super::script::{A, B, C, D, E, F, Kind, Script, add, get};

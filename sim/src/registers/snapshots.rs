@@ -1,12 +1,12 @@
 //! Snapshots, group versions, and transactions with ranges or bounds.
 
-use coterie::protocol::allowance::Allowance;
 use coterie::protocol::defect::SeededDefect;
-use coterie::protocol::register::{
+use coterie::protocol::model::register::{
     Form, Operation, Query, RangeAction, RangeStep, Ranges, Request, SortRange, Transaction, Write,
 };
-use coterie::protocol::scan::Direction;
+use coterie::protocol::model::scan::Direction;
 use coterie::protocol::step::Tuning;
+use coterie::protocol::wire::allowance::Allowance;
 
 use super::group::{everything, store};
 use super::script::{A, B, C, Script};

@@ -4,10 +4,10 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use coterie::protocol::register::{
+use coterie::protocol::model::register::{
     Operation, Query, QueryPage, Refusal, RegisterError, Request, Status, Transaction, Write,
 };
-use coterie::protocol::scan::Direction;
+use coterie::protocol::model::scan::Direction;
 use coterie::protocol::step::Tuning;
 
 use super::group::{everything, store};

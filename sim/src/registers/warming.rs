@@ -1,7 +1,7 @@
 //! Terms and sessions over distant links.
 
-use coterie::protocol::message::PeerMessage;
 use coterie::protocol::step::Tuning;
+use coterie::protocol::wire::message::PeerMessage;
 
 use super::script::{A, B, C, Script, add, get};
 use crate::world::state::Tap;

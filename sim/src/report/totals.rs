@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use coterie::collections::SmallMap;
-use coterie::protocol::feature::FeatureLevel;
+use coterie::base::collections::SmallMap;
+use coterie::protocol::wire::feature::FeatureLevel;
 use serde::Serialize;
 
 use crate::workload::sequential::Judged;

@@ -3,10 +3,10 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-use coterie::protocol::message::{PeerMessage, SyncAsk};
-use coterie::protocol::op::{Outcome, Put};
-use coterie::protocol::quorum::Consistency;
+use coterie::protocol::model::op::{Outcome, Put};
+use coterie::protocol::model::quorum::Consistency;
 use coterie::protocol::step::Tuning;
+use coterie::protocol::wire::message::{PeerMessage, SyncAsk};
 
 use super::support::{values, write};
 use crate::{Scenario, Tap};

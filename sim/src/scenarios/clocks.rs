@@ -1,12 +1,14 @@
 //! A wrong wall clock neither hides a live value nor shortens a TTL. Most scenarios run the real
 //! control core, which compares the clocks.
 
-use coterie::protocol::op::{Op, Outcome, Put, Reason};
-use coterie::protocol::quorum::Consistency;
-use coterie::protocol::record::VersionVector;
-use coterie::protocol::register::{Condition, Operation, RegisterKey, Request, Status, Write};
+use coterie::base::types::RequestId;
+use coterie::protocol::model::op::{Op, Outcome, Put, Reason};
+use coterie::protocol::model::quorum::Consistency;
+use coterie::protocol::model::record::VersionVector;
+use coterie::protocol::model::register::{
+    Condition, Operation, RegisterKey, Request, Status, Write,
+};
 use coterie::protocol::step::Tuning;
-use coterie::types::RequestId;
 
 use super::support::{key, write};
 use crate::Scenario;

@@ -1,9 +1,9 @@
 //! Rules about disks that are lost, as stories. A test's name is its rule.
 
-use coterie::protocol::message::{PeerMessage, WriteAnswer};
-use coterie::protocol::op::{Op, Outcome};
-use coterie::protocol::quorum::Consistency;
-use coterie::types::Key;
+use coterie::base::types::Key;
+use coterie::protocol::model::op::{Op, Outcome};
+use coterie::protocol::model::quorum::Consistency;
+use coterie::protocol::wire::message::{PeerMessage, WriteAnswer};
 
 use super::support::values;
 use crate::{Scenario, Tap};

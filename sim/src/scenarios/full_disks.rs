@@ -1,7 +1,7 @@
 //! Ring changes that involve full disks.
 
-use coterie::protocol::placement::Change;
-use coterie::protocol::quorum::Consistency;
+use coterie::protocol::model::quorum::Consistency;
+use coterie::protocol::ring::placement::Change;
 
 use crate::Scenario;
 use crate::model::lifecycle::Lifecycle;

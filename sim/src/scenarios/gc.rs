@@ -3,13 +3,13 @@
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
+use coterie::base::types::Key;
 use coterie::protocol::defect::SeededDefect;
-use coterie::protocol::message::{PeerMessage, RoundMessage, WriteRequest};
-use coterie::protocol::op::{Op, Outcome, Put};
-use coterie::protocol::quorum::Consistency;
-use coterie::protocol::record::Sibling;
+use coterie::protocol::model::op::{Op, Outcome, Put};
+use coterie::protocol::model::quorum::Consistency;
+use coterie::protocol::model::record::Sibling;
 use coterie::protocol::step::Tuning;
-use coterie::types::Key;
+use coterie::protocol::wire::message::{PeerMessage, RoundMessage, WriteRequest};
 
 use super::support::write;
 use crate::{Check, Scenario, Tap};

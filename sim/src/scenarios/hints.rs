@@ -1,7 +1,7 @@
 //! The bound on hints, and reading from them, as stories. A test's name is its rule.
 
-use coterie::protocol::op::{Outcome, Reason};
-use coterie::protocol::quorum::Consistency;
+use coterie::protocol::model::op::{Outcome, Reason};
+use coterie::protocol::model::quorum::Consistency;
 use coterie::protocol::step::Tuning;
 
 use super::support::{cluster_with_key, set};

@@ -1,7 +1,7 @@
 //! The disk of a node stops answering reads, or fails them.
 
-use coterie::protocol::op::{Op, Outcome, Put};
-use coterie::protocol::quorum::Consistency;
+use coterie::protocol::model::op::{Op, Outcome, Put};
+use coterie::protocol::model::quorum::Consistency;
 use coterie::protocol::step::Tuning;
 
 use super::support::{key, set, write};

@@ -2,7 +2,7 @@
 
 use coterie::protocol::control::{Control, PolicyChange};
 use coterie::protocol::defect::SeededDefect;
-use coterie::protocol::quorum::Consistency;
+use coterie::protocol::model::quorum::Consistency;
 
 use crate::defects::assert_caught;
 use crate::faults::inject::Fault;

@@ -1,11 +1,11 @@
 //! More rules that were each found by a loss, as stories: see `docs/internals/losses.md` for the whole list.
 
-use coterie::collections::ColdSort as _;
-use coterie::protocol::message::PeerMessage;
-use coterie::protocol::op::{Outcome, Put};
-use coterie::protocol::quorum::Consistency;
+use coterie::base::collections::ColdSort as _;
+use coterie::base::types::RequestId;
+use coterie::protocol::model::op::{Outcome, Put};
+use coterie::protocol::model::quorum::Consistency;
 use coterie::protocol::step::Tuning;
-use coterie::types::RequestId;
+use coterie::protocol::wire::message::PeerMessage;
 
 use super::support::{cluster_with_key, set, write};
 use crate::{Scenario, Tap};

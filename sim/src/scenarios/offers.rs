@@ -2,13 +2,13 @@
 
 use std::panic::catch_unwind;
 
+use coterie::base::types::{Dot, RequestId};
 use coterie::protocol::defect::SeededDefect;
-use coterie::protocol::message::{OfferAnswer, PeerMessage};
-use coterie::protocol::op::{Op, Outcome, Put};
-use coterie::protocol::quorum::Consistency;
-use coterie::protocol::record::VersionVector;
+use coterie::protocol::model::op::{Op, Outcome, Put};
+use coterie::protocol::model::quorum::Consistency;
+use coterie::protocol::model::record::VersionVector;
 use coterie::protocol::step::Tuning;
-use coterie::types::{Dot, RequestId};
+use coterie::protocol::wire::message::{OfferAnswer, PeerMessage};
 
 use super::support::{values, write};
 use crate::batch::assert_hold;

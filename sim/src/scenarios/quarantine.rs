@@ -2,14 +2,14 @@
 //! last copy is destroyed.
 
 use bytes::Bytes;
-use coterie::collections::SmallSet;
+use coterie::base::collections::SmallSet;
+use coterie::base::types::Partition;
 use coterie::protocol::control::Consent;
-use coterie::protocol::message::PeerMessage;
-use coterie::protocol::quorum::Consistency;
-use coterie::protocol::register::{Operation, RegisterKey, Request, Write};
+use coterie::protocol::model::quorum::Consistency;
+use coterie::protocol::model::register::{Operation, RegisterKey, Request, Write};
 use coterie::protocol::step::{Change, Space, Tuning};
+use coterie::protocol::wire::message::PeerMessage;
 use coterie::protocol::worker::QUARANTINE_PREFIX;
-use coterie::types::Partition;
 
 use super::support::key;
 use crate::model::clock::SECOND;

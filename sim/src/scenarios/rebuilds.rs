@@ -1,9 +1,9 @@
 //! A replica loses a record while a request still counts its acknowledgement.
 
-use coterie::protocol::message::PeerMessage;
-use coterie::protocol::op::{Op, Outcome};
-use coterie::protocol::quorum::Consistency;
+use coterie::protocol::model::op::{Op, Outcome};
+use coterie::protocol::model::quorum::Consistency;
 use coterie::protocol::step::Tuning;
+use coterie::protocol::wire::message::PeerMessage;
 
 use super::support::{key, set, values};
 use crate::{Begun, Scenario, Tap};

@@ -3,13 +3,13 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use coterie::collections::ColdSort as _;
-use coterie::protocol::message::{PeerMessage, RegisterMessage, WriteAnswer};
-use coterie::protocol::op::{Op, Outcome, Put};
-use coterie::protocol::quorum::Consistency;
-use coterie::protocol::record::VersionVector;
+use coterie::base::collections::ColdSort as _;
+use coterie::base::types::RequestId;
+use coterie::protocol::model::op::{Op, Outcome, Put};
+use coterie::protocol::model::quorum::Consistency;
+use coterie::protocol::model::record::VersionVector;
 use coterie::protocol::step::Tuning;
-use coterie::types::RequestId;
+use coterie::protocol::wire::message::{PeerMessage, RegisterMessage, WriteAnswer};
 
 use super::support::{cluster_with_key, key, set, values, write};
 use crate::{DRAIN, Scenario, Tap};

@@ -4,13 +4,13 @@ use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use coterie::collections::SmallMap;
+use coterie::base::collections::SmallMap;
 use coterie::protocol::defect::SeededDefect;
-use coterie::protocol::message::PeerMessage;
-use coterie::protocol::placement::{Change, Placement, View};
-use coterie::protocol::quorum::Consistency;
-use coterie::protocol::register::{Operation, RegisterKey, Request, Write};
+use coterie::protocol::model::quorum::Consistency;
+use coterie::protocol::model::register::{Operation, RegisterKey, Request, Write};
+use coterie::protocol::ring::placement::{Change, Placement, View};
 use coterie::protocol::step::Tuning;
+use coterie::protocol::wire::message::PeerMessage;
 
 use super::support::{key, set};
 use crate::model::clock::SECOND;

@@ -11,14 +11,14 @@
 //! The network is calm and the disks are good unless the script says otherwise; everything that
 //! the observer checks in seeds is checked here, too. A script that fails prints its trace.
 
-use coterie::collections::ColdSort as _;
-use coterie::protocol::message::PeerMessage;
-use coterie::protocol::op::{Action, Op, Outcome, Put};
-use coterie::protocol::quorum::Consistency;
-use coterie::protocol::record::Record;
-use coterie::protocol::rounds::Rounds;
+use coterie::base::collections::ColdSort as _;
+use coterie::base::types::{Dot, Key, NodeId};
+use coterie::protocol::model::op::{Action, Op, Outcome, Put};
+use coterie::protocol::model::quorum::Consistency;
+use coterie::protocol::model::record::Record;
+use coterie::protocol::model::rounds::Rounds;
 use coterie::protocol::step::{Space, Tuning};
-use coterie::types::{Dot, Key, NodeId};
+use coterie::protocol::wire::message::PeerMessage;
 use rand::seq::SliceRandom;
 
 use crate::faults::inject::Fault;
@@ -363,8 +363,8 @@ impl Scenario {
             End::Read(read) => Outcome::Read(read.clone()),
             End::Failed(Some(failure)) => Outcome::Failed(failure.clone()),
             End::Failed(None) => {
-                let reason = coterie::protocol::op::Reason::CoordinatorSilent;
-                let mut failure = coterie::protocol::op::Failure::before(reason);
+                let reason = coterie::protocol::model::op::Reason::CoordinatorSilent;
+                let mut failure = coterie::protocol::model::op::Failure::before(reason);
                 failure.maybe_applied = true;
                 Outcome::Failed(failure)
             }

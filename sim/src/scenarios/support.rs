@@ -1,10 +1,10 @@
 //! Helpers that several scenario files share.
 
 use bytes::Bytes;
-use coterie::protocol::op::{Action, Op, Put};
-use coterie::protocol::quorum::Consistency;
-use coterie::protocol::record::{Record, Sibling};
-use coterie::types::Key;
+use coterie::base::types::Key;
+use coterie::protocol::model::op::{Action, Op, Put};
+use coterie::protocol::model::quorum::Consistency;
+use coterie::protocol::model::record::{Record, Sibling};
 
 use crate::Scenario;
 

@@ -1,10 +1,10 @@
 //! Schedules that could undo an acknowledged write: missed writes, orphans and late attempts.
 
-use coterie::protocol::message::{PeerMessage, RoundMessage};
-use coterie::protocol::op::{Action, Op, Outcome, Put, Receipt};
-use coterie::protocol::quorum::Consistency;
+use coterie::base::types::RequestId;
+use coterie::protocol::model::op::{Action, Op, Outcome, Put, Receipt};
+use coterie::protocol::model::quorum::Consistency;
 use coterie::protocol::step::Tuning;
-use coterie::types::RequestId;
+use coterie::protocol::wire::message::{PeerMessage, RoundMessage};
 
 use super::support::{cluster_with_key, write};
 use crate::{Scenario, Tap};

@@ -1,10 +1,12 @@
 //! `replication.min_zones = 2` on six nodes. Node `i` starts in zone `i % zones`.
 
 use coterie::protocol::defect::SeededDefect;
-use coterie::protocol::op::Op;
-use coterie::protocol::quorum::Consistency;
-use coterie::protocol::register::{Operation, Refusal, RegisterError, RegisterKey, Request, Write};
-use coterie::protocol::zones::{MinZones, ZoneShortage};
+use coterie::protocol::model::op::Op;
+use coterie::protocol::model::quorum::Consistency;
+use coterie::protocol::model::register::{
+    Operation, Refusal, RegisterError, RegisterKey, Request, Write,
+};
+use coterie::protocol::ring::zones::{MinZones, ZoneShortage};
 use rand::seq::SliceRandom;
 
 use super::support::set;

@@ -2,10 +2,10 @@
 
 use std::fmt;
 
-use coterie::protocol::op::Op;
-use coterie::protocol::quorum::Consistency;
-use coterie::protocol::register::{Operation, RegisterKey, Request, Write};
-use coterie::types::Key;
+use coterie::base::types::Key;
+use coterie::protocol::model::op::Op;
+use coterie::protocol::model::quorum::Consistency;
+use coterie::protocol::model::register::{Operation, RegisterKey, Request, Write};
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
 

@@ -1,10 +1,10 @@
 //! Finds out which partitions clients can use. It knows nothing of the verdict.
 
-use coterie::collections::SmallSet;
-use coterie::protocol::op::{Op, Reason};
-use coterie::protocol::quorum::Consistency;
-use coterie::protocol::register::{Operation, RegisterKey, Request};
-use coterie::types::Key;
+use coterie::base::collections::SmallSet;
+use coterie::base::types::Key;
+use coterie::protocol::model::op::{Op, Reason};
+use coterie::protocol::model::quorum::Consistency;
+use coterie::protocol::model::register::{Operation, RegisterKey, Request};
 
 use super::reports::Reports;
 use crate::model::clock::{SECOND, Time};

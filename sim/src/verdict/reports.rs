@@ -5,11 +5,11 @@
 
 use std::sync::Arc;
 
-use coterie::api::operator::admin;
 use coterie::health::{Judgement, from_core, judge};
+use coterie::ports::grpc::operator::admin;
 use coterie::proto::{ClusterView, NodeReport, ReplicaState, StatusResponse};
 use coterie::protocol::control::NotReady;
-use coterie::protocol::placement::Placement;
+use coterie::protocol::ring::placement::Placement;
 use coterie::protocol::worker::Worker;
 
 use crate::world::state::World;

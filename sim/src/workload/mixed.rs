@@ -17,12 +17,12 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use coterie::collections::SmallMap;
-use coterie::item;
-use coterie::protocol::op::{Action, Op, Put, ReadOutcome};
-use coterie::protocol::quorum::Consistency;
-use coterie::protocol::record::{FREED_BYTES_MIN, VersionVector};
-use coterie::types::{Key, RequestId};
+use coterie::base::collections::SmallMap;
+use coterie::base::item;
+use coterie::base::types::{Key, RequestId};
+use coterie::protocol::model::op::{Action, Op, Put, ReadOutcome};
+use coterie::protocol::model::quorum::Consistency;
+use coterie::protocol::model::record::{FREED_BYTES_MIN, VersionVector};
 use rand::rngs::ChaCha8Rng;
 use rand::seq::SliceRandom;
 use rand::{Rng, RngExt};

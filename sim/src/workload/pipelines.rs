@@ -1,6 +1,6 @@
 //! Connections that send short pipelines over a few shared keys, in bursts.
 
-use coterie::protocol::register::RegisterKey;
+use coterie::protocol::model::register::RegisterKey;
 use rand::rngs::ChaCha8Rng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt, SeedableRng};

@@ -7,14 +7,14 @@
 use std::ops::{Bound, Range};
 
 use bytes::Bytes;
-use coterie::item;
+use coterie::base::item;
+use coterie::base::types::{Key, Partition, RequestId};
 use coterie::protocol::defect::SeededDefect;
-use coterie::protocol::op::{Action, Op, Outcome, Put};
-use coterie::protocol::query::Query;
-use coterie::protocol::quorum::Consistency;
-use coterie::protocol::range_delete;
-use coterie::protocol::scan::Direction;
-use coterie::types::{Key, Partition, RequestId};
+use coterie::protocol::model::op::{Action, Op, Outcome, Put};
+use coterie::protocol::model::query::Query;
+use coterie::protocol::model::quorum::Consistency;
+use coterie::protocol::model::range_delete;
+use coterie::protocol::model::scan::Direction;
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
 

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use coterie::collections::InsertAll as _;
-use coterie::protocol::allowance::Allowance;
-use coterie::protocol::register::{Condition, Operation, RegisterKey, Request, Write};
+use coterie::base::collections::InsertAll as _;
+use coterie::protocol::model::register::{Condition, Operation, RegisterKey, Request, Write};
+use coterie::protocol::wire::allowance::Allowance;
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
 

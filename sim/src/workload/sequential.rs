@@ -8,12 +8,12 @@
 use std::fmt;
 
 use bytes::Bytes;
-use coterie::collections::{SmallMap, SmallSet};
-use coterie::protocol::op::{Action, Op, Put};
-use coterie::protocol::quorum::Consistency;
-use coterie::protocol::record::FREED_BYTES_MIN;
-use coterie::protocol::record::REPLACES_MAX;
-use coterie::types::{Key, RequestId};
+use coterie::base::collections::{SmallMap, SmallSet};
+use coterie::base::types::{Key, RequestId};
+use coterie::protocol::model::op::{Action, Op, Put};
+use coterie::protocol::model::quorum::Consistency;
+use coterie::protocol::model::record::FREED_BYTES_MIN;
+use coterie::protocol::model::record::REPLACES_MAX;
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
 

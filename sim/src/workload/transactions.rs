@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use coterie::collections::{InsertAll as _, SmallMap};
-use coterie::protocol::allowance::Allowance;
-use coterie::protocol::register::{
+use coterie::base::collections::{InsertAll as _, SmallMap};
+use coterie::protocol::model::register::{
     Condition, Form, Operation, Query, RangeAction, RangeStep, Ranges, RegisterKey, Request,
     SortRange, StepResults, Transaction, TransactionBody, TransactionStep, Write, digest,
 };
-use coterie::protocol::scan::Direction;
+use coterie::protocol::model::scan::Direction;
+use coterie::protocol::wire::allowance::Allowance;
 use rand::rngs::ChaCha8Rng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use rand::{RngExt, SeedableRng};

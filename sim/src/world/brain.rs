@@ -9,14 +9,14 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use coterie::collections::SmallMap;
+use coterie::base::collections::SmallMap;
+use coterie::base::types::{Boot, Generation, NodeId, Stamp};
 use coterie::protocol::control::{
     Control, ControlConfig, ControlEffect, ControlInput, Identity, Traces,
 };
-use coterie::protocol::placement::View;
+use coterie::protocol::ring::placement::View;
 use coterie::protocol::step::{Conditions, Reach, Space};
 use coterie::protocol::worker::WorkerInput;
-use coterie::types::{Boot, Generation, NodeId, Stamp};
 use rand::RngExt;
 
 use super::state::World;

@@ -4,9 +4,9 @@
 //! is safe, or on silence, it sends the same request, with the same request id, to another. An op
 //! is acknowledged only if an acknowledgement reached the client while it waited.
 
-use coterie::protocol::allowance::Allowance;
-use coterie::protocol::op::{Action, Failure, Op, Outcome, Put, Reason};
+use coterie::protocol::model::op::{Action, Failure, Op, Outcome, Put, Reason};
 use coterie::protocol::step::Ticket;
+use coterie::protocol::wire::allowance::Allowance;
 use coterie::protocol::worker::WorkerInput;
 
 use super::state::{Notice, World};

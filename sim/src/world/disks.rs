@@ -4,11 +4,11 @@
 //! next process is another disk in the same place; see the control core's admissions.
 
 use bytes::Bytes;
-use coterie::collections::SmallSet;
+use coterie::base::collections::SmallSet;
+use coterie::base::types::{NodeId, Partition};
 use coterie::protocol::control::{goes_on_as, was_removed};
-use coterie::protocol::lost::{LOST_PREFIX, LOST_REGISTERS_PREFIX, Mark};
 use coterie::protocol::step::Space;
-use coterie::types::{NodeId, Partition};
+use coterie::protocol::stored::lost::{LOST_PREFIX, LOST_REGISTERS_PREFIX, Mark};
 use rand::RngExt;
 
 use super::state::World;

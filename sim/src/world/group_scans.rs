@@ -4,8 +4,8 @@
 
 use bytes::Bytes;
 use coterie::protocol::defect::SeededDefect;
-use coterie::protocol::register::{Mark, RegisterKey, RegisterState, is_one_instant};
-use coterie::protocol::scan::{Agreement, ScanFilter};
+use coterie::protocol::model::register::{Mark, RegisterKey, RegisterState, is_one_instant};
+use coterie::protocol::model::scan::{Agreement, ScanFilter};
 use coterie::protocol::step::MergedPage;
 
 use super::queries::page_request;
@@ -32,7 +32,8 @@ impl World {
         scan.stage = match scan.stage {
             GroupScanStage::FirstJournal => GroupScanStage::Page(mark),
             GroupScanStage::Page(before) => {
-                let state = |(key, it)| Some((RegisterKey::from_stored(key)?, RegisterState::of(&it)));
+                let state =
+                    |(key, it)| Some((RegisterKey::from_stored(key)?, RegisterState::of(&it)));
                 scan.states = page.entries.into_iter().filter_map(state).collect();
                 GroupScanStage::SecondJournal(before, agreement)
             }

@@ -3,9 +3,9 @@
 
 use bytes::Bytes;
 use coterie::protocol::control::{Control, Departure, NodeReport, goes_on_as};
-use coterie::protocol::late::{LateOutcome, Selection};
-use coterie::protocol::placement::Member;
+use coterie::protocol::ring::placement::Member;
 use coterie::protocol::step::{Space, Ticket};
+use coterie::protocol::stored::late::{LateOutcome, Selection};
 use coterie::protocol::worker::WorkerInput;
 
 use super::state::World;

@@ -4,9 +4,9 @@
 //! gives orders to whichever member it meets, now and then two to two members at once, and starts again
 //! who has left. What is live follows from the views that the cores give their workers.
 
-use coterie::protocol::control::{ControlInput, AdminCommand, AdminCommandId, Refusal};
-use coterie::protocol::placement::Change;
-use coterie::protocol::progress::{RingProgress, Waiting};
+use coterie::protocol::control::{AdminCommand, AdminCommandId, ControlInput, Refusal};
+use coterie::protocol::ring::placement::Change;
+use coterie::protocol::ring::progress::{RingProgress, Waiting};
 use coterie::protocol::step::Space;
 use rand::RngExt;
 use rand::seq::IndexedRandom;

@@ -1,13 +1,13 @@
 //! Runs pipelines in rounds with reservations, as the Redis port does. Each is a new connection.
 
-use coterie::collections::SmallMap;
-use coterie::protocol::allowance::Allowance;
-use coterie::protocol::register::window::{Assignment, Fate, Step, Window, repeat_from};
-use coterie::protocol::register::{
+use coterie::base::collections::SmallMap;
+use coterie::protocol::model::register::window::{Assignment, Fate, Step, Window, repeat_from};
+use coterie::protocol::model::register::{
     Access, Operation, Place, Refusal, RegisterError, RegisterKey, Request, Reservation, Status,
     Transaction, TransactionBody,
 };
 use coterie::protocol::step::Ticket;
+use coterie::protocol::wire::allowance::Allowance;
 use coterie::protocol::worker::{Publication, WorkerInput};
 
 use super::registers::WAY;
@@ -89,7 +89,8 @@ impl World {
 
     pub(super) fn reserved(&mut self, worker: usize, ticket: Ticket, answers: Vec<Reservation>) {
         let (index, config) = (usize::try_from(ticket.0).unwrap(), &self.config);
-        let PipelineState::Reserving(candidates, all) = &mut self.history.pipelines[index].state else {
+        let PipelineState::Reserving(candidates, all) = &mut self.history.pipelines[index].state
+        else {
             unreachable!("claims are answered once");
         };
         let own =

@@ -7,16 +7,16 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use coterie::base::types::{Boot, NodeId, Stamp, TraceContext};
 use coterie::protocol::control::ControlInput;
-use coterie::protocol::message::{Body, Header, Packet};
-use coterie::protocol::op::Outcome;
-use coterie::protocol::progress::Progresses;
-use coterie::protocol::scan::Agreement;
+use coterie::protocol::model::op::Outcome;
+use coterie::protocol::model::scan::Agreement;
+use coterie::protocol::ring::progress::Progresses;
 use coterie::protocol::step::{Change, CommitId, Page, ReadFailed, Space, Token};
+use coterie::protocol::wire::message::{Body, Header, Packet};
 use coterie::protocol::worker::{
     Sender, Worker, WorkerEffect, WorkerEvent, WorkerInput, WorkerOptions,
 };
-use coterie::types::{Boot, NodeId, Stamp, TraceContext};
 use rand::RngExt;
 
 use super::state::World;

@@ -10,12 +10,12 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use bytes::Bytes;
-use coterie::item;
-use coterie::protocol::query::Query;
-use coterie::protocol::quorum::Consistency;
-use coterie::protocol::scan::{Direction, ScanFilter, just_after};
+use coterie::base::item;
+use coterie::base::types::{Key, Partition};
+use coterie::protocol::model::query::Query;
+use coterie::protocol::model::quorum::Consistency;
+use coterie::protocol::model::scan::{Direction, ScanFilter, just_after};
 use coterie::protocol::step::MergedPage;
-use coterie::types::{Key, Partition};
 use rand::RngExt;
 use rand::seq::IteratorRandom;
 

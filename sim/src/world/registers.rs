@@ -4,7 +4,9 @@
 use std::collections::VecDeque;
 use std::mem::take;
 
-use coterie::protocol::register::{Effort, Job, Refusal, RegisterError, RegisterResult, Request};
+use coterie::protocol::model::register::{
+    Effort, Job, Refusal, RegisterError, RegisterResult, Request,
+};
 use coterie::protocol::step::Ticket;
 use coterie::protocol::worker::{JobId, RegisterStats, WorkerInput};
 use rand::RngExt;

@@ -9,11 +9,11 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use coterie::protocol::meta::partition_of;
-use coterie::protocol::record::Sealed;
+use coterie::base::types::{Key, Partition};
+use coterie::protocol::model::record::Sealed;
+use coterie::protocol::model::tree::Tree;
 use coterie::protocol::step::Space;
-use coterie::protocol::tree::Tree;
-use coterie::types::{Key, Partition};
+use coterie::protocol::stored::meta::partition_of;
 
 use super::state::World;
 use crate::model::describe;

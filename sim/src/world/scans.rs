@@ -13,16 +13,16 @@
 //! a prefix probe calls empty.
 
 use bytes::Bytes;
-use coterie::item;
-use coterie::protocol::allowance::Allowance;
-use coterie::protocol::op::{Action, Failure, Put};
-use coterie::protocol::query::RangeQuery;
-use coterie::protocol::quorum::Consistency;
-use coterie::protocol::record::{Record, Sibling};
-use coterie::protocol::scan::{Agreement, ProbeQuery, RangeScan, ScanFilter, ScanQuery};
+use coterie::base::item;
+use coterie::base::types::{Key, Partition};
+use coterie::protocol::model::op::{Action, Failure, Put};
+use coterie::protocol::model::query::RangeQuery;
+use coterie::protocol::model::quorum::Consistency;
+use coterie::protocol::model::record::{Record, Sibling};
+use coterie::protocol::model::scan::{Agreement, ProbeQuery, RangeScan, ScanFilter, ScanQuery};
 use coterie::protocol::step::{MergedPage, Ticket};
+use coterie::protocol::wire::allowance::Allowance;
 use coterie::protocol::worker::WorkerInput;
-use coterie::types::{Key, Partition};
 use rand::RngExt;
 
 use super::state::World;

@@ -18,16 +18,16 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use coterie::collections::{SmallMap, SmallSet};
+use coterie::base::collections::{SmallMap, SmallSet};
+use coterie::base::types::{NodeId, NodeName};
 use coterie::protocol::control::{Consent, ControlEffect, Refusal};
 use coterie::protocol::defect::SeededDefect;
-use coterie::protocol::feature::FeatureLevel;
-use coterie::protocol::message::{Body, Packet, PeerMessage, PlacementTag};
-use coterie::protocol::placement::{Member as Named, Placement};
+use coterie::protocol::ring::placement::{Member as Named, Placement};
+use coterie::protocol::ring::zones::{MinZones, ZoneShortage};
 use coterie::protocol::step::Tuning;
+use coterie::protocol::wire::feature::FeatureLevel;
+use coterie::protocol::wire::message::{Body, Packet, PeerMessage, PlacementTag};
 use coterie::protocol::worker::WorkerEffect;
-use coterie::protocol::zones::{MinZones, ZoneShortage};
-use coterie::types::{NodeId, NodeName};
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
 

@@ -6,9 +6,9 @@
 //! enough, the merge drops exactly those. Otherwise there is a choice between reviving deleted keys
 //! and losing the copy's writes, and the copy is left out only if better ones cover for it.
 
-use crate::collections::SmallSet;
-use crate::protocol::quorum::majority;
-use crate::types::{NodeName, RoundNumber};
+use crate::base::collections::SmallSet;
+use crate::base::types::{NodeName, RoundNumber};
+use crate::protocol::model::quorum::majority;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Coverage {

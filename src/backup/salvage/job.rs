@@ -13,13 +13,13 @@ use super::source::{Kind, PartitionState, Source};
 use crate::backup::entry::BackupEntry;
 use crate::backup::manifest::{self, Incomplete, Method, ranges};
 use crate::backup::writer::Writer;
-use crate::collections::SmallSet;
+use crate::base::collections::SmallSet;
+use crate::base::text::count;
+use crate::base::types::{NodeName, Partition, RoundNumber, Stamp, Wall};
 use crate::protocol::control::StoredCluster;
-use crate::protocol::register::{Ballot, Journal};
-use crate::protocol::rounds::RoundVerdict;
+use crate::protocol::model::register::{Ballot, Journal};
+use crate::protocol::model::rounds::RoundVerdict;
 use crate::store::offline::OfflineStore;
-use crate::text::count;
-use crate::types::{NodeName, Partition, RoundNumber, Stamp, Wall};
 
 /// The surviving directories of one cluster.
 pub(crate) struct Salvage {
@@ -426,7 +426,9 @@ fn ghosts_known_after(
     let since = match state.rounds.judge_news(closed) {
         None => state.rounds.past.since,
         Some(RoundVerdict::CloseFirst) => state.rounds.after_closing().past.since,
-        Some(RoundVerdict::Go | RoundVerdict::Done | RoundVerdict::Behind | RoundVerdict::Late) => return None,
+        Some(RoundVerdict::Go | RoundVerdict::Done | RoundVerdict::Behind | RoundVerdict::Late) => {
+            return None;
+        }
     };
     (!state.is_damaged && source.cuts(partition).1).then_some(since.min(closed))
 }

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::iter::Peekable;
 
-use crate::collections::InsertAll as _;
-use crate::protocol::record::Record;
-use crate::protocol::register::{Journal, RegisterState};
-use crate::types::Key;
+use crate::base::collections::InsertAll as _;
+use crate::base::types::Key;
+use crate::protocol::model::record::Record;
+use crate::protocol::model::register::{Journal, RegisterState};
 
 /// The records of a partition as a replay of its journal would leave them, in key order.
 pub(super) struct Replay<I: Iterator> {

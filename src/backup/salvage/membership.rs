@@ -6,9 +6,9 @@ use std::sync::Arc;
 use anyhow::bail;
 
 use super::source::Source;
+use crate::base::types::{NodeName, Partition};
 use crate::protocol::control::StoredCluster;
-use crate::protocol::placement::Placement;
-use crate::types::{NodeName, Partition};
+use crate::protocol::ring::placement::Placement;
 
 pub(super) struct Membership {
     /// The description with the longest membership log. `None` if no directory has one.

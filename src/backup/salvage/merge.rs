@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::source::Records;
-use crate::protocol::record::{Record, Sealed};
-use crate::protocol::rounds::{Ghosts, PastCut};
-use crate::types::{Key, Partition};
+use crate::base::types::{Key, Partition};
+use crate::protocol::model::record::{Record, Sealed};
+use crate::protocol::model::rounds::{Ghosts, PastCut};
 
 /// The merged records of a partition, in key order.
 pub(super) struct Merge<'a> {

@@ -2,17 +2,17 @@
 
 use bytes::Bytes;
 
-use crate::collections::SmallSet;
+use crate::base::collections::SmallSet;
+use crate::base::types::{Key, Partition, Stamp};
 use crate::protocol::control::{META_PREFIX, StoredCluster};
-use crate::protocol::lost::{Mark, lost_marker};
-use crate::protocol::meta::partition_key;
-use crate::protocol::record::Sealed;
-use crate::protocol::register::{Ballot, Journal, RegisterKey, belongs_to};
-use crate::protocol::rounds::{PastCut, Rounds};
+use crate::protocol::model::record::Sealed;
+use crate::protocol::model::register::{Ballot, Journal, RegisterKey, belongs_to};
+use crate::protocol::model::rounds::{PastCut, Rounds};
+use crate::protocol::stored::lost::{Mark, lost_marker};
+use crate::protocol::stored::meta::partition_key;
 use crate::protocol::worker::{CUTS_PREFIX, LOST_RECORD_PREFIX, QUARANTINE_PREFIX, ROUNDS_PREFIX};
 use crate::store::Space;
 use crate::store::offline::{Entries, OfflineStore};
-use crate::types::{Key, Partition, Stamp};
 
 /// The default, which is assumed if the records fit it and no directory names the cluster.
 const USUAL_PARTITIONS: u16 = 4096;

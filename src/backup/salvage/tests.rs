@@ -14,14 +14,14 @@ use tempfile::TempDir;
 use super::job::Salvage;
 use crate::backup::reader::Backup;
 use crate::backup::writer::Writer;
-use crate::protocol::lost::Mark;
-use crate::protocol::meta::partition_key;
-use crate::protocol::record::{Content, Record, Sealed, Sibling};
-use crate::protocol::register::{Ballot, Journal, RegisterKey, RegisterState, Value};
-use crate::protocol::rounds::{Cut, Ghosts, Past, PastCut, Rounds};
+use crate::base::types::{Actor, Dot, Key, NodeName, Partition, RoundNumber, Stamp, Wall};
+use crate::protocol::model::record::{Content, Record, Sealed, Sibling};
+use crate::protocol::model::register::{Ballot, Journal, RegisterKey, RegisterState, Value};
+use crate::protocol::model::rounds::{Cut, Ghosts, Past, PastCut, Rounds};
+use crate::protocol::stored::lost::Mark;
+use crate::protocol::stored::meta::partition_key;
 use crate::protocol::worker::{CUTS_PREFIX, ROUNDS_PREFIX};
 use crate::store::{Change, Durability, Space, Store, StoreOptions};
-use crate::types::{Actor, Dot, Key, NodeName, Partition, RoundNumber, Stamp, Wall};
 
 const PARTITIONS: u16 = 4096;
 

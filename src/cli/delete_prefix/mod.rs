@@ -25,9 +25,9 @@ use super::key_space::{KeySpace, Seen};
 use super::name::{bytes_of, shown_whole};
 use super::shutdown::Signals;
 use super::suggestion::Suggestion;
+use crate::cli::term::{self, Output, ProgressMeter};
 use crate::client::{Client, Error as CallError, Options};
-use crate::protocol::register::RegisterKey;
-use crate::term::{self, Output, ProgressMeter};
+use crate::protocol::model::register::RegisterKey;
 
 /// The deletes that share one timeout.
 const BATCH_KEYS: usize = 1024;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::cli::key_space::KeySpace;
 use crate::cli::name::shown_whole;
-use crate::term;
+use crate::cli::term;
 
 /// A few names show whether the prefix matches what the user has in mind.
 const EXAMPLES_MAX: usize = 3;
@@ -74,7 +74,7 @@ impl fmt::Display for Tally {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::item;
+    use crate::base::item;
 
     #[test]
     fn items_are_counted_apart_from_keys_and_shown_by_their_group() {

@@ -7,10 +7,10 @@ use clap::Args;
 
 use super::exit::{self, Coded, Exit};
 use super::{local, shutdown};
-use crate::harness::cluster::{Cluster, Durability, Plan, temporary_dir};
-use crate::harness::demo::report::Outcome;
-use crate::harness::demo::run::{self, Scenario};
-use crate::term::{self, Output};
+use crate::cli::harness::cluster::{Cluster, Durability, Plan, temporary_dir};
+use crate::cli::harness::demo::report::Outcome;
+use crate::cli::harness::demo::run::{self, Scenario};
+use crate::cli::term::{self, Output};
 use document::Document;
 
 /// Pause and kill nodes of a temporary cluster under load, and verify that no write is lost

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::harness::cluster::Plan;
-use crate::harness::demo::counters::Count;
-use crate::harness::demo::plain::Tally;
-use crate::harness::demo::report::{Outage, Outcome, PHASES, Report};
-use crate::harness::demo::verify::testimony;
-use crate::harness::load::Measured;
-use crate::term;
+use crate::cli::harness::cluster::Plan;
+use crate::cli::harness::demo::counters::Count;
+use crate::cli::harness::demo::plain::Tally;
+use crate::cli::harness::demo::report::{Outage, Outcome, PHASES, Report};
+use crate::cli::harness::demo::verify::testimony;
+use crate::cli::harness::load::Measured;
+use crate::cli::term;
 
 /// Lost keys that are shown one by one; all are counted.
 const SHOWN_MAX: usize = 5;
@@ -264,8 +264,8 @@ fn describe(report: &Report, key: &[u8], nodes: &[usize]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::harness::cluster::Durability;
-    use crate::harness::verdict::WriteVerdict;
+    use crate::cli::harness::cluster::Durability;
+    use crate::cli::harness::verdict::WriteVerdict;
 
     fn plan() -> Plan {
         Plan::new(5, "dir".into(), 7400, Durability::Fsync).unwrap()
@@ -284,7 +284,9 @@ mod tests {
 
     #[test]
     fn the_first_line_says_whether_anything_was_lost() {
-        assert!(text(WriteVerdict::default()).starts_with("VERDICT: no acknowledged write was lost"));
+        assert!(
+            text(WriteVerdict::default()).starts_with("VERDICT: no acknowledged write was lost")
+        );
         let key = || BTreeMap::from([(b"k".to_vec(), vec![1])]);
         let lost = WriteVerdict { lost: key(), ..WriteVerdict::default() };
         assert!(text(lost).starts_with("VERDICT: FAILED"));

@@ -16,11 +16,11 @@ use super::exit::Exit;
 use super::name::NameArgs;
 use super::nodes::client;
 use super::ring::locate_by;
+use crate::cli::term::Output;
 use crate::health::explain::findings;
 use crate::health::explain::judge::judge;
 use crate::proto::CollectRequest;
-use crate::protocol::register::RegisterKey;
-use crate::term::Output;
+use crate::protocol::model::register::RegisterKey;
 
 /// Compare the replicas of a key and show which are stale
 #[derive(Args, Debug)]

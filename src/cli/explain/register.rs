@@ -3,15 +3,15 @@
 use bytes::Bytes;
 
 use super::show::{self, expiry};
+use crate::base::register_item;
 use crate::cli::args::Show;
 use crate::cli::exit::Exit;
 use crate::cli::name::NameArgs;
 use crate::cli::nodes::{ask_any, client};
 use crate::cli::register_name::{NameDocument, register_key};
+use crate::cli::term::{self, Output};
 use crate::client::Client;
-use crate::health::explain::register::{Explanation, Replica, RegisterCopyState};
-use crate::register_item;
-use crate::term::{self, Output};
+use crate::health::explain::register::{Explanation, RegisterCopyState, Replica};
 
 pub(super) async fn explain(database: u8, name: &NameArgs, show: &Show) -> anyhow::Result<Exit> {
     let name = register_key(&name.key, name.sort()?)?;

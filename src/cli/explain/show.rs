@@ -3,14 +3,14 @@
 use comfy_table::Table;
 use serde::Serialize;
 
+use crate::base::item;
+use crate::cli::term;
+use crate::cli::term::{coarse, now_ms, table};
+use crate::cli::transfer::syntax::ndjson::Line;
 use crate::health::explain::document::Document;
 use crate::health::explain::held::{Described, Held};
-use crate::health::explain::judge::{Findings, CopyState, KeyVerdict};
-use crate::item;
+use crate::health::explain::judge::{CopyState, Findings, KeyVerdict};
 use crate::proto::LocateResponse;
-use crate::term;
-use crate::term::{coarse, now_ms, table};
-use crate::transfer::syntax::ndjson::Line;
 
 #[derive(Serialize)]
 struct Keyed<K, T> {

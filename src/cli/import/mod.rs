@@ -15,13 +15,13 @@ use clap::Args;
 use self::redis_options::RedisOptions;
 use crate::cli::args::{self, Consistency, Target};
 use crate::cli::exit::{self, Coded, Exit};
+use crate::cli::term::{self, Output};
+use crate::cli::transfer::import::{Mode, Summary, run};
+use crate::cli::transfer::options::InputOptions;
+use crate::cli::transfer::read::Reader;
+use crate::cli::transfer::source::Source;
+use crate::cli::transfer::{dry_run, redis};
 use crate::client::{Client, Options};
-use crate::term::{self, Output};
-use crate::transfer::import::{Mode, Summary, run};
-use crate::transfer::options::InputOptions;
-use crate::transfer::read::Reader;
-use crate::transfer::source::Source;
-use crate::transfer::{dry_run, redis};
 
 /// Import records from a file, or from a Redis server
 #[derive(Args, Debug)]

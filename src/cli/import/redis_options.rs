@@ -8,8 +8,8 @@ use clap::Args;
 use rustls::ClientConfig;
 
 use crate::cli::exit::{Coded, Exit};
+use crate::cli::transfer::redis::{PASSWORD_VARIABLE, Server, Url};
 use crate::security::{self, Identity, Roots};
-use crate::transfer::redis::{PASSWORD_VARIABLE, Server, Url};
 
 const HEADING: &str = "Redis";
 

@@ -23,15 +23,15 @@ use super::exit::{self, Coded, Exit};
 use super::failure::{Advised, is_denial};
 use super::nodes::{ask_any, client, impatient};
 use super::plan::{ChangeArgs, PlanDocument, print as print_plan, running_change};
+use crate::base::collections::ColdSort as _;
+use crate::base::text::count;
+use crate::cli::term::{self, Output};
 use crate::client::{Client, Error, Options};
-use crate::collections::ColdSort as _;
 use crate::health::{check_identity, removal_risks};
 use crate::proto::{
     Act, ApplyRequest, ClusterView, CollectRequest, MemberStatus, OrderResponse, OutlookRequest,
     PlanRequest, Problem, RemoveRequest, RingChange, StatusResponse,
 };
-use crate::term::{self, Output};
-use crate::text::count;
 use planned::Planned;
 use space::SpaceArgs;
 use surplus::Surplus;

@@ -5,13 +5,13 @@ use indicatif::HumanBytes;
 use serde::Serialize;
 use tonic::Code;
 
+use crate::base::text::some_of;
 use crate::cli::exit::{Coded, Exit};
 use crate::cli::failure::Advised;
+use crate::cli::term::{self, table};
 use crate::client::{Client, Error};
 use crate::health::capacity::DiskDocument;
 use crate::proto::{Advice, Capacity, DiskOutlook, OutlookRequest, OutlookResponse};
-use crate::term::{self, table};
-use crate::text::some_of;
 
 #[derive(Args, Debug)]
 pub(super) struct SpaceArgs {

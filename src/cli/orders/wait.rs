@@ -7,10 +7,10 @@ use clap::Args;
 use crate::cli::args;
 use crate::cli::exit::{Coded, Exit};
 use crate::cli::nodes::{ask_any, health};
+use crate::cli::term::{self, Output};
 use crate::client::{Client, Error};
 use crate::health::{UnderWay, check_identity};
 use crate::proto::{Capacity, CollectRequest, GaveWay, MemberStatus, RingResponse, StatusResponse};
-use crate::term::{self, Output};
 
 /// Between two looks.
 pub(super) const LOOK_EVERY: Duration = Duration::from_millis(500);

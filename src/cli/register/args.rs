@@ -13,9 +13,9 @@ use crate::cli::namesakes::{Holder, Intent, Sought};
 use crate::cli::range::{Paging, SortRange};
 use crate::cli::register_name::{item_key, register_key};
 use crate::cli::scan::ScanOutput;
+use crate::cli::term::Output;
 use crate::client::Options;
 use crate::client::registers::{Condition, Group, Registers};
-use crate::term::Output;
 
 /// The conditions that exclude all others.
 const CONDITION: &str = "one-condition";

@@ -5,8 +5,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::Serialize;
 
+use crate::base::text::text_or_base64;
 use crate::cli::register_name::NameDocument;
-use crate::text::text_or_base64;
 
 /// A register that was found.
 pub(super) struct Listed<'a> {

@@ -26,8 +26,8 @@ use super::exit::{self, Exit};
 use super::key_space::KeySpace;
 use super::namesakes::Intent;
 use super::value::value_of;
+use crate::cli::term::{self, Output};
 use crate::client::registers::{Outcome, Register, Write};
-use crate::term::{self, Output};
 
 /// Runs the command.
 ///

@@ -3,10 +3,10 @@
 use serde::Serialize;
 
 use super::args::Subject;
+use crate::base::text::text_or_base64;
+use crate::cli::term;
 use crate::client::Error as CallError;
 use crate::client::registers::{Outcome, Register};
-use crate::term;
-use crate::text::text_or_base64;
 
 /// The exit code if a condition did not hold, a lock stayed taken or a watch saw no change.
 pub(super) const CONDITION_FAILED: u8 = 6;

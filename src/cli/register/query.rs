@@ -15,9 +15,9 @@ use crate::cli::namesakes::not_found;
 use crate::cli::range::{Bound, note_page_token, print_count};
 use crate::cli::register_name::item_key;
 use crate::cli::scan::ScanOutput;
+use crate::cli::term::{self, Output};
+use crate::cli::transfer::syntax::tsv;
 use crate::client::registers::{Item, Query};
-use crate::term::{self, Output};
-use crate::transfer::syntax::tsv;
 
 pub(super) async fn query(args: &QueryArgs) -> anyhow::Result<ExitCode> {
     let group = args.group.open()?;

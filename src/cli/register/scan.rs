@@ -12,11 +12,11 @@ use crate::cli::key_space::KeySpace;
 use crate::cli::name::bytes_of;
 use crate::cli::namesakes::{not_found, note_on_prefix};
 use crate::cli::scan::ScanOutput;
+use crate::cli::term;
 use crate::cli::torn::Torn;
+use crate::cli::transfer::syntax::tsv;
 use crate::client::Options;
 use crate::client::registers::Entry;
-use crate::term;
-use crate::transfer::syntax::tsv;
 
 pub(super) async fn scan(args: ScanArgs) -> anyhow::Result<ExitCode> {
     let client = args.target.client(Options { timeout: args.timeout, ..Options::default() })?;

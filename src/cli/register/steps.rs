@@ -14,13 +14,13 @@ use serde_json::value::RawValue;
 use super::args::bounds;
 use super::output::Verb;
 use super::query::range_of;
+use crate::base::register_item;
 use crate::cli::args;
 use crate::cli::name::shown_bytes;
 use crate::cli::range::Bound;
+use crate::cli::transfer::syntax::Fields;
 use crate::client::registers::{Condition, Query, Step};
-use crate::protocol::register::Transaction;
-use crate::register_item;
-use crate::transfer::syntax::Fields;
+use crate::protocol::model::register::Transaction;
 
 /// Programs such as jq round a JSON number from this size on.
 const INEXACT_MIN: u64 = 1 << 53;

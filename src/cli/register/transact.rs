@@ -10,13 +10,13 @@ use serde::Serialize;
 use super::args::TransactArgs;
 use super::output::{CONDITION_FAILED, Document, Verb, version_of};
 use super::steps::{self, ParsedStep};
+use crate::base::text::{some_of, text_or_base64};
 use crate::cli::exit::{self, Coded, Exit};
 use crate::cli::name::shown_bytes;
+use crate::cli::term::{self, Output};
+use crate::cli::transfer::syntax::tsv;
 use crate::client::Error as CallError;
 use crate::client::registers::{StepOutcome, TransactionOutcome};
-use crate::term::{self, Output};
-use crate::text::{some_of, text_or_base64};
-use crate::transfer::syntax::tsv;
 
 /// The largest transaction fits, even if JSON spends six characters on each of its bytes.
 const INPUT_BYTES_MAX: u64 = 64 << 20;

@@ -10,9 +10,9 @@ use super::args::UpdateArgs;
 use super::output::{Document, print_written, version_of, write_failed};
 use crate::cli::exit::Exit;
 use crate::cli::name::shown;
+use crate::cli::term::{self, Output};
 use crate::cli::value;
 use crate::client::registers::{Change, Register};
-use crate::term::{self, Output};
 
 pub(super) async fn update(args: &UpdateArgs) -> anyhow::Result<ExitCode> {
     let subject = &args.common.subject;

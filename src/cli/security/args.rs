@@ -6,9 +6,9 @@ use std::time::Duration;
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 
 use crate::cli::args::some_time;
+use crate::cli::term::Output;
 use crate::config::SECURITY_DIR;
 use crate::security::{CertificateOptions, Step, Target};
-use crate::term::Output;
 
 /// The most nodes that `--nodes` may count.
 const NODES_MAX: usize = 1000;

@@ -6,11 +6,11 @@ use std::io::{IsTerminal as _, stdin};
 use super::args::{Command, Revoke, SecurityArgs};
 use crate::cli::confirm::confirm;
 use crate::cli::exit::Exit;
+use crate::cli::term::{self, Output};
 use crate::security::{
     CertificateOptions, Directory, Error, Inventory, NODE_DOMAIN, Revocation, Step, Target,
     WILDCARD,
 };
-use crate::term::{self, Output};
 
 const COPY_ACCESS: &str = "It applies on each node that has the updated access.toml.";
 

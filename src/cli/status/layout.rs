@@ -2,9 +2,9 @@
 
 use std::cmp::Reverse;
 
-use crate::collections::ColdSort as _;
+use crate::base::collections::ColdSort as _;
+use crate::base::text::count;
 use crate::health::{Grade, Row};
-use crate::text::count;
 
 const COLUMNS: usize = 100;
 /// With more nodes, the table has only those that need attention, and no more than this.

@@ -12,12 +12,12 @@ use serde::Serialize;
 use super::args::{self, Show};
 use super::exit::{self, Exit};
 use super::nodes::{self, ask_any, client};
+use crate::base::text::some_of;
+use crate::cli::term::{self, Output, coarse, table, yes_no};
 use crate::client::Client;
 use crate::health::refusals::LISTED_MAX;
 use crate::health::{Build, Grade, Health, Row, capacity, skew_label};
 use crate::proto::{Advice, ClusterHealth, GaveWay, MemberStatus, RedisRefusal, StatusResponse};
-use crate::term::{self, Output, coarse, table, yes_no};
-use crate::text::some_of;
 use rebuild::Rebuild;
 
 /// Between two looks, where someone waits for the cluster to be well.

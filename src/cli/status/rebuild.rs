@@ -2,8 +2,8 @@
 
 use std::fmt::Display;
 
+use crate::cli::term::{self, ProgressMeter};
 use crate::proto::StatusResponse;
-use crate::term::{self, ProgressMeter};
 
 /// Lost partitions of all nodes together, from when most of them were left.
 #[derive(Default)]
@@ -18,7 +18,8 @@ impl Rebuild {
         let (done, most) = self.progress(left(nodes));
         if most != self.most {
             self.finish();
-            self.bar = (most > 0).then(|| ProgressMeter::start("rebuild", Some(most), "partitions"));
+            self.bar =
+                (most > 0).then(|| ProgressMeter::start("rebuild", Some(most), "partitions"));
             self.most = most;
         }
         if let Some(bar) = &self.bar {

@@ -9,8 +9,8 @@ use super::handle::Registers;
 use super::step::Operation;
 use super::update::Change;
 use super::write::Write;
+use crate::base::register_item::{self, InvalidName};
 use crate::client::error::Error;
-use crate::register_item::{self, InvalidName};
 
 /// A group of registers, which can be [changed atomically](Group::transact) and
 /// [queried](Group::query) in order. It is cheap to clone.

@@ -16,7 +16,7 @@ use crate::proto::{
     RegisterDumpRequest, RegisterDumpResponse, RegisterGroupLoadRequest, RegisterGroupLoadResponse,
     RegisterLimitsRequest, RegisterLoadRequest, RegisterWriteResponse,
 };
-use crate::protocol::register;
+use crate::protocol::model::register;
 
 /// The pause after a call has failed at every node.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);

@@ -15,9 +15,9 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::call::{Answered, Kind};
 use super::wait::{PAUSE_MAX, Wait};
 use super::{Condition, Outcome, Registers};
+use crate::base::clock_rate::least_elapsed;
 use crate::client::call::time_until;
 use crate::client::error::Error;
-use crate::clock_rate::least_elapsed;
 
 /// Renewals per TTL. After one that fails, over 60% of the TTL is left for retries.
 const RENEWALS_PER_TTL: u32 = 6;

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use prost::Message as _;
 use tonic::Status;
 
+use crate::base::register_item;
 use crate::proto::{RegisterScanPage, RegisterScanResponse};
-use crate::register_item;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct GroupReport {
@@ -43,7 +43,7 @@ impl GroupReport {
 impl GroupReport {
     /// The names of the changed groups, for people.
     pub(crate) fn names(&self) -> Vec<String> {
-        self.changed.iter().map(|it| crate::item::printable(it)).collect()
+        self.changed.iter().map(|it| crate::base::item::printable(it)).collect()
     }
 
     pub(crate) fn warnings(&self) -> Vec<String> {
@@ -65,7 +65,7 @@ impl GroupReport {
 pub(crate) fn changed_groups_warning(names: &[String]) -> String {
     format!(
         "{} could not be read at one instant, and may show half of a transaction: {}",
-        crate::text::count(names.len() as u64, "register group"),
-        crate::text::some_of(names, ", ")
+        crate::base::text::count(names.len() as u64, "register group"),
+        crate::base::text::some_of(names, ", ")
     )
 }

@@ -7,6 +7,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::Registers;
 use super::call::{Call, Kind};
 use super::report::GroupReport;
+use crate::base::register_item;
 use crate::client::error::Error;
 use crate::client::link::Stub;
 use crate::client::partial::Partial;
@@ -14,7 +15,6 @@ use crate::proto::{
     GROUP_REPORTS, RegisterEntry, RegisterScanRequest, RegisterScanResponse, RegisterType,
     SCAN_CONSISTENCY,
 };
-use crate::register_item;
 
 /// A running scan. If it loses its node, it resumes on another.
 #[derive(Debug)]

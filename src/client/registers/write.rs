@@ -11,11 +11,11 @@ use super::commit::commit;
 use super::condition::Condition;
 use super::step::{Operation, Step, TWO_CONDITIONS};
 use super::{Register, Registers};
+use crate::base::register_item::InvalidName;
 use crate::client::error::Error;
 use crate::client::link::Stub;
 use crate::client::options::ttl_ms;
 use crate::proto::{self, RegisterWriteResponse};
-use crate::register_item::InvalidName;
 
 /// A write to a register, which is sent when it is awaited.
 ///

@@ -11,7 +11,7 @@
 
 use super::machine::Machine;
 use super::memory::Shares;
-use crate::types::LANES;
+use crate::base::types::LANES;
 
 /// On up to this many CPUs, one thread serves requests. The committer, gossip and the engine keep
 /// the others busy, and a multi-threaded runtime costs more than it gains.

@@ -3,13 +3,13 @@
 use super::known::Known;
 use super::way_out::listed;
 use super::{growth, space};
-use crate::collections::SmallMap;
+use crate::base::collections::SmallMap;
+use crate::base::types::{NodeName, Wall};
 use crate::health::{in_sync_without, lost_hints, removal_risks};
 use crate::proto::{Advice, ClusterView, NodeView, NotReadyCause, Problem, StatusResponse, WayOut};
 use crate::protocol::control::guards::{self, Facts, HealingVerdict};
 use crate::protocol::control::{NodeReport, Policy, Room, Situation, may_be_last_copy};
-use crate::protocol::quorum::is_majority_lost;
-use crate::types::{NodeName, Wall};
+use crate::protocol::model::quorum::is_majority_lost;
 
 /// Each removal that is tried costs placements. The others are offered once these members are dealt with.
 const REMOVALS_MAX: usize = 2;

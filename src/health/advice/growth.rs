@@ -2,13 +2,13 @@
 
 use super::known::Known;
 use super::way_out::listed;
-use crate::collections::{ColdSort as _, SmallSet};
+use crate::base::collections::{ColdSort as _, SmallSet};
+use crate::base::types::NodeName;
 use crate::health::from_core::narrow;
 use crate::proto::{Advice, NewNodes, Problem, WayOut};
-use crate::protocol::capacity::{DiskUse, Forecast, forecast};
 use crate::protocol::control::{SPARE_VERSIONS, Situation};
-use crate::protocol::placement::{Change, Member, Placement};
-use crate::types::NodeName;
+use crate::protocol::ring::capacity::{DiskUse, Forecast, forecast};
+use crate::protocol::ring::placement::{Change, Member, Placement};
 
 /// The numbers of new nodes that are tried, for each twelve members. Each try costs placements.
 const COUNTS: [usize; 8] = [1, 2, 3, 4, 6, 9, 12, 18];

@@ -1,12 +1,12 @@
 //! What the collecting node knows, in the terms of the control core.
 
+use crate::base::types::NodeName;
 use crate::proto::{
     ClusterView, HealingProgress, MembershipState, NodeReport, NodeView, NotReadyCause,
     StatusResponse,
 };
 use crate::protocol::control::{Disks, Situation};
-use crate::protocol::placement::View;
-use crate::types::NodeName;
+use crate::protocol::ring::placement::View;
 
 pub(crate) struct Known<'a> {
     pub view: &'a ClusterView,

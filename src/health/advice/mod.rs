@@ -14,8 +14,8 @@ mod way_out;
 pub(crate) use self::absent::without_ring;
 pub(crate) use self::known::Known;
 pub(crate) use self::space::{for_change, for_exposure};
+use crate::base::types::NodeName;
 use crate::proto::{Advice, Problem, WayOut};
-use crate::types::NodeName;
 
 /// The advice on what is wrong now, most urgent first.
 pub(crate) fn advise(known: &Known<'_>) -> Vec<Advice> {

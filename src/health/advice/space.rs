@@ -3,13 +3,13 @@
 use super::growth;
 use super::known::Known;
 use super::way_out::listed;
-use crate::collections::SmallSet;
+use crate::base::collections::SmallSet;
+use crate::base::types::NodeName;
 use crate::proto::{Advice, Problem, WayOut};
-use crate::protocol::capacity::{Forecast, forecast};
 use crate::protocol::control::guards::{Guard, check_ring};
 use crate::protocol::control::{Outlook, Room, Situation};
-use crate::protocol::placement::Change;
-use crate::types::NodeName;
+use crate::protocol::ring::capacity::{Forecast, forecast};
+use crate::protocol::ring::placement::Change;
 
 /// Members that are full, or that a ring change is waiting for.
 pub(super) fn shortage(known: &Known<'_>) -> Option<Advice> {

@@ -1,10 +1,10 @@
 //! One thing that an operator can do: as data for programs, and as a phrase for people.
 
+use crate::base::text::{count, some_of};
+use crate::base::types::{NodeId, NodeName};
 use crate::proto::{Act, NewNodes, WayOut};
-use crate::protocol::capacity::Forecast;
-use crate::protocol::placement::DEFAULT_WEIGHT;
-use crate::text::{count, some_of};
-use crate::types::{NodeId, NodeName};
+use crate::protocol::ring::capacity::Forecast;
+use crate::protocol::ring::placement::DEFAULT_WEIGHT;
 
 /// A way out names at most this many nodes. The others follow once these are dealt with.
 const NODES_MAX: usize = 10;

@@ -3,15 +3,15 @@
 use std::cmp::Reverse;
 use std::sync::{Arc, Mutex};
 
-use crate::collections::{ColdSort as _, SmallMap};
+use crate::base::collections::{ColdSort as _, SmallMap};
+use crate::base::sync::lock;
+use crate::base::types::NodeName;
 use crate::health::advice::Known;
-use crate::protocol::capacity::{DiskUse, forecast};
 use crate::protocol::control::guards::{Guard, check_ring};
 use crate::protocol::control::{Disks, Situation, explain_guard};
-use crate::protocol::message::PlacementTag;
-use crate::protocol::placement::{Member, Placement};
-use crate::sync::lock;
-use crate::types::NodeName;
+use crate::protocol::ring::capacity::{DiskUse, forecast};
+use crate::protocol::ring::placement::{Member, Placement};
+use crate::protocol::wire::message::PlacementTag;
 
 /// How many losses are tried: the two largest members of up to four zones, or all of a small ring.
 const TRIED_MAX: usize = 8;

@@ -20,12 +20,12 @@ pub(crate) use self::losses::needed_after_loss;
 pub(crate) use self::outlook::outlook;
 use super::advice::{self, Known};
 use super::from_core::narrow;
+use crate::base::text::{coarse, count, some_of};
 use crate::proto::{
     Act, Advice, Capacity, ClusterHealth, ClusterView, DiskUsage, HealingProgress, Problem,
     QuarantinedDirectory, RefusedRemoval, RemovedMember, ReturnedData,
 };
-use crate::protocol::placement::{LIVE_MAX, View};
-use crate::text::{coarse, count, some_of};
+use crate::protocol::ring::placement::{LIVE_MAX, View};
 
 /// Each forecast of a removal costs a placement, so only this many dead members get one.
 const REMOVALS_MAX: usize = 4;

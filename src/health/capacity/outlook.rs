@@ -1,14 +1,14 @@
 //! What a change that an operator proposes would do to each disk.
 
-use crate::collections::ColdSort as _;
+use crate::base::collections::ColdSort as _;
+use crate::base::types::NodeName;
 use crate::health::advice::{self, Known};
 use crate::proto::{
     ClusterView, DiskOutlook, MemberStatus, OutlookRequest, OutlookResponse, RingChange,
 };
-use crate::protocol::capacity::{receivers, sends_to_all};
 use crate::protocol::control::Outlook;
-use crate::protocol::placement::{Change, Placement, View};
-use crate::types::NodeName;
+use crate::protocol::ring::capacity::{receivers, sends_to_all};
+use crate::protocol::ring::placement::{Change, Placement, View};
 
 impl From<RingChange> for OutlookRequest {
     fn from(change: RingChange) -> Self {

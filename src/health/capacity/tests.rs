@@ -1,15 +1,15 @@
 use std::sync::Arc;
 
 use super::*;
+use crate::base::types::{Boot, ClusterId, NodeId, NodeName};
 use crate::health::console::ConsoleState;
 use crate::health::{Health, judge};
 use crate::proto::{
     HealingActivity, Left, MemberStatus, MembershipState, NewWeight, NodeReport, OutlookRequest,
     OutlookResponse, Repair, ReplicaState, RingChange, SilentMember, StatusResponse, WayOut,
 };
-use crate::protocol::feature::FeatureLevel;
-use crate::protocol::placement::{Change, Member, Placement};
-use crate::types::{Boot, ClusterId, NodeId, NodeName};
+use crate::protocol::ring::placement::{Change, Member, Placement};
+use crate::protocol::wire::feature::FeatureLevel;
 
 const GIB: u64 = 1 << 30;
 

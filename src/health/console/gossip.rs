@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use crate::collections::ColdSort as _;
+use crate::base::collections::ColdSort as _;
 use crate::proto::{ClusterView, MemberStatus, MembershipEvent, NodeView};
 use crate::protocol::control::{Difference, MemberState};
 

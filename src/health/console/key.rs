@@ -2,11 +2,11 @@
 
 use serde::Serialize;
 
+use crate::base::item::item_label;
+use crate::base::types::Dot;
 use crate::health::explain::document::Document;
 use crate::health::explain::held::{Held, HeldRecord, Writes};
 use crate::health::explain::judge::Findings;
-use crate::item::item_label;
-use crate::types::Dot;
 
 #[derive(Serialize)]
 pub(crate) struct KeyDocument<'a> {

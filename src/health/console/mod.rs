@@ -9,7 +9,7 @@ mod tests;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
-use self::gossip::{Downtime, TimelineEntry, Sight};
+use self::gossip::{Downtime, Sight, TimelineEntry};
 pub(crate) use self::key::KeyDocument;
 use self::ring::Ring;
 use super::builds::Build;
@@ -20,7 +20,7 @@ use crate::proto::{
     Advice, NodeHealth, NodeReport, NodeView, Repair, SecurityWarning, ZoneTolerance,
 };
 use crate::protocol::control::Difference;
-use crate::protocol::placement::View;
+use crate::protocol::ring::placement::View;
 
 /// The state of the cluster, as one node has collected it.
 #[derive(Debug, Serialize)]

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use crate::collections::{ColdSort as _, SmallMap};
+use crate::base::collections::{ColdSort as _, SmallMap};
+use crate::base::types::{NodeName, Partition};
 use crate::health::{Availability, Judgement, PartitionState, UnderWay};
 use crate::proto::ClusterView;
-use crate::protocol::placement::{Placement, View};
-use crate::types::{NodeName, Partition};
+use crate::protocol::ring::placement::{Placement, View};
 
 /// A large cluster with several failures has hundreds of causes, and the largest tell the story.
 const CAUSES_MAX: usize = 10;

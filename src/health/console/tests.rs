@@ -2,6 +2,7 @@ use serde_json::{Value, json};
 
 use super::key::Read;
 use super::*;
+use crate::base::types::{Actor, Dot, Stamp};
 use crate::health::explain::held::{Held, Holding};
 use crate::health::explain::judge::{Elsewhere, Findings, Replica};
 use crate::health::judge;
@@ -10,7 +11,6 @@ use crate::proto::{
     ClusterView, MemberStatus, MembershipEvent, NodeReport, StatusResponse, StoredCopy,
     StoredSibling, Workload, stored_copy,
 };
-use crate::types::{Actor, Dot, Stamp};
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
@@ -118,8 +118,10 @@ fn a_get_returns_the_last_live_sibling_of_the_copies_that_a_read_uses() {
         }
         Held::of(Some(&copy)).unwrap()
     };
-    let replica =
-        |name: &str, held| Replica { name: name.into(), own: Ok(Holding { held, rebuilding: false }) };
+    let replica = |name: &str, held| Replica {
+        name: name.into(),
+        own: Ok(Holding { held, rebuilding: false }),
+    };
     let current = copy(&[(1, 20, Kind::Value), (2, 30, Kind::Value), (3, 40, Kind::Expired)]);
     let hint = copy(&[(4, 50, Kind::Value)]);
     let mut findings = Findings {

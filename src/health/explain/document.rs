@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use super::held::{Described, Held};
-use super::judge::{Findings, CopyState, KeyVerdict};
+use super::judge::{CopyState, Findings, KeyVerdict};
 use crate::proto::LocateResponse;
 
 /// Everything but the key itself.
@@ -52,12 +52,17 @@ impl<'a> Document<'a> {
         findings: &'a Findings,
         verdict: &'a KeyVerdict,
     ) -> Self {
-        let replicas = findings.homes.iter().zip(&verdict.states).map(|(replica, state)| ReplicaDocument {
-            name: &replica.name,
-            state,
-            rebuilding: replica.own.as_ref().is_ok_and(|own| own.rebuilding),
-            copy: replica.own.as_ref().map(|own| CopyDocument::of(&own.held)).unwrap_or_default(),
-        });
+        let replicas =
+            findings.homes.iter().zip(&verdict.states).map(|(replica, state)| ReplicaDocument {
+                name: &replica.name,
+                state,
+                rebuilding: replica.own.as_ref().is_ok_and(|own| own.rebuilding),
+                copy: replica
+                    .own
+                    .as_ref()
+                    .map(|own| CopyDocument::of(&own.held))
+                    .unwrap_or_default(),
+            });
         let elsewhere = findings.elsewhere.iter().map(|copy| ElsewhereDocument {
             holder: &copy.holder,
             hint_for: copy.target.as_deref(),

@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use serde::{Serialize, Serializer};
 
+use crate::base::types::{Actor, Dot, Stamp, Wall};
 use crate::proto::stored_copy::State;
 use crate::proto::stored_sibling::Kind;
 use crate::proto::{InspectResponse, StoredCopy, StoredSibling};
-use crate::protocol::record::{Content, Record, Sibling, VersionVector};
-use crate::types::{Actor, Dot, Stamp, Wall};
+use crate::protocol::model::record::{Content, Record, Sibling, VersionVector};
 
 /// A record without the bytes of its values: enough to merge and to compare as replicas do.
 pub type Writes = Record;

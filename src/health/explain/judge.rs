@@ -8,10 +8,10 @@
 use serde::Serialize;
 
 use super::held::{Described, Held, Holding, Inspected, Writes};
-use crate::collections::ColdSort as _;
+use crate::base::collections::ColdSort as _;
+use crate::base::types::Dot;
 use crate::health::view::Answer;
 use crate::proto::LocateResponse;
-use crate::types::Dot;
 
 /// What is known of a replica's own copy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -121,10 +121,12 @@ fn own_words(answer: &Answer<Inspected>) -> Result<&Inspected, String> {
 #[must_use]
 pub fn judge(findings: &Findings) -> KeyVerdict {
     let merged = merged(findings);
-    let mut states: Vec<CopyState> = findings.homes.iter().map(|replica| state(replica, &merged)).collect();
+    let mut states: Vec<CopyState> =
+        findings.homes.iter().map(|replica| state(replica, &merged)).collect();
     tell_bytes_apart(findings, &mut states);
     let rebuilding = |replica: &Replica| replica.own.as_ref().is_ok_and(|own| own.rebuilding);
-    let all_current = states.iter().all(|state| matches!(state, CopyState::Current | CopyState::Nothing));
+    let all_current =
+        states.iter().all(|state| matches!(state, CopyState::Current | CopyState::Nothing));
     let agree = all_current && !findings.homes.iter().any(rebuilding);
     let damaged = findings.elsewhere.iter().any(|copy| copy.held == Held::Damaged);
     let nobody = agree && merged.is_empty() && findings.silent.is_empty() && !damaged;
@@ -178,7 +180,10 @@ fn tell_bytes_apart(findings: &Findings, states: &mut [CopyState]) {
     hashes.cold_sort();
     hashes.dedup();
     if hashes.windows(2).any(|pair| pair[0].0 == pair[1].0) {
-        states.iter_mut().filter(|state| current(state)).for_each(|state| *state = CopyState::Differs);
+        states
+            .iter_mut()
+            .filter(|state| current(state))
+            .for_each(|state| *state = CopyState::Differs);
     }
 }
 

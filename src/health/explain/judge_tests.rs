@@ -3,9 +3,9 @@
 use bytes::Bytes;
 
 use super::*;
+use crate::base::types::{Actor, Stamp};
 use crate::health::explain::held::HeldRecord;
-use crate::protocol::record::{Content, Record, Sibling, VersionVector};
-use crate::types::{Actor, Stamp};
+use crate::protocol::model::record::{Content, Record, Sibling, VersionVector};
 
 fn put(record: &Record, stamp: u64) -> Record {
     let content = Content::Value(Bytes::new());
@@ -104,7 +104,10 @@ fn a_write_that_only_a_hint_holds_makes_every_replica_stale() {
     let old = put(&Record::default(), 1);
     let kept = hint("d", "a", held(&put(&old, 2)));
     let verdict = judge(&findings(whole(&old), vec![kept]));
-    assert!(verdict.states.iter().all(|state| matches!(state, CopyState::Stale { .. })), "{verdict:?}");
+    assert!(
+        verdict.states.iter().all(|state| matches!(state, CopyState::Stale { .. })),
+        "{verdict:?}"
+    );
 }
 
 #[test]

@@ -4,7 +4,7 @@ use serde::Serialize;
 
 use crate::proto::register_replica::Kind;
 use crate::proto::{InspectRegisterResponse, RegisterReplica};
-use crate::protocol::register;
+use crate::protocol::model::register;
 
 /// What `coterie explain --register -o json` and the console show, except for the key.
 #[derive(Debug, Serialize)]
@@ -80,7 +80,8 @@ impl Explanation {
 
     /// Whether all replicas responded, and none has a record.
     pub(crate) fn is_absent(&self) -> bool {
-        self.agree && self.replicas.iter().all(|replica| replica.state == RegisterCopyState::Nothing)
+        self.agree
+            && self.replicas.iter().all(|replica| replica.state == RegisterCopyState::Nothing)
     }
 }
 

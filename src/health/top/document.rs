@@ -3,10 +3,10 @@
 use serde_json::{Value, json};
 
 use super::traffic::WINDOW_SECONDS;
-use crate::collections::ColdSort as _;
+use crate::base::collections::ColdSort as _;
+use crate::base::text::{count, put_bytes, some_of};
 use crate::proto::top_key::Kind;
 use crate::proto::{BusyKey, LargeKey, SlowRequest, TopKey, TopResponse};
-use crate::text::{count, put_bytes, some_of};
 
 pub(crate) fn document(top: &TopResponse) -> Value {
     let missing = top.missing.iter().map(|it| json!({"name": it.name, "reason": it.reason}));

@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 
-use crate::item::{self, ItemName};
+use crate::base::item::{self, ItemName};
+use crate::base::register_item;
+use crate::base::types::{Key, Partition};
 use crate::proto::top_key::Kind;
 use crate::proto::{LargeKey, TopKey};
-use crate::protocol::register::RegisterKey;
-use crate::register_item;
-use crate::types::{Key, Partition};
+use crate::protocol::model::register::RegisterKey;
 
 impl TopKey {
     pub(crate) fn new(kind: Kind, name: Bytes, database: u32) -> Self {

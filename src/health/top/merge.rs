@@ -4,13 +4,13 @@ use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap};
 
 use super::report::{NodeTop, Sampled};
-use crate::collections::ColdSort as _;
+use crate::base::collections::ColdSort as _;
 use crate::proto::request_details::Scope;
 use crate::proto::top_key::Kind;
 use crate::proto::{
     BusyKey, LargeKey, MissingNode, RequestDetails, SlowRequest, TopKey, TopResponse,
 };
-use crate::protocol::placement::View;
+use crate::protocol::ring::placement::View;
 
 /// Fewer samples of a key may be chance.
 const SAMPLES_MIN: u32 = 5;
@@ -144,7 +144,7 @@ mod tests {
 
     use super::*;
     use crate::health::top::traffic::Traffic;
-    use crate::protocol::register::RegisterKey;
+    use crate::protocol::model::register::RegisterKey;
 
     /// The names and shares of the busiest keys, after requests that go to the nodes in turn.
     fn busy(nodes: u32, rate: u32, seconds: u32, key: impl Fn(u32) -> u32) -> Vec<(u32, f64)> {

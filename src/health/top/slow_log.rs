@@ -12,10 +12,10 @@ use std::time::{Duration, Instant};
 use super::origin::Origin;
 use super::report::Slow;
 use super::subject::Subject;
+use crate::base::sync::lock;
+use crate::base::text::printable;
 use crate::proto::request_details::Scope;
 use crate::proto::{RequestDetails, SlowRequest};
-use crate::sync::lock;
-use crate::text::printable;
 
 /// Well above an fsync, and below the replica timeout.
 pub(crate) const THRESHOLD_MICROS: u64 = 50_000;

@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 
+use crate::base::register_item;
+use crate::base::types::KEY_BYTES_MAX;
 use crate::proto::TopKey;
 use crate::proto::request_details::Scope;
 use crate::proto::top_key::Kind;
-use crate::register_item;
-use crate::types::KEY_BYTES_MAX;
 
 /// A batch is about its first key. Numbers are databases.
 #[derive(Clone, Debug)]

@@ -11,10 +11,10 @@ use std::time::Instant;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::report::{NodeTop, Sampled};
+use crate::base::sync::lock;
 use crate::proto::TopKey;
-use crate::protocol::op::Op;
-use crate::protocol::register::RegisterKey;
-use crate::sync::lock;
+use crate::protocol::model::op::Op;
+use crate::protocol::model::register::RegisterKey;
 
 /// The whole seconds that a report covers, besides the current one.
 pub(super) const WINDOW_SECONDS: u64 = 10;

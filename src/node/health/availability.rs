@@ -9,8 +9,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::collector::{self, LocalNode};
 use super::gauges::Gauges;
-use crate::api::operator::cluster::HEALTH_POOL;
 use crate::health::judge;
+use crate::ports::grpc::operator::cluster::HEALTH_POOL;
 use crate::proto::{ClusterView, NodeReport};
 
 /// The time between two collections while a partition is not fully replicated.

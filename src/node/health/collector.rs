@@ -9,8 +9,8 @@ use super::gauges::LastGauges;
 use super::links;
 use super::peer_calls::PeerCalls;
 use super::read_failures::ReadFailures;
-use crate::api::cache::Cache;
-use crate::api::node::NodeApi;
+use crate::base::sync::lock;
+use crate::base::types::NodeId;
 use crate::client::{Client, Error, Options};
 use crate::config::Config;
 use crate::config::budget::Files;
@@ -21,12 +21,12 @@ use crate::node::returning::progress::DeliveryProgress;
 use crate::node::telemetry::membership_log::Timeline;
 use crate::node::top::recorder::Recorder;
 use crate::peers::Peers;
+use crate::ports::cache::Cache;
+use crate::ports::node::NodeApi;
 use crate::proto::{ClusterView, CollectRequest, MemberStatus, NodeReport, NodeView};
-use crate::protocol::expiry::TOLERANCE_MS;
+use crate::protocol::model::expiry::TOLERANCE_MS;
 use crate::security::Mode;
 use crate::store::Store;
-use crate::sync::lock;
-use crate::types::NodeId;
 
 /// The node that a collector runs on.
 pub(crate) trait LocalNode: NodeApi {

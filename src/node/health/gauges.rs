@@ -2,9 +2,9 @@
 
 use std::sync::Mutex;
 
+use crate::base::sync::lock;
 use crate::health::Judgement;
 use crate::proto::{PartitionCounts, StatusResponse, ZoneTolerance};
-use crate::sync::lock;
 
 /// What a scrape exports.
 #[derive(Clone)]

@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use crate::api::node::PolicyFailure;
+use crate::base::sync::lock;
 use crate::node::lifecycle::wires::Switchboard;
+use crate::ports::node::PolicyFailure;
 use crate::protocol::control::{Control, ControlInput, PolicyChange};
-use crate::sync::lock;
 
 /// A little longer than the control core proposes a policy.
 const AGREED_WITHIN: Duration = Duration::from_secs(21);

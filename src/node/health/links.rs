@@ -4,9 +4,9 @@
 //! for `can-restart` therefore counts only the peers that were heard recently or answer a probe.
 
 use super::peer_calls::PeerCalls;
-use crate::api::node::NodeApi;
-use crate::api::operator::cluster;
 use crate::gossip::Outlet;
+use crate::ports::grpc::operator::cluster;
+use crate::ports::node::NodeApi;
 use crate::proto::{CollectRequest, NodeReport};
 
 /// This node's report.

@@ -4,14 +4,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use crate::collections::SmallSet;
+use crate::base::collections::SmallSet;
+use crate::base::sync::lock;
+use crate::base::types::{NodeId, Partition};
 use crate::proto::{MemberStatus, NodeReport};
 use crate::protocol::control::Control;
-use crate::protocol::message::PlacementTag;
-use crate::protocol::placement::{Member, Placement};
-use crate::protocol::quorum::majority;
-use crate::sync::lock;
-use crate::types::{NodeId, Partition};
+use crate::protocol::model::quorum::majority;
+use crate::protocol::ring::placement::{Member, Placement};
+use crate::protocol::wire::message::PlacementTag;
 
 /// Reports are collected at most once a second.
 const CACHED_FOR: Duration = Duration::from_millis(250);
@@ -145,7 +145,7 @@ pub(crate) fn no_majority(live: &[Arc<Placement>], members: &[MemberStatus]) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::NodeName;
+    use crate::base::types::NodeName;
 
     fn name(at: usize) -> String {
         format!("node-{at}")

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use super::collector::{self, LocalNode};
-use crate::collections::SmallMap;
+use crate::base::collections::SmallMap;
+use crate::base::sync::lock;
+use crate::base::types::NodeId;
 use crate::node::lifecycle::wires::Switchboard;
 use crate::proto::{self, NodeView};
 use crate::protocol::control::{ControlInput, NodeReport};
-use crate::sync::lock;
-use crate::types::NodeId;
 
 /// How often the core is asked whether it needs reports. That sends no message.
 const POLL_EVERY: Duration = Duration::from_millis(500);

@@ -7,15 +7,15 @@ use std::time::Instant;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::api::calls::Calls;
+use crate::base::sync::lock;
 use crate::config::Config;
 use crate::health::{OWN_COMMIT, from_core, now_ms};
 use crate::node::lifecycle::wires::Switchboard;
+use crate::ports::calls::Calls;
 use crate::proto::{
     ClockProblem, DiskUsage, NodeReport, PeerObservations, PortState, ReplicaState, Workload,
 };
 use crate::store::{DiskSpace, Store};
-use crate::sync::lock;
 
 /// The report without its status and its security.
 pub(crate) fn read(

@@ -21,15 +21,15 @@ use prost::Message as _;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 
-use crate::collections::{SmallMap, SmallSet};
+use crate::base::collections::{SmallMap, SmallSet};
+use crate::base::sync::lock;
+use crate::base::types::NodeId;
 use crate::gossip::Outlet;
 use crate::health::top::report::NodeTop;
 use crate::health::{ANSWER_WITHIN, previous_release};
+use crate::ports::redis::Announcement;
 use crate::proto::{CollectRequest, NodeReport, RegisterReplica, StatusResponse};
 use crate::protocol::control::peer_call_probe;
-use crate::redis::Announcement;
-use crate::sync::lock;
-use crate::types::NodeId;
 
 /// The first byte of a frame. Messages of the control core start with their format version.
 const TAG: u8 = 0xff;

@@ -3,10 +3,10 @@
 use std::time::{Duration, Instant};
 
 use super::majority::missing_members;
-use crate::api::node::ClusterState as _;
 use crate::config::Seed;
 use crate::node::handle::NodeHandle;
 use crate::node::top::collect::follow_distance;
+use crate::ports::node::ClusterState as _;
 
 /// How often readiness is checked until the node is ready.
 const CHECK_EVERY: Duration = Duration::from_millis(20);

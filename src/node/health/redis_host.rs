@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use super::collector::LocalNode as _;
-use crate::collections::SmallMap;
+use crate::base::collections::SmallMap;
+use crate::base::types::NodeId;
 use crate::health::refusals::RecentRefusals;
 use crate::node::handle::NodeHandle;
+use crate::ports::redis::{Announcement, Host};
 use crate::proto::MemberStatus;
-use crate::redis::{Announcement, Host};
-use crate::types::NodeId;
 
 impl Host for NodeHandle {
     fn members(&self) -> Vec<MemberStatus> {

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::Notify;
 
+use crate::base::sync::lock;
+use crate::base::types::NodeId;
 use crate::proto::{MemberStatus, NodeReport};
-use crate::sync::lock;
-use crate::types::NodeId;
 
 /// Longer than a reconnect, so that a brief network fault does not empty a load balancer.
 const CUT_OFF_AFTER: Duration = Duration::from_secs(5);

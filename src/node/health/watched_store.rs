@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::collections::SmallMap;
-use crate::protocol::scan::RangeScan;
+use crate::base::collections::SmallMap;
+use crate::base::sync::lock;
+use crate::protocol::model::scan::RangeScan;
 use crate::store::{
     Change, DiskReserve, DiskSpace, Durability, FjallStore, Page, Space, Store, StoreError,
 };
-use crate::sync::lock;
 
 thread_local! {
     /// The file with this thread's I/O counters.

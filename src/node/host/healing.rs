@@ -4,8 +4,8 @@ use tokio::sync::oneshot;
 
 use super::Host;
 use super::turn::Waiter;
-use crate::protocol::late::{LateOutcome, LateWrite};
-use crate::protocol::message::PlacementTag;
+use crate::protocol::stored::late::{LateOutcome, LateWrite};
+use crate::protocol::wire::message::PlacementTag;
 use crate::protocol::worker::WorkerInput;
 
 impl Host {

@@ -1,8 +1,8 @@
 //! What the host needs to drive a worker.
 
+use crate::base::types::{Mono, Now};
 use crate::protocol::step::Stats;
 use crate::protocol::worker::{Worker, WorkerEffect, WorkerInput};
-use crate::types::{Mono, Now};
 
 /// A [`Worker`], or a stand-in with which a test provokes the host.
 pub trait HostedWorker: Send + 'static {

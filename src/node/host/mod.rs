@@ -40,30 +40,30 @@ use self::publisher::Publisher;
 use self::script_pool::ScriptPool;
 pub use self::surroundings::{Commits, Surroundings};
 pub(super) use self::turn::Attempt;
-use self::turn::{NEVER, Shared, Slot, HostedState, Turn, Waiter};
+use self::turn::{HostedState, NEVER, Shared, Slot, Turn, Waiter};
 use super::telemetry::slow_nodes::SlowNodes;
 use super::top::recorder::Recorder;
-use crate::api::node::Reply;
+use crate::base::sync::lock;
+use crate::base::sync::pool::ThreadPool;
+use crate::base::types::{Mono, NodeId, NodeName, Partition, TraceContext};
 use crate::peers::bus::Bus;
 use crate::peers::quiet::Quiet;
-use crate::protocol::allowance::Allowance;
-use crate::protocol::message::Packet;
-use crate::protocol::op::{Failure, Op, Outcome, Reason};
-use crate::protocol::placement::View;
-use crate::protocol::progress::Progresses;
-use crate::protocol::query::RangeQuery;
-use crate::protocol::register::{
+use crate::ports::node::Reply;
+use crate::ports::redis;
+use crate::protocol::model::op::{Failure, Op, Outcome, Reason};
+use crate::protocol::model::query::RangeQuery;
+use crate::protocol::model::register::{
     Claim, Job, Place, Program, Refusal, RegisterError, RegisterResult, Request, Reservation, Time,
 };
-use crate::protocol::scan::Agreement;
-use crate::protocol::scan::{ProbeQuery, ScanQuery};
+use crate::protocol::model::scan::Agreement;
+use crate::protocol::model::scan::{ProbeQuery, ScanQuery};
+use crate::protocol::ring::placement::View;
+use crate::protocol::ring::progress::Progresses;
 use crate::protocol::step::{Conditions, MergedPage, Reach, RepairReport, Stats};
+use crate::protocol::wire::allowance::Allowance;
+use crate::protocol::wire::message::Packet;
 use crate::protocol::worker::{RegisterStats, ReplicaLag, Worker, WorkerInput};
-use crate::redis;
-use crate::sync::lock;
-use crate::sync::pool::ThreadPool;
 use crate::telemetry::Traces;
-use crate::types::{Mono, NodeId, NodeName, Partition, TraceContext};
 
 /// All workers of a node. Cheap to clone.
 pub struct Host<C = Worker>(Arc<Shared<C>>);

@@ -6,12 +6,12 @@ use std::sync::Mutex;
 
 use tokio::sync::Notify;
 
+use crate::base::sync::lock;
 use crate::peers::bus::Bus;
 use crate::protocol::broadcast::frame::Verb;
 use crate::protocol::broadcast::publish::{self, Message};
-use crate::protocol::register::Extras;
+use crate::protocol::model::register::Extras;
 use crate::protocol::worker::Publication;
-use crate::sync::lock;
 
 /// The queue needs no bound of its own, because each publication belongs to an admitted request.
 #[derive(Default)]

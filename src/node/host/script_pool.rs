@@ -10,11 +10,11 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use crate::base::sync::lock;
+use crate::base::sync::pool::{ThreadPool, cpu_time};
 use crate::gossip::SystemClock;
 use crate::node::lifecycle::ending::Ending;
-use crate::protocol::register::{Effort, Interpreter, Job};
-use crate::sync::lock;
-use crate::sync::pool::{ThreadPool, cpu_time};
+use crate::protocol::model::register::{Effort, Interpreter, Job};
 
 /// The jobs that share one hand-off to the quick lane and back.
 const GROUP_MAX: usize = 32;
@@ -125,8 +125,8 @@ mod tests {
     use std::sync::mpsc::channel;
 
     use super::*;
-    use crate::protocol::register::{Output, Program, Step, Time};
-    use crate::types::{Mono, Wall};
+    use crate::base::types::{Mono, Wall};
+    use crate::protocol::model::register::{Output, Program, Step, Time};
 
     #[test]
     fn quick_scripts_pass_the_slow_ones() {

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use crate::base::types::{CommitNumber, NodeId, Stamp};
 use crate::gossip::{Mailbox, SystemClock};
 use crate::node::lifecycle::ending::Ending;
 use crate::peers::Peers;
 use crate::protocol::step::Change;
 use crate::store::Store;
 use crate::telemetry::Traces;
-use crate::types::{CommitNumber, NodeId, Stamp};
 
 /// What the host needs of the committer.
 pub trait Commits: Send + Sync + 'static {

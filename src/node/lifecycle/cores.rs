@@ -5,14 +5,14 @@ use std::os::unix::fs::MetadataExt as _;
 use bytes::Bytes;
 
 use super::recovery::traces_of_past;
+use crate::base::types::{Mono, Now, Stamp};
 use crate::config::{Config, Seed};
 use crate::gossip::ControlCore;
+use crate::ports::redis;
 use crate::protocol::control::{Control, ControlEffect, ControlInput, Identity, SeedKind, Site};
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::feature::FeatureLevel;
+use crate::protocol::wire::feature::FeatureLevel;
 use crate::protocol::worker::{Worker, WorkerOptions};
-use crate::redis;
-use crate::types::{Mono, Now, Stamp};
 
 pub(crate) fn worker(
     settings: &Config,

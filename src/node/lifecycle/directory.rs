@@ -6,6 +6,7 @@ use anyhow::Context as _;
 use bytes::Bytes;
 
 use super::recovery;
+use crate::base::types::NodeId;
 use crate::config::Config;
 use crate::config::budget::Budget;
 use crate::gossip::SystemClock;
@@ -13,7 +14,6 @@ use crate::protocol::control::{self, META_PREFIX};
 use crate::store::offline::OfflineStore;
 use crate::store::removed::{self, Stage};
 use crate::store::{self, DataDirectory, Flag, Opened, Resources, StoreOptions};
-use crate::types::NodeId;
 
 /// An open data directory.
 pub(super) struct Directory {

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use tokio_util::sync::CancellationToken;
 
-use crate::sync::lock;
+use crate::base::sync::lock;
 
 /// A node had to stop. Its log has said why when it found out: see [`Ending::fail`].
 #[derive(Debug, thiserror::Error)]

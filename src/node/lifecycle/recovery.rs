@@ -6,20 +6,20 @@ use std::path::Path;
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 
-use crate::collections::SmallSet;
+use crate::base::collections::SmallSet;
+use crate::base::text::{count, some_of};
+use crate::base::types::{Boot, CommitNumber, Generation, Key, NodeId, Partition};
 use crate::config::Config;
 use crate::gossip::SystemClock;
 use crate::protocol::control::{
     self, Control, ControlError, Identity, META_PREFIX, Recovered, StoredCluster, Traces,
 };
-use crate::protocol::meta::partition_key;
-use crate::protocol::register::belongs_to;
+use crate::protocol::model::register::belongs_to;
+use crate::protocol::stored::meta::partition_key;
 use crate::store::offline::OfflineStore;
 use crate::store::{
     self, DataDirectory, Flag, Opened, Recovery, Resources, Space, Store as _, StoreOptions,
 };
-use crate::text::{count, some_of};
-use crate::types::{Boot, CommitNumber, Generation, Key, NodeId, Partition};
 
 /// How much of the records is checked against the configured number of partitions.
 const SAMPLE_BYTES: usize = 16 << 20;

@@ -15,7 +15,6 @@ use super::ending::{ComesBack, Ending, Failed};
 use super::ports::{PortError, Reserved, ReservedPort};
 use super::shutdown_delay;
 use super::start::{Node, Prepared};
-use crate::api::node::NodeApi;
 use crate::config::Config;
 use crate::config::budget::{Budget, Threads};
 use crate::node::handle::NodeHandle;
@@ -25,8 +24,10 @@ use crate::node::health::{
 };
 use crate::node::returning;
 use crate::node::telemetry::hint_age;
+use crate::ports;
+use crate::ports::node::NodeApi;
+use crate::ports::{http, redis};
 use crate::telemetry::{self, TelemetryError};
-use crate::{api, http, redis};
 
 /// Requests under way may end for so long after the node was told to stop.
 const DRAIN_FOR: Duration = Duration::from_secs(5);
@@ -184,8 +185,8 @@ fn serve_admin(port: Listening, node: &Node, close: &CancellationToken) -> BoxFu
 fn serve_grpc(port: Listening, node: &Node, close: &CancellationToken) -> BoxFuture<'static, ()> {
     let (handle, closed) = (node.handle.clone(), close.clone().cancelled_owned());
     let server = async move {
-        let settings = api::Settings::of(handle.settings());
-        api::serve(TcpListener::from_std(port?)?, handle, settings, closed).await;
+        let settings = ports::Settings::of(handle.settings());
+        ports::grpc::serve(TcpListener::from_std(port?)?, handle, settings, closed).await;
         Ok(())
     };
     supervise("client", server.boxed(), node.ending().clone(), close.clone()).boxed()

@@ -78,7 +78,13 @@ mod tests {
             let (replica, reachable) = (state != 'w', state != 'd');
             let report = NodeReport { status: Some(status), ..Default::default() };
             NodeView {
-                member: Some(MemberStatus { name, node_id, reachable, home: replica, ..Default::default() }),
+                member: Some(MemberStatus {
+                    name,
+                    node_id,
+                    reachable,
+                    home: replica,
+                    ..Default::default()
+                }),
                 report: (reachable && state != 's').then_some(report),
                 ..Default::default()
             }

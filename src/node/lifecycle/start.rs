@@ -14,6 +14,7 @@ use super::directory::Directory;
 use super::ending::Ending;
 use super::wires::{Completions, News, Switchboard, tell_news};
 use super::{cores, enforced};
+use crate::base::types::{Boot, NodeId, NodeName};
 use crate::config::budget::Budget;
 use crate::config::{Config, Seed as ConfiguredSeed, units};
 use crate::gossip::{Gossip, Mailbox, Options, Outlet, Seed, SystemClock};
@@ -30,7 +31,6 @@ use crate::protocol::control::{ControlInput, Identity};
 use crate::security::Security;
 use crate::store::{self, Committer, DataDirectory, FjallStore, Flag, Opened};
 use crate::telemetry::Traces;
-use crate::types::{Boot, NodeId, NodeName};
 
 /// The data path's loop turns at least this often, so that one can see that it does.
 const BEAT_EVERY: Duration = Duration::from_secs(1);
@@ -126,7 +126,8 @@ impl Node {
         let workers = (0..workers).map(worker).collect();
         let core = Arc::new(Mutex::new(cores::control(settings, identity, meta, now)?));
 
-        let (durability, recovered) = (settings.storage.durability, (recovered, directory.secret()));
+        let (durability, recovered) =
+            (settings.storage.durability, (recovered, directory.secret()));
         let completions = Completions::new(&mailbox, &ending, clock);
         let reports = completions.clone();
         let guarded = Arc::new(store::FormatGuard::new(store.clone(), directory.path()));

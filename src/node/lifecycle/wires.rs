@@ -17,7 +17,9 @@ use bytes::Bytes;
 use tokio::sync::{Notify, mpsc};
 
 use super::ending::Ending;
-use crate::collections::SmallMap;
+use crate::base::collections::SmallMap;
+use crate::base::sync::lock;
+use crate::base::types::{CommitNumber, Mono, NodeId, Stamp};
 use crate::gossip::{Mail, Mailbox, Outlet, SystemClock};
 use crate::node::health::collector::Collector;
 use crate::node::host::{Commits, Host};
@@ -26,14 +28,12 @@ use crate::node::telemetry::membership_log::{MembershipLog, Timeline};
 use crate::peers::bus::Bus;
 use crate::peers::{Inbox, Peers};
 use crate::protocol::broadcast;
-use crate::protocol::control::{Agreed, ConnId, Control, ControlInput, AdminCommandId, Refusal};
-use crate::protocol::message::{Body, Header, Packet};
-use crate::protocol::placement::View;
+use crate::protocol::control::{AdminCommandId, Agreed, ConnId, Control, ControlInput, Refusal};
+use crate::protocol::ring::placement::View;
 use crate::protocol::step::{Change, CommitId, Conditions, Reach};
+use crate::protocol::wire::message::{Body, Header, Packet};
 use crate::protocol::worker::WorkerInput;
 use crate::store::{Committer, Completion, NOTES, Submission};
-use crate::sync::lock;
-use crate::types::{CommitNumber, Mono, NodeId, Stamp};
 
 /// The control core's name among the committer's sources, beside [`NOTES`]; workers are numbered
 /// from 0.

@@ -6,15 +6,15 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use crate::api::backend::{HintsHeld, TargetHints};
-use crate::collections::SmallMap;
-use crate::protocol::placement::View;
+use crate::base::collections::SmallMap;
+use crate::base::types::{Key, NodeName, Partition};
+use crate::ports::held_hints::{HintsHeld, TargetHints};
+use crate::protocol::ring::placement::View;
 use crate::protocol::step::ReadFailed;
 use crate::protocol::worker::inspect::{
     Inspection, StoredCopy, inspect, is_newer_entry, read_hint,
 };
 use crate::store::{Space, Store, StoreError};
-use crate::types::{Key, NodeName, Partition};
 
 /// Bytes of hints that are read at a time.
 const PAGE_BYTES: usize = 1 << 20;
@@ -111,9 +111,9 @@ fn add(targets: &mut SmallMap<NodeName, TargetHints>, key: &Bytes, stored: &Byte
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::record::{Content, Record, Sibling, VersionVector};
+    use crate::base::types::{Actor, Dot, Partition, Stamp, Wall};
+    use crate::protocol::model::record::{Content, Record, Sibling, VersionVector};
     use crate::store::{Change, Durability, MemoryStore};
-    use crate::types::{Actor, Dot, Partition, Stamp, Wall};
 
     fn hint(target: &str, key: &str, wall: u64) -> Change {
         let dot = Dot::new(Actor(1), Stamp::at(Wall(wall)));

@@ -1,15 +1,17 @@
 //! Collects what each replica stores for a register, over the streams between nodes.
 
 use super::inspect;
+use crate::base::types::{Key, NodeId, Wall};
 use crate::node::health::collector::LocalNode;
 use crate::proto::register_replica::Kind;
 use crate::proto::{InspectRegisterResponse, RegisterReplica};
-use crate::protocol::record::{Content, Record, Sibling};
-use crate::protocol::register::{Ballot, Refusal, RegisterError, RegisterKey, RegisterState};
+use crate::protocol::model::record::{Content, Record, Sibling};
+use crate::protocol::model::register::{
+    Ballot, Refusal, RegisterError, RegisterKey, RegisterState,
+};
 use crate::protocol::worker::inspect::StoredCopy;
-use crate::types::{Key, NodeId, Wall};
 
-/// Implements [`Administration::inspect_register`](crate::api::node::Administration::inspect_register).
+/// Implements [`Administration::inspect_register`](crate::ports::node::Administration::inspect_register).
 pub(crate) async fn collect(
     node: &impl LocalNode,
     key: RegisterKey,
@@ -103,7 +105,9 @@ fn described(copy: &StoredCopy, now: Wall) -> RegisterReplica {
 
 /// Like [`RegisterState::of`], but a freed value is empty, so that its version, type and expiry show.
 fn state_with_header(record: &Record) -> RegisterState {
-    let ([freed], true) = (record.siblings(), record.has_freed()) else { return RegisterState::of(record) };
+    let ([freed], true) = (record.siblings(), record.has_freed()) else {
+        return RegisterState::of(record);
+    };
     let empty = Sibling { content: Content::Value(bytes::Bytes::new()), ..*freed };
     RegisterState::of(&Record::from_parts(record.seen().clone(), vec![empty]).unwrap_or_default())
 }

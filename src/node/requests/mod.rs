@@ -14,18 +14,18 @@ use smallvec::SmallVec;
 
 use self::window::{CALL_BYTES_MAX, Turn, Window};
 use super::host::{Attempt, Host, overloaded};
-use crate::api::admission::caller::Caller;
-use crate::api::node::Reply;
-use crate::protocol::allowance::{Allowance, Oversized};
-use crate::protocol::op::{Action, Failure, Op, Outcome, Reason};
-use crate::protocol::query::RangeQuery;
-use crate::protocol::quorum::Consistency;
-use crate::protocol::register::{
+use crate::base::types::{Partition, TraceContext};
+use crate::ports::admission::caller::Caller;
+use crate::ports::node::Reply;
+use crate::protocol::model::op::{Action, Failure, Op, Outcome, Reason};
+use crate::protocol::model::query::RangeQuery;
+use crate::protocol::model::quorum::Consistency;
+use crate::protocol::model::register::{
     Operation, REPEATED_BYTES_MAX, Refusal, RegisterError, RegisterResult, Request,
 };
-use crate::protocol::scan::RangeScan;
+use crate::protocol::model::scan::RangeScan;
 use crate::protocol::step::MergedPage;
-use crate::types::{Partition, TraceContext};
+use crate::protocol::wire::allowance::{Allowance, Oversized};
 
 type Trace = Option<TraceContext>;
 

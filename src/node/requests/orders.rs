@@ -4,10 +4,10 @@ use std::sync::Mutex;
 
 use tokio::sync::oneshot;
 
-use crate::collections::SmallMap;
+use crate::base::collections::SmallMap;
+use crate::base::sync::lock;
 use crate::gossip::Mailbox;
-use crate::protocol::control::{Agreed, ControlInput, AdminCommand, AdminCommandId, Refusal};
-use crate::sync::lock;
+use crate::protocol::control::{AdminCommand, AdminCommandId, Agreed, ControlInput, Refusal};
 
 /// Orders that wait for their answer. The core works on one at a time and refuses others at once, so
 /// that there are as many as there are callers within one turn of its loop.
@@ -22,7 +22,11 @@ struct Waiting {
 
 impl PendingCommands {
     /// Hands an order in, and waits for its answer.
-    pub(crate) async fn give(&self, order: AdminCommand, mailbox: &Mailbox) -> Result<Agreed, Refusal> {
+    pub(crate) async fn give(
+        &self,
+        order: AdminCommand,
+        mailbox: &Mailbox,
+    ) -> Result<Agreed, Refusal> {
         let (sender, receiver) = oneshot::channel();
         let id = {
             let mut waiting = lock(&self.0);
@@ -52,7 +56,7 @@ mod tests {
     #[tokio::test]
     async fn an_answer_finds_whoever_gave_the_order() {
         let (orders, (mailbox, _letters)) = (PendingCommands::default(), Mailbox::new());
-        let order = || AdminCommand::Decommission(crate::types::NodeName::new("a").unwrap());
+        let order = || AdminCommand::Decommission(crate::base::types::NodeName::new("a").unwrap());
         let answers = async {
             orders.answer(AdminCommandId(2), Err(Refusal::NotReady("x".into())));
             orders.answer(AdminCommandId(1), Err(Refusal::Busy));

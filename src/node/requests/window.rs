@@ -5,7 +5,7 @@
 //!
 //! The window has one lane for small writes and one for large requests, and each admits in order of
 //! arrival. A request first counts only with the values that it carries, so a read does not wait. Its
-//! [allowance](crate::protocol::allowance) is the large lane's free room divided by the number of such
+//! [allowance](crate::protocol::wire::allowance) is the large lane's free room divided by the number of such
 //! requests. If it exceeds that, it waits in the large lane with its real size.
 //!
 //! A request leaves with its reply, which needs only a quorum. A slow replica therefore holds no room.
@@ -15,10 +15,10 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use crate::api::admission::caller::{Caller, SMALL_BYTES};
-use crate::metrics::Limit;
-use crate::protocol::allowance::{Allowance, Oversized};
-use crate::protocol::register::Transaction;
+use crate::base::metrics::Limit;
+use crate::ports::admission::caller::{Caller, SMALL_BYTES};
+use crate::protocol::model::register::Transaction;
+use crate::protocol::wire::allowance::{Allowance, Oversized};
 
 /// What a write costs besides its key and value, as bytes.
 const OVERHEAD_BYTES: usize = 2 << 10;

@@ -29,14 +29,14 @@ use self::thread::on_thread;
 use super::handle::NodeHandle;
 use super::health::collector::{self, LocalNode as _};
 use crate::backup::undelivered::{self, Undelivered};
-use crate::consistency::majority;
+use crate::base::consistency::majority;
+use crate::base::text::count;
+use crate::base::types::{NodeId, Wall};
 use crate::proto;
-use crate::protocol::capacity::DiskUse;
 use crate::protocol::control::{Departure, StoredCluster};
+use crate::protocol::ring::capacity::DiskUse;
 use crate::store::removed::{self, Stage};
 use crate::store::{self, DataDirectory};
-use crate::text::count;
-use crate::types::{NodeId, Wall};
 
 const POLL_EVERY: Duration = Duration::from_millis(100);
 /// A node that knows its cluster receives the rest of the membership log within this.

@@ -8,7 +8,7 @@ use tokio::sync::mpsc;
 
 use super::progress::DeliveryProgress;
 use crate::backup::undelivered::Undelivered;
-use crate::protocol::late::{LateOutcome, LateWrite};
+use crate::protocol::stored::late::{LateOutcome, LateWrite};
 
 /// Enough to share the replicas' commits, and few enough to leave them room for clients.
 const WRITES_MAX: usize = 64;
@@ -79,10 +79,10 @@ mod tests {
 
     use super::*;
     use crate::backup::{Backup, undelivered};
-    use crate::collections::SmallMap;
+    use crate::base::collections::SmallMap;
+    use crate::base::types::{Actor, ClusterId, Dot, Key, RoundNumber, Stamp, Wall};
     use crate::protocol::control::StoredCluster;
-    use crate::protocol::record::{Content, Record, Sibling};
-    use crate::types::{Actor, ClusterId, Dot, Key, RoundNumber, Stamp, Wall};
+    use crate::protocol::model::record::{Content, Record, Sibling};
 
     const PARTITIONS: u16 = 8;
 

@@ -5,10 +5,10 @@ use std::sync::Mutex;
 
 use super::thread::on_thread;
 use crate::backup::Backup;
+use crate::base::sync::lock;
 use crate::proto::{QuarantinedDirectory, ReturnedData};
 use crate::store::quarantined_engines;
 use crate::store::removed::{self, Stage};
-use crate::sync::lock;
 
 /// Reading it does not touch the disk.
 pub(crate) struct DeliveryProgress {

@@ -6,13 +6,13 @@ use anyhow::{Context as _, ensure};
 use tokio::sync::mpsc;
 
 use super::thread::on_thread;
+use crate::base::text::count;
+use crate::base::types::NodeId;
 use crate::protocol::control::{self, Departure, META_PREFIX, StoredCluster};
-use crate::protocol::late::{LateWrite, Selection};
+use crate::protocol::stored::late::{LateWrite, Selection};
 use crate::protocol::worker::QUARANTINE_PREFIX;
 use crate::store::Space;
 use crate::store::offline::OfflineStore;
-use crate::text::count;
-use crate::types::NodeId;
 
 /// The node ID that the engine had, and the cluster that removed it.
 pub(super) fn identify(engine: &Path) -> anyhow::Result<(NodeId, StoredCluster)> {

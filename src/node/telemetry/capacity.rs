@@ -1,10 +1,10 @@
 //! Metrics about disk headroom and healing. They come from this node's own state.
 
+use crate::base::metrics::{Kind, Page};
 use crate::health::capacity::needed_after_loss;
-use crate::metrics::{Kind, Page};
 use crate::proto::NodeReport;
-use crate::protocol::capacity::DiskUse;
-use crate::protocol::placement::View;
+use crate::protocol::ring::capacity::DiskUse;
+use crate::protocol::ring::placement::View;
 
 /// Exported as the limit of a log that has none, so that existing alert rules stay quiet.
 const NO_LIMIT: u64 = 1 << 53;
@@ -60,7 +60,7 @@ fn healing(report: &NodeReport, page: &mut Page) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::metrics;
+    use crate::base::metrics;
     use crate::proto::{HealingActivity, HealingProgress, ReturnedData};
 
     #[test]

@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 
 use tokio_util::sync::CancellationToken;
 
-use crate::api::node::Administration;
 use crate::node::handle::NodeHandle;
+use crate::ports::node::Administration;
 
 /// A look takes so long at most: some hundred thousand hints. Of more, it sees a part.
 const LOOK_FOR: Duration = Duration::from_millis(500);

@@ -3,13 +3,13 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex};
 
-use crate::collections::{SmallMap, SmallSet};
+use crate::base::collections::{SmallMap, SmallSet};
+use crate::base::sync::lock;
+use crate::base::types::{NodeId, NodeName};
 use crate::health::now_ms;
 use crate::proto::MembershipEvent;
-use crate::protocol::placement::View;
+use crate::protocol::ring::placement::View;
 use crate::protocol::step::Reach;
-use crate::sync::lock;
-use crate::types::{NodeId, NodeName};
 
 /// Enough for a rolling restart of 30 nodes.
 const EVENTS_MAX: usize = 64;

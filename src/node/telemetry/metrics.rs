@@ -5,21 +5,21 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::api::calls::Calls;
+use crate::base::metrics::{Kind, Page};
+use crate::base::types::Wall;
 use crate::gossip;
-use crate::metrics::{Kind, Page};
 use crate::node::health::gauges::Gauges;
 use crate::peers;
+use crate::ports::calls::Calls;
 use crate::proto::{MemberStatus, StatusResponse};
 use crate::protocol::control::ChangeReport;
-use crate::protocol::placement::View;
-use crate::protocol::progress::Waiting;
+use crate::protocol::ring::placement::View;
+use crate::protocol::ring::progress::Waiting;
 use crate::protocol::step::{RepairReport, Stats};
 use crate::protocol::worker::RegisterStats;
 use crate::security::{Mode, Security};
 use crate::store::{Beat, Committer, Store};
 use crate::telemetry;
-use crate::types::Wall;
 
 /// The states that gossip knows.
 const STATES: [&str; 4] = ["alive", "suspect", "down", "unknown"];
@@ -377,7 +377,7 @@ pub(crate) fn members(members: &[MemberStatus], own_id: &str, page: &mut Page) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::metrics;
+    use crate::base::metrics;
     use crate::protocol::control::Waits;
 
     #[test]
@@ -408,7 +408,7 @@ mod tests {
 
     #[test]
     fn a_rebuild_tells_whom_it_waits_for() {
-        let name = crate::types::NodeName::new("node-1").unwrap();
+        let name = crate::base::types::NodeName::new("node-1").unwrap();
         let waits_for = std::iter::once((name, 7)).collect();
         let report = RepairReport { waits_for, ..RepairReport::default() };
         let mut page = Page::default();

@@ -2,10 +2,10 @@
 
 use std::sync::Mutex;
 
-use crate::metrics::{Kind, Page};
-use crate::protocol::placement::View;
-use crate::sync::lock;
-use crate::types::NodeId;
+use crate::base::metrics::{Kind, Page};
+use crate::base::sync::lock;
+use crate::base::types::NodeId;
+use crate::protocol::ring::placement::View;
 
 #[derive(Default)]
 pub(crate) struct SlowNodes(Mutex<Vec<NodeId>>);

@@ -10,16 +10,16 @@ use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio_util::sync::CancellationToken;
 
 use super::cluster::{get, set, start_node, until};
-use crate::api::node::Administration as _;
+use crate::base::sync::lock;
 use crate::config::{Config, SecuritySettings};
 use crate::node::handle::NodeHandle;
 use crate::node::health::peer_answers;
 use crate::peers::free_ports::free_address;
+use crate::ports::node::Administration as _;
 use crate::proto::CollectRequest;
-use crate::protocol::op::Outcome;
+use crate::protocol::model::op::Outcome;
 use crate::security::Mode;
 use crate::security::testing::Fixture;
-use crate::sync::lock;
 
 const KEY: &str = "marker-key-5d41402a";
 const VALUE: &str = "marker-value-7d793037";

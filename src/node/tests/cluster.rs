@@ -6,16 +6,16 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use crate::api::node::{Administration as _, ClusterState as _, DataPath as _};
+use crate::base::types::Key;
 use crate::config::Config;
 use crate::node::handle::NodeHandle;
 use crate::node::lifecycle::ports::Reserved;
 use crate::node::lifecycle::start::{Node, Prepared};
 use crate::peers::free_ports::free_address;
-use crate::protocol::op::{Op, Outcome};
-use crate::protocol::quorum::Consistency;
+use crate::ports::node::{Administration as _, ClusterState as _, DataPath as _};
+use crate::protocol::model::op::{Op, Outcome};
+use crate::protocol::model::quorum::Consistency;
 use crate::telemetry::Traces;
-use crate::types::Key;
 
 pub(super) fn all_settings(directory: &Path) -> Vec<Config> {
     let internal: [SocketAddr; 3] = std::array::from_fn(|_| free_address());

@@ -8,30 +8,30 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use tokio::task::JoinHandle;
 
+use crate::base::types::{
+    Actor, Boot, ClusterId, CommitNumber, Dot, Key, Mono, NodeId, NodeName, Now, Partition, Stamp,
+};
 use crate::config::budget::Threads;
 use crate::gossip::{Mailbox, SystemClock};
 use crate::node::host::hosted::HostedWorker;
 use crate::node::host::{Commits, Host, Surroundings};
 use crate::node::lifecycle::ending::Ending;
 use crate::peers::{Limits, Peers};
-use crate::protocol::allowance::Allowance;
-use crate::protocol::message::{
-    Body, CallId, Header, OpenSession, Packet, PeerMessage, PlacementTag, ScanAnswer,
-};
-use crate::protocol::op::{Action, Failure, Op, Outcome, ReadOutcome, Reason};
-use crate::protocol::placement::{Member, Placement, View};
-use crate::protocol::quorum::Consistency;
-use crate::protocol::record::VersionVector;
-use crate::protocol::scan::{ScanFilter, ScanQuery};
+use crate::protocol::model::op::{Action, Failure, Op, Outcome, ReadOutcome, Reason};
+use crate::protocol::model::quorum::Consistency;
+use crate::protocol::model::record::VersionVector;
+use crate::protocol::model::scan::{ScanFilter, ScanQuery};
+use crate::protocol::ring::placement::{Member, Placement, View};
 use crate::protocol::step::{
     Change, CommitId, Conditions, MergedPage, Space, Stats, Ticket, Token,
+};
+use crate::protocol::wire::allowance::Allowance;
+use crate::protocol::wire::message::{
+    Body, CallId, Header, OpenSession, Packet, PeerMessage, PlacementTag, ScanAnswer,
 };
 use crate::protocol::worker::{WorkerEffect, WorkerInput};
 use crate::store::{Durability, MemoryStore, Page, Store, StoreError};
 use crate::telemetry::Traces;
-use crate::types::{
-    Actor, Boot, ClusterId, CommitNumber, Dot, Key, Mono, NodeId, NodeName, Now, Partition, Stamp,
-};
 
 /// Gets read the store and answer how often they did; puts commit; everything has a deadline.
 /// Once it knows the conditions, it has a request in flight until it drains.

@@ -8,20 +8,20 @@ use tempfile::TempDir;
 use tokio::task::JoinHandle;
 
 use super::cluster::{all_settings, start_node, until};
-use crate::api;
-use crate::api::node::ClusterState as _;
 use crate::backup::online::back_up;
 use crate::backup::{Backup, Method, Source, Writer};
+use crate::base::types::Key;
 use crate::client::{Client, Consistency, FullPage, FullScan, Options, ScanOptions};
 use crate::config::Config;
 use crate::node::handle::NodeHandle;
 use crate::node::lifecycle::start::Node;
+use crate::ports;
+use crate::ports::node::ClusterState as _;
 use crate::proto::BallotsRequest;
-use crate::protocol::feature::FeatureLevel;
-use crate::protocol::record::Record;
-use crate::protocol::register::{Ballot, Journal, RegisterKey, RegisterState, Value};
+use crate::protocol::model::record::Record;
+use crate::protocol::model::register::{Ballot, Journal, RegisterKey, RegisterState, Value};
+use crate::protocol::wire::feature::FeatureLevel;
 use crate::store::{self, Change, Durability, Space, Store as _, StoreOptions};
-use crate::types::Key;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 /// Enough for a full scan to probe for journals.
@@ -121,8 +121,9 @@ impl Cluster {
         let nodes = start_nodes(&settings).await;
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let served = api::Settings::of(&settings[0]);
-        let serving = api::serve(listener, nodes[0].handle.clone(), served, std::future::pending());
+        let served = ports::Settings::of(&settings[0]);
+        let serving =
+            ports::grpc::serve(listener, nodes[0].handle.clone(), served, std::future::pending());
         let server = tokio::spawn(serving);
         let options = Options { timeout: PATIENCE, ..Options::default() };
         Self { nodes, client: Client::connect([&address], options).unwrap(), server, directory }

@@ -5,15 +5,15 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::cluster::{all_settings, start_node, until};
-use crate::api;
-use crate::api::node::{ClusterState as _, DataPath as _};
 use crate::client::{Client, Options};
 use crate::node::handle::NodeHandle;
+use crate::ports;
+use crate::ports::node::{ClusterState as _, DataPath as _};
 use crate::proto::BallotsRequest;
-use crate::protocol::feature::FeatureLevel;
-use crate::protocol::quorum::Consistency;
-use crate::protocol::register::{Operation, RegisterKey, Request, RegisterState, Write};
-use crate::protocol::scan::{ScanFilter, ScanQuery};
+use crate::protocol::model::quorum::Consistency;
+use crate::protocol::model::register::{Operation, RegisterKey, RegisterState, Request, Write};
+use crate::protocol::model::scan::{ScanFilter, ScanQuery};
+use crate::protocol::wire::feature::FeatureLevel;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -29,8 +29,9 @@ async fn a_scan_makes_an_expiry_final_and_the_raised_ballot_outlives_the_registe
     until("ready", &nodes.each_ref().map(|node| &node.handle), is_ready).await;
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let (handle, served) = (nodes[0].handle.clone(), api::Settings::of(&settings[0]));
-    let server = tokio::spawn(api::serve(listener, handle.clone(), served, std::future::pending()));
+    let (handle, served) = (nodes[0].handle.clone(), ports::Settings::of(&settings[0]));
+    let server =
+        tokio::spawn(ports::grpc::serve(listener, handle.clone(), served, std::future::pending()));
     let client =
         Client::connect([&address], Options { timeout: PATIENCE, ..Options::default() }).unwrap();
 

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use super::cluster::{all_settings, start_node, until};
-use crate::api;
-use crate::api::node::{ClusterState as _, DataPath as _};
+use crate::base::types::Key;
 use crate::client::{Client, Options, ScanOptions};
 use crate::node::handle::NodeHandle;
-use crate::protocol::quorum::Consistency;
-use crate::protocol::scan::ProbeQuery;
-use crate::types::Key;
+use crate::ports;
+use crate::ports::node::{ClusterState as _, DataPath as _};
+use crate::protocol::model::quorum::Consistency;
+use crate::protocol::model::scan::ProbeQuery;
 
 /// Enough for two probes.
 const PARTITIONS: u16 = 2048;
@@ -30,8 +30,9 @@ async fn a_prefix_scan_finds_its_keys_in_order_between_nodes_with_different_thre
     until("ready", &nodes.each_ref().map(|node| &node.handle), is_ready).await;
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let (handle, served) = (nodes[0].handle.clone(), api::Settings::of(&settings[0]));
-    let server = tokio::spawn(api::serve(listener, handle.clone(), served, std::future::pending()));
+    let (handle, served) = (nodes[0].handle.clone(), ports::Settings::of(&settings[0]));
+    let server =
+        tokio::spawn(ports::grpc::serve(listener, handle.clone(), served, std::future::pending()));
     let options = Options { timeout: PATIENCE, ..Options::default() };
     let client = Client::connect([&address], options).unwrap();
 

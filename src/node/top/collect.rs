@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use tokio::sync::Semaphore;
 
-use crate::api::cache::Cache;
 use crate::health::top::merge::Reports;
 use crate::health::top::report::NodeTop;
 use crate::node::health::collector::LocalNode;
+use crate::ports::cache::Cache;
 use crate::proto::{LargeKey, MemberStatus};
 
 /// How long a node reads its store for one report.

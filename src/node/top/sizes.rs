@@ -14,16 +14,16 @@ use bytes::Bytes;
 use tokio::sync::Semaphore;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::collections::ColdSort as _;
+use crate::base::collections::ColdSort as _;
+use crate::base::item;
+use crate::base::sync::lock;
+use crate::base::types::{Key, Partition, Wall};
 use crate::health::top::report::{LARGE_BYTES_MIN, ROWS_MAX};
-use crate::item;
 use crate::proto::{LargeKey, TopKey};
-use crate::protocol::placement::View;
-use crate::protocol::record::Sealed;
-use crate::protocol::register::RegisterKey;
+use crate::protocol::model::record::Sealed;
+use crate::protocol::model::register::RegisterKey;
+use crate::protocol::ring::placement::View;
 use crate::store::{Space, Store};
-use crate::sync::lock;
-use crate::types::{Key, Partition, Wall};
 
 /// With the longest names, the candidates take 1 MiB and 0.5 MiB.
 const KEYS_MAX: usize = 256;

@@ -6,16 +6,16 @@ use bytes::Bytes;
 use rustc_hash::FxHashMap;
 
 use super::waits::{Part, Waits};
+use crate::base::types::{Mono, Partition};
 use crate::health::top::origin::Origin;
 use crate::health::top::slow_log::{Explanation, OK, SlowLog, THRESHOLD_MICROS};
 use crate::proto::TopKey;
-use crate::protocol::message::CallId;
-use crate::protocol::op::{Failure, Outcome, Reason};
-use crate::protocol::placement::View;
-use crate::protocol::register::{Refusal, RegisterError};
+use crate::protocol::model::op::{Failure, Outcome, Reason};
+use crate::protocol::model::register::{Refusal, RegisterError};
+use crate::protocol::ring::placement::View;
 use crate::protocol::step::Ticket;
+use crate::protocol::wire::message::CallId;
 use crate::protocol::worker::{WorkerEffect, WorkerInput};
-use crate::types::{Mono, Partition};
 
 /// What a worker records each second of successes, of failures, and of requests that it ran for peers.
 /// Under overload every request is slow, and must not get slower for that.

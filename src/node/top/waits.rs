@@ -7,10 +7,10 @@
 
 use rustc_hash::FxHashMap;
 
-use crate::protocol::message::{CallId, PeerMessage, RegisterMessage};
-use crate::protocol::placement::View;
+use crate::base::types::{Mono, NodeId, Partition};
+use crate::protocol::ring::placement::View;
+use crate::protocol::wire::message::{CallId, PeerMessage, RegisterMessage};
 use crate::protocol::worker::{WorkerEffect, WorkerInput};
-use crate::types::{Mono, NodeId, Partition};
 
 /// A call is given up as lost if its peer answers another one this much later, in microseconds.
 const LOST_AFTER: u64 = 2_000_000;

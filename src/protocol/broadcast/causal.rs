@@ -11,8 +11,8 @@
 
 use std::collections::VecDeque;
 
-use crate::collections::SmallMap;
-use crate::types::{Boot, Mono};
+use crate::base::collections::SmallMap;
+use crate::base::types::{Boot, Mono};
 
 /// Waiting is measured in checks, so that a pause of this node does not use it up.
 const CHECK_MICROS: u64 = 100_000;

@@ -3,8 +3,8 @@
 use bytes::{BufMut as _, Bytes};
 
 use super::causal::{CallId, Cause};
-use crate::protocol::codec::{DecodeError, Reader, Write as _};
-use crate::types::{Boot, Mono, NodeId};
+use crate::base::types::{Boot, Mono, NodeId};
+use crate::protocol::wire::codec::{DecodeError, Reader, Write as _};
 
 /// The first byte of a frame. Messages of the control core start with their format version.
 pub(crate) const TAG: u8 = 90;
@@ -124,7 +124,7 @@ pub(super) fn decode(frame: Bytes) -> Result<(Header, Body), DecodeError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::golden_tests::assert_same_bytes;
+    use crate::protocol::wire::golden_tests::assert_same_bytes;
 
     #[test]
     fn frames_are_encoded_as_in_bd75b339() {

@@ -17,8 +17,8 @@ use bytes::Bytes;
 
 use self::causal::{CallId, Cause, Frontier, HoldQueue};
 use self::frame::{Body, Counts, Header, Verb};
-use crate::collections::SmallMap;
-use crate::types::{Boot, Mono, NodeId};
+use crate::base::collections::SmallMap;
+use crate::base::types::{Boot, Mono, NodeId};
 
 /// The weight of the calls that a node runs at a time. Replication shares their streams.
 pub(crate) const WINDOW: u32 = 1 << 20;

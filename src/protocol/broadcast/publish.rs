@@ -6,7 +6,7 @@
 use bytes::{BufMut as _, Bytes};
 
 use super::frame::Counts;
-use crate::types::Key;
+use crate::base::types::Key;
 
 /// A call takes no further message once it has this many bytes.
 const CALL_BYTES: usize = 64 << 10;

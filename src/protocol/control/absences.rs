@@ -4,8 +4,8 @@ use std::ops::Range;
 
 use super::wire::admission::Admission;
 use super::wire::note::{Note, Policy, Seat};
-use crate::collections::{SmallMap, SmallSet};
-use crate::types::{NodeName, Wall};
+use crate::base::collections::{SmallMap, SmallSet};
+use crate::base::types::{NodeName, Wall};
 
 /// How a node ID left the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -163,9 +163,9 @@ impl Absences {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::types::NodeId;
     use crate::protocol::control::tests::fixtures::{name, removal};
-    use crate::protocol::placement::Member;
-    use crate::types::NodeId;
+    use crate::protocol::ring::placement::Member;
 
     fn heal(absences: &mut Absences, node: u128, at: u64, members: usize) {
         let seat = Seat::new(&Member { name: name(node), zone: String::new(), weight: 2 }, None);

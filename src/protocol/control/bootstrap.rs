@@ -20,12 +20,12 @@ use super::env::Env;
 use super::interface::Level;
 use super::persistence::Pending;
 use super::wire::encoding::put;
-use super::wire::messages::{Descriptor, Bootstrapped, Promise, Push};
-use crate::collections::{SmallMap, SmallSet};
+use super::wire::messages::{Bootstrapped, Descriptor, Promise, Push};
+use crate::base::collections::{SmallMap, SmallSet};
+use crate::base::types::{NodeId, NodeName};
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::placement::Placement;
-use crate::protocol::quorum::majority;
-use crate::types::{NodeId, NodeName};
+use crate::protocol::model::quorum::majority;
+use crate::protocol::ring::placement::Placement;
 
 pub(crate) const PROMISE_KEY: &[u8] = b"control/promise";
 

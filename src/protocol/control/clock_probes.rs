@@ -4,10 +4,10 @@
 //! holds the time of sending. A delay therefore widens the resulting interval, and cannot make a
 //! right clock look wrong.
 
-use crate::clock_rate::most_elapsed;
-use crate::collections::SmallMap;
-use crate::protocol::expiry::ClockBase;
-use crate::types::{Boot, Mono, NodeId, Now, Wall};
+use crate::base::clock_rate::most_elapsed;
+use crate::base::collections::SmallMap;
+use crate::base::types::{Boot, Mono, NodeId, Now, Wall};
+use crate::protocol::model::expiry::ClockBase;
 
 /// The least time between two probes of a peer.
 const PROBE_EVERY_MS: u64 = 500;

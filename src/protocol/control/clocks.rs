@@ -18,11 +18,13 @@ use super::connections::peers::Peers;
 use super::env::Env;
 use super::interface::Level;
 use super::wire::messages::ControlMessage;
-use crate::collections::ColdSort as _;
+use crate::base::collections::ColdSort as _;
+use crate::base::types::{Mono, NodeId, Now, Wall};
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::expiry::{ClockBase, ClockFault, Comparison, ExpiryClock, TOLERANCE_MS};
-use crate::protocol::quorum::majority;
-use crate::types::{Mono, NodeId, Now, Wall};
+use crate::protocol::model::expiry::{
+    ClockBase, ClockFault, Comparison, ExpiryClock, TOLERANCE_MS,
+};
+use crate::protocol::model::quorum::majority;
 
 /// A smaller change than this does not justify a new view.
 const JITTER_MS: u64 = 25;
@@ -315,16 +317,20 @@ impl Clocks {
             return;
         }
         let line = match verdict {
-            ClockVerdict::Agrees => "this node's clock agrees with the other members again".to_owned(),
+            ClockVerdict::Agrees => {
+                "this node's clock agrees with the other members again".to_owned()
+            }
             ClockVerdict::Suspect => format!(
                 "this node's clock differs from a majority of members by more than clock.max_skew \
                  ({:+} s): it uses their time for expiry and forwards writes to other \
                  coordinators; check its time synchronization",
                 lead_ms / 1000
             ),
-            ClockVerdict::Disputed => "the members' clocks differ, and no majority is known to agree: \
+            ClockVerdict::Disputed => {
+                "the members' clocks differ, and no majority is known to agree: \
                  requests that depend on a TTL may fail; check time synchronization on all nodes"
-                .to_owned(),
+                    .to_owned()
+            }
         };
         env.log(Level::Warn, line);
     }

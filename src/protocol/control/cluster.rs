@@ -11,12 +11,12 @@ use super::interface::{ControlError, Identity};
 use super::wire::admission::{ADMISSIONS_PAGE, Admission, NOBODY};
 use super::wire::encoding::{put, whole};
 use super::wire::messages::{Bootstrapped, Push};
-use crate::collections::{SmallMap, SmallSet};
-use crate::protocol::codec::Write;
-use crate::protocol::placement::Placement;
-use crate::protocol::quorum::majority;
+use crate::base::collections::{SmallMap, SmallSet};
+use crate::base::types::{ClusterId, NodeId, NodeName};
+use crate::protocol::model::quorum::majority;
+use crate::protocol::ring::placement::Placement;
 use crate::protocol::step::Change;
-use crate::types::{ClusterId, NodeId, NodeName};
+use crate::protocol::wire::codec::Write;
 
 /// Where the cluster's name and bootstrap record are stored.
 pub(crate) const BOOTSTRAPPED_KEY: &[u8] = b"control/founded";

@@ -1,8 +1,8 @@
 //! Admin commands that change the ring, and their results.
 
-use crate::protocol::message::PlacementTag;
-use crate::protocol::placement::{Change, PlanRefused};
-use crate::types::NodeName;
+use crate::base::types::NodeName;
+use crate::protocol::ring::placement::{Change, PlanRefused};
+use crate::protocol::wire::message::PlacementTag;
 
 /// What an operator wants done.
 #[derive(Clone, Debug, PartialEq, Eq)]

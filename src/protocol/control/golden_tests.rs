@@ -5,18 +5,18 @@ use bytes::Bytes;
 use foca::{Codec as _, PostcardCodec};
 
 use super::failure_detection::swim::DatagramHeader;
-use super::wire::admission::{Admission, Ballot, Claim, Ruling, ClaimVerdict};
+use super::wire::admission::{Admission, Ballot, Claim, ClaimVerdict, Ruling};
 use super::wire::features::{Announcement, Requirement, Steps};
 use super::wire::gossip_id::GossipId;
 use super::wire::messages::{
-    ControlMessage, Descriptor, Digests, Bootstrapped, Hello, Mark, MemberState, NodeView, PeerRecord,
-    Promise, Push, Said, Sight, Trackers, ViewVersion,
+    Bootstrapped, ControlMessage, Descriptor, Digests, Hello, Mark, MemberState, NodeView,
+    PeerRecord, Promise, Push, Said, Sight, Trackers, ViewVersion,
 };
 use super::wire::note::{Note, Policy, Seat};
-use crate::protocol::feature::FeatureLevel;
-use crate::protocol::golden_tests::assert_same_bytes;
-use crate::protocol::message::PlacementTag;
-use crate::types::{Boot, ClusterId, CommitNumber, Generation, NodeId, NodeName, Wall};
+use crate::base::types::{Boot, ClusterId, CommitNumber, Generation, NodeId, NodeName, Wall};
+use crate::protocol::wire::feature::FeatureLevel;
+use crate::protocol::wire::golden_tests::assert_same_bytes;
+use crate::protocol::wire::message::PlacementTag;
 
 const CLUSTER: ClusterId = ClusterId(0x0c0d_0e0f);
 const WALL: Wall = Wall(1_790_000_000_000);

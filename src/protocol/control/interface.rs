@@ -6,13 +6,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::command::{Agreed, AdminCommand, Refusal};
+use super::command::{AdminCommand, Agreed, Refusal};
 use super::wire::messages::{ADDRESS_BYTES_MAX, CLUSTER_NAME_BYTES_MAX};
-use crate::protocol::feature::FeatureLevel;
-use crate::protocol::placement::{MEMBERS_MAX, View, ZONE_BYTES_MAX};
-use crate::protocol::progress::RingProgress;
+use crate::base::types::{Boot, CommitNumber, Generation, NodeId, NodeName};
+use crate::protocol::ring::placement::{MEMBERS_MAX, View, ZONE_BYTES_MAX};
+use crate::protocol::ring::progress::RingProgress;
 use crate::protocol::step::{Change, Conditions, Reach};
-use crate::types::{Boot, CommitNumber, Generation, NodeId, NodeName};
+use crate::protocol::wire::feature::FeatureLevel;
 
 /// A driver's name for one order of an operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -11,8 +11,8 @@
 
 use super::env::{Env, Timer};
 use super::interface::Level;
-use crate::protocol::feature::FeatureLevel;
-use crate::types::Mono;
+use crate::base::types::Mono;
+use crate::protocol::wire::feature::FeatureLevel;
 
 /// Nodes dial each other at least once a second, so a running one is heard within this time.
 const QUIET_MICROS: u64 = 3_000_000;

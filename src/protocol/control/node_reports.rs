@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 
 use super::connections::peers::Peers;
 use super::env::Env;
-use crate::collections::SmallMap;
-use crate::protocol::capacity::DiskUse;
-use crate::protocol::message::PlacementTag;
-use crate::types::{Mono, NodeId, NodeName};
+use crate::base::collections::SmallMap;
+use crate::base::types::{Mono, NodeId, NodeName};
+use crate::protocol::ring::capacity::DiskUse;
+use crate::protocol::wire::message::PlacementTag;
 
 /// Reports count for this long after their collection began. It may wait some seconds for a dead node.
 const FRESH_MICROS: u64 = 10_000_000;

@@ -2,7 +2,7 @@
 //!
 //! Release 0.1.5 can take the cause from the phrases in this file, so those must not change yet.
 
-use crate::types::{NodeId, NodeName};
+use crate::base::types::{NodeId, NodeName};
 
 const DISK_FULL: &str = "storage is rejecting writes: the disk is too full";
 const WAITING_TO_REPLACE: &str = "waiting to replace ";

@@ -11,9 +11,9 @@ use super::interface::AdminCommandId;
 use super::wire::admission::{Admission, ClaimVerdict};
 use super::wire::features::Steps;
 use super::wire::messages::{Promise, Trackers};
-use crate::protocol::message::PlacementTag;
-use crate::protocol::placement::Placement;
-use crate::types::{Mono, NodeId};
+use crate::base::types::{Mono, NodeId};
+use crate::protocol::ring::placement::Placement;
+use crate::protocol::wire::message::PlacementTag;
 
 /// What the names of everything that the control core stores begin with.
 pub const META_PREFIX: &[u8] = b"control/";

@@ -10,9 +10,9 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::wire::features::Requirement;
-use crate::collections::SmallMap;
-use crate::protocol::feature::FeatureLevel;
-use crate::types::{Mono, NodeId, NodeName};
+use crate::base::collections::SmallMap;
+use crate::base::types::{Mono, NodeId, NodeName};
+use crate::protocol::wire::feature::FeatureLevel;
 
 pub(crate) const STOP_ONE: &str =
     "two nodes have the same name; stop the one that should not run, or give it another node.name";

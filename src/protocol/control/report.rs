@@ -10,8 +10,8 @@ use super::topology::report::ChangeReport;
 use super::topology::state::Topology;
 use super::wire::admission::Admission;
 use super::wire::messages::{MemberState, PeerRecord, Trackers};
-use crate::collections::{ColdSort as _, SmallSet};
-use crate::types::{NodeId, NodeName, Now};
+use crate::base::collections::{ColdSort as _, SmallSet};
+use crate::base::types::{NodeId, NodeName, Now};
 
 /// Everything that gossip shows on one node.
 #[derive(Clone, Debug, Serialize, Deserialize)]

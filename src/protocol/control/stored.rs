@@ -6,16 +6,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::admission::paxos::ADMISSION_PREFIX;
-use super::cluster::{Cluster, BOOTSTRAPPED_KEY};
+use super::cluster::{BOOTSTRAPPED_KEY, Cluster};
 use super::recovery::marks::{MARK_PREFIX, Marks};
 use super::topology::state::StoredRing;
 use super::wire::admission::Admission;
 use super::wire::encoding::whole;
 use super::wire::note::Note;
-use crate::collections::SmallMap;
-use crate::protocol::placement::Placement;
+use crate::base::collections::SmallMap;
+use crate::base::types::{ClusterId, CommitNumber, NodeId, NodeName};
+use crate::protocol::ring::placement::Placement;
 use crate::protocol::step::Change;
-use crate::types::{ClusterId, CommitNumber, NodeId, NodeName};
 
 /// A cluster as one data directory describes it.
 #[derive(Clone, Debug)]

@@ -38,11 +38,11 @@ use super::rejection::{Detail, Rejection, RejectionCode};
 use super::wire::encoding::{put, whole};
 use super::wire::features::{Announcement, Requirement, Steps};
 use super::wire::messages::{ControlMessage, Hello};
-use crate::collections::{ColdSort as _, SmallMap};
-use crate::protocol::feature::FeatureLevel;
-use crate::protocol::message;
+use crate::base::collections::{ColdSort as _, SmallMap};
+use crate::base::types::{Boot, Mono, NodeId, NodeName};
 use crate::protocol::step::{Change, Space};
-use crate::types::{Boot, Mono, NodeId, NodeName};
+use crate::protocol::wire::feature::FeatureLevel;
+use crate::protocol::wire::message;
 
 /// Where a node stores its [`Steps`]. The key is absent in a new directory, and at level 0.
 pub(crate) const FEATURE_KEY: &[u8] = b"control/feature";

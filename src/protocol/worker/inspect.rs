@@ -7,12 +7,12 @@
 use bytes::Bytes;
 
 use super::services::{RecordId, lost_record_marker};
-use crate::collections::SmallSet;
-use crate::protocol::lost::{Mark, lost_marker};
-use crate::protocol::placement::View;
-use crate::protocol::record::{Record, Sealed};
+use crate::base::collections::SmallSet;
+use crate::base::types::{Key, NodeName, Partition};
+use crate::protocol::model::record::{Record, Sealed};
+use crate::protocol::ring::placement::View;
 use crate::protocol::step::Space;
-use crate::types::{Key, NodeName, Partition};
+use crate::protocol::stored::lost::{Mark, lost_marker};
 
 /// What is stored in one place.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -111,9 +111,9 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::protocol::placement::{Member, Placement};
-    use crate::protocol::record::{Content, Sibling, VersionVector};
-    use crate::types::{Actor, Boot, ClusterId, Dot, NodeId, Stamp};
+    use crate::base::types::{Actor, Boot, ClusterId, Dot, NodeId, Stamp};
+    use crate::protocol::model::record::{Content, Sibling, VersionVector};
+    use crate::protocol::ring::placement::{Member, Placement};
 
     fn name(name: &str) -> NodeName {
         NodeName::new(name).unwrap()

@@ -16,21 +16,23 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::continuation::OpId;
-use crate::protocol::allowance::{Allowance, Oversized};
+use crate::base::types::{Key, Mono, NodeId, NodeName, Partition, RequestId, Stamp, TraceContext};
 use crate::protocol::broadcast::publish::Message;
-use crate::protocol::late::{LateOutcome, LateWrite};
-use crate::protocol::message::{CallId, PeerMessage, PlacementTag};
-use crate::protocol::op::{Failure, Op, Outcome, Receipt};
-use crate::protocol::placement::View;
-use crate::protocol::progress::RingProgress;
-use crate::protocol::query::RangeQuery;
-use crate::protocol::register::{Answer, Claim, Job, Place, RegisterResult, Request, Reservation};
-use crate::protocol::scan::{ProbeQuery, RangeScan, ScanQuery};
+use crate::protocol::model::op::{Failure, Op, Outcome, Receipt};
+use crate::protocol::model::query::RangeQuery;
+use crate::protocol::model::register::{
+    Answer, Claim, Job, Place, RegisterResult, Request, Reservation,
+};
+use crate::protocol::model::scan::{ProbeQuery, RangeScan, ScanQuery};
+use crate::protocol::ring::placement::View;
+use crate::protocol::ring::progress::RingProgress;
+use crate::protocol::ring::zones::ZoneShortage;
 use crate::protocol::step::{
     Change, CommitId, Conditions, MergedPage, Page, Reach, ReadFailed, Space, Ticket, Token,
 };
-use crate::protocol::zones::ZoneShortage;
-use crate::types::{Key, Mono, NodeId, NodeName, Partition, RequestId, Stamp, TraceContext};
+use crate::protocol::stored::late::{LateOutcome, LateWrite};
+use crate::protocol::wire::allowance::{Allowance, Oversized};
+use crate::protocol::wire::message::{CallId, PeerMessage, PlacementTag};
 
 /// The envelope of a peer's message.
 #[derive(Clone, Copy, Debug)]

@@ -1,4 +1,4 @@
-//! Offers the [late writes](crate::protocol::late) of a returning node to their replicas.
+//! Offers the [late writes](crate::protocol::stored::late) of a returning node to their replicas.
 //!
 //! Invariant: a late write keeps its GC round number. It is never stored as a hint, which would get
 //! the holder's current number.
@@ -9,14 +9,14 @@ use std::sync::Arc;
 use super::continuation::Purpose;
 use super::interface::WorkerEffect;
 use super::services::{Context, Route, write_message};
-use crate::collections::SmallMap;
+use crate::base::collections::SmallMap;
+use crate::base::types::{NodeId, RoundNumber};
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::late::{LateOutcome, LateWrite};
-use crate::protocol::message::{PeerMessage, ReadAnswer, ReadRequest, Refusal, WriteAnswer};
-use crate::protocol::quorum::majority;
-use crate::protocol::record::Record;
+use crate::protocol::model::quorum::majority;
+use crate::protocol::model::record::Record;
 use crate::protocol::step::Ticket;
-use crate::types::{NodeId, RoundNumber};
+use crate::protocol::stored::late::{LateOutcome, LateWrite};
+use crate::protocol::wire::message::{PeerMessage, ReadAnswer, ReadRequest, Refusal, WriteAnswer};
 
 /// In microseconds. No client waits for an offer, so a slow replica gets time to answer.
 const CALL_TIMEOUT: u64 = 5_000_000;

@@ -35,25 +35,25 @@ use super::continuation::*;
 use super::services::testing::{node_id as id, node_name as name};
 use super::services::*;
 use super::*;
-use crate::protocol::allowance::{Allowance, Oversized};
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::feature::FeatureLevel;
-use crate::protocol::message::{
-    CallId, ForwardRequest, PeerMessage, PlacementTag, Session, SyncAsk, WriteRequest,
+use crate::base::types::{
+    Actor, Boot, ClusterId, Dot, Key, Mono, NodeId, NodeName, Now, Partition, RequestId,
+    RoundNumber, Stamp, Wall,
 };
-use crate::protocol::op::{Action, Failure, Op as ClientOp, Outcome, Put, Reason, Receipt};
-use crate::protocol::placement::{Member, Placement, View};
-use crate::protocol::progress::RingProgress;
-use crate::protocol::quorum::Consistency;
-use crate::protocol::record::{Content, Record, Sealed, Sibling, VersionVector};
-use crate::protocol::scan::{ScanFilter, ScanQuery};
+use crate::protocol::defect::SeededDefect;
+use crate::protocol::model::op::{Action, Failure, Op as ClientOp, Outcome, Put, Reason, Receipt};
+use crate::protocol::model::quorum::Consistency;
+use crate::protocol::model::record::{Content, Record, Sealed, Sibling, VersionVector};
+use crate::protocol::model::scan::{ScanFilter, ScanQuery};
+use crate::protocol::ring::placement::{Member, Placement, View};
+use crate::protocol::ring::progress::RingProgress;
 use crate::protocol::step::{
     Change, CommitId, Conditions, MergedPage, Page, Reach, ReadFailed, Space, Stats, Ticket, Token,
     Tuning,
 };
-use crate::types::{
-    Actor, Boot, ClusterId, Dot, Key, Mono, NodeId, NodeName, Now, Partition, RequestId,
-    RoundNumber, Stamp, Wall,
+use crate::protocol::wire::allowance::{Allowance, Oversized};
+use crate::protocol::wire::feature::FeatureLevel;
+use crate::protocol::wire::message::{
+    CallId, ForwardRequest, PeerMessage, PlacementTag, Session, SyncAsk, WriteRequest,
 };
 
 const SECOND: u64 = 1_000_000;

@@ -13,7 +13,7 @@ use lsm_tree::{InternalValue, Table};
 use super::filter::Filter;
 use super::levels::{BOTTOM, Levels, TOP_LEVEL_MIN, bytes_of};
 use super::strategies::{self, LEVEL_0_TABLES, Strategy};
-use crate::collections::InsertAll as _;
+use crate::base::collections::InsertAll as _;
 use crate::store::space::{Reading, Reserve, is_full};
 use crate::store::trees::{ABSENT, Halt, Trees};
 use crate::store::{journal, layout, manifest};

@@ -4,13 +4,13 @@ use std::io;
 use std::path::Path;
 
 use super::{
-    FORMAT, DirectoryError, GENERATION, IDENTITY, check_not_newer, decode_generation,
+    DirectoryError, FORMAT, GENERATION, IDENTITY, check_not_newer, decode_generation,
     encode_generation, encode_identity, failure, known_identity, lock_in_time, parse_format,
     raise_format, read, write,
 };
-use crate::protocol::feature::FeatureLevel;
+use crate::base::types::{Generation, NodeId, NodeName};
+use crate::protocol::wire::feature::FeatureLevel;
 use crate::store::point::Secret;
-use crate::types::{Generation, NodeId, NodeName};
 
 /// Locks a directory that was refused as damaged, and calls `prepare`. Then it writes new files in
 /// place of the unusable ones. The node must not keep its ID afterwards.

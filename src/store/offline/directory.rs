@@ -9,9 +9,10 @@ use bytes::Bytes;
 
 use super::keyspace::{Entries, Keyspace};
 use super::replay::Replay;
-use crate::collections::ColdSort as _;
-use crate::store::engine::Space;
+use crate::base::collections::ColdSort as _;
+use crate::base::types::{CommitNumber, NodeId, NodeName, Stamp};
 use crate::store::directory::{self, DirectoryError};
+use crate::store::engine::Space;
 use crate::store::journal::{self, Journal};
 use crate::store::layout::index;
 use crate::store::paths::KEYSPACES_DIRECTORY;
@@ -19,7 +20,6 @@ use crate::store::point::{BatchPoint, COMMIT_KEY, Secret};
 use crate::store::quarantine::is_quarantined_engine;
 use crate::store::tables::{Tables, USUAL_IDS};
 use crate::store::{continuity, mark};
-use crate::types::{CommitNumber, NodeId, NodeName, Stamp};
 
 /// Why a directory cannot be read.
 #[derive(Debug, thiserror::Error)]
@@ -119,8 +119,9 @@ impl OfflineStore {
     /// The readable entries under a prefix of an engine's metadata, in key order. It opens no table of
     /// records or hints.
     pub(crate) fn read_meta(engine: &Path, prefix: &[u8]) -> Vec<(Bytes, Bytes)> {
-        let beside = || directory::stored_identity(crate::files::parent(engine));
-        let secret = directory::stored_identity(engine).or_else(beside).map(|(_, _, secret)| secret);
+        let beside = || directory::stored_identity(crate::base::files::parent(engine));
+        let secret =
+            directory::stored_identity(engine).or_else(beside).map(|(_, _, secret)| secret);
         let tables = Tables::new(engine);
         let mut meta = Keyspace::open(&tables, keyspace_ids(&tables)[index(Space::Meta)], false);
         let journals = journal::journals(engine).unwrap_or_default();
@@ -157,7 +158,7 @@ impl OfflineStore {
     /// Opens an engine that was named instead of a data directory.
     fn open_given_engine(path: &Path) -> Result<Self, OfflineError> {
         let engine = path.canonicalize().unwrap_or_else(|_| path.into());
-        let directory = crate::files::parent(&engine);
+        let directory = crate::base::files::parent(&engine);
         if engine.ends_with(directory::ENGINE) && is_data_directory(directory) {
             return Err(OfflineError::NotData {
                 path: path.into(),

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use lsm_tree::merge::Merger;
 use lsm_tree::{InternalValue, SeqNo, Slice, Table, ValueType};
 
-use crate::collections::InsertAll as _;
+use crate::base::collections::InsertAll as _;
 use crate::store::fjall::{behind_prefix, to_bytes};
 use crate::store::manifest;
 use crate::store::tables::Tables;

@@ -2,11 +2,11 @@
 
 use std::fs::File;
 
+use crate::base::text::count;
+use crate::base::types::CommitNumber;
 use crate::store::journal::{self, Batch, Fault, Item, Journal};
 use crate::store::point::Secret;
 use crate::store::window::Window;
-use crate::text::count;
-use crate::types::CommitNumber;
 
 /// A replay in progress.
 pub(super) struct Replay {

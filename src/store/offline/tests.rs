@@ -5,11 +5,11 @@ use bytes::Bytes;
 use tempfile::TempDir;
 
 use super::directory::{OfflineError, OfflineStore};
+use crate::base::types::{CommitNumber, NodeName, Stamp};
 use crate::store::engine::{Change, Durability, Space, Store as _};
 use crate::store::fjall::StoreOptions;
 use crate::store::open::{Opened, open};
 use crate::store::point::{BatchPoint, COMMIT_KEY, CommitPoint};
-use crate::types::{CommitNumber, NodeName, Stamp};
 
 type Contents = BTreeMap<Bytes, Bytes>;
 

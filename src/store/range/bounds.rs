@@ -5,7 +5,7 @@ use std::ops::RangeBounds;
 
 use lsm_tree::Slice;
 
-use crate::protocol::scan::Direction;
+use crate::protocol::model::scan::Direction;
 
 #[derive(Clone, Debug)]
 pub struct Bounds {

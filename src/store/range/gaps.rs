@@ -15,9 +15,9 @@ use std::sync::{Arc, Mutex};
 use lsm_tree::{SeqNo, Slice};
 
 use super::bounds::Bounds;
-use crate::collections::{ColdSort as _, SmallMap};
-use crate::protocol::scan::Direction;
-use crate::sync::lock;
+use crate::base::collections::{ColdSort as _, SmallMap};
+use crate::base::sync::lock;
+use crate::protocol::model::scan::Direction;
 
 /// The memory for the gaps of a keyspace: about 7,000 with short keys. A forgotten one is found again.
 const BYTES_MAX: usize = 1 << 20;

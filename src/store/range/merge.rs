@@ -9,7 +9,7 @@ use lsm_tree::{Result, SeqNo};
 use super::bounds::Bounds;
 use super::entry::RangeEntry;
 use super::versions::{Newest, Source};
-use crate::protocol::scan::Direction;
+use crate::protocol::model::scan::Direction;
 
 pub struct Merge<'a> {
     sources: Vec<Newest<'a>>,

@@ -26,7 +26,7 @@ pub(super) use self::entry::{RangeEntry, to_bytes};
 pub(super) use self::gaps::{Gaps, Reading};
 use self::merge::Merge;
 pub(super) use self::versions::Source;
-use crate::protocol::scan::Direction;
+use crate::protocol::model::scan::Direction;
 
 /// A jump seeks in every source, which costs about as much as stepping over this many markers.
 const JUMP_AFTER: u32 = 8;

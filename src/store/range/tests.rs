@@ -9,7 +9,7 @@ use fjall::AbstractTree as _;
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use crate::protocol::scan::{Direction, RangeScan};
+use crate::protocol::model::scan::{Direction, RangeScan};
 use crate::store::testing::{MIB, Volume};
 use crate::store::{Change, Durability, Space, Store as _};
 

@@ -8,7 +8,7 @@ use lsm_tree::{InternalValue, Memtable, Result, SeqNo, Slice, Table};
 use super::bounds::Bounds;
 use super::entry::RangeEntry;
 use super::table;
-use crate::protocol::scan::Direction;
+use crate::protocol::model::scan::Direction;
 use crate::store::blocks::{Blocks, Files, Reach};
 
 /// Stepping over this many versions of a key costs about as much as seeking past the rest.

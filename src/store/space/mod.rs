@@ -27,8 +27,8 @@ pub use self::quota::allocated;
 pub(super) use self::quota::is_full;
 pub(super) use self::reserve::{Reserve, Usage};
 use super::engine::{Change, StoreError};
-pub(super) use crate::protocol::demand::Demand;
-use crate::sync::lock;
+use crate::base::sync::lock;
+pub(super) use crate::protocol::stored::demand::Demand;
 
 /// How often a full disk is logged again.
 const LOG_EVERY: Duration = Duration::from_secs(60);
@@ -343,9 +343,9 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::protocol::record::{Content, Record, Sibling, VersionVector};
+    use crate::base::types::{Actor, Dot, Key, Partition, Stamp, Wall};
+    use crate::protocol::model::record::{Content, Record, Sibling, VersionVector};
     use crate::protocol::step::Space;
-    use crate::types::{Actor, Dot, Key, Partition, Stamp, Wall};
 
     /// A change that stores concurrent siblings, oldest first.
     fn stores(space: Space, contents: &[Content]) -> Change {

@@ -54,7 +54,10 @@ async fn a_node_whose_reads_hang_forwards_writes_and_reads_from_other_replicas()
     // may have cached some.
     let replicas: Vec<_> =
         batch.into_iter().chain([set]).map(|it| it.unwrap().receipt.homes).collect();
-    assert!(replicas.iter().any(|replicas| *replicas == ["node-0", "node-2"]), "no read hung: {replicas:?}");
+    assert!(
+        replicas.iter().any(|replicas| *replicas == ["node-0", "node-2"]),
+        "no read hung: {replicas:?}"
+    );
     assert!(hung.get("k0").await.unwrap().is_none());
     for key in keys().skip(1) {
         assert_eq!(hung.get(key).await.unwrap().unwrap().value, "new");

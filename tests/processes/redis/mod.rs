@@ -20,7 +20,7 @@ use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use coterie::harness::cluster::Place;
+use coterie::cli::harness::cluster::Place;
 
 use self::client::{CLOSED, Redis};
 use crate::cluster::{Cluster, http_get, until_logged};

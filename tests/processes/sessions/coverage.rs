@@ -60,7 +60,8 @@ struct Step {
 
 #[test]
 fn every_command_has_a_session_of_every_kind() {
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/processes/sessions/snapshots");
+    let directory =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/processes/sessions/snapshots");
     let (mut steps, mut files) = (vec![], BTreeSet::new());
     for entry in std::fs::read_dir(directory).unwrap() {
         let path = entry.unwrap().path();

@@ -69,7 +69,8 @@ async fn the_environment_and_flags_override_dev_settings() {
 #[tokio::test]
 async fn rm_suggests_delete_and_not_remove() {
     let directory = directory();
-    let said = Session::new(directory.path(), String::new()).unrecorded("coterie rm greeting").await;
+    let said =
+        Session::new(directory.path(), String::new()).unrecorded("coterie rm greeting").await;
     assert_eq!(said.code, Some(2));
     assert!(said.err.contains("'delete'") && !said.err.contains("remove"), "{}", said.err);
 }

@@ -16,50 +16,30 @@ use self::imports::Imports;
 use crate::files::{MEMBERS, files, root};
 use crate::modules::Modules;
 
-/// The layers, lowest first. A module imports only modules of lower layers (and, within its own
-/// folder, its neighbours).
+/// The layers, lowest first. A module imports only modules of lower layers, and its [`NEIGHBOURS`].
+/// A module belongs to the longest path that it starts with.
 const LAYERS: &[&[&str]] = &[
-    &["collections"],
-    &[
-        "types",
-        "text",
-        "sync",
-        "files",
-        "item",
-        "number",
-        "register_item",
-        "clock_rate",
-        "codec",
-        "consistency",
-        "keepalive",
-        "linearizability",
-    ],
+    &["base::collections"],
+    &["base", "proto"],
     &["protocol"],
-    &["metrics", "health"],
+    &["health", "base::metrics"],
     &["security"],
-    &["store", "peers", "gossip", "api", "http", "telemetry", "client", "config"],
-    &["redis"],
-    &["node", "term", "backup"],
-    &["harness", "fuzz"],
-    &["transfer"],
+    &["store", "peers", "gossip", "telemetry", "client", "config"],
+    &["ports"],
+    &["ports::grpc", "ports::redis", "ports::http"],
+    &["node", "backup", "cli::term"],
+    &["cli::harness", "fuzz"],
+    &["cli::transfer"],
     &["cli"],
-    &["main"],
 ];
 
-/// Neighbours that may be imported though they are of the same layer: (who, whom).
+/// Modules that may be imported though they are of the same layer: (who, whom).
 const NEIGHBOURS: &[(&str, &str)] = &[
-    // An item's name is encoded as a key.
-    ("item", "types"),
-    ("register_item", "types"),
     // Settings are turned into what each driver is told.
     ("config", "store"),
-    ("api", "config"),
-    ("http", "config"),
     ("telemetry", "config"),
-    // Requests have spans.
-    ("api", "telemetry"),
-    // The admin port shows what the services' backend knows.
-    ("http", "api"),
+    // The admin port shows what the operator services answer.
+    ("ports::http", "ports::grpc"),
     // Gossip and streams share the control core's driver.
     ("gossip", "peers"),
     // A node that returns saves the writes that its cluster refuses as a backup.
@@ -94,23 +74,26 @@ fn without_comments(text: &str) -> String {
     code.collect::<Vec<_>>().join("\n")
 }
 
-fn layer_of(module: &str) -> Option<usize> {
-    LAYERS.iter().position(|layer| layer.contains(&module))
+/// The entry of [`LAYERS`] that a path belongs to, and its layer.
+fn unit_of(path: &[String]) -> Option<(&'static str, usize)> {
+    let path = format!("{}::", path.join("::"));
+    let units =
+        LAYERS.iter().zip(0..).flat_map(|(units, layer)| units.iter().map(move |it| (*it, layer)));
+    units.filter(|(unit, _)| path.starts_with(&format!("{unit}::"))).max_by_key(|it| it.0.len())
 }
 
-/// Each module, with every top-level module of its own layer or a higher one that it names.
-fn imports_not_from_below(modules: &Modules) -> BTreeSet<(Vec<String>, String)> {
+/// Each module, with every other unit of its own layer or a higher one that it names.
+fn imports_not_from_below(modules: &Modules) -> BTreeSet<(Vec<String>, &'static str)> {
     let mut found = BTreeSet::new();
-    for (at, module) in &modules.0 {
-        let Some(own) = at.first().filter(|own| *own != "proto") else { continue };
-        let layer = layer_of(own).unwrap_or_else(|| panic!("{own} belongs to no layer"));
+    for (at, module) in modules.0.iter().filter(|(at, _)| !at.is_empty()) {
+        let (own, layer) = unit_of(at).unwrap_or_else(|| panic!("{at:?} belongs to no layer"));
         for path in paths::named_in(at, module) {
-            if let [root, other, ..] = &path[..]
-                && root == "crate"
+            if path[0] == "crate"
+                && let Some((other, its_layer)) = unit_of(&path[1..])
                 && other != own
-                && layer_of(other).is_some_and(|it| it >= layer)
+                && its_layer >= layer
             {
-                found.insert((at.clone(), other.clone()));
+                found.insert((at.clone(), other));
             }
         }
     }
@@ -121,7 +104,8 @@ fn imports_not_from_below(modules: &Modules) -> BTreeSet<(Vec<String>, String)> 
 fn imports_point_one_way() {
     let (mut wrong, mut used) = (vec![], vec![]);
     for (at, import) in imports_not_from_below(&parse_crate("src", Modules::parse_with_tests)) {
-        match NEIGHBOURS.iter().find(|neighbours| **neighbours == (&*at[0], &*import)) {
+        let pair = (unit_of(&at).unwrap().0, import);
+        match NEIGHBOURS.iter().find(|neighbours| **neighbours == pair) {
             Some(neighbours) => used.push(neighbours),
             None => wrong.push(format!("{} imports {import}", at.join("::"))),
         }
@@ -134,18 +118,18 @@ fn imports_point_one_way() {
 #[test]
 fn an_upward_import_is_found_however_it_is_spelled() {
     for code in [
-        "use crate::{types, node};",
-        "use crate::{types::Key, node::{Handle, Other}};",
+        "use crate::{base, node};",
+        "use crate::{base::Key, node::{Handle, Other}};",
         "pub use super::node::Handle;",
         "use crate as root; fn f(_: root::node::Handle) {}",
         "use crate::*; fn f(_: node::Handle) {}",
-        "fn f() { use crate::{types, node}; }",
+        "fn f() { use crate::{base, node}; }",
         "fn f() { vec![crate::node::start()]; }",
         "#[cfg(test)] mod tests { use super::super::node; }",
     ] {
-        let source = format!("mod types {{}} mod node {{}} mod protocol {{ {code} }}");
+        let source = format!("mod base {{}} mod node {{}} mod protocol {{ {code} }}");
         let found = imports_not_from_below(&Modules::parse_with_tests(&source, Path::new("")));
-        assert_eq!(found.iter().map(|it| &it.1).collect::<Vec<_>>(), ["node"], "{code}");
+        assert_eq!(found.iter().map(|it| it.1).collect::<Vec<_>>(), ["node"], "{code}");
     }
 }
 

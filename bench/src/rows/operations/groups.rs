@@ -4,10 +4,10 @@
 
 use anyhow::ensure;
 use bytes::Bytes;
+use coterie::cli::harness::bench::clients::Shape;
+use coterie::cli::harness::bench::link::Link as _;
+use coterie::cli::harness::load::{Done, concurrently};
 use coterie::client::{BatchOptions, Client, Query, SetEntry};
-use coterie::harness::bench::clients::Shape;
-use coterie::harness::bench::link::Link as _;
-use coterie::harness::load::{Done, concurrently};
 use futures_util::TryStreamExt as _;
 
 use super::lab::{self, Lab};

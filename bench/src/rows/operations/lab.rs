@@ -4,11 +4,11 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
+use coterie::cli::harness::bench::clients::Shape;
+use coterie::cli::harness::bench::request::{Data, Requests, Workload};
+use coterie::cli::harness::cluster::{Cluster, POLL_INTERVAL, Signal};
+use coterie::cli::harness::load::{Done, Load, Sample};
 use coterie::client::{Client, Options};
-use coterie::harness::bench::clients::Shape;
-use coterie::harness::bench::request::{Data, Requests, Workload};
-use coterie::harness::cluster::{Cluster, POLL_INTERVAL, Signal};
-use coterie::harness::load::{Done, Load, Sample};
 use coterie::proto::{Consistency, StatusResponse};
 use tokio::process::Command;
 use tokio::time::sleep;

@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
-use coterie::harness::bench::clients::Shape;
-use coterie::harness::bench::link::Link as _;
-use coterie::harness::bench::request::Workload;
-use coterie::harness::cluster::Signal;
-use coterie::harness::load::{Done, Load, Operation as _};
+use coterie::cli::harness::bench::clients::Shape;
+use coterie::cli::harness::bench::link::Link as _;
+use coterie::cli::harness::bench::request::Workload;
+use coterie::cli::harness::cluster::Signal;
+use coterie::cli::harness::load::{Done, Load, Operation as _};
+use coterie::cli::term;
 use coterie::proto::Consistency::Quorum;
-use coterie::term;
 use tokio::time::sleep;
 
 use super::lab::{self, Lab, MIB, PATIENCE, SMALLEST_BUDGET, Samples};

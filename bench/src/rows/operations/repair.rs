@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
+use coterie::cli::harness::cluster::Signal;
+use coterie::cli::term;
 use coterie::client::{Client, Consistency, Options};
-use coterie::harness::cluster::Signal;
-use coterie::term;
 
 use super::lab::{self, Lab, PATIENCE};
 use crate::report::outcome::Bound::{AtLeast, AtMost};

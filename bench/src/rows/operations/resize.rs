@@ -3,11 +3,11 @@
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use coterie::harness::bench::request::Workload;
-use coterie::harness::cluster::{Cluster, Signal};
-use coterie::harness::load::latencies;
+use coterie::cli::harness::bench::request::Workload;
+use coterie::cli::harness::cluster::{Cluster, Signal};
+use coterie::cli::harness::load::latencies;
+use coterie::cli::term;
 use coterie::proto::StatusResponse;
-use coterie::term;
 use tokio::time::sleep;
 
 use super::lab::{self, Lab, PATIENCE, Samples};

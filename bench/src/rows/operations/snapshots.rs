@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
+use coterie::cli::harness::bench::clients::Shape;
+use coterie::cli::harness::load::{Done, Measured, concurrently};
 use coterie::client::Client;
 use coterie::client::registers::{Condition, Group, Query, Registers, Step};
-use coterie::harness::bench::clients::Shape;
-use coterie::harness::load::{Done, Measured, concurrently};
 use futures_util::TryStreamExt as _;
 use futures_util::future::try_join_all;
 

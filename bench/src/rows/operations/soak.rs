@@ -2,11 +2,11 @@
 
 use std::time::{Duration, Instant};
 
+use coterie::cli::harness::bench::request::Workload;
+use coterie::cli::harness::cluster::{Cluster, Signal};
+use coterie::cli::harness::load::{Done, Load};
+use coterie::cli::term;
 use coterie::client::{Client, Options, WriteOptions};
-use coterie::harness::bench::request::Workload;
-use coterie::harness::cluster::{Cluster, Signal};
-use coterie::harness::load::{Done, Load};
-use coterie::term;
 
 use super::lab::{self, Lab, MIB, PATIENCE, Samples};
 use crate::report::outcome::Bound::AtMost;

@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
+use coterie::cli::harness::bench::clients::Shape;
+use coterie::cli::harness::load::{Done, Load, Measured, Phases};
 use coterie::client::Client;
 use coterie::client::registers::{Registers, Step};
-use coterie::harness::bench::clients::Shape;
-use coterie::harness::load::{Done, Load, Measured, Phases};
-use coterie::protocol::register::RegisterKey;
-use coterie::redis::client::Reply;
+use coterie::ports::redis::client::Reply;
+use coterie::protocol::model::register::RegisterKey;
 use futures_util::future::try_join_all;
 
 use super::lab::Lab;

@@ -4,7 +4,7 @@ use super::calls::{Keys, describe};
 use crate::checkers::Judgement;
 use crate::history::registers::{Condition, Op, Outcome, Protocol, Request, Setup};
 use crate::history::{Fault, History, faults};
-use coterie::linearizability::{self as model, Change, Input, Output, HistoryVerdict};
+use coterie::base::linearizability::{self as model, Change, HistoryVerdict, Input, Output};
 
 /// The run is inconclusive if undecided histories hold more of its calls than this.
 const UNDECIDED_PERCENT_MAX: usize = 1;

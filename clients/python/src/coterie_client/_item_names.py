@@ -1,7 +1,7 @@
 """Decodes the keys under which the items of groups are stored.
 
 A key is the group and the sort key, each escaped and terminated, then zero padding, and then two
-words that steer its hash into the group's partition. src/item.rs defines the format.
+words that steer its hash into the group's partition. src/base/item.rs defines the format.
 """
 
 from ._xxh3 import xxh3_64

@@ -4,7 +4,7 @@ import re
 from dataclasses import dataclass
 
 # One clock counts at least this share of what another counts, because one may be slewed 10% slow
-# while the other is 10% fast. src/clock_rate.rs owns the ratio.
+# while the other is 10% fast. src/base/clock_rate.rs owns the ratio.
 CLOCK_RATE_RATIO = 4 / 5
 
 

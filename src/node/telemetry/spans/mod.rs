@@ -28,13 +28,13 @@ use std::time::Duration;
 use opentelemetry::trace::SpanKind;
 
 use self::tables::{Call, Calls, ENTRIES_MAX, Recent};
-use crate::protocol::message::{CallId, ForwardAnswer, PeerMessage, WriteAnswer};
-use crate::protocol::placement::View;
-use crate::protocol::record::Sealed;
+use crate::base::types::{Mono, NodeId, Partition, RecordHash, TraceContext};
+use crate::protocol::model::record::Sealed;
+use crate::protocol::ring::placement::View;
 use crate::protocol::step::{Change, CommitId, Reach, Space};
+use crate::protocol::wire::message::{CallId, ForwardAnswer, PeerMessage, WriteAnswer};
 use crate::protocol::worker::{RecordId, WorkerInput};
 use crate::telemetry::{OpenSpan, Origin, Traces};
-use crate::types::{Mono, NodeId, Partition, RecordHash, TraceContext};
 
 /// Stands in for `timeouts.replica` if the node's settings are unknown.
 const REPLICA_TIMEOUT_DEFAULT: Duration = Duration::from_millis(250);
@@ -398,9 +398,10 @@ fn part(message: &PeerMessage) -> Part {
         PeerMessage::WriteReply(call, answer) => {
             Part::Answer(*call, matches!(answer, WriteAnswer::Stored(_)))
         }
-        PeerMessage::PassReply(call, answer) => {
-            Part::Answer(*call, matches!(answer, ForwardAnswer::Ended(_) | ForwardAnswer::Unchecked(_)))
-        }
+        PeerMessage::PassReply(call, answer) => Part::Answer(
+            *call,
+            matches!(answer, ForwardAnswer::Ended(_) | ForwardAnswer::Unchecked(_)),
+        ),
         PeerMessage::OpenSession(_)
         | PeerMessage::Session(_)
         | PeerMessage::OpenSessions(_)

@@ -4,9 +4,9 @@ use opentelemetry::trace::SpanKind;
 
 use super::tables::Call;
 use super::{Part, Spans, end};
-use crate::protocol::message::{CallId, Question, RegisterMessage, Vote};
+use crate::base::types::{Mono, NodeId, Partition, TraceContext};
+use crate::protocol::wire::message::{CallId, Question, RegisterMessage, Vote};
 use crate::telemetry::Origin;
-use crate::types::{Mono, NodeId, Partition, TraceContext};
 
 impl Spans {
     /// Like [`Self::received`].

@@ -3,8 +3,8 @@
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::hash::Hash;
 
+use crate::base::types::{Mono, NodeId, TraceContext};
 use crate::telemetry::OpenSpan;
-use crate::types::{Mono, NodeId, TraceContext};
 
 /// Entries in one table. At the default ratio, that covers far more requests than are under way.
 pub(super) const ENTRIES_MAX: usize = 4096;

@@ -2,12 +2,12 @@ use opentelemetry::trace::TracerProvider;
 use opentelemetry_sdk::trace::SdkTracerProvider;
 
 use super::*;
-use crate::protocol::allowance::Allowance;
-use crate::protocol::message::ReadRequest;
-use crate::protocol::op::Op;
-use crate::protocol::quorum::Consistency;
+use crate::base::types::Key;
+use crate::protocol::model::op::Op;
+use crate::protocol::model::quorum::Consistency;
 use crate::protocol::step::Ticket;
-use crate::types::Key;
+use crate::protocol::wire::allowance::Allowance;
+use crate::protocol::wire::message::ReadRequest;
 
 const WITHIN: TraceContext = TraceContext { trace: 7, span: 1, flags: 1 };
 const PEER: NodeId = NodeId(2);

@@ -3,16 +3,16 @@
 //! Invariant: a promise or vote is sent only after it is durable.
 
 use super::paxos::{VOTE_KEY, Vote};
+use crate::base::types::{NodeId, NodeName};
 use crate::protocol::control::cluster::Standing;
 use crate::protocol::control::connections::peers::Peers;
 use crate::protocol::control::env::Env;
 use crate::protocol::control::persistence::Pending;
 use crate::protocol::control::topology::state::Topology;
-use crate::protocol::control::wire::admission::{Admission, Claim, Ruling, ClaimVerdict};
+use crate::protocol::control::wire::admission::{Admission, Claim, ClaimVerdict, Ruling};
 use crate::protocol::control::wire::encoding::put;
 use crate::protocol::control::wire::messages::Push;
 use crate::protocol::control::wire::note::Note;
-use crate::types::{NodeId, NodeName};
 
 #[derive(Default)]
 pub(crate) struct Acceptor {
@@ -47,7 +47,8 @@ impl Acceptor {
         claim: &Claim,
     ) -> Option<ClaimVerdict> {
         let (cluster, admission) = (topology.cluster()?, &claim.admission);
-        let verdict = |ruling| ClaimVerdict { number: admission.number, ballot: claim.ballot, ruling };
+        let verdict =
+            |ruling| ClaimVerdict { number: admission.number, ballot: claim.ballot, ruling };
         if admission.number < cluster.next_number() {
             peers.push(env, from, cluster.to_push());
             return None;

@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 
 use bytes::Bytes;
 
-use crate::protocol::codec::DecodeError;
+use crate::base::types::{NodeId, NodeName};
 use crate::protocol::control::cluster::{Cluster, why_fenced};
 use crate::protocol::control::connections::peers::{Liveness, Peers, check_cluster_id};
 use crate::protocol::control::env::Env;
@@ -16,7 +16,7 @@ use crate::protocol::control::interface::{ConnId, ControlEffect, Level};
 use crate::protocol::control::rejection::{Rejection, RejectionCode};
 use crate::protocol::control::wire::admission::Admission;
 use crate::protocol::control::wire::messages::{Hello, PeerRecord};
-use crate::types::{NodeId, NodeName};
+use crate::protocol::wire::codec::DecodeError;
 
 /// A challenged process that is silent for this long is dead.
 const CHALLENGE_MICROS: u64 = 2_000_000;

@@ -1,13 +1,13 @@
 //! The state of single-decree Paxos: an acceptor's vote and a proposer's round.
 
-use crate::collections::SmallMap;
-use crate::protocol::codec::{DecodeError, Reader};
+use crate::base::collections::SmallMap;
+use crate::base::types::NodeId;
 use crate::protocol::control::wire::admission::{
     Admission, Ballot, Claim, Ruling, decode_voted, encode_voted,
 };
 use crate::protocol::control::wire::encoding::put_u64;
-use crate::protocol::quorum::majority;
-use crate::types::NodeId;
+use crate::protocol::model::quorum::majority;
+use crate::protocol::wire::codec::{DecodeError, Reader};
 
 /// Where admissions are stored: this and the number, big-endian.
 pub(crate) const ADMISSION_PREFIX: &[u8] = b"control/admission/";
@@ -166,8 +166,8 @@ impl Vote {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::message::PlacementTag;
-    use crate::types::NodeName;
+    use crate::base::types::NodeName;
+    use crate::protocol::wire::message::PlacementTag;
     use proptest::prelude::*;
 
     const MEMBERS: usize = 5;

@@ -9,7 +9,8 @@ use rand::seq::IndexedRandom;
 
 use super::acceptor::Acceptor;
 use super::paxos::{ADMISSION_PREFIX, Bid, BidProgress};
-use crate::collections::SmallMap;
+use crate::base::collections::SmallMap;
+use crate::base::types::{Mono, NodeId, NodeName};
 use crate::protocol::control::cluster::{Cluster, Standing};
 use crate::protocol::control::connections::peers::Peers;
 use crate::protocol::control::env::{Env, Timer};
@@ -21,12 +22,11 @@ use crate::protocol::control::recovery::lost_majority::advice_without_majority;
 use crate::protocol::control::rejection::STOP_ONE;
 use crate::protocol::control::topology::state::Topology;
 use crate::protocol::control::wire::admission::{
-    Admission, Ballot, Claim, NOBODY, Ruling, ClaimVerdict,
+    Admission, Ballot, Claim, ClaimVerdict, NOBODY, Ruling,
 };
 use crate::protocol::control::wire::encoding::put;
 use crate::protocol::control::wire::messages::ControlMessage;
 use crate::protocol::control::wire::note::Note;
-use crate::types::{Mono, NodeId, NodeName};
 
 /// The interval between attempts. A random part of the spread keeps proposers from duelling.
 const PROPOSE_EVERY_MS: u64 = 700;

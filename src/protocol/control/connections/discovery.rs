@@ -18,8 +18,8 @@ use std::net::SocketAddr;
 
 use super::peers::Peers;
 use super::seed_answers::{AwaitedSeed, SeedAnswers};
-use crate::collections::{InsertAll as _, SmallMap, SmallSet};
-use crate::protocol::codec::{DecodeError, Reader, Write};
+use crate::base::collections::{InsertAll as _, SmallMap, SmallSet};
+use crate::base::types::{NodeId, NodeName};
 use crate::protocol::control::cluster::Cluster;
 use crate::protocol::control::env::Env;
 use crate::protocol::control::interface::{ControlEffect, Level};
@@ -27,9 +27,9 @@ use crate::protocol::control::rejection::{Rejection, RejectionCode};
 use crate::protocol::control::wire::encoding::{delete, put, put_u64};
 use crate::protocol::control::wire::gossip_id::GossipId;
 use crate::protocol::control::wire::messages::{Hello, PeerRecord, encode_record};
-use crate::protocol::placement::MEMBERS_MAX;
+use crate::protocol::ring::placement::MEMBERS_MAX;
 use crate::protocol::step::Change;
-use crate::types::{NodeId, NodeName};
+use crate::protocol::wire::codec::{DecodeError, Reader, Write};
 
 /// Where a node stores its [`Location`]. Older releases ignore the key.
 pub(crate) const LOCATION_KEY: &[u8] = b"control/location";

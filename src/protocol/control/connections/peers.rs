@@ -6,7 +6,8 @@ use std::net::SocketAddr;
 
 use bytes::Bytes;
 
-use crate::collections::{SmallMap, SmallSet};
+use crate::base::collections::{SmallMap, SmallSet};
+use crate::base::types::{Boot, ClusterId, CommitNumber, Mono, NodeId, NodeName, Wall};
 use crate::protocol::control::env::Env;
 use crate::protocol::control::interface::{ConnId, ControlEffect};
 use crate::protocol::control::rejection::{Rejection, RejectionCode};
@@ -14,9 +15,8 @@ use crate::protocol::control::wire::features::Announcement;
 use crate::protocol::control::wire::messages::{
     ControlMessage, Descriptor, Hello, MemberState, PeerRecord, Push, Said,
 };
-use crate::protocol::placement::MEMBERS_MAX;
+use crate::protocol::ring::placement::MEMBERS_MAX;
 use crate::protocol::step::Reach;
-use crate::types::{Boot, ClusterId, CommitNumber, Mono, NodeId, NodeName, Wall};
 
 /// Bounds the memory that peers can make this node use.
 pub(crate) const PEERS_MAX: usize = 1024;

@@ -5,7 +5,7 @@
 
 use std::net::SocketAddr;
 
-use crate::collections::SmallSet;
+use crate::base::collections::SmallSet;
 use crate::protocol::control::env::Env;
 use crate::protocol::control::rejection::{Detail, Rejection, RejectionCode};
 use crate::protocol::control::wire::messages::Hello;

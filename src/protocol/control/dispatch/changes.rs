@@ -4,7 +4,7 @@ use super::Control;
 use crate::protocol::control::admission::handshake::disconnect_misnamed;
 use crate::protocol::control::cluster::Cluster;
 use crate::protocol::control::command::{AdminCommand, Refusal};
-use crate::protocol::control::interface::{ControlEffect, Level, AdminCommandId};
+use crate::protocol::control::interface::{AdminCommandId, ControlEffect, Level};
 use crate::protocol::control::membership::changes::ChangeContext;
 use crate::protocol::control::persistence::Pending;
 use crate::protocol::control::recovery::fencing::AfterLeaving;

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::Control;
-use crate::collections::SmallMap;
+use crate::base::collections::SmallMap;
+use crate::base::types::{Mono, NodeId, NodeName, Now, Wall};
 use crate::protocol::control::absences::{Absences, Departure};
 use crate::protocol::control::cluster::Cluster;
 use crate::protocol::control::healing::healer::silent_members;
@@ -14,7 +15,6 @@ use crate::protocol::control::node_reports::NodeReport;
 use crate::protocol::control::topology::report::joins_by_itself;
 use crate::protocol::control::wire::note::Policy;
 use crate::protocol::defect::SeededDefect;
-use crate::types::{Mono, NodeId, NodeName, Now, Wall};
 
 impl Control {
     /// Takes `membership.heal_after`, where zero is off. Call it before the first step. The caller

@@ -26,8 +26,8 @@ use super::topology::planner::Planner;
 use super::topology::state::Topology;
 use super::topology::view::{LocalState, ViewPublisher};
 use super::upgrade::Upgrade;
+use crate::base::types::Now;
 use crate::protocol::step::Conditions;
-use crate::types::Now;
 
 /// The control core of one node. See the module.
 pub struct Control {

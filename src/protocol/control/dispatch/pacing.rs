@@ -3,8 +3,8 @@
 //! Reconciling visits every peer. If each message caused it, a node's work would grow with the square of
 //! the members whenever all of them speak, as at a cold start. A delay only postpones progress.
 
+use crate::base::types::Mono;
 use crate::protocol::control::env::{Env, Timer};
-use crate::types::Mono;
 
 /// With up to this many peers, every input is reconciled at once.
 const UNPACED_PEERS: usize = 4;

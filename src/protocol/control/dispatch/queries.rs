@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::Control;
+use crate::base::types::{ClusterId, Mono, NodeId, NodeName, Now, Wall};
 use crate::protocol::control::clocks::clock_skew_ms;
 use crate::protocol::control::connections::seed_answers::AwaitedSeed;
 use crate::protocol::control::interface::ControlInput;
@@ -14,9 +15,8 @@ use crate::protocol::control::topology::report::{ChangeReport, change_report, wh
 use crate::protocol::control::upgrade::FeatureReport;
 use crate::protocol::control::wire::messages::Hello;
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::placement::{Placement, View};
+use crate::protocol::ring::placement::{Placement, View};
 use crate::protocol::step::Conditions;
-use crate::types::{ClusterId, Mono, NodeId, NodeName, Now, Wall};
 
 impl Control {
     /// When to step with `ControlInput::Tick` at the latest.

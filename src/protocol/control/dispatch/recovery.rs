@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::Control;
+use crate::base::types::NodeId;
 use crate::protocol::control::cluster::Standing;
 use crate::protocol::control::not_ready::{Cause, NotReady};
 use crate::protocol::control::recovery::Recovery;
@@ -11,7 +12,6 @@ use crate::protocol::control::recovery::fencing::Origin;
 use crate::protocol::control::recovery::last_copy::needs_reports;
 use crate::protocol::control::recovery::lost_majority::LostMajority;
 use crate::protocol::control::recovery::past::{HOW_TO_RECOVER, Past, Traces};
-use crate::types::NodeId;
 
 impl Control {
     /// Takes the `[recovery]` settings. Call it before the first step. The caller must then answer

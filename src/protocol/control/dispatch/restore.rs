@@ -4,14 +4,15 @@ use bytes::Bytes;
 
 use super::Control;
 use super::pacing::Pacing;
-use crate::collections::ColdSort as _;
+use crate::base::collections::ColdSort as _;
+use crate::base::types::Now;
 use crate::protocol::control::admission::acceptor::Acceptor;
 use crate::protocol::control::admission::log_pages::LogPages;
 use crate::protocol::control::admission::paxos::{ADMISSION_PREFIX, VOTE_KEY, Vote};
 use crate::protocol::control::admission::proposer::Admissions;
 use crate::protocol::control::bootstrap::{Bootstrap, PROMISE_KEY};
 use crate::protocol::control::clocks::Clocks;
-use crate::protocol::control::cluster::{Cluster, BOOTSTRAPPED_KEY};
+use crate::protocol::control::cluster::{BOOTSTRAPPED_KEY, Cluster};
 use crate::protocol::control::connections::discovery::{
     Discovery, LOCATION_KEY, Location, PEER_PREFIX, SeedKind, Site,
 };
@@ -36,8 +37,7 @@ use crate::protocol::control::wire::admission::Admission;
 use crate::protocol::control::wire::encoding::whole;
 use crate::protocol::control::wire::features::Steps;
 use crate::protocol::control::wire::messages::{Promise, decode_record};
-use crate::protocol::feature::FeatureLevel;
-use crate::types::Now;
+use crate::protocol::wire::feature::FeatureLevel;
 
 impl Control {
     /// A core that knows what it had made durable: the entries of [`Meta`](crate::protocol::step::Space::Meta) whose keys

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use rand::RngExt;
 
 use super::Control;
+use crate::base::types::{Boot, CommitNumber, NodeId, NodeName, Wall};
 use crate::protocol::control::admission::handshake::{
     check_cluster, check_identity, evict_fenced, read_hello, reject_foreign,
 };
@@ -23,7 +24,6 @@ use crate::protocol::control::recovery::fencing::{Rejecter, concerns_other_prede
 use crate::protocol::control::rejection::{Detail, Rejection, RejectionCode};
 use crate::protocol::control::upgrade::PROBE;
 use crate::protocol::control::wire::messages::{ControlMessage, Hello, Push};
-use crate::types::{Boot, CommitNumber, NodeId, NodeName, Wall};
 
 impl Control {
     pub(super) fn on_hello(&mut self, conn: ConnId, from: SocketAddr, bytes: Bytes) {

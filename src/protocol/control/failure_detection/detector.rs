@@ -13,13 +13,13 @@ use rand::RngExt;
 use super::link_check::LinkCheck;
 use super::swim::{DatagramHeader, Sighting, Swim, Wish};
 use super::views::Views;
-use crate::collections::ColdSort as _;
+use crate::base::collections::ColdSort as _;
+use crate::base::types::{Mono, NodeId};
 use crate::protocol::control::connections::peers::{GossipState, Peer, Peers};
 use crate::protocol::control::env::{Env, Timer};
 use crate::protocol::control::interface::ControlEffect;
 use crate::protocol::control::wire::gossip_id::{GossipId, SwimTimer};
 use crate::protocol::control::wire::messages::{Digests, MemberState, NodeView, PeerRecord, Sight};
-use crate::types::{Mono, NodeId};
 
 /// A node announces itself after this interval, plus a random part of the spread.
 pub(crate) const ANNOUNCE_EVERY_MS: u64 = 4500;

@@ -3,10 +3,10 @@
 //! The transport closes a stream only if a message goes unanswered. A node that is cut off would
 //! otherwise need one exchange for each peer to notice it.
 
+use crate::base::types::{Mono, NodeId};
 use crate::protocol::control::connections::peers::Peers;
 use crate::protocol::control::env::Env;
 use crate::protocol::control::wire::messages::ControlMessage;
-use crate::types::{Mono, NodeId};
 
 /// The pause after a check, for each peer. One frozen peer therefore causes few of them.
 const PAUSE_PER_PEER_MS: u64 = 250;

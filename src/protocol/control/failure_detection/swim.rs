@@ -27,11 +27,11 @@ use rand::SeedableRng;
 use rand::rngs::ChaCha8Rng;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::collections::ColdSort as _;
-use crate::protocol::codec::{DecodeError, Reader};
+use crate::base::collections::ColdSort as _;
+use crate::base::types::{Boot, ClusterId, NodeId};
 use crate::protocol::control::wire::gossip_id::{GossipId, SwimTimer};
 use crate::protocol::control::wire::messages::MemberState;
-use crate::types::{Boot, ClusterId, NodeId};
+use crate::protocol::wire::codec::{DecodeError, Reader};
 
 /// First bytes of a datagram: what does not begin so is not one of ours.
 const MAGIC: [u8; 4] = *b"cotg";

@@ -10,11 +10,11 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::collections::{ColdSort as _, InsertAll as _, SmallMap};
+use crate::base::collections::{ColdSort as _, InsertAll as _, SmallMap};
+use crate::base::types::{Generation, Mono, NodeId};
 use crate::protocol::control::wire::messages::{
     MemberState, NodeView, Sight, ViewVersion, encode_version, section_hash,
 };
-use crate::types::{Generation, Mono, NodeId};
 
 /// Views of others kept, and members of one view: bounds what peers can make us keep.
 const VIEWS_MAX: usize = 1024;

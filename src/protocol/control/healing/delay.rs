@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 
 use super::guards::{Facts, Guard, HEARD_MS, check_survivors};
-use crate::collections::SmallMap;
-use crate::types::NodeName;
+use crate::base::collections::SmallMap;
+use crate::base::types::NodeName;
 
 /// While the delay runs, the coordinator asks the other members this often whether they object.
 const POLLS_PER_DELAY: u64 = 20;

@@ -6,15 +6,15 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::collections::{ColdSort as _, SmallMap, SmallSet};
-use crate::protocol::capacity::{Forecast, low_copy_receiver};
+use crate::base::collections::{ColdSort as _, SmallMap, SmallSet};
+use crate::base::types::{NodeName, Wall};
 use crate::protocol::control::node_reports::NodeReport;
 use crate::protocol::control::topology::situation::Situation;
 use crate::protocol::control::wire::note::Policy;
 use crate::protocol::defect::{Defects, SeededDefect};
-use crate::protocol::placement::{LIVE_MAX, Placement};
-use crate::protocol::quorum::majority;
-use crate::types::{NodeName, Wall};
+use crate::protocol::model::quorum::majority;
+use crate::protocol::ring::capacity::{Forecast, low_copy_receiver};
+use crate::protocol::ring::placement::{LIVE_MAX, Placement};
 
 /// With fewer replicas, a dead member may hold the only copy of a quorum write.
 const REPLICAS_MIN: u8 = 3;
@@ -214,9 +214,9 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::protocol::capacity::DiskUse;
     use crate::protocol::control::tests::fixtures::name;
-    use crate::protocol::placement::Member;
+    use crate::protocol::ring::capacity::DiskUse;
+    use crate::protocol::ring::placement::Member;
 
     const DELAY_MS: u64 = 60_000;
     const GIB: u64 = 1 << 30;
@@ -290,11 +290,23 @@ mod tests {
         let silent =
             |ms| move |report: &mut NodeReport| report.silent.values_mut().for_each(|it| *it = ms);
         assert_eq!(four().verdict(), HealingVerdict::TakeOut);
-        assert_eq!(judge(&Facts { silent_ms: 50_000, ..four().facts() }), HealingVerdict::Wait(10_000));
+        assert_eq!(
+            judge(&Facts { silent_ms: 50_000, ..four().facts() }),
+            HealingVerdict::Wait(10_000)
+        );
         assert_eq!(four().with(2, silent(20_000)).verdict(), HealingVerdict::Wait(40_000));
-        assert_eq!(Case::new("aaaaa", 3).with(2, silent(20_000)).verdict(), HealingVerdict::TakeOut);
-        assert_eq!(four().with(2, silent(100)).verdict(), HealingVerdict::Blocked(Guard::Heard(name(2))));
-        assert_eq!(judge(&Facts { policy: Policy::default(), ..four().facts() }), HealingVerdict::Off);
+        assert_eq!(
+            Case::new("aaaaa", 3).with(2, silent(20_000)).verdict(),
+            HealingVerdict::TakeOut
+        );
+        assert_eq!(
+            four().with(2, silent(100)).verdict(),
+            HealingVerdict::Blocked(Guard::Heard(name(2)))
+        );
+        assert_eq!(
+            judge(&Facts { policy: Policy::default(), ..four().facts() }),
+            HealingVerdict::Off
+        );
     }
 
     #[test]
@@ -313,7 +325,10 @@ mod tests {
     fn the_ring_keeps_its_copies_its_zones_and_three_quarters_of_its_size() {
         assert_eq!(Case::new("aaa", 3).verdict(), HealingVerdict::Blocked(Guard::Replicas(3)));
         assert_eq!(Case::new("aaaa", 2).verdict(), HealingVerdict::Blocked(Guard::Replicas(2)));
-        assert_eq!(Case::new("aabc", 3).verdict(), HealingVerdict::Blocked(Guard::Zone("c".into())));
+        assert_eq!(
+            Case::new("aabc", 3).verdict(),
+            HealingVerdict::Blocked(Guard::Zone("c".into()))
+        );
         assert_eq!(
             judge(&Facts { baseline: 5, ..four().facts() }),
             HealingVerdict::Blocked(Guard::Shrunk(5))

@@ -6,7 +6,8 @@ use super::delay::{Delays, Poll};
 use super::guards::{Facts, HealingVerdict, is_exposed, judge, needs_reports};
 use super::policy::PolicyRequests;
 use super::status::{Activity, HealingState};
-use crate::collections::InsertAll as _;
+use crate::base::collections::InsertAll as _;
+use crate::base::types::{Mono, NodeName, Wall};
 use crate::protocol::control::cluster::Cluster;
 use crate::protocol::control::connections::peers::Peers;
 use crate::protocol::control::env::Env;
@@ -16,7 +17,6 @@ use crate::protocol::control::topology::state::Topology;
 use crate::protocol::control::wire::admission::{Admission, NOBODY};
 use crate::protocol::control::wire::note::Note;
 use crate::protocol::defect::SeededDefect;
-use crate::types::{Mono, NodeName, Wall};
 
 /// For how long tombstone GC waits for a removed member: a night, or a working day.
 const GC_PAUSE_MS: u64 = 12 * 3_600_000;
@@ -121,7 +121,8 @@ impl Healer {
         if !is_coordinator {
             return None;
         }
-        let verdict = self.poll.objection.clone().map_or_else(|| judge(&facts), HealingVerdict::Blocked);
+        let verdict =
+            self.poll.objection.clone().map_or_else(|| judge(&facts), HealingVerdict::Blocked);
         // A guard that needs no reports, such as a hold, may block for days.
         if polls || needs_reports(&facts) {
             cx.reports.want(cx.env.now.mono);

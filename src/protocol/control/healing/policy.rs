@@ -1,12 +1,12 @@
 //! Gets a healing policy into the membership log: an operator's, or the first one of a new cluster.
 
+use crate::base::types::{Mono, Wall};
 use crate::protocol::control::cluster::Cluster;
 use crate::protocol::control::env::Env;
 use crate::protocol::control::wire::admission::Admission;
 use crate::protocol::control::wire::encoding::put;
 use crate::protocol::control::wire::note::{Note, Policy};
 use crate::protocol::step::Change;
-use crate::types::{Mono, Wall};
 
 /// Present on the initial members of a cluster that was bootstrapped at a level with healing. An older
 /// cluster was promised that a member can return after any time, so it never heals until it is told to.

@@ -1,7 +1,7 @@
 //! What operators are told about healing.
 
 use super::guards::{Guard, HealingVerdict};
-use crate::types::NodeName;
+use crate::base::types::NodeName;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct HealingStatus {

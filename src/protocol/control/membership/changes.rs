@@ -1,5 +1,6 @@
 //! What a membership change needs: it admits or removes names, and then plans a placement version.
 
+use crate::base::types::{Mono, NodeName};
 use crate::protocol::control::admission::proposer::Admissions;
 use crate::protocol::control::connections::peers::Peers;
 use crate::protocol::control::env::Env;
@@ -8,8 +9,7 @@ use crate::protocol::control::topology::planner::Planner;
 use crate::protocol::control::topology::situation::Situation;
 use crate::protocol::control::topology::state::Topology;
 use crate::protocol::control::wire::note::Seat;
-use crate::protocol::placement::{Change, LIVE_MAX};
-use crate::types::{Mono, NodeName};
+use crate::protocol::ring::placement::{Change, LIVE_MAX};
 
 pub(crate) struct ChangeContext<'a> {
     pub(crate) env: &'a mut Env,

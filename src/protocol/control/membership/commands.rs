@@ -6,16 +6,16 @@
 use std::task::Poll;
 
 use super::changes::ChangeContext;
+use crate::base::types::{Mono, NodeId, NodeName};
 use crate::protocol::control::cluster::Cluster;
-use crate::protocol::control::command::{Agreed, AdminCommand, Refusal};
+use crate::protocol::control::command::{AdminCommand, Agreed, Refusal};
 use crate::protocol::control::connections::peers::Peers;
-use crate::protocol::control::interface::{ControlEffect, AdminCommandId};
+use crate::protocol::control::interface::{AdminCommandId, ControlEffect};
 use crate::protocol::control::topology::report::describe_stragglers;
 use crate::protocol::control::wire::admission::NOBODY;
 use crate::protocol::control::wire::note::Note;
-use crate::protocol::message::PlacementTag;
-use crate::protocol::placement::{Change, Member, Placement, PlanRefused};
-use crate::types::{Mono, NodeId, NodeName};
+use crate::protocol::ring::placement::{Change, Member, Placement, PlanRefused};
+use crate::protocol::wire::message::PlacementTag;
 
 /// An admission takes a few round trips, and a dead node counts as running for a few seconds.
 const TIMEOUT_MICROS: u64 = 20_000_000;
@@ -40,7 +40,12 @@ impl Commands {
     }
 
     /// Validates and starts a command on a node that is ready.
-    pub(crate) fn start(&mut self, cx: &mut ChangeContext<'_>, id: AdminCommandId, command: AdminCommand) {
+    pub(crate) fn start(
+        &mut self,
+        cx: &mut ChangeContext<'_>,
+        id: AdminCommandId,
+        command: AdminCommand,
+    ) {
         let task = match self.validate(cx, command) {
             Ok(task) => task,
             Err(refusal) => return cx.env.emit(ControlEffect::Answer(id, Err(refusal))),

@@ -5,11 +5,11 @@
 
 use super::changes::ChangeContext;
 use super::joins::Joins;
+use crate::base::types::{Mono, NodeId};
 use crate::protocol::control::connections::peers::Peers;
 use crate::protocol::control::env::Env;
 use crate::protocol::control::wire::admission::NOBODY;
 use crate::protocol::step::Conditions;
-use crate::types::{Mono, NodeId};
 
 #[derive(Default)]
 pub(crate) struct Coordinator {

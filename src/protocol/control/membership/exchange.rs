@@ -3,7 +3,8 @@
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::collections::ColdSort as _;
+use crate::base::collections::ColdSort as _;
+use crate::base::types::{ClusterId, NodeId};
 use crate::protocol::control::cluster::Cluster;
 use crate::protocol::control::connections::peers::Peers;
 use crate::protocol::control::failure_detection::views::Views;
@@ -12,7 +13,6 @@ use crate::protocol::control::wire::encoding::encode_tag;
 use crate::protocol::control::wire::messages::{
     Digests, PeerRecord, Promise, Push, encode_record, encode_trackers, section_hash,
 };
-use crate::types::{ClusterId, NodeId};
 
 /// The interval between exchanges. A random part of the spread keeps nodes out of step.
 pub(crate) const EXCHANGE_EVERY_MS: u64 = 1200;

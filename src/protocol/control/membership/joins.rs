@@ -1,15 +1,15 @@
 //! Adds new nodes to the ring, once each has room for its share.
 
 use super::changes::ChangeContext;
-use crate::collections::{SmallMap, SmallSet};
+use crate::base::collections::{SmallMap, SmallSet};
+use crate::base::types::{Mono, NodeId, NodeName};
 use crate::protocol::control::cluster::Cluster;
 use crate::protocol::control::interface::Level;
 use crate::protocol::control::topology::report::{is_welcome, joins_as};
 use crate::protocol::control::topology::state::is_too_soon_to_rejoin;
 use crate::protocol::control::wire::admission::NOBODY;
 use crate::protocol::control::wire::messages::Descriptor;
-use crate::protocol::placement::{Change, Member};
-use crate::types::{Mono, NodeId, NodeName};
+use crate::protocol::ring::placement::{Change, Member};
 
 /// A new node that sends no report for this long after it has connected joins unchecked.
 const REPORT_MICROS: u64 = 30_000_000;

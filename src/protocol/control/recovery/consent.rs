@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 
+use crate::base::types::{Mono, NodeId};
 use crate::protocol::control::env::Env;
 use crate::protocol::control::interface::Level;
 use crate::protocol::control::persistence::Pending;
 use crate::protocol::control::wire::encoding::put;
 use crate::protocol::step::{Change, Space};
-use crate::types::{Mono, NodeId};
 
 /// Present if `recovery.accept_rollback` has expired on this disk.
 pub(crate) const EXPIRED_KEY: &[u8] = b"control/consent-expired";

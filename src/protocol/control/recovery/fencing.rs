@@ -16,8 +16,8 @@ use bytes::Bytes;
 use rand::RngExt;
 
 use super::marks::Marks;
-use crate::collections::SmallMap;
-use crate::protocol::codec::{DecodeError, Reader};
+use crate::base::collections::SmallMap;
+use crate::base::types::{Mono, NodeId, Partition, Wall};
 use crate::protocol::control::cluster::{Cluster, Standing, why_fenced};
 use crate::protocol::control::connections::discovery::{Discovery, Listing};
 use crate::protocol::control::connections::peers::Peers;
@@ -30,10 +30,10 @@ use crate::protocol::control::topology::state::Topology;
 use crate::protocol::control::wire::encoding::{delete, put, put_u64, whole};
 use crate::protocol::control::wire::messages::MemberState;
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::lost;
-use crate::protocol::quorum::majority;
+use crate::protocol::model::quorum::majority;
 use crate::protocol::step::Change;
-use crate::types::{Mono, NodeId, Partition, Wall};
+use crate::protocol::stored::lost;
+use crate::protocol::wire::codec::{DecodeError, Reader};
 
 /// Where a [`Replacement`] is stored.
 pub(crate) const ANEW_KEY: &[u8] = b"control/anew";

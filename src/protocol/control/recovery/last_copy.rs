@@ -15,16 +15,16 @@ use std::sync::Arc;
 use super::consent::Consent;
 use super::fencing::Origin;
 use super::lost_majority::advice_without_majority;
-use crate::collections::SmallSet;
+use crate::base::collections::SmallSet;
+use crate::base::text::count;
+use crate::base::types::{Mono, NodeId, NodeName, Partition};
 use crate::protocol::control::cluster::{Cluster, Standing};
 use crate::protocol::control::connections::peers::Peers;
 use crate::protocol::control::env::Env;
 use crate::protocol::control::interface::Level;
 use crate::protocol::control::not_ready::{Cause, NotReady};
 use crate::protocol::control::topology::state::Topology;
-use crate::protocol::placement::Placement;
-use crate::text::count;
-use crate::types::{Mono, NodeId, NodeName, Partition};
+use crate::protocol::ring::placement::Placement;
 
 /// A shorter wait is not reported: every replacement waits until it has connected to its peers.
 const REPORT_AFTER_MICROS: u64 = 2_500_000;

@@ -19,12 +19,12 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use crate::collections::SmallMap;
-use crate::protocol::codec::{DecodeError, Reader, Write};
+use crate::base::collections::SmallMap;
+use crate::base::types::{Boot, CommitNumber, Generation, NodeId};
 use crate::protocol::control::wire::encoding::{put, whole};
 use crate::protocol::control::wire::messages::Mark;
 use crate::protocol::step::{Change, Space};
-use crate::types::{Boot, CommitNumber, Generation, NodeId};
+use crate::protocol::wire::codec::{DecodeError, Reader, Write};
 
 /// Where marks are stored: this and the id.
 pub(crate) const MARK_PREFIX: &[u8] = b"control/mark/";

@@ -17,7 +17,7 @@ use self::past::Past;
 use self::rollback::RollbackDetector;
 use self::starts::Starts;
 use super::topology::state::Topology;
-use crate::types::NodeId;
+use crate::base::types::NodeId;
 
 /// The parts that decide whether a disk keeps its node ID, and whether it may take another's place.
 pub(crate) struct Recovery {

@@ -18,8 +18,9 @@ use bytes::Bytes;
 
 use super::consent::{Consent, EXPIRED_KEY};
 use super::fencing::{ANEW_KEY, REMOVED_KEY, forget, stored_replacement};
+use crate::base::types::{NodeId, NodeName, Wall};
 use crate::protocol::control::bootstrap::Bootstrap;
-use crate::protocol::control::cluster::{Cluster, BOOTSTRAPPED_KEY};
+use crate::protocol::control::cluster::{BOOTSTRAPPED_KEY, Cluster};
 use crate::protocol::control::connections::peers::{PEERS_MAX, Peers};
 use crate::protocol::control::env::Env;
 use crate::protocol::control::not_ready::{Cause, NotReady};
@@ -27,7 +28,6 @@ use crate::protocol::control::rejection::{Rejection, RejectionCode};
 use crate::protocol::control::stored::StoredCluster;
 use crate::protocol::control::wire::messages::Bootstrapped;
 use crate::protocol::step::{Change, Space};
-use crate::types::{NodeId, NodeName, Wall};
 
 /// How long a recovered node looks for a member that knows the cluster before it may bootstrap.
 const SEARCH_MICROS: u64 = 5_000_000;

@@ -6,6 +6,7 @@
 
 use super::marks::Marks;
 use super::starts::Starts;
+use crate::base::types::{CommitNumber, Mono, NodeId};
 use crate::protocol::control::cluster::Cluster;
 use crate::protocol::control::connections::peers::{Peer, Peers};
 use crate::protocol::control::env::{Env, Timer};
@@ -13,7 +14,6 @@ use crate::protocol::control::interface::ControlEffect;
 use crate::protocol::control::persistence::Pending;
 use crate::protocol::control::wire::messages::{ControlMessage, Mark, MemberState};
 use crate::protocol::step::Change;
-use crate::types::{CommitNumber, Mono, NodeId};
 
 /// Up to this many members ping each other all the time, so any majority knows of a node's last commits.
 const ALL_INFORMED_MAX: usize = 5;

@@ -14,13 +14,13 @@
 
 use std::ops::Bound::{Excluded, Unbounded};
 
-use crate::collections::SmallMap;
-use crate::protocol::codec::{DecodeError, Reader, Write};
+use crate::base::collections::SmallMap;
+use crate::base::types::{Boot, CommitNumber, Generation, NodeId};
 use crate::protocol::control::interface::Identity;
 use crate::protocol::control::wire::encoding::{put, put_u64};
 use crate::protocol::control::wire::messages::Mark;
 use crate::protocol::step::Change;
-use crate::types::{Boot, CommitNumber, Generation, NodeId};
+use crate::protocol::wire::codec::{DecodeError, Reader, Write};
 
 /// Where the last starts are stored.
 pub(crate) const STARTS_KEY: &[u8] = b"control/starts";
@@ -117,7 +117,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::types::NodeName;
+    use crate::base::types::NodeName;
 
     fn identity(generation: u64, boot: u64, recovered: u64) -> Identity {
         Identity {

@@ -6,8 +6,8 @@ use crate::protocol::control::Control;
 use crate::protocol::control::upgrade::FEATURE_KEY;
 use crate::protocol::control::wire::encoding::whole;
 use crate::protocol::control::wire::features::Steps;
-use crate::protocol::feature::FeatureLevel;
-use crate::protocol::message::FORMAT;
+use crate::protocol::wire::feature::FeatureLevel;
+use crate::protocol::wire::message::FORMAT;
 
 /// The highest level at which this build does not serve.
 pub const BELOW_FLOOR: FeatureLevel = FeatureLevel(FeatureLevel::OLDEST.0 - 1);

@@ -10,13 +10,13 @@ use std::net::SocketAddr;
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
 
+use crate::base::types::{Boot, NodeId};
 use crate::protocol::control::MemberState;
 use crate::protocol::control::failure_detection::detector::{
     ANNOUNCE_EVERY_MS, ANNOUNCE_SPREAD_MS, ANNOUNCE_TO,
 };
 use crate::protocol::control::failure_detection::swim::{DatagramHeader, Swim, Wish};
 use crate::protocol::control::wire::gossip_id::{GossipId, SwimTimer};
-use crate::types::{Boot, NodeId};
 
 const MEMBERS: usize = 1_000;
 const SECOND: u64 = 1_000_000;

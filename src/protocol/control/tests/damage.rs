@@ -6,12 +6,12 @@ use super::net::{Index, World, address};
 use super::recovery::{
     ADMITTED_MS, accept_rollback, all_serve, assert_waits, cluster, is_admitted,
 };
+use crate::base::types::{NodeId, Wall};
 use crate::protocol::control::{
     META_PREFIX, Recovered, expired_consent, forget, is_consent_stale, may_recover, needs_recovery,
     own_fingerprint, recovered_entries,
 };
 use crate::protocol::step::Change;
-use crate::types::{NodeId, Wall};
 
 type Entries = Vec<(Bytes, Bytes)>;
 

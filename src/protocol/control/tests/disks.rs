@@ -3,10 +3,10 @@
 use super::net::{World, address, name};
 use super::ring::{add, settles};
 use super::{BOOTSTRAP_MS, bootstrapped, settled};
+use crate::base::types::Wall;
 use crate::protocol::control::admission::paxos::{ADMISSION_PREFIX, VOTE_KEY};
 use crate::protocol::control::forget;
-use crate::protocol::lost::LOST_PREFIX;
-use crate::types::Wall;
+use crate::protocol::stored::lost::LOST_PREFIX;
 
 /// A replaced disk is in its place within this: the old one was not heard for a while, and a few
 /// attempts may cross.
@@ -22,7 +22,7 @@ fn is_in_place(world: &World, index: usize) -> bool {
 
 fn comes_back(world: &mut World, index: usize) {
     let took = world.run_until(ADMITTED_MS, |world| is_in_place(world, index));
-    assert!(took.is_some(), "{:?}\n{:#?}", world.report(index).bootstrap, world.nodes[index].log);
+    assert!(took.is_some(), "{:?}\n{:#?}", world.report(index).founding, world.nodes[index].log);
 }
 
 fn markers(world: &World, index: usize) -> usize {
@@ -206,7 +206,7 @@ fn a_majority_of_lost_disks_is_refused_with_what_an_operator_can_do() {
     world.run_ms(30_000);
     for index in [1, 2] {
         assert!(world.nodes[index].view.is_none() && world.nodes[index].stopped.is_none());
-        let said = world.report(index).bootstrap;
+        let said = world.report(index).founding;
         for part in ["1 of 2 required members", "too few members", "export", "node-"] {
             assert!(said.contains(part), "{part} is not in {said}");
         }

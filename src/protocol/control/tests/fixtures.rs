@@ -1,16 +1,16 @@
 //! Node 1 of a cluster of three, for the components' unit tests.
 
+use crate::base::types::{Boot, CommitNumber, Generation, Mono, NodeId, NodeName, Now, Wall};
 use crate::protocol::control::cluster::Cluster;
 use crate::protocol::control::connections::peers::Peers;
 use crate::protocol::control::env::Env;
 use crate::protocol::control::interface::{ConnId, ControlConfig, Identity};
 use crate::protocol::control::topology::state::{StoredRing, Topology};
 use crate::protocol::control::wire::admission::{Admission, NOBODY};
-use crate::protocol::control::wire::messages::{Descriptor, Bootstrapped, Hello, PeerRecord};
-use crate::protocol::feature::FeatureLevel;
-use crate::protocol::placement::Placement;
+use crate::protocol::control::wire::messages::{Bootstrapped, Descriptor, Hello, PeerRecord};
+use crate::protocol::ring::placement::Placement;
 use crate::protocol::step::Conditions;
-use crate::types::{Boot, CommitNumber, Generation, Mono, NodeId, NodeName, Now, Wall};
+use crate::protocol::wire::feature::FeatureLevel;
 
 pub fn name(node: u128) -> NodeName {
     NodeName::new(&format!("n{node}")).unwrap()

@@ -5,8 +5,10 @@ use super::net::{Hold, Index, World, address, name};
 use super::upgrades::{assert_connected, assert_reaches, cluster_of, join, levels, restart_as};
 use crate::protocol::control::upgrade::FEATURE_KEY;
 use crate::protocol::control::wire::messages::Hello;
-use crate::protocol::control::{ConnId, ControlInput, AdminCommand, AdminCommandId, SeedKind, Site};
-use crate::protocol::feature::FeatureLevel;
+use crate::protocol::control::{
+    AdminCommand, AdminCommandId, ConnId, ControlInput, SeedKind, Site,
+};
+use crate::protocol::wire::feature::FeatureLevel;
 
 const OLDEST: u16 = FeatureLevel::OLDEST.0;
 const OLDER: &str = "runs below feature level 7";

@@ -12,15 +12,15 @@ use rand::{RngExt, SeedableRng};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::builds::{Build, stored_steps};
+use crate::base::types::*;
 use crate::protocol::control::wire::encoding::whole;
 use crate::protocol::control::wire::messages::decode_trackers;
 use crate::protocol::control::*;
-use crate::protocol::feature::FeatureLevel;
-use crate::protocol::message::PlacementTag;
-use crate::protocol::placement::View;
-use crate::protocol::progress::{RingProgress, Waiting};
+use crate::protocol::ring::placement::View;
+use crate::protocol::ring::progress::{RingProgress, Waiting};
 use crate::protocol::step::Conditions;
-use crate::types::*;
+use crate::protocol::wire::feature::FeatureLevel;
+use crate::protocol::wire::message::PlacementTag;
 
 /// 2026, in milliseconds.
 const EPOCH_MS: u64 = 1_800_000_000_000;

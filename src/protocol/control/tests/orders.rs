@@ -3,9 +3,9 @@
 use super::net::{Hold, Index, World, name};
 use super::ring::{CHANGE_MS, add, give, newest, settles};
 use super::settled;
+use crate::base::types::NodeName;
 use crate::protocol::control::*;
-use crate::protocol::placement::{Change, Member, PlanRefused};
-use crate::types::NodeName;
+use crate::protocol::ring::placement::{Change, Member, PlanRefused};
 
 fn remove(node: &str, force: bool) -> AdminCommand {
     AdminCommand::Remove { name: name(node), force, accept_loss: false }

@@ -5,8 +5,8 @@ use std::ops::Range;
 
 use super::net::{Index, Snapshot, World, name};
 use super::ring::{give, settles};
-use crate::protocol::control::{Consent, ControlInput, AdminCommand, forget};
-use crate::types::{NodeId, Partition, Wall};
+use crate::base::types::{NodeId, Partition, Wall};
+use crate::protocol::control::{AdminCommand, Consent, ControlInput, forget};
 
 /// Long enough for several admissions.
 pub(super) const ADMITTED_MS: u64 = 40_000;
@@ -157,7 +157,11 @@ fn accepting_the_loss_of_one_disk_accepts_no_other_loss() {
     world.replace_disk(1);
     world.run_ms(20_000);
     assert_waits(&world, 1, &["`--set recovery.accept_loss="]);
-    give(&mut world, 0, AdminCommand::Remove { name: name("node-1"), force: true, accept_loss: true });
+    give(
+        &mut world,
+        0,
+        AdminCommand::Remove { name: name("node-1"), force: true, accept_loss: true },
+    );
     world.reach(ADMITTED_MS, |w| w.view(0).newest().tag().number > 1);
     settles(&mut world, &[0, 1, 2]);
 }

@@ -8,14 +8,14 @@ use bytes::Bytes;
 
 use super::net::{Hold, Index, World, address, name};
 use super::{BOOTSTRAP_MS, bootstrapped, settled};
+use crate::base::types::NodeName;
 use crate::protocol::control::admission::paxos::{VOTE_KEY, Vote};
 use crate::protocol::control::wire::admission::{Admission, Ballot, NOBODY};
 use crate::protocol::control::wire::note::Note;
 use crate::protocol::control::*;
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::message::PlacementTag;
-use crate::protocol::placement;
-use crate::types::NodeName;
+use crate::protocol::ring::placement;
+use crate::protocol::wire::message::PlacementTag;
 
 /// A change comes to its end within this: the settle time, admissions one after the other, three rounds of
 /// trackers by push and, where one was lost, by exchanges between random pairs.
@@ -360,7 +360,8 @@ fn a_joiner_for_whose_removal_too_few_had_voted_is_reaffirmed_before_its_version
 #[test]
 fn a_removal_that_keeps_a_lost_disk_from_its_place_is_decided_with_the_vote_of_who_is_removed() {
     let mut world = bootstrapped(195, 4);
-    let with_consent = AdminCommand::Remove { name: name("node-3"), force: true, accept_loss: true };
+    let with_consent =
+        AdminCommand::Remove { name: name("node-3"), force: true, accept_loss: true };
     [1, 2].into_iter().for_each(|voter| has_voted_for_the_removal(&mut world, voter, 3, 1));
     let is_refused = |world: &mut World, order| {
         world.run_ms(10_000);

@@ -5,6 +5,7 @@ use proptest::prelude::*;
 
 use super::bootstrapped;
 use super::net::address;
+use crate::base::types::*;
 use crate::protocol::control::failure_detection::swim::DatagramHeader;
 use crate::protocol::control::topology::planner::Plan;
 use crate::protocol::control::wire::admission::*;
@@ -13,10 +14,9 @@ use crate::protocol::control::wire::features::{Announcement, Requirement, Steps}
 use crate::protocol::control::wire::messages::*;
 use crate::protocol::control::wire::note::{Note, Policy, Seat};
 use crate::protocol::control::{ConnId, ControlInput, MemberState};
-use crate::protocol::feature::FeatureLevel;
-use crate::protocol::message::PlacementTag;
-use crate::protocol::placement::{Change, Member};
-use crate::types::*;
+use crate::protocol::ring::placement::{Change, Member};
+use crate::protocol::wire::feature::FeatureLevel;
+use crate::protocol::wire::message::PlacementTag;
 
 fn text() -> impl Strategy<Value = String> {
     "[a-z0-9:.]{0,20}"

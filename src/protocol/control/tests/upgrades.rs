@@ -7,7 +7,7 @@ use rand::{RngExt, SeedableRng};
 use super::builds::{Build, stored_steps};
 use super::net::{Index, Node, World, address, name};
 use crate::protocol::control::{AdminCommand, AdminCommandId};
-use crate::protocol::feature::FeatureLevel;
+use crate::protocol::wire::feature::FeatureLevel;
 
 /// Long enough for any step that can be taken.
 const SETTLE_MS: u64 = 15_000;

@@ -4,7 +4,7 @@ use super::BOOTSTRAP_MS;
 use super::net::{Index, World, name};
 use super::ring::{add, give, newest, settles};
 use crate::protocol::control::*;
-use crate::protocol::placement::{Change, Member};
+use crate::protocol::ring::placement::{Change, Member};
 
 /// Longer than a node needs to become a member.
 const JOINED_MS: u64 = 20_000;
@@ -101,7 +101,8 @@ fn a_lost_zone_is_removed_without_consent_to_a_loss() {
     world.run_ms(10_000);
     for lost in 5..9 {
         let name = world.nodes[lost].name.clone();
-        let id = give(&mut world, 0, AdminCommand::Remove { name, force: true, accept_loss: false });
+        let id =
+            give(&mut world, 0, AdminCommand::Remove { name, force: true, accept_loss: false });
         world.reach(JOINED_MS, |w| w.nodes[0].answers.contains_key(&id));
         assert_eq!(world.nodes[0].answers[&id], Ok(Agreed { placement: None }));
         world.run_ms(1_000);

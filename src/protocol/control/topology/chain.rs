@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use crate::collections::{SmallMap, SmallSet};
-use crate::protocol::message::PlacementTag;
-use crate::protocol::placement::{LIVE_MAX, Placement};
+use crate::base::collections::{SmallMap, SmallSet};
+use crate::protocol::ring::placement::{LIVE_MAX, Placement};
+use crate::protocol::wire::message::PlacementTag;
 
 /// Versions of one parent that are kept: as many nodes would have to make a change at the same time, each
 /// without having heard of the others.
@@ -225,8 +225,8 @@ impl Chain {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::placement::{Change, Member};
-    use crate::types::NodeName;
+    use crate::base::types::NodeName;
+    use crate::protocol::ring::placement::{Change, Member};
 
     fn name(text: &str) -> NodeName {
         NodeName::new(text).unwrap()

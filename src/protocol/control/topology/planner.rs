@@ -6,20 +6,20 @@ use std::sync::Arc;
 
 use super::report::GaveWay;
 use super::state::{Topology, put_version};
-use crate::protocol::codec::{DecodeError, Reader, Write};
+use crate::base::types::NodeName;
 use crate::protocol::control::command::Agreed;
 use crate::protocol::control::connections::peers::Peers;
 use crate::protocol::control::env::Env;
-use crate::protocol::control::interface::{ControlEffect, Level, AdminCommandId};
+use crate::protocol::control::interface::{AdminCommandId, ControlEffect, Level};
 use crate::protocol::control::persistence::Pending;
 use crate::protocol::control::wire::encoding::{
     decode_list, decode_name, decode_option, decode_tag, delete, encode_list, encode_option,
     encode_tag, put, short_text,
 };
 use crate::protocol::control::wire::messages::Push;
-use crate::protocol::message::PlacementTag;
-use crate::protocol::placement::{Change, Member, Placement, PlanRefused, ZONE_BYTES_MAX};
-use crate::types::NodeName;
+use crate::protocol::ring::placement::{Change, Member, Placement, PlanRefused, ZONE_BYTES_MAX};
+use crate::protocol::wire::codec::{DecodeError, Reader, Write};
+use crate::protocol::wire::message::PlacementTag;
 
 /// Where the plan of the last version that this node has made is stored.
 pub(crate) const PLAN_KEY: &[u8] = b"control/plan";

@@ -4,16 +4,16 @@ use serde::{Deserialize, Serialize};
 
 use super::ring::Stage;
 use super::state::Topology;
-use crate::collections::SmallSet;
+use crate::base::collections::SmallSet;
+use crate::base::spelling::distance;
+use crate::base::types::{Mono, NodeName, Now};
 use crate::protocol::control::cluster::Cluster;
 use crate::protocol::control::connections::peers::Peers;
 use crate::protocol::control::env::Env;
 use crate::protocol::control::not_ready::{HAS_LEFT, JOINING, NOT_A_MEMBER, WAS_REMOVED};
-use crate::protocol::message::PlacementTag;
-use crate::protocol::placement::Member;
-use crate::protocol::progress::Waiting;
-use crate::protocol::spelling::distance;
-use crate::types::{Mono, NodeName, Now};
+use crate::protocol::ring::placement::Member;
+use crate::protocol::ring::progress::Waiting;
+use crate::protocol::wire::message::PlacementTag;
 
 /// A change of the ring that is under way. Versions are `number:hash`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

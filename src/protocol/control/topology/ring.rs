@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use super::chain::{Chain, Evidence};
 use super::trackers::Heard;
-use crate::collections::SmallSet;
+use crate::base::collections::SmallSet;
+use crate::base::types::{NodeId, NodeName};
 use crate::protocol::control::wire::messages::Trackers;
 use crate::protocol::defect::{Defects, SeededDefect};
-use crate::protocol::message::PlacementTag;
-use crate::protocol::placement::Placement;
-use crate::protocol::progress::RingProgress;
-use crate::types::{NodeId, NodeName};
+use crate::protocol::ring::placement::Placement;
+use crate::protocol::ring::progress::RingProgress;
+use crate::protocol::wire::message::PlacementTag;
 
 /// Which of a member's trackers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -213,7 +213,7 @@ impl Ring {
 mod tests {
 
     use super::*;
-    use crate::protocol::placement::{Change, Member};
+    use crate::protocol::ring::placement::{Change, Member};
 
     fn name(text: &str) -> NodeName {
         NodeName::new(text).unwrap()

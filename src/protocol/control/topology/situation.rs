@@ -5,15 +5,15 @@
 
 use std::sync::Arc;
 
-use crate::collections::{ColdSort as _, SmallMap};
-use crate::protocol::capacity::{
-    DiskUse, Forecast, forecast, low_copy_receiver, low_receivers, sends_to_all,
-};
+use crate::base::collections::{ColdSort as _, SmallMap};
+use crate::base::types::NodeName;
 use crate::protocol::control::command::Refusal;
 use crate::protocol::defect::{Defects, SeededDefect};
-use crate::protocol::placement::{Change, LIVE_MAX, Placement, PlanRefused};
-use crate::protocol::quorum::majority;
-use crate::types::NodeName;
+use crate::protocol::model::quorum::majority;
+use crate::protocol::ring::capacity::{
+    DiskUse, Forecast, forecast, low_copy_receiver, low_receivers, sends_to_all,
+};
+use crate::protocol::ring::placement::{Change, LIVE_MAX, Placement, PlanRefused};
 
 pub(crate) type Disks = SmallMap<NodeName, DiskUse>;
 
@@ -269,7 +269,7 @@ fn form_a_quorum(version: &Placement, is_selected: impl Fn(&NodeName) -> bool) -
 mod tests {
     use super::*;
     use crate::protocol::control::tests::fixtures::name;
-    use crate::protocol::placement::Member;
+    use crate::protocol::ring::placement::Member;
 
     const GIB: u64 = 1 << 30;
 

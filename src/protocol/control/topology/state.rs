@@ -10,7 +10,8 @@ use bytes::Bytes;
 use super::chain::{Chain, NotTaken, Taken};
 use super::ring::{MemberIds, Ring, Stage};
 use super::situation::{self, Situation};
-use crate::collections::{ColdSort as _, InsertAll as _, SmallMap};
+use crate::base::collections::{ColdSort as _, InsertAll as _, SmallMap};
+use crate::base::types::{Mono, NodeId, NodeName};
 use crate::protocol::control::cluster::{Cluster, Standing};
 use crate::protocol::control::command::Refusal;
 use crate::protocol::control::connections::peers::Peers;
@@ -21,11 +22,10 @@ use crate::protocol::control::wire::admission::Admission;
 use crate::protocol::control::wire::encoding::{decode_tag, delete, encode_tag, put, whole};
 use crate::protocol::control::wire::messages::{Push, Trackers, decode_trackers, encode_trackers};
 use crate::protocol::defect::{Defects, SeededDefect};
-use crate::protocol::message::PlacementTag;
-use crate::protocol::placement::{self, LIVE_MAX, Placement, PlanRefused};
-use crate::protocol::progress::{RingProgress, Waiting};
+use crate::protocol::ring::placement::{self, LIVE_MAX, Placement, PlanRefused};
+use crate::protocol::ring::progress::{RingProgress, Waiting};
 use crate::protocol::step::Change;
-use crate::types::{Mono, NodeId, NodeName};
+use crate::protocol::wire::message::PlacementTag;
 
 /// Where versions but the first are stored: this, the number and the hash, big-endian.
 pub(crate) const VERSION_PREFIX: &[u8] = b"control/placement/";

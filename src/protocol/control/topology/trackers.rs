@@ -1,9 +1,9 @@
 //! What other members have published of how far they have come.
 
-use crate::collections::SmallMap;
+use crate::base::collections::SmallMap;
+use crate::base::types::{NodeId, NodeName};
 use crate::protocol::control::wire::messages::Trackers;
-use crate::protocol::placement::MEMBERS_MAX;
-use crate::types::{NodeId, NodeName};
+use crate::protocol::ring::placement::MEMBERS_MAX;
 
 /// By name: the newest trackers of the disk that it was when they were heard.
 #[derive(Clone, Debug, Default)]

@@ -9,9 +9,9 @@ use crate::protocol::control::cluster::Standing;
 use crate::protocol::control::connections::peers::Peers;
 use crate::protocol::control::env::Env;
 use crate::protocol::control::interface::ControlEffect;
-use crate::protocol::expiry::ExpiryClock;
-use crate::protocol::feature::FeatureLevel;
-use crate::protocol::placement::{Version, View};
+use crate::protocol::model::expiry::ExpiryClock;
+use crate::protocol::ring::placement::{Version, View};
+use crate::protocol::wire::feature::FeatureLevel;
 
 /// The parts of a view that describe this node.
 #[derive(Clone, Copy)]

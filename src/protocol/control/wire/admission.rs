@@ -2,9 +2,9 @@
 
 use super::encoding::{decode_name, decode_option, decode_tag, encode_option, encode_tag, put_u64};
 use super::note::{Note, Policy};
-use crate::protocol::codec::{DecodeError, Reader, Write};
-use crate::protocol::message::PlacementTag;
-use crate::types::{NodeId, NodeName};
+use crate::base::types::{NodeId, NodeName};
+use crate::protocol::wire::codec::{DecodeError, Reader, Write};
+use crate::protocol::wire::message::PlacementTag;
 
 /// The most entries in a message. A node of 0.1.5 sends its whole log until it has stored its level.
 pub(crate) const ADMISSIONS_MAX: usize = 4096;

@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 
-use crate::protocol::codec::{DecodeError, Reader, Write};
-use crate::protocol::message::PlacementTag;
-use crate::protocol::placement::MEMBERS_MAX;
+use crate::base::types::NodeName;
+use crate::protocol::ring::placement::MEMBERS_MAX;
 use crate::protocol::step::{Change, Space};
-use crate::types::NodeName;
+use crate::protocol::wire::codec::{DecodeError, Reader, Write};
+use crate::protocol::wire::message::PlacementTag;
 
 /// Stores the bytes that `encode` appends.
 pub(crate) fn put(key: impl Into<Bytes>, encode: impl FnOnce(&mut Vec<u8>)) -> Change {

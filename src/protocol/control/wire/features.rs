@@ -1,7 +1,7 @@
 //! What nodes store and send about feature levels.
 
-use crate::protocol::codec::{DecodeError, Reader};
-use crate::protocol::feature::FeatureLevel;
+use crate::protocol::wire::codec::{DecodeError, Reader};
+use crate::protocol::wire::feature::FeatureLevel;
 
 /// The highest level for which a node has taken each step: `prepared ≥ committed ≥ active`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::types::{Boot, NodeId};
 use crate::protocol::control::interface::Identity;
-use crate::types::{Boot, NodeId};
 
 /// Bits of an epoch below the generation: rejoins within one start.
 const REJOIN_BITS: u32 = 16;

@@ -33,12 +33,12 @@ use super::encoding::{
     encode_option, encode_tag, put_u64, short_text,
 };
 use super::features::{Announcement, Requirement};
-use crate::protocol::codec::{DecodeError, Reader, Write};
-use crate::protocol::message::PlacementTag;
-use crate::protocol::placement::{LIVE_MAX, Member, ZONE_BYTES_MAX};
-use crate::types::{
+use crate::base::types::{
     Boot, ClusterId, CommitNumber, Generation, NAME_BYTES_MAX, NodeId, NodeName, Wall,
 };
+use crate::protocol::ring::placement::{LIVE_MAX, Member, ZONE_BYTES_MAX};
+use crate::protocol::wire::codec::{DecodeError, Reader, Write};
+use crate::protocol::wire::message::PlacementTag;
 
 /// The version of the hello and of control messages.
 pub(crate) const FORMAT: u8 = 3;

@@ -4,9 +4,9 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::encoding::{decode_option, encode_option, put_u64, short_text};
-use crate::protocol::codec::{DecodeError, Reader, Write};
-use crate::protocol::placement::{Member, ZONE_BYTES_MAX};
-use crate::types::Wall;
+use crate::base::types::Wall;
+use crate::protocol::ring::placement::{Member, ZONE_BYTES_MAX};
+use crate::protocol::wire::codec::{DecodeError, Reader, Write};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Note {

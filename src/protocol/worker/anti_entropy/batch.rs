@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use super::page::Received;
 use super::room::{Intake, intake};
-use crate::collections::SmallMap;
-use crate::protocol::message::{CallId, PeerMessage, SyncAnswer};
+use crate::base::collections::SmallMap;
+use crate::base::types::{NodeId, Partition, RoundNumber};
+use crate::protocol::wire::message::{CallId, PeerMessage, SyncAnswer};
 use crate::protocol::worker::continuation::{BatchId, Incoming, RecordId, SessionId, Task, Waiter};
 use crate::protocol::worker::services::Context;
-use crate::types::{NodeId, Partition, RoundNumber};
 
 /// The batches in progress: at most one for each session, and one for each push being served.
 #[derive(Debug, Default)]

@@ -13,11 +13,11 @@ use std::collections::BTreeMap;
 use super::referrals::Referrals;
 use super::schedule::Schedule;
 use super::trees::MerkleTrees;
-use crate::collections::{SmallMap, SmallSet};
+use crate::base::collections::{SmallMap, SmallSet};
+use crate::base::types::{Mono, NodeId, Partition};
 use crate::protocol::step::Reach;
 use crate::protocol::worker::continuation::{Goal, Timer};
 use crate::protocol::worker::services::{Context, Env};
-use crate::types::{Mono, NodeId, Partition};
 
 /// The interval at which passes over the marked lanes start, in milliseconds.
 const PASS_EVERY_MS: u64 = 250;

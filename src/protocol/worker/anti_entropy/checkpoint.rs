@@ -8,12 +8,12 @@ use std::collections::VecDeque;
 use bytes::{Bytes, BytesMut};
 use rustc_hash::FxHashMap;
 
-use crate::collections::ColdSort as _;
-use crate::protocol::change_log::{ChangeLogEntry, Position, Slot, Stream};
+use crate::base::collections::ColdSort as _;
+use crate::base::types::{Mono, Partition};
 use crate::protocol::step::{Change, Page, ReadFailed, Space};
+use crate::protocol::stored::change_log::{ChangeLogEntry, Position, Slot, Stream};
 use crate::protocol::worker::continuation::{Reading, RecordId, Timer, Waiter};
 use crate::protocol::worker::services::{Context, Env};
-use crate::types::{Mono, Partition};
 
 /// A checkpoint starts every `sync_interval / INTERVAL_DIVISOR`: a minute by default.
 const INTERVAL_DIVISOR: u64 = 10;
@@ -246,7 +246,8 @@ impl ChangeLog {
             return self.finish(&mut cx.env);
         }
         let last = changes.last().map(|change| change.key.clone());
-        self.state = CheckpointState::Deleting(last.filter(|_| !is_last || self.old_streams.is_empty()));
+        self.state =
+            CheckpointState::Deleting(last.filter(|_| !is_last || self.old_streams.is_empty()));
         cx.store.commit(changes, Waiter::Checkpoint, &mut cx.env);
     }
 

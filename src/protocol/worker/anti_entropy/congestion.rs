@@ -6,7 +6,7 @@
 use rustc_hash::FxHashMap;
 
 use super::width::SESSIONS_MIN;
-use crate::types::NodeId;
+use crate::base::types::NodeId;
 
 /// A slower answer takes one page from the limit, and a faster one adds one. In microseconds.
 const LATE: u64 = 1_000_000;

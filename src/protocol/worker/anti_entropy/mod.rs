@@ -68,11 +68,13 @@ use super::continuation::{
     BatchId, Goal, Purpose, Reading, ServedKey, ServedPage, SessionId, Signal, Timer,
 };
 use super::services::Context;
-use crate::collections::{SmallMap, SmallSet};
-use crate::protocol::message::{CallId, PeerMessage, SearchAnswer, SearchAsk, SyncAnswer, SyncAsk};
+use crate::base::collections::{SmallMap, SmallSet};
+use crate::base::types::{NodeId, Partition};
 use crate::protocol::step::{Page, ReadFailed};
+use crate::protocol::wire::message::{
+    CallId, PeerMessage, SearchAnswer, SearchAsk, SyncAnswer, SyncAsk,
+};
 use crate::protocol::worker::interface::WorkerEvent;
-use crate::types::{NodeId, Partition};
 
 /// The exchanges that one worker leads or serves.
 #[derive(Debug, Default)]

@@ -1,7 +1,7 @@
 //! The partitions that this node and one peer both replicate.
 
-use crate::protocol::placement::{LIVE_MAX, Version, View};
-use crate::types::{LANES, NodeId, Partition};
+use crate::base::types::{LANES, NodeId, Partition};
+use crate::protocol::ring::placement::{LIVE_MAX, Version, View};
 
 /// The overlap with one peer under one view.
 pub struct Overlap<'a> {

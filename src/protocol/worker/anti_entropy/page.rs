@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use crate::protocol::message::{SyncDifference, SyncRange};
-use crate::protocol::record::{Record, Sealed};
+use crate::base::types::{Key, NodeId, Partition, RecordHash, RoundNumber};
+use crate::protocol::model::record::{Record, Sealed};
+use crate::protocol::model::tree::leaf_of;
 use crate::protocol::step::Page;
-use crate::protocol::tree::leaf_of;
+use crate::protocol::wire::message::{SyncDifference, SyncRange};
 use crate::protocol::worker::interface::WorkerEvent;
 use crate::protocol::worker::services::{Context, RecordId, stored_name};
-use crate::types::{Key, NodeId, Partition, RecordHash, RoundNumber};
 
 /// The most bytes that are read for a page. Only what differs is sent. A worker merges a page in
 /// one step, which delays requests by about a millisecond unless the values are small.
@@ -122,7 +122,7 @@ pub fn reject(node: NodeId, why: &'static str, cx: &mut Context) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::tree::LeafSet;
+    use crate::protocol::model::tree::LeafSet;
     use proptest::prelude::*;
 
     fn key(number: u8) -> Key {

@@ -11,8 +11,8 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 
+use crate::base::types::{LANES, NodeId, Partition};
 use crate::protocol::worker::continuation::Goal;
-use crate::types::{LANES, NodeId, Partition};
 
 /// A goal and a peer.
 type Exchange = (Goal, NodeId);

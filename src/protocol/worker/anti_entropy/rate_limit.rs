@@ -8,9 +8,9 @@
 //! all CPU time within the rate. That *overhead* is limited too. It is fixed for each record and
 //! partition, so a transfer finishes under any load.
 
+use crate::base::types::Mono;
 use crate::protocol::worker::continuation::Goal;
 use crate::protocol::worker::services::Env;
-use crate::types::Mono;
 
 /// The overhead of a record, in bytes.
 const RECORD_BYTES_MIN: u64 = 1 << 10;
@@ -78,8 +78,8 @@ impl RateLimit {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::types::Partition;
     use crate::protocol::worker::services::Context;
-    use crate::types::Partition;
 
     const TRANSFER: Goal = Goal::Transfer(Partition(1));
     const REBUILD: Goal = Goal::Rebuild(Partition(1));

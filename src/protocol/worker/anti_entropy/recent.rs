@@ -8,9 +8,9 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use rustc_hash::FxHashMap;
 
-use crate::protocol::message::Cursor;
-use crate::protocol::tree::{LeafSet, leaf_of_bytes};
-use crate::types::{Key, Partition, RecordHash};
+use crate::base::types::{Key, Partition, RecordHash};
+use crate::protocol::model::tree::{LeafSet, leaf_of_bytes};
+use crate::protocol::wire::message::Cursor;
 
 /// Each written partition has an open block, so they are small: 2 MiB for all of them.
 const BLOCK_BYTES: usize = 256;

@@ -10,12 +10,12 @@ use bytes::Bytes;
 use super::checkpoint::OldStream;
 use super::recent::RecentKeys;
 use super::saved_tree::{Summary, TREE_PREFIX};
-use crate::protocol::change_log::{ChangeLogEntry, LOG_PREFIX, Position, Slot, Stream};
+use crate::base::types::Partition;
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::step::Page;
+use crate::protocol::stored::change_log::{ChangeLogEntry, LOG_PREFIX, Position, Slot, Stream};
 use crate::protocol::worker::continuation::Reading;
 use crate::protocol::worker::services::{Context, Env};
-use crate::types::Partition;
 
 #[derive(Debug, Default)]
 pub struct Recovery {
@@ -94,7 +94,13 @@ impl Recovery {
         }
     }
 
-    fn replay(&mut self, stream: Stream, entry: &ChangeLogEntry, recent: &mut RecentKeys, env: &Env) {
+    fn replay(
+        &mut self,
+        stream: Stream,
+        entry: &ChangeLogEntry,
+        recent: &mut RecentKeys,
+        env: &Env,
+    ) {
         if entry.sequence.saturating_sub(1) != self.sequence {
             self.missing = entry.sequence.saturating_sub(1);
         }

@@ -5,10 +5,10 @@
 use std::collections::BTreeMap;
 
 use super::timeout::CALL_TIMEOUT;
-use crate::protocol::message::{PeerMessage, SyncAsk};
+use crate::base::types::{NodeId, Partition};
+use crate::protocol::wire::message::{PeerMessage, SyncAsk};
 use crate::protocol::worker::continuation::Purpose;
 use crate::protocol::worker::services::{Context, Env};
-use crate::types::{NodeId, Partition};
 
 /// Notices that are sent at a time.
 const NOTICES_MAX: usize = 256;

@@ -15,11 +15,11 @@ use bytes::Bytes;
 use super::page::LocalPage;
 use super::rate_limit::duration;
 use super::saved_tree::Summary;
+use crate::base::types::{Key, Mono, Partition, RecordHash, Wall};
+use crate::protocol::model::tree::Tree;
 use crate::protocol::step::{Page, ReadFailed};
-use crate::protocol::tree::Tree;
 use crate::protocol::worker::continuation::{Reading, RecordId, Signal, Timer, TreeChange, Waiter};
 use crate::protocol::worker::services::{Context, Env, RETRY_MS, due_index};
-use crate::types::{Key, Mono, Partition, RecordHash, Wall};
 
 /// Bytes that are read at a time: a few milliseconds of disk time.
 const PAGE_BYTES: u32 = 256 << 10;

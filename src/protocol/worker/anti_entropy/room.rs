@@ -1,7 +1,7 @@
 //! What a new replica does with the records of a partition when its disk is short of space.
 
+use crate::base::types::Partition;
 use crate::protocol::worker::services::Context;
-use crate::types::Partition;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Intake {

@@ -7,12 +7,12 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use crate::protocol::change_log::Position;
-use crate::protocol::codec::{Checked, DecodeError, Reader, Write, checked};
-use crate::protocol::meta::partition_key;
+use crate::base::types::{Partition, Wall};
+use crate::protocol::model::tree::Tree;
 use crate::protocol::step::{Change, Space};
-use crate::protocol::tree::Tree;
-use crate::types::{Partition, Wall};
+use crate::protocol::stored::change_log::Position;
+use crate::protocol::stored::meta::partition_key;
+use crate::protocol::wire::codec::{Checked, DecodeError, Reader, Write, checked};
 
 /// Keys in [`Space::Meta`] are `prefix ‖ partition (2 bytes, big-endian)`.
 pub const TREE_PREFIX: &[u8] = b"tree/";

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use super::overlap::Overlap;
 use super::queue::Queue;
 use super::width::Width;
+use crate::base::types::{LANES, NodeId, Partition};
 use crate::protocol::worker::continuation::{Goal, Signal, Timer};
 use crate::protocol::worker::services::Context;
-use crate::types::{LANES, NodeId, Partition};
 
 /// A returning peer gets `sync_interval / DELAY_DIVISOR` for hint replay before it is compared: 30
 /// seconds by default. A failed comparison is retried after the same delay.

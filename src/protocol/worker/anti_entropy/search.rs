@@ -12,9 +12,9 @@ use rustc_hash::FxHashSet;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::recent::RecentKeys;
-use crate::protocol::message::{Cursor, KeyList, SearchAsk};
-use crate::protocol::tree::{LeafSet, Tree, leaf_of};
-use crate::types::{Key, Partition, RecordHash, RoundNumber};
+use crate::base::types::{Key, Partition, RecordHash, RoundNumber};
+use crate::protocol::model::tree::{LeafSet, Tree, leaf_of};
+use crate::protocol::wire::message::{Cursor, KeyList, SearchAsk};
 
 /// The keys that each side lists at a time, at most. A cold disk must read both lists within a call.
 const LISTED_MAX: u16 = 128;

@@ -7,18 +7,18 @@ use super::overlap::Overlap;
 use super::page::{LocalPage, PAGE_BYTES, open_records, reject};
 use super::room::{Intake, intake};
 use super::trees::MerkleTrees;
+use crate::base::types::{LANES, NodeId, Partition, RoundNumber};
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::message::{
+use crate::protocol::model::record::Sealed;
+use crate::protocol::model::tree::{LeafSet, fold};
+use crate::protocol::step::{Page, ReadFailed};
+use crate::protocol::wire::message::{
     CallId, Cursor, KeyList, PeerMessage, SearchAnswer, SearchAsk, SyncAnswer, SyncAsk, SyncRange,
 };
-use crate::protocol::record::Sealed;
-use crate::protocol::step::{Page, ReadFailed};
-use crate::protocol::tree::{LeafSet, fold};
 use crate::protocol::worker::continuation::{
     Reading, RecordId, Sender, ServedKey, ServedPage, Task, Waiter,
 };
 use crate::protocol::worker::services::Context;
-use crate::types::{LANES, NodeId, Partition, RoundNumber};
 
 /// Page reads and pushes that are served at a time. Beyond that, peers must ask again.
 pub const SERVED_MAX: usize = 32;

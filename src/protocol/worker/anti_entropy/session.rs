@@ -25,16 +25,16 @@ use super::schedule::Schedule;
 use super::search::Search;
 use super::trees::MerkleTrees;
 use super::walk::{Walk, bytes_of};
-use crate::collections::InsertAll as _;
+use crate::base::collections::InsertAll as _;
+use crate::base::types::{Key, Mono, NodeId, Partition};
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::message::{
+use crate::protocol::model::tree::{LeafSet, Tree, fold};
+use crate::protocol::step::{Page, ReadFailed};
+use crate::protocol::wire::message::{
     Cursor, SearchAnswer, SearchAsk, SyncAnswer, SyncAsk, SyncDifference,
 };
-use crate::protocol::step::{Page, ReadFailed};
-use crate::protocol::tree::{LeafSet, Tree, fold};
 use crate::protocol::worker::continuation::Goal;
 use crate::protocol::worker::services::Context;
-use crate::types::{Key, Mono, NodeId, Partition};
 
 /// Consecutive attempts at one page.
 const ATTEMPTS_MAX: u32 = 4;

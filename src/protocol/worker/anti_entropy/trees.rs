@@ -27,16 +27,16 @@ use super::recent::RecentKeys;
 use super::recovery::Recovery;
 use super::rescan::{Completed, RescanReason, Rescans};
 use super::saved_tree::{DIRTY_PREFIX, Summary, delete_saved, dirty_marker};
-use crate::collections::ColdSort as _;
-use crate::protocol::change_log::Position;
+use crate::base::collections::ColdSort as _;
+use crate::base::types::{Key, NodeId, Partition, RecordHash, Wall};
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::message::{Cursor, PeerMessage, SyncAsk};
+use crate::protocol::model::tree::{Tree, delta};
 use crate::protocol::step::{Change, Page, ReadFailed};
-use crate::protocol::tree::{Tree, delta};
+use crate::protocol::stored::change_log::Position;
+use crate::protocol::wire::message::{Cursor, PeerMessage, SyncAsk};
 use crate::protocol::worker::continuation::{RecordId, Signal, Timer, TreeChange, Waiter};
 use crate::protocol::worker::interface::WorkerEvent;
 use crate::protocol::worker::services::{Context, Env};
-use crate::types::{Key, NodeId, Partition, RecordHash, Wall};
 
 /// How many times, at least, each scrub interval checks whether a scrub is due.
 const SCRUB_CHECKS: u64 = 32;

@@ -5,10 +5,10 @@ use bytes::Bytes;
 
 use super::page::{LocalPage, PAGE_BYTES, Received};
 use super::search::Search;
-use crate::protocol::message::{SyncDifference, SyncRange};
-use crate::protocol::record::Sealed;
-use crate::protocol::tree::{LeafSet, leaf_of};
-use crate::types::{Key, Partition, RoundNumber};
+use crate::base::types::{Key, Partition, RoundNumber};
+use crate::protocol::model::record::Sealed;
+use crate::protocol::model::tree::{LeafSet, leaf_of};
+use crate::protocol::wire::message::{SyncDifference, SyncRange};
 
 /// The progress that each short answer must make on average. An answer that ends before the
 /// requested range does is a full page on the peer. Two in a row cover more than a page of records,
@@ -161,8 +161,8 @@ pub fn bytes_of<'a>(records: impl IntoIterator<Item = &'a (Key, Sealed)>) -> usi
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::record::{Content, Record, Sibling, VersionVector};
-    use crate::types::{Actor, Dot, Stamp};
+    use crate::base::types::{Actor, Dot, Stamp};
+    use crate::protocol::model::record::{Content, Record, Sibling, VersionVector};
 
     fn key(text: &'static str) -> Key {
         Key::new(text).unwrap()

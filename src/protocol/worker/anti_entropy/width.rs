@@ -4,10 +4,10 @@
 //! records that are larger than a page take sessions away.
 
 use super::page::PAGE_BYTES;
+use crate::base::types::{Mono, NodeId};
 use crate::protocol::window::{PENALTY, Window};
 use crate::protocol::worker::continuation::Signal;
 use crate::protocol::worker::services::Context;
-use crate::types::{Mono, NodeId};
 
 pub const SESSIONS_MIN: usize = 16;
 pub const SESSIONS_MAX: usize = 128;

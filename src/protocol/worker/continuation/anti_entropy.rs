@@ -1,9 +1,9 @@
 //! The state that anti-entropy leaves with a timer, a read, a commit or a call.
 
 use super::ids::RecordId;
-use crate::protocol::message::{CallId, Cursor, SyncRange};
+use crate::base::types::{Partition, RecordHash, RoundNumber};
+use crate::protocol::wire::message::{CallId, Cursor, SyncRange};
 use crate::protocol::worker::interface::Sender;
-use crate::types::{Partition, RecordHash, RoundNumber};
 
 /// What an anti-entropy session achieves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 
-use crate::protocol::message::RoundMessage;
-use crate::protocol::rounds::Rounds;
-use crate::types::{Key, NodeId, Partition, RoundNumber, Wall};
+use crate::base::types::{Key, NodeId, Partition, RoundNumber, Wall};
+use crate::protocol::model::rounds::Rounds;
+use crate::protocol::wire::message::RoundMessage;
 
 /// Identifies a running check of a cut against the local records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

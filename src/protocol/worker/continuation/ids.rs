@@ -2,11 +2,11 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use crate::protocol::codec::DecodeError;
-pub(crate) use crate::protocol::record::stored_hash;
-use crate::protocol::record::{Record, Sealed, is_newer_format};
+use crate::base::types::{Key, NodeName, Partition};
+pub(crate) use crate::protocol::model::record::stored_hash;
+use crate::protocol::model::record::{Record, Sealed, is_newer_format};
 use crate::protocol::step::Space;
-use crate::types::{Key, NodeName, Partition};
+use crate::protocol::wire::codec::DecodeError;
 
 /// Identifies a client request that this node coordinates or forwards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -17,14 +17,16 @@ pub use self::ids::*;
 pub use self::registers::*;
 pub use self::replica::*;
 pub use super::interface::Sender;
-use crate::protocol::message::{
+use crate::base::types::{
+    Key, NodeId, NodeName, Partition, RecordHash, RoundNumber, TraceContext, Wall,
+};
+use crate::protocol::model::record::{Record, Sealed};
+use crate::protocol::model::rounds::Ghosts;
+use crate::protocol::step::Ticket;
+use crate::protocol::wire::message::{
     CallId, GcEntry, PeerMessage, RegisterMessage, RoundMessage, WriteAnswer,
 };
-use crate::protocol::record::{Record, Sealed};
-use crate::protocol::rounds::Ghosts;
-use crate::protocol::step::Ticket;
 use crate::protocol::worker::interface::WorkerEffect;
-use crate::types::{Key, NodeId, NodeName, Partition, RecordHash, RoundNumber, TraceContext, Wall};
 
 /// What a timer is for. Timers of requests and calls are cancelled when these end, which bounds
 /// their number by the work in flight.

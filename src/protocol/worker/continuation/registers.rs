@@ -1,11 +1,11 @@
 //! Continuations of the register protocol.
 
 use super::ids::OpId;
-use crate::protocol::message::{CallId, Grant, Question};
-use crate::protocol::register::{Ballot, RegisterKey};
+use crate::base::types::Partition;
+use crate::protocol::model::register::{Ballot, RegisterKey};
 use crate::protocol::step::Ticket;
+use crate::protocol::wire::message::{CallId, Grant, Question};
 use crate::protocol::worker::interface::Sender;
-use crate::types::Partition;
 
 #[derive(Debug)]
 pub enum RegisterTimer {

@@ -1,12 +1,12 @@
 //! Requests from peers that wait for the local store.
 
 use super::ids::{CacheVersion, RecordId};
-use crate::protocol::allowance::Allowance;
-use crate::protocol::message::{CallId, Known, WriteRequest};
-use crate::protocol::record::Record;
-use crate::protocol::record::digest::Digest;
+use crate::base::types::{Partition, RoundNumber};
+use crate::protocol::model::record::Record;
+use crate::protocol::model::record::digest::Digest;
+use crate::protocol::wire::allowance::Allowance;
+use crate::protocol::wire::message::{CallId, Known, WriteRequest};
 use crate::protocol::worker::interface::Sender;
-use crate::types::{Partition, RoundNumber};
 
 /// A peer's read that waits for the store.
 #[derive(Debug)]

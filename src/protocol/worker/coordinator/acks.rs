@@ -10,14 +10,14 @@ use std::sync::Arc;
 
 use smallvec::{SmallVec, smallvec};
 
-use crate::collections::SmallSet;
+use crate::base::collections::SmallSet;
+use crate::base::types::{NodeId, NodeName};
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::message::PlacementTag;
-use crate::protocol::placement::Versions;
-use crate::protocol::quorum::{Consistency, Tally};
+use crate::protocol::model::quorum::{Consistency, Tally};
+use crate::protocol::ring::placement::Versions;
+use crate::protocol::ring::zones::{MinZones, fatal_zone};
+use crate::protocol::wire::message::PlacementTag;
 use crate::protocol::worker::services::{Env, Needed, Route, zones};
-use crate::protocol::zones::{MinZones, fatal_zone};
-use crate::types::{NodeId, NodeName};
 
 /// Who was asked to store a record, and who has. It is indexed by ask number.
 #[derive(Debug)]

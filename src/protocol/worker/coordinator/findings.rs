@@ -7,9 +7,9 @@ use super::majority_check::MajorityCheck;
 use super::offer::SentOffer;
 use super::write::{Applied, ClientWrite, DotKind};
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::op::Reason;
-use crate::protocol::record::Record;
-use crate::protocol::record::digest::Digest;
+use crate::protocol::model::op::Reason;
+use crate::protocol::model::record::Record;
+use crate::protocol::model::record::digest::Digest;
 use crate::protocol::worker::interface::WorkerEvent;
 use crate::protocol::worker::services::{Context, Route};
 

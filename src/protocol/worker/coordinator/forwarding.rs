@@ -21,22 +21,22 @@ use super::origin::Origin;
 use super::requests::Coordinator;
 use super::timing::{SILENCE_MAX, forwarded_deadline, silence_ends};
 use super::write::ClientWrite;
-use crate::protocol::allowance::{Allowance, Oversized};
+use crate::base::types::{Key, Mono, NodeId, Partition, TraceContext};
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::message::{
-    CallId, OpenSession, ForwardRequest, ForwardAnswer, PeerMessage, RegisterMessage, Session,
-};
-use crate::protocol::op::{Action, Failure, Op, Outcome, Reason};
-use crate::protocol::placement::Version;
-use crate::protocol::quorum::{Consistency, majority};
+use crate::protocol::model::op::{Action, Failure, Op, Outcome, Reason};
+use crate::protocol::model::quorum::{Consistency, majority};
+use crate::protocol::ring::placement::Version;
+use crate::protocol::ring::zones::{MinZones, ZoneShortage};
 use crate::protocol::timers::TimerKey;
+use crate::protocol::wire::allowance::{Allowance, Oversized};
+use crate::protocol::wire::message::{
+    CallId, ForwardAnswer, ForwardRequest, OpenSession, PeerMessage, RegisterMessage, Session,
+};
 use crate::protocol::worker::continuation::{OpId, Purpose, Sender, Timer};
 use crate::protocol::worker::interface::WorkerEvent;
 use crate::protocol::worker::services::{
     Context, Delivery, Env, InboundSessions, OutboundSessions, Permit, Prefer,
 };
-use crate::protocol::zones::{MinZones, ZoneShortage};
-use crate::types::{Key, Mono, NodeId, Partition, TraceContext};
 
 /// Decides which node coordinates a request, and tracks the writes that other nodes coordinate.
 #[derive(Debug, Default)]
@@ -214,7 +214,17 @@ impl Forwarder {
         cx: &mut Context,
     ) {
         let Sender { from, trace, .. } = sender;
-        let ForwardRequest { call, session, sequence, deadline, key, put, consistency, strict, again } = pass;
+        let ForwardRequest {
+            call,
+            session,
+            sequence,
+            deadline,
+            key,
+            put,
+            consistency,
+            strict,
+            again,
+        } = pass;
         let write = ClientWrite {
             key,
             put,

@@ -10,13 +10,13 @@ use super::origin::Origin;
 use super::quorum_read::{QuorumRead, ReadProgress};
 use super::replication::{Replication, ReplicationPlan};
 use super::timing::{RequestTimer, Status};
-use crate::protocol::op::{Failure, Op, Outcome, ReadOutcome, Reason, VisibleSibling};
-use crate::protocol::quorum::Consistency;
-use crate::protocol::record::{Record, Sibling};
+use crate::base::types::{Key, Mono, NodeId, RoundNumber, TraceContext};
+use crate::protocol::model::op::{Failure, Op, Outcome, ReadOutcome, Reason, VisibleSibling};
+use crate::protocol::model::quorum::Consistency;
+use crate::protocol::model::record::{Record, Sibling};
+use crate::protocol::ring::zones::MinZones;
 use crate::protocol::worker::continuation::{OpId, RecordId, Task};
 use crate::protocol::worker::services::{Context, Env, Route};
-use crate::protocol::zones::MinZones;
-use crate::types::{Key, Mono, NodeId, RoundNumber, TraceContext};
 
 /// How long a read for repair waits for the replicas.
 const REPAIR_MS: u64 = 1_000;

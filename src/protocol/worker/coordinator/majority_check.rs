@@ -6,9 +6,9 @@
 //! succeeds on a sloppy quorum, and the client is told that it was *unchecked*.
 
 use super::timing::{SILENCE_MAX, silence_ends};
-use crate::protocol::quorum::majority;
+use crate::base::types::{Key, Mono};
+use crate::protocol::model::quorum::majority;
 use crate::protocol::worker::services::{Context, Route};
-use crate::types::{Key, Mono};
 
 /// How far the majority check of one write has come.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -17,14 +17,14 @@
 use super::majority_check::MajorityCheck;
 use super::time_check;
 use super::write::{Applied, ClientWrite, DotKind};
+use crate::base::types::{Mono, RoundNumber};
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::message::{CallId, Offer, PeerMessage, WriteRequest};
-use crate::protocol::quorum::Consistency;
-use crate::protocol::record::Record;
-use crate::protocol::record::digest::Digest;
+use crate::protocol::model::quorum::Consistency;
+use crate::protocol::model::record::Record;
+use crate::protocol::model::record::digest::Digest;
+use crate::protocol::wire::message::{CallId, Offer, PeerMessage, WriteRequest};
 use crate::protocol::worker::continuation::{OpId, Purpose, RecordId, Task, Waiter};
 use crate::protocol::worker::services::{Context, Route};
-use crate::types::{Mono, RoundNumber};
 
 const REPLICAS: usize = 3;
 /// A refused value is sent twice, which for a larger one can cost more than a round trip.

@@ -1,13 +1,13 @@
 //! Replying to whoever sent a request.
 
-use crate::protocol::allowance::{Allowance, Oversized};
-use crate::protocol::message::{CallId, ForwardAnswer, PeerMessage};
-use crate::protocol::op::{Failure, Outcome, Reason, Receipt};
+use crate::base::types::{NodeId, Partition};
+use crate::protocol::model::op::{Failure, Outcome, Reason, Receipt};
+use crate::protocol::ring::zones::ZoneShortage;
 use crate::protocol::step::Ticket;
+use crate::protocol::wire::allowance::{Allowance, Oversized};
+use crate::protocol::wire::message::{CallId, ForwardAnswer, PeerMessage};
 use crate::protocol::worker::interface::WorkerEffect;
 use crate::protocol::worker::services::Env;
-use crate::protocol::zones::ZoneShortage;
-use crate::types::{NodeId, Partition};
 
 /// Who is told the outcome of a request, and how many bytes they have admitted.
 #[derive(Clone, Copy, Debug)]

@@ -3,10 +3,10 @@
 //! The merged page ends where the shortest unfinished page ends, so every key in it reflects all of
 //! them. Copies are compared in their stored form, and only one of equal copies is decoded.
 
-use crate::protocol::record::{Record, Sealed};
-use crate::protocol::scan::Direction;
+use crate::base::types::{Key, NodeId, Partition};
+use crate::protocol::model::record::{Record, Sealed};
+use crate::protocol::model::scan::Direction;
 use crate::protocol::step::MergedPage;
-use crate::types::{Key, NodeId, Partition};
 
 #[derive(Debug)]
 pub struct ReplicaPage {
@@ -90,8 +90,8 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::protocol::record::{Content, Sibling, VersionVector};
-    use crate::types::{Actor, Dot, Stamp};
+    use crate::base::types::{Actor, Dot, Stamp};
+    use crate::protocol::model::record::{Content, Sibling, VersionVector};
 
     const PARTITION: Partition = Partition(3);
 

@@ -11,11 +11,11 @@
 use super::majority_check::majority_read_due;
 use super::offer::offer_due;
 use super::write::ClientWrite;
-use crate::protocol::quorum::Consistency;
-use crate::protocol::record::{Record, VersionVector};
+use crate::base::types::Mono;
+use crate::protocol::model::quorum::Consistency;
+use crate::protocol::model::record::{Record, VersionVector};
+use crate::protocol::ring::zones::MinZones;
 use crate::protocol::worker::services::{Context, Route};
-use crate::protocol::zones::MinZones;
-use crate::types::Mono;
 
 #[derive(Clone, Copy, Debug)]
 pub enum Plan {

@@ -10,18 +10,18 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::collections::SmallMap;
+use crate::base::collections::SmallMap;
+use crate::base::types::{Mono, NodeId, Partition};
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::message::{PeerMessage, PlacementTag, ProbeAnswer, ProbeRequest};
-use crate::protocol::placement::View;
-use crate::protocol::quorum::Consistency;
-use crate::protocol::scan::ProbeQuery;
+use crate::protocol::model::quorum::Consistency;
+use crate::protocol::model::scan::ProbeQuery;
+use crate::protocol::ring::placement::View;
 use crate::protocol::step::{Page, ReadFailed, Ticket};
 use crate::protocol::timers::TimerKey;
+use crate::protocol::wire::message::{PeerMessage, PlacementTag, ProbeAnswer, ProbeRequest};
 use crate::protocol::worker::continuation::{OpId, Purpose, Reading, Timer};
 use crate::protocol::worker::interface::WorkerEffect;
 use crate::protocol::worker::services::{Context, Env, Prefer, probe_answer};
-use crate::types::{Mono, NodeId, Partition};
 
 /// The probes in progress: at most one for each scan that the node serves. An event for a probe
 /// that has ended is ignored.

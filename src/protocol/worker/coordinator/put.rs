@@ -29,16 +29,16 @@ use super::replication::{Replication, ReplicationPlan};
 use super::time_check;
 use super::timing::{RequestTimer, SILENCE_MAX, Status, silence_ends};
 use super::write::{Applied, ClientWrite};
-use crate::protocol::message::{OfferAnswer, PeerMessage, SyncAsk};
-use crate::protocol::op::{Failure, Outcome, Reason, Receipt};
-use crate::protocol::quorum::Consistency;
-use crate::protocol::record::Record;
-use crate::protocol::record::digest::Digest;
+use crate::base::types::{Dot, Key, Mono, NodeId, RoundNumber};
+use crate::protocol::model::op::{Failure, Outcome, Reason, Receipt};
+use crate::protocol::model::quorum::Consistency;
+use crate::protocol::model::record::Record;
+use crate::protocol::model::record::digest::Digest;
+use crate::protocol::wire::message::{OfferAnswer, PeerMessage, SyncAsk};
 use crate::protocol::worker::continuation::{
     Decoded, Incoming, OpId, Purpose, RecordId, Task, Waiter,
 };
 use crate::protocol::worker::services::{Context, Env, OfferOutcome, Route};
-use crate::types::{Dot, Key, Mono, NodeId, RoundNumber};
 
 /// A put request in progress.
 #[derive(Debug)]

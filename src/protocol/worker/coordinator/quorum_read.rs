@@ -17,16 +17,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-use crate::protocol::allowance::{Allowance, Oversized};
-use crate::protocol::message::{Known, PeerMessage, ReadAnswer, ReadRequest};
-use crate::protocol::op::{Failure, Reason};
-use crate::protocol::quorum::{Tally, majority};
-use crate::protocol::record::digest::Digest;
-use crate::protocol::record::{Record, Sealed};
+use crate::base::types::{Key, NodeId, NodeName, RoundNumber, TraceContext};
+use crate::protocol::model::op::{Failure, Reason};
+use crate::protocol::model::quorum::{Tally, majority};
+use crate::protocol::model::record::digest::Digest;
+use crate::protocol::model::record::{Record, Sealed};
 use crate::protocol::step::ReadFailed;
+use crate::protocol::wire::allowance::{Allowance, Oversized};
+use crate::protocol::wire::message::{Known, PeerMessage, ReadAnswer, ReadRequest};
 use crate::protocol::worker::continuation::{Decoded, OpId, Purpose, Reading, RecordId, Sender};
 use crate::protocol::worker::services::{Context, Prefer, Route, stored_hash};
-use crate::types::{Key, NodeId, NodeName, RoundNumber, TraceContext};
 
 /// A second copy of a record up to this size costs less than a second request.
 const SECOND_COPY: Allowance = Allowance(32 << 10);

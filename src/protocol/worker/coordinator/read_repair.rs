@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 
 use super::quorum_read::QuorumRead;
+use crate::base::types::{Key, NodeId};
 use crate::protocol::worker::continuation::{Incoming, Purpose, RecordId, Task, Waiter};
 use crate::protocol::worker::services::{Context, write_message};
-use crate::types::{Key, NodeId};
 
 /// Repairs in flight at a time. Beyond that, the repair is left to a later read.
 const REPAIRS_MAX: usize = 4096;

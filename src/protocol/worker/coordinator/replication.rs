@@ -28,18 +28,18 @@ use std::sync::Arc;
 use super::acks::{Acks, Ask, AskState, WriteProgress};
 use super::origin::Origin;
 use super::timing::{SILENCE_MAX, silence_ends};
+use crate::base::types::{Key, Mono, NodeId, RecordHash, RoundNumber, TraceContext};
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::message::{CallId, PlacementTag, Refusal, WriteAnswer};
-use crate::protocol::op::{Failure, Outcome, Reason};
-use crate::protocol::placement::Versions;
-use crate::protocol::quorum::Consistency;
-use crate::protocol::record::{Record, Sealed, VersionVector};
+use crate::protocol::model::op::{Failure, Outcome, Reason};
+use crate::protocol::model::quorum::Consistency;
+use crate::protocol::model::record::{Record, Sealed, VersionVector};
+use crate::protocol::ring::placement::Versions;
+use crate::protocol::ring::zones::{MinZones, ZoneShortage};
+use crate::protocol::wire::message::{CallId, PlacementTag, Refusal, WriteAnswer};
 use crate::protocol::worker::continuation::{
     Incoming, OpId, Purpose, RecordId, Signal, Task, Timer, Waiter,
 };
 use crate::protocol::worker::services::{Context, Env, Route, write_message, zones};
-use crate::protocol::zones::{MinZones, ZoneShortage};
-use crate::types::{Key, Mono, NodeId, RecordHash, RoundNumber, TraceContext};
 
 /// A replica learns of a new placement version within one or two disk syncs. Until then it is asked
 /// again after this fraction of a replica timeout, then after two such steps, and so on.

@@ -15,21 +15,21 @@ use super::replication::Replication;
 use super::scan::PageScan;
 use super::timing::Status;
 use super::write::ClientWrite;
-use crate::collections::ColdSort as _;
-use crate::protocol::allowance::Oversized;
+use crate::base::collections::ColdSort as _;
+use crate::base::types::{Key, Mono, NodeId, Partition, RoundNumber, TraceContext};
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::message::{
+use crate::protocol::model::op::{Failure, Op, Reason};
+use crate::protocol::model::query::RangeQuery;
+use crate::protocol::model::record::Record;
+use crate::protocol::model::scan::{Direction, ScanQuery};
+use crate::protocol::step::{Page, ReadFailed, Ticket};
+use crate::protocol::wire::allowance::Oversized;
+use crate::protocol::wire::message::{
     OfferAnswer, PlacementTag, ReadAnswer, ScanAnswer, SyncAnswer, WriteAnswer,
 };
-use crate::protocol::op::{Failure, Op, Reason};
-use crate::protocol::query::RangeQuery;
-use crate::protocol::record::Record;
-use crate::protocol::scan::{Direction, ScanQuery};
-use crate::protocol::step::{Page, ReadFailed, Ticket};
 use crate::protocol::worker::continuation::{Incoming, OpId, RecordId, Sender, Signal, Waiter};
 use crate::protocol::worker::interface::WorkerEffect;
 use crate::protocol::worker::services::{Context, Env, Route, Seeded};
-use crate::types::{Key, Mono, NodeId, Partition, RoundNumber, TraceContext};
 
 /// Queries repair only while a worker has fewer requests than this, so they add nothing to an overload.
 const REPAIR_BELOW_IN_FLIGHT: usize = 128;

@@ -10,19 +10,19 @@ use std::sync::Arc;
 
 use super::page_merge::{Corrupt, ReplicaPage, common_end, is_well_formed, merge_pages};
 use super::timing::{RequestTimer, Status};
-use crate::collections::ColdSort as _;
-use crate::protocol::allowance::Oversized;
+use crate::base::collections::ColdSort as _;
+use crate::base::types::{Key, Mono, NodeId, Partition, RoundNumber};
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::message::{PeerMessage, RangeRequest, ScanAnswer, ScanRequest};
-use crate::protocol::op::{Failure, Reason};
-use crate::protocol::query::RangeQuery;
-use crate::protocol::record::Record;
-use crate::protocol::scan::{Direction, ScanFilter, ScanQuery, bound_of, oversized};
+use crate::protocol::model::op::{Failure, Reason};
+use crate::protocol::model::query::RangeQuery;
+use crate::protocol::model::record::Record;
+use crate::protocol::model::scan::{Direction, ScanFilter, ScanQuery, bound_of, oversized};
 use crate::protocol::step::{MergedPage, Page, ReadFailed, Ticket};
+use crate::protocol::wire::allowance::Oversized;
+use crate::protocol::wire::message::{PeerMessage, RangeRequest, ScanAnswer, ScanRequest};
 use crate::protocol::worker::continuation::{OpId, Purpose, Reading, RecordId};
 use crate::protocol::worker::interface::WorkerEffect;
 use crate::protocol::worker::services::{Context, Env, Prefer, Route, page_as_stored};
-use crate::types::{Key, Mono, NodeId, Partition, RoundNumber};
 
 /// Names a malformed page in the warning about its sender.
 const SCAN_PAGE: &str = "a page of a scan";
@@ -81,7 +81,8 @@ impl PageScan {
         let mut candidates = peers.order(route.replicas(), local, Prefer::Near).into_vec();
         candidates
             .extend(route.replicas().filter(|&it| !query.partial && peers.may_return(it, &cx.env)));
-        let replicas = if cx.env.has(SeededDefect::ScanFirstReplica) { 1 } else { route.slots.len() };
+        let replicas =
+            if cx.env.has(SeededDefect::ScanFirstReplica) { 1 } else { route.slots.len() };
         Self {
             op,
             ticket,

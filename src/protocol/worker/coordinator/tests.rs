@@ -3,17 +3,17 @@
 use bytes::Bytes;
 
 use super::{Coordinator, Forwarder, Origin};
-use crate::protocol::allowance::Allowance;
-use crate::protocol::message::{PeerMessage, PlacementTag, ReadAnswer, WriteAnswer};
-use crate::protocol::op::{Action, Op, Outcome, Put, Reason};
-use crate::protocol::quorum::Consistency;
-use crate::protocol::record::Record;
+use crate::base::types::{Key, NodeId};
+use crate::protocol::model::op::{Action, Op, Outcome, Put, Reason};
+use crate::protocol::model::quorum::Consistency;
+use crate::protocol::model::record::Record;
 use crate::protocol::step::{Reach, Ticket};
+use crate::protocol::wire::allowance::Allowance;
+use crate::protocol::wire::message::{PeerMessage, PlacementTag, ReadAnswer, WriteAnswer};
 use crate::protocol::worker::continuation::{OpId, Purpose, RecordId, Sender};
 use crate::protocol::worker::interface::WorkerEffect;
 use crate::protocol::worker::services::Context;
 use crate::protocol::worker::services::testing::node_id;
-use crate::types::{Key, NodeId};
 
 const OP: OpId = OpId(1);
 

@@ -4,11 +4,11 @@
 //! the right time. Most writes get that answer from their majority read. The others ask here.
 
 use super::write::ClientWrite;
-use crate::protocol::message::{PeerMessage, ReadRequest};
-use crate::protocol::op::Failure;
+use crate::base::types::NodeId;
+use crate::protocol::model::op::Failure;
+use crate::protocol::wire::message::{PeerMessage, ReadRequest};
 use crate::protocol::worker::continuation::{OpId, Purpose};
 use crate::protocol::worker::services::{Context, Route};
-use crate::types::NodeId;
 
 /// A write that needs no peer's acknowledgement must not wait for a peer's time either.
 pub fn is_needed(write: &ClientWrite, route: &Route) -> bool {

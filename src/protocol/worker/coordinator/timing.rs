@@ -1,9 +1,9 @@
 //! The lifetime of a request: its timer, its deadline and how long it waits for a silent node.
 
+use crate::base::types::Mono;
 use crate::protocol::timers::TimerKey;
 use crate::protocol::worker::continuation::{OpId, Timer};
 use crate::protocol::worker::services::Env;
-use crate::types::Mono;
 
 /// Replica timeouts that a write waits for a silent node. With one, a brief stall of a node would
 /// fail every write forwarded to it, and make every hint stored for it count toward W.

@@ -4,16 +4,16 @@
 //! reuses that dot.
 
 use super::majority_check::MajorityCheck;
-use crate::protocol::context::ContextError;
+use crate::base::types::{Actor, Dot, Key, Mono, Stamp, TraceContext, Wall};
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::op::{Failure, Put, Reason};
-use crate::protocol::quorum::Consistency;
-use crate::protocol::record::digest::Digest;
-use crate::protocol::record::{Content, Fingerprint, Record, Sibling, VersionVector};
+use crate::protocol::model::context::ContextError;
+use crate::protocol::model::op::{Failure, Put, Reason};
+use crate::protocol::model::quorum::Consistency;
+use crate::protocol::model::record::digest::Digest;
+use crate::protocol::model::record::{Content, Fingerprint, Record, Sibling, VersionVector};
+use crate::protocol::ring::zones::{MinZones, ZoneShortage};
 use crate::protocol::step::Tuning;
 use crate::protocol::worker::services::{Context, Env, Route, Target, zones};
-use crate::protocol::zones::{MinZones, ZoneShortage};
-use crate::types::{Actor, Dot, Key, Mono, Stamp, TraceContext, Wall};
 
 /// A write as the client requested it.
 #[derive(Debug, Clone)]

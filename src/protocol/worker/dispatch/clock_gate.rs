@@ -6,11 +6,11 @@
 
 use std::collections::VecDeque;
 
-use crate::protocol::expiry::ExpiryClock;
-use crate::protocol::message::{PeerMessage, RegisterMessage};
-use crate::protocol::op::Action;
+use crate::base::types::{Mono, Now, Partition};
+use crate::protocol::model::expiry::ExpiryClock;
+use crate::protocol::model::op::Action;
+use crate::protocol::wire::message::{PeerMessage, RegisterMessage};
 use crate::protocol::worker::interface::WorkerInput;
-use crate::types::{Mono, Now, Partition};
 
 /// The control core notices a step within half of this. Requests then run on the last known time.
 const HOLD_MS_MAX: u64 = 1_000;

@@ -1,19 +1,19 @@
 //! Routes messages from peers, and the failures of calls to them.
 
 use super::Worker;
-use crate::protocol::allowance::Allowance;
-use crate::protocol::message::{
+use crate::base::types::{NodeId, Partition};
+use crate::protocol::model::scan::ScanFilter;
+use crate::protocol::ring::zones::MinZones;
+use crate::protocol::step::Reach;
+use crate::protocol::wire::allowance::Allowance;
+use crate::protocol::wire::message::{
     CallId, PeerMessage, ProbeAnswer, RegisterMessage, SyncAnswer, WriteAnswer,
 };
-use crate::protocol::scan::ScanFilter;
-use crate::protocol::step::Reach;
 use crate::protocol::worker::anti_entropy::Request;
 use crate::protocol::worker::continuation::{Purpose, Sender};
 use crate::protocol::worker::replica;
 use crate::protocol::worker::replica::Replica;
 use crate::protocol::worker::tombstone_gc::QuarantineOutcome;
-use crate::protocol::zones::MinZones;
-use crate::types::{NodeId, Partition};
 
 impl Worker {
     pub(super) fn on_message(

@@ -26,13 +26,13 @@ use super::replica::{self, Replica};
 use super::services::{Context, WorkerOptions};
 use super::slow_nodes::SlowNodes;
 use super::tombstone_gc::{self, QuarantineOutcome, TombstoneGc};
+use crate::base::types::{Mono, Now};
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::message::PlacementTag;
-use crate::protocol::placement::View;
-use crate::protocol::register::Interpreter;
+use crate::protocol::model::register::Interpreter;
+use crate::protocol::ring::placement::View;
+use crate::protocol::ring::zones::MinZones;
 use crate::protocol::step::{Page, Reach, ReadFailed, Token};
-use crate::protocol::zones::MinZones;
-use crate::types::{Mono, Now};
+use crate::protocol::wire::message::PlacementTag;
 
 /// The data path for some of a node's partitions.
 #[derive(Debug)]

@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::Worker;
-use crate::collections::{InsertAll as _, SmallSet};
+use crate::base::collections::{InsertAll as _, SmallSet};
+use crate::base::types::{Key, NodeName, Partition, RoundNumber};
+use crate::protocol::model::tree::Tree;
 use crate::protocol::step::{RepairReport, Stats};
-use crate::protocol::tree::Tree;
 use crate::protocol::worker::anti_entropy::{MerkleTrees, ReplicaLag};
 use crate::protocol::worker::coordinator::Coordinator;
 use crate::protocol::worker::hinted_handoff::HintedHandoff;
@@ -16,7 +17,6 @@ use crate::protocol::worker::rebuild::{self, Rebuild};
 use crate::protocol::worker::registers::{RegisterStats, Registers};
 use crate::protocol::worker::services::{Context, RecordId};
 use crate::protocol::worker::tombstone_gc::{LocalData, TombstoneGc};
-use crate::types::{Key, NodeName, Partition, RoundNumber};
 
 impl Worker {
     /// Whether startup has finished.

@@ -7,9 +7,9 @@ use smallvec::smallvec;
 
 use super::Worker;
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::message::{OfferAnswer, Refusal, WriteAnswer};
-use crate::protocol::record::Record;
+use crate::protocol::model::record::Record;
 use crate::protocol::step::{Change, CommitId, ReadFailed};
+use crate::protocol::wire::message::{OfferAnswer, Refusal, WriteAnswer};
 use crate::protocol::worker::anti_entropy::AntiEntropy;
 use crate::protocol::worker::continuation::{
     CacheVersion, Durable, HintChange, Incoming, RecordId, Task, Waiter,

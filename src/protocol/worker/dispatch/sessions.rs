@@ -1,9 +1,9 @@
 //! Issues and receives forwarding sessions, of one lane or of many at once, in either key space.
 
 use super::Worker;
-use crate::protocol::message::{OpenSession, OpenSessions, PeerMessage, Session, Sessions};
+use crate::base::types::{NodeId, Partition};
+use crate::protocol::wire::message::{OpenSession, OpenSessions, PeerMessage, Session, Sessions};
 use crate::protocol::worker::services::lane_in;
-use crate::types::{NodeId, Partition};
 
 impl Worker {
     pub(super) fn on_open_session(&mut self, from: NodeId, lane: Partition, open: OpenSession) {

@@ -4,8 +4,8 @@
 use bytes::Bytes;
 
 use super::Worker;
-use crate::protocol::lost::{LOST_PREFIX, LOST_REGISTERS_PREFIX};
 use crate::protocol::step::{Page, ReadFailed};
+use crate::protocol::stored::lost::{LOST_PREFIX, LOST_REGISTERS_PREFIX};
 use crate::protocol::worker::anti_entropy::{AntiEntropy, DIRTY_PREFIX};
 use crate::protocol::worker::continuation::{Reading, Timer};
 use crate::protocol::worker::rebuild::{PartitionRebuild, RecordRebuild};

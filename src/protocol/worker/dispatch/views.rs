@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use super::Worker;
+use crate::base::types::{NodeId, NodeName};
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::placement::{Version, View};
+use crate::protocol::ring::placement::{Version, View};
 use crate::protocol::step::Reach;
 use crate::protocol::worker::rebalance::{InFlight, Movers, Rebalance};
-use crate::types::{NodeId, NodeName};
 
 impl Worker {
     pub(super) fn on_view(&mut self, view: Arc<View>) {

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use crate::collections::SmallMap;
+use crate::base::collections::SmallMap;
+use crate::base::types::{Mono, NodeId, NodeName, Partition, RecordHash};
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::placement::{Versions, View};
-use crate::protocol::quorum::majority;
-use crate::protocol::record::Sealed;
+use crate::protocol::model::quorum::majority;
+use crate::protocol::model::record::Sealed;
+use crate::protocol::ring::placement::{Versions, View};
 use crate::protocol::worker::continuation::{DeliveryId, Incoming, Purpose, Task, Waiter};
 use crate::protocol::worker::services::{Context, Env, RecordId, Route, write_message};
-use crate::types::{Mono, NodeId, NodeName, Partition, RecordHash};
 
 /// A hint that has been sent to its recipients.
 #[derive(Debug)]

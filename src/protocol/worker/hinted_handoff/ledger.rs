@@ -1,7 +1,7 @@
 //! The number and size of the hints that are stored or queued for commit, by target.
 
-use crate::collections::{SmallMap, SmallSet};
-use crate::types::NodeName;
+use crate::base::collections::{SmallMap, SmallSet};
+use crate::base::types::NodeName;
 
 /// A number of hints and their total size.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

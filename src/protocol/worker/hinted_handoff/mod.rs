@@ -24,12 +24,12 @@ use self::replay::{PAGE_BYTES, Replay};
 use self::transfer::HintTransfer;
 use super::continuation::{DeliveryId, HintChange, Incoming, Reading, Task, Timer};
 use super::services::{Context, RecordId};
-use crate::collections::{SmallMap, SmallSet};
-use crate::protocol::message::{Refusal, WriteAnswer};
-use crate::protocol::record::{Record, Sealed};
+use crate::base::collections::{SmallMap, SmallSet};
+use crate::base::types::{NodeId, NodeName, Partition};
+use crate::protocol::model::record::{Record, Sealed};
 use crate::protocol::step::{Page, ReadFailed, Space};
+use crate::protocol::wire::message::{Refusal, WriteAnswer};
 use crate::protocol::worker::interface::WorkerEvent;
-use crate::types::{NodeId, NodeName, Partition};
 
 /// The hints that this worker stores for other nodes.
 #[derive(Debug, Default)]
@@ -370,8 +370,8 @@ fn count_after(after: Bytes, cx: &mut Context) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::types::{Key, RecordHash};
     use crate::protocol::worker::services::testing::{node_id, node_name};
-    use crate::types::{Key, RecordHash};
 
     /// Sends one hint to node 1, as delivery 1.
     fn replaying() -> (HintedHandoff, RecordHash, Context) {

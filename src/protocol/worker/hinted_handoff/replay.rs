@@ -13,14 +13,14 @@ use bytes::{Bytes, BytesMut};
 
 use super::delivery::{Answer, Deliveries, Delivery, is_leaving, must_transfer};
 use super::transfer::TransferId;
+use crate::base::types::{NodeId, NodeName, Partition};
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::record::Sealed;
+use crate::protocol::model::record::Sealed;
 use crate::protocol::step::{Page, Space};
 use crate::protocol::window::{PENALTY, Window};
 use crate::protocol::worker::continuation::{Reading, Timer};
 use crate::protocol::worker::interface::WorkerEvent;
 use crate::protocol::worker::services::{Context, Env, RecordId, put_hint_prefix};
-use crate::types::{NodeId, NodeName, Partition};
 
 /// Bytes of hints that are read at a time.
 pub const PAGE_BYTES: usize = 256 << 10;
@@ -102,7 +102,8 @@ impl Replay {
 
     /// Whether hints of `partition` may have been read and not sent yet.
     pub fn holds(&self, partition: Partition) -> bool {
-        self.state == ReplayState::Scanning || self.unsent.iter().any(|(id, _)| id.partition == partition)
+        self.state == ReplayState::Scanning
+            || self.unsent.iter().any(|(id, _)| id.partition == partition)
     }
 
     /// Waits for the next pass.

@@ -1,7 +1,7 @@
 //! Which targets' hints a rebalancing transfer still waits for.
 
-use crate::collections::SmallSet;
-use crate::types::NodeName;
+use crate::base::collections::SmallSet;
+use crate::base::types::NodeName;
 
 /// Identifies a transfer within the worker.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -19,11 +19,11 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
+use crate::base::types::Partition;
 use crate::protocol::step::{Change, Page, ReadFailed, Space};
 use crate::protocol::worker::anti_entropy::{MerkleTrees, PAGE_BYTES, duration, weight};
 use crate::protocol::worker::continuation::{Reading, Timer, Waiter};
 use crate::protocol::worker::services::{Context, Env, RETRY_MS, RecordId, due_index, stored_name};
-use crate::types::Partition;
 
 const RETRY_MICROS: u64 = RETRY_MS * 1_000;
 

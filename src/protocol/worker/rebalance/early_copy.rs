@@ -9,10 +9,10 @@
 //! Each partition is pushed to each replica once. Writes, hints and comparisons keep the copy current.
 
 use super::transfer::{Movers, Transfer};
-use crate::protocol::message::PlacementTag;
-use crate::protocol::placement::View;
+use crate::base::types::Mono;
+use crate::protocol::ring::placement::View;
+use crate::protocol::wire::message::PlacementTag;
 use crate::protocol::worker::services::Context;
-use crate::types::Mono;
 
 /// Members that are up acknowledge a version within this time. Their change then needs only one pass.
 const DELAY_MS: u64 = 1_000;

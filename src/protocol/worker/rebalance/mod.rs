@@ -47,12 +47,12 @@ use super::continuation::{Purpose, Timer};
 use super::coordinator::Coordinator;
 use super::registers::Registers;
 use super::services::Context;
-use crate::collections::ColdSort as _;
+use crate::base::collections::ColdSort as _;
+use crate::base::types::{Mono, NodeId, Partition};
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::message::PlacementTag;
-use crate::protocol::placement::{Version, View};
-use crate::protocol::progress::{RingProgress, Waiting};
-use crate::types::{Mono, NodeId, Partition};
+use crate::protocol::ring::placement::{Version, View};
+use crate::protocol::ring::progress::{RingProgress, Waiting};
+use crate::protocol::wire::message::PlacementTag;
 
 /// The interval between progress checks during a ring change, in milliseconds.
 const POLL_MS: u64 = 50;

@@ -3,9 +3,9 @@
 //! Every view raises the view epoch. A request carries the epoch of its route, and a call the epoch
 //! in which it started. Nothing is counted while the placement is stable.
 
-use crate::protocol::message::PlacementTag;
-use crate::protocol::placement::View;
-use crate::protocol::progress::RingProgress;
+use crate::protocol::ring::placement::View;
+use crate::protocol::ring::progress::RingProgress;
+use crate::protocol::wire::message::PlacementTag;
 use crate::protocol::worker::interface::WorkerEffect;
 use crate::protocol::worker::services::Env;
 

@@ -13,7 +13,7 @@
 use std::ops::RangeInclusive;
 
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::quorum::majority;
+use crate::protocol::model::quorum::majority;
 use crate::protocol::worker::services::{Env, Route, Target};
 
 /// How a replica has answered a push.
@@ -67,9 +67,9 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::protocol::placement::{Member, Placement, View};
+    use crate::base::types::{Boot, ClusterId, NodeId, NodeName, Partition};
+    use crate::protocol::ring::placement::{Member, Placement, View};
     use crate::protocol::worker::services::Context;
-    use crate::types::{Boot, ClusterId, NodeId, NodeName, Partition};
 
     /// Whom node `a` waits for, if the live versions have these replicas and `deferring` have deferred.
     fn waits(live: &[&str], deferring: &str) -> String {

@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use super::recipients::{Pushed, awaited};
+use crate::base::types::{Mono, NodeId, Partition};
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::message::PlacementTag;
-use crate::protocol::placement::{Version, View};
+use crate::protocol::ring::placement::{Version, View};
+use crate::protocol::wire::message::PlacementTag;
 use crate::protocol::worker::anti_entropy::{AntiEntropy, MerkleTrees};
 use crate::protocol::worker::continuation::Goal;
 use crate::protocol::worker::hinted_handoff::HintedHandoff;
 use crate::protocol::worker::services::{Context, Target};
-use crate::types::{Mono, NodeId, Partition};
 
 /// The most sessions to keep queued: more than can run until the next poll. The limit bounds the
 /// partitions that one poll visits.

@@ -13,11 +13,11 @@
 
 use std::collections::BTreeSet;
 
-use crate::collections::{InsertAll as _, SmallMap};
-use crate::protocol::message::{PeerMessage, SyncAsk};
+use crate::base::collections::{InsertAll as _, SmallMap};
+use crate::base::types::NodeId;
+use crate::protocol::wire::message::{PeerMessage, SyncAsk};
 use crate::protocol::worker::continuation::Purpose;
 use crate::protocol::worker::services::{Context, Route};
-use crate::types::NodeId;
 
 /// Unanswered calls after which a member that is not a replica counts as unreachable.
 const CALLS_MAX: u32 = 3;

@@ -14,14 +14,14 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
 
 use super::notice::LossNotice;
-use crate::collections::SmallMap;
-use crate::protocol::lost::{Mark, unmark};
+use crate::base::collections::SmallMap;
+use crate::base::types::{NodeId, Partition, RoundNumber};
 use crate::protocol::step::{Change, Page};
+use crate::protocol::stored::lost::{Mark, unmark};
 use crate::protocol::worker::anti_entropy::{AntiEntropy, CALL_TIMEOUT, MerkleTrees};
 use crate::protocol::worker::continuation::{Goal, Purpose, RebuildId, Timer, Waiter};
 use crate::protocol::worker::interface::WorkerEvent;
 use crate::protocol::worker::services::Context;
-use crate::types::{NodeId, Partition, RoundNumber};
 
 /// Loss notices in flight at a time. A new disk needs thousands, and a busy node that sent them all
 /// at once would not get to their answers before they timed out.

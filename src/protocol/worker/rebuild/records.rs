@@ -9,15 +9,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::notice::LossNotice;
-use crate::protocol::message::{PeerMessage, SyncAnswer, SyncAsk};
-use crate::protocol::record::Record;
+use crate::base::types::{Key, NodeId, Partition, RoundNumber};
+use crate::protocol::model::record::Record;
 use crate::protocol::step::Page;
+use crate::protocol::wire::message::{PeerMessage, SyncAnswer, SyncAsk};
 use crate::protocol::worker::continuation::{
     Incoming, Purpose, RebuildId, RecordId, Task, Timer, Waiter,
 };
 use crate::protocol::worker::interface::WorkerEvent;
 use crate::protocol::worker::services::{Context, lost_record_marker, parse_lost_record_marker};
-use crate::types::{Key, NodeId, Partition, RoundNumber};
 
 /// Replica timeouts that the members have to answer a loss notice.
 const NOTICE_TIMEOUTS: u64 = 4;

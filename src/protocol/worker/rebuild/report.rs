@@ -5,11 +5,11 @@
 //! asking all nodes. Agreement with other replicas is kept in memory, and resets at each start.
 
 use super::partitions::{PartitionRebuild, lost_arcs};
-use crate::collections::SmallSet;
+use crate::base::collections::SmallSet;
+use crate::base::types::{NodeName, Partition, Wall};
 use crate::protocol::step::RepairReport;
 use crate::protocol::worker::anti_entropy::MerkleTrees;
 use crate::protocol::worker::services::Context;
-use crate::types::{NodeName, Partition, Wall};
 
 /// The repair state of one worker's partitions.
 pub fn repair_report(

@@ -13,14 +13,14 @@ use std::sync::Arc;
 use rustc_hash::FxHashMap;
 
 use super::disks::DiskConditions;
+use crate::base::types::{Mono, NodeId, Partition, RoundNumber};
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::message::{Confirmation, Grant, Question, RegisterMessage, Vote};
-use crate::protocol::record::Record;
-use crate::protocol::register::{Ballot, Listing, Operation, RegisterKey};
+use crate::protocol::model::record::Record;
+use crate::protocol::model::register::{Ballot, Listing, Operation, RegisterKey};
 use crate::protocol::step::{Page, ReadFailed};
+use crate::protocol::wire::message::{Confirmation, Grant, Question, RegisterMessage, Vote};
 use crate::protocol::worker::continuation::{Asked, Incoming, Reading, Signal, Task, Waiter};
 use crate::protocol::worker::services::{Context, RecordId, stored_name};
-use crate::types::{Mono, NodeId, Partition, RoundNumber};
 
 /// For how many replica timeouts after its last question a proposer counts as active.
 const ACTIVE_TIMEOUTS: u64 = 2;

@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 
 use smallvec::SmallVec;
 
+use crate::base::types::{Mono, NodeId, Partition};
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::message::{CallId, Vote};
+use crate::protocol::wire::message::{CallId, Vote};
 use crate::protocol::worker::continuation::{RegisterTimer, Signal, Timer};
 use crate::protocol::worker::services::{Context, Env};
-use crate::types::{Mono, NodeId, Partition};
 
 /// By how many replica timeouts a vote may trail the proposer's own: one second by default.
 const GRACE_TIMEOUTS: u64 = 4;

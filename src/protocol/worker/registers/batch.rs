@@ -19,20 +19,20 @@ use std::sync::Arc;
 use super::disks::DiskConditions;
 use super::duty::{Conditions, Done, Duty, Load};
 use super::round::{Round, Tally};
+use crate::base::types::{NodeId, Now, RoundNumber, Stamp, TraceContext, Wall};
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::expiry::{ClockBase, TOLERANCE_MS};
-use crate::protocol::message::{Grant, Question, Vote};
-use crate::protocol::record::Sealed;
-use crate::protocol::register::{
+use crate::protocol::model::expiry::{ClockBase, TOLERANCE_MS};
+use crate::protocol::model::record::Sealed;
+use crate::protocol::model::register::{
     Ballot, Effort, Evaluation, Interpreter, Job, Refusal, RegisterError, RegisterKey,
     RegisterResult, RegisterState, Status, Time,
 };
-pub(super) use crate::protocol::register::{Queued, Stamps};
+pub(super) use crate::protocol::model::register::{Queued, Stamps};
+use crate::protocol::ring::zones::MinZones;
+use crate::protocol::wire::message::{Grant, Question, Vote};
 use crate::protocol::worker::continuation::OpId;
 use crate::protocol::worker::interface::{JobId, WorkerEffect};
 use crate::protocol::worker::services::{Context, Env, RecordId, Route, zones};
-use crate::protocol::zones::MinZones;
-use crate::types::{NodeId, Now, RoundNumber, Stamp, TraceContext, Wall};
 
 /// Requests in the order in which they run.
 pub type Requests = VecDeque<(OpId, Queued)>;

@@ -5,15 +5,15 @@
 
 use rustc_hash::FxHashMap;
 
-use crate::collections::SmallMap;
-use crate::protocol::message::{CallId, RegisterMessage};
-use crate::protocol::register::{Claim, Place, Reservation};
+use crate::base::collections::SmallMap;
+use crate::base::types::{LANES, NodeId, Partition};
+use crate::protocol::model::register::{Claim, Place, Reservation};
 use crate::protocol::step::Ticket;
 use crate::protocol::timers::TimerKey;
+use crate::protocol::wire::message::{CallId, RegisterMessage};
 use crate::protocol::worker::continuation::{RegisterTimer, Timer};
 use crate::protocol::worker::interface::WorkerEffect;
 use crate::protocol::worker::services::{Context, Env};
-use crate::types::{LANES, NodeId, Partition};
 
 /// Answers are awaited for this part of the replica timeout beyond the usual round trip, and at most for
 /// the whole timeout. The places that were granted block their keys meanwhile.

@@ -3,8 +3,8 @@
 //! A candidate tells the proposer before it takes over, unless it cannot reach it. The other replicas
 //! then protect the proposer, but only while it is active.
 
+use crate::base::types::Mono;
 use crate::protocol::worker::services::{Context, Route};
-use crate::types::Mono;
 
 #[derive(Debug, Default)]
 pub struct Contact {

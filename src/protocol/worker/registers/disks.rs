@@ -4,10 +4,10 @@
 //! outcome. Safety does not depend on it.
 
 use super::round::{is_majority, is_quorum};
-use crate::collections::SmallMap;
-use crate::protocol::message::DiskCondition;
+use crate::base::collections::SmallMap;
+use crate::base::types::{Mono, NodeId};
+use crate::protocol::wire::message::DiskCondition;
 use crate::protocol::worker::services::{Context, Env, Route};
-use crate::types::{Mono, NodeId};
 
 /// For how long a disk counts as faulty after it has stalled or failed a read, in milliseconds.
 const FAULTY_MS: u64 = 10_000;
@@ -46,7 +46,8 @@ impl DiskConditions {
     /// Whether a quorum is expected to store a new value.
     pub fn have_room(&self, route: &Route, cx: &Context) -> bool {
         let has_room = |node| {
-            node == route.view.me || self.of(node) != DiskCondition::Full && cx.rpc.peers.should_send(node)
+            node == route.view.me
+                || self.of(node) != DiskCondition::Full && cx.rpc.peers.should_send(node)
         };
         let is_any_full = route.others().flatten().any(|node| self.of(node) == DiskCondition::Full);
         self.own(cx) != DiskCondition::Full && (!is_any_full || is_quorum(route, has_room, &cx.env))

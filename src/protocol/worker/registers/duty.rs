@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use crate::protocol::expiry::ClockBase;
-use crate::protocol::record::Record;
-use crate::protocol::register::{RegisterKey, RegisterState};
-use crate::protocol::zones::MinZones;
-use crate::types::{RoundNumber, TraceContext};
+use crate::base::types::{RoundNumber, TraceContext};
+use crate::protocol::model::expiry::ClockBase;
+use crate::protocol::model::record::Record;
+use crate::protocol::model::register::{RegisterKey, RegisterState};
+use crate::protocol::ring::zones::MinZones;
 
 #[derive(Debug)]
 pub enum Duty {

@@ -5,8 +5,8 @@
 use smallvec::SmallVec;
 
 use super::round::Round;
-use crate::protocol::message::{CallId, Vote};
-use crate::types::NodeId;
+use crate::base::types::NodeId;
+use crate::protocol::wire::message::{CallId, Vote};
 
 #[derive(Debug, Default)]
 pub struct Electors {

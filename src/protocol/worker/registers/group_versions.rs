@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::batch::Stamps;
-use crate::protocol::register::RegisterKey;
+use crate::protocol::model::register::RegisterKey;
 
 /// Of one partition. Only groups that are being paged through have one.
 const VERSIONS_MAX: usize = 256;

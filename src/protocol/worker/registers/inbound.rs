@@ -5,10 +5,10 @@
 //! clock plus the *lost time*. Every forward jump of the cluster time counts as lost. A jump with
 //! another cause only makes senders try again.
 
-use crate::protocol::expiry::{ClockBase, TOLERANCE_MS};
-use crate::protocol::message::{OpenSession, Session};
+use crate::base::types::{Mono, NodeId, Now};
+use crate::protocol::model::expiry::{ClockBase, TOLERANCE_MS};
+use crate::protocol::wire::message::{OpenSession, Session};
 use crate::protocol::worker::services::{Delivery, Env, InboundSessions};
-use crate::types::{Mono, NodeId, Now};
 
 /// This outlasts every deadline, and keeps the sum from overflowing.
 const JUMP_MS_MAX: u64 = 3_600_000;

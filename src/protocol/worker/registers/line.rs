@@ -5,7 +5,7 @@
 use std::collections::VecDeque;
 
 use super::batch::{Queued, Requests};
-use crate::protocol::register::PlaceId;
+use crate::protocol::model::register::PlaceId;
 use crate::protocol::worker::continuation::OpId;
 
 #[derive(Debug, Default)]

@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use super::round::{Round, Tally};
 use super::shared::Lost;
+use crate::base::types::TraceContext;
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::message::Question;
-use crate::protocol::register::{Ballot, Listing, RegisterKey, Snapshot, RegisterState};
-use crate::protocol::scan::RangeScan;
+use crate::protocol::model::register::{Ballot, Listing, RegisterKey, RegisterState, Snapshot};
+use crate::protocol::model::scan::RangeScan;
+use crate::protocol::wire::message::Question;
 use crate::protocol::worker::services::{Context, Route};
-use crate::types::TraceContext;
 
 /// A round asks for this many times the names that are listed, so that tombstones cost few rounds.
 const GROWTH: usize = 8;

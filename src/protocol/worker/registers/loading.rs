@@ -11,18 +11,18 @@ use super::group_versions::GroupVersions;
 use super::lister::{Asking, Lister};
 use super::round::Round;
 use super::shared::{Finished, Lost, Results};
-use crate::collections::{ColdSort as _, SmallMap};
-use crate::protocol::allowance::{Allowance, Oversized};
+use crate::base::collections::{ColdSort as _, SmallMap};
+use crate::base::types::Mono;
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::message::CallId;
-use crate::protocol::register::{
+use crate::protocol::model::register::{
     Answer, Ballot, Condition, Form, Listing, Operation, PageInstant, Query, RangeAction, Refusal,
-    RegisterError, RegisterKey, RegisterResult, Snapshot, RegisterState, Status, Transaction,
+    RegisterError, RegisterKey, RegisterResult, RegisterState, Snapshot, Status, Transaction,
 };
-use crate::protocol::scan::{Direction, RangeScan};
+use crate::protocol::model::scan::{Direction, RangeScan};
+use crate::protocol::wire::allowance::{Allowance, Oversized};
+use crate::protocol::wire::message::CallId;
 use crate::protocol::worker::continuation::OpId;
 use crate::protocol::worker::services::{Context, Env, Route};
-use crate::types::Mono;
 
 /// The registers that a wave loads for each request.
 const WAVE_KEYS: usize = 512;

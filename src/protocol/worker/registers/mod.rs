@@ -53,15 +53,15 @@ use super::continuation::{Asked, Incoming, RegisterTimer, Signal, Waiter};
 use super::interface::{JobId, Publication};
 use super::services::OutboundSessions;
 use super::services::{Context, RecordId, Sender};
+use crate::base::types::{Mono, NodeId, Partition, RoundNumber, TraceContext};
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::expiry::TimeRange;
-use crate::protocol::message::{
+use crate::protocol::model::expiry::TimeRange;
+use crate::protocol::model::record::Record;
+use crate::protocol::model::register::{Ballot, Claim, Interpreter, Job, Place, Request};
+use crate::protocol::step::{Page, Reach, ReadFailed, Ticket};
+use crate::protocol::wire::message::{
     Grant, OpenSession, PeerMessage, Question, RegisterMessage, Session, Vote,
 };
-use crate::protocol::record::Record;
-use crate::protocol::register::{Ballot, Claim, Interpreter, Job, Place, Request};
-use crate::protocol::step::{Page, Reach, ReadFailed, Ticket};
-use crate::types::{Mono, NodeId, Partition, RoundNumber, TraceContext};
 
 /// One worker's part in the register protocol.
 #[derive(Debug, Default)]

@@ -4,10 +4,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::protocol::register::{Ballot, PlaceId, RegisterKey};
+use crate::base::types::{Mono, Partition};
+use crate::protocol::model::register::{Ballot, PlaceId, RegisterKey};
 use crate::protocol::worker::continuation::{RegisterTimer, Timer};
 use crate::protocol::worker::services::Env;
-use crate::types::{Mono, Partition};
 
 /// A place that blocks a request is dropped after this many replica timeouts. That exceeds a
 /// coordinator's wait for its other claims, and precedes the start deadline of the blocked request.

@@ -18,20 +18,20 @@ use super::round::is_quorum;
 use super::settlement::can_settle;
 use super::shared::{Lost, Results, Shared};
 use super::stats::RegisterStats;
-use super::takeover::{TakeoverProgress, Takeover, rank};
+use super::takeover::{Takeover, TakeoverProgress, rank};
 use super::term::Term;
-use crate::collections::{ColdSort as _, SmallSet};
+use crate::base::collections::{ColdSort as _, SmallSet};
+use crate::base::types::{Mono, NodeId, Partition, RoundNumber, TraceContext};
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::message::{CallId, DiskCondition, Vote};
-use crate::protocol::placement::Version;
-use crate::protocol::register::{
+use crate::protocol::model::register::{
     Access, Ballot, Claim, Interpreter, Job, Operation, Place, PlaceId, Refusal, RegisterError,
     RegisterKey, RegisterResult, Reservation,
 };
+use crate::protocol::ring::placement::Version;
+use crate::protocol::wire::message::{CallId, DiskCondition, Vote};
 use crate::protocol::worker::continuation::OpId;
 use crate::protocol::worker::interface::Publication;
 use crate::protocol::worker::services::{Context, Env, Route, Sender};
-use crate::types::{Mono, NodeId, Partition, RoundNumber, TraceContext};
 
 /// A failed takeover is repeated after this long, or up to twice as long, in microseconds. At that
 /// rate, the ballots last for years of continuous failure.

@@ -5,15 +5,15 @@ use std::collections::BTreeMap;
 use super::batch::{Batch, Queued, time};
 use super::line::{self, EmptyPlace, Line};
 use super::shared::{Finished, Results, Shared};
+use crate::base::types::Partition;
 use crate::protocol::broadcast::publish::{Message, Position};
-use crate::protocol::register::{
+use crate::protocol::model::register::{
     Answer, Operation, Refusal, RegisterError, RegisterKey, RegisterResult, Time,
 };
 use crate::protocol::timers::TimerKey;
 use crate::protocol::worker::continuation::{OpId, RegisterTimer, Timer};
 use crate::protocol::worker::interface::{Publication, WorkerEffect};
 use crate::protocol::worker::services::Env;
-use crate::types::Partition;
 
 #[derive(Debug, Default)]
 pub struct KeyQueue {

@@ -13,15 +13,15 @@ use smallvec::SmallVec;
 use super::batch::{Queued, has_expired, time};
 use super::round::{Round, Tally};
 use super::shared::{Results, Shared};
+use crate::base::types::{Partition, TraceContext};
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::message::{CallId, Question};
-use crate::protocol::register::{
+use crate::protocol::model::register::{
     Answer, Ballot, Effort, Interpreter, Output, Refusal, RegisterError, RegisterKey,
     RegisterResult, RegisterState, Status,
 };
+use crate::protocol::wire::message::{CallId, Question};
 use crate::protocol::worker::continuation::OpId;
 use crate::protocol::worker::services::{Context, Env, RecordId, Route};
-use crate::types::{Partition, TraceContext};
 
 /// A running check, and the answers that wait for it or for the next one.
 #[derive(Debug)]

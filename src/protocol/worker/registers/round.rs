@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
+use crate::base::types::{Mono, NodeId, TraceContext};
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::message::{CallId, Grant, Question, RegisterMessage, Vote};
-use crate::protocol::quorum::Consistency;
-use crate::protocol::register::Ballot;
+use crate::protocol::model::quorum::Consistency;
+use crate::protocol::model::register::Ballot;
 use crate::protocol::timers::TimerKey;
+use crate::protocol::wire::message::{CallId, Grant, Question, RegisterMessage, Vote};
 use crate::protocol::worker::continuation::{RegisterTimer, Signal, Timer};
 use crate::protocol::worker::services::{Context, Env, Prefer, Route, zones};
-use crate::types::{Mono, NodeId, TraceContext};
 
 /// The replica timeouts after which a question is sent again to those that have not voted.
 const RESEND_AFTER: [u64; 3] = [1, 3, 7];

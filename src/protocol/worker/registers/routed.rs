@@ -3,14 +3,14 @@
 use smallvec::SmallVec;
 
 use super::round::is_majority;
-use crate::protocol::message::{CallId, Confirmation};
-use crate::protocol::register::{Ballot, Refusal, Request};
+use crate::base::types::{Mono, NodeId, Partition, TraceContext};
+use crate::protocol::model::register::{Ballot, Refusal, Request};
+use crate::protocol::ring::zones::{MinZones, ZoneShortage};
 use crate::protocol::step::Ticket;
 use crate::protocol::timers::TimerKey;
+use crate::protocol::wire::message::{CallId, Confirmation};
 use crate::protocol::worker::continuation::{OpId, RegisterTimer, Timer};
 use crate::protocol::worker::services::{Context, Env, zones};
-use crate::protocol::zones::{MinZones, ZoneShortage};
-use crate::types::{Mono, NodeId, Partition, TraceContext};
 
 /// The replica timeouts from an attempt to its start deadline. A silent node is awaited as long.
 const START_TIMEOUTS: u64 = 3;

@@ -21,18 +21,20 @@ use super::proposer::Proposer;
 use super::round::is_quorum;
 use super::routed::{Attempt, Origin, PASSES_MIN, Routed, Sent, Votes};
 use super::takeover::rank;
-use crate::clock_rate::most_elapsed;
+use crate::base::clock_rate::most_elapsed;
+use crate::base::types::{Mono, NodeId, Partition, TraceContext};
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::message::{CallId, Forward, RegisterMessage, Session};
-use crate::protocol::register::{Operation, Refusal, RegisterError, RegisterResult, Request};
+use crate::protocol::model::register::{
+    Operation, Refusal, RegisterError, RegisterResult, Request,
+};
+use crate::protocol::ring::zones::{MinZones, ZoneShortage};
 use crate::protocol::step::{Reach, Ticket};
+use crate::protocol::wire::message::{CallId, Forward, RegisterMessage, Session};
 use crate::protocol::worker::continuation::{OpId, Signal};
 use crate::protocol::worker::interface::WorkerEffect;
 use crate::protocol::worker::services::{
     Context, Delivery, Env, OutboundSessions, Permit, Sender, zones,
 };
-use crate::protocol::zones::{MinZones, ZoneShortage};
-use crate::types::{Mono, NodeId, Partition, TraceContext};
 
 /// The last start deadline leaves this part of the time, so that a refusal still arrives. A clock that is
 /// slewed slow also reaches it within the deadline in true time.

@@ -8,11 +8,11 @@
 //! No request waits for a comparison, and one that fails or is lost has no effect.
 
 use super::round::is_quorum;
+use crate::base::types::{Mono, NodeId};
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::message::{CallId, Question, RegisterMessage};
-use crate::protocol::register::Ballot;
+use crate::protocol::model::register::Ballot;
+use crate::protocol::wire::message::{CallId, Question, RegisterMessage};
 use crate::protocol::worker::services::{Context, Env, Route};
-use crate::types::{Mono, NodeId};
 
 /// The replica timeouts between two comparisons, and how often that doubles: 1 to 32 s by default.
 const RETRY_TIMEOUTS: u64 = 4;

@@ -5,9 +5,11 @@ use std::collections::VecDeque;
 use super::batch::{Proposing, Queued, Stamps};
 use super::disks::DiskConditions;
 use super::places::Places;
-use crate::protocol::register::{Interpreter, Refusal, RegisterError, RegisterResult, Status};
+use crate::base::types::NodeId;
+use crate::protocol::model::register::{
+    Interpreter, Refusal, RegisterError, RegisterResult, Status,
+};
 use crate::protocol::worker::continuation::OpId;
-use crate::types::NodeId;
 
 /// The results that the router has yet to take.
 pub type Results = VecDeque<(OpId, RegisterResult)>;

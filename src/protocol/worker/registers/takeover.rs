@@ -9,10 +9,10 @@ use std::sync::Arc;
 
 use super::disks::DiskConditions;
 use super::round::{Round, Tally};
-use crate::protocol::message::{DiskCondition, Grant, Question, Vote};
-use crate::protocol::register::{Ballot, Journal, RegisterKey};
+use crate::base::types::{Mono, NodeId, Partition, TraceContext};
+use crate::protocol::model::register::{Ballot, Journal, RegisterKey};
+use crate::protocol::wire::message::{DiskCondition, Grant, Question, Vote};
 use crate::protocol::worker::services::{Context, Route};
-use crate::types::{Mono, NodeId, Partition, TraceContext};
 
 /// For how many replica timeouts a candidate waits for a reachable replica, which may be a busy proposer.
 const HANDOVER_TIMEOUTS: u64 = 2;
@@ -78,7 +78,9 @@ impl Takeover {
         let is_handover = self.ballot == Ballot::default();
         match round.tally(cx) {
             Tally::Lost => TakeoverProgress::Failed(None),
-            _ if is_handover && round.expects_more(HANDOVER_TIMEOUTS, cx) => TakeoverProgress::Pending,
+            _ if is_handover && round.expects_more(HANDOVER_TIMEOUTS, cx) => {
+                TakeoverProgress::Pending
+            }
             Tally::Won if is_handover => self.prepare(disks, cx),
             // A later proposer has written the journal since this ballot was promised.
             Tally::Won

@@ -22,16 +22,16 @@ use super::round::{Round, Tally};
 use super::settlement::Settlement;
 use super::shared::{Lost, Results, Shared, ended};
 use super::takeover::newest_journal;
-use super::turn::{TurnProgress, Surroundings, Turn};
+use super::turn::{Surroundings, Turn, TurnProgress};
 use super::turns::Turns;
+use crate::base::types::{NodeId, RoundNumber};
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::message::{CallId, Question, Vote};
-use crate::protocol::register::{
+use crate::protocol::model::register::{
     Access, Ballot, Claim, Job, PlaceId, Refusal, RegisterError, RegisterKey, RegisterResult,
 };
+use crate::protocol::wire::message::{CallId, Question, Vote};
 use crate::protocol::worker::continuation::OpId;
 use crate::protocol::worker::services::{Context, Env, Route};
-use crate::types::{NodeId, RoundNumber};
 
 /// A term yields after this many stamps. Its running batches cannot use up the rest.
 const STAMPS_MAX: u32 = 1 << 31;

@@ -21,18 +21,19 @@ use super::group_versions::GroupVersions;
 use super::loading::{Loading, Wave, keys_of};
 use super::reads::cached_state;
 use super::shared::{Finished, Lost, Results, ended};
+use crate::base::types::{Mono, Now, RoundNumber};
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::expiry::ClockBase;
-use crate::protocol::message::CallId;
-use crate::protocol::register::{
-    Answer, Effort, Evaluation, Job, Journal, Refusal, RegisterError, RegisterKey, RegisterState, Workspace,
+use crate::protocol::model::expiry::ClockBase;
+use crate::protocol::model::register::{
+    Answer, Effort, Evaluation, Job, Journal, Refusal, RegisterError, RegisterKey, RegisterState,
+    Workspace,
 };
+use crate::protocol::ring::zones::MinZones;
 use crate::protocol::timers::TimerKey;
+use crate::protocol::wire::message::CallId;
 use crate::protocol::worker::continuation::{RegisterTimer, Timer};
 use crate::protocol::worker::interface::{JobId, WorkerEffect};
 use crate::protocol::worker::services::{Context, Env, Route, zones};
-use crate::protocol::zones::MinZones;
-use crate::types::{Mono, Now, RoundNumber};
 
 /// The entries of a journal that are applied at a time, so that a large one does not flood the replicas.
 const APPLIES_MAX: usize = 512;

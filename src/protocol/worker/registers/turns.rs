@@ -12,16 +12,16 @@ use super::group_versions::GroupVersions;
 use super::line;
 use super::loading::{Loading, key_of, keys_of};
 use super::shared::{Lost, Results};
-use super::turn::{TurnProgress, Surroundings, Turn};
-use crate::collections::InsertAll as _;
+use super::turn::{Surroundings, Turn, TurnProgress};
+use crate::base::collections::InsertAll as _;
+use crate::base::types::{RoundNumber, TraceContext};
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::register::{
+use crate::protocol::model::register::{
     Form, Journal, Operation, Refusal, RegisterError, RegisterKey, Transaction,
 };
+use crate::protocol::ring::zones::MinZones;
 use crate::protocol::worker::continuation::OpId;
 use crate::protocol::worker::services::{Context, Env};
-use crate::protocol::zones::MinZones;
-use crate::types::{RoundNumber, TraceContext};
 
 /// The queries and the transactions with ranges of one turn. Each can hold a snapshot in memory.
 const QUERIES_MAX: usize = 16;

@@ -6,10 +6,10 @@
 //! stops in an idle cluster. Safety does not depend on it.
 
 use super::proposer::Proposer;
+use crate::base::types::{Mono, Partition};
 use crate::protocol::worker::continuation::{RegisterTimer, Timer};
 use crate::protocol::worker::interface::{Activity, WorkerEffect};
 use crate::protocol::worker::services::{Context, Env};
-use crate::types::{Mono, Partition};
 
 /// For how long a request or an announcement counts.
 const ACTIVE_MS: u64 = 30_000;
@@ -76,7 +76,8 @@ impl Warming {
         while left > 0 && self.next < view.partitions() {
             let partition = Partition(self.next).registers();
             self.next += 1;
-            if cx.env.owns(partition) && view.is_replica(partition) && proposer.warm(partition, cx) {
+            if cx.env.owns(partition) && view.is_replica(partition) && proposer.warm(partition, cx)
+            {
                 left -= 1;
             }
         }

@@ -2,14 +2,14 @@
 
 use bytes::Bytes;
 
+use crate::base::types::Partition;
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::message::{Refusal, WriteAnswer};
-use crate::protocol::record::Record;
-use crate::protocol::register::RegisterKey;
+use crate::protocol::model::record::Record;
+use crate::protocol::model::register::RegisterKey;
 use crate::protocol::step::{Change, Space};
+use crate::protocol::wire::message::{Refusal, WriteAnswer};
 use crate::protocol::worker::continuation::{Incoming, PeerWaiter, Waiter};
 use crate::protocol::worker::services::{Context, RecordId, Update};
-use crate::types::Partition;
 
 /// A metadata key that never exists. Deleting it costs only an fsync, because a commit that holds
 /// only metadata is always synced, together with all earlier commits.

@@ -14,18 +14,18 @@ use bytes::Bytes;
 
 use super::continuation::{Incoming, PeerWaiter, Reading, ReplicaOffer, ReplicaRead, Task, Waiter};
 use super::services::{Context, Env, RecordId, Sender};
-use crate::protocol::allowance::Allowance;
+use crate::base::types::{NodeId, NodeName, Partition, Wall};
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::demand::Demand;
-use crate::protocol::message::{
+use crate::protocol::model::record::digest::Digest;
+use crate::protocol::model::record::{Record, Sealed};
+use crate::protocol::step::ReadFailed;
+use crate::protocol::stored::demand::Demand;
+use crate::protocol::wire::allowance::Allowance;
+use crate::protocol::wire::message::{
     Known, Offer, OfferAnswer, PartialRecord, PeerMessage, PlacementTag, ReadAnswer, ReadRequest,
     Refusal, WriteAnswer, WriteRequest,
 };
-use crate::protocol::record::digest::Digest;
-use crate::protocol::record::{Record, Sealed};
-use crate::protocol::step::ReadFailed;
 use crate::protocol::worker::interface::WorkerEvent;
-use crate::types::{NodeId, NodeName, Partition, Wall};
 
 /// The most peers that are reported for sending hints for a non-member. No cluster has as many.
 const MISLED_BY_MAX: usize = 256;
@@ -327,12 +327,12 @@ fn only_missing(id: &RecordId, record: &Record, known: &Known) -> PartialRecord 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::message::CallId;
+    use crate::base::types::{Key, RoundNumber};
     use crate::protocol::step::CommitId;
+    use crate::protocol::wire::message::CallId;
     use crate::protocol::worker::WorkerEffect;
     use crate::protocol::worker::services::Commit;
     use crate::protocol::worker::services::testing::node_id;
-    use crate::types::{Key, RoundNumber};
 
     /// Sends a write from node 1, which knows the current placement version. This node has
     /// acknowledged a version that is `acked_ahead` newer.

@@ -7,13 +7,13 @@ use std::mem;
 
 use rustc_hash::FxHashSet;
 
+use crate::base::types::{NodeId, Partition};
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::message::{CallId, OfferAnswer, PeerMessage};
-use crate::protocol::record::Record;
-use crate::protocol::record::digest::Digest;
+use crate::protocol::model::record::Record;
+use crate::protocol::model::record::digest::Digest;
+use crate::protocol::wire::message::{CallId, OfferAnswer, PeerMessage};
 use crate::protocol::worker::continuation::{Incoming, PeerWaiter, ReplicaOffer, Waiter};
 use crate::protocol::worker::services::{Context, Sender};
-use crate::types::{NodeId, Partition};
 
 /// The calls in one generation of [`RecentOffers`].
 const GENERATION: usize = 1024;

@@ -1,15 +1,15 @@
 //! The replica's side of scans: serves pages and prefix probes to coordinators on other nodes.
 
 use super::{is_retired, reply};
-use crate::protocol::message::{
+use crate::base::types::{Key, Partition};
+use crate::protocol::model::record::Sealed;
+use crate::protocol::model::scan::{ScanFilter, bound_of, oversized};
+use crate::protocol::step::{Page, ReadFailed};
+use crate::protocol::wire::message::{
     CallId, PeerMessage, ProbeRequest, RangeRequest, ScanAnswer, ScanRequest,
 };
-use crate::protocol::record::Sealed;
-use crate::protocol::scan::{ScanFilter, bound_of, oversized};
-use crate::protocol::step::{Page, ReadFailed};
 use crate::protocol::worker::continuation::{Reading, ReplicaProbe, ReplicaScan};
 use crate::protocol::worker::services::{Context, RecordId, Sender, page_as_stored, probe_answer};
-use crate::types::{Key, Partition};
 
 /// Starts reading a page of a partition.
 pub fn on_scan(

@@ -17,7 +17,7 @@ use std::ops::Range;
 use rustc_hash::FxHashMap;
 
 use super::hashing::Seeded;
-use crate::types::Partition;
+use crate::base::types::Partition;
 
 const HEADER_BYTES: usize = 11;
 const USED: usize = 6;

@@ -1,7 +1,7 @@
 //! Measures how long commits wait for the disk. It times one commit at a time, which costs the others nothing.
 
+use crate::base::types::Mono;
 use crate::protocol::step::CommitId;
-use crate::types::Mono;
 
 #[derive(Debug, Default)]
 pub struct CommitWatch {

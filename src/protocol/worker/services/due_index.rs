@@ -13,12 +13,12 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::env::Env;
-use crate::protocol::meta::{DUE_PREFIX, partition_key};
-use crate::protocol::record::Record;
-use crate::protocol::rounds::may_die;
+use crate::base::types::{Key, Partition, Wall};
+use crate::protocol::model::record::Record;
+use crate::protocol::model::rounds::may_die;
 use crate::protocol::step::{Change, Space};
+use crate::protocol::stored::meta::{DUE_PREFIX, partition_key};
 use crate::protocol::worker::continuation::RecordId;
-use crate::types::{Key, Partition, Wall};
 
 pub type DueTimes = SmallVec<[Wall; 2]>;
 

@@ -10,19 +10,19 @@ use rustc_hash::FxHashMap;
 
 use super::hashing::Seeded;
 use super::route::Route;
-use crate::protocol::clock::Clock;
+use crate::base::types::{Boot, Key, Mono, NodeId, Now, Partition, Stamp, TraceContext, Wall};
 use crate::protocol::defect::{Defects, SeededDefect};
-use crate::protocol::expiry::{ClockFault, ExpiryClock, PeerTime, TimeRange};
-use crate::protocol::message::{PeerMessage, RegisterMessage};
-use crate::protocol::meta::partition_of;
-use crate::protocol::placement::View;
-use crate::protocol::register::RegisterKey;
+use crate::protocol::model::clock::Clock;
+use crate::protocol::model::expiry::{ClockFault, ExpiryClock, PeerTime, TimeRange};
+use crate::protocol::model::register::RegisterKey;
+use crate::protocol::ring::placement::View;
+use crate::protocol::ring::zones::MinZones;
 use crate::protocol::step::{Conditions, Page, Stats, Tuning};
+use crate::protocol::stored::meta::partition_of;
 use crate::protocol::timers::Timers;
+use crate::protocol::wire::message::{PeerMessage, RegisterMessage};
 use crate::protocol::worker::continuation::{Signal, Timer};
 use crate::protocol::worker::interface::{WorkerEffect, WorkerEvent};
-use crate::protocol::zones::MinZones;
-use crate::types::{Boot, Key, Mono, NodeId, Now, Partition, Stamp, TraceContext, Wall};
 
 /// The delay before retrying work that was refused, unanswered or unreadable, in milliseconds.
 pub const RETRY_MS: u64 = 1_000;
@@ -32,7 +32,7 @@ pub const RETRY_MS: u64 = 1_000;
 pub struct WorkerOptions {
     /// Which of the node's workers it is.
     pub index: usize,
-    /// How many there are: a power of two, at most [`crate::types::LANES`].
+    /// How many there are: a power of two, at most [`crate::base::types::LANES`].
     pub workers: usize,
     pub tuning: Tuning,
     /// The memory for recently changed keys. With zero, this worker leads no search among them.

@@ -14,10 +14,10 @@ use rustc_hash::FxHashMap;
 
 use super::env::Env;
 use super::offer_epochs::OfferEpochs;
+use crate::base::types::{Actor, Dot, Key, Partition};
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::record::VersionVector;
+use crate::protocol::model::record::VersionVector;
 use crate::protocol::worker::interface::WorkerEvent;
-use crate::types::{Actor, Dot, Key, Partition};
 
 /// Keys whose last fallback write is remembered. At the limit, all are forgotten.
 const FALLBACK_KEYS_MAX: usize = 4096;
@@ -128,8 +128,8 @@ impl ActorEpochs {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::types::Stamp;
     use crate::protocol::worker::services::Context;
-    use crate::types::Stamp;
 
     fn covering(dot: Dot) -> VersionVector {
         let mut seen = VersionVector::default();

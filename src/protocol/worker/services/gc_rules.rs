@@ -4,12 +4,12 @@
 use std::sync::Arc;
 
 use super::context::Context;
+use crate::base::types::{Key, NodeId, Partition, RoundNumber};
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::message::{PeerMessage, RoundMessage};
-use crate::protocol::record::{Record, Sealed};
-use crate::protocol::rounds::{Rounds, Stay};
+use crate::protocol::model::record::{Record, Sealed};
+use crate::protocol::model::rounds::{Rounds, Stay};
+use crate::protocol::wire::message::{PeerMessage, RoundMessage};
 use crate::protocol::worker::continuation::{Incoming, RecordId, Sender, Signal};
-use crate::types::{Key, NodeId, Partition, RoundNumber};
 
 /// Where a disk's data comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -86,9 +86,9 @@ impl KeyReads {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::types::{Key, Partition};
     use crate::protocol::worker::continuation::RecordId;
     use crate::protocol::worker::services::Context;
-    use crate::types::{Key, Partition};
 
     /// Returns the sizes of the waves, and the length of the page and whether it has every key.
     fn read(sizes: &[usize]) -> (Vec<usize>, usize, bool) {

@@ -2,13 +2,13 @@
 
 use super::context::Context;
 use super::losses::mark_record_lost;
+use crate::base::types::{Key, Partition};
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::lost::Mark;
-use crate::protocol::record::Record;
+use crate::protocol::model::record::Record;
 use crate::protocol::step::ReadFailed;
+use crate::protocol::stored::lost::Mark;
 use crate::protocol::worker::continuation::{RecordId, Signal, Task, Waiter};
 use crate::protocol::worker::interface::WorkerEvent;
-use crate::types::{Key, Partition};
 
 impl Context {
     /// Whether the local copy of a key may be incomplete.

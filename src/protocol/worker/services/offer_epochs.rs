@@ -7,9 +7,9 @@
 use rustc_hash::FxHashMap;
 
 use super::env::Env;
+use crate::base::types::{Actor, Dot, Key, Mono, Partition};
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::record::VersionVector;
-use crate::types::{Actor, Dot, Key, Mono, Partition};
+use crate::protocol::model::record::VersionVector;
 
 /// Replica timeouts without offers in a partition after one has not matched, because its key may be hot.
 const PAUSE_TIMEOUTS: u64 = 4;

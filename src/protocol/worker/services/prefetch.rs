@@ -14,8 +14,8 @@ use rustc_hash::FxHashMap;
 
 use super::env::Env;
 use super::hashing::Seeded;
+use crate::base::types::Mono;
 use crate::protocol::step::{ReadFailed, Token};
-use crate::types::Mono;
 
 /// The entries may take this fraction of the bytes that may wait for the disk.
 const SHARE_OF_BACKLOG: usize = 8;
@@ -60,7 +60,8 @@ impl Prefetch {
     /// Keeps the result of a read, if it was started here and its key has not changed since.
     pub fn on_read(&mut self, token: Token, result: &Result<Option<Bytes>, ReadFailed>, env: &Env) {
         let Some(key) = self.keys.remove(&token) else { return };
-        if !matches!(self.entries.get(&key), Some(PrefetchEntry::Reading(newest)) if *newest == token) {
+        if !matches!(self.entries.get(&key), Some(PrefetchEntry::Reading(newest)) if *newest == token)
+        {
             return;
         }
         let Ok(stored) = result else { return self.forget(&key) };

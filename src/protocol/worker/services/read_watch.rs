@@ -14,9 +14,9 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::env::Env;
+use crate::base::types::Mono;
 use crate::protocol::step::Token;
 use crate::protocol::worker::continuation::RecordId;
-use crate::types::Mono;
 
 /// Twice the default request timeout, so that a disk that is merely slow fails no request.
 const HUNG_MICROS_MIN: u64 = 10_000_000;

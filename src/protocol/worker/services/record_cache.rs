@@ -17,9 +17,9 @@ use bytes::{Bytes, BytesMut};
 
 use super::cache_log::CacheLog;
 use super::hashing::Seeded;
-use crate::protocol::register::Ballot;
+use crate::base::types::{Key, Partition, RecordHash};
+use crate::protocol::model::register::Ballot;
 use crate::protocol::worker::continuation::{CacheVersion, RecordId, stored_hash};
-use crate::types::{Key, Partition, RecordHash};
 
 /// A larger record is not cached: copying it costs more than finding it.
 const RECORD_BYTES_MAX: usize = 16 << 10;

@@ -17,10 +17,10 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
-use crate::protocol::message::PlacementTag;
-use crate::protocol::placement::{LIVE_MAX, Versions, View};
-use crate::protocol::quorum::Consistency;
-use crate::types::{NodeId, NodeName, Partition};
+use crate::base::types::{NodeId, NodeName, Partition};
+use crate::protocol::model::quorum::Consistency;
+use crate::protocol::ring::placement::{LIVE_MAX, Versions, View};
+use crate::protocol::wire::message::PlacementTag;
 
 /// The replicas of a partition in the view under which an operation began.
 #[derive(Debug)]

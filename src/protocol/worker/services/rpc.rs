@@ -7,11 +7,11 @@ use rustc_hash::FxHashMap;
 
 use super::env::Env;
 use super::peers::Peers;
-use crate::collections::ColdSort as _;
-use crate::protocol::message::{CallId, PeerMessage};
+use crate::base::collections::ColdSort as _;
+use crate::base::types::{Mono, NodeId, Partition, TraceContext};
 use crate::protocol::timers::TimerKey;
+use crate::protocol::wire::message::{CallId, PeerMessage};
 use crate::protocol::worker::continuation::{Purpose, Timer};
-use crate::types::{Mono, NodeId, Partition, TraceContext};
 
 /// How long a late answer is accepted, in milliseconds, unless its request has a later deadline.
 const LATE_MS: u64 = 10_000;

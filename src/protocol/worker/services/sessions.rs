@@ -19,14 +19,14 @@ use std::collections::VecDeque;
 use super::context::Context;
 use super::env::Env;
 use super::peers::{DISTANT_WITNESSES, ping};
-use crate::clock_rate::{least_elapsed, most_elapsed};
-use crate::collections::SmallMap;
+use crate::base::clock_rate::{least_elapsed, most_elapsed};
+use crate::base::collections::SmallMap;
+use crate::base::types::{Boot, LANES, Mono, NodeId, Partition};
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::message::{
+use crate::protocol::wire::message::{
     Lanes, OpenSession, OpenSessions, PeerMessage, RegisterMessage, Session,
 };
 use crate::protocol::worker::continuation::{OpId, Timer};
-use crate::types::{Boot, LANES, Mono, NodeId, Partition};
 
 /// Sequence numbers that are remembered individually. All older ones are rejected.
 const SEEN_MAX: usize = 8192;

@@ -28,18 +28,18 @@ use super::key_reads::KeyReads;
 use super::prefetch::{Prefetch, Prefetched};
 use super::read_watch::ReadWatch;
 use super::record_cache::RecordCache;
+use crate::base::types::{Key, NodeName, Partition, RecordHash};
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::message::Question;
-use crate::protocol::record::{Record, Sealed};
-use crate::protocol::register::Ballot;
-use crate::protocol::scan::RangeScan;
+use crate::protocol::model::record::{Record, Sealed};
+use crate::protocol::model::register::Ballot;
+use crate::protocol::model::scan::RangeScan;
 use crate::protocol::step::{Change, CommitId, Page, ReadFailed, Space, Token};
+use crate::protocol::wire::message::Question;
 use crate::protocol::worker::continuation::{
     CacheVersion, Decoded, HintChange, Incoming, Reading, RecordId, Task, TreeChange, Waiter,
     stored_hash,
 };
 use crate::protocol::worker::interface::WorkerEffect;
-use crate::types::{Key, NodeName, Partition, RecordHash};
 
 /// The largest page of records, whatever size a peer asks for.
 const PAGE_BYTES_MAX: usize = 4 << 20;

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use super::context::Context;
 use super::env::WorkerOptions;
-use crate::protocol::placement::{Member, Placement, View};
+use crate::base::types::{Boot, ClusterId, Mono, NodeId, NodeName, Now, Stamp, Wall};
+use crate::protocol::ring::placement::{Member, Placement, View};
 use crate::protocol::step::{Reach, Tuning};
-use crate::types::{Boot, ClusterId, Mono, NodeId, NodeName, Now, Stamp, Wall};
 
 pub fn node_id(node: usize) -> NodeId {
     NodeId(node as u128 + 1)

@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 
-use crate::protocol::message::{CallId, PeerMessage, ProbeAnswer, WriteRequest};
-use crate::protocol::record::Sealed;
+use crate::base::types::{Key, NodeName, Partition, RoundNumber};
+use crate::protocol::model::record::Sealed;
 use crate::protocol::step::{Page, ReadFailed};
+use crate::protocol::wire::message::{CallId, PeerMessage, ProbeAnswer, WriteRequest};
 use crate::protocol::worker::continuation::stored_name;
-use crate::types::{Key, NodeName, Partition, RoundNumber};
 
 /// The keys and encoded records of a page, and whether it is the last. `None` if an entry cannot
 /// be a record.

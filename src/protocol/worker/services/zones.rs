@@ -2,9 +2,9 @@
 
 use super::context::Context;
 use super::route::{Route, Target};
-use crate::protocol::quorum::majority;
-use crate::protocol::zones::fatal_zone;
-use crate::types::{NodeId, NodeName};
+use crate::base::types::{NodeId, NodeName};
+use crate::protocol::model::quorum::majority;
+use crate::protocol::ring::zones::fatal_zone;
 
 /// The zone of a member in a live version. It is empty if there is none.
 pub fn of_name<'a>(route: &'a Route, place: usize, name: &NodeName) -> &'a str {

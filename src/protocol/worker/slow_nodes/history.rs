@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use crate::types::Mono;
+use crate::base::types::Mono;
 
 const SECOND: u64 = 1_000_000;
 /// For how long a sample counts.

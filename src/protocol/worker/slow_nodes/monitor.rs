@@ -6,13 +6,13 @@ use super::history::History;
 use super::reports::Reports;
 use super::verdict::slow_nodes;
 use super::watch_list::WatchList;
-use crate::collections::{ColdSort as _, SmallMap};
-use crate::protocol::message::{Gossip, Heartbeat, PeerMessage, Pong};
-use crate::protocol::placement::View;
+use crate::base::collections::{ColdSort as _, SmallMap};
+use crate::base::types::{Boot, Mono, NodeId, Partition};
+use crate::protocol::ring::placement::View;
+use crate::protocol::wire::message::{Gossip, Heartbeat, PeerMessage, Pong};
 use crate::protocol::worker::continuation::{Timer, Waiter};
 use crate::protocol::worker::interface::{Activity, WorkerEffect};
 use crate::protocol::worker::services::{Context, Env, Peers};
-use crate::types::{Boot, Mono, NodeId, Partition};
 
 /// The time between two samples.
 pub const INTERVAL_MS: u64 = 250;

@@ -1,9 +1,9 @@
 //! Each member's latest list of suspects. The lists spread by gossip, on pings and their answers.
 
 use super::verdict::Suspicion;
-use crate::collections::SmallMap;
-use crate::protocol::message::Report;
-use crate::types::{Mono, NodeId, Now};
+use crate::base::collections::SmallMap;
+use crate::base::types::{Mono, NodeId, Now};
+use crate::protocol::wire::message::Report;
 
 /// A report counts, and is passed on, for this long after it arrives. Its author renews it meanwhile.
 const LIFE_MS: u64 = 8_000;
@@ -56,7 +56,7 @@ impl Reports {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::Wall;
+    use crate::base::types::Wall;
 
     const BY: NodeId = NodeId(1);
 

@@ -1,7 +1,7 @@
 //! Derives the slow nodes from the suspects of all members, so that all reach the same verdict.
 
-use crate::collections::ColdSort as _;
-use crate::types::NodeId;
+use crate::base::collections::ColdSort as _;
+use crate::base::types::NodeId;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Suspicion {

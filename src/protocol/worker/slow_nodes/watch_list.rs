@@ -4,10 +4,10 @@
 //! It also *visits* the other peers, one at a time. The visits give every link a baseline, find single bad
 //! links, and carry gossip across the ring.
 
-use crate::collections::ColdSort as _;
-use crate::protocol::placement::View;
+use crate::base::collections::ColdSort as _;
+use crate::base::types::NodeId;
+use crate::protocol::ring::placement::View;
 use crate::protocol::worker::services::Peers;
-use crate::types::NodeId;
 
 /// A verdict takes two witnesses, and one watcher may itself be slow.
 const SUCCESSORS: usize = 3;

@@ -4,10 +4,10 @@ use proptest::prelude::*;
 
 use super::sync::{ROUND, name_of, record};
 use super::*;
-use crate::protocol::change_log::LOG_PREFIX;
-use crate::protocol::codec::Checked as _;
-use crate::protocol::lost::Mark;
-use crate::protocol::meta::partition_key;
+use crate::protocol::stored::change_log::LOG_PREFIX;
+use crate::protocol::stored::lost::Mark;
+use crate::protocol::stored::meta::partition_key;
+use crate::protocol::wire::codec::Checked as _;
 
 /// The size of the records that stay as they are. Reading one of them exceeds every bound below.
 const LARGE_BYTES: usize = 20_000;

@@ -1,8 +1,8 @@
 //! Record formats: which one is written, and what happens to one that this build does not know.
 
 use super::*;
-use crate::protocol::record::{Content, Record, Sibling};
-use crate::types::{Actor, Dot, Stamp, Wall};
+use crate::base::types::{Actor, Dot, Stamp, Wall};
+use crate::protocol::model::record::{Content, Record, Sibling};
 
 /// The position of the format byte in a stored record, after the checksum.
 const FORMAT_AT: usize = 4;

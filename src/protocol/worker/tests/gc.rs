@@ -3,14 +3,14 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::protocol::lost::{lost_marker, mark_all};
-use crate::protocol::message::{
+use crate::base::types::RecordHash;
+use crate::protocol::model::rounds::{Cut, CutId, Missed, Rounds};
+use crate::protocol::ring::placement::Change as RingChange;
+use crate::protocol::stored::lost::{lost_marker, mark_all};
+use crate::protocol::stored::meta::partition_key;
+use crate::protocol::wire::message::{
     GcBatch, GcEntry, GcRequest, GcStep, Hop, PlacementTag, Reached, RoundMessage,
 };
-use crate::protocol::meta::partition_key;
-use crate::protocol::placement::Change as RingChange;
-use crate::protocol::rounds::{Cut, CutId, Missed, Rounds};
-use crate::types::RecordHash;
 
 const NOW: Now = Now { mono: Mono(1_000_000), wall: Wall(1_000_000) };
 
@@ -384,7 +384,8 @@ fn a_relayed_request_opens_a_round_only_on_a_non_replica_with_the_drivers_ring_v
         let placement = Arc::new(Placement::found((0..5).map(member).collect(), 3, 16));
         let ids = (0..5).map(|node| (name(node), NodeId(node))).collect();
         let view = View::new(NodeId(0), name(0), Boot(1), ClusterId(1), placement, ids);
-        let partition = view.all_partitions().find(|&it| view.is_replica(it) == is_replica).unwrap();
+        let partition =
+            view.all_partitions().find(|&it| view.is_replica(it) == is_replica).unwrap();
         let (driver, placement) = (NodeId(1), view.newest().tag());
         let request = GcRequest {
             driver,

@@ -1,7 +1,7 @@
 //! Hints: their bound, and what they answer while their target is away.
 
 use super::*;
-use crate::protocol::message::{Refusal, WriteAnswer};
+use crate::protocol::wire::message::{Refusal, WriteAnswer};
 
 impl Cluster {
     /// Gives a node that starts anew so much room for hints.
@@ -307,7 +307,10 @@ fn a_hint_for_a_replica_that_is_only_late_is_kept_and_does_not_count() {
     assert_eq!((kept, cluster.replies.len()), (2, 0));
     cluster.release(replicas[2]);
     let receipt = cluster.assert_written(ticket);
-    assert_eq!(receipt.homes, [name(replicas[0].min(replicas[2])), name(replicas[0].max(replicas[2]))]);
+    assert_eq!(
+        receipt.homes,
+        [name(replicas[0].min(replicas[2])), name(replicas[0].max(replicas[2]))]
+    );
     cluster.release(replicas[1]);
     cluster.assert_over();
 }

@@ -1,7 +1,7 @@
 //! Reads of the local store that return late, or never.
 
 use super::*;
-use crate::protocol::scan::ProbeQuery;
+use crate::protocol::model::scan::ProbeQuery;
 
 impl Cluster {
     fn hang_reads(&mut self, node: usize) {

@@ -1,7 +1,7 @@
 //! Gets of a large value through a node that is no replica.
 
 use super::*;
-use crate::protocol::message::ReadAnswer;
+use crate::protocol::wire::message::ReadAnswer;
 
 const LARGE: usize = 50_000;
 

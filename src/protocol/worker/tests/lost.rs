@@ -2,8 +2,8 @@
 
 use super::sync::{ROUND, name_of, record};
 use super::*;
-use crate::protocol::message::{Reached, ReadAnswer, RoundMessage, SyncAnswer};
-use crate::protocol::rounds::{CutId, Rounds};
+use crate::protocol::model::rounds::{CutId, Rounds};
+use crate::protocol::wire::message::{Reached, ReadAnswer, RoundMessage, SyncAnswer};
 
 impl Cluster {
     /// A node's disk loses a partition and says so.

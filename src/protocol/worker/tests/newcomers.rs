@@ -2,11 +2,11 @@
 
 use super::ring::{moved, moving, next};
 use super::*;
-use crate::protocol::lost::mark_all;
-use crate::protocol::message::{Reached, RoundMessage, SyncAnswer, SyncRange};
-use crate::protocol::meta::partition_key;
-use crate::protocol::rounds::{Cut, CutId, Ghosts, PastCut, Rounds};
-use crate::protocol::tree::LeafSet;
+use crate::protocol::model::rounds::{Cut, CutId, Ghosts, PastCut, Rounds};
+use crate::protocol::model::tree::LeafSet;
+use crate::protocol::stored::lost::mark_all;
+use crate::protocol::stored::meta::partition_key;
+use crate::protocol::wire::message::{Reached, RoundMessage, SyncAnswer, SyncRange};
 use crate::protocol::worker::tombstone_gc::past_change;
 
 /// The round that has been opened, or closed, without whoever is new.
@@ -195,7 +195,8 @@ fn replaced_in_a_round(former_replicas_know: bool, join_twice: bool) -> (Cluster
         cluster.live(&[&old], 0, 0);
     }
     let new = next(&old, 0..6);
-    let moves_wholly = |key: &Key| new.replicas(key.partition(64)).iter().all(|replica| *replica >= 3);
+    let moves_wholly =
+        |key: &Key| new.replicas(key.partition(64)).iter().all(|replica| *replica >= 3);
     let kept = moved(&new, 500).into_iter().find(moves_wholly).expect("one in twenty does");
     let (partition, deleted) = (kept.partition(64), beside(&kept, &new));
     cluster.took_part(&[0, 1, 2], partition, false);

@@ -1,7 +1,7 @@
 //! Writes that another node coordinates.
 
 use super::*;
-use crate::protocol::zones::MinZones;
+use crate::protocol::ring::zones::MinZones;
 
 /// The first forwarded write, with its sender and its receiver.
 fn first_pass(cluster: &Cluster) -> (usize, NodeId, Box<ForwardRequest>) {
@@ -28,7 +28,8 @@ fn a_passed_write_of_a_dead_session_or_past_its_deadline_does_not_run() {
     let (mut cluster, key, replicas, other) = Cluster::new(5, 3).with_roles();
     cluster.set(other, &key, "first");
     let (from, to, pass) = first_pass(&cluster);
-    let stale = ForwardRequest { session: pass.session ^ 1, sequence: pass.sequence + 1, ..*pass.clone() };
+    let stale =
+        ForwardRequest { session: pass.session ^ 1, sequence: pass.sequence + 1, ..*pass.clone() };
     let late = ForwardRequest { sequence: pass.sequence + 2, deadline: Mono(0), ..*pass };
     for pass in [stale, late].map(Box::new) {
         cluster.messages.push_back((from, to, key.partition(64), PeerMessage::Pass(pass)));
@@ -144,7 +145,8 @@ fn what_was_passed_to_a_replica_that_stays_silent_ends_at_the_deadline_and_if_it
 #[test]
 fn what_was_passed_to_a_replica_that_is_gone_is_passed_to_another_if_it_bears_a_request_id() {
     for is_written in [false, true] {
-        let Passed { mut cluster, ticket, gateway, home: replica } = Passed::within(5 * SECOND, Some(7));
+        let Passed { mut cluster, ticket, gateway, home: replica } =
+            Passed::within(5 * SECOND, Some(7));
         if is_written {
             cluster.release(replica);
         }

@@ -1,9 +1,9 @@
 //! The pages of queries.
 
 use super::*;
-use crate::item;
-use crate::protocol::query::RangeQuery;
-use crate::protocol::scan::{Direction, RangeScan};
+use crate::base::item;
+use crate::protocol::model::query::RangeQuery;
+use crate::protocol::model::scan::{Direction, RangeScan};
 
 /// What a store would answer.
 pub(super) fn read(disk: &Disk, scan: &RangeScan) -> Page {

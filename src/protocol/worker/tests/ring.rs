@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use super::*;
-use crate::protocol::message::{Refusal, WriteAnswer};
+use crate::protocol::wire::message::{Refusal, WriteAnswer};
 
 /// A cluster, its old and new placement, and a key.
 type Changing = (Cluster, Arc<Placement>, Arc<Placement>, Key);
@@ -42,7 +42,8 @@ fn moving_value(defect: Option<SeededDefect>, value: &'static str) -> Changing {
 fn leaving(is_replica: bool) -> Changing {
     let cluster = Cluster::new(4, 3);
     let (old, new) = (cluster.placement.clone(), next(&cluster.placement, 0..3));
-    let key = numbered("key").find(|key| replicas_in(&old, key).contains(&3) == is_replica).unwrap();
+    let key =
+        numbered("key").find(|key| replicas_in(&old, key).contains(&3) == is_replica).unwrap();
     (cluster, old, new, key)
 }
 
@@ -159,9 +160,11 @@ fn what_several_hold_is_brought_to_its_new_replica_about_once() {
 fn heard_by(told: Range<usize>) -> Changing {
     let mut cluster = Cluster::of(6, Placement::found(members(0..3), 3, 64), None);
     let (old, new) = (cluster.placement.clone(), next(&cluster.placement, 0..6));
-    let joined = |key: &Key| replicas_in(&new, key).into_iter().filter(|replica| *replica > 2).count();
-    let key =
-        numbered("key").find(|key| joined(key) == 2 && replicas_in(&new, key).contains(&0)).unwrap();
+    let joined =
+        |key: &Key| replicas_in(&new, key).into_iter().filter(|replica| *replica > 2).count();
+    let key = numbered("key")
+        .find(|key| joined(key) == 2 && replicas_in(&new, key).contains(&0))
+        .unwrap();
     cluster.live = (vec![old.clone(), new.clone()], 0, 0);
     told.for_each(|node| cluster.show(node));
     cluster.deliver();
@@ -277,7 +280,8 @@ fn disks_that_are_replaced_at_once_count_no_more_at_once() {
     let view = cluster.workers[0].cx.env.view().cloned().unwrap();
     // One replica stays, two join; and who keeps hints for them comes after the first of these by name.
     let joined = |key: &Key| {
-        let mut joined: Vec<_> = replicas_in(&new, key).into_iter().filter(|&replica| replica > 0).collect();
+        let mut joined: Vec<_> =
+            replicas_in(&new, key).into_iter().filter(|&replica| replica > 0).collect();
         joined.sort_unstable();
         joined
     };
@@ -396,7 +400,8 @@ fn a_node_that_says_so_too_early_has_brought_nothing() {
 }
 
 #[test]
-fn what_is_held_is_at_all_new_replicas_before_a_node_has_synced_and_goes_when_the_old_version_has() {
+fn what_is_held_is_at_all_new_replicas_before_a_node_has_synced_and_goes_when_the_old_version_has()
+{
     let (mut cluster, old, new) = joining(None);
     let keys = moved(&new, 20);
     keys.iter().for_each(|key| drop(cluster.set(0, key, "value")));

@@ -1,7 +1,7 @@
 //! Replicas that are slow, but not down: requests wait for them until the deadline.
 
 use super::*;
-use crate::protocol::message::{Refusal, WriteAnswer};
+use crate::protocol::wire::message::{Refusal, WriteAnswer};
 
 #[test]
 fn a_write_waits_for_replicas_that_were_silent_when_it_began() {

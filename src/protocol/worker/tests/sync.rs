@@ -1,8 +1,8 @@
 //! Replicas compare what they hold: what it costs, what it mends, what it refuses.
 
 use super::*;
-use crate::protocol::message::{Body, Header, Packet, SyncAnswer, SyncDifference};
-use crate::types::{Actor, CommitNumber};
+use crate::base::types::{Actor, CommitNumber};
+use crate::protocol::wire::message::{Body, Header, Packet, SyncAnswer, SyncDifference};
 
 /// From one round to the next.
 pub(super) const ROUND: u64 = 4 * SECOND;

@@ -5,8 +5,8 @@ use proptest::prelude::*;
 use super::ring::joining;
 use super::sync::{ROUND, name_of};
 use super::*;
-use crate::protocol::meta::partition_key;
-use crate::protocol::tree::Tree;
+use crate::protocol::model::tree::Tree;
+use crate::protocol::stored::meta::partition_key;
 use crate::protocol::worker::anti_entropy::{DIRTY_PREFIX, RescanReason};
 
 impl Cluster {

@@ -1,9 +1,9 @@
 //! What the optimisations and rules for zones must not break.
 
 use super::*;
-use crate::protocol::register::{Ballot, RegisterKey};
-use crate::protocol::scan::BOUNDED;
-use crate::protocol::zones::MinZones;
+use crate::protocol::model::register::{Ballot, RegisterKey};
+use crate::protocol::model::scan::BOUNDED;
+use crate::protocol::ring::zones::MinZones;
 
 #[test]
 fn a_bounded_page_fails_if_any_replica_that_it_asks_has_a_larger_record() {

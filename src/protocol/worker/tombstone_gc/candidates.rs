@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use crate::collections::SmallMap;
-use crate::protocol::record::Record;
-use crate::protocol::rounds::{self, CUT_BYTES_MAX, CUT_ENTRIES_MAX, Ripe};
+use crate::base::collections::SmallMap;
+use crate::base::types::{Key, RecordHash, Stamp, Wall};
+use crate::protocol::model::record::Record;
+use crate::protocol::model::rounds::{self, CUT_BYTES_MAX, CUT_ENTRIES_MAX, Ripe};
 use crate::protocol::step::Tuning;
 use crate::protocol::worker::services::{Env, due_index};
-use crate::types::{Key, RecordHash, Stamp, Wall};
 
 /// Live records pruned in one round. A write to any of them aborts the round, so they are few.
 const LIVE_MAX: usize = 16;
@@ -95,8 +95,8 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::protocol::record::VersionVector;
-    use crate::types::{Actor, Dot};
+    use crate::base::types::{Actor, Dot};
+    use crate::protocol::model::record::VersionVector;
 
     fn key(number: u64) -> Key {
         Key::new(format!("k{number}")).unwrap()

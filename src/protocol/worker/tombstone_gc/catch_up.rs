@@ -32,14 +32,14 @@ use super::local_data::LocalData;
 use super::members::other_members;
 use super::quarantine::{Quarantine, Sift};
 use super::stored::{commit, state_changes};
-use crate::collections::SmallMap;
-use crate::protocol::lost::Mark;
-use crate::protocol::message::RoundMessage;
-use crate::protocol::rounds::{Missed, PastCut, Rounds};
+use crate::base::collections::SmallMap;
+use crate::base::types::{Mono, NodeId, Partition, RoundNumber};
+use crate::protocol::model::rounds::{Missed, PastCut, Rounds};
+use crate::protocol::stored::lost::Mark;
+use crate::protocol::wire::message::RoundMessage;
 use crate::protocol::worker::continuation::{Durable, RecordId, Signal, Task, Timer};
 use crate::protocol::worker::interface::WorkerEvent;
 use crate::protocol::worker::services::{Context, RETRY_MS, Route};
-use crate::types::{Mono, NodeId, Partition, RoundNumber};
 
 /// How many times members that do not reply are asked.
 const ATTEMPTS_MAX: u32 = 30;

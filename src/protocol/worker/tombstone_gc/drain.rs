@@ -10,10 +10,10 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::local_data::LocalData;
+use crate::base::types::{NodeId, Partition, RoundNumber};
 use crate::protocol::step::{Page, ReadFailed, Space};
 use crate::protocol::worker::continuation::{Reading, Timer};
 use crate::protocol::worker::services::Context;
-use crate::types::{NodeId, Partition, RoundNumber};
 
 /// The running drains. Each has raised its partition's drain floor.
 #[derive(Debug, Default)]
@@ -177,10 +177,10 @@ mod tests {
 
     use super::super::local_data::Idle;
     use super::*;
+    use crate::base::types::Key;
     use crate::protocol::worker::WorkerEffect;
     use crate::protocol::worker::continuation::RecordId;
     use crate::protocol::worker::services::testing::node_name;
-    use crate::types::Key;
 
     const ROUND: RoundNumber = RoundNumber(2);
 

@@ -14,15 +14,15 @@ use super::outage::{Outage, is_paused};
 use super::round::{Ack, Round, Stage};
 use super::source::Found;
 use super::sweep::{Scan, Sweep};
-use crate::collections::SmallMap;
+use crate::base::collections::SmallMap;
+use crate::base::types::{Mono, NodeId, Partition, RoundNumber, Wall};
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::message::Reached;
-use crate::protocol::placement::View;
-use crate::protocol::rounds::{Cut, Rounds};
+use crate::protocol::model::rounds::{Cut, Rounds};
+use crate::protocol::ring::placement::View;
 use crate::protocol::step::ReadFailed;
+use crate::protocol::wire::message::Reached;
 use crate::protocol::worker::continuation::{RecordId, Task};
 use crate::protocol::worker::services::Context;
-use crate::types::{Mono, NodeId, Partition, RoundNumber, Wall};
 
 /// Rounds that a worker drives at a time. Each keeps a cut in the memory of every replica.
 const ROUNDS_MAX: usize = 16;

@@ -15,12 +15,12 @@ use bytes::Bytes;
 use super::members::all_reachable;
 use super::source::{self, Found, Item, PAGE_BYTES, Range, indexed_times};
 use super::sweep::{DEAD_CREDIT, rest_after};
+use crate::base::types::{Mono, Wall};
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::record::Record;
+use crate::protocol::model::record::Record;
 use crate::protocol::step::{Page, ReadFailed};
 use crate::protocol::worker::continuation::{RecordId, Sweeper, Task, Timer, Waiter};
 use crate::protocol::worker::services::{Context, Env, due_index};
-use crate::types::{Mono, Wall};
 
 /// The due index lists tombstones before this time. They have nothing to free.
 pub const FIRST_EXPIRY: Wall = Wall(1);

@@ -1,8 +1,8 @@
 //! What tombstone GC reads from other components.
 
-use crate::collections::SmallSet;
+use crate::base::collections::SmallSet;
+use crate::base::types::{NodeName, Partition, RoundNumber};
 use crate::protocol::worker::services::Context;
-use crate::types::{NodeName, Partition, RoundNumber};
 
 /// A read-only view of the places, other than the local replica, that may hold a copy of a record.
 pub trait LocalData {

@@ -2,12 +2,12 @@
 //! durable.
 
 use super::candidates::collectable;
-use crate::collections::SmallMap;
-use crate::protocol::record::Record;
-use crate::protocol::rounds::{Cut, Ghosts};
+use crate::base::collections::SmallMap;
+use crate::base::types::{NodeId, Partition, RecordHash, RoundNumber};
+use crate::protocol::model::record::Record;
+use crate::protocol::model::rounds::{Cut, Ghosts};
 use crate::protocol::worker::continuation::{LookId, RecordId, Task};
 use crate::protocol::worker::services::Context;
-use crate::types::{NodeId, Partition, RecordHash, RoundNumber};
 
 /// Concurrent looks, one for each round that a replica drives. Further requests are ignored, and
 /// their drivers resend them.

@@ -9,10 +9,10 @@
 //! without a node that has joined, all other members drained it before any of them had heard of
 //! that node.
 
-use crate::protocol::message::{PlacementTag, RoundMessage};
-use crate::protocol::placement::View;
+use crate::base::types::{NodeId, NodeName, Partition};
+use crate::protocol::ring::placement::View;
+use crate::protocol::wire::message::{PlacementTag, RoundMessage};
 use crate::protocol::worker::services::Context;
-use crate::types::{NodeId, NodeName, Partition};
 
 /// The members of every round. A force-removed node is not one, because its disk is fenced.
 pub fn round_members(view: &View) -> impl Iterator<Item = &NodeName> {

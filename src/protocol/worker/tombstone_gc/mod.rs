@@ -1,5 +1,5 @@
 //! Tombstone garbage collection (GC): removes dead records for good, in rounds that every member
-//! confirms. [`crate::protocol::rounds`] has the arithmetic, and `docs/internals/collection.md` the proof.
+//! confirms. [`crate::protocol::model::rounds`] has the arithmetic, and `docs/internals/collection.md` the proof.
 //!
 //! ```text
 //!   sweep ── candidates ──▶ driver ── survey, open, drain, close ──▶ participant (every member)
@@ -52,12 +52,14 @@ use super::continuation::{
     Sweeper, Waiter,
 };
 use super::services::{Context, Env};
-use crate::protocol::message::{GcBatch, GcEntry, GcRequest, GcStep, Hop, Reached, RoundMessage};
-use crate::protocol::placement::View;
-use crate::protocol::record::Record;
-use crate::protocol::rounds::{Ghosts, Missed, Rounds, RoundVerdict};
+use crate::base::types::{Mono, NodeId, Partition, RecordHash, RoundNumber, Wall};
+use crate::protocol::model::record::Record;
+use crate::protocol::model::rounds::{Ghosts, Missed, RoundVerdict, Rounds};
+use crate::protocol::ring::placement::View;
 use crate::protocol::step::{Page, ReadFailed};
-use crate::types::{Mono, NodeId, Partition, RecordHash, RoundNumber, Wall};
+use crate::protocol::wire::message::{
+    GcBatch, GcEntry, GcRequest, GcStep, Hop, Reached, RoundMessage,
+};
 
 /// This node's part in tombstone GC.
 #[derive(Debug, Default)]

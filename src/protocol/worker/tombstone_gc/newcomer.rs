@@ -16,11 +16,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::members::other_members;
-use crate::collections::SmallMap;
-use crate::protocol::message::RoundMessage;
+use crate::base::collections::SmallMap;
+use crate::base::types::{Mono, NodeId, Partition};
+use crate::protocol::wire::message::RoundMessage;
 use crate::protocol::worker::continuation::{Signal, Timer};
 use crate::protocol::worker::services::{Context, RETRY_MS};
-use crate::types::{Mono, NodeId, Partition};
 
 /// A newcomer's queries for the GC state.
 #[derive(Debug, Default)]

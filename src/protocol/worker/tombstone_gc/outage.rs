@@ -1,9 +1,9 @@
 //! The times in which no round starts: while a member is unreachable, and after it was removed.
 
 use super::members::unreachable_members;
+use crate::base::types::Mono;
 use crate::protocol::worker::interface::WorkerEvent;
 use crate::protocol::worker::services::Context;
-use crate::types::Mono;
 
 /// The first warning comes after this long, so that a quick restart causes none.
 const FIRST_WARNING_MS: u64 = 20_000;

@@ -14,14 +14,14 @@ use super::local_data::LocalData;
 use super::look::{Look, Looks};
 use super::shared_commit::SharedCommit;
 use super::stored::{self, past_change, past_key, state_changes};
-use crate::protocol::message::{Reached, RoundMessage};
-use crate::protocol::rounds::{Cut, CutId, Ghosts, Missed, PastCut, Rounds, RoundVerdict};
+use crate::base::types::{NodeId, Partition, RoundNumber};
+use crate::protocol::model::rounds::{Cut, CutId, Ghosts, Missed, PastCut, RoundVerdict, Rounds};
 use crate::protocol::step::{Change, Page, ReadFailed, Space};
+use crate::protocol::wire::message::{Reached, RoundMessage};
 use crate::protocol::worker::continuation::{
     AfterCommit, Durable, LookId, PastRead, Reading, RecordId, Task,
 };
 use crate::protocol::worker::services::Context;
-use crate::types::{NodeId, Partition, RoundNumber};
 
 #[derive(Debug, Default)]
 pub struct Participant {

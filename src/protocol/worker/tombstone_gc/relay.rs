@@ -11,13 +11,13 @@
 use std::collections::BTreeMap;
 
 use super::members::round_members;
-use crate::collections::SmallMap;
-use crate::protocol::message::{
+use crate::base::collections::SmallMap;
+use crate::base::types::{NodeId, Partition};
+use crate::protocol::wire::message::{
     GcBatch, GcEntry, GcRequest, GcStep, Hop, PeerMessage, RoundMessage,
 };
 use crate::protocol::worker::continuation::{Outbox, Timer};
 use crate::protocol::worker::services::{Context, Env};
-use crate::types::{NodeId, Partition};
 
 /// How long the relay collects entries, for each member. It sends about 100 messages a second.
 const RELAY_PAUSE_MS: u64 = 10;
@@ -190,11 +190,11 @@ pub fn pause(outbox: Outbox, env: &Env) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::message::PlacementTag;
-    use crate::protocol::rounds::CutId;
+    use crate::base::types::RoundNumber;
+    use crate::protocol::model::rounds::CutId;
+    use crate::protocol::wire::message::PlacementTag;
     use crate::protocol::worker::WorkerEffect;
     use crate::protocol::worker::services::testing::node_id;
-    use crate::types::RoundNumber;
 
     /// Node 2 asks node 1 to drain partitions 0 to 7. Returns what the relay sends.
     fn relay_requests(relay: &mut Relay, env: &mut Env) -> Vec<(Partition, GcBatch)> {

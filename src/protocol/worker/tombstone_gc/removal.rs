@@ -5,12 +5,12 @@
 //! in part, and again after a refused commit or a restart. A record that has changed since the cut
 //! was made is kept.
 
+use crate::base::types::RecordHash;
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::record::Record;
-use crate::protocol::rounds::remainder;
+use crate::protocol::model::record::Record;
+use crate::protocol::model::rounds::remainder;
 use crate::protocol::worker::continuation::RecordId;
 use crate::protocol::worker::services::Context;
-use crate::types::RecordHash;
 
 /// What to write in place of a record that a cut lists with `hash`; `None` to leave it alone.
 /// `record` includes the merges that are not durable yet.

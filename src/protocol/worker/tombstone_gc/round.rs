@@ -2,14 +2,14 @@
 
 use super::members::round_members;
 use super::relay;
-use crate::collections::SmallSet;
-use crate::protocol::message::{GcEntry, GcRequest, GcStep, Hop, Reached, RoundMessage};
-use crate::protocol::placement::View;
-use crate::protocol::rounds::{Cut, CutId};
+use crate::base::collections::SmallSet;
+use crate::base::types::{Mono, NodeId, NodeName, Partition, RoundNumber};
+use crate::protocol::model::rounds::{Cut, CutId};
+use crate::protocol::ring::placement::View;
+use crate::protocol::wire::message::{GcEntry, GcRequest, GcStep, Hop, Reached, RoundMessage};
 use crate::protocol::worker::continuation::{Signal, Timer};
 use crate::protocol::worker::interface::WorkerEvent;
 use crate::protocol::worker::services::Context;
-use crate::types::{Mono, NodeId, NodeName, Partition, RoundNumber};
 
 /// How long to wait, beyond the round trip, before a request is sent again.
 const RESEND_MS: u64 = 1_000;

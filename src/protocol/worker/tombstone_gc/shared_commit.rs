@@ -1,10 +1,10 @@
 //! One commit for the steps of many rounds, in the partitions that this node does not replicate.
 
 use super::relay;
+use crate::base::types::Partition;
 use crate::protocol::step::Change;
 use crate::protocol::worker::continuation::{Durable, Outbox, Timer, Waiter};
 use crate::protocol::worker::services::{Context, Env};
-use crate::types::Partition;
 
 /// The steps of the next commit. A timer is armed unless there are none.
 #[derive(Debug, Default)]

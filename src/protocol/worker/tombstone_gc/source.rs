@@ -8,13 +8,13 @@
 use bytes::Bytes;
 
 use super::stored::data_prefix;
+use crate::base::types::{NodeName, Partition, Wall};
 use crate::protocol::step::{Page, Space};
 use crate::protocol::worker::continuation::{
     DuePage, Reading, RecordId, SweepRead, SweepStage, Sweeper,
 };
 use crate::protocol::worker::services::Context;
 use crate::protocol::worker::services::due_index::{self, DueTimes};
-use crate::types::{NodeName, Partition, Wall};
 
 /// Bytes of records read at a time.
 pub const PAGE_BYTES: u32 = 256 << 10;

@@ -2,14 +2,14 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use crate::protocol::message::RoundMessage;
-use crate::protocol::meta::partition_key;
-use crate::protocol::placement::View;
-use crate::protocol::rounds::{Missed, PastCut, Rounds, Stay};
+use crate::base::types::{NodeName, Partition, RoundNumber};
+use crate::protocol::model::rounds::{Missed, PastCut, Rounds, Stay};
+use crate::protocol::ring::placement::View;
 use crate::protocol::step::{Change, Page, ReadFailed, Space};
+use crate::protocol::stored::meta::partition_key;
+use crate::protocol::wire::message::RoundMessage;
 use crate::protocol::worker::continuation::{Durable, PastRead, Waiter};
 use crate::protocol::worker::services::{Context, Joined, ROUNDS_PREFIX, put_hint_prefix};
-use crate::types::{NodeName, Partition, RoundNumber};
 
 /// Metadata keys that hold the ghosts of a cut: `prefix ‖ partition ‖ round (8 bytes, big-endian)`.
 pub const CUTS_PREFIX: &[u8] = b"cuts/";

@@ -12,12 +12,12 @@ use bytes::Bytes;
 
 use super::candidates::{Candidates, after_skew, collectable, collectable_from};
 use super::source::{self, Found, Item, PAGE_BYTES};
-use crate::protocol::record::stored_hash;
-use crate::protocol::rounds::Ripe;
+use crate::base::types::{Mono, Partition, Wall};
+use crate::protocol::model::record::stored_hash;
+use crate::protocol::model::rounds::Ripe;
 use crate::protocol::step::ReadFailed;
 use crate::protocol::worker::continuation::{Sweeper, Timer};
 use crate::protocol::worker::services::{Context, Env};
-use crate::types::{Mono, Partition, Wall};
 
 /// What a page costs besides its bytes. It spreads out the rounds of nearly empty partitions.
 const PAGE_OVERHEAD_BYTES: u64 = 16 << 10;
@@ -201,10 +201,10 @@ pub fn rest_after(cost: u64, env: &Env) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::record::{Content, Record, Sibling, VersionVector};
-    use crate::protocol::rounds::CUT_ENTRIES_MAX;
+    use crate::base::types::{Actor, Dot, Key, Stamp};
+    use crate::protocol::model::record::{Content, Record, Sibling, VersionVector};
+    use crate::protocol::model::rounds::CUT_ENTRIES_MAX;
     use crate::protocol::worker::continuation::RecordId;
-    use crate::types::{Actor, Dot, Key, Stamp};
 
     const PARTITION: Partition = Partition(0);
     const EXPIRED: Option<Wall> = Some(Wall(1));

@@ -4,10 +4,10 @@ use smallvec::SmallVec;
 
 use super::latency::Latency;
 use super::{Health, Peer, Peers};
-use crate::protocol::quorum::Consistency;
+use crate::base::types::NodeId;
+use crate::protocol::model::quorum::Consistency;
 use crate::protocol::worker::services::env::Env;
 use crate::protocol::worker::services::route::{Route, Target};
-use crate::types::NodeId;
 
 /// The replica timeouts for which requests wait for a peer whose stream has broken, and for one that is
 /// silent or has never connected. They outlast a reconnect or a short pause.

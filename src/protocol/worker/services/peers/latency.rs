@@ -1,6 +1,6 @@
 //! The round-trip times to one peer, in microseconds.
 
-use crate::types::Mono;
+use crate::base::types::Mono;
 
 /// A peer is distant if no round trip is shorter than this.
 const DISTANT_MIN: u64 = 10_000;

@@ -12,13 +12,13 @@ use rustc_hash::FxHashMap;
 pub use self::decisions::{DISTANT_WITNESSES, Prefer};
 use self::latency::{Latency, OwnDelay};
 use super::env::Env;
-use crate::collections::SmallSet;
+use crate::base::collections::SmallSet;
+use crate::base::types::{Mono, NodeId, Partition};
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::message::{OpenSession, PeerMessage};
 use crate::protocol::step::Reach;
+use crate::protocol::wire::message::{OpenSession, PeerMessage};
 use crate::protocol::worker::continuation::{Signal, Timer};
 use crate::protocol::worker::interface::{WorkerEffect, WorkerEvent};
-use crate::types::{Mono, NodeId, Partition};
 
 /// Consecutive timeouts after which a peer is silent.
 const TIMEOUTS_MAX: u32 = 3;

@@ -10,10 +10,10 @@
 use std::collections::BTreeSet;
 
 use super::job::Outcome;
-use crate::protocol::message::{PeerMessage, ScanAnswer, ScanRequest};
+use crate::base::types::{NodeId, Partition, RoundNumber};
+use crate::protocol::wire::message::{PeerMessage, ScanAnswer, ScanRequest};
 use crate::protocol::worker::continuation::{Purpose, QuarantineJob};
 use crate::protocol::worker::services::{Context, RecordId};
-use crate::types::{NodeId, Partition, RoundNumber};
 
 /// The replicas that had a newer copy when this process quarantined a partition. They are not stored,
 /// so after a restart there are witnesses only if the cluster has never lost another disk.

@@ -1,7 +1,7 @@
 //! What the jobs of a quarantine, the sifts and the release, have in common.
 
-use crate::protocol::message::{ScanAnswer, SyncAnswer};
 use crate::protocol::step::{Page, ReadFailed};
+use crate::protocol::wire::message::{ScanAnswer, SyncAnswer};
 use crate::protocol::worker::continuation::Sender;
 use crate::protocol::worker::services::Env;
 

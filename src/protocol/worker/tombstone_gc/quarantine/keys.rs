@@ -2,8 +2,8 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+use crate::base::types::RoundNumber;
 use crate::protocol::worker::services::RecordId;
-use crate::types::RoundNumber;
 
 /// The start of each key: `prefix ‖ missed round (8 bytes, big-endian) ‖ r or h ‖ original key`.
 pub const QUARANTINE_PREFIX: &[u8] = b"aside/";
@@ -38,8 +38,8 @@ pub fn end_of_partition(key: &Bytes) -> Option<Bytes> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::types::{Key, Partition};
     use crate::protocol::worker::services::testing::node_name;
-    use crate::types::{Key, Partition};
 
     #[test]
     fn keys_keep_their_released_form_and_a_partition_can_be_skipped() {

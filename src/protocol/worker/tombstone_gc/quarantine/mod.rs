@@ -24,11 +24,11 @@ pub use self::job::Outcome;
 use self::job::pause;
 pub use self::keys::QUARANTINE_PREFIX;
 use self::release::Release;
-use self::sift::SiftProgress;
 pub use self::sift::Sift;
+use self::sift::SiftProgress;
+use crate::base::types::{Mono, Partition};
 use crate::protocol::worker::continuation::{QuarantineJob, Timer};
 use crate::protocol::worker::services::{Context, Env};
-use crate::types::{Mono, Partition};
 
 /// Pages that are sifted at a time. A peer serves 32, and must have room for rebuilds too.
 const PAGES_MAX: usize = 16;

@@ -16,11 +16,11 @@ use bytes::Bytes;
 use super::evidence::{Evidence, Probe, Witnesses};
 use super::job::{Outcome, pause};
 use super::keys::{self, QUARANTINE_PREFIX};
+use crate::base::types::Mono;
 use crate::protocol::step::{Change, Page, Space};
 use crate::protocol::worker::continuation::{QuarantineJob, Reading, Timer, Waiter};
 use crate::protocol::worker::interface::WorkerEvent;
 use crate::protocol::worker::services::{Context, Env, RETRY_MS, RecordId};
-use crate::types::Mono;
 
 const JOB: QuarantineJob = QuarantineJob::Release;
 /// Bytes of local records that are read at a time.
@@ -150,8 +150,9 @@ impl Release {
             self.pass.cursor = keys::end_of_partition(&last).unwrap_or(last);
             return self.read(cx);
         };
-        let is_alike =
-            |(round, it): &(_, QuarantinedEntry)| *round == missed && it.id.partition == id.partition;
+        let is_alike = |(round, it): &(_, QuarantinedEntry)| {
+            *round == missed && it.id.partition == id.partition
+        };
         let entries = owned.into_iter().take_while(is_alike).map(|(_, entry)| entry).collect();
         match Probe::start(JOB, &id, missed, witnesses, cx) {
             Some(probe) => self.stage = Stage::Probing(entries, probe),
@@ -167,7 +168,11 @@ impl Release {
     }
 
     /// Takes each entry with whether it may be deleted.
-    fn delete(&mut self, entries: impl Iterator<Item = (QuarantinedEntry, bool)>, cx: &mut Context) {
+    fn delete(
+        &mut self,
+        entries: impl Iterator<Item = (QuarantinedEntry, bool)>,
+        cx: &mut Context,
+    ) {
         let mut step = Step::default();
         let mut changes = Vec::new();
         for (QuarantinedEntry { key, stored, .. }, may_delete) in entries {

@@ -16,16 +16,16 @@ use bytes::Bytes;
 use super::evidence::{Evidence, Probe, Witnesses};
 use super::job::Outcome;
 use super::keys::quarantine_key;
-use crate::protocol::lost::Mark;
-use crate::protocol::message::{PeerMessage, SyncAnswer, SyncAsk, SyncDifference, SyncRange};
-use crate::protocol::record::Sealed;
+use crate::base::types::{Key, NodeId, NodeName, Partition, RecordHash, RoundNumber};
+use crate::protocol::model::record::Sealed;
+use crate::protocol::model::tree::LeafSet;
 use crate::protocol::step::{Change, Page, Space};
-use crate::protocol::tree::LeafSet;
+use crate::protocol::stored::lost::Mark;
+use crate::protocol::wire::message::{PeerMessage, SyncAnswer, SyncAsk, SyncDifference, SyncRange};
 use crate::protocol::worker::continuation::{Purpose, QuarantineJob, Reading, Waiter};
 use crate::protocol::worker::services::{Context, RecordId};
 use crate::protocol::worker::tombstone_gc::local_data::{LocalData, possible_hint_targets};
 use crate::protocol::worker::tombstone_gc::stored::data_prefix;
-use crate::types::{Key, NodeId, NodeName, Partition, RecordHash, RoundNumber};
 
 /// As much as a peer compares at a time.
 const PAGE_BYTES: usize = 64 << 10;

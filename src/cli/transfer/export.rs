@@ -1,0 +1,219 @@
+//! `export`: a walk over all keys becomes lines of a file.
+
+use std::io::{BufWriter, IsTerminal as _, Write};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use flate2::Compression;
+use flate2::write::GzEncoder;
+
+use super::format;
+use super::sink::{Form, Sink, Summary};
+use crate::base::files::{AtomicFile, DirectorySync, sync_parent};
+use crate::cli::term::{self, ProgressMeter};
+use crate::client::{Error as CallError, FullPage, FullScan, Overload as _};
+
+/// Walks that fail this often in a row, without a page between, are given up.
+const FAILURES_MAX: u32 = 5;
+/// The pause after a failure.
+const PAUSE: Duration = Duration::from_millis(500);
+/// Higher levels take several times as long and save little.
+const GZIP_LEVEL: u32 = 3;
+
+/// Writes to a file. One that is new, or a plain file that is there, gets its name or its new
+/// content only when everything is written; anything else (a device, a pipe, a link) is never
+/// replaced, only written to.
+pub async fn to_file(scan: FullScan, form: Form, path: &Path) -> anyhow::Result<Summary> {
+    let context = || format!("cannot write {}", path.display());
+    if std::fs::symlink_metadata(path).is_ok_and(|there| !there.is_file()) {
+        let file = std::fs::OpenOptions::new().write(true).truncate(true).open(path);
+        let file = file.with_context(context)?;
+        if file.metadata()?.is_file() {
+            file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o600))
+                .with_context(|| format!("cannot make {} private", path.display()))?;
+        }
+        let garbled = file.is_terminal() && format::is_gzip_name(path);
+        ensure!(!garbled, "cannot write compressed data to a terminal");
+        let summary = write(scan, form, term::Escaping::new(file.try_clone()?), path).await?;
+        if file.metadata()?.is_file() {
+            file.sync_all().with_context(context)?;
+        }
+        return Ok(summary);
+    }
+    // Another export to the same file may be under way.
+    let mut name = path.as_os_str().to_owned();
+    name.push(format!(".partial-{}", std::process::id()));
+    let partial = PathBuf::from(name);
+    let new = AtomicFile::create(partial.clone()).with_context(context)?;
+    let summary = write(scan, form, &new.file, path).await?;
+    let mut staged = new.sync().with_context(context)?;
+    staged.keep();
+    let renamed = staged.rename(path);
+    renamed
+        .with_context(|| format!("cannot rename {} to {}", partial.display(), path.display()))?;
+    match sync_parent(path, DirectorySync::IfSupported) {
+        // A write-only directory cannot be opened.
+        Err(error) if error.kind() != std::io::ErrorKind::PermissionDenied => {
+            Err(error).with_context(|| format!("cannot sync the directory of {}", path.display()))
+        }
+        _ => Ok(summary),
+    }
+}
+
+/// Writes the content of the file `path`, compressed if its name says so.
+async fn write(
+    scan: FullScan,
+    form: Form,
+    out: impl Write,
+    path: &Path,
+) -> anyhow::Result<Summary> {
+    if !format::is_gzip_name(path) {
+        return run(scan, form, &mut BufWriter::with_capacity(1 << 18, out), true).await;
+    }
+    let mut gzip = GzEncoder::new(out, Compression::new(GZIP_LEVEL));
+    let summary = run(scan, form, &mut BufWriter::with_capacity(1 << 18, &mut gzip), true).await?;
+    gzip.finish().context("cannot write the records")?;
+    Ok(summary)
+}
+
+/// Writes every record that the walk shows.
+///
+/// # Errors
+/// If the walk fails for good, or writing fails.
+pub async fn run(
+    mut scan: FullScan,
+    form: Form,
+    out: &mut impl Write,
+    bar: bool,
+) -> anyhow::Result<Summary> {
+    let mut sink = Sink::new(out, form);
+    let mut progress = None;
+    let (mut begun, mut failures) = (false, 0);
+    loop {
+        let page = match scan.next().await {
+            Ok(Some(page)) => page,
+            Ok(None) => break,
+            // A cluster that has never answered is not there: only what was begun is worth patience.
+            Err(error) if begun && failures + 1 < FAILURES_MAX && is_transient(&error) => {
+                failures += 1;
+                tokio::time::sleep(PAUSE * failures).await;
+                continue;
+            }
+            Err(error) => {
+                return Err(error).context("the scan failed, so the export is incomplete");
+            }
+        };
+        (begun, failures) = (true, 0);
+        let (written, done, total) = match page {
+            FullPage::Keys(page) => {
+                let written = page.entries.into_iter().try_for_each(|it| sink.push(it));
+                (written, page.partitions_done, page.partitions_total)
+            }
+            FullPage::Registers(page) => {
+                let written = page.entries.into_iter().try_for_each(|it| sink.push_register(it));
+                (written, page.partitions_done, page.partitions_total)
+            }
+        };
+        written.context("cannot write the records")?;
+        if bar {
+            let progress = progress
+                .get_or_insert_with(|| ProgressMeter::start("export", Some(total.into()), ""));
+            let records = term::count(sink.records(), "record");
+            progress.show(done.into(), &format!("partitions, {records}"));
+        }
+    }
+    let mut summary = sink.finish().context("cannot write the records")?;
+    if let Some(progress) = progress {
+        progress.finish();
+    }
+    let report = scan.take_group_report();
+    if summary.registers > 0 {
+        summary.changed_groups = report.changed.len() as u64;
+        summary.torn = report.warnings();
+    }
+    Ok(summary)
+}
+
+/// The client's throttle has already waited out an overload.
+fn is_transient(error: &CallError) -> bool {
+    error.retry_is_safe() && !error.is_overload()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::harness::fake::FakeCluster;
+    use crate::cli::transfer::encoding::Encoding;
+    use crate::cli::transfer::format::Format;
+    use crate::cli::transfer::import::{self, Mode};
+    use crate::cli::transfer::options::InputOptions;
+    use crate::cli::transfer::read::Reader;
+    use crate::cli::transfer::record::Record;
+    use crate::client::{Client, Options, ScanOptions};
+
+    #[tokio::test]
+    async fn the_sorted_export_of_what_was_imported_is_the_sorted_input() {
+        let fake = FakeCluster::start(2).await;
+        let client = Client::connect(fake.addresses(), Options::default()).unwrap();
+        let options = InputOptions { encoding: Some(Encoding::Bytes), ..InputOptions::default() };
+        for (format, name) in [(Format::Tsv, "a.tsv"), (Format::Ndjson, "-")] {
+            fake.clear();
+            let options = InputOptions { escaped: format == Format::Tsv, ..options.clone() };
+            let mut input = Vec::new();
+            for i in 0..1000u16 {
+                let key = format!("key {i}\t\\\n").into_bytes();
+                let value = vec![b'\r', 0xff, i.to_be_bytes()[1], b'\n'];
+                format.encode(&Record::new(key, value), &mut input);
+            }
+            let source = std::io::Cursor::new(input.clone());
+            let reader = Reader::open(source, Path::new(name), &options).unwrap();
+            let imported = import::run(client.clone(), Box::new(reader), Mode::Overwrite, 16, 1);
+            assert_eq!(imported.await.unwrap().written, 1000);
+            let mut output = Vec::new();
+            let scan = everything(&client);
+            assert_eq!(run(scan, form(format), &mut output, false).await.unwrap().records, 1000);
+            assert_eq!(sorted(&output), sorted(&input));
+        }
+    }
+
+    #[cfg(unix)]
+    #[tokio::test]
+    async fn a_device_is_written_to_and_a_file_is_replaced_only_by_a_whole_one() {
+        use std::os::unix::fs::symlink;
+        let fake = FakeCluster::start(1).await;
+        let options = Options { attempts: 1, ..Options::default() };
+        let client = Client::connect(fake.addresses(), options.clone()).unwrap();
+        client.set("key", "value").await.unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let (file, link) = (dir.path().join("file.tsv"), dir.path().join("link.tsv"));
+        std::fs::write(&file, "old").unwrap();
+        symlink(&file, &link).unwrap();
+
+        let nowhere = Client::connect(["127.0.0.1:1"], options).unwrap();
+        let scan = everything(&nowhere);
+        assert!(to_file(scan, form(Format::Tsv), &file).await.is_err());
+        assert_eq!(std::fs::read(&file).unwrap(), b"old");
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 2);
+
+        to_file(everything(&client), form(Format::Tsv), &link).await.unwrap();
+        assert!(std::fs::symlink_metadata(&link).unwrap().is_symlink());
+        assert_eq!(std::fs::read(&file).unwrap(), b"key\tvalue\n");
+        to_file(everything(&client), form(Format::Tsv), &file).await.unwrap();
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 2);
+    }
+
+    fn form(format: Format) -> Form {
+        Form { format, allowed_losses: Vec::new() }
+    }
+
+    fn everything(client: &Client) -> FullScan {
+        FullScan::new(client, ScanOptions::default())
+    }
+
+    fn sorted(text: &[u8]) -> Vec<&[u8]> {
+        let mut lines: Vec<&[u8]> = text.split(|&byte| byte == b'\n').collect();
+        lines.sort_unstable();
+        lines
+    }
+}

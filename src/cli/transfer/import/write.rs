@@ -1,0 +1,201 @@
+//! Writes batches of records, and keeps or counts the values that are already there.
+//!
+//! An ordinary key is read first. Unless the import overwrites, the write carries the context of that read,
+//! so a value that is written in between survives as a sibling. A register is written on the condition that
+//! it does not exist, which returns its value if it does.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use bytes::Bytes;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
+
+use super::numbered::Numbered;
+use super::stored::{Found, Stored, read_keys, read_register};
+use super::tally::{Mode, Tally};
+use crate::base::sync::lock;
+use crate::cli::term;
+use crate::cli::transfer::record::{Record, Register};
+use crate::client::registers::Load;
+use crate::client::{BatchOptions, Client, Error, ErrorKind, SetEntry, Written};
+use crate::protocol::model::context::Context;
+
+pub async fn keys(client: &Client, tally: &Tally, batch: Vec<Numbered>) {
+    let keeps = tally.mode == Mode::Keep;
+    let skips_read = !keeps && tally.unchecked.get().is_some();
+    let names =
+        batch.iter().filter(|_| !skips_read).map(|it| Bytes::copy_from_slice(&it.record.key));
+    let mut found = read_keys(client, names.collect(), keeps).await.into_iter();
+
+    let now_ms = term::now_ms();
+    let mut writes = Vec::with_capacity(batch.len());
+    for mut it in batch {
+        it.record = it.record.applied_at(now_ms);
+        let found = found.next().unwrap_or_else(|| Ok(Stored::default()));
+        match admit(tally, &it, found, now_ms) {
+            // A strict read leaves what it returns on a majority.
+            Some(stored) if keeps && stored.is_copy_of(&it.record) => {
+                tally.count_write(it.bytes(), false, false);
+            }
+            Some(stored) if keeps => writes.push((it, stored.context)),
+            Some(_) => writes.push((it, Bytes::new())),
+            None => {}
+        }
+    }
+    let entries: Vec<SetEntry> =
+        writes.iter().map(|(it, context)| oldest(&it.record, context)).collect();
+    for ((it, context), mut result) in writes.into_iter().zip(client.set_many(entries).await) {
+        // Only a write of one value shows whether the key has others.
+        let is_concurrent =
+            keeps && result.as_ref().is_ok_and(|it| Context::is_partial(&it.context));
+        if !it.record.siblings.is_empty()
+            && let Ok(first) = result
+        {
+            result = Box::pin(write_siblings(client, &it.record, &context, first)).await;
+        }
+        match result {
+            Ok(_) if is_concurrent => tally.fail(it.place, written_meanwhile(&it.record)),
+            Ok(_) => tally.count_write(it.bytes(), it.record.is_deletion, false),
+            Err(error) => tally.fail_request(&it, &error),
+        }
+    }
+}
+
+pub async fn register(client: &Client, tally: &Tally, it: Numbered, register: Register) {
+    let (registers, keeps) = (client.registers(), tally.mode == Mode::Keep);
+    let mut version = (keeps || tally.unchecked.get().is_none()).then_some(0);
+    let error = loop {
+        let load = Load {
+            database: register.database,
+            name: Bytes::copy_from_slice(&it.record.key),
+            kind: register.kind,
+            value: Bytes::copy_from_slice(&it.record.value),
+            ttl: time_left(it.record.expires_ms),
+            version,
+        };
+        let found = match registers.load(&load, registers.timeout()).await {
+            Ok(Some(response)) if version.is_some() && !response.succeeded => {
+                // The response has the value only of a string.
+                match response.state.filter(|state| !state.value.is_empty()) {
+                    Some(state) => Ok(Stored::of_register(&state, 0)),
+                    None => read_register(client, &it.record, register).await,
+                }
+            }
+            Ok(Some(_)) => return tally.count_write(it.bytes(), false, true),
+            Ok(None) => {
+                tally.expired.fetch_add(1, Relaxed);
+                return;
+            }
+            // The condition needs the read role.
+            Err(error) if version.is_some() && error.is_denial() => Err(error),
+            Err(error) => break error,
+        };
+        let Some(stored) = admit(tally, &it, found, term::now_ms()) else { return };
+        if stored.is_copy_of(&it.record) {
+            // A write would only change the version, which is a lock's fencing token.
+            return tally.count_write(it.bytes(), false, true);
+        }
+        version = keeps.then_some(stored.version);
+    };
+    tally.fail_request(&it, &error);
+}
+
+/// Decides on a record, given what its key holds. Returns that if the record is to be written, and counts
+/// the record otherwise.
+fn admit(tally: &Tally, it: &Numbered, found: Found, now_ms: u64) -> Option<Stored> {
+    let (record, identity) = (&it.record, it.record.identity());
+    if record.has_expired(now_ms) {
+        tally.expired.fetch_add(1, Relaxed);
+        return None;
+    }
+    let stored = match found {
+        Ok(stored) => stored,
+        // A user with only the write role can overwrite, and so can a cluster without a read quorum.
+        Err(error) if tally.mode == Mode::Overwrite && error.kind() != ErrorKind::Invalid => {
+            tally.unchecked.get_or_init(|| error.to_string());
+            return Some(Stored::default());
+        }
+        Err(error) => {
+            if error.is_denial() {
+                tally.unchecked.get_or_init(|| error.to_string());
+            }
+            tally.fail_request(it, &error);
+            return None;
+        }
+    };
+    if stored.is_absent() && !record.is_repeat {
+        return Some(stored);
+    }
+    let mut differences = lock(&tally.differences);
+    let original = differences.get(identity);
+    // After a failure, or beyond what is remembered, the key's first record may have left another value.
+    let is_own = record.is_repeat
+        && original.is_none()
+        && differences.is_exact()
+        && !tally.has_failed_request.load(Relaxed);
+    let is_settled = match original.filter(|_| tally.mode == Mode::Overwrite) {
+        // An earlier record has replaced that value, and this one may bring it back.
+        Some(digest) => !record.is_deletion && digest == xxh3_64(&record.value),
+        None => is_own || stored.difference(record).is_none(),
+    };
+    if is_settled {
+        differences.settle(identity);
+        return Some(stored);
+    }
+    differences.add(identity, stored.digest(), &|| (it.place, record.label()));
+    (tally.mode == Mode::Overwrite).then_some(stored)
+}
+
+/// The write of a record's oldest value.
+fn oldest(record: &Record, context: &Bytes) -> SetEntry {
+    entry(record, record.siblings.len(), context)
+}
+
+/// Writes the values after the `first`, in their order. Each write is strict, so it gets a later timestamp.
+async fn write_siblings(
+    client: &Client,
+    record: &Record,
+    read: &Bytes,
+    first: Written,
+) -> Result<Written, Error> {
+    // Without a read, the first write provides the context, so its value has to be written again.
+    let (context, count) = match record.siblings.len() {
+        older if read.is_empty() => (first.context.clone(), older + 1),
+        older => (read.clone(), older),
+    };
+    let (mut last, options) =
+        (first, BatchOptions { strict: Some(true), ..BatchOptions::default() });
+    for index in (0..count).rev() {
+        last =
+            client.set_many_with(vec![entry(record, index, &context)], &options).await.remove(0)?;
+    }
+    Ok(last)
+}
+
+/// The write of one of a record's values, counted from the latest.
+fn entry(record: &Record, index: usize, context: &Bytes) -> SetEntry {
+    let (value, expires_ms) = record.values().nth(index).expect("the record has this value");
+    // A resumed import repeats a write that its read has missed. With the same ID, it leaves no sibling.
+    let request_id = (!context.is_empty())
+        .then(|| xxh3_128_with_seed(context, record.fingerprint() ^ index as u64).to_le_bytes());
+    SetEntry {
+        key: Bytes::copy_from_slice(&record.key),
+        value: (!record.is_deletion).then(|| Bytes::copy_from_slice(value)),
+        context: context.clone(),
+        // The client refuses a whole batch for a TTL of zero.
+        ttl: time_left(expires_ms).map(|ttl| ttl.max(Duration::from_millis(1))),
+        request_id,
+    }
+}
+
+fn time_left(expires_ms: Option<u64>) -> Option<Duration> {
+    expires_ms.map(|at| Duration::from_millis(at.saturating_sub(term::now_ms())))
+}
+
+fn written_meanwhile(record: &Record) -> String {
+    format!(
+        "another client wrote {} at the same time, and its value remains as a sibling; see \
+         `coterie get --all-siblings`",
+        record.label()
+    )
+}

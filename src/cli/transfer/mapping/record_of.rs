@@ -1,0 +1,260 @@
+//! Chooses the key, the value and the expiry among the columns of a row.
+
+use super::expiry;
+use super::join::Join;
+use super::value::{Column, Value, json_object};
+use crate::cli::term;
+use crate::cli::transfer::doubt::{Doubt, is_expiry};
+use crate::cli::transfer::findings::Findings;
+use crate::cli::transfer::options::InputOptions;
+use crate::cli::transfer::record::{LineError, Parsed, Place, Record, excerpt, item_key, list};
+
+/// It sorts before all printable text, and every output format shows it as `\t`.
+const SEPARATOR: &str = "\t";
+
+pub struct Mapping {
+    options: InputOptions,
+    key: Join,
+    group: Join,
+    sort: Join,
+    /// The columns that flags describe, but that no row has had. `None` before the first row.
+    unseen: Option<Vec<String>>,
+    /// A column that the caller takes the expiry from.
+    own_expiry: Option<&'static str>,
+    /// The time, if the source is DynamoDB. It has its own rules for expiry, and declares each value's
+    /// type, so its strings of digits already sorted as text.
+    dynamodb_now_ms: Option<u64>,
+}
+
+impl Mapping {
+    pub fn new(options: &InputOptions) -> Self {
+        let separator = options.separator.as_deref().unwrap_or(SEPARATOR);
+        Self {
+            key: Join::new(&options.key_column, "key", separator, false),
+            group: Join::new(&options.group_column, "group", separator, false),
+            sort: Join::new(&options.sort_column, "sort", separator, true),
+            unseen: None,
+            own_expiry: None,
+            dynamodb_now_ms: None,
+            options: options.clone(),
+        }
+    }
+
+    /// For plain JSON, whose `expires_ms` applies without a flag.
+    pub fn for_json(options: &InputOptions) -> Self {
+        Self { own_expiry: Some("expires_ms"), ..Self::new(options) }
+    }
+
+    pub fn for_dynamodb(options: &InputOptions) -> Self {
+        Self { dynamodb_now_ms: Some(term::now_ms()), ..Self::new(options) }
+    }
+
+    /// Notes if the flags leave out one of the columns that the source names as its key.
+    pub fn check_key(&self, key: &[Column], findings: &mut Findings) {
+        let used = self.required(names(key));
+        let used = &used[..used.len() - usize::from(self.value_column().is_some())];
+        if let Some(name) = names(key).find(|name| position(used.iter().copied(), name).is_none()) {
+            findings.lose_rows(&|| {
+                format!(
+                    "the table's key includes {}, so distinct items can get one name; add it with \
+                     --sort-column or --key-column",
+                    excerpt(name.as_bytes())
+                )
+            });
+        }
+    }
+
+    /// The columns that name the record of a row, and that of its value.
+    pub fn required<'a>(&self, names: impl Iterator<Item = &'a str> + Clone) -> Vec<&str> {
+        let mut required: Vec<&str> = if self.is_item(names) {
+            self.group.columns().chain(self.sort.columns()).collect()
+        } else {
+            self.key.columns().collect()
+        };
+        required.extend(self.value_column());
+        required
+    }
+
+    /// The record that a row sets.
+    ///
+    /// # Errors
+    /// If a column is missing, null, or not of its type.
+    pub fn record(
+        &mut self,
+        mut row: Vec<Column>,
+        place: Place,
+        findings: &mut Findings,
+    ) -> Parsed {
+        let described = || self.options.described_columns().map(str::to_owned).collect();
+        let mut unseen: Vec<String> = self.unseen.take().unwrap_or_else(described);
+        unseen.retain(|name| self.described(&row, name).is_none());
+        self.unseen = Some(unseen);
+        self.convert(&mut row)?;
+        let key = self.key(&row, findings)?;
+        let value = match self.value_column() {
+            Some(name) => {
+                bytes(name, find(&row, name, "--value-column, or use --value-json")?)?.into()
+            }
+            None => json_object(&row).map_err(|name| {
+                LineError(format!(
+                    "{} is not UTF-8; use --encoding, such as --encoding windows-1252",
+                    excerpt(name.as_bytes())
+                ))
+            })?,
+        };
+        if self.options.value_column.is_none() && !self.options.value_json {
+            let mut used = self.required(names(&row));
+            used.extend(self.options.expires_column.as_deref());
+            let is_ignored = |it: &&Column| {
+                it.value != Value::Null && position(used.iter().copied(), &it.name).is_none()
+            };
+            row.iter().filter(is_ignored).for_each(|it| findings.count_ignored(&it.name, place));
+        }
+        Ok(Record { expires_ms: self.expiry(&row, place, findings)?, ..Record::new(key, value) })
+    }
+
+    /// The record that deletes a row, of which only the key is known.
+    ///
+    /// # Errors
+    /// As for [`Self::record`].
+    pub fn deletion(&mut self, mut row: Vec<Column>, findings: &mut Findings) -> Parsed {
+        self.convert(&mut row)?;
+        Ok(Record { is_deletion: true, ..Record::new(self.key(&row, findings)?, "") })
+    }
+
+    pub fn finish(&self, findings: &mut Findings) {
+        for warning in [&self.key, &self.group, &self.sort].into_iter().flat_map(Join::warnings) {
+            findings.warn(warning);
+        }
+        if let Some(unseen) = self.unseen.as_ref().filter(|unseen| !unseen.is_empty()) {
+            let names = list(unseen.iter().map(String::as_bytes));
+            findings
+                .fail(format!("no record has {names}; check --column-type and --expires-column"));
+        }
+    }
+
+    fn value_column(&self) -> Option<&str> {
+        (!self.options.value_json).then(|| self.options.column_names()[1])
+    }
+
+    /// Without flags, `group` and `sort` name a record only if it has no key.
+    fn is_item<'a>(&self, names: impl Iterator<Item = &'a str> + Clone) -> bool {
+        let has = |name| position(names.clone(), name).is_some();
+        self.options.names_items()
+            || (self.options.key_column.is_empty() && !has("key") && has("group"))
+    }
+
+    fn convert(&self, row: &mut [Column]) -> Result<(), LineError> {
+        for (name, kind) in &self.options.column_type {
+            let Some(at) = position(names(row), name) else { continue };
+            let value = &mut row[at].value;
+            *value = value.convert(*kind).ok_or_else(|| {
+                let text = excerpt(value.bytes().unwrap_or_default());
+                LineError(format!("`{name}` is {text}, but --column-type expects {}", kind.form()))
+            })?;
+        }
+        Ok(())
+    }
+
+    fn key(&mut self, row: &[Column], findings: &mut Findings) -> Result<Vec<u8>, LineError> {
+        if !self.is_item(names(row)) {
+            return join(&mut self.key, row, "--key-column, or --group-column and --sort-column");
+        }
+        let group = join(&mut self.group, row, "--group-column")?;
+        let mut parts = Vec::new();
+        for name in self.sort.columns() {
+            let value = find(row, name, "--sort-column, or use --key-column if there is none")?;
+            parts.push(match value {
+                Value::Ordered { sort_key, text, is_number } => {
+                    if *is_number {
+                        findings.observe_encoded_number(text, sort_key);
+                    }
+                    sort_key.as_bytes()
+                }
+                _ => scalar(name, value)?,
+            });
+            let is_typed = self.dynamodb_now_ms.is_some() || self.options.has_type(name);
+            if matches!(value, Value::Text(_) | Value::Json(_)) && !is_typed {
+                findings.sort_columns.observe(name, scalar(name, value)?);
+            }
+        }
+        item_key(&group, &self.sort.join(&parts))
+    }
+
+    /// The column that a flag describes. DynamoDB expires only the attribute with the exact name.
+    fn described<'a>(&self, row: &'a [Column<'a>], name: &str) -> Option<&'a Column<'a>> {
+        let is_ttl =
+            self.dynamodb_now_ms.is_some() && self.options.expires_column.as_deref() == Some(name);
+        position(names(row), name).map(|at| &row[at]).filter(|it| !is_ttl || it.name == name)
+    }
+
+    fn expiry(
+        &self,
+        row: &[Column],
+        place: Place,
+        findings: &mut Findings,
+    ) -> Result<Option<u64>, LineError> {
+        let Some(name) = &self.options.expires_column else {
+            for column in row.iter().filter(|it| self.may_be_expiry(it)) {
+                findings.count_column(Doubt::Expiry, &column.name, place);
+            }
+            return Ok(None);
+        };
+        let Some(column) = self.described(row, name) else { return Ok(None) };
+        let Some(now_ms) = self.dynamodb_now_ms else { return expiry::of_file(column) };
+        let expires_ms = expiry::of_dynamodb(&column.value, now_ms);
+        Ok(expires_ms.inspect_err(|doubt| findings.count(*doubt, place)).unwrap_or(None))
+    }
+
+    /// DynamoDB's export does not name the TTL attribute, which can have any name.
+    fn may_be_expiry(&self, Column { name, value }: &Column) -> bool {
+        let is_own = self.own_expiry.is_some_and(|it| it.eq_ignore_ascii_case(name));
+        let is_set = value.bytes().is_some_and(|it| !matches!(it, b"" | b"0"));
+        (is_set && !is_own && is_expiry(name))
+            || self.dynamodb_now_ms.is_some_and(|now_ms| expiry::is_upcoming(value, now_ms))
+    }
+}
+
+/// Where a name is, or else the same name in another case.
+pub fn position<'a>(mut names: impl Iterator<Item = &'a str> + Clone, name: &str) -> Option<usize> {
+    let exact = names.clone().position(|it| it == name);
+    exact.or_else(|| names.position(|it| it.eq_ignore_ascii_case(name)))
+}
+
+fn names<'a>(row: &'a [Column]) -> impl Iterator<Item = &'a str> + Clone {
+    row.iter().map(|column| &*column.name)
+}
+
+fn find<'a>(row: &'a [Column], name: &str, flags: &str) -> Result<&'a Value, LineError> {
+    let Some(at) = position(names(row), name) else {
+        let found = list(names(row).map(str::as_bytes));
+        let several = if name.contains(',') { "; repeat a flag for several columns" } else { "" };
+        return Err(LineError(format!(
+            "the record has no `{name}` (found: {found}); choose with {flags}{several}"
+        )));
+    };
+    if names(&row[at + 1..]).any(|other| other == row[at].name) {
+        return Err(LineError(format!("several columns are named `{name}`")));
+    }
+    Ok(&row[at].value)
+}
+
+fn join(join: &mut Join, row: &[Column], flags: &str) -> Result<Vec<u8>, LineError> {
+    let parts = join.columns().map(|name| scalar(name, find(row, name, flags)?));
+    let parts = parts.collect::<Result<Vec<_>, _>>()?;
+    Ok(join.join(&parts))
+}
+
+fn bytes<'a>(name: &str, value: &'a Value) -> Result<&'a [u8], LineError> {
+    value.bytes().ok_or_else(|| LineError(format!("`{name}` is null, which cannot be stored")))
+}
+
+fn scalar<'a>(name: &str, value: &'a Value) -> Result<&'a [u8], LineError> {
+    if matches!(value, Value::Json(json) if matches!(json[..], [b'{' | b'[', ..])) {
+        return Err(LineError(format!(
+            "`{name}` must be a string or a number; for DynamoDB's typed attributes, use --format \
+             dynamodb"
+        )));
+    }
+    bytes(name, value)
+}

@@ -1,0 +1,255 @@
+//! A record of a file, and its position there.
+
+use std::fmt;
+
+use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::base::item::{self, ItemName};
+use crate::protocol::model::register::{Kind, Score, encode_elements};
+
+/// Characters of the input that a message quotes.
+const EXCERPT_CHARS_MAX: usize = 40;
+/// Bytes of a key that a message quotes.
+const LABEL_BYTES_MAX: usize = 200;
+/// Names that a message lists.
+pub const LISTED_MAX: usize = 8;
+
+/// A key and its value.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Record {
+    /// The key's bytes.
+    pub key: Vec<u8>,
+    /// The value's bytes, or the valid stored form of a collection.
+    pub value: Vec<u8>,
+    /// When the value expires, in Unix milliseconds.
+    pub expires_ms: Option<u64>,
+    /// The older concurrent values of an ordinary key, the latest first.
+    pub siblings: Vec<Sibling>,
+    /// `None` for an ordinary key.
+    pub register: Option<Register>,
+    /// Whether the key is deleted instead. Only an incremental export has such records.
+    pub is_deletion: bool,
+    /// Whether the value is from an incremental export, and so replaces one that was imported before.
+    pub is_update: bool,
+    /// Whether it is known to replace a value of its own source, such as an earlier record of the input.
+    pub is_repeat: bool,
+}
+
+/// A concurrent value.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Sibling {
+    pub value: Vec<u8>,
+    pub expires_ms: Option<u64>,
+}
+
+/// What a register has beyond an ordinary key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Register {
+    pub database: u8,
+    pub kind: Kind,
+}
+
+impl Record {
+    /// An ordinary key that does not expire.
+    pub fn new(key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) -> Self {
+        Self {
+            key: key.into(),
+            value: value.into(),
+            expires_ms: None,
+            siblings: Vec::new(),
+            register: None,
+            is_deletion: false,
+            is_update: false,
+            is_repeat: false,
+        }
+    }
+
+    /// Leaves out the siblings that have expired. An update that has expired becomes a deletion, because
+    /// skipping it would keep the old value.
+    pub fn applied_at(mut self, now_ms: u64) -> Self {
+        self.siblings.retain(|it| it.expires_ms.is_none_or(|at| at > now_ms));
+        if self.has_expired(now_ms) && !self.siblings.is_empty() {
+            Sibling { value: self.value, expires_ms: self.expires_ms } = self.siblings.remove(0);
+        }
+        if self.is_update && self.has_expired(now_ms) {
+            return Self { is_deletion: true, ..Self::new(self.key, "") };
+        }
+        self
+    }
+
+    /// Whether the record is from a log of changes, and so is meant to replace a value.
+    pub fn is_change(&self) -> bool {
+        self.is_update || self.is_deletion
+    }
+
+    /// A hash of the key and its key space.
+    pub fn identity(&self) -> u64 {
+        // Each database has its own names. Item keys are built to collide under seed 0.
+        let seed = self.register.map_or(1, |register| 2 + u64::from(register.database));
+        xxh3_64_with_seed(&self.key, seed)
+    }
+
+    /// The number of its type, which is 0 unless it is a register's collection.
+    pub fn kind_number(&self) -> i32 {
+        self.register.map_or(0, |register| register.kind as i32)
+    }
+
+    /// Each value with its expiry, the latest first.
+    pub fn values(&self) -> impl DoubleEndedIterator<Item = (&[u8], Option<u64>)> {
+        let older = self.siblings.iter().map(|it| (&it.value[..], it.expires_ms));
+        std::iter::once((&self.value[..], self.expires_ms)).chain(older)
+    }
+
+    /// A hash of all that the record stores.
+    pub fn fingerprint(&self) -> u64 {
+        self.values().fold(self.kind_number().unsigned_abs().into(), |seed, (value, expires_ms)| {
+            xxh3_64_with_seed(value, seed ^ expires_ms.unwrap_or(0))
+        })
+    }
+
+    pub fn has_expired(&self, now_ms: u64) -> bool {
+        self.expires_ms.is_some_and(|at| at <= now_ms)
+    }
+
+    /// Names the record on one line of a message.
+    pub fn label(&self) -> String {
+        let name = item::printable(&self.key[..self.key.len().min(LABEL_BYTES_MAX)]);
+        let more = if self.key.len() > LABEL_BYTES_MAX { "…" } else { "" };
+        match self.register {
+            Some(_) => format!("register `{name}{more}`"),
+            None => item::item_label(&self.key).unwrap_or_else(|| format!("key `{name}{more}`")),
+        }
+    }
+}
+
+/// Where a record starts.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Place {
+    /// A key of a Redis server has only this.
+    pub database: Option<u8>,
+    /// The file's name, if a directory is imported.
+    pub file: Option<&'static str>,
+    /// Counted from 1.
+    pub line: u64,
+    /// The position in a JSON array, counted from 1. A whole array may be on one line.
+    pub element: Option<u64>,
+}
+
+impl Place {
+    /// A line outside any JSON array.
+    pub fn line(line: u64) -> Self {
+        Self { line, ..Self::default() }
+    }
+}
+
+impl fmt::Display for Place {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(database) = self.database {
+            return write!(f, "database {database}");
+        }
+        if let Some(file) = self.file {
+            write!(f, "{}, ", crate::cli::term::shown(file.as_bytes()))?;
+        }
+        write!(f, "line {}", self.line)?;
+        self.element.map_or(Ok(()), |element| write!(f, ", element {element}"))
+    }
+}
+
+/// Why a line is not a record: a sentence that goes on from "line 7: ".
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct LineError(pub String);
+
+impl LineError {
+    pub(super) fn new(sentence: &str) -> Self {
+        Self(sentence.to_owned())
+    }
+}
+
+/// A record, or why this part of the file is not one. Reading can continue in both cases.
+pub type Parsed = Result<Record, LineError>;
+
+/// The stored form of a collection. The elements of a hash are its fields and values in turn, and
+/// those of a sorted set its members and their scores as text.
+///
+/// # Errors
+/// If it is empty, or has a name twice or an invalid score.
+pub fn stored_collection(kind: Kind, mut elements: Vec<Bytes>) -> Result<Bytes, LineError> {
+    match kind {
+        Kind::Hash => elements.as_chunks_mut::<2>().0.sort_unstable(),
+        Kind::SortedSet => {
+            let pairs = elements.as_chunks_mut::<2>().0;
+            pairs.sort_unstable();
+            for [_, text] in pairs {
+                let Some(score) = Score::parse(text) else {
+                    return Err(LineError(format!("{} is not a valid score", excerpt(text))));
+                };
+                *text = score.encode();
+            }
+        }
+        Kind::Set => {
+            elements.sort_unstable();
+            elements.dedup();
+        }
+        Kind::String | Kind::List => {}
+    }
+    let stored = encode_elements(&elements);
+    match kind.decode(stored.clone()) {
+        Ok(_) => Ok(stored),
+        Err(_) if elements.is_empty() => {
+            Err(LineError(format!("a {} cannot be empty", kind.name())))
+        }
+        Err(_) if kind == Kind::SortedSet => Err(LineError::new("the zset has a member twice")),
+        Err(_) => Err(LineError::new("the hash has a field twice")),
+    }
+}
+
+/// The stored key of an item.
+///
+/// # Errors
+/// If the group is empty, or the name is too long.
+pub fn item_key(group: &[u8], sort: &[u8]) -> Result<Vec<u8>, LineError> {
+    let key = item::encode(group, sort).map_err(|error| LineError(error.to_string()))?;
+    Ok(key.bytes().to_vec())
+}
+
+/// Checks the group and the sort key that a record gives beside the key of an item.
+///
+/// # Errors
+/// If one differs from the key's, as after an edit. Either name could be the wrong one.
+pub(super) fn check_item(item: &ItemName, given: &[Option<Vec<u8>>; 2]) -> Result<(), LineError> {
+    for ((column, stored), given) in
+        [("group", &item.group), ("sort", &item.sort)].into_iter().zip(given)
+    {
+        if let Some(given) = given.as_ref().filter(|given| stored != *given) {
+            return Err(LineError(format!(
+                "`{column}` is {}, but the key names {item}; to go by `group` and `sort`, use \
+                 --group-column group",
+                excerpt(given)
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Names a key in a message.
+pub fn key_label(key: &[u8]) -> String {
+    let more = if key.len() > LABEL_BYTES_MAX { "…" } else { "" };
+    format!("key `{}{more}`", crate::cli::term::shown(&key[..key.len().min(LABEL_BYTES_MAX)]))
+}
+
+/// The start of some input in backticks, for a message.
+pub fn excerpt(bytes: &[u8]) -> String {
+    let text = String::from_utf8_lossy(&bytes[..bytes.len().min(4 * EXCERPT_CHARS_MAX + 1)]);
+    let start: String = text.chars().take(EXCERPT_CHARS_MAX).collect();
+    let more = if start.len() < text.len() { "…" } else { "" };
+    format!("`{}{more}`", crate::cli::term::shown(start.as_bytes()))
+}
+
+/// The first few names of columns or fields, for a message.
+pub fn list<'a>(mut names: impl Iterator<Item = &'a [u8]>) -> String {
+    let mut shown: Vec<String> = names.by_ref().take(LISTED_MAX).map(excerpt).collect();
+    shown.extend(names.next().map(|_| "…".to_owned()));
+    shown.join(", ")
+}

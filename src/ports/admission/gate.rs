@@ -1,0 +1,45 @@
+//! Admission control: bounds the requests and scans in flight.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use tonic::Status;
+
+use crate::base::metrics::Limit;
+use crate::ports::error;
+
+/// Bounds how much is under way.
+pub(crate) struct Gate {
+    limit: Limit,
+    what: &'static str,
+    under_way: AtomicUsize,
+    most: usize,
+}
+
+/// Places in a gate; given back when dropped.
+pub(crate) struct Place<G: std::ops::Deref<Target = Gate>>(G, usize);
+
+impl Gate {
+    pub(crate) fn new(limit: Limit, what: &'static str, most: usize) -> Self {
+        Self { limit, what, under_way: AtomicUsize::new(0), most }
+    }
+
+    /// Takes so many places; what needs more than there are takes all.
+    pub(crate) fn enter<G: std::ops::Deref<Target = Self>>(
+        gate: G,
+        count: usize,
+    ) -> Result<Place<G>, Status> {
+        let count = count.min(gate.most).max(1);
+        if gate.under_way.fetch_add(count, Ordering::Relaxed) + count > gate.most {
+            gate.under_way.fetch_sub(count, Ordering::Relaxed);
+            gate.limit.reached(gate.most);
+            return Err(error::too_much(gate.what, gate.most));
+        }
+        Ok(Place(gate, count))
+    }
+}
+
+impl<G: std::ops::Deref<Target = Gate>> Drop for Place<G> {
+    fn drop(&mut self) {
+        self.0.under_way.fetch_sub(self.1, Ordering::Relaxed);
+    }
+}

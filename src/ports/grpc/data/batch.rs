@@ -1,0 +1,225 @@
+//! Batches: many keys in one call, each with an answer of its own.
+//!
+//! ```text
+//!  BatchSet ─▶ bounds: all or nothing ─▶ entry by entry: an op, or why it is none
+//!                                              │ ops, handed over together
+//!  results, in the order of the entries ◀──────┴── outcomes
+//! ```
+//!
+//! What is wrong with the batch refuses all of it, before anything is begun; what is wrong with a
+//! key is that key's answer: just what the call for that key alone would have been told. A batch is
+//! no transaction, and its keys are written at the same time: so a key may be in it only once.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use prost::Message as _;
+use tonic::Status;
+use tonic_types::StatusExt;
+
+use super::convert::{self, Answering};
+use crate::base::types::ClusterId;
+use crate::ports::admission::access::Grant;
+use crate::ports::error;
+use crate::ports::node::Reply;
+use crate::ports::request::Fields;
+use crate::ports::settings::batch_bytes_max;
+use crate::proto;
+use crate::protocol::model::op::{Op, Outcome};
+
+/// Keys of a batch: more would save no more, and keep others waiting.
+pub(crate) const KEYS_MAX: usize = 1_000;
+/// Bytes of an answer to a batch of reads: clients take messages of 4 MiB unless told otherwise.
+pub(crate) const ANSWER_BYTES_MAX: usize = 3 << 20;
+
+/// A batch, taken apart.
+pub(crate) struct Batch {
+    /// For each key, in order: its op has been handed over, or why it has none.
+    slots: Vec<Result<Answering, Status>>,
+    pub(crate) ops: Vec<Op>,
+}
+
+/// What all keys of a batch have in common.
+#[derive(Clone, Copy)]
+pub(crate) struct Common {
+    pub(crate) consistency: i32,
+    pub(crate) strict: bool,
+    pub(crate) cluster: ClusterId,
+    pub(crate) value_bytes_max: usize,
+}
+
+/// What a write of a batch holds in memory.
+pub(crate) fn bytes_of(entry: &proto::BatchSetEntry) -> usize {
+    entry.key.len() + entry.value.len() + entry.context.len()
+}
+
+/// Refuses a batch of writes that is too large, or that names a key twice.
+pub(crate) fn check_sets(
+    fields: &mut Fields,
+    entries: &[proto::BatchSetEntry],
+    key_field: &str,
+    value_bytes_max: usize,
+) -> Option<()> {
+    check_count(fields, "entries", entries.len())?;
+    let most = batch_bytes_max(value_bytes_max);
+    let bytes: usize = entries.iter().map(bytes_of).sum();
+    if bytes > most {
+        let told = format!(
+            "keys, values and contexts total {bytes} bytes, but a batch can have at most {most}; \
+             split it"
+        );
+        return fields.refuse("entries", told);
+    }
+    let mut first = HashMap::with_capacity(entries.len());
+    for (at, entry) in entries.iter().enumerate() {
+        if let Some(before) = first.insert(&entry.key, at) {
+            let told = format!(
+                "this key is also in entries[{before}]; entries are written concurrently, so a \
+                 key can appear only once in a batch"
+            );
+            return fields.refuse(&format!("entries[{at}].{key_field}"), told);
+        }
+    }
+    Some(())
+}
+
+/// Refuses a batch that has too many keys.
+pub(crate) fn check_count(fields: &mut Fields, field: &str, count: usize) -> Option<()> {
+    if count <= KEYS_MAX {
+        return Some(());
+    }
+    fields.refuse(
+        field,
+        format!("a batch can have at most {KEYS_MAX} keys, but this one has {count}; split it"),
+    )
+}
+
+impl Batch {
+    pub(crate) fn of_gets(keys: Vec<Bytes>, common: Common, grant: &Grant) -> Self {
+        Self::of(keys.into_iter().map(|key| {
+            grant.read(&key)?;
+            convert::get(key, common.consistency, common.strict)
+        }))
+    }
+
+    pub(crate) fn of_sets(
+        entries: Vec<proto::BatchSetEntry>,
+        common: Common,
+        grant: &Grant,
+    ) -> Self {
+        Self::of(entries.into_iter().map(|entry| {
+            grant.write(&entry.key)?;
+            put(entry, common)
+        }))
+    }
+
+    fn of(parsed: impl Iterator<Item = Result<Op, Status>>) -> Self {
+        let mut ops = Vec::with_capacity(parsed.size_hint().0);
+        let slots = parsed.map(|op| {
+            let op = op?;
+            let answering = Answering::of(&op);
+            ops.push(op);
+            Ok(answering)
+        });
+        Self { slots: slots.collect(), ops }
+    }
+
+    /// The results of reads: as many as the answer has room for, and at least one.
+    pub(crate) fn got(
+        self,
+        outcomes: Vec<Option<Outcome>>,
+        cluster: ClusterId,
+        all_siblings: bool,
+    ) -> Vec<proto::BatchGetResult> {
+        use proto::batch_get_result::Result as Is;
+        let mut bytes = 0;
+        let got = |asked: Answering, outcome| {
+            let answer = convert::shown(outcome, cluster, &asked, all_siblings)?;
+            let more = answer.encoded_len();
+            if bytes > 0 && bytes + more > ANSWER_BYTES_MAX {
+                return Err(error::answer_full(ANSWER_BYTES_MAX));
+            }
+            bytes += more;
+            Ok(answer)
+        };
+        let full = || error::answer_full(ANSWER_BYTES_MAX);
+        let results = self.results(outcomes.into_iter(), full, got);
+        let result = |result| match result {
+            Ok(answer) => Is::Ok(answer),
+            Err(status) => Is::Error(key_error(&status)),
+        };
+        results.map(|one| proto::BatchGetResult { result: Some(result(one)) }).collect()
+    }
+
+    pub(crate) fn written(
+        self,
+        replies: Vec<Reply>,
+        cluster: ClusterId,
+    ) -> Vec<proto::BatchSetResult> {
+        use proto::batch_set_result::Result as Is;
+        let unanswered = || error::defect("a key of the batch has no result");
+        let written = |asked: Answering, reply| convert::written(reply, cluster, &asked);
+        let results = self.results(replies.into_iter().map(Some), unanswered, written);
+        let result = |result| match result {
+            Ok((context, receipt)) => {
+                Is::Ok(proto::SetResponse { context, receipt: Some(receipt) })
+            }
+            Err(status) => Is::Error(key_error(&status)),
+        };
+        results.map(|one| proto::BatchSetResult { result: Some(result(one)) }).collect()
+    }
+
+    fn results<O, T>(
+        self,
+        mut outcomes: impl Iterator<Item = Option<O>>,
+        unanswered: impl Fn() -> Status,
+        mut answer: impl FnMut(Answering, O) -> Result<T, Status>,
+    ) -> impl Iterator<Item = Result<T, Status>> {
+        self.slots.into_iter().map(move |slot| {
+            let asked = slot?;
+            answer(asked, outcomes.next().flatten().ok_or_else(&unanswered)?)
+        })
+    }
+}
+
+fn put(entry: proto::BatchSetEntry, common: Common) -> Result<Op, Status> {
+    let proto::BatchSetEntry { key, value, context, ttl_ms, request_id, delete } = entry;
+    let mut fields = Fields::default();
+    let value = if delete {
+        let of_a_set = [("value", !value.is_empty()), ("ttl_ms", ttl_ms != 0)];
+        for (field, _) in of_a_set.iter().filter(|field| field.1) {
+            fields.refuse::<()>(field, "must be unset for a delete".to_owned());
+        }
+        None
+    } else {
+        Some(value)
+    };
+    let parts = convert::PutParts { key, value, ttl_ms, request_id, context };
+    let Common { consistency, strict, cluster, value_bytes_max } = common;
+    convert::put(fields, parts, (consistency, strict), value_bytes_max, || Ok(cluster))
+}
+
+/// What a status says, as the answer of one key.
+fn key_error(status: &Status) -> proto::KeyError {
+    let details = status.get_error_details();
+    let info = details.error_info();
+    let told = |key: &str| info.and_then(|info| info.metadata.get(key)).map_or("", String::as_str);
+    let names = |key| -> Vec<String> {
+        let names = told(key).split(',').filter(|name| !name.is_empty());
+        names.map(str::to_owned).collect()
+    };
+    let delay = details.retry_info().and_then(|retry| retry.retry_delay);
+    let millis = |delay: Duration| u64::try_from(delay.as_millis()).unwrap_or(u64::MAX);
+    proto::KeyError {
+        code: status.code() as i32,
+        reason: info.map_or_else(String::new, |info| info.reason.clone()),
+        message: status.message().to_owned(),
+        outcome_known: told("outcome") == "known",
+        retry_safe: told("retry") == "safe",
+        reached: names("reached"),
+        missing: names("missing"),
+        needed: told("needed").parse().unwrap_or(0),
+        retry_after_ms: delay.map_or(0, millis),
+    }
+}

@@ -1,0 +1,162 @@
+//! The `Groups` service. Calls for named items encode their keys, and go on like those of `Kv`.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tonic::{Request, Response, Status};
+
+use super::convert::PutParts;
+use super::kv::{Call, KvService};
+use super::{batch, ranges};
+use crate::ports::node::NodeApi;
+use crate::ports::request::Fields;
+use crate::proto;
+use crate::proto::groups_server::Groups;
+
+pub(crate) struct GroupService<B>(pub(crate) Arc<KvService<B>>);
+
+impl<B: NodeApi> GroupService<B> {
+    async fn read(
+        &self,
+        call: &mut Call,
+        message: proto::GetItemRequest,
+    ) -> Result<proto::GetResponse, Status> {
+        let proto::GetItemRequest { group, sort, consistency, strict, all_siblings } = message;
+        let key = key(&group, &sort)?;
+        self.0.read(call, proto::GetRequest { key, consistency, strict, all_siblings }).await
+    }
+
+    /// Writes `parts`, whose key is the sort key.
+    async fn write(
+        &self,
+        call: &mut Call,
+        group: &[u8],
+        parts: PutParts,
+        level: (i32, bool),
+    ) -> Result<(Bytes, Option<proto::Receipt>), Status> {
+        self.0.write(call, PutParts { key: key(group, &parts.key)?, ..parts }, level).await
+    }
+
+    async fn read_many(
+        &self,
+        call: &mut Call,
+        message: proto::BatchGetItemsRequest,
+    ) -> Result<proto::BatchGetResponse, Status> {
+        let proto::BatchGetItemsRequest { group, sorts, consistency, strict, all_siblings } =
+            message;
+        let keys = keys(&group, "sorts", sorts.iter())?;
+        let message = proto::BatchGetRequest { keys, consistency, strict, all_siblings };
+        self.0.read_many(call, message).await
+    }
+
+    async fn write_many(
+        &self,
+        call: &mut Call,
+        message: proto::BatchSetItemsRequest,
+    ) -> Result<proto::BatchSetResponse, Status> {
+        let proto::BatchSetItemsRequest { group, entries, consistency, strict } = message;
+        let keys = keys(&group, "entries", entries.iter().map(|entry| &entry.sort))?;
+        let entries = entries.into_iter().zip(keys).map(|(entry, key)| {
+            let proto::ItemWrite { value, context, ttl_ms, request_id, delete, .. } = entry;
+            proto::BatchSetEntry { key, value, context, ttl_ms, request_id, delete }
+        });
+        let message = proto::BatchSetRequest { entries: entries.collect(), consistency, strict };
+        self.0.write_many(call, message, "sort").await
+    }
+}
+
+#[tonic::async_trait]
+impl<B: NodeApi> Groups for GroupService<B> {
+    async fn get(
+        &self,
+        request: Request<proto::GetItemRequest>,
+    ) -> Result<Response<proto::GetResponse>, Status> {
+        let (mut call, message) = self.0.begin("coterie.v1.Groups/Get", request);
+        let answer = self.read(&mut call, message).await;
+        call.end(answer)
+    }
+
+    async fn set(
+        &self,
+        request: Request<proto::SetItemRequest>,
+    ) -> Result<Response<proto::SetResponse>, Status> {
+        let (mut call, message) = self.0.begin("coterie.v1.Groups/Set", request);
+        let level = (message.consistency, message.strict);
+        let proto::SetItemRequest { group, sort, value, context, ttl_ms, request_id, .. } = message;
+        let parts = PutParts { key: sort, value: Some(value), ttl_ms, request_id, context };
+        let written = self.write(&mut call, &group, parts, level).await;
+        call.end(written.map(|(context, receipt)| proto::SetResponse { context, receipt }))
+    }
+
+    async fn delete(
+        &self,
+        request: Request<proto::DeleteItemRequest>,
+    ) -> Result<Response<proto::DeleteResponse>, Status> {
+        let (mut call, message) = self.0.begin("coterie.v1.Groups/Delete", request);
+        let level = (message.consistency, message.strict);
+        let proto::DeleteItemRequest { group, sort, context, request_id, .. } = message;
+        let parts = PutParts { key: sort, value: None, ttl_ms: 0, request_id, context };
+        let written = self.write(&mut call, &group, parts, level).await;
+        call.end(written.map(|(context, receipt)| proto::DeleteResponse { context, receipt }))
+    }
+
+    async fn batch_get(
+        &self,
+        request: Request<proto::BatchGetItemsRequest>,
+    ) -> Result<Response<proto::BatchGetResponse>, Status> {
+        let (mut call, message) = self.0.begin("coterie.v1.Groups/BatchGet", request);
+        call.traced.details.batch_size = Some(message.sorts.len());
+        let answer = self.read_many(&mut call, message).await;
+        call.end(answer)
+    }
+
+    async fn batch_set(
+        &self,
+        request: Request<proto::BatchSetItemsRequest>,
+    ) -> Result<Response<proto::BatchSetResponse>, Status> {
+        let (mut call, message) = self.0.begin("coterie.v1.Groups/BatchSet", request);
+        call.traced.details.batch_size = Some(message.entries.len());
+        let answer = self.write_many(&mut call, message).await;
+        call.end(answer)
+    }
+
+    async fn query(
+        &self,
+        request: Request<proto::QueryRequest>,
+    ) -> Result<Response<proto::QueryResponse>, Status> {
+        let (mut call, message) = self.0.begin("coterie.v1.Groups/Query", request);
+        let answer = ranges::query(&self.0, &mut call, message).await;
+        call.end(answer)
+    }
+
+    async fn delete_range(
+        &self,
+        request: Request<proto::DeleteRangeRequest>,
+    ) -> Result<Response<proto::DeleteRangeResponse>, Status> {
+        let (mut call, message) = self.0.begin("coterie.v1.Groups/DeleteRange", request);
+        let answer = ranges::delete(&self.0, &mut call, message).await;
+        call.end(answer)
+    }
+}
+
+fn key(group: &[u8], sort: &[u8]) -> Result<Bytes, Status> {
+    let mut fields = Fields::default();
+    let key = fields.item(group, sort, || "sort".to_owned());
+    key.map(|key| key.bytes().clone()).ok_or_else(|| fields.into_status())
+}
+
+/// The keys of a batch whose sort keys are in the list `field`.
+fn keys<'a>(
+    group: &[u8],
+    field: &str,
+    sorts: impl ExactSizeIterator<Item = &'a Bytes>,
+) -> Result<Vec<Bytes>, Status> {
+    let mut fields = Fields::default();
+    let keys = batch::check_count(&mut fields, field, sorts.len()).and_then(|()| {
+        let key = |(at, sort): (usize, &Bytes)| {
+            Some(fields.item(group, sort, || format!("{field}[{at}]"))?.bytes().clone())
+        };
+        sorts.enumerate().map(key).collect()
+    });
+    keys.ok_or_else(|| fields.into_status())
+}

@@ -1,0 +1,374 @@
+//! The service of keys.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio_stream::StreamExt as _;
+use tonic::codegen::BoxStream;
+use tonic::metadata::{MetadataMap, MetadataValue};
+use tonic::{Request, Response, Status};
+
+use super::asked::Described;
+use super::batch::{self, Batch};
+use super::batch_reads::read_until_full;
+use super::convert::{Answering, PutParts, get, put, shown, written};
+use crate::base::metrics::Limit;
+use crate::base::types::ClusterId;
+use crate::ports::admission::access::Grant;
+use crate::ports::admission::gate::{Gate, Place};
+use crate::ports::admission::usage::Usage;
+use crate::ports::error;
+use crate::ports::node::NodeApi;
+use crate::ports::request::{self, Fields};
+use crate::ports::scan::walk::{Scope, Walk};
+use crate::ports::settings::Settings;
+use crate::ports::timer::Timer;
+use crate::ports::trace::{Sampling, Traced};
+use crate::proto::kv_server::Kv;
+use crate::proto::{self, ALLOW_PARTIAL, UNCHECKED};
+use crate::protocol::model::op::{Action, Failure, Outcome, Reason};
+
+/// Walks over all keys that a node carries out at a time: each reads several partitions ahead.
+const SCANS_MAX: usize = 32;
+/// A write takes a place for so many bytes begun: with the default of `limits.in_flight`, 64 MiB are under way at the most. The
+/// nodes that a write passes hold several copies of it each, and a pod may have 1 GiB.
+const PLACE_BYTES: usize = 4 << 10;
+
+/// The bytes of requests that are held at a time before they are whole: as much as may be under way then, and one at least.
+pub(crate) fn bytes_max(settings: &Settings) -> usize {
+    settings.in_flight_max.saturating_mul(PLACE_BYTES).max(settings.request_bytes_max())
+}
+
+pub(crate) struct KvService<B> {
+    pub(crate) backend: B,
+    pub(crate) settings: Settings,
+    pub(crate) requests: Gate,
+    scans: Arc<Gate>,
+    sampling: Arc<Sampling>,
+}
+
+/// A call that has begun. Every answer ends it, a refusal like any other.
+pub(crate) struct Call {
+    pub(crate) metadata: MetadataMap,
+    pub(crate) grant: Grant,
+    /// How long it may take.
+    pub(crate) timeout: Duration,
+    pub(crate) traced: Traced,
+    timer: Timer,
+    /// The value of [`UNCHECKED`] in the response, if it has one.
+    unchecked: Option<MetadataValue<tonic::metadata::Ascii>>,
+}
+
+/// A request with a consistency level.
+pub(crate) trait Leveled {
+    /// Its `consistency` and `strict` fields.
+    fn level(&self) -> (i32, bool);
+}
+
+/// Implements [`Leveled`] for several requests in the same way.
+macro_rules! leveled {
+    (|$it:pat_param| $level:expr; $($request:ident),+) => {$(
+        impl Leveled for proto::$request {
+            fn level(&self) -> (i32, bool) {
+                let $it = self;
+                $level
+            }
+        }
+    )+};
+}
+pub(super) use leveled;
+
+leveled!(|it| (it.consistency, it.strict);
+    GetRequest, SetRequest, DeleteRequest, BatchGetRequest, BatchSetRequest,
+    GetItemRequest, SetItemRequest, DeleteItemRequest, BatchGetItemsRequest, BatchSetItemsRequest);
+leveled!(|it| (it.consistency, false); ScanRequest, QueryRequest, DeleteRangeRequest);
+
+impl PutParts {
+    fn places(&self) -> usize {
+        let value = self.value.as_ref().map_or(0, Bytes::len);
+        places(self.key.len() + value + self.context.len())
+    }
+}
+
+/// How many places a write of so many bytes takes among the requests under way.
+pub(crate) fn places(bytes: usize) -> usize {
+    bytes.div_ceil(PLACE_BYTES).max(1)
+}
+
+impl<B: NodeApi> KvService<B> {
+    pub(crate) fn new(backend: B, settings: Settings) -> Self {
+        let of_requests = "requests (a batch or a large write counts as several)";
+        let requests = Gate::new(Limit::RequestsInFlight, of_requests, settings.in_flight_max);
+        let scans = Arc::new(Gate::new(Limit::Scans, "scans", SCANS_MAX));
+        let (ratio, slow) = (settings.sample_ratio, settings.slow_request);
+        let node = backend.clone();
+        let replicas = move || Some(usize::from(node.view()?.newest().placement.replicas));
+        let sampling = Arc::new(Sampling::new(backend.traces(), ratio, slow, replicas));
+        Self { backend, settings, requests, scans, sampling }
+    }
+
+    pub(super) fn cluster(&self) -> Result<(ClusterId, u16), Status> {
+        let not_bootstrapped =
+            || error::failed(&Failure::before(Reason::NotBootstrapped), &Action::Get);
+        self.backend.cluster().ok_or_else(not_bootstrapped)
+    }
+
+    /// Begins a call: before anything can refuse it.
+    pub(crate) fn begin<M: Leveled + Described>(
+        &self,
+        method: &'static str,
+        request: Request<M>,
+    ) -> (Call, M) {
+        let grant = Grant::of(&request);
+        let (metadata, mut extensions, message) = request.into_parts();
+        let timeout = request::timeout(&metadata, self.settings.request_timeout);
+        let mut traced = self.sampling.begin(method, request::caller(&metadata));
+        if traced.is_on() {
+            traced.details.connection = extensions.remove::<Arc<Usage>>();
+            (traced.details.consistency, traced.details.strict) = message.level();
+        }
+        let timer = match message.asked() {
+            Some(asked) => Timer::start(self.backend.slow_log(), asked, &grant, timeout),
+            None => Timer::default(),
+        };
+        (Call { metadata, grant, timeout, traced, timer, unchecked: None }, message)
+    }
+
+    pub(super) async fn read(
+        &self,
+        call: &mut Call,
+        message: proto::GetRequest,
+    ) -> Result<proto::GetResponse, Status> {
+        call.grant.read(&message.key)?;
+        let _place = Gate::enter(&self.requests, 1)?;
+        let op = get(message.key, message.consistency, message.strict)?;
+        let (cluster, _) = self.cluster()?;
+        let asked = Answering::of(&op);
+        let outcome = self.backend.get(op, call.timeout, call.traced.context()).await;
+        call.traced.note_outcomes([&outcome]);
+        shown(outcome, cluster, &asked, message.all_siblings)
+    }
+
+    pub(super) async fn write(
+        &self,
+        call: &mut Call,
+        parts: PutParts,
+        how: (i32, bool),
+    ) -> Result<(Bytes, Option<proto::Receipt>), Status> {
+        call.grant.write(&parts.key)?;
+        let _place = Gate::enter(&self.requests, parts.places())?;
+        let mut cluster = ClusterId(0);
+        let op = put(Fields::default(), parts, how, self.settings.value_bytes_max, || {
+            cluster = self.cluster()?.0;
+            Ok(cluster)
+        })?;
+        let asked = Answering::of(&op);
+        unless_given_up().await;
+        let reply = self.backend.put(op, call.timeout, call.traced.context()).await;
+        call.traced.note_outcomes([&reply.outcome]);
+        call.unchecked = reply.unchecked.then(|| MetadataValue::from_static("true"));
+        let (context, receipt) = written(reply, cluster, &asked)?;
+        Ok((context, Some(receipt)))
+    }
+
+    pub(super) async fn read_many(
+        &self,
+        call: &mut Call,
+        message: proto::BatchGetRequest,
+    ) -> Result<proto::BatchGetResponse, Status> {
+        let mut fields = Fields::default();
+        let fits = batch::check_count(&mut fields, "keys", message.keys.len());
+        let consistency = fields.consistency(message.consistency);
+        let (Some(()), Some(_)) = (fits, consistency) else {
+            return Err(fields.into_status());
+        };
+        let _place = Gate::enter(&self.requests, message.keys.len())?;
+        let common = self.common(message.consistency, message.strict)?;
+        let mut batch = Batch::of_gets(message.keys, common, &call.grant);
+        let ops = std::mem::take(&mut batch.ops);
+        let outcomes =
+            read_until_full(&self.backend, ops, call.timeout, call.traced.context()).await;
+        call.note_batch(outcomes.iter().flatten());
+        let results = batch.got(outcomes, common.cluster, message.all_siblings);
+        Ok(proto::BatchGetResponse { results })
+    }
+
+    /// `key_field` is what the client's message calls the key of an entry.
+    pub(super) async fn write_many(
+        &self,
+        call: &mut Call,
+        message: proto::BatchSetRequest,
+        key_field: &str,
+    ) -> Result<proto::BatchSetResponse, Status> {
+        let mut fields = Fields::default();
+        let value_bytes_max = self.settings.value_bytes_max;
+        let fits = batch::check_sets(&mut fields, &message.entries, key_field, value_bytes_max);
+        let consistency = fields.consistency(message.consistency);
+        let (Some(()), Some(_)) = (fits, consistency) else {
+            return Err(fields.into_status());
+        };
+        let each = message.entries.iter().map(|entry| places(batch::bytes_of(entry)));
+        let _place = Gate::enter(&self.requests, each.sum())?;
+        let common = self.common(message.consistency, message.strict)?;
+        let mut batch = Batch::of_sets(message.entries, common, &call.grant);
+        unless_given_up().await;
+        let ops = std::mem::take(&mut batch.ops);
+        let replies = self.backend.put_many(ops, call.timeout, call.traced.context()).await;
+        let unchecked = replies.iter().filter(|reply| reply.unchecked).count();
+        call.unchecked = (unchecked > 0).then(|| unchecked.into());
+        call.note_batch(replies.iter().map(|reply| &reply.outcome));
+        let results = batch.written(replies, common.cluster);
+        Ok(proto::BatchSetResponse { results })
+    }
+
+    pub(crate) fn scan_pages(
+        &self,
+        call: Call,
+        message: proto::ScanRequest,
+        scope: Scope,
+    ) -> Result<Response<BoxStream<proto::ScanResponse>>, Status> {
+        let prefix = message.prefix.clone();
+        match self.walk(&call, message, scope) {
+            // It ends with its last answer.
+            Ok((walk, place)) => {
+                let echoes = [
+                    (ALLOW_PARTIAL, walk.is_partial()),
+                    (proto::GROUP_REPORTS, walk.reports_groups()),
+                ];
+                let (grant, backend) = (call.grant, self.backend.clone());
+                // Checked as a page leaves, because it may have been read long before.
+                let pages = walk.start(backend, place, call.traced, call.timer).map(move |page| {
+                    grant.renew()?.scan(&prefix)?;
+                    page
+                });
+                let mut response = Response::<BoxStream<_>>::new(Box::pin(pages));
+                for (name, _) in echoes.into_iter().filter(|it| it.1) {
+                    response.metadata_mut().insert(name, MetadataValue::from_static("true"));
+                }
+                Ok(response)
+            }
+            Err(status) => call.end(Err(status)),
+        }
+    }
+
+    fn walk(
+        &self,
+        call: &Call,
+        message: proto::ScanRequest,
+        scope: Scope,
+    ) -> Result<(Walk, Place<Arc<Gate>>), Status> {
+        call.grant.scan(&message.prefix)?;
+        let place = Gate::enter(self.scans.clone(), 1)?;
+        let (cluster, partitions) = self.cluster()?;
+        let settings = &self.settings;
+        let walk = Walk::new(message, scope, &call.metadata, cluster, partitions, settings)?;
+        Ok((walk, place))
+    }
+
+    /// What the keys of a batch have in common, once the batch as a whole is known to be valid.
+    fn common(&self, consistency: i32, strict: bool) -> Result<batch::Common, Status> {
+        let (cluster, _) = self.cluster()?;
+        let value_bytes_max = self.settings.value_bytes_max;
+        Ok(batch::Common { consistency, strict, cluster, value_bytes_max })
+    }
+}
+
+#[tonic::async_trait]
+impl<B: NodeApi> Kv for KvService<B> {
+    async fn get(
+        &self,
+        request: Request<proto::GetRequest>,
+    ) -> Result<Response<proto::GetResponse>, Status> {
+        let (mut call, message) = self.begin("coterie.v1.Kv/Get", request);
+        let answer = self.read(&mut call, message).await;
+        call.end(answer)
+    }
+
+    async fn set(
+        &self,
+        request: Request<proto::SetRequest>,
+    ) -> Result<Response<proto::SetResponse>, Status> {
+        let (mut call, message) = self.begin("coterie.v1.Kv/Set", request);
+        let how = message.level();
+        let proto::SetRequest { key, value, context, ttl_ms, request_id, .. } = message;
+        let parts = PutParts { key, value: Some(value), ttl_ms, request_id, context };
+        let written = self.write(&mut call, parts, how).await;
+        call.end(written.map(|(context, receipt)| proto::SetResponse { context, receipt }))
+    }
+
+    async fn delete(
+        &self,
+        request: Request<proto::DeleteRequest>,
+    ) -> Result<Response<proto::DeleteResponse>, Status> {
+        let (mut call, message) = self.begin("coterie.v1.Kv/Delete", request);
+        let how = message.level();
+        let proto::DeleteRequest { key, context, request_id, .. } = message;
+        let parts = PutParts { key, value: None, ttl_ms: 0, request_id, context };
+        let written = self.write(&mut call, parts, how).await;
+        call.end(written.map(|(context, receipt)| proto::DeleteResponse { context, receipt }))
+    }
+
+    async fn batch_get(
+        &self,
+        request: Request<proto::BatchGetRequest>,
+    ) -> Result<Response<proto::BatchGetResponse>, Status> {
+        let (mut call, message) = self.begin("coterie.v1.Kv/BatchGet", request);
+        call.traced.details.batch_size = Some(message.keys.len());
+        let answer = self.read_many(&mut call, message).await;
+        call.end(answer)
+    }
+
+    async fn batch_set(
+        &self,
+        request: Request<proto::BatchSetRequest>,
+    ) -> Result<Response<proto::BatchSetResponse>, Status> {
+        let (mut call, message) = self.begin("coterie.v1.Kv/BatchSet", request);
+        call.traced.details.batch_size = Some(message.entries.len());
+        let answer = self.write_many(&mut call, message, "key").await;
+        call.end(answer)
+    }
+
+    type ScanStream = BoxStream<proto::ScanResponse>;
+
+    async fn scan(
+        &self,
+        request: Request<proto::ScanRequest>,
+    ) -> Result<Response<Self::ScanStream>, Status> {
+        let (call, message) = self.begin("coterie.v1.Kv/Scan", request);
+        self.scan_pages(call, message, Scope::Keys)
+    }
+}
+
+impl Call {
+    pub(crate) fn end<T>(mut self, answer: Result<T, Status>) -> Result<Response<T>, Status> {
+        self.timer.note(answer.as_ref().err());
+        self.traced.end(&answer);
+        let mut response = Response::new(answer?);
+        if let Some(unchecked) = self.unchecked {
+            response.metadata_mut().insert(UNCHECKED, unchecked);
+        }
+        Ok(response)
+    }
+
+    /// Notes the acknowledgements of a batch, and marks its span as failed if the server failed one
+    /// of its keys.
+    fn note_batch<'a>(&mut self, outcomes: impl Iterator<Item = &'a Outcome> + Clone) {
+        self.traced.note_outcomes(outcomes.clone());
+        let mut failures = outcomes.filter_map(|outcome| match outcome {
+            Outcome::Failed(failure) => Some(error::failed(failure, &Action::Get)),
+            Outcome::Read(_) | Outcome::Written(_) => None,
+        });
+        if let Some(status) = failures.find(|status| error::is_of_server(status.code())) {
+            self.timer.note(Some(&status));
+            self.traced.note_failed(status);
+        }
+    }
+}
+
+/// Comes back unless the client has given the call up already: it is dropped then. A node that stood still for a while finds
+/// requests whose clients have long written elsewhere, and newer values since; whoever serves HTTP/2 looks for that after the first
+/// wait of a call.
+pub(crate) async fn unless_given_up() {
+    tokio::task::yield_now().await;
+}

@@ -1,0 +1,55 @@
+//! Reads a register of any type in its stored form.
+
+use std::time::{Duration, Instant};
+
+use tonic::Status;
+
+use super::registers::state;
+use crate::ports::error;
+use crate::ports::node::{NodeApi, Trace};
+use crate::ports::register_error::register_failed;
+use crate::ports::scan::snapshot;
+use crate::proto::{RegisterDumpResponse, RegisterState, RegisterType};
+use crate::protocol::model::register::{
+    Form, Operation, Query, RegisterError, RegisterKey, Request,
+};
+use crate::protocol::model::scan::{Direction, just_after};
+
+/// A Get serves strings. Only a snapshot shows a collection, and it briefly holds up the partition's writers.
+pub(super) async fn read(
+    backend: &impl NodeApi,
+    key: &RegisterKey,
+    trace: Trace,
+    timeout: Duration,
+) -> Result<RegisterDumpResponse, Status> {
+    let (began, get) = (Instant::now(), Request::new(key.clone(), Operation::Get));
+    match backend.registers(vec![(get, trace)], timeout).await.pop() {
+        Some(Ok(answer)) => {
+            let r#type = RegisterType::String.into();
+            return Ok(RegisterDumpResponse { state: Some(state(answer)), r#type });
+        }
+        Some(Err(RegisterError::WrongType)) => {}
+        Some(Err(error)) => return Err(register_failed(error, backend)),
+        None => return Err(error::defect("a request has no result")),
+    }
+    let start = key.stored().bytes().clone();
+    let query = Query {
+        end: Some(just_after(&start)),
+        start,
+        direction: Direction::Forward,
+        limit: 1,
+        keys_only: false,
+        form: Form::Stored,
+    };
+    let page =
+        snapshot::read(backend, (key, &query), trace, timeout.saturating_sub(began.elapsed()))
+            .await
+            .map_err(|error| register_failed(error, backend))?
+            .ok_or_else(|| error::defect("a snapshot is not a page"))?;
+    // Without an item, it was deleted after the Get.
+    Ok(page.items.into_iter().next().map_or_else(RegisterDumpResponse::default, |item| {
+        let ttl_ms = item.ttl_ms.unwrap_or(0);
+        let state = Some(RegisterState { version: item.version, value: item.value, ttl_ms });
+        RegisterDumpResponse { state, r#type: item.kind.into() }
+    }))
+}

@@ -1,0 +1,217 @@
+//! The range of sort keys that a query of a register group reads, and its page tokens.
+
+use bytes::{Buf as _, BufMut as _, Bytes};
+use tonic::Status;
+
+use super::ranges::refuse_token;
+use crate::base::types::{ClusterId, KEY_BYTES_MAX, Partition, Wall};
+use crate::ports::request::Fields;
+use crate::ports::scan::token::{PageToken, prefix_hash};
+use crate::proto;
+use crate::protocol::model::register::{
+    Form, PageInstant, Query, QueryPage, RegisterKey, SortRange,
+};
+use crate::protocol::model::scan::{Direction, just_after};
+use crate::protocol::wire::codec::Write as _;
+
+/// A bound may be longer than any sort key, as when a client appends to the last one.
+const BOUND_BYTES_MAX: usize = KEY_BYTES_MAX;
+/// The group decides the partition, so tokens name the only one of a ring of one.
+const TOKEN_PARTITION: Partition = Partition(0);
+/// Starts a token that has a [`Since`] before the position. It is no format of a position.
+const SINCE: u8 = 0x80;
+
+pub(super) struct Selection {
+    /// The register whose name all items of the group start with.
+    group: RegisterKey,
+    sort_prefix: Bytes,
+    /// The query of the first page.
+    first: Query,
+}
+
+/// What the pages so far have in common. The default says that they may not show one instant.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Since {
+    group_version: u64,
+    /// When the first of their items expires.
+    expiry: Wall,
+}
+
+impl Since {
+    /// Takes a page in. `earlier` is `None` for the first. Returns whether all show one instant.
+    pub(super) fn add(earlier: Option<Self>, page: &QueryPage) -> (Self, bool) {
+        let is_same = |it: &_| earlier.is_none_or(|earlier| earlier.holds_at(it));
+        let Some(instant) = page.instant.filter(is_same) else { return (Self::default(), false) };
+        let ttl_ms = page.items.iter().filter_map(|item| item.ttl_ms).min().unwrap_or(u64::MAX);
+        let own = Wall(instant.time.0.saturating_add(ttl_ms));
+        let expiry = earlier.map_or(own, |it| it.expiry.min(own));
+        (Self { group_version: instant.group_version, expiry }, true)
+    }
+
+    fn holds_at(self, instant: &PageInstant) -> bool {
+        self.group_version != 0
+            && self.group_version == instant.group_version
+            && instant.time < self.expiry
+    }
+
+    /// Takes it off the front of a token. `None` for the empty token of a first page.
+    pub(super) fn take(token: &mut Bytes) -> Option<Self> {
+        if *token.first()? != SINCE || token.len() <= 17 {
+            return Some(Self::default());
+        }
+        token.advance(1);
+        Some(Self { group_version: token.get_u64_le(), expiry: Wall(token.get_u64_le()) })
+    }
+
+    /// Puts it in front of a token. The default leaves the token as it is.
+    pub(super) fn put(self, token: Bytes) -> Bytes {
+        if self.group_version == 0 {
+            return token;
+        }
+        let mut out = vec![SINCE];
+        out.put_u64_le(self.group_version);
+        out.put_u64_le(self.expiry.0);
+        out.extend_from_slice(&token);
+        out.into()
+    }
+}
+
+/// The sort keys that meet every condition.
+pub(super) fn parse_range(fields: &mut Fields, range: &proto::SortRange) -> SortRange {
+    let proto::SortRange { prefix, gte, gt, lte, lt } = range.clone();
+    let bounds = [&gte, &gt, &lte, &lt].into_iter().flatten().chain([&prefix]);
+    if let Some(bytes) = bounds.map(Bytes::len).max().filter(|it| *it > BOUND_BYTES_MAX) {
+        let why = format!("a bound is limited to {BOUND_BYTES_MAX} bytes, but one has {bytes}");
+        fields.refuse::<()>("range", why);
+    }
+    let starts = [gte, gt.as_deref().map(just_after)];
+    let ends = [lt, lte.as_deref().map(just_after), after_all_with(&prefix)];
+    SortRange {
+        start: starts.into_iter().flatten().fold(prefix, Bytes::max),
+        end: ends.into_iter().flatten().min(),
+    }
+}
+
+/// Replicas do not decode a longer bound, and the rest of one cannot affect a comparison.
+pub(super) fn truncate(group: &RegisterKey, start: &mut Bytes, end: &mut Option<Bytes>) {
+    let bytes_max = RegisterKey::NAME_BYTES_MAX - group.name().len() + 1;
+    end.iter_mut().chain([start]).for_each(|bound| bound.truncate(bytes_max));
+}
+
+impl Selection {
+    pub(super) fn parse(message: &proto::RegisterQueryRequest, form: Form) -> Result<Self, Status> {
+        let mut fields = Fields::default();
+        let group = fields.register_item(&message.group, b"");
+        let range = message.range.clone().unwrap_or_default();
+        let SortRange { start, end } = parse_range(&mut fields, &range);
+        let (Some(group), false) = (group, fields.any_refused()) else {
+            return Err(fields.into_status());
+        };
+        let first = Query {
+            start,
+            end,
+            direction: if message.reverse { Direction::Backward } else { Direction::Forward },
+            limit: if message.limit == 0 { u32::MAX } else { message.limit },
+            keys_only: message.keys_only,
+            form,
+        };
+        Ok(Self { group, sort_prefix: range.prefix, first })
+    }
+
+    pub(super) fn sort_prefix(&self) -> &Bytes {
+        &self.sort_prefix
+    }
+
+    pub(super) fn group(&self) -> &RegisterKey {
+        &self.group
+    }
+
+    /// What the names of all registers in the range start with.
+    pub(super) fn common_prefix(&self) -> Vec<u8> {
+        [&self.group.name()[..], &self.sort_prefix].concat()
+    }
+
+    /// The query of the page that follows `token`, or of the first one. `None` if its range is empty.
+    /// A token can only narrow the range.
+    pub(super) fn query_after(
+        &self,
+        token: Bytes,
+        cluster: ClusterId,
+    ) -> Result<Option<Query>, Status> {
+        let mut query = self.first.clone();
+        if !token.is_empty() {
+            let token = PageToken::decode(token, cluster, self.fingerprint(), 1);
+            query.continue_after(&token.map_err(refuse_token)?.after);
+        }
+        truncate(&self.group, &mut query.start, &mut query.end);
+        Ok(query.end.as_ref().is_none_or(|end| query.start < *end).then_some(query))
+    }
+
+    /// The token that continues after the sort key `last`.
+    pub(super) fn token(&self, last: Bytes, cluster: ClusterId) -> Bytes {
+        let prefix = self.fingerprint();
+        PageToken { cluster, prefix, partition: TOKEN_PARTITION, after: last }.encode()
+    }
+
+    /// Ties a page token to the group, the range and the direction.
+    fn fingerprint(&self) -> u64 {
+        let mut out = Vec::new();
+        out.bytes(&self.group.name());
+        out.bool(self.first.direction == Direction::Backward);
+        out.bytes(&self.first.start);
+        if let Some(end) = &self.first.end {
+            out.bytes(end);
+        }
+        prefix_hash(&out)
+    }
+}
+
+/// The first sort key after all that start with `prefix`, if there is one.
+pub(super) fn after_all_with(prefix: &[u8]) -> Option<Bytes> {
+    let last = prefix.iter().rposition(|byte| *byte != u8::MAX)?;
+    Some([&prefix[..last], &[prefix[last] + 1]].concat().into())
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    /// The longest group leaves one byte for sort keys, so most bounds are truncated.
+    const LONG_GROUP: [u8; 2046] = [b'g'; 2046];
+
+    fn sort(bytes_max: usize) -> impl Strategy<Value = Bytes> {
+        let byte = prop::sample::select(vec![0, 1, 0xfe, 0xff]);
+        prop::collection::vec(byte, 0..=bytes_max).prop_map(Bytes::from)
+    }
+
+    proptest! {
+        #[test]
+        fn a_query_covers_the_sort_keys_that_meet_every_condition_and_follow_the_token(
+            prefix in sort(2),
+            [gte, gt, lte, lt, last] in prop::array::uniform5(prop::option::weighted(0.3, sort(3))),
+            reverse: bool,
+            key in sort(1),
+        ) {
+            let expected = key.starts_with(&prefix)
+                && gte.as_ref().is_none_or(|it| key >= *it)
+                && gt.as_ref().is_none_or(|it| key > *it)
+                && lte.as_ref().is_none_or(|it| key <= *it)
+                && lt.as_ref().is_none_or(|it| key < *it)
+                && last.as_ref().is_none_or(|it| if reverse { key < *it } else { key > *it });
+            let message = proto::RegisterQueryRequest {
+                group: LONG_GROUP.to_vec().into(),
+                range: Some(proto::SortRange { prefix, gte, gt, lte, lt }),
+                reverse,
+                ..Default::default()
+            };
+            let selection = Selection::parse(&message, Form::Page).unwrap();
+            let token = last.map(|it| selection.token(it, ClusterId(1))).unwrap_or_default();
+            let query = selection.query_after(token, ClusterId(1)).unwrap();
+            let is_covered =
+                query.is_some_and(|it| it.start <= key && it.end.is_none_or(|end| key < end));
+            prop_assert_eq!(is_covered, expected);
+        }
+    }
+}

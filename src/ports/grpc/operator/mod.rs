@@ -1,0 +1,14 @@
+//! The services for operators and probes.
+
+pub mod admin;
+mod changes;
+pub(crate) mod cluster;
+pub(crate) mod diagnostics;
+mod discovery;
+pub(crate) mod fencing;
+pub(crate) mod healing;
+pub(crate) mod health;
+mod inspection;
+mod orders;
+pub(crate) mod register_admin;
+pub(crate) mod upgrade;

@@ -1,0 +1,102 @@
+//! A short path for the most frequent calls: one small, uncompressed request and one response.
+//!
+//! The request is decoded from the connection's buffer, and the response is encoded into one of its
+//! exact size. Any other request goes through tonic's codec, which also words all protocol errors.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, HeaderValue, Response, header};
+use bytes::{BufMut as _, Bytes};
+use http_body::{Body as _, Frame};
+use prost::Message;
+use tonic::Status;
+use tonic::body::Body;
+use tonic::metadata::{GRPC_CONTENT_TYPE, MetadataMap};
+
+use super::request_body::RequestBody;
+use crate::ports::admission::arriving::Arriving;
+
+/// A gRPC message starts with a compression flag and a 32-bit length.
+pub(crate) const PREFIX_BYTES: usize = 5;
+
+/// The body of a successful response.
+enum Reply {
+    Message(Bytes),
+    Trailers,
+    Ended,
+}
+
+/// The request's message, if its first frame holds exactly that. The frame stays in the body. Its size
+/// needs no check, because HTTP/2 limits it to 16 KiB, and every limit on requests is higher.
+pub(crate) async fn whole_message(
+    body: &mut Arriving<RequestBody>,
+) -> Result<Option<Bytes>, Status> {
+    let is_whole = |frame: &&Bytes| match frame.split_first_chunk::<PREFIX_BYTES>() {
+        Some((&[0, length @ ..], message)) => u32::from_be_bytes(length) as usize == message.len(),
+        Some(_) | None => false,
+    };
+    Ok(body.peek().await?.filter(is_whole).map(|frame| frame.slice(PREFIX_BYTES..)))
+}
+
+/// The length that the request announces for its message.
+pub(crate) async fn announced_bytes(body: &mut Arriving<RequestBody>) -> Result<usize, Status> {
+    let prefix = body.peek_chunk::<PREFIX_BYTES>().await?;
+    Ok(prefix.map_or(0, |[_, length @ ..]| u32::from_be_bytes(length) as usize))
+}
+
+pub(crate) fn decode<M: Message + Default>(message: Option<Bytes>) -> Option<M> {
+    M::decode(message?).ok()
+}
+
+/// Waits for the end of the request.
+pub(crate) async fn skip_rest(body: &mut Arriving<RequestBody>) -> Result<(), Status> {
+    while poll_fn(|cx| Pin::new(&mut *body).poll_frame(cx)).await.transpose()?.is_some() {}
+    Ok(())
+}
+
+pub(crate) fn request<M>(head: Parts, message: M) -> tonic::Request<M> {
+    let metadata = MetadataMap::from_headers(head.headers);
+    tonic::Request::from_parts(metadata, head.extensions, message)
+}
+
+pub(crate) fn response(answer: Result<tonic::Response<impl Message>, Status>) -> Response<Body> {
+    let (metadata, message, _) = match answer {
+        Ok(response) => response.into_parts(),
+        Err(status) => return status.into_http(),
+    };
+    let length = message.encoded_len();
+    let mut framed = Vec::with_capacity(PREFIX_BYTES + length);
+    framed.put_u8(0);
+    framed.put_u32(u32::try_from(length).expect("a response is limited to far less"));
+    message.encode_raw(&mut framed);
+    let mut response = Response::new(Body::new(Reply::Message(framed.into())));
+    *response.headers_mut() = metadata.into_headers();
+    response.headers_mut().insert(header::CONTENT_TYPE, GRPC_CONTENT_TYPE);
+    response
+}
+
+impl http_body::Body for Reply {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        Poll::Ready(match std::mem::replace(&mut *self, Self::Ended) {
+            Self::Message(message) => {
+                *self = Self::Trailers;
+                Some(Ok(Frame::data(message)))
+            }
+            Self::Trailers => {
+                let mut trailers = HeaderMap::with_capacity(1);
+                trailers.insert(Status::GRPC_STATUS, const { HeaderValue::from_static("0") });
+                Some(Ok(Frame::trailers(trailers)))
+            }
+            Self::Ended => None,
+        })
+    }
+}

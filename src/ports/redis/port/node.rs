@@ -1,0 +1,381 @@
+//! What all connections of a node share, and their way to its core.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use smallvec::SmallVec;
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+use super::census::Census;
+use super::durability::Reach;
+use super::hub::Hub;
+use super::memory::Pool;
+use super::routing::Routes;
+use super::scripts::Scripts;
+use super::target::Obstacle;
+use crate::base::metrics::{CommandMeters, Limit, Reason, RequestResult, Tally};
+use crate::config::budget::Budget;
+use crate::config::{Config, Redis};
+use crate::health::refusals::RecentRefusals;
+use crate::peers::bus::Bus;
+use crate::ports::admission::usage::Usage;
+use crate::ports::node::NodeApi;
+use crate::ports::redis::commands::WRONG_TYPE;
+use crate::ports::redis::program::Limits;
+use crate::ports::redis::reply::{Error, ErrorKind};
+use crate::ports::redis::table::{Access, COMMANDS, Command};
+use crate::ports::register_error::explain;
+use crate::ports::trace::{Sampling, Traced};
+use crate::protocol::model::register::{
+    Answer, Program, Refusal, RegisterError, RegisterKey, RegisterResult, Request, Time,
+};
+use crate::store::Durability;
+
+/// The port starts at most this part of `limits.in_flight`, and queues the rest. The core refuses
+/// requests at that limit, and also counts those of gRPC clients and of other nodes.
+const IN_FLIGHT_DIVISOR: usize = 8;
+/// Concurrent SCAN, KEYS, DBSIZE and flush commands. Further ones wait.
+const WALKS_MAX: usize = 8;
+
+/// Each listener has one, and they share their scripts, subscriptions and limits.
+#[derive(Clone)]
+pub(super) struct Node<B> {
+    pub(super) backend: B,
+    pub(super) settings: Redis,
+    /// The advertised host and port of the listener.
+    pub(super) address: (String, u16),
+    /// Only on the cluster-mode listener.
+    pub(super) routes: Option<Routes>,
+    pub(super) limits: Limits,
+    pub(super) timeout: Duration,
+    durability: Durability,
+    pub(super) scripts: Arc<Scripts>,
+    pub(super) bus: Bus,
+    pub(super) hub: Arc<Hub>,
+    pub(super) census: Arc<Census>,
+    pub(super) clients_max: usize,
+    pub(super) meters: Arc<CommandMeters>,
+    pub(super) refusals: Arc<RecentRefusals>,
+    pub(super) requests: Arc<Pool>,
+    pub(super) replies: Arc<Pool>,
+    pub(super) walks: Arc<Semaphore>,
+    in_flight: Arc<Semaphore>,
+    /// The requests that all connections together may run at a time.
+    pub(super) in_flight_max: usize,
+    sampling: Arc<Sampling>,
+}
+
+/// Why the cluster gave no reply for a command.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Failure {
+    pub(super) error: Error,
+    pub(super) cause: Cause,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Cause {
+    /// The command itself is wrong.
+    Client,
+    /// A plain Get has found a collection.
+    WrongType,
+    /// The values of a transaction exceed its limit.
+    TooLarge,
+    DiskFull,
+    Overloaded,
+    /// It would move this many bytes, and has not had its turn yet. A pipeline sends it again.
+    Oversized(usize),
+    Unavailable,
+    /// Its place in the key's queue was dropped. A pipeline sends it again if the order allows that.
+    PlaceLost,
+    /// This node does not reach a majority, so that other requests will fail too.
+    CutOff,
+    /// The command may have taken effect.
+    Unknown,
+}
+
+impl<B: NodeApi> Node<B> {
+    pub(super) fn new(
+        backend: B,
+        bus: Bus,
+        refusals: Arc<RecentRefusals>,
+        settings: &Config,
+    ) -> Self {
+        let (redis, telemetry) = (settings.redis.clone(), &settings.telemetry);
+        let limits =
+            Limits { value_bytes: settings.limits.value_bytes, script_time: redis.script_time };
+        let pool_bytes = usize::try_from(settings.memory.redis_pool()).unwrap_or(usize::MAX);
+        let pool_bytes = pool_bytes.max(2 * limits.message_bytes());
+        let address = settings
+            .redis_address()
+            .or_else(|| settings.redis_cluster_address())
+            .unwrap_or_default();
+        let (ratio, slow) = (telemetry.sample_ratio, telemetry.slow_request);
+        let node = backend.clone();
+        let replicas = move || Some(usize::from(node.view()?.newest().placement.replicas));
+        let sampling = Sampling::new(backend.traces(), ratio, slow, replicas).for_redis(address.1);
+        let meters = Arc::new(CommandMeters::new(COMMANDS.iter().map(|it| (it.name, tally(it)))));
+        backend.calls().add_redis(meters.clone());
+        let in_flight_max = settings.limits.in_flight.div_ceil(IN_FLIGHT_DIVISOR);
+        Self {
+            backend,
+            settings: redis,
+            address,
+            routes: None,
+            limits,
+            timeout: settings.timeouts.request,
+            durability: settings.storage.durability,
+            scripts: Arc::default(),
+            bus,
+            hub: Arc::new(Hub::new(pool_bytes)),
+            census: Arc::default(),
+            clients_max: Budget::of(settings).files.redis,
+            meters,
+            refusals,
+            requests: Arc::new(Pool::new(pool_bytes)),
+            replies: Arc::new(Pool::new(pool_bytes)),
+            walks: Arc::new(Semaphore::new(WALKS_MAX)),
+            in_flight: Arc::new(Semaphore::new(in_flight_max)),
+            in_flight_max,
+            sampling: Arc::new(sampling),
+        }
+    }
+
+    /// The same node, for the cluster-mode listener at `address`.
+    pub(super) fn in_cluster_mode(&self, address: (String, u16), routes: Routes) -> Self {
+        Self { address, routes: Some(routes), ..self.clone() }
+    }
+
+    /// As INFO and HELLO name it.
+    pub(super) fn mode(&self) -> &'static str {
+        if self.routes.is_some() { "cluster" } else { "standalone" }
+    }
+
+    /// Cluster-mode clients retry after CLUSTERDOWN, and look for another node.
+    pub(super) fn in_mode(&self, mut failure: Failure) -> Failure {
+        if self.routes.is_some() && failure.cause == Cause::CutOff {
+            failure.error.kind = ErrorKind::ClusterDown;
+        }
+        failure
+    }
+
+    /// Counts a command for `coterie top`: once for each key and whether it writes that, or just once.
+    pub(super) fn count<'k>(
+        &self,
+        now: Instant,
+        keys: impl Iterator<Item = (&'k RegisterKey, bool)>,
+    ) {
+        let traffic = self.backend.traffic();
+        let mut keys = keys.peekable();
+        if keys.peek().is_none() {
+            traffic.count_keyless(now);
+        }
+        keys.for_each(|(key, is_write)| traffic.count_register(now, key, is_write));
+    }
+
+    /// Runs one request. Its span is named after `command`.
+    pub(super) async fn run(
+        &self,
+        request: Request,
+        command: &'static Command,
+        client: &Arc<Usage>,
+    ) -> Result<Answer, Failure> {
+        let mut results = self.run_all(vec![(request, command)], None, client).await;
+        results.pop().unwrap_or_else(|| Err(unreadable()))
+    }
+
+    /// Runs up to `in_flight_max` requests together, and returns their results in order.
+    pub(super) async fn run_all<'a>(
+        &'a self,
+        requests: Vec<(Request, &'static Command)>,
+        mut admission: Option<SemaphorePermit<'a>>,
+        client: &Arc<Usage>,
+    ) -> Vec<Result<Answer, Failure>> {
+        let mut spans = SmallVec::<[Traced; 1]>::new();
+        let begin = |(request, command): (Request, &Command)| {
+            let mut traced = self.sampling.begin(command.label, None);
+            traced.note_register_client(client);
+            let context = traced.context();
+            spans.push(traced);
+            (request, context)
+        };
+        let requests: Vec<_> = requests.into_iter().map(begin).collect();
+        if admission.is_none() {
+            admission = self.enter(requests.len()).await;
+        }
+        let results = match admission {
+            Some(_admission) => self.backend.registers(requests, self.timeout).await,
+            None => vec![Err(RegisterError::NotStarted(Refusal::Overloaded)); requests.len()],
+        };
+        let end = |(result, traced): (RegisterResult, Traced)| match result {
+            Ok(answer) => {
+                traced.end(&Ok(()));
+                Ok(answer)
+            }
+            Err(error) => {
+                let (status, why) = explain("key", error, &self.backend);
+                let failure = self.failure(error, &why);
+                let waits = matches!(failure.cause, Cause::Oversized(_));
+                traced.end(&if waits { Ok(()) } else { Err(status) });
+                Err(failure)
+            }
+        };
+        results.into_iter().zip(spans).map(end).collect()
+    }
+
+    /// Runs scripts without a key on this node, and returns their output.
+    pub(super) async fn run_keyless(&self, program: Program, time: Time) -> Result<Bytes, Failure> {
+        let output = self.backend.run_keyless(program, time, self.timeout).await;
+        output.ok_or_else(|| Failure::unchanged(Cause::Overloaded, "the node is overloaded"))
+    }
+
+    /// Whether this node is not serving, or is on the side of an outage with fewer quorums.
+    pub(super) fn is_cut_off(&self) -> bool {
+        !self.backend.reaches_majority() || self.backend.not_serving().is_some()
+    }
+
+    /// Whether the node has a placement.
+    pub(super) fn is_ready(&self) -> bool {
+        self.backend.view().is_some()
+    }
+
+    /// For commands that do not reach the core, which makes the same check.
+    pub(super) fn check_ready(&self) -> Result<(), Failure> {
+        if self.is_ready() {
+            return Ok(());
+        }
+        let error = RegisterError::NotStarted(Refusal::NotBootstrapped);
+        let (_, why) = explain("key", error, &self.backend);
+        Err(self.failure(error, &why))
+    }
+
+    /// What every acknowledged write has reached.
+    pub(super) fn reach(&self) -> Reach {
+        let replicas = self.backend.view().map_or(0, |view| {
+            let placement = &view.reads().placement;
+            placement.members.len().min(placement.replicas.into()) / 2
+        });
+        let replicas = i64::try_from(replicas).unwrap_or(0);
+        Reach { replicas, is_synced: self.durability != Durability::Buffered }
+    }
+
+    pub(super) fn out_of_memory(&self) -> Error {
+        Limit::RequestBuffer.reached(self.requests.limit);
+        Error::of(
+            ErrorKind::Oom,
+            "this node holds too many large requests; nothing was changed, so try again",
+        )
+        .because(Reason::Memory)
+    }
+
+    /// Waits until so many requests may start, but no longer than the request timeout.
+    pub(super) async fn enter(&self, requests: usize) -> Option<SemaphorePermit<'_>> {
+        let places = u32::try_from(requests).unwrap_or(u32::MAX);
+        if let Ok(places) = self.in_flight.try_acquire_many(places) {
+            return Some(places);
+        }
+        let wait = tokio::time::timeout(self.timeout, self.in_flight.acquire_many(places));
+        Box::pin(wait).await.ok()?.ok()
+    }
+
+    fn failure(&self, error: RegisterError, text: &str) -> Failure {
+        let cause = match error {
+            RegisterError::WrongType => {
+                return Failure { error: WRONG_TYPE, cause: Cause::WrongType };
+            }
+            RegisterError::TooLarge => {
+                let error = Obstacle::Bytes.several_keys("a transaction").unchanged();
+                return Failure { error, cause: Cause::TooLarge };
+            }
+            RegisterError::Unknown => return Failure::new(Cause::Unknown, text),
+            RegisterError::NotAnInteger | RegisterError::Overflow => Cause::Client,
+            RegisterError::NotStarted(Refusal::DiskFull) => Cause::DiskFull,
+            RegisterError::NotStarted(Refusal::Overloaded) => Cause::Overloaded,
+            RegisterError::NotStarted(Refusal::Oversized(size)) => Cause::Oversized(size.bytes()),
+            RegisterError::NotStarted(Refusal::PlaceLost) => Cause::PlaceLost,
+            RegisterError::NotStarted(_) if self.is_cut_off() => Cause::CutOff,
+            RegisterError::NotStarted(_) => Cause::Unavailable,
+        };
+        let mut failure = Failure::unchanged(cause, text);
+        if matches!(error, RegisterError::NotStarted(Refusal::UpgradeRequired)) {
+            failure.error = failure.error.because(Reason::Upgrade);
+        } else if matches!(error, RegisterError::NotStarted(Refusal::NotBootstrapped)) {
+            failure.error.kind = ErrorKind::Loading;
+        }
+        self.in_mode(failure)
+    }
+}
+
+impl Failure {
+    pub(super) fn new(cause: Cause, text: &str) -> Self {
+        let kind = match cause {
+            // Sentinel clients look for another node after this code, and after no other.
+            Cause::CutOff => ErrorKind::ReadOnly,
+            Cause::Client | Cause::WrongType | Cause::Unknown => ErrorKind::Generic,
+            Cause::TooLarge => ErrorKind::Refused,
+            Cause::DiskFull => ErrorKind::Oom,
+            // phpredis would return `ERR` as `false`, like an absent key.
+            Cause::Overloaded | Cause::Oversized(_) | Cause::Unavailable | Cause::PlaceLost => {
+                ErrorKind::Unavailable
+            }
+        };
+        let reason = match cause {
+            Cause::DiskFull => Some(Reason::DiskFull),
+            Cause::Overloaded => Some(Reason::Overloaded),
+            _ => None,
+        };
+        Self { error: Error::new(kind, text).because(reason), cause }
+    }
+
+    /// A failure that also says that nothing was changed.
+    pub(super) fn unchanged(cause: Cause, text: &str) -> Self {
+        Self { error: Self::new(cause, text).error.unchanged(), cause }
+    }
+
+    pub(super) fn result(&self) -> RequestResult {
+        match self.cause {
+            Cause::Client | Cause::WrongType | Cause::TooLarge => RequestResult::ClientError,
+            Cause::Overloaded | Cause::Oversized(_) => RequestResult::Overloaded,
+            Cause::DiskFull
+            | Cause::Unavailable
+            | Cause::PlaceLost
+            | Cause::CutOff
+            | Cause::Unknown => RequestResult::Unavailable,
+        }
+    }
+
+    /// The failure of a command that may already have changed other keys.
+    pub(super) fn after_changes(&self) -> Self {
+        let why = self.error.why();
+        let text = format!("outcome unknown: other keys may have been changed; for one key, {why}");
+        Self { error: Error::from(text).because(self.error.reason()), cause: Cause::Unknown }
+    }
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        Self { error, cause: Cause::Client }
+    }
+}
+
+/// The failure for an answer that this build cannot decode.
+pub(super) fn unreadable() -> Failure {
+    let error =
+        Error::fixed("outcome unknown: a replica sent an answer that this node cannot read");
+    Failure { error, cause: Cause::Unknown }
+}
+
+pub(super) fn unconfirmed() -> Failure {
+    Failure::new(Cause::Unknown, "outcome unknown: most nodes did not confirm the message")
+}
+
+/// How the console counts a command.
+fn tally(command: &Command) -> Tally {
+    if command.writes() || command.name == "exec" {
+        Tally::Write
+    } else if matches!(command.access, Access::Read | Access::Scan) {
+        Tally::Read
+    } else {
+        Tally::Other
+    }
+}

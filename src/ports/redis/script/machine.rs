@@ -1,0 +1,183 @@
+//! A Luau virtual machine. It keeps only compiled scripts between runs.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use mlua::chunk::{ChunkMode, Compiler};
+use mlua::{Function, Lua, LuaOptions, LuaString, MultiValue, StdLib, Table, Value, VmState};
+
+use super::convert::{shortened, to_lua, to_reply};
+use super::json;
+use super::running::{Allowance, Running, check_limits};
+use super::source::translated;
+use crate::base::metrics::Reason;
+use crate::base::sync::pool::cpu_time;
+use crate::base::text::hex;
+use crate::ports::redis::commands::Keyspace;
+use crate::ports::redis::reply::{Error, Reply, quoted};
+use crate::ports::redis::table::script_keys;
+
+/// Compiling cannot be interrupted. This much takes about ten milliseconds.
+const SOURCE_BYTES_MAX: usize = 128 << 10;
+/// The memory of a virtual machine.
+const MEMORY_BYTES_MAX: usize = 64 << 20;
+/// A machine that holds more after a run is replaced, so that the next script has the rest.
+const KEPT_BYTES_MAX: usize = 8 << 20;
+/// Makes the arguments local variables. It is on the first line, so line numbers stay right.
+const PROLOGUE: &[u8] = b"local KEYS, ARGV = ...; ";
+
+pub(super) struct Call {
+    pub(super) keyspace: Keyspace,
+    pub(super) args: Vec<Bytes>,
+    pub(super) allowance: Allowance,
+}
+
+pub(super) struct Machine {
+    lua: Lua,
+    globals: Table,
+    /// Calls a script and catches its error.
+    start: Function,
+    compiled: HashMap<Vec<u8>, Function>,
+    source_bytes: usize,
+}
+
+/// The name of a script in EVALSHA.
+pub(in crate::ports::redis) fn sha1_hex(source: &[u8]) -> String {
+    hex(ring::digest::digest(&ring::digest::SHA1_FOR_LEGACY_USE_ONLY, source).as_ref())
+}
+
+impl Machine {
+    pub(super) fn new() -> mlua::Result<Self> {
+        // Scripts see only the globals that the sandbox returns, and `debug` is not among them.
+        let libraries = StdLib::TABLE | StdLib::STRING | StdLib::MATH | StdLib::BIT | StdLib::DEBUG;
+        let lua = Lua::new_with(libraries, LuaOptions::new())?;
+        // The optimizer would evaluate built-in functions, outside the limits and the sandbox.
+        lua.set_compiler(Compiler::new().set_optimization_level(0));
+        let command = lua.create_function(|lua, args: MultiValue| {
+            let mut running = lua.app_data_mut::<Running>().expect("only a running script calls");
+            let reply = running.call(&args);
+            // Allocating can run the interrupt, which borrows it too.
+            drop(running);
+            to_lua(lua, reply)
+        })?;
+        let sha1hex = lua.create_function(|_, text: LuaString| Ok(sha1_hex(&text.as_bytes())))?;
+        // Takes the name of what Coterie lacks, or nothing after a failed allocation.
+        let refuse = lua.create_function(|lua, what: Option<String>| {
+            let lacks = |what| {
+                Error::refusal(format!("{what} is not supported by Coterie"))
+                    .because(Reason::Unsupported)
+            };
+            if let Some(mut running) = lua.app_data_mut::<Running>() {
+                running.refusal.get_or_insert_with(|| what.map_or_else(out_of_memory, lacks));
+            }
+            check_limits(lua)
+        })?;
+        let clock = lua.create_function(|_, ()| Ok(cpu_time().as_secs_f64()))?;
+        let (encode, decode) =
+            (lua.create_function(json::encode)?, lua.create_function(json::decode)?);
+        let load = |source: &'static str| lua.load(source).set_name("@redis");
+        let added: MultiValue =
+            load(include_str!("libraries.lua")).call((encode, decode, Value::NULL, &refuse))?;
+        let (globals, start) =
+            load(include_str!("sandbox.lua")).call((command, sha1hex, clock, refuse, added))?;
+        lua.set_memory_limit(MEMORY_BYTES_MAX)?;
+        lua.set_interrupt(|lua| check_limits(lua).map(|()| VmState::Continue));
+        Ok(Self { lua, globals, start, compiled: HashMap::new(), source_bytes: 0 })
+    }
+
+    /// Whether it is worth keeping for the next script.
+    pub(super) fn is_small(&self) -> bool {
+        self.lua.used_memory() + self.source_bytes <= KEPT_BYTES_MAX
+    }
+
+    pub(super) fn compile(&mut self, source: &[u8]) -> Result<Function, Error> {
+        if let Some(function) = self.compiled.get(source) {
+            return Ok(function.clone());
+        } else if source.len() > SOURCE_BYTES_MAX {
+            return Err(Error::refusal(format!("a script is limited to {SOURCE_BYTES_MAX} bytes")));
+        }
+        declares_no_writes(source)?;
+        // A line such as `#!lua flags=allow-oom` becomes a comment.
+        let comment: &[u8] = if source.starts_with(b"#!lua") { b"--" } else { b"" };
+        let text = translated(&[PROLOGUE, comment, source].concat());
+        let chunk = self.lua.load(&text[..]).set_name("@user_script").set_mode(ChunkMode::Text);
+        let function = chunk.set_environment(self.globals.clone()).into_function();
+        let function = function.map_err(|error| match error {
+            mlua::Error::SyntaxError { message, .. } => {
+                format!("Error compiling script (new function): {message}").into()
+            }
+            _ => out_of_memory(),
+        })?;
+        self.compiled.insert(source.to_vec(), function.clone());
+        self.source_bytes += source.len();
+        Ok(function)
+    }
+
+    /// Returns the reply with the effects of the script, and the CPU time that it took.
+    pub(super) fn run(&mut self, call: Call) -> (Result<(Reply, Running), Error>, Duration) {
+        let started = cpu_time();
+        (self.call(call), cpu_time().saturating_sub(started))
+    }
+
+    fn call(&mut self, mut call: Call) -> Result<(Reply, Running), Error> {
+        let (source, keys) = (&call.args[1], script_keys(&call.args)?);
+        let (function, arguments) = (self.compile(source)?, &call.args[3 + keys.len()..]);
+        let list = |all| to_lua(&self.lua, Reply::Array(Reply::bulks(all)));
+        let lists = list(keys).and_then(|keys| Ok((keys, list(arguments)?)));
+        call.allowance.may_write &= !declares_no_writes(source)?;
+        call.keyspace.check(keys.iter())?;
+        self.lua.set_app_data(Running::start(call.keyspace, keys, call.allowance));
+        let result: mlua::Result<(bool, Value)> =
+            lists.and_then(|(keys, arguments)| self.start.call((function, keys, arguments)));
+        let running: Running = self.lua.remove_app_data().expect("it was set above");
+        if let Some(refusal) = running.refusal {
+            return Err(refusal);
+        }
+        let reply = match result.map_err(|_| out_of_memory())? {
+            (true, value) => {
+                to_reply(&value, &mut { running.allowance.room }, 0).ok_or_else(|| {
+                    Error::refusal(
+                        "the script returned a reply that is too large or nested too deeply",
+                    )
+                })?
+            }
+            (false, raised) => Reply::Error(uncaught(&raised, source).ok_or_else(out_of_memory)?),
+        };
+        Ok((reply, running))
+    }
+}
+
+/// Reads the result of the sandbox's error handler. `None` after a failed allocation.
+fn uncaught(raised: &Value, source: &[u8]) -> Option<Error> {
+    let table = raised.as_table()?;
+    let text = shortened(&table.raw_get::<LuaString>(1).ok()?.as_bytes());
+    let line: i64 = table.raw_get(2).ok()?;
+    Some(Error::verbatim(format!("{text} script: {}, on @user_script:{line}.", sha1_hex(source))))
+}
+
+fn out_of_memory() -> Error {
+    Error::refusal(format!("the script needs more than {MEMORY_BYTES_MAX} bytes of memory"))
+}
+
+/// Checks a first line like `#!lua flags=no-writes`, and returns whether it has that flag.
+fn declares_no_writes(source: &[u8]) -> Result<bool, Error> {
+    const FLAGS: &str = "allow-cross-slot-keys allow-oom allow-stale no-cluster no-writes";
+    let line = source.strip_prefix(b"#!").and_then(|rest| rest.split(|&byte| byte == b'\n').next());
+    let line = String::from_utf8_lossy(line.unwrap_or_default());
+    let invalid = |why, word: &str| Err(format!("{why}: {}", quoted(word.as_bytes())).into());
+    let mut words = line.split_whitespace();
+    if let Some(engine) = words.next().filter(|it| *it != "lua") {
+        return invalid("Unexpected engine in script shebang", engine);
+    }
+    for word in words {
+        let Some(flags) = word.strip_prefix("flags=") else {
+            return invalid("Unknown lua shebang option", word);
+        };
+        let is_known = |flag: &str| FLAGS.split(' ').any(|it| it == flag);
+        if let Some(flag) = flags.split_terminator(',').find(|flag| !is_known(flag)) {
+            return invalid("Unexpected flag in script shebang", flag);
+        }
+    }
+    Ok(line.contains("no-writes"))
+}

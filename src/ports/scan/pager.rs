@@ -1,0 +1,465 @@
+//! Reads the pages of a scan, for gRPC and Redis clients alike.
+//!
+//! The next few partitions are requested ahead, and many more if the replicas are distant. A scan with
+//! a prefix skips the partitions that its [`Plan`] finds empty.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::OwnedSemaphorePermit;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
+use tonic::Status;
+
+use super::expired;
+use super::fetch::{Facts, Fetched, PAGE_BYTES, Read, fetch, next_page};
+use super::journals::{self, Journals, NotReplayed};
+use super::plan::Plan;
+use crate::base::register_item;
+use crate::base::types::{Key, Partition};
+use crate::ports::error;
+use crate::ports::node::DataPath;
+use crate::protocol::model::op::{Action, Failure, Reason};
+use crate::protocol::model::quorum::Consistency;
+use crate::protocol::model::record::Record;
+use crate::protocol::model::register::{Mark, RegisterKey};
+use crate::protocol::model::scan::{
+    Agreement, ProbeQuery, ScanFilter, ScanQuery, bound_of, just_before,
+};
+use crate::protocol::step::MergedPage;
+use crate::protocol::window::Window;
+
+/// Fetches that are due at a time. It bounds the pages that a scan holds outside the node's pool.
+const AHEAD: usize = 8;
+/// All fetches of a scan with distant replicas.
+const AHEAD_MAX: usize = 256;
+/// A fetch reserves twice the recent peak, within these bounds.
+const RESERVED_BYTES_MIN: u32 = 16 << 10;
+const RESERVED_BYTES_MAX: u32 = 4 << 20;
+/// The peak loses this part with each fetch, so that one huge record narrows a scan only briefly.
+const PEAK_DECAY: u32 = 32;
+/// A keys-only scan gets smaller records whole: encoding them again would cost more than sending them.
+const SMALL_RECORD_BYTES: u32 = 512;
+
+/// What a scan reads.
+#[derive(Clone)]
+pub(crate) struct Selection {
+    pub(crate) registers: bool,
+    /// A prefix of the stored keys. A register's stored key starts with its database.
+    pub(crate) prefix: Bytes,
+    /// If false, large values are left out.
+    pub(crate) values: bool,
+    pub(crate) consistency: Consistency,
+    /// Whether a partition with too few replicas is a [`Gap`] instead of an error.
+    pub(crate) partial: bool,
+    pub(crate) order: Order,
+    /// For each page.
+    pub(crate) timeout: Duration,
+    /// The number of partitions in the ring.
+    pub(crate) partitions: u16,
+    /// If given, only the partitions that it marks are read.
+    pub(crate) within: Option<Arc<[bool]>>,
+}
+
+/// The order in which a scan returns its pages.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Order {
+    /// By partition and key, so that the scan can be resumed after any page.
+    Sorted,
+    /// Several partitions take turns, which is faster if they have many pages. [`Pager::position`] is
+    /// valid only at the end.
+    Interleaved,
+}
+
+/// Where a scan continues.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Position {
+    pub(crate) partition: Partition,
+    /// Empty at the start of the partition.
+    pub(crate) after: Bytes,
+}
+
+/// Some records of one partition, which may be none. All have the prefix, and no register has expired.
+pub(crate) struct Page {
+    pub(crate) partition: Partition,
+    pub(crate) entries: Vec<(Key, Record)>,
+    pub(crate) gap: Option<Gap>,
+    pub(super) facts: Facts,
+}
+
+/// What a fetch does about its partition's journal.
+#[derive(Clone, Copy)]
+enum Before {
+    Ignore,
+    Replay,
+    /// It was like this before the fetch began.
+    Known(Mark),
+}
+
+/// What a partial scan could not read.
+pub(crate) enum Gap {
+    /// Too few replicas served the page, or none served the rest of the partition.
+    Incomplete,
+    /// No replica served the partition.
+    Missing,
+}
+
+/// A scan in progress. Dropping it cancels its reads.
+pub(crate) struct Pager<B> {
+    backend: B,
+    selection: Selection,
+    plan: Plan,
+    /// `None` if the scan reads registers as they are stored.
+    journals: Option<Journals>,
+    position: Position,
+    /// The pages from `position` on that have arrived.
+    current: Fetched,
+    /// At most one for each partition.
+    ahead: VecDeque<Fetch>,
+    window: Window,
+    /// The size of the largest recent fetch.
+    peak_bytes: u32,
+    /// The scan ends before this partition.
+    end: Partition,
+}
+
+struct Fetch {
+    at: Position,
+    due: CancellationToken,
+    task: AbortOnDropHandle<Result<Fetched, Status>>,
+}
+
+impl Selection {
+    /// The query of the first page of a register partition.
+    pub(super) fn query_of(&self, partition: Partition) -> ScanQuery {
+        let Self { consistency, partial, .. } = *self;
+        let (partition, after, filter) =
+            (partition.registers(), Bytes::new(), ScanFilter::default());
+        ScanQuery { partition, after, bytes_max: PAGE_BYTES, consistency, partial, filter }
+    }
+
+    /// Registers with the same hash tag share a partition.
+    fn only_partition(&self) -> Option<Partition> {
+        let name = self.prefix.get(1..).filter(|_| self.registers)?;
+        RegisterKey::only_partition(name, self.partitions).map(Partition::ordinary)
+    }
+}
+
+impl Position {
+    pub(crate) fn start_of(partition: Partition) -> Self {
+        Self { partition, after: Bytes::new() }
+    }
+}
+
+impl<B: DataPath> Pager<B> {
+    pub(crate) fn new(backend: B, selection: Selection, position: Position) -> Self {
+        let (end, ahead) = (Partition(selection.partitions), VecDeque::new());
+        let mut plan = match selection.only_partition() {
+            Some(only) => Plan::only(only, position.partition.0..end.0),
+            None => Plan::new(position.partition.0..end.0, !selection.prefix.is_empty()),
+        };
+        let is_skipped = plan.position() > position.partition;
+        let position = if is_skipped { Position::start_of(plan.position()) } else { position };
+        selection.within.clone().into_iter().for_each(|wanted| plan.restrict(wanted));
+        let (current, window, peak_bytes) = (Fetched::default(), Window::default(), PAGE_BYTES / 2);
+        let journals = None;
+        Self {
+            backend,
+            selection,
+            plan,
+            journals,
+            position,
+            current,
+            ahead,
+            window,
+            peak_bytes,
+            end,
+        }
+    }
+
+    /// Completes the committed transactions of each register partition before it reads the partition.
+    /// That needs a majority, so a scan at ONE goes without.
+    pub(crate) fn replaying_journals(mut self) -> Self {
+        if self.selection.registers && self.selection.consistency != Consistency::One {
+            self.journals = Some(Journals::default());
+        }
+        self
+    }
+
+    /// Whether its pages say if transactions ran meanwhile.
+    pub(super) fn reads_journals(&self) -> bool {
+        self.journals.is_some()
+    }
+
+    /// How many partitions it may read at a time.
+    pub(crate) fn width(&self) -> usize {
+        AHEAD + self.window.extra()
+    }
+
+    /// The position after the last page.
+    pub(crate) fn position(&self) -> &Position {
+        &self.position
+    }
+
+    /// Ends the scan after the partitions that it has already requested, so that no read is wasted.
+    pub(crate) fn wind_down(&mut self) {
+        self.end = self.plan.position();
+    }
+
+    /// The next page, or `None` at the end. After an error, only [`Self::position`] is valid.
+    pub(crate) async fn next(&mut self) -> Result<Option<Page>, Status> {
+        loop {
+            if let Some(read) = self.current.pages.pop_front() {
+                return self.advance(self.position.clone(), read).map(Some);
+            }
+            // Returns the reservation.
+            self.current = Fetched::default();
+            if self.ahead.is_empty() && self.plan.position() >= self.end {
+                return Ok(None);
+            }
+            let partition = self.position.partition;
+            self.read_ahead().await;
+            self.move_to_next_page();
+            let Some(Fetch { task, .. }) = self.ahead.pop_front() else {
+                // A whole window was empty. The caller gets its turn before the next probe.
+                return Ok(Some(Page {
+                    partition,
+                    entries: vec![],
+                    gap: None,
+                    facts: Facts::of(Agreement::Unanimous),
+                }));
+            };
+            self.current =
+                task.await.map_err(|_| error::defect("a scan page was never completed"))??;
+            let micros = u64::try_from(self.current.slowest.as_micros()).unwrap_or(u64::MAX);
+            self.window.on_response(micros, self.backend.distance_micros(), AHEAD_MAX - AHEAD);
+            let decayed = self.peak_bytes - self.peak_bytes / PEAK_DECAY;
+            self.peak_bytes = decayed.max(self.current.bytes).min(RESERVED_BYTES_MAX / 2);
+        }
+    }
+
+    async fn read_ahead(&mut self) {
+        if let Some(window) = self.plan.due_probe().filter(|_| self.ahead.is_empty()) {
+            let empty = self.probe(window.clone(), self.selection.prefix.clone()).await;
+            self.plan.note_probe(window.end, empty);
+        }
+        self.ahead.iter().take(AHEAD).for_each(|it| it.due.cancel());
+        self.probe_journals().await;
+        while self.ahead.len() < self.width() && self.plan.position() < self.end {
+            let (reserved, is_due) = (self.reserve(), self.ahead.len() < AHEAD);
+            if reserved.is_none() && !is_due {
+                break;
+            }
+            let Some(partition) = self.plan.next_read() else { break };
+            let is_resumed = partition == self.position.partition;
+            let after = if is_resumed { self.position.after.clone() } else { Bytes::new() };
+            let before = match self.journals.as_mut().map(|it| it.take_read(partition)) {
+                None => Before::Ignore,
+                Some(true) => Before::Replay,
+                Some(false) => Before::Known(Mark::ABSENT),
+            };
+            let at = Position { partition, after };
+            self.ahead.push_back(self.request(at, reserved, is_due, before));
+        }
+    }
+
+    async fn probe_journals(&mut self) {
+        let rest = self.plan.position().0..self.end.0;
+        let Some(window) = self.journals.as_ref().and_then(|it| it.due_probe(rest)) else { return };
+        let absent = self.probe(window.clone(), journals::prefix()).await;
+        if let Some(journals) = &mut self.journals {
+            journals.note_probe(window.end, absent);
+        }
+    }
+
+    /// Memory for one fetch, if distance limits the scan and the pool has room.
+    fn reserve(&self) -> Option<OwnedSemaphorePermit> {
+        let pool = (self.window.extra() > 0).then(|| self.backend.scan_pool())?;
+        pool.try_acquire_many_owned((2 * self.peak_bytes).max(RESERVED_BYTES_MIN)).ok()
+    }
+
+    fn move_to_next_page(&mut self) {
+        self.position = match self.ahead.front() {
+            Some(next) => next.at.clone(),
+            None => Position::start_of(self.plan.position()),
+        };
+    }
+
+    /// Moves past the page at `at`, and requests the next one of its partition.
+    fn advance(&mut self, at: Position, read: Read) -> Result<Page, Status> {
+        if at.after.is_empty() {
+            self.plan.note_read(read.as_ref().is_ok_and(|(page, _)| page.entries.is_empty()));
+        }
+        let Selection { prefix, partial, order, .. } = &self.selection;
+        let facts = read.as_ref().map_or(Facts::of(Agreement::Incomplete), |it| it.1.clone());
+        let (MergedPage { mut entries, next }, gap) = match read {
+            Ok((page, _)) => (page, (!facts.agreement.is_complete()).then_some(Gap::Incomplete)),
+            Err(failure) if *partial && failure.reason == Reason::QuorumNotReached => {
+                let gap = if at.after.is_empty() { Gap::Missing } else { Gap::Incomplete };
+                (MergedPage::default(), Some(gap))
+            }
+            Err(failure) => return Err(refused(&self.backend, &failure)),
+        };
+        entries.retain(|(key, _)| key.bytes().starts_with(prefix));
+        if let Some(after) = next_page(next, &at.after, prefix)? {
+            let next = Position { partition: at.partition, after };
+            if !self.current.pages.is_empty() {
+                self.position = next;
+                return Ok(Page { partition: at.partition, entries, gap, facts });
+            }
+            let place = match order {
+                Order::Sorted => 0,
+                Order::Interleaved => self.ahead.len(),
+            };
+            let before = facts
+                .journal
+                .filter(|_| self.reads_journals())
+                .map_or(Before::Ignore, Before::Known);
+            self.ahead.insert(place, self.request(next, self.reserve(), place < AHEAD, before));
+        }
+        self.move_to_next_page();
+        Ok(Page { partition: at.partition, entries, gap, facts })
+    }
+
+    /// The partitions of a window that have no key with the prefix.
+    async fn probe(&self, window: Range<u16>, prefix: Bytes) -> Vec<Partition> {
+        let Selection { consistency, timeout, .. } = self.selection;
+        let [start, end] = [window.start, window.end].map(|it| self.stored(Partition(it)).0);
+        let query = ProbeQuery { partitions: start..end, prefix, consistency };
+        // Most of the time is left for reading the partitions that the probe could not decide.
+        let empty = self.backend.empty_partitions(query, timeout / 4).await;
+        empty.into_iter().map(Partition::ordinary).collect()
+    }
+
+    fn request(
+        &self,
+        at: Position,
+        reserved: Option<OwnedSemaphorePermit>,
+        is_due: bool,
+        before: Before,
+    ) -> Fetch {
+        let Selection { prefix, values, consistency, partial, timeout, .. } =
+            self.selection.clone();
+        let query = ScanQuery {
+            partition: self.stored(at.partition),
+            // For replicas that do not apply the filter.
+            after: just_before(&prefix, 8).max(at.after.clone()),
+            bytes_max: PAGE_BYTES,
+            consistency,
+            partial,
+            filter: ScanFilter {
+                prefix,
+                omit_values_above: (!values).then_some(SMALL_RECORD_BYTES),
+            },
+        };
+        let (backend, due) = (self.backend.clone(), CancellationToken::new());
+        if is_due {
+            due.cancel();
+        }
+        let pages = read_pages(backend, query, reserved, due.clone(), timeout, before);
+        Fetch { at, due, task: AbortOnDropHandle::new(tokio::spawn(pages)) }
+    }
+
+    fn stored(&self, partition: Partition) -> Partition {
+        if self.selection.registers { partition.registers() } else { partition }
+    }
+}
+
+/// In a partial scan, a partition whose journal could not be replayed is incomplete.
+async fn read_pages<B: DataPath>(
+    backend: B,
+    query: ScanQuery,
+    reserved: Option<OwnedSemaphorePermit>,
+    due: CancellationToken,
+    timeout: Duration,
+    before: Before,
+) -> Result<Fetched, Status> {
+    let replayed = match before {
+        Before::Ignore => Ok(None),
+        Before::Known(mark) => Ok(Some(mark)),
+        // Few fetches need it, so the others do not carry its state.
+        Before::Replay => {
+            Box::pin(journals::replay(&backend, &query, timeout, &due)).await.map(Some)
+        }
+    };
+    let (before, is_replayed) = match replayed {
+        Ok(mark) => (mark, true),
+        Err(_) if query.partial => (Some(Mark::Busy), false),
+        Err(NotReplayed::Unread(failure)) => return Err(refused(&backend, &failure)),
+        Err(NotReplayed::Failed(status)) => return Err(status),
+    };
+    let reader = backend.clone();
+    let read = move |query| read_page(reader.clone(), query, timeout);
+    let mut fetched = fetch(query.clone(), reserved, due, read).await;
+    let Some(before) = before else { return Ok(fetched) };
+    let shown = fetched.pages.back().and_then(|it| it.as_ref().ok()?.1.journal);
+    let has_tags = fetched.pages.iter().flatten().any(|it| it.1.tagged.is_some());
+    let after = match shown {
+        Some(mark) => mark,
+        None if has_tags => Box::pin(journals::mark(&backend, &query, timeout)).await,
+        None => before,
+    };
+    for (_, facts) in fetched.pages.iter_mut().flatten() {
+        (facts.journal, facts.had_transactions) =
+            (Some(after), after.had_transactions_since(before));
+        if !is_replayed {
+            facts.agreement = Agreement::Incomplete;
+        }
+    }
+    Ok(fetched)
+}
+
+async fn read_page<B: DataPath>(backend: B, query: ScanQuery, timeout: Duration) -> Read {
+    let (partition, consistency) = (query.partition, query.consistency);
+    // A bounded page gets a second attempt.
+    let limit = if bound_of(query.bytes_max).is_some() { timeout / 4 } else { timeout };
+    let has_prefix = !query.filter.prefix.is_empty();
+    let (mut page, agreement) = backend.scan(query, limit).await?;
+    let mut facts = Facts::of(agreement);
+    if partition.holds_registers() {
+        note_tags(&page, &mut facts);
+        // The journal follows all registers.
+        facts.journal = (!has_prefix && page.next.is_none()).then(|| {
+            let journal =
+                page.entries.iter().rev().take(2).find(|it| RegisterKey::is_journal(&it.0));
+            journal.map_or(Mark::ABSENT, |it| Mark::of(&it.1))
+        });
+        // A proposer needs a majority, which other scans must not wait for.
+        let has_majority = agreement.is_complete() && consistency != Consistency::One;
+        let patience = if has_majority { timeout / 2 } else { Duration::ZERO };
+        let now = backend.expiry_time();
+        expired::remove(&backend, &mut page.entries, now, patience).await;
+    }
+    Ok((page, facts))
+}
+
+fn note_tags(page: &MergedPage, facts: &mut Facts) {
+    let braced = page.entries.iter().filter(|it| it.0.bytes().contains(&b'{'));
+    for key in braced
+        .filter_map(|it| RegisterKey::from_stored(it.0.clone()))
+        .filter(|it| it.tag().is_some())
+    {
+        facts.has_loose_tags |= group_prefix(key.stored().bytes()).is_none();
+        facts.tagged.get_or_insert(key);
+    }
+}
+
+/// What the stored keys of a group's items start with, if this is one of them.
+pub(super) fn group_prefix(stored: &Bytes) -> Option<Bytes> {
+    let (0, name) = stored.split_first()? else { return None };
+    let group = name.iter().position(|&byte| byte == b'{')?;
+    register_item::is_item(name).then(|| stored.slice(..2 * group + 3))
+}
+
+/// Why there is no page. A walk begins only where the cluster is known: a worker that then speaks of none does not serve yet, or
+/// no longer.
+fn refused(backend: &impl DataPath, failure: &Failure) -> Status {
+    if failure.reason != Reason::NotBootstrapped {
+        return error::failed(failure, &Action::Get);
+    }
+    let because = Some(backend.status().not_ready_because).filter(|it| !it.is_empty());
+    error::not_serving(because.as_deref().unwrap_or("it is starting or stopping"))
+}

@@ -1,0 +1,361 @@
+//! Connections of clients: counted, and closed if they say nothing or their client has vanished.
+
+use std::future::Future;
+use std::io::{self, Write as _};
+use std::net::SocketAddr;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::task::coop;
+use tokio::time::{Instant, Sleep, sleep};
+use tokio_stream::Stream;
+use tonic::transport::server::Connected;
+
+use super::capacity::Capacity;
+use super::empty_frames::PREFACE_BYTES;
+use super::stream::Transport;
+use super::vanished::{Lookout, Watched};
+use crate::base::keepalive;
+use crate::base::metrics::Limit;
+use crate::base::metrics::quiet::Quiet;
+use crate::ports::admission::remote::Remote;
+use crate::ports::admission::strangers::Strangers;
+use crate::ports::admission::usage::Usage;
+use crate::security::{Port, Security};
+
+/// The pause after a failed accept: it fails while file descriptors are used up.
+const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(100);
+/// How often a new connection looks for room while others are being evicted.
+const PAUSE_FOR_ROOM: Duration = Duration::from_millis(1);
+
+/// A gRPC or HTTP client that takes no byte for this long is given up.
+const DELIVERY_WITHIN: Duration = Duration::from_secs(30);
+
+/// A read costs one unit of tokio's cooperative budget for this many bytes. A task has 128 units, so
+/// a connection reads about 128 KiB before the calls that it has received get to run.
+///
+/// After a stall, the socket can hold tens of thousands of calls that have timed out. If h2 parsed
+/// them all at once, it would close the connection for too many resets or small DATA frames.
+const BYTES_PER_BUDGET_UNIT: usize = 1 << 10;
+
+/// Accepts connections up to a number; further ones are closed at once, so that their clients ask
+/// another node.
+pub(crate) struct Incoming {
+    listener: TcpListener,
+    capacity: Arc<Capacity>,
+    patience: Patience,
+    /// Only with [`Patience::Endless`].
+    lookout: Option<Arc<Lookout>>,
+    pause: Option<Pin<Box<Sleep>>>,
+    quiet: Quiet,
+    security: Option<(Security, Port)>,
+    /// Only on a secured client port. The admin port evicts connections itself.
+    strangers: Option<Strangers>,
+    /// A connection that was accepted and waits for room.
+    waiting: Option<(TcpStream, SocketAddr)>,
+    /// What a connection beyond the limit is told.
+    refusal: &'static [u8],
+}
+
+/// How long a connection may say nothing before it is closed.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Patience {
+    /// This long before the first word, which is the preface of HTTP/2.
+    FirstWord(Duration),
+    /// This long before every word.
+    EveryWord(Duration),
+    /// A live client may also leave its replies unread for any time.
+    Endless,
+}
+
+/// A connection that counts.
+pub(crate) struct Connection {
+    transport: Transport,
+    patience: Patience,
+    /// What has been said, in bytes, as far as it matters.
+    said: usize,
+    /// While nothing is said: when to give up.
+    silence: Option<Pin<Box<Sleep>>>,
+    usage: Arc<Usage>,
+    _room: OwnedSemaphorePermit,
+    _watched: Option<Watched>,
+}
+
+impl Incoming {
+    /// Must be called within a tokio runtime.
+    pub(crate) fn new(listener: TcpListener, capacity: Arc<Capacity>, patience: Patience) -> Self {
+        Self {
+            listener,
+            capacity,
+            patience,
+            lookout: matches!(patience, Patience::Endless).then(Lookout::start),
+            pause: None,
+            quiet: Quiet::new(),
+            security: None,
+            strangers: None,
+            waiting: None,
+            refusal: b"",
+        }
+    }
+
+    pub(crate) fn refusing_with(self, refusal: &'static [u8]) -> Self {
+        Self { refusal, ..self }
+    }
+
+    /// Accepts TLS, if `security` is given.
+    pub(crate) fn secured(mut self, security: Option<Security>, port: Port) -> Self {
+        if security.is_some() && matches!(port, Port::Client | Port::Redis) {
+            self.strangers = Some(Strangers::new(self.capacity.connections_max()));
+        }
+        self.security = security.map(|security| (security, port));
+        self
+    }
+
+    fn connection(
+        &mut self,
+        stream: TcpStream,
+        from: SocketAddr,
+        room: OwnedSemaphorePermit,
+    ) -> Connection {
+        // Without it, small answers wait for the acknowledgement of earlier ones; where it cannot
+        // be set, they do.
+        let _ = stream.set_nodelay(true);
+        let remote = Remote::new(from);
+        let watched = self.detect_vanishing(&stream, &remote);
+        if let Some(strangers) = &mut self.strangers {
+            strangers.add(&remote);
+        }
+        let transport = match self.security.clone() {
+            Some((security, port)) => Transport::secured(stream, security, port, remote.clone()),
+            None => Transport::plain(stream, watched.is_some().then(|| remote.clone())),
+        };
+        let silence = match self.patience {
+            Patience::FirstWord(within) | Patience::EveryWord(within) => {
+                Some(Box::pin(sleep(within)))
+            }
+            Patience::Endless => None,
+        };
+        Connection {
+            transport,
+            patience: self.patience,
+            said: 0,
+            silence,
+            usage: Usage::new(remote),
+            _room: room,
+            _watched: watched,
+        }
+    }
+
+    /// The options fail to be set only on a connection that has already ended.
+    fn detect_vanishing(&self, stream: &TcpStream, remote: &Arc<Remote>) -> Option<Watched> {
+        let _ = keepalive::probe_when_idle(stream);
+        let Some(lookout) = &self.lookout else {
+            let _ = keepalive::limit_delivery(stream, DELIVERY_WITHIN);
+            return None;
+        };
+        lookout.watch(stream, remote.clone())
+    }
+
+    fn poll_accept(&mut self, cx: &mut Context<'_>) -> Poll<(Connection, SocketAddr)> {
+        loop {
+            if let Some(pause) = &mut self.pause {
+                ready!(pause.as_mut().poll(cx));
+                self.pause = None;
+            }
+            let accepted = match self.waiting.take() {
+                Some(waiting) => Ok(waiting),
+                None => ready!(self.listener.poll_accept(cx)),
+            };
+            match accepted {
+                Ok((stream, from)) => {
+                    let is_full = self.capacity.is_full();
+                    if self.strangers.as_mut().is_some_and(|it| it.make_room(is_full)) {
+                        self.waiting = Some((stream, from));
+                        self.pause = Some(Box::pin(sleep(PAUSE_FOR_ROOM)));
+                        continue;
+                    }
+                    if let Some(room) = self.capacity.admit() {
+                        return Poll::Ready((self.connection(stream, from, room), from));
+                    }
+                    let _ = stream.into_std().and_then(|mut it| it.write_all(self.refusal));
+                    tracing::debug!(%from, "closed a connection: too many connections");
+                }
+                Err(error) => {
+                    if !Limit::report_if_out_of_files(&error)
+                        && let Some(suppressed) = self.quiet.allow()
+                    {
+                        tracing::warn!(%error, suppressed, "failed to accept a connection");
+                    }
+                    self.pause = Some(Box::pin(sleep(PAUSE_AFTER_FAILURE)));
+                }
+            }
+        }
+    }
+}
+
+impl Stream for Incoming {
+    type Item = io::Result<Connection>;
+
+    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.get_mut().poll_accept(cx).map(|(connection, _)| Some(Ok(connection)))
+    }
+}
+
+impl axum::serve::Listener for Incoming {
+    type Io = Connection;
+    type Addr = SocketAddr;
+
+    async fn accept(&mut self) -> (Connection, SocketAddr) {
+        std::future::poll_fn(|cx| self.poll_accept(cx)).await
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.listener.local_addr()
+    }
+}
+
+impl Connection {
+    /// `None` unless the listener may close it, as on a secured port.
+    pub(crate) fn remote(&self) -> Option<Arc<Remote>> {
+        self.transport.remote()
+    }
+}
+
+/// See [`BYTES_PER_BUDGET_UNIT`].
+fn charge_budget(cx: &mut Context<'_>, bytes_read: usize) {
+    for _ in 0..bytes_read / BYTES_PER_BUDGET_UNIT {
+        let Poll::Ready(unit) = coop::poll_proceed(cx) else { return };
+        unit.made_progress();
+    }
+}
+
+/// Polls a write even if reads have used up the task's budget, so that uploads do not delay responses.
+fn outside_budget<T>(
+    cx: &mut Context<'_>,
+    write: impl FnMut(&mut Context<'_>) -> Poll<T>,
+) -> Poll<T> {
+    pin!(coop::unconstrained(std::future::poll_fn(write))).poll(cx)
+}
+
+impl AsyncRead for Connection {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let this = self.get_mut();
+        let before = buf.filled().len();
+        let read = this.transport.poll(cx, |stream, cx| stream.poll_read(cx, buf));
+        charge_budget(cx, buf.filled().len() - before);
+        let Some(silence) = &mut this.silence else { return read };
+        match (&read, this.patience) {
+            (Poll::Ready(_), Patience::FirstWord(_)) => {
+                this.said += buf.filled().len() - before;
+                if this.said >= PREFACE_BYTES {
+                    this.silence = None;
+                }
+            }
+            (Poll::Ready(_), Patience::EveryWord(within)) => {
+                silence.as_mut().reset(Instant::now() + within);
+            }
+            (_, Patience::Endless) => {}
+            (Poll::Pending, _) => {
+                ready!(silence.as_mut().poll(cx));
+                return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+            }
+        }
+        read
+    }
+}
+
+impl AsyncWrite for Connection {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        outside_budget(cx, |cx| self.transport.poll(cx, |stream, cx| stream.poll_write(cx, buf)))
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if !self.transport.is_open() {
+            return Poll::Ready(Ok(()));
+        }
+        outside_budget(cx, |cx| self.transport.poll(cx, AsyncWrite::poll_flush))
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if !self.transport.is_open() {
+            return Poll::Ready(Ok(()));
+        }
+        self.transport.poll(cx, AsyncWrite::poll_shutdown)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        outside_budget(cx, |cx| {
+            self.transport.poll(cx, |stream, cx| stream.poll_write_vectored(cx, bufs))
+        })
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+}
+
+impl Connected for Connection {
+    type ConnectInfo = Arc<Usage>;
+
+    fn connect_info(&self) -> Arc<Usage> {
+        self.usage.clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    async fn pair(patience: Patience) -> (TcpStream, Connection) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let mut incoming = Incoming::new(listener, Capacity::new(1), patience);
+        let ours = TcpStream::connect(address).await.unwrap();
+        (ours, axum::serve::Listener::accept(&mut incoming).await.0)
+    }
+
+    #[tokio::test]
+    async fn whoever_says_nothing_is_hung_up_on() {
+        let within = Duration::from_millis(30);
+        let (_ours, mut theirs) = pair(Patience::FirstWord(within)).await;
+        let read = theirs.read(&mut [0; 8]).await;
+        assert_eq!(read.unwrap_err().kind(), io::ErrorKind::TimedOut);
+    }
+
+    #[tokio::test]
+    async fn patience_ends_with_the_first_word_or_begins_anew_with_every_word() {
+        let within = Duration::from_millis(30);
+        let (mut ours, mut theirs) = pair(Patience::FirstWord(within)).await;
+        ours.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.unwrap();
+        assert_eq!(theirs.read(&mut [0; 32]).await.unwrap(), PREFACE_BYTES);
+        let more = tokio::time::timeout(within * 4, theirs.read(&mut [0; 8])).await;
+        assert!(more.is_err(), "the connection may be silent now");
+
+        // One byte is half a preface, or a word after which the wait begins again.
+        for patience in [Patience::FirstWord(within), Patience::EveryWord(within)] {
+            let (mut ours, mut theirs) = pair(patience).await;
+            ours.write_all(b"P").await.unwrap();
+            assert_eq!(theirs.read(&mut [0; 8]).await.unwrap(), 1);
+            let read = theirs.read(&mut [0; 8]).await;
+            assert_eq!(read.unwrap_err().kind(), io::ErrorKind::TimedOut, "{patience:?}");
+        }
+    }
+}

@@ -1,0 +1,9 @@
+//! Connections and TLS, for all ports.
+
+pub(super) mod backlog;
+pub(crate) mod capacity;
+pub(crate) mod closing;
+pub(crate) mod connection;
+pub(super) mod empty_frames;
+mod stream;
+mod vanished;

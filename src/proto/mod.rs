@@ -1,0 +1,56 @@
+//! The protocol buffers of `proto/coterie/v1`, generated.
+//!
+//! A release can add fields, variants and methods. End each message that you construct with
+//! `..Default::default()`, each pattern with `..`, and each `match` with a wildcard arm.
+
+#![allow(missing_docs, clippy::all, clippy::pedantic)]
+
+pub(crate) mod codec;
+
+include!("../../proto/generated/coterie.v1.rs");
+/// The encoded descriptors, for reflection.
+pub const DESCRIPTORS: &[u8] = include_bytes!("../../proto/generated/descriptors.bin");
+/// The domain of the `google.rpc.ErrorInfo` in every error.
+pub const ERROR_DOMAIN: &str = codec::ERROR_DOMAIN;
+/// What the admin port says to a call: clients know it by these words, for it is no node's answer.
+pub const ADMIN_PORT_SPEAKS_HTTP: &str =
+    "this is the admin port (HTTP); the port for clients is listen.client";
+
+/// The context of a client that has read nothing. A write with it replaces no value.
+pub(crate) const EMPTY_CONTEXT: &[u8] = &[0];
+
+/// The response metadata that reports unchecked writes: `true` for one, a count for a batch.
+pub(crate) const UNCHECKED: &str = "coterie-unchecked";
+
+/// The response metadata of a health check with a reading of the node's monotonic clock.
+pub(crate) const CLOCK: &str = "coterie-clock";
+/// The request metadata of a register write with its deadline on that clock.
+pub(crate) const DEADLINE: &str = "coterie-deadline";
+
+/// The key, in an error's `ErrorInfo`, of the index of a transaction's step that cannot run.
+pub(crate) const FAILED_STEP: &str = "step";
+
+/// The request metadata that asks for a partial scan. A node that supports those echoes it.
+pub(crate) const ALLOW_PARTIAL: &str = "coterie-allow-partial";
+/// The request metadata that asks a register scan to name the groups that have changed. A node echoes it.
+pub(crate) const GROUP_REPORTS: &str = "coterie-group-reports";
+/// The request metadata with the consistency level of a register scan, as its number.
+pub(crate) const SCAN_CONSISTENCY: &str = "coterie-consistency";
+
+/// The metadata by which a client states whom it expects at an address.
+pub(crate) mod identity {
+    /// Request metadata: the ID of the node that the call is meant for.
+    pub(crate) const EXPECTED_NODE: &str = "coterie-expected-node";
+    /// Request metadata: the fingerprint of the cluster that the call is meant for.
+    pub(crate) const EXPECTED_CLUSTER: &str = "coterie-expected-cluster";
+    /// The value of [`EXPECTED_CLUSTER`] that asks for [`FINGERPRINT`].
+    pub(crate) const ANY_CLUSTER: &str = "any";
+    /// Response metadata: the fingerprint of the node's cluster.
+    pub(crate) const FINGERPRINT: &str = "coterie-cluster";
+    /// Request metadata: the caller of `Status` needs only the nodes and their addresses.
+    pub(crate) const DISCOVERY: &str = "coterie-discovery";
+    /// The error reason for a call that expected another node.
+    pub(crate) const WRONG_NODE: &str = "WRONG_NODE";
+    /// The error reason for a call that expected another cluster.
+    pub(crate) const WRONG_CLUSTER: &str = "WRONG_CLUSTER";
+}

@@ -1,0 +1,166 @@
+//! Who counts toward R and W.
+//!
+//! A write needs acknowledgements from distinct nodes for distinct replicas. A replica and a hint
+//! for it count once, and so does a node that holds several hints.
+//!
+//! A hint later moves to its replica. If A holds a hint for B, and B one for C, both copies can end
+//! up on B. So each acknowledgement is an edge from its node to its replica, and the count is the
+//! size of a minimum vertex cover: the fewest disks that hold the record, whichever hints have moved.
+
+use smallvec::SmallVec;
+
+pub use crate::base::consistency::{Consistency, majority};
+use crate::base::types::NodeId;
+
+/// Whether too few of the `voters` are left without `lost` of them.
+pub(crate) fn is_majority_lost(voters: usize, lost: usize) -> bool {
+    voters > 0 && voters.saturating_sub(lost) < majority(voters)
+}
+
+/// Acknowledgements of one operation in one placement version.
+#[derive(Clone, Debug, Default)]
+pub struct Tally {
+    /// (slot, node) pairs that have acknowledged.
+    acks: SmallVec<[(usize, NodeId); 3]>,
+}
+
+impl Tally {
+    /// Counts that `node` has acknowledged for the replica slot `slot`.
+    pub fn ack(&mut self, slot: usize, node: NodeId) {
+        if !self.acks.contains(&(slot, node)) {
+            self.acks.push((slot, node));
+        }
+    }
+
+    /// Takes back whatever `node` has acknowledged.
+    pub fn forget(&mut self, node: NodeId) {
+        self.acks.retain(|ack| ack.1 != node);
+    }
+
+    /// Whether anyone has acknowledged for `slot`.
+    #[must_use]
+    pub fn holds(&self, slot: usize) -> bool {
+        self.acks.iter().any(|ack| ack.0 == slot)
+    }
+
+    /// How many distinct nodes hold it, for distinct slots, now and later. `replica` says which node a slot is, as far as that is known.
+    #[must_use]
+    pub fn count(&self, replica: impl Fn(usize) -> Option<NodeId>) -> usize {
+        let ends = |&(slot, node): &(usize, NodeId)| {
+            [End::Node(node), replica(slot).map_or(End::Slot(slot), End::Node)]
+        };
+        let all = || self.acks.iter().map(ends);
+        // The usual case: each replica has answered for itself.
+        let meets = |ack: [End; 2], other: [End; 2]| other.iter().any(|end| ack.contains(end));
+        if all().enumerate().all(|(at, ack)| !all().take(at).any(|other| meets(ack, other))) {
+            return self.acks.len();
+        }
+        let acks: Vec<[End; 2]> = all().collect();
+        (0..acks.len()).find(|&count| are_met_by(count, &acks)).unwrap_or(acks.len())
+    }
+}
+
+/// Where a record is that was acknowledged: with a node, or with a replica that no node is known for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum End {
+    Node(NodeId),
+    Slot(usize),
+}
+
+/// Whether so many disks suffice to have an end of each acknowledgement. They are as few as replicas: the search is short.
+fn are_met_by(count: usize, acks: &[[End; 2]]) -> bool {
+    let Some((first, rest)) = acks.split_first() else { return true };
+    count > 0
+        && first.iter().any(|end| {
+            let rest: Vec<_> = rest.iter().filter(|ack| !ack.contains(end)).copied().collect();
+            are_met_by(count - 1, &rest)
+        })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    /// The matching by trying everything.
+    fn naive(pairs: &[(usize, NodeId)]) -> usize {
+        let Some((&(slot, node), rest)) = pairs.split_first() else { return 0 };
+        let free: Vec<_> = rest.iter().filter(|p| p.0 != slot && p.1 != node).copied().collect();
+        naive(rest).max(1 + naive(&free))
+    }
+
+    proptest! {
+        #[test]
+        fn the_count_is_that_of_a_naive_matching(
+            pairs in proptest::collection::vec((0..5usize, 0..5u128), 0..10),
+        ) {
+            let mut tally = Tally::default();
+            let pairs: Vec<_> = pairs.into_iter().map(|(s, n)| (s, NodeId(n))).collect();
+            for &(slot, node) in &pairs {
+                tally.ack(slot, node);
+            }
+            prop_assert_eq!(tally.count(|_| None), naive(&pairs));
+        }
+    }
+
+    #[test]
+    fn a_node_that_keeps_two_hints_counts_once() {
+        let mut tally = Tally::default();
+        tally.ack(0, NodeId(9));
+        tally.ack(1, NodeId(9));
+        assert_eq!(tally.count(|_| None), 1);
+    }
+
+    #[test]
+    fn a_replica_and_the_hint_for_it_count_once() {
+        let mut tally = Tally::default();
+        tally.ack(0, NodeId(1));
+        tally.ack(0, NodeId(9));
+        assert_eq!(tally.count(|_| None), 1);
+    }
+
+    #[test]
+    fn a_node_with_two_hints_leaves_the_slot_that_another_can_fill() {
+        let mut tally = Tally::default();
+        tally.ack(0, NodeId(9));
+        tally.ack(1, NodeId(9));
+        tally.ack(0, NodeId(1));
+        assert_eq!(tally.count(|_| None), 2);
+    }
+
+    /// Seed 21333: the one hint was delivered, and then the other replica's disk was lost.
+    #[test]
+    fn a_hint_for_a_replica_that_keeps_one_for_another_counts_no_more_than_that() {
+        let replica = |slot| Some(NodeId(slot as u128));
+        let mut tally = Tally::default();
+        tally.ack(4, NodeId(5));
+        tally.ack(5, NodeId(1));
+        assert_eq!((tally.count(replica), tally.count(|_| None)), (1, 2));
+        tally.ack(5, NodeId(5));
+        assert_eq!(tally.count(replica), 1);
+        tally.ack(4, NodeId(2));
+        assert_eq!(tally.count(replica), 2);
+    }
+
+    #[test]
+    fn what_a_replaced_disk_has_acknowledged_is_taken_back() {
+        let mut tally = Tally::default();
+        tally.ack(0, NodeId(1));
+        tally.ack(1, NodeId(2));
+        tally.ack(2, NodeId(2));
+        assert_eq!(tally.count(|_| None), 2);
+        tally.forget(NodeId(2));
+        assert_eq!(
+            (tally.count(|_| None), tally.holds(0), tally.holds(1), tally.holds(2)),
+            (1, true, false, false)
+        );
+    }
+
+    #[test]
+    fn a_quorum_is_a_majority_of_n() {
+        assert_eq!(Consistency::Quorum.of(3), 2);
+        assert_eq!(Consistency::Quorum.of(4), 3);
+        assert_eq!(Consistency::All.of(5), 5);
+        assert_eq!(Consistency::One.of(1), 1);
+    }
+}

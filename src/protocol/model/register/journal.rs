@@ -1,0 +1,120 @@
+//! A partition's journal: the states that committed transactions have yet to store in their registers.
+//!
+//! It is one record under [`RegisterKey::journal`], so every repair, rebuild and transfer copies it.
+//!
+//! ```text
+//!   value    entry...
+//!   entry    key ‖ version (8) ‖ 0 (a tombstone), or 1 ‖ type (1) ‖ expiry, or 0 ‖ margin (4) ‖ value
+//! ```
+//!
+//! An empty journal is a value too. GC never removes it, so a quorum that has no journal at all proves that
+//! no replica has one with entries.
+
+use bytes::BufMut as _;
+
+use super::key::RegisterKey;
+use super::state::{RegisterState, Value, marker};
+use crate::base::types::{Key, Stamp, Wall};
+use crate::protocol::model::record::Record;
+use crate::protocol::wire::codec::{DecodeError, Reader, Write as _};
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Journal {
+    /// An entry replaces a state only if its `changed` is higher.
+    pub entries: Vec<(RegisterKey, RegisterState)>,
+}
+
+impl Journal {
+    pub fn of(record: &Record) -> Result<Self, DecodeError> {
+        let mut r =
+            Reader::new(RegisterState::of(record).value.map(|it| it.bytes).unwrap_or_default());
+        let mut entries = Vec::new();
+        while !r.is_at_end() {
+            let key = Key::new(r.bytes()?).ok().and_then(RegisterKey::from_stored);
+            let key = key.ok_or(DecodeError::Malformed("register key"))?;
+            let version = Stamp(r.u64()?);
+            let value = if r.bool()? { Some(decode_value(&mut r)?) } else { None };
+            entries.push((key, RegisterState { stamp: version, changed: version, value }));
+        }
+        Ok(Self { entries })
+    }
+
+    /// The record that commits the entries. A full disk refuses it if it has a new value.
+    pub(crate) fn to_commit(&self, stamp: Stamp) -> Record {
+        let grows = self.entries.iter().any(|(_, state)| state.value.is_some());
+        self.encode(stamp, if grows { stamp } else { Stamp::default() })
+    }
+
+    /// The record with which a new proposer stores the journal again. It may use the disk's reserve.
+    pub(crate) fn to_record(&self, stamp: Stamp) -> Record {
+        self.encode(stamp, Stamp::default())
+    }
+
+    fn encode(&self, stamp: Stamp, changed: Stamp) -> Record {
+        if self.entries.is_empty() {
+            return marker(stamp);
+        }
+        let mut out = Vec::new();
+        for (key, state) in &self.entries {
+            out.bytes(key.stored().bytes());
+            out.put_u64_le(state.changed.0);
+            out.bool(state.value.is_some());
+            if let Some(value) = &state.value {
+                out.put_u8(value.kind);
+                out.varint(value.expiry.map_or(0, |expiry| expiry.0));
+                out.put_u32_le(value.margin_ms);
+                out.bytes(&value.bytes);
+            }
+        }
+        let value = Value { kind: Value::PLAIN, bytes: out.into(), expiry: None, margin_ms: 0 };
+        RegisterState { stamp, changed, value: Some(value) }.to_record()
+    }
+}
+
+fn decode_value(r: &mut Reader) -> Result<Value, DecodeError> {
+    Ok(Value {
+        kind: r.u8()?,
+        expiry: Some(Wall(r.varint()?)).filter(|expiry| expiry.0 != 0),
+        margin_ms: r.u32()?,
+        bytes: r.bytes()?,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::stored::demand::Demand;
+
+    fn journal(values: &[Option<&'static str>]) -> Journal {
+        let entry = |(index, bytes): (usize, Option<&'static str>)| {
+            let value = bytes.map(|it| Value {
+                kind: 2,
+                bytes: it.into(),
+                expiry: Some(Wall(5)),
+                margin_ms: 3,
+            });
+            let key = RegisterKey::new(&index.to_le_bytes()).unwrap();
+            (key, RegisterState { stamp: Stamp(7), changed: Stamp(7), value })
+        };
+        Journal { entries: values.iter().copied().enumerate().map(entry).collect() }
+    }
+
+    #[test]
+    fn a_journal_comes_back_from_its_record() {
+        for journal in [journal(&[]), journal(&[Some("a"), None, Some("")])] {
+            assert_eq!(Journal::of(&journal.to_commit(Stamp(9))), Ok(journal.clone()));
+            assert_eq!(Journal::of(&journal.to_record(Stamp(9))), Ok(journal));
+        }
+    }
+
+    #[test]
+    fn only_a_commit_of_new_values_needs_free_space() {
+        let demands = |journal: Journal| {
+            [journal.to_commit(Stamp(9)), journal.to_record(Stamp(9))]
+                .map(|it| Demand::of_record(&it))
+        };
+        assert_eq!(demands(journal(&[Some("a"), None])), [Demand::Growth, Demand::Reserve]);
+        assert_eq!(demands(journal(&[None])), [Demand::Reserve; 2]);
+        assert_eq!(demands(journal(&[])), [Demand::Nothing; 2]);
+    }
+}

@@ -1,0 +1,165 @@
+//! The keys of register partitions: the number of the register's database, and then its name.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use crc::{CRC_16_XMODEM, Crc};
+
+use crate::base::collections::SmallMap;
+use crate::base::types::{KEY_BYTES_MAX, Key, Partition};
+
+/// The whole key of a partition's promise. As a record, the promise is copied by every repair,
+/// rebuild and transfer.
+const PROMISE: &[u8] = &[0xff];
+/// The whole key of a partition's journal.
+const JOURNAL: &[u8] = &[0xfe];
+static SLOT_HASH: Crc<u16> = Crc::<u16>::new(&CRC_16_XMODEM);
+
+/// The stored key of a register.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct RegisterKey(Key);
+
+impl RegisterKey {
+    pub(crate) const NAME_BYTES_MAX: usize = KEY_BYTES_MAX - 1;
+    /// Redis clients choose among this many databases. Other clients use database 0.
+    pub(crate) const DATABASES: u8 = 16;
+    /// Names are hashed to Redis Cluster's key slots, so that its clients can find a key's replicas.
+    pub(crate) const SLOTS: u32 = 16_384;
+
+    /// If the name has text between its first `{` and the next `}`, only that text is hashed.
+    pub fn slot(name: &[u8]) -> u32 {
+        u32::from(SLOT_HASH.checksum(tag(name).unwrap_or(name))) % Self::SLOTS
+    }
+
+    /// The partition of every register whose name starts with `prefix`, if that holds a whole tag.
+    pub(crate) fn only_partition(prefix: &[u8], partitions: u16) -> Option<Partition> {
+        tag(prefix).map(|_| partition_of(prefix, partitions))
+    }
+
+    /// A register of database 0. `None` if the name is too long. It may be empty.
+    pub fn new(name: &[u8]) -> Option<Self> {
+        Self::in_database(0, name)
+    }
+
+    /// `None` if the name is too long, or if there is no such database.
+    pub(crate) fn in_database(database: u8, name: &[u8]) -> Option<Self> {
+        Self::from_stored(Key::new([&[database], name].concat()).ok()?)
+    }
+
+    /// `None` if this key of a register partition does not name a register.
+    pub fn from_stored(key: Key) -> Option<Self> {
+        (key.bytes()[0] < Self::DATABASES).then_some(Self(key))
+    }
+
+    /// Some register in each partition of `window`. Names of two bytes cover all slots.
+    pub(crate) fn one_in_each(window: &Range<u16>, partitions: u16) -> Vec<Self> {
+        let names = (0..=u16::MAX).map(u16::to_be_bytes);
+        let placed = names.map(|name| (partition_of(&name, partitions).ordinary().0, name));
+        let found: SmallMap<_, _> = placed.filter(|(index, _)| window.contains(index)).collect();
+        found.values().filter_map(|name| Self::new(name)).collect()
+    }
+
+    /// The key under which each register partition stores its promise.
+    pub(crate) fn promise() -> Key {
+        Key::new(Bytes::from_static(PROMISE)).expect("one byte is a valid key")
+    }
+
+    pub(crate) fn is_promise(key: &Key) -> bool {
+        key.bytes() == PROMISE
+    }
+
+    /// The key of each register partition's journal. Only the proposer may name it.
+    pub fn journal() -> Self {
+        Self(Key::new(Bytes::from_static(JOURNAL)).expect("one byte is a valid key"))
+    }
+
+    pub fn is_journal(key: &Key) -> bool {
+        key.bytes() == JOURNAL
+    }
+
+    /// Whether a register partition may store this key.
+    pub(crate) fn belongs_to(key: &Key, partition: Partition, partitions: u16) -> bool {
+        Self::is_promise(key)
+            || Self::is_journal(key)
+            || partition_of(&key.bytes()[1..], partitions) == partition
+    }
+
+    pub fn stored(&self) -> &Key {
+        &self.0
+    }
+
+    pub(crate) fn database(&self) -> u8 {
+        self.0.bytes()[0]
+    }
+
+    pub fn name(&self) -> Bytes {
+        self.0.bytes().slice(1..)
+    }
+
+    /// Its hash tag, if it has one.
+    pub fn tag(&self) -> Option<&[u8]> {
+        tag(&self.0.bytes()[1..])
+    }
+
+    pub fn own_slot(&self) -> u32 {
+        Self::slot(&self.0.bytes()[1..])
+    }
+
+    /// Its register partition, on a ring of this many partitions.
+    pub fn partition(&self, partitions: u16) -> Partition {
+        partition_of(&self.0.bytes()[1..], partitions)
+    }
+}
+
+fn tag(name: &[u8]) -> Option<&[u8]> {
+    let rest = &name[name.iter().position(|&byte| byte == b'{')? + 1..];
+    Some(&rest[..rest.iter().position(|&byte| byte == b'}')?]).filter(|tag| !tag.is_empty())
+}
+
+fn partition_of(name: &[u8], partitions: u16) -> Partition {
+    let index = RegisterKey::slot(name) * u32::from(partitions) / RegisterKey::SLOTS;
+    Partition(u16::try_from(index).expect("it is below `partitions`")).registers()
+}
+
+/// Whether a ring with this many `partitions` stores a key, of either key space, in `partition`.
+pub(crate) fn belongs_to(key: &Key, partition: Partition, partitions: u16) -> bool {
+    if partition.holds_registers() {
+        RegisterKey::belongs_to(key, partition, partitions)
+    } else {
+        key.partition(partitions) == partition
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slots_are_those_of_redis_cluster() {
+        let slot = RegisterKey::slot;
+        assert_eq!([slot(b"123456789"), slot(b"foo"), slot(b"")], [0x31c3, 12_182, 0]);
+        assert_eq!([slot(b"a{foo}b{c}"), slot(b"{foo}")], [12_182; 2]);
+        assert_eq!(slot(b"a{{foo}}"), slot(b"{foo"));
+        assert_ne!(slot(b"a{}{foo}"), 12_182);
+        assert_eq!(RegisterKey::one_in_each(&(0..4096), 4096).len(), 4096);
+    }
+
+    #[test]
+    fn only_a_whole_tag_in_a_prefix_fixes_the_partition() {
+        let only = |prefix: &str| RegisterKey::only_partition(prefix.as_bytes(), 4096);
+        assert_eq!([only("{foo}"), only("a{foo}b{")], [Some(Partition(3045).registers()); 2]);
+        assert_eq!([only(""), only("foo"), only("a{foo"), only("{}{foo}")], [None; 4]);
+    }
+
+    #[test]
+    fn a_name_may_be_empty_and_leaves_room_for_the_database() {
+        assert_eq!(RegisterKey::new(b"").unwrap().name(), "");
+        assert!(RegisterKey::new(&[b'k'; 4095]).is_some());
+        assert!(RegisterKey::new(&[b'k'; 4096]).is_none());
+        assert_eq!(RegisterKey::new(b"foo").unwrap().partition(4096), Partition(3045).registers());
+        assert_eq!(RegisterKey::in_database(15, b"foo").unwrap().database(), 15);
+        assert_eq!(RegisterKey::in_database(16, b"foo"), None);
+        assert_eq!(RegisterKey::from_stored(RegisterKey::promise()), None);
+        assert_eq!(RegisterKey::from_stored(RegisterKey::journal().stored().clone()), None);
+    }
+}

@@ -1,0 +1,380 @@
+//! Queries: linearizable reads of a range of the registers whose names share a prefix with a whole hash tag.
+//!
+//! The request's key is that prefix, and the rest of a name is its *sort key*. Replicas *list* the names that
+//! they store in the range. The proposer merges a quorum's listings, and reads those registers in order.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::{BufMut as _, Bytes};
+
+use super::key::RegisterKey;
+use super::range::{Snapshot, SortRange};
+use super::state::RegisterState;
+use crate::base::types::Wall;
+use crate::protocol::model::scan::{Direction, RangeScan};
+use crate::protocol::wire::codec::{DecodeError, Reader, Write as _};
+
+/// The size of a page that stock gRPC clients accept, even with one more value.
+const PAGE_BYTES: usize = 1 << 20;
+const BASIC_RECORDS_MAX: usize = 256;
+/// Starts the encoding of a page that has an instant. Other pages start with 0 or 1.
+const INSTANT: u8 = 2;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Query {
+    /// The first sort key of the range.
+    pub start: Bytes,
+    /// The first sort key after the range, if any.
+    pub end: Option<Bytes>,
+    pub direction: Direction,
+    /// The most items of the page. It has at least one, unless it has met only tombstones.
+    pub limit: u32,
+    pub keys_only: bool,
+    pub form: Form,
+}
+
+/// How much a page holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Form {
+    /// Up to 256 records, without a [`PageInstant`].
+    Basic,
+    /// A snapshot that ends after 1 MiB.
+    Page,
+    Snapshot,
+    /// A snapshot for a scan. It can cover the whole partition, so its sort keys are whole stored keys.
+    /// It has the values of collections too.
+    Stored,
+}
+
+/// The first names of a range in the query's direction, including those of tombstones.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Listing {
+    pub keys: Vec<RegisterKey>,
+    /// Whether they reach the end of the range.
+    pub is_complete: bool,
+}
+
+/// What the value of a query's answer holds.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct QueryPage {
+    pub items: Vec<QueryItem>,
+    /// The last sort key that the page covers, unless it reaches the end of the range.
+    pub last: Option<Bytes>,
+    pub instant: Option<PageInstant>,
+}
+
+/// When a page was read.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PageInstant {
+    /// If two pages have the same one, other than zero, the group was not written between them.
+    pub group_version: u64,
+    /// What the TTLs count from.
+    pub time: Wall,
+    /// Whether the page has ended early, because writers were waiting.
+    pub(crate) is_hurried: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct QueryItem {
+    pub sort: Bytes,
+    pub version: u64,
+    /// The number of a [`Kind`](super::Kind).
+    pub kind: u8,
+    /// Empty if the query wants only keys, and for a collection unless it is [`Form::Stored`].
+    pub value: Bytes,
+    pub ttl_ms: Option<u64>,
+}
+
+/// How far the loaded registers fill a page.
+pub struct Coverage {
+    /// The listed records that the page covers.
+    pub records: usize,
+    /// Of their keys and values.
+    pub bytes: usize,
+    /// Whether it takes no further record.
+    pub(crate) is_finished: bool,
+}
+
+impl Form {
+    /// Encoded by position.
+    pub(crate) const ALL: [Self; 4] = [Self::Basic, Self::Page, Self::Snapshot, Self::Stored];
+
+    /// A page takes no further register once it has this many bytes.
+    pub(crate) fn bytes_max(self) -> usize {
+        if matches!(self, Self::Basic | Self::Page) { PAGE_BYTES } else { Snapshot::BYTES_MAX }
+    }
+
+    pub(crate) fn records_max(self) -> usize {
+        if self == Self::Basic { BASIC_RECORDS_MAX } else { Snapshot::RECORDS_MAX }
+    }
+}
+
+impl Query {
+    /// What the replicas list first. `key` is that of the request.
+    pub fn scan(&self, key: &RegisterKey) -> RangeScan {
+        let range = SortRange { start: self.start.clone(), end: self.end.clone() };
+        let count = (self.limit as usize).clamp(BASIC_RECORDS_MAX, self.form.records_max());
+        RangeScan {
+            keys: range.stored(self.prefix(key)),
+            direction: self.direction,
+            count_max: u32::try_from(count).unwrap_or(u32::MAX),
+            bytes_max: u32::try_from(self.form.bytes_max()).unwrap_or(u32::MAX),
+        }
+    }
+
+    pub(crate) fn coverage(
+        &self,
+        listing: &Listing,
+        states: &BTreeMap<RegisterKey, RegisterState>,
+    ) -> Coverage {
+        let (mut records, mut bytes, mut items) = (0, 0, 0);
+        for key in &listing.keys {
+            let Some(state) = states.get(key) else { break };
+            records += 1;
+            bytes += key.stored().bytes().len() + state.size();
+            items += u32::from(state.value.is_some());
+            if items >= self.limit.max(1)
+                || bytes >= self.form.bytes_max()
+                || records >= self.form.records_max()
+            {
+                return Coverage { records, bytes, is_finished: true };
+            }
+        }
+        Coverage {
+            records,
+            bytes,
+            is_finished: listing.is_complete && records == listing.keys.len(),
+        }
+    }
+
+    /// The page of the covered records at the time `now`. `key` is that of the request.
+    pub fn page(
+        &self,
+        key: &RegisterKey,
+        listing: &Listing,
+        coverage: &Coverage,
+        states: &BTreeMap<RegisterKey, RegisterState>,
+        now: Wall,
+    ) -> QueryPage {
+        let covered = &listing.keys[..coverage.records];
+        let prefix = self.prefix(key).len();
+        let sort = |key: &RegisterKey| key.stored().bytes().slice(prefix..);
+        let item = |key: &RegisterKey| {
+            let state = &states[key];
+            let value = state.value.as_ref()?;
+            let is_shown = !self.keys_only && (self.form == Form::Stored || state.plain().is_ok());
+            Some(QueryItem {
+                sort: sort(key),
+                version: state.version(),
+                kind: value.kind,
+                value: if is_shown { value.bytes.clone() } else { Bytes::new() },
+                ttl_ms: state.ttl_ms(now),
+            })
+        };
+        let is_last = listing.is_complete && covered.len() == listing.keys.len();
+        let last = covered.last().filter(|_| !is_last).map(sort);
+        QueryPage { items: covered.iter().filter_map(item).collect(), last, instant: None }
+    }
+
+    /// Makes it the query of the page that follows the sort key `last`. It can only narrow the range.
+    pub(crate) fn continue_after(&mut self, last: &Bytes) {
+        match self.direction {
+            Direction::Forward => {
+                self.start = self.start.clone().max([last, &[0][..]].concat().into());
+            }
+            Direction::Backward => self.end = self.end.iter().chain([last]).min().cloned(),
+        }
+    }
+
+    fn prefix<'a>(&self, key: &'a RegisterKey) -> &'a [u8] {
+        if self.form == Form::Stored { &[] } else { key.stored().bytes() }
+    }
+}
+
+impl Listing {
+    /// The names up to where every listing reaches. A name beyond that could follow one that is missing.
+    pub(crate) fn merge(listings: &[&Self], scan: &RangeScan) -> Self {
+        let direction = scan.direction;
+        let ends = listings.iter().filter(|it| !it.is_complete).filter_map(|it| it.keys.last());
+        let end = ends.min_by(|a, b| direction.order(a, b));
+        let all: BTreeSet<&RegisterKey> = listings.iter().flat_map(|it| &it.keys).collect();
+        let in_range = all.into_iter().filter(|key| scan.keys.contains(key.stored().bytes()));
+        let mut keys: Vec<RegisterKey> = in_range.cloned().collect();
+        keys.sort_by(|a, b| direction.order(a, b));
+        keys.retain(|key| end.is_none_or(|end| direction.order(key, end).is_le()));
+        Self { keys, is_complete: end.is_none() }
+    }
+
+    /// Adds those of the keys that lie in the part of the range that it covers.
+    pub(crate) fn include<'a>(
+        &mut self,
+        keys: impl Iterator<Item = &'a RegisterKey>,
+        scan: &RangeScan,
+    ) {
+        let is_listed = |key: &RegisterKey| {
+            self.keys.binary_search_by(|it| scan.direction.order(it, key)).is_ok()
+        };
+        let has_begun = self.is_complete || !self.keys.is_empty();
+        let new = keys.filter(|&key| {
+            has_begun && scan.keys.contains(key.stored().bytes()) && !is_listed(key)
+        });
+        let new = Self { keys: new.cloned().collect(), is_complete: true };
+        if !new.keys.is_empty() {
+            *self = Self::merge(&[self, &new], scan);
+        }
+    }
+}
+
+impl QueryPage {
+    pub fn encode(&self) -> Bytes {
+        let mut out = Vec::with_capacity(self.items.iter().map(|it| it.value.len() + 32).sum());
+        if let Some(PageInstant { group_version, time, is_hurried }) = self.instant {
+            out.put_u8(INSTANT);
+            out.put_u64_le(group_version);
+            out.put_u64_le(time.0);
+            out.bool(is_hurried);
+        }
+        out.bool(self.last.is_some());
+        self.last.iter().for_each(|last| out.bytes(last));
+        for item in &self.items {
+            out.bytes(&item.sort);
+            out.put_u64_le(item.version);
+            out.put_u8(item.kind);
+            out.bytes(&item.value);
+            out.varint(item.ttl_ms.unwrap_or(0));
+        }
+        out.into()
+    }
+
+    pub fn decode(value: Bytes) -> Result<Self, DecodeError> {
+        let has_instant = value.first() == Some(&INSTANT);
+        let mut r = Reader::new(value.slice(usize::from(has_instant)..));
+        let mut instant = None;
+        if has_instant {
+            let (group_version, time) = (r.u64()?, Wall(r.u64()?));
+            instant = Some(PageInstant { group_version, time, is_hurried: r.bool()? });
+        }
+        let last = if r.bool()? { Some(r.bytes()?) } else { None };
+        let mut items = Vec::new();
+        while !r.is_at_end() {
+            items.push(QueryItem {
+                sort: r.bytes()?,
+                version: r.u64()?,
+                kind: r.u8()?,
+                value: r.bytes()?,
+                ttl_ms: Some(r.varint()?).filter(|ttl_ms| *ttl_ms != 0),
+            });
+        }
+        Ok(Self { items, last, instant })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::types::Stamp;
+    use crate::protocol::model::register::Value;
+
+    fn key(sort: char) -> RegisterKey {
+        RegisterKey::new(format!("{{g}}{sort}").as_bytes()).unwrap()
+    }
+
+    /// One key for each letter. A final `+` marks it as incomplete.
+    fn listing(sorts: &str) -> Listing {
+        let keys = sorts.trim_end_matches('+').chars().map(key).collect();
+        Listing { keys, is_complete: !sorts.ends_with('+') }
+    }
+
+    /// The range from `a` to `y`.
+    fn scan(direction: Direction) -> RangeScan {
+        let query = Query {
+            start: "a".into(),
+            end: Some("z".into()),
+            direction,
+            limit: 9,
+            keys_only: false,
+            form: Form::Basic,
+        };
+        query.scan(&RegisterKey::new(b"{g}").unwrap())
+    }
+
+    #[test]
+    fn pages_are_encoded_as_in_bd75b339() {
+        let item = QueryItem {
+            sort: "a".into(),
+            version: 1,
+            kind: 2,
+            value: "v".into(),
+            ttl_ms: Some(300),
+        };
+        let instant = Some(PageInstant { group_version: 4, time: Wall(5), is_hurried: true });
+        crate::protocol::wire::golden_tests::assert_same_bytes(
+            include_str!("../../../../tests/fixtures/bd75b339/wire/query-pages.hex"),
+            &[
+                QueryPage::default(),
+                QueryPage { items: vec![item], last: Some("b".into()), instant },
+            ],
+            QueryPage::encode,
+            |bytes| QueryPage::decode(bytes).unwrap(),
+        );
+    }
+
+    #[test]
+    fn a_listing_includes_other_keys_only_as_far_as_it_reaches() {
+        for (direction, own, others, expected) in [
+            (Direction::Forward, "bd", "abez", "abde"),
+            (Direction::Forward, "bd+", "ce", "bcd+"),
+            (Direction::Backward, "db+", "acde", "edcb+"),
+        ] {
+            let mut found = listing(own);
+            found.include(listing(others).keys.iter(), &scan(direction));
+            assert_eq!(found, listing(expected), "{own} and {others}");
+        }
+    }
+
+    #[test]
+    fn a_merged_listing_ends_where_the_shortest_one_does() {
+        for (direction, first, second, merged) in [
+            (Direction::Forward, "ac", "bd", "abcd"),
+            (Direction::Forward, "ac+", "bde+", "abc+"),
+            (Direction::Backward, "ec+", "da", "edc+"),
+        ] {
+            let found = Listing::merge(&[&listing(first), &listing(second)], &scan(direction));
+            assert_eq!(found, listing(merged), "{first} and {second}");
+        }
+    }
+
+    #[test]
+    fn a_page_skips_tombstones_and_says_where_to_go_on() {
+        let value = Value { kind: Value::PLAIN, bytes: "v".into(), expiry: None, margin_ms: 0 };
+        let live = RegisterState { stamp: Stamp(1), changed: Stamp(1), value: Some(value) };
+        let states = [('a', live.clone()), ('b', RegisterState::default()), ('c', live)];
+        let states = states.into_iter().map(|(sort, state)| (key(sort), state)).collect();
+        let prefix = RegisterKey::new(b"{g}").unwrap();
+        let page = |limit, listed: &str| {
+            let direction = Direction::Forward;
+            let query = Query {
+                start: "".into(),
+                end: None,
+                direction,
+                limit,
+                keys_only: false,
+                form: Form::Basic,
+            };
+            let listing = listing(listed);
+            let coverage = query.coverage(&listing, &states);
+            let missing = listing.keys.len() - coverage.records;
+            if missing > 0 && !coverage.is_finished {
+                return Err(missing);
+            }
+            let page = query.page(&prefix, &listing, &coverage, &states, Wall(0));
+            let page = QueryPage::decode(page.encode()).unwrap();
+            Ok::<_, usize>((page.items.len(), page.last))
+        };
+        assert_eq!(page(9, "abc"), Ok((2, None)));
+        assert_eq!(page(2, "abc"), Ok((2, None)));
+        assert_eq!(page(2, "abcd"), Ok((2, Some("c".into()))));
+        assert_eq!(page(9, "b+"), Ok((0, Some("b".into()))));
+        assert_eq!(page(9, "abcde"), Err(2));
+    }
+}

@@ -1,0 +1,234 @@
+//! A register's state, and the record that stores it.
+//!
+//! The record has one sibling of a fixed actor, so a merge keeps the higher stamp. The sibling's value,
+//! expiry and tombstone are the register's own. Its request ID holds a header:
+//!
+//! ```text
+//!   stamp    ballot (31 bits) ‖ sequence number (32 bits)
+//!   header   format (1) ‖ type (1) ‖ margin (4) ‖ zero (2) ‖ version (8), all little-endian
+//! ```
+//!
+//! Invariant: two records of a key with equal stamps have equal bytes, because only one proposer wins
+//! a ballot, and it uses each sequence number once. The exception is an expired value that only one
+//! of them has freed, which reads as a tombstone there.
+
+use bytes::Bytes;
+
+use crate::base::types::{Actor, Dot, RequestId, Stamp, Wall};
+use crate::protocol::model::record::{Content, Record, Sibling, VersionVector};
+
+const ACTOR: Actor = Actor(u64::from_le_bytes(*b"register"));
+const FORMAT: u8 = 1;
+/// The start of 2025, in Unix seconds.
+const BALLOT_EPOCH: u64 = 1_735_689_600;
+/// Clocks later than 2059 are ignored. A wrong clock can thus use up only half of all ballots.
+const CLOCK_BALLOT_MAX: u32 = 1 << 30;
+const BALLOT_MAX: u32 = (1 << 31) - 1;
+
+/// Numbers one proposer's term in a partition. Zero is below all terms.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Ballot(pub u32);
+
+/// A register, as one batch of operations has left it. The default is a key without a record.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RegisterState {
+    pub stamp: Stamp,
+    /// The stamp of the last change. A new proposer may store the same state under a higher stamp.
+    pub changed: Stamp,
+    pub value: Option<Value>,
+}
+
+/// What a register holds while it exists.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Value {
+    /// The number of a [`Kind`](super::Kind).
+    pub kind: u8,
+    pub bytes: Bytes,
+    pub expiry: Option<Wall>,
+    /// How much of `expiry` later proposers have added for clock skew, in milliseconds.
+    pub margin_ms: u32,
+}
+
+/// Why a record of a register partition is stored. A full disk refuses only some of them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// A promise, or an empty journal.
+    Promise,
+    /// A tombstone, or an unchanged value that a read must store before it can return.
+    Settle,
+    NewValue,
+}
+
+impl Ballot {
+    /// The highest ballot that a restore may ask to exceed. A quarter of all ballots remains.
+    pub(crate) const FLOOR_MAX: Self = Self(3 << 29);
+
+    /// The ballot of a takeover, or `None` if all are used up.
+    ///
+    /// It is above `self`, and at least the clock's time in seconds. Versions therefore keep rising
+    /// even if all replicas have lost their promises.
+    pub fn next(self, now: Wall) -> Option<Self> {
+        let seconds = u32::try_from((now.0 / 1000).saturating_sub(BALLOT_EPOCH)).ok();
+        let floor = seconds.filter(|&seconds| seconds <= CLOCK_BALLOT_MAX).unwrap_or(0);
+        (self.0 < BALLOT_MAX).then(|| Self(floor.max(self.0 + 1)))
+    }
+
+    pub(crate) fn of(stamp: Stamp) -> Self {
+        Self(u32::try_from(stamp.0 >> 32).expect("32 bits are left"))
+    }
+
+    pub fn stamp(self, sequence: u32) -> Stamp {
+        Stamp(u64::from(self.0) << 32 | u64::from(sequence))
+    }
+
+    /// The record that stores this ballot as a promise.
+    pub(crate) fn promise(self) -> Record {
+        marker(self.stamp(0))
+    }
+}
+
+impl Value {
+    /// The type of a plain value, which every operation accepts.
+    pub const PLAIN: u8 = super::Kind::String as u8;
+
+    /// Postpones the expiry until it includes at least this margin.
+    pub(crate) fn extend_margin(&mut self, margin_ms: u64) {
+        let margin_ms = u32::try_from(margin_ms).unwrap_or(u32::MAX).max(self.margin_ms);
+        if let Some(expiry) = &mut self.expiry {
+            expiry.0 = expiry.0.saturating_add((margin_ms - self.margin_ms).into());
+            self.margin_ms = margin_ms;
+        }
+    }
+}
+
+impl RegisterState {
+    pub(crate) fn has_ttl(&self) -> bool {
+        self.expiry().is_some()
+    }
+
+    pub fn expiry(&self) -> Option<Wall> {
+        self.value.as_ref()?.expiry
+    }
+
+    /// The time that it has left. It must not have expired.
+    pub(crate) fn ttl_ms(&self, now: Wall) -> Option<u64> {
+        self.expiry().map(|expiry| expiry.0.saturating_sub(now.0).max(1))
+    }
+
+    /// The size of its value.
+    pub(crate) fn size(&self) -> usize {
+        self.value.as_ref().map_or(0, |value| value.bytes.len())
+    }
+
+    /// Reads a record of a register partition.
+    pub fn of(record: &Record) -> Self {
+        let stamp = record.seen().highest();
+        let Some(sibling) = record.siblings().last() else {
+            return Self { stamp, ..Self::default() };
+        };
+        let [_format, kind, m0, m1, m2, m3, _, _, changed @ ..] =
+            sibling.request.map_or([0; 16], |header| header.0);
+        let (expiry, margin_ms) = (sibling.expiry, u32::from_le_bytes([m0, m1, m2, m3]));
+        let value = |bytes: &Bytes| Value { kind, bytes: bytes.clone(), expiry, margin_ms };
+        Self {
+            stamp,
+            changed: Stamp(u64::from_le_bytes(changed)),
+            value: sibling.value().map(value),
+        }
+    }
+
+    pub(crate) fn to_record(&self) -> Record {
+        let mut header = [0; 16];
+        let (kind, margin_ms) = self.value.as_ref().map_or((0, 0), |it| (it.kind, it.margin_ms));
+        header[..2].copy_from_slice(&[FORMAT, kind]);
+        header[2..6].copy_from_slice(&margin_ms.to_le_bytes());
+        header[8..].copy_from_slice(&self.changed.0.to_le_bytes());
+        let (content, expiry) = match &self.value {
+            Some(value) => (Content::Value(value.bytes.clone()), value.expiry),
+            None => (Content::Tombstone, None),
+        };
+        record(self.stamp, content, expiry, Some(RequestId(header)))
+    }
+
+    /// The version that clients see. It is zero if the register does not exist.
+    pub fn version(&self) -> u64 {
+        if self.value.is_some() { self.changed.0 } else { 0 }
+    }
+}
+
+impl Purpose {
+    pub(crate) fn of(record: &Record) -> Self {
+        let RegisterState { stamp, changed, value } = RegisterState::of(record);
+        if record.siblings().iter().any(|sibling| sibling.request.is_none()) {
+            Self::Promise
+        } else if value.is_none() || changed != stamp {
+            Self::Settle
+        } else {
+            Self::NewValue
+        }
+    }
+}
+
+/// Whether the record is from a register partition. Its stamps are then not times.
+pub(crate) fn is_register(record: &Record) -> bool {
+    matches!(record.siblings(), [only] if only.dot.actor == ACTOR)
+}
+
+/// A record that holds only a stamp. GC never removes it, and a full disk accepts it.
+pub(super) fn marker(stamp: Stamp) -> Record {
+    record(stamp, Content::Value(Bytes::new()), None, None)
+}
+
+fn record(
+    stamp: Stamp,
+    content: Content,
+    expiry: Option<Wall>,
+    request: Option<RequestId>,
+) -> Record {
+    let sibling = Sibling { dot: Dot::new(ACTOR, stamp), content, expiry, request };
+    Record::default().write(&VersionVector::default(), sibling)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn state(stamp: Stamp, changed: Stamp, bytes: Option<&'static str>) -> RegisterState {
+        let value = bytes.map(|it| Value {
+            kind: 3,
+            bytes: it.into(),
+            expiry: Some(Wall(9)),
+            margin_ms: 4,
+        });
+        RegisterState { stamp, changed, value }
+    }
+
+    #[test]
+    fn a_merge_keeps_the_state_with_the_higher_stamp() {
+        let (early, late) = (Ballot(1).stamp(u32::MAX), Ballot(2).stamp(1));
+        for (old, new) in [(Some("a"), Some("b")), (Some("a"), None), (None, Some(""))] {
+            let (old, new) = (state(early, early, old), state(late, early, new));
+            assert_eq!(RegisterState::of(&old.to_record().merge(&new.to_record())), new);
+            assert_eq!(RegisterState::of(&new.to_record().merge(&old.to_record())), new);
+        }
+    }
+
+    #[test]
+    fn only_a_changed_value_needs_free_space() {
+        let (old, new) = (Ballot(1).stamp(1), Ballot(2).stamp(1));
+        let purpose = |changed, bytes| Purpose::of(&state(new, changed, bytes).to_record());
+        assert_eq!(purpose(new, Some("a")), Purpose::NewValue);
+        assert_eq!([purpose(old, Some("a")), purpose(new, None)], [Purpose::Settle; 2]);
+        assert_eq!(Purpose::of(&Ballot(2).promise()), Purpose::Promise);
+    }
+
+    #[test]
+    fn ballots_follow_a_plausible_clock_and_never_wrap() {
+        let at = |seconds: u64| Wall((BALLOT_EPOCH + seconds) * 1000);
+        assert_eq!(Ballot(7).next(at(100)), Some(Ballot(100)));
+        for now in [Wall(0), at(3), at(1 << 31), Wall(u64::MAX)] {
+            assert_eq!(Ballot(7).next(now), Some(Ballot(8)));
+        }
+        assert_eq!(Ballot(BALLOT_MAX).next(at(0)), None);
+    }
+}

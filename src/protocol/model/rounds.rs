@@ -1,0 +1,523 @@
+//! Rounds of collection: what a member keeps of each partition so that dead records can go for good.
+//!
+//! ```text
+//!             every member                 every member            the replicas
+//!   opened ───────────────▶ drained ──────────────────▶ closed ──────────────▶ applied
+//!   confirms one cut        holds nothing older,         own copies take        the cut's records
+//!                           keeps nothing older          nothing older          are gone
+//! ```
+//!
+//! Every copy of a record that is no replica's own carries a number: the lowest round that it was formed
+//! from. The proof that nothing comes back and nothing is lost is in `docs/internals/collection.md`; here is the
+//! arithmetic that it rests on.
+//!
+//! Invariants of [`Rounds`]: `closed ≤ drained ≤ number`; `closed` and `drained` only grow, and so does `number`, but in a
+//! copy that was told where the rounds are and has opened none since; all that is in it is durable before anyone is told of it.
+
+#[cfg(test)]
+mod model_tests;
+mod past;
+mod ripe;
+
+use bytes::{BufMut, Bytes, BytesMut};
+
+pub use self::past::{CUT_ENTRIES_MAX, Ghosts, Missed, PAST_ROUNDS_MAX, Past, PastCut};
+pub use self::ripe::{Ripe, is_dead, may_die, remainder, ripe};
+use super::record::Record;
+use crate::base::types::{Key, NodeId, RecordHash, RoundNumber};
+use crate::protocol::wire::codec::{DecodeError, Reader, Write};
+
+/// The version of the encoding. The first one knew of no past rounds, the second of no stay.
+const FORMAT: u8 = 3;
+/// Bytes that the keys of one cut may take, and what their records had seen; one more may come on top. Every replica keeps the
+/// cut of a round in memory until the round is over, and on disk for some more.
+pub const CUT_BYTES_MAX: usize = 64 << 10;
+/// The fewest bytes that an entry takes: a key of one byte, with its length, and a hash.
+const ENTRY_BYTES_MIN: usize = 18;
+
+/// The name of a cut: two members that confirmed the same one know it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CutId(pub u128);
+
+/// Records that every replica holds and that are wholly dead, or have seen too many actors: sorted by key, each once. An empty
+/// one brings all members to one number, after a round that some have opened and others never will.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Cut {
+    entries: Vec<(Key, RecordHash)>,
+}
+
+/// What a member keeps of the rounds of one partition, for ever.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Rounds {
+    /// The round that was opened last, or that others had opened when this disk was told: what is read of the
+    /// own copy from then on carries it.
+    pub number: RoundNumber,
+    /// Nothing older is held but in the own copy, and nothing older is taken in.
+    pub drained: RoundNumber,
+    /// Nothing older is merged into the own copy.
+    pub closed: RoundNumber,
+    /// The cut that was confirmed for `number`; the default if no round was ever opened here.
+    pub id: CutId,
+    /// That cut itself, at a replica, until the round is over everywhere.
+    pub cut: Option<Cut>,
+    /// Whether the cut's records are gone from the own copy.
+    pub applied: bool,
+    /// Of which drained rounds it is remembered what they cut; some may never have closed.
+    pub past: Past,
+    /// When this copy was told where the rounds are, or has caught up with them; none: it never had to.
+    pub told_in: Option<Stay>,
+}
+
+/// The time for which a disk is a member without a break, and forgets nothing. No round that is begun within it closes without
+/// that disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Stay {
+    /// A disk that has forgotten something has another one.
+    pub id: NodeId,
+    /// The number of the placement version with which it has joined last; 0 if its name was a member before it.
+    pub joined: u32,
+}
+
+/// What is to be done about a message of a round.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RoundVerdict {
+    /// What it asks for.
+    Go,
+    /// Nothing: it is done.
+    Done,
+    /// The round before it was closed elsewhere: that comes first.
+    CloseFirst,
+    /// Refuse: another cut was confirmed under this number, or a later one.
+    Behind,
+    /// A round was closed that this copy never drained: it has to catch up before it is used.
+    Late,
+}
+
+impl Cut {
+    /// A cut of these records, in any order; none if a key comes twice.
+    #[must_use]
+    pub fn new(mut entries: Vec<(Key, RecordHash)>) -> Option<Self> {
+        entries.sort_unstable_by(|a, b| a.0.bytes().cmp(b.0.bytes()));
+        let distinct = entries.windows(2).all(|pair| pair[0].0 != pair[1].0);
+        distinct.then_some(Self { entries })
+    }
+
+    /// Whether it lists nothing.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    /// The records, sorted by key.
+    #[must_use]
+    pub fn entries(&self) -> &[(Key, RecordHash)] {
+        &self.entries
+    }
+
+    /// The hash of the record that it lists of a key.
+    #[must_use]
+    pub fn of(&self, key: &Key) -> Option<RecordHash> {
+        let at = self.entries.binary_search_by(|entry| entry.0.bytes().cmp(key.bytes())).ok()?;
+        Some(self.entries[at].1)
+    }
+
+    /// Whether it lists just this record.
+    #[must_use]
+    pub fn lists(&self, key: &Key, hash: RecordHash) -> bool {
+        self.of(key) == Some(hash)
+    }
+
+    /// Its name.
+    #[must_use]
+    pub fn id(&self) -> CutId {
+        let mut out = BytesMut::new();
+        self.encode(&mut out);
+        CutId(xxhash_rust::xxh3::xxh3_128(&out))
+    }
+
+    pub fn encode(&self, out: &mut impl Write) {
+        out.varint(self.entries.len() as u64);
+        for (key, hash) in &self.entries {
+            out.bytes(key.bytes());
+            out.put_u128_le(hash.0);
+        }
+    }
+
+    pub(crate) fn decode(r: &mut Reader) -> Result<Self, DecodeError> {
+        let count = r.count(ENTRY_BYTES_MIN)?;
+        if count > CUT_ENTRIES_MAX {
+            return Err(DecodeError::Malformed("cut"));
+        }
+        let mut entries: Vec<(Key, RecordHash)> = Vec::with_capacity(count);
+        for _ in 0..count {
+            let key = Key::new(r.bytes()?).map_err(|_| DecodeError::Malformed("key"))?;
+            if entries.last().is_some_and(|last| last.0.bytes() >= key.bytes()) {
+                return Err(DecodeError::Malformed("cut"));
+            }
+            entries.push((key, RecordHash(r.u128()?)));
+        }
+        Ok(Self { entries })
+    }
+}
+
+impl Rounds {
+    /// Whether to open a round, of which its driver says that `closed` is the last that was closed.
+    #[must_use]
+    pub fn judge_open(&self, number: RoundNumber, closed: RoundNumber, id: CutId) -> RoundVerdict {
+        if let Some(verdict) = self.judge_news(closed) {
+            verdict
+        } else if number > self.number {
+            RoundVerdict::Go
+        } else if number == self.number && id == self.id {
+            RoundVerdict::Done
+        } else {
+            RoundVerdict::Behind
+        }
+    }
+
+    /// Whether to look for what is older than a round, and to say that there is nothing.
+    #[must_use]
+    pub fn judge_drain(&self, number: RoundNumber, id: CutId) -> RoundVerdict {
+        if number != self.number || id != self.id {
+            RoundVerdict::Behind
+        } else if self.drained >= number {
+            RoundVerdict::Done
+        } else {
+            RoundVerdict::Go
+        }
+    }
+
+    /// Whether to close a round that all members have drained.
+    #[must_use]
+    pub fn judge_close(&self, number: RoundNumber, id: CutId) -> RoundVerdict {
+        match self.judge_news(number) {
+            Some(RoundVerdict::CloseFirst) if id != self.id => RoundVerdict::Late,
+            Some(RoundVerdict::CloseFirst) => RoundVerdict::Go,
+            Some(verdict) => verdict,
+            None => RoundVerdict::Done,
+        }
+    }
+
+    /// What follows from a round's having been closed somewhere; none if it is nothing new.
+    ///
+    /// A round closes only when every member has opened and drained it. Whoever has not is not the
+    /// copy that the members spoke for.
+    #[must_use]
+    pub fn judge_news(&self, closed: RoundNumber) -> Option<RoundVerdict> {
+        let is_unconfirmed = closed > self.number
+            || (closed == self.number && self.drained < closed)
+            || (self.never_opened() && closed > self.closed);
+        if is_unconfirmed {
+            Some(RoundVerdict::Late)
+        } else if closed == self.number && self.closed < closed {
+            Some(RoundVerdict::CloseFirst)
+        } else {
+            None
+        }
+    }
+
+    /// The state after opening a round; `cut` is kept at a replica.
+    #[must_use]
+    pub fn after_opening(&self, number: RoundNumber, id: CutId, cut: Option<Cut>) -> Self {
+        // If the one before was drained, it may be closed elsewhere.
+        let is_drained = self.drained == self.number;
+        let past = if is_drained { self.past_with_this() } else { self.past.clone() };
+        Self { number, id, cut, applied: false, past, ..self.clone() }
+    }
+
+    /// The state after draining the round that is open.
+    #[must_use]
+    pub fn after_draining(&self) -> Self {
+        Self { drained: self.number, ..self.clone() }
+    }
+
+    /// The state after closing the round that is open: nothing older is merged from now on. At a replica the cut is
+    /// still to be applied.
+    #[must_use]
+    pub fn after_closing(&self) -> Self {
+        let (applied, past) = (self.cut.is_none(), self.past_with_this());
+        Self { drained: self.number, closed: self.number, applied, past, ..self.clone() }
+    }
+
+    /// The past rounds, with the one that was opened last. After it is closed, its cut may be gone already.
+    fn past_with_this(&self) -> Past {
+        match &self.cut {
+            _ if self.closed == self.number => self.past.clone(),
+            None => Past::forgotten(self.number),
+            Some(cut) if cut.is_empty() => self.past.clone(),
+            Some(_) => self.past.with(self.number),
+        }
+    }
+
+    /// The state after applying the cut.
+    #[must_use]
+    pub fn after_applying(&self) -> Self {
+        Self { applied: true, ..self.clone() }
+    }
+
+    /// The state after the round has been applied everywhere.
+    #[must_use]
+    pub fn without_cut(&self) -> Self {
+        Self { cut: None, ..self.clone() }
+    }
+
+    /// The rounds of which what they cut is stored: the past ones, and the one that is open.
+    pub fn remembered(&self) -> impl Iterator<Item = RoundNumber> {
+        let is_open =
+            self.closed < self.number && self.cut.as_ref().is_some_and(|cut| !cut.is_empty());
+        self.past.rounds.iter().copied().chain(is_open.then_some(self.number))
+    }
+
+    /// Of a copy that has missed a round, once it holds nothing any more that must not come back.
+    #[must_use]
+    pub fn caught_up(closed: RoundNumber) -> Self {
+        Self::told(closed, closed)
+    }
+
+    /// Of a copy that began with nothing, after it was told which rounds others had opened and closed. What it writes is of the one
+    /// that is open; that may close without it.
+    #[must_use]
+    pub fn told(number: RoundNumber, closed: RoundNumber) -> Self {
+        let number = number.max(closed);
+        // Rounds up to that number may close without it.
+        let past = Past::forgotten(number);
+        Self { number, drained: closed, closed, applied: true, past, ..Self::default() }
+    }
+
+    /// The same, once the copy was brought what is of an earlier round: what it holds is of that.
+    #[must_use]
+    pub fn after_bringing(&self, round: RoundNumber) -> Self {
+        let number =
+            if self.never_opened() { round.clamp(self.closed, self.number) } else { self.number };
+        Self { number, ..self.clone() }
+    }
+
+    /// After a restart: what a copy was brought that has opened no round is not known any more.
+    #[must_use]
+    pub fn after_restart(self) -> Self {
+        let number = if self.never_opened() { self.closed } else { self.number };
+        Self { number, ..self }
+    }
+
+    /// Whether no round was opened here since it was last told where they are.
+    #[must_use]
+    pub fn never_opened(&self) -> bool {
+        self.id == CutId::default()
+    }
+
+    /// What is merged into a key's own copy that lacks what it held when the round was opened: nothing older than
+    /// this.
+    #[must_use]
+    pub fn floor_of_rebuilding(&self) -> RoundNumber {
+        if self.never_opened() { self.closed } else { self.number }
+    }
+
+    /// Whether a record of this number may be merged into the own copy. `rebuilding`: the own copy of
+    /// its key lacks what it held when the round was opened, so that only the number vouches.
+    #[must_use]
+    pub fn takes(&self, number: RoundNumber, rebuilding: bool) -> bool {
+        number >= if rebuilding { self.floor_of_rebuilding() } else { self.closed }
+    }
+
+    /// Whether the round that is open was opened as no replica: its cut is not here.
+    #[must_use]
+    pub fn lacks_cut(&self) -> bool {
+        self.closed < self.number && self.cut.is_none()
+    }
+
+    /// Whether the cut has been closed and is to be applied.
+    #[must_use]
+    pub fn is_applying(&self) -> bool {
+        self.closed == self.number && self.cut.is_some() && !self.applied
+    }
+
+    /// The hash of the record of a key that the last round cut: what comes back of it, from a replica which has not yet
+    /// applied the round, counts only for what that will leave of it.
+    #[must_use]
+    pub fn gone(&self, key: &Key) -> Option<RecordHash> {
+        self.cut.as_ref().filter(|_| self.applied)?.of(key)
+    }
+
+    /// What there is to merge into the own copy `held` of a record that comes in; none if it is the whole. If the last round
+    /// cut just that one, it comes from a replica which has not applied the cut yet, and only what that will keep counts.
+    #[must_use]
+    pub fn kept_of(
+        &self,
+        key: &Key,
+        incoming: &Record,
+        hash: impl FnOnce() -> RecordHash,
+        held: &Record,
+        bygone_max: usize,
+    ) -> Option<Record> {
+        let gone = self.gone(key)?;
+        let kept = (hash() == gone).then(|| remainder(incoming, bygone_max))?;
+        (!kept.is_empty() || held.is_empty()).then_some(kept)
+    }
+
+    /// As it is stored.
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        let mut out = BytesMut::new();
+        out.put_u8(FORMAT);
+        out.varint(self.number.0);
+        out.varint(self.drained.0);
+        out.varint(self.closed.0);
+        out.put_u128_le(self.id.0);
+        out.bool(self.applied);
+        out.bool(self.cut.is_some());
+        if let Some(cut) = &self.cut {
+            cut.encode(&mut out);
+        }
+        self.past.encode(&mut out);
+        out.bool(self.told_in.is_some());
+        if let Some(stay) = self.told_in {
+            out.put_u128_le(stay.id.0);
+            out.varint(stay.joined.into());
+        }
+        out.freeze()
+    }
+
+    /// Reads what was stored.
+    ///
+    /// # Errors
+    /// If the bytes are not that.
+    pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
+        let mut r = Reader::new(bytes);
+        let format = r.u8()?;
+        if !(1..=FORMAT).contains(&format) {
+            return Err(DecodeError::Version(format));
+        }
+        let (number, drained) = (RoundNumber(r.varint()?), RoundNumber(r.varint()?));
+        let (closed, id) = (RoundNumber(r.varint()?), CutId(r.u128()?));
+        let applied = r.bool()?;
+        let cut = if r.bool()? { Some(Cut::decode(&mut r)?) } else { None };
+        let past = if format == 1 { Past::forgotten(number) } else { Past::decode(&mut r)? };
+        let told_in = if format >= 3 && r.bool()? {
+            let (id, joined) = (NodeId(r.u128()?), u32::try_from(r.varint()?));
+            Some(Stay { id, joined: joined.map_err(|_| DecodeError::Malformed("rounds"))? })
+        } else {
+            None
+        };
+        r.end()?;
+        if closed > drained || drained > number {
+            return Err(DecodeError::Malformed("rounds"));
+        }
+        Ok(Self { number, drained, closed, id, cut, applied, past, told_in })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::base::types::{Actor, Dot, Stamp, Wall};
+    use crate::protocol::model::record::{Content, Sibling, VersionVector};
+
+    fn cut(keys: &[Vec<u8>]) -> Option<Cut> {
+        let entry = |key: &Vec<u8>| Some((Key::new(key.clone()).ok()?, RecordHash(7)));
+        Cut::new(keys.iter().filter_map(entry).collect())
+    }
+
+    /// Its value expires; by some replicas' clocks it has, and by others' a round is about what it has seen.
+    #[test]
+    fn a_wrong_clock_never_has_a_replica_drop_what_lives_elsewhere() {
+        let write = |number: u64| Sibling {
+            dot: Dot::new(Actor(number), Stamp(number)),
+            content: Content::Value("v".into()),
+            expiry: Some(Wall(1_000)),
+            request: None,
+        };
+        let next = |record: Record, number| record.write(&record.seen().clone(), write(number));
+        let many = (1..=4).fold(Record::default(), next);
+        let ripe = |record, wall, most| ripe(record, Wall(wall), 0, most).is_some();
+        assert!(ripe(&many, 10, 2) && ripe(&many, 2_000, 2), "all homes confirm it");
+        assert_eq!(remainder(&many, 2).siblings(), many.siblings());
+        // Where only the dead are ripe, all have called it dead.
+        assert!(!ripe(&many, 10, 3) && ripe(&many, 2_000, 3));
+        assert!(remainder(&many, 3).is_empty());
+        // A replica that runs with another setting keeps what cannot die.
+        let immortal = many.write(many.seen(), Sibling { expiry: None, ..write(5) });
+        assert_eq!(remainder(&immortal, 99).siblings(), immortal.siblings());
+    }
+
+    proptest! {
+        #[test]
+        fn what_is_stored_comes_back(number: u32, back in 0..3_u64, further in 0..3_u64,
+            keys in proptest::collection::vec(proptest::collection::vec(0..4_u8, 1..4), 0..6),
+            applied: bool, stay: Option<(u128, u32)>) {
+            let number = u64::from(number);
+            let drained = number.saturating_sub(back);
+            let closed = drained.saturating_sub(further);
+            let cut = cut(&keys);
+            let id = cut.as_ref().map_or(CutId::default(), Cut::id);
+            let rounds = Rounds {
+                number: RoundNumber(number),
+                drained: RoundNumber(drained),
+                closed: RoundNumber(closed),
+                id, cut, applied,
+                past: Past::forgotten(RoundNumber(further)).with(RoundNumber(number)),
+                told_in: stay.map(|(id, joined)| Stay { id: NodeId(id), joined }),
+            };
+            prop_assert_eq!(Rounds::decode(rounds.encode()), Ok(rounds));
+        }
+
+        #[test]
+        fn arbitrary_bytes_never_panic(input: Vec<u8>) {
+            if let Ok(rounds) = Rounds::decode(Bytes::from(input)) {
+                prop_assert!(rounds.closed <= rounds.drained && rounds.drained <= rounds.number);
+            }
+        }
+    }
+
+    #[test]
+    fn a_cut_is_sorted_and_distinct() {
+        assert!(cut(&[]).unwrap().is_empty());
+        assert_eq!(cut(&[vec![1], vec![1]]), None);
+        let made = cut(&[vec![2], vec![1]]).unwrap();
+        assert!(made.lists(&Key::new(vec![2]).unwrap(), RecordHash(7)));
+        assert!(!made.lists(&Key::new(vec![2]).unwrap(), RecordHash(8)));
+        let mut unsorted = BytesMut::new();
+        Cut { entries: made.entries().iter().rev().cloned().collect() }.encode(&mut unsorted);
+        assert!(Cut::decode(&mut Reader::new(unsorted.freeze())).is_err());
+    }
+
+    #[test]
+    fn a_round_that_was_closed_without_this_copy_makes_it_late() {
+        let (id, n) = (CutId(1), RoundNumber);
+        let fresh = Rounds::default();
+        assert_eq!(fresh.judge_open(n(1), n(0), id), RoundVerdict::Go);
+        assert_eq!(fresh.judge_open(n(2), n(1), id), RoundVerdict::Late);
+        assert_eq!(fresh.judge_close(n(1), id), RoundVerdict::Late);
+        let opened = fresh.after_opening(n(1), id, None);
+        assert_eq!(opened.judge_open(n(1), n(0), id), RoundVerdict::Done);
+        assert_eq!(opened.judge_open(n(1), n(0), CutId(2)), RoundVerdict::Behind);
+        assert_eq!(opened.judge_close(n(1), id), RoundVerdict::Late, "it has not drained");
+        let drained = opened.after_draining();
+        assert_eq!(drained.judge_close(n(1), CutId(2)), RoundVerdict::Late);
+        assert_eq!(drained.judge_close(n(1), id), RoundVerdict::Go);
+        assert_eq!(drained.judge_open(n(2), n(1), id), RoundVerdict::CloseFirst);
+        assert_eq!(drained.judge_open(n(2), n(0), id), RoundVerdict::Go, "an abandoned round");
+        assert_eq!(drained.after_closing().judge_open(n(2), n(1), id), RoundVerdict::Go);
+        assert_eq!(drained.after_closing().judge_close(n(1), id), RoundVerdict::Done);
+    }
+
+    #[test]
+    fn what_expires_is_dead_only_once_no_clock_can_show_it() {
+        let sibling = |stamp, content, expiry| Sibling {
+            dot: Dot::new(Actor(1), Stamp(stamp)),
+            content,
+            expiry,
+            request: None,
+        };
+        let none = VersionVector::default();
+        let value = || Content::Value(Bytes::from_static(b"v"));
+        let expiring = Record::default().write(&none, sibling(1, value(), Some(Wall(100))));
+        assert!(!is_dead(&expiring, Wall(109), 10) && is_dead(&expiring, Wall(110), 10));
+        let both = expiring.write(&none, sibling(2, Content::Tombstone, None));
+        assert!(!is_dead(&both, Wall(109), 10) && is_dead(&both, Wall(110), 10));
+        let live = both.write(&none, sibling(3, value(), None));
+        assert!(!is_dead(&live, Wall(u64::MAX), 10) && !may_die(&live) && may_die(&both));
+        assert!(!is_dead(&Record::default(), Wall(u64::MAX), 10));
+    }
+}

@@ -1,0 +1,249 @@
+//! The successor of a placement version: what an operator, or the steward, wants changed.
+//!
+//! A pure function of the parent and the change: whoever makes it makes the same version.
+
+use super::member::Member;
+use super::steal::steal;
+use super::table::{MEMBERS_MAX, Placement, REPLICAS_MAX, ZONE_BYTES_MAX, met};
+use crate::base::collections::{ColdSort as _, SmallSet};
+use crate::base::types::NodeName;
+use crate::protocol::wire::message::PlacementTag;
+
+/// The default of `node.weight`, which a plan assumes for a node that has not been discovered.
+pub(crate) const DEFAULT_WEIGHT: u32 = 100;
+
+/// What the successor of a version has different. Lists may be in any order.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Change {
+    /// Who becomes a member.
+    pub joins: Vec<Member>,
+    /// Who is no member any more.
+    pub leaves: Vec<NodeName>,
+    /// Members with a new weight.
+    pub reweighed: Vec<(NodeName, u32)>,
+    /// Members with a new zone.
+    pub rezoned: Vec<(NodeName, String)>,
+    /// A new N.
+    pub replicas: Option<u8>,
+}
+
+impl Change {
+    /// Adds a joining node, with the zone and weight that it has `reported` unless this change
+    /// already gives it others. If it gives two, the second stays listed, and the plan is refused.
+    pub(crate) fn add_join(&mut self, name: NodeName, reported: Option<(&str, u32)>) {
+        fn take<T>(list: &mut Vec<(NodeName, T)>, name: &NodeName) -> Option<T> {
+            list.extract_if(.., |(other, _)| other == name).next().map(|(_, value)| value)
+        }
+        let (zone, weight) = reported.unwrap_or(("", DEFAULT_WEIGHT));
+        let zone = take(&mut self.rezoned, &name).unwrap_or_else(|| zone.to_owned());
+        let weight = take(&mut self.reweighed, &name).unwrap_or(weight);
+        self.joins.push(Member { name, zone, weight });
+    }
+}
+
+/// Why a version has no such successor. Nothing was changed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum PlanRefused {
+    /// The successor would be its parent.
+    #[error(
+        "this changes nothing: the ring already has these members, zones, weights and replication \
+         factor; see `coterie ring`"
+    )]
+    NothingChanges,
+    /// One name is given two parts in a change, or the same one twice.
+    #[error(
+        "{0} is named twice: one change can add or remove a node once, and give it one weight and \
+         one zone; make separate changes"
+    )]
+    NameTwice(NodeName),
+    /// Who joins is a member.
+    #[error(
+        "{0} is already a member: give the new node a different name, or use --weight or --zone \
+         to change the existing member"
+    )]
+    MemberAlready(NodeName),
+    /// Who leaves, or is to have another weight or zone, is no member.
+    #[error("{0} is not a member; `coterie ring` lists the members")]
+    MemberUnknown(NodeName),
+    /// Everybody leaves.
+    #[error(
+        "the change would remove every member; to shut down the cluster, stop its nodes instead"
+    )]
+    NobodyLeft,
+    /// N cannot be met any more.
+    #[error(
+        "replication factor {wanted} needs at least {wanted} members, but only {left} would \
+         remain: add nodes first, or lower it with `coterie apply --replicas {left}` (add \
+         `--leave` to decommission a live node in the same change)"
+    )]
+    TooFew {
+        /// The N that is wanted.
+        wanted: u8,
+        /// The members that would be left.
+        left: usize,
+    },
+    /// More members than a version can have.
+    #[error(
+        "a cluster can have at most {MEMBERS_MAX} members, but this change would result in {0}; \
+         add fewer nodes"
+    )]
+    TooMany(usize),
+    /// The zone's name is too long.
+    #[error(
+        "the zone name of {name} is {bytes} bytes long, but the maximum is {ZONE_BYTES_MAX}; use \
+         a shorter name"
+    )]
+    ZoneTooLong {
+        /// Whose zone.
+        name: NodeName,
+        /// Its length.
+        bytes: usize,
+    },
+    /// A weight of 0.
+    #[error("{0} has weight 0, but the minimum is 1; to move all data off a node, decommission it")]
+    NoWeight(NodeName),
+    /// No version has so many replicas.
+    #[error("the replication factor must be 1 to {REPLICAS_MAX}, not {0}; 3 and 5 are typical")]
+    ReplicasOutside(u8),
+    /// The greatest version number is used up.
+    #[error(
+        "placement version numbers are exhausted: move the data to a new cluster with export and \
+         import"
+    )]
+    NumbersUsedUp,
+}
+
+impl Placement {
+    /// The version that follows on this one by a change: of its table, no more is moved than must
+    /// be so that every member gets what zones, weights and N allow (see [`Placement::found`]).
+    ///
+    /// # Errors
+    /// [`PlanRefused`] if there is no such version.
+    pub fn next(&self, change: &Change) -> Result<Self, PlanRefused> {
+        self.successor(self, change, false)
+    }
+
+    /// The same, but with a table that stays close to that of the ancestor `base`. The moves that
+    /// were planned since then are dropped, unless the new members still call for them.
+    pub(crate) fn next_from(&self, base: &Self, change: &Change) -> Result<Self, PlanRefused> {
+        self.successor(base, change, false)
+    }
+
+    /// The version that follows on this one once members were removed, which nothing can bring back. If too few are left for N,
+    /// each partition has fewer replicas until others join.
+    ///
+    /// # Errors
+    /// [`PlanRefused`] if nobody is left.
+    pub fn without(&self, removed: Vec<NodeName>) -> Result<Self, PlanRefused> {
+        self.without_from(self, removed)
+    }
+
+    /// The same, but with a table that stays close to that of the ancestor `base`.
+    pub(crate) fn without_from(
+        &self,
+        base: &Self,
+        removed: Vec<NodeName>,
+    ) -> Result<Self, PlanRefused> {
+        self.successor(base, &Change { leaves: removed, ..Change::default() }, true)
+    }
+
+    fn successor(
+        &self,
+        base: &Self,
+        change: &Change,
+        may_have_fewer: bool,
+    ) -> Result<Self, PlanRefused> {
+        let members = self.next_members(change)?;
+        let wanted = change.replicas.unwrap_or(self.wanted);
+        if !(1..=REPLICAS_MAX.max(self.wanted)).contains(&wanted) {
+            return Err(PlanRefused::ReplicasOutside(wanted));
+        }
+        let replicas = met(wanted, members.len());
+        // A cluster that has fewer members than the N it wants may grow, and change weights.
+        let has_fewer = replicas < self.replicas && !may_have_fewer;
+        if replicas < wanted && (change.replicas.is_some() || has_fewer) {
+            return Err(PlanRefused::TooFew { wanted, left: members.len() });
+        }
+        if members == self.members && wanted == self.wanted {
+            return Err(PlanRefused::NothingChanges);
+        }
+        let number = self.tag.number.checked_add(1).ok_or(PlanRefused::NumbersUsedUp)?;
+        let stays: Vec<Option<u16>> = base.members.iter().map(|old| index(&members, old)).collect();
+        let kept = |row: &[u16]| row.iter().map(|&replica| stays[usize::from(replica)]).collect();
+        let old: Vec<_> = base.table.chunks(usize::from(base.replicas)).map(kept).collect();
+        Ok(Self {
+            tag: PlacementTag { number, hash: 0 },
+            parent: self.tag.hash,
+            table: steal(&members, replicas, &old),
+            members,
+            replicas,
+            wanted,
+            partitions: self.partitions,
+        }
+        .hashed())
+    }
+
+    /// The members after a change, sorted by name.
+    fn next_members(&self, change: &Change) -> Result<Vec<Member>, PlanRefused> {
+        let joins = change.joins.iter().map(|member| &member.name);
+        once(joins.chain(&change.leaves).chain(change.reweighed.iter().map(|(name, _)| name)))?;
+        let rezoned = change.rezoned.iter().map(|(name, _)| name);
+        let joins = change.joins.iter().map(|member| &member.name);
+        once(joins.chain(&change.leaves).chain(rezoned))?;
+        let mut members = self.members.clone();
+        for (name, weight) in &change.reweighed {
+            members[self.known(name)?].weight = *weight;
+        }
+        for (name, zone) in &change.rezoned {
+            members[self.known(name)?].zone.clone_from(zone);
+        }
+        for name in &change.leaves {
+            self.known(name)?;
+        }
+        members.retain(|member| !change.leaves.contains(&member.name));
+        for member in &change.joins {
+            if self.member(&member.name).is_some() {
+                return Err(PlanRefused::MemberAlready(member.name.clone()));
+            }
+            members.push(member.clone());
+        }
+        members.cold_sort_by(|a, b| a.name.cmp(&b.name));
+        if members.is_empty() {
+            return Err(PlanRefused::NobodyLeft);
+        }
+        if members.len() > MEMBERS_MAX {
+            return Err(PlanRefused::TooMany(members.len()));
+        }
+        for member in &members {
+            if member.weight == 0 {
+                return Err(PlanRefused::NoWeight(member.name.clone()));
+            }
+            if member.zone.len() > ZONE_BYTES_MAX {
+                let (name, bytes) = (member.name.clone(), member.zone.len());
+                return Err(PlanRefused::ZoneTooLong { name, bytes });
+            }
+        }
+        Ok(members)
+    }
+
+    fn known(&self, name: &NodeName) -> Result<usize, PlanRefused> {
+        let index = self.member(name).map(usize::from);
+        index.ok_or_else(|| PlanRefused::MemberUnknown(name.clone()))
+    }
+}
+
+/// The index of the member that has another's name.
+fn index(members: &[Member], other: &Member) -> Option<u16> {
+    let index = members.binary_search_by(|member| member.name.cmp(&other.name)).ok()?;
+    u16::try_from(index).ok()
+}
+
+fn once<'a>(names: impl Iterator<Item = &'a NodeName>) -> Result<(), PlanRefused> {
+    let mut seen = SmallSet::new();
+    for name in names {
+        if !seen.insert(name) {
+            return Err(PlanRefused::NameTwice(name.clone()));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,586 @@
+//! The encoding of messages.
+
+use super::fields::{
+    decode_key, decode_records, decode_sealed, encode_records, encode_sealed, list, option,
+    tag_with_time, time_if,
+};
+use super::heartbeat::Heartbeat;
+use super::register::{FIRST_TAG, RegisterMessage};
+use super::relay::GcBatch;
+use super::scan::{ProbeAnswer, ProbeRequest, decode_filter, encode_filter};
+use super::sessions::{OpenSessions, Sessions};
+use super::{
+    CallId, ForwardAnswer, ForwardRequest, Known, Offer, OfferAnswer, OpenSession, PartialRecord,
+    PartialSibling, PeerMessage, RangeRequest, ReadAnswer, ReadRequest, Refusal, RoundMessage,
+    ScanAnswer, ScanRequest, SearchAnswer, SearchAsk, Session, WriteAnswer, WriteRequest, sync,
+};
+use crate::base::types::{
+    Actor, Boot, Dot, Mono, NodeName, RecordHash, RequestId, RoundNumber, Stamp, Wall,
+};
+use crate::protocol::model::context::ContextError;
+use crate::protocol::model::op::{Failure, Outcome, Put, Reason, Receipt};
+use crate::protocol::model::quorum::Consistency;
+use crate::protocol::model::record::{Sibling, VersionVector};
+use crate::protocol::model::scan::ScanFilter;
+use crate::protocol::ring::zones::ZoneShortage;
+use crate::protocol::wire::allowance::{Allowance, Oversized};
+use crate::protocol::wire::codec::{DecodeError, Reader, Write};
+
+pub(super) fn encode_data(message: &PeerMessage, out: &mut impl Write) {
+    match message {
+        PeerMessage::Read(read) => {
+            out.put_u8(1);
+            encode_read(read, out);
+        }
+        PeerMessage::ReadDigest(read) => {
+            out.put_u8(32);
+            encode_read(read, out);
+        }
+        PeerMessage::ReadReply(call, round, answer, time) => {
+            tag_with_time([2, 49], *time, out);
+            out.put_u64_le(call.0);
+            out.varint(round.0);
+            encode_read_answer(answer, out);
+        }
+        PeerMessage::Write(write) => {
+            out.put_u8(3);
+            encode_write(write, out);
+        }
+        PeerMessage::Offer(offer) => encode_offer(offer, out),
+        PeerMessage::OfferReply(call, answer) => encode_offer_reply(*call, answer, out),
+        PeerMessage::WriteReply(call, answer) => {
+            out.put_u8(4);
+            out.put_u64_le(call.0);
+            encode_write_answer(*answer, out);
+        }
+        PeerMessage::OpenSession(open) => {
+            out.put_u8(5);
+            out.put_u64_le(open.boot.0);
+        }
+        PeerMessage::Session(session) => {
+            out.put_u8(6);
+            out.put_u64_le(session.boot.0);
+            out.put_u64_le(session.nonce);
+            out.put_u64_le(session.now.0);
+        }
+        PeerMessage::OpenSessions(open) => open.encode(out),
+        PeerMessage::Sessions(sessions) => sessions.encode(out),
+        PeerMessage::Pass(pass) => encode_pass(7, pass, out),
+        PeerMessage::TwoZonePass(pass) => encode_pass(45, pass, out),
+        PeerMessage::ZoneFailure(call, why, it) => encode_zone_failure(*call, *why, it, out),
+        PeerMessage::PassReply(call, answer) => {
+            out.put_u8(8);
+            out.put_u64_le(call.0);
+            encode_pass_answer(answer, out);
+        }
+        PeerMessage::Scan(scan) => {
+            out.put_u8(9);
+            encode_scan(scan, out);
+        }
+        PeerMessage::ScanReply(call, answer) => {
+            out.put_u8(10);
+            out.put_u64_le(call.0);
+            encode_scan_answer(answer, out);
+        }
+        PeerMessage::Limited(allowance, message) => encode_limited(*allowance, message, out),
+        PeerMessage::Oversized(call, size) => encode_oversized(*call, *size, out),
+        PeerMessage::Sync(call, ask) => sync::encode_ask(ask, begin_call(11, *call, out)),
+        PeerMessage::SyncReply(call, it) => sync::encode_answer(it, begin_call(12, *call, out)),
+        PeerMessage::Deferred(call) => _ = begin_call(55, *call, out),
+        PeerMessage::Search(call, ask) => ask.encode(begin_call(51, *call, out)),
+        PeerMessage::SearchReply(call, answer) => answer.encode(begin_call(52, *call, out)),
+        PeerMessage::Round(round) => {
+            out.put_u8(13);
+            round.encode(out);
+        }
+        PeerMessage::GcBatch(batch) => batch.encode(out),
+        PeerMessage::FilteredScan(scan, filter) => encode_filtered_scan(scan, filter, out),
+        PeerMessage::Range(request) => request.encode(out),
+        PeerMessage::Probe(call, request) => encode_probe(*call, request, out),
+        PeerMessage::ProbeReply(call, answer) => encode_probe_reply(*call, answer, out),
+        PeerMessage::Heartbeat(message) => message.encode(out),
+        PeerMessage::Register(message) => message.encode(out),
+    }
+}
+
+pub(super) fn decode_data(tag: u8, r: &mut Reader) -> Result<PeerMessage, DecodeError> {
+    Ok(match tag {
+        1 => PeerMessage::Read(decode_read(r)?),
+        32 => PeerMessage::ReadDigest(decode_read(r)?),
+        2 | 49 => {
+            let (time, call) = (time_if(tag == 49, r)?, CallId(r.u64()?));
+            PeerMessage::ReadReply(call, RoundNumber(r.varint()?), decode_read_answer(r)?, time)
+        }
+        3 => PeerMessage::Write(decode_write(r)?),
+        4 => PeerMessage::WriteReply(CallId(r.u64()?), decode_write_answer(r)?),
+        5 => PeerMessage::OpenSession(OpenSession { boot: Boot(r.u64()?) }),
+        6 => PeerMessage::Session(Session {
+            boot: Boot(r.u64()?),
+            nonce: r.u64()?,
+            now: Mono(r.u64()?),
+        }),
+        7 => PeerMessage::Pass(Box::new(decode_pass(r)?)),
+        8 => PeerMessage::PassReply(CallId(r.u64()?), decode_pass_answer(r)?),
+        9 => PeerMessage::Scan(decode_scan(r)?),
+        10 => PeerMessage::ScanReply(CallId(r.u64()?), decode_scan_answer(r)?),
+        11 => PeerMessage::Sync(CallId(r.u64()?), sync::decode_ask(r)?),
+        12 => PeerMessage::SyncReply(CallId(r.u64()?), sync::decode_answer(r)?),
+        13 => PeerMessage::Round(RoundMessage::decode(r)?),
+        GcBatch::TAG => PeerMessage::GcBatch(GcBatch::decode(r)?),
+        20 => PeerMessage::FilteredScan(decode_scan(r)?, decode_filter(r)?),
+        RangeRequest::TAG => PeerMessage::Range(Box::new(RangeRequest::decode(r)?)),
+        21 => PeerMessage::Probe(CallId(r.u64()?), ProbeRequest::decode(r)?),
+        22 => PeerMessage::ProbeReply(CallId(r.u64()?), ProbeAnswer::decode(r)?),
+        Heartbeat::TAG | Heartbeat::GOSSIP_TAG => {
+            PeerMessage::Heartbeat(Heartbeat::decode(tag, r)?)
+        }
+        OpenSessions::TAG => PeerMessage::OpenSessions(OpenSessions::decode(r)?),
+        Sessions::TAG => PeerMessage::Sessions(Box::new(Sessions::decode(r)?)),
+        43 => PeerMessage::Limited(Allowance(r.u32()?), decode_limited(r)?.into()),
+        44 => PeerMessage::Oversized(CallId(r.u64()?), Oversized(r.u32()?)),
+        45 => PeerMessage::TwoZonePass(Box::new(decode_pass(r)?)),
+        46 => PeerMessage::ZoneFailure(
+            CallId(r.u64()?),
+            if r.bool()? { ZoneShortage::Layout } else { ZoneShortage::Unreachable },
+            decode_failure(r)?,
+        ),
+        47 | 50 => PeerMessage::Offer(Box::new(Offer {
+            ttl_start: (tag == 50).then(|| r.u64().map(Wall)).transpose()?,
+            write: decode_write(r)?,
+            base: decode_sealed(r)?,
+        })),
+        48 => PeerMessage::OfferReply(CallId(r.u64()?), decode_offer_answer(r)?),
+        51 => PeerMessage::Search(CallId(r.u64()?), SearchAsk::decode(r)?),
+        52 => PeerMessage::SearchReply(CallId(r.u64()?), SearchAnswer::decode(r)?),
+        55 => PeerMessage::Deferred(CallId(r.u64()?)),
+        FIRST_TAG.. => PeerMessage::Register(RegisterMessage::decode(tag, r)?),
+        _ => return Err(DecodeError::Malformed("message")),
+    })
+}
+
+fn begin_call<W: Write>(tag: u8, call: CallId, out: &mut W) -> &mut W {
+    out.put_u8(tag);
+    out.put_u64_le(call.0);
+    out
+}
+
+fn encode_limited(allowance: Allowance, message: &PeerMessage, out: &mut impl Write) {
+    out.put_u8(43);
+    out.put_u32_le(allowance.0);
+    encode_data(message, out);
+}
+
+fn decode_limited(r: &mut Reader) -> Result<PeerMessage, DecodeError> {
+    match r.u8()? {
+        tag @ (1 | 7 | 45) => decode_data(tag, r),
+        _ => Err(DecodeError::Malformed("limited message")),
+    }
+}
+
+fn encode_oversized(call: CallId, size: Oversized, out: &mut impl Write) {
+    out.put_u8(44);
+    out.put_u64_le(call.0);
+    out.put_u32_le(size.0);
+}
+
+fn encode_zone_failure(call: CallId, why: ZoneShortage, failure: &Failure, out: &mut impl Write) {
+    out.put_u8(46);
+    out.put_u64_le(call.0);
+    out.bool(why == ZoneShortage::Layout);
+    encode_failure(failure, out);
+}
+
+fn encode_read(read: &ReadRequest, out: &mut impl Write) {
+    out.put_u64_le(read.call.0);
+    out.bytes(read.key.bytes());
+    encode_name(read.hint_for.as_ref(), out);
+    out.bool(read.known.is_some());
+    if let Some(known) = &read.known {
+        out.put_u128_le(known.hash.0);
+        out.varint(known.dots.len() as u64);
+        for dot in &known.dots {
+            encode_dot(*dot, out);
+        }
+    }
+}
+
+fn decode_read(r: &mut Reader) -> Result<ReadRequest, DecodeError> {
+    Ok(ReadRequest {
+        call: CallId(r.u64()?),
+        key: decode_key(r)?,
+        hint_for: option(r, decode_name)?,
+        known: option(r, |r| {
+            let hash = RecordHash(r.u128()?);
+            Ok(Known { hash, dots: list(r, 16, decode_dot)? })
+        })?,
+    })
+}
+
+fn encode_write(write: &WriteRequest, out: &mut impl Write) {
+    out.put_u64_le(write.call.0);
+    out.bytes(write.key.bytes());
+    encode_name(write.hint_for.as_ref(), out);
+    out.varint(write.round.0);
+    out.bool(write.from_hint);
+    encode_sealed(&write.record, out);
+}
+
+fn decode_write(r: &mut Reader) -> Result<WriteRequest, DecodeError> {
+    Ok(WriteRequest {
+        call: CallId(r.u64()?),
+        key: decode_key(r)?,
+        hint_for: option(r, decode_name)?,
+        round: RoundNumber(r.varint()?),
+        from_hint: r.bool()?,
+        record: decode_sealed(r)?,
+    })
+}
+
+fn encode_offer(offer: &Offer, out: &mut impl Write) {
+    out.put_u8(if offer.ttl_start.is_some() { 50 } else { 47 });
+    offer.ttl_start.iter().for_each(|start| out.put_u64_le(start.0));
+    encode_write(&offer.write, out);
+    encode_sealed(&offer.base, out);
+}
+
+fn encode_offer_reply(call: CallId, answer: &OfferAnswer, out: &mut impl Write) {
+    out.put_u8(48);
+    out.put_u64_le(call.0);
+    match answer {
+        OfferAnswer::Matched => out.put_u8(0),
+        OfferAnswer::Declined => out.put_u8(1),
+        OfferAnswer::Refused(digest, round) => {
+            out.put_u8(2);
+            encode_sealed(digest, out);
+            out.varint(round.0);
+        }
+    }
+}
+
+fn decode_offer_answer(r: &mut Reader) -> Result<OfferAnswer, DecodeError> {
+    Ok(match r.u8()? {
+        0 => OfferAnswer::Matched,
+        1 => OfferAnswer::Declined,
+        2 => OfferAnswer::Refused(decode_sealed(r)?, RoundNumber(r.varint()?)),
+        _ => return Err(DecodeError::Malformed("answer to an offer")),
+    })
+}
+
+fn encode_write_answer(answer: WriteAnswer, out: &mut impl Write) {
+    match answer {
+        WriteAnswer::Stored(hash) => {
+            out.put_u8(0);
+            out.put_u128_le(hash.0);
+        }
+        WriteAnswer::Refused(refusal) => out.put_u8(refusal.code()),
+    }
+}
+
+fn decode_write_answer(r: &mut Reader) -> Result<WriteAnswer, DecodeError> {
+    Ok(match r.u8()? {
+        0 => WriteAnswer::Stored(RecordHash(r.u128()?)),
+        code => WriteAnswer::Refused(Refusal::from_code(code)?),
+    })
+}
+
+fn encode_pass_answer(answer: &ForwardAnswer, out: &mut impl Write) {
+    match answer {
+        ForwardAnswer::NotBegun => out.put_u8(0),
+        ForwardAnswer::NoSession => out.put_u8(1),
+        ForwardAnswer::Ended(Outcome::Written(receipt)) => {
+            out.put_u8(2);
+            encode_receipt(receipt, out);
+        }
+        ForwardAnswer::Ended(Outcome::Failed(failure)) => {
+            out.put_u8(3);
+            encode_failure(failure, out);
+        }
+        ForwardAnswer::Unchecked(receipt) => {
+            out.put_u8(4);
+            encode_receipt(receipt, out);
+        }
+        ForwardAnswer::Ended(Outcome::Read(_)) => unreachable!("only writes are passed"),
+    }
+}
+
+fn decode_pass_answer(r: &mut Reader) -> Result<ForwardAnswer, DecodeError> {
+    Ok(match r.u8()? {
+        0 => ForwardAnswer::NotBegun,
+        1 => ForwardAnswer::NoSession,
+        2 => ForwardAnswer::Ended(Outcome::Written(decode_receipt(r)?)),
+        3 => ForwardAnswer::Ended(Outcome::Failed(decode_failure(r)?)),
+        4 => ForwardAnswer::Unchecked(decode_receipt(r)?),
+        _ => return Err(DecodeError::Malformed("answer to a passed request")),
+    })
+}
+
+fn encode_filtered_scan(scan: &ScanRequest, filter: &ScanFilter, out: &mut impl Write) {
+    out.put_u8(20);
+    encode_scan(scan, out);
+    encode_filter(filter, out);
+}
+
+fn encode_probe(call: CallId, request: &ProbeRequest, out: &mut impl Write) {
+    out.put_u8(21);
+    out.put_u64_le(call.0);
+    request.encode(out);
+}
+
+fn encode_probe_reply(call: CallId, answer: &ProbeAnswer, out: &mut impl Write) {
+    out.put_u8(22);
+    out.put_u64_le(call.0);
+    answer.encode(out);
+}
+
+fn encode_scan(scan: &ScanRequest, out: &mut impl Write) {
+    out.put_u64_le(scan.call.0);
+    out.bytes(&scan.after);
+    out.put_u32_le(scan.bytes_max);
+}
+
+fn decode_scan(r: &mut Reader) -> Result<ScanRequest, DecodeError> {
+    Ok(ScanRequest { call: CallId(r.u64()?), after: r.bytes()?, bytes_max: r.u32()? })
+}
+
+fn encode_scan_answer(answer: &ScanAnswer, out: &mut impl Write) {
+    match answer {
+        ScanAnswer::NotMine => out.put_u8(0),
+        ScanAnswer::Page { entries, done, round } => {
+            out.put_u8(1);
+            out.varint(round.0);
+            encode_records(entries, out);
+            out.bool(*done);
+        }
+    }
+}
+
+fn decode_scan_answer(r: &mut Reader) -> Result<ScanAnswer, DecodeError> {
+    Ok(match r.u8()? {
+        0 => ScanAnswer::NotMine,
+        1 => ScanAnswer::Page {
+            round: RoundNumber(r.varint()?),
+            entries: decode_records(r)?,
+            done: r.bool()?,
+        },
+        _ => return Err(DecodeError::Malformed("page")),
+    })
+}
+
+fn encode_read_answer(answer: &ReadAnswer, out: &mut impl Write) {
+    match answer {
+        ReadAnswer::Equal => out.put_u8(0),
+        ReadAnswer::Absent => out.put_u8(1),
+        ReadAnswer::NoHint => out.put_u8(2),
+        ReadAnswer::NotMine => out.put_u8(3),
+        ReadAnswer::Rebuilding => out.put_u8(4),
+        ReadAnswer::Record(record) => {
+            out.put_u8(5);
+            encode_sealed(record, out);
+        }
+        ReadAnswer::Digest(digest) => {
+            out.put_u8(7);
+            encode_sealed(digest, out);
+        }
+        ReadAnswer::Partial(partial) => {
+            out.put_u8(6);
+            out.put_u32_le(partial.crc);
+            partial.seen.encode(out);
+            out.varint(partial.siblings.len() as u64);
+            for sibling in &partial.siblings {
+                match sibling {
+                    PartialSibling::Known(dot) => {
+                        out.put_u8(0);
+                        encode_dot(*dot, out);
+                    }
+                    PartialSibling::Whole(sibling) => {
+                        out.put_u8(1);
+                        sibling.encode(out);
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn decode_read_answer(r: &mut Reader) -> Result<ReadAnswer, DecodeError> {
+    Ok(match r.u8()? {
+        0 => ReadAnswer::Equal,
+        1 => ReadAnswer::Absent,
+        2 => ReadAnswer::NoHint,
+        3 => ReadAnswer::NotMine,
+        4 => ReadAnswer::Rebuilding,
+        5 => ReadAnswer::Record(decode_sealed(r)?),
+        6 => ReadAnswer::Partial(PartialRecord {
+            crc: r.u32()?,
+            seen: VersionVector::decode(r)?,
+            siblings: list(r, 17, |r| match r.u8()? {
+                0 => Ok(PartialSibling::Known(decode_dot(r)?)),
+                1 => Ok(PartialSibling::Whole(Sibling::decode(r)?)),
+                _ => Err(DecodeError::Malformed("sibling")),
+            })?,
+        }),
+        7 => ReadAnswer::Digest(decode_sealed(r)?),
+        _ => return Err(DecodeError::Malformed("answer to a read")),
+    })
+}
+
+fn encode_pass(tag: u8, pass: &ForwardRequest, out: &mut impl Write) {
+    out.put_u8(tag);
+    out.put_u64_le(pass.call.0);
+    out.put_u64_le(pass.session);
+    out.put_u64_le(pass.sequence);
+    out.put_u64_le(pass.deadline.0);
+    out.bytes(pass.key.bytes());
+    out.put_u8(match pass.consistency {
+        Consistency::One => 1,
+        Consistency::Quorum => 2,
+        Consistency::All => 3,
+    });
+    out.bool(pass.strict);
+    out.bool(pass.again);
+    let put = &pass.put;
+    out.bool(put.value.is_some());
+    if let Some(value) = &put.value {
+        out.bytes(value);
+    }
+    out.bool(put.ttl_ms.is_some());
+    if let Some(ttl) = put.ttl_ms {
+        out.put_u64_le(ttl);
+    }
+    out.bool(put.context.is_some());
+    if let Some(context) = &put.context {
+        context.encode(out);
+    }
+    out.bool(put.request.is_some());
+    if let Some(request) = &put.request {
+        out.put_slice(&request.0);
+    }
+}
+
+fn decode_pass(r: &mut Reader) -> Result<ForwardRequest, DecodeError> {
+    Ok(ForwardRequest {
+        call: CallId(r.u64()?),
+        session: r.u64()?,
+        sequence: r.u64()?,
+        deadline: Mono(r.u64()?),
+        key: decode_key(r)?,
+        consistency: match r.u8()? {
+            1 => Consistency::One,
+            2 => Consistency::Quorum,
+            3 => Consistency::All,
+            _ => return Err(DecodeError::Malformed("consistency")),
+        },
+        strict: r.bool()?,
+        again: r.bool()?,
+        put: Put {
+            value: option(r, Reader::bytes)?,
+            ttl_ms: option(r, Reader::u64)?,
+            context: option(r, VersionVector::decode)?,
+            request: option(r, |r| Ok(RequestId(r.u128()?.to_le_bytes())))?,
+        },
+    })
+}
+
+fn encode_receipt(receipt: &Receipt, out: &mut impl Write) {
+    encode_dot(receipt.dot, out);
+    receipt.seen.encode(out);
+    out.bool(receipt.partial);
+    encode_names(&receipt.homes, out);
+    encode_names(&receipt.hints, out);
+    out.put_u32_le(receipt.placement);
+}
+
+fn decode_receipt(r: &mut Reader) -> Result<Receipt, DecodeError> {
+    Ok(Receipt {
+        dot: decode_dot(r)?,
+        seen: VersionVector::decode(r)?,
+        partial: r.bool()?,
+        homes: list(r, 2, decode_name)?,
+        hints: list(r, 2, decode_name)?,
+        placement: r.u32()?,
+    })
+}
+
+/// The reasons that a coordinator can give for a write, in the order of their codes.
+const REASONS: [Reason; 14] = [
+    Reason::NotBootstrapped,
+    Reason::QuorumNotReached,
+    Reason::CoordinatorSilent,
+    Reason::Context(ContextError::Ahead),
+    Reason::RequestIdReused,
+    Reason::TooManySiblings,
+    Reason::RecordTooLarge,
+    Reason::StoreRefused,
+    Reason::Overloaded,
+    Reason::ShuttingDown,
+    Reason::NotConfirmed,
+    Reason::HintsFull,
+    Reason::NotMember,
+    Reason::RoundsUnknown,
+];
+
+fn encode_failure(failure: &Failure, out: &mut impl Write) {
+    let code = REASONS.iter().position(|reason| *reason == failure.reason);
+    // Any other context error is found before a request is passed on.
+    out.varint(code.unwrap_or(3) as u64);
+    out.put_u32_le(failure.needed);
+    encode_names(&failure.reached, out);
+    encode_names(&failure.missing, out);
+    out.bool(failure.maybe_applied);
+}
+
+fn decode_failure(r: &mut Reader) -> Result<Failure, DecodeError> {
+    let code = usize::try_from(r.varint()?).unwrap_or(usize::MAX);
+    Ok(Failure {
+        reason: *REASONS.get(code).ok_or(DecodeError::Malformed("reason"))?,
+        needed: r.u32()?,
+        reached: list(r, 2, decode_name)?,
+        missing: list(r, 2, decode_name)?,
+        maybe_applied: r.bool()?,
+    })
+}
+
+fn encode_dot(dot: Dot, out: &mut impl Write) {
+    out.put_u64_le(dot.actor.0);
+    out.put_u64_le(dot.stamp.0);
+}
+
+fn decode_dot(r: &mut Reader) -> Result<Dot, DecodeError> {
+    Ok(Dot::new(Actor(r.u64()?), Stamp(r.u64()?)))
+}
+
+fn encode_name(name: Option<&NodeName>, out: &mut impl Write) {
+    out.bool(name.is_some());
+    if let Some(name) = name {
+        out.bytes(name.as_str().as_bytes());
+    }
+}
+
+fn encode_names(names: &[NodeName], out: &mut impl Write) {
+    out.varint(names.len() as u64);
+    names.iter().for_each(|name| out.bytes(name.as_str().as_bytes()));
+}
+
+fn decode_name(r: &mut Reader) -> Result<NodeName, DecodeError> {
+    NodeName::new(&r.text()?).map_err(|_| DecodeError::Malformed("name"))
+}
+
+impl Refusal {
+    const ALL: [Self; 5] =
+        [Self::NotMine, Self::HintsFull, Self::PlacementOld, Self::Store, Self::RoundOver];
+
+    fn code(self) -> u8 {
+        match self {
+            Self::NotMine => 1,
+            Self::HintsFull => 2,
+            Self::PlacementOld => 3,
+            Self::Store => 4,
+            Self::RoundOver => 5,
+        }
+    }
+
+    fn from_code(code: u8) -> Result<Self, DecodeError> {
+        let found = Self::ALL.into_iter().find(|refusal| refusal.code() == code);
+        found.ok_or(DecodeError::Malformed("refusal"))
+    }
+}
