@@ -33,7 +33,7 @@
 
 // The client shares some modules with the server, and uses only a part of each.
 #![cfg_attr(not(feature = "server"), allow(dead_code, unused_imports))]
-#![cfg_attr(internal_docs, allow(missing_docs))]
+#![cfg_attr(internal_docs, allow(missing_docs, rustdoc::private_intra_doc_links))]
 
 // The API.
 pub mod client;

@@ -99,7 +99,6 @@ pub fn check(calls: &[Call]) -> HistoryVerdict {
 }
 
 /// Like [`check`], for answers that carry no versions. They give 1 for a register that exists.
-#[allow(dead_code, reason = "only the chaos harness has such clients")]
 pub fn check_unversioned(calls: &[Call]) -> HistoryVerdict {
     check_from(calls, None)
 }
@@ -237,7 +236,6 @@ impl KnownRegister {
     }
 
     /// Whether this state or a later one can have this version.
-    #[allow(dead_code, reason = "only the simulator's checker of transactions looks ahead")]
     pub fn may_reach(&self, version: u64) -> bool {
         version == 0 || self.version == Some(version) || self.floor < Some(version)
     }
@@ -251,12 +249,12 @@ impl KnownRegister {
     }
 
     /// Whether it is a counter within these bounds. An absent one is 0.
-    #[allow(dead_code, reason = "the chaos harness shares this file")]
     pub fn is_within(&self, least: i64, most: i64) -> bool {
         let text = std::str::from_utf8(self.value.as_deref().unwrap_or(b"0"));
         text.ok().and_then(|it| it.parse().ok()).is_some_and(|it| (least..=most).contains(&it))
     }
 
+    #[must_use]
     pub fn absent(&self) -> Self {
         Self { value: None, version: Some(0), floor: self.floor, expires: None }
     }

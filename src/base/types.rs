@@ -196,11 +196,13 @@ impl Partition {
     }
 
     /// The partition that holds the registers of this arc. It has the same replicas and lane.
+    #[must_use]
     pub fn registers(self) -> Self {
         Self(self.0 | Self::REGISTERS)
     }
 
     /// The partition that holds the ordinary keys of this arc.
+    #[must_use]
     pub fn ordinary(self) -> Self {
         Self(self.0 & !Self::REGISTERS)
     }

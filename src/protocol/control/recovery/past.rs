@@ -46,9 +46,9 @@ pub struct Traces {
     /// The cluster had other members than the initial ones, or more members than replicas.
     pub was_resized: bool,
     /// The cluster's fingerprint, if a quarantined engine has it.
-    pub(crate) fingerprint: Option<u128>,
+    pub fingerprint: Option<u128>,
     /// Builds from below the oldest feature level can still open the directory.
-    pub(crate) has_older_format: bool,
+    pub has_older_format: bool,
 }
 
 /// What the past of a data directory keeps its node from doing.

@@ -22,7 +22,7 @@ const QUANTUM: u64 = 50_000;
 
 /// A request that the proposer has taken.
 #[derive(Clone, Debug)]
-pub struct Queued {
+pub(crate) struct Queued {
     pub operation: Operation,
     pub allowance: Allowance,
     pub min_zones: MinZones,
@@ -40,7 +40,7 @@ pub struct Queued {
 
 /// Hands out the stamps of a ballot.
 #[derive(Clone, Debug, Default)]
-pub struct Stamps {
+pub(crate) struct Stamps {
     pub ballot: Ballot,
     pub used: u32,
 }
@@ -72,10 +72,10 @@ pub struct Evaluation {
 #[derive(Clone, Debug)]
 pub struct Job {
     /// `None` for scripts without a key.
-    pub key: Option<RegisterKey>,
+    pub(crate) key: Option<RegisterKey>,
     pub evaluation: Evaluation,
     /// All requests of the batch, including those that have a result.
-    pub requests: Vec<Queued>,
+    pub(crate) requests: Vec<Queued>,
     /// One is reserved for each request.
     pub(crate) stamps: Stamps,
 }
@@ -83,7 +83,7 @@ pub struct Job {
 impl Queued {
     /// Refuses the request if it would work on a stored value that exceeds its allowance. A blind Set
     /// and a fence ignore that value, and a watch moves it only after a change.
-    pub fn admit(&self, stored_bytes: usize) -> Result<(), RegisterError> {
+    pub(crate) fn admit(&self, stored_bytes: usize) -> Result<(), RegisterError> {
         let is_exempt = self.operation.is_blind()
             || matches!(self.operation, Operation::Watch { .. } | Operation::Fence(_));
         if is_exempt { Ok(()) } else { Ok(self.allowance.check(stored_bytes)?) }
@@ -101,7 +101,7 @@ impl Queued {
 }
 
 impl Stamps {
-    pub fn next(&mut self) -> Stamp {
+    pub(crate) fn next(&mut self) -> Stamp {
         self.used = self.used.checked_add(1).expect("a term yields before its stamps run out");
         self.ballot.stamp(self.used)
     }
@@ -132,7 +132,7 @@ impl Evaluation {
     }
 
     /// Adds the result of the next request. Returns false, and changes nothing, if it needs more effort.
-    pub fn apply(
+    pub(crate) fn apply(
         &mut self,
         request: &Queued,
         stamps: &mut Stamps,

@@ -67,7 +67,7 @@ impl Ballot {
     ///
     /// It is above `self`, and at least the clock's time in seconds. Versions therefore keep rising
     /// even if all replicas have lost their promises.
-    pub fn next(self, now: Wall) -> Option<Self> {
+    pub(crate) fn next(self, now: Wall) -> Option<Self> {
         let seconds = u32::try_from((now.0 / 1000).saturating_sub(BALLOT_EPOCH)).ok();
         let floor = seconds.filter(|&seconds| seconds <= CLOCK_BALLOT_MAX).unwrap_or(0);
         (self.0 < BALLOT_MAX).then(|| Self(floor.max(self.0 + 1)))

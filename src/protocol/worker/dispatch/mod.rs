@@ -131,11 +131,13 @@ impl Worker {
     }
 
     /// Sets what runs the programs of which this worker is the proposer.
+    #[must_use]
     pub fn with_interpreter(mut self, interpreter: Interpreter) -> Self {
         self.registers.set_interpreter(interpreter);
         self
     }
 
+    #[must_use]
     pub fn with_min_zones(mut self, min_zones: MinZones) -> Self {
         self.cx.env.min_zones = min_zones;
         self
