@@ -37,8 +37,8 @@ fn foreign_files(root: &Path, packages: &[PathBuf]) -> Vec<String> {
 #[test]
 fn no_package_compiles_a_file_of_another() {
     let root = root().canonicalize().unwrap();
-    let packages = [&[root.clone()][..], &MEMBERS.map(|member| root.join(member))].concat();
-    let found = foreign_files(&root, &packages);
+    let packages = MEMBERS.map(|member| root.join(member)).into_iter().chain([root.clone()]);
+    let found = foreign_files(&root, &packages.collect::<Vec<_>>());
     assert!(found.is_empty(), "{}", found.join("\n"));
 }
 

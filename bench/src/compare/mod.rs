@@ -170,4 +170,13 @@ mod tests {
         assert_eq!(are_secure("--secure secure=false"), [true, false]);
         assert_eq!(are_secure("--secure clients=9"), [true, true]);
     }
+
+    #[tokio::test]
+    async fn a_side_without_tls_does_not_pass_for_the_secured_one() {
+        let flags = ["compare", "--addr=127.0.0.1:1", "--workload=get", "secure=true"];
+        let args = Line::parse_from(flags).args;
+        let [_, b] = args.sides().unwrap();
+        let error = Servers::start(&b, &args.bench).await.err().unwrap();
+        assert!(error.to_string().contains("secure=true needs --local"), "{error}");
+    }
 }

@@ -1,4 +1,4 @@
-//! `--verify`: the history of every key, which [`History::judge`] compares with what is read.
+//! `--verify`: the history of every key, which the demo's checker compares with what is read.
 //!
 //! A key has one writer at a time. Otherwise two writes could be concurrent, and then the store
 //! may rightly show the earlier one. For the same reason a key is left alone after a write whose
