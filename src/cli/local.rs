@@ -107,7 +107,7 @@ pub async fn local(args: LocalArgs) -> anyhow::Result<Exit> {
     let dir = std::path::absolute(&args.data)?;
     let mut plan = Plan::new(args.nodes, dir, args.port, args.durability)?;
     plan.secure = is_secure(&plan, args.secure)?;
-    plan.extras.redis = redis_ports()?;
+    plan.redis = redis_ports()?;
     if let Some(warning) = plan.check_size()? {
         term::note(warning);
     }
@@ -159,7 +159,7 @@ impl RedisAddresses {
     /// Fails if a port that the user chose is not available.
     fn probe(plan: &Plan) -> anyhow::Result<Self> {
         let mut found = Self::default();
-        for node in (0..plan.nodes).filter(|_| plan.extras.redis != RedisPorts::Closed) {
+        for node in (0..plan.nodes).filter(|_| plan.redis != RedisPorts::Closed) {
             let wanted = plan.redis_address(node);
             let open = wanted.filter(|address| TcpListener::bind(address).is_ok());
             if open.is_none() {
@@ -170,7 +170,7 @@ impl RedisAddresses {
             found.open.push(open);
         }
         anyhow::ensure!(
-            plan.extras.redis == RedisPorts::Auto || found.taken.is_empty(),
+            plan.redis == RedisPorts::Auto || found.taken.is_empty(),
             "Redis ports are not available: {}. Choose others with {REDIS_VARIABLE}",
             some_of(&found.taken, ", ")
         );

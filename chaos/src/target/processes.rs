@@ -105,13 +105,6 @@ fn libfaketime() -> Option<&'static str> {
     LIBFAKETIME.iter().copied().find(|path| Path::new(path).exists())
 }
 
-/// Whether a binary has the setting `memory.nodes`. Older releases refuse it.
-fn knows_memory_nodes(program: &str) -> bool {
-    let mut command = std::process::Command::new(program);
-    command.args(["config", "show", "--set", "node.name=node-0", "--set", "memory.nodes=1"]);
-    command.env_clear().output().is_ok_and(|output| output.status.success())
-}
-
 /// What keeps clocks from being set, if anything does.
 pub fn clocks_can_jump() -> Result<(), String> {
     linux_only("a clock jump")?;
@@ -218,7 +211,6 @@ impl Processes {
         let is_mounted = self.plan.own_disks || self.plan.volume_mib.is_some();
         let data = self.data(number).join(if is_mounted { "data" } else { "" });
         let data = data.to_string_lossy();
-        // Older releases do not know the setting.
         let redis = if self.plan.redis {
             format!("redis = \"{}\"\n", place.redis())
         } else {
@@ -241,7 +233,6 @@ impl Processes {
             replicas = self.plan.replicas,
             zone = zone.unwrap_or_default(),
         );
-        // Older releases refuse the setting, even with its default value.
         if let Some(min_zones) = self.plan.min_zones.filter(|&it| it > 1) {
             let _ = writeln!(text, "min_zones = {min_zones}");
         }
@@ -330,7 +321,7 @@ impl Processes {
             }
         }
         // Only nodes on loopback see for themselves that they share a machine.
-        if !prefix.is_empty() && knows_memory_nodes(&program) {
+        if !prefix.is_empty() {
             command.env("COTERIE__MEMORY__NODES", self.nodes.len().to_string());
         }
         command.envs(self.nodes[number].environment.clone());

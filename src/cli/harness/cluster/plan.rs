@@ -21,7 +21,6 @@ pub const NODES_MAX: u16 = 100;
 
 /// What an acknowledgement waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Default)]
-#[non_exhaustive]
 pub enum Durability {
     /// Fsync the journal first. Writes survive a power loss.
     #[default]
@@ -32,7 +31,6 @@ pub enum Durability {
 
 /// A cluster on this machine.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Plan {
     /// How many nodes.
     pub nodes: u16,
@@ -46,12 +44,6 @@ pub struct Plan {
     pub durability: Durability,
     /// Whether the nodes require TLS and credentials.
     pub secure: bool,
-    pub(crate) extras: Extras,
-}
-
-/// The part of a [`Plan`] that is not public.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Extras {
     pub(crate) redis: RedisPorts,
     /// The number of zones, or 0 for none.
     pub(crate) zones: u16,
@@ -90,13 +82,13 @@ impl Plan {
             );
         }
         let first = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        let (program, extras) = (this_program()?, Extras { redis: RedisPorts::Closed, zones: 0 });
-        Ok(Self { nodes, dir, first, program, durability, secure: false, extras })
+        let (program, redis) = (this_program()?, RedisPorts::Closed);
+        Ok(Self { nodes, dir, first, program, durability, secure: false, redis, zones: 0 })
     }
 
     /// Gives each node a Redis port, three above its client port.
     pub fn open_redis_ports(&mut self) {
-        self.extras.redis = RedisPorts::From((self.first.ip(), self.first.port() + 3).into());
+        self.redis = RedisPorts::From((self.first.ip(), self.first.port() + 3).into());
     }
 
     /// All nodes, in order.
@@ -111,7 +103,7 @@ impl Plan {
             more: format!(
                 "{}{}[storage]\ndurability = \"{}\"\n{security}",
                 self.zone(index).map(|it| format!("[node]\nzone = \"{it}\"\n")).unwrap_or_default(),
-                self.extras.redis.settings(self.first, index),
+                self.redis.settings(self.first, index),
                 self.durability.as_str()
             ),
             ..alone(index)
@@ -201,12 +193,12 @@ impl Plan {
 
     /// The zone of a node. The zones `a`, `b` and so on take turns.
     pub(crate) fn zone(&self, node: u16) -> Option<char> {
-        ('a'..='z').nth(node.checked_rem(self.extras.zones)?.into())
+        ('a'..='z').nth(node.checked_rem(self.zones)?.into())
     }
 
     /// The Redis address of a node, if it has one.
     pub fn redis_address(&self, node: u16) -> Option<SocketAddr> {
-        self.extras.redis.address(self.first, node)
+        self.redis.address(self.first, node)
     }
 }
 
@@ -269,7 +261,7 @@ mod tests {
             assert_eq!(settings.listen.client, place.client);
             assert_eq!(settings.listen.internal, place.internal);
             assert_eq!(settings.listen.admin, place.admin);
-            assert!(!place.config_text().contains("redis"), "older binaries refuse the setting");
+            assert!(!place.config_text().contains("redis"), "the port is closed by default");
             assert_eq!(settings.bootstrap.founders.len(), 5);
             assert_eq!(settings.bootstrap.seeds.len(), 4);
             assert_eq!(settings.replication.replicas, 3);
@@ -282,7 +274,7 @@ mod tests {
     #[test]
     fn the_largest_cluster_has_a_valid_configuration() {
         let mut plan = plan(NODES_MAX, 7400).unwrap();
-        plan.extras = Extras { redis: RedisPorts::Auto, zones: 3 };
+        (plan.redis, plan.zones) = (RedisPorts::Auto, 3);
         let last = plan.places().pop().unwrap();
         let settings = Config::from_text(&last.config_text(), "test").unwrap();
         assert_eq!((settings.bootstrap.founders.len(), settings.node.zone.as_str()), (100, "a"));

@@ -8,7 +8,7 @@ use crate::config::Redis;
 /// Where the nodes serve Redis clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RedisPorts {
-    /// The configuration does not name the setting, so older binaries accept it.
+    /// No node serves them.
     Closed,
     /// Each node decides at every start. A copy of its configuration can run on other ports.
     Auto,

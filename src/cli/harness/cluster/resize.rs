@@ -38,16 +38,16 @@ impl Plan {
 
     /// Sets the number of zones. It is fixed at bootstrap, so an existing cluster keeps its own.
     pub(crate) fn set_zones(&mut self, asked: Option<u16>) -> anyhow::Result<()> {
-        self.extras.zones = asked.unwrap_or(0);
+        self.zones = asked.unwrap_or(0);
         let Some(nodes) = self.existing_nodes() else { return Ok(()) };
         let load = |node| Config::load(&[self.dir.join(format!("node-{node}.toml"))], [], &[]).ok();
         let zones: SmallSet<String> = (0..nodes).filter_map(load).map(|it| it.node.zone).collect();
-        self.extras.zones = u16::try_from(zones.iter().filter(|zone| !zone.is_empty()).count())?;
+        self.zones = u16::try_from(zones.iter().filter(|zone| !zone.is_empty()).count())?;
         anyhow::ensure!(
-            asked.is_none_or(|asked| asked == self.extras.zones),
+            asked.is_none_or(|asked| asked == self.zones),
             "{} holds a cluster with {}. Omit --zones, or choose another directory with --data",
             self.dir.display(),
-            count(self.extras.zones.into(), "zone")
+            count(self.zones.into(), "zone")
         );
         Ok(())
     }

@@ -7,7 +7,6 @@ use super::latency::Latencies;
 
 /// One completed request.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Sample<T> {
     /// When it started or, in an open loop, was scheduled to start.
     pub began: Instant,
