@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use coterie::base::types::{Boot, NodeId, NodeName};
 use coterie::proto::{
-    ClusterView, DiskUsage, HealingProgress, MemberStatus, MembershipState, NodeReport, NodeView,
-    QuarantinedDirectory, RemovedMember, Repair, ReplicaState, ReturnedData, StatusResponse,
+    Change, ClusterView, DiskUsage, HealingProgress, MemberStatus, MembershipState, NodeReport,
+    NodeView, QuarantinedDirectory, RemovedMember, Repair, ReplicaState, ReturnedData,
+    StatusResponse,
 };
 use coterie::protocol::ring::placement::{Member, Placement, View};
 use serde_json::Value;
@@ -76,9 +77,11 @@ async fn serve(size: u32) -> Server {
         report: (at != DEAD).then(|| report(at, &members)),
         ..NodeView::default()
     };
-    let (status, nodes) = (report(0, &members).status, (0..size).map(node).collect());
     let member = |at| Member { name: name(at), zone: String::new(), weight: 100 };
     let placement = Arc::new(Placement::found((0..size).map(member).collect(), 3, 512));
+    let change = Some(Change { live: vec![placement.tag.to_string()], ..Change::default() });
+    let status = report(0, &members).status.map(|own| StatusResponse { change, ..own });
+    let nodes = (0..size).map(node).collect();
     let ids = (0..size).map(|at| (name(at), id(at))).collect();
     let fake = Fake::default();
     fake.state().ring = Some(Arc::new(View::new(id(0), name(0), Boot(1), CLUSTER, placement, ids)));
@@ -101,6 +104,7 @@ async fn the_status_of_300_members_has_every_disk_and_all_advice() {
     let server = serve(300).await;
     let json: Value = serde_json::from_str(&status(&server, &["-o", "json"]).await).unwrap();
     let text = status(&server, &["--all"]).await;
+    assert!(json["under_replicated_partitions"].as_u64() > Some(0), "{}", json["summary"]);
     let members = json["members"].as_array().unwrap();
     for at in (0..300).filter(|&at| at != DEAD) {
         let name = name(at).to_string();
