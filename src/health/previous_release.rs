@@ -7,6 +7,7 @@
 
 use serde_json::{Map, Value, json};
 use tonic::Response;
+use tonic::metadata::MetadataMap;
 
 use super::json::enum_name;
 use crate::proto::identity::FINGERPRINT;
@@ -178,6 +179,22 @@ pub(crate) fn health(response: Response<ClusterHealth>) -> ClusterHealth {
     };
     health.conclude(verdict, cause.to_owned());
     health
+}
+
+/// The response to a `Health` request with this metadata. Unless the CLI of 0.1.5 finds the counts of
+/// partitions in the metadata, it judges the view itself, and overlooks full, slow and lagging nodes.
+pub(crate) fn health_response(
+    request: &MetadataMap,
+    health: ClusterHealth,
+) -> Response<ClusterHealth> {
+    let counts = health.partitions.filter(|_| request.contains_key("coterie-zones-bin"));
+    let mut response = Response::new(health);
+    if let Some(counts) = counts {
+        let metadata = response.metadata_mut();
+        metadata.insert("coterie-under-replicated-partitions", counts.under_replicated.into());
+        metadata.insert("coterie-unavailable-partitions", counts.unavailable.into());
+    }
+    response
 }
 
 /// The CLI of 0.1.5 ignores this answer and judges the view itself, by the fields that it knows.
@@ -394,6 +411,20 @@ mod tests {
             add_cause(&mut status);
             assert_eq!(status.not_ready_cause(), cause, "{text}");
         }
+    }
+
+    #[test]
+    fn only_its_cli_gets_counts_as_metadata() {
+        let partitions = Some(proto::PartitionCounts::default());
+        let mut request = MetadataMap::new();
+        let names = |request: &MetadataMap| {
+            health_response(request, ClusterHealth { partitions, ..Default::default() })
+                .metadata()
+                .len()
+        };
+        assert_eq!(names(&request), 0);
+        request.insert_bin("coterie-zones-bin", tonic::metadata::MetadataValue::from_bytes(b"1"));
+        assert_eq!(names(&request), 2);
     }
 
     #[test]

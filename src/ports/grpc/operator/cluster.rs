@@ -52,7 +52,8 @@ impl<B: NodeApi> Cluster for ClusterService<B> {
         request: Request<proto::ClusterHealthRequest>,
     ) -> Result<Response<proto::ClusterHealth>, Status> {
         let max_age = Duration::from_millis(request.get_ref().max_age_ms.into()).min(AGE_MAX);
-        Ok(Response::new(judged(&self.0, max_age).await.health))
+        let health = judged(&self.0, max_age).await.health;
+        Ok(previous_release::health_response(request.metadata(), health))
     }
 
     async fn can_restart(
