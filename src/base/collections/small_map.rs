@@ -174,8 +174,7 @@ impl<K: Ord, V> SmallMap<K, V> {
 }
 
 impl<'a, K, V> MapEntry<'a, K, V> {
-    #[must_use]
-    pub fn and_modify(self, change: impl FnOnce(&mut V)) -> Self {
+    pub(crate) fn and_modify(self, change: impl FnOnce(&mut V)) -> Self {
         if let Ok(index) = self.position {
             change(&mut self.entries[index].1);
         }
