@@ -40,7 +40,7 @@ fn meant_for(defect: SeededDefect) -> &'static [Check] {
         SeededDefect::DeleteChangedHint
         | SeededDefect::DropHintBeforeAck
         | SeededDefect::DeleteHintOnAnyAck => &[D2],
-        SeededDefect::RunPassedTwice => &[P],
+        SeededDefect::RunForwardedTwice => &[P],
         SeededDefect::ClockBelowLast => &[D3],
         SeededDefect::LoseContext | SeededDefect::DeleteOnePage => &[C3],
         SeededDefect::ScanFirstReplica
@@ -123,7 +123,7 @@ const KNOWN_SEEDS: [(SeededDefect, u64); 18] = [
     (SeededDefect::KeepLateRead, 451),
     (SeededDefect::MinorityConfirmsTime, 173),
     (SeededDefect::RelabelLateWrites, 19),
-    (SeededDefect::RunPassedTwice, 149),
+    (SeededDefect::RunForwardedTwice, 149),
     (SeededDefect::ScanFirstReplica, 61),
     (SeededDefect::ShortReadBackward, 92),
     (SeededDefect::ShortReadForward, 88),

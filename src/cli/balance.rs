@@ -103,7 +103,7 @@ impl Shape {
 "
         .to_owned();
         for nodes in NODES {
-            let bootstrapped = Placement::found(self.members(0..nodes)?, REPLICAS, PARTITIONS);
+            let bootstrapped = Placement::bootstrap(self.members(0..nodes)?, REPLICAS, PARTITIONS);
             write!(text, "| {nodes} | {:.3} |", evenness(&bootstrapped))?;
             let join = |count| -> anyhow::Result<Change> {
                 Ok(Change { joins: self.members(nodes..nodes + count)?, ..Change::default() })
@@ -137,7 +137,7 @@ fn in_a_row() -> anyhow::Result<String> {
         2 * (MANY - FEW)
     );
     for shape in &SHAPES {
-        let mut placement = Placement::found(shape.members(0..FEW)?, REPLICAS, PARTITIONS);
+        let mut placement = Placement::bootstrap(shape.members(0..FEW)?, REPLICAS, PARTITIONS);
         let (mut worst, mut moved_all, mut ideal_all) = (evenness(&placement), 0, 0.0);
         for step in FEW..2 * MANY - FEW {
             let change = if step < MANY {

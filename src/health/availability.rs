@@ -411,7 +411,7 @@ mod tests {
             weight: 1,
         });
         let members: Vec<Member> = members.collect();
-        let placements = [1, 0].map(|first| Placement::found(members[first..].to_vec(), 3, 32));
+        let placements = [1, 0].map(|first| Placement::bootstrap(members[first..].to_vec(), 3, 32));
         let tags = placements.each_ref().map(|it| it.tag.to_string());
         let (mut statuses, mut states) = (Vec::new(), Vec::new());
         for name in members.iter().map(|it| it.name.to_string()) {

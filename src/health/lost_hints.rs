@@ -56,7 +56,7 @@ mod tests {
         }
         let member =
             |name| Member { name: NodeName::new(name).unwrap(), zone: String::new(), weight: 1 };
-        risk(&view, &Placement::found(["a", "b", "c"].map(member).into(), 3, 1), "c").is_some()
+        risk(&view, &Placement::bootstrap(["a", "b", "c"].map(member).into(), 3, 1), "c").is_some()
     }
 
     #[test]

@@ -26,14 +26,14 @@ seeded_defects! {
     KeepActorAfterRestart,
     /// Send the new sibling alone instead of the whole record.
     LoneSibling,
-    /// Count acknowledgements, not distinct nodes in distinct replica slots.
+    /// Count acknowledgements, not distinct nodes in distinct quorum slots.
     CountNodeTwice,
     /// Delete a hint on its acknowledgement even if it has changed since.
     DeleteChangedHint,
     /// Answer a conditional read with only those siblings that the asker lacks.
     AnswerOnlyMissing,
-    /// Run a passed request each time that it arrives.
-    RunPassedTwice,
+    /// Run a forwarded request each time that it arrives.
+    RunForwardedTwice,
     /// Start the clock at the wall clock, below its last value.
     ClockBelowLast,
     /// Drop the context that a client supplied from what the record has seen.
@@ -82,7 +82,7 @@ seeded_defects! {
     KeepActorAfterMove,
     /// Retire a placement version once the next one is synced, while others still read it.
     RetireEarly,
-    /// Take writes on a disk that is new in its place before it has been told where the rounds are.
+    /// Take writes under a new node ID before it has been told where the rounds are.
     TakeUntold,
     /// Let trackers count by the number of a placement version, whatever its hash.
     BareTrackers,
@@ -128,7 +128,7 @@ seeded_defects! {
     RebuildIgnoresQueue,
     /// Any majority is a quorum, without the proposer's own vote.
     OwnVoteOptional,
-    /// A vote outlives its disk.
+    /// A vote outlives its node ID.
     FencedVoteCounts,
     /// A round needs a majority of the newest placement version only.
     NewestVersionOnly,

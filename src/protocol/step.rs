@@ -173,25 +173,25 @@ pub struct Stats {
     pub repairs_sent: u64,
     /// Reads for which another replica was asked because one was slow.
     pub hedges: u64,
-    /// Writes passed to a replica.
+    /// Writes forwarded to a replica.
     pub passed: u64,
     /// Records lost here to damage.
     pub records_lost: u64,
     /// Reads of the store that failed: a damaged block, or a disk that does not return it.
     pub store_reads_failed: u64,
-    /// Messages of disks that were replaced, or that have no place, refused.
+    /// Messages of node IDs that were replaced, or that have no place, refused.
     pub messages_refused: u64,
     /// Records of peers that were not taken in: damaged, or not what was asked for.
     pub records_refused: u64,
     /// Ops under way now.
     pub in_flight: u64,
-    /// Comparisons with another replica, of a lane each, that came to their end.
+    /// Anti-entropy comparisons with another replica, of a lane each, that came to their end.
     pub syncs: u64,
     /// Those of them that found everything equal at once.
     pub syncs_equal: u64,
-    /// Exchanges with another replica that came to no end: silence, or a refusal.
+    /// Anti-entropy sessions with another replica that came to no end: silence, or a refusal.
     pub syncs_failed: u64,
-    /// Exchanges that were ended because the other replica's part made no sense.
+    /// Anti-entropy sessions that were ended because the other replica's part made no sense.
     pub syncs_refused: u64,
     /// Records fetched from, and sent to, other replicas because they differed.
     pub sync_records: u64,
@@ -203,7 +203,7 @@ pub struct Stats {
     pub partitions_rebuilt: u64,
     /// Partitions whose hash tree is not known yet, because they have to be read first.
     pub trees_unknown: u64,
-    /// Hash trees that disagreed with the store, and were made anew.
+    /// Hash trees that disagreed with the store, and were rebuilt.
     pub trees_rebuilt: u64,
     /// Records that were read again and verified by scrubs.
     pub records_scrubbed: u64,
@@ -275,7 +275,7 @@ pub struct Tuning {
     pub is_buffered: bool,
     /// How far clocks may differ, in milliseconds.
     pub skew_ms_max: u64,
-    /// After this a silent replica gets a hint elsewhere, and counts as having timed out once. What was passed to a
+    /// After this a silent replica gets a hint elsewhere, and counts as having timed out once. What was forwarded to a
     /// peer that is silent is waited for three times as long.
     pub replica_timeout: u64,
     /// A read waits at least this long before it asks another replica.

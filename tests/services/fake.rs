@@ -417,7 +417,7 @@ impl ClusterState for Fake {
         let zone = |name: &str| format!("zone-{name}");
         let member = |text| Member { name: name(text), zone: zone(text), weight: 1 };
         let members = ["node-0", "node-1", "node-2", "node-3"].map(member);
-        let placement = Placement::found(members.into(), 3, partitions);
+        let placement = Placement::bootstrap(members.into(), 3, partitions);
         let ids = BTreeMap::from([(name("node-0"), NodeId(1))]);
         let view = View::new(NodeId(1), name("node-0"), Boot(1), cluster, Arc::new(placement), ids);
         Some(Arc::new(view.with_fingerprint(self.state().fingerprint)))

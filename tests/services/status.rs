@@ -78,7 +78,7 @@ async fn serve(size: u32) -> Server {
         ..NodeView::default()
     };
     let member = |at| Member { name: name(at), zone: String::new(), weight: 100 };
-    let placement = Arc::new(Placement::found((0..size).map(member).collect(), 3, 512));
+    let placement = Arc::new(Placement::bootstrap((0..size).map(member).collect(), 3, 512));
     let change = Some(Change { live: vec![placement.tag.to_string()], ..Change::default() });
     let status = report(0, &members).status.map(|own| StatusResponse { change, ..own });
     let nodes = (0..size).map(node).collect();

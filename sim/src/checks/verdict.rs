@@ -119,7 +119,7 @@ impl World {
         }
     }
 
-    /// P: a request is written at most once for each attempt of the client, and for each replica that it was passed to after one
+    /// P: a request is written at most once for each attempt of the client, and for each replica that it was forwarded to after one
     /// that is gone, however often the network duplicates what one node passes to another.
     fn count_writes(&self, found: &mut Findings) {
         let mut attempts = vec![0; self.history.ops.len()];
@@ -129,7 +129,7 @@ impl World {
         for (op, attempts) in self.history.ops.iter().zip(attempts) {
             let Some(request) = request_of(op) else { continue };
             let writes = self.observer.writes_of(request);
-            let attempts = attempts + self.observer.passes_again(request);
+            let attempts = attempts + self.observer.forwards_again(request);
             if writes > attempts {
                 let what = format!(
                     "{attempts} attempts made {writes} writes of {}: {}",

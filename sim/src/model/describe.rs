@@ -164,16 +164,16 @@ fn data_message(partition: Partition, message: &PeerMessage) -> String {
         PeerMessage::OpenSessions(_) => "OpenSessions".into(),
         PeerMessage::Sessions(sessions) => format!("{} Sessions", sessions.issued.len()),
         PeerMessage::Session(session) => format!("Session {:04x}", session.nonce & 0xffff),
-        PeerMessage::Pass(pass) | PeerMessage::TwoZonePass(pass) => format!(
+        PeerMessage::Forward(forward) | PeerMessage::TwoZoneForward(forward) => format!(
             "Pass {} {} {:?}, session {:04x} sequence {}, call {}",
-            key(&pass.key),
-            put(&pass.put),
-            pass.consistency,
-            pass.session & 0xffff,
-            pass.sequence,
-            pass.call.0
+            key(&forward.key),
+            put(&forward.put),
+            forward.consistency,
+            forward.session & 0xffff,
+            forward.sequence,
+            forward.call.0
         ),
-        PeerMessage::PassReply(call, answer) => {
+        PeerMessage::ForwardReply(call, answer) => {
             let said = match answer {
                 ForwardAnswer::Ended(end) => outcome(end),
                 ForwardAnswer::Unchecked(receipt) => format!("unchecked {}", dot(receipt.dot)),
@@ -311,10 +311,10 @@ pub(crate) fn event(event: &WorkerEvent, nodes: &[SimNode]) -> String {
         WorkerEvent::RecordLost(_, k) => format!("finds its copy of {} corrupt", key(k)),
         WorkerEvent::RecordRebuilt(_, k) => format!("has rebuilt {}", key(k)),
         WorkerEvent::OfferRetried(_) => "writes again: its offer was not answered".into(),
-        WorkerEvent::PassedAgain(_) => {
+        WorkerEvent::ForwardedAgain(_) => {
             "forwards a write to another replica: the first one is gone".into()
         }
-        WorkerEvent::TenureEnded(partition, why) => {
+        WorkerEvent::ActorEpochEnded(partition, why) => {
             format!("ends its actor epoch for {partition}: {why}")
         }
         WorkerEvent::HintUnknown { from, target, .. } => {
@@ -349,7 +349,7 @@ pub(crate) fn event(event: &WorkerEvent, nodes: &[SimNode]) -> String {
         WorkerEvent::KeptAll(partition) => {
             format!("keeps its whole copy of {partition} after missing a GC round")
         }
-        WorkerEvent::SetAside(partition) => format!("quarantines its copy of {partition}"),
+        WorkerEvent::Quarantined(partition) => format!("quarantines its copy of {partition}"),
         WorkerEvent::QuarantineChecked { freed, kept } => {
             format!("has deleted {freed} quarantined bytes, and keeps {kept}")
         }

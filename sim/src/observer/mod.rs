@@ -64,7 +64,7 @@ pub(crate) struct Observer {
     /// A retry, and a write with a lower dot that had replaced an earlier attempt of its request.
     replaced_retries: SmallSet<(Dot, Dot)>,
     /// How often a node retried a request, after an unanswered forward or offer.
-    passed_again: SmallMap<RequestId, usize>,
+    forwarded_again: SmallMap<RequestId, usize>,
     /// The requests that had a second coordinator. Only such a retry excuses a late attempt.
     pub(crate) forwarded_twice: SmallSet<RequestId>,
     /// All that a node has ever durably held of a key for a replica, or what superseded it.
@@ -105,7 +105,7 @@ impl Observer {
             contents: SmallMap::new(),
             written: SmallMap::new(),
             replaced_retries: SmallSet::new(),
-            passed_again: SmallMap::new(),
+            forwarded_again: SmallMap::new(),
             forwarded_twice: SmallSet::new(),
             held: SmallMap::new(),
             acked: SmallSet::new(),
@@ -206,14 +206,14 @@ impl Observer {
         replicas.map(|at| placement.members[usize::from(*at)].name.clone()).collect()
     }
 
-    /// Whoever was passed a request may have written it, and another replica does now.
-    pub(crate) fn passed_again(&mut self, request: RequestId) {
-        *self.passed_again.entry(request).or_default() += 1;
+    /// A replica that was forwarded a request may have written it, and another replica does now.
+    pub(crate) fn forwarded_again(&mut self, request: RequestId) {
+        *self.forwarded_again.entry(request).or_default() += 1;
     }
 
-    /// How often a request was passed to another replica after one that may have written it.
-    pub(crate) fn passes_again(&self, request: RequestId) -> usize {
-        self.passed_again.get(&request).copied().unwrap_or_default()
+    /// How often a request was forwarded to another replica after one that may have written it.
+    pub(crate) fn forwards_again(&self, request: RequestId) -> usize {
+        self.forwarded_again.get(&request).copied().unwrap_or_default()
     }
 
     /// How many writes were made for a request.

@@ -26,7 +26,7 @@ fn with_hint() -> (Scenario, String) {
 }
 
 #[test]
-fn a_merge_that_shows_more_of_an_actor_than_its_node_holds_ends_the_tenure() {
+fn a_merge_that_shows_more_of_an_actor_than_its_node_holds_ends_the_actor_epoch() {
     let mut s = without_copies(3);
     let before = s.put(0, "k", "before").unwrap();
     s.run(1_000);
@@ -35,7 +35,7 @@ fn a_merge_that_shows_more_of_an_actor_than_its_node_holds_ends_the_tenure() {
     assert_eq!(s.get(1, "k", Consistency::All).unwrap(), ["before"]);
     s.run(1_000);
     let after = s.put(0, "k", "after").unwrap();
-    assert_ne!(before.actor, after.actor, "the tenure went on over a record that was not held");
+    assert_ne!(before.actor, after.actor, "the actor epoch went on over a record that was not held");
     s.settle();
 }
 

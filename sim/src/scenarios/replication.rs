@@ -58,7 +58,7 @@ fn a_hint_is_deleted_only_if_it_has_not_changed_since_it_was_sent() {
 }
 
 #[test]
-fn a_restart_starts_a_new_tenure() {
+fn a_restart_starts_a_new_actor_epoch() {
     let mut s = Scenario::new(3);
     let before = s.put(0, "k", "before").unwrap();
     s.kill(0);
@@ -79,7 +79,7 @@ fn a_dot_is_never_reused_after_a_lost_local_record() {
     s.run(1_000);
     assert!(s.damage(0, "k"), "nothing was stored");
     let after = s.put(0, "k", "after").unwrap();
-    assert_ne!(before.actor, after.actor, "the tenure went on over a lost record");
+    assert_ne!(before.actor, after.actor, "the actor epoch went on over a lost record");
     s.settle();
     let held = s.stored(0, "k").unwrap();
     assert!(held.seen().covers(before), "the rebuilt copy forgot what the others knew");
@@ -87,7 +87,7 @@ fn a_dot_is_never_reused_after_a_lost_local_record() {
 }
 
 #[test]
-fn a_refused_commit_ends_the_tenure() {
+fn a_refused_commit_ends_the_actor_epoch() {
     let mut s = Scenario::new(3);
     let first = s.put(0, "k", "first").unwrap();
     s.fill_disk(0, true);
@@ -96,7 +96,7 @@ fn a_refused_commit_ends_the_tenure() {
     s.fill_disk(0, false);
     s.run(1_000);
     let third = s.put(0, "k", "third").unwrap();
-    assert_ne!(second.actor, third.actor, "the tenure outlived a write that is not held");
+    assert_ne!(second.actor, third.actor, "the actor epoch outlived a write that is not held");
     s.settle();
 }
 
@@ -168,19 +168,19 @@ fn a_merge_that_equals_what_is_queued_is_acknowledged_only_once_that_is_durable(
 }
 
 #[test]
-fn a_passed_request_that_the_network_duplicates_runs_once() {
+fn a_forwarded_request_that_the_network_duplicates_runs_once() {
     let (mut s, k) = cluster_with_key(4);
-    let passes = Rc::new(RefCell::new(0));
-    let counted = Rc::clone(&passes);
+    let forwards = Rc::new(RefCell::new(0));
+    let counted = Rc::clone(&forwards);
     s.intercept(move |_, _, message| match message {
-        PeerMessage::Pass(_) => {
+        PeerMessage::Forward(_) => {
             *counted.borrow_mut() += 1;
             Tap::Again(3_000_000)
         }
         _ => Tap::Pass,
     });
     s.put(3, &k, "early").unwrap();
-    assert!(*passes.borrow() > 0, "node 3 is no home: it must pass the request");
+    assert!(*forwards.borrow() > 0, "node 3 is no home: it must pass the request");
     for via in s.replicas(&k) {
         s.put(via, &k, "late").unwrap();
     }

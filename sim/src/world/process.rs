@@ -377,9 +377,9 @@ impl World {
     fn note_event(&mut self, at: usize, event: &WorkerEvent) {
         match *event {
             WorkerEvent::RoundOver(..) => self.counts.rounds += 1,
-            WorkerEvent::OfferRetried(request) => self.observer.passed_again(request),
-            WorkerEvent::PassedAgain(request) => {
-                self.observer.passed_again(request);
+            WorkerEvent::OfferRetried(request) => self.observer.forwarded_again(request),
+            WorkerEvent::ForwardedAgain(request) => {
+                self.observer.forwarded_again(request);
                 self.observer.forwarded_twice.insert(request);
             }
             _ => {}

@@ -54,7 +54,7 @@ impl World {
         }
         for partition in partitions {
             self.check_tree(at, partition);
-            self.check_tenure(at, partition);
+            self.check_actor_epoch(at, partition);
         }
     }
 
@@ -68,10 +68,10 @@ impl World {
     }
 
     /// Who gives a partition up does not hold what its actor wrote there.
-    fn check_tenure(&mut self, at: usize, partition: Partition) {
+    fn check_actor_epoch(&mut self, at: usize, partition: Partition) {
         let Some(process) = &self.nodes[at].process else { return };
         let worker = &process.workers[partition.worker(self.config.workers)];
-        if worker.has_tenure_elsewhere(partition) {
+        if worker.has_actor_epoch_elsewhere(partition) {
             let what = format!(
                 "node-{at} keeps its actor epoch for {partition}, which it does not replicate"
             );

@@ -410,5 +410,5 @@ fn placement(config: &WorldConfig, members: &[Member], rng: &mut ChaCha8Rng) -> 
         zone: zones.map_or_else(String::new, |zones| format!("zone-{}", at % zones)),
         weight: if weights { rng.random_range(1..=3) } else { 1 },
     });
-    Arc::new(Placement::found(named.collect(), config.replicas, config.partitions))
+    Arc::new(Placement::bootstrap(named.collect(), config.replicas, config.partitions))
 }

@@ -37,7 +37,7 @@ fn weight(at: usize, weight: u32) -> OutlookRequest {
 impl Cluster {
     fn new(size: usize, zones: usize, free_gib: u64) -> Self {
         let member = |at| Member { name: name(at), zone: (at % zones).to_string(), weight: 100 };
-        let read = Placement::found((0..size).map(member).collect(), 3, 256);
+        let read = Placement::bootstrap((0..size).map(member).collect(), 3, 256);
         let listed = |at| MemberStatus {
             name: name(at).to_string(),
             node_id: id(at).to_string(),

@@ -157,7 +157,7 @@ mod tests {
             zone: zone.into(),
             weight: 1,
         });
-        [Arc::new(Placement::found(members.collect(), replicas, 64))]
+        [Arc::new(Placement::bootstrap(members.collect(), replicas, 64))]
     }
 
     #[test]

@@ -13,10 +13,10 @@ pub(crate) fn log(event: &WorkerEvent, name_of: impl Fn(NodeId) -> String) {
         WorkerEvent::RecordRebuilt(partition, key) => {
             tracing::warn!(%partition, ?key, "rebuilt a corrupt record from the other replicas");
         }
-        WorkerEvent::TenureEnded(partition, why) => {
+        WorkerEvent::ActorEpochEnded(partition, why) => {
             tracing::debug!(%partition, why, "started a new actor epoch");
         }
-        WorkerEvent::PassedAgain(_) | WorkerEvent::OfferRetried(_) => {
+        WorkerEvent::ForwardedAgain(_) | WorkerEvent::OfferRetried(_) => {
             tracing::debug!("repeating a write: a replica that may have it did not answer");
         }
         WorkerEvent::HintUnknown { from, name, target } => {
@@ -86,7 +86,7 @@ pub(crate) fn log(event: &WorkerEvent, name_of: impl Fn(NodeId) -> String) {
             "this replica missed a tombstone GC round whose contents are no longer known; its \
              data is kept, so a deleted value may reappear"
         ),
-        WorkerEvent::SetAside(partition) => tracing::error!(
+        WorkerEvent::Quarantined(partition) => tracing::error!(
             %partition,
             "this replica missed tombstone GC rounds that no other replica remembers; its \
              records that a newer replica lacks are deleted if every other replica is newer and \

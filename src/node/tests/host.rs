@@ -303,7 +303,7 @@ fn bootstrapped(workers: usize) -> (Host<Toy>, Arc<Queue>, Ending) {
     let (host, commits, ending) = rig(workers);
     let name = NodeName::new("node-0").unwrap();
     let member = Member { name: name.clone(), zone: String::new(), weight: 1 };
-    let placement = Arc::new(Placement::found(vec![member], 1, PARTITIONS));
+    let placement = Arc::new(Placement::bootstrap(vec![member], 1, PARTITIONS));
     let ids = BTreeMap::from([(name.clone(), NodeId(1))]);
     host.set_view(&Arc::new(View::new(NodeId(1), name, Boot(1), ClusterId(1), placement, ids)));
     commits.2.store(0, Ordering::SeqCst);

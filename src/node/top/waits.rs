@@ -172,7 +172,7 @@ impl Part {
             PeerMessage::Register(
                 RegisterMessage::Ask(call, ..) | RegisterMessage::Reserve(call, _),
             ) => Self::Question(*call),
-            PeerMessage::Pass(pass) | PeerMessage::TwoZonePass(pass) => Self::Forward(pass.call),
+            PeerMessage::Forward(forward) | PeerMessage::TwoZoneForward(forward) => Self::Forward(forward.call),
             // A watch is meant to wait.
             PeerMessage::Register(RegisterMessage::Forward(it))
                 if !it.request.operation.is_watch() =>
@@ -193,7 +193,7 @@ impl Part {
             | PeerMessage::Register(
                 RegisterMessage::Session(..) | RegisterMessage::SessionClosed,
             ) => Self::Answer(SESSION),
-            PeerMessage::PassReply(call, _)
+            PeerMessage::ForwardReply(call, _)
             | PeerMessage::ZoneFailure(call, ..)
             | PeerMessage::Register(RegisterMessage::Reply(call, _)) => Self::Result(*call),
             _ => Self::Other,

@@ -251,7 +251,7 @@ fn agree(a: &Promise, b: &Promise) -> bool {
 
 fn first_placement(env: &Env, members: &[Descriptor]) -> Placement {
     let members = members.iter().map(Descriptor::to_member).collect();
-    Placement::found(members, env.config.replicas, env.config.partitions)
+    Placement::bootstrap(members, env.config.replicas, env.config.partitions)
 }
 
 fn excluded_message(env: &Env) -> String {

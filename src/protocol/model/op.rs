@@ -48,7 +48,7 @@ pub struct Put {
 pub enum Outcome {
     /// A get was answered.
     Read(ReadOutcome),
-    /// A write is durable on W distinct nodes in W distinct replica slots.
+    /// A write is durable on W distinct nodes in W distinct quorum slots.
     Written(Receipt),
     /// It failed; the failure says what is known.
     Failed(Failure),
@@ -121,7 +121,7 @@ pub enum Reason {
     /// Too few replicas took part, and who would have kept the record for them has no room for hints.
     #[error("too few replicas responded in time, and hint storage is full (hints.max_bytes)")]
     HintsFull,
-    /// The request was passed to a replica, which has not answered.
+    /// The request was forwarded to a replica, which has not answered.
     #[error("the request was forwarded to a replica that did not respond in time")]
     CoordinatorSilent,
     /// The context is refused.
@@ -148,7 +148,7 @@ pub enum Reason {
          directory"
     )]
     StoreRefused,
-    /// The node's disk is new in the ring, and no member has told it yet which dead records of the partition are
+    /// The node's ID is new in the ring, and no member has told it yet which dead records of the partition are
     /// gone for good; nothing was begun.
     #[error(
         "this node is new and is waiting for tombstone GC state from another member; the request \

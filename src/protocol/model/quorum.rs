@@ -25,7 +25,7 @@ pub struct Tally {
 }
 
 impl Tally {
-    /// Counts that `node` has acknowledged for the replica slot `slot`.
+    /// Counts that `node` has acknowledged for the quorum slot `slot`.
     pub fn ack(&mut self, slot: usize, node: NodeId) {
         if !self.acks.contains(&(slot, node)) {
             self.acks.push((slot, node));
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_replaced_disk_has_acknowledged_is_taken_back() {
+    fn what_a_replaced_node_has_acknowledged_is_taken_back() {
         let mut tally = Tally::default();
         tally.ack(0, NodeId(1));
         tally.ack(1, NodeId(2));

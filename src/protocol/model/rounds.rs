@@ -1,13 +1,13 @@
 //! Rounds of collection: what a member keeps of each partition so that dead records can go for good.
 //!
 //! ```text
-//!             every member                 every member            the replicas
+//!             every member                 every member          the replicas
 //!   opened ───────────────▶ drained ──────────────────▶ closed ──────────────▶ applied
 //!   confirms one cut        holds nothing older,         own copies take        the cut's records
 //!                           keeps nothing older          nothing older          are gone
 //! ```
 //!
-//! Every copy of a record that is no replica's own carries a number: the lowest round that it was formed
+//! Every copy of a record that is not a replica's own carries a number: the lowest round that it was formed
 //! from. The proof that nothing comes back and nothing is lost is in `docs/internals/collection.md`; here is the
 //! arithmetic that it rests on.
 //!
@@ -49,7 +49,7 @@ pub struct Cut {
 /// What a member keeps of the rounds of one partition, for ever.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rounds {
-    /// The round that was opened last, or that others had opened when this disk was told: what is read of the
+    /// The round that was opened last, or that others had opened when this node was told: what is read of the
     /// own copy from then on carries it.
     pub number: RoundNumber,
     /// Nothing older is held but in the own copy, and nothing older is taken in.
@@ -68,11 +68,11 @@ pub struct Rounds {
     pub told_in: Option<Stay>,
 }
 
-/// The time for which a disk is a member without a break, and forgets nothing. No round that is begun within it closes without
-/// that disk.
+/// The time for which a node ID is a member without a break, and forgets nothing. No round that is begun within it closes without
+/// that node ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stay {
-    /// A disk that has forgotten something has another one.
+    /// A node that was rolled back has another one.
     pub id: NodeId,
     /// The number of the placement version with which it has joined last; 0 if its name was a member before it.
     pub joined: u32,
@@ -313,13 +313,13 @@ impl Rounds {
     }
 
     /// Whether a record of this number may be merged into the own copy. `rebuilding`: the own copy of
-    /// its key lacks what it held when the round was opened, so that only the number vouches.
+    /// its key lacks what it held when the round was opened, so that only the number attests it.
     #[must_use]
     pub fn takes(&self, number: RoundNumber, rebuilding: bool) -> bool {
         number >= if rebuilding { self.floor_of_rebuilding() } else { self.closed }
     }
 
-    /// Whether the round that is open was opened as no replica: its cut is not here.
+    /// Whether the round that is open was opened as a non-replica: its cut is not here.
     #[must_use]
     pub fn lacks_cut(&self) -> bool {
         self.closed < self.number && self.cut.is_none()

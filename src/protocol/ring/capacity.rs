@@ -260,7 +260,7 @@ mod tests {
                 },
             )
         };
-        let placement = Placement::found((0..members).map(member).collect(), 3, 240);
+        let placement = Placement::bootstrap((0..members).map(member).collect(), 3, 240);
         (placement, (0..=members).map(disk).collect())
     }
 
@@ -313,7 +313,7 @@ mod tests {
     #[test]
     fn a_full_node_in_another_zone_gets_the_hints_of_a_leaver_but_no_copy() {
         let zoned = |number| Member { zone: format!("z{}", number % 3), ..member(number) };
-        let from = Placement::found((0..6).map(zoned).collect(), 3, 240);
+        let from = Placement::bootstrap((0..6).map(zoned).collect(), 3, 240);
         let to = from.without(vec![member(0).name]).unwrap();
         let full = DiskUse { data: GIB, used: GIB, free: 0, min_free: GIB, file_system: None };
         let disks = SmallMap::from([(member(1).name, full)]);

@@ -1,4 +1,4 @@
-//! Placement: which nodes are a replica of a partition.
+//! Placement: which nodes are the replicas of a partition.
 //!
 //! ```text
 //!  key ──xxh3──▶ partition ──table──▶ replicas: N members, in order of preference
@@ -10,7 +10,7 @@
 //! what zones, weights and N allow (see `share`). The table is part of a version, so that
 //! later versions change as little of it as they must (see `succession` and `steal`).
 //!
-//! Invariants of a [`Placement`], kept by [`Placement::found`] and [`Placement::next`] and checked
+//! Invariants of a [`Placement`], kept by [`Placement::bootstrap`] and [`Placement::next`] and checked
 //! by [`Placement::decode`]: members are sorted by name and distinct;
 //! `replicas = min(wanted, members) ≥ 1`; `table.len() = partitions · replicas`; the replicas of a partition are distinct members;
 //! `tag.hash` is the hash of the encoding.

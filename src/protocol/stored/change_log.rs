@@ -32,7 +32,7 @@ const BUFFER_BYTES: usize = 8 << 10;
 /// A point in the history of a partition.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Position {
-    /// Higher for every process whose commits come later on this disk.
+    /// Higher for every process whose commits come later in this directory.
     pub(crate) generation: u64,
     /// Counts a worker's commits of records from 1. Refused commits leave gaps.
     pub(crate) sequence: u64,

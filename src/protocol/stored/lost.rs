@@ -1,7 +1,7 @@
 //! The durable mark of a partition whose copy on this disk is not whole.
 //!
 //! A key of [`Space::Meta`], `lost/` and the partition, big-endian. While it is there the node takes
-//! writes of the partition, but no answer of it counts toward R. It is written for all partitions, in one batch, before the id of an emptied or forgetful disk is used, and removed
+//! writes of the partition, but no answer of it counts toward R. It is written for all partitions, in one batch, before the node ID of an emptied or rolled-back directory is used, and removed
 //! once everything that the partition's other replicas hold has been merged.
 //!
 //! The mark of an ordinary partition also stands for its register partition. That gets a mark of its own in the commit
@@ -34,7 +34,7 @@ pub enum Mark {
     Lost,
     /// The same, once what is there has been moved out of the way: for a round of collection that it never confirmed.
     Moving(RoundNumber),
-    /// Nothing: when it was to be rebuilt, the disk was at replica to it no more. But where its rounds are was forgotten.
+    /// Nothing: when it was to be rebuilt, the node was no longer a replica of it. But where its rounds are was forgotten.
     Elsewhere,
 }
 

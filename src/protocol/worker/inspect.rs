@@ -122,7 +122,7 @@ mod tests {
     fn view() -> View {
         let member = |text: &&str| Member { name: name(text), zone: String::new(), weight: 1 };
         let members = ["a", "b"].iter().map(member).collect();
-        let placement = Arc::new(Placement::found(members, 2, 8));
+        let placement = Arc::new(Placement::bootstrap(members, 2, 8));
         let ids = BTreeMap::from([(name("a"), NodeId(1)), (name("b"), NodeId(2))]);
         View::new(NodeId(1), name("a"), Boot(1), ClusterId(1), placement, ids)
     }

@@ -210,9 +210,9 @@ pub enum WorkerEffect {
 pub enum WorkerEvent {
     // Writes.
     /// An actor epoch ended for this reason.
-    TenureEnded(Partition, &'static str),
+    ActorEpochEnded(Partition, &'static str),
     /// A write is forwarded again, because its first coordinator is gone.
-    PassedAgain(RequestId),
+    ForwardedAgain(RequestId),
     /// A write gets a second record, because a peer that may store its offer has not answered.
     OfferRetried(RequestId),
 
@@ -227,7 +227,7 @@ pub enum WorkerEvent {
     HintsFull,
 
     // Anti-entropy. Problems are reported once per peer and reason.
-    /// This many differing records were exchanged with a peer.
+    /// Anti-entropy has exchanged this many differing records with a peer.
     Mended(NodeId, u64),
     /// A peer sent a record that is corrupt or was not requested.
     RecordRefused(NodeId, &'static str),
@@ -256,7 +256,7 @@ pub enum WorkerEvent {
     /// This replica has applied a round that it had missed.
     CaughtUp(Partition),
     /// This replica is quarantined, because no other remembers the rounds that it missed.
-    SetAside(Partition),
+    Quarantined(Partition),
     /// Such a replica is kept, because it may be the last. Deleted values may reappear.
     KeptAll(Partition),
     /// A pass over the quarantined data has deleted and kept this many bytes.

@@ -6,6 +6,7 @@ mod background;
 mod bulk;
 mod cost;
 mod formats;
+mod forwarding;
 mod gc;
 mod hints;
 mod hung_reads;
@@ -13,7 +14,6 @@ mod large_reads;
 mod lost;
 mod newcomers;
 mod partial_scans;
-mod passing;
 mod prefix_scans;
 mod ranges;
 mod recent;
@@ -93,9 +93,9 @@ struct Cluster {
     /// newest that all have acknowledged.
     live: (Vec<Arc<Placement>>, usize, usize),
     defect: Option<SeededDefect>,
-    /// Nodes whose disk took the place of another.
+    /// Nodes whose ID replaced another.
     replaced: BTreeSet<usize>,
-    /// Nodes whose disk held something under another id.
+    /// Nodes whose directory held something under another node ID.
     with_past: BTreeSet<usize>,
     /// Whether nobody has confirmed of any peer that it has forgotten nothing.
     unconfirmed: bool,
@@ -122,7 +122,7 @@ struct Cluster {
 
 impl Cluster {
     fn new(count: usize, replicas: u8) -> Self {
-        Self::of(count, Placement::found(members(0..count), replicas, 64), None)
+        Self::of(count, Placement::bootstrap(members(0..count), replicas, 64), None)
     }
 
     fn of(count: usize, placement: Placement, defect: Option<SeededDefect>) -> Self {
@@ -508,12 +508,12 @@ impl Cluster {
         self.deliver();
     }
 
-    /// Nobody who runs waits for the end of a write that it has passed.
-    fn assert_nothing_passed(&self) {
+    /// Nobody who runs waits for the end of a write that it has forwarded.
+    fn assert_nothing_forwarded(&self) {
         let running = self.workers.iter().zip(&self.nodes).filter(|(_, node)| !node.down);
         let calls = running.flat_map(|(worker, _)| worker.cx.rpc.calls());
-        let mut passed = calls.filter(|call| matches!(call.purpose, Purpose::Forward { .. }));
-        assert!(passed.next().is_none(), "never answered, never forgotten");
+        let mut forwarded = calls.filter(|call| matches!(call.purpose, Purpose::Forward { .. }));
+        assert!(forwarded.next().is_none(), "never answered, never forgotten");
     }
 
     /// Nothing is left of any request once late answers do not count any more.
@@ -532,7 +532,7 @@ impl Cluster {
         replicas.iter().map(|&member| usize::from(member)).collect()
     }
 
-    /// The first node that is no replica of the key.
+    /// The first node that is not a replica of the key.
     fn stranger(&self, key: &Key) -> usize {
         let replicas = self.replicas(key);
         (0..self.nodes.len()).find(|node| !replicas.contains(node)).unwrap()
@@ -614,7 +614,7 @@ impl Cluster {
         self.start(0, put(key, "v", None, None));
         self.sent
             .iter()
-            .any(|sent| matches!(sent, (0, _, PeerMessage::OpenSession(_) | PeerMessage::Pass(_))))
+            .any(|sent| matches!(sent, (0, _, PeerMessage::OpenSession(_) | PeerMessage::Forward(_))))
     }
 
     fn pages_asked(&self) -> usize {

@@ -111,12 +111,12 @@ impl Spans {
                 self.describe_call(&mut span, from, partition);
                 let own = span.context();
                 let mut deadline = self.default_deadline(now);
-                if let PeerMessage::Pass(pass) | PeerMessage::TwoZonePass(pass) =
+                if let PeerMessage::Forward(forward) | PeerMessage::TwoZoneForward(forward) =
                     message.without_allowance()
                 {
                     self.requests
-                        .insert(own.span, Request { deadline: pass.deadline, is_read: false });
-                    deadline = self.earliest_deadline(pass.deadline.max(now));
+                        .insert(own.span, Request { deadline: forward.deadline, is_read: false });
+                    deadline = self.earliest_deadline(forward.deadline.max(now));
                 } else if let PeerMessage::Write(write) = message {
                     if let Some(target) = &write.hint_for {
                         span.tell(HINT_TARGET, target.to_string());
@@ -389,8 +389,8 @@ fn part(message: &PeerMessage) -> Part {
         PeerMessage::Offer(offer) => Part::Question("peer write", offer.write.call),
         PeerMessage::OfferReply(call, answer) if !answer.is_match() => Part::Answer(*call, true),
         PeerMessage::Limited(_, message) => part(message),
-        PeerMessage::Pass(pass) | PeerMessage::TwoZonePass(pass) => {
-            Part::Question("peer coordinate", pass.call)
+        PeerMessage::Forward(forward) | PeerMessage::TwoZoneForward(forward) => {
+            Part::Question("peer coordinate", forward.call)
         }
         PeerMessage::ReadReply(call, ..)
         | PeerMessage::Oversized(call, _)
@@ -398,7 +398,7 @@ fn part(message: &PeerMessage) -> Part {
         PeerMessage::WriteReply(call, answer) => {
             Part::Answer(*call, matches!(answer, WriteAnswer::Stored(_)))
         }
-        PeerMessage::PassReply(call, answer) => Part::Answer(
+        PeerMessage::ForwardReply(call, answer) => Part::Answer(
             *call,
             matches!(answer, ForwardAnswer::Ended(_) | ForwardAnswer::Unchecked(_)),
         ),

@@ -79,7 +79,7 @@ pub fn peers() -> Peers {
 
 pub fn cluster() -> Cluster {
     let members = (1..=3).map(|node| record(node).descriptor.to_member()).collect();
-    let placement = Placement::found(members, 2, 16).encode().into();
+    let placement = Placement::bootstrap(members, 2, 16).encode().into();
     let ids = (1..=3).map(|node| (name(node), NodeId(node))).collect();
     Cluster::read(Bootstrapped { placement, ids }, "test").unwrap()
 }

@@ -234,7 +234,7 @@ mod tests {
 
     fn first() -> Arc<Placement> {
         let member = |i| Member { name: name(&format!("n{i}")), zone: String::new(), weight: 1 };
-        Arc::new(Placement::found((0..4).map(member).collect(), 3, 16))
+        Arc::new(Placement::bootstrap((0..4).map(member).collect(), 3, 16))
     }
 
     fn next(parent: &Placement, node: usize, weight: u32) -> Arc<Placement> {
@@ -321,7 +321,7 @@ mod tests {
         let mut chain = Chain::new(first.clone());
         (10..80).for_each(|weight| chain.take(next(&first, 2, weight)));
         assert_eq!(chain.all_held().len(), 1 + RIVALS_MAX);
-        let other = Placement::found(first.members.clone(), 3, 32);
+        let other = Placement::bootstrap(first.members.clone(), 3, 32);
         let other = next(&other, 1, 2);
         assert_eq!(chain.judge(&other), Err(NotTaken::Misshapen));
     }

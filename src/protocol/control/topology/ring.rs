@@ -223,7 +223,7 @@ mod tests {
     /// first.
     fn ring() -> (Ring, Arc<Placement>, Arc<Placement>, BTreeMap<NodeName, NodeId>) {
         let member = |text| Member { name: name(text), zone: String::new(), weight: 1 };
-        let first = Arc::new(Placement::found(["a", "b", "c"].map(member).to_vec(), 3, 16));
+        let first = Arc::new(Placement::bootstrap(["a", "b", "c"].map(member).to_vec(), 3, 16));
         let next = |weight| {
             let reweighed = vec![(name("a"), weight)];
             Arc::new(first.next(&Change { reweighed, ..Change::default() }).unwrap())
@@ -276,7 +276,7 @@ mod tests {
     fn a_member_leaves_with_the_last_version_that_names_it_and_a_removed_node_that_joins_anew_does_not()
      {
         let member = |text| Member { name: name(text), zone: String::new(), weight: 1 };
-        let first = Placement::found(["a", "b", "c", "d"].map(member).to_vec(), 3, 16);
+        let first = Placement::bootstrap(["a", "b", "c", "d"].map(member).to_vec(), 3, 16);
         let leaves = vec![name("a")];
         let next = Arc::new(first.next(&Change { leaves, ..Change::default() }).unwrap());
         let mut ring = Ring::new(Arc::new(first), name("a"), NodeId(1));

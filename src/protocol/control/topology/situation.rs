@@ -280,7 +280,7 @@ mod tests {
 
     /// Four members with 30 GiB of data, of which the last is down, and four empty nodes.
     fn four(free_gib: u64, new_gib: [u64; 4]) -> Situation {
-        let ring = Arc::new(Placement::found(join(0..4).joins, 3, 64));
+        let ring = Arc::new(Placement::bootstrap(join(0..4).joins, 3, 64));
         let disk =
             |data, free| DiskUse { data, used: data, free, min_free: GIB, file_system: None };
         let old = (0..3).map(|node| (name(node), disk(30 * GIB, free_gib * GIB)));

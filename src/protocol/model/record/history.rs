@@ -56,7 +56,7 @@ enum Basis {
     Majority = 0x80,
     /// Only what the coordinator could reach.
     Blind = 0xc0,
-    /// The same, and that included another blind write, which may be newer than this request.
+    /// The same, and that included another write without a context, which may be newer than this request.
     BlindOverBlind = 0x40,
 }
 

@@ -13,7 +13,7 @@ use crate::base::types::{Actor, Dot, Key, Partition, RecordHash, RoundNumber, St
 use crate::protocol::model::record::{Content, Record, Sibling};
 
 const REPLICAS: usize = 3;
-/// The node that is no replica and keeps hints.
+/// The node that is not a replica and keeps hints.
 const FALLBACK: usize = 3;
 const NODES: usize = 4;
 const STEPS: usize = 50;

@@ -29,7 +29,7 @@ fn plan(parent: &Placement, change: &Change, dead: &[usize]) -> Plan {
 
 #[test]
 fn a_fourth_node_takes_a_quarter_from_each_of_the_three() {
-    let three = Placement::found(plain(3), 3, 4096);
+    let three = Placement::bootstrap(plain(3), 3, 4096);
     let plan = plan(&three, &joins([3]), &[]);
     assert_eq!(plan.partitions(), 3072);
     assert_eq!(plan.bytes(), 30_720);
@@ -43,7 +43,7 @@ fn a_fourth_node_takes_a_quarter_from_each_of_the_three() {
 
 #[test]
 fn the_time_is_that_of_the_node_with_most_to_send_or_receive() {
-    let three = Placement::found(plain(3), 3, 4096);
+    let three = Placement::bootstrap(plain(3), 3, 4096);
     let joining = plan(&three, &joins([3]), &[]);
     assert_eq!(joining.takes(30_720), Some(Duration::from_secs(1)), "the joiner receives it all");
     let four = joining.placement;
@@ -57,7 +57,7 @@ fn the_time_is_that_of_the_node_with_most_to_send_or_receive() {
 
 #[test]
 fn what_a_dead_member_held_comes_from_those_that_live() {
-    let four = Placement::found(plain(4), 3, 512);
+    let four = Placement::bootstrap(plain(4), 3, 512);
     let plan = plan(&four, &leaves([1]), &[1]);
     assert_eq!(plan.partitions(), 384);
     assert!(plan.moves.iter().all(|moved| moved.from != name(1)), "{:?}", plan.moves);
@@ -68,7 +68,7 @@ fn what_a_dead_member_held_comes_from_those_that_live() {
 
 #[test]
 fn a_range_without_a_majority_in_either_version_is_told_as_not_writable() {
-    let five = Placement::found(plain(5), 3, 512);
+    let five = Placement::bootstrap(plain(5), 3, 512);
     let plan = plan(&five, &leaves([0]), &[1, 2]);
     let dead = |placement: &Placement, p| {
         let replicas = placement.replicas(Partition(p)).iter();
@@ -89,7 +89,7 @@ fn a_range_without_a_majority_in_either_version_is_told_as_not_writable() {
 
 #[test]
 fn a_change_that_is_refused_has_no_plan() {
-    let three = Placement::found(plain(3), 3, 64);
+    let three = Placement::bootstrap(plain(3), 3, 64);
     let refused = Plan::new(&three, &Change::default(), |_| true, |_| 0);
     assert_eq!(refused, Err(PlanRefused::NothingChanges));
 }
@@ -102,7 +102,7 @@ proptest! {
         count in 3usize..12, joining in 0usize..4, leaving in 0usize..3,
         n in 1u8..5, more in 0u8..3, dead in proptest::collection::btree_set(0usize..12, 0..4),
     ) {
-        let parent = Placement::found(plain(count), n, 256);
+        let parent = Placement::bootstrap(plain(count), n, 256);
         let change = Change {
             leaves: leaves(0..leaving).leaves,
             replicas: Some(n + more),

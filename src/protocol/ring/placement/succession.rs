@@ -115,7 +115,7 @@ pub enum PlanRefused {
 
 impl Placement {
     /// The version that follows on this one by a change: of its table, no more is moved than must
-    /// be so that every member gets what zones, weights and N allow (see [`Placement::found`]).
+    /// be so that every member gets what zones, weights and N allow (see [`Placement::bootstrap`]).
     ///
     /// # Errors
     /// [`PlanRefused`] if there is no such version.

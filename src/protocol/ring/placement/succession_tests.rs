@@ -46,7 +46,7 @@ fn a_join_moves_what_the_joiner_gets_and_a_leave_what_the_leaver_had() {
             let weight =
                 |index: usize| if unequal { 1 + u32::try_from(index).unwrap() % 4 } else { 1 };
             let of = |index| member(index, &format!("z{}", index % zones), weight(index));
-            let old = Placement::found((0..count).map(of).collect(), 3, 4096);
+            let old = Placement::bootstrap((0..count).map(of).collect(), 3, 4096);
             let what = format!("{count} members in {zones} zones, unequal: {unequal}");
             let one = old.next(&join(vec![of(count)])).unwrap();
             let two = one.next(&join(vec![of(count + 1), of(count + 2)])).unwrap();
@@ -61,7 +61,7 @@ fn a_join_moves_what_the_joiner_gets_and_a_leave_what_the_leaver_had() {
 
 #[test]
 fn among_equals_nothing_moves_but_to_who_joins_and_from_who_leaves() {
-    let mut placement = Placement::found(plain(90), 3, 4096);
+    let mut placement = Placement::bootstrap(plain(90), 3, 4096);
     let load = |placement: &Placement, of: usize| {
         f64::from(placement.loads()[usize::from(placement.member(&name(of)).unwrap())].partitions)
     };
@@ -81,7 +81,7 @@ fn among_equals_nothing_moves_but_to_who_joins_and_from_who_leaves() {
 fn nobody_gives_a_partition_up_for_a_fraction_of_one() {
     let weight = |index: usize| 1_000 + 37 * (u32::try_from(index).unwrap() % 17);
     let members = (0..60).map(|index| member(index, "", weight(index))).collect();
-    let old = Placement::found(members, 3, 4096);
+    let old = Placement::bootstrap(members, 3, 4096);
     let new = old.next(&join(vec![member(60, "", 5)])).unwrap();
     let taken = new.loads()[usize::from(new.member(&name(60)).unwrap())].partitions;
     assert!(
@@ -92,7 +92,7 @@ fn nobody_gives_a_partition_up_for_a_fraction_of_one() {
 
 #[test]
 fn a_joiner_is_the_first_replica_as_often_as_others() {
-    let old = Placement::found(plain(9), 3, 4096);
+    let old = Placement::bootstrap(plain(9), 3, 4096);
     let loads = old.next(&join(vec![member(9, "", 1)])).unwrap().loads();
     let first = loads.iter().map(|load| load.primaries).collect::<Vec<_>>();
     assert!(first.iter().all(|&count| (204..=614).contains(&count)), "{first:?}, the mean is 410");
@@ -100,7 +100,7 @@ fn a_joiner_is_the_first_replica_as_often_as_others() {
 
 #[test]
 fn the_wanted_replicas_are_met_as_members_join_and_others_when_asked() {
-    let two = Placement::found(plain(2), 3, 64);
+    let two = Placement::bootstrap(plain(2), 3, 64);
     assert_eq!((two.replicas, two.wanted), (2, 3));
     let three = two.next(&join(vec![member(2, "", 1)])).unwrap();
     assert_eq!((three.replicas, three.wanted), (3, 3));
@@ -123,7 +123,7 @@ fn the_wanted_replicas_are_met_as_members_join_and_others_when_asked() {
 
 #[test]
 fn what_cannot_follow_is_refused_with_what_to_do_instead() {
-    let three = Placement::found(plain(3), 3, 64);
+    let three = Placement::bootstrap(plain(3), 3, 64);
     let zone = |zone: String| Change { rezoned: vec![(name(0), zone)], ..Change::default() };
     let weight = |weights: &[u32]| Change {
         reweighed: weights.iter().map(|&weight| (name(0), weight)).collect(),
@@ -167,7 +167,7 @@ fn what_cannot_follow_is_refused_with_what_to_do_instead() {
 fn the_successor_of_five_founders_never_changes() {
     // Two members that make one version from the same change must make the same.
     let placement =
-        Placement::found(plain(5), 3, 4096).next(&join(vec![member(5, "", 1)])).unwrap();
+        Placement::bootstrap(plain(5), 3, 4096).next(&join(vec![member(5, "", 1)])).unwrap();
     assert_eq!(placement.tag.number, 2);
     assert_eq!(format!("{:016x}", placement.tag.hash), "5833b53878934844");
 }
@@ -223,7 +223,7 @@ proptest! {
         if zones == 1 {
             book.iter_mut().for_each(|member| member.zone = "z0".to_owned());
         }
-        let mut placement = Placement::found(book.clone(), n, q);
+        let mut placement = Placement::bootstrap(book.clone(), n, q);
         book.clone_from(&placement.members);
         for wishes in steps {
             let before = book.clone();
@@ -270,7 +270,7 @@ fn a_table_for_1000_members_is_made_within_a_second_and_takes_no_megabyte() {
             assert!(made.encode().len() < 1 << 20);
             made
         };
-        let old = timed("found by 999", &|| Placement::found((0..999).map(of).collect(), 3, 4096));
+        let old = timed("found by 999", &|| Placement::bootstrap((0..999).map(of).collect(), 3, 4096));
         let new = timed("1 joins", &|| old.next(&join(vec![of(999)])).unwrap());
         timed("500 leave", &|| new.next(&leave(0..500)).unwrap());
     }

@@ -37,7 +37,7 @@ pub struct Placement {
     pub parent: u64,
     /// Sorted by name.
     pub members: Vec<Member>,
-    /// Replica replicas a partition: the least of `wanted` and the number of members.
+    /// Replicas per partition: the lesser of `wanted` and the number of members.
     pub replicas: u8,
     /// N as the operator wants it: met as soon as there are as many members.
     pub wanted: u8,
@@ -54,7 +54,7 @@ impl Placement {
     /// # Panics
     /// If there is no founder, or N or Q is 0.
     #[must_use]
-    pub fn found(mut members: Vec<Member>, replicas: u8, partitions: u16) -> Self {
+    pub fn bootstrap(mut members: Vec<Member>, replicas: u8, partitions: u16) -> Self {
         assert!(!members.is_empty() && members.len() <= MEMBERS_MAX, "1 to {MEMBERS_MAX} founders");
         assert!(replicas > 0 && partitions > 0, "N = {replicas}, Q = {partitions}");
         members.cold_sort_by(|a, b| a.name.cmp(&b.name));
@@ -123,7 +123,7 @@ impl Placement {
         out
     }
 
-    /// Reads an encoding, with the hash made anew from it.
+    /// Reads an encoding, with the hash recomputed from it.
     ///
     /// # Errors
     /// [`DecodeError`] if it is not one, is of a newer format, or breaks an invariant.

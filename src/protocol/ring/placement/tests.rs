@@ -45,7 +45,7 @@ pub(super) fn assert_sound(placement: &Placement) {
 #[test]
 fn from_3_to_100_equal_nodes_the_greatest_load_is_within_a_twentieth_of_the_mean() {
     for count in [3, 4, 5, 6, 7, 9, 10, 13, 17, 31, 50, 64, 99, 100] {
-        let placement = Placement::found(plain(count), 3, 4096);
+        let placement = Placement::bootstrap(plain(count), 3, 4096);
         let loads = loads(&placement);
         let mean = loads.iter().sum::<f64>() / count as f64;
         let max = loads.iter().copied().fold(0.0, f64::max);
@@ -56,7 +56,7 @@ fn from_3_to_100_equal_nodes_the_greatest_load_is_within_a_twentieth_of_the_mean
 
 #[test]
 fn more_replicas_than_founders_means_every_founder() {
-    let placement = Placement::found(plain(2), 3, 64);
+    let placement = Placement::bootstrap(plain(2), 3, 64);
     assert_eq!(placement.replicas, 2);
     assert_eq!(placement.replicas(Partition(63)).len(), 2);
 }
@@ -64,7 +64,7 @@ fn more_replicas_than_founders_means_every_founder() {
 #[test]
 fn three_equal_zones_hold_one_replica_each() {
     let members = (0..9).map(|i| member(i, ["a", "b", "c"][i % 3], 1)).collect();
-    let placement = Placement::found(members, 3, 4096);
+    let placement = Placement::bootstrap(members, 3, 4096);
     for p in 0..4096 {
         let replicas = placement.replicas(Partition(p)).iter();
         let zones: BTreeSet<_> =
@@ -75,7 +75,7 @@ fn three_equal_zones_hold_one_replica_each() {
 
 #[test]
 fn a_first_replica_is_spread_over_all_members() {
-    let placement = Placement::found(plain(5), 3, 4096);
+    let placement = Placement::bootstrap(plain(5), 3, 4096);
     let mut first = vec![0; 5];
     (0..4096).for_each(|p| first[usize::from(placement.replicas(Partition(p))[0])] += 1);
     assert!(first.iter().all(|&count| (570..=1070).contains(&count)), "{first:?}");
@@ -84,7 +84,7 @@ fn a_first_replica_is_spread_over_all_members() {
 #[test]
 fn the_placement_of_five_founders_never_changes() {
     // The hash is part of the wire and of every disk: a change of it is a change of format.
-    let placement = Placement::found(plain(5), 3, 4096);
+    let placement = Placement::bootstrap(plain(5), 3, 4096);
     assert_eq!(placement.tag.number, 1);
     assert_eq!(format!("{:016x}", placement.tag.hash), "80b90bf48637b02c");
     assert_eq!(placement.cluster_id("demo").to_string(), "dddc07ada5812b669037caa51369682f");
@@ -93,7 +93,7 @@ fn the_placement_of_five_founders_never_changes() {
 
 #[test]
 fn a_view_answers_by_member_and_by_id() {
-    let placement = Arc::new(Placement::found(plain(5), 3, 64));
+    let placement = Arc::new(Placement::bootstrap(plain(5), 3, 64));
     let name = NodeName::new("node-1").unwrap();
     let ids = [(name.clone(), NodeId(7))].into();
     let cluster = placement.cluster_id("demo");
@@ -111,7 +111,7 @@ fn a_view_answers_by_member_and_by_id() {
         assert_eq!(all, [0, 1, 2, 3, 4], "homes and fallbacks are all members, once");
     }
     let other = view.with_ids([(name, NodeId(8))].into());
-    assert_eq!(other.newest().my_member(), None, "another disk bears the name");
+    assert_eq!(other.newest().my_member(), None, "another node ID bears the name");
 }
 
 pub(super) fn members() -> impl Strategy<Value = Vec<Member>> {
@@ -130,14 +130,14 @@ proptest! {
     fn every_member_gets_its_share_whatever_the_zones_and_weights(
         members in members(), n in 1u8..8, q in prop_oneof![Just(4096u16), 1u16..600],
     ) {
-        assert_sound(&Placement::found(members, n, q));
+        assert_sound(&Placement::bootstrap(members, n, q));
     }
 
     #[test]
     fn a_placement_is_a_function_of_the_set_of_founders(mut members in members(), n in 1u8..5) {
-        let placement = Placement::found(members.clone(), n, 128);
+        let placement = Placement::bootstrap(members.clone(), n, 128);
         members.reverse();
-        prop_assert_eq!(&placement, &Placement::found(members, n, 128));
+        prop_assert_eq!(&placement, &Placement::bootstrap(members, n, 128));
         prop_assert_eq!(Placement::decode(&placement.encode().into()), Ok(placement));
     }
 
@@ -145,7 +145,7 @@ proptest! {
     fn damaged_placements_never_panic(
         members in members(), cut in 0usize..4000, at in 0usize..4000, byte: u8,
     ) {
-        let placement = Placement::found(members, 3, 64);
+        let placement = Placement::bootstrap(members, 3, 64);
         let mut bytes = placement.encode();
         let at = at % bytes.len();
         bytes[at] ^= byte;
@@ -166,7 +166,7 @@ proptest! {
 fn bootstrap_by_100_nodes_takes_less_than_100_ms_unoptimised() {
     let bootstrap = || {
         let start = std::time::Instant::now();
-        assert_eq!(Placement::found(plain(100), 3, 4096).members.len(), 100);
+        assert_eq!(Placement::bootstrap(plain(100), 3, 4096).members.len(), 100);
         start.elapsed()
     };
     let best = (0..3).map(|_| bootstrap()).min().unwrap();
@@ -175,7 +175,7 @@ fn bootstrap_by_100_nodes_takes_less_than_100_ms_unoptimised() {
 
 #[test]
 fn a_table_longer_than_its_input_is_rejected_before_it_is_read() {
-    let mut bytes = Placement::found(plain(3), 3, 16).encode();
+    let mut bytes = Placement::bootstrap(plain(3), 3, 16).encode();
     // The number of partitions, and an entry that a decoder which reads the table would report.
     bytes[14..16].fill(0xff);
     *bytes.last_mut().unwrap() = 0xff;

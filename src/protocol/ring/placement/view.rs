@@ -28,13 +28,13 @@ pub const LIVE_MAX: usize = 4;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Versions(u8);
 
-/// A live placement version, and what follows from it and from the members' present disks.
+/// A live placement version, and what follows from it and from the members' current node IDs.
 #[derive(Clone, Debug)]
 pub struct Version {
     /// Who owns what.
     pub placement: Arc<Placement>,
     ring: Arc<Ring>,
-    /// The present disk of each member.
+    /// The current node ID of each member.
     member_ids: Vec<Option<NodeId>>,
     my_member: Option<u16>,
 }
@@ -52,13 +52,13 @@ pub struct View {
     pub boot: Boot,
     /// The cluster.
     pub cluster: ClusterId,
-    /// The present disk of each name that is known, whether it is a member or not.
+    /// The current node ID of each name that is known, whether it is a member or not.
     pub ids: BTreeMap<NodeName, NodeId>,
-    /// This disk took the place of another, or is to.
+    /// This node ID took the place of another, or is to.
     pub is_replacement: bool,
-    /// Something may be left on this disk of what it held under another id.
+    /// Something may be left in this directory of what it held under another node ID.
     pub has_past: bool,
-    /// Disks that were replaced or removed: nothing that they say counts any more.
+    /// Node IDs that were replaced or removed: nothing that they say counts any more.
     pub fenced: Arc<BTreeSet<NodeId>>,
     /// The newest version that every member has acknowledged: no write ignores it, so what is held
     /// under older ones may be brought to its replicas. None: only the oldest.
@@ -66,7 +66,7 @@ pub struct View {
     live: Vec<Version>,
     /// The place of the version that reads ask.
     reads: usize,
-    /// Members that were removed by force: no disk of theirs is waited for.
+    /// Members that were removed by force: no node ID of theirs is waited for.
     removed: Arc<SmallSet<NodeName>>,
     names: SmallMap<NodeId, NodeName>,
     feature_level: FeatureLevel,
@@ -152,7 +152,7 @@ impl Version {
         self.replicas(partition).iter().map(|&replica| self.member_name(replica))
     }
 
-    /// The fallbacks of a partition: all members that are no replicas, clockwise. Costs a walk
+    /// The fallbacks of a partition: all members that are not replicas, clockwise. Costs a walk
     /// round the ring, a microsecond or a few.
     #[must_use]
     pub fn fallbacks(&self, partition: Partition) -> Vec<u16> {
@@ -161,7 +161,7 @@ impl Version {
         walk.filter(|member| !replicas.contains(member)).collect()
     }
 
-    /// The present disk of a member, if known; none if there is no such member.
+    /// The current node ID of a member, if known; none if there is no such member.
     #[must_use]
     pub fn id(&self, member: u16) -> Option<NodeId> {
         self.member_ids.get(usize::from(member)).copied().flatten()
@@ -302,25 +302,25 @@ impl View {
         &self.gc_pause
     }
 
-    /// The same, with these disks fenced.
+    /// The same, with these node IDs fenced.
     #[must_use]
     pub fn fencing(self, fenced: impl IntoIterator<Item = NodeId>) -> Self {
         Self { fenced: Arc::new(fenced.into_iter().collect()), ..self }
     }
 
-    /// The same, with these members removed by force: their disks are fenced for good.
+    /// The same, with these members removed by force: their node IDs are fenced for good.
     #[must_use]
     pub fn removing(self, removed: impl IntoIterator<Item = NodeName>) -> Self {
         Self { removed: Arc::new(removed.into_iter().collect()), ..self }
     }
 
-    /// The same, of a disk that takes the place of another.
+    /// The same, of a node ID that takes the place of another.
     #[must_use]
     pub fn replacing(self, is_replacement: bool) -> Self {
         Self { is_replacement, ..self }
     }
 
-    /// The same, of a disk on which something may be left of what it held under another id.
+    /// The same, of a directory in which something may be left of what it held under another node ID.
     #[must_use]
     pub fn with_past(self, has_past: bool) -> Self {
         Self { has_past, ..self }
@@ -362,7 +362,7 @@ impl View {
         self.live.len() > 1
     }
 
-    /// Whether this disk is known to be that of its name.
+    /// Whether this node ID is known to be that of its name.
     #[must_use]
     pub fn has_my_name(&self) -> bool {
         self.ids.get(&self.name) == Some(&self.me)
@@ -387,7 +387,7 @@ impl View {
         self.live.iter().all(same)
     }
 
-    /// The disks of a partition's replicas in all live versions, as far as they are known, each once; not this one.
+    /// The node IDs of a partition's replicas in all live versions, as far as they are known, each once; not this one.
     #[must_use]
     pub fn other_replicas(&self, partition: Partition) -> Vec<NodeId> {
         let mut replicas = Vec::new();
@@ -410,7 +410,7 @@ impl View {
         (0..self.live.len()).filter(member).fold(Versions::NONE, Versions::with)
     }
 
-    /// Whether this disk is that of a member of any live version.
+    /// Whether this node ID is that of a member of any live version.
     #[must_use]
     pub fn is_member(&self) -> bool {
         self.live.iter().any(|version| version.my_member().is_some())
@@ -423,13 +423,13 @@ impl View {
         members.map(|member| &member.name).insert_all()
     }
 
-    /// Whether a member was removed by force, and no new disk has taken its place.
+    /// Whether a member was removed by force, and no new node ID has taken its place.
     #[must_use]
     pub fn is_removed(&self, name: &NodeName) -> bool {
         self.removed.contains(name) && !self.ids.contains_key(name)
     }
 
-    /// The name whose present disk this is.
+    /// The name whose current node ID this is.
     #[must_use]
     pub fn name_of(&self, id: NodeId) -> Option<&NodeName> {
         self.names.get(&id)

@@ -114,9 +114,9 @@ fn forwarding(record: &Record) -> Vec<PeerMessage> {
         request: Some(RequestId(*b"0123456789abcdef")),
     };
     let delete = Put { value: None, ttl_ms: None, context: None, request: None };
-    let pass = |put, consistency, strict, again| {
+    let forward = |put, consistency, strict, again| {
         let (call, session, sequence, deadline, key) = (CALL, 11, 12, Mono(13), key());
-        let pass = ForwardRequest {
+        let forward = ForwardRequest {
             call,
             session,
             sequence,
@@ -127,7 +127,7 @@ fn forwarding(record: &Record) -> Vec<PeerMessage> {
             strict,
             again,
         };
-        PeerMessage::Pass(Box::new(pass))
+        PeerMessage::Forward(Box::new(forward))
     };
     let receipt = |partial| Receipt {
         dot: dot(1),
@@ -137,15 +137,15 @@ fn forwarding(record: &Record) -> Vec<PeerMessage> {
         hints: vec![name(3)],
         placement: 7,
     };
-    let ended = |outcome| PeerMessage::PassReply(CALL, ForwardAnswer::Ended(outcome));
+    let ended = |outcome| PeerMessage::ForwardReply(CALL, ForwardAnswer::Ended(outcome));
     let mut all = vec![
         PeerMessage::OpenSession(OpenSession { boot: Boot(21) }),
         PeerMessage::Session(Session { boot: Boot(21), nonce: 22, now: Mono(23) }),
-        pass(set.clone(), Consistency::One, true, false),
-        pass(set, Consistency::Quorum, false, true),
-        pass(delete, Consistency::All, false, false),
-        PeerMessage::PassReply(CALL, ForwardAnswer::NotBegun),
-        PeerMessage::PassReply(CALL, ForwardAnswer::NoSession),
+        forward(set.clone(), Consistency::One, true, false),
+        forward(set, Consistency::Quorum, false, true),
+        forward(delete, Consistency::All, false, false),
+        PeerMessage::ForwardReply(CALL, ForwardAnswer::NotBegun),
+        PeerMessage::ForwardReply(CALL, ForwardAnswer::NoSession),
         ended(Outcome::Written(receipt(false))),
         ended(Outcome::Written(receipt(true))),
     ];

@@ -52,7 +52,7 @@ fn reads_and_offers(record: &Record) -> Vec<PeerMessage> {
 }
 
 fn forwarding(record: &Record) -> Vec<PeerMessage> {
-    let pass = Box::new(ForwardRequest {
+    let forward = Box::new(ForwardRequest {
         call: CALL,
         session: 11,
         sequence: 12,
@@ -78,10 +78,10 @@ fn forwarding(record: &Record) -> Vec<PeerMessage> {
     vec![
         PeerMessage::OpenSessions(OpenSessions { boot, lanes, sent: Mono(240) }),
         PeerMessage::Sessions(Box::new(Sessions { echo: Mono(240), issued, rest, time: TIME })),
-        PeerMessage::Pass(pass.clone()).limited(ALLOWANCE),
-        PeerMessage::TwoZonePass(pass.clone()),
-        PeerMessage::TwoZonePass(pass).limited(ALLOWANCE),
-        PeerMessage::PassReply(CALL, ForwardAnswer::Unchecked(receipt)),
+        PeerMessage::Forward(forward.clone()).limited(ALLOWANCE),
+        PeerMessage::TwoZoneForward(forward.clone()),
+        PeerMessage::TwoZoneForward(forward).limited(ALLOWANCE),
+        PeerMessage::ForwardReply(CALL, ForwardAnswer::Unchecked(receipt)),
         PeerMessage::ZoneFailure(CALL, ZoneShortage::Layout, failure.clone()),
         PeerMessage::ZoneFailure(CALL, ZoneShortage::Unreachable, failure),
     ]

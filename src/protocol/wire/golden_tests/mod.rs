@@ -130,7 +130,7 @@ fn first_placements_are_computed_and_encoded_as_in_22ef933() {
     let zoned = (0..5).map(|n| member(n, ["a", "b", "c"][usize::from(n % 3)], 100 + u32::from(n)));
     assert_same_bytes(
         include_str!("../../../../tests/fixtures/22ef933/wire/placements.hex"),
-        &[Placement::found(equal, 3, 16), Placement::found(zoned.collect(), 3, 32)],
+        &[Placement::bootstrap(equal, 3, 16), Placement::bootstrap(zoned.collect(), 3, 32)],
         |placement| placement.encode().into(),
         |bytes| Placement::decode(&bytes).unwrap(),
     );

@@ -1,19 +1,19 @@
 //! Every message between nodes.
 //!
 //! ```text
-//!  coordinator                    replica replica                fallback
+//!  coordinator                    replica                  fallback
 //!      │ Read{known hash, dots} ──────▶│                          │
 //!      │◀────── ReadReply{Equal|Record}│                          │
 //!      │ Write{record} ───────────────▶│                          │
 //!      │◀──────────── WriteReply{Stored}  (after its commit)      │
-//!      │ Write{record, hint for replica} ───────────────────────────▶│
+//!      │ Write{record, hint for replica} ────────────────────────▶│
 //!      │◀───────────────────────────────────── WriteReply{Stored} │
 //!
 //!  any node                       a replica
-//!      │ OpenSession ─────────────────▶│   once; the answer's nonce makes a passed
+//!      │ OpenSession ─────────────────▶│   once; the answer's nonce makes a forwarded
 //!      │◀───────────────────── Session │   request run at most once
-//!      │ Pass{nonce, sequence, put} ──▶│
-//!      │◀──────────── PassReply{outcome}
+//!      │ Forward{nonce, sequence, put}▶│
+//!      │◀──────── ForwardReply{outcome}│
 //! ```
 //!
 //! How two replicas compare what they hold is drawn in `sync`.
@@ -131,7 +131,7 @@ pub enum ReadAnswer {
     Digest(Sealed),
     /// No answer: I keep no hint for that replica and key. It does not count toward R.
     NoHint,
-    /// No answer: I am no replica of the key in the placement that I hold.
+    /// No answer: I am not a replica of the key in the placement that I hold.
     NotMine,
     /// No answer: my copy was lost or could not be read, and is being rebuilt.
     Rebuilding,
@@ -187,7 +187,7 @@ pub enum WriteAnswer {
 /// Why a replica did not keep a record. Nothing changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// It is no replica of the key in the placement that it holds.
+    /// It is not a replica of the key in the placement that it holds.
     NotMine,
     /// It keeps as many bytes of hints as it may.
     HintsFull,
@@ -200,21 +200,21 @@ pub enum Refusal {
     RoundOver,
 }
 
-/// A wish to pass requests.
+/// A wish to forward requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OpenSession {
     /// The asker's process.
     pub boot: Boot,
 }
 
-/// A session for passed requests, issued by their receiver.
+/// A session for forwarded requests, issued by their receiver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Session {
     /// The asker's process, from its [`OpenSession`].
     pub boot: Boot,
     /// Names the session.
     pub nonce: u64,
-    /// The issuer's monotonic clock: deadlines of passed requests are stated in it.
+    /// The issuer's monotonic clock: deadlines of forwarded requests are stated in it.
     pub now: Mono,
 }
 
@@ -241,7 +241,7 @@ pub struct ForwardRequest {
     pub again: bool,
 }
 
-/// What became of a passed request.
+/// What became of a forwarded request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ForwardAnswer {
     /// It ran, and this is how it ended.

@@ -41,12 +41,12 @@ pub enum PeerMessage {
     Session(Session),
     OpenSessions(OpenSessions),
     Sessions(Box<Sessions>),
-    Pass(Box<ForwardRequest>),
-    PassReply(CallId, ForwardAnswer),
+    Forward(Box<ForwardRequest>),
+    ForwardReply(CallId, ForwardAnswer),
 
     // Zones.
     /// A `ForwardRequest` from a node with `replication.min_zones = 2`.
-    TwoZonePass(Box<ForwardRequest>),
+    TwoZoneForward(Box<ForwardRequest>),
     /// Fails such a call for lack of a second zone.
     ZoneFailure(CallId, ZoneShortage, Failure),
 

@@ -1,7 +1,7 @@
 //! The messages of a round of collection: see [`crate::protocol::model::rounds`].
 //!
 //! ```text
-//!  driver (a replica)              every replica      every member
+//!  driver (a replica)           every replica    every member
 //!      │ Survey{records} ───────────▶│                │   which of these do you hold, dead, on disk?
 //!      │◀──────────────────  Surveyed│                │
 //!      │ Open{number, cut} ──────────┼───────────────▶│   replicas only if they still hold all of it
@@ -12,9 +12,9 @@
 //!      │◀────────────────────────────┴──────── Closed │   once the cut is applied
 //!      │ Over{number} ───────────────┴───────────────▶│   the cut may be forgotten
 //!
-//!  newcomer (a replica)             every other replica
+//!  newcomer (a replica)          every other replica
 //!      │ Where{partitions of a lane} ▶│                    which rounds do you know of?
-//!      │◀───────────────────── There │                    of each, unless it cannot vouch for that
+//!      │◀───────────────────── There │                    of each, unless it cannot attest that
 //!
 //!  late copy                     every other replica
 //!      │ Missed{after, closed} ─────▶│                    what did the next round cut?
@@ -64,7 +64,7 @@ pub enum RoundMessage {
     Wanted(RoundNumber),
     /// Which rounds do you know of, of each of these partitions of one lane? I take nothing of them before I am told.
     Where(Vec<Partition>),
-    /// The answer; none for a partition for which I cannot vouch.
+    /// The answer; none for a partition whose rounds I cannot attest.
     There(Vec<(Partition, Option<Reached>)>),
     /// A round was closed that I never drained: what was cut after another one?
     Missed {

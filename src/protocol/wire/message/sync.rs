@@ -84,7 +84,7 @@ pub enum SyncAnswer {
     Key(RoundNumber, Option<Sealed>),
     /// Not now: my tree is not known yet, I am busy, or my store did not take or tell it.
     NotNow,
-    /// I am no replica of this partition in the placement that you name.
+    /// I am not a replica of this partition in the placement that you name.
     NotMine,
 }
 

@@ -65,13 +65,13 @@ pub(super) fn encode_data(message: &PeerMessage, out: &mut impl Write) {
         }
         PeerMessage::OpenSessions(open) => open.encode(out),
         PeerMessage::Sessions(sessions) => sessions.encode(out),
-        PeerMessage::Pass(pass) => encode_pass(7, pass, out),
-        PeerMessage::TwoZonePass(pass) => encode_pass(45, pass, out),
+        PeerMessage::Forward(forward) => encode_forward(7, forward, out),
+        PeerMessage::TwoZoneForward(forward) => encode_forward(45, forward, out),
         PeerMessage::ZoneFailure(call, why, it) => encode_zone_failure(*call, *why, it, out),
-        PeerMessage::PassReply(call, answer) => {
+        PeerMessage::ForwardReply(call, answer) => {
             out.put_u8(8);
             out.put_u64_le(call.0);
-            encode_pass_answer(answer, out);
+            encode_forward_answer(answer, out);
         }
         PeerMessage::Scan(scan) => {
             out.put_u8(9);
@@ -119,8 +119,8 @@ pub(super) fn decode_data(tag: u8, r: &mut Reader) -> Result<PeerMessage, Decode
             nonce: r.u64()?,
             now: Mono(r.u64()?),
         }),
-        7 => PeerMessage::Pass(Box::new(decode_pass(r)?)),
-        8 => PeerMessage::PassReply(CallId(r.u64()?), decode_pass_answer(r)?),
+        7 => PeerMessage::Forward(Box::new(decode_forward(r)?)),
+        8 => PeerMessage::ForwardReply(CallId(r.u64()?), decode_forward_answer(r)?),
         9 => PeerMessage::Scan(decode_scan(r)?),
         10 => PeerMessage::ScanReply(CallId(r.u64()?), decode_scan_answer(r)?),
         11 => PeerMessage::Sync(CallId(r.u64()?), sync::decode_ask(r)?),
@@ -138,7 +138,7 @@ pub(super) fn decode_data(tag: u8, r: &mut Reader) -> Result<PeerMessage, Decode
         Sessions::TAG => PeerMessage::Sessions(Box::new(Sessions::decode(r)?)),
         43 => PeerMessage::Limited(Allowance(r.u32()?), decode_limited(r)?.into()),
         44 => PeerMessage::Oversized(CallId(r.u64()?), Oversized(r.u32()?)),
-        45 => PeerMessage::TwoZonePass(Box::new(decode_pass(r)?)),
+        45 => PeerMessage::TwoZoneForward(Box::new(decode_forward(r)?)),
         46 => PeerMessage::ZoneFailure(
             CallId(r.u64()?),
             if r.bool()? { ZoneShortage::Layout } else { ZoneShortage::Unreachable },
@@ -283,7 +283,7 @@ fn decode_write_answer(r: &mut Reader) -> Result<WriteAnswer, DecodeError> {
     })
 }
 
-fn encode_pass_answer(answer: &ForwardAnswer, out: &mut impl Write) {
+fn encode_forward_answer(answer: &ForwardAnswer, out: &mut impl Write) {
     match answer {
         ForwardAnswer::NotBegun => out.put_u8(0),
         ForwardAnswer::NoSession => out.put_u8(1),
@@ -303,7 +303,7 @@ fn encode_pass_answer(answer: &ForwardAnswer, out: &mut impl Write) {
     }
 }
 
-fn decode_pass_answer(r: &mut Reader) -> Result<ForwardAnswer, DecodeError> {
+fn decode_forward_answer(r: &mut Reader) -> Result<ForwardAnswer, DecodeError> {
     Ok(match r.u8()? {
         0 => ForwardAnswer::NotBegun,
         1 => ForwardAnswer::NoSession,
@@ -424,21 +424,21 @@ fn decode_read_answer(r: &mut Reader) -> Result<ReadAnswer, DecodeError> {
     })
 }
 
-fn encode_pass(tag: u8, pass: &ForwardRequest, out: &mut impl Write) {
+fn encode_forward(tag: u8, forward: &ForwardRequest, out: &mut impl Write) {
     out.put_u8(tag);
-    out.put_u64_le(pass.call.0);
-    out.put_u64_le(pass.session);
-    out.put_u64_le(pass.sequence);
-    out.put_u64_le(pass.deadline.0);
-    out.bytes(pass.key.bytes());
-    out.put_u8(match pass.consistency {
+    out.put_u64_le(forward.call.0);
+    out.put_u64_le(forward.session);
+    out.put_u64_le(forward.sequence);
+    out.put_u64_le(forward.deadline.0);
+    out.bytes(forward.key.bytes());
+    out.put_u8(match forward.consistency {
         Consistency::One => 1,
         Consistency::Quorum => 2,
         Consistency::All => 3,
     });
-    out.bool(pass.strict);
-    out.bool(pass.again);
-    let put = &pass.put;
+    out.bool(forward.strict);
+    out.bool(forward.again);
+    let put = &forward.put;
     out.bool(put.value.is_some());
     if let Some(value) = &put.value {
         out.bytes(value);
@@ -457,7 +457,7 @@ fn encode_pass(tag: u8, pass: &ForwardRequest, out: &mut impl Write) {
     }
 }
 
-fn decode_pass(r: &mut Reader) -> Result<ForwardRequest, DecodeError> {
+fn decode_forward(r: &mut Reader) -> Result<ForwardRequest, DecodeError> {
     Ok(ForwardRequest {
         call: CallId(r.u64()?),
         session: r.u64()?,
@@ -521,7 +521,7 @@ const REASONS: [Reason; 14] = [
 
 fn encode_failure(failure: &Failure, out: &mut impl Write) {
     let code = REASONS.iter().position(|reason| *reason == failure.reason);
-    // Any other context error is found before a request is passed on.
+    // Any other context error is found before a request is forwarded.
     out.varint(code.unwrap_or(3) as u64);
     out.put_u32_le(failure.needed);
     encode_names(&failure.reached, out);

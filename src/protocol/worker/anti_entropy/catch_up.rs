@@ -148,8 +148,8 @@ impl CatchUp {
         }
     }
 
-    /// A member's disk was replaced or removed. It may have held hints of any partition.
-    pub fn on_disk_lost(&mut self, trees: &MerkleTrees, env: &mut Env) {
+    /// A member's node ID was replaced or removed. It may have held hints of any partition.
+    pub fn on_node_id_lost(&mut self, trees: &MerkleTrees, env: &mut Env) {
         self.verify_in(KeySpace::Ordinary, None, trees, env);
     }
 

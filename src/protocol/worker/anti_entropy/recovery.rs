@@ -1,6 +1,6 @@
 //! Recovers the Merkle trees at startup: reads the saved trees, and replays the change log on them.
 //!
-//! A tree is dropped if the log cannot vouch for it: an entry is corrupt, or builds on a commit
+//! A tree is dropped if the log cannot attest it: an entry is corrupt, or builds on a commit
 //! that may have been refused.
 
 use std::collections::{BTreeMap, BTreeSet};

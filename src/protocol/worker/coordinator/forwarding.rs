@@ -124,7 +124,7 @@ impl Forwarder {
         for (origin, write) in coordinator.take_declined() {
             let partition = write.key.partition(partitions);
             if let Origin::Peer { from, call, .. } = origin {
-                let answer = PeerMessage::PassReply(call, ForwardAnswer::NotBegun);
+                let answer = PeerMessage::ForwardReply(call, ForwardAnswer::NotBegun);
                 cx.env.send(from, partition, write.trace, answer);
             } else {
                 let candidates = other_replicas(partition, cx);
@@ -208,7 +208,7 @@ impl Forwarder {
         &mut self,
         sender: Sender,
         partition: Partition,
-        (pass, min_zones): (ForwardRequest, MinZones),
+        (forward, min_zones): (ForwardRequest, MinZones),
         allowance: Allowance,
         coordinator: &mut Coordinator,
         cx: &mut Context,
@@ -224,7 +224,7 @@ impl Forwarder {
             consistency,
             strict,
             again,
-        } = pass;
+        } = forward;
         let write = ClientWrite {
             key,
             put,
@@ -239,7 +239,7 @@ impl Forwarder {
         let answer = match self.inbound.receive((from, partition.lane()), session, sequence) {
             Delivery::UnknownSession => ForwardAnswer::NoSession,
             // The first delivery was or will be answered.
-            Delivery::Duplicate if !cx.env.has(SeededDefect::RunPassedTwice) => return,
+            Delivery::Duplicate if !cx.env.has(SeededDefect::RunForwardedTwice) => return,
             Delivery::First | Delivery::Duplicate => {
                 let is_admitted = self.refusal(strict, coordinator, &cx.env).is_none();
                 if is_admitted && can_coordinate(partition, &write, coordinator, cx) {
@@ -249,7 +249,7 @@ impl Forwarder {
                 ForwardAnswer::NotBegun
             }
         };
-        cx.env.send(from, partition, trace, PeerMessage::PassReply(call, answer));
+        cx.env.send(from, partition, trace, PeerMessage::ForwardReply(call, answer));
     }
 
     /// A peer has issued a session.
@@ -379,7 +379,7 @@ impl Forwarder {
             && cx.env.now.mono < forwarded.write.deadline;
         if may_retry && let Some(request) = forwarded.write.put.request {
             forwarded.write.again = true;
-            cx.env.event(WorkerEvent::PassedAgain(request));
+            cx.env.event(WorkerEvent::ForwardedAgain(request));
             self.forward(op, coordinator, cx);
         } else if let Some(forwarded) = self.remove(op, &mut cx.env) {
             forwarded.fail(&mut cx.env);
@@ -425,8 +425,8 @@ impl Forwarder {
                 let allowance =
                     if again { Allowance::UNLIMITED } else { forwarded.origin.allowance() };
                 let kind = match forwarded.write.min_zones {
-                    MinZones::One => PeerMessage::Pass,
-                    MinZones::Two => PeerMessage::TwoZonePass,
+                    MinZones::One => PeerMessage::Forward,
+                    MinZones::Two => PeerMessage::TwoZoneForward,
                 };
                 let message = |call| {
                     kind(Box::new(ForwardRequest {

@@ -52,7 +52,7 @@ impl Origin {
         match self {
             Self::Client(ticket, _) => env.emit(WorkerEffect::Reply(ticket, outcome)),
             Self::Peer { from, call, partition, .. } => {
-                let message = PeerMessage::PassReply(call, ForwardAnswer::Ended(outcome));
+                let message = PeerMessage::ForwardReply(call, ForwardAnswer::Ended(outcome));
                 env.send(from, partition, None, message);
             }
         }
@@ -79,7 +79,7 @@ impl Origin {
         let effect = match self {
             Self::Client(ticket, _) => WorkerEffect::UncheckedReply(ticket, receipt),
             Self::Peer { from, call, partition, .. } => {
-                let message = PeerMessage::PassReply(call, ForwardAnswer::Unchecked(receipt));
+                let message = PeerMessage::ForwardReply(call, ForwardAnswer::Unchecked(receipt));
                 WorkerEffect::Send { to: from, trace: None, partition, message }
             }
         };

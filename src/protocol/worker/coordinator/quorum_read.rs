@@ -7,7 +7,7 @@
 //! record answers in one word. A fallback that stores a hint answers for an unreachable replica; a
 //! fallback without a hint does not count. The quorum counts distinct nodes in distinct slots.
 //!
-//! A coordinator that is no replica has no copy to compare with. Only the first replica that it asks sends a large
+//! A coordinator that is not a replica has no copy to compare with. Only the first replica that it asks sends a large
 //! record. The others hold theirs back, and are asked again with its hash. Distant ones send theirs at once.
 //!
 //! A write that supersedes every sibling asks for digests, so that no old value crosses the network.

@@ -97,8 +97,8 @@ impl ClockGate {
 fn is_forwarded(message: &PeerMessage) -> bool {
     matches!(
         message.without_allowance(),
-        PeerMessage::Pass(_)
-            | PeerMessage::TwoZonePass(_)
+        PeerMessage::Forward(_)
+            | PeerMessage::TwoZoneForward(_)
             | PeerMessage::Register(RegisterMessage::Forward(_))
     )
 }

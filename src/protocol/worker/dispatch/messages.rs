@@ -61,7 +61,7 @@ impl Worker {
     ) {
         let Self { cx, coordinator, forwarder, anti_entropy, trees, .. } = self;
         let from = sender.from;
-        let is_two_zone = matches!(message, PeerMessage::TwoZonePass(_));
+        let is_two_zone = matches!(message, PeerMessage::TwoZoneForward(_));
         match message {
             PeerMessage::Limited(allowance, it) => {
                 self.route_message(sender, partition, *it, allowance);
@@ -97,7 +97,7 @@ impl Worker {
             }
             PeerMessage::OpenSessions(open) => self.on_open_sessions(from, partition, open),
             PeerMessage::Sessions(answer) => self.on_sessions(from, partition, *answer),
-            PeerMessage::Pass(write) | PeerMessage::TwoZonePass(write) => {
+            PeerMessage::Forward(write) | PeerMessage::TwoZoneForward(write) => {
                 let write = (*write, if is_two_zone { MinZones::Two } else { MinZones::One });
                 forwarder.on_forwarded_write(sender, partition, write, allowance, coordinator, cx);
             }
@@ -130,7 +130,7 @@ impl Worker {
             | PeerMessage::ReadReply(..)
             | PeerMessage::WriteReply(..)
             | PeerMessage::OfferReply(..)
-            | PeerMessage::PassReply(..)
+            | PeerMessage::ForwardReply(..)
             | PeerMessage::ZoneFailure(..)
             | PeerMessage::ScanReply(..)
             | PeerMessage::ProbeReply(..)
@@ -179,7 +179,7 @@ impl Worker {
                     coordinator.on_offer_reply(op, ask, &answer, cx);
                 }
             }
-            PeerMessage::PassReply(call, answer) => {
+            PeerMessage::ForwardReply(call, answer) => {
                 if let Some(Purpose::Forward { op }) = answered(call) {
                     forwarder.on_reply(op, answer, coordinator, cx);
                 }

@@ -97,7 +97,7 @@ impl Worker {
     /// Whether this node has an actor epoch for a partition that it does not replicate. The
     /// simulator checks that it never does.
     #[must_use]
-    pub fn has_tenure_elsewhere(&self, partition: Partition) -> bool {
+    pub fn has_actor_epoch_elsewhere(&self, partition: Partition) -> bool {
         self.cx.epochs.actor(partition).is_some() && !self.cx.env.is_replica(partition)
     }
 

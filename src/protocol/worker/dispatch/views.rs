@@ -71,8 +71,8 @@ impl Worker {
         self.on_unreachable(old, Reach::Away);
         if is_fenced {
             self.hints.restart_transfer();
-            self.anti_entropy.catch_up.on_disk_lost(&self.trees, &mut self.cx.env);
-            self.gc.on_disk_replaced(&mut self.cx);
+            self.anti_entropy.catch_up.on_node_id_lost(&self.trees, &mut self.cx.env);
+            self.gc.on_node_id_replaced(&mut self.cx);
         }
         self.hints.on_target_replaced(name, &mut self.cx);
     }

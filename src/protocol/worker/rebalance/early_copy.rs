@@ -6,7 +6,7 @@
 //! Invariant: it advances no tracker, and no session that it has begun counts for the transfer. Until
 //! the last acknowledgement, a write can still end on the old replicas alone.
 //!
-//! Each partition is pushed to each replica once. Writes, hints and comparisons keep the copy current.
+//! Each partition is pushed to each replica once. Writes, hints and anti-entropy keep the copy current.
 
 use super::transfer::{Movers, Transfer};
 use crate::base::types::Mono;

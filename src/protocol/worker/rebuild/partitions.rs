@@ -23,7 +23,7 @@ use crate::protocol::worker::continuation::{Goal, Purpose, RebuildId, Timer, Wai
 use crate::protocol::worker::interface::WorkerEvent;
 use crate::protocol::worker::services::Context;
 
-/// Loss notices in flight at a time. A new disk needs thousands, and a busy node that sent them all
+/// Loss notices in flight at a time. A new node needs thousands, and a busy node that sent them all
 /// at once would not get to their answers before they timed out.
 const NOTICES_MAX: usize = 64;
 

@@ -565,9 +565,9 @@ fn is_leaving(route: &Route, env: &Env) -> bool {
 /// Whether votes that were counted under one route may be wrong under the other.
 fn has_moved(before: &Route, after: &Route, env: &Env) -> bool {
     let tags = |route: &Route| route.view.live().iter().map(Version::tag).collect::<Vec<_>>();
-    let disks = |route: &Route| route.targets.iter().map(|it| it.node).collect::<SmallSet<_>>();
+    let nodes = |route: &Route| route.targets.iter().map(|it| it.node).collect::<SmallSet<_>>();
     if tags(before) == tags(after) {
-        disks(before) != disks(after) && !env.has(SeededDefect::FencedVoteCounts)
+        nodes(before) != nodes(after) && !env.has(SeededDefect::FencedVoteCounts)
     } else {
         let is_added = before.view.newest().tag() != after.view.newest().tag();
         !(is_added && env.has(SeededDefect::RoundSurvivesView))

@@ -282,7 +282,7 @@ impl Router {
         }
     }
 
-    /// A restarted peer always connects anew, even if it was never seen as unreachable. A write in its
+    /// A restarted peer always reconnects, even if it was never seen as unreachable. A write in its
     /// predecessor's session could get an unknown outcome: see [`Self::on_unknown_session`].
     pub fn on_connected(&mut self, node: NodeId) {
         self.outbound.expire(node);

@@ -40,7 +40,7 @@ pub struct WorkerOptions {
     pub boot: Boot,
     /// The clock's last value in the newest commit that was recovered.
     pub clock: Stamp,
-    /// Whether an earlier process has committed anything to this disk.
+    /// Whether an earlier process has committed anything to this directory.
     pub is_restart: bool,
     pub seed: u64,
     pub defects: Defects,
@@ -71,7 +71,7 @@ pub struct Env {
 }
 
 impl WorkerOptions {
-    /// A stamp that is higher in each process on this disk, because every commit carries it or a later one.
+    /// A stamp that is higher in each process on this directory, because every commit carries it or a later one.
     pub(crate) fn generation(&self) -> Stamp {
         self.clock.next().unwrap_or(self.clock)
     }

@@ -77,7 +77,7 @@ impl ActorEpochs {
     pub fn end(&mut self, partition: Partition, why: &'static str, env: &mut Env) {
         self.offers.end(partition);
         if self.actors.remove(&partition).is_some() {
-            env.event(WorkerEvent::TenureEnded(partition, why));
+            env.event(WorkerEvent::ActorEpochEnded(partition, why));
         }
     }
 

@@ -11,12 +11,12 @@ use crate::protocol::model::rounds::{Rounds, Stay};
 use crate::protocol::wire::message::{PeerMessage, RoundMessage};
 use crate::protocol::worker::continuation::{Incoming, RecordId, Sender, Signal};
 
-/// Where a disk's data comes from.
+/// Where a directory's data comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum DirectoryOrigin {
     /// It is an initial member, or it keeps data and GC state from an earlier node ID.
     Existing,
-    /// It started empty, when it joined or replaced another disk.
+    /// It started empty, when it joined or replaced another node ID.
     Empty,
     /// It joined again, so data from its earlier membership may remain.
     Rejoined,
@@ -65,10 +65,10 @@ impl Context {
         }
     }
 
-    /// Whether this disk is new or has forgotten the partition's GC state, and has yet to learn it
+    /// Whether this node is new or has forgotten the partition's GC state, and has yet to learn it
     /// from a peer. Until then it accepts nothing for the partition.
     pub fn lacks_gc_state(&self, partition: Partition) -> bool {
-        let lacks = match self.disk_origin() {
+        let lacks = match self.directory_origin() {
             DirectoryOrigin::Existing => self.losses.has_forgotten_rounds(partition),
             DirectoryOrigin::Empty => self.gc.get(partition).is_none(),
             DirectoryOrigin::Rejoined => !self.gc.has_opened(partition),
@@ -76,7 +76,7 @@ impl Context {
         lacks && !self.has_learned_gc_state(partition) && !self.env.has(SeededDefect::TakeUntold)
     }
 
-    /// Whether the replica learned its GC state, or caught up, during this disk's current
+    /// Whether the replica learned its GC state, or caught up, during this node's current
     /// membership. If so, it can only have missed the round that was open at that time.
     pub fn has_learned_gc_state(&self, partition: Partition) -> bool {
         let told_in = self.gc.get(partition).and_then(|rounds| rounds.told_in);
@@ -88,11 +88,11 @@ impl Context {
         Rounds { told_in: self.stay(), ..state }
     }
 
-    /// Whether this disk started empty and has opened no round of the partition, so that all its
-    /// data is new or came from peers. Any other disk that missed a round may have been rolled
+    /// Whether this node started empty and has opened no round of the partition, so that all its
+    /// data is new or came from peers. Any other node that missed a round may have been rolled
     /// back.
     pub fn is_gc_newcomer(&self, partition: Partition) -> bool {
-        self.disk_origin() == DirectoryOrigin::Empty
+        self.directory_origin() == DirectoryOrigin::Empty
             && !self.gc.has_opened(partition)
             && !self.gc.is_unreadable(partition)
     }
@@ -179,7 +179,7 @@ impl Context {
         }
     }
 
-    fn disk_origin(&self) -> DirectoryOrigin {
+    fn directory_origin(&self) -> DirectoryOrigin {
         let Some(view) = self.env.view().filter(|view| !view.has_past) else {
             return DirectoryOrigin::Existing;
         };
@@ -191,7 +191,7 @@ impl Context {
         }
     }
 
-    /// This disk's current membership.
+    /// This node's current membership.
     fn stay(&self) -> Option<Stay> {
         let id = self.env.view()?.me;
         Some(self.gc.joined(id).map_or(Stay { id, joined: 0 }, |joined| joined.stay))

@@ -31,11 +31,11 @@ pub struct GcState {
     draining: BTreeMap<Partition, RoundNumber>,
     /// Partitions whose stored state could not be decoded at startup.
     unreadable: BTreeSet<Partition>,
-    /// `None` for an initial member or a replacement disk.
+    /// `None` for an initial member or a replacement node.
     joined: Option<Joined>,
 }
 
-/// How this disk joined the cluster.
+/// How this node joined the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Joined {
     pub stay: Stay,
@@ -175,7 +175,7 @@ impl GcState {
         }
     }
 
-    /// How this disk joined under the node ID `me`.
+    /// How this node joined under the node ID `me`.
     pub fn joined(&self, me: NodeId) -> Option<Joined> {
         self.joined.filter(|joined| joined.stay.id == me)
     }

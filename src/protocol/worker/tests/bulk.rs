@@ -5,7 +5,7 @@ use crate::protocol::model::scan::BOUNDED;
 
 /// The most concurrent sessions in a rebuild whose disk answers once in `disk_hops` network delays.
 fn widest_rebuild(hop_ms: u64, disk_hops: u64) -> usize {
-    let mut cluster = Cluster::of(3, Placement::found(members(0..3), 3, 512), None);
+    let mut cluster = Cluster::of(3, Placement::bootstrap(members(0..3), 3, 512), None);
     cluster.pass(5 * SECOND);
     (0..512).for_each(|it| cluster.partition_lost(0, Partition(it)));
     cluster.nodes[0].late_scans = Some(vec![]);

@@ -29,7 +29,7 @@ fn name(node: u128) -> NodeName {
 /// What node 0 sees of a ring of three.
 fn view(members: [u128; 3]) -> View {
     let member = |node| Member { name: name(node), zone: String::new(), weight: 1 };
-    let placement = Placement::found(members.map(member).into(), 3, 4);
+    let placement = Placement::bootstrap(members.map(member).into(), 3, 4);
     let ids = members.into_iter().chain([0]).map(|node| (name(node), NodeId(node))).collect();
     View::new(NodeId(0), name(0), Boot(1), ClusterId(1), Arc::new(placement), ids)
 }
@@ -203,7 +203,7 @@ proptest! {
 }
 
 #[test]
-fn a_state_that_cannot_be_read_vouches_for_nothing() {
+fn a_state_that_cannot_be_read_attests_nothing() {
     let lone = Lone::with_rounds(Bytes::from_static(b"damaged"));
     assert!(lone.worker.cx.losses.is_lost(Partition(1)));
     assert!(!lone.worker.cx.losses.is_lost(Partition(2)));
@@ -253,7 +253,7 @@ fn a_copy_that_was_half_moved_is_moved_on_after_a_restart() {
     assert_eq!(lone.state().closed, number);
 }
 
-/// A round closed before it joined. What a disk held under another id is not what it joined with: seed
+/// A round closed before it joined. What a directory held under another node ID is not what it joined with: seed
 /// 4001868 had a deleted value come back so.
 #[test]
 fn who_has_joined_takes_a_rounds_number_over_and_who_has_a_past_has_to_catch_up() {
@@ -270,9 +270,9 @@ fn who_has_joined_takes_a_rounds_number_over_and_who_has_a_past_has_to_catch_up(
     }
 }
 
-/// Else the round would stay open for ever: what the old disk has opened, the new one does not drain.
+/// Else the round would stay open for ever: what the old node ID has opened, the new one does not drain.
 #[test]
-fn a_round_is_opened_anew_when_a_members_disk_is_replaced() {
+fn a_round_is_opened_again_when_a_members_node_id_is_replaced() {
     let mut lone = Lone::start(BTreeMap::new());
     let (number, id) = lone.opens_a_round();
     lone.hears_from_both(&RoundMessage::Opened(number, id));
@@ -286,7 +286,7 @@ fn a_round_is_opened_anew_when_a_members_disk_is_replaced() {
     assert!(!lone.sent.is_empty() && lone.sent.iter().all(open), "{:?}", lone.sent);
 }
 
-/// It had opened the round, and has set aside since what it held. The driver would ask it for ever.
+/// It had opened the round, and has since quarantined what it held. The driver would ask it for ever.
 #[test]
 fn a_round_that_a_member_will_never_drain_is_given_up_and_another_follows() {
     let none = RoundNumber(0);
@@ -307,7 +307,7 @@ fn a_round_that_a_member_will_never_drain_is_given_up_and_another_follows() {
 
 /// It may yet take the place of one that is a member, and does not know what that is replica of.
 #[test]
-fn a_disk_that_is_no_members_keeps_its_marks() {
+fn a_node_that_is_not_a_member_keeps_its_marks() {
     let disk: BTreeMap<_, _> =
         mark_all(4).map(|mark| ((mark.space, mark.key), mark.value.unwrap())).collect();
     let guest = Lone::start_with(disk.clone(), view([1, 2, 3]));
@@ -329,7 +329,7 @@ fn who_is_surveyed_for_what_its_last_cut_lists_knows_that_the_round_is_over() {
     assert_eq!((lone.state().closed, lone.state().cut), (first, None));
 }
 
-/// A driver that was set back would drive under a number that is taken, open that round itself first, and
+/// A driver that was rolled back would drive under a number that is taken, open that round itself first, and
 /// what it holds of before would carry the number.
 #[test]
 fn who_surveys_under_a_number_that_is_taken_is_told_so() {
@@ -361,7 +361,7 @@ fn who_opened_a_round_as_no_replica_does_not_confirm_it_as_one() {
 }
 
 #[test]
-fn hints_are_counted_once_however_often_the_start_begins_anew() {
+fn hints_are_counted_once_however_often_startup_begins_again() {
     let mut disk = BTreeMap::new();
     let (key, record) = (Key::new(vec![7]).unwrap(), Record::default());
     let id = RecordId::hint(&name(1), Partition(1), &key);
@@ -381,7 +381,7 @@ fn hints_are_counted_once_however_often_the_start_begins_anew() {
 fn a_relayed_request_opens_a_round_only_on_a_non_replica_with_the_drivers_ring_version() {
     let opens = |is_replica: bool, version: u32| {
         let member = |node| Member { name: name(node), zone: String::new(), weight: 1 };
-        let placement = Arc::new(Placement::found((0..5).map(member).collect(), 3, 16));
+        let placement = Arc::new(Placement::bootstrap((0..5).map(member).collect(), 3, 16));
         let ids = (0..5).map(|node| (name(node), NodeId(node))).collect();
         let view = View::new(NodeId(0), name(0), Boot(1), ClusterId(1), placement, ids);
         let partition =

@@ -4,14 +4,14 @@ use super::*;
 use crate::protocol::wire::message::{Refusal, WriteAnswer};
 
 impl Cluster {
-    /// Gives a node that starts anew so much room for hints.
+    /// Gives a node that restarts so much room for hints.
     fn bound(&mut self, node: usize, hint_bytes_max: u64) {
         let tuning = Tuning { recent_bytes_max: 0, hint_bytes_max, ..Tuning::default() };
         self.tune(node, tuning);
     }
 }
 
-/// Keys that are all at replica on node 0, and not on node 3.
+/// Keys that are all replicated on node 0, and not on node 3.
 fn keys(cluster: &Cluster, count: usize) -> Vec<Key> {
     numbered("key")
         .filter(|key| cluster.replicas(key).iter().all(|replica| *replica < 3))
@@ -283,7 +283,7 @@ fn write_past_slow_replicas(micros: u64) -> (Cluster, Ticket, Vec<usize>) {
 #[test]
 fn hints_do_not_count_when_many_late_answers_at_once_make_a_replica_silent() {
     let (mut cluster, key, replicas) = slow_replicas();
-    // The comparisons after a start would show that the replicas answer.
+    // Anti-entropy after a start would show that the replicas answer.
     cluster.pass(SECOND);
     for value in ["1", "2", "3", "4"] {
         cluster.start(replicas[0], put(&key, value, None, None));
@@ -366,7 +366,7 @@ fn a_hint_goes_only_after_its_target_has_synced_it_also_where_requests_do_not_wa
     assert_eq!(cluster.hints(0) + cluster.hints(1), 0);
 }
 
-/// A replay that begins anew took a page that the former one had asked for; if nothing on it was this worker's,
+/// A replay that starts over took a page that the former one had asked for; if nothing on it was this worker's,
 /// hints were forgotten that are still on disk.
 #[test]
 fn a_page_that_comes_late_is_not_taken_for_one_of_the_next_replay() {
@@ -384,7 +384,7 @@ fn a_page_that_comes_late_is_not_taken_for_one_of_the_next_replay() {
         _ => None,
     });
     let token = token.expect("a replay has begun");
-    // Another disk takes the target's place: its replay begins anew, and its first page is late, too.
+    // Another node ID takes the target's place: its replay starts over, and its first page is late, too.
     let worker = &mut cluster.workers[0];
     worker.hints.on_target_replaced(&name(2), &mut worker.cx);
     cluster.pass(2 * SECOND);

@@ -1,4 +1,4 @@
-//! Gets of a large value through a node that is no replica.
+//! Gets of a large value through a node that is not a replica.
 
 use super::*;
 use crate::protocol::wire::message::ReadAnswer;

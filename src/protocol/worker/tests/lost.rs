@@ -174,7 +174,7 @@ fn two_damaged_copies_of_a_key_do_not_wait_for_each_other() {
     }
 }
 
-/// Some have opened a round, and others never will: who had begun it is no replica any more. Seed 85835: whoever had
+/// Some have opened a round, and others never will: who had begun it is not a replica any more. Seed 85835: whoever had
 /// opened it waited for ever for the others' copies to be as new.
 #[test]
 fn a_damaged_record_is_rebuilt_though_others_never_opened_the_last_round() {
@@ -250,8 +250,8 @@ fn who_is_rebuilding_leaves_the_coordination_of_writes_to_another_replica() {
     let partition = key.partition(64);
     cluster.kill(2);
     cluster.lose_while_running(0, partition);
-    for passes in [true, false] {
-        assert_eq!(cluster.forwards_write(&key), passes);
+    for forwards in [true, false] {
+        assert_eq!(cluster.forwards_write(&key), forwards);
         cluster.kill(1);
     }
 }
@@ -276,7 +276,7 @@ fn a_damaged_record_goes_in_the_same_commit_that_marks_it_as_lost() {
 /// How many records have travelled, and how many pages were asked for.
 fn rebuilt_from_replicas_that_lack(lacking: usize, trees_are_known: bool) -> (u64, usize) {
     let mut cluster = Cluster::new(3, 3);
-    // The comparisons after a start would spread the records before the loss.
+    // Anti-entropy after a start would spread the records before the loss.
     cluster.pass(SECOND);
     let partition = Partition(7);
     let keys = (0..).map(name_of).filter(|key| key.partition(64) == partition);
@@ -335,7 +335,7 @@ fn a_replica_whose_disk_is_full_does_not_hold_a_rebuilding_up_and_is_mended_late
     }
 }
 
-/// It may be all that a copy that was set back ever asks of this replica.
+/// It may be all that a copy that was rolled back ever asks of this replica.
 #[test]
 fn who_asks_for_leaves_is_told_of_closed_rounds_first() {
     let mut cluster = Cluster::new(3, 3);

@@ -1,4 +1,4 @@
-//! Disks that are new in their places: a fourth node joins three, or a node comes back with an empty disk.
+//! New node IDs: a fourth node joins three, or a node comes back with an empty disk.
 
 use super::ring::{moved, moving, next};
 use super::*;
@@ -79,8 +79,8 @@ impl Cluster {
         self.restart(node);
     }
 
-    fn was_set_aside(&self, node: usize, partition: Partition) -> bool {
-        self.events.contains(&(node, WorkerEvent::SetAside(partition)))
+    fn was_quarantined(&self, node: usize, partition: Partition) -> bool {
+        self.events.contains(&(node, WorkerEvent::Quarantined(partition)))
     }
 
     fn has_caught_up(&self, node: usize, partition: Partition) -> bool {
@@ -140,7 +140,7 @@ fn joined_in_a_round() -> (Cluster, Key, Arc<Placement>) {
     (cluster, key, new)
 }
 
-/// Setting it aside, as it once did, would lose what is the last copy of an acknowledged write.
+/// Quarantining it, as it once did, would lose what is the last copy of an acknowledged write.
 #[test]
 fn a_copy_that_has_missed_a_round_drops_what_was_collected_and_keeps_the_rest() {
     let (mut cluster, key, new) = joined(None);
@@ -148,7 +148,7 @@ fn a_copy_that_has_missed_a_round_drops_what_was_collected_and_keeps_the_rest() 
     [&key, &other].into_iter().for_each(|key| cluster.bring(key, 0));
     cluster.collected(&[0, 1, 2], &key, partition);
     cluster.tell(3, partition, 4, 4);
-    assert!(cluster.has_caught_up(3, partition) && !cluster.was_set_aside(3, partition));
+    assert!(cluster.has_caught_up(3, partition) && !cluster.was_quarantined(3, partition));
     assert_eq!((cluster.stored(3, &key), cluster.stored(3, &other)), (None, Some(brought())));
     assert_eq!(cluster.workers[3].cx.gc.own_round(partition), ROUND);
     // It is rebuilt, and brings what it has kept.
@@ -158,28 +158,28 @@ fn a_copy_that_has_missed_a_round_drops_what_was_collected_and_keeps_the_rest() 
 }
 
 #[test]
-fn a_replica_that_may_know_what_was_collected_is_given_up_only_by_a_disk_that_was_set_back() {
-    for (was_set_back, away) in [(true, 20), (true, 40), (false, 40)] {
+fn a_replica_that_may_know_what_was_collected_is_given_up_only_by_a_node_that_was_rolled_back() {
+    for (was_rolled_back, away) in [(true, 20), (true, 40), (false, 40)] {
         let (mut cluster, key, new) = joined(None);
         let (partition, other) = (key.partition(64), beside(&key, &new));
         cluster.bring(&other, 0);
-        if was_set_back {
+        if was_rolled_back {
             // Under its present id nobody has told it anything.
             cluster.with_past.insert(3);
             cluster.has_rounds(&[3], partition, &Rounds::default());
         }
         cluster.collected(&[1], &key, partition);
         cluster.kill(1);
-        // It was no replica when it took part in the round.
+        // It was not a replica when it took part in the round.
         cluster.took_part(&[0], partition, true);
         cluster.tell(3, partition, 4, 4);
         cluster.pass(away * SECOND);
-        let waits = !was_set_back || away < 30;
+        let waits = !was_rolled_back || away < 30;
         assert_eq!(cluster.workers[3].cx.gc.is_late(partition), waits);
         cluster.restart(1);
         cluster.pass(20 * SECOND);
         assert_eq!(cluster.has_caught_up(3, partition), waits);
-        assert_eq!(cluster.was_set_aside(3, partition), !waits);
+        assert_eq!(cluster.was_quarantined(3, partition), !waits);
         assert_eq!(cluster.stored(3, &other).is_some(), waits);
     }
 }
@@ -187,7 +187,7 @@ fn a_replica_that_may_know_what_was_collected_is_given_up_only_by_a_disk_that_wa
 /// Nodes 3 to 5 became the replicas of a partition while [`ROUND`] was open, and were down when it closed. Returns a key
 /// that they have acknowledged, and one that the round has collected, of which node 3 still holds a value.
 fn replaced_in_a_round(former_replicas_know: bool, join_twice: bool) -> (Cluster, Key, Key) {
-    let mut cluster = Cluster::of(6, Placement::found(members(0..3), 3, 64), None);
+    let mut cluster = Cluster::of(6, Placement::bootstrap(members(0..3), 3, 64), None);
     let mut old = cluster.placement.clone();
     if join_twice {
         cluster.live(&[&old, &next(&old, 0..6)], 0, 0);
@@ -219,7 +219,7 @@ fn replaced_in_a_round(former_replicas_know: bool, join_twice: bool) -> (Cluster
 }
 
 /// They were told of a round while it was open, and no replica has taken part in it. After a restart each had missed it, none
-/// knew what it had cut, and all set the partition aside: it was empty, though no disk had failed.
+/// knew what it had cut, and all quarantined the partition: it was empty, though no disk had failed.
 #[test]
 fn a_partition_whose_replicas_have_all_joined_in_a_round_outlives_their_restart() {
     for (former_replicas_know, join_twice) in [(true, false), (false, false), (false, true)] {
@@ -228,7 +228,7 @@ fn a_partition_whose_replicas_have_all_joined_in_a_round_outlives_their_restart(
         (3..6).for_each(|node| cluster.receives(node, partition, behind(4, 4)));
         cluster.pass(10 * SECOND);
         assert_eq!(cluster.get(0, &kept, Consistency::All), ["acknowledged"]);
-        assert!((3..6).all(|node| !cluster.was_set_aside(node, partition)));
+        assert!((3..6).all(|node| !cluster.was_quarantined(node, partition)));
         assert_eq!(cluster.stored(3, &deleted).is_none(), former_replicas_know);
     }
 }
@@ -237,7 +237,7 @@ fn a_partition_whose_replicas_have_all_joined_in_a_round_outlives_their_restart(
 fn a_replica_that_has_caught_up_takes_no_ghost_from_one_that_has_opened_a_rival_round() {
     let (mut cluster, _, deleted) = replaced_in_a_round(true, false);
     let holders = |it: &Cluster| [3, 4, 5].map(|node| it.stored(node, &deleted).is_some());
-    // The comparisons after their start spread the value.
+    // Anti-entropy after their start spreads the value.
     cluster.pass(3 * SECOND);
     let mut steps = vec![holders(&cluster)];
     for node in 3..6 {
@@ -263,7 +263,7 @@ fn a_replica_that_has_drained_a_round_hears_from_a_late_copy_that_it_is_closed()
 
 /// It may not know of rounds that have closed since.
 #[test]
-fn a_newcomer_is_not_told_by_a_disk_that_may_have_been_set_back() {
+fn a_newcomer_is_not_told_by_a_node_that_may_have_been_rolled_back() {
     let (mut cluster, partition) = joined_alone();
     cluster.unconfirmed = true;
     cluster.tell(3, partition, 4, 4);
@@ -321,7 +321,7 @@ fn who_joins_a_second_time_has_to_catch_up() {
 }
 
 /// Two that hold a write, have not heard of a closed round, and were brought each other's old numbers would both
-/// set it aside.
+/// quarantined it.
 #[test]
 fn who_is_new_takes_no_write_before_it_is_told_where_the_rounds_are() {
     for defect in [None, Some(SeededDefect::TakeUntold)] {
@@ -347,8 +347,8 @@ fn who_is_new_takes_no_write_before_it_is_told_where_the_rounds_are() {
         }
         let lost = [0, 1, 3].into_iter().all(|node| cluster.stored(node, &key).is_none());
         assert_eq!(lost, defect.is_some());
-        let aside = [0, 3].map(|node| cluster.was_set_aside(node, partition));
-        assert_eq!(aside, [lost; 2]);
+        let quarantined = [0, 3].map(|node| cluster.was_quarantined(node, partition));
+        assert_eq!(quarantined, [lost; 2]);
     }
 }
 
@@ -370,7 +370,7 @@ fn what_newcomers_write_after_they_were_told_of_a_round_is_not_older_than_it() {
     }
     for node in [0, 3] {
         cluster.tell(node, partition, 4, 4);
-        assert!(!cluster.was_set_aside(node, partition));
+        assert!(!cluster.was_quarantined(node, partition));
         assert!(cluster.stored(node, &key).is_some());
     }
 }
@@ -400,7 +400,7 @@ fn what_a_newcomer_answers_is_of_the_lowest_round_that_it_was_brought_by_then() 
 }
 
 #[test]
-fn if_no_replica_can_say_where_the_rounds_are_they_begin_anew() {
+fn if_no_replica_can_say_where_the_rounds_are_they_start_over() {
     let mut cluster = Cluster::new(3, 3);
     let key = key("k");
     cluster.kill_all(0..3);
@@ -429,13 +429,13 @@ fn who_is_no_member_heeds_no_round() {
     cluster.live(&[&old, &new], 0, 0);
     cluster.pass(5 * SECOND);
     assert_eq!(cluster.workers[3].cx.gc.own_round(partition), ROUND);
-    assert!(!cluster.was_set_aside(3, partition));
+    assert!(!cluster.was_quarantined(3, partition));
 }
 
 /// It said that there were none. A newcomer took that for true, and took in what was older than a closed round: both would
-/// have set it aside, with what they had acknowledged. (Seed 44591.)
+/// have quarantined it, with what they had acknowledged. (Seed 44591.)
 #[test]
-fn a_disk_that_was_set_back_cannot_tell_of_rounds_of_what_it_was_no_replica_of() {
+fn a_node_that_was_rolled_back_cannot_tell_of_rounds_of_what_it_did_not_replicate() {
     let (mut cluster, key, _) = joined(None);
     let partition = key.partition(64);
     cluster.with_past.insert(2);
@@ -452,8 +452,8 @@ fn a_disk_that_was_set_back_cannot_tell_of_rounds_of_what_it_was_no_replica_of()
     }
 }
 
-/// Node 2 was set back to before rounds that nobody remembers, and has been rebuilt. It is no replica of the key.
-fn set_back_and_rebuilt() -> (Cluster, Key, Arc<Placement>) {
+/// Node 2 was rolled back to before rounds that nobody remembers, and has been rebuilt. It is not a replica of the key.
+fn rolled_back_and_rebuilt() -> (Cluster, Key, Arc<Placement>) {
     let (mut cluster, key, new) = joined(None);
     cluster.took_part(&[0, 1, 3], key.partition(64), true);
     cluster.with_past.insert(2);
@@ -462,10 +462,10 @@ fn set_back_and_rebuilt() -> (Cluster, Key, Arc<Placement>) {
     (cluster, key, new)
 }
 
-/// It kept a hint that counted toward W, heard of the rounds when it replayed that, and set it aside.
+/// It kept a hint that counted toward W, heard of the rounds when it replayed that, and quarantined it.
 #[test]
-fn a_disk_that_was_set_back_hears_of_the_rounds_before_it_keeps_a_hint() {
-    let (mut cluster, key, _) = set_back_and_rebuilt();
+fn a_node_that_was_rolled_back_hears_of_the_rounds_before_it_keeps_a_hint() {
+    let (mut cluster, key, _) = rolled_back_and_rebuilt();
     cluster.kill_all([1, 3]);
     assert!((0..20).any(|_| {
         cluster.pass(5 * SECOND);
@@ -479,8 +479,8 @@ fn a_disk_that_was_set_back_hears_of_the_rounds_before_it_keeps_a_hint() {
 
 /// Nothing is brought of a partition that is empty, so that nobody told it.
 #[test]
-fn a_disk_that_was_set_back_hears_of_the_rounds_before_it_is_a_replica() {
-    let (mut cluster, key, old) = set_back_and_rebuilt();
+fn a_node_that_was_rolled_back_hears_of_the_rounds_before_it_is_a_replica() {
+    let (mut cluster, key, old) = rolled_back_and_rebuilt();
     let new = next(&old, 0..3);
     cluster.live(&[&old, &new], 0, 0);
     cluster.pass(5 * SECOND);
@@ -493,7 +493,7 @@ fn a_disk_that_was_set_back_hears_of_the_rounds_before_it_is_a_replica() {
 
 /// Earlier releases left a single node in this state once it had quarantined its engine.
 #[test]
-fn an_empty_disk_that_is_the_only_member_starts_from_round_zero() {
+fn an_empty_node_that_is_the_only_member_starts_from_round_zero() {
     let mut cluster = Cluster::new(1, 1);
     cluster.wipe(0);
     cluster.pass(5 * SECOND);

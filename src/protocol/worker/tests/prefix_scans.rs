@@ -45,7 +45,7 @@ fn beside(key: &Key, prefix: &'static str) -> Key {
 
 #[test]
 fn a_probe_sends_one_message_for_each_lane_and_peer() {
-    let mut cluster = Cluster::of(3, Placement::found(members(0..3), 3, 512), None);
+    let mut cluster = Cluster::of(3, Placement::bootstrap(members(0..3), 3, 512), None);
     for name in ["user", "user/1", "users"] {
         cluster.set(0, &key(name), "value");
     }

@@ -20,7 +20,7 @@ fn with_items(sorts: &[&str]) -> Cluster {
 }
 
 fn with_items_and_defect(sorts: &[&str], defect: Option<SeededDefect>) -> Cluster {
-    let mut cluster = Cluster::of(3, Placement::found(members(0..3), 3, 64), defect);
+    let mut cluster = Cluster::of(3, Placement::bootstrap(members(0..3), 3, 64), defect);
     sorts.iter().for_each(|sort| _ = cluster.set(0, &item_key(sort), "value"));
     cluster
 }

@@ -211,13 +211,13 @@ fn a_damaged_copy_does_not_count_in_a_scan_and_is_rebuilt() {
 }
 
 #[test]
-fn a_refused_commit_is_no_acknowledgement_and_ends_the_tenure() {
+fn a_refused_commit_is_no_acknowledgement_and_ends_the_actor_epoch() {
     let (mut cluster, key) = Cluster::new(3, 3).with_value("a");
     cluster.nodes[0].refuses = true;
     let receipt = cluster.set(0, &key, "b");
     assert_eq!(receipt.homes, [name(1), name(2)]);
     let ended = |(node, event): &(usize, WorkerEvent)| {
-        *node == 0 && matches!(event, WorkerEvent::TenureEnded(..))
+        *node == 0 && matches!(event, WorkerEvent::ActorEpochEnded(..))
     };
     assert!(cluster.events.iter().any(ended));
     cluster.nodes[0].refuses = false;
@@ -293,13 +293,13 @@ fn a_strict_read_counts_no_replica_that_nobody_has_confirmed() {
     let read = || strict(ClientOp::get(key.clone(), Consistency::Quorum));
     assert!(matches!(cluster.run(0, read()), Outcome::Read(_)));
     cluster.unconfirmed = true;
-    assert!(matches!(cluster.run(0, read()), Outcome::Failed(_)), "it may have been set back");
+    assert!(matches!(cluster.run(0, read()), Outcome::Failed(_)), "it may have been rolled back");
     assert_eq!(cluster.get(0, &key, Consistency::Quorum), ["v"]);
 }
 
-/// The new disk was rebuilt without what the old one alone had shown.
+/// The new node was rebuilt without what the old one alone had shown.
 #[test]
-fn a_strict_read_does_not_count_a_disk_that_was_replaced_since_it_answered() {
+fn a_strict_read_does_not_count_a_node_that_was_replaced_since_it_answered() {
     let (mut cluster, key, replicas, reader) = Cluster::new(4, 3).with_roles();
     cluster.set(replicas[0], &key, "v");
     cluster.pass(SECOND);

@@ -10,16 +10,16 @@ type Changing = (Cluster, Arc<Placement>, Arc<Placement>, Key);
 
 /// The next version, of these members.
 pub(super) fn next(of: &Placement, nodes: impl IntoIterator<Item = usize>) -> Arc<Placement> {
-    let mut placement = Placement::found(members(nodes), 3, 64);
+    let mut placement = Placement::bootstrap(members(nodes), 3, 64);
     placement.tag.number = of.tag.number + 1;
     placement.parent = of.tag.hash;
-    // Decoding works the hash out anew.
+    // Decoding works the hash out again.
     Arc::new(Placement::decode(&placement.encode().into()).unwrap())
 }
 
 /// Nodes 0 to 2 are members, and node 3 joins; nobody has been told yet.
 pub(super) fn joining(defect: Option<SeededDefect>) -> (Cluster, Arc<Placement>, Arc<Placement>) {
-    let cluster = Cluster::of(4, Placement::found(members(0..3), 3, 64), defect);
+    let cluster = Cluster::of(4, Placement::bootstrap(members(0..3), 3, 64), defect);
     let (old, new) = (cluster.placement.clone(), next(&cluster.placement, 0..4));
     (cluster, old, new)
 }
@@ -158,7 +158,7 @@ fn what_several_hold_is_brought_to_its_new_replica_about_once() {
 
 /// Three nodes become six; a key of which the first stays replica, beside two that join. Those of `told` have heard of it.
 fn heard_by(told: Range<usize>) -> Changing {
-    let mut cluster = Cluster::of(6, Placement::found(members(0..3), 3, 64), None);
+    let mut cluster = Cluster::of(6, Placement::bootstrap(members(0..3), 3, 64), None);
     let (old, new) = (cluster.placement.clone(), next(&cluster.placement, 0..6));
     let joined =
         |key: &Key| replicas_in(&new, key).into_iter().filter(|replica| *replica > 2).count();
@@ -270,11 +270,11 @@ fn a_write_that_no_replica_of_now_was_sent_is_not_acknowledged() {
     assert!(!matches!(outcome, Some(Outcome::Written(_))), "{outcome:?}");
 }
 
-/// Of two disks that were replaced at once, one has kept a hint for the other. The old version, which the write waited for,
+/// Of two nodes that were replaced at once, one has kept a hint for the other. The old version, which the write waited for,
 /// retires in the same view: the hint must not be taken for a copy for a moment.
 #[test]
-fn disks_that_are_replaced_at_once_count_no_more_at_once() {
-    let mut cluster = Cluster::of(8, Placement::found(members(0..3), 3, 64), None);
+fn nodes_that_are_replaced_at_once_count_no_more_at_once() {
+    let mut cluster = Cluster::of(8, Placement::bootstrap(members(0..3), 3, 64), None);
     let (old, new) = (cluster.placement.clone(), next(&cluster.placement, 0..8));
     cluster.live(&[&old, &new], 0, 0);
     let view = cluster.workers[0].cx.env.view().cloned().unwrap();
@@ -443,8 +443,8 @@ fn a_new_replica_that_cannot_be_reached_is_waited_for() {
 }
 
 #[test]
-fn a_disk_that_is_replaced_in_mid_change_is_brought_everything_anew() {
-    let mut cluster = Cluster::of(5, Placement::found(members(0..3), 3, 64), None);
+fn a_node_that_is_replaced_in_mid_change_is_sent_everything_again() {
+    let mut cluster = Cluster::of(5, Placement::bootstrap(members(0..3), 3, 64), None);
     let (old, new) = (cluster.placement.clone(), next(&cluster.placement, 0..5));
     let has_both = |key: &Key| [3, 4].iter().all(|node| replicas_in(&new, key).contains(node));
     let key = numbered("key").find(has_both).unwrap();
@@ -569,7 +569,7 @@ fn a_read_of_the_older_version_is_waited_for() {
 }
 
 #[test]
-fn a_tenure_ends_where_a_partition_is_gained_or_given_up_and_goes_on_elsewhere() {
+fn an_actor_epoch_ends_where_a_partition_is_gained_or_given_up_and_goes_on_elsewhere() {
     let (mut cluster, old, new) = joining(None);
     let (gone, stays) = (moved(&new, 1).remove(0), unmoved(&new));
     cluster.set(2, &gone, "a");
@@ -580,7 +580,7 @@ fn a_tenure_ends_where_a_partition_is_gained_or_given_up_and_goes_on_elsewhere()
     assert_eq!((cluster.actor(2, &gone), cluster.actor(2, &stays)), before, "it is a home still");
     cluster.live(&[&new], 0, 0);
     assert_eq!((cluster.actor(2, &gone), cluster.actor(2, &stays)), (None, before.1));
-    // What comes back is another tenure.
+    // What comes back is another actor epoch.
     let third = next(&new, 0..3);
     cluster.live(&[&new, &third], 1, 1);
     cluster.set(2, &gone, "b");
@@ -650,17 +650,17 @@ fn an_old_replica_that_has_lost_what_it_held_hands_over_once_it_is_rebuilt() {
     assert_eq!(cluster.come(0..4).1, new.tag.number);
 }
 
-/// Found by reading: what had been abandoned left room that nobody filled, while comparisons waited.
+/// Found by reading: what had been abandoned left room that nobody filled, while anti-entropy waited.
 #[test]
 fn exchanges_go_on_when_a_version_follows_in_the_midst_of_a_transfer() {
-    let mut cluster = Cluster::of(8, Placement::found(members(0..7), 3, 64), None);
+    let mut cluster = Cluster::of(8, Placement::bootstrap(members(0..7), 3, 64), None);
     let old = cluster.placement.clone();
     let (second, third) = (next(&old, 0..8), next(&next(&old, 0..8), 0..7));
     let keys = (0..300).map(|number| Key::new(format!("key-{number}")).unwrap());
     keys.for_each(|key| drop(cluster.set(0, &key, "value")));
     cluster.nodes[0].late_scans = Some(vec![]);
     cluster.live(&[&old, &second], 0, 1);
-    // All that may run stands still, and comparisons with all others have begun to wait behind it.
+    // All that may run stands still, and anti-entropy comparisons with all others have begun to wait behind it.
     cluster.pass(700 * SECOND);
     cluster.nodes[0].late_scans = None;
     cluster.live(&[&old, &second, &third], 0, 2);

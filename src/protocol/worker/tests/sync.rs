@@ -46,7 +46,7 @@ impl Cluster {
         self.store(node, key, &record(value));
     }
 
-    /// Messages of comparisons, and their bytes with envelopes.
+    /// Anti-entropy messages, and their bytes with envelopes.
     fn exchanged(&self) -> (usize, usize) {
         let mut out = Vec::new();
         let mut count = 0;

@@ -4,8 +4,8 @@ use super::ring::{joining, moved};
 use super::sync::ROUND;
 use super::*;
 
-/// The old replicas have records that node 3 gains, and a round of comparisons passes, in which the others have acknowledged the
-/// version at this place. By a seeded defect nothing is transferred: what node 3 holds, comparisons have brought.
+/// The old replicas have records that node 3 gains, and a round of anti-entropy passes, in which the others have acknowledged the
+/// version at this place. By a seeded defect nothing is transferred: what node 3 holds, anti-entropy has brought.
 fn compared_in_a_change(acked: usize) -> (Cluster, Vec<Key>, [Arc<Placement>; 2]) {
     let (mut cluster, old, new) = joining(Some(SeededDefect::SyncEarly));
     let keys = moved(&new, 20);

@@ -216,7 +216,7 @@ fn a_block_that_cannot_be_read_keeps_no_other_partition_from_being_scrubbed() {
 /// A lane was compared only once all of its trees were known.
 #[test]
 fn a_block_that_cannot_be_read_keeps_no_other_partition_of_its_lane_from_being_compared() {
-    let mut cluster = Cluster::of(2, Placement::found(members(0..2), 2, 128), None);
+    let mut cluster = Cluster::of(2, Placement::bootstrap(members(0..2), 2, 128), None);
     let lying_in =
         |p| (0..10_000).map(name_of).find(|key| key.partition(128) == Partition(p)).unwrap();
     cluster.set(0, &lying_in(5), "unreadable");

@@ -265,7 +265,7 @@ impl CatchUp {
             }
         } else if !has_learned && !self.may_be_newest(&route) {
             self.stage = Stage::Quarantining;
-            cx.env.event(WorkerEvent::SetAside(self.partition));
+            cx.env.event(WorkerEvent::Quarantined(self.partition));
             cx.env.signal(Signal::Quarantined(self.partition));
             let is_newer = |id: &NodeId| {
                 self.age_of(*id).flatten() > Some(self.after) && !self.not_newer.contains(id)

@@ -184,8 +184,8 @@ impl Driver {
         self.resume(cx);
     }
 
-    /// Opens every open round again, because a new disk has not confirmed what the old one did.
-    pub fn on_disk_replaced(&mut self, cx: &mut Context) {
+    /// Opens every open round again, because a new node ID has not confirmed what the old one did.
+    pub fn on_node_id_replaced(&mut self, cx: &mut Context) {
         for round in self.rounds.values_mut().filter(|round| round.is_open()) {
             round.enter(Stage::Opening, cx);
         }

@@ -14,7 +14,7 @@ use crate::protocol::ring::placement::View;
 use crate::protocol::wire::message::{PlacementTag, RoundMessage};
 use crate::protocol::worker::services::Context;
 
-/// The members of every round. A force-removed node is not one, because its disk is fenced.
+/// The members of every round. A force-removed node is not one, because its node ID is fenced.
 pub fn round_members(view: &View) -> impl Iterator<Item = &NodeName> {
     view.members().into_iter().filter(|name| !view.is_removed(name))
 }

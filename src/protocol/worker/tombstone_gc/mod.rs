@@ -109,8 +109,8 @@ impl TombstoneGc {
         self.driver.on_members_changed(view, cx);
     }
 
-    pub fn on_disk_replaced(&mut self, cx: &mut Context) {
-        self.driver.on_disk_replaced(cx);
+    pub fn on_node_id_replaced(&mut self, cx: &mut Context) {
+        self.driver.on_node_id_replaced(cx);
     }
 
     pub fn on_peer_reachable(&mut self, node: NodeId, cx: &mut Context) {

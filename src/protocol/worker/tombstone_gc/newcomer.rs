@@ -1,4 +1,4 @@
-//! Newcomers: disks that started empty, because they joined the cluster or replaced another disk.
+//! Newcomers: nodes that started empty, because they joined the cluster or replaced another node ID.
 //!
 //! Rounds have closed without a newcomer, and another may be about to. Catch-up works only while
 //! the replicas remember those rounds' cuts. So a newcomer coordinates no write and stores no
@@ -10,7 +10,7 @@
 //! The state includes the open round, and the newcomer's own writes belong to that round. If the
 //! round closes without it, it need not catch up unless it has merged data from an earlier one.
 //!
-//! A rolled-back disk also asks first, for the partitions that it did not replicate when it was
+//! A rolled-back node also asks first, for the partitions that it did not replicate when it was
 //! rebuilt. If one of them must be quarantined, that happens before it receives anything new.
 
 use std::collections::{BTreeMap, BTreeSet};

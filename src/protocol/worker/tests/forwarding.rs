@@ -4,35 +4,35 @@ use super::*;
 use crate::protocol::ring::zones::MinZones;
 
 /// The first forwarded write, with its sender and its receiver.
-fn first_pass(cluster: &Cluster) -> (usize, NodeId, Box<ForwardRequest>) {
-    let passed = cluster.sent.iter().find_map(|(from, to, message)| match message {
-        PeerMessage::Pass(pass) => Some((*from, *to, pass.clone())),
+fn first_forward(cluster: &Cluster) -> (usize, NodeId, Box<ForwardRequest>) {
+    let forwarded = cluster.sent.iter().find_map(|(from, to, message)| match message {
+        PeerMessage::Forward(forward) => Some((*from, *to, forward.clone())),
         _ => None,
     });
-    passed.expect("a write was forwarded")
+    forwarded.expect("a write was forwarded")
 }
 
 #[test]
-fn a_passed_write_that_the_network_duplicates_runs_once() {
+fn a_forwarded_write_that_the_network_duplicates_runs_once() {
     let (mut cluster, key, replicas, other) = Cluster::new(5, 3).with_roles();
     cluster.set(other, &key, "first");
-    let (from, to, pass) = first_pass(&cluster);
+    let (from, to, forward) = first_forward(&cluster);
     cluster.set(replicas[0], &key, "second");
-    cluster.messages.push_back((from, to, key.partition(64), PeerMessage::Pass(pass)));
+    cluster.messages.push_back((from, to, key.partition(64), PeerMessage::Forward(forward)));
     cluster.deliver();
     assert_eq!(cluster.get(replicas[0], &key, Consistency::All), ["second"]);
 }
 
 #[test]
-fn a_passed_write_of_a_dead_session_or_past_its_deadline_does_not_run() {
+fn a_forwarded_write_of_a_dead_session_or_past_its_deadline_does_not_run() {
     let (mut cluster, key, replicas, other) = Cluster::new(5, 3).with_roles();
     cluster.set(other, &key, "first");
-    let (from, to, pass) = first_pass(&cluster);
+    let (from, to, forward) = first_forward(&cluster);
     let stale =
-        ForwardRequest { session: pass.session ^ 1, sequence: pass.sequence + 1, ..*pass.clone() };
-    let late = ForwardRequest { sequence: pass.sequence + 2, deadline: Mono(0), ..*pass };
-    for pass in [stale, late].map(Box::new) {
-        cluster.messages.push_back((from, to, key.partition(64), PeerMessage::Pass(pass)));
+        ForwardRequest { session: forward.session ^ 1, sequence: forward.sequence + 1, ..*forward.clone() };
+    let late = ForwardRequest { sequence: forward.sequence + 2, deadline: Mono(0), ..*forward };
+    for forward in [stale, late].map(Box::new) {
+        cluster.messages.push_back((from, to, key.partition(64), PeerMessage::Forward(forward)));
     }
     cluster.set(replicas[0], &key, "second");
     assert_eq!(cluster.get(replicas[0], &key, Consistency::All), ["second"]);
@@ -52,40 +52,40 @@ fn a_session_for_an_earlier_process_is_ignored() {
     let session = Session { boot: Boot(77), nonce: 1, now: Mono(0) };
     cluster.messages.push_back((0, id(1), Partition(0), PeerMessage::Session(session)));
     cluster.deliver();
-    assert!(cluster.sent.iter().all(|sent| !matches!(sent.2, PeerMessage::Pass(_))));
+    assert!(cluster.sent.iter().all(|sent| !matches!(sent.2, PeerMessage::Forward(_))));
 }
 
-/// A write that a node which is no replica has passed to one. No disk carries out what it is told.
-struct Passed {
+/// A write that a node which is not a replica has forwarded to one. No disk carries out what it is told.
+struct Forwarded {
     cluster: Cluster,
     ticket: Ticket,
     gateway: usize,
     home: usize,
 }
 
-impl Passed {
+impl Forwarded {
     fn within(micros: u64, request: Option<u8>) -> Self {
         let (mut cluster, key, _, gateway) = Cluster::new(5, 3).with_roles();
         cluster.nodes.iter_mut().for_each(|node| node.held = true);
         let ticket = cluster.start_within(gateway, put(&key, "v", None, request), micros);
-        let replica = index(first_pass(&cluster).1);
+        let replica = index(first_forward(&cluster).1);
         Self { cluster, ticket, gateway, home: replica }
     }
 
     /// The replica stands still after a while, and the gateway finds it silent: three reads that it asks it for are not
     /// answered in time.
     fn silent_within(micros: u64) -> Self {
-        let mut passed = Self::within(micros, None);
-        passed.cluster.pass(600_000);
-        passed.cluster.nodes[passed.home].down = true;
+        let mut forwarded = Self::within(micros, None);
+        forwarded.cluster.pass(600_000);
+        forwarded.cluster.nodes[forwarded.home].down = true;
         for _ in 0..3 {
             let read = ClientOp::get(key("k"), Consistency::All);
-            passed.cluster.start(passed.gateway, read);
+            forwarded.cluster.start(forwarded.gateway, read);
         }
-        passed.cluster.pass(250_000);
-        let gateway = &passed.cluster.workers[passed.gateway];
-        assert!(!gateway.cx.rpc.peers.should_ask(id(passed.home)), "three answers are late");
-        passed
+        forwarded.cluster.pass(250_000);
+        let gateway = &forwarded.cluster.workers[forwarded.gateway];
+        assert!(!gateway.cx.rpc.peers.should_ask(id(forwarded.home)), "three answers are late");
+        forwarded
     }
 
     fn is_waited_for(&self) -> bool {
@@ -107,46 +107,46 @@ impl Passed {
 }
 
 #[test]
-fn what_was_passed_to_a_replica_that_stands_still_for_less_than_a_second_is_answered() {
-    let mut passed = Passed::silent_within(5 * SECOND);
-    passed.cluster.pass(700_000);
-    assert!(passed.is_waited_for());
-    passed.cluster.nodes[passed.home].down = false;
-    assert!(passed.ends_written());
+fn what_was_forwarded_to_a_replica_that_stands_still_for_less_than_a_second_is_answered() {
+    let mut forwarded = Forwarded::silent_within(5 * SECOND);
+    forwarded.cluster.pass(700_000);
+    assert!(forwarded.is_waited_for());
+    forwarded.cluster.nodes[forwarded.home].down = false;
+    assert!(forwarded.ends_written());
 }
 
 #[test]
-fn what_was_passed_to_a_replica_that_is_back_before_its_disk_is_waited_for_until_the_deadline() {
-    let mut passed = Passed::silent_within(5 * SECOND);
-    passed.cluster.nodes[passed.home].down = false;
-    passed.cluster.pass(600_000);
-    assert_eq!(passed.cluster.found.last(), Some(&(passed.gateway, id(passed.home), true)));
-    passed.cluster.pass(2 * SECOND);
-    assert!(passed.is_waited_for());
-    assert!(passed.ends_written());
+fn what_was_forwarded_to_a_replica_that_is_back_before_its_disk_is_waited_for_until_the_deadline() {
+    let mut forwarded = Forwarded::silent_within(5 * SECOND);
+    forwarded.cluster.nodes[forwarded.home].down = false;
+    forwarded.cluster.pass(600_000);
+    assert_eq!(forwarded.cluster.found.last(), Some(&(forwarded.gateway, id(forwarded.home), true)));
+    forwarded.cluster.pass(2 * SECOND);
+    assert!(forwarded.is_waited_for());
+    assert!(forwarded.ends_written());
 }
 
 #[test]
-fn what_was_passed_to_a_replica_that_stays_silent_ends_at_the_deadline_and_if_it_is_gone_at_once() {
-    let mut passed = Passed::silent_within(5 * SECOND);
-    passed.cluster.pass(4_140_000);
-    assert!(passed.is_waited_for());
-    passed.cluster.pass(20_000);
-    assert!(passed.is_unknown());
-    passed.cluster.pass(20 * SECOND);
-    passed.cluster.assert_nothing_passed();
+fn what_was_forwarded_to_a_replica_that_stays_silent_ends_at_the_deadline_and_if_it_is_gone_at_once() {
+    let mut forwarded = Forwarded::silent_within(5 * SECOND);
+    forwarded.cluster.pass(4_140_000);
+    assert!(forwarded.is_waited_for());
+    forwarded.cluster.pass(20_000);
+    assert!(forwarded.is_unknown());
+    forwarded.cluster.pass(20 * SECOND);
+    forwarded.cluster.assert_nothing_forwarded();
 
-    let mut passed = Passed::silent_within(5 * SECOND);
-    passed.cluster.kill(passed.home);
-    assert!(passed.is_unknown());
+    let mut forwarded = Forwarded::silent_within(5 * SECOND);
+    forwarded.cluster.kill(forwarded.home);
+    assert!(forwarded.is_unknown());
 }
 
 /// The replica may have written it, and another does so too: who reads sees one value.
 #[test]
-fn what_was_passed_to_a_replica_that_is_gone_is_passed_to_another_if_it_bears_a_request_id() {
+fn what_was_forwarded_to_a_replica_that_is_gone_is_forwarded_to_another_if_it_bears_a_request_id() {
     for is_written in [false, true] {
-        let Passed { mut cluster, ticket, gateway, home: replica } =
-            Passed::within(5 * SECOND, Some(7));
+        let Forwarded { mut cluster, ticket, gateway, home: replica } =
+            Forwarded::within(5 * SECOND, Some(7));
         if is_written {
             cluster.release(replica);
         }
@@ -161,20 +161,20 @@ fn what_was_passed_to_a_replica_that_is_gone_is_passed_to_another_if_it_bears_a_
 }
 
 #[test]
-fn what_no_replica_has_answered_of_those_it_was_passed_to_ends_as_unknown() {
-    let mut passed = Passed::within(5 * SECOND, Some(7));
-    for replica in passed.cluster.replicas(&key("k")) {
-        assert!(passed.is_waited_for());
-        passed.cluster.kill(replica);
+fn what_no_replica_has_answered_of_those_it_was_forwarded_to_ends_as_unknown() {
+    let mut forwarded = Forwarded::within(5 * SECOND, Some(7));
+    for replica in forwarded.cluster.replicas(&key("k")) {
+        assert!(forwarded.is_waited_for());
+        forwarded.cluster.kill(replica);
     }
-    assert!(passed.is_unknown());
+    assert!(forwarded.is_unknown());
 }
 
 #[test]
 fn a_write_with_a_request_id_is_forwarded_again_when_its_coordinator_stays_silent() {
     let (mut cluster, key, _, gateway) = Cluster::new(5, 3).with_roles();
     cluster.set(gateway, &key, "opens a session");
-    let replica = index(first_pass(&cluster).1);
+    let replica = index(first_forward(&cluster).1);
     cluster.nodes[replica].down = true;
     let ticket = cluster.start(gateway, put(&key, "v", None, Some(7)));
     cluster.input(gateway, WorkerInput::Reachability(id(replica), Reach::Silent));
@@ -186,14 +186,14 @@ fn a_write_with_a_request_id_is_forwarded_again_when_its_coordinator_stays_silen
 }
 
 #[test]
-fn a_passed_write_is_waited_for_until_its_deadline_and_leaves_nothing_behind() {
-    let mut passed = Passed::within(30 * SECOND, None);
-    passed.cluster.nodes[passed.home].down = true;
-    passed.cluster.pass(29 * SECOND);
-    assert!(passed.is_waited_for(), "nothing else was asked of its home");
-    passed.cluster.pass(2 * SECOND);
-    assert!(passed.is_unknown());
-    passed.cluster.assert_nothing_passed();
+fn a_forwarded_write_is_waited_for_until_its_deadline_and_leaves_nothing_behind() {
+    let mut forwarded = Forwarded::within(30 * SECOND, None);
+    forwarded.cluster.nodes[forwarded.home].down = true;
+    forwarded.cluster.pass(29 * SECOND);
+    assert!(forwarded.is_waited_for(), "nothing else was asked of its home");
+    forwarded.cluster.pass(2 * SECOND);
+    assert!(forwarded.is_unknown());
+    forwarded.cluster.assert_nothing_forwarded();
 }
 
 #[test]
@@ -211,7 +211,7 @@ fn a_forwarded_write_without_a_quorum_blames_the_dead_replicas_even_over_a_slow_
 }
 
 #[test]
-fn nothing_is_passed_to_a_replica_that_went_away_while_another_was_asked_for_a_session() {
+fn nothing_is_forwarded_to_a_replica_that_went_away_while_another_was_asked_for_a_session() {
     let (mut cluster, key, replicas, gateway) = Cluster::new(5, 3).with_roles();
     let [first, known, last] = replicas[..] else { panic!("three homes") };
     cluster.kill_all([first, last]);
@@ -226,8 +226,8 @@ fn nothing_is_passed_to_a_replica_that_went_away_while_another_was_asked_for_a_s
     assert_eq!(cluster.sent.iter().find(asked).map(|sent| sent.1), Some(id(first)));
     cluster.kill(known);
     cluster.pass(300_000);
-    let passed = cluster.sent.iter().filter(|sent| matches!(sent.2, PeerMessage::Pass(_)));
-    assert_eq!(passed.map(|sent| sent.1).collect::<Vec<_>>(), [id(last)]);
+    let forwarded = cluster.sent.iter().filter(|sent| matches!(sent.2, PeerMessage::Forward(_)));
+    assert_eq!(forwarded.map(|sent| sent.1).collect::<Vec<_>>(), [id(last)]);
     // The silent replica is awaited, for the majority check and then for the write.
     cluster.pass(1_500_000);
     cluster.assert_written(ticket);
@@ -270,7 +270,7 @@ fn a_node_that_has_just_started_returns_a_forwarded_write() {
     let (mut cluster, key, replicas, gateway) = Cluster::new(5, 3).with_roles();
     restart_unconnected(&mut cluster, replicas[0]);
     let receipt = cluster.set(gateway, &key, "v");
-    assert_eq!(first_pass(&cluster).1, id(replicas[0]));
+    assert_eq!(first_forward(&cluster).1, id(replicas[0]));
     assert!(receipt.homes.len() >= 2 && receipt.hints.is_empty(), "{receipt:?}");
 }
 
@@ -300,7 +300,7 @@ fn a_node_that_starts_alone_gives_up_after_half_of_the_time_and_later_at_once() 
 fn a_node_that_has_just_started_holds_a_write_until_it_reaches_a_second_zone() {
     let zones = members(0..3).into_iter().zip(["a", "a", "b"]);
     let zoned = zones.map(|(member, zone)| Member { zone: zone.to_owned(), ..member });
-    let mut cluster = Cluster::of(3, Placement::found(zoned.collect(), 3, 64), None);
+    let mut cluster = Cluster::of(3, Placement::bootstrap(zoned.collect(), 3, 64), None);
     restart_unconnected(&mut cluster, 0);
     cluster.workers[0].cx.env.min_zones = MinZones::Two;
     cluster.input(0, WorkerInput::Reachability(id(1), Reach::Answers));
