@@ -159,7 +159,9 @@ pub(super) fn suggest_tool(mut error: clap::Error) -> clap::Error {
         _ => return error,
     };
     let tip = format!("use `coterie-bench {command}`, a separate program: see docs/performance.md");
+    // Both would show the flag with the closest spelling.
     error.remove(ContextKind::SuggestedArg);
+    error.remove(ContextKind::Usage);
     error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
     error
 }
