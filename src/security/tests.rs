@@ -186,8 +186,8 @@ fn new_and_reissued_certificates_have_the_names_that_the_other_nodes_share() {
         hosts: hosts.iter().map(|&host| host.to_owned()).collect(),
         ..CertificateOptions::default()
     };
-    let directory = tempfile::tempdir().unwrap();
-    let directory = Directory::at(directory.path());
+    let root = tempfile::tempdir().unwrap();
+    let directory = Directory::at(root.path());
     let first = CertificateOptions { domain: Some("db.test".into()), ..options(&["lb.test"]) };
     directory.init(&["a"], &first).unwrap();
     let hosts = |node: &str| directory.certificate(node).unwrap().hosts.join(" ");
@@ -198,7 +198,7 @@ fn new_and_reissued_certificates_have_the_names_that_the_other_nodes_share() {
     assert_eq!(hosts("c"), usual("c"));
 
     let authority =
-        Authority::from_pem(&fs::read(directory.path().join("private/ca.key")).unwrap());
+        Authority::from_pem(&fs::read(root.path().join("private/ca.key")).unwrap());
     let bare = Request::node("d", &CertificateOptions { hosts: Vec::new(), ..first }).unwrap();
     let bare = authority.unwrap().issue(&bare).unwrap().certificate;
     let lose_the_name = || fs::write(directory.node_files("d").0, &bare).unwrap();

@@ -56,7 +56,7 @@ pub struct Node {
     switchboard: Arc<Switchboard>,
     gossip: Gossip,
     tasks: CancellationToken,
-    directory: DirectoryWatch,
+    watch: DirectoryWatch,
     store: Arc<FjallStore>,
     /// Holds the directory's lock until everything else is gone.
     _directory: DataDirectory,
@@ -117,7 +117,7 @@ impl Node {
         inject_read_delay(&store)?;
         let watched = WatchedStore::new(store.clone());
         let (clock, ending) = (SystemClock::start(), Ending::default());
-        let directory = DirectoryWatch::start(directory.path(), ending.clone())
+        let watch = DirectoryWatch::start(directory.path(), ending.clone())
             .context("watching the data directory")?;
         let (mailbox, letters) = Mailbox::new();
 
@@ -187,7 +187,7 @@ impl Node {
             watched,
             Window::new(budget.memory.write_window()),
         );
-        Ok(Self { handle, switchboard, gossip, tasks, directory, store, _directory: directory })
+        Ok(Self { handle, switchboard, gossip, tasks, watch, store, _directory: directory })
     }
 
     /// Waits briefly until a member of a cluster can serve quorum requests.
@@ -234,7 +234,7 @@ impl Node {
         self.switchboard.peers.stop();
         self.gossip.stop();
         self.tasks.cancel();
-        self.directory.stop();
+        self.watch.stop();
     }
 }
 

@@ -47,7 +47,7 @@ impl SlotMap {
         let any = positions.iter().find_map(|it| *it)?;
         let first = |members: &[u16]| members.iter().find_map(|it| positions[usize::from(*it)]);
         let master =
-            |it| first(version.homes(it)).or_else(|| first(&version.fallbacks(it))).unwrap_or(any);
+            |it| first(version.replicas(it)).or_else(|| first(&version.fallbacks(it))).unwrap_or(any);
         Some(Self {
             servers: servers.iter().map(|it| it.1.clone()).collect(),
             ranges: ranges(version.placement.partitions, master),
@@ -91,9 +91,9 @@ impl SlotMap {
             candidates.insert(member.name.as_str(), ((has_fault, is_slow), server));
         }
         let proposer = |partition: Partition| {
-            let ranked = view.reads().home_names(partition).filter_map(|name| {
+            let ranked = view.reads().replica_names(partition).filter_map(|name| {
                 let (health, server) = *candidates.get(name.as_str())?;
-                let leaves = view.newest().home_names(partition).all(|it| it != name);
+                let leaves = view.newest().replica_names(partition).all(|it| it != name);
                 Some(((health, leaves), server))
             });
             ranked.min_by_key(|(rank, _)| *rank).map_or(0, |(_, server)| server)
