@@ -87,10 +87,10 @@ fn two_come_and_go(span: Span, rng: &mut ChaCha8Rng) -> Plan {
     for guest in [5, 6] {
         let joins = span.begin + rng.random_range(0..length / 4);
         faults.push((joins, Fault::Start(guest)));
-        // The order is given again until it has been carried out: it is refused in mid-change.
+        // The command is given again until it has been carried out: it is refused in mid-change.
         let leaves = span.begin + length / 2 + rng.random_range(0..length / 4);
-        let orders = (0..8).map(|again| leaves + again * length / 32);
-        faults.extend(orders.map(|at| (at, Fault::Ring(Move::Leave(guest)))));
+        let commands = (0..8).map(|again| leaves + again * length / 32);
+        faults.extend(commands.map(|at| (at, Fault::Ring(Move::Leave(guest)))));
     }
     Plan::told(faults, span, [5, 6])
 }

@@ -8,7 +8,7 @@ use serde_json::json;
 use super::args::{Show, duration, some_time};
 use super::exit::{self, Exit};
 use super::nodes::{ask_any, client};
-use super::orders::space;
+use super::admin_commands::space;
 use crate::cli::term::{self, Output};
 use crate::client::Client;
 use crate::config::{HEALING_TIME_MAX, is_heal_after};

@@ -9,7 +9,7 @@
 //!   query · delete-range                                         client, one group
 //!   status · members · ring · locate · explain · hints · repair  every node, each for itself: nodes
 //!   plan · can-restart                                           what a change would come to
-//!   apply · decommission · remove                                an order, to one node: orders
+//!   apply · decommission · remove                                to one node: admin_commands
 //!   heal                                                         the healing policy
 //! ```
 //!
@@ -45,7 +45,7 @@ mod local_path;
 mod name;
 mod namesakes;
 mod nodes;
-mod orders;
+mod admin_commands;
 mod plan;
 mod probe;
 mod query;
@@ -140,9 +140,9 @@ enum Command {
     Ring(ring::RingArgs),
     Balance(balance::BalanceArgs),
     Plan(plan::PlanArgs),
-    Apply(orders::ApplyArgs),
-    Decommission(orders::DecommissionArgs),
-    Remove(orders::RemoveArgs),
+    Apply(admin_commands::ApplyArgs),
+    Decommission(admin_commands::DecommissionArgs),
+    Remove(admin_commands::RemoveArgs),
     Heal(heal::HealArgs),
     CanRestart(can_restart::CanRestartArgs),
     Locate(ring::LocateArgs),
@@ -255,9 +255,9 @@ fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Ring(args) => on_one_thread(ring::ring(args)),
         Command::Balance(args) => balance::balance(&args),
         Command::Plan(args) => on_one_thread(plan::plan(args)),
-        Command::Apply(args) => on_one_thread(orders::apply(args)),
-        Command::Decommission(args) => on_one_thread(orders::decommission(args)),
-        Command::Remove(args) => on_one_thread(orders::remove(args)),
+        Command::Apply(args) => on_one_thread(admin_commands::apply(args)),
+        Command::Decommission(args) => on_one_thread(admin_commands::decommission(args)),
+        Command::Remove(args) => on_one_thread(admin_commands::remove(args)),
         Command::Heal(args) => on_one_thread(heal::heal(args)),
         Command::CanRestart(args) => on_one_thread(can_restart::can_restart(args)),
         Command::Locate(args) => on_one_thread(ring::locate(args)),

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::args::Show;
 use super::exit::{self, Coded, Exit};
 use super::nodes::{ask_any, client};
-use super::orders::space::{self, OutlookDocument, Space};
+use super::admin_commands::space::{self, OutlookDocument, Space};
 use crate::base::collections::{InsertAll as _, SmallMap};
 use crate::cli::term::table;
 use crate::cli::term::{self, Output};

@@ -177,7 +177,7 @@ fn require_fixed_directory(settings: Config) -> anyhow::Result<Config> {
     Err(Coded::error(Exit::Usage, message))
 }
 
-/// Starts this very command again, in this very process: the directory goes on as another disk. Returns
+/// Starts this very command again, in this very process: the directory is rebuilt under a new node ID. Returns
 /// only if that is not possible.
 fn start_again() -> anyhow::Error {
     // `exec` runs no destructors.
@@ -213,7 +213,7 @@ struct CheckDocument<'a> {
     redis_cluster: Option<SocketAddr>,
     founders: Vec<&'a str>,
     seeds: Vec<String>,
-    /// N, if this node founds.
+    /// N, if this node bootstraps.
     replicas: u8,
     /// The value of `security.mode`.
     security: &'static str,

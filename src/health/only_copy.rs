@@ -27,7 +27,7 @@ fn waits_for(repair: &Repair, name: &str) -> bool {
     repair.waits_for.iter().any(|replica| replica == name)
 }
 
-/// Members that are there with another disk, which has not their place yet.
+/// Members that are there with another node ID, which does not have their place yet.
 fn claimants<'a>(members: &'a [MemberStatus], name: &'a str) -> impl Iterator<Item = String> + 'a {
     let is_replica = |name: &str| members.iter().any(|member| member.home && member.name == name);
     let comes = members.iter().filter(|member| !member.home && member.reachable);

@@ -313,15 +313,15 @@ impl ClusterState for NodeHandle {
         let (not_ready, view, mut stats) =
             (self.why_not_ready(), shared.node.host.view(), shared.node.host.stats());
         let now = shared.node.clock.now();
-        let (members, anew, change) = {
+        let (members, new_id, change) = {
             let core = self.core();
-            (core.members(now), core.began_anew(), core.change_report(now))
+            (core.members(now), core.new_node_id(), core.change_report(now))
         };
         let members: Vec<_> = members.into_iter().map(MemberStatus::from).collect();
         let repair = shared.node.host.repair_report();
         shared.meters.calls.add_uncounted_traffic(&mut stats);
         let lost = stats.partitions_rebuilding;
-        let rebuilding = rebuilding(lost, repair.partitions, anew, &members, now);
+        let rebuilding = rebuilding(lost, repair.partitions, new_id, &members, now);
         let placement = view.as_ref().map(|view| &view.newest().placement);
         let tables = shared.store.space().map_or(0, |space| space.tables);
         StatusResponse {
@@ -537,12 +537,12 @@ impl Administration for NodeHandle {
         inspect::hints(self.0.store.clone(), limit).await
     }
 
-    async fn order(&self, order: AdminCommand) -> Result<Agreed, Refusal> {
+    async fn admin_command(&self, command: AdminCommand) -> Result<Agreed, Refusal> {
         // If the running change waits for a full disk, another may start before it ends.
         if self.view().is_some_and(|view| view.is_changing()) {
             node_reports::refresh(self, &self.0.node).await;
         }
-        self.0.node.orders.give(order, &self.0.node.mailbox).await
+        self.0.node.admin_commands.give(command, &self.0.node.mailbox).await
     }
 
     async fn change_policy(&self, change: PolicyChange) -> Result<(), PolicyFailure> {
@@ -633,11 +633,11 @@ fn partition_bytes(tables: u64, partitions: u64) -> u64 {
     if tables < TABLE_BYTES_TELLING { 0 } else { tables.checked_div(partitions).unwrap_or(0) }
 }
 
-/// What a disk lacks of the partitions that are at replica on it, and what that waits for.
+/// What a disk lacks of the partitions that it replicates, and what that waits for.
 fn rebuilding(
     lost: u64,
     partitions: u64,
-    anew: Option<(Wall, NodeId)>,
+    new_id: Option<(Wall, NodeId)>,
     members: &[MemberStatus],
     now: Now,
 ) -> Option<String> {
@@ -649,7 +649,7 @@ fn rebuilding(
     let mut sentence = format!(
         "{lost} of {all} partitions are being rebuilt and do not count toward read quorums"
     );
-    if let Some((since, old)) = anew {
+    if let Some((since, old)) = new_id {
         let seconds = now.wall.0.saturating_sub(since.0) / 1000;
         sentence = format!("{sentence}; started {seconds} s ago; the old node ID {old} is fenced");
     }

@@ -423,7 +423,7 @@ mod tests {
         for (status, result) in [
             (error::too_much("requests", 1), "overloaded"),
             (error::not_serving("it is stopping"), "unavailable"),
-            (error::order_unknown("no answer"), "unavailable"),
+            (error::command_unknown("no answer"), "unavailable"),
             (error::defect("a test"), "internal"),
             (error::too_large(1), "client_error"),
             (error::not_whole(second), "client_error"),

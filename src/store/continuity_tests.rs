@@ -12,7 +12,7 @@ use super::fjall::{Resources, StoreOptions};
 use super::journal::{entries, journals};
 use super::loss::Loss;
 use super::offline::OfflineStore;
-use super::open::{OpenError, Opened, open, open_anew};
+use super::open::{OpenError, Opened, open, open_or_rebuild};
 use super::point::{BatchPoint, COMMIT_KEY, CommitPoint};
 use super::quarantine::quarantined_engines;
 use super::recover::Recovery;
@@ -130,7 +130,7 @@ fn keys(opened: &Opened, space: Space) -> Vec<Bytes> {
 #[track_caller]
 fn loss(directory: &TempDir) -> Loss {
     match reopen(directory.path()) {
-        Err(OpenError::Amnesia(amnesia)) => amnesia.loss,
+        Err(OpenError::RolledBack(rollback)) => rollback.loss,
         other => panic!("no loss was found: {other:?}"),
     }
 }
@@ -258,7 +258,7 @@ fn recover(directory: &TempDir, has_intact_blocks: bool) -> PathBuf {
     let begin = |_: &[(Bytes, Bytes)], _, _| (NodeId(7), Vec::new());
     let name = NodeName::new("node-0").unwrap();
     let (opened, _) =
-        open_anew(directory.path(), &name, &OPTIONS, Resources::default(), &begin).unwrap();
+        open_or_rebuild(directory.path(), &name, &OPTIONS, Resources::default(), &begin).unwrap();
     let engine = quarantined_engines(directory.path()).unwrap().remove(0);
     let source = OfflineStore::open_quarantined(&engine).unwrap();
     let recovery = Recovery { source: Some(&source), has_intact_blocks, control: Vec::new() };

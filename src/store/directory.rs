@@ -291,17 +291,17 @@ impl DataDirectory {
         replace(&file, text.as_bytes())
     }
 
-    /// The disk's id.
+    /// The node ID.
     #[must_use]
     pub fn id(&self) -> NodeId {
         self.id
     }
 
-    /// The directory goes on as another disk, durably. What it holds must say so already.
+    /// The directory is rebuilt under a new node ID, durably. What it holds must say so already.
     ///
     /// # Errors
     /// [`DirectoryError`]: the identity is then the old one or the new one, and never half.
-    pub fn become_disk(&mut self, id: NodeId) -> Result<(), DirectoryError> {
+    pub fn take_node_id(&mut self, id: NodeId) -> Result<(), DirectoryError> {
         write(&self.path.join(IDENTITY), &encode_identity(id, &self.name, self.secret))?;
         self.id = id;
         Ok(())

@@ -7,7 +7,7 @@
 //!
 //! ```text
 //!  ├ batch 7 ┤├ batch 8 ┤├ torn batch 9 ┄ zeros          ordinary: 9 was never acknowledged
-//!  ├ batch 7 ┤├ ?????? ┤├ batch 9, "8 was synced" ┤      amnesia: 8 was acknowledged
+//!  ├ batch 7 ┤├ ?????? ┤├ batch 9, "8 was synced" ┤      rollback: 8 was acknowledged
 //! ```
 //!
 //! Each batch says up to which commit everything was on disk when it was written. If a whole batch
@@ -63,7 +63,7 @@ const SEQUENCE_GAP_MAX: u64 = 1 << 32;
 /// Bytes read at a time.
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// A journal or a manifest could not be read, or a journal's tail could not be set aside.
+/// A journal or a manifest could not be read, or a journal's tail could not be quarantined.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "cannot {doing} the {what} {path}: check the disk; `coterie salvage` reads around bad sectors"
@@ -146,7 +146,7 @@ impl Scan {
         for (path, range) in &self.torn_tails {
             let tail = File::open(path).and_then(|file| read(&file, range.clone()));
             let tail = tail.map_err(|error| failure("read", path, error))?;
-            set_aside(engine, path, range.start, &tail)?;
+            quarantine_tail(engine, path, range.start, &tail)?;
         }
         Ok(())
     }
@@ -406,15 +406,15 @@ fn read(file: &File, range: Range<u64>) -> io::Result<Vec<u8>> {
 }
 
 /// Copies a tail beside the engine's directory, durably, and cuts it off.
-fn set_aside(engine: &Path, path: &Path, cut: u64, tail: &[u8]) -> Result<(), JournalError> {
+fn quarantine_tail(engine: &Path, path: &Path, cut: u64, tail: &[u8]) -> Result<(), JournalError> {
     let name = path.file_stem().unwrap_or_default().to_string_lossy();
-    let aside = engine.with_file_name(format!("torn-{name}-{cut}"));
-    super::directory::replace(&aside, tail).map_err(|error| failure("quarantine", path, error))?;
+    let quarantined = engine.with_file_name(format!("torn-{name}-{cut}"));
+    super::directory::replace(&quarantined, tail).map_err(|error| failure("quarantine", path, error))?;
     let file = OpenOptions::new().write(true).open(path);
     file.and_then(|file| file.set_len(cut).and_then(|()| file.sync_all()))
         .map_err(|error| failure("cut", path, error))?;
     tracing::warn!(
-        journal = %path.display(), at = cut, bytes = tail.len(), copy = %aside.display(),
+        journal = %path.display(), at = cut, bytes = tail.len(), copy = %quarantined.display(),
         "truncated a torn write at the end of a journal; it had not been acknowledged",
     );
     Ok(())

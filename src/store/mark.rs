@@ -3,7 +3,7 @@
 //! An engine that finds its journal damaged may cut it off there and start without a word: what
 //! was acknowledged behind the cut is gone, and a node that serves on as if nothing had happened
 //! makes the loss permanent. The mark is written after the journal has been synced, a moment
-//! behind, and never ahead. A recovery that ends below it is amnesia.
+//! behind, and never ahead. A recovery that ends below it is a rollback.
 //!
 //! ```text
 //!  0                    4096                  8192
@@ -12,7 +12,7 @@
 //!
 //! The slots are written in turn, in place, so that a write torn by a power cut leaves the other
 //! one; they lie in pages of their own. The better valid slot counts. A file without a valid slot
-//! is amnesia, too.
+//! is a rollback, too.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read};

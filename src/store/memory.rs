@@ -366,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clone_is_another_disk() {
+    fn a_clone_has_another_node_id() {
         let store = MemoryStore::new();
         store.commit(&[set("a", 1)], Durability::Buffered).unwrap();
         let snapshot = store.clone();

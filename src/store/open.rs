@@ -8,7 +8,7 @@
 //! What recovery read is made durable before anyone can see it: a reader could otherwise be shown
 //! a write that the next power cut takes back. A recovery that ends below the mark has lost
 //! writes that were acknowledged; such a directory is not served as the disk that it was ([`open`]), and
-//! goes on as another one ([`open_anew`]).
+//! is rebuilt under a new node ID ([`open_or_rebuild`]).
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -53,7 +53,7 @@ pub enum OpenError {
     Directory(#[from] DirectoryError),
     /// Acknowledged writes are missing.
     #[error(transparent)]
-    Amnesia(#[from] LostWrites),
+    RolledBack(#[from] LostWrites),
     /// The mark cannot be read or written.
     #[error(transparent)]
     Mark(MarkError),
@@ -70,12 +70,12 @@ pub enum OpenError {
         /// Why.
         source: StoreError,
     },
-    /// A damaged engine cannot be set aside.
+    /// A damaged engine cannot be quarantined.
     #[error(
         "cannot quarantine the damaged storage engine {directory}: check the disk and its \
          permissions"
     )]
-    Aside {
+    Quarantine {
         /// The engine's directory.
         directory: PathBuf,
         /// Why.
@@ -109,16 +109,16 @@ pub fn open(path: &Path, name: &NodeName, options: &StoreOptions) -> Result<Open
 /// left, and the id that it has.
 pub type Begin<'a> = &'a dyn Fn(&[(Bytes, Bytes)], bool, NodeId) -> (NodeId, Vec<Change>);
 
-/// As [`open`], but a directory that has lost acknowledged writes goes on as another disk, and what is
+/// As [`open`], but a directory that has lost acknowledged writes is rebuilt under a new node ID, and what is
 /// left in it is input to its rebuilding. Says what was lost.
 ///
-/// The order, each step durable before the next: an engine that cannot be trusted is set aside; what
+/// The order, each step durable before the next: an engine that cannot be trusted is quarantined; what
 /// `begin` says; the identity; the mark. Until the last step the loss is found again at the next start,
-/// or what `begin` has left says that the directory is to go on as another disk.
+/// or what `begin` has left says that the directory is to be rebuilt under a new node ID.
 ///
 /// # Errors
-/// [`OpenError`], save amnesia; each says what to do.
-pub(crate) fn open_anew(
+/// [`OpenError`], save a rollback; each says what to do.
+pub(crate) fn open_or_rebuild(
     path: &Path,
     name: &NodeName,
     options: &StoreOptions,
@@ -127,7 +127,7 @@ pub(crate) fn open_anew(
 ) -> Result<(Opened, Option<Loss>), OpenError> {
     let loss = match open_directory(DataDirectory::open(path, name)?, options, resources) {
         Ok(opened) => return Ok((opened, None)),
-        Err(OpenError::Amnesia(LostWrites { loss, .. })) => loss,
+        Err(OpenError::RolledBack(LostWrites { loss, .. })) => loss,
         Err(error) => return Err(error),
     };
     let mut directory = DataDirectory::open(path, name)?;
@@ -146,7 +146,7 @@ pub(crate) fn open_anew(
         Loss::DamagedMark(_) => matches!(verify_engine(&directory, true)?, EngineVerdict::Lost(_)),
         Loss::Short { .. } | Loss::NoMark { .. } | Loss::NoNumber | Loss::DamagedNumber(_) => false,
     };
-    // A start that was killed in the midst of this has set it aside already.
+    // A start that was killed in the midst of this has quarantined it already.
     if is_unsound && engine.exists() {
         quarantine_engine(&directory)?;
     }
@@ -168,23 +168,23 @@ pub(crate) fn open_anew(
     changes.push(Change { space: Space::Meta, key, value });
     store.commit(&changes, Durability::Fsync).map_err(failed)?;
     store.sync().map_err(failed)?;
-    directory.become_disk(id)?;
+    directory.take_node_id(id)?;
     let mark = Mark::create(&directory.mark(), recovered).map_err(OpenError::Mark)?;
     Ok((Opened { directory, store: Arc::new(store), recovered, mark }, Some(loss)))
 }
 
-/// Sets everything that a directory holds aside, for good; says where it is now. The directory then opens
-/// as one that has lost everything: see [`open_anew`].
+/// Quarantines everything that a directory holds, for good; says where it is now. The directory then opens
+/// as one that has lost everything: see [`open_or_rebuild`].
 ///
 /// # Errors
-/// [`OpenError::Aside`]; nothing was changed, or it is not known to be durable.
-pub fn set_aside(opened: Opened) -> Result<PathBuf, OpenError> {
+/// [`OpenError::Quarantine`]; nothing was changed, or it is not known to be durable.
+pub fn quarantine_all(opened: Opened) -> Result<PathBuf, OpenError> {
     let Opened { directory, store, .. } = opened;
     drop(store);
     quarantine_engine(&directory)
 }
 
-/// As [`open_anew`], for an operator who has asked for a recovery. It also quarantines an engine
+/// As [`open_or_rebuild`], for an operator who has asked for a recovery. It also quarantines an engine
 /// that does not open or has a corrupt block, and replaces damaged files beside it.
 pub(crate) fn open_for_recovery(
     path: &Path,
@@ -195,20 +195,20 @@ pub(crate) fn open_for_recovery(
 ) -> Result<(Opened, Option<Loss>), OpenError> {
     let engine = path.join(ENGINE);
     if !corrupt(&engine).exists() {
-        match open_anew(path, name, options, resources, begin) {
+        match open_or_rebuild(path, name, options, resources, begin) {
             Err(OpenError::Directory(
                 DirectoryError::Missing { .. } | DirectoryError::Damaged { .. },
             )) => {}
             Err(OpenError::Engine { directory, source }) if is_damage(&source) => {
                 let noted = std::fs::write(corrupt(&engine), b"");
-                noted.map_err(|source| OpenError::Aside { directory, source })?;
+                noted.map_err(|source| OpenError::Quarantine { directory, source })?;
             }
             opened => return opened,
         }
     }
     let quarantine = || if engine.exists() { quarantine(path, 0).map(drop) } else { Ok(()) };
     repair_files(path, name, quarantine)?;
-    open_anew(path, name, options, resources, begin)
+    open_or_rebuild(path, name, options, resources, begin)
 }
 
 /// Forgets that a read has met a corrupt block, so that [`open_for_recovery`] keeps the engine.
@@ -223,7 +223,7 @@ pub(super) fn recovery_directory(engine: &Path) -> PathBuf {
 
 fn quarantine_engine(directory: &DataDirectory) -> Result<PathBuf, OpenError> {
     quarantine(directory.path(), directory.generation().0)
-        .map_err(|source| OpenError::Aside { directory: directory.engine(), source })
+        .map_err(|source| OpenError::Quarantine { directory: directory.engine(), source })
 }
 
 fn open_directory(
@@ -231,12 +231,12 @@ fn open_directory(
     options: &StoreOptions,
     resources: Resources,
 ) -> Result<Opened, OpenError> {
-    let amnesia =
-        |loss| OpenError::Amnesia(LostWrites { directory: directory.path().into(), loss });
+    let rollback =
+        |loss| OpenError::RolledBack(LostWrites { directory: directory.path().into(), loss });
     let mark = match Mark::open(&directory.mark()) {
         Ok(mark) => mark,
         Err(damaged @ MarkError::Damaged { .. }) => {
-            return Err(amnesia(Loss::DamagedMark(damaged)));
+            return Err(rollback(Loss::DamagedMark(damaged)));
         }
         Err(error @ MarkError::Io { .. }) => return Err(OpenError::Mark(error)),
     };
@@ -248,10 +248,10 @@ fn open_directory(
     forget_corrupt_block(directory.path());
     let was_open = mark.is_some() || directory.had_engine();
     if marked > CommitNumber(0) && !engine.exists() {
-        return Err(amnesia(Loss::Short { recovered: CommitNumber(0), marked }));
+        return Err(rollback(Loss::Short { recovered: CommitNumber(0), marked }));
     }
     let is_unproven = match verify_engine(&directory, was_open)? {
-        EngineVerdict::Lost(loss) => return Err(amnesia(loss)),
+        EngineVerdict::Lost(loss) => return Err(rollback(loss)),
         EngineVerdict::Unproven => true,
         EngineVerdict::Sound => false,
     };
@@ -260,7 +260,7 @@ fn open_directory(
         Ok(store) => store,
         Err(error) => {
             let loss = find_unreadable_table(&engine).map_err(OpenError::Journal)?;
-            return Err(loss.map_or_else(|| failed(error), amnesia));
+            return Err(loss.map_or_else(|| failed(error), rollback));
         }
     };
     let suspect = suspect(&engine);
@@ -268,21 +268,21 @@ fn open_directory(
         // First: who is ended because it reads for too long must not do so at each start.
         std::fs::remove_file(&suspect).map_err(|source| failed(StoreError::Read(source.into())))?;
         if let Some(damage) = store.find_damage().map_err(failed)? {
-            return Err(amnesia(Loss::DamagedTable(damage)));
+            return Err(rollback(Loss::DamagedTable(damage)));
         }
     }
     if is_unproven {
         delete_saved_trees(&store).map_err(failed)?;
     }
     store.sync().map_err(failed)?;
-    let recovered = recovered(&store, directory.secret()).map_err(failed)?.map_err(amnesia)?;
+    let recovered = recovered(&store, directory.secret()).map_err(failed)?.map_err(rollback)?;
     let mark = match mark {
         Some(_) if marked > recovered.number => {
-            return Err(amnesia(Loss::Short { recovered: recovered.number, marked }));
+            return Err(rollback(Loss::Short { recovered: recovered.number, marked }));
         }
         Some(mark) => mark,
         None if was_open || recovered.number > CommitNumber(0) => {
-            return Err(amnesia(Loss::NoMark { recovered: recovered.number }));
+            return Err(rollback(Loss::NoMark { recovered: recovered.number }));
         }
         None => Mark::create(&directory.mark(), recovered).map_err(OpenError::Mark)?,
     };

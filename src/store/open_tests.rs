@@ -146,7 +146,7 @@ fn records(store: &FjallStore) -> usize {
 
 fn loss(directory: &Path) -> Loss {
     match reopen(directory) {
-        Err(OpenError::Amnesia(amnesia)) => amnesia.loss,
+        Err(OpenError::RolledBack(rollback)) => rollback.loss,
         Err(other) => panic!("{other}: {:?}", std::error::Error::source(&other)),
         Ok(opened) => panic!("served from {:?}", opened.recovered),
     }
@@ -217,22 +217,22 @@ fn a_torn_last_write_that_nobody_was_promised_is_dropped() {
 }
 
 #[test]
-fn a_torn_last_write_that_looks_whole_is_set_aside_and_does_not_keep_the_node_down() {
+fn a_torn_last_write_that_looks_whole_is_quarantined_and_does_not_keep_the_node_down() {
     let node = Node::with(8, Durability::Fsync);
     let directory = node.killed();
     let (_, bytes) = spoil(directory.path(), 8, 40, 0xff);
     set_mark(directory.path(), 7);
     assert_eq!(recovered(directory.path()), (7, 7));
-    let aside = fs::read_dir(directory.path()).unwrap().map(|entry| entry.unwrap());
-    let aside: Vec<_> =
-        aside.filter(|e| e.file_name().to_string_lossy().starts_with("torn-")).collect();
-    assert_eq!(aside.len(), 1);
-    let kept = fs::read(aside[0].path()).unwrap();
+    let quarantined = fs::read_dir(directory.path()).unwrap().map(|entry| entry.unwrap());
+    let quarantined: Vec<_> =
+        quarantined.filter(|e| e.file_name().to_string_lossy().starts_with("torn-")).collect();
+    assert_eq!(quarantined.len(), 1);
+    let kept = fs::read(quarantined[0].path()).unwrap();
     assert!(bytes.ends_with(&kept) && kept.len() > 100);
 }
 
 #[test]
-fn damage_in_the_middle_of_the_journal_is_amnesia_even_before_the_mark_has_followed() {
+fn damage_in_the_middle_of_the_journal_is_a_rollback_even_before_the_mark_has_followed() {
     let node = Node::with(20, Durability::Fsync);
     for (offset, damage) in [(0, 0x40), (40, 0xff), (-20, 0xff)] {
         let directory = node.killed();
@@ -283,7 +283,7 @@ fn what_looks_like_commits_in_a_value_does_not_make_a_torn_write_a_loss() {
 }
 
 #[test]
-fn a_hole_in_buffered_writes_is_no_amnesia_for_none_of_them_was_promised() {
+fn a_hole_in_buffered_writes_is_no_rollback_for_none_of_them_was_promised() {
     let directory = tempfile::tempdir().unwrap();
     let opened = reopen(directory.path()).unwrap();
     // As the committer would before its first sync, however long that takes.
@@ -299,7 +299,7 @@ fn a_hole_in_buffered_writes_is_no_amnesia_for_none_of_them_was_promised() {
 }
 
 #[test]
-fn a_journal_that_ends_short_of_the_mark_is_amnesia() {
+fn a_journal_that_ends_short_of_the_mark_is_a_rollback() {
     let node = Node::with(12, Durability::Fsync);
     let directory = node.killed_later();
     let (path, bytes) = journal(directory.path());
@@ -315,7 +315,7 @@ fn a_journal_that_ends_short_of_the_mark_is_amnesia() {
 }
 
 #[test]
-fn amnesia_says_what_happened() {
+fn a_rollback_says_what_happened() {
     let node = Node::with(3, Durability::Fsync);
     let directory = node.killed_later();
     fs::remove_dir_all(directory.path().join("engine")).unwrap();
@@ -326,7 +326,7 @@ fn amnesia_says_what_happened() {
 }
 
 #[test]
-fn a_mark_that_is_gone_or_damaged_is_amnesia() {
+fn a_mark_that_is_gone_or_damaged_is_a_rollback() {
     let node = Node::with(3, Durability::Fsync);
     let directory = node.killed_later();
     let mark = directory.path().join("MARK");
@@ -338,7 +338,7 @@ fn a_mark_that_is_gone_or_damaged_is_amnesia() {
 }
 
 #[test]
-fn a_list_of_tables_that_is_gone_or_damaged_or_not_the_newest_is_amnesia() {
+fn a_list_of_tables_that_is_gone_or_damaged_or_not_the_newest_is_a_rollback() {
     type Damage = fn(&Path);
     let node = Node::with(3, Durability::Fsync);
     let damages: [(&str, Damage); 5] = [
@@ -370,7 +370,7 @@ fn flip(path: &Path, at: usize) {
 }
 
 #[test]
-fn a_commit_number_that_is_gone_or_damaged_is_amnesia() {
+fn a_commit_number_that_is_gone_or_damaged_is_a_rollback() {
     let node = Node::with(3, Durability::Fsync);
     for value in [None, Some(Bytes::from_static(b"who knows"))] {
         let change = Change { space: Space::Meta, key: COMMIT_KEY.into(), value: value.clone() };
@@ -406,13 +406,13 @@ const DAMAGES: [Damage; 4] = [
 ];
 
 #[test]
-fn a_directory_that_lost_writes_goes_on_as_another_disk_with_what_is_left() {
+fn a_directory_that_lost_writes_is_rebuilt_under_a_new_id_with_what_is_left() {
     let node = Node::with(12, Durability::Fsync);
     for (at, (damage, left)) in DAMAGES.into_iter().enumerate() {
         let directory = node.killed_later();
         damage(directory.path());
         let (opened, loss) =
-            open_anew(directory.path(), &name(), &OPTIONS, Resources::default(), &begin).unwrap();
+            open_or_rebuild(directory.path(), &name(), &OPTIONS, Resources::default(), &begin).unwrap();
         assert!(loss.is_some(), "damage {at} was not noticed");
         assert_eq!(opened.directory.id(), NEXT);
         let before = says(&opened).expect("it says what it is now");
@@ -422,7 +422,7 @@ fn a_directory_that_lost_writes_goes_on_as_another_disk_with_what_is_left() {
         drop(opened);
         // From now on it is a directory like any other.
         let (opened, loss) =
-            open_anew(directory.path(), &name(), &OPTIONS, Resources::default(), &begin).unwrap();
+            open_or_rebuild(directory.path(), &name(), &OPTIONS, Resources::default(), &begin).unwrap();
         assert!(loss.is_none(), "damage {at}: {loss:?}");
         assert_eq!((opened.directory.id(), opened.recovered), (NEXT, at_start));
         assert_eq!(records(&opened.store), left, "damage {at}");
@@ -430,21 +430,21 @@ fn a_directory_that_lost_writes_goes_on_as_another_disk_with_what_is_left() {
 }
 
 #[test]
-fn a_directory_that_is_set_aside_keeps_its_records_and_goes_on_as_an_empty_disk() {
+fn a_directory_that_is_quarantined_keeps_its_records_and_goes_on_as_an_empty_disk() {
     let node = Node::with(12, Durability::Fsync);
     let directory = node.killed_later();
-    let aside = set_aside(reopen(directory.path()).unwrap()).unwrap();
-    let kept = FjallStore::open(&aside, &OPTIONS).unwrap();
+    let quarantined = quarantine_all(reopen(directory.path()).unwrap()).unwrap();
+    let kept = FjallStore::open(&quarantined, &OPTIONS).unwrap();
     assert_eq!(records(&kept), 12);
     let (opened, loss) =
-        open_anew(directory.path(), &name(), &OPTIONS, Resources::default(), &begin).unwrap();
+        open_or_rebuild(directory.path(), &name(), &OPTIONS, Resources::default(), &begin).unwrap();
     assert!(loss.is_some());
     assert_eq!(opened.directory.id(), NEXT);
     assert_eq!(records(&opened.store), 0);
 }
 
 #[test]
-fn a_crash_while_a_directory_becomes_another_disk_is_made_good_at_the_next_start() {
+fn a_crash_while_a_directory_takes_a_new_node_id_is_made_good_at_the_next_start() {
     let node = Node::with(12, Durability::Fsync);
     for (at, (damage, _)) in DAMAGES.into_iter().enumerate() {
         // What is written last is taken back: the mark, then the identity as well.
@@ -454,7 +454,7 @@ fn a_crash_while_a_directory_becomes_another_disk_is_made_good_at_the_next_start
             let kept = undone.iter().map(|file| (file, fs::read(directory.path().join(file)).ok()));
             let kept: Vec<_> = kept.collect();
             drop(
-                open_anew(directory.path(), &name(), &OPTIONS, Resources::default(), &begin)
+                open_or_rebuild(directory.path(), &name(), &OPTIONS, Resources::default(), &begin)
                     .unwrap(),
             );
             for (file, bytes) in kept {
@@ -465,7 +465,7 @@ fn a_crash_while_a_directory_becomes_another_disk_is_made_good_at_the_next_start
                 }
             }
             let (opened, _) =
-                open_anew(directory.path(), &name(), &OPTIONS, Resources::default(), &begin)
+                open_or_rebuild(directory.path(), &name(), &OPTIONS, Resources::default(), &begin)
                     .unwrap();
             assert!(says(&opened).is_some(), "damage {at}: it would be served as it was");
         }
@@ -567,12 +567,12 @@ fn a_table_that_cannot_be_read_is_found_once_the_engine_has_failed() {
     fs::write(suspect(&engine), b"").unwrap();
     let begin = |_: &[(Bytes, Bytes)], _, _| (NodeId(7), vec![]);
     let (opened, loss) =
-        open_anew(copy.path(), &name(), &OPTIONS, Resources::default(), &begin).unwrap();
+        open_or_rebuild(copy.path(), &name(), &OPTIONS, Resources::default(), &begin).unwrap();
     assert!(matches!(loss, Some(Loss::DamagedTable(_))), "{loss:?}");
     assert_eq!(opened.directory.id(), NodeId(7));
     drop(opened);
     assert!(
-        open_anew(copy.path(), &name(), &OPTIONS, Resources::default(), &begin)
+        open_or_rebuild(copy.path(), &name(), &OPTIONS, Resources::default(), &begin)
             .unwrap()
             .1
             .is_none()

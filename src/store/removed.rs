@@ -150,7 +150,7 @@ mod tests {
     use super::*;
     use crate::base::types::NodeName;
     use crate::store::offline::OfflineStore;
-    use crate::store::{StoreOptions, open, quarantined_engines, set_aside};
+    use crate::store::{StoreOptions, open, quarantined_engines, quarantine_all};
 
     fn quarantined(directory: &Path, is_removed: bool) -> PathBuf {
         let options = StoreOptions { cache_bytes: 1 << 20, min_free: 0 };
@@ -162,7 +162,7 @@ mod tests {
                 note_removal(directory).unwrap();
             }
         }
-        set_aside(open()).unwrap()
+        quarantine_all(open()).unwrap()
     }
 
     #[test]

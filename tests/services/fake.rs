@@ -112,9 +112,9 @@ pub struct State {
     /// Whether the store cannot be read.
     pub unreadable: bool,
     /// What was ordered, in order.
-    pub ordered: Vec<AdminCommand>,
+    pub admin_commands: Vec<AdminCommand>,
     /// What the next order ends with; none: it is never answered.
-    pub order_ends: Option<Result<Agreed, Refusal>>,
+    pub command_ends: Option<Result<Agreed, Refusal>>,
     /// Scans of partitions from this one on fail.
     pub scans_fail_from: Option<u16>,
     stamp: u64,
@@ -523,11 +523,11 @@ impl Administration for Fake {
         Ok(HintsHeld { targets: vec![held], complete: false })
     }
 
-    async fn order(&self, order: AdminCommand) -> Result<Agreed, Refusal> {
+    async fn admin_command(&self, command: AdminCommand) -> Result<Agreed, Refusal> {
         let ends = {
             let mut state = self.state();
-            state.ordered.push(order);
-            state.order_ends.clone()
+            state.admin_commands.push(command);
+            state.command_ends.clone()
         };
         match ends {
             Some(ends) => ends,

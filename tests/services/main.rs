@@ -16,7 +16,7 @@ mod gzip;
 mod identity;
 mod limits;
 mod operators;
-mod orders;
+mod admin_commands;
 mod plans;
 mod ports;
 mod reflection;

@@ -35,7 +35,7 @@ struct Event<'a> {
 }
 
 /// Judges the strict ops of one key: what was violated, in words. `is_excused` says of when one ran whether
-/// it is held to nothing: a disk that is set back is found out once somebody answers who remembers more
+/// it is held to nothing: a disk that is rolled back is found out once somebody answers who remembers more
 /// of it, and a majority may have answered before. `is_forgotten` says whether a replica need not know a dot any more, by
 /// some time. `is_replaced` says whether a write replaced an earlier attempt of a retry.
 pub(crate) fn judge(

@@ -81,7 +81,7 @@ impl World {
                 found.additions(key, replica, &ops, record);
                 found.superseded(key, replica, &ops, record);
             }
-            let is_excused = |begun, ended| self.observer.was_set_back(begun, ended);
+            let is_excused = |begun, ended| self.observer.was_rolled_back(begun, ended);
             let is_forgotten = |dot, by| self.observer.collected.covers_by(key, dot, by);
             let is_replaced = |retry, by| self.observer.is_replaced_retry(retry, by);
             found.list.extend(super::register::judge(&ops, is_excused, is_forgotten, is_replaced));

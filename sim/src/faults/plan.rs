@@ -308,7 +308,7 @@ impl Plan {
         let spell = 10 * SECOND / self.span.pace;
         let victim = self.victim(rng.random_range(0..cast.nodes));
         self.push(at, Fault::Kill(victim));
-        // Whoever gives such an order tries again until the dead is known to be dead.
+        // Whoever gives such an admin command tries again until the dead is known to be dead.
         for attempt in 0..4 {
             let after = attempt * spell / 4 + rng.random_range(0..spell / 4);
             self.push(at + after, Fault::Ring(Move::Remove(victim)));
@@ -319,12 +319,12 @@ impl Plan {
     }
 
     /// Somebody joins, leaves, or gets another share or zone, or N changes. Often a node is killed while one joins or leaves, and
-    /// sometimes two orders are given at once.
+    /// sometimes two admin commands are given at once.
     fn draw_moves(&mut self, cast: &Cast, at: Time, rng: &mut ChaCha8Rng) {
         let &Cast { nodes, founders, replicas, .. } = cast;
         let moment = 20 * MS / self.span.pace;
-        let orders = if rng.random_ratio(1, 4) { 2 } else { 1 };
-        for _ in 0..orders {
+        let commands = if rng.random_ratio(1, 4) { 2 } else { 1 };
+        for _ in 0..commands {
             let any = rng.random_range(0..nodes);
             let guest = if founders < nodes { rng.random_range(founders..nodes) } else { any };
             let what = match rng.random_range(0..14) {

@@ -141,7 +141,7 @@ impl NodeClock {
         self.wall_ahead_by(self.wall_offset_ms + self.slewed_ms(time), time)
     }
 
-    /// What it would read if it had never been set back.
+    /// What it would read if it had never been rolled back.
     pub(crate) fn wall_max(&self, time: Time) -> Wall {
         self.wall_ahead_by(self.wall_ahead_ms_max + self.millis(self.slewed(time, 1)), time)
     }

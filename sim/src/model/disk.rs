@@ -492,7 +492,7 @@ impl Disk {
     }
 
     /// It holds what it once held.
-    pub(crate) fn set_back(&mut self, spaces: Spaces) {
+    pub(crate) fn roll_back(&mut self, spaces: Spaces) {
         self.spaces = spaces;
     }
 
@@ -558,7 +558,7 @@ impl Disk {
         let bytes = records.values().nth(from)?.clone();
         let (key, value) = records.iter_mut().nth(to)?;
         // An older state of the same record, which an earlier fault had taken elsewhere, would pass every
-        // checksum: that is a disk set back, and another fault.
+        // checksum: that is a disk rolled back, and another fault.
         if Place::of(Space::Records, key).is_some_and(|place| place.open(&bytes).is_some()) {
             return None;
         }

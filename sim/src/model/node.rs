@@ -51,7 +51,7 @@ pub(crate) struct SimNode {
     pub(crate) generation: u64,
     pub(crate) snapshot: Option<Snapshot>,
     /// An old snapshot was put back, and its process has not found out yet.
-    pub(crate) is_set_back: bool,
+    pub(crate) is_rolled_back: bool,
 }
 
 /// A running process.
@@ -137,7 +137,7 @@ impl SimNode {
             starts: 0,
             generation: 0,
             snapshot: None,
-            is_set_back: false,
+            is_rolled_back: false,
         }
     }
 

@@ -27,7 +27,7 @@ pub enum FaultKind {
     MisdirectedWrite,
     /// A process was started on an emptied disk that had held commits.
     WipedDisk,
-    /// A process found that its disk was set back, and went on as another.
+    /// A process found that its disk was rolled back, and was rebuilt under a new node ID.
     OldSnapshot,
     /// A read of the store failed.
     FailedRead,
@@ -89,8 +89,8 @@ pub enum FaultKind {
     Midway,
     /// A node held a version of the placement to which there was another of the same number.
     Rival,
-    /// A node found that its disk was removed, and began anew.
-    SetAside,
+    /// A node found that its disk was removed, and was rebuilt under a new node ID.
+    QuarantinedDisk,
 }
 
 impl FaultKind {
@@ -136,7 +136,7 @@ impl FaultKind {
         Self::Resize,
         Self::Midway,
         Self::Rival,
-        Self::SetAside,
+        Self::QuarantinedDisk,
     ];
 
     /// In words, for a table.
@@ -183,7 +183,7 @@ impl FaultKind {
             Self::Resize => "changes of N",
             Self::Midway => "nodes killed in the midst of a change",
             Self::Rival => "rival versions",
-            Self::SetAside => "removed disks set aside",
+            Self::QuarantinedDisk => "removed disks set aside",
         }
     }
 }

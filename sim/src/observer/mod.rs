@@ -77,8 +77,8 @@ pub(crate) struct Observer {
     damaged: SmallSet<(usize, Bytes)>,
     /// The same, for ever and by key.
     ever_damaged: SmallSet<(usize, Key)>,
-    /// Nodes whose disk was set back, since when, and until when nobody knew.
-    set_back: Vec<(usize, Time, Option<Time>)>,
+    /// Nodes whose disk was rolled back, since when, and until when nobody knew.
+    rolled_back: Vec<(usize, Time, Option<Time>)>,
     /// Where a record is gone without a trace.
     vanished: SmallSet<(usize, Partition)>,
     /// Nodes whose whole disk was lost: what they had acknowledged may be gone with it.
@@ -112,7 +112,7 @@ impl Observer {
             hinted: SmallMap::new(),
             damaged: SmallSet::new(),
             ever_damaged: SmallSet::new(),
-            set_back: Vec::new(),
+            rolled_back: Vec::new(),
             vanished: SmallSet::new(),
             lost: SmallSet::new(),
             kept: SmallMap::new(),
@@ -330,17 +330,17 @@ impl Observer {
     }
 
     /// A node's disk holds less than it has told of, and nobody knows yet; or by now somebody does.
-    pub(crate) fn set_back(&mut self, time: Time, node: usize, unknown: bool) {
+    pub(crate) fn roll_back(&mut self, time: Time, node: usize, unknown: bool) {
         if unknown {
-            self.set_back.push((node, time, None));
+            self.rolled_back.push((node, time, None));
         }
-        let open = self.set_back.iter_mut().filter(|spell| spell.0 == node && spell.2.is_none());
+        let open = self.rolled_back.iter_mut().filter(|spell| spell.0 == node && spell.2.is_none());
         open.filter(|_| !unknown).for_each(|spell| spell.2 = Some(time));
     }
 
-    /// Whether a disk was set back, and nobody knew, at some time from `begun` to `ended`.
-    pub(crate) fn was_set_back(&self, begun: Time, ended: Time) -> bool {
-        let mut spells = self.set_back.iter();
+    /// Whether a disk was rolled back, and nobody knew, at some time from `begun` to `ended`.
+    pub(crate) fn was_rolled_back(&self, begun: Time, ended: Time) -> bool {
+        let mut spells = self.rolled_back.iter();
         spells.any(|&(_, from, to)| from <= ended && to.is_none_or(|to| begun <= to))
     }
 
@@ -404,9 +404,9 @@ impl Observer {
             place.hint_for.is_none() && self.damaged.remove(&(node, change.key.clone()));
         let Some(before) = before else { return };
         let grows = after.as_ref().is_some_and(|after| after.contains(&before));
-        // What an older state of a disk holds may be set aside, to be rebuilt from the other replicas.
-        let set_aside = after.is_none() && self.lost.contains(&node);
-        if grows || was_damaged || set_aside {
+        // What an older state of a disk holds may be quarantined, to be rebuilt from the other replicas.
+        let is_quarantined = after.is_none() && self.lost.contains(&node);
+        if grows || was_damaged || is_quarantined {
             return;
         }
         if after.is_none() && self.is_given_up(time, nodes, names, node, &place, &before) {
@@ -463,7 +463,7 @@ impl Observer {
         }
     }
 
-    /// Whether a node drops its copy of a partition of which it is no replica, as far as it has acknowledged,
+    /// Whether a node drops its copy of a partition of which it is not a replica, as far as it has acknowledged,
     /// or a hint for one that is none, as far as it or anybody has heard: its target may have dropped what it had
     /// taken before the removal of the hint is durable here. What it held was acknowledged elsewhere, or not at all: some replica
     /// has to know each acknowledged write by then, or somebody keep it for one.
@@ -539,12 +539,12 @@ impl Observer {
         let record = &gone;
         // What an old snapshot brings back nobody else can know of: its process finds out, and nothing
         // that it holds counts until it has been merged from the other replicas.
-        // Nor does what one holds that was set back, has found out, and has not drained the round: it is late, and drops it before anyone
+        // Nor does what one holds that was rolled back, has found out, and has not drained the round: it is late, and drops it before anyone
         // uses it. (Seed 23215: the round closed with what it had drained before.)
         let closed = rounds_of(&nodes[node], place.partition).closed;
         let is_late = |other: &SimNode| rounds_of(other, place.partition).drained < closed;
         let is_trusted = |at: usize, other: &SimNode| {
-            !(other.is_set_back || self.is_gone(at) || self.is_lost(at) && is_late(other))
+            !(other.is_rolled_back || self.is_gone(at) || self.is_lost(at) && is_late(other))
         };
         let trusted = nodes.iter().enumerate().filter(|(at, other)| is_trusted(*at, other));
         let trusted: Vec<(usize, &SimNode)> = trusted.collect();

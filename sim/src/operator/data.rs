@@ -134,7 +134,7 @@ impl Cluster {
     pub(super) fn check_deleted_engines(&self) -> Result<(), String> {
         for (at, returning) in self.world.lifecycle.iter().flat_map(|it| &it.returning) {
             let Some(control) = self.world.nodes[*at].control() else { continue };
-            for (_, disk) in returning.kept.iter().filter(|(id, _)| !control.may_need_disk_of(*id))
+            for (_, disk) in returning.kept.iter().filter(|(id, _)| !control.may_need_data_of(*id))
             {
                 let mut held = disk
                     .entries(Space::Records)

@@ -151,7 +151,7 @@ impl Cluster {
             Event::Shrink => {
                 let name = oldest.map(|at| self.world.nodes[at].name.clone());
                 name.into_iter()
-                    .for_each(|name| _ = self.order(|_| AdminCommand::Decommission(name)));
+                    .for_each(|name| _ = self.admin_command(|_| AdminCommand::Decommission(name)));
             }
             Event::Retire => {
                 oldest.into_iter().filter(|_| running.len() > 2).for_each(|at| self.take_away(at));
@@ -176,7 +176,7 @@ impl Cluster {
             Event::TurnOffHealing => _ = self.change_policy(Some(0), None),
             Event::Copies(replicas) => {
                 let change = Change { replicas: Some(replicas), ..Change::default() };
-                _ = self.order(|expected| AdminCommand::Apply { expected, change });
+                _ = self.admin_command(|expected| AdminCommand::Apply { expected, change });
                 return self.run(SECOND);
             }
             Event::Pause(seconds) => return self.run(seconds * SECOND),
@@ -262,9 +262,9 @@ impl Cluster {
     }
 
     /// Gives a command to a ready member. Returns whether there is one.
-    pub(super) fn order(&mut self, order: impl FnOnce(PlacementTag) -> AdminCommand) -> bool {
+    pub(super) fn admin_command(&mut self, command: impl FnOnce(PlacementTag) -> AdminCommand) -> bool {
         let Some(taker) = self.any_ready_member() else { return false };
-        self.world.give(taker, None, order(self.world.observer.placement().tag));
+        self.world.give(taker, None, command(self.world.observer.placement().tag));
         true
     }
 

@@ -75,7 +75,7 @@ impl Operator {
                     status.advice.first().filter(|_| std::mem::take(&mut self.is_diligent));
                 let advice = status.advice.iter().find(is_needed).or(optional);
                 let Some(way) = advice.and_then(|it| self.pick(cluster, it, false)) else {
-                    cluster.world.orders.consent = Consent::default();
+                    cluster.world.admin_commands.consent = Consent::default();
                     return Ok(Outcome::Healthy);
                 };
                 Some(way)
@@ -148,23 +148,23 @@ impl Operator {
         }
         cluster.say(|| format!("the operator follows: {}", way.text));
         cluster.world.observer.has_accepted_loss |= is_lossy(way.act());
-        (cluster.world.orders.is_pending, cluster.world.orders.refusal) = (false, None);
+        (cluster.world.admin_commands.is_pending, cluster.world.admin_commands.refusal) = (false, None);
         cluster.perform(&way)?;
         // A command is answered or refused within its timeout.
         for _ in 0..LOOKS_MAX {
-            if cluster.world.orders.is_pending {
+            if cluster.world.admin_commands.is_pending {
                 cluster.run(SECOND)?;
             }
         }
         cluster.run(TAKES_EFFECT)?;
         // An idle link can be cut for seconds before any node knows. The answer then says to try again.
-        if matches!(cluster.world.orders.refusal, Some(Refusal::NoAnswer(_)))
+        if matches!(cluster.world.admin_commands.refusal, Some(Refusal::NoAnswer(_)))
             && cluster.has_cut_link()
         {
             self.done.push(WayOut::default());
             return Ok(());
         }
-        if let Some(refusal) = &cluster.world.orders.refusal {
+        if let Some(refusal) = &cluster.world.admin_commands.refusal {
             return Err(format!("the advised `{}` is refused: {refusal}", way.command));
         }
         self.done.push(way);
@@ -259,7 +259,7 @@ impl Cluster {
                     .filter(|(at, _)| named.contains(at))
                     .map(|(_, it)| it.member.clone())
                     .collect();
-                self.order(|expected| AdminCommand::Apply {
+                self.admin_command(|expected| AdminCommand::Apply {
                     expected,
                     change: Change { joins, ..Change::default() },
                 });
@@ -276,7 +276,7 @@ impl Cluster {
             }
             Act::AcceptLoss => {
                 let id = way.flags.rsplit('=').next().and_then(|id| id.parse::<NodeId>().ok());
-                self.world.orders.consent.lost.extend(id);
+                self.world.admin_commands.consent.lost.extend(id);
                 self.replace_disk(named[0]);
             }
             Act::AcceptRollback => {
@@ -295,12 +295,12 @@ impl Cluster {
         }
         self.world.observer.disk_lost(at);
         let name = self.world.nodes[at].name.clone();
-        self.order(|_| AdminCommand::Remove { name, force: true, accept_loss });
+        self.admin_command(|_| AdminCommand::Remove { name, force: true, accept_loss });
         Ok(())
     }
 
     fn restart_with_consent(&mut self, nodes: Vec<usize>) {
-        self.world.orders.consent.rollback = true;
+        self.world.admin_commands.consent.rollback = true;
         for at in nodes {
             if self.world.nodes[at].process.is_some() {
                 self.hosts.lost.remove(&at);

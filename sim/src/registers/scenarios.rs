@@ -328,7 +328,7 @@ fn after_an_accepted_rollback_no_version_is_used_twice() {
     (A..=C).for_each(|node| s.world.start(node));
     s.run(10_000);
     assert!(s.ask(A, get()).is_err());
-    s.world.orders.consent = Consent { rollback: true, ..Consent::default() };
+    s.world.admin_commands.consent = Consent { rollback: true, ..Consent::default() };
     (A..=C).for_each(|node| s.restart(node));
     let answer = (0..20).find_map(|_| s.ask(A, add()).map_err(|_| s.run(2_000)).ok()).unwrap();
     assert_eq!(answer.value, "3", "the newest snapshot had 2");

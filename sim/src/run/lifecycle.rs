@@ -67,7 +67,7 @@ impl Runner {
                 _ if self.world.lacks_majority() => true,
                 // With one dead member and no other fault, these guards must not last.
                 Some(it) if ["members_down", "heard"].contains(&&*it.guard) => {
-                    dead.len() > 1 || self.world.is_removing() || self.world.has_unadmitted_disk()
+                    dead.len() > 1 || self.world.is_removing() || self.world.has_unadmitted_id()
                 }
                 Some(it) => matches!(it.state, HealingState::Blocked | HealingState::Off),
                 None => dead.len() > 1,
@@ -93,7 +93,7 @@ impl Runner {
         }
     }
 
-    /// Orders a change until `wanted` has nothing more to ask, and waits for the ring to be stable.
+    /// Requests a change until `wanted` has nothing more to ask, and waits for the ring to be stable.
     fn await_change(&mut self, wanted: fn(&World) -> Option<Change>) -> bool {
         for looks in 1..=LOOKS_MAX {
             self.look();
@@ -112,9 +112,9 @@ impl Runner {
                         || change.joins.is_empty()
                         || looks > STALLED_LOOKS =>
                 {
-                    world.order_change(change);
+                    world.command_change(change);
                 }
-                (None, Some(leave)) if is_hopeless => world.order_change(leave),
+                (None, Some(leave)) if is_hopeless => world.command_change(leave),
                 (None, None) if is_hopeless && world.has_too_few_large_disks() => {
                     world.enlarge_disks();
                 }
@@ -165,7 +165,7 @@ impl World {
     }
 
     /// Whether a member runs with a new node ID that the cluster has not admitted. Its old ID is down.
-    fn has_unadmitted_disk(&self) -> bool {
+    fn has_unadmitted_id(&self) -> bool {
         let views: Vec<_> = self.nodes.iter().filter_map(|node| node.control()?.view()).collect();
         self.nodes.iter().filter(|node| node.control().is_some()).any(|node| {
             views.iter().all(|view| view.ids.get(&node.name).is_some_and(|id| *id != node.id))

@@ -64,7 +64,7 @@ fn no_answer_of_a_disk_that_is_rebuilt_counts_as_a_read() {
 }
 
 #[test]
-fn late_messages_of_a_fenced_disk_are_refused_and_its_acknowledgements_do_not_count() {
+fn late_messages_of_a_fenced_node_id_are_refused_and_its_acknowledgements_do_not_count() {
     let mut s = Scenario::governed(3);
     let stored = |message: &PeerMessage| {
         matches!(message, PeerMessage::WriteReply(_, WriteAnswer::Stored(_)))
@@ -92,7 +92,7 @@ fn late_messages_of_a_fenced_disk_are_refused_and_its_acknowledgements_do_not_co
 }
 
 #[test]
-fn a_restored_snapshot_goes_on_as_another_disk_and_shows_nothing_old() {
+fn a_restored_snapshot_is_rebuilt_under_a_new_id_and_shows_nothing_old() {
     let mut s = Scenario::governed(3);
     s.put(0, "k", "old").unwrap();
     s.run(500);

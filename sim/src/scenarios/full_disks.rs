@@ -45,7 +45,7 @@ fn has_members(s: &Scenario, members: usize) -> bool {
 fn join(s: &mut Scenario, nodes: std::ops::Range<usize>) {
     let joins =
         nodes.flat_map(|at| Move::Join(at).change(Some(s.world.nodes[at].name.clone())).joins);
-    s.world.order_change(Change { joins: joins.collect(), ..Change::default() });
+    s.world.command_change(Change { joins: joins.collect(), ..Change::default() });
 }
 
 #[test]
@@ -70,7 +70,7 @@ fn a_full_new_replica_answers_no_read_until_it_has_its_copy() {
     fill(&mut s, &[0, 1, 2]);
     s.kill(3);
     s.run(10_000);
-    s.world.order(Move::Remove(3));
+    s.world.admin_command(Move::Remove(3));
     assert!(s.wait(30_000, |s| has_members(s, 3)) && s.partitions_lost() > 0);
     (0..3).for_each(|via| assert_readable(&mut s, via, "k", Consistency::One));
     s.world.nodes.iter_mut().for_each(|node| node.disk.capacity = None);
@@ -102,7 +102,7 @@ fn a_join_ends_a_decommission_that_no_member_has_room_for() {
     fill(&mut s, &[0]);
     write(&mut s, 3, "most");
     fill(&mut s, &[1, 2]);
-    s.world.order_change(Move::Leave(3).change(Some(s.world.nodes[3].name.clone())));
+    s.world.command_change(Move::Leave(3).change(Some(s.world.nodes[3].name.clone())));
     s.run(20_000);
     assert_eq!(s.world.observer.live().len(), 2, "node 3 has copies that nobody can take");
     join(&mut s, 4..7);

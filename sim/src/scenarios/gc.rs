@@ -315,14 +315,14 @@ fn a_replica_that_refuses_to_open_spends_the_number_and_no_more() {
 }
 
 #[test]
-fn a_disk_that_was_set_back_to_before_a_closed_round_drops_what_was_collected() {
+fn a_disk_that_was_rolled_back_to_before_a_closed_round_drops_what_was_collected() {
     // It may have been brought what it holds, or have written it itself.
     for writer in [0, 2] {
-        set_back_after_a_write_of(writer);
+        roll_back_after_a_write_of(writer);
     }
 }
 
-fn set_back_after_a_write_of(writer: usize) {
+fn roll_back_after_a_write_of(writer: usize) {
     let (mut s, k) = scenario(None);
     s.put(writer, &k, "old").unwrap();
     s.run(1_000);
@@ -331,7 +331,7 @@ fn set_back_after_a_write_of(writer: usize) {
     assert!(is_collected(&mut s, &k, 30), "it is still there");
     s.run(3_000);
     s.kill(2);
-    s.set_disk_back(2, before);
+    s.roll_disk_back(2, before);
     s.start(2);
     s.run(3_000);
     // What it says is of a round that is over: nobody counts it, and it hears so.

@@ -18,7 +18,7 @@ fn hints_beyond_their_bound_are_refused_across_restarts_and_what_was_kept_is_han
     s.kill(1);
     s.kill(2);
     s.run(200);
-    // Keys at replica on the two that are gone: each write needs node 3 to keep a hint.
+    // Keys whose replicas are the two that are gone: each write needs node 3 to keep a hint.
     let keys: Vec<String> = (0..)
         .map(|number| format!("k{number}"))
         .filter(|key| !s.replicas(key).contains(&3))

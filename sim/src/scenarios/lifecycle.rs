@@ -22,7 +22,7 @@ fn healing() -> Scenario {
     world.lifecycle.as_mut().unwrap().heal_after_ms = 5_000;
     let mut s = Scenario::in_made_world(world);
     assert!(s.wait(20_000, |s| s.world.nodes[0].control().unwrap().policy().after_ms == 5_000));
-    s.world.order(Move::Reweigh(DEAD, 2));
+    s.world.admin_command(Move::Reweigh(DEAD, 2));
     assert!(s.wait(20_000, |s| weight(s) == Some(2) && s.world.is_ring_still()));
     s
 }
@@ -133,7 +133,7 @@ fn change_membership(changes: usize) {
     }
     s.world.start(3);
     s.run(5_000);
-    s.world.order(Move::Join(3));
+    s.world.admin_command(Move::Join(3));
     assert!(s.wait(60_000, |s| s.world.observer.placement().members.len() == 4
         && s.world.is_ring_still()));
     assert!(length(&s, 3) > changes);

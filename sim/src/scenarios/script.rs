@@ -96,7 +96,7 @@ impl Scenario {
     /// Sets the `[recovery]` settings of the nodes that start from now on.
     #[cfg(test)]
     pub(crate) fn consent(&mut self, consent: coterie::protocol::control::Consent) {
-        self.world.orders.consent = consent;
+        self.world.admin_commands.consent = consent;
     }
 
     /// Why a node's control core is not ready.
@@ -443,8 +443,8 @@ impl Scenario {
     }
 
     /// Sets a node's disk back to what it held; its commits go on counting, so that nobody notices.
-    pub fn set_disk_back(&mut self, node: usize, kept: KeptDisk) {
-        self.world.nodes[node].disk.set_back(kept.0);
+    pub fn roll_disk_back(&mut self, node: usize, kept: KeptDisk) {
+        self.world.nodes[node].disk.roll_back(kept.0);
     }
 
     /// Whether two keys lie in one partition.

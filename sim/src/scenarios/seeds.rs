@@ -12,7 +12,7 @@ fn one_seed_gives_one_trace() {
     }
 }
 
-/// The removal of a dead member had been ordered, and two had voted for it; then its node came back with an empty disk, and
+/// The removal of a dead member had been requested, and two had voted for it; then its node came back with an empty disk, and
 /// could not have its place, for a third vote may have been lost with the old one. It said what to do, to nobody.
 #[test]
 fn an_operator_who_does_as_he_is_told_ends_what_waits_for_him() {
@@ -174,7 +174,7 @@ fn a_rebuilding_does_not_wait_for_a_replica_that_has_left() {
 
 /// The world's operator drew a node that waited to join, each time, and was refused.
 #[test]
-fn a_removal_that_is_waited_for_is_ordered_from_a_member() {
+fn a_removal_that_is_waited_for_is_requested_from_a_member() {
     assert_passes(Some(Story::RingChanges), 888);
 }
 

@@ -104,7 +104,7 @@ impl World {
         if let Some(limit) = self.level_limit(at) {
             control.limit_feature_level(limit);
         }
-        control.configure_recovery(self.orders.consent.clone());
+        control.configure_recovery(self.admin_commands.consent.clone());
         if host.is_some_and(|it| it.has_past) {
             control.note_past(Traces { was_resized: true, ..Traces::default() });
         }
@@ -194,9 +194,9 @@ impl World {
             }
             ControlEffect::ComeBack(why) => self.come_back(at, &why),
             ControlEffect::Decommissioned(why) => self.decommissioned(at, why),
-            ControlEffect::Answer(order, answer) => {
-                self.trace.say(self.time, Some(at), || format!("replies to {order:?}: {answer:?}"));
-                self.order_answered(order, answer.as_ref().err());
+            ControlEffect::Answer(command, answer) => {
+                self.trace.say(self.time, Some(at), || format!("replies to {command:?}: {answer:?}"));
+                self.command_answered(command, answer.as_ref().err());
             }
             ControlEffect::Stop(why) => {
                 // A lost disk goes on as another, and a copied directory is gone: nothing justifies it.

@@ -1,7 +1,7 @@
 //! What befalls whole disks: one is emptied, or an old snapshot of it is put back.
 //!
 //! Either is the loss of one disk: the claim allows W − 1 between two completed repairs. The node's
-//! next process is another disk in the same place; see the control core's admissions.
+//! next process has a new node ID in the same place; see the control core's admissions.
 
 use bytes::Bytes;
 use coterie::base::collections::SmallSet;
@@ -50,9 +50,9 @@ impl World {
         let node = &mut self.nodes[at];
         node.disk.set_to(snapshot.disk);
         node.generation = snapshot.generation;
-        node.is_set_back = true;
+        node.is_rolled_back = true;
         self.observer.disk_lost(at);
-        self.observer.set_back(self.time, at, true);
+        self.observer.roll_back(self.time, at, true);
         self.view_lost(at);
         true
     }
@@ -63,7 +63,7 @@ impl World {
         let durable = self.meta_of(at);
         let holds_nothing = self.nodes[at].disk.len(Space::Records) == 0;
         if was_removed(&durable, self.nodes[at].id) || holds_nothing {
-            self.count(FaultKind::SetAside);
+            self.count(FaultKind::QuarantinedDisk);
         } else if self.observer.is_lost(at) {
             self.count(FaultKind::OldSnapshot);
         } else {
@@ -83,7 +83,7 @@ impl World {
             return self.empty_disk(at, "its data is quarantined");
         }
         if let Some(id) = goes_on_as(&durable).filter(|id| *id != self.nodes[at].id) {
-            self.rename_disk(at, id);
+            self.change_node_id(at, id);
         }
     }
 
@@ -93,7 +93,7 @@ impl World {
         self.trace.say(self.time, Some(at), || format!("{why}; its new node ID is {id}"));
         self.nodes[at].disk = self.nodes[at].disk.emptied();
         self.nodes[at].generation = 0;
-        self.rename_disk(at, id);
+        self.change_node_id(at, id);
     }
 
     /// What a disk holds beside records and hints.
@@ -102,10 +102,10 @@ impl World {
         meta.map(|(key, value)| (key.clone(), value.clone())).collect()
     }
 
-    fn rename_disk(&mut self, at: usize, id: NodeId) {
+    fn change_node_id(&mut self, at: usize, id: NodeId) {
         self.nodes[at].id = id;
-        self.nodes[at].is_set_back = false;
-        self.observer.set_back(self.time, at, false);
+        self.nodes[at].is_rolled_back = false;
+        self.observer.roll_back(self.time, at, false);
         self.ids.retain(|_, node| *node != at);
         self.ids.insert(id, at);
     }

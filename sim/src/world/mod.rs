@@ -6,7 +6,7 @@ mod disks;
 mod dispatch;
 mod group_scans;
 mod lifecycle;
-mod orders;
+mod admin_commands;
 mod pipelines;
 mod process;
 mod queries;

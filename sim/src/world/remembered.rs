@@ -85,7 +85,7 @@ impl World {
         let worker = &process.workers[partition.worker(self.config.workers)];
         let Some(tree) = worker.tree(partition) else { return };
         // A tree knows nothing of damage until somebody has met it; nor of what an old snapshot brings back.
-        if node.is_set_back || self.observer.is_damaged(at, partition) {
+        if node.is_rolled_back || self.observer.is_damaged(at, partition) {
             return;
         }
         if *tree != tree_of(partition, node.disk.partition(partition)) {

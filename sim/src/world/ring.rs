@@ -1,6 +1,6 @@
 //! Changes of the ring, as an oracle conducts them.
 //!
-//! Where no control core runs, the world itself is the steward: it makes the next version, hears what
+//! Where no control core runs, the world itself is the membership coordinator: it makes the next version, hears what
 //! the workers tell of their progress, and tells each process, sooner or later, which versions are live,
 //! which to read, and which everyone has acknowledged. What a node has told is durable at once: what a
 //! kill between the two would do is the control core's to survive. There are no rivals.
@@ -30,7 +30,7 @@ impl World {
     /// Someone asks for a change. Refused while another is under way, and where N cannot be met.
     pub(crate) fn move_ring(&mut self, what: Move) {
         if self.config.control {
-            return self.order(what);
+            return self.admin_command(what);
         }
         let name = what.node().map(|at| self.nodes[at].name.clone());
         let newest = self.ring.live[self.ring.live.len() - 1].clone();

@@ -253,8 +253,8 @@ impl World {
         let record = shown.map(|at| &page.entries[at].1);
         let known = record.is_some_and(|record| record.seen().covers(receipt.dot));
         // A disk that was put back to an older state shows that until another node remembers more of it.
-        let set_back = self.observer.was_set_back(scan.invoked, self.time);
-        if known || set_back || self.observer.collected.covers(op.key(), receipt.dot) {
+        let rolled_back = self.observer.was_rolled_back(scan.invoked, self.time);
+        if known || rolled_back || self.observer.collected.covers(op.key(), receipt.dot) {
             return None;
         }
         Some(format!(

@@ -189,7 +189,7 @@ pub(crate) struct World {
     pub(crate) parked: Vec<(usize, u64, usize, Bytes)>,
     pub(crate) streams: Streams,
     pub(crate) ring: Ring,
-    pub(crate) orders: Orders,
+    pub(crate) admin_commands: AdminCommands,
     pub(crate) views: Views,
     /// `None` in a run without sized disks or healing, whose drivers collect no reports.
     pub(crate) lifecycle: Option<Lifecycle>,
@@ -234,18 +234,18 @@ impl Streams {
     }
 }
 
-/// What has been ordered, and who was struck by it.
+/// What has been requested, and who was struck by it.
 #[derive(Debug, Default)]
-pub(crate) struct Orders {
+pub(crate) struct AdminCommands {
     /// The `[recovery]` settings of the processes that start from now on.
     pub(crate) consent: Consent,
     /// `None` for a change that no fault has asked for.
     pub(super) given: Vec<Option<Move>>,
-    /// Whether the last order still awaits its answer.
+    /// Whether the last command still awaits its answer.
     pub(crate) is_pending: bool,
     /// Why the last answered order was refused, if it was.
     pub(crate) refusal: Option<Refusal>,
-    /// Who was not removed by the last order, for it lives.
+    /// Who was not removed by the last command, for it lives.
     pub(super) lives: Option<usize>,
     /// Who was stopped to be removed.
     pub(super) stopped: Option<usize>,
@@ -290,7 +290,7 @@ impl World {
             network: Network::new(config.nodes + 1, Weather::calm()),
             trace: Trace::new(config.trace, config.nodes),
             ring: Ring::new(placement.clone(), config.nodes),
-            orders: Orders::default(),
+            admin_commands: AdminCommands::default(),
             views: Views::default(),
             lifecycle: None,
             healing: HealingChecks::default(),

@@ -63,7 +63,7 @@ impl World {
         let has_not = |other: &usize| {
             let name = &self.nodes[*other].name;
             let is_asked = view.members().contains(name) && !view.is_removed(name);
-            // Another disk may have spoken for the name.
+            // Another node ID may have spoken for the name.
             is_asked && !self.observer.is_lost(*other) && !has_taken(*other)
         };
         if let Some(other) = (0..self.config.nodes).find(has_not) {
@@ -83,7 +83,7 @@ impl World {
             let node = &self.nodes[*other];
             let reads = node.process.as_ref().and_then(|process| process.view.as_ref());
             let reads = reads.map(|view| view.reads().tag().number);
-            // Another disk may have spoken for the name.
+            // Another node ID may have spoken for the name.
             let has_spoken = oldest.member(&node.name).is_some()
                 && view.ids.get(&node.name).is_none_or(|id| *id == node.id)
                 && !view.is_removed(&node.name)
@@ -118,7 +118,7 @@ impl World {
         furthest.live.clone()
     }
 
-    /// A disk is lost or set back: what it alone knew of the ring was never heard of.
+    /// A disk is lost or rolled back: what it alone knew of the ring was never heard of.
     pub(crate) fn view_lost(&mut self, at: usize) {
         let Some(furthest) = &mut self.views.furthest else { return };
         if furthest.nodes.remove(&at) && furthest.nodes.is_empty() {

@@ -81,7 +81,7 @@ pub(super) fn down(known: &Known<'_>) -> Option<Advice> {
     Advice::new(Problem::Down, format!("To restore the replicas of {}", listed(&names)), ways)
 }
 
-/// The ways to give members other disks: those that are safe, and those that need consent.
+/// The ways to give members new node IDs: those that are safe, and those that need consent.
 fn replacements(known: &Known<'_>, names: &[NodeName]) -> (Option<WayOut>, Vec<WayOut>) {
     let (mut safe, mut rolled_back, mut lost) = (Vec::new(), Vec::new(), None);
     for name in names {

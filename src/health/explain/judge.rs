@@ -66,7 +66,7 @@ pub struct Findings {
     pub homes: Vec<Replica>,
     /// All other copies.
     pub elsewhere: Vec<Elsewhere>,
-    /// Members that are no replicas and could not be asked: they may keep hints.
+    /// Members that are not replicas and could not be asked: they may keep hints.
     pub silent: Vec<String>,
 }
 

@@ -46,7 +46,7 @@ impl Directory {
                      deliver its unsent writes"
                 );
             }
-            let quarantined = store::set_aside(directory.opened)?;
+            let quarantined = store::quarantine_all(directory.opened)?;
             tracing::warn!(
                 "node ID {id} was removed from the cluster; its data is quarantined in {}; this \
                  node starts empty with a new ID",
@@ -120,7 +120,7 @@ impl<'a> Opener<'a> {
             changes.extend(self.is_consent_stale.then(control::expired_consent));
             (id, changes)
         };
-        let open = if recovery.rollback { store::open_for_recovery } else { store::open_anew };
+        let open = if recovery.rollback { store::open_for_recovery } else { store::open_or_rebuild };
         let (mut opened, loss) =
             open(&node.data, &node.name, &self.options, self.resources, &begin)?;
         let meta = store::scan_meta(&*opened.store, META_PREFIX).with_context(|| {
@@ -133,7 +133,7 @@ impl<'a> Opener<'a> {
         // A disk that has forgotten something says so before it is known under another id.
         if let Some(id) = control::goes_on_as(&meta) {
             if id != opened.directory.id() {
-                opened.directory.become_disk(id)?;
+                opened.directory.take_node_id(id)?;
             }
             // If it has forgotten its cluster too, a trace must keep it from bootstrapping.
             if !control::knows_cluster(&meta) && !DataDirectory::has_past(&node.data) {

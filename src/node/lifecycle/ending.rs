@@ -12,7 +12,7 @@ use crate::base::sync::lock;
 #[error("{0}")]
 pub struct Failed(pub(crate) String);
 
-/// A node had to stop, and is to be started again from its directory: it goes on as another disk.
+/// A node had to stop, and is to be started again from its directory: it is rebuilt under a new node ID.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct ComesBack(pub(crate) String);

@@ -23,7 +23,7 @@ use crate::node::health::collector::Collector;
 use crate::node::health::directory_watch::DirectoryWatch;
 use crate::node::health::watched_store::WatchedStore;
 use crate::node::host::{Host, Surroundings};
-use crate::node::requests::orders::PendingCommands;
+use crate::node::requests::admin_commands::PendingCommands;
 use crate::node::requests::window::Window;
 use crate::peers::bus::Bus;
 use crate::peers::{Limits, Peers};
@@ -156,7 +156,7 @@ impl Node {
             bus: Bus::new(),
             committer,
             mailbox: mailbox.clone(),
-            orders: PendingCommands::default(),
+            admin_commands: PendingCommands::default(),
             collector: Collector::new(settings, &budget.files, &peers),
             notes: AtomicU64::new(1),
             news,

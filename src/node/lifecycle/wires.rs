@@ -23,7 +23,7 @@ use crate::base::types::{CommitNumber, Mono, NodeId, Stamp};
 use crate::gossip::{Mail, Mailbox, Outlet, SystemClock};
 use crate::node::health::collector::Collector;
 use crate::node::host::{Commits, Host};
-use crate::node::requests::orders::PendingCommands;
+use crate::node::requests::admin_commands::PendingCommands;
 use crate::node::telemetry::membership_log::{MembershipLog, Timeline};
 use crate::peers::bus::Bus;
 use crate::peers::{Inbox, Peers};
@@ -221,7 +221,7 @@ pub(crate) struct Switchboard {
     pub(crate) bus: Bus,
     pub(crate) committer: Arc<Committer>,
     pub(crate) mailbox: Mailbox,
-    pub(crate) orders: PendingCommands,
+    pub(crate) admin_commands: PendingCommands,
     pub(crate) collector: Collector,
     /// How many notes were kept.
     pub(crate) notes: AtomicU64,
@@ -328,6 +328,6 @@ impl Outlet for Switchboard {
     }
 
     fn answer(&self, id: AdminCommandId, answer: Result<Agreed, Refusal>) {
-        self.orders.answer(id, answer);
+        self.admin_commands.answer(id, answer);
     }
 }

@@ -2,7 +2,7 @@
 
 pub(super) mod inspect;
 pub(super) mod inspect_register;
-pub(super) mod orders;
+pub(super) mod admin_commands;
 pub(super) mod window;
 
 use std::sync::Arc;

@@ -252,7 +252,7 @@ async fn check_surplus(handle: &NodeHandle, engine: &Path) -> anyhow::Result<()>
     let owned = engine.to_owned();
     let (id, _) = on_thread(move || source::identify(&owned)).await?;
     ensure!(
-        !handle.core().may_need_disk_of(id),
+        !handle.core().may_need_data_of(id),
         "the cluster has lost a disk since this node left, so it may have the last copy of some data"
     );
     Ok(())

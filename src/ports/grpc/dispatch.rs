@@ -58,7 +58,7 @@ use crate::proto::upgrade_server::UpgradeServer;
 use crate::security::Security;
 
 /// The largest order of an operator: one that names as many nodes as a cluster can have.
-const ORDER_BYTES_MAX: usize = 1 << 20;
+const ADMIN_BYTES_MAX: usize = 1 << 20;
 /// A reflection request names one symbol or file.
 const REFLECTION_BYTES_MAX: usize = 16 << 10;
 /// A health request names one service.
@@ -93,7 +93,7 @@ impl<B: NodeApi> Dispatch<B> {
         let groups = Arc::new(GroupService(keys.clone()));
         let registers = Arc::new(RegisterService::new(keys.clone()));
         let register_groups = Arc::new(RegisterGroupService(keys.clone()));
-        let routes = Routes::new(admin.max_decoding_message_size(ORDER_BYTES_MAX))
+        let routes = Routes::new(admin.max_decoding_message_size(ADMIN_BYTES_MAX))
             .add_service(KvServer::from_arc(keys.clone()).max_decoding_message_size(bytes_max))
             .add_service(
                 GroupsServer::from_arc(groups.clone()).max_decoding_message_size(bytes_max),
@@ -260,7 +260,7 @@ impl<B: NodeApi> Dispatch<B> {
         } else if is_gzip {
             let body = body.shared();
             reservation = Some(body.reservation());
-            let limit = if is_for_keys(path) { self.request_bytes_max() } else { ORDER_BYTES_MAX };
+            let limit = if is_for_keys(path) { self.request_bytes_max() } else { ADMIN_BYTES_MAX };
             Body::new(Decompressed::new(Body::new(body), limit, reservation.clone()))
         } else {
             Body::new(body)

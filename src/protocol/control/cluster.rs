@@ -160,7 +160,7 @@ impl Cluster {
 
     /// Whether a disk may have been lost since the node ID `old` was fenced. The log does not record
     /// whether a loss was accepted, so every replacement and every forced removal counts.
-    pub(crate) fn has_lost_disk_since(&self, old: NodeId) -> bool {
+    pub(crate) fn has_replaced_id_since(&self, old: NodeId) -> bool {
         let Some(since) = self.fenced.get(&old) else { return true };
         let is_loss = |it: &Admission| !it.removes() || Departure::of(it) == Departure::Forced;
         self.fenced.values().any(|it| it.number > since.number && is_loss(it))

@@ -16,7 +16,7 @@ pub enum AdminCommand {
     },
     /// A live member hands over what it holds, leaves the ring, and ends.
     Decommission(NodeName),
-    /// A dead member is given up, with its disk.
+    /// A dead member is force-removed, with its node ID.
     Remove {
         /// Whom.
         name: NodeName,
@@ -28,20 +28,20 @@ pub enum AdminCommand {
     },
 }
 
-/// An order was carried out as far as the node that took it can.
+/// An admin command was carried out as far as the node that took it can.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Agreed {
     /// The version that was made; none for a removal, whose version follows.
     pub placement: Option<PlacementTag>,
 }
 
-/// Why an order was refused. Nothing was changed, save for [`Refusal::NoAnswer`].
+/// Why an admin command was refused. Nothing was changed, save for [`Refusal::NoAnswer`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// This node has no say in the ring now.
     #[error("this node cannot run the command ({0}): send it to a member that is ready")]
     NotReady(String),
-    /// Another operator's order is being carried out here.
+    /// Another operator's command is being carried out here.
     #[error("another admin command is running: wait for it to finish, then check `coterie status`")]
     Busy,
     /// A change is under way.
@@ -69,9 +69,9 @@ pub enum Refusal {
     /// A node of this name is not there.
     #[error("{0} is not connected: start it with seeds of this cluster, then create a new plan")]
     Absent(NodeName),
-    /// Who is to join has left the ring with this disk, or another disk has its name.
+    /// Who is to join has left the ring with this node ID, or another ID has its name.
     #[error("{0} cannot join with its current data: start it with an empty data directory")]
-    OldDisk(NodeName),
+    OldNodeId(NodeName),
     /// The plan has no version.
     #[error(transparent)]
     Plan(#[from] PlanRefused),

@@ -114,9 +114,9 @@ fn hellos_are_encoded_as_in_22ef933() {
 
 #[test]
 fn control_messages_are_encoded_as_in_22ef933() {
-    let claim = |accept, ordered| {
+    let claim = |accept, commanded| {
         let claim =
-            Claim { ballot: BALLOT, admission: admission(), accept, newest: tag(3), ordered };
+            Claim { ballot: BALLOT, admission: admission(), accept, newest: tag(3), commanded };
         ControlMessage::Claim(Box::new(claim))
     };
     let mark = Mark { generation: Generation(61), boot: 62, number: CommitNumber(63) };

@@ -25,7 +25,7 @@ pub struct ConnId(pub u64);
 /// Who this node is; read from its disk and configuration at start.
 #[derive(Clone, Debug)]
 pub struct Identity {
-    /// The disk's id.
+    /// The node ID.
     pub id: NodeId,
     /// The name, from the configuration.
     pub name: NodeName,
@@ -96,7 +96,7 @@ pub enum ControlInput {
     /// How far all workers have come with the live placement versions.
     Progress(RingProgress),
     /// An operator wants something; answered by [`ControlEffect::Answer`].
-    Order(AdminCommandId, AdminCommand),
+    AdminCommand(AdminCommandId, AdminCommand),
     /// The node begins to stop.
     Draining,
     /// A timer may be due: see `next_timer`.
@@ -135,11 +135,11 @@ pub enum ControlEffect {
     /// The node must stop: going on could lose data. The sentence says why and what to do.
     Stop(String),
     /// The node must stop, and start again from its directory at once: it has forgotten something, and
-    /// goes on as another disk, whose id is durable (see `goes_on_as`). The sentence says why.
+    /// is rebuilt under a new node ID, whose id is durable (see `goes_on_as`). The sentence says why.
     ComeBack(String),
     /// This node has left the ring for good: its process ends, and has done what it was told to.
     Decommissioned(String),
-    /// An operator's order was carried out as far as this node can, or refused.
+    /// An operator's command was carried out as far as this node can, or refused.
     Answer(AdminCommandId, Result<Agreed, Refusal>),
 }
 
@@ -181,7 +181,7 @@ pub enum ControlError {
         /// What the directory says.
         why: String,
     },
-    /// The data directory's disk was replaced.
+    /// The data directory's node ID was replaced.
     #[error("{0}")]
     Fenced(String),
 }

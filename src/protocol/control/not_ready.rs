@@ -26,7 +26,7 @@ pub(crate) enum Cause {
     DiskFull,
     /// It is joining or leaving.
     RingChange,
-    /// It waits to be admitted in place of a member's disk.
+    /// It waits to be admitted in place of a member's node ID.
     Replacing,
     /// The same, and it advises `recovery.accept_rollback`.
     NeedsRollbackConsent,

@@ -36,7 +36,7 @@ const NAMESAKE_MICROS: u64 = 30_000_000;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Rejection {
     pub(crate) code: RejectionCode,
-    /// How many members the cluster has, as the one who rejects knows: the rejected disk may remember more.
+    /// How many members the cluster has, as the one who rejects knows: the rejected node may remember more.
     pub(crate) members: Option<usize>,
     pub(crate) detail: Option<Detail>,
     pub(crate) sentence: String,
@@ -64,13 +64,13 @@ pub(crate) enum RejectionCode {
     Later,
     /// Stop: another process with this id lives.
     DuplicateId,
-    /// Stop: the cluster knows this disk under another name.
-    OtherDisk,
-    /// Stop: the name that is claimed is another disk, which lives.
+    /// Stop: the cluster knows this node ID under another name.
+    OtherNodeId,
+    /// Stop: the name that is claimed has another node ID, which lives.
     NameLives,
-    /// Stop: this disk was replaced for good.
+    /// Stop: this node ID was replaced for good.
     Fenced,
-    /// Begin anew: this disk was removed for good.
+    /// Rebuild under a new node ID: this one was removed for good.
     Removed,
 }
 
@@ -80,7 +80,7 @@ impl RejectionCode {
         (Self::Stranger, "stranger"),
         (Self::Later, "later"),
         (Self::DuplicateId, "duplicate-id"),
-        (Self::OtherDisk, "other-disk"),
+        (Self::OtherNodeId, "other-disk"),
         (Self::NameLives, "name-lives"),
         (Self::Fenced, "fenced"),
         (Self::Removed, "removed"),

@@ -42,7 +42,7 @@ pub struct GossipReport {
     pub change: ChangeReport,
     /// How far each member has come with the placement; empty while it has not changed.
     pub trackers: Vec<TrackersReport>,
-    /// Which disk took whose place, in order.
+    /// Which node ID took whose place, in order.
     pub admissions: Vec<String>,
     /// What came and went.
     pub traffic: Traffic,
@@ -52,7 +52,7 @@ pub struct GossipReport {
     pub strangers: Vec<Stranger>,
     /// How often anybody was refused.
     pub strangers_refused: u64,
-    /// A majority of members has confirmed that this node forgot nothing.
+    /// A majority of members has confirmed that this node was not rolled back.
     pub confirmed: bool,
     /// This node's clock is far from those of an agreeing majority.
     pub clock_suspect: bool,
@@ -90,7 +90,7 @@ pub struct MemberReport {
     pub streams: usize,
     /// How far its clock is ahead of ours, if it was read.
     pub clock_ahead_ms: Option<i64>,
-    /// Whether a live version of the placement names it, and this is its disk.
+    /// Whether a live version of the placement names it, and this is its node ID.
     pub home: bool,
     /// Whether the version that is read does not name it, yet or any more: each request to it takes a hop more.
     #[serde(default)]

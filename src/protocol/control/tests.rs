@@ -9,7 +9,7 @@ mod histories;
 mod identity;
 mod level_floor;
 mod net;
-mod orders;
+mod admin_commands;
 mod recovery;
 mod ring;
 mod robust;
@@ -42,7 +42,7 @@ fn settled(seed: u64, count: usize) -> World {
 }
 
 #[test]
-fn three_and_five_founders_found_one_cluster_unanimously() {
+fn three_and_five_founders_bootstrap_one_cluster_unanimously() {
     for count in [1, 2, 3, 5] {
         for seed in 0..10 {
             let world = bootstrapped(seed, count);

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tonic::{Request, Response, Status};
 
-use super::{changes, discovery, inspection, orders};
+use super::{changes, discovery, inspection, admin_commands};
 use crate::base::types::Key;
 use crate::ports::admission::access::Grant;
 use crate::ports::error;
@@ -97,9 +97,9 @@ impl<B: NodeApi> Admin for AdminService<B> {
     ) -> Result<Response<proto::OrderResponse>, Status> {
         Grant::of(&request).describe(request.get_ref());
         let view = self.view()?;
-        let within = timeout(request.metadata(), orders::ANSWER_WITHIN);
-        let order = changes::apply(request.into_inner(), &view, &self.0.status())?;
-        orders::give(&self.0, order, within).await.map(Response::new)
+        let within = timeout(request.metadata(), admin_commands::ANSWER_WITHIN);
+        let command = changes::apply(request.into_inner(), &view, &self.0.status())?;
+        admin_commands::give(&self.0, command, within).await.map(Response::new)
     }
 
     async fn decommission(
@@ -107,9 +107,9 @@ impl<B: NodeApi> Admin for AdminService<B> {
         request: Request<proto::DecommissionRequest>,
     ) -> Result<Response<proto::OrderResponse>, Status> {
         Grant::of(&request).describe(request.get_ref());
-        let within = timeout(request.metadata(), orders::ANSWER_WITHIN);
-        let order = AdminCommand::Decommission(orders::name(&request.into_inner().name)?);
-        orders::give(&self.0, order, within).await.map(Response::new)
+        let within = timeout(request.metadata(), admin_commands::ANSWER_WITHIN);
+        let command = AdminCommand::Decommission(admin_commands::name(&request.into_inner().name)?);
+        admin_commands::give(&self.0, command, within).await.map(Response::new)
     }
 
     async fn remove(
@@ -117,13 +117,13 @@ impl<B: NodeApi> Admin for AdminService<B> {
         request: Request<proto::RemoveRequest>,
     ) -> Result<Response<proto::OrderResponse>, Status> {
         Grant::of(&request).describe(request.get_ref());
-        let within = timeout(request.metadata(), orders::ANSWER_WITHIN);
+        let within = timeout(request.metadata(), admin_commands::ANSWER_WITHIN);
         let proto::RemoveRequest { name, force, accept_loss } = request.into_inner();
-        let order = AdminCommand::Remove { name: orders::name(&name)?, force, accept_loss };
+        let command = AdminCommand::Remove { name: admin_commands::name(&name)?, force, accept_loss };
         if force && !accept_loss {
-            orders::check_hints(&self.0, &name).await?;
+            admin_commands::check_hints(&self.0, &name).await?;
         }
-        orders::give(&self.0, order, within).await.map(Response::new)
+        admin_commands::give(&self.0, command, within).await.map(Response::new)
     }
 
     async fn locate(

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use tonic::{Code, Status};
 
-use super::orders;
+use super::admin_commands;
 use crate::base::collections::{InsertAll as _, SmallMap, SmallSet};
 use crate::base::types::NodeName;
 use crate::ports::error;
@@ -34,7 +34,7 @@ pub(super) fn plan(
 ) -> Result<proto::PlanResponse, Status> {
     let parent = &view.newest().placement;
     if !request.parent.is_empty() {
-        orders::newest(&request.parent, parent)?;
+        admin_commands::newest(&request.parent, parent)?;
     }
     let asked = parse(request.change.unwrap_or_default(), parent, status)?;
     let reachable: SmallSet<&str> = status
@@ -78,18 +78,18 @@ pub(super) fn plan(
     })
 }
 
-/// The order to carry a plan out.
+/// The command to carry a plan out.
 pub(super) fn apply(
     request: proto::ApplyRequest,
     view: &View,
     status: &StatusResponse,
 ) -> Result<AdminCommand, Status> {
     let parent = &view.newest().placement;
-    let expected = orders::newest(&request.parent, parent)?;
+    let expected = admin_commands::newest(&request.parent, parent)?;
     let mut fields = Fields::default();
     let made = match request.tag.as_str() {
         "" => Some(None),
-        text => orders::tag(&mut fields, "tag", text).map(Some),
+        text => admin_commands::tag(&mut fields, "tag", text).map(Some),
     };
     let Some(made) = made else { return Err(fields.into_status()) };
     let asked = parse(request.change.unwrap_or_default(), parent, status)?;

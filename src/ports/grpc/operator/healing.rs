@@ -35,7 +35,7 @@ impl<B: Administration> Healing for HealingService<B> {
             Ok(()) => report(&self.0).await.map(Response::new),
             Err(PolicyFailure::Refused(why)) => Err(refusal(why)),
             Err(PolicyFailure::Undecided) => {
-                Err(error::order_unknown("no majority of the members has agreed in time"))
+                Err(error::command_unknown("no majority of the members has agreed in time"))
             }
         }
     }

@@ -9,6 +9,6 @@ pub(crate) mod fencing;
 pub(crate) mod healing;
 pub(crate) mod health;
 mod inspection;
-mod orders;
+mod admin_commands;
 pub(crate) mod register_admin;
 pub(crate) mod upgrade;

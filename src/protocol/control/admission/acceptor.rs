@@ -86,7 +86,7 @@ impl Acceptor {
         from: NodeId,
         claim: &Claim,
     ) -> Option<Ruling> {
-        let Claim { admission, newest, ordered, .. } = claim;
+        let Claim { admission, newest, commanded, .. } = claim;
         // A replacement must know which partitions it has to rebuild.
         if admission.id == from && newest.lacks(topology.newest_tag()) {
             peers.push(env, from, Push { placements: topology.tags(), ..Push::default() });
@@ -101,11 +101,11 @@ impl Acceptor {
         let departs = admission.removes() && from == admission.predecessor;
         let takes_out = admission.takes_out();
         let displaces = takes_out || !admission.enters() && !admission.reaffirms() && !departs;
-        let must_go = *ordered && (takes_out || self.is_blocked_by(topology, &admission.name));
+        let must_go = *commanded && (takes_out || self.is_blocked_by(topology, &admission.name));
         if displaces && peers.may_be_running(env, admission.predecessor) && !must_go {
             return Some(Ruling::Lives(admission.predecessor));
         }
-        let is_meant = departs || *ordered || matches!(admission.note, Some(Note::Healed { .. }));
+        let is_meant = departs || *commanded || matches!(admission.note, Some(Note::Healed { .. }));
         (admission.removes() && is_in_ring && !is_meant).then_some(Ruling::IsMember)
     }
 
@@ -145,10 +145,10 @@ mod tests {
     fn a_ring_member_is_removed_only_if_it_is_down_and_an_admin_asks() {
         let (env, topology) = (&mut fixtures::env(), fixtures::topology());
         env.now.mono = env.now.mono.after_millis(60_000);
-        let mut ruling = |peers: Peers, ordered| {
+        let mut ruling = |peers: Peers, commanded| {
             let (ballot, admission) = (Ballot::default(), fixtures::removal(3));
             let claim =
-                Claim { ballot, admission, accept: false, newest: topology.newest_tag(), ordered };
+                Claim { ballot, admission, accept: false, newest: topology.newest_tag(), commanded };
             Acceptor::default()
                 .on_claim(env, &peers, &topology, NodeId(2), &claim)
                 .map(|it| it.ruling)

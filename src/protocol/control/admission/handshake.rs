@@ -103,7 +103,7 @@ fn check_name(
             return Err(reject_fenced(cluster, admission));
         }
         if let Some(other) = cluster.other_name(id, name) {
-            return Err(RejectionCode::OtherDisk.with(format!(
+            return Err(RejectionCode::OtherNodeId.with(format!(
                 "node ID {id} belongs to {other} in this cluster, not to {name}: check \
                      node.name and the data directory"
             )));
@@ -167,7 +167,7 @@ pub(crate) fn disconnect_misnamed(env: &mut Env, peers: &mut Peers, cluster: &Cl
                 "the node ID of {name} belongs to another member of the bootstrapped cluster"
             );
             env.log(Level::Warn, format!("disconnecting {name}: {why}"));
-            peers.disconnect(env, id, &RejectionCode::OtherDisk.with(why));
+            peers.disconnect(env, id, &RejectionCode::OtherNodeId.with(why));
         }
     }
 }
@@ -175,7 +175,7 @@ pub(crate) fn disconnect_misnamed(env: &mut Env, peers: &mut Peers, cluster: &Cl
 /// Rejects a node whose cluster was bootstrapped with other node IDs. `id` is its name's ID here.
 pub(crate) fn reject_foreign(name: &NodeName, id: Option<NodeId>) -> Rejection {
     let disk = id.map_or("no node ID".to_owned(), |id| format!("node ID {id}"));
-    RejectionCode::OtherDisk.with(format!(
+    RejectionCode::OtherNodeId.with(format!(
         "{name} has {disk} in this cluster, but the data directory of {name} is from a \
                  cluster that was bootstrapped with other node IDs: check cluster.name and the \
                  data directory"

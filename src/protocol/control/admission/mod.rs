@@ -1,6 +1,6 @@
 //! Admission: which processes may connect ([`handshake`]), and which node ID each name has.
 //!
-//! A name is a place on the ring, and a node ID is a disk. Admission k of the membership log gives a
+//! A name is a place on the ring, and a node ID is a data directory. Admission k of the membership log gives a
 //! name its first ID, a new ID or none, and permanently fences the previous ID, its *predecessor*.
 //!
 //! Each number is decided by single-decree Paxos (Lamport, *The Part-Time Parliament*, 1998). The

@@ -207,7 +207,7 @@ mod tests {
                 let own = admission(claimant as u128);
                 let admission = asked[claimant].clone().unwrap_or(own);
                 let newest = PlacementTag::default();
-                let claim = Claim { ballot, admission, accept, newest, ordered: false };
+                let claim = Claim { ballot, admission, accept, newest, commanded: false };
                 let progress = match votes[member].judge(1, &claim) {
                     Ruling::Promised(before) => bid.promised(by, before, MEMBERS),
                     Ruling::Accepted => bid.accepted(by, MEMBERS),
@@ -265,7 +265,7 @@ mod tests {
         let ballot = |round| Ballot { round, boot: 1 };
         let claim = |round, accept| {
             let (ballot, newest) = (ballot(round), PlacementTag::default());
-            Claim { ballot, admission: admission(0), accept, newest, ordered: false }
+            Claim { ballot, admission: admission(0), accept, newest, commanded: false }
         };
         let mut vote = Vote::default();
         assert_eq!(vote.judge(1, &claim(5, true)), Ruling::Accepted);

@@ -309,9 +309,9 @@ impl Admissions {
     ) -> Claim {
         // A round asks for a vetoed value again only after it has failed to rule the value out.
         let is_bound = accept && self.vetoed.as_ref().is_some_and(|(it, _)| *it == admission);
-        let ordered = (admission.removes() && self.is_forced(&admission.name))
+        let commanded = (admission.removes() && self.is_forced(&admission.name))
             || (admission.takes_out() && is_bound);
-        Claim { ballot, admission, accept, newest: topology.newest_tag(), ordered }
+        Claim { ballot, admission, accept, newest: topology.newest_tag(), commanded }
     }
 
     /// Sends a claim to all acceptors, unless the local one ends the round.

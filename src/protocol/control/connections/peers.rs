@@ -196,7 +196,7 @@ impl Peers {
         self.map.len()
     }
 
-    /// The nodes with this name. There is at most one, except while a disk is being replaced.
+    /// The nodes with this name. There is at most one, except while a node ID is being replaced.
     pub(crate) fn named(&self, name: &NodeName) -> impl Iterator<Item = (NodeId, &Peer)> {
         self.iter().filter(move |(_, peer)| peer.record.descriptor.name == *name)
     }

@@ -69,7 +69,7 @@ impl Control {
 
     pub(crate) fn membership_report(&self) -> Option<MembershipReport> {
         let Cluster { absences, ids, .. } = self.topology.cluster()?;
-        let blocking = self.removal_to_order();
+        let blocking = self.removal_to_command();
         Some(MembershipReport {
             voters: ids.len(),
             has_majority: self.topology.reaches_majority(&self.peers),
@@ -132,8 +132,8 @@ impl Control {
 
     /// Whether the disk of the removed node ID `old` may have the last copy of some data, even if all
     /// members are in sync.
-    pub fn may_need_disk_of(&self, old: NodeId) -> bool {
+    pub fn may_need_data_of(&self, old: NodeId) -> bool {
         !self.env.defects.has(SeededDefect::DeleteEngineAfterLoss)
-            && self.topology.cluster().is_none_or(|cluster| cluster.has_lost_disk_since(old))
+            && self.topology.cluster().is_none_or(|cluster| cluster.has_replaced_id_since(old))
     }
 }

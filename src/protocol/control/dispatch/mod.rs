@@ -155,7 +155,7 @@ impl Control {
                 }
             }
             ControlInput::Progress(progress) => self.topology.on_progress(progress),
-            ControlInput::Order(id, command) => self.on_command(id, command),
+            ControlInput::AdminCommand(id, command) => self.on_command(id, command),
             ControlInput::Draining => {
                 env.drain();
                 detector.leave();
@@ -265,7 +265,7 @@ impl Urgency {
             ControlInput::Seeds(_)
             | ControlInput::Persisted(_)
             | ControlInput::Progress(_)
-            | ControlInput::Order(..)
+            | ControlInput::AdminCommand(..)
             | ControlInput::Draining => Self::Now,
         }
     }

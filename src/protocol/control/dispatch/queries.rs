@@ -110,14 +110,14 @@ impl Control {
 
     /// When this disk got a new node ID, and the ID that it replaces.
     #[must_use]
-    pub fn began_anew(&self) -> Option<(Wall, NodeId)> {
+    pub fn new_node_id(&self) -> Option<(Wall, NodeId)> {
         self.recovery.fencing.replaces()
     }
 
     /// The member whose removal may have been chosen. Nothing else can be decided until an operator
     /// forces the removal or all members answer.
     #[must_use]
-    pub fn removal_to_order(&self) -> Option<&NodeName> {
+    pub fn removal_to_command(&self) -> Option<&NodeName> {
         self.admissions.stuck_removal(&self.env, &self.topology)
     }
 

@@ -25,7 +25,7 @@ use crate::protocol::control::level_floor::LevelFloor;
 use crate::protocol::control::membership::Membership;
 use crate::protocol::control::recovery::Recovery;
 use crate::protocol::control::recovery::consent::EXPIRED_KEY;
-use crate::protocol::control::recovery::fencing::{ANEW_KEY, Replacement};
+use crate::protocol::control::recovery::fencing::{NEW_ID_KEY, Replacement};
 use crate::protocol::control::recovery::marks::{CONFIRMED_KEY, Confirmed, MARK_PREFIX, Marks};
 use crate::protocol::control::recovery::rollback::RollbackDetector;
 use crate::protocol::control::recovery::starts::{STARTS_KEY, Starts};
@@ -122,7 +122,7 @@ impl Control {
             } else if key == VOTE_KEY {
                 let vote = whole(&value, Vote::decode).ok_or_else(damaged)?;
                 self.admissions = Admissions::new(Acceptor::new(vote));
-            } else if key == ANEW_KEY {
+            } else if key == NEW_ID_KEY {
                 self.recovery
                     .fencing
                     .restore(env, whole(&value, Replacement::decode).ok_or_else(damaged)?);

@@ -151,7 +151,7 @@ fn validate_change(
         if cx.topology.has_left(cx.env, name, id)
             || cluster.ids.get(name).is_some_and(|it| *it != id)
         {
-            return Err(Refusal::OldDisk(name.clone()));
+            return Err(Refusal::OldNodeId(name.clone()));
         }
     }
     Ok(Task::Change(change, newest.tag))

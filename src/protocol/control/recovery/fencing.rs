@@ -36,7 +36,7 @@ use crate::protocol::stored::lost;
 use crate::protocol::wire::codec::{DecodeError, Reader};
 
 /// Where a [`Replacement`] is stored.
-pub(crate) const ANEW_KEY: &[u8] = b"control/anew";
+pub(crate) const NEW_ID_KEY: &[u8] = b"control/anew";
 /// Where a removed node stores its ID, for its next start.
 pub(super) const REMOVED_KEY: &[u8] = b"control/removed";
 /// Peers repeat a rejection about once a second. Old ones expire, because addresses are reused.
@@ -44,7 +44,7 @@ const REJECTION_MICROS: u64 = 5_000_000;
 /// A node that has just started reaches its majority within this time, so one peer must reject it for so long.
 const SOLE_REJECTION_MICROS: u64 = 3_000_000;
 
-/// What a replacement's data directory has to do with the disk that it replaces.
+/// What a replacement's data directory has to do with the node ID that it replaces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Origin {
     /// It has none of that disk's data.
@@ -74,7 +74,7 @@ impl Replacement {
 
     /// What must be durable, in one batch, before the new ID is used.
     fn to_stored(&self, partitions: u16) -> Vec<Change> {
-        let entry = put(ANEW_KEY, |out| {
+        let entry = put(NEW_ID_KEY, |out| {
             out.extend_from_slice(&self.id.0.to_le_bytes());
             out.extend_from_slice(&self.before.0.to_le_bytes());
             put_u64(out, self.since.0);
@@ -112,7 +112,7 @@ pub fn goes_on_as(durable: &[(Bytes, Bytes)]) -> Option<NodeId> {
 }
 
 pub(super) fn stored_replacement(durable: &[(Bytes, Bytes)]) -> Option<Replacement> {
-    let (_, value) = durable.iter().find(|(key, _)| key == ANEW_KEY)?;
+    let (_, value) = durable.iter().find(|(key, _)| key == NEW_ID_KEY)?;
     whole(value, Replacement::decode)
 }
 
@@ -281,7 +281,7 @@ impl Fencing {
             let partitions = topology.newest().map_or(0, |it| it.partitions);
             let markers = (0..partitions).map(|partition| lost::unmark(Partition(partition)));
             self.is_unmarking = true;
-            env.persist(markers.chain([delete(ANEW_KEY)]).collect(), Pending::Unmarked);
+            env.persist(markers.chain([delete(NEW_ID_KEY)]).collect(), Pending::Unmarked);
         }
     }
 
@@ -329,14 +329,14 @@ impl Fencing {
             (RejectionCode::NameLives, Some(Standing::Claimant(_))) => {
                 concerns_other_predecessor(topology, &rejection)
             }
-            (RejectionCode::NameLives | RejectionCode::OtherDisk, Some(_)) => {
+            (RejectionCode::NameLives | RejectionCode::OtherNodeId, Some(_)) => {
                 by.listing.is_unlisted() || (is_confirmed && is_voter)
             }
             _ => false,
         };
         let (Rejection { code, members, sentence, .. }, source) =
             (rejection, by.address.to_string());
-        let is_second_cluster = code == RejectionCode::OtherDisk
+        let is_second_cluster = code == RejectionCode::OtherNodeId
             && by.listing == Listing::Seed
             && topology.cluster().is_some_and(Cluster::has_had_one_member);
         if is_second_cluster {

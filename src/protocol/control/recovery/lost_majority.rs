@@ -4,7 +4,7 @@
 //! restore of most machines, that majority no longer exists. With `recovery.accept_rollback`, a node
 //! that sees this *resumes*:
 //!
-//! - It counts as confirmed, because the members that could vouch for it are gone.
+//! - It counts as confirmed, because the members that could attest to it are gone.
 //! - If it was rolled back, it votes in place of its old ID until it is admitted.
 //!
 //! Empty directories count toward the lost majority, but are no reason to resume: see
@@ -61,7 +61,7 @@ impl LostMajority {
             let left = ids.iter().filter(|id| cluster.is_voter(**id) && !claimed.contains(id));
             is_majority_lost(ids.len(), ids.len() - left.count())
         };
-        // Members that were admitted since this disk was last confirmed cannot vouch for it. This
+        // Members that were admitted since this disk was last confirmed cannot attest to it. This
         // lets a voter that starts in the middle of the recovery be confirmed.
         let is_removed = |id: &NodeId| cluster.fenced.get(id).is_some_and(Admission::removes);
         let known = marks.known().filter(|id| !is_removed(id));

@@ -3,11 +3,11 @@
 //! Every message of a node carries the number of its highest synced commit. Its peers keep the
 //! highest that they heard, as a durable *mark*: {generation, boot, number}. When the node comes
 //! back they tell it; if it has less on its disk than it once announced, it has lost commits that
-//! it may have acknowledged (a restored snapshot, a disk that lied), and goes on as another disk.
+//! it may have acknowledged (a restored snapshot, a disk that lied), and is rebuilt under a new node ID.
 //!
 //! [`super::starts`] tells when that is so.
 //!
-//! *Confirmed* is a process once a majority of the members vouches that its disk has forgotten nothing. A member that is new to
+//! *Confirmed* is a process once a majority of the members attests that its disk was not rolled back. A member that is new to
 //! the disk does not: it may have come after what was forgotten. Whom a disk knows is what its last confirmed process has
 //! noted, for one that was not confirmed may have been told of such members.
 //!
@@ -39,7 +39,7 @@ pub(crate) const CONFIRMED_KEY: &[u8] = b"control/confirmed";
 pub(crate) struct Confirmed {
     /// Of the process that was.
     pub(crate) generation: Generation,
-    /// The members' disks, by their names.
+    /// The members' node IDs, by their names.
     pub(crate) members: Vec<NodeId>,
 }
 
@@ -72,24 +72,24 @@ pub(crate) struct Marks {
     /// Peers whose memory of this node has been judged since the start.
     answered: BTreeSet<NodeId>,
     /// Those of them that would remember if it had forgotten something.
-    vouching: BTreeSet<NodeId>,
+    attesting: BTreeSet<NodeId>,
 }
 
-/// Who of some members vouches.
+/// Who of some members attests.
 #[derive(Default)]
 struct Poll {
     asked: usize,
-    vouching: usize,
+    attesting: usize,
 }
 
 impl Poll {
-    fn take(&mut self, vouches: bool) {
+    fn take(&mut self, attests: bool) {
         self.asked += 1;
-        self.vouching += usize::from(vouches);
+        self.attesting += usize::from(attests);
     }
 
     fn has_majority(&self) -> bool {
-        self.vouching > self.asked / 2
+        self.attesting > self.asked / 2
     }
 }
 
@@ -157,7 +157,7 @@ impl Marks {
         self.confirmed.is_none() || self.known.contains(&id)
     }
 
-    /// A peer has told what it remembers of this node, and it is no amnesia. That speaks for this disk if the peer
+    /// A peer has told what it remembers of this node, and it shows no rollback. That speaks for this disk if the peer
     /// remembers a process that was confirmed, or if the disk knew the peer then.
     pub(crate) fn answered(&mut self, id: NodeId, mark: Mark, boot: Boot) {
         if self.answered.len() >= MARKS_MAX {
@@ -167,20 +167,20 @@ impl Marks {
         let last = self.confirmed.as_ref().map(|confirmed| confirmed.generation);
         let is_of_then = mark.boot != boot.0 && last.is_none_or(|last| mark.generation <= last);
         if self.knows(id) || mark.number > CommitNumber(0) && is_of_then {
-            self.vouching.insert(id);
+            self.attesting.insert(id);
         }
     }
 
-    /// Whether this node has forgotten nothing, as far as anyone can tell: a majority of the members vouches for it, or of
+    /// Whether this node was not rolled back, as far as anyone can tell: a majority of the members attests to it, or of
     /// those that the disk knows; or all have answered.
     pub(crate) fn confirm(&self, me: NodeId, members: impl Iterator<Item = NodeId>) -> bool {
         let (mut all, mut known) = (Poll::default(), Poll::default());
         let mut silent = 0;
         for id in members {
-            let vouches = id == me || self.vouching.contains(&id);
-            all.take(vouches);
+            let attests = id == me || self.attesting.contains(&id);
+            all.take(attests);
             if self.knows(id) {
-                known.take(vouches);
+                known.take(attests);
             }
             silent += usize::from(id != me && !self.answered.contains(&id));
         }
@@ -216,9 +216,9 @@ mod tests {
         Mark { generation: Generation(generation), boot, number: CommitNumber(number) }
     }
 
-    /// A disk that was set back and one that is new would confirm each other, while all who know better are away.
+    /// A disk that was rolled back and one that is new would confirm each other, while all who know better are away.
     #[test]
-    fn who_is_new_to_a_disk_does_not_vouch_for_it_unless_nobody_else_is_left() {
+    fn who_is_new_to_a_disk_does_not_attest_to_it_unless_nobody_else_is_left() {
         let [me, old, new] = [1, 2, 3].map(NodeId);
         let marks = |known: &[NodeId], answers: &[(NodeId, Mark)]| {
             let mut marks = Marks::default();

@@ -41,7 +41,7 @@ impl Recovery {
         }
     }
 
-    /// What this directory has to do with the disk that it waits to replace.
+    /// What this directory has to do with the node ID that it waits to replace.
     pub(crate) fn origin(&self, topology: &Topology) -> Origin {
         if self.fencing.copied_member(topology).is_some() {
             Origin::RolledBack

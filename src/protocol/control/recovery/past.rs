@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::consent::{Consent, EXPIRED_KEY};
-use super::fencing::{ANEW_KEY, REMOVED_KEY, forget, stored_replacement};
+use super::fencing::{NEW_ID_KEY, REMOVED_KEY, forget, stored_replacement};
 use crate::base::types::{NodeId, NodeName, Wall};
 use crate::protocol::control::bootstrap::Bootstrap;
 use crate::protocol::control::cluster::{BOOTSTRAPPED_KEY, Cluster};
@@ -206,7 +206,7 @@ pub(crate) fn recovered_entries(old: &Entries, current: &Entries, node: &Recover
     // The old entries also have the node's vote, and what it remembers of its peers' commits.
     let source = if knows_cluster(old) { old } else { current };
     let mut kept = source.to_vec();
-    kept.retain(|(key, _)| key != ANEW_KEY && key != EXPIRED_KEY);
+    kept.retain(|(key, _)| key != NEW_ID_KEY && key != EXPIRED_KEY);
     let member = |entries| StoredCluster::read(entries, None)?.ids.get(node.name).copied();
     let before = member(current).or_else(|| member(old)).unwrap_or(node.waiting);
     let replacement = forget(&kept, true, before, node.id, node.partitions, node.now);
@@ -223,7 +223,7 @@ pub(crate) fn has_consent_expired(entries: &Entries) -> bool {
 /// Whether `recovery.accept_rollback` may have been left on, and so must not accept a new loss.
 /// `entries` are those that are readable, and `was_set` says that the last start had the setting too.
 pub(crate) fn is_consent_stale(entries: &Entries, was_set: bool) -> bool {
-    let is_readable = knows_cluster(entries) || has(entries, ANEW_KEY);
+    let is_readable = knows_cluster(entries) || has(entries, NEW_ID_KEY);
     has_consent_expired(entries) || was_set && !is_readable
 }
 

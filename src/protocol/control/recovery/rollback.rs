@@ -29,12 +29,12 @@ pub(crate) struct RollbackDetector {
     /// The operator's consent has taken the place of a majority: see [`super::lost_majority`].
     resumed: bool,
     /// When the wait for the remaining members began.
-    vouched_at: Option<Mono>,
+    attested_at: Option<Mono>,
 }
 
 impl RollbackDetector {
     pub(crate) fn new(marks: Marks, starts: Starts) -> Self {
-        Self { marks, starts, resumed: false, vouched_at: None }
+        Self { marks, starts, resumed: false, attested_at: None }
     }
 
     pub(crate) fn marks(&self) -> &Marks {
@@ -112,7 +112,7 @@ impl RollbackDetector {
         self.resumed
     }
 
-    /// Returns whether enough members have vouched for this disk, and notes the members if so.
+    /// Returns whether enough members have attested to this disk, and notes the members if so.
     pub(crate) fn confirm(&mut self, env: &mut Env, peers: &Peers, cluster: &Cluster) -> bool {
         let members = cluster.ids.values().copied();
         let confirmed = env.conditions().confirmed
@@ -132,7 +132,7 @@ impl RollbackDetector {
             return false;
         }
         let (me, now) = (env.identity.id, env.now.mono);
-        let since = *self.vouched_at.get_or_insert_with(|| {
+        let since = *self.attested_at.get_or_insert_with(|| {
             env.arm(STRAGGLERS_MS * 1000, Timer::Reconcile);
             env.arm(RUNNING_STRAGGLERS_MS * 1000, Timer::Reconcile);
             now

@@ -1,15 +1,15 @@
-//! Whether a disk has forgotten something, by what peers remember of it (see [`super::marks`]).
+//! Whether a disk was rolled back, by what peers remember of it (see [`super::marks`]).
 //!
 //! A disk notes each start of a process on it, and the commit that its recovery ended at. A peer remembers the highest commit
 //! *m* that a process announced; it was forgotten if the next start after that process recovered less:
 //!
 //! ```text
-//!   amnesia ⇔ another process was started under the generation of m's
+//!   rollback ⇔ another process was started under the generation of m's
 //!           ∨ no later start is known here
 //!           ∨ m.number > recovered by the first later start
 //! ```
 //!
-//! The present end of the disk proves nothing: it may have been set back while the peer that knows better was away, and have
+//! The present end of the disk proves nothing: it may have been rolled back while the peer that knows better was away, and have
 //! grown since.
 
 use std::ops::Bound::{Excluded, Unbounded};
@@ -145,31 +145,31 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_that_remembers_more_than_was_recovered_shows_amnesia() {
-        let amnesia = |mark| disk(&[(5, 7, 100)]).forgotten(mark, Boot(7)).is_some();
-        assert!(!amnesia(Mark::default()));
-        assert!(!amnesia(mark(4, 1, 100)));
-        assert!(amnesia(mark(4, 1, 101)));
-        assert!(!amnesia(mark(5, 7, 101)), "announced by this very process");
-        assert!(amnesia(mark(5, 1, 100)), "a generation that this disk never knew of");
-        assert!(amnesia(mark(9, 1, 100)));
+    fn a_peer_that_remembers_more_than_was_recovered_shows_a_rollback() {
+        let rollback = |mark| disk(&[(5, 7, 100)]).forgotten(mark, Boot(7)).is_some();
+        assert!(!rollback(Mark::default()));
+        assert!(!rollback(mark(4, 1, 100)));
+        assert!(rollback(mark(4, 1, 101)));
+        assert!(!rollback(mark(5, 7, 101)), "announced by this very process");
+        assert!(rollback(mark(5, 1, 100)), "a generation that this disk never knew of");
+        assert!(rollback(mark(9, 1, 100)));
     }
 
     #[test]
-    fn a_disk_that_was_set_back_is_found_out_though_it_has_grown_beyond_that_since() {
-        // The process of generation 5 had come to 120; its disk was set back to 100, and went on to 150.
-        let set_back = disk(&[(4, 1, 80), (5, 2, 90), (6, 3, 100), (7, 4, 150)]);
+    fn a_disk_that_was_rolled_back_is_found_out_though_it_has_grown_beyond_that_since() {
+        // The process of generation 5 had come to 120; its disk was rolled back to 100, and went on to 150.
+        let rolled_back = disk(&[(4, 1, 80), (5, 2, 90), (6, 3, 100), (7, 4, 150)]);
         let found = Some((Generation(6), CommitNumber(100)));
-        assert_eq!(set_back.forgotten(mark(5, 2, 120), Boot(4)), found);
-        assert_eq!(set_back.forgotten(mark(5, 2, 100), Boot(4)), None);
-        assert_eq!(set_back.forgotten(mark(6, 3, 150), Boot(4)), None);
-        // It was set back to before that process had started: another one has its generation.
-        let set_back = disk(&[(4, 1, 80), (5, 3, 85), (6, 4, 150)]);
-        assert!(set_back.forgotten(mark(5, 2, 84), Boot(4)).is_some());
+        assert_eq!(rolled_back.forgotten(mark(5, 2, 120), Boot(4)), found);
+        assert_eq!(rolled_back.forgotten(mark(5, 2, 100), Boot(4)), None);
+        assert_eq!(rolled_back.forgotten(mark(6, 3, 150), Boot(4)), None);
+        // It was rolled back to before that process had started: another one has its generation.
+        let rolled_back = disk(&[(4, 1, 80), (5, 3, 85), (6, 4, 150)]);
+        assert!(rolled_back.forgotten(mark(5, 2, 84), Boot(4)).is_some());
     }
 
     #[test]
-    fn a_disk_that_goes_on_as_another_begins_with_no_past() {
+    fn a_disk_that_takes_a_new_id_begins_with_no_past() {
         let mut starts = disk(&[(5, 7, 100)]).still_of(NodeId(2));
         starts.begin(&Identity { id: NodeId(2), ..identity(6, 8, 100) });
         assert_eq!(starts.forgotten(mark(5, 9, 90), Boot(8)), None);
@@ -177,7 +177,7 @@ mod tests {
 
     #[test]
     fn a_process_that_dies_again_and_again_wipes_out_no_evidence() {
-        // Set back from 120 to 100; then it grew to 150, and died two hundred times.
+        // Rolled back from 120 to 100; then it grew to 150, and died two hundred times.
         let mut all = vec![(4, 1, 80), (5, 2, 90), (6, 3, 100)];
         all.extend((0..200).map(|at| (7 + at, 4 + at, 150 + at)));
         let disk = disk(&all);

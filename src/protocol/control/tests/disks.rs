@@ -8,7 +8,7 @@ use crate::protocol::control::admission::paxos::{ADMISSION_PREFIX, VOTE_KEY};
 use crate::protocol::control::forget;
 use crate::protocol::stored::lost::LOST_PREFIX;
 
-/// A replaced disk is in its place within this: the old one was not heard for a while, and a few
+/// A replacement is in its place within this: the old one was not heard for a while, and a few
 /// attempts may cross.
 const ADMITTED_MS: u64 = 20_000;
 
@@ -62,7 +62,7 @@ fn workers_hear_of_the_cluster_only_when_the_markers_are_durable_and_the_disk_is
 fn a_founder_wiped_between_the_first_bootstrap_and_the_last_comes_back() {
     let mut world = World::cluster(2, 3);
     world.start_all();
-    // Node 2 founds late: node 0 has bootstrapped by then, and node 1 has lost its disk.
+    // Node 2 bootstraps late: node 0 has bootstrapped by then, and node 1 has lost its disk.
     world.nodes[2].persist_delay = 1_000_000;
     world.reach(3_000, |w| w.nodes[0].view.is_some());
     assert!(world.nodes[2].view.is_none());
@@ -117,7 +117,7 @@ fn an_id_that_lives_is_never_replaced_and_its_rival_stops() {
 }
 
 #[test]
-fn a_disk_that_one_member_hears_is_not_replaced_while_that_member_can_be_asked() {
+fn a_node_id_that_one_member_hears_is_not_replaced_while_that_member_can_be_asked() {
     let mut world = settled(6, 5);
     // Node 1 lives, and only node 0 hears it: a majority would agree.
     (2..5).for_each(|other| world.cut(1, other));
@@ -135,7 +135,7 @@ fn a_disk_that_one_member_hears_is_not_replaced_while_that_member_can_be_asked()
 }
 
 #[test]
-fn a_disk_replaced_by_a_majority_that_could_not_hear_it_ends_as_soon_as_it_is_told() {
+fn a_node_id_replaced_by_a_majority_that_could_not_hear_it_ends_as_soon_as_it_is_told() {
     let mut world = settled(7, 5);
     (0..5).filter(|other| *other != 1).for_each(|other| world.cut(1, other));
     world.run_ms(8_000);
@@ -222,7 +222,7 @@ fn an_admission_survives_the_crash_of_each_participant_at_each_step() {
             let mut world = settled(100 + step, 3);
             let old = world.replace_disk(1);
             world.reach(ADMITTED_MS, |world| markers(world, 1) > 0);
-            // Votes are on their way once the old disk has been unheard for long enough.
+            // Votes are on their way once the old node ID has been unheard for long enough.
             world.reach(ADMITTED_MS, |world| world.nodes[0].disk.contains_key(VOTE_KEY));
             world.run_ms(step / 2);
             world.kill(victim);
@@ -244,7 +244,7 @@ fn an_admission_survives_the_crash_of_each_participant_at_each_step() {
 
 /// Its engine could not be trusted: what it begins with is written before it hears of the cluster.
 #[test]
-fn a_disk_that_began_anew_with_another_number_of_partitions_marks_all_that_the_ring_has() {
+fn a_disk_that_is_rebuilt_under_a_new_id_with_another_number_of_partitions_marks_all_that_the_ring_has() {
     for (seed, configured) in [(33, 16), (34, 128)] {
         let mut world = bootstrapped(seed, 3);
         let d = add(&mut world, "node-3");
@@ -263,7 +263,7 @@ fn a_disk_that_began_anew_with_another_number_of_partitions_marks_all_that_the_r
 }
 
 #[test]
-fn a_restored_snapshot_goes_on_as_another_disk_and_not_as_the_one_that_it_was() {
+fn a_restored_snapshot_is_rebuilt_under_a_new_id_and_not_as_the_one_that_it_was() {
     let mut world = settled(20, 3);
     let (old, snapshot) = (world.nodes[1].id, world.snapshot(1));
     (0..50).for_each(|_| world.write(1));
@@ -273,15 +273,15 @@ fn a_restored_snapshot_goes_on_as_another_disk_and_not_as_the_one_that_it_was() 
         world.put_back(1, snapshot.clone());
         world.nodes[1].id = old;
         if turn == 2 {
-            // The old directory is fenced by now: it can only be set aside.
+            // The old directory is fenced by now: it can only be quarantined.
             world.start(1);
             world.reach(10_000, |w| w.nodes[1].stopped.is_some());
             let said = world.nodes[1].stopped.clone().unwrap();
             return assert!(said.contains("is permanently fenced"), "{said}");
         }
         world.start(1);
-        let forgot = |world: &World| world.nodes[1].came_back.len() == 1;
-        assert!(world.run_until(2_000, forgot).is_some(), "it was not told");
+        let rolled_back = |world: &World| world.nodes[1].came_back.len() == 1;
+        assert!(world.run_until(2_000, rolled_back).is_some(), "it was not told");
         comes_back(&mut world, 1);
         let node = &world.nodes[1];
         assert!(node.came_back[0].contains("has lost acknowledged writes"));

@@ -8,7 +8,7 @@ use crate::protocol::stored::lost::LOST_PREFIX;
 /// Kills a member, and has node 0 remove it.
 fn remove(world: &mut World, node: Index, rest: &[Index]) {
     world.kill_for(node, 10_000);
-    super::ring::order_removal(world, 0, node);
+    super::ring::command_removal(world, 0, node);
     settles(world, rest);
 }
 
@@ -32,7 +32,7 @@ fn a_removed_node_rejoins_although_it_knows_no_majority_of_the_members() {
 }
 
 #[test]
-fn a_replaced_disk_stops_although_it_knows_no_majority_of_the_members() {
+fn a_replaced_node_id_stops_although_it_knows_no_majority_of_the_members() {
     let mut world = settled(2, 3);
     let snapshot = world.snapshot(2);
     let old = world.replace_disk(2);
@@ -71,14 +71,14 @@ fn the_disk_of_a_removed_node_is_needed_once_another_is_lost() {
         remove(&mut world, 4, &[0, 1, 2, 3]);
         grow(&mut world, 6);
         settles(&mut world, &[0, 1, 2, 3, 5]);
-        assert!(!world.control(0).may_need_disk_of(old[1]));
+        assert!(!world.control(0).may_need_data_of(old[1]));
         if is_replaced {
             world.replace_disk(3);
             world.reach(CHANGE_MS, |world| world.view(0).ids[&name("node-3")] != old[0]);
         } else {
             remove(&mut world, 3, &[0, 1, 2, 5]);
         }
-        assert_eq!(old.map(|id| world.control(0).may_need_disk_of(id)), [false, true]);
+        assert_eq!(old.map(|id| world.control(0).may_need_data_of(id)), [false, true]);
     }
 }
 

@@ -88,8 +88,8 @@ fn a_ring_change_with_a_dead_member_ends_after_the_upgrade() {
     let mut world = cluster_of(4, &[Build::Older; 4]);
     world.nodes[0].holds = Hold::Syncs;
     world.kill_for(3, 10_000);
-    let order = AdminCommand::Remove { name: name("node-3"), force: true, accept_loss: false };
-    world.step(0, ControlInput::Order(AdminCommandId(1), order));
+    let command = AdminCommand::Remove { name: name("node-3"), force: true, accept_loss: false };
+    world.step(0, ControlInput::AdminCommand(AdminCommandId(1), command));
     world.reach(10_000, |w| (0..3).all(|index| w.view(index).is_changing()));
     upgrade_stopped(&mut world, &[0, 1, 2]);
     assert_reaches(&mut world, &[OLDEST; 3]);

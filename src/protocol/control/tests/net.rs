@@ -46,7 +46,7 @@ pub struct Node {
     pub control: Option<Control>,
     pub error: Option<ControlError>,
     pub stopped: Option<String>,
-    /// Why it started again as another disk, each time.
+    /// Why it started again under a new node ID, each time.
     pub came_back: Vec<String>,
     pub view: Option<Arc<View>>,
     pub reachable: BTreeMap<NodeId, bool>,
@@ -614,8 +614,8 @@ impl World {
                 self.nodes[index].left = Some(sentence);
                 self.kill(index);
             }
-            ControlEffect::Answer(order, answer) => {
-                self.nodes[index].answers.insert(order, answer);
+            ControlEffect::Answer(command, answer) => {
+                self.nodes[index].answers.insert(command, answer);
             }
             ControlEffect::Reachability(id, reach) => {
                 self.nodes[index].reachable.insert(id, reach.answers());
@@ -667,7 +667,7 @@ impl World {
         let mine = stored_trackers(&self.nodes[index]);
         for (at, (tag, stage)) in stages.into_iter().enumerate() {
             let passed = |t: PlacementTag| t == tag || t.number > tag.number;
-            // The oldest is acked and synced, and what was read is read on, whatever disks are replaced.
+            // The oldest is acked and synced, and what was read is read on, whatever node IDs are replaced.
             let granted = at > 0 && (tag == oldest || mine.iter().any(|own| passed(own.sync_ack)));
             let version = view.live().iter().find(|version| version.tag() == tag);
             for member in &version.unwrap().placement.members {

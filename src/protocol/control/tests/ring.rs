@@ -35,9 +35,9 @@ pub fn add(world: &mut World, node: &str) -> Index {
     index
 }
 
-pub fn give(world: &mut World, at: Index, order: AdminCommand) -> AdminCommandId {
+pub fn give(world: &mut World, at: Index, command: AdminCommand) -> AdminCommandId {
     let id = AdminCommandId(world.now);
-    world.step(at, ControlInput::Order(id, order));
+    world.step(at, ControlInput::AdminCommand(id, command));
     id
 }
 
@@ -84,14 +84,14 @@ fn remove(world: &World, at: Index) -> AdminCommand {
     AdminCommand::Remove { name: world.nodes[at].name.clone(), force: true, accept_loss: false }
 }
 
-pub(super) fn order_removal(world: &mut World, at: Index, of: Index) -> AdminCommandId {
+pub(super) fn command_removal(world: &mut World, at: Index, of: Index) -> AdminCommandId {
     give(world, at, remove(world, of))
 }
 
 /// It is dead, and the last of four.
-fn node_3_is_given_up(world: &mut World) {
+fn node_3_is_force_removed(world: &mut World) {
     world.run_ms(10_000);
-    order_removal(world, 0, 3);
+    command_removal(world, 0, 3);
     settles(world, &[0, 1, 2]);
 }
 
@@ -125,7 +125,7 @@ fn three_that_start_together_join_in_one_change() {
 /// Between two admissions lie a few round trips and syncs, and at most a proposer's turn: not the time after
 /// which it takes its messages for lost.
 #[test]
-fn a_disk_that_lacks_the_admission_before_holds_the_next_one_up_by_a_turn_at_most() {
+fn a_node_id_that_lacks_the_admission_before_holds_the_next_one_up_by_a_turn_at_most() {
     const TURN_MS: u64 = 1_500;
     let mut world = bootstrapped(63, 3);
     (1..3).for_each(|slow| world.nodes[slow].persist_delay = 50_000);
@@ -152,21 +152,21 @@ fn with_automatic_joining_off_a_node_waits_for_an_operator() {
     assert_eq!(newest(&world, 0).number, 1);
     let member = placement::Member { name: name("node-3"), zone: String::new(), weight: 1 };
     let change = placement::Change { joins: vec![member], ..placement::Change::default() };
-    let order = AdminCommand::Apply { expected: newest(&world, 1), change };
-    let id = give(&mut world, 1, order);
+    let command = AdminCommand::Apply { expected: newest(&world, 1), change };
+    let id = give(&mut world, 1, command);
     settles(&mut world, &[0, 1, 2, d]);
     assert_eq!(world.nodes[1].answers[&id], Ok(Agreed { placement: Some(newest(&world, 0)) }));
 }
 
 #[test]
-fn a_join_outlives_the_death_of_the_steward_at_each_moment() {
+fn a_join_outlives_the_death_of_the_membership_coordinator_at_each_moment() {
     for step in 0..8 {
         let mut world = bootstrapped(70 + step, 3);
         let d = add(&mut world, "node-3");
         assert!(comes_to_say(&mut world, 0, "was admitted"));
         world.run_ms(step * 300);
         world.kill(0);
-        // Nothing retires without it, and the next one is the steward meanwhile.
+        // Nothing retires without it, and the next one is the membership coordinator meanwhile.
         world.run_ms(12_000);
         world.start(0);
         settles(&mut world, &[0, 1, 2, d]);
@@ -202,8 +202,8 @@ fn a_version_and_what_a_node_says_of_it_are_durable_before_anyone_hears_of_them(
     const SLOW_MS: u64 = 5_000;
     let mut world = settled(81, 3);
     world.nodes[0].persist_delay = SLOW_MS * 1_000;
-    let order = reweigh(&world, 1);
-    give(&mut world, 0, order);
+    let command = reweigh(&world, 1);
+    give(&mut world, 0, command);
     world.run_ms(SLOW_MS - 500);
     assert!((0..3).all(|at| newest(&world, at).number == 1), "its maker has not synced it");
     world.nodes[0].persist_delay = 2_000;
@@ -221,8 +221,8 @@ fn of_two_changes_of_one_number_one_stays_and_the_other_is_made_anew() {
         let mut world = settled(seed, 5);
         (0..2).for_each(|a| (2..5).for_each(|b| world.cut(a, b)));
         for at in [1, 4] {
-            let order = reweigh(&world, at);
-            give(&mut world, at, order);
+            let command = reweigh(&world, at);
+            give(&mut world, at, command);
         }
         world.run_ms(10_000);
         let (a, b) = (newest(&world, 0), newest(&world, 2));
@@ -265,7 +265,7 @@ fn a_node_that_dies_while_it_joins_is_removed_by_force_in_the_midst_of_the_chang
     world.nodes[1].holds = Hold::Syncs;
     world.reach(CHANGE_MS, |w| w.view(0).is_changing());
     world.kill_for(d, 10_000);
-    let id = order_removal(&mut world, 2, d);
+    let id = command_removal(&mut world, 2, d);
     world.reach(CHANGE_MS, |w| w.nodes[2].answers.contains_key(&id));
     assert_eq!(world.nodes[2].answers[&id], Ok(Agreed { placement: None }));
     world.release(1);
@@ -274,11 +274,11 @@ fn a_node_that_dies_while_it_joins_is_removed_by_force_in_the_midst_of_the_chang
 }
 
 #[test]
-fn a_removed_node_that_returns_is_told_sets_its_disk_aside_and_joins_anew() {
+fn a_removed_node_that_returns_is_told_quarantines_its_data_and_joins_again() {
     let mut world = settled(120, 4);
     world.kill(3);
     let old = world.nodes[3].id;
-    node_3_is_given_up(&mut world);
+    node_3_is_force_removed(&mut world);
     world.start(3);
     world.reach(CHANGE_MS, |w| !w.nodes[3].came_back.is_empty());
     let said = &world.nodes[3].came_back[0];
@@ -363,9 +363,9 @@ fn a_removal_that_keeps_a_lost_disk_from_its_place_is_decided_with_the_vote_of_w
     let with_consent =
         AdminCommand::Remove { name: name("node-3"), force: true, accept_loss: true };
     [1, 2].into_iter().for_each(|voter| has_voted_for_the_removal(&mut world, voter, 3, 1));
-    let is_refused = |world: &mut World, order| {
+    let is_refused = |world: &mut World, command| {
         world.run_ms(10_000);
-        let id = give(world, 1, order);
+        let id = give(world, 1, command);
         matches!(world.nodes[1].answers.get(&id), Some(Err(Refusal::Lives(_))))
     };
     assert!(is_refused(&mut world, with_consent.clone()), "it is in nobody's way");
@@ -385,7 +385,7 @@ fn a_removal_that_keeps_a_lost_disk_from_its_place_is_decided_though_it_leaves_t
     has_voted_for_the_removal(&mut world, 0, 2, 1);
     world.replace_disk(2);
     assert!(comes_to_say(&mut world, 2, "`coterie remove node-2 --force`"));
-    order_removal(&mut world, 0, 2);
+    command_removal(&mut world, 0, 2);
     assert!(comes_to_say(&mut world, 0, "node-2 was removed"));
     world.run_ms(CHANGE_MS);
     settles(&mut world, &[0, 1, 2]);
@@ -406,7 +406,7 @@ fn comes_to_be_told(world: &mut World, what: &str) -> bool {
     world.run_until(CHANGE_MS, |w| is_told(w, what)).is_some()
 }
 
-/// The removal that an operator had ordered was voted for by one member before its proposer died; then node 4
+/// The removal that an operator had requested was voted for by one member before its proposer died; then node 4
 /// came back. Seeds 18996 and 51782: nobody could join any more.
 #[test]
 fn a_removal_that_was_not_chosen_before_its_node_came_back_keeps_nobody_from_joining() {
@@ -415,7 +415,7 @@ fn a_removal_that_was_not_chosen_before_its_node_came_back_keeps_nobody_from_joi
     settles(&mut world, &[0, 1, 2, 3, 4, f]);
 }
 
-/// A steward took node 4 for idle, which has become a member since, and died.
+/// A membership coordinator took node 4 for idle, which has become a member since, and died.
 #[test]
 fn a_vote_to_clear_away_an_idle_name_is_not_brought_to_its_end_once_it_is_a_member() {
     let mut refused = 0;
@@ -429,7 +429,7 @@ fn a_vote_to_clear_away_an_idle_name_is_not_brought_to_its_end_once_it_is_a_memb
         );
         // Seed 11291: an operator stopped a node for a removal that was no longer open.
         let mut cores = world.nodes.iter().filter_map(|node| node.control.as_ref());
-        assert!(cores.all(|core| core.removal_to_order().is_none()), "it is decided");
+        assert!(cores.all(|core| core.removal_to_command().is_none()), "it is decided");
         world.run_ms(CHANGE_MS);
         assert!(!is_told(&world, "was removed"), "nobody has ordered it");
         refused += u32::from(is_told(&world, "refuses to remove node-4"));
@@ -439,7 +439,7 @@ fn a_vote_to_clear_away_an_idle_name_is_not_brought_to_its_end_once_it_is_a_memb
 
 /// With node 3 dead, too, it cannot be found out whether it was chosen.
 #[test]
-fn a_removal_that_may_have_been_chosen_waits_for_an_operator_who_orders_it() {
+fn a_removal_that_may_have_been_chosen_waits_for_an_operator_who_requests_it() {
     let mut world = one_has_voted_for_a_removal(125);
     world.kill(3);
     world.kill(4);
@@ -447,22 +447,22 @@ fn a_removal_that_may_have_been_chosen_waits_for_an_operator_who_orders_it() {
     world.run_ms(CHANGE_MS);
     assert!(!is_told(&world, "was removed") && !is_told(&world, "was admitted"));
     assert!(is_told(&world, "`coterie remove node-4 --force`"), "that ends it");
-    order_removal(&mut world, 0, 4);
+    command_removal(&mut world, 0, 4);
     assert!(comes_to_be_told(&mut world, "node-4 was removed"), "the operator has ordered it");
     assert!(comes_to_be_told(&mut world, "node-5 was admitted"));
 }
 
 /// Two had voted that node 4 be removed, and the disk that it had may have, too.
 #[test]
-fn an_emptied_disk_is_kept_from_its_place_by_a_removal_that_may_have_been_chosen_until_that_is_ordered()
+fn an_emptied_disk_is_kept_from_its_place_by_a_removal_that_may_have_been_chosen_until_that_is_requested()
  {
     let mut world = one_has_voted_for_a_removal(127);
     has_voted_for_the_removal(&mut world, 3, 4, 1);
     world.replace_disk(4);
     assert!(comes_to_be_told(&mut world, "`coterie remove node-4 --force`"), "that ends it");
-    assert!(world.control(4).removal_to_order().is_some());
+    assert!(world.control(4).removal_to_command().is_some());
     assert!(!is_told(&world, "was removed"), "nobody has ordered it");
-    order_removal(&mut world, 0, 4);
+    command_removal(&mut world, 0, 4);
     assert!(comes_to_be_told(&mut world, "node-4 was removed"));
     settles(&mut world, &[0, 1, 2, 3, 4]);
 }
@@ -492,7 +492,7 @@ fn a_live_member_stays_if_too_few_have_voted_to_take_it_out() {
     assert!(!is_told(&world, "node-0 has been down for too long"));
 }
 
-/// Seed 42496: a removed node had come back and was a member again, but a steward who had not heard of that made the
+/// Seed 42496: a removed node had come back and was a member again, but a membership coordinator that had not heard of that made the
 /// version without it. It knew nothing of having left, and was taken for one who had, for ever.
 #[test]
 fn a_node_that_does_not_know_that_it_has_left_joins_again() {
@@ -507,14 +507,14 @@ fn a_node_that_does_not_know_that_it_has_left_joins_again() {
 }
 
 #[test]
-fn one_that_dies_while_it_leaves_can_be_given_up() {
+fn one_that_dies_while_it_leaves_can_be_force_removed() {
     let mut world = settled(126, 4);
     world.nodes[2].holds = Hold::Reads;
     let name = world.nodes[3].name.clone();
     give(&mut world, 0, AdminCommand::Decommission(name));
     world.reach(CHANGE_MS, |w| (0..3).all(|at| newest(w, at).number == 2));
     world.kill_for(3, 10_000);
-    order_removal(&mut world, 0, 3);
+    command_removal(&mut world, 0, 3);
     assert!(comes_to_be_told(&mut world, "node-3 was removed"));
     world.nodes[2].holds = Hold::Nothing;
     settles(&mut world, &[0, 1, 2]);
@@ -523,7 +523,7 @@ fn one_that_dies_while_it_leaves_can_be_given_up() {
 /// By then it holds the marks of a claimant, which asks for a place that is nobody's any more; and what it
 /// holds may be from before a round that the others have closed since (a seed, 4001868, found that).
 #[test]
-fn what_is_left_on_a_disk_that_forgot_is_set_aside_if_its_name_is_removed_before_it_enters() {
+fn what_is_left_on_a_disk_that_was_rolled_back_is_quarantined_if_its_name_is_removed_before_it_enters() {
     let mut world = settled(121, 4);
     let snapshot = world.snapshot(3);
     (0..50).for_each(|_| world.write(3));
@@ -534,7 +534,7 @@ fn what_is_left_on_a_disk_that_forgot_is_set_aside_if_its_name_is_removed_before
     world.reach(2_000, |w| w.nodes[3].came_back.len() == 1);
     let claimant = goes_on_as(&world.durable(3)).unwrap();
     world.kill(3);
-    node_3_is_given_up(&mut world);
+    node_3_is_force_removed(&mut world);
     world.start(3);
     assert_eq!(world.nodes[3].id, claimant);
     world.reach(CHANGE_MS, |w| w.nodes[3].came_back.len() == 2);
@@ -546,18 +546,18 @@ fn what_is_left_on_a_disk_that_forgot_is_set_aside_if_its_name_is_removed_before
 }
 
 #[test]
-fn an_emptied_disk_whose_name_is_removed_has_nothing_to_set_aside_and_joins() {
+fn an_emptied_disk_whose_name_is_removed_has_nothing_to_quarantine_and_joins() {
     let mut world = settled(122, 4);
     world.kill(3);
     world.wipe(3);
-    node_3_is_given_up(&mut world);
+    node_3_is_force_removed(&mut world);
     world.start(3);
     settles(&mut world, &[0, 1, 2, 3]);
     assert_eq!(world.nodes[3].came_back, Vec::<String>::new());
 }
 
 #[test]
-fn a_disk_that_is_replaced_in_the_midst_of_a_change_starts_its_trackers_anew() {
+fn a_node_id_that_is_replaced_in_the_midst_of_a_change_starts_its_trackers_anew() {
     let mut world = bootstrapped(130, 3);
     let d = add(&mut world, "node-3");
     world.nodes[2].holds = Hold::Reads;
@@ -625,7 +625,7 @@ fn an_idle_node_that_dies_before_it_joins_is_cleared_away() {
 }
 
 #[test]
-fn a_member_that_a_steward_took_for_idle_while_it_was_cut_off_is_not_cleared_away_when_it_dies_later()
+fn a_member_that_a_membership_coordinator_took_for_idle_while_it_was_cut_off_is_not_cleared_away_when_it_dies_later()
  {
     let mut world = bootstrapped(161, 3);
     let d = add(&mut world, "node-3");
@@ -663,8 +663,8 @@ fn is_caught(defect: SeededDefect, story: impl Fn(&mut World)) {
 fn a_version_that_retires_early_is_caught() {
     is_caught(SeededDefect::RetireEarly, |world| {
         world.nodes[2].holds = Hold::Reads;
-        let order = reweigh(world, 0);
-        give(world, 0, order);
+        let command = reweigh(world, 0);
+        give(world, 0, command);
         world.run_ms(10_000);
     });
 }

@@ -182,9 +182,9 @@ prop_compose! {
 prop_compose! {
     fn claim()(
         ballot in ballot(), admission in admission(), accept: bool, number: u32, hash: u64,
-        ordered: bool,
+        commanded: bool,
     ) -> Claim {
-        Claim { ballot, admission, accept, newest: PlacementTag { number, hash }, ordered }
+        Claim { ballot, admission, accept, newest: PlacementTag { number, hash }, commanded }
     }
 }
 
@@ -316,7 +316,7 @@ proptest! {
         let header = DatagramHeader::new("demo", Some(cluster), id, boot);
         for (i, mut said) in (1000..).zip(said) {
             (said.boot, said.cluster) = (boot, Some(cluster));
-            // A memory that shows amnesia stops the node, as it must: not here.
+            // A memory that shows a rollback stops the node, as it must: not here.
             if !matches!(said.message, ControlMessage::Remember(_)) {
                 world.step(0, ControlInput::Message(id, said.encode()));
             }

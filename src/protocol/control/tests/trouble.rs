@@ -137,7 +137,7 @@ fn a_node_back_after_a_power_loss_that_nobody_noticed_is_let_in_again() {
 }
 
 #[test]
-fn an_honest_restart_is_no_amnesia_however_often() {
+fn an_honest_restart_is_no_rollback_however_often() {
     let mut world = bootstrapped(21, 3);
     for _ in 0..5 {
         (0..50).for_each(|_| world.write(1));
@@ -302,9 +302,9 @@ fn a_copy_that_got_a_word_in_behind_a_partition_ends_the_original_s_disk_too() {
     world.heal();
     world.run_ms(40_000);
     // What the copy acknowledged under this id, the original does not hold, nor the other way round:
-    // whoever learns so goes on as another disk, and one of the two has the place in the end.
-    let forgot = |i: &usize| world.nodes[*i].came_back.iter().any(|why| why.contains("has lost"));
-    assert!([1, copy].iter().any(forgot), "nobody found out");
+    // whoever learns so is rebuilt under a new node ID, and one of the two has the place in the end.
+    let rolled_back = |i: &usize| world.nodes[*i].came_back.iter().any(|why| why.contains("has lost"));
+    assert!([1, copy].iter().any(rolled_back), "nobody found out");
     let serves = |index: usize| {
         let node = &world.nodes[index];
         node.control.is_some() && node.view.as_ref().is_some_and(|v| v.ids[&node.name] == node.id)

@@ -228,8 +228,8 @@ fn a_member_that_is_down_throughout_stops_holding_the_level_once_it_is_removed()
     (0..3).for_each(|index| restart_as(&mut world, index, Build::Next));
     world.run_ms(SETTLE_MS);
     assert_eq!(levels(&world), [OLD; 3]);
-    let order = AdminCommand::Remove { name: name("node-3"), force: true, accept_loss: false };
-    world.step(0, crate::protocol::control::ControlInput::Order(AdminCommandId(1), order));
+    let command = AdminCommand::Remove { name: name("node-3"), force: true, accept_loss: false };
+    world.step(0, crate::protocol::control::ControlInput::AdminCommand(AdminCommandId(1), command));
     assert_reaches(&mut world, &[NEW; 3]);
 }
 

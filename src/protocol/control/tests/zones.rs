@@ -55,8 +55,8 @@ fn nodes_in_a_zone_that_no_member_is_in_wait_for_an_operator_who_says_that_it_is
     }
     let member = |text| Member { name: name(text), zone: "esat".to_owned(), weight: 1 };
     let change = Change { joins: vec![member("node-3")], ..Change::default() };
-    let order = AdminCommand::Apply { expected: newest(&world, 1), change };
-    give(&mut world, 1, order);
+    let apply = AdminCommand::Apply { expected: newest(&world, 1), change };
+    give(&mut world, 1, apply);
     // From now on there is such a zone.
     settles(&mut world, &[0, 1, 2, d, e]);
 }
@@ -142,7 +142,7 @@ fn a_detected_zone_waits_while_the_ring_has_other_names_for_the_zones() {
 
     let rezoned = world.nodes.iter().map(|it| it.name.clone()).zip(detected.map(String::from));
     let change = Change { rezoned: rezoned.collect(), ..Change::default() };
-    let order = AdminCommand::Apply { expected: newest(&world, 0), change };
-    give(&mut world, 0, order);
+    let apply = AdminCommand::Apply { expected: newest(&world, 0), change };
+    give(&mut world, 0, apply);
     settles(&mut world, &[0, 1, 2, d]);
 }

@@ -45,7 +45,7 @@ pub struct ChangeReport {
 /// A change whose version was made at the same time as another one, which stays. It is made anew on that.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GaveWay {
-    /// The version that it was first made as, and that whoever ordered it was told.
+    /// The version that it was first made as, and that whoever requested it was told.
     pub version: String,
     /// Whether it has been carried out, or was given up.
     pub over: bool,
@@ -76,7 +76,7 @@ pub(crate) fn change_report(
     gave_way: Option<GaveWay>,
     now: Now,
 ) -> ChangeReport {
-    let Some((ring, disks)) = topology.ring() else { return ChangeReport::default() };
+    let Some((ring, member_ids)) = topology.ring() else { return ChangeReport::default() };
     let live = ring.chain.live();
     let waits = topology.stragglers().iter().map(|(name, (tag, stage, since))| {
         let reachable = topology.is_reachable(peers, name);
@@ -92,13 +92,13 @@ pub(crate) fn change_report(
     let members: SmallSet<&NodeName> =
         live.iter().flat_map(|version| &version.members).map(|member| &member.name).collect();
     let reached = |stage| {
-        let newest = |name: &&&NodeName| ring.reached(name, stage, disks) >= live.len() - 1;
+        let newest = |name: &&&NodeName| ring.reached(name, stage, member_ids) >= live.len() - 1;
         members.iter().filter(newest).count()
     };
     ChangeReport {
         live: ring.chain.tags().into_iter().map(|tag| tag.to_string()).collect(),
-        reads: live[ring.reads(disks)].tag.to_string(),
-        all_acked: live[ring.all_acked(disks)].tag.to_string(),
+        reads: live[ring.reads(member_ids)].tag.to_string(),
+        all_acked: live[ring.all_acked(member_ids)].tag.to_string(),
         replicas: live.iter().map(|version| version.replicas).min().unwrap_or_default(),
         members: members.len(),
         acked: reached(Stage::Ack),
@@ -121,7 +121,7 @@ pub(crate) fn describe_stragglers(peers: &Peers, topology: &Topology) -> String 
 
 /// Why this node does not serve as a ring member, if it does not.
 pub(crate) fn why_not_in_ring(env: &Env, peers: &Peers, topology: &Topology) -> Option<String> {
-    let (ring, disks) = topology.ring()?;
+    let (ring, member_ids) = topology.ring()?;
     let (me, live) = (&env.identity.name, ring.chain.live());
     let named = live.iter().position(|version| version.member(me).is_some());
     let Some(place) = named else {
@@ -147,7 +147,7 @@ pub(crate) fn why_not_in_ring(env: &Env, peers: &Peers, topology: &Topology) -> 
         ));
     }
     let synced = ring.chain.reached(ring.own.sync).unwrap_or(0);
-    if place <= ring.all_acked(disks).max(synced) {
+    if place <= ring.all_acked(member_ids).max(synced) {
         return None;
     }
     let number = live[place].tag.number;

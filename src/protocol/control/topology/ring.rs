@@ -31,7 +31,7 @@ impl Stage {
     }
 }
 
-/// Which disk each name is, by the log of admissions.
+/// Which node ID each name has, by the log of admissions.
 #[derive(Clone, Copy)]
 pub(super) struct MemberIds<'a> {
     pub(super) ids: &'a BTreeMap<NodeName, NodeId>,
@@ -43,7 +43,7 @@ pub(super) struct MemberIds<'a> {
 pub(super) struct Ring {
     pub(super) chain: Chain,
     pub(super) heard: Heard,
-    /// This disk's trackers, durable; default before the first.
+    /// This node ID's trackers, durable; default before the first.
     pub(super) own: Trackers,
     /// What this node's workers last said.
     pub(super) progress: RingProgress,
@@ -88,7 +88,7 @@ impl Ring {
         evidence
     }
 
-    /// What a name's disk has published; none if that was not heard.
+    /// What a name's node ID has published; none if that was not heard.
     pub(super) fn trackers_of(&self, name: &NodeName, id: NodeId) -> Option<&Trackers> {
         if (name, id) == (&self.own.name, self.own.id) {
             return Some(&self.own);
@@ -97,9 +97,9 @@ impl Ring {
     }
 
     /// How far a member has come: a place in the chain, and beyond its end if the name was removed.
-    pub(super) fn reached(&self, name: &NodeName, stage: Stage, disks: MemberIds<'_>) -> usize {
-        match disks.ids.get(name) {
-            None if disks.removed.contains(name) => usize::MAX,
+    pub(super) fn reached(&self, name: &NodeName, stage: Stage, member_ids: MemberIds<'_>) -> usize {
+        match member_ids.ids.get(name) {
+            None if member_ids.removed.contains(name) => usize::MAX,
             None => 0,
             Some(&id) => self.trackers_of(name, id).map_or(0, |t| self.place_of(stage.of(t))),
         }
@@ -114,14 +114,14 @@ impl Ring {
     }
 
     /// How far all members of these versions have come.
-    fn all_reached(&self, of: &[Arc<Placement>], stage: Stage, disks: MemberIds<'_>) -> usize {
+    fn all_reached(&self, of: &[Arc<Placement>], stage: Stage, member_ids: MemberIds<'_>) -> usize {
         // Asked after every input; most of the time nothing changes.
         if self.chain.live().len() == 1 {
             return 0;
         }
         let mut least = self.chain.live().len() - 1;
         for member in of.iter().flat_map(|version| &version.members) {
-            least = least.min(self.reached(&member.name, stage, disks));
+            least = least.min(self.reached(&member.name, stage, member_ids));
             if least == 0 {
                 break;
             }
@@ -130,16 +130,16 @@ impl Ring {
     }
 
     /// The place of the newest version that every member has acked.
-    pub(super) fn all_acked(&self, disks: MemberIds<'_>) -> usize {
-        self.all_reached(self.chain.live(), Stage::Ack, disks)
+    pub(super) fn all_acked(&self, member_ids: MemberIds<'_>) -> usize {
+        self.all_reached(self.chain.live(), Stage::Ack, member_ids)
     }
 
     /// The place of the version that reads ask.
-    pub(super) fn reads(&self, disks: MemberIds<'_>) -> usize {
+    pub(super) fn reads(&self, member_ids: MemberIds<'_>) -> usize {
         if self.chain.live().len() == 1 {
             return 0;
         }
-        let synced = self.all_reached(self.chain.live(), Stage::Sync, disks);
+        let synced = self.all_reached(self.chain.live(), Stage::Sync, member_ids);
         // Members that sync a later version may have skipped the full replicas of this one.
         let synced = if synced < self.acked() { 0 } else { synced };
         let own = self.place_of(self.own.sync_ack).max(self.place_of(self.pledged));
@@ -147,7 +147,7 @@ impl Ring {
     }
 
     /// The version that is the oldest from now on, if the oldest has retired.
-    pub(super) fn retires(&self, disks: MemberIds<'_>) -> Option<PlacementTag> {
+    pub(super) fn retires(&self, member_ids: MemberIds<'_>) -> Option<PlacementTag> {
         if let Some(told) = self.chain.told_oldest() {
             return Some(told);
         }
@@ -155,18 +155,18 @@ impl Ring {
         let both = [Arc::clone(oldest), Arc::clone(next)];
         let stage =
             if self.defects.has(SeededDefect::RetireEarly) { Stage::Sync } else { Stage::SyncAck };
-        (self.all_reached(&both, stage, disks) >= 1).then_some(next.tag)
+        (self.all_reached(&both, stage, member_ids) >= 1).then_some(next.tag)
     }
 
     /// This node's trackers once everything before `oldest` has retired, if it has left the ring with that: whoever
     /// leaves has said before that it reads from the next version. One whose name was removed, and that is about
     /// to join anew, has not left.
-    pub(super) fn leaves(&self, oldest: PlacementTag, disks: MemberIds<'_>) -> Option<Trackers> {
+    pub(super) fn leaves(&self, oldest: PlacementTag, member_ids: MemberIds<'_>) -> Option<Trackers> {
         let live = self.chain.live();
         let names_me = |v: &Arc<Placement>| v.member(&self.own.name).is_some();
         let left = self.chain.place(oldest).is_some_and(|at| !live[at..].iter().any(names_me));
         let was_replica = names_me(self.chain.oldest())
-            && disks.ids.contains_key(&self.own.name)
+            && member_ids.ids.contains_key(&self.own.name)
             && self.place_of(self.own.sync_ack) > 0;
         let (count, left) = (self.own.count + 1, left && was_replica);
         left.then(|| Trackers { count, left, ..self.own.clone() })
@@ -179,7 +179,7 @@ impl Ring {
 
     /// This node's trackers as they are to be published next, if they have changed; at most the version in
     /// the place `acks` is acknowledged.
-    pub(super) fn advance(&self, disks: MemberIds<'_>, acks: usize) -> Option<Trackers> {
+    pub(super) fn advance(&self, member_ids: MemberIds<'_>, acks: usize) -> Option<Trackers> {
         let live = self.chain.live();
         let names_me = |v: &Arc<Placement>| v.member(&self.own.name).is_some();
         // Where there was one version only, nobody asks how far anybody is.
@@ -200,8 +200,8 @@ impl Ring {
             id: own.id,
             count: own.count + 1,
             ack: rise(own.ack, now.acked, acks),
-            sync: rise(own.sync, now.synced, self.all_acked(disks)),
-            sync_ack: rise(own.sync_ack, now.reads_ended, self.reads(disks)),
+            sync: rise(own.sync, now.synced, self.all_acked(member_ids)),
+            sync_ack: rise(own.sync_ack, now.reads_ended, self.reads(member_ids)),
             left: own.left,
         };
         let same = (own.ack, own.sync, own.sync_ack) == (next.ack, next.sync, next.sync_ack);
@@ -247,33 +247,33 @@ mod tests {
     fn trackers_of_a_rival_acknowledge_nothing_and_as_bare_numbers_they_would() {
         let (mut ring, winner, loser, ids) = ring();
         let removed = SmallSet::new();
-        let disks = MemberIds { ids: &ids, removed: &removed };
+        let member_ids = MemberIds { ids: &ids, removed: &removed };
         ring.own = trackers("a", 1, winner.tag);
         ring.heard.hear(&trackers("b", 2, winner.tag));
         ring.heard.hear(&trackers("c", 3, loser.tag));
-        assert_eq!((ring.all_acked(disks), ring.retires(disks)), (0, None));
+        assert_eq!((ring.all_acked(member_ids), ring.retires(member_ids)), (0, None));
         ring.defects.insert(SeededDefect::BareTrackers);
-        assert_eq!((ring.all_acked(disks), ring.retires(disks)), (1, Some(winner.tag)), "a loss");
+        assert_eq!((ring.all_acked(member_ids), ring.retires(member_ids)), (1, Some(winner.tag)), "a loss");
     }
 
     #[test]
-    fn only_a_removal_that_was_heard_of_counts_as_passed_and_only_a_present_disk_speaks() {
+    fn only_a_removal_that_was_heard_of_counts_as_passed_and_only_a_present_node_id_speaks() {
         let (mut ring, winner, _, mut ids) = ring();
         ring.own = trackers("a", 1, winner.tag);
         ring.heard.hear(&trackers("b", 2, winner.tag));
         let (none, gone) = (SmallSet::new(), SmallSet::from([name("c")]));
         ids.remove(&name("c"));
-        let disks = |removed| MemberIds { ids: &ids, removed };
-        assert_eq!(ring.all_acked(disks(&none)), 0, "nobody has said what disk c is");
-        assert_eq!(ring.retires(disks(&gone)), Some(winner.tag));
+        let member_ids = |removed| MemberIds { ids: &ids, removed };
+        assert_eq!(ring.all_acked(member_ids(&none)), 0, "nobody has said what disk c is");
+        assert_eq!(ring.retires(member_ids(&gone)), Some(winner.tag));
         let replaced = BTreeMap::from([(name("a"), NodeId(1)), (name("b"), NodeId(9))]);
-        let disks = MemberIds { ids: &replaced, removed: &gone };
-        assert_eq!(ring.retires(disks), None, "b is another disk");
-        assert_eq!(ring.reads(disks), 1, "what this node has read from it reads from");
+        let member_ids = MemberIds { ids: &replaced, removed: &gone };
+        assert_eq!(ring.retires(member_ids), None, "b is another disk");
+        assert_eq!(ring.reads(member_ids), 1, "what this node has read from it reads from");
     }
 
     #[test]
-    fn a_member_leaves_with_the_last_version_that_names_it_and_a_removed_node_that_joins_anew_does_not()
+    fn a_member_leaves_with_the_last_version_that_names_it_and_a_removed_node_that_joins_again_does_not()
      {
         let member = |text| Member { name: name(text), zone: String::new(), weight: 1 };
         let first = Placement::bootstrap(["a", "b", "c", "d"].map(member).to_vec(), 3, 16);
@@ -284,26 +284,26 @@ mod tests {
         ring.chain.choose(&Evidence::default());
         let (here, gone) = (BTreeMap::from([(name("a"), NodeId(1))]), BTreeMap::new());
         let removed = SmallSet::new();
-        let disks = |ids| MemberIds { ids, removed: &removed };
-        assert_eq!(ring.leaves(next.tag, disks(&here)), None, "it has not come so far");
+        let member_ids = |ids| MemberIds { ids, removed: &removed };
+        assert_eq!(ring.leaves(next.tag, member_ids(&here)), None, "it has not come so far");
         ring.own = trackers("a", 1, next.tag);
-        assert!(ring.leaves(next.tag, disks(&here)).is_some_and(|own| own.left));
-        assert_eq!(ring.leaves(next.tag, disks(&gone)), None, "its name is nobody");
+        assert!(ring.leaves(next.tag, member_ids(&here)).is_some_and(|own| own.left));
+        assert_eq!(ring.leaves(next.tag, member_ids(&gone)), None, "its name is nobody");
     }
 
     #[test]
     fn a_node_that_turns_to_a_rival_takes_back_what_it_had_acknowledged() {
         let (mut ring, winner, loser, ids) = ring();
         let removed = SmallSet::new();
-        let disks = MemberIds { ids: &ids, removed: &removed };
+        let member_ids = MemberIds { ids: &ids, removed: &removed };
         ring.own = trackers("a", 1, loser.tag);
-        let next = ring.advance(disks, usize::MAX).unwrap();
+        let next = ring.advance(member_ids, usize::MAX).unwrap();
         let parent = ring.chain.oldest().tag;
         assert_eq!((next.count, next.ack, next.sync, next.sync_ack), (2, parent, parent, parent));
         ring.own = next;
         let (acked, synced) = (winner.tag, winner.tag);
         ring.progress = RingProgress { acked, synced, ..RingProgress::default() };
-        let next = ring.advance(disks, usize::MAX).unwrap();
+        let next = ring.advance(member_ids, usize::MAX).unwrap();
         assert_eq!((next.ack, next.sync), (winner.tag, parent), "no sync before all have acked");
     }
 }

@@ -31,7 +31,7 @@ use crate::protocol::wire::message::PlacementTag;
 pub(crate) const VERSION_PREFIX: &[u8] = b"control/placement/";
 /// Where the tag of the oldest live version is stored, once the first has retired.
 pub(crate) const OLDEST_KEY: &[u8] = b"control/oldest";
-/// Where this disk's trackers are stored.
+/// Where this node ID's trackers are stored.
 pub(crate) const TRACKERS_KEY: &[u8] = b"control/trackers";
 
 /// A node that left or was removed rejoins only after this many times `membership.settle`. A
@@ -88,7 +88,7 @@ impl StoredRing {
         versions.cold_sort_by_key(|version| version.tag);
         let mut ring = Ring::new(oldest, name.clone(), id);
         versions.into_iter().for_each(|version| ring.chain.take(Arc::new(version)));
-        // Those of a disk that was replaced are not this one's.
+        // Those of a node ID that was replaced are not this one's.
         if let Some(own) = trackers.filter(|own| own.id == id && own.name == *name) {
             ring.own = own;
         }
@@ -143,7 +143,7 @@ impl Topology {
     }
 
     pub(super) fn ring(&self) -> Option<(&Ring, MemberIds<'_>)> {
-        self.state.as_ref().map(|(cluster, ring)| (ring, disks_of(cluster)))
+        self.state.as_ref().map(|(cluster, ring)| (ring, member_ids_of(cluster)))
     }
 
     pub(super) fn stragglers(&self) -> &SmallMap<NodeName, (PlacementTag, Stage, Mono)> {
@@ -177,7 +177,7 @@ impl Topology {
     }
 
     pub(crate) fn read_version(&self) -> Option<&Arc<Placement>> {
-        self.ring().map(|(ring, disks)| &ring.chain.live()[ring.reads(disks)])
+        self.ring().map(|(ring, member_ids)| &ring.chain.live()[ring.reads(member_ids)])
     }
 
     /// The version that a change would create. On top of an unfinished one, it takes back the moves
@@ -384,15 +384,15 @@ impl Topology {
         let Some((cluster, ring)) = self.state.as_mut().filter(|(_, ring)| !ring.writing) else {
             return;
         };
-        let disks = disks_of(cluster);
-        if let Some(oldest) = ring.retires(disks).filter(|_| ring.skips_to.is_none()) {
-            let own = ring.leaves(oldest, disks);
+        let member_ids = member_ids_of(cluster);
+        if let Some(oldest) = ring.retires(member_ids).filter(|_| ring.skips_to.is_none()) {
+            let own = ring.leaves(oldest, member_ids);
             let changes = retire(oldest, ring.chain.gone_before(oldest))
                 .chain(own.iter().map(put_trackers))
                 .collect();
             ring.writing = true;
             env.persist(changes, Pending::Retired(oldest, own));
-        } else if let Some(next) = ring.advance(disks, ack_limit) {
+        } else if let Some(next) = ring.advance(member_ids, ack_limit) {
             (ring.writing, ring.pledged) = (true, next.sync_ack);
             env.persist(vec![put_trackers(&next)], Pending::Trackers(next));
         }
@@ -406,19 +406,19 @@ impl Topology {
         else {
             return;
         };
-        let (disks, live) = (disks_of(cluster), ring.chain.live());
+        let (member_ids, live) = (member_ids_of(cluster), ring.chain.live());
         let newest = live.len() - 1;
         // A stage begins for all when the one before it is over for all.
-        let stage = if ring.all_acked(disks) < newest {
+        let stage = if ring.all_acked(member_ids) < newest {
             Stage::Ack
-        } else if ring.reads(disks) < newest {
+        } else if ring.reads(member_ids) < newest {
             Stage::Sync
         } else {
             Stage::SyncAck
         };
         let tag = live[newest].tag;
         for name in live.iter().flat_map(|version| &version.members).map(|member| &member.name) {
-            if ring.reached(name, stage, disks) < newest {
+            if ring.reached(name, stage, member_ids) < newest {
                 let known = before.get(name).filter(|(t, s, _)| (*t, *s) == (tag, stage));
                 self.stragglers.insert(name.clone(), known.copied().unwrap_or((tag, stage, now)));
             }
@@ -458,7 +458,7 @@ pub(crate) fn is_too_soon_to_rejoin(env: &Env, since: Mono) -> bool {
     env.is_within(since, env.config.settle_ms.saturating_mul(1000 * REJOIN_SETTLES))
 }
 
-fn disks_of(cluster: &Cluster) -> MemberIds<'_> {
+fn member_ids_of(cluster: &Cluster) -> MemberIds<'_> {
     MemberIds { ids: &cluster.ids, removed: &cluster.removed }
 }
 

@@ -5,13 +5,13 @@ use crate::base::types::{NodeId, NodeName};
 use crate::protocol::control::wire::messages::Trackers;
 use crate::protocol::ring::placement::MEMBERS_MAX;
 
-/// By name: the newest trackers of the disk that it was when they were heard.
+/// By name: the newest trackers of the node ID that it had when they were heard.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Heard(SmallMap<NodeName, Trackers>);
 
 impl Heard {
-    /// Takes trackers of the present disk of their name; says whether they are news. Those of a disk
-    /// replace any of another; of one disk, the later count.
+    /// Takes trackers of the present node ID of their name; says whether they are news. Those of a node ID
+    /// replace any of another; of one node ID, the later count.
     pub(super) fn hear(&mut self, theirs: &Trackers) -> bool {
         let known = self.0.get(&theirs.name);
         let news = known.is_none_or(|known| known.id != theirs.id || known.count < theirs.count);
@@ -22,12 +22,12 @@ impl Heard {
         news && room
     }
 
-    /// The name is another disk from now on, or none: it starts anew.
+    /// The name has another node ID from now on, or none: it starts anew.
     pub(super) fn forget(&mut self, name: &NodeName) {
         self.0.remove(name);
     }
 
-    /// What this disk of a name has published.
+    /// What this node ID of a name has published.
     pub(super) fn of(&self, name: &NodeName, id: NodeId) -> Option<&Trackers> {
         self.0.get(name).filter(|trackers| trackers.id == id)
     }

@@ -35,14 +35,14 @@ impl ViewPublisher {
 
     /// Whether the published view has outdated versions or an outdated feature level.
     pub(crate) fn is_stale(&self, topology: &Topology, level: FeatureLevel) -> bool {
-        let Some((view, (ring, disks))) = self.view.as_ref().zip(topology.ring()) else {
+        let Some((view, (ring, member_ids))) = self.view.as_ref().zip(topology.ring()) else {
             return false;
         };
         let live = ring.chain.live();
         let tag = |place: usize| live[place].tag;
         !view.live().iter().map(Version::tag).eq(live.iter().map(|version| version.tag))
-            || view.reads().tag() != tag(ring.reads(disks))
-            || view.all_acked != Some(tag(ring.all_acked(disks)))
+            || view.reads().tag() != tag(ring.reads(member_ids))
+            || view.all_acked != Some(tag(ring.all_acked(member_ids)))
             || view.feature_level() != level
     }
 
@@ -60,7 +60,7 @@ impl ViewPublisher {
         topology: &Topology,
         local: LocalState,
     ) -> Option<usize> {
-        let (cluster, (ring, disks), me) = (topology.cluster()?, topology.ring()?, &env.identity);
+        let (cluster, (ring, member_ids), me) = (topology.cluster()?, topology.ring()?, &env.identity);
         if !matches!(topology.standing()?, Standing::Voter | Standing::Guest) {
             return None;
         }
@@ -73,7 +73,7 @@ impl ViewPublisher {
             }
         }
         let (live, nodes) = (ring.chain.live(), ids.len());
-        let (reads, acked) = (live[ring.reads(disks)].tag, Some(live[ring.all_acked(disks)].tag));
+        let (reads, acked) = (live[ring.reads(member_ids)].tag, Some(live[ring.all_acked(member_ids)].tag));
         let gc_pause = cluster.absences.gc_pause(local.gc_pause_ms);
         let is_current = |view: &View| {
             view.fenced.len() == cluster.fenced.len()

@@ -13,18 +13,18 @@ pub(crate) const ADMISSIONS_PAGE: usize = 256;
 /// Set in the encoded number of an entry that ends with a note.
 const HAS_NOTE: u64 = 1 << 63;
 
-/// The disk of a name that has none.
+/// The node ID of a name that has none.
 pub(crate) const NOBODY: NodeId = NodeId(0);
 
-/// From this number on, a name is another disk; or, where that is said again, the same.
+/// From this number on, a name has another node ID; or, where that is said again, the same.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Admission {
     /// From 1.
     pub(crate) number: u64,
     pub(crate) name: NodeName,
-    /// The disk that the name is from now on, or [`NOBODY`].
+    /// The node ID that the name has from now on, or [`NOBODY`].
     pub(crate) id: NodeId,
-    /// The disk that it was, or [`NOBODY`]; it is fenced, unless it is the same.
+    /// The node ID that it had, or [`NOBODY`]; it is fenced, unless it is the same.
     pub(crate) predecessor: NodeId,
     pub(crate) note: Option<Note>,
 }
@@ -40,7 +40,7 @@ impl Admission {
         self.predecessor == NOBODY
     }
 
-    /// Whether it says again what disk the name is: it decides its number, and changes nothing.
+    /// Whether it says again which node ID the name has: it decides its number, and changes nothing.
     pub(crate) fn reaffirms(&self) -> bool {
         self.id == self.predecessor
     }
@@ -101,7 +101,7 @@ pub(crate) struct Claim {
     pub(crate) newest: PlacementTag,
     /// For a removal: an operator has recently asked the proposer to force it, whoever proposed it first.
     /// For a step that takes a member out: the proposer could not rule out that it was chosen.
-    pub(crate) ordered: bool,
+    pub(crate) commanded: bool,
 }
 
 /// A member's answer to a claim.
@@ -120,11 +120,11 @@ pub(crate) enum Ruling {
     Accepted,
     /// It has promised to hear nothing older than this.
     Outbid(Ballot),
-    /// It has heard this disk, whose place is claimed, only lately.
+    /// It has heard this node ID, whose place is claimed, only lately.
     Lives(NodeId),
-    /// The name that is to be removed is a member, and no operator has ordered it.
+    /// The name that is to be removed is a member, and no operator has requested it.
     IsMember,
-    /// It cannot vote yet: nobody has confirmed that it forgot nothing, or it lacks the admission before.
+    /// It cannot vote yet: nobody has confirmed that it was not rolled back, or it lacks the admission before.
     NotYet,
 }
 
@@ -189,13 +189,13 @@ impl Claim {
         self.admission.encode(out);
         out.bool(self.accept);
         encode_tag(self.newest, out);
-        out.bool(self.ordered);
+        out.bool(self.commanded);
     }
 
     pub(crate) fn decode(r: &mut Reader) -> Result<Self, DecodeError> {
         let (ballot, admission) = (Ballot::decode(r)?, Admission::decode(r)?);
         let (accept, newest) = (r.bool()?, decode_tag(r)?);
-        Ok(Self { ballot, admission, accept, newest, ordered: r.bool()? })
+        Ok(Self { ballot, admission, accept, newest, commanded: r.bool()? })
     }
 }
 

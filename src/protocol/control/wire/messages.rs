@@ -3,7 +3,7 @@
 //! ```text
 //!  a stream opens:  hello ───────────▶      each side judges the other's: accept or reject
 //!                   ◀─────────── hello
-//!  then             Remember{what I know of your commits} ──▶  amnesia? if not:
+//!  then             Remember{what I know of your commits} ──▶  rollback? if not:
 //!                   ◀── Recalled
 //!  now and then     Digest{hash of each section} ──▶
 //!                   ◀── Push{sections that differ, versions of views}
@@ -114,7 +114,7 @@ pub(crate) enum ControlMessage {
     Digest(Digests),
     /// Carries one on.
     Push(Box<Push>),
-    /// A disk asks for a place.
+    /// A node ID asks for a place.
     Claim(Box<Claim>),
     /// The answer.
     Verdict(Box<ClaimVerdict>),
@@ -169,12 +169,12 @@ pub(crate) struct Push {
     pub(crate) tables: Vec<Bytes>,
 }
 
-/// A founder's promise to found the cluster so and not otherwise.
+/// A founder's promise to bootstrap the cluster so and not otherwise.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Promise {
     pub(crate) name: NodeName,
     pub(crate) id: NodeId,
-    /// Counts the promises of one disk: a later one replaces an earlier one.
+    /// Counts the promises of one node ID: a later one replaces an earlier one.
     pub(crate) round: u64,
     /// The hash of the first placement version.
     pub(crate) hash: u64,
@@ -187,7 +187,7 @@ pub(crate) struct Promise {
 pub(crate) struct Bootstrapped {
     /// The encoding of the first placement version.
     pub(crate) placement: Bytes,
-    /// The disk of each member at the bootstrap, sorted by name.
+    /// The node ID of each member at the bootstrap, sorted by name.
     pub(crate) ids: Vec<(NodeName, NodeId)>,
 }
 
@@ -196,9 +196,9 @@ pub(crate) struct Bootstrapped {
 pub struct Trackers {
     /// Whose.
     pub name: NodeName,
-    /// The disk that published them.
+    /// The node ID that published them.
     pub id: NodeId,
-    /// Counts the changes of this disk's trackers: of two, the later counts.
+    /// Counts the changes of this node ID's trackers: of two, the later counts.
     pub count: u64,
     /// Nothing that runs there ignores this version.
     pub ack: PlacementTag,
@@ -206,7 +206,7 @@ pub struct Trackers {
     pub sync: PlacementTag,
     /// It reads from this version.
     pub sync_ack: PlacementTag,
-    /// It has left the ring with this disk, for good.
+    /// It has left the ring with this node ID, for good.
     pub left: bool,
 }
 

@@ -11,16 +11,16 @@ fn remove(node: &str, force: bool) -> AdminCommand {
     AdminCommand::Remove { name: name(node), force, accept_loss: false }
 }
 
-fn answer(world: &mut World, at: Index, order: AdminCommand) -> Result<Agreed, Refusal> {
-    let id = give(world, at, order);
+fn answer(world: &mut World, at: Index, command: AdminCommand) -> Result<Agreed, Refusal> {
+    let id = give(world, at, command);
     let answered = |w: &World| w.nodes[at].answers.contains_key(&id);
     assert!(world.run_until(CHANGE_MS, answered).is_some(), "no answer");
     world.nodes[at].answers[&id].clone()
 }
 
-fn refusal(world: &mut World, order: AdminCommand) -> Refusal {
+fn refusal(world: &mut World, command: AdminCommand) -> Refusal {
     let before = newest(world, 0);
-    let refusal = answer(world, 0, order).expect_err("it was agreed to");
+    let refusal = answer(world, 0, command).expect_err("it was agreed to");
     world.run_ms(1_000);
     assert_eq!(newest(world, 0), before, "a refused order has changed something");
     refusal
@@ -63,11 +63,11 @@ fn a_stale_plan_and_unknown_names_are_refused() {
         let member = Member { name: name(text), zone: String::new(), weight: 1 };
         Change { joins: vec![member], ..Change::default() }
     };
-    let order = apply(&world, join("node-1"));
-    let refused = refusal(&mut world, order);
+    let command = apply(&world, join("node-1"));
+    let refused = refusal(&mut world, command);
     assert_eq!(refused, Refusal::Plan(PlanRefused::MemberAlready(name("node-1"))));
-    let order = apply(&world, join("nobody"));
-    assert_eq!(refusal(&mut world, order), Refusal::Absent(name("nobody")));
+    let command = apply(&world, join("nobody"));
+    assert_eq!(refusal(&mut world, command), Refusal::Absent(name("nobody")));
 }
 
 #[test]
@@ -91,20 +91,20 @@ fn the_living_are_not_removed_and_the_dead_not_decommissioned() {
     assert_eq!(refused, Refusal::Unreachable(name("node-4")));
     assert!(refused.to_string().contains("start it, or see the advice of `coterie status`"));
     let leaves = vec![name("node-4")];
-    let order = apply(&world, Change { leaves, ..Change::default() });
-    assert_eq!(refusal(&mut world, order), Refusal::Unreachable(name("node-4")));
+    let command = apply(&world, Change { leaves, ..Change::default() });
+    assert_eq!(refusal(&mut world, command), Refusal::Unreachable(name("node-4")));
 }
 
 #[test]
-fn a_second_order_waits_for_the_first_change_and_is_told_who_holds_it_up() {
+fn a_second_command_waits_for_the_first_change_and_is_told_who_holds_it_up() {
     let mut world = settled(204, 4);
     world.nodes[2].holds = Hold::Syncs;
     let change = |weight| Change { reweighed: vec![(name("node-1"), weight)], ..Change::default() };
-    let order = apply(&world, change(2));
-    assert!(answer(&mut world, 0, order).is_ok());
+    let command = apply(&world, change(2));
+    assert!(answer(&mut world, 0, command).is_ok());
     world.run_ms(5_000);
-    let order = apply(&world, change(3));
-    let refused = refusal(&mut world, order);
+    let command = apply(&world, change(3));
+    let refused = refusal(&mut world, command);
     assert!(matches!(&refused, Refusal::UnderWay { newest: 2, .. }), "{refused}");
     assert!(refused.to_string().contains("waiting for node-2"), "{refused}");
     world.release(2);
@@ -128,8 +128,8 @@ fn a_second_removal_before_the_first_is_over_asks_for_consent() {
     let refused = refusal(&mut world, remove("node-5", true));
     let earlier: Vec<NodeName> = vec![name("node-6")];
     assert_eq!(refused, Refusal::NotRepaired { name: name("node-5"), earlier });
-    let order = AdminCommand::Remove { name: name("node-5"), force: true, accept_loss: true };
-    assert!(answer(&mut world, 0, order).is_ok());
+    let command = AdminCommand::Remove { name: name("node-5"), force: true, accept_loss: true };
+    assert!(answer(&mut world, 0, command).is_ok());
     world.release(0);
     settles(&mut world, &[0, 1, 2, 3, 4]);
 }
@@ -138,10 +138,10 @@ fn a_second_removal_before_the_first_is_over_asks_for_consent() {
 #[test]
 fn of_two_removals_at_once_the_second_asks_for_consent() {
     let mut world = without_two_of_seven(208);
-    let orders = [(1, "node-5"), (2, "node-6")]
+    let commands = [(1, "node-5"), (2, "node-6")]
         .map(|(at, gone)| (at, give(&mut world, at, remove(gone, true))));
     world.run_ms(CHANGE_MS);
-    let answers = orders.map(|(at, id)| world.nodes[at].answers.get(&id).cloned().unwrap());
+    let answers = commands.map(|(at, id)| world.nodes[at].answers.get(&id).cloned().unwrap());
     let agreed = answers.iter().filter(|answer| answer.is_ok()).count();
     let refused =
         |answer: &&Result<Agreed, Refusal>| matches!(answer, Err(Refusal::NotRepaired { .. }));
@@ -162,12 +162,12 @@ fn a_removal_that_no_majority_can_agree_to_is_refused() {
 fn a_removal_that_leaves_too_few_leaves_fewer_replicas_until_others_join() {
     let mut world = settled(206, 4);
     world.kill_for(3, 10_000);
-    let orders = [(0, remove("node-3", true)), (1, AdminCommand::Decommission(name("node-2")))];
-    let given = orders.map(|(at, order)| (at, give(&mut world, at, order)));
+    let commands = [(0, remove("node-3", true)), (1, AdminCommand::Decommission(name("node-2")))];
+    let given = commands.map(|(at, command)| (at, give(&mut world, at, command)));
     let agreed = |w: &World, (at, id): (Index, AdminCommandId)| {
         w.nodes[at].answers.get(&id).is_some_and(Result::is_ok)
     };
-    let both = |w: &World| given.iter().all(|&order| agreed(w, order));
+    let both = |w: &World| given.iter().all(|&command| agreed(w, command));
     assert!(world.run_until(CHANGE_MS, both).is_some(), "the changes do not meet");
     settles(&mut world, &[0, 1]);
     let replicas = |world: &World| world.view(0).newest().placement.replicas;
@@ -177,7 +177,7 @@ fn a_removal_that_leaves_too_few_leaves_fewer_replicas_until_others_join() {
     assert_eq!(replicas(&world), 3);
 }
 
-/// Seed 2014977: the names and disks were the same as before, and so nobody told it what it had missed.
+/// Seed 2014977: the names and node IDs were the same as before, and so nobody told it what it had missed.
 #[test]
 fn a_node_that_was_away_while_another_came_and_was_removed_hears_of_both() {
     let mut world = settled(207, 4);
@@ -215,7 +215,7 @@ fn n_is_lowered_before_a_dead_node_is_removed_that_leaves_too_few() {
 }
 
 #[test]
-fn a_removed_member_that_remembers_more_members_than_are_left_begins_anew() {
+fn a_removed_member_that_remembers_more_members_than_are_left_is_rebuilt_under_a_new_id() {
     let mut world = settled(212, 6);
     world.kill_for(5, 10_000);
     for gone in [5, 4, 3] {
@@ -229,7 +229,7 @@ fn a_removed_member_that_remembers_more_members_than_are_left_begins_anew() {
 }
 
 #[test]
-fn a_second_order_is_refused_until_the_first_is_answered() {
+fn a_second_command_is_refused_until_the_first_is_answered() {
     let mut world = settled(208, 5);
     world.kill_for(4, 10_000);
     let reweigh = Change { reweighed: vec![(name("node-1"), 2)], ..Change::default() };
@@ -244,10 +244,10 @@ fn a_second_order_is_refused_until_the_first_is_answered() {
     }
 }
 
-/// Two orders, given to nodes 0 and 1 at the same moment: what they were told, and what then is said of them.
-fn at_once(world: &mut World, orders: [AdminCommand; 2]) -> Vec<(String, Option<GaveWay>)> {
-    let given = [0, 1].into_iter().zip(orders);
-    let given: Vec<_> = given.map(|(at, order)| (at, give(world, at, order))).collect();
+/// Two admin commands, given to nodes 0 and 1 at the same moment: what they were told, and what then is said of them.
+fn at_once(world: &mut World, commands: [AdminCommand; 2]) -> Vec<(String, Option<GaveWay>)> {
+    let given = [0, 1].into_iter().zip(commands);
+    let given: Vec<_> = given.map(|(at, command)| (at, give(world, at, command))).collect();
     world.run_ms(CHANGE_MS);
     let told = given.into_iter().map(|(at, id)| {
         let Ok(Agreed { placement: Some(tag) }) = &world.nodes[at].answers[&id] else {
@@ -259,10 +259,10 @@ fn at_once(world: &mut World, orders: [AdminCommand; 2]) -> Vec<(String, Option<
 }
 
 #[test]
-fn of_two_orders_at_once_that_leave_too_few_together_one_is_given_up_and_its_node_says_why() {
+fn of_two_commands_at_once_that_leave_too_few_together_one_is_given_up_and_its_node_says_why() {
     let mut world = settled(209, 4);
-    let orders = ["node-2", "node-3"].map(|leaves| AdminCommand::Decommission(name(leaves)));
-    let told = at_once(&mut world, orders);
+    let commands = ["node-2", "node-3"].map(|leaves| AdminCommand::Decommission(name(leaves)));
+    let told = at_once(&mut world, commands);
     let gave_way: Vec<_> = told.iter().filter(|(_, gave_way)| gave_way.is_some()).collect();
     let [(version, Some(gave_way))] = gave_way[..] else { panic!("{told:?}") };
     assert_eq!((version, gave_way.over), (&gave_way.version, true));
@@ -271,7 +271,7 @@ fn of_two_orders_at_once_that_leave_too_few_together_one_is_given_up_and_its_nod
 }
 
 #[test]
-fn an_order_that_gave_way_to_another_is_over_once_it_is_done_on_that() {
+fn a_command_that_gave_way_to_another_is_over_once_it_is_done_on_that() {
     for (seed, most) in [(210, 0), (211, 1)] {
         let mut world = settled(seed, 4);
         // One does all that the other does, and more.
@@ -281,8 +281,8 @@ fn an_order_that_gave_way_to_another_is_over_once_it_is_done_on_that() {
         };
         let mut changes = [reweigh(&["node-2"]), reweigh(&["node-2", "node-3"])];
         changes.rotate_left(1 - most);
-        let orders = changes.map(|change| apply(&world, change));
-        let told = at_once(&mut world, orders);
+        let commands = changes.map(|change| apply(&world, change));
+        let told = at_once(&mut world, commands);
         let gave_way: Vec<_> = told.iter().filter_map(|(_, gave_way)| gave_way.as_ref()).collect();
         assert!(matches!(gave_way[..], [GaveWay { over: true, given_up: None, .. }]), "{told:?}");
         let newest = world.view(0).newest().placement.clone();

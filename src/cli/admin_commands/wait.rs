@@ -1,4 +1,4 @@
-//! Waiting until an order is carried out: what any member says, again and again.
+//! Waiting until an admin command is carried out: what any member says, again and again.
 
 use std::time::{Duration, Instant};
 

@@ -1,10 +1,10 @@
-//! `apply`, `decommission` and `remove`: orders that change the ring.
+//! `apply`, `decommission` and `remove`: admin commands that change the ring.
 //!
 //! ```text
-//!   who takes it: a member that is ready ─▶ the order, once ─▶ begun ─▶ --wait: looks at any member
+//!   who takes it: a member that is ready ─▶ the command, once ─▶ begun ─▶ --wait: looks at any member
 //! ```
 //!
-//! An order is given to one node, once: given to a second one because the first is slow, it would be
+//! An admin command is given to one node, once: given to a second one because the first is slow, it would be
 //! refused there as somebody else's.
 
 mod planned;
@@ -139,7 +139,7 @@ pub struct RemoveArgs {
 }
 
 #[derive(Serialize)]
-struct OrderDocument<'a> {
+struct CommandDocument<'a> {
     told_by: &'a str,
     /// The version that was made; none of a removal, whose version follows.
     #[serde(skip_serializing_if = "str::is_empty")]
@@ -177,8 +177,8 @@ pub async fn apply(args: ApplyArgs) -> anyhow::Result<Exit> {
     };
     let agreed = taker.advised(&client, &[], client.apply(&taker.address, asked).await).await?;
     let document = Some(PlanDocument::new(&plan, &space));
-    let order = Order { show: &args.show, wait: &args.wait, taker: &taker, agreed: &agreed };
-    order.follow(document, &Goal::version(&agreed.tag)).await
+    let command = BegunCommand { show: &args.show, wait: &args.wait, taker: &taker, agreed: &agreed };
+    command.follow(document, &Goal::version(&agreed.tag)).await
 }
 
 /// Runs `decommission`.
@@ -199,8 +199,8 @@ pub async fn decommission(args: DecommissionArgs) -> anyhow::Result<Exit> {
     let agreed = client.decommission(&taker.address, &args.name).await.map_err(unless_unknown);
     let agreed = taker.advised(&client, &[], agreed).await?;
     let goal = Goal::version(&agreed.tag).without(&args.name, taker.member(&args.name));
-    let order = Order { show: &args.show, wait: &args.wait, taker: &taker, agreed: &agreed };
-    order.follow(None, &goal).await
+    let command = BegunCommand { show: &args.show, wait: &args.wait, taker: &taker, agreed: &agreed };
+    command.follow(None, &goal).await
 }
 
 /// Decommissions all surplus nodes in one ring change. If they left in turn, Kubernetes would restart
@@ -228,7 +228,7 @@ async fn scale_down(args: &DecommissionArgs) -> anyhow::Result<Exit> {
         let goal = Goal::version(&tag).without(&member.name, Some(member.clone()));
         args.wait.remaining(began).until(&watchers, &goal, args.show.output).await?;
     }
-    let document = OrderDocument { told_by: &taker.knows.name, tag: &tag, done: true, plan: None };
+    let document = CommandDocument { told_by: &taker.knows.name, tag: &tag, done: true, plan: None };
     match args.show.output {
         Output::Json => term::json(&document)?,
         Output::Text => term::line("done")?,
@@ -310,8 +310,8 @@ pub async fn remove(args: RemoveArgs) -> anyhow::Result<Exit> {
         ));
     }
     let goal = Goal::version(&agreed.tag).without(name, None);
-    let order = Order { show: &args.show, wait: &args.wait, taker: &taker, agreed: &agreed };
-    order.follow(None, &goal).await
+    let command = BegunCommand { show: &args.show, wait: &args.wait, taker: &taker, agreed: &agreed };
+    command.follow(None, &goal).await
 }
 
 /// There being no such member is a finding of its own.
@@ -322,7 +322,7 @@ fn unless_unknown(error: Error) -> anyhow::Error {
     error.into()
 }
 
-/// Who takes an order.
+/// Who takes an admin command.
 struct Taker {
     address: String,
     knows: StatusResponse,
@@ -410,15 +410,15 @@ async fn taker(show: &Show, leaving: &str) -> anyhow::Result<(Client, Taker)> {
     Ok((show.target.client(options)?, taker))
 }
 
-/// An order that has begun.
-struct Order<'a> {
+/// An admin command that has begun.
+struct BegunCommand<'a> {
     show: &'a Show,
     wait: &'a WaitArgs,
     taker: &'a Taker,
     agreed: &'a OrderResponse,
 }
 
-impl Order<'_> {
+impl BegunCommand<'_> {
     /// Tells that it has begun, or waits until it is done.
     async fn follow(&self, plan: Option<PlanDocument<'_>>, goal: &Goal) -> anyhow::Result<Exit> {
         let OrderResponse { name, tag } = self.agreed;
@@ -445,7 +445,7 @@ impl Order<'_> {
             self.wait.until(&self.taker.watchers(self.show)?, goal, self.show.output).await?;
         }
         match self.show.output {
-            Output::Json => term::json(&OrderDocument { told_by: name, tag, done, plan })?,
+            Output::Json => term::json(&CommandDocument { told_by: name, tag, done, plan })?,
             Output::Text if done => term::line("done")?,
             Output::Text => {}
         }

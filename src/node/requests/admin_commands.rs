@@ -1,4 +1,4 @@
-//! Operators' orders on their way to the control core, and the answers back.
+//! Admin commands on their way to the control core, and the answers back.
 
 use std::sync::Mutex;
 
@@ -9,7 +9,7 @@ use crate::base::sync::lock;
 use crate::gossip::Mailbox;
 use crate::protocol::control::{AdminCommand, AdminCommandId, Agreed, ControlInput, Refusal};
 
-/// Orders that wait for their answer. The core works on one at a time and refuses others at once, so
+/// Admin commands that wait for their answer. The core works on one at a time and refuses others at once, so
 /// that there are as many as there are callers within one turn of its loop.
 #[derive(Debug, Default)]
 pub(crate) struct PendingCommands(Mutex<Waiting>);
@@ -21,10 +21,10 @@ struct Waiting {
 }
 
 impl PendingCommands {
-    /// Hands an order in, and waits for its answer.
+    /// Hands an admin command in, and waits for its answer.
     pub(crate) async fn give(
         &self,
-        order: AdminCommand,
+        command: AdminCommand,
         mailbox: &Mailbox,
     ) -> Result<Agreed, Refusal> {
         let (sender, receiver) = oneshot::channel();
@@ -35,12 +35,12 @@ impl PendingCommands {
             waiting.callers.insert(id, sender);
             id
         };
-        mailbox.input(ControlInput::Order(id, order));
+        mailbox.input(ControlInput::AdminCommand(id, command));
         let stopped = || Err(Refusal::NotReady("the node is shutting down".into()));
         receiver.await.unwrap_or_else(|_| stopped())
     }
 
-    /// An order's answer. Whoever gave it may have gone.
+    /// An admin command's answer. Whoever gave it may have gone.
     pub(crate) fn answer(&self, id: AdminCommandId, answer: Result<Agreed, Refusal>) {
         let mut waiting = lock(&self.0);
         if let Some(caller) = waiting.callers.remove(&id) {
@@ -54,16 +54,16 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_answer_finds_whoever_gave_the_order() {
-        let (orders, (mailbox, _letters)) = (PendingCommands::default(), Mailbox::new());
-        let order = || AdminCommand::Decommission(crate::base::types::NodeName::new("a").unwrap());
+    async fn an_answer_finds_whoever_gave_the_command() {
+        let (commands, (mailbox, _letters)) = (PendingCommands::default(), Mailbox::new());
+        let command = || AdminCommand::Decommission(crate::base::types::NodeName::new("a").unwrap());
         let answers = async {
-            orders.answer(AdminCommandId(2), Err(Refusal::NotReady("x".into())));
-            orders.answer(AdminCommandId(1), Err(Refusal::Busy));
-            orders.answer(AdminCommandId(1), Ok(Agreed { placement: None }));
+            commands.answer(AdminCommandId(2), Err(Refusal::NotReady("x".into())));
+            commands.answer(AdminCommandId(1), Err(Refusal::Busy));
+            commands.answer(AdminCommandId(1), Ok(Agreed { placement: None }));
         };
         let (first, second, ()) =
-            tokio::join!(orders.give(order(), &mailbox), orders.give(order(), &mailbox), answers);
+            tokio::join!(commands.give(command(), &mailbox), commands.give(command(), &mailbox), answers);
         assert_eq!(first, Err(Refusal::Busy));
         assert_eq!(second, Err(Refusal::NotReady("x".into())));
     }

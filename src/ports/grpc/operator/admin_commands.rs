@@ -1,11 +1,11 @@
-//! Orders of operators: parsed into what the control core takes, and its refusals told.
+//! Admin commands: parsed into what the control core takes, and its refusals told.
 //!
 //! | why it was refused | code |
 //! |---|---|
 //! | what is asked for is not valid | `INVALID_ARGUMENT` |
 //! | there is no such member | `NOT_FOUND` |
 //! | the ring, or a node, is not as it has to be | `FAILED_PRECONDITION` |
-//! | the plan is of another version, or another order is being carried out | `ABORTED` |
+//! | the plan is of another version, or another command is being carried out | `ABORTED` |
 //! | this node, or a majority, is not there | `UNAVAILABLE` |
 //! | no answer in time: it may yet be carried out | `DEADLINE_EXCEEDED` |
 
@@ -23,16 +23,16 @@ use crate::protocol::control::{AdminCommand, Agreed, Refusal};
 use crate::protocol::ring::placement::{Placement, PlanRefused};
 use crate::protocol::wire::message::PlacementTag;
 
-/// A little longer than the control core works on an order: what it has to say is worth waiting for.
+/// A little longer than the control core works on an admin command: what it has to say is worth waiting for.
 pub(super) const ANSWER_WITHIN: Duration = Duration::from_secs(25);
 
-/// Gives an order to the node, and tells what came of it.
+/// Gives an admin command to the node, and tells what came of it.
 pub(super) async fn give<B: Administration>(
     backend: &B,
-    order: AdminCommand,
+    command: AdminCommand,
     within: Duration,
 ) -> Result<proto::OrderResponse, Status> {
-    let answer = tokio::time::timeout(within, backend.order(order)).await;
+    let answer = tokio::time::timeout(within, backend.admin_command(command)).await;
     let silent = || Err(Refusal::NoAnswer(" (this node did not answer)".to_owned()));
     match answer.unwrap_or_else(|_| silent()) {
         Ok(Agreed { placement }) => Ok(proto::OrderResponse {
@@ -102,7 +102,7 @@ fn refused(refusal: &Refusal) -> Status {
         Refusal::UnderWay { .. } => ("CHANGE_UNDER_WAY", Code::FailedPrecondition),
         Refusal::Stale { .. } => ("PLAN_STALE", Code::Aborted),
         Refusal::Absent(_) => ("NODE_ABSENT", Code::FailedPrecondition),
-        Refusal::OldDisk(_) => ("DISK_HAS_LEFT", Code::FailedPrecondition),
+        Refusal::OldNodeId(_) => ("DISK_HAS_LEFT", Code::FailedPrecondition),
         Refusal::Plan(PlanRefused::MemberUnknown(_)) => ("NO_SUCH_MEMBER", Code::NotFound),
         Refusal::Plan(refused) => return error::plan_refused(refused),
         Refusal::Unreachable(_) => ("MEMBER_UNREACHABLE", Code::FailedPrecondition),
@@ -110,7 +110,7 @@ fn refused(refusal: &Refusal) -> Status {
         Refusal::Lives(_) => ("MEMBER_LIVES", Code::FailedPrecondition),
         Refusal::NotRepaired { .. } => ("REMOVAL_NOT_OVER", Code::FailedPrecondition),
         Refusal::NoMajority { .. } => ("NO_MAJORITY", Code::Unavailable),
-        Refusal::NoAnswer(_) => return error::order_unknown(&refusal.to_string()),
+        Refusal::NoAnswer(_) => return error::command_unknown(&refusal.to_string()),
     };
     error::not_begun(name, code, refusal.to_string())
 }

@@ -1,4 +1,4 @@
-//! Orders of operators: what reaches the core, and how its refusals are told.
+//! Admin commands: what reaches the core, and how its refusals are told.
 
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ fn willing() -> Fake {
         ..MemberStatus::default()
     };
     let mut state = node.state();
-    state.order_ends = Some(Ok(Agreed { placement: Some(MADE) }));
+    state.command_ends = Some(Ok(Agreed { placement: Some(MADE) }));
     let members = vec![member(2)];
     state.status =
         Some(StatusResponse { name: "node-0".to_owned(), members, ..StatusResponse::default() });
@@ -48,20 +48,20 @@ async fn plan(client: &Client, server: &Server) -> ApplyRequest {
 }
 
 #[tokio::test]
-async fn a_plan_is_ordered_on_the_version_that_it_was_made_on() {
+async fn a_plan_is_requested_on_the_version_that_it_was_made_on() {
     let node = willing();
     let (server, client) = node.serve_client().await;
     let asked = plan(&client, &server).await;
     let agreed = client.apply(&server.address, asked.clone()).await.unwrap();
     assert_eq!((agreed.name.as_str(), agreed.tag.as_str()), ("node-0", "2:00000000000000ab"));
-    let ordered = node.state().ordered.remove(0);
-    let AdminCommand::Apply { expected, change } = ordered else { panic!("{ordered:?}") };
+    let command = node.state().admin_commands.remove(0);
+    let AdminCommand::Apply { expected, change } = command else { panic!("{command:?}") };
     assert_eq!(format!("{}:{:016x}", expected.number, expected.hash), asked.parent);
     assert_eq!((change.joins[0].name.as_str(), change.joins[0].weight), ("node-4", 2));
 }
 
 #[tokio::test]
-async fn a_plan_of_another_version_or_with_another_outcome_is_not_ordered() {
+async fn a_plan_of_another_version_or_with_another_outcome_is_not_requested() {
     let node = willing();
     let (server, client) = node.serve_client().await;
     let asked = plan(&client, &server).await;
@@ -82,20 +82,20 @@ async fn a_plan_of_another_version_or_with_another_outcome_is_not_ordered() {
     let nothing = ApplyRequest { change: None, tag: String::new(), ..asked };
     let refused = client.apply(&server.address, nothing).await.unwrap_err();
     assert_eq!((refused.code(), refused.reason()), (Code::FailedPrecondition, "PLAN_REFUSED"));
-    assert!(node.state().ordered.is_empty());
+    assert!(node.state().admin_commands.is_empty());
 }
 
 #[tokio::test]
 async fn a_removal_has_no_version_yet_and_says_what_it_accepts() {
     let node = willing();
-    node.state().order_ends = Some(Ok(Agreed { placement: None }));
+    node.state().command_ends = Some(Ok(Agreed { placement: None }));
     let (server, client) = node.serve_client().await;
     let asked =
         RemoveRequest { name: "node-3".to_owned(), force: true, ..RemoveRequest::default() };
     let agreed = client.remove(&server.address, asked).await.unwrap();
     assert_eq!(agreed.tag, "");
     let want = AdminCommand::Remove { name: name("node-3"), force: true, accept_loss: false };
-    assert_eq!(node.state().ordered, [want]);
+    assert_eq!(node.state().admin_commands, [want]);
     let refused = client.decommission(&server.address, "Not A Name").await.unwrap_err();
     assert_eq!(refused.code(), Code::InvalidArgument);
 }
@@ -120,7 +120,7 @@ async fn every_refusal_is_told_with_a_code_a_name_and_what_to_do() {
         ),
         (Refusal::Absent(gone()), Code::FailedPrecondition, "NODE_ABSENT", "start it"),
         (
-            Refusal::OldDisk(gone()),
+            Refusal::OldNodeId(gone()),
             Code::FailedPrecondition,
             "DISK_HAS_LEFT",
             "empty data directory",
@@ -158,7 +158,7 @@ async fn every_refusal_is_told_with_a_code_a_name_and_what_to_do() {
             "start more members",
         ),
     ] {
-        node.state().order_ends = Some(Err(refusal));
+        node.state().command_ends = Some(Err(refusal));
         let told = client.decommission(&server.address, "node-3").await.unwrap_err();
         assert_eq!((told.code(), told.reason()), (code, reason), "{told}");
         assert!(told.message().contains(says) && told.outcome_is_known(), "{told}");
@@ -167,7 +167,7 @@ async fn every_refusal_is_told_with_a_code_a_name_and_what_to_do() {
 
 /// A node that says that it did not hear in time, and one that says nothing.
 #[tokio::test]
-async fn an_order_without_an_answer_may_have_been_carried_out() {
+async fn a_command_without_an_answer_may_have_been_carried_out() {
     let node = willing();
     let server = node.serve().await;
     let options = Options { timeout: Duration::from_secs(2), ..Options::default() };
@@ -177,11 +177,11 @@ async fn an_order_without_an_answer_may_have_been_carried_out() {
         assert!(told.to_string().contains("outcome unknown"), "{told}");
     };
     let said = Refusal::NoAnswer(" (node-1 hears it)".to_owned());
-    node.state().order_ends = Some(Err(said));
+    node.state().command_ends = Some(Err(said));
     let told = client.decommission(&server.address, "node-3").await.unwrap_err();
     unknown(&told);
     assert!(told.message().contains("node-1 hears it") && told.is_an_answer(), "{told}");
-    node.state().order_ends = None;
+    node.state().command_ends = None;
     unknown(&client.decommission(&server.address, "node-3").await.unwrap_err());
     drop(server.stop);
     server.ended.await.unwrap();
@@ -228,7 +228,7 @@ async fn the_status_tells_how_far_a_change_is() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_waits_for_an_order_that_was_given_up_is_told_why_at_once() {
+async fn who_waits_for_a_command_that_was_given_up_is_told_why_at_once() {
     let node = willing();
     let given_up = Some("add nodes first".to_owned());
     let gave_way = Some(GaveWay { version: MADE.to_string(), over: true, given_up });

@@ -1,7 +1,7 @@
-//! Changes of the ring, as operators order them and nodes bring them about.
+//! Changes of the ring, as operators request them and nodes bring them about.
 //!
 //! Where control cores run, the world only does what people do: it starts nodes that are no members,
-//! gives orders to whichever member it meets, now and then two to two members at once, and starts again
+//! gives admin commands to whichever member it meets, now and then two to two members at once, and starts again
 //! who has left. What is live follows from the views that the cores give their workers.
 
 use coterie::protocol::control::{AdminCommand, AdminCommandId, ControlInput, Refusal};
@@ -18,14 +18,14 @@ use crate::model::ring::Move;
 use crate::observer::violation::Check;
 
 impl World {
-    /// Somebody orders a change from some node that runs.
-    pub(crate) fn order(&mut self, what: Move) {
-        self.order_from(what, |_| true);
+    /// Somebody requests a change from some node that runs.
+    pub(crate) fn admin_command(&mut self, what: Move) {
+        self.command_from(what, |_| true);
     }
 
-    fn order_from(&mut self, what: Move, is_asked: impl Fn(&SimNode) -> bool) {
+    fn command_from(&mut self, what: Move, is_asked: impl Fn(&SimNode) -> bool) {
         if let Move::Join(at) = what {
-            // A node that is no member comes by itself; where that is not enough, it is ordered, too.
+            // A node that is no member comes by itself; where that is not enough, it is requested, too.
             self.start(at);
             if self.config.auto_join {
                 return;
@@ -38,16 +38,16 @@ impl World {
             return;
         }
         let taker = takers[self.rng.random_range(0..takers.len())];
-        let Some(order) = self.to_order(taker, what) else { return };
+        let Some(command) = self.to_command(taker, what) else { return };
         if let Move::Remove(at) = what {
             // From here on its disk may count no more.
             self.observer.disk_lost(at);
         }
-        self.give(taker, Some(what), order);
+        self.give(taker, Some(what), command);
     }
 
-    /// Orders any change from a random member that stays.
-    pub(crate) fn order_change(&mut self, change: Change) {
+    /// Requests any change from a random member that stays.
+    pub(crate) fn command_change(&mut self, change: Change) {
         let newest = self.observer.placement();
         let takes = |at: &usize| {
             let node = &self.nodes[*at];
@@ -62,19 +62,19 @@ impl World {
         }
     }
 
-    pub(crate) fn give(&mut self, taker: usize, what: Option<Move>, order: AdminCommand) {
+    pub(crate) fn give(&mut self, taker: usize, what: Option<Move>, command: AdminCommand) {
         if self.lifecycle.is_some() {
             self.collect_reports(taker);
         }
-        self.orders.given.push(what);
-        self.orders.is_pending = true;
-        let id = AdminCommandId(self.orders.given.len() as u64 - 1);
-        self.trace.say(self.time, Some(taker), || format!("receives the admin command {order:?}"));
-        self.control(taker, ControlInput::Order(id, order));
+        self.admin_commands.given.push(what);
+        self.admin_commands.is_pending = true;
+        let id = AdminCommandId(self.admin_commands.given.len() as u64 - 1);
+        self.trace.say(self.time, Some(taker), || format!("receives the admin command {command:?}"));
+        self.control(taker, ControlInput::AdminCommand(id, command));
         self.settle(taker);
     }
 
-    fn to_order(&self, taker: usize, what: Move) -> Option<AdminCommand> {
+    fn to_command(&self, taker: usize, what: Move) -> Option<AdminCommand> {
         let process = self.nodes[taker].process.as_ref()?;
         let view = process.view.as_ref()?;
         let name = |at: usize| self.nodes[at].name.clone();
@@ -91,45 +91,45 @@ impl World {
         })
     }
 
-    /// A removal for which nodes say that they wait, an operator orders; if its node lives, he stops it
+    /// A removal for which nodes say that they wait, an operator requests; if its node lives, he stops it
     /// for that, and starts it again afterwards, or if they do not wait for it any more.
     pub(crate) fn operate(&mut self) {
         let cores = self.nodes.iter().filter(|node| node.is_live());
         let mut cores = cores.filter_map(|node| node.process.as_ref()?.brain.mind());
-        let wanted = cores.find_map(|mind| mind.control.removal_to_order().cloned());
-        let given_up = wanted.and_then(|name| self.names.get(&name).copied());
-        let is_over = |&at: &usize| given_up != Some(at) || self.is_given_up(at);
-        if let Some(stopped) = self.orders.stopped.filter(is_over) {
-            self.orders.stopped = None;
+        let wanted = cores.find_map(|mind| mind.control.removal_to_command().cloned());
+        let removed = wanted.and_then(|name| self.names.get(&name).copied());
+        let is_over = |&at: &usize| removed != Some(at) || self.is_force_removed(at);
+        if let Some(stopped) = self.admin_commands.stopped.filter(is_over) {
+            self.admin_commands.stopped = None;
             self.start(stopped);
         }
-        if let Some(given_up) = given_up {
-            self.orders.lives = None;
+        if let Some(removed) = removed {
+            self.admin_commands.lives = None;
             // He has only a few tries before the world ends, and spends none on nodes that wait to join.
-            self.order_from(Move::Remove(given_up), |node| {
+            self.command_from(Move::Remove(removed), |node| {
                 let view = node.process.as_ref().and_then(|process| process.view.as_ref());
                 view.is_some_and(|view| view.is_member())
             });
-            if self.orders.lives == Some(given_up) {
-                self.kill(given_up);
-                self.orders.stopped = Some(given_up);
+            if self.admin_commands.lives == Some(removed) {
+                self.kill(removed);
+                self.admin_commands.stopped = Some(removed);
             }
         }
     }
 
     /// Whether a member was removed, as anybody knows.
-    fn is_given_up(&self, at: usize) -> bool {
+    fn is_force_removed(&self, at: usize) -> bool {
         let name = &self.nodes[at].name;
         let mut views = self.nodes.iter().filter_map(|node| node.process.as_ref()?.view.as_ref());
         self.observer.placement().member(name).is_none() || views.any(|view| view.is_removed(name))
     }
 
-    /// A member has answered an order.
-    pub(crate) fn order_answered(&mut self, order: AdminCommandId, refused: Option<&Refusal>) {
-        let given = usize::try_from(order.0).ok().and_then(|at| *self.orders.given.get(at)?);
-        (self.orders.is_pending, self.orders.refusal) = (false, refused.cloned());
+    /// A member has answered an admin command.
+    pub(crate) fn command_answered(&mut self, command: AdminCommandId, refused: Option<&Refusal>) {
+        let given = usize::try_from(command.0).ok().and_then(|at| *self.admin_commands.given.get(at)?);
+        (self.admin_commands.is_pending, self.admin_commands.refusal) = (false, refused.cloned());
         if let Some(Refusal::Lives(_)) = refused {
-            self.orders.lives = given.and_then(Move::node);
+            self.admin_commands.lives = given.and_then(Move::node);
         }
         let Some(what) = given.filter(|_| refused.is_none()) else { return };
         self.count(what.kind());
