@@ -111,7 +111,7 @@ pub struct State {
     pub scans: usize,
     /// Whether the store cannot be read.
     pub unreadable: bool,
-    /// What was ordered, in order.
+    /// The admin commands that were given, in order.
     pub admin_commands: Vec<AdminCommand>,
     /// What the next order ends with; none: it is never answered.
     pub command_ends: Option<Result<Agreed, Refusal>>,

@@ -135,7 +135,7 @@ pub enum ControlEffect {
     /// The node must stop: going on could lose data. The sentence says why and what to do.
     Stop(String),
     /// The node must stop, and start again from its directory at once: it has forgotten something, and
-    /// is rebuilt under a new node ID, whose id is durable (see `goes_on_as`). The sentence says why.
+    /// is rebuilt under a new node ID, which is durable (see `goes_on_as`). The sentence says why.
     ComeBack(String),
     /// This node has left the ring for good: its process ends, and has done what it was told to.
     Decommissioned(String),
