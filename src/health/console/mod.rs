@@ -1,4 +1,4 @@
-//! The document that the console shows. `http/console/assets/types.d.ts` describes it for the scripts.
+//! The document that the console shows. `ports/http/console/assets/types.d.ts` describes it for the scripts.
 
 mod gossip;
 mod key;
