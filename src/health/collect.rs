@@ -55,7 +55,7 @@ pub(crate) async fn collect<Call>(
 }
 
 /// Checks that `status` comes from `member` of the cluster `cluster_id`. Names prove nothing, and
-/// two clusters of the first release can share a cluster ID, so the node ID must match.
+/// two clusters can share a cluster ID, so the node ID must match.
 ///
 /// # Errors
 /// Who responded instead.
