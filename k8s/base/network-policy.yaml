@@ -20,7 +20,7 @@ spec:
               coterie-client: "true"
       ports:
         - {port: 7400, protocol: TCP}
-    # Other nodes: gossip and streams, and the client port, where a node queries peers of an older build.
+    # Other nodes: gossip and streams, and the client port, where a node queries peers that it has no stream to.
     - from:
         - podSelector:
             matchLabels:

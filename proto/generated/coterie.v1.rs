@@ -3967,7 +3967,7 @@ pub struct RegisterEntry {
 /// The stored value of a hash, set or list is a sequence of at least one element. Each is a length, in
 /// unsigned LEB128, and that many bytes.
 ///
-/// Type 4 is a sorted set, and needs feature level 4. It is stored like a hash whose values are big-endian
+/// Type 4 is a sorted set. It is stored like a hash whose values are big-endian
 /// doubles other than NaN. It has no name here, because that would break exhaustive matches in clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -5396,7 +5396,7 @@ pub struct QueryRequest {
     /// Leave it unset for the whole group.
     #[prost(message, optional, tag = "2")]
     pub range: ::core::option::Option<SortRange>,
-    /// Start at the greatest sort key. Below feature level 5, the error's reason is UPGRADE_REQUIRED.
+    /// Start at the greatest sort key.
     #[prost(bool, tag = "3")]
     pub reverse: bool,
     /// The most items in the response, or 0 for as many as fit.
@@ -6501,8 +6501,7 @@ pub struct RegisterQueryRequest {
     pub large_page: bool,
 }
 /// A page ends at the limit, after 10,000 items, or once it has 1 MiB of names and values. It can be shorter, or even
-/// empty, if it passes more deleted items than a snapshot holds, or takes too long. Below feature level 7,
-/// it ends after 256 items, including deleted ones.
+/// empty, if it passes more deleted items than a snapshot holds, or takes too long.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RegisterQueryResponse {
     #[prost(message, repeated, tag = "1")]
@@ -6511,10 +6510,10 @@ pub struct RegisterQueryResponse {
     #[prost(bytes = "bytes", tag = "2")]
     pub page_token: ::prost::bytes::Bytes,
     /// Whether the group has not changed since the first page. It is false on a later page if that is
-    /// unknown, and always below feature level 7.
+    /// unknown.
     #[prost(bool, tag = "3")]
     pub is_same_instant: bool,
-    /// For require_unchanged. It covers this page. Empty below feature level 7.
+    /// For require_unchanged. It covers this page.
     #[prost(bytes = "bytes", tag = "4")]
     pub range_version: ::prost::bytes::Bytes,
 }
@@ -6651,7 +6650,7 @@ pub mod register_groups_client {
                 )
                 .await
         }
-        /// A Transact with more kinds of steps. It is a method of its own, so that an older node cannot ignore them.
+        /// A Transact with more kinds of steps.
         pub async fn commit(
             &mut self,
             request: impl tonic::IntoRequest<super::CommitRequest>,
@@ -6749,7 +6748,7 @@ pub mod register_groups_server {
             tonic::Response<super::TransactResponse>,
             tonic::Status,
         >;
-        /// A Transact with more kinds of steps. It is a method of its own, so that an older node cannot ignore them.
+        /// A Transact with more kinds of steps.
         async fn commit(
             &self,
             request: tonic::Request<super::CommitRequest>,
