@@ -5,10 +5,10 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::json;
 
+use super::admin_commands::space;
 use super::args::{Show, duration, some_time};
 use super::exit::{self, Exit};
 use super::nodes::{ask_any, client};
-use super::admin_commands::space;
 use crate::cli::term::{self, Output};
 use crate::client::Client;
 use crate::config::{HEALING_TIME_MAX, is_heal_after};

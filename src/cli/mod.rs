@@ -17,6 +17,7 @@
 //! (`| head`) ends a command quietly.
 
 mod address_book;
+mod admin_commands;
 pub mod args;
 mod backup;
 mod backup_flaws;
@@ -45,7 +46,6 @@ mod local_path;
 mod name;
 mod namesakes;
 mod nodes;
-mod admin_commands;
 mod plan;
 mod probe;
 mod query;

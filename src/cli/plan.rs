@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use clap::Args;
 use serde::{Deserialize, Serialize};
 
+use super::admin_commands::space::{self, OutlookDocument, Space};
 use super::args::Show;
 use super::exit::{self, Coded, Exit};
 use super::nodes::{ask_any, client};
-use super::admin_commands::space::{self, OutlookDocument, Space};
 use crate::base::collections::{InsertAll as _, SmallMap};
 use crate::cli::term::table;
 use crate::cli::term::{self, Output};

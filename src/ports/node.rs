@@ -175,7 +175,10 @@ pub trait Administration: ClusterState {
         key: register::RegisterKey,
     ) -> impl Future<Output = Result<InspectRegisterResponse, RegisterError>> + Send;
     fn hints(&self, limit: Duration) -> impl Future<Output = Result<HintsHeld, ReadFailed>> + Send;
-    fn admin_command(&self, command: AdminCommand) -> impl Future<Output = Result<Agreed, Refusal>> + Send;
+    fn admin_command(
+        &self,
+        command: AdminCommand,
+    ) -> impl Future<Output = Result<Agreed, Refusal>> + Send;
     /// Returns once the cluster has agreed to the change of its healing policy.
     fn change_policy(
         &self,

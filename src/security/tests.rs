@@ -197,8 +197,7 @@ fn new_and_reissued_certificates_have_the_names_that_the_other_nodes_share() {
     directory.add_node("c", &options(&[])).unwrap();
     assert_eq!(hosts("c"), usual("c"));
 
-    let authority =
-        Authority::from_pem(&fs::read(root.path().join("private/ca.key")).unwrap());
+    let authority = Authority::from_pem(&fs::read(root.path().join("private/ca.key")).unwrap());
     let bare = Request::node("d", &CertificateOptions { hosts: Vec::new(), ..first }).unwrap();
     let bare = authority.unwrap().issue(&bare).unwrap().certificate;
     let lose_the_name = || fs::write(directory.node_files("d").0, &bare).unwrap();

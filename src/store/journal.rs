@@ -409,7 +409,8 @@ fn read(file: &File, range: Range<u64>) -> io::Result<Vec<u8>> {
 fn quarantine_tail(engine: &Path, path: &Path, cut: u64, tail: &[u8]) -> Result<(), JournalError> {
     let name = path.file_stem().unwrap_or_default().to_string_lossy();
     let quarantined = engine.with_file_name(format!("torn-{name}-{cut}"));
-    super::directory::replace(&quarantined, tail).map_err(|error| failure("quarantine", path, error))?;
+    super::directory::replace(&quarantined, tail)
+        .map_err(|error| failure("quarantine", path, error))?;
     let file = OpenOptions::new().write(true).open(path);
     file.and_then(|file| file.set_len(cut).and_then(|()| file.sync_all()))
         .map_err(|error| failure("cut", path, error))?;

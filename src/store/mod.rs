@@ -84,8 +84,8 @@ pub(crate) use self::format::FormatGuard;
 pub use self::loss::Loss;
 #[cfg(test)]
 pub(crate) use self::memory::MemoryStore;
-pub use self::open::{Opened, open, scan_meta, quarantine_all};
-pub(crate) use self::open::{forget_corrupt_block, open_or_rebuild, open_for_recovery};
+pub use self::open::{Opened, open, quarantine_all, scan_meta};
+pub(crate) use self::open::{forget_corrupt_block, open_for_recovery, open_or_rebuild};
 pub use self::point::{COMMIT_KEY, CommitPoint};
 pub(crate) use self::quarantine::quarantined_engines;
 pub use self::queue::{Completion, NOTES, Submission};

@@ -412,7 +412,8 @@ fn a_directory_that_lost_writes_is_rebuilt_under_a_new_id_with_what_is_left() {
         let directory = node.killed_later();
         damage(directory.path());
         let (opened, loss) =
-            open_or_rebuild(directory.path(), &name(), &OPTIONS, Resources::default(), &begin).unwrap();
+            open_or_rebuild(directory.path(), &name(), &OPTIONS, Resources::default(), &begin)
+                .unwrap();
         assert!(loss.is_some(), "damage {at} was not noticed");
         assert_eq!(opened.directory.id(), NEXT);
         let before = says(&opened).expect("it says what it is now");
@@ -422,7 +423,8 @@ fn a_directory_that_lost_writes_is_rebuilt_under_a_new_id_with_what_is_left() {
         drop(opened);
         // From now on it is a directory like any other.
         let (opened, loss) =
-            open_or_rebuild(directory.path(), &name(), &OPTIONS, Resources::default(), &begin).unwrap();
+            open_or_rebuild(directory.path(), &name(), &OPTIONS, Resources::default(), &begin)
+                .unwrap();
         assert!(loss.is_none(), "damage {at}: {loss:?}");
         assert_eq!((opened.directory.id(), opened.recovered), (NEXT, at_start));
         assert_eq!(records(&opened.store), left, "damage {at}");

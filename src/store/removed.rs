@@ -150,7 +150,7 @@ mod tests {
     use super::*;
     use crate::base::types::NodeName;
     use crate::store::offline::OfflineStore;
-    use crate::store::{StoreOptions, open, quarantined_engines, quarantine_all};
+    use crate::store::{StoreOptions, open, quarantine_all, quarantined_engines};
 
     fn quarantined(directory: &Path, is_removed: bool) -> PathBuf {
         let options = StoreOptions { cache_bytes: 1 << 20, min_free: 0 };

@@ -1,6 +1,7 @@
 //! The services, the admin port and the client together, over real connections on loopback, with
 //! a node that lives in memory.
 
+mod admin_commands;
 mod admin_port;
 mod auto_batch;
 mod bad_input;
@@ -16,7 +17,6 @@ mod gzip;
 mod identity;
 mod limits;
 mod operators;
-mod admin_commands;
 mod plans;
 mod ports;
 mod reflection;

@@ -262,7 +262,10 @@ impl Cluster {
     }
 
     /// Gives a command to a ready member. Returns whether there is one.
-    pub(super) fn admin_command(&mut self, command: impl FnOnce(PlacementTag) -> AdminCommand) -> bool {
+    pub(super) fn admin_command(
+        &mut self,
+        command: impl FnOnce(PlacementTag) -> AdminCommand,
+    ) -> bool {
         let Some(taker) = self.any_ready_member() else { return false };
         self.world.give(taker, None, command(self.world.observer.placement().tag));
         true

@@ -148,7 +148,8 @@ impl Operator {
         }
         cluster.say(|| format!("the operator follows: {}", way.text));
         cluster.world.observer.has_accepted_loss |= is_lossy(way.act());
-        (cluster.world.admin_commands.is_pending, cluster.world.admin_commands.refusal) = (false, None);
+        (cluster.world.admin_commands.is_pending, cluster.world.admin_commands.refusal) =
+            (false, None);
         cluster.perform(&way)?;
         // A command is answered or refused within its timeout.
         for _ in 0..LOOKS_MAX {

@@ -35,7 +35,10 @@ fn a_merge_that_shows_more_of_an_actor_than_its_node_holds_ends_the_actor_epoch(
     assert_eq!(s.get(1, "k", Consistency::All).unwrap(), ["before"]);
     s.run(1_000);
     let after = s.put(0, "k", "after").unwrap();
-    assert_ne!(before.actor, after.actor, "the actor epoch went on over a record that was not held");
+    assert_ne!(
+        before.actor, after.actor,
+        "the actor epoch went on over a record that was not held"
+    );
     s.settle();
 }
 

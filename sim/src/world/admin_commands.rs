@@ -69,7 +69,8 @@ impl World {
         self.admin_commands.given.push(what);
         self.admin_commands.is_pending = true;
         let id = AdminCommandId(self.admin_commands.given.len() as u64 - 1);
-        self.trace.say(self.time, Some(taker), || format!("receives the admin command {command:?}"));
+        self.trace
+            .say(self.time, Some(taker), || format!("receives the admin command {command:?}"));
         self.control(taker, ControlInput::AdminCommand(id, command));
         self.settle(taker);
     }
@@ -126,7 +127,8 @@ impl World {
 
     /// A member has answered an admin command.
     pub(crate) fn command_answered(&mut self, command: AdminCommandId, refused: Option<&Refusal>) {
-        let given = usize::try_from(command.0).ok().and_then(|at| *self.admin_commands.given.get(at)?);
+        let given =
+            usize::try_from(command.0).ok().and_then(|at| *self.admin_commands.given.get(at)?);
         (self.admin_commands.is_pending, self.admin_commands.refusal) = (false, refused.cloned());
         if let Some(Refusal::Lives(_)) = refused {
             self.admin_commands.lives = given.and_then(Move::node);

@@ -195,7 +195,8 @@ impl World {
             ControlEffect::ComeBack(why) => self.come_back(at, &why),
             ControlEffect::Decommissioned(why) => self.decommissioned(at, why),
             ControlEffect::Answer(command, answer) => {
-                self.trace.say(self.time, Some(at), || format!("replies to {command:?}: {answer:?}"));
+                self.trace
+                    .say(self.time, Some(at), || format!("replies to {command:?}: {answer:?}"));
                 self.command_answered(command, answer.as_ref().err());
             }
             ControlEffect::Stop(why) => {

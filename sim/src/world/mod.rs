@@ -1,12 +1,12 @@
 //! The event loop, and the drivers that connect the real cores to the simulated parts.
 
+mod admin_commands;
 mod brain;
 mod clients;
 mod disks;
 mod dispatch;
 mod group_scans;
 mod lifecycle;
-mod admin_commands;
 mod pipelines;
 mod process;
 mod queries;

@@ -177,7 +177,8 @@ pub async fn apply(args: ApplyArgs) -> anyhow::Result<Exit> {
     };
     let agreed = taker.advised(&client, &[], client.apply(&taker.address, asked).await).await?;
     let document = Some(PlanDocument::new(&plan, &space));
-    let command = BegunCommand { show: &args.show, wait: &args.wait, taker: &taker, agreed: &agreed };
+    let command =
+        BegunCommand { show: &args.show, wait: &args.wait, taker: &taker, agreed: &agreed };
     command.follow(document, &Goal::version(&agreed.tag)).await
 }
 
@@ -199,7 +200,8 @@ pub async fn decommission(args: DecommissionArgs) -> anyhow::Result<Exit> {
     let agreed = client.decommission(&taker.address, &args.name).await.map_err(unless_unknown);
     let agreed = taker.advised(&client, &[], agreed).await?;
     let goal = Goal::version(&agreed.tag).without(&args.name, taker.member(&args.name));
-    let command = BegunCommand { show: &args.show, wait: &args.wait, taker: &taker, agreed: &agreed };
+    let command =
+        BegunCommand { show: &args.show, wait: &args.wait, taker: &taker, agreed: &agreed };
     command.follow(None, &goal).await
 }
 
@@ -228,7 +230,8 @@ async fn scale_down(args: &DecommissionArgs) -> anyhow::Result<Exit> {
         let goal = Goal::version(&tag).without(&member.name, Some(member.clone()));
         args.wait.remaining(began).until(&watchers, &goal, args.show.output).await?;
     }
-    let document = CommandDocument { told_by: &taker.knows.name, tag: &tag, done: true, plan: None };
+    let document =
+        CommandDocument { told_by: &taker.knows.name, tag: &tag, done: true, plan: None };
     match args.show.output {
         Output::Json => term::json(&document)?,
         Output::Text => term::line("done")?,
@@ -310,7 +313,8 @@ pub async fn remove(args: RemoveArgs) -> anyhow::Result<Exit> {
         ));
     }
     let goal = Goal::version(&agreed.tag).without(name, None);
-    let command = BegunCommand { show: &args.show, wait: &args.wait, taker: &taker, agreed: &agreed };
+    let command =
+        BegunCommand { show: &args.show, wait: &args.wait, taker: &taker, agreed: &agreed };
     command.follow(None, &goal).await
 }
 

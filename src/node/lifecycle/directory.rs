@@ -120,7 +120,8 @@ impl<'a> Opener<'a> {
             changes.extend(self.is_consent_stale.then(control::expired_consent));
             (id, changes)
         };
-        let open = if recovery.rollback { store::open_for_recovery } else { store::open_or_rebuild };
+        let open =
+            if recovery.rollback { store::open_for_recovery } else { store::open_or_rebuild };
         let (mut opened, loss) =
             open(&node.data, &node.name, &self.options, self.resources, &begin)?;
         let meta = store::scan_meta(&*opened.store, META_PREFIX).with_context(|| {

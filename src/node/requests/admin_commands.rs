@@ -56,14 +56,18 @@ mod tests {
     #[tokio::test]
     async fn an_answer_finds_whoever_gave_the_command() {
         let (commands, (mailbox, _letters)) = (PendingCommands::default(), Mailbox::new());
-        let command = || AdminCommand::Decommission(crate::base::types::NodeName::new("a").unwrap());
+        let command =
+            || AdminCommand::Decommission(crate::base::types::NodeName::new("a").unwrap());
         let answers = async {
             commands.answer(AdminCommandId(2), Err(Refusal::NotReady("x".into())));
             commands.answer(AdminCommandId(1), Err(Refusal::Busy));
             commands.answer(AdminCommandId(1), Ok(Agreed { placement: None }));
         };
-        let (first, second, ()) =
-            tokio::join!(commands.give(command(), &mailbox), commands.give(command(), &mailbox), answers);
+        let (first, second, ()) = tokio::join!(
+            commands.give(command(), &mailbox),
+            commands.give(command(), &mailbox),
+            answers
+        );
         assert_eq!(first, Err(Refusal::Busy));
         assert_eq!(second, Err(Refusal::NotReady("x".into())));
     }

@@ -1,8 +1,8 @@
 //! Takes the requests of a call through the [`Window`] to the workers, and repeats oversized ones.
 
+pub(super) mod admin_commands;
 pub(super) mod inspect;
 pub(super) mod inspect_register;
-pub(super) mod admin_commands;
 pub(super) mod window;
 
 use std::sync::Arc;

@@ -172,7 +172,9 @@ impl Part {
             PeerMessage::Register(
                 RegisterMessage::Ask(call, ..) | RegisterMessage::Reserve(call, _),
             ) => Self::Question(*call),
-            PeerMessage::Forward(forward) | PeerMessage::TwoZoneForward(forward) => Self::Forward(forward.call),
+            PeerMessage::Forward(forward) | PeerMessage::TwoZoneForward(forward) => {
+                Self::Forward(forward.call)
+            }
             // A watch is meant to wait.
             PeerMessage::Register(RegisterMessage::Forward(it))
                 if !it.request.operation.is_watch() =>

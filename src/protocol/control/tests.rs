@@ -1,5 +1,6 @@
 //! Claims about control cores, in a small deterministic network.
 
+mod admin_commands;
 mod builds;
 mod crowd;
 mod damage;
@@ -9,7 +10,6 @@ mod histories;
 mod identity;
 mod level_floor;
 mod net;
-mod admin_commands;
 mod recovery;
 mod ring;
 mod robust;

@@ -612,9 +612,9 @@ impl Cluster {
     fn forwards_write(&mut self, key: &Key) -> bool {
         self.sent.clear();
         self.start(0, put(key, "v", None, None));
-        self.sent
-            .iter()
-            .any(|sent| matches!(sent, (0, _, PeerMessage::OpenSession(_) | PeerMessage::Forward(_))))
+        self.sent.iter().any(|sent| {
+            matches!(sent, (0, _, PeerMessage::OpenSession(_) | PeerMessage::Forward(_)))
+        })
     }
 
     fn pages_asked(&self) -> usize {

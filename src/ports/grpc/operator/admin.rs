@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tonic::{Request, Response, Status};
 
-use super::{changes, discovery, inspection, admin_commands};
+use super::{admin_commands, changes, discovery, inspection};
 use crate::base::types::Key;
 use crate::ports::admission::access::Grant;
 use crate::ports::error;
@@ -119,7 +119,8 @@ impl<B: NodeApi> Admin for AdminService<B> {
         Grant::of(&request).describe(request.get_ref());
         let within = timeout(request.metadata(), admin_commands::ANSWER_WITHIN);
         let proto::RemoveRequest { name, force, accept_loss } = request.into_inner();
-        let command = AdminCommand::Remove { name: admin_commands::name(&name)?, force, accept_loss };
+        let command =
+            AdminCommand::Remove { name: admin_commands::name(&name)?, force, accept_loss };
         if force && !accept_loss {
             admin_commands::check_hints(&self.0, &name).await?;
         }

@@ -1,6 +1,7 @@
 //! The services for operators and probes.
 
 pub mod admin;
+mod admin_commands;
 mod changes;
 pub(crate) mod cluster;
 pub(crate) mod diagnostics;
@@ -9,6 +10,5 @@ pub(crate) mod fencing;
 pub(crate) mod healing;
 pub(crate) mod health;
 mod inspection;
-mod admin_commands;
 pub(crate) mod register_admin;
 pub(crate) mod upgrade;

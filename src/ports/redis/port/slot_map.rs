@@ -46,8 +46,9 @@ impl SlotMap {
         let positions: Vec<_> = members.map(|it| position(it.name.as_str())).collect();
         let any = positions.iter().find_map(|it| *it)?;
         let first = |members: &[u16]| members.iter().find_map(|it| positions[usize::from(*it)]);
-        let master =
-            |it| first(version.replicas(it)).or_else(|| first(&version.fallbacks(it))).unwrap_or(any);
+        let master = |it| {
+            first(version.replicas(it)).or_else(|| first(&version.fallbacks(it))).unwrap_or(any)
+        };
         Some(Self {
             servers: servers.iter().map(|it| it.1.clone()).collect(),
             ranges: ranges(version.placement.partitions, master),

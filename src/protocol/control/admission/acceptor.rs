@@ -147,8 +147,13 @@ mod tests {
         env.now.mono = env.now.mono.after_millis(60_000);
         let mut ruling = |peers: Peers, commanded| {
             let (ballot, admission) = (Ballot::default(), fixtures::removal(3));
-            let claim =
-                Claim { ballot, admission, accept: false, newest: topology.newest_tag(), commanded };
+            let claim = Claim {
+                ballot,
+                admission,
+                accept: false,
+                newest: topology.newest_tag(),
+                commanded,
+            };
             Acceptor::default()
                 .on_claim(env, &peers, &topology, NodeId(2), &claim)
                 .map(|it| it.ruling)

@@ -252,7 +252,11 @@ mod tests {
             };
             let survivors = members.iter().filter(|it| it.name != dead);
             let reports = survivors.map(|it| (it.name.clone(), report.clone())).collect();
-            Self { live: vec![Arc::new(Placement::bootstrap(members, replicas, 48))], dead, reports }
+            Self {
+                live: vec![Arc::new(Placement::bootstrap(members, replicas, 48))],
+                dead,
+                reports,
+            }
         }
 
         fn with(mut self, node: u128, change: impl FnOnce(&mut NodeReport)) -> Self {

@@ -244,7 +244,8 @@ fn an_admission_survives_the_crash_of_each_participant_at_each_step() {
 
 /// Its engine could not be trusted: what it begins with is written before it hears of the cluster.
 #[test]
-fn a_disk_that_is_rebuilt_under_a_new_id_with_another_number_of_partitions_marks_all_that_the_ring_has() {
+fn a_disk_that_is_rebuilt_under_a_new_id_with_another_number_of_partitions_marks_all_that_the_ring_has()
+ {
     for (seed, configured) in [(33, 16), (34, 128)] {
         let mut world = bootstrapped(seed, 3);
         let d = add(&mut world, "node-3");

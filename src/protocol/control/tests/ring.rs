@@ -523,7 +523,8 @@ fn one_that_dies_while_it_leaves_can_be_force_removed() {
 /// By then it holds the marks of a claimant, which asks for a place that is nobody's any more; and what it
 /// holds may be from before a round that the others have closed since (a seed, 4001868, found that).
 #[test]
-fn what_is_left_on_a_disk_that_was_rolled_back_is_quarantined_if_its_name_is_removed_before_it_enters() {
+fn what_is_left_on_a_disk_that_was_rolled_back_is_quarantined_if_its_name_is_removed_before_it_enters()
+ {
     let mut world = settled(121, 4);
     let snapshot = world.snapshot(3);
     (0..50).for_each(|_| world.write(3));

@@ -303,7 +303,8 @@ fn a_copy_that_got_a_word_in_behind_a_partition_ends_the_original_s_disk_too() {
     world.run_ms(40_000);
     // What the copy acknowledged under this id, the original does not hold, nor the other way round:
     // whoever learns so is rebuilt under a new node ID, and one of the two has the place in the end.
-    let rolled_back = |i: &usize| world.nodes[*i].came_back.iter().any(|why| why.contains("has lost"));
+    let rolled_back =
+        |i: &usize| world.nodes[*i].came_back.iter().any(|why| why.contains("has lost"));
     assert!([1, copy].iter().any(rolled_back), "nobody found out");
     let serves = |index: usize| {
         let node = &world.nodes[index];

@@ -97,7 +97,12 @@ impl Ring {
     }
 
     /// How far a member has come: a place in the chain, and beyond its end if the name was removed.
-    pub(super) fn reached(&self, name: &NodeName, stage: Stage, member_ids: MemberIds<'_>) -> usize {
+    pub(super) fn reached(
+        &self,
+        name: &NodeName,
+        stage: Stage,
+        member_ids: MemberIds<'_>,
+    ) -> usize {
         match member_ids.ids.get(name) {
             None if member_ids.removed.contains(name) => usize::MAX,
             None => 0,
@@ -161,7 +166,11 @@ impl Ring {
     /// This node's trackers once everything before `oldest` has retired, if it has left the ring with that: whoever
     /// leaves has said before that it reads from the next version. One whose name was removed, and that is about
     /// to join anew, has not left.
-    pub(super) fn leaves(&self, oldest: PlacementTag, member_ids: MemberIds<'_>) -> Option<Trackers> {
+    pub(super) fn leaves(
+        &self,
+        oldest: PlacementTag,
+        member_ids: MemberIds<'_>,
+    ) -> Option<Trackers> {
         let live = self.chain.live();
         let names_me = |v: &Arc<Placement>| v.member(&self.own.name).is_some();
         let left = self.chain.place(oldest).is_some_and(|at| !live[at..].iter().any(names_me));
@@ -253,7 +262,11 @@ mod tests {
         ring.heard.hear(&trackers("c", 3, loser.tag));
         assert_eq!((ring.all_acked(member_ids), ring.retires(member_ids)), (0, None));
         ring.defects.insert(SeededDefect::BareTrackers);
-        assert_eq!((ring.all_acked(member_ids), ring.retires(member_ids)), (1, Some(winner.tag)), "a loss");
+        assert_eq!(
+            (ring.all_acked(member_ids), ring.retires(member_ids)),
+            (1, Some(winner.tag)),
+            "a loss"
+        );
     }
 
     #[test]

@@ -60,7 +60,8 @@ impl ViewPublisher {
         topology: &Topology,
         local: LocalState,
     ) -> Option<usize> {
-        let (cluster, (ring, member_ids), me) = (topology.cluster()?, topology.ring()?, &env.identity);
+        let (cluster, (ring, member_ids), me) =
+            (topology.cluster()?, topology.ring()?, &env.identity);
         if !matches!(topology.standing()?, Standing::Voter | Standing::Guest) {
             return None;
         }
@@ -73,7 +74,8 @@ impl ViewPublisher {
             }
         }
         let (live, nodes) = (ring.chain.live(), ids.len());
-        let (reads, acked) = (live[ring.reads(member_ids)].tag, Some(live[ring.all_acked(member_ids)].tag));
+        let (reads, acked) =
+            (live[ring.reads(member_ids)].tag, Some(live[ring.all_acked(member_ids)].tag));
         let gc_pause = cluster.absences.gc_pause(local.gc_pause_ms);
         let is_current = |view: &View| {
             view.fenced.len() == cluster.fenced.len()

@@ -270,7 +270,8 @@ fn a_table_for_1000_members_is_made_within_a_second_and_takes_no_megabyte() {
             assert!(made.encode().len() < 1 << 20);
             made
         };
-        let old = timed("found by 999", &|| Placement::bootstrap((0..999).map(of).collect(), 3, 4096));
+        let old =
+            timed("found by 999", &|| Placement::bootstrap((0..999).map(of).collect(), 3, 4096));
         let new = timed("1 joins", &|| old.next(&join(vec![of(999)])).unwrap());
         timed("500 leave", &|| new.next(&leave(0..500)).unwrap());
     }

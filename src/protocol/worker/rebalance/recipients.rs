@@ -77,7 +77,8 @@ mod tests {
         let version = |(number, replicas): (u32, &&str)| {
             let member = |it| Member { name: name(it), zone: String::new(), weight: 1 };
             let members = replicas.chars().map(member).collect();
-            let mut version = Placement::bootstrap(members, u8::try_from(replicas.len()).unwrap(), 1);
+            let mut version =
+                Placement::bootstrap(members, u8::try_from(replicas.len()).unwrap(), 1);
             version.tag.number = number;
             Arc::new(version)
         };

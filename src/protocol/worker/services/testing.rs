@@ -34,7 +34,8 @@ impl Context {
         let mut cx = Self::new(config);
         let member = |node| Member { name: node_name(node), zone: String::new(), weight: 1 };
         let replicas = u8::try_from(nodes.min(3)).unwrap();
-        let placement = Arc::new(Placement::bootstrap((0..nodes).map(member).collect(), replicas, 64));
+        let placement =
+            Arc::new(Placement::bootstrap((0..nodes).map(member).collect(), replicas, 64));
         let ids = (0..nodes).map(|node| (node_name(node), node_id(node))).collect();
         let view = View::new(node_id(0), node_name(0), boot, ClusterId(1), placement, ids);
         cx.rpc.peers.start_serving(view.me, Mono(0));

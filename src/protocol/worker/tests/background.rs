@@ -18,7 +18,8 @@ impl Cluster {
     /// Nodes with large records from before the due index, which have indexed and saved everything.
     fn with_old_data(count: u8, defect: Option<SeededDefect>) -> Self {
         let nodes = usize::from(count);
-        let mut cluster = Self::of(nodes, Placement::bootstrap(members(0..nodes), count, 64), defect);
+        let mut cluster =
+            Self::of(nodes, Placement::bootstrap(members(0..nodes), count, 64), defect);
         let value = "x".repeat(LARGE_BYTES);
         for node in 0..nodes {
             (0..LARGE_RECORDS).for_each(|number| cluster.plant(node, &name_of(number), &value));

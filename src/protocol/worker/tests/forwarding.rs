@@ -28,8 +28,11 @@ fn a_forwarded_write_of_a_dead_session_or_past_its_deadline_does_not_run() {
     let (mut cluster, key, replicas, other) = Cluster::new(5, 3).with_roles();
     cluster.set(other, &key, "first");
     let (from, to, forward) = first_forward(&cluster);
-    let stale =
-        ForwardRequest { session: forward.session ^ 1, sequence: forward.sequence + 1, ..*forward.clone() };
+    let stale = ForwardRequest {
+        session: forward.session ^ 1,
+        sequence: forward.sequence + 1,
+        ..*forward.clone()
+    };
     let late = ForwardRequest { sequence: forward.sequence + 2, deadline: Mono(0), ..*forward };
     for forward in [stale, late].map(Box::new) {
         cluster.messages.push_back((from, to, key.partition(64), PeerMessage::Forward(forward)));
@@ -120,14 +123,18 @@ fn what_was_forwarded_to_a_replica_that_is_back_before_its_disk_is_waited_for_un
     let mut forwarded = Forwarded::silent_within(5 * SECOND);
     forwarded.cluster.nodes[forwarded.home].down = false;
     forwarded.cluster.pass(600_000);
-    assert_eq!(forwarded.cluster.found.last(), Some(&(forwarded.gateway, id(forwarded.home), true)));
+    assert_eq!(
+        forwarded.cluster.found.last(),
+        Some(&(forwarded.gateway, id(forwarded.home), true))
+    );
     forwarded.cluster.pass(2 * SECOND);
     assert!(forwarded.is_waited_for());
     assert!(forwarded.ends_written());
 }
 
 #[test]
-fn what_was_forwarded_to_a_replica_that_stays_silent_ends_at_the_deadline_and_if_it_is_gone_at_once() {
+fn what_was_forwarded_to_a_replica_that_stays_silent_ends_at_the_deadline_and_if_it_is_gone_at_once()
+ {
     let mut forwarded = Forwarded::silent_within(5 * SECOND);
     forwarded.cluster.pass(4_140_000);
     assert!(forwarded.is_waited_for());
