@@ -247,7 +247,8 @@ fn the_chaos_harness_knows_what_clients_know() {
             let rest = &code[at + "coterie::".len()..];
             let name: String = rest.chars().take_while(|c| c.is_alphanumeric()).collect();
             // The linearizability search imports nothing from the store.
-            if name != "linearizability" && (judges || !CLIENTS_KNOW.contains(&name.as_str())) {
+            let is_search = rest.starts_with("base::linearizability");
+            if !is_search && (judges || !CLIENTS_KNOW.contains(&name.as_str())) {
                 wrong.push(format!("{} imports {name}", path.display()));
             }
         }
@@ -257,16 +258,14 @@ fn the_chaos_harness_knows_what_clients_know() {
 
 #[test]
 fn the_simulator_imports_no_driver() {
-    /// It builds the reports of its nodes as a real node does.
-    const REPORTS: &[&str] = &["api", "proto"];
-    let is_allowed = |name: &str| {
-        REPORTS.contains(&name) || layer_of(name).is_some_and(|it| Some(it) < layer_of("store"))
-    };
+    let layer_of = |name: &str| unit_of(&[name.to_owned()]).unwrap().1;
+    let is_allowed = |name: &str| layer_of(name) < layer_of("store");
     let mut wrong = vec![];
     for (path, text) in sources("sim/src").iter().filter(|it| !it.0.ends_with("cli.rs")) {
         for rest in without_comments(text).split("coterie::").skip(1) {
             let name = rest.split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap();
-            if !is_allowed(name) {
+            // It builds the reports of its nodes as a real node does.
+            if !is_allowed(name) && !rest.starts_with("ports::grpc::operator::") {
                 wrong.push(format!("{} imports {name}", path.display()));
             }
         }
