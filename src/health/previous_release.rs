@@ -197,12 +197,28 @@ pub(crate) fn health_response(
     response
 }
 
-/// The CLI of 0.1.5 ignores this answer and judges the view itself, by the fields that it knows.
-/// Without a placement, it cannot turn a no into a yes.
-pub(crate) fn protect_refusal(answer: &mut CanRestartResponse) {
+/// The zone that the CLI of 0.1.5 asks about in the metadata of a `CanRestart` request.
+pub(crate) fn zone(request: &MetadataMap) -> Option<String> {
+    let name = request.get_bin("coterie-zone-bin")?.to_bytes().ok()?;
+    Some(String::from_utf8_lossy(&name).into_owned())
+}
+
+/// The response to a `CanRestart` request with this metadata. The CLI of 0.1.5 accepts the answer about
+/// a zone if the metadata says whether a majority remains. Otherwise it judges the view itself, by the
+/// fields that it knows. Without a placement, it cannot turn a no into a yes.
+pub(crate) fn can_restart_response(
+    request: &MetadataMap,
+    mut answer: CanRestartResponse,
+) -> Response<CanRestartResponse> {
     if answer.is_member && !answer.can_restart {
         answer.view.iter_mut().flat_map(|view| &mut view.ring).for_each(|ring| ring.homes.clear());
     }
+    let keeps_majority = answer.keeps_majority.filter(|_| zone(request).is_some());
+    let mut response = Response::new(answer);
+    if let Some(keeps) = keeps_majority {
+        response.metadata_mut().insert("coterie-keeps-majority", u32::from(keeps).into());
+    }
+    response
 }
 
 fn peers(all: &Value) -> proto::PeerObservations {
@@ -425,6 +441,24 @@ mod tests {
         assert_eq!(names(&request), 0);
         request.insert_bin("coterie-zones-bin", tonic::metadata::MetadataValue::from_bytes(b"1"));
         assert_eq!(names(&request), 2);
+    }
+
+    #[test]
+    fn its_cli_gets_the_answer_about_a_zone_and_no_placement_to_overrule_a_no() {
+        let ring = Some(proto::RingResponse { homes: vec![0], ..Default::default() });
+        let refusal = CanRestartResponse {
+            is_member: true,
+            keeps_majority: Some(true),
+            view: Some(proto::ClusterView { ring, ..Default::default() }),
+            ..Default::default()
+        };
+        let mut request = MetadataMap::new();
+        assert!(can_restart_response(&request, refusal.clone()).metadata().is_empty());
+        request.insert_bin("coterie-zone-bin", tonic::metadata::MetadataValue::from_bytes(b"east"));
+        assert_eq!(zone(&request).as_deref(), Some("east"));
+        let response = can_restart_response(&request, refusal);
+        assert_eq!(response.metadata().get("coterie-keeps-majority").unwrap(), "1");
+        assert!(response.into_inner().view.unwrap().ring.unwrap().homes.is_empty());
     }
 
     #[test]

@@ -60,7 +60,8 @@ impl<B: NodeApi> Cluster for ClusterService<B> {
         &self,
         request: Request<proto::CanRestartRequest>,
     ) -> Result<Response<proto::CanRestartResponse>, Status> {
-        let proto::CanRestartRequest { name, zone } = request.into_inner();
+        let (metadata, _, proto::CanRestartRequest { name, zone }) = request.into_parts();
+        let zone = previous_release::zone(&metadata).unwrap_or(zone);
         if !name.is_empty() && !zone.is_empty() {
             return Err(Status::invalid_argument("give a node's name or a zone, but not both"));
         }
@@ -71,10 +72,10 @@ impl<B: NodeApi> Cluster for ClusterService<B> {
             let scope = if zone.is_empty() { Scope::Node(&name) } else { Scope::Zone(&zone) };
             let mut answer = judgement.can_stop(scope);
             answer.view = judgement.health.view;
-            previous_release::protect_refusal(&mut answer);
             answer
         });
-        Ok(Response::new(answer.await))
+        let answer = answer.await;
+        Ok(previous_release::can_restart_response(&metadata, answer))
     }
 
     async fn outlook(
