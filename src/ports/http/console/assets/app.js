@@ -126,7 +126,7 @@ function render() {
   view.ariaLive = draw ? "off" : "polite";
   view.classList.toggle("stale", isStale && Boolean(draw));
   show(view, signIn.hidden && (draw ? latest && draw(latest.state, history) : explanation?.cloneNode(true)));
-  document.title = `${isStale ? "Stale" : (latest?.state.summary.split(":")[0] ?? "Console")} · ${latest?.state.cluster ?? "Coterie"}`;
+  document.title = `${isStale ? "Stale" : (latest?.state.verdict.replace("_", " ").toUpperCase() ?? "Console")} · ${latest?.state.cluster ?? "Coterie"}`;
 }
 
 /** @returns {Content} */
