@@ -29,7 +29,7 @@ const HEADER: &str = "\
 pub(super) struct AccessFile {
     /// Revoked whatever their issuer.
     pub(super) revoked_serials: Vec<String>,
-    /// Older builds reject a file that has this key, so it is written only if it is needed.
+    /// Revoked only if they are from the given issuer.
     pub(super) revoked_certificates: Vec<RevokedCertificate>,
     pub(super) users: SmallMap<String, User>,
 }

@@ -16,7 +16,7 @@ use super::settings::SHARED_STEM;
 use crate::base::collections::SmallSet;
 
 /// A serial number of this many digits is random, so no other CA has issued it. It is revoked
-/// without its issuer, in the form that older builds read too.
+/// without its issuer.
 const RANDOM_SERIAL_DIGITS: usize = 28;
 
 /// What to revoke.
@@ -70,7 +70,6 @@ impl<'a> Revocation<'a> {
         }
         let before = Access::of(&plan.access)?.revoked;
         let had_admin = plan.has_admin(&before);
-        let listed = plan.access.revoked_certificates.len();
         plan.add(target)?;
         let after = Access::of(&plan.access)?.revoked;
         let hit = plan.known.iter();
@@ -81,14 +80,6 @@ impl<'a> Revocation<'a> {
             plan.warnings.push(
                 "this locks out the last admin: create another with `coterie security add-token \
                  USER --role admin`"
-                    .to_owned(),
-            );
-        }
-        if plan.access.revoked_certificates.len() > listed {
-            plan.warnings.push(
-                "older builds do not know revoked_certificates in access.toml. Such a node rejects \
-                 the file, so it applies no revocation and cannot restart. Until every node is \
-                 upgraded, move these serial numbers to revoked_serials"
                     .to_owned(),
             );
         }
@@ -167,7 +158,7 @@ impl<'a> Revocation<'a> {
         let Certificate { serial, issuer, .. } = certificate;
         let mut others = self.known.iter().map(|it| &it.certificate);
         let is_shared = others.any(|it| it.serial == *serial && it.issuer != *issuer);
-        // With a single CA, the serial number suffices, and older builds can read the file.
+        // With a single CA, the serial number suffices.
         let has_other_ca = self.issuers().iter().any(|other| other != issuer);
         let needs_issuer = is_shared || (has_other_ca && serial.len() < RANDOM_SERIAL_DIGITS);
         self.push(serial.clone(), needs_issuer.then(|| issuer.clone()));

@@ -203,9 +203,7 @@ fn revoking_a_serial_number_spares_the_same_number_of_another_ca() {
     assert_contains(site.plan(Target::File(&ca)).err().unwrap(), "is a CA");
     for target in [by_serial(Some(&ca)), Target::File(&file)] {
         site.write("access.toml", USERS);
-        let plan = site.plan(target).unwrap();
-        assert_contains(plan.warnings.join("\n"), "older builds");
-        plan.apply().unwrap();
+        site.plan(target).unwrap().apply().unwrap();
         let node = site.start();
         assert_contains(admits(&node, &leaked).unwrap_err(), "is revoked");
         admits(&node, &nodes.issue("app")).unwrap();
@@ -274,7 +272,7 @@ fn the_steps_for_a_leaked_client_key_restore_the_user_but_not_the_key() {
     directory.renew(&[], &["app"], None).unwrap();
     assert_contains(site.start().authenticate(&leaked, None).unwrap_err(), "is revoked");
     assert!(site.start().authenticate(&current(), None).unwrap().may_read(b""));
-    // Older builds can read the file.
+    // With a single CA, the serial number suffices.
     let access = fs::read_to_string(directory.path().join("access.toml")).unwrap();
     assert!(access.contains("revoked_serials") && !access.contains("revoked_certificates"));
 
