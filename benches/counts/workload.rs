@@ -132,7 +132,7 @@ impl Workload {
         Ok(())
     }
 
-    /// Transactions need a high feature level, which rises shortly after the bootstrap.
+    /// Waits until every node serves transactions, which it does shortly after the bootstrap.
     async fn wait_for_registers(&mut self) -> anyhow::Result<()> {
         let wait = async {
             for caller in &mut self.callers {

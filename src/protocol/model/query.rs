@@ -30,7 +30,6 @@ const PAGE_GROWTH: u32 = 4;
 /// The reading of one response.
 #[derive(Clone, Debug)]
 pub struct Query {
-    range: Range<Bytes>,
     /// The next page. Its keys are those that have not been examined yet.
     page: RangeScan,
     /// How many more records are wanted.
@@ -63,10 +62,9 @@ impl RangeQuery {
 
 impl Query {
     /// A query for at most `limit` records, which is at least 1.
-    pub fn new(range: Range<Bytes>, direction: Direction, limit: u32) -> Self {
-        let (keys, bytes_max) = (range.clone(), FIRST_PAGE_BYTES);
-        let page = RangeScan { keys, direction, count_max: limit, bytes_max };
-        Self { range, page, wanted: limit, examined_bytes: 0, is_full: false }
+    pub fn new(keys: Range<Bytes>, direction: Direction, limit: u32) -> Self {
+        let page = RangeScan { keys, direction, count_max: limit, bytes_max: FIRST_PAGE_BYTES };
+        Self { page, wanted: limit, examined_bytes: 0, is_full: false }
     }
 
     /// The page to read next. `None` once the response is complete.
@@ -85,10 +83,7 @@ impl Query {
                 return self.page.skip_before(&key);
             }
             self.examined_bytes += bytes;
-            // Replicas of older builds send keys outside of the range too.
-            if self.range.contains(key.bytes()) {
-                self.wanted -= u32::from(take(key, record));
-            }
+            self.wanted -= u32::from(take(key, record));
         }
         match page.next {
             Some(last) => self.page.skip_through(&last),
@@ -101,7 +96,7 @@ impl Query {
 
     /// The keys that remain for a later response, if there are any.
     pub fn rest(&self) -> Option<Range<Bytes>> {
-        Some(intersection(&self.page.keys, &self.range)).filter(|it| !it.is_empty())
+        Some(self.page.keys.clone()).filter(|it| !it.is_empty())
     }
 }
 

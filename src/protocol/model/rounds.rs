@@ -21,7 +21,7 @@ mod ripe;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-pub use self::past::{CUT_ENTRIES_MAX, Ghosts, Missed, PAST_ROUNDS_MAX, Past, PastCut};
+pub use self::past::{CUT_ENTRIES_MAX, Ghosts, Missed, Past, PastCut};
 pub use self::ripe::{Ripe, is_dead, may_die, remainder, ripe};
 use super::record::Record;
 use crate::base::types::{Key, NodeId, RecordHash, RoundNumber};
@@ -119,12 +119,6 @@ impl Cut {
     pub fn of(&self, key: &Key) -> Option<RecordHash> {
         let at = self.entries.binary_search_by(|entry| entry.0.bytes().cmp(key.bytes())).ok()?;
         Some(self.entries[at].1)
-    }
-
-    /// Whether it lists just this record.
-    #[must_use]
-    pub fn lists(&self, key: &Key, hash: RecordHash) -> bool {
-        self.of(key) == Some(hash)
     }
 
     /// Its name.
@@ -475,8 +469,7 @@ mod tests {
         assert!(cut(&[]).unwrap().is_empty());
         assert_eq!(cut(&[vec![1], vec![1]]), None);
         let made = cut(&[vec![2], vec![1]]).unwrap();
-        assert!(made.lists(&Key::new(vec![2]).unwrap(), RecordHash(7)));
-        assert!(!made.lists(&Key::new(vec![2]).unwrap(), RecordHash(8)));
+        assert_eq!(made.of(&Key::new(vec![2]).unwrap()), Some(RecordHash(7)));
         let mut unsorted = BytesMut::new();
         Cut { entries: made.entries().iter().rev().cloned().collect() }.encode(&mut unsorted);
         assert!(Cut::decode(&mut Reader::new(unsorted.freeze())).is_err());

@@ -37,5 +37,5 @@ pub use self::member::Member;
 pub use self::plan::{Move, Plan, Stage};
 pub(crate) use self::succession::DEFAULT_WEIGHT;
 pub use self::succession::{Change, PlanRefused};
-pub use self::table::{Load, MEMBERS_MAX, Placement, REPLICAS_MAX, ZONE_BYTES_MAX};
+pub use self::table::{Load, MEMBERS_MAX, Placement, ZONE_BYTES_MAX};
 pub use self::view::{LIVE_MAX, Version, Versions, View};

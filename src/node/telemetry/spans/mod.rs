@@ -41,7 +41,7 @@ const REPLICA_TIMEOUT_DEFAULT: Duration = Duration::from_millis(250);
 /// Stands in for `timeouts.request` if the node's settings are unknown.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 /// Marks a read repair in the trace flags of an envelope, because the message looks like any other
-/// write. W3C Trace Context does not use this bit, and older builds only copy it to their spans.
+/// write. W3C Trace Context does not use this bit.
 const READ_REPAIR_FLAG: u8 = 0x80;
 
 const HINT_TARGET: &str = "coterie.hint.target";

@@ -264,7 +264,7 @@ impl Model {
             return;
         }
         let is_replica = at < REPLICAS;
-        if is_replica && !cut.lists(&key(), hash(&node.own)) {
+        if is_replica && cut.of(&key()) != Some(hash(&node.own)) {
             // A replica no longer holds it: the round is given up.
             self.open = None;
             return;
@@ -290,7 +290,7 @@ impl Model {
         let node = &mut self.nodes[at];
         node.rounds = node.rounds.after_closing();
         if let Some(cut) = &node.rounds.cut {
-            let same = cut.lists(&key(), hash(&node.own));
+            let same = cut.of(&key()) == Some(hash(&node.own));
             if same || variant == Variant::Discard {
                 let record = std::mem::take(&mut node.own);
                 if same {

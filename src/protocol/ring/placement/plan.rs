@@ -73,18 +73,6 @@ impl Plan {
         Ok(Self { placement, moves, before: old, during, after: new })
     }
 
-    /// Copies that somebody fetches.
-    #[must_use]
-    pub fn partitions(&self) -> u64 {
-        self.moves.iter().map(|moved| u64::from(moved.partitions)).sum()
-    }
-
-    /// What is fetched in all.
-    #[must_use]
-    pub fn bytes(&self) -> u64 {
-        self.moves.iter().fold(0, |sum, moved| sum.saturating_add(moved.bytes))
-    }
-
     /// How long the moving takes if every node sends and receives at this rate: as long as the node
     /// with most to do. None if the rate is 0 and something is to be moved.
     #[must_use]

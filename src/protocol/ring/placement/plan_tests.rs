@@ -31,8 +31,6 @@ fn plan(parent: &Placement, change: &Change, dead: &[usize]) -> Plan {
 fn a_fourth_node_takes_a_quarter_from_each_of_the_three() {
     let three = Placement::bootstrap(plain(3), 3, 4096);
     let plan = plan(&three, &joins([3]), &[]);
-    assert_eq!(plan.partitions(), 3072);
-    assert_eq!(plan.bytes(), 30_720);
     assert_eq!(plan.moves.len(), 3);
     for moved in &plan.moves {
         assert_eq!((&moved.to, moved.partitions, moved.bytes), (&name(3), 1024, 10_240));
@@ -59,7 +57,7 @@ fn the_time_is_that_of_the_node_with_most_to_send_or_receive() {
 fn what_a_dead_member_held_comes_from_those_that_live() {
     let four = Placement::bootstrap(plain(4), 3, 512);
     let plan = plan(&four, &leaves([1]), &[1]);
-    assert_eq!(plan.partitions(), 384);
+    assert_eq!(plan.moves.iter().map(|moved| moved.partitions).sum::<u32>(), 384);
     assert!(plan.moves.iter().all(|moved| moved.from != name(1)), "{:?}", plan.moves);
     let wounded = Stage { copies_min: 2, unwritable: 0 };
     assert_eq!((plan.before, plan.during), (wounded, wounded));
