@@ -21,7 +21,7 @@ use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::op::{Failure, Op, Reason};
 use crate::protocol::model::query::RangeQuery;
 use crate::protocol::model::record::Record;
-use crate::protocol::model::scan::{Direction, ScanQuery};
+use crate::protocol::model::scan::ScanQuery;
 use crate::protocol::step::{Page, ReadFailed, Ticket};
 use crate::protocol::wire::allowance::Oversized;
 use crate::protocol::wire::message::{
@@ -167,10 +167,6 @@ impl Coordinator {
         forwarded: usize,
         cx: &mut Context,
     ) {
-        if cx.env.view().is_none() && query.scan.direction == Direction::Backward {
-            let refusal = Failure::before(Reason::NotBootstrapped);
-            return cx.env.emit(WorkerEffect::ScanReply(ticket, Err(refusal)));
-        }
         self.scan(ticket, query.as_scan(), Some(query), deadline, forwarded, cx);
     }
 
