@@ -38,19 +38,16 @@ impl Cluster {
 
     /// A node is told which rounds of a partition others have opened and closed.
     pub(super) fn tell(&mut self, node: usize, partition: Partition, opened: u64, closed: u64) {
-        self.hears(node, partition, behind(opened, closed));
+        let (number, closed) = (RoundNumber(opened), RoundNumber(closed));
+        let behind = RoundMessage::Behind(Reached { number, closed, id: CutId(9) });
+        self.hears(node, partition, PeerMessage::Round(behind));
     }
 
     fn hears(&mut self, node: usize, partition: Partition, message: PeerMessage) {
-        self.receives(node, partition, message);
-        self.pass(SECOND);
-    }
-
-    fn receives(&mut self, node: usize, partition: Partition, message: PeerMessage) {
         let known = self.workers[node].cx.env.view().expect("it has a view");
         let (from, placement) = (id((node + 1) % 4), known.newest().tag());
         self.says(node, from, placement, partition, message);
-        self.deliver();
+        self.pass(SECOND);
     }
 
     /// These nodes took part in [`ROUND`], and were restarted since.
@@ -94,11 +91,6 @@ impl Cluster {
             Outcome::Read(_) => panic!("a write is answered as a read"),
         }
     }
-}
-
-fn behind(opened: u64, closed: u64) -> PeerMessage {
-    let (number, closed) = (RoundNumber(opened), RoundNumber(closed));
-    PeerMessage::Round(RoundMessage::Behind(Reached { number, closed, id: CutId(9) }))
 }
 
 /// What [`Cluster::bring`] brings.
@@ -214,7 +206,7 @@ fn replaced_in_a_round(former_replicas_know: bool, join_twice: bool) -> (Cluster
     cluster.restart_all(3..6);
     // They have forgotten that the number is taken, and open a round of their own under it.
     let open = RoundMessage::Open { number: ROUND, closed: RoundNumber(0), cut: Cut::default() };
-    (3..6).for_each(|node| cluster.receives(node, partition, PeerMessage::Round(open.clone())));
+    (3..6).for_each(|node| cluster.hears(node, partition, PeerMessage::Round(open.clone())));
     (cluster, kept, deleted)
 }
 
@@ -225,7 +217,7 @@ fn a_partition_whose_replicas_have_all_joined_in_a_round_outlives_their_restart(
     for (former_replicas_know, join_twice) in [(true, false), (false, false), (false, true)] {
         let (mut cluster, kept, deleted) = replaced_in_a_round(former_replicas_know, join_twice);
         let partition = kept.partition(64);
-        (3..6).for_each(|node| cluster.receives(node, partition, behind(4, 4)));
+        (3..6).for_each(|node| cluster.tell(node, partition, 4, 4));
         cluster.pass(10 * SECOND);
         assert_eq!(cluster.get(0, &kept, Consistency::All), ["acknowledged"]);
         assert!((3..6).all(|node| !cluster.was_quarantined(node, partition)));
@@ -235,17 +227,18 @@ fn a_partition_whose_replicas_have_all_joined_in_a_round_outlives_their_restart(
 
 #[test]
 fn a_replica_that_has_caught_up_takes_no_ghost_from_one_that_has_opened_a_rival_round() {
-    let (mut cluster, _, deleted) = replaced_in_a_round(true, false);
+    let (mut cluster, kept, deleted) = replaced_in_a_round(true, false);
+    let partition = kept.partition(64);
     let holders = |it: &Cluster| [3, 4, 5].map(|node| it.stored(node, &deleted).is_some());
     // Anti-entropy after their start spreads the value.
     cluster.pass(3 * SECOND);
-    let mut steps = vec![holders(&cluster)];
-    for node in 3..6 {
-        cluster.tell(node, deleted.partition(64), 4, 4);
-        steps.push(holders(&cluster));
-    }
+    assert_eq!(holders(&cluster), [true; 3]);
+    // The other members refuse the rival round, but tell only its driver.
+    cluster.tell(3, partition, 4, 4);
     cluster.pass(10 * SECOND);
-    assert_eq!(holders(&cluster), [false; 3], "{steps:?} {:?}", cluster.events);
+    assert!((3..6).all(|node| cluster.has_caught_up(node, partition)), "{:?}", cluster.events);
+    assert_eq!(holders(&cluster), [false; 3]);
+    assert_eq!(cluster.get(0, &kept, Consistency::All), ["acknowledged"]);
 }
 
 /// Whoever drives the round says that it is closed to one replica, and is late itself after that.

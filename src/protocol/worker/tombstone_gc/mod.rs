@@ -407,7 +407,7 @@ impl TombstoneGc {
             }
             RoundMessage::Over(number) => self.participant.on_over(partition, number, cx),
             RoundMessage::Missed { after, closed } => {
-                self.participant.on_missed(request, after, closed, cx);
+                self.on_missed(request, after, closed, data, cx);
             }
             RoundMessage::WasCut(after, cut) => self.on_was_cut(request, after, cut, data, cx),
             RoundMessage::Behind(reached) => match self.catch_ups.get_mut(&partition) {
@@ -461,6 +461,22 @@ impl TombstoneGc {
         let Request { from, partition } = report;
         if self.can_learn(partition, cx) && self.queries.on_unknown(from, partition, cx) {
             self.learn_state(partition, RoundNumber::default(), RoundNumber::default(), data, cx);
+        }
+    }
+
+    /// Answers a late replica, and catches up as well if its question shows the need.
+    fn on_missed(
+        &mut self,
+        request: Request,
+        after: RoundNumber,
+        closed: RoundNumber,
+        data: &impl LocalData,
+        cx: &mut Context,
+    ) {
+        let partition = request.partition;
+        self.participant.on_missed(request, after, closed, cx);
+        if let Some(MissedRound(closed)) = self.participant.on_peer_late(partition, closed, cx) {
+            self.catch_up(partition, closed, data, cx);
         }
     }
 
