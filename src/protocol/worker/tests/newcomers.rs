@@ -230,7 +230,7 @@ fn a_replica_that_has_caught_up_takes_no_ghost_from_one_that_has_opened_a_rival_
     let (mut cluster, kept, deleted) = replaced_in_a_round(true, false);
     let partition = kept.partition(64);
     let holders = |it: &Cluster| [3, 4, 5].map(|node| it.stored(node, &deleted).is_some());
-    // Anti-entropy after their start spreads the value.
+    // Anti-entropy has spread the value.
     cluster.pass(3 * SECOND);
     assert_eq!(holders(&cluster), [true; 3]);
     // The other members refuse the rival round, but tell only its driver.
