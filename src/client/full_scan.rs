@@ -45,7 +45,8 @@ impl FullScan {
         Self::with_registers(client, options, register_item::encode(group, b"").ok(), 1)
     }
 
-    fn with_registers(
+    /// Scans the registers with `prefix` after the keys, or none without one.
+    pub(crate) fn with_registers(
         client: &Client,
         options: ScanOptions,
         prefix: Option<Bytes>,

@@ -1,5 +1,6 @@
 //! `explain` in trouble, held against what the disks hold: it must never call well what is not.
 
+use coterie::proto::StatusResponse;
 use std::path::Path;
 
 use anyhow::ensure;
@@ -129,7 +130,15 @@ async fn what_explain_says_of_each_replica_is_what_its_disk_holds() {
     let other = 1 - keeper;
     // A full disk keeps it from catching up before it is seen.
     cluster.place_mut(2).environment.push(("COTERIE__STORAGE__MIN_FREE", "1000TiB".into()));
-    cluster.start_nodes([other, 2]).await;
+    for node in [other, 2] {
+        cluster.spawn(node);
+    }
+    for node in [other, 2] {
+        let is_connected = |status: &StatusResponse| {
+            status.members.iter().filter(|member| member.reachable).count() == 2
+        };
+        cluster.until(node, "connected to the other node", is_connected).await;
+    }
     let stale = explain(&cluster, &[2, other]).await;
     assert_eq!(stale.code, Some(4));
     assert_eq!((stale.state("node-2"), stale.state(&holder)), ("stale", "unknown"));

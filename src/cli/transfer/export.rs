@@ -207,8 +207,9 @@ mod tests {
         Form { format, allowed_losses: Vec::new() }
     }
 
+    /// The fake has only ordinary keys.
     fn everything(client: &Client) -> FullScan {
-        FullScan::new(client, ScanOptions::default())
+        FullScan::with_registers(client, ScanOptions::default(), None, 0)
     }
 
     fn sorted(text: &[u8]) -> Vec<&[u8]> {

@@ -131,7 +131,7 @@ async fn a_marker_is_visible_between_nodes_only_if_one_of_them_has_security_off(
     ] {
         let (capture, flagged) = observe(modes).await;
         // The last two start a plaintext hello and a plaintext datagram.
-        for text in [KEY, VALUE, "coth\x03", "cotg\x01"] {
+        for text in [KEY, VALUE, "coth\x04", "cotg\x01"] {
             assert_eq!(capture.contains(text), is_visible, "{text:?} with {modes:?}");
         }
         assert_eq!(flagged, permissive, "{modes:?}");

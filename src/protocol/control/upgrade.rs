@@ -33,6 +33,7 @@ use super::cluster::Cluster;
 use super::connections::peers::{PEERS_MAX, Peer, PeerFeatures, Peers};
 use super::env::Env;
 use super::interface::{ControlError, Level};
+use super::level_floor::LevelFloor;
 use super::persistence::Pending;
 use super::rejection::{Detail, Rejection, RejectionCode};
 use super::wire::encoding::{put, whole};
@@ -92,6 +93,7 @@ pub(crate) struct Upgrade {
     conflict: Option<(String, Mono)>,
     /// When each process was first rejected for its feature level.
     rejected: SmallMap<Boot, Mono>,
+    pub(super) floor: LevelFloor,
 }
 
 impl Upgrade {
@@ -105,6 +107,7 @@ impl Upgrade {
             requested: Steps::NONE,
             conflict: None,
             rejected: SmallMap::new(),
+            floor: LevelFloor::default(),
         }
     }
 

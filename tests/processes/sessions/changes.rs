@@ -93,7 +93,7 @@ async fn a_change_that_is_held_up_says_by_whom_and_what_to_do() {
     session.note("node-3 is killed");
     session.until("coterie members | grep -q 'node-3 *down'").await;
     session.run("coterie apply --weight node-1=200").await;
-    session.until("coterie status | grep -A1 '3 have acknowledged' | grep 'left: nothing'").await;
+    session.until("coterie status | grep -A2 '3 have acknowledged' | grep 'left: nothing'").await;
     for line in [
         "coterie status",
         "coterie status -o json | sed -n '/\"change\"/,/^  }/p'",

@@ -186,12 +186,12 @@ async fn a_record_that_the_cluster_refuses_is_named_by_its_line_and_the_others_a
 }
 
 #[tokio::test]
-async fn a_cluster_without_registers_fails_their_lines_and_gets_the_keys() {
+async fn a_register_that_the_node_refuses_fails_its_line_and_the_keys_are_written() {
     let fake = FakeCluster::start(2).await;
     let text = r#"{"register":"r","value":"1"}{"key":"k","value":"2"}"#.replace("}{", "}\n{");
     let summary = import_text(&fake, &text, InputFormat::Ndjson).await;
     assert_eq!((summary.written, summary.failed, fake.value(b"r")), (1, 1, None));
-    assert!(summary.failures[0].contains("does not serve registers"), "{summary:?}");
+    assert!(summary.failures[0].starts_with("line 1: "), "{summary:?}");
 }
 
 #[tokio::test]

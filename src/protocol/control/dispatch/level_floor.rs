@@ -17,7 +17,7 @@ impl Control {
 
     pub(super) fn on_floor_timer(&mut self) {
         let is_deaf = self.discovery.is_resolving(&self.env);
-        if self.floor.on_tick(&mut self.env, is_deaf) {
+        if self.upgrade.floor.on_tick(&mut self.env, is_deaf) {
             self.upgrade.raise_to_floor(&mut self.env);
         }
     }
@@ -32,17 +32,18 @@ impl Control {
         let known = self.peers.at(address).into_iter().find_map(|id| self.peers.get(id));
         let name = known.map_or("the node", |peer| peer.record.descriptor.name.as_str());
         let who = format!("{name} at {address}");
-        self.floor.on_older_node(&mut self.env, who, !self.upgrade.is_below_floor());
+        let is_raised = !self.upgrade.is_below_floor();
+        self.upgrade.floor.on_older_node(&mut self.env, who, is_raised);
     }
 
     /// Why this node cannot serve because of its own feature level, or that of its peers.
     pub(super) fn why_level_blocks(&self) -> Option<String> {
-        let Self { env, upgrade, floor, .. } = self;
+        let Self { env, upgrade, .. } = self;
         if upgrade.is_below_floor() {
-            return Some(floor.explain_wait(env));
+            return Some(upgrade.floor.explain_wait(env));
         }
         // A node that reaches a majority is not the one with the wrong build.
-        let conflict = upgrade.conflict(env).or_else(|| floor.conflict(env));
+        let conflict = upgrade.conflict(env).or_else(|| upgrade.floor.conflict(env));
         conflict.filter(|_| !self.topology.reaches_majority(&self.peers))
     }
 }

@@ -19,7 +19,6 @@ use super::connections::peers::Peers;
 use super::env::{Env, Timer};
 use super::failure_detection::detector::FailureDetector;
 use super::interface::{ControlEffect, ControlInput};
-use super::level_floor::LevelFloor;
 use super::membership::Membership;
 use super::recovery::Recovery;
 use super::topology::planner::Planner;
@@ -35,7 +34,6 @@ pub struct Control {
     pub(super) peers: Peers,
     pub(super) topology: Topology,
     pub(super) upgrade: Upgrade,
-    floor: LevelFloor,
     discovery: Discovery,
     detector: FailureDetector,
     clocks: Clocks,

@@ -21,7 +21,6 @@ use crate::protocol::control::env::Env;
 use crate::protocol::control::failure_detection::detector::FailureDetector;
 use crate::protocol::control::healing::policy::HEALS_KEY;
 use crate::protocol::control::interface::{ControlConfig, ControlError, Identity, check_config};
-use crate::protocol::control::level_floor::LevelFloor;
 use crate::protocol::control::membership::Membership;
 use crate::protocol::control::recovery::Recovery;
 use crate::protocol::control::recovery::consent::EXPIRED_KEY;
@@ -61,7 +60,6 @@ impl Control {
             peers: Peers::default(),
             topology: Topology::default(),
             upgrade: Upgrade::new(env.config.supported_level),
-            floor: LevelFloor::default(),
             discovery: Discovery::default(),
             detector: FailureDetector::new(&mut env),
             clocks: Clocks::new(env.config.skew_ms_max),
