@@ -128,7 +128,7 @@ enum Command {
     DeleteRange(query::DeleteRangeArgs),
     Scan(scan::ScanArgs),
     Register(register::RegisterArgs),
-    Import(import::ImportArgs),
+    Import(Box<import::ImportArgs>),
     Export(export::ExportArgs),
     Backup(backup::BackupArgs),
     Restore(restore::RestoreArgs),
@@ -243,7 +243,7 @@ fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Scan(args) => on_one_thread(scan::scan(args)),
         // It has exit codes that `Exit` lacks.
         Command::Register(args) => return on_one_thread(register::register(args)),
-        Command::Import(args) => on_one_thread(import::import(args)),
+        Command::Import(args) => on_one_thread(import::import(*args)),
         Command::Export(args) => on_one_thread(export::export(args)),
         Command::Backup(args) => return on_one_thread(backup::backup(args)),
         Command::Restore(args) => return on_one_thread(restore::restore(args)),

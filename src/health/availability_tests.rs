@@ -20,7 +20,7 @@ struct Cluster {
     statuses: Vec<StatusResponse>,
     silent: Vec<usize>,
     /// Without their statuses.
-    reports: [NodeReport; 4],
+    reports: Vec<NodeReport>,
     rings: Vec<RingResponse>,
 }
 
@@ -59,7 +59,7 @@ impl Cluster {
         Self {
             statuses: NAMES.map(status).to_vec(),
             silent: vec![],
-            reports: Default::default(),
+            reports: vec![NodeReport::default(); 4],
             rings,
         }
     }

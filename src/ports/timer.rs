@@ -103,7 +103,7 @@ mod tests {
 
     /// The outcomes that are recorded for a call with this timeout.
     async fn recorded(timeout: Duration, call: impl AsyncFnOnce(&mut Timer)) -> Vec<String> {
-        let log = Arc::new(SlowLog::new());
+        let log = Arc::<SlowLog>::default();
         log.set_distance(60_000_000);
         let timed = async {
             let asked = Asked { operation: "scan", subject: Subject::None, batch_size: 1 };

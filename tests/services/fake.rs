@@ -75,7 +75,7 @@ struct Top {
 
 impl Default for Top {
     fn default() -> Self {
-        Self { traffic: Traffic::new(Instant::now()), slow: Arc::new(SlowLog::new()) }
+        Self { traffic: Traffic::new(Instant::now()), slow: Arc::<SlowLog>::default() }
     }
 }
 

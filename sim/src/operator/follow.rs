@@ -143,7 +143,7 @@ impl Operator {
             return Err(format!("the advice goes round in a circle: {}", way.text));
         }
         if self.done.len() == ACTS_MAX {
-            let acts: Vec<Act> = self.done.iter().map(|it| it.act()).collect();
+            let acts: Vec<Act> = self.done.iter().map(WayOut::act).collect();
             return Err(format!("the operator gives up after {acts:?}"));
         }
         cluster.say(|| format!("the operator follows: {}", way.text));

@@ -90,11 +90,13 @@ impl RequestDetails {
     }
 }
 
-impl SlowLog {
-    pub fn new() -> Self {
+impl Default for SlowLog {
+    fn default() -> Self {
         Self { threshold_micros: THRESHOLD_MICROS.into(), state: Mutex::default() }
     }
+}
 
+impl SlowLog {
     pub(crate) fn threshold_micros(&self) -> u64 {
         self.threshold_micros.load(Ordering::Relaxed)
     }
@@ -245,7 +247,7 @@ mod tests {
 
     #[test]
     fn a_request_has_one_row_whether_its_parts_end_before_or_after_it() {
-        let log = SlowLog::new();
+        let log = SlowLog::default();
         let [batch, abandoned, repeated] = [(); 3].map(|()| origin());
         explain(&log, batch, None, "a");
         explain(&log, batch, Some("no quorum"), "b");
@@ -261,7 +263,7 @@ mod tests {
 
     #[test]
     fn a_flood_of_one_operation_keeps_out_neither_another_nor_an_explained_request() {
-        let log = SlowLog::new();
+        let log = SlowLog::default();
         record(&log, origin(), "scan", OK);
         (0..1000).for_each(|_| record(&log, origin(), "get", OK));
         record(&log, origin(), "keys", OK);
@@ -275,7 +277,7 @@ mod tests {
 
     #[test]
     fn the_threshold_rises_with_distance_and_falls_with_a_short_timeout() {
-        let (log, millis) = (SlowLog::new(), Duration::from_millis);
+        let (log, millis) = (SlowLog::default(), Duration::from_millis);
         assert!(log.is_slow(millis(50), SECOND) && !log.is_slow(millis(49), SECOND));
         log.set_distance(60_000);
         assert!(log.is_slow(millis(290), SECOND) && !log.is_slow(millis(289), SECOND));

@@ -89,7 +89,7 @@ fn half_applied(group: &str) -> Vec<Change> {
 }
 
 async fn start_nodes(settings: &[Config]) -> Vec<Node> {
-    let nodes: Vec<_> = settings.iter().map(|it| start_node(it)).collect();
+    let nodes: Vec<_> = settings.iter().map(start_node).collect();
     let is_ready = |it: &NodeHandle| {
         it.not_ready().is_none()
             && it.view().is_some_and(|it| it.feature_level() == FeatureLevel::NEWEST)

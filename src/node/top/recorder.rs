@@ -16,6 +16,6 @@ pub(crate) struct Recorder {
 impl Recorder {
     pub(crate) fn new() -> Self {
         let traffic = Traffic::new(Instant::now());
-        Self { traffic, sizes: Sizes::new(), slow: Arc::new(SlowLog::new()) }
+        Self { traffic, sizes: Sizes::new(), slow: Arc::<SlowLog>::default() }
     }
 }

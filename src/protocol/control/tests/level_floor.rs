@@ -73,7 +73,7 @@ fn all_nodes_raise_their_directories_at_once_and_stay_the_same_cluster() {
     for count in [1, 3, 5] {
         let mut world = cluster_of(3, &vec![Build::Older; count]);
         let before = names(&world);
-        upgrade_stopped(&mut world, &Vec::from_iter(0..count));
+        upgrade_stopped(&mut world, &(0..count).collect::<Vec<_>>());
         world.run_ms(2_900);
         assert!((0..count).all(|index| !is_raised(&world, index)));
         assert!(world.control(0).not_ready().unwrap().starts_with("raising the data directory"));

@@ -92,7 +92,7 @@ impl Monitor {
                 }
                 gossip.into_iter().for_each(|gossip| self.on_gossip(*gossip, env));
                 let (boot, suspects, gossip) =
-                    (env.config.boot, self.suspects.clone(), Some(self.gossip(env)));
+                    (env.config.boot, self.suspects.clone(), Some(Box::new(self.gossip(env))));
                 let pong =
                     Pong { echo: sent, boot, disk_micros: self.disk_micros, suspects, gossip };
                 send(from, Heartbeat::Pong(pong), env);
@@ -124,7 +124,11 @@ impl Monitor {
         self.measure_self(view.me, cx);
         self.judge(view.me, &cx.rpc.peers, &cx.env);
         self.choose_watched(&view, &cx.rpc.peers, &cx.env);
-        let ping = Heartbeat::Ping { sent: now, is_busy, gossip: Some(self.gossip(&mut cx.env)) };
+        let ping = Heartbeat::Ping {
+            sent: now,
+            is_busy,
+            gossip: Some(Box::new(self.gossip(&mut cx.env))),
+        };
         for &node in self.watched.nodes() {
             self.members.entry(node).or_default().ping(node, &ping, cx);
         }
@@ -139,10 +143,10 @@ impl Monitor {
         }
     }
 
-    fn gossip(&self, env: &mut Env) -> Box<Gossip> {
+    fn gossip(&self, env: &mut Env) -> Gossip {
         let reports = self.reports.to_spread(env.now.mono, || env.random());
         let (activity, announcements) = (self.activity_count, self.announcements);
-        Box::new(Gossip { activity, announcements, reports })
+        Gossip { activity, announcements, reports }
     }
 
     fn on_gossip(&mut self, gossip: Gossip, env: &mut Env) {
