@@ -14,6 +14,7 @@ use crate::common::{PATIENCE, eventually, wait_until};
 use crate::process::{Said, Signal, coterie};
 
 const KEY: &str = "cart/7";
+const MIN_FREE: &str = "COTERIE__STORAGE__MIN_FREE";
 
 struct Explained {
     code: Option<i32>,
@@ -129,7 +130,7 @@ async fn what_explain_says_of_each_replica_is_what_its_disk_holds() {
     let keeper = usize::from(holder == "node-1");
     let other = 1 - keeper;
     // A full disk keeps it from catching up before it is seen.
-    cluster.place_mut(2).environment.push(("COTERIE__STORAGE__MIN_FREE", "1000TiB".into()));
+    cluster.place_mut(2).environment.push((MIN_FREE, "1000TiB".into()));
     for node in [other, 2] {
         cluster.spawn(node);
     }
@@ -152,7 +153,7 @@ async fn what_explain_says_of_each_replica_is_what_its_disk_holds() {
 
     // All are back: the hint is handed over.
     cluster.kill(2);
-    cluster.place_mut(2).environment.pop();
+    cluster.place_mut(2).environment.retain(|(name, _)| *name != MIN_FREE);
     cluster.start_nodes([keeper, 2]).await;
     cluster.wait_without_hints().await;
     let whole = agreed(&cluster).await;
