@@ -251,7 +251,12 @@ impl Clocks {
                 (time.high, self.is_inherited) = (own, true);
             }
         }
-        self.time = Some(time.within(median));
+        time = time.within(median);
+        // After most clocks have stepped back, the bounds alone leave the time a round trip ahead.
+        if poll.backs_local {
+            time.low = time.low.min(local.plus(TOLERANCE_MS).max(median.low));
+        }
+        self.time = Some(time);
     }
 
     /// The times that may be right. `None` until a member has been heard.

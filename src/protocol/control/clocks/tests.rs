@@ -214,3 +214,19 @@ fn a_clock_that_creeps_forward_without_a_majority_does_not_take_the_time_along()
         assert!(lead_ms <= TOLERANCE_MS, "{lead_ms} ms after {second} s");
     }
 }
+
+#[test]
+fn slow_answers_do_not_keep_the_earliest_time_ahead_of_clocks_that_have_all_stepped_back() {
+    let mut clocks = Node::running(3).clocks;
+    // Every clock is now 200 ms behind, and each peer reads its own halfway through a round trip of 300 ms.
+    let at = |ms: u64| Now { mono: Mono(ms * 1000), wall: Wall(START_MS + ms - 200) };
+    let (sent, read, now) = (at(5_000), at(5_150), at(5_300));
+    let answer = |id| {
+        clocks.probes.on_answer(id, sent.mono, now.mono, read.wall, None);
+        Heard { id, is_connected: true, clock: ClockBase::of(Now { wall: read.wall, ..now }) }
+    };
+    let heard = [NodeId(0), NodeId(1)].map(answer).into();
+    let clock = clocks.compare(now, &Members { count: 3, includes_me: true, heard });
+    assert_eq!(clock.earliest(now).0 - now.wall.0, TOLERANCE_MS);
+    assert!(clock.latest(now) > clock.earliest(now));
+}
