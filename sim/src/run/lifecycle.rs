@@ -202,14 +202,20 @@ impl World {
         names.filter(|name| self.nodes[self.names[name]].disk.capacity.is_some()).collect()
     }
 
+    /// Whether some node must send data to a low disk. Each sends from the version that it reads.
     fn has_low_receiver(&self) -> bool {
         let nodes = self.nodes[..self.config.nodes].iter();
         let disks: SmallMap<NodeName, DiskUse> =
             nodes.map(|it| (it.name.clone(), it.disk.usage())).collect();
+        let views = self.nodes.iter().filter_map(|node| node.control()?.view());
+        let read: Vec<_> = views.map(|view| view.reads().tag()).collect();
         let live = self.observer.live();
-        (1..live.len()).any(|at| {
-            let sends_to_all = sends_to_all(live[..=at].iter().map(AsRef::as_ref));
-            low_receivers(&live[0], &live[at], sends_to_all, &disks).next().is_some()
+        let mut bases = (0..live.len()).filter(|&at| at == 0 || read.contains(&live[at].tag));
+        bases.any(|base| {
+            (base + 1..live.len()).any(|at| {
+                let sends_to_all = sends_to_all(live[base..=at].iter().map(AsRef::as_ref));
+                low_receivers(&live[base], &live[at], sends_to_all, &disks).next().is_some()
+            })
         })
     }
 

@@ -116,6 +116,12 @@ fn a_final_read_may_see_a_value_expire_within_the_tolerance_after_a_slew() {
     assert_mixed_passes(9_205_479);
 }
 
+/// One node read version 2 and the others version 1. Version 3 gave a partition back to a full node.
+#[test]
+fn a_change_that_waits_for_a_full_former_replica_ends_once_that_has_room() {
+    assert_mixed_passes(191);
+}
+
 #[test]
 fn a_leaving_member_may_be_fenced_once_a_later_write_is_on_a_majority_of_the_new_replicas() {
     assert_mixed_passes(9_206_149);
