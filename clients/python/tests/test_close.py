@@ -1,6 +1,7 @@
 """`close` ends the client's threads, tasks and calls."""
 
 import asyncio
+import inspect
 import os
 import signal
 import socket
@@ -35,9 +36,10 @@ def running(loop):
     def everything():
         found = asyncio.run_coroutine_threadsafe(tasks(), loop).result(PATIENCE)
         # The test's own calls run in `Blocking._wait`, and on the threads of an executor.
-        # A coroutine without a name is in gRPC's compiled core, and foreign like its threads.
-        names = {it: it.get_coro().__qualname__ for it in found}
-        own = {it for it, name in names.items() if name and "_wait" not in name}
+        # A compiled coroutine is in gRPC's core, and foreign like its threads.
+        coroutines = {it: it.get_coro() for it in found}
+        python = {it: coro for it, coro in coroutines.items() if inspect.iscoroutine(coro)}
+        own = {it for it, coro in python.items() if "_wait" not in coro.__qualname__}
         return own | {it for it in threading.enumerate() if is_of_client(it)}
 
     def is_of_client(thread):
