@@ -1,4 +1,4 @@
-//! Asks a node what a change would do to the disks, and refuses one that would fill any.
+//! Asks a node what a change would do to the disks, and refuses one that may fill any.
 
 use clap::Args;
 use indicatif::HumanBytes;
@@ -15,7 +15,7 @@ use crate::proto::{Advice, Capacity, DiskOutlook, OutlookRequest, OutlookRespons
 
 #[derive(Args, Debug)]
 pub(super) struct SpaceArgs {
-    /// Proceed even if the change is expected to fill a disk
+    /// Proceed even if the change is expected to fill a disk, or a receiver has not reported its disk
     #[arg(long)]
     ignore_disk_space: bool,
 }
@@ -61,16 +61,9 @@ impl SpaceArgs {
         }
     }
 
-    /// Warns of the receivers whose disks are unknown.
-    ///
     /// # Errors
-    /// If the change would fill a disk, and the operator has not accepted that.
+    /// If the change may fill a disk, and the operator has not accepted that.
     pub(super) fn check(&self, space: &Space) -> anyhow::Result<()> {
-        let unchecked = &space.0.unchecked;
-        if !unchecked.is_empty() && !self.ignore_disk_space {
-            let names = some_of(unchecked, ", ");
-            term::note(format_args!("warning: disk space was not checked on {names}: no report"));
-        }
         match space.refusal() {
             Some(why) if !self.ignore_disk_space => {
                 Err(Advised::add(Coded::error(Exit::Error, why), space.advice()))
@@ -112,12 +105,17 @@ impl Space {
     pub(in crate::cli) fn refusal(&self) -> Option<String> {
         let reasons: Vec<String> =
             self.0.disks.iter().filter_map(|it| it.refusal.clone()).collect();
-        (!reasons.is_empty()).then(|| {
+        let why = if !reasons.is_empty() {
+            format!("this change would fill a disk: {}", some_of(&reasons, "; "))
+        } else if !self.0.unchecked.is_empty() {
+            let names = some_of(&self.0.unchecked, ", ");
             format!(
-                "this change would fill a disk: {}. To proceed anyway, pass --ignore-disk-space",
-                some_of(&reasons, "; ")
+                "this change sends data to nodes that have not reported their disk space: {names}"
             )
-        })
+        } else {
+            return None;
+        };
+        Some(format!("{why}. To proceed anyway, pass --ignore-disk-space"))
     }
 
     pub(in crate::cli) fn documents(&self) -> Vec<OutlookDocument> {

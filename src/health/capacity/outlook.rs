@@ -34,7 +34,10 @@ pub(crate) fn outlook(
         // The advice on a dead member covers its removal.
         let names = [NodeName::new(&request.removal).ok()?];
         let next = situation.without(&names);
-        let unchecked = unchecked(known, next.as_ref().unwrap_or(situation.newest()));
+        let mut unchecked = unchecked(known, next.as_ref().unwrap_or(situation.newest()));
+        // Dead members are removed one at a time, so they must not hold up each other's removal.
+        let members = &view.asked().members;
+        unchecked.retain(|name| members.iter().any(|it| it.name == *name && it.reachable));
         (situation.removal_outlook(&names), unchecked, None)
     };
     let mut disks: Vec<DiskOutlook> = outlooks.iter().map(disk).collect();

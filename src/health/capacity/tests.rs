@@ -146,6 +146,15 @@ fn a_change_is_refused_only_for_a_reporting_node_that_it_would_fill() {
 }
 
 #[test]
+fn a_dead_member_does_not_hold_up_the_removal_of_another() {
+    let mut cluster = Cluster::new(6, 1, 1000);
+    cluster.kill(4);
+    cluster.kill(5);
+    let removal = OutlookRequest { change: None, removal: "node-5".to_owned() };
+    assert_eq!(cluster.outlook(&removal).unchecked, [""; 0]);
+}
+
+#[test]
 fn a_stalled_change_names_its_receiver_and_can_be_reduced() {
     let mut cluster = Cluster::new(6, 1, 1000);
     let change = Change { reweighed: vec![(name(3), 150)], ..Change::default() };

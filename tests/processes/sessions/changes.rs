@@ -101,6 +101,7 @@ async fn a_change_that_is_held_up_says_by_whom_and_what_to_do() {
         "coterie can-restart node-1 -o json",
         "coterie apply --weight node-2=200",
         "coterie decommission node-2",
+        "coterie decommission node-2 --ignore-disk-space",
         "coterie plan --weight node-2=200 -o json | grep under_way",
     ] {
         session.run(line).await;
