@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use crate::base::collections::ColdSort as _;
 use crate::base::types::{Key, Wall};
 use crate::ports::node::DataPath;
+use crate::protocol::model::expiry::TOLERANCE_MS;
 use crate::protocol::model::record::Record;
 use crate::protocol::model::register::{
     Operation, Refusal, RegisterError, RegisterKey, RegisterState, Request,
@@ -41,7 +42,7 @@ pub(super) async fn remove(
         }
     }
     recent.cold_sort_by_key(|(_, age_ms)| *age_ms);
-    let margin_ms = backend.view().map_or(0, |view| view.expiry_clock().margin_ms());
+    let margin_ms = backend.view().map_or(0, |_| TOLERANCE_MS);
     let disputed = recent.partition_point(|(_, age_ms)| *age_ms < margin_ms + DISPUTED_MS);
     recent.truncate(disputed + OLDER_MAX);
     let (began, mut live) = (Instant::now(), BTreeSet::new());

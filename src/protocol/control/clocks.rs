@@ -301,7 +301,6 @@ impl Clocks {
             local: Some(ClockBase::of(now)).filter(|it| [range.low, range.high].contains(it)),
             fault,
             is_checking: !members.is_alone() && self.was_doubted_within(CHECK_MS, now),
-            lag_ms: TOLERANCE_MS.min(self.skew_ms_max),
         };
         if !before.is_some_and(|it| it.is_within(JITTER_MS, &clock)) {
             self.published = ExpiryClock::Compared(clock);

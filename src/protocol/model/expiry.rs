@@ -39,8 +39,6 @@ pub(crate) struct Comparison {
     pub(crate) fault: Option<ClockFault>,
     /// Whether answers are under way that requests should wait for.
     pub(crate) is_checking: bool,
-    /// How far the slowest member that keeps no cluster time is behind, up to `clock.max_skew`.
-    pub(crate) lag_ms: u64,
 }
 
 /// Why a node refuses new TTLs.
@@ -136,12 +134,6 @@ impl ExpiryClock {
         }
     }
 
-    /// How much later than its expiry time a value must expire here, so that it lives for its whole
-    /// TTL whichever member set that time.
-    pub(crate) fn margin_ms(&self) -> u64 {
-        self.comparison().map_or(0, |it| it.lag_ms).max(TOLERANCE_MS)
-    }
-
     pub(crate) fn fault(&self) -> Option<ClockFault> {
         match self {
             Self::Local => None,
@@ -188,7 +180,6 @@ impl Comparison {
             && self.earliest.distance_ms(other.earliest) <= ms
             && self.latest.distance_ms(other.latest) <= ms
             && self.local.zip(other.local).is_none_or(|(a, b)| a.distance_ms(b) <= ms)
-            && self.lag_ms.abs_diff(other.lag_ms) <= TOLERANCE_MS
     }
 
     fn read(&self, end: ClockBase, now: Now) -> Wall {
@@ -232,7 +223,6 @@ mod tests {
             local: was_right.then_some(time),
             fault: None,
             is_checking: false,
-            lag_ms: 0,
         });
         let now = Now { mono: START.mono.after_millis(1_000), wall: Wall(wall) };
         (clock.earliest(now).0, clock.latest(now).0, clock.awaits_check(now))

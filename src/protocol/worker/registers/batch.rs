@@ -515,7 +515,7 @@ fn evaluate(
     let env = &cx.env;
     let mut evaluation = begin_evaluation(base.state.clone(), route, term, cx);
     let state = &mut evaluation.state;
-    if has_expired(state, term.stamps.ballot, evaluation.time.earliest, env) {
+    if has_expired(state, term.stamps.ballot, evaluation.time.earliest) {
         state.value = None;
         if !env.has(SeededDefect::ExpiryNotAgreed) {
             state.stamp = term.stamps.next();
@@ -574,11 +574,11 @@ fn ttl_clock(env: &Env) -> ClockBase {
 }
 
 /// An earlier proposer's clock may have been behind this one, so its expiry times get a margin.
-pub fn has_expired(state: &mut RegisterState, ballot: Ballot, now: Wall, env: &Env) -> bool {
+pub fn has_expired(state: &mut RegisterState, ballot: Ballot, now: Wall) -> bool {
     let is_inherited = Ballot::of(state.stamp) < ballot;
     let Some(value) = &mut state.value else { return false };
     if is_inherited {
-        value.extend_margin(env.expiry_clock().margin_ms());
+        value.extend_margin(TOLERANCE_MS);
     }
     value.expiry.is_some_and(|expiry| expiry <= now)
 }

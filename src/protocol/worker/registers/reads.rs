@@ -75,7 +75,7 @@ pub fn cached_state(
         || cx.env.has(SeededDefect::TrustColdCopy);
     let may_have_expired = state.has_ttl()
         && (cx.env.expiry_clock().is_unknown()
-            || has_expired(&mut state, ballot, time(&cx.env).earliest, &cx.env));
+            || has_expired(&mut state, ballot, time(&cx.env).earliest));
     (is_final && !may_have_expired).then_some(state)
 }
 
