@@ -18,7 +18,8 @@ use crate::proto::{
 
 /// The JSON that a node of 0.1.5 expects with every answer.
 pub(crate) fn vitals(report: &NodeReport) -> Vec<u8> {
-    let (status, peers) = (report.status.clone().unwrap_or_default(), report.peers());
+    let absent = StatusResponse::default();
+    let (status, peers) = (report.status.as_ref().unwrap_or(&absent), report.peers());
     let (replica, counters) =
         (report.replica.clone().unwrap_or_default(), status.counters.unwrap_or_default());
     let ports = report.ports.clone().unwrap_or_default();
