@@ -46,7 +46,7 @@ impl FullScan {
     }
 
     /// Scans the registers with `prefix` after the keys, or none without one.
-    pub(crate) fn with_registers(
+    fn with_registers(
         client: &Client,
         options: ScanOptions,
         prefix: Option<Bytes>,

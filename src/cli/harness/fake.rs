@@ -12,11 +12,13 @@ use tonic_types::{ErrorDetails, StatusExt as _};
 
 use crate::proto;
 use crate::proto::kv_server::{Kv, KvServer};
+use crate::proto::registers_server::{Registers, RegistersServer};
 
 /// Entries a page, so that a walk has several.
 const PAGE_ENTRIES: usize = 100;
 
 type Map = BTreeMap<Bytes, Bytes>;
+type Answer<T> = Result<Response<T>, Status>;
 
 /// Servers on loopback; they end with the runtime.
 pub struct FakeCluster {
@@ -31,6 +33,9 @@ struct Server {
     map: Arc<Mutex<Map>>,
     refusals: Arc<AtomicUsize>,
 }
+
+/// A register service that only scans, and finds nothing.
+struct NoRegisters;
 
 impl FakeCluster {
     /// Starts `nodes` servers.
@@ -53,6 +58,7 @@ impl FakeCluster {
             };
             let serving = tonic::transport::Server::builder()
                 .add_service(KvServer::with_interceptor(server, count))
+                .add_service(RegistersServer::new(NoRegisters))
                 .serve_with_incoming(TcpIncoming::from(listener).with_nodelay(Some(true)));
             tokio::spawn(serving);
         }
@@ -230,5 +236,69 @@ impl Kv for Server {
             })
         });
         Ok(Response::new(tokio_stream::iter(pages.collect::<Vec<_>>())))
+    }
+}
+
+#[tonic::async_trait]
+impl Registers for NoRegisters {
+    type ScanStream = tokio_stream::Once<Result<proto::RegisterScanResponse, Status>>;
+
+    async fn scan(&self, _: Request<proto::RegisterScanRequest>) -> Answer<Self::ScanStream> {
+        let last = proto::RegisterScanResponse {
+            partitions_done: 1,
+            partitions_total: 1,
+            ..proto::RegisterScanResponse::default()
+        };
+        Ok(Response::new(tokio_stream::once(Ok(last))))
+    }
+
+    async fn get(&self, _: Request<proto::RegisterGetRequest>) -> Answer<proto::RegisterState> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn watch(&self, _: Request<proto::RegisterWatchRequest>) -> Answer<proto::RegisterState> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn set(
+        &self,
+        _: Request<proto::RegisterSetRequest>,
+    ) -> Answer<proto::RegisterWriteResponse> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn delete(
+        &self,
+        _: Request<proto::RegisterDeleteRequest>,
+    ) -> Answer<proto::RegisterWriteResponse> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn increment(
+        &self,
+        _: Request<proto::RegisterIncrementRequest>,
+    ) -> Answer<proto::RegisterWriteResponse> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn expire(
+        &self,
+        _: Request<proto::RegisterExpireRequest>,
+    ) -> Answer<proto::RegisterWriteResponse> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn load(
+        &self,
+        _: Request<proto::RegisterLoadRequest>,
+    ) -> Answer<proto::RegisterWriteResponse> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn limits(
+        &self,
+        _: Request<proto::RegisterLimitsRequest>,
+    ) -> Answer<proto::RegisterLimits> {
+        Err(Status::unimplemented(""))
     }
 }

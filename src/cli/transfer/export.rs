@@ -207,9 +207,8 @@ mod tests {
         Form { format, allowed_losses: Vec::new() }
     }
 
-    /// The fake has only ordinary keys.
     fn everything(client: &Client) -> FullScan {
-        FullScan::with_registers(client, ScanOptions::default(), None, 0)
+        FullScan::new(client, ScanOptions::default())
     }
 
     fn sorted(text: &[u8]) -> Vec<&[u8]> {
