@@ -106,9 +106,9 @@ fn membership(report: MembershipReport) -> proto::MembershipState {
     }
 }
 
-/// A number of partitions or nodes, as the API carries it.
-pub(crate) fn narrow(count: usize) -> u32 {
-    u32::try_from(count).unwrap_or(u32::MAX)
+/// A small number, such as a count of partitions or nodes, as the API carries it.
+pub(crate) fn narrow(number: impl TryInto<u32>) -> u32 {
+    number.try_into().unwrap_or(u32::MAX)
 }
 
 impl From<Option<ClockFault>> for proto::ClockProblem {

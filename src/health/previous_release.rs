@@ -9,6 +9,7 @@ use serde_json::{Map, Value, json};
 use tonic::Response;
 use tonic::metadata::MetadataMap;
 
+use super::from_core::narrow;
 use super::json::enum_name;
 use crate::proto::identity::FINGERPRINT;
 use crate::proto::{
@@ -347,7 +348,7 @@ fn number(value: &Value) -> u64 {
 }
 
 fn small(value: &Value) -> u32 {
-    number(value).try_into().unwrap_or(u32::MAX)
+    narrow(number(value))
 }
 
 fn present<T>(value: &Value, read: impl FnOnce(&Value) -> T) -> Option<T> {
