@@ -39,6 +39,10 @@ impl Findings {
         Self { options: options.clone(), ..Self::default() }
     }
 
+    pub fn options(&self) -> &InputOptions {
+        &self.options
+    }
+
     /// The input could be changed or dropped. The sentence names the flags that choose a reading.
     pub fn fail(&mut self, sentence: impl Into<String>) {
         self.remarks.errors.push(sentence.into());

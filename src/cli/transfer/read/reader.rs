@@ -32,7 +32,6 @@ pub struct Reader {
     total: Option<u64>,
     findings: Findings,
     occurrences: Occurrences,
-    options: InputOptions,
     started_ms: u64,
     seen: Seen,
 }
@@ -79,7 +78,7 @@ impl Reader {
             _ if is_mapped => Box::new(MappedTable::open(input, format, options, &mut findings)?),
             _ => Box::new(Table::open(input, format, options, &mut findings)?),
         };
-        Ok(Self::new(records, findings, options))
+        Ok(Self::new(records, findings))
     }
 
     /// Checks the files of a DynamoDB export, or of several of one table.
@@ -100,13 +99,12 @@ impl Reader {
         refuse_unused_flags(InputFormat::Dynamodb, options)?;
         let total = listing.items;
         let records = Box::new(Directory::open(listing, options));
-        Ok(Self { total, ..Self::new(records, findings, options) })
+        Ok(Self { total, ..Self::new(records, findings) })
     }
 
-    fn new(records: Box<dyn Records>, findings: Findings, options: &InputOptions) -> Self {
+    fn new(records: Box<dyn Records>, findings: Findings) -> Self {
         let (occurrences, started_ms) = (Occurrences::default(), term::now_ms());
-        let (options, seen) = (options.clone(), Seen::default());
-        Self { records, total: None, findings, occurrences, options, started_ms, seen }
+        Self { records, total: None, findings, occurrences, started_ms, seen: Seen::default() }
     }
 
     /// Applies the rules of expiry, as of the start of the import.
@@ -132,7 +130,8 @@ impl Source for Reader {
             let Some(parsed) = next? else { return Ok(None) };
             let is_change = parsed.as_ref().is_ok_and(Record::is_change);
             *(if is_change { &mut self.seen.changes } else { &mut self.seen.values }) = true;
-            let mut record = match parsed.and_then(|it| prefixed(it, self.options.prefix())) {
+            let prefix = self.findings.options().prefix();
+            let mut record = match parsed.and_then(|it| prefixed(it, prefix)) {
                 Ok(record) => self.with_lifetime(record),
                 Err(error) => return Ok(Some(Err(error))),
             };
@@ -183,12 +182,13 @@ impl Source for Reader {
                  counts as an existing key"
             ));
         }
+        let allow_incomplete = findings.options().allow_incomplete;
         let mut remarks = Remarks { replaced, ..findings.into_remarks() };
         // A program that has failed leaves an empty file. Only a manifest can say that it is right.
         let is_empty = self.seen.end && !self.seen.values && !self.seen.changes;
         if is_empty && self.total != Some(0) && remarks.errors.is_empty() {
             let problem = "the input contains no records".to_owned();
-            remarks.fail_unless(self.options.allow_incomplete, problem, ACCEPT_GAP);
+            remarks.fail_unless(allow_incomplete, problem, ACCEPT_GAP);
         }
         remarks
     }
