@@ -143,7 +143,8 @@ fn a_restart_with_durable_state_serves_at_once_with_all_others_down() {
     world.run_ms(5_000);
     assert_eq!(world.nodes[1].conditions, Conditions::default(), "not confirmed by a majority");
     world.start(0);
-    world.reach(2_000, |w| w.nodes[1].conditions.confirmed);
+    // Both have restarted, so they first wait 5 s for the third member.
+    world.reach(7_000, |w| w.nodes[1].conditions.confirmed);
 }
 
 #[test]

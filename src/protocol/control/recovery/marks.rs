@@ -64,6 +64,8 @@ impl Confirmed {
 #[derive(Default)]
 pub(crate) struct Marks {
     of: SmallMap<NodeId, Mark>,
+    /// The boot in each mark that was on the disk at the start.
+    stored_boots: SmallMap<NodeId, u64>,
     dirty: BTreeSet<NodeId>,
     /// None: this disk was never confirmed, and has nothing to forget.
     confirmed: Option<Confirmed>,
@@ -97,7 +99,9 @@ impl Marks {
     /// Takes back a stored mark.
     pub(crate) fn restore(&mut self, key: &[u8], value: &Bytes) -> Option<()> {
         let id: [u8; 16] = key.strip_prefix(MARK_PREFIX)?.try_into().ok()?;
-        self.of.insert(NodeId(u128::from_be_bytes(id)), whole(value, Mark::decode)?);
+        let (id, mark) = (NodeId(u128::from_be_bytes(id)), whole(value, Mark::decode)?);
+        self.of.insert(id, mark);
+        self.stored_boots.insert(id, mark.boot);
         Some(())
     }
 
@@ -146,6 +150,12 @@ impl Marks {
     /// Whether a peer has accepted this process and told what it remembers of it.
     pub(crate) fn has_answered(&self, id: NodeId) -> bool {
         self.answered.contains(&id)
+    }
+
+    /// Whether this process of a member has run since before this disk was last written. It cannot
+    /// have been rolled back together with it.
+    pub(crate) fn is_witness(&self, id: NodeId, boot: Boot) -> bool {
+        self.known.contains(&id) && self.stored_boots.get(&id) == Some(&boot.0)
     }
 
     /// The members when this disk was last confirmed.

@@ -3,6 +3,11 @@
 //!
 //! Invariant: a peer's announcements count only after it has checked our mark of it, so a
 //! rolled-back process cannot overwrite the evidence against it.
+//!
+//! Disks that were rolled back together attest to each other. Once confirmed, they are a register
+//! quorum, and even a read stores their old state above the writes that they have lost. A node
+//! therefore waits for the remaining members unless it has a *witness*: a member whose running process
+//! its disk remembers. The wait is bounded, so a member that stays down cannot block the others.
 
 use super::marks::Marks;
 use super::starts::Starts;
@@ -15,26 +20,29 @@ use crate::protocol::control::persistence::Pending;
 use crate::protocol::control::wire::messages::{ControlMessage, Mark, MemberState};
 use crate::protocol::step::Change;
 
-/// Up to this many members ping each other all the time, so any majority knows of a node's last commits.
+/// Up to this many members ping each other all the time, so any witness knows of a node's last commits.
 const ALL_INFORMED_MAX: usize = 5;
 /// In a larger cluster, only a few peers may know. A node then waits this long for those outside the
 /// first majority.
 const STRAGGLERS_MS: u64 = 1_000;
-/// It waits longer for those that are known to run.
-const RUNNING_STRAGGLERS_MS: u64 = 5_000;
+/// It waits longer for those that are known to run. Without a witness, it waits this long in a cluster
+/// of any size: nodes that are started together can take seconds longer than others to open their stores.
+const LIKELY_STRAGGLERS_MS: u64 = 5_000;
 
 pub(crate) struct RollbackDetector {
     marks: Marks,
     starts: Starts,
     /// The operator's consent has taken the place of a majority: see [`super::lost_majority`].
     resumed: bool,
+    /// Whether a witness has attested to this disk.
+    has_witness: bool,
     /// When the wait for the remaining members began.
     attested_at: Option<Mono>,
 }
 
 impl RollbackDetector {
     pub(crate) fn new(marks: Marks, starts: Starts) -> Self {
-        Self { marks, starts, resumed: false, attested_at: None }
+        Self { marks, starts, resumed: false, has_witness: false, attested_at: None }
     }
 
     pub(crate) fn marks(&self) -> &Marks {
@@ -74,6 +82,8 @@ impl RollbackDetector {
     ) -> Option<String> {
         let Some((generation, recovered)) = self.starts.forgotten(mark, env.identity.boot) else {
             self.marks.answered(from, mark, env.identity.boot);
+            self.has_witness |=
+                peers.get(from).is_some_and(|peer| self.marks.is_witness(from, peer.record.boot));
             peers.send(env, from, ControlMessage::Recalled);
             return None;
         };
@@ -128,13 +138,13 @@ impl RollbackDetector {
     }
 
     fn awaits_stragglers(&mut self, env: &mut Env, peers: &Peers, cluster: &Cluster) -> bool {
-        if cluster.ids.len() <= ALL_INFORMED_MAX {
+        if self.has_witness && cluster.ids.len() <= ALL_INFORMED_MAX {
             return false;
         }
         let (me, now) = (env.identity.id, env.now.mono);
         let since = *self.attested_at.get_or_insert_with(|| {
             env.arm(STRAGGLERS_MS * 1000, Timer::Reconcile);
-            env.arm(RUNNING_STRAGGLERS_MS * 1000, Timer::Reconcile);
+            env.arm(LIKELY_STRAGGLERS_MS * 1000, Timer::Reconcile);
             now
         });
         let is_running =
@@ -142,8 +152,8 @@ impl RollbackDetector {
         let is_silent =
             |id: &NodeId| *id != me && !self.marks.has_answered(*id) && cluster.is_voter(*id);
         self.marks.known().filter(is_silent).any(|id| {
-            let is_running = peers.get(id).is_some_and(is_running);
-            now < since.after_millis(if is_running { RUNNING_STRAGGLERS_MS } else { STRAGGLERS_MS })
+            let is_likely = !self.has_witness || peers.get(id).is_some_and(is_running);
+            now < since.after_millis(if is_likely { LIKELY_STRAGGLERS_MS } else { STRAGGLERS_MS })
         })
     }
 }

@@ -248,6 +248,36 @@ fn a_rolled_back_majority_resumes_however_the_nodes_are_restarted() {
     }
 }
 
+/// If they were, a register read would store their old state above the other members' newer one.
+#[test]
+fn disks_that_were_rolled_back_together_are_not_confirmed_while_the_other_members_start() {
+    for (nodes, restored) in [(3, 2), (5, 3)] {
+        let mut world = cluster(26, nodes, 3);
+        let snapshots: Vec<_> = (0..restored).map(|it| keep(&world, it)).collect();
+        let old: Vec<_> = snapshots.iter().map(|(id, _)| *id).collect();
+        (0..nodes).for_each(|it| (0..20).for_each(|_| world.write(it)));
+        world.run_ms(10_000);
+        (0..nodes).for_each(|it| world.kill(it));
+        (0..restored).zip(snapshots).for_each(|(it, snapshot)| mount(&mut world, it, snapshot));
+        let is_any_confirmed =
+            |w: &World| w.nodes.iter().any(|it| old.contains(&it.id) && it.conditions.confirmed);
+        assert_eq!(world.run_until(3_000, is_any_confirmed), None, "{restored} of {nodes}");
+        (restored..nodes).for_each(|it| world.start(it));
+        assert_eq!(world.run_until(15_000, is_any_confirmed), None, "{restored} of {nodes}");
+        assert!(world.nodes.iter().all(|it| !old.contains(&it.id)), "a rollback went unnoticed");
+    }
+}
+
+#[test]
+fn a_restart_beside_a_member_that_kept_running_does_not_wait_for_one_that_is_down() {
+    let mut world = cluster(27, 3, 3);
+    (0..3).for_each(|it| world.write(it));
+    world.kill_for(2, 10_000);
+    world.kill(1);
+    world.start(1);
+    world.reach(2_000, |w| w.nodes[1].conditions.confirmed);
+}
+
 #[test]
 fn a_recovery_survives_a_restart_of_all_nodes_after_each_admission() {
     for nodes in [3, 5] {
