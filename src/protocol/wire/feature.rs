@@ -10,7 +10,7 @@ impl FeatureLevel {
     /// The level of the previous release, and the lowest at which this build serves.
     pub const OLDEST: Self = Self(7);
     /// The highest level that this build supports.
-    pub const NEWEST: Self = Self(7);
+    pub const NEWEST: Self = Self(8);
 }
 
 impl fmt::Display for FeatureLevel {
