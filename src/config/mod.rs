@@ -489,6 +489,7 @@ impl Replication {
                 1 => MinZones::One,
                 _ => MinZones::Two,
             },
+            sloppy: layers.get("replication.sloppy"),
         }
     }
 }

@@ -84,6 +84,8 @@ pub struct Replication {
     pub partitions: u16,
     /// How many zones must store a write before it is acknowledged.
     pub min_zones: MinZones,
+    /// Whether requests use a sloppy quorum without asking for it.
+    pub sloppy: bool,
 }
 
 /// How data is kept.

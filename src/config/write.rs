@@ -37,6 +37,7 @@ impl Config {
             ("replication.replicas", self.replication.replicas.to_string()),
             ("replication.partitions", self.replication.partitions.to_string()),
             ("replication.min_zones", self.replication.min_zones.count().to_string()),
+            ("replication.sloppy", self.replication.sloppy.to_string()),
             ("storage.durability", quoted(self.storage.durability.name())),
             ("storage.min_free", size(self.storage.min_free)),
             ("storage.cache", unless(shares.block_cache, self.storage.cache)),

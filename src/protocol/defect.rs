@@ -170,6 +170,12 @@ seeded_defects! {
     LateWriteKeepsPlaces,
     /// `min_zones` counts a hint for its holder's zone, wherever it will be delivered.
     HintStaysInZone,
+    /// Hints count toward R and W for a request that is not sloppy.
+    CountHints,
+    /// A sloppy write leaves older values that it has not seen in place.
+    SloppyDeleteLoses,
+    /// Writes need only one zone unless `min_zones` is set.
+    IgnoreZones,
     /// A register write ignores `min_zones` once a majority has accepted it.
     MajorityInOneZone,
     /// A peer refuses an offer unless its copy equals the base.
@@ -319,18 +325,16 @@ impl SeededDefect {
 
 /// The defects that are enabled in a state machine, one bit each.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Defects(u128);
-
-const _: () = assert!(SeededDefect::ALL.len() <= u128::BITS as usize);
+pub struct Defects([u64; SeededDefect::ALL.len().div_ceil(64)]);
 
 impl Defects {
     #[inline]
     pub fn has(self, defect: SeededDefect) -> bool {
-        SeededDefect::ENABLED && self.0 & (1 << defect as u8) != 0
+        SeededDefect::ENABLED && self.0[defect as usize / 64] & (1 << (defect as u8 % 64)) != 0
     }
 
     pub fn insert(&mut self, defect: SeededDefect) {
-        self.0 |= 1 << defect as u8;
+        self.0[defect as usize / 64] |= 1 << (defect as u8 % 64);
         if defect.is_masked_by_loss_notices() {
             self.insert(SeededDefect::LossNoticeIgnored);
         }

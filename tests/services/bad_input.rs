@@ -152,6 +152,7 @@ async fn failures_say_what_is_known() {
         reached: vec![name("node-0")],
         missing: vec![name("node-1"), name("node-2")],
         maybe_applied,
+        sloppy_would_work: false,
     };
     let before = |reason| Failure { maybe_applied: false, ..failure(reason, false) };
     let cases = [

@@ -600,6 +600,7 @@ pub fn not_reached(maybe_applied: bool) -> Failure {
         reached: names(&["node-0"]),
         missing: names(&["node-1", "node-2"]),
         maybe_applied,
+        sloppy_would_work: false,
     }
 }
 

@@ -401,7 +401,7 @@ impl Scenario {
     pub fn delete(&mut self, via: usize, key: &str) -> Option<Dot> {
         let put = Put { value: None, ttl_ms: None, context: None, request: None };
         let (key, action) = (self.place(key).key, Action::Put(put));
-        let op = Op { key, consistency: Consistency::Quorum, strict: false, action };
+        let op = Op { key, consistency: Consistency::Quorum, strict: false, sloppy: false, action };
         match self.ask(via, op) {
             Outcome::Written(receipt) => Some(receipt.dot),
             Outcome::Read(_) | Outcome::Failed(_) => None,

@@ -22,7 +22,7 @@ pub(super) fn values(record: Option<&Record>) -> Vec<Bytes> {
 }
 
 pub(super) fn write(name: &str, put: Put, consistency: Consistency) -> Op {
-    Op { key: key(name), consistency, strict: false, action: Action::Put(put) }
+    Op { key: key(name), consistency, strict: false, sloppy: false, action: Action::Put(put) }
 }
 
 /// A cluster, and a key whose replicas are the first three nodes.

@@ -264,7 +264,8 @@ impl Workload {
             let key = self.shared_key(Class::Blind, world);
             let read = world.rng.random_ratio(1, 2);
             let action = if read { Action::Get } else { Action::Put(self.put(world, None, None)) };
-            let op = Op { key, consistency: Consistency::Quorum, strict: false, action };
+            let op =
+                Op { key, consistency: Consistency::Quorum, strict: false, sloppy: false, action };
             self.asked += 1;
             let timeout = world.paced(FLOOD_TIMEOUT);
             world.submit(FLOOD, op, vec![node], timeout);
@@ -419,7 +420,7 @@ impl Workload {
         let timeout = TIMEOUTS[world.rng.random_range(0..TIMEOUTS.len())];
         let timeout = world.paced(timeout);
         self.asked += 1;
-        world.submit(client, Op { key, consistency, strict, action }, nodes, timeout)
+        world.submit(client, Op { key, consistency, strict, sloppy: false, action }, nodes, timeout)
     }
 
     fn consistency(&self, rng: &mut impl Rng) -> Consistency {

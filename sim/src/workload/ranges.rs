@@ -153,7 +153,8 @@ impl Ranges {
             let request = Some(RequestId(self.rng.random()));
             let action = Action::Put(Put { value, ttl_ms: None, context: None, request });
             let key = self.rounds[round].key(item);
-            let op = Op { key, consistency: Consistency::Quorum, strict: false, action };
+            let op =
+                Op { key, consistency: Consistency::Quorum, strict: false, sloppy: false, action };
             let op = self.submit(world, turn, op);
             self.rounds[round].writes.push((item, op));
         }

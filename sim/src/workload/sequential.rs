@@ -113,7 +113,7 @@ impl Sequential {
         };
         let put = Put { value, ttl_ms, context: None, request: Some(RequestId(self.rng.random())) };
         let (consistency, action) = (Consistency::Quorum, Action::Put(put));
-        let op = Op { key: key.clone(), consistency, strict: false, action };
+        let op = Op { key: key.clone(), consistency, strict: false, sloppy: false, action };
         let nodes = (0..ATTEMPTS).map(|_| self.rng.random_range(0..world.config.nodes)).collect();
         let delayed = self.rng.random_ratio(1, DELAYED_EVERY);
         let delay = if delayed { self.rng.random_range(0..=world.paced(DELAY_MAX)) } else { 0 };

@@ -34,6 +34,7 @@ pub(crate) fn worker(
     })
     .with_interpreter(redis::INTERPRETER)
     .with_min_zones(settings.replication.min_zones)
+    .with_sloppy(settings.replication.sloppy)
 }
 
 pub(crate) fn control(

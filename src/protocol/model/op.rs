@@ -17,6 +17,8 @@ pub struct Op {
     /// Whether the request asks for read-your-writes and monotonic reads; R and W are then a
     /// majority at least.
     pub strict: bool,
+    /// Whether a hint may count in place of a replica, and a write may be unchecked. `strict` overrides it.
+    pub sloppy: bool,
     /// What to do.
     pub action: Action,
 }
@@ -104,6 +106,8 @@ pub struct Failure {
     pub missing: Vec<NodeName>,
     /// Whether something may have been written: false means that certainly nothing was.
     pub maybe_applied: bool,
+    /// Whether enough nodes were up for the same request with `sloppy`. It is not sent to peers.
+    pub sloppy_would_work: bool,
 }
 
 /// Why an op failed.
@@ -191,14 +195,14 @@ impl Op {
     /// A get.
     #[must_use]
     pub fn get(key: Key, consistency: Consistency) -> Self {
-        Self { key, consistency, strict: false, action: Action::Get }
+        Self { key, consistency, strict: false, sloppy: false, action: Action::Get }
     }
 
     /// A write of `value`, without a context.
     #[must_use]
     pub fn set(key: Key, value: Bytes, consistency: Consistency) -> Self {
         let put = Put { value: Some(value), ttl_ms: None, context: None, request: None };
-        Self { key, consistency, strict: false, action: Action::Put(put) }
+        Self { key, consistency, strict: false, sloppy: false, action: Action::Put(put) }
     }
 
     /// The op's partition on a ring of `partitions` arcs.
@@ -230,7 +234,14 @@ impl Failure {
     /// A failure before anything was begun.
     #[must_use]
     pub fn before(reason: Reason) -> Self {
-        Self { reason, needed: 0, reached: vec![], missing: vec![], maybe_applied: false }
+        Self {
+            reason,
+            needed: 0,
+            reached: vec![],
+            missing: vec![],
+            maybe_applied: false,
+            sloppy_would_work: false,
+        }
     }
 
     /// Whether the same request may be sent again without changing what is stored twice. A read

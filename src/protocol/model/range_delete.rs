@@ -23,7 +23,7 @@ pub fn delete_of(
     }
     let context = Some(record.seen().clone());
     let action = Action::Put(Put { value: None, ttl_ms: None, context, request: Some(request) });
-    Some(Op { key, consistency, strict: false, action })
+    Some(Op { key, consistency, strict: false, sloppy: false, action })
 }
 
 /// The first failure among the outcomes of the deletes. It may have been applied if any delete may.

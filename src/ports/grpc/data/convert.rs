@@ -51,7 +51,7 @@ pub(super) fn get(key: Bytes, consistency: i32, strict: bool) -> Result<Op, Stat
     let mut fields = Fields::default();
     let parsed = (fields.key(key), fields.consistency(consistency));
     let (Some(key), Some(consistency)) = parsed else { return Err(fields.into_status()) };
-    Ok(Op { key, consistency, strict, action: Action::Get })
+    Ok(Op { key, consistency, strict, sloppy: false, action: Action::Get })
 }
 
 /// The op of a write, with its consistency and whether it is strict. Its context is looked at only once everything else is valid, for that needs
@@ -80,6 +80,7 @@ pub(super) fn put(
         key,
         consistency,
         strict,
+        sloppy: false,
         action: Action::Put(Put { value, ttl_ms, context, request }),
     })
 }

@@ -168,7 +168,14 @@ fn forwarding(record: &Record) -> Vec<PeerMessage> {
     all.extend(reasons.map(|reason| {
         let (reached, missing) = (vec![name(0)], vec![name(1), name(2)]);
         let maybe_applied = reason == Reason::QuorumNotReached;
-        ended(Outcome::Failed(Failure { reason, needed: 2, reached, missing, maybe_applied }))
+        ended(Outcome::Failed(Failure {
+            reason,
+            needed: 2,
+            reached,
+            missing,
+            maybe_applied,
+            sloppy_would_work: false,
+        }))
     }));
     all
 }

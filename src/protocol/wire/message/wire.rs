@@ -537,6 +537,7 @@ fn decode_failure(r: &mut Reader) -> Result<Failure, DecodeError> {
         reached: list(r, 2, decode_name)?,
         missing: list(r, 2, decode_name)?,
         maybe_applied: r.bool()?,
+        sloppy_would_work: false,
     })
 }
 

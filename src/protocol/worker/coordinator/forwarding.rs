@@ -90,11 +90,12 @@ impl Forwarder {
         if let Some(reason) = self.refusal(request.strict, coordinator, &cx.env) {
             return origin.reject(reason, &mut cx.env);
         }
-        let Op { key, consistency, strict, action } = request;
+        let Op { key, consistency, strict, sloppy, action } = request;
+        let sloppy = !strict && (sloppy || cx.env.sloppy);
         let put = match action {
             Action::Put(put) => put,
             Action::Get => {
-                let get = Op { key, consistency, strict, action: Action::Get };
+                let get = Op { key, consistency, strict, sloppy, action: Action::Get };
                 return coordinator.get(origin, partition, get, deadline, trace, cx);
             }
         };
@@ -538,6 +539,7 @@ impl ForwardedWrite {
             reached: vec![],
             missing: self.silent.iter().filter_map(name).collect(),
             maybe_applied: !self.silent.is_empty(),
+            sloppy_would_work: false,
         };
         self.origin.reply(Outcome::Failed(failure), env);
     }

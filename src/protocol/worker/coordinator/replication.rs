@@ -184,6 +184,7 @@ impl Replication {
             reached: self.acks.holders(|_| true),
             missing: self.acks.missing(),
             maybe_applied: true,
+            sloppy_would_work: false,
         };
         if reason == Reason::QuorumNotReached && self.acks.lacks_zone(env) {
             origin.fail_for_zones(ZoneShortage::Unreachable, failure, env);

@@ -30,7 +30,7 @@ impl Node {
     }
 
     fn request(&mut self, consistency: Consistency, action: Action) {
-        let op = Op { key: key(), consistency, strict: false, action };
+        let op = Op { key: key(), consistency, strict: false, sloppy: false, action };
         let (cx, coordinator) = (&mut self.cx, &mut self.coordinator);
         let deadline = cx.env.now.mono.after_millis(5_000);
         let origin = Origin::Client(Ticket(1), Allowance::UNLIMITED);

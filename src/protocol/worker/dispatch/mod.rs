@@ -143,6 +143,13 @@ impl Worker {
         self
     }
 
+    /// Sets `replication.sloppy`.
+    #[must_use]
+    pub fn with_sloppy(mut self, sloppy: bool) -> Self {
+        self.cx.env.sloppy = sloppy;
+        self
+    }
+
     /// When the next timer is due. A late tick is harmless, but a lost one is not.
     #[must_use]
     pub fn next_timer(&self) -> Option<Mono> {

@@ -54,6 +54,8 @@ pub struct Env {
     pub config: WorkerOptions,
     /// The setting for the writes of this node's own clients.
     pub min_zones: MinZones,
+    /// `replication.sloppy`, for the requests of this node's own clients.
+    pub sloppy: bool,
     pub clock: Clock,
     pub stats: Stats,
     pub conditions: Conditions,
@@ -89,6 +91,7 @@ impl Env {
             now: Now { mono: Mono::default(), wall: Wall(0) },
             clock: Clock::starting_above(last, config.tuning.skew_ms_max),
             min_zones: MinZones::One,
+            sloppy: false,
             stats: Stats::default(),
             conditions: Conditions::default(),
             timers: Timers::default(),
