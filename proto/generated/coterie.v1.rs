@@ -13,6 +13,14 @@ pub struct GetRequest {
     /// limit of most gRPC clients, so raise that limit.
     #[prost(bool, tag = "4")]
     pub all_siblings: bool,
+    /// Let hints answer in place of replicas that are down. The read can then miss acknowledged writes.
+    /// It cannot be combined with strict.
+    #[prost(bool, tag = "5")]
+    pub sloppy: bool,
+    /// If the key is in conflict, return the value with the latest timestamp. That hides the other values,
+    /// and any concurrent delete.
+    #[prost(bool, tag = "6")]
+    pub latest: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GetResponse {
@@ -33,6 +41,12 @@ pub struct GetResponse {
     /// Expiry of `value` in Unix milliseconds, or 0 if it has no TTL.
     #[prost(uint64, tag = "6")]
     pub expires_ms: u64,
+    /// A read without all_siblings or latest would have reported a Conflict.
+    #[prost(bool, tag = "7")]
+    pub in_conflict: bool,
+    /// That Conflict would have had `deleted`.
+    #[prost(bool, tag = "8")]
+    pub concurrent_delete: bool,
 }
 /// One of a key's concurrent values.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -45,6 +59,24 @@ pub struct Sibling {
     /// Expiry in Unix milliseconds, or 0 if the value has no TTL.
     #[prost(uint64, tag = "3")]
     pub expires_ms: u64,
+}
+/// The siblings of a key that is in conflict.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Conflict {
+    /// The values, latest first. There can be just one if `deleted` is set.
+    #[prost(message, repeated, tag = "1")]
+    pub siblings: ::prost::alloc::vec::Vec<Sibling>,
+    /// A delete is concurrent with the values.
+    #[prost(bool, tag = "2")]
+    pub deleted: bool,
+    /// Pass it to a Set or Delete to replace the siblings.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub context: ::prost::bytes::Bytes,
+    /// If set, `siblings` is empty and a write with `context` is refused: read the key with all_siblings.
+    /// Siblings are omitted with keys_only, and if the message would exceed 4 KiB in the status of a Get,
+    /// or 1 MiB in a response. A client's default limits therefore always suffice to learn of a conflict.
+    #[prost(bool, tag = "4")]
+    pub omitted: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetRequest {
@@ -59,7 +91,7 @@ pub struct SetRequest {
     pub context: ::prost::bytes::Bytes,
     #[prost(enumeration = "Consistency", tag = "4")]
     pub consistency: i32,
-    /// Fail instead of writing without reading a majority of replicas.
+    /// Needs a majority of replicas, at any consistency level and with any setting.
     #[prost(bool, tag = "5")]
     pub strict: bool,
     /// Time to live in milliseconds, or 0 for no expiry.
@@ -70,6 +102,10 @@ pub struct SetRequest {
     /// with a different value is rejected (REQUEST_ID_REUSED) while the first value is still stored.
     #[prost(bytes = "bytes", tag = "7")]
     pub request_id: ::prost::bytes::Bytes,
+    /// Count hints toward W, so that the write succeeds without a majority of replicas. Reads can miss it
+    /// until the hints are delivered. It cannot be combined with strict.
+    #[prost(bool, tag = "8")]
+    pub sloppy: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetResponse {
@@ -95,6 +131,9 @@ pub struct DeleteRequest {
     /// As in SetRequest.
     #[prost(bytes = "bytes", tag = "5")]
     pub request_id: ::prost::bytes::Bytes,
+    /// As in SetRequest.
+    #[prost(bool, tag = "6")]
+    pub sloppy: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeleteResponse {
@@ -119,6 +158,9 @@ pub struct Receipt {
     /// The placement version that the write used.
     #[prost(uint32, tag = "4")]
     pub placement: u32,
+    /// Timestamps order this plain write against the writes that it missed.
+    #[prost(bool, tag = "5")]
+    pub unchecked: bool,
 }
 /// At most 1,000 keys. The request and the response also have size limits: see KeyError.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -134,6 +176,12 @@ pub struct BatchGetRequest {
     pub strict: bool,
     #[prost(bool, tag = "4")]
     pub all_siblings: bool,
+    /// Applies to each key.
+    #[prost(bool, tag = "5")]
+    pub sloppy: bool,
+    /// Applies to each key.
+    #[prost(bool, tag = "6")]
+    pub latest: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BatchGetResponse {
@@ -168,6 +216,9 @@ pub struct BatchSetRequest {
     /// Applies to each entry.
     #[prost(bool, tag = "3")]
     pub strict: bool,
+    /// Applies to each entry.
+    #[prost(bool, tag = "4")]
+    pub sloppy: bool,
 }
 /// One write of a batch. The fields have the same meaning as in SetRequest.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -193,14 +244,14 @@ pub struct BatchSetResponse {
     #[prost(message, repeated, tag = "1")]
     pub results: ::prost::alloc::vec::Vec<BatchSetResult>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BatchSetResult {
     #[prost(oneof = "batch_set_result::Result", tags = "1, 2")]
     pub result: ::core::option::Option<batch_set_result::Result>,
 }
 /// Nested message and enum types in `BatchSetResult`.
 pub mod batch_set_result {
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Result {
         #[prost(message, tag = "1")]
         Ok(super::SetResponse),
@@ -209,7 +260,7 @@ pub mod batch_set_result {
     }
 }
 /// The error for one key of a batch. It has the same details as the status of a single-key call.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct KeyError {
     /// A gRPC status code.
     #[prost(int32, tag = "1")]
@@ -238,6 +289,12 @@ pub struct KeyError {
     /// Suggested delay before a retry, or 0 if there is none.
     #[prost(uint64, tag = "9")]
     pub retry_after_ms: u64,
+    /// Set if the reason is CONFLICT.
+    #[prost(message, optional, tag = "10")]
+    pub conflict: ::core::option::Option<Conflict>,
+    /// Enough nodes were up for a sloppy quorum.
+    #[prost(bool, tag = "11")]
+    pub sloppy_would_help: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ScanRequest {
@@ -258,6 +315,9 @@ pub struct ScanRequest {
     /// Omit the values.
     #[prost(bool, tag = "6")]
     pub keys_only: bool,
+    /// As in GetRequest.
+    #[prost(bool, tag = "7")]
+    pub latest: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ScanResponse {
@@ -302,6 +362,14 @@ pub struct ScanEntry {
     pub expires_ms: u64,
     #[prost(message, repeated, tag = "6")]
     pub all: ::prost::alloc::vec::Vec<Sibling>,
+    #[prost(bool, tag = "7")]
+    pub in_conflict: bool,
+    #[prost(bool, tag = "8")]
+    pub concurrent_delete: bool,
+    /// Set if the key is in conflict, unless the request has all_siblings or latest. `value` is then empty,
+    /// so check this field first.
+    #[prost(message, optional, tag = "9")]
+    pub conflict: ::core::option::Option<Conflict>,
 }
 /// The consistency level: how many of a key's N replicas must respond.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -429,7 +497,8 @@ pub mod kv_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Reads a key from R replicas.
+        /// Reads a key from R replicas. If the key is in conflict, the call fails with FAILED_PRECONDITION
+        /// and the reason CONFLICT, and the status has a Conflict among its details.
         pub async fn get(
             &mut self,
             request: impl tonic::IntoRequest<super::GetRequest>,
@@ -441,8 +510,7 @@ pub mod kv_client {
                 )
                 .await
         }
-        /// Writes a value to W replicas. The response metadata has "coterie-unchecked: true" if a write at
-        /// QUORUM or ALL without a context did not read a majority of replicas, or was not stored by one.
+        /// Writes a value to W replicas.
         pub async fn set(
             &mut self,
             request: impl tonic::IntoRequest<super::SetRequest>,
@@ -467,7 +535,7 @@ pub mod kv_client {
                 )
                 .await
         }
-        /// Reads several keys. Each key has its own result.
+        /// Reads several keys. Each key has its own result. A key in conflict has an error with the Conflict.
         pub async fn batch_get(
             &mut self,
             request: impl tonic::IntoRequest<super::BatchGetRequest>,
@@ -483,8 +551,7 @@ pub mod kv_client {
                 .await
         }
         /// Writes or deletes several keys. Each entry succeeds or fails independently; a batch is not a
-        /// transaction. If any entries were unchecked, the response metadata "coterie-unchecked" has their
-        /// number.
+        /// transaction.
         pub async fn batch_set(
             &mut self,
             request: impl tonic::IntoRequest<super::BatchSetRequest>,
@@ -500,7 +567,8 @@ pub mod kv_client {
                 .await
         }
         /// Streams all keys, ordered by partition and then by key. If the client reads nothing for a
-        /// minute, the stream ends with DEADLINE_EXCEEDED. Resume it with the last page_token.
+        /// minute, the stream ends with DEADLINE_EXCEEDED. Resume it with the last page_token. A key in
+        /// conflict has an entry with the Conflict, and does not end the stream.
         pub async fn scan(
             &mut self,
             request: impl tonic::IntoRequest<super::ScanRequest>,
@@ -537,13 +605,13 @@ pub mod kv_server {
     /// Generated trait containing gRPC methods that should be implemented for use with KvServer.
     #[async_trait]
     pub trait Kv: std::marker::Send + std::marker::Sync + 'static {
-        /// Reads a key from R replicas.
+        /// Reads a key from R replicas. If the key is in conflict, the call fails with FAILED_PRECONDITION
+        /// and the reason CONFLICT, and the status has a Conflict among its details.
         async fn get(
             &self,
             request: tonic::Request<super::GetRequest>,
         ) -> std::result::Result<tonic::Response<super::GetResponse>, tonic::Status>;
-        /// Writes a value to W replicas. The response metadata has "coterie-unchecked: true" if a write at
-        /// QUORUM or ALL without a context did not read a majority of replicas, or was not stored by one.
+        /// Writes a value to W replicas.
         async fn set(
             &self,
             request: tonic::Request<super::SetRequest>,
@@ -554,7 +622,7 @@ pub mod kv_server {
             &self,
             request: tonic::Request<super::DeleteRequest>,
         ) -> std::result::Result<tonic::Response<super::DeleteResponse>, tonic::Status>;
-        /// Reads several keys. Each key has its own result.
+        /// Reads several keys. Each key has its own result. A key in conflict has an error with the Conflict.
         async fn batch_get(
             &self,
             request: tonic::Request<super::BatchGetRequest>,
@@ -563,8 +631,7 @@ pub mod kv_server {
             tonic::Status,
         >;
         /// Writes or deletes several keys. Each entry succeeds or fails independently; a batch is not a
-        /// transaction. If any entries were unchecked, the response metadata "coterie-unchecked" has their
-        /// number.
+        /// transaction.
         async fn batch_set(
             &self,
             request: tonic::Request<super::BatchSetRequest>,
@@ -579,7 +646,8 @@ pub mod kv_server {
             + std::marker::Send
             + 'static;
         /// Streams all keys, ordered by partition and then by key. If the client reads nothing for a
-        /// minute, the stream ends with DEADLINE_EXCEEDED. Resume it with the last page_token.
+        /// minute, the stream ends with DEADLINE_EXCEEDED. Resume it with the last page_token. A key in
+        /// conflict has an entry with the Conflict, and does not end the stream.
         async fn scan(
             &self,
             request: tonic::Request<super::ScanRequest>,
@@ -5291,6 +5359,10 @@ pub struct GetItemRequest {
     pub strict: bool,
     #[prost(bool, tag = "5")]
     pub all_siblings: bool,
+    #[prost(bool, tag = "6")]
+    pub sloppy: bool,
+    #[prost(bool, tag = "7")]
+    pub latest: bool,
 }
 /// The other fields are those of SetRequest.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5311,6 +5383,8 @@ pub struct SetItemRequest {
     pub ttl_ms: u64,
     #[prost(bytes = "bytes", tag = "8")]
     pub request_id: ::prost::bytes::Bytes,
+    #[prost(bool, tag = "9")]
+    pub sloppy: bool,
 }
 /// The other fields are those of DeleteRequest.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5327,6 +5401,8 @@ pub struct DeleteItemRequest {
     pub strict: bool,
     #[prost(bytes = "bytes", tag = "6")]
     pub request_id: ::prost::bytes::Bytes,
+    #[prost(bool, tag = "7")]
+    pub sloppy: bool,
 }
 /// The limits and the other fields are those of BatchGetRequest. An invalid name refuses the whole batch.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5341,6 +5417,10 @@ pub struct BatchGetItemsRequest {
     pub strict: bool,
     #[prost(bool, tag = "5")]
     pub all_siblings: bool,
+    #[prost(bool, tag = "6")]
+    pub sloppy: bool,
+    #[prost(bool, tag = "7")]
+    pub latest: bool,
 }
 /// The limits and the other fields are those of BatchSetRequest. An invalid name refuses the whole batch.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -5353,6 +5433,8 @@ pub struct BatchSetItemsRequest {
     pub consistency: i32,
     #[prost(bool, tag = "4")]
     pub strict: bool,
+    #[prost(bool, tag = "5")]
+    pub sloppy: bool,
 }
 /// The other fields are those of BatchSetEntry.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5416,6 +5498,9 @@ pub struct QueryRequest {
     /// Omit the values. Replicas still read and send them.
     #[prost(bool, tag = "9")]
     pub keys_only: bool,
+    /// As in GetRequest.
+    #[prost(bool, tag = "10")]
+    pub latest: bool,
 }
 /// A page ends after about 1 MiB of records, including those of deleted and expired items. It can
 /// therefore have fewer items than the limit, or none, although more follow. A larger item comes
@@ -5443,6 +5528,14 @@ pub struct Item {
     pub expires_ms: u64,
     #[prost(message, repeated, tag = "6")]
     pub all: ::prost::alloc::vec::Vec<Sibling>,
+    #[prost(bool, tag = "7")]
+    pub in_conflict: bool,
+    #[prost(bool, tag = "8")]
+    pub concurrent_delete: bool,
+    /// Set if the item is in conflict, unless the request has all_siblings or latest. `value` is then empty,
+    /// so check this field first.
+    #[prost(message, optional, tag = "9")]
+    pub conflict: ::core::option::Option<Conflict>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeleteRangeRequest {
@@ -5457,6 +5550,9 @@ pub struct DeleteRangeRequest {
     /// Applies to the read and to each delete.
     #[prost(enumeration = "Consistency", tag = "4")]
     pub consistency: i32,
+    /// Applies to each delete. The read counts only replicas.
+    #[prost(bool, tag = "5")]
+    pub sloppy: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeleteRangeResponse {

@@ -274,6 +274,8 @@ seeded_defects! {
     UnchangedRangeNotListed,
     /// A range that is deleted is not listed.
     DeletedRangeNotListed,
+    /// A Get reports no conflict, so it shows only the latest sibling.
+    HideConflict,
 }
 
 impl SeededDefect {

@@ -269,7 +269,7 @@ fn read(record: &Record) -> Outcome {
         expiry: sibling.expiry,
     });
     let (visible, seen) = (visible.collect(), record.seen().clone());
-    Outcome::Read(ReadOutcome { visible, seen })
+    Outcome::Read(ReadOutcome { visible, seen, conflict: record.conflict(Wall(wall())) })
 }
 
 fn wall() -> u64 {

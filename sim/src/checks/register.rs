@@ -148,7 +148,7 @@ mod tests {
     fn read(client: usize, shown: u64, seen: &[u64], when: (u64, u64)) -> OpRecord {
         let key = Key::new("s0".to_owned()).unwrap();
         let sibling = VisibleSibling { value: "v".into(), dot: dot(shown), expiry: None };
-        let outcome = ReadOutcome { visible: vec![sibling], seen: knowing(seen) };
+        let outcome = ReadOutcome { visible: vec![sibling], seen: knowing(seen), conflict: None };
         let op = strict(Op::get(key, Consistency::Quorum));
         OpRecord::of_the_past(client, op, when, End::Read(outcome))
     }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::context::{Context, ContextError};
 use super::quorum::Consistency;
-use super::record::VersionVector;
+use super::record::{Conflict, VersionVector};
 use crate::base::types::{ClusterId, Dot, Key, NodeName, Partition, RequestId, Wall};
 
 /// One request for one key.
@@ -63,6 +63,8 @@ pub struct ReadOutcome {
     pub visible: Vec<VisibleSibling>,
     /// Every dot that the replicas have seen of the key.
     pub seen: VersionVector,
+    /// Set if the last of `visible` alone would hide an update. A default read then reports it.
+    pub conflict: Option<Conflict>,
 }
 
 /// A sibling as a reader sees it.

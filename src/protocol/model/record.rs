@@ -15,6 +15,7 @@
 //! summed. Neither depends on the present time: an expired sibling stays what it was, until a
 //! replica frees its value (see `freed`).
 
+mod conflict;
 pub(crate) mod digest;
 mod freed;
 mod history;
@@ -25,6 +26,7 @@ mod vector;
 use bytes::{BufMut, Bytes, BytesMut};
 use smallvec::SmallVec;
 
+pub use self::conflict::Conflict;
 pub use self::freed::FREED_BYTES_MIN;
 pub use self::history::{Fingerprint, REPLACES_MAX};
 use self::history::{Histories, History, Lineage};

@@ -210,10 +210,9 @@ impl<'a> Lineage<'a> {
         }
     }
 
-    /// The values that a read may return at `wall`, oldest first. Among writes without a context
-    /// the last writer wins, also when it is a tombstone or has expired. A list that is ignored
-    /// otherwise still hides the siblings that its writer beats by timestamp.
-    pub(super) fn readable(self, wall: Wall) -> Vec<&'a Sibling> {
+    /// The unreplaced siblings that reads consider, oldest first. A list that is ignored otherwise
+    /// still hides the siblings that its writer beats by timestamp.
+    pub(super) fn current(self) -> Vec<&'a Sibling> {
         let mut left = self.unreplaced().into_vec();
         let doubtful: Vec<Dot> =
             left.iter().filter(|it| self.is_doubtful(it)).map(|it| it.dot).collect();
@@ -221,7 +220,19 @@ impl<'a> Lineage<'a> {
             let is_listed = |request| self.history(dot).replaces.contains(&request);
             left.retain(|it| it.dot >= dot || !self.request_of(it).is_some_and(is_listed));
         }
-        let is_plain = |sibling: &Sibling| self.history(sibling.dot).basis != Basis::Context;
+        left
+    }
+
+    /// Whether the sibling was written without a context.
+    pub(super) fn is_plain(self, sibling: &Sibling) -> bool {
+        self.history(sibling.dot).basis != Basis::Context
+    }
+
+    /// The values that a read may return at `wall`, oldest first. Among writes without a context
+    /// the last writer wins, also when it is a tombstone or has expired.
+    pub(super) fn readable(self, wall: Wall) -> Vec<&'a Sibling> {
+        let mut left = self.current();
+        let is_plain = |sibling: &Sibling| self.is_plain(sibling);
         let deleted = left.iter().rev().find(|it| is_plain(it) && !it.is_live(wall));
         let deleted = deleted.map(|sibling| sibling.dot);
         left.retain(|it| it.is_live(wall) && !(is_plain(it) && Some(it.dot) < deleted));

@@ -11,6 +11,7 @@ use super::quorum_read::{QuorumRead, ReadProgress};
 use super::replication::{Replication, ReplicationPlan};
 use super::timing::{RequestTimer, Status};
 use crate::base::types::{Key, Mono, NodeId, RoundNumber, TraceContext};
+use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::op::{Failure, Op, Outcome, ReadOutcome, Reason, VisibleSibling};
 use crate::protocol::model::quorum::Consistency;
 use crate::protocol::model::record::{Record, Sibling};
@@ -270,6 +271,8 @@ fn read_outcome(record: &Record, env: &Env) -> Outcome {
         let value = sibling.value()?.clone();
         Some(VisibleSibling { value, dot: sibling.dot, expiry: sibling.expiry })
     };
-    let visible = record.shown(clock.earliest(env.now)).into_iter().filter_map(show).collect();
-    Outcome::Read(ReadOutcome { visible, seen: record.seen().clone() })
+    let now = clock.earliest(env.now);
+    let visible = record.shown(now).into_iter().filter_map(show).collect();
+    let conflict = record.conflict(now).filter(|_| !env.has(SeededDefect::HideConflict));
+    Outcome::Read(ReadOutcome { visible, seen: record.seen().clone(), conflict })
 }

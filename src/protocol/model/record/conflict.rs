@@ -1,0 +1,163 @@
+//! Conflicts: siblings that one value cannot stand for.
+//!
+//! A plain write accepts that the latest timestamp wins, so of all plain siblings only the last one
+//! competes. A write with a context has replaced only what its writer read, so each one competes. A key
+//! is in conflict if it has a value and the competing siblings differ. A delete differs from every
+//! value. An expired value does not compete.
+//!
+//! Record format 1 does not say how a sibling was written. Its siblings count as writes with a context,
+//! because a needless conflict loses nothing and a hidden update does.
+
+use super::{Content, Record, Sibling};
+use crate::base::types::Wall;
+
+/// Says that the latest value of a key would hide an update.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Conflict {
+    /// Whether a delete is among the siblings.
+    pub deleted: bool,
+}
+
+impl Record {
+    /// The conflict that a default read reports at `wall`. Its values are [`Self::visible`].
+    #[inline]
+    #[must_use]
+    pub fn conflict(&self, wall: Wall) -> Option<Conflict> {
+        if self.siblings.len() < 2 {
+            return None;
+        }
+        let competing = self.competing(wall);
+        let latest = competing.iter().rev().find_map(|it| it.value())?;
+        let deleted = competing.iter().any(|it| it.value().is_none());
+        competing.iter().any(|it| it.value() != Some(latest)).then_some(Conflict { deleted })
+    }
+
+    /// Whether it takes the bytes of the values to decide [`Self::conflict`].
+    pub(crate) fn conflict_depends_on_values(&self, wall: Wall) -> bool {
+        self.siblings.len() > 1
+            && self.competing(wall).iter().filter(|it| it.value().is_some()).count() > 1
+    }
+
+    /// The visible values and the deletes that no timestamp overrules, oldest first.
+    fn competing(&self, wall: Wall) -> Vec<&Sibling> {
+        let (lineage, shown) = (self.lineage(), self.shown(wall));
+        let mut current = lineage.current();
+        let last_plain = current.iter().rev().find(|it| lineage.is_plain(it)).map(|it| it.dot);
+        current.retain(|it| {
+            // A freed value is a tombstone with an expiry.
+            let is_delete = it.content == Content::Tombstone && it.expiry.is_none();
+            (is_delete || shown.iter().any(|shown| shown.dot == it.dot))
+                && (!lineage.is_plain(it) || Some(it.dot) == last_plain)
+        });
+        current
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::base::types::{Actor, Dot, RequestId, Stamp};
+    use crate::protocol::model::record::VersionVector;
+    use crate::protocol::model::record::tests::histories;
+
+    const NOW: Wall = Wall(1_000);
+    const VALUES: Option<Conflict> = Some(Conflict { deleted: false });
+    const WITH_DELETE: Option<Conflict> = Some(Conflict { deleted: true });
+
+    /// `-` stands for a delete, and a value that starts with `expired` has expired.
+    fn sibling(stamp: u8, value: &'static str) -> Sibling {
+        Sibling {
+            dot: Dot::new(Actor(stamp.into()), Stamp(stamp.into())),
+            content: if value == "-" { Content::Tombstone } else { Content::Value(value.into()) },
+            expiry: value.starts_with("expired").then_some(NOW),
+            request: Some(RequestId([stamp; 16])),
+        }
+    }
+
+    fn plain(stamp: u8, value: &'static str) -> Record {
+        Record::default().write_with_history(None, true, sibling(stamp, value))
+    }
+
+    fn update(stamp: u8, value: &'static str) -> Record {
+        let read = plain(1, "read");
+        read.write_with_history(Some(read.seen()), true, sibling(stamp, value))
+    }
+
+    fn merged(records: &[Record]) -> Record {
+        records.iter().fold(Record::default(), |all, it| all.merge(it))
+    }
+
+    fn conflict(records: &[Record]) -> Option<Conflict> {
+        merged(records).conflict(NOW)
+    }
+
+    #[test]
+    fn an_update_conflicts_with_any_other_write_in_either_order() {
+        for other in [update, plain] {
+            for (first, second) in [(2, 3), (3, 2)] {
+                assert_eq!(conflict(&[update(first, "a"), other(second, "b")]), VALUES);
+                assert_eq!(conflict(&[update(first, "a"), other(second, "-")]), WITH_DELETE);
+                assert_eq!(conflict(&[update(first, "-"), other(second, "")]), WITH_DELETE);
+            }
+        }
+    }
+
+    #[test]
+    fn among_plain_writes_only_the_last_competes() {
+        assert_eq!(conflict(&[plain(2, "a"), plain(3, "-"), plain(4, "b")]), None);
+        assert_eq!(conflict(&[plain(2, "a"), plain(3, "b"), update(4, "b")]), None);
+        assert_eq!(conflict(&[plain(2, "-"), plain(3, "a"), update(4, "b")]), VALUES);
+    }
+
+    #[test]
+    fn equal_writes_do_not_conflict() {
+        assert_eq!(conflict(&[update(2, "a"), update(3, "a"), plain(4, "a")]), None);
+        assert_eq!(conflict(&[update(2, "-"), update(3, "-"), plain(4, "-")]), None);
+    }
+
+    #[test]
+    fn a_conflict_ends_when_a_value_expires_or_is_freed() {
+        let record = merged(&[update(2, "a"), update(3, "expired and long enough to free")]);
+        assert_eq!(record.conflict(Wall(NOW.0 - 1)), VALUES);
+        assert_eq!(record.conflict(NOW), None);
+        assert!(record.free_expired(NOW).has_freed());
+        assert_eq!(record.free_expired(NOW).conflict(NOW), None);
+        assert_eq!(conflict(&[update(2, "-"), update(3, "expired")]), None);
+    }
+
+    #[test]
+    fn a_late_attempt_of_a_replaced_request_does_not_conflict() {
+        for value in ["a", "-"] {
+            let first = update(2, value);
+            let next = first.write_with_history(Some(first.seen()), true, sibling(3, "b"));
+            let retry = Sibling { request: Some(RequestId([2; 16])), ..sibling(9, value) };
+            let late = Record::default().write(&VersionVector::default(), retry);
+            assert_eq!(conflict(&[first, late.clone()]), None);
+            assert_eq!(conflict(&[next, late]), None);
+        }
+    }
+
+    #[test]
+    fn siblings_of_format_1_conflict() {
+        let old = |it| Record::default().write(&VersionVector::default(), it);
+        let record = merged(&[old(sibling(2, "a")), old(sibling(3, "b"))]);
+        assert_eq!((record.encode()[0], record.conflict(NOW)), (1, VALUES));
+    }
+
+    proptest! {
+        #[test]
+        fn without_a_conflict_the_latest_value_hides_no_update(r in histories(), now in 0..24u64) {
+            let (record, now) = (r[0].merge(&r[1]).merge(&r[2]), Wall(now));
+            let (visible, conflict) = (record.visible(now), record.conflict(now));
+            prop_assert_eq!(record.free_expired(now).conflict(now), conflict);
+            match conflict {
+                Some(Conflict { deleted }) => prop_assert!(visible.len() + usize::from(deleted) > 1),
+                None => for update in visible.iter().filter(|it| !record.lineage().is_plain(it)) {
+                    prop_assert_eq!(update.value(), visible.last().unwrap().value());
+                },
+            }
+        }
+    }
+}
