@@ -16,12 +16,14 @@ use super::shrink::shrink;
 /// Runs one seed. If it fails, looks for a smaller run that fails in the same way.
 pub(crate) fn run_and_shrink(seed: u64, options: &RunConfig) -> (Report, Totals) {
     let (mut report, totals) = run(seed, options);
-    report.shrunk = shrink(&report, options).map(Box::new);
+    if !options.keep_going {
+        report.shrunk = shrink(&report, options).map(Box::new);
+    }
     (report, totals)
 }
 
 /// After each seed, `progress` gets the number of finished seeds and the failed ones. Stops after
-/// [`FAILURES_MAX`] failures.
+/// [`FAILURES_MAX`] failures, unless it is to keep going.
 pub(crate) fn run_seeds(
     seeds: Range<u64>,
     threads: usize,
@@ -39,7 +41,7 @@ pub(crate) fn run_seeds(
             stats.add(&report.stats);
             totals.add(more);
             failures.extend(Some(report).filter(|it| !it.violations.is_empty()));
-            if failures.len() >= FAILURES_MAX {
+            if failures.len() >= FAILURES_MAX && !options.keep_going {
                 *lock(&left) = 0..0;
             }
             progress(*done, &failures.iter().map(|it| it.seed).collect::<Vec<_>>());

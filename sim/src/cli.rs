@@ -66,6 +66,9 @@ struct SimArgs {
     /// Print each seed and the hash of its trace, to compare two builds
     #[arg(long, conflicts_with_all = ["seed", "output"])]
     hashes: bool,
+    /// Run all seeds however many fail, and do not shrink the failed ones
+    #[arg(long)]
+    keep_going: bool,
     /// Run one seed
     #[arg(long)]
     seed: Option<u64>,
@@ -240,6 +243,7 @@ fn simulate(args: &SimArgs) -> anyhow::Result<bool> {
         limits: Limits { nodes: args.nodes, ops: args.ops.clone(), faults },
         story: args.story,
         defect: args.defect,
+        keep_going: args.keep_going,
     };
     match args.seed {
         Some(seed) => one(seed, args, &options),

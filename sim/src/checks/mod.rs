@@ -11,6 +11,7 @@ mod ranges;
 mod reads;
 mod register;
 pub(super) mod registers;
+pub(super) mod shown;
 mod slots;
 mod transfers;
 pub(super) mod ttls;

@@ -13,6 +13,7 @@ use coterie::protocol::model::quorum::Consistency;
 use coterie::protocol::model::record::{Record, Sibling};
 use coterie::protocol::step::Space;
 
+use super::shown::Premises;
 use crate::model::clock::Time;
 use crate::model::describe;
 use crate::model::history::{End, OpRecord};
@@ -63,6 +64,7 @@ impl World {
         &mut self,
         keys: &BTreeSet<Key>,
         final_reads: &SmallMap<Key, usize>,
+        premises: Premises,
     ) -> u64 {
         let mut found = Findings { time: self.time, list: Vec::new(), overwritten: 0 };
         let by_key = self.ops_by_key();
@@ -87,6 +89,7 @@ impl World {
             found.list.extend(super::register::judge(&ops, is_excused, is_forgotten, is_replaced));
             let reads = super::reads::judge(&self.observer, &ops);
             found.list.extend(reads.into_iter().map(|what| (Check::R, what)));
+            found.list.extend(super::shown::judge(&self.observer, premises, &ops));
             if let Some(&read) = final_reads.get(key) {
                 self.final_read(&mut found, key, &merged, read);
             }
@@ -236,7 +239,7 @@ impl Findings {
     fn phantoms(&mut self, key: &Key, ops: &[&OpRecord], merged: &Record) {
         let attempted: SmallSet<&[u8]> = ops.iter().filter_map(|op| value_of(op)).collect();
         let void: SmallSet<&[u8]> =
-            ops.iter().filter(|op| is_void(op)).filter_map(|op| value_of(op)).collect();
+            ops.iter().filter(|op| op.is_void()).filter_map(|op| value_of(op)).collect();
         let mut look = |value: &[u8], where_: &str| {
             let text = String::from_utf8_lossy(value);
             if !attempted.contains(value) {
@@ -272,8 +275,10 @@ impl Findings {
         record: &Record,
     ) {
         let contexts: Vec<_> = ops.iter().filter_map(|op| context_of(op)).collect();
-        let policy =
-            matches!(Class::of(key), Some(Class::Blind | Class::Strict | Class::Sequential));
+        let policy = matches!(
+            Class::of(key),
+            Some(Class::Blind | Class::Strict | Class::Session | Class::Sequential)
+        );
         for (op, receipt) in ops.iter().filter_map(|op| Some((op, op.receipt()?))) {
             let dot = receipt.dot;
             let name = || format!("{} of {}", describe::dot(dot), describe::key(key));
@@ -380,11 +385,6 @@ fn replaces_offer(sibling: &Sibling, op: &OpRecord, acknowledged: Dot) -> bool {
         && context_of(&op).is_none()
         && sibling.dot > acknowledged
         && (is_same_value || is_freed)
-}
-
-/// Whether every attempt of an op was answered with "certainly not applied".
-fn is_void(op: &OpRecord) -> bool {
-    matches!(op.end, Some(End::Failed(_))) && !op.maybe
 }
 
 #[cfg(test)]

@@ -5,4 +5,5 @@ pub(super) mod inject;
 pub(super) mod lifecycle;
 pub(super) mod plan;
 pub(super) mod sickness;
+pub(super) mod sites;
 pub(super) mod upgrades;

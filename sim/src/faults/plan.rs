@@ -52,8 +52,11 @@ pub(crate) enum Kind {
     Sick,
     ColdStart,
     PausedMachine,
+    Split,
+    ZoneLoss,
 }
 
+/// The kinds that any seed may draw.
 const KINDS: [Kind; 20] = [
     Kind::Twin,
     Kind::Kill,
@@ -177,6 +180,14 @@ impl Plan {
                 at += rng.random_range(mean / 4..=mean * 2);
             }
         }
+        if theme.is_some_and(|kinds| kinds.contains(&Kind::Split)) {
+            plan.kinds.push(Kind::Split);
+            plan.draw_splits(cast, rng);
+        }
+        if theme.is_some_and(|kinds| kinds.contains(&Kind::ZoneLoss)) {
+            plan.kinds.push(Kind::ZoneLoss);
+            plan.draw_zone_loss(cast, rng);
+        }
         plan.faults.cold_sort_by_key(|fault| fault.0);
         plan
     }
@@ -299,7 +310,12 @@ impl Plan {
             Kind::Ring => self.draw_moves(cast, at, rng),
             Kind::Remove => self.draw_removal(cast, at, rng),
             Kind::Overload => self.push(at, Fault::Overload(node, rng.random_range(12..=24))),
-            Kind::ClockOffset | Kind::RoughStart | Kind::ColdStart | Kind::PausedMachine => {}
+            Kind::ClockOffset
+            | Kind::RoughStart
+            | Kind::ColdStart
+            | Kind::PausedMachine
+            | Kind::Split
+            | Kind::ZoneLoss => {}
         }
     }
 
@@ -430,7 +446,7 @@ impl Kind {
             Self::ClockOffset | Self::Damage | Self::Overload | Self::RoughStart => 4,
             Self::Ring | Self::Sick | Self::ColdStart | Self::PausedMachine => 3,
             Self::Wipe | Self::Restore => 6,
-            Self::Twin | Self::Remove => 8,
+            Self::Twin | Self::Remove | Self::Split | Self::ZoneLoss => 8,
         }
     }
 
@@ -452,6 +468,8 @@ impl Kind {
             | Self::Sick
             | Self::ColdStart
             | Self::PausedMachine
+            | Self::Split
+            | Self::ZoneLoss
             | Self::RoughStart => false,
             Self::Network
             | Self::Full

@@ -170,6 +170,11 @@ impl OpRecord {
         }
     }
 
+    /// Whether every attempt was answered with "certainly not applied".
+    pub(crate) fn is_void(&self) -> bool {
+        matches!(self.end, Some(End::Failed(_))) && !self.maybe
+    }
+
     /// The receipt, if it is an acknowledged write.
     pub(crate) fn receipt(&self) -> Option<&Receipt> {
         match &self.end {

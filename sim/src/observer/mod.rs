@@ -5,6 +5,7 @@
 //!
 //! - **Z**: an acknowledged write is durable on W distinct nodes in W distinct replica slots when
 //!   the acknowledgement leaves;
+//! - **Zone**: those copies survive the loss of any zone, where every partition spans three;
 //! - **C3**, first half: one dot never has two contents, anywhere, ever;
 //! - **D1**: what is durable of a record only grows: a new state contains the old one, or the record was
 //!   dead and is collected (C7: see [`self::collected`]);
@@ -18,6 +19,7 @@
 pub(super) mod collected;
 mod freed;
 pub(super) mod violation;
+mod zones;
 
 use std::sync::Arc;
 
@@ -54,6 +56,8 @@ pub(crate) struct Observer {
     live: Vec<Arc<Placement>>,
     /// All versions that there ever were.
     ever: Vec<Arc<Placement>>,
+    /// Whether every partition has spanned three zones in all of them.
+    has_three_zones: bool,
     /// How many nodes there are, beside a process on a copied directory.
     nodes: usize,
     /// Nodes that are no members any more: what is on their disks is of another time.
@@ -97,6 +101,7 @@ pub(crate) struct Observer {
 impl Observer {
     pub(crate) fn new(placement: Arc<Placement>, nodes: usize) -> Self {
         Self {
+            has_three_zones: zones::spans_three_zones(&placement),
             bootstrapped: placement.clone(),
             live: vec![placement.clone()],
             ever: vec![placement],
@@ -151,6 +156,7 @@ impl Observer {
         if self.ever.iter().any(|known| known.tag == version.tag) {
             return false;
         }
+        self.has_three_zones &= zones::spans_three_zones(version);
         self.ever.push(version.clone());
         self.version(version.tag.number).is_none()
     }
@@ -607,13 +613,14 @@ impl Observer {
         if op.strict {
             needed = needed.max(Consistency::Quorum.of(factor));
         }
-        let mut tally = Tally::default();
+        let (mut tally, mut copies) = (Tally::default(), Vec::new());
         let past = self.held.get(&op.key);
         let is_member = |at: &usize| version.member(&nodes[*at].name).is_some();
         let past = past.into_iter().flatten().filter(|((_, at), _)| is_member(at));
         for ((owner, holder), _) in past.filter(|(_, seen)| seen.covers(receipt.dot)) {
             if let Some(slot) = replicas.iter().position(|replica| *replica == owner) {
                 tally.ack(slot, nodes[*holder].id);
+                copies.push([&nodes[*holder].name, replicas[slot]]);
             }
         }
         for (slot, &replica) in replicas.iter().enumerate() {
@@ -629,18 +636,29 @@ impl Observer {
                 }
                 if counts && held.as_ref().is_some_and(covers) {
                     tally.ack(slot, holder.id);
+                    copies.push([&holder.name, replica]);
                 }
             }
         }
-        if tally.count(|_| None) < needed {
-            let (name, dot) = (describe::key(&op.key), describe::dot(receipt.dot));
+        let write = || {
+            format!(
+                "node-{node} acknowledged {} as {}",
+                describe::op(op),
+                describe::dot(receipt.dot)
+            )
+        };
+        let count = tally.count(|_| None);
+        if count < needed {
             let what = format!(
-                "node-{node} acknowledged {dot} of {name} ({:?}{}), which needs {needed} distinct nodes in distinct slots; {} hold it durably",
-                op.consistency,
-                if op.strict { " strict" } else { "" },
-                tally.count(|_| None)
+                "{}, which needs {needed} distinct nodes in distinct slots; {count} hold it durably",
+                write()
             );
             self.violate(Check::Z, time, what);
+        } else if needed > 1
+            && self.has_three_zones
+            && let Some(zone) = zones::fatal_zone(version, &copies)
+        {
+            self.violate(Check::Zone, time, format!("{}, which is lost with {zone}", write()));
         }
     }
 

@@ -31,6 +31,16 @@ pub enum Check {
     R,
     /// Scans: in order, nothing that nobody wrote, and what R + W > N promises.
     S,
+    /// A default read shows every default write that was acknowledged before it, or what replaced it.
+    Missed,
+    /// A read reports a conflict if it has siblings with a context, and never among plain writes.
+    Conflict,
+    /// While clocks agree, a plain delete is not undone by a value that was acknowledged before it.
+    Undeleted,
+    /// Where every partition spans three zones, an acknowledged write survives the loss of one.
+    Zone,
+    /// The cluster is bootstrapped only once.
+    SecondCluster,
     /// What is durable of a record only grows.
     D1,
     /// A hint is removed only when its target holds it.

@@ -2,6 +2,7 @@
 
 use coterie::proto::Act;
 use coterie::protocol::control::{AdminCommand, PolicyChange};
+use coterie::protocol::model::quorum::majority;
 use coterie::protocol::ring::placement::Change;
 use coterie::protocol::wire::message::PlacementTag;
 use rand::RngExt;
@@ -15,6 +16,8 @@ use crate::report::totals::Totals;
 
 /// A node that was removed rejoins within this time.
 const REJOIN_MAX: Time = 25 * SECOND;
+/// An empty node that is going to bootstrap a cluster has done so after this time.
+const EMPTY_START: Time = 10 * SECOND;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Event {
@@ -32,6 +35,8 @@ pub(super) enum Event {
     ZoneAway,
     Crash,
     DestroyDisk,
+    /// The initial members restart on empty directories, with the settings of their first start.
+    EmptyInitialMembers,
     /// An absent host returns, with its old disk or an empty one.
     Return,
     /// Most members are put back to snapshots.
@@ -54,8 +59,8 @@ pub(super) struct Stage(pub Vec<Event>);
 /// A history, a crisis, and the return of the hosts that were away.
 pub(super) fn draw(founders: usize, rng: &mut ChaCha8Rng) -> Vec<Stage> {
     use Event::{
-        Away, Copies, Crash, Cut, DestroyDisk, Fill, Grow, GrowSmall, Hold, Pause, Retire, Return,
-        RollBack, Shrink, TurnOffHealing, ZoneAway,
+        Away, Copies, Crash, Cut, DestroyDisk, EmptyInitialMembers, Fill, Grow, GrowSmall, Hold,
+        Pause, Retire, Return, RollBack, Shrink, TurnOffHealing, ZoneAway,
     };
     let mut stages = Vec::new();
     if founders == 1 || rng.random_ratio(1, 4) {
@@ -100,6 +105,7 @@ pub(super) fn draw(founders: usize, rng: &mut ChaCha8Rng) -> Vec<Stage> {
         6 => stages.push(vec![Fill, Pause(1), Away]),
         7 => stages.push(vec![TurnOffHealing, Pause(2), Retire]),
         8 => stages.push(vec![DestroyDisk; 3]),
+        9 => stages.extend([vec![Grow(1)], vec![EmptyInitialMembers, pause(rng)]]),
         _ => stages.push([first, second].concat()),
     }
     stages.extend((0..rng.random_range(0..=2)).map(|_| vec![Return]));
@@ -160,6 +166,7 @@ impl Cluster {
             Event::ZoneAway => self.zone_of(victims).into_iter().for_each(|at| self.take_away(at)),
             Event::Crash => victims.iter().take(1).for_each(|&at| self.world.kill(at)),
             Event::DestroyDisk => victims.iter().take(1).for_each(|&at| self.destroy_disk(at)),
+            Event::EmptyInitialMembers => return self.empty_initial_members(&running),
             Event::Return => return self.bring_back(totals),
             Event::RollBack => return self.roll_back(&running),
             Event::Fill => {
@@ -193,6 +200,22 @@ impl Cluster {
     fn destroy_disk(&mut self, at: usize) {
         self.world.wipe(at);
         self.hosts.lost.insert(at);
+    }
+
+    fn empty_initial_members(&mut self, running: &[usize]) -> Result<(), String> {
+        let founders = self.world.config.founders;
+        let emptied: Vec<usize> = running.iter().copied().filter(|at| *at < founders).collect();
+        if emptied.len() == running.len() {
+            return Ok(());
+        }
+        emptied.iter().for_each(|&at| self.world.wipe(at));
+        emptied.iter().for_each(|&at| self.world.start(at));
+        self.run(EMPTY_START)?;
+        // The advice for a lost majority is about disks that are known to be destroyed.
+        if running.len() - emptied.len() < majority(self.members().len()) {
+            emptied.iter().for_each(|&at| self.destroy_disk(at));
+        }
+        Ok(())
     }
 
     fn zone_of(&self, victims: &[usize]) -> Vec<usize> {

@@ -8,6 +8,7 @@ use rand::{RngExt, SeedableRng};
 
 use crate::faults::lifecycle::Ageing;
 use crate::faults::plan::Kind;
+use crate::faults::sites::ZONES;
 use crate::faults::upgrades::draw_level_limit;
 use crate::model::clock::{PACE, SECOND, Time};
 use crate::model::trace::TraceMode;
@@ -19,8 +20,9 @@ use crate::world::state::WorldConfig;
 const COLLECT: [Time; 6] = [0, 0, 0, 5 * SECOND, 15 * SECOND, 45 * SECOND];
 /// A world with many partitions takes as long as two with few, most of it to find equal what holds nothing.
 const PARTITIONS: [u16; 8] = [16, 16, 32, 32, 64, 64, 128, 256];
-/// One seed in so many is of disks that are new in their places, and of dead records that go meanwhile.
-const NEWCOMERS_EVERY: u64 = 16;
+/// One seed in so many has each of the themes that need no seeded defect.
+const THEME_EVERY: u64 = 16;
+/// Disks that are new in their places, and dead records that go meanwhile.
 const NEWCOMERS: &[Kind] = &[Kind::Kill, Kind::Cut, Kind::Wipe, Kind::Restore, Kind::Ring];
 /// Records that are lost one by one, while others are late: in the smallest world, where each copy counts.
 const DAMAGE: &[Kind] = &[Kind::Pause, Kind::Cut, Kind::Damage];
@@ -28,6 +30,10 @@ const DAMAGE: &[Kind] = &[Kind::Pause, Kind::Cut, Kind::Damage];
 const LATE_HINTS: &[Kind] = &[Kind::Kill, Kind::Cut, Kind::Network];
 /// Nothing that keeps a dead member from being replaced.
 const DEATHS: &[Kind] = &[Kind::Disk];
+/// Five nodes that are cut three to two, while clients update and delete sessions.
+const SPLITS: &[Kind] = &[Kind::Split];
+/// One of three zones is destroyed.
+const ZONE_LOSS: &[Kind] = &[Kind::ZoneLoss];
 /// From one round of comparisons to the next: a tenth of the usual.
 pub(crate) const ROUND: Time = 60 * SECOND;
 /// From one scrub to the next; and where nothing is damaged behind anybody's back, so that none has anything to find.
@@ -61,6 +67,8 @@ pub(crate) struct RunConfig {
     pub(crate) story: Option<Story>,
     /// The mistake that the cores are to make.
     pub(crate) defect: Option<SeededDefect>,
+    /// Whether failed runs are only reported: they are not shrunk, and do not end a range of seeds.
+    pub(crate) keep_going: bool,
 }
 
 impl RunConfig {
@@ -97,8 +105,10 @@ impl RunConfig {
 
     /// The slow events of a run, if it has control cores.
     pub(crate) fn ageing(&self, seed: u64) -> Ageing {
-        let is_drawn =
-            self.story.is_none() && !matches!(self.preset, Preset::Sick | Preset::Verdict);
+        // A death in addition to a lost zone would destroy more than the guarantee allows.
+        let is_drawn = self.story.is_none()
+            && !matches!(self.preset, Preset::Sick | Preset::Verdict)
+            && self.theme(seed) != Some(ZONE_LOSS);
         if is_drawn { Ageing::draw(seed, self.defect) } else { Ageing::default() }
     }
 
@@ -112,11 +122,20 @@ impl RunConfig {
             Some(mistake) if mistake.is_of_healing() => Some(DEATHS),
             Some(mistake) if mistake.is_of_the_ring() => Some(&[Kind::Kill, Kind::Cut, Kind::Ring]),
             Some(_) => None,
-            None => {
-                let is_drawn = self.story.is_none();
-                (is_drawn && seed % NEWCOMERS_EVERY == NEWCOMERS_EVERY - 1).then_some(NEWCOMERS)
-            }
+            None if self.story.is_some() => None,
+            None => match (seed % THEME_EVERY, self.preset) {
+                (15, _) => Some(NEWCOMERS),
+                (7, Preset::Mixed | Preset::Keys) => Some(SPLITS),
+                (11, Preset::Mixed | Preset::Keys) => Some(ZONE_LOSS),
+                _ => None,
+            },
         }
+    }
+
+    /// Whether the clients also keep sessions, which get writes both with and without a context.
+    pub(crate) fn keeps_sessions(&self, seed: u64) -> bool {
+        self.theme(seed) == Some(SPLITS)
+            || self.defect.is_none() && self.story.is_none() && seed % 5 == 2
     }
 }
 
@@ -169,6 +188,12 @@ pub(crate) fn draw_world(seed: u64, options: &RunConfig) -> WorldConfig {
     let mut config = match options.theme(seed) {
         Some(NEWCOMERS) => WorldConfig { nodes: nodes + 2, control: true, ..drawn },
         Some(DAMAGE) => WorldConfig { nodes: 3, founders: 3, replicas: 3, control: false, ..drawn },
+        Some(SPLITS) => WorldConfig { nodes: 5, founders: 5, replicas: 3, ..drawn },
+        Some(ZONE_LOSS) => {
+            // No zone has half of the members.
+            let nodes = nodes.max(5);
+            WorldConfig { nodes, founders: nodes, zones: Some(ZONES), control: true, ..drawn }
+        }
         _ => options.story.map_or(drawn.clone(), |story| story.stage(drawn)),
     };
     if config.control {

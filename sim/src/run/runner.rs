@@ -20,6 +20,7 @@ use super::draw::{Preset, ROUND, RunConfig};
 use super::script::{JUDGE, Script};
 use super::setup::{Clients, Setup};
 use crate::checks::registers::Guarantees;
+use crate::checks::shown::Premises;
 use crate::checks::ttls;
 use crate::faults::inject::Fault;
 use crate::faults::plan::{Kind, Plan};
@@ -57,6 +58,8 @@ const RECOVERY_MAX: Time = 180 * SECOND;
 const NOTICE_MAX: Time = 10 * SECOND;
 /// A run has at most so many events: a core that never rests is a finding, not a hang.
 const EVENTS_MAX: u64 = 3_000_000;
+/// Timestamps count milliseconds.
+const CLOCK_RESOLUTION: Time = 1_000;
 /// ALL reads that are under way at a time at the end.
 const FINAL_READS: usize = 8;
 
@@ -133,12 +136,14 @@ impl Runner {
                 Err(what) => world.observer.violate(Check::C1, world.time, what),
             }
         }
-        totals.overwritten = world.judge(&self.workload.keys, &self.final_reads);
+        let are_clocks_right = !plan.changes_clocks() && !plan.slews_clocks();
+        let premises =
+            Premises { clock_resolution: are_clocks_right.then(|| world.paced(CLOCK_RESOLUTION)) };
+        totals.overwritten = world.judge(&self.workload.keys, &self.final_reads, premises);
         self.workload.ranges.iter().for_each(|it| it.judge(world, &self.final_reads));
         if let Some(sequential) = &clients.sequential {
             totals.sequential = sequential.judge(world, &self.final_reads);
         }
-        let are_clocks_right = !plan.changes_clocks() && !plan.slews_clocks();
         let guarantees = Guarantees { ttls: are_clocks_right, settling: !plan.has(Kind::Damage) };
         let histories = world.judge_registers(guarantees);
         totals.registers =

@@ -59,6 +59,9 @@ impl Setup {
         if options.collects(seed) {
             workload.delete_often();
         }
+        if options.keeps_sessions(seed) {
+            workload.keep_sessions();
+        }
         let span = Span { begin, heal: begin + length, pace, beat: workload.beat() };
         let ageing = if world.config.control { options.ageing(seed) } else { Ageing::default() };
         let cast = Cast {

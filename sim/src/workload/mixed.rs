@@ -8,6 +8,7 @@
 //! | `w…` | read, overwritten blindly, now and then deleted blindly | C5, R |
 //! | `t…` | written once, to expire | C1, and what reads show |
 //! | `s…` | strict reads and writes | C8 |
+//! | `n…` | sessions: updated with a context, and overwritten or deleted without | [`crate::checks::shown`] |
 //! | `r…` | overwritten, and deleted by range: see [`super::ranges`] | C1, C3 |
 //! | `p…` | written in sequence by one client: see [`super::sequential`] | C5 |
 //!
@@ -64,17 +65,27 @@ pub(crate) enum Class {
     Blind,
     Expiring,
     Strict,
+    Session,
     /// Never drawn here: these keys have clients of their own.
     Sequential,
 }
 
-const CLASSES: [Class; 6] =
-    [Class::Unique, Class::Causal, Class::Deleted, Class::Blind, Class::Expiring, Class::Strict];
+const CLASSES: [Class; 7] = [
+    Class::Unique,
+    Class::Causal,
+    Class::Deleted,
+    Class::Blind,
+    Class::Expiring,
+    Class::Strict,
+    Class::Session,
+];
+/// The last class is only added by [`Workload::keep_sessions`].
+const DRAWN_CLASSES: usize = CLASSES.len() - 1;
 
 /// The clients of a run.
 pub(crate) struct Workload {
     /// How often each class is chosen.
-    weights: [u32; 6],
+    weights: [u32; CLASSES.len()],
     consistencies: [u32; 3],
     clients: usize,
     /// How long the clients are at work.
@@ -130,6 +141,7 @@ impl Class {
             b'w' | b'r' => Self::Blind,
             b't' => Self::Expiring,
             b's' => Self::Strict,
+            b'n' => Self::Session,
             b'p' => Self::Sequential,
             _ => return None,
         })
@@ -143,6 +155,7 @@ impl Class {
             Self::Blind => 'w',
             Self::Expiring => 't',
             Self::Strict => 's',
+            Self::Session => 'n',
             Self::Sequential => 'p',
         }
     }
@@ -151,16 +164,16 @@ impl Class {
 impl Workload {
     /// Draws a workload for a time of this length.
     pub(crate) fn draw(length: Time, rng: &mut ChaCha8Rng) -> Self {
-        let mut weights = [0; 6];
+        let mut weights = [0; CLASSES.len()];
         while weights.iter().sum::<u32>() == 0 {
-            for weight in &mut weights {
+            for weight in &mut weights[..DRAWN_CLASSES] {
                 *weight = if rng.random_ratio(1, 3) { 0 } else { rng.random_range(1..=10) };
             }
         }
         let bursts = rng.random_ratio(1, 2);
         if bursts {
             // One or two hot keys, rather than some writes to each of six.
-            let hot = [rng.random_range(0..weights.len()), rng.random_range(0..weights.len())];
+            let hot = [rng.random_range(0..DRAWN_CLASSES), rng.random_range(0..DRAWN_CLASSES)];
             weights = std::array::from_fn(|class| u32::from(hot.contains(&class)));
         }
         let one = if rng.random_ratio(1, 2) { rng.random_range(1..=10) } else { 0 };
@@ -192,7 +205,7 @@ impl Workload {
     /// Clients that want something so often within a time, and have not begun; what, is still to be said.
     fn wanting(wanted: usize, clients: usize, length: Time) -> Self {
         Self {
-            weights: [0; 6],
+            weights: [0; CLASSES.len()],
             consistencies: [0; 3],
             clients,
             length,
@@ -224,8 +237,15 @@ impl Workload {
         self.weights = CLASSES.map(|class| match class {
             Class::Deleted => 4,
             Class::Unique | Class::Causal => 2,
-            Class::Blind | Class::Expiring | Class::Strict | Class::Sequential => 0,
+            Class::Blind | Class::Expiring | Class::Strict | Class::Session | Class::Sequential => {
+                0
+            }
         });
+    }
+
+    /// Half of the requests are for sessions.
+    pub(crate) fn keep_sessions(&mut self) {
+        self.weights[DRAWN_CLASSES] = self.weights.iter().sum();
     }
 
     /// Most writes are at QUORUM and have no context, so that they can be offered.
@@ -234,7 +254,7 @@ impl Workload {
         self.weights = CLASSES.map(|class| match class {
             Class::Blind => 8,
             Class::Unique | Class::Expiring | Class::Deleted => 1,
-            Class::Causal | Class::Strict | Class::Sequential => 0,
+            Class::Causal | Class::Strict | Class::Session | Class::Sequential => 0,
         });
     }
 
@@ -344,9 +364,14 @@ impl Workload {
                 };
                 self.submit(world, client, key, action, true);
             }
-            Class::Causal | Class::Deleted => {
+            Class::Session if world.rng.random_ratio(1, 3) => {
+                let (key, mut put) = (self.shared_key(class, world), self.put(world, None, None));
+                put.value.take_if(|_| world.rng.random_ratio(3, 4));
+                self.submit(world, client, key, Action::Put(put), false);
+            }
+            Class::Causal | Class::Deleted | Class::Session => {
                 let key = self.shared_key(class, world);
-                let delete = class == Class::Deleted && world.rng.random_ratio(1, 3);
+                let delete = class != Class::Causal && world.rng.random_ratio(1, 3);
                 let op = self.submit(world, client, key, Action::Get, false);
                 self.after_read.insert(op, if delete { Intent::Delete } else { Intent::Add });
             }

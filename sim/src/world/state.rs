@@ -254,6 +254,8 @@ pub(crate) struct AdminCommands {
 /// What nodes have shown of the ring.
 #[derive(Debug, Default)]
 pub(crate) struct Views {
+    /// The node IDs with which the cluster was bootstrapped.
+    pub(super) initial_ids: Option<Vec<NodeId>>,
     pub(super) furthest: Option<Furthest>,
     /// Which versions each node has ever taken for live.
     pub(super) taken: SmallSet<(usize, PlacementTag)>,

@@ -16,6 +16,7 @@ fn far(view: &View) -> Far {
 impl World {
     /// A node's workers are told of the cluster: what is read by one is never overruled by another.
     pub(crate) fn view_seen(&mut self, at: usize, view: &View) {
+        self.judge_bootstrap(at);
         let tag = view.reads().tag();
         if !self.views.read.contains_key(&tag.number) {
             self.check_transfers(view.reads());
@@ -50,6 +51,20 @@ impl World {
                 let is_member = self.observer.is_member(&self.nodes[node].name);
                 self.observer.set_gone(node, !is_member);
             }
+        }
+    }
+
+    /// A cluster that is bootstrapped again has the same settings and placement, but other node IDs.
+    fn judge_bootstrap(&mut self, at: usize) {
+        let Some(control) = self.nodes[at].control().filter(|it| it.membership_changes() == 0)
+        else {
+            return;
+        };
+        let members = self.observer.bootstrapped().members.iter();
+        let ids: Vec<_> = members.filter_map(|it| control.admitted_id(&it.name)).collect();
+        if *self.views.initial_ids.get_or_insert_with(|| ids.clone()) != ids {
+            let what = format!("node-{at} serves a second cluster");
+            self.observer.violate(Check::SecondCluster, self.time, what);
         }
     }
 
