@@ -11,7 +11,7 @@
 
 use bytes::Bytes;
 use coterie::base::types::Dot;
-use coterie::protocol::model::op::{Action, Op, Put, ReadOutcome};
+use coterie::protocol::model::op::{Action, Put, ReadOutcome};
 use coterie::protocol::model::quorum::Consistency;
 use coterie::protocol::model::record::REPLACES_MAX;
 
@@ -78,13 +78,15 @@ pub(crate) fn judge(
 impl KeyHistory<'_> {
     fn missed(&self, read: &OpRecord, shown: &Shown) -> Option<String> {
         let ended = read.ended?;
-        if !is_default(&read.op) || self.observer.was_rolled_back(read.invoked, ended) {
+        if !self.observer.is_default(&read.op) || self.observer.was_rolled_back(read.invoked, ended)
+        {
             return None;
         }
         let begun = self.writes.iter().rev().filter(|it| it.record.invoked <= ended);
         let sources: Vec<&Write> = begun.filter(|it| it.explains(shown)).collect();
         let mut owed = self.writes.iter().filter(|it| {
-            is_default(&it.record.op) && it.acknowledged().is_some_and(|at| at < read.invoked)
+            self.observer.is_default(&it.record.op)
+                && it.acknowledged().is_some_and(|at| at < read.invoked)
         });
         let missed =
             owed.find(|owed| !sources.iter().any(|it| self.stands_for(it, owed, ended)))?;
@@ -109,7 +111,7 @@ impl KeyHistory<'_> {
     fn may_be_late(&self, early: &Write, later: &Write, by: Time) -> bool {
         // A majority may not have it, and then only timestamps order the two.
         let is_ordered = self.premises.clock_resolution.is_some_and(|it| early.precedes(later, it));
-        if early.is_plain() && !is_default(&early.record.op) && !is_ordered {
+        if early.is_plain() && !self.observer.is_default(&early.record.op) && !is_ordered {
             return true;
         }
         // The record no longer lists the request ID of a repeated attempt.
@@ -195,6 +197,10 @@ impl<'a> Write<'a> {
 
 impl<'a> Shown<'a> {
     fn of(read: &'a ReadOutcome) -> Self {
+        if let Some(conflict) = read.conflict {
+            let values = read.visible.iter().map(|it| &it.value).collect();
+            return Self { values, is_deleted: conflict.deleted };
+        }
         let values = read.visible.last().map(|it| &it.value).into_iter().collect();
         Self { values, is_deleted: read.visible.is_empty() }
     }
@@ -213,11 +219,86 @@ impl std::fmt::Display for Shown<'_> {
     }
 }
 
-/// Whether a request asks for nothing weaker than the default.
-fn is_default(op: &Op) -> bool {
-    op.strict || op.consistency != Consistency::One
-}
-
 fn name(op: &OpRecord) -> String {
     format!("{} (began at {})", describe::op(&op.op), clock_face(op.invoked).trim_start())
+}
+
+#[cfg(test)]
+mod tests {
+    use coterie::base::types::{Actor, Key, Stamp};
+    use coterie::protocol::model::op::{Op, Receipt, VisibleSibling};
+    use coterie::protocol::model::record::{Conflict, VersionVector};
+
+    use super::*;
+    use crate::model::trace::TraceMode;
+    use crate::world::state::{World, WorldConfig};
+
+    fn dot(number: u64) -> Dot {
+        Dot::new(Actor(number), Stamp(number))
+    }
+
+    fn covering(numbers: &[u64]) -> VersionVector {
+        let mut seen = VersionVector::default();
+        numbers.iter().for_each(|number| seen.add(dot(*number)));
+        seen
+    }
+
+    fn get() -> Op {
+        Op::get(Key::new("k").unwrap(), Consistency::Quorum)
+    }
+
+    /// The writes run one after the other, by number. Each stores its number, unless it deletes.
+    fn write(number: u64, deletes: bool, context: Option<&[u64]>) -> OpRecord {
+        let value = (!deletes).then(|| number.to_string().into());
+        let put = Put { value, ttl_ms: None, context: context.map(covering), request: None };
+        let (dot, seen, homes, hints) = (dot(number), covering(&[number]), vec![], vec![]);
+        let receipt = Receipt { dot, seen, partial: false, homes, hints, placement: 1 };
+        let op = Op { action: Action::Put(put), ..get() };
+        OpRecord::of_the_past(0, op, (10 * number, 10 * number + 5), End::Written(receipt))
+    }
+
+    /// The findings for a later read that has seen all writes.
+    fn findings(writes: &[OpRecord], visible: &[u64], conflict: Option<Conflict>) -> Vec<Check> {
+        let sibling =
+            |&it: &u64| VisibleSibling { value: it.to_string().into(), dot: dot(it), expiry: None };
+        let (visible, seen) = (visible.iter().map(sibling).collect(), covering(&[1, 2]));
+        let read = End::Read(ReadOutcome { visible, seen, conflict });
+        let read = OpRecord::of_the_past(0, get(), (100, 105), read);
+        let ops: Vec<&OpRecord> = writes.iter().chain([&read]).collect();
+        let world = World::new(WorldConfig::new(1, 3, TraceMode::Hash));
+        let found = judge(&world.observer, Premises { clock_resolution: Some(1) }, &ops);
+        found.into_iter().map(|(check, _)| check).collect()
+    }
+
+    #[test]
+    fn an_unchecked_write_must_be_shown_like_any_other() {
+        let writes = [write(1, false, None), OpRecord { unchecked: true, ..write(2, false, None) }];
+        assert_eq!(findings(&writes, &[2], None), []);
+        assert_eq!(findings(&writes, &[1], None), [Check::Missed]);
+        assert_eq!(findings(&writes, &[], None), [Check::Missed]);
+        assert_eq!(
+            findings(&writes, &[1, 2], Some(Conflict { deleted: false })),
+            [Check::Conflict]
+        );
+    }
+
+    #[test]
+    fn an_update_replaces_only_what_its_context_covers() {
+        let after =
+            |deletes, context| [write(1, deletes, Some(&[])), write(2, false, Some(context))];
+        assert_eq!(findings(&after(false, &[1]), &[2], None), []);
+        assert_eq!(findings(&after(false, &[]), &[1, 2], Some(Conflict { deleted: false })), []);
+        assert_eq!(findings(&after(false, &[]), &[1, 2], None), [Check::Missed, Check::Conflict]);
+        assert_eq!(findings(&after(true, &[]), &[2], Some(Conflict { deleted: true })), []);
+        assert_eq!(findings(&after(true, &[]), &[2], None), [Check::Missed]);
+    }
+
+    #[test]
+    fn a_sloppy_delete_must_hide_an_earlier_update() {
+        let mut writes = [write(1, false, Some(&[])), write(2, true, None)];
+        writes[1].op.sloppy = true;
+        assert_eq!(findings(&writes, &[], None), []);
+        assert_eq!(findings(&writes, &[1], None), [Check::Undeleted]);
+        assert_eq!(findings(&writes, &[1], Some(Conflict { deleted: true })), [Check::Undeleted]);
+    }
 }

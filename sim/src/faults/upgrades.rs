@@ -54,7 +54,7 @@ impl World {
         let Some(process) = &mut self.nodes[node].process else { return };
         let boot = process.number;
         match process.brain.mind_mut() {
-            Some(mind) => mind.control.limit_feature_level(self.config.supported_level()),
+            Some(mind) => mind.control.limit_feature_level(FeatureLevel::NEWEST),
             None => self.schedule(0, Event::News { node, boot, news: News::View }),
         }
     }

@@ -81,10 +81,14 @@ fn text(value: &[u8]) -> String {
 
 /// A client's op.
 pub(crate) fn op(op: &Op) -> String {
-    let strict = if op.strict { " strict" } else { "" };
+    let mode = match op {
+        Op { strict: true, .. } => " strict",
+        Op { sloppy: true, .. } => " sloppy",
+        _ => "",
+    };
     match &op.action {
-        Action::Get => format!("get {} {:?}{strict}", key(&op.key), op.consistency),
-        Action::Put(p) => format!("{} {} {:?}{strict}", key(&op.key), put(p), op.consistency),
+        Action::Get => format!("get {} {:?}{mode}", key(&op.key), op.consistency),
+        Action::Put(p) => format!("{} {} {:?}{mode}", key(&op.key), put(p), op.consistency),
     }
 }
 
@@ -93,7 +97,8 @@ pub(crate) fn outcome(outcome: &Outcome) -> String {
     match outcome {
         Outcome::Read(read) => {
             let shown: Vec<String> = read.visible.iter().map(|sibling| dot(sibling.dot)).collect();
-            format!("read [{} | seen {}]", shown.join(" "), seen(&read.seen))
+            let conflict = if read.conflict.is_some() { ", a conflict" } else { "" };
+            format!("read [{} | seen {}]{conflict}", shown.join(" "), seen(&read.seen))
         }
         Outcome::Written(receipt) => {
             format!(

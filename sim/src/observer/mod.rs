@@ -4,7 +4,7 @@
 //! every acknowledgement as it leaves. It checks
 //!
 //! - **Z**: an acknowledged write is durable on W distinct nodes in W distinct replica slots when
-//!   the acknowledgement leaves;
+//!   the acknowledgement leaves, and for a default write these nodes are replicas;
 //! - **Zone**: those copies survive the loss of any zone, where every partition spans three;
 //! - **C3**, first half: one dot never has two contents, anywhere, ever;
 //! - **D1**: what is durable of a record only grows: a new state contains the old one, or the record was
@@ -51,6 +51,8 @@ const IN_FLIGHT: Time = 5_000;
 
 /// Sees everything.
 pub(crate) struct Observer {
+    /// `replication.sloppy`.
+    sloppy: bool,
     bootstrapped: Arc<Placement>,
     /// The live versions, oldest first.
     live: Vec<Arc<Placement>>,
@@ -99,8 +101,9 @@ pub(crate) struct Observer {
 }
 
 impl Observer {
-    pub(crate) fn new(placement: Arc<Placement>, nodes: usize) -> Self {
+    pub(crate) fn new(placement: Arc<Placement>, nodes: usize, sloppy: bool) -> Self {
         Self {
+            sloppy,
             has_three_zones: zones::spans_three_zones(&placement),
             bootstrapped: placement.clone(),
             live: vec![placement.clone()],
@@ -127,6 +130,11 @@ impl Observer {
             collected: Collected::default(),
             freed: Freed::default(),
         }
+    }
+
+    /// Whether neither a request nor the cluster's settings ask for anything weaker than the default.
+    pub(crate) fn is_default(&self, op: &Op) -> bool {
+        op.strict || !(op.sloppy || self.sloppy || op.consistency == Consistency::One)
     }
 
     /// The newest version.
@@ -616,7 +624,9 @@ impl Observer {
         let (mut tally, mut copies) = (Tally::default(), Vec::new());
         let past = self.held.get(&op.key);
         let is_member = |at: &usize| version.member(&nodes[*at].name).is_some();
-        let past = past.into_iter().flatten().filter(|((_, at), _)| is_member(at));
+        let counts = |at: usize, owner: &NodeName| !self.is_default(op) || nodes[at].name == *owner;
+        let past = past.into_iter().flatten();
+        let past = past.filter(|((owner, at), _)| is_member(at) && counts(*at, owner));
         for ((owner, holder), _) in past.filter(|(_, seen)| seen.covers(receipt.dot)) {
             if let Some(slot) = replicas.iter().position(|replica| *replica == owner) {
                 tally.ack(slot, nodes[*holder].id);
@@ -629,12 +639,11 @@ impl Observer {
                 let hint_for = (holder.name != *replica).then(|| replica.clone());
                 let place = Place { hint_for, partition, key: op.key.clone() };
                 let covers = |record: &Record| record.seen().covers(receipt.dot);
-                let counts = !op.strict || place.hint_for.is_none();
                 let mut held = held_at(holder, &place);
                 if place.hint_for.is_none() {
                     held = self.collected.known(at, &op.key, held);
                 }
-                if counts && held.as_ref().is_some_and(covers) {
+                if counts(at, replica) && held.as_ref().is_some_and(covers) {
                     tally.ack(slot, holder.id);
                     copies.push([&holder.name, replica]);
                 }

@@ -34,6 +34,13 @@ const DEATHS: &[Kind] = &[Kind::Disk];
 const SPLITS: &[Kind] = &[Kind::Split];
 /// One of three zones is destroyed.
 const ZONE_LOSS: &[Kind] = &[Kind::ZoneLoss];
+/// The seeded defects that show only where hints count.
+const NEED_SLOPPY: [SeededDefect; 4] = [
+    SeededDefect::CountNodeTwice,
+    SeededDefect::CountReplicaAndHint,
+    SeededDefect::IgnoreZones,
+    SeededDefect::SloppyDeleteLoses,
+];
 /// From one round of comparisons to the next: a tenth of the usual.
 pub(crate) const ROUND: Time = 60 * SECOND;
 /// From one scrub to the next; and where nothing is damaged behind anybody's back, so that none has anything to find.
@@ -53,6 +60,14 @@ pub(crate) enum Preset {
     Verdict,
     /// Clusters with a past, and an operator who follows the advice of `status`.
     Operator,
+}
+
+/// Who asks for a sloppy quorum.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Sloppiness {
+    Nobody,
+    SomeRequests,
+    Cluster,
 }
 
 /// How to run a seed.
@@ -88,6 +103,16 @@ impl RunConfig {
         draw_level_limit(seed).filter(|_| self.defect.is_none() && self.preset != Preset::Operator)
     }
 
+    /// Five runs in six keep the default settings.
+    pub(crate) fn sloppiness(&self, seed: u64) -> Sloppiness {
+        match (self.defect, ChaCha8Rng::seed_from_u64(seed ^ 0x5109).random_range(0..6)) {
+            (Some(defect), _) if NEED_SLOPPY.contains(&defect) => Sloppiness::Cluster,
+            (None, 0) => Sloppiness::Cluster,
+            (None, 1 | 2) => Sloppiness::SomeRequests,
+            _ => Sloppiness::Nobody,
+        }
+    }
+
     /// Slews widen the tolerance for TTLs, which could hide a seeded defect.
     pub(crate) fn may_slew(&self) -> bool {
         self.defect.is_none_or(|defect| defect == SeededDefect::SlewIgnored)
@@ -119,6 +144,12 @@ impl RunConfig {
             Some(SeededDefect::CountRebuilding | SeededDefect::KeepActorAfterLoss) => Some(DAMAGE),
             Some(SeededDefect::TakeUntold) => Some(NEWCOMERS),
             Some(SeededDefect::ConfirmWithoutBarrier) => Some(LATE_HINTS),
+            Some(
+                SeededDefect::CountHints
+                | SeededDefect::SloppyDeleteLoses
+                | SeededDefect::HideConflict,
+            ) => Some(SPLITS),
+            Some(SeededDefect::IgnoreZones) => Some(ZONE_LOSS),
             Some(mistake) if mistake.is_of_healing() => Some(DEATHS),
             Some(mistake) if mistake.is_of_the_ring() => Some(&[Kind::Kill, Kind::Cut, Kind::Ring]),
             Some(_) => None,
@@ -165,6 +196,7 @@ pub(crate) fn draw_world(seed: u64, options: &RunConfig) -> WorldConfig {
         pace: if rng.random_ratio(1, 100) { 1 } else { PACE },
         control,
         level_limit: options.level_limit(seed),
+        sloppy: options.sloppiness(seed) == Sloppiness::Cluster,
         tuning: Tuning {
             recent_bytes_max,
             sync_interval: ROUND,

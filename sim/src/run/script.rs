@@ -65,9 +65,10 @@ pub(crate) fn play<S: Script>(
 
 fn topology(World { config, .. }: &World) -> String {
     format!(
-        "{} nodes, N = {}, {} partitions, {} workers per node, pace {}, {}",
+        "{} nodes, N = {}{}, {} partitions, {} workers per node, pace {}, {}",
         config.nodes,
         config.replicas,
+        if config.sloppy { ", sloppy" } else { "" },
         config.partitions,
         config.workers,
         config.pace,

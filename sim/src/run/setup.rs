@@ -3,7 +3,7 @@
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
 
-use super::draw::{Preset, RunConfig, SCRUB, draw_length, draw_world};
+use super::draw::{Preset, RunConfig, SCRUB, Sloppiness, draw_length, draw_world};
 use crate::checks::ttls::Slack;
 use crate::faults::lifecycle::Ageing;
 use crate::faults::plan::{Cast, Distances, Kind, Moves, Plan, Span};
@@ -62,6 +62,7 @@ impl Setup {
         if options.keeps_sessions(seed) {
             workload.keep_sessions();
         }
+        workload.mixes_sloppy = options.sloppiness(seed) == Sloppiness::SomeRequests;
         let span = Span { begin, heal: begin + length, pace, beat: workload.beat() };
         let ageing = if world.config.control { options.ageing(seed) } else { Ageing::default() };
         let cast = Cast {

@@ -87,6 +87,8 @@ pub(crate) struct Workload {
     /// How often each class is chosen.
     weights: [u32; CLASSES.len()],
     consistencies: [u32; 3],
+    /// Whether a third of the requests that are not strict ask for a sloppy quorum.
+    pub(crate) mixes_sloppy: bool,
     clients: usize,
     /// How long the clients are at work.
     length: Time,
@@ -207,6 +209,7 @@ impl Workload {
         Self {
             weights: [0; CLASSES.len()],
             consistencies: [0; 3],
+            mixes_sloppy: false,
             clients,
             length,
             // So that what the clients may ask for lasts for about the whole time.
@@ -445,7 +448,8 @@ impl Workload {
         let timeout = TIMEOUTS[world.rng.random_range(0..TIMEOUTS.len())];
         let timeout = world.paced(timeout);
         self.asked += 1;
-        world.submit(client, Op { key, consistency, strict, sloppy: false, action }, nodes, timeout)
+        let sloppy = self.mixes_sloppy && !strict && world.rng.random_ratio(1, 3);
+        world.submit(client, Op { key, consistency, strict, sloppy, action }, nodes, timeout)
     }
 
     fn consistency(&self, rng: &mut impl Rng) -> Consistency {

@@ -70,6 +70,7 @@ struct Write {
     value: Option<Bytes>,
     may_expire: bool,
     acknowledged: bool,
+    /// Whether it was sloppy and missed a majority. A default write has no such excuse.
     unchecked: bool,
     /// Whether an attempt other than the acknowledged one may have been applied.
     repeated: bool,
@@ -176,7 +177,7 @@ impl Write {
             value: put.value.clone(),
             may_expire: put.ttl_ms == Some(TTLS_MS[0]),
             acknowledged: record.receipt().is_some(),
-            unchecked: record.unchecked,
+            unchecked: record.unchecked && !world.observer.is_default(&record.op),
             repeated: record.maybe || forwarded_twice,
         }
     }
@@ -233,8 +234,8 @@ impl fmt::Display for Judged {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "sequential clients: {} writes ({} unchecked) to {} keys; keys excused: {} after an \
-             unchecked write, {} after a retry more than eight writes late, {} after a retry that \
+            "sequential clients: {} writes ({} sloppy and unchecked) to {} keys; keys excused: {} after \
+             such a write, {} after a retry more than eight writes late, {} after a retry that \
              met tombstone GC",
             self.writes,
             self.unchecked_writes,

@@ -16,6 +16,7 @@ use coterie::protocol::control::{
 };
 use coterie::protocol::ring::placement::View;
 use coterie::protocol::step::{Conditions, Reach, Space};
+use coterie::protocol::wire::feature::FeatureLevel;
 use coterie::protocol::worker::WorkerInput;
 use rand::RngExt;
 
@@ -76,7 +77,7 @@ impl World {
             skew_ms_max: self.config.tuning.skew_ms_max,
             auto_join: self.config.auto_join,
             settle_ms: 2_000,
-            supported_level: self.config.supported_level(),
+            supported_level: FeatureLevel::NEWEST,
         };
         let boot = node.process.as_ref().map_or(Boot(0), |process| process.boot);
         let identity = Identity {

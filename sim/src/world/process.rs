@@ -63,6 +63,7 @@ impl World {
             let seed = seed.wrapping_add(index as u64);
             Worker::new(self.worker_config(at, index, Boot(boot), seed))
                 .with_interpreter(program::INTERPRETER)
+                .with_sloppy(self.config.sloppy)
                 .with_min_zones(self.min_zones.get(at).copied().unwrap_or_default())
         });
         let workers = workers.collect();

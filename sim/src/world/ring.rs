@@ -149,7 +149,7 @@ impl World {
         let view = View::new(node.id, node.name.clone(), boot, cluster, first, ids);
         let view = view.with_live(&self.ring.live, reads, Some(acked));
         let (fenced, removed) = (self.ring.fenced.clone(), self.ring.removed.clone());
-        let level = self.level_limit(at).unwrap_or(self.config.supported_level());
+        let level = self.level_limit(at).unwrap_or(FeatureLevel::NEWEST);
         Arc::new(view.fencing(fenced).removing(removed).at_feature_level(level))
     }
 

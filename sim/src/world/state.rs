@@ -92,6 +92,8 @@ pub(crate) struct WorldConfig {
     pub(crate) control: bool,
     /// The feature level at which each node is held until its upgrade.
     pub(crate) level_limit: Option<FeatureLevel>,
+    /// `replication.sloppy`.
+    pub(crate) sloppy: bool,
     pub(crate) tuning: Tuning,
     pub(crate) trace: TraceMode,
     /// The mistake that the cores are to make.
@@ -113,17 +115,11 @@ impl WorldConfig {
             pace: 1,
             control: true,
             level_limit: None,
+            sloppy: false,
             tuning: Tuning::default(),
             trace,
             defect: None,
         }
-    }
-
-    /// The highest feature level of the simulated build. If this build adds no level, a held run gets
-    /// an empty one above it, so that its upgrade still has something to negotiate.
-    pub(crate) fn supported_level(&self) -> FeatureLevel {
-        let next = self.level_limit.map(|limit| FeatureLevel(limit.0 + 1));
-        next.map_or(FeatureLevel::NEWEST, |next| next.max(FeatureLevel::NEWEST))
     }
 }
 
@@ -296,7 +292,7 @@ impl World {
             views: Views::default(),
             lifecycle: None,
             healing: HealingChecks::default(),
-            observer: Observer::new(placement, config.nodes),
+            observer: Observer::new(placement, config.nodes, config.sloppy),
             history: History::default(),
             counts: Counts::default(),
             sent: Sent::default(),
