@@ -38,6 +38,8 @@ pub struct Nodes {
     all: Vec<Node>,
     /// Set once the clients use TLS.
     credentials: OnceLock<Credentials>,
+    /// No node has shown a cluster yet.
+    is_new: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -165,7 +167,19 @@ impl Nodes {
             })
         };
         let nodes = nodes.iter().enumerate().map(node).collect::<Result<_, _>>()?;
-        Ok(Self { began: Instant::now(), all: nodes, credentials: OnceLock::new() })
+        let (credentials, is_new) = (OnceLock::new(), AtomicBool::new(true));
+        Ok(Self { began: Instant::now(), all: nodes, credentials, is_new })
+    }
+
+    /// Makes one attempt of `coterie init`, until the first node has shown a cluster.
+    pub async fn init_if_new(&self) {
+        let Some(node) = self.all.first().filter(|_| self.is_new.load(Relaxed)) else { return };
+        let client = &node.clients().probe;
+        let Ok(status) = client.status(&node.address).await else { return };
+        // A failure shows in the nodes' status. The previous release needs no such call.
+        if !status.cluster_id.is_empty() || client.init(&node.address).await.is_ok() {
+            self.is_new.store(false, Relaxed);
+        }
     }
 
     /// The members of one zone, for clients that never leave it.

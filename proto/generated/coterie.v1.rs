@@ -1205,6 +1205,19 @@ pub struct RingMember {
     #[prost(uint32, tag = "5")]
     pub primaries: u32,
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct InitRequest {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct InitResponse {
+    /// The responding node.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub cluster_name: ::prost::alloc::string::String,
+    /// False if the cluster existed before this call.
+    #[prost(bool, tag = "3")]
+    pub created: bool,
+}
 /// A ring change. A joining node gets its configured zone and weight, unless `zones` or `weights`
 /// overrides them.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1799,6 +1812,20 @@ pub mod admin_client {
                 )
                 .await
         }
+        /// Creates the cluster from its initial members, unless this node belongs to it already. A call
+        /// waits for about 2 s, and has no effect after it has been answered. UNAVAILABLE says what is
+        /// still missing: call again. FAILED_PRECONDITION is a refusal.
+        pub async fn init(
+            &mut self,
+            request: impl tonic::IntoRequest<super::InitRequest>,
+        ) -> std::result::Result<tonic::Response<super::InitResponse>, tonic::Status> {
+            crate::proto::codec::unary::call(
+                    &mut self.inner,
+                    request.into_request(),
+                    "/coterie.v1.Admin/Init",
+                )
+                .await
+        }
         /// Previews a ring change without applying it.
         pub async fn plan(
             &mut self,
@@ -1925,6 +1952,13 @@ pub mod admin_server {
             &self,
             request: tonic::Request<super::RingRequest>,
         ) -> std::result::Result<tonic::Response<super::RingResponse>, tonic::Status>;
+        /// Creates the cluster from its initial members, unless this node belongs to it already. A call
+        /// waits for about 2 s, and has no effect after it has been answered. UNAVAILABLE says what is
+        /// still missing: call again. FAILED_PRECONDITION is a refusal.
+        async fn init(
+            &self,
+            request: tonic::Request<super::InitRequest>,
+        ) -> std::result::Result<tonic::Response<super::InitResponse>, tonic::Status>;
         /// Previews a ring change without applying it.
         async fn plan(
             &self,
@@ -2093,6 +2127,20 @@ pub mod admin_server {
                         req,
                         move |request| async move {
                             <T as Admin>::ring(&inner, request).await
+                        },
+                    )
+                }
+                "/coterie.v1.Admin/Init" => {
+                    let inner = self.inner.clone();
+                    crate::proto::codec::unary::serve(
+                        (
+                            self.accept_compression_encodings,
+                            self.send_compression_encodings,
+                        ),
+                        (self.max_decoding_message_size, self.max_encoding_message_size),
+                        req,
+                        move |request| async move {
+                            <T as Admin>::init(&inner, request).await
                         },
                     )
                 }

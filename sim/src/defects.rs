@@ -89,7 +89,7 @@ fn every_defect_is_hunted_or_has_a_schedule() {
         SeededDefect::PlaceIgnored,
         SeededDefect::LateWriteKeepsPlaces,
         // The tests of the simulated operator search for these.
-        SeededDefect::BootstrapWithoutSeeds,
+        SeededDefect::BootstrapWithoutInit,
         SeededDefect::RemovalNeedsMajority,
         SeededDefect::RejoinWithMarkers,
         SeededDefect::DeleteEngineAfterLoss,

@@ -7,12 +7,13 @@ use super::settings::Layers;
 use crate::config::{Config, SecurityMode};
 
 /// What `--dev` changes from the built-in defaults.
-const SETTINGS: [(&str, &str); 6] = [
+const SETTINGS: [(&str, &str); 7] = [
     ("node.name", "node-0"),
     ("node.data", "coterie-dev-data"),
     ("cluster.name", "dev"),
     ("listen.redis", "auto"),
     ("bootstrap.expect", "1"),
+    ("bootstrap.automatic", "true"),
     ("replication.replicas", "1"),
 ];
 

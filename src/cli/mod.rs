@@ -4,6 +4,7 @@
 //!   main ─▶ Cli (flags) ─▶ one module a command ─▶ Exit or an error ─▶ message and exit code
 //!
 //!   serve                     a node in this process; config: what it would run with
+//!   init                      creates the cluster, once
 //!   local · demo · bench      nodes as child processes: harness
 //!   get · set · delete · scan · register · import · export       client
 //!   query · delete-range                                         client, one group
@@ -39,6 +40,7 @@ pub mod harness;
 mod heal;
 mod hints;
 mod import;
+mod init;
 mod key_space;
 mod kv;
 mod local;
@@ -117,6 +119,7 @@ pub struct Cli {
 #[derive(Subcommand, Debug)]
 enum Command {
     Serve(serve::ServeArgs),
+    Init(init::InitArgs),
     Local(local::LocalArgs),
     Demo(demo::DemoArgs),
     Get(kv::GetArgs),
@@ -233,6 +236,7 @@ fn run(cli: Cli) -> anyhow::Result<ExitCode> {
     }
     let exit = match cli.command {
         Command::Serve(args) => serve::serve(&args),
+        Command::Init(args) => on_one_thread(init::init(args)),
         Command::Local(args) => on_one_thread(local::local(args)),
         Command::Demo(args) => on_one_thread(demo::demo(args)),
         Command::Get(args) => on_one_thread(kv::get(args)),

@@ -32,7 +32,8 @@ Settings are applied in this order, and later ones override earlier ones: the bu
 each --config FILE, environment variables (COTERIE__SECTION__KEY), each --set. SIGTERM or Ctrl-C
 shuts the node down gracefully.
 
-To run several nodes on one machine, use `coterie local`.
+A node with an empty data directory joins the cluster of its seeds. A new cluster waits for `coterie
+init`. To run several nodes on one machine, use `coterie local`.
 
 Examples:
   coterie serve --dev                                a single node with no configuration

@@ -22,6 +22,8 @@ use crate::proto::upgrade_client::UpgradeClient;
 const COLLECTED_WITHIN: Duration = Duration::from_secs(7);
 /// A node waits up to 21 s for a policy to be agreed, and then collects a view.
 const AGREED_WITHIN: Duration = Duration::from_secs(30);
+/// A node ends an attempt to create the cluster after 2 s, unless it is storing the result.
+const INIT_WITHIN: Duration = Duration::from_secs(15);
 /// A view holds every node's member list, so it grows with the square of the cluster size.
 const VIEW_BYTES_MAX: usize = 256 << 20;
 
@@ -63,6 +65,17 @@ impl Client {
     pub async fn ring(&self, address: &str) -> Result<proto::RingResponse, Error> {
         let message = proto::RingRequest {};
         self.ask(address, message, async |mut admin, request| admin.ring(request).await).await
+    }
+
+    /// Makes one attempt to create the cluster through the node at `address`. It succeeds without a
+    /// change if that node belongs to the cluster already.
+    ///
+    /// # Errors
+    /// See [`Error`]. The reason `INIT_WAITS` says what is still missing: call again.
+    pub async fn init(&self, address: &str) -> Result<proto::InitResponse, Error> {
+        let (channel, message) = (self.channel_to(address)?, proto::InitRequest {});
+        let rpc = async |mut admin: AdminClient<Connection>, request| admin.init(request).await;
+        transport::ask(channel, address, INIT_WITHIN, message, Effect::Writes, rpc).await
     }
 
     /// What a change of the ring would come to, as the node at `address` sees it.

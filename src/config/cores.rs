@@ -59,6 +59,7 @@ impl Config {
             client: self.advertise.client.to_string(),
             admin: self.advertise.admin.to_string(),
             founders: self.bootstrap.founders.clone(),
+            automatic_bootstrap: self.bootstrap.automatic,
             replicas: self.replication.replicas,
             partitions: self.replication.partitions,
             skew_ms_max: u64::try_from(self.clock.max_skew.as_millis()).unwrap_or(u64::MAX),

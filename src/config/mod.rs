@@ -460,7 +460,8 @@ impl Bootstrap {
                 vec![name.clone()]
             });
         }
-        Self { founders, seeds: layers.get("bootstrap.seeds") }
+        let (seeds, automatic) = (layers.get("bootstrap.seeds"), layers.get("bootstrap.automatic"));
+        Self { founders, seeds, automatic }
     }
 }
 

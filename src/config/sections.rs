@@ -73,6 +73,8 @@ pub struct Bootstrap {
     pub founders: Vec<NodeName>,
     /// Where to look for other nodes.
     pub seeds: Vec<Seed>,
+    /// Whether the cluster is created without `coterie init`.
+    pub automatic: bool,
 }
 
 /// How data is spread.

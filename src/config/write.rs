@@ -131,6 +131,7 @@ impl Config {
             ("bootstrap.expect", expect.to_string()),
             ("bootstrap.founders", list(names)),
             ("bootstrap.seeds", list(&self.bootstrap.seeds)),
+            ("bootstrap.automatic", self.bootstrap.automatic.to_string()),
         ])
     }
 }

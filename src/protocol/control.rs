@@ -10,7 +10,7 @@
 //!   membership                       automatic joins, admin commands, state exchange
 //!   admission, recovery              handshake, Paxos; rollback detection, fencing, last-copy check
 //!   topology                         membership log, placement versions, the workers' view
-//!   bootstrap, upgrade, level_floor, clocks, failure_detection
+//!   bootstrap, init, upgrade, level_floor, clocks, failure_detection
 //!   connections                      peers, streams, discovery
 //!   env, persistence, cluster, wire  services, values and formats
 //! ```
@@ -32,6 +32,7 @@ mod failure_detection;
 #[cfg(test)]
 mod golden_tests;
 mod healing;
+mod init;
 mod interface;
 mod level_floor;
 mod membership;

@@ -218,8 +218,8 @@ seeded_defects! {
     DelayRunsWhileBlocked,
     /// New nodes do not help to replace a dead member while the ring is changing.
     JoinsWaitForDeadMember,
-    /// The initial members bootstrap without asking their seeds.
-    BootstrapWithoutSeeds,
+    /// Empty initial members create a cluster without `coterie init`, and without asking their seeds.
+    BootstrapWithoutInit,
     /// A removed node believes only a majority of the present members.
     RemovalNeedsMajority,
     /// An empty node whose name was removed joins with all partitions marked as lost.

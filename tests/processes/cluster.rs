@@ -67,10 +67,11 @@ pub fn new_place(dir: &Path, first: SocketAddr, index: u16) -> Place {
     place
 }
 
-/// A single-node cluster that is not running yet, with its turn and directory.
+/// A single-node cluster that is not running yet, with its turn and directory. It needs no `init`.
 pub async fn single_node() -> (Turn, TempDir, Place) {
     let (turn, dir) = (turn::shared().await, directory());
-    let place = new_place(dir.path(), address(1), 0);
+    let mut place = new_place(dir.path(), address(1), 0);
+    set_variable(&mut place, "COTERIE__BOOTSTRAP__AUTOMATIC", Some("true"));
     (turn, dir, place)
 }
 

@@ -140,6 +140,7 @@ impl Watch {
         let (began, limit) = (Instant::now(), health.within() + WITHIN_PER_NODE * size);
         let mut standstill = Standstill { since: began, left: 0 };
         loop {
+            self.nodes.init_if_new().await;
             let (mut waiting, mut left) = (Vec::new(), Some(0));
             for &node in members {
                 let status = self.status(node).await;

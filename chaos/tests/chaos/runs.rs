@@ -118,8 +118,8 @@ impl Kept {
         let [internal, admin] = [1, 2].map(|at| format!("127.0.0.1:{}", ports.clients[0] + at));
         let settings = format!(
             "[node]\nname = 'pod-0'\ndata = 'data'\n[listen]\ninternal = '{internal}'\n\
-             admin = '{admin}'\n[bootstrap]\nexpect = 1\n[replication]\nreplicas = 1\n\
-             [anti_entropy]\ninterval = '7s'\n"
+             admin = '{admin}'\n[bootstrap]\nexpect = 1\nautomatic = true\n\
+             [replication]\nreplicas = 1\n[anti_entropy]\ninterval = '7s'\n"
         );
         for (name, text) in [
             ("script", KUBECTL),

@@ -17,7 +17,24 @@ use crate::model::place::Place;
 use crate::model::ring::Move;
 use crate::observer::violation::Check;
 
+/// The ID of every attempt of `coterie init`.
+const INIT: AdminCommandId = AdminCommandId(u64::MAX);
+
 impl World {
+    /// Repeats `coterie init` at one initial member, or for odd seeds at two, until each has shown a
+    /// cluster. It is never run again, whatever happens to the disks.
+    pub(super) fn init(&mut self, at: usize) {
+        let (founders, shown) = (self.config.founders, &mut self.admin_commands.initialized);
+        if at < founders && self.nodes[at].control().is_some_and(|it| it.cluster().is_some()) {
+            shown.insert(at);
+            return;
+        }
+        let is_asked = at == 0 || at + 1 == founders && self.config.seed % 2 == 1;
+        if is_asked && shown.len() < founders {
+            self.control(at, ControlInput::AdminCommand(INIT, AdminCommand::Init));
+        }
+    }
+
     /// Somebody requests a change from some node that runs.
     pub(crate) fn admin_command(&mut self, what: Move) {
         self.command_from(what, |_| true);
@@ -127,6 +144,9 @@ impl World {
 
     /// A member has answered an admin command.
     pub(crate) fn command_answered(&mut self, command: AdminCommandId, refused: Option<&Refusal>) {
+        if command == INIT {
+            return;
+        }
         let given =
             usize::try_from(command.0).ok().and_then(|at| *self.admin_commands.given.get(at)?);
         (self.admin_commands.is_pending, self.admin_commands.refusal) = (false, refused.cloned());

@@ -72,6 +72,7 @@ impl World {
             client: format!("{}:0", node.address.ip()),
             admin: format!("{}:0", node.address.ip()),
             founders,
+            automatic_bootstrap: false,
             replicas: placement.wanted,
             partitions: placement.partitions,
             skew_ms_max: self.config.tuning.skew_ms_max,
@@ -124,6 +125,7 @@ impl World {
             process.brain = Brain::Mind(Box::new(mind));
         }
         self.control(at, ControlInput::Seeds(seeds));
+        self.init(at);
         let soon = self.rng.random_range(1_000..20_000) / self.config.pace;
         self.schedule(soon, Event::Dial { node: at, boot: number });
         self.settle(at);

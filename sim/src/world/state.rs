@@ -235,6 +235,8 @@ impl Streams {
 pub(crate) struct AdminCommands {
     /// The `[recovery]` settings of the processes that start from now on.
     pub(crate) consent: Consent,
+    /// The initial members that have shown a cluster.
+    pub(super) initialized: SmallSet<usize>,
     /// `None` for a change that no fault has asked for.
     pub(super) given: Vec<Option<Move>>,
     /// Whether the last command still awaits its answer.

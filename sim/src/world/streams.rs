@@ -72,6 +72,7 @@ impl World {
                 (None, _) => self.control(at, ControlInput::DialFailed(address)),
             }
         }
+        self.init(at);
         self.settle(at);
     }
 

@@ -109,6 +109,7 @@ fn init(
          coterie serve --config FILE --set security.dir={path}{domain}\n\
          Connect through {}:\n  \
          coterie status --ca-file {} --token-file {}\n\
+         A new cluster first needs `coterie init` with the same flags.\n\
          To secure a running cluster without downtime, follow docs/security.md.",
         hosts.join(" or "),
         directory.ca_file().display(),

@@ -85,6 +85,7 @@ async fn observe(modes: [Mode; 2]) -> (Arc<Capture>, usize) {
             "[node]\nname = \"node-{i}\"\ndata = {data:?}\n[listen]\nclient = \"{client}\"\n\
              internal = \"{internal}\"\nadmin = \"{admin}\"\n[advertise]\ninternal = \"{}\"\n\
              [bootstrap]\nseeds = [\"{first}\", \"{second}\"]\nfounders = [\"node-0\", \"node-1\"]\n\
+             automatic = true\n\
              [runtime]\nthreads = 1\n[replication]\nreplicas = 2\npartitions = 64\n\
              [storage]\nmin_free = \"1MiB\"\n",
             relays[i]

@@ -26,7 +26,7 @@ pub(super) fn all_settings(directory: &Path) -> Vec<Config> {
         let text = format!(
             "[node]\nname = \"node-{i}\"\ndata = {data:?}\n\
              [listen]\nclient = \"{client}\"\ninternal = \"{internal}\"\n\
-             admin = \"{admin}\"\n[bootstrap]\nseeds = [{seeds}]\n\
+             admin = \"{admin}\"\n[bootstrap]\nautomatic = true\nseeds = [{seeds}]\n\
              [runtime]\nthreads = 1\n[replication]\npartitions = 64\n[storage]\nmin_free = \"1MiB\"\n"
         );
         Config::from_text(&text, "test").unwrap()

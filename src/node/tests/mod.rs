@@ -28,7 +28,7 @@ fn settings(data: &Path, more: &str) -> Config {
         "[node]\nname = \"node-0\"\ndata = {data:?}\n\
          [listen]\nclient = \"{}\"\ninternal = \"{}\"\nadmin = \"{}\"\n\
          [log]\nlevel = \"off\"\n\
-         [bootstrap]\nexpect = 1\n[replication]\nreplicas = 1\npartitions = 64\n\
+         [bootstrap]\nexpect = 1\nautomatic = true\n[replication]\nreplicas = 1\npartitions = 64\n\
          [runtime]\nthreads = 1\n[storage]\nmin_free = \"1MiB\"\n{more}",
         ports[0], ports[1], ports[2]
     );

@@ -61,6 +61,7 @@ const RULES: &[Route] = &[
     ("coterie.v1.Admin/Hints", Rule::Monitor),
     ("coterie.v1.Admin/Locate", Rule::MonitorOrKey),
     ("coterie.v1.Admin/Inspect", Rule::Read),
+    ("coterie.v1.Admin/Init", Rule::Admin),
     ("coterie.v1.Admin/Plan", Rule::Admin),
     ("coterie.v1.Admin/Apply", Rule::Admin),
     ("coterie.v1.Admin/Decommission", Rule::Admin),

@@ -1,8 +1,10 @@
 //! Bootstrap: the initial members agree unanimously on the first placement.
 //!
 //! 1. Each initial member collects every other's name, node ID, zone and weight.
-//! 2. It computes placement version 1, stores a *promise* for it, and then sends the promise.
-//! 3. With the same promise from all, it stores the bootstrap record, serves, and sends the record.
+//! 2. The one that has the operator's consent (see [`super::init`]) computes placement version 1,
+//!    stores a *promise* for it, and then sends the promise. That invites the others to do the same.
+//! 3. With the same promise from all, and only while it still has the consent, it stores the
+//!    bootstrap record, serves, and sends the record. Promises alone create nothing.
 //!
 //! *Safety.* A promise names the placement hash and the node IDs, and a bootstrapped node never
 //! promises again. So no two nodes bootstrap with different IDs, and a member whose disk is emptied
@@ -26,8 +28,11 @@ use crate::base::types::{NodeId, NodeName};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::quorum::majority;
 use crate::protocol::ring::placement::Placement;
+use crate::protocol::wire::feature::FeatureLevel;
 
 pub(crate) const PROMISE_KEY: &[u8] = b"control/promise";
+/// Builds that support this level wait for `coterie init`.
+const INIT_LEVEL: FeatureLevel = FeatureLevel(8);
 
 /// What to do about a bootstrap record from a peer.
 pub(crate) enum Adoption {
@@ -42,8 +47,10 @@ pub(crate) enum Adoption {
 enum Phase {
     #[default]
     Collecting,
-    /// A promise or the bootstrap record is being written.
-    Writing,
+    /// A promise is being written.
+    Promising,
+    /// The bootstrap record is being written. It came from this peer, unless this node made it.
+    Storing(Option<NodeId>),
     Done,
 }
 
@@ -78,9 +85,24 @@ impl Bootstrap {
         self.promises.insert(promise.name.clone(), promise);
     }
 
-    /// The bootstrap record is durable.
-    pub(crate) fn finish(&mut self) {
-        self.phase = Phase::Done;
+    /// The bootstrap record is durable. Returns the peer that it came from.
+    pub(crate) fn finish(&mut self) -> Option<NodeId> {
+        match std::mem::replace(&mut self.phase, Phase::Done) {
+            Phase::Storing(source) => source,
+            Phase::Collecting | Phase::Promising | Phase::Done => None,
+        }
+    }
+
+    pub(crate) fn is_storing_record(&self) -> bool {
+        matches!(self.phase, Phase::Storing(_))
+    }
+
+    /// Whether another initial member has promised. The previous release does not count: it promises
+    /// without consent, and would create the cluster if all answered.
+    pub(crate) fn is_invited(&self, env: &Env, peers: &Peers) -> bool {
+        let others = self.promises.values().filter(|it| it.id != env.identity.id);
+        let mut builds = others.filter_map(|it| peers.get(it.id)?.features.announced);
+        builds.any(|build| build.supported >= INIT_LEVEL)
     }
 
     pub(crate) fn on_connected(&mut self, env: &Env, peer: &Descriptor) {
@@ -137,7 +159,7 @@ impl Bootstrap {
             let hash = first_placement(env, &founders).tag.hash;
             let promise =
                 Promise { name: name.clone(), id: env.identity.id, round, hash, founders };
-            self.phase = Phase::Writing;
+            self.phase = Phase::Promising;
             let change = put(PROMISE_KEY, |out| promise.encode(out));
             env.persist(vec![change], Pending::Promise(promise));
             return None;
@@ -150,24 +172,25 @@ impl Bootstrap {
             ids: founders.iter().map(|d| (d.name.clone(), d.id)).collect(),
         };
         let cluster = Cluster::read(record, &env.config.cluster_name)?;
-        self.phase = Phase::Writing;
+        self.phase = Phase::Storing(None);
         Some(Box::new(cluster))
     }
 
     pub(crate) fn on_promise_durable(&mut self, env: &mut Env, peers: &Peers, promise: Promise) {
-        if self.phase == Phase::Writing {
+        if self.phase == Phase::Promising {
             self.phase = Phase::Collecting;
         }
         peers.broadcast(env, &Push { promises: Some(vec![promise.clone()]), ..Push::default() });
         self.keep(promise);
     }
 
-    /// Takes a bootstrap record from the peer `by`. `known` is this node's cluster.
+    /// Takes a bootstrap record from the peer `from`, named `by`. `known` is this node's cluster.
     pub(crate) fn on_record(
         &mut self,
         env: &mut Env,
         known: Option<&Cluster>,
         record: Bootstrapped,
+        from: NodeId,
         by: &NodeName,
     ) -> Adoption {
         let me = &env.identity.name;
@@ -186,10 +209,9 @@ impl Bootstrap {
                     env.log(Level::Warn, excluded_message(env));
                 }
             }
-            // A later exchange brings the record again.
-            Some(_) if self.phase == Phase::Writing => {}
+            Some(_) if self.is_storing_record() => {}
             Some(cluster) => {
-                self.phase = Phase::Writing;
+                self.phase = Phase::Storing(Some(from));
                 return Adoption::Store(Box::new(cluster));
             }
         }
@@ -210,7 +232,9 @@ impl Bootstrap {
     pub(crate) fn not_ready(&self, env: &Env) -> Option<String> {
         match self.phase {
             Phase::Done => return None,
-            Phase::Writing => return Some("writing the bootstrap state to disk".to_owned()),
+            Phase::Promising | Phase::Storing(_) => {
+                return Some("writing the bootstrap state to disk".to_owned());
+            }
             Phase::Collecting => {}
         }
         let (name, missing) = (&env.config.cluster_name, self.missing(env).join(", "));
@@ -222,7 +246,9 @@ impl Bootstrap {
         } else if waiting.is_empty() {
             "waiting for the initial members to agree on a feature level".to_owned()
         } else {
-            format!("waiting for initial members {waiting} to propose the same placement")
+            format!(
+                "waiting for initial members {waiting} to propose the same placement; see their logs"
+            )
         })
     }
 

@@ -140,11 +140,6 @@ impl Cluster {
         self.ids.values().any(|voter| *voter == id)
     }
 
-    /// Whether one node has bootstrapped it, and no other has ever been a member.
-    pub(crate) fn has_had_one_member(&self) -> bool {
-        self.ids.len() == 1 && self.fenced.is_empty()
-    }
-
     /// The name that has this node ID, if it is not `name`.
     pub(crate) fn other_name(&self, id: NodeId, name: &NodeName) -> Option<&NodeName> {
         self.ids.iter().find(|(other, it)| **it == id && *other != name).map(|(other, _)| other)

@@ -1,4 +1,4 @@
-//! Admin commands that change the ring, and their results.
+//! Admin commands that create the cluster or change its ring, and their results.
 
 use crate::base::types::NodeName;
 use crate::protocol::ring::placement::{Change, PlanRefused};
@@ -7,6 +7,8 @@ use crate::protocol::wire::message::PlacementTag;
 /// What an operator wants done.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AdminCommand {
+    /// Create the cluster, unless it exists. One attempt, which is answered within seconds.
+    Init,
     /// Carry out a plan that was made on this version.
     Apply {
         /// The newest version when the plan was made.
@@ -31,13 +33,23 @@ pub enum AdminCommand {
 /// An admin command was carried out as far as the node that took it can.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Agreed {
-    /// The version that was made; none for a removal, whose version follows.
+    /// The version that was made; none for a removal, whose version follows, and for a cluster
+    /// that existed.
     pub placement: Option<PlacementTag>,
 }
 
 /// Why an admin command was refused. Nothing was changed, save for [`Refusal::NoAnswer`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
+    /// The cluster cannot be created yet. The attempt may be repeated.
+    #[error("{0}")]
+    InitWaits(String),
+    /// There is evidence of a cluster of this name, to which this node does not belong.
+    #[error("no cluster was created, because one exists already: {0}")]
+    ClusterExists(String),
+    /// Only an initial member can create the cluster. This is the client address of one.
+    #[error("this node is not an initial member: run `coterie init --addr {0}`")]
+    NotInitialMember(String),
     /// This node has no say in the ring now.
     #[error("this node cannot run the command ({0}): send it to a member that is ready")]
     NotReady(String),

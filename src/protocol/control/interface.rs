@@ -54,6 +54,8 @@ pub struct ControlConfig {
     pub admin: String,
     /// `bootstrap.founders`, sorted.
     pub founders: Vec<NodeName>,
+    /// `bootstrap.automatic`: this node creates the cluster without [`AdminCommand::Init`].
+    pub automatic_bootstrap: bool,
     /// N.
     pub replicas: u8,
     /// Q.

@@ -8,6 +8,7 @@ mod disks;
 pub(super) mod fixtures;
 mod histories;
 mod identity;
+mod init;
 mod level_floor;
 mod net;
 mod recovery;
@@ -85,7 +86,7 @@ fn nothing_is_bootstrapped_while_a_founder_is_missing() {
         assert!(![PROMISE_KEY, BOOTSTRAPPED_KEY].iter().any(|key| node.disk.contains_key(*key)));
     }
     let waits = world.control(0).not_ready();
-    assert_eq!(waits.as_deref(), Some("waiting for initial members node-2"));
+    assert!(waits.is_some_and(|it| it.ends_with("waiting for initial members node-2")));
     assert_eq!(world.report(0).cluster_id, "");
     world.start(2);
     world.reach(BOOTSTRAP_MS, World::all_bootstrapped);
@@ -120,7 +121,7 @@ fn founders_whose_configurations_differ_wait_and_say_who() {
     assert!(world.nodes.iter().all(|node| node.view.is_none()));
     let named = |line: &String| line.contains("node-2 proposes a different placement");
     assert_eq!(world.nodes[0].log.iter().filter(|line| named(line)).count(), 1);
-    let waits = world.control(0).not_ready().unwrap();
+    let waits = init::attempt(&mut world, 0).unwrap_err().to_string();
     assert!(waits.contains("node-2") && !waits.contains("node-1"), "{waits}");
     // Set right, all is well.
     world.kill(2);

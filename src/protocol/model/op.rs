@@ -117,8 +117,8 @@ pub struct Failure {
 pub enum Reason {
     /// The cluster has not been bootstrapped as far as this node knows.
     #[error(
-        "the cluster has not bootstrapped yet, or has not admitted this node: `coterie status` \
-         says what it is waiting for"
+        "the cluster has not bootstrapped yet, or has not admitted this node: a new cluster waits \
+         for `coterie init`, and `coterie status` says what the node is waiting for"
     )]
     NotBootstrapped,
     /// Too few nodes took part in time.

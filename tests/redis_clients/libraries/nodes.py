@@ -27,6 +27,7 @@ class Nodes:
         return [self.port(node, listener) for node in sorted(self.running)]
 
     def start(self, *nodes: int) -> None:
+        is_new = not (self.directory / "0.log").exists()
         seeds = ",".join(f"127.0.0.1:{self.port(seed, 'internal')}" for seed in range(3))
         for node in nodes:
             settings = [
@@ -41,6 +42,8 @@ class Nodes:
             command += [f"--set={setting}" for setting in settings]
             with (self.directory / f"{node}.log").open("a") as log:
                 self.running[node] = spawn(self.stack, command, stdout=log, stderr=log)
+        if is_new:
+            self.admin(nodes[0], "init")
         for node in self.running:
             self.admin(node, "status", "--exit-when-healthy", f"--timeout={5 * PATIENCE}s")
 

@@ -89,7 +89,7 @@ impl Node {
         let config = format!(
             "node = {{ name = 'node-0', data = 'data' }}\n\
              listen = {{ client = '{client}', internal = '{internal}', admin = '{admin}' }}\n\
-             bootstrap.expect = 1\n\
+             bootstrap = {{ expect = 1, automatic = true }}\n\
              replication = {{ replicas = 1, partitions = 16 }}\n\
              storage.durability = 'buffered'\n\
              log.level = 'error'\n\

@@ -32,6 +32,8 @@ pub struct Cluster {
     plan: Plan,
     nodes: Vec<(Place, Option<Process>)>,
     client: Client,
+    /// No node has shown a cluster yet.
+    is_new: bool,
 }
 
 impl Cluster {
@@ -48,7 +50,8 @@ impl Cluster {
         }
         let addresses = places.iter().map(|place| place.client.to_string());
         let client = plan.client_builder().options(options).connect(addresses)?;
-        Ok(Self { plan, nodes: places.into_iter().map(|place| (place, None)).collect(), client })
+        let nodes = places.into_iter().map(|place| (place, None)).collect();
+        Ok(Self { plan, nodes, client, is_new: true })
     }
 
     /// Checks the directories and ports, then starts every node.
@@ -117,6 +120,7 @@ impl Cluster {
     }
 
     /// Waits until every running node is ready and can reach the others. Returns the time taken.
+    /// On the first start, it does what `coterie init` does.
     ///
     /// # Errors
     /// If a node exits, or `limit` passes.
@@ -155,6 +159,20 @@ impl Cluster {
         }
     }
 
+    /// Makes one attempt to create the cluster, if every running node responds and has none.
+    async fn init_if_new(&mut self) {
+        let Some(first) = self.running().next().filter(|_| self.is_new) else { return };
+        for node in self.running().collect::<Vec<_>>() {
+            let Some(status) = self.status(node).await else { return };
+            if !status.cluster_id.is_empty() {
+                self.is_new = false;
+                return;
+            }
+        }
+        // A failure shows in the nodes' status. The previous release needs no such call.
+        _ = self.client.init(&self.address(first)).await;
+    }
+
     /// Polls until `pending` returns no reason to wait.
     async fn wait(
         &mut self,
@@ -164,6 +182,7 @@ impl Cluster {
     ) -> anyhow::Result<Duration> {
         let started = Instant::now();
         loop {
+            self.init_if_new().await;
             let (mut reasons, is_late) = (Vec::new(), started.elapsed() > limit);
             for node in self.running() {
                 let reason = match self.client.status(&self.address(node)).await {
@@ -176,6 +195,7 @@ impl Cluster {
                 }
             }
             if reasons.is_empty() {
+                self.is_new = false;
                 return Ok(started.elapsed());
             }
             if let Some(exit) = self.unexpected_exit() {

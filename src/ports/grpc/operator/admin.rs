@@ -81,6 +81,16 @@ impl<B: NodeApi> Admin for AdminService<B> {
         Ok(Response::new(if may_monitor { full } else { discovery::ring(full) }))
     }
 
+    async fn init(
+        &self,
+        request: Request<proto::InitRequest>,
+    ) -> Result<Response<proto::InitResponse>, Status> {
+        let within = timeout(request.metadata(), admin_commands::ANSWER_WITHIN);
+        let done = admin_commands::give(&self.0, AdminCommand::Init, within).await?;
+        let (cluster_name, created) = (self.0.status().cluster_name, !done.tag.is_empty());
+        Ok(Response::new(proto::InitResponse { name: done.name, cluster_name, created }))
+    }
+
     async fn plan(
         &self,
         request: Request<proto::PlanRequest>,

@@ -97,6 +97,9 @@ pub(super) fn tag(fields: &mut Fields, field: &str, text: &str) -> Option<Placem
 
 fn refused(refusal: &Refusal) -> Status {
     let (name, code) = match refusal {
+        Refusal::InitWaits(_) => ("INIT_WAITS", Code::Unavailable),
+        Refusal::ClusterExists(_) => ("CLUSTER_EXISTS", Code::FailedPrecondition),
+        Refusal::NotInitialMember(_) => ("NOT_INITIAL_MEMBER", Code::FailedPrecondition),
         Refusal::NotReady(_) => ("NOT_READY", Code::Unavailable),
         Refusal::Busy => ("ORDER_UNDER_WAY", Code::Aborted),
         Refusal::UnderWay { .. } => ("CHANGE_UNDER_WAY", Code::FailedPrecondition),

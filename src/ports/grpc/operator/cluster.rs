@@ -88,7 +88,8 @@ impl<B: NodeApi> Cluster for ClusterService<B> {
         }
         let view = self.0.cluster_view(CollectRequest::default(), Some(Duration::ZERO)).await;
         let ring = self.0.view().ok_or_else(|| {
-            let message = "this node has not bootstrapped or joined a cluster yet";
+            let message = "this node has not bootstrapped or joined a cluster yet: a new cluster \
+                           waits for `coterie init`";
             error::not_begun("NOT_READY", Code::Unavailable, message)
         })?;
         let outlook = HEALTH_POOL.run(move || capacity::outlook(&request, &view, &ring));

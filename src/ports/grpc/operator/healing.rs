@@ -70,7 +70,8 @@ fn parse(request: &SetPolicyRequest) -> Result<PolicyChange, Status> {
 /// The policy as this node knows it, and the activity that the membership coordinator reports.
 async fn report(backend: &impl Administration) -> Result<HealingReport, Status> {
     if backend.view().is_none() {
-        let message = "this node has not bootstrapped or joined a cluster yet";
+        let message = "this node has not bootstrapped or joined a cluster yet: a new cluster \
+                       waits for `coterie init`";
         return Err(error::not_begun("NOT_READY", Code::Unavailable, message));
     }
     let view = backend.cluster_view(CollectRequest::default(), None).await;

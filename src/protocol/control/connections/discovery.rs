@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use super::peers::Peers;
-use super::seed_answers::{AwaitedSeed, SeedAnswers};
+use super::survey::Survey;
 use crate::base::collections::{InsertAll as _, SmallMap, SmallSet};
 use crate::base::types::{NodeId, NodeName};
 use crate::protocol::control::cluster::Cluster;
@@ -105,7 +105,7 @@ pub(crate) struct Discovery {
     seed_kind: SeedKind,
     seeds: Vec<SocketAddr>,
     has_resolved: bool,
-    answers: SeedAnswers,
+    survey: Survey,
     /// Seed addresses that lead to a node which advertises another address.
     aliases: SmallMap<SocketAddr, NodeId>,
     /// The addresses that the driver was last told to dial.
@@ -227,9 +227,14 @@ impl Discovery {
         env.log(level, line.to_owned());
     }
 
-    /// Where to note what dialled addresses say, while this node knows no cluster.
-    pub(crate) fn answers(&mut self, env: &Env) -> Option<&mut SeedAnswers> {
-        env.cluster_id.is_none().then_some(&mut self.answers)
+    /// Where to note what other nodes say, while this node knows no cluster.
+    pub(crate) fn survey(&mut self, env: &Env) -> Option<&mut Survey> {
+        env.cluster_id.is_none().then_some(&mut self.survey)
+    }
+
+    /// The address of a running node that knows a cluster of this name.
+    pub(crate) fn known_member(&self, env: &Env) -> Option<SocketAddr> {
+        self.survey.member(env)
     }
 
     /// Whether the configured seeds have given no address yet, and still may.
@@ -238,19 +243,13 @@ impl Discovery {
         self.seeds.is_empty() && self.seed_kind != SeedKind::None && may_resolve
     }
 
-    /// A seed that may belong to a running cluster.
-    pub(crate) fn awaited_seed(&self, env: &Env, peers: &Peers) -> Option<AwaitedSeed> {
-        if self.is_resolving(env) {
-            return Some(AwaitedSeed::Unresolved);
-        }
-        let is_initial_member = |seed: SocketAddr| {
-            let mut known = peers.at(seed).into_iter().filter_map(|id| peers.get(id));
-            seed == env.config.internal
-                || known.any(|peer| env.is_initial_member(&peer.record.descriptor.name))
-        };
-        let is_awaited =
-            |seed: &&SocketAddr| self.answers.may_be_member(**seed) && !is_initial_member(**seed);
-        self.seeds.iter().find(is_awaited).copied().map(AwaitedSeed::At)
+    /// A seed that has not said whether it knows a cluster, and is not known to be down.
+    pub(crate) fn unasked_seed(&self, env: &Env, peers: &Peers) -> Option<SocketAddr> {
+        self.seeds.iter().copied().find(|&seed| {
+            seed != env.config.internal
+                && !self.survey.has_asked(seed)
+                && !peers.at(seed).into_iter().any(|id| peers.is_connected(id))
+        })
     }
 
     /// Notes which node answered at an address that this node dialled.
@@ -399,21 +398,22 @@ mod tests {
     use crate::protocol::control::tests::fixtures;
 
     #[test]
-    fn a_bootstrap_waits_for_dns_and_for_a_seed_that_refuses_without_naming_another_cluster() {
+    fn init_waits_for_dns_and_for_a_seed_that_refuses_without_naming_another_cluster() {
         let (env, peers) = (&mut fixtures::env(), &mut Peers::default());
         let (mut discovery, seed) = (Discovery::default(), fixtures::record(9).internal);
         env.cluster_id = None;
         discovery.describe_start(SeedKind::Dns, Site::default());
         discovery.on_seeds(env, peers, Vec::new());
-        assert!(discovery.awaited_seed(env, peers).is_some());
+        assert!(discovery.is_resolving(env));
         env.now.mono = env.now.mono.after_millis(RESOLVE_MICROS / 1000);
-        assert_eq!(discovery.awaited_seed(env, peers), None);
+        assert!(!discovery.is_resolving(env));
 
         discovery.on_seeds(env, peers, vec![seed]);
-        discovery.answers.on_rejection(seed, &RejectionCode::Stranger.with("plaintext is refused"));
-        assert!(discovery.awaited_seed(env, peers).is_some());
-        discovery.answers.on_rejection(seed, &Rejection::other_cluster("a", "b"));
-        assert_eq!(discovery.awaited_seed(env, peers), None);
+        let refusal = RejectionCode::Stranger.with("plaintext is refused");
+        discovery.survey.on_rejection(env, seed, &refusal);
+        assert_eq!(discovery.unasked_seed(env, peers), Some(seed));
+        discovery.survey.on_rejection(env, seed, &Rejection::other_cluster("a", "b"));
+        assert_eq!(discovery.unasked_seed(env, peers), None);
     }
 
     #[test]

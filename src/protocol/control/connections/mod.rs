@@ -2,4 +2,4 @@
 
 pub(super) mod discovery;
 pub(super) mod peers;
-pub(super) mod seed_answers;
+pub(super) mod survey;

@@ -1,16 +1,13 @@
-//! Dispatches durable writes, bootstrap, admin commands and ring changes.
+//! Dispatches durable writes, admin commands and ring changes.
 
 use super::Control;
-use crate::protocol::control::admission::handshake::disconnect_misnamed;
 use crate::protocol::control::cluster::Cluster;
 use crate::protocol::control::command::{AdminCommand, Refusal};
-use crate::protocol::control::interface::{AdminCommandId, ControlEffect, Level};
+use crate::protocol::control::interface::{AdminCommandId, ControlEffect};
 use crate::protocol::control::membership::changes::ChangeContext;
 use crate::protocol::control::persistence::Pending;
 use crate::protocol::control::recovery::fencing::AfterLeaving;
-use crate::protocol::control::topology::state::StoredRing;
 use crate::protocol::control::wire::admission::{Admission, NOBODY};
-use crate::protocol::control::wire::messages::Push;
 use crate::protocol::control::wire::note::Note;
 
 impl Control {
@@ -18,7 +15,7 @@ impl Control {
         let Self { env, peers, topology, .. } = self;
         match write {
             Pending::Promise(promise) => self.bootstrap.on_promise_durable(env, peers, promise),
-            Pending::Bootstrap(cluster) => self.on_bootstrapped(*cluster),
+            Pending::Bootstrap(cluster) => self.on_bootstrapped(&cluster),
             Pending::Verdict(to, verdict) => {
                 self.admissions.reply(env, peers, topology, to, *verdict);
             }
@@ -52,52 +49,6 @@ impl Control {
         }
     }
 
-    pub(super) fn advance_bootstrap(&mut self) {
-        let Self { env, peers, recovery, .. } = self;
-        if env.cluster_id.is_some()
-            || !recovery.past.allows_bootstrap(env, peers, &recovery.consent)
-        {
-            return;
-        }
-        let is_seed_awaited = self.awaited_seed().is_some();
-        let Self { env, peers, bootstrap, .. } = self;
-        let must_wait = is_seed_awaited
-            || bootstrap.missing(env).is_empty() && self.upgrade.delays_bootstrap(env, peers);
-        if let Some(cluster) = bootstrap.advance(env, !must_wait) {
-            self.store_cluster(cluster);
-        }
-        self.bootstrap.log_conflicts(&mut self.env);
-    }
-
-    pub(super) fn store_cluster(&mut self, cluster: Box<Cluster>) {
-        let mut changes = vec![cluster.to_stored(&self.env.config.cluster_name)];
-        changes.extend(self.recovery.fencing.on_bootstrap(&self.env, &cluster));
-        changes.extend(self.membership.healer.policy.on_bootstrap(&self.env, &cluster));
-        self.env.persist(changes, Pending::Bootstrap(cluster));
-    }
-
-    fn on_bootstrapped(&mut self, cluster: Cluster) {
-        let line = format!(
-            "the cluster {:?} is bootstrapped: id {}, {} members, {} replicas, {} partitions",
-            self.env.config.cluster_name,
-            cluster.id,
-            cluster.first.members.len(),
-            cluster.first.replicas,
-            cluster.first.partitions
-        );
-        self.env.log(Level::Info, line);
-        self.bootstrap.finish();
-        self.topology.install(&mut self.env, cluster.clone(), StoredRing::default());
-        self.check_standing();
-        self.refresh_view();
-        // Initial members compute the record from the promises, or else get it in an exchange.
-        for id in self.peers.connected().into_iter().filter(|id| !cluster.is_voter(*id)) {
-            let bootstrapped = Some(cluster.record.clone());
-            self.peers.push(&mut self.env, id, Push { bootstrapped, ..Push::default() });
-        }
-        disconnect_misnamed(&mut self.env, &mut self.peers, &cluster);
-    }
-
     pub(super) fn check_standing(&mut self) {
         if !self.recovery.fencing.enforce(&mut self.env, &self.topology) {
             self.admissions.claim_own_name(&mut self.env, &self.topology);
@@ -125,6 +76,9 @@ impl Control {
     }
 
     pub(super) fn on_command(&mut self, id: AdminCommandId, command: AdminCommand) {
+        if command == AdminCommand::Init && !self.env.conditions().draining {
+            return self.init.begin(&mut self.env, id);
+        }
         if let Some(why) = self.not_ready() {
             return self.env.emit(ControlEffect::Answer(id, Err(Refusal::NotReady(why))));
         }

@@ -1,5 +1,6 @@
 //! [`Control`] composes the components. It routes each input to its owner, and passes the results on.
 
+mod bootstrap;
 mod changes;
 mod healing;
 mod level_floor;
@@ -18,6 +19,7 @@ use super::connections::discovery::Discovery;
 use super::connections::peers::Peers;
 use super::env::{Env, Timer};
 use super::failure_detection::detector::FailureDetector;
+use super::init::Init;
 use super::interface::{ControlEffect, ControlInput};
 use super::membership::Membership;
 use super::recovery::Recovery;
@@ -38,6 +40,7 @@ pub struct Control {
     detector: FailureDetector,
     clocks: Clocks,
     bootstrap: Bootstrap,
+    init: Init,
     pub(super) admissions: Admissions,
     recovery: Recovery,
     planner: Planner,
@@ -92,6 +95,7 @@ impl Control {
         self.recovery.rollback.start(&mut self.env);
         self.recovery.expiry.start(&mut self.env, &mut self.recovery.consent);
         self.upgrade.warn_of_ignored_limit(&mut self.env);
+        self.start_bootstrap();
         self.check_standing();
         self.refresh_view();
         self.env.arm_jittered(500, 1000, Timer::Announce);
@@ -167,6 +171,7 @@ impl Control {
         if !self.upgrade.is_below_floor() {
             self.advance_components();
         }
+        self.answer_init();
         let Self { env, peers, topology, detector, .. } = self;
         if peers.take_addresses_changed() {
             self.discovery.publish_targets(env, peers, topology.cluster(), detector.swim().known());
@@ -175,8 +180,10 @@ impl Control {
     }
 
     fn advance_components(&mut self) {
-        self.upgrade.advance(&mut self.env, &self.peers, self.topology.cluster());
-        self.advance_bootstrap();
+        match self.topology.cluster() {
+            Some(cluster) => self.upgrade.advance(&mut self.env, &self.peers, Some(cluster)),
+            None => self.advance_bootstrap(),
+        }
         self.advance_ring();
         self.detector.update_peers(&mut self.env, &mut self.peers);
         self.compare_clocks();

@@ -7,14 +7,12 @@ use bytes::Bytes;
 use super::Control;
 use crate::base::types::{ClusterId, Mono, NodeId, NodeName, Now, Wall};
 use crate::protocol::control::clocks::clock_skew_ms;
-use crate::protocol::control::connections::seed_answers::AwaitedSeed;
 use crate::protocol::control::interface::ControlInput;
 use crate::protocol::control::not_ready::{Cause, NotReady};
 use crate::protocol::control::report::{GossipReport, MemberReport, Queued, Roster};
 use crate::protocol::control::topology::report::{ChangeReport, change_report, why_not_in_ring};
 use crate::protocol::control::upgrade::FeatureReport;
 use crate::protocol::control::wire::messages::Hello;
-use crate::protocol::defect::SeededDefect;
 use crate::protocol::ring::placement::{Placement, View};
 use crate::protocol::step::Conditions;
 
@@ -81,19 +79,8 @@ impl Control {
             .or_else(|| self.recovery.fencing.is_restarting().then(|| restarting.to_owned()))
             .map(NotReady::other)
             .or_else(|| self.why_not_admitted())
-            .or_else(|| self.awaited_seed().map(|it| NotReady::other(it.explain(env))))
-            .or_else(|| self.bootstrap.not_ready(env).map(NotReady::other))
+            .or_else(|| self.why_no_cluster().map(NotReady::other))
             .or_else(|| why_not_in_ring(env, peers, topology).map(|it| Cause::RingChange.with(it)))
-    }
-
-    /// The seed that must answer before this node may bootstrap.
-    pub(super) fn awaited_seed(&self) -> Option<AwaitedSeed> {
-        let Self { env, peers, .. } = self;
-        let could_bootstrap = env.cluster_id.is_none()
-            && env.is_initial_member(&env.identity.name)
-            && self.bootstrap.missing(env).is_empty()
-            && !env.defects.has(SeededDefect::BootstrapWithoutSeeds);
-        could_bootstrap.then(|| self.discovery.awaited_seed(env, peers)).flatten()
     }
 
     /// Whether this node is ready and reaches a majority of members. It is ready much earlier if all

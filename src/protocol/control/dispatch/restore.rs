@@ -20,6 +20,7 @@ use crate::protocol::control::connections::peers::Peers;
 use crate::protocol::control::env::Env;
 use crate::protocol::control::failure_detection::detector::FailureDetector;
 use crate::protocol::control::healing::policy::HEALS_KEY;
+use crate::protocol::control::init::Init;
 use crate::protocol::control::interface::{ControlConfig, ControlError, Identity, check_config};
 use crate::protocol::control::membership::Membership;
 use crate::protocol::control::recovery::Recovery;
@@ -64,6 +65,7 @@ impl Control {
             detector: FailureDetector::new(&mut env),
             clocks: Clocks::new(env.config.skew_ms_max),
             bootstrap: Bootstrap::new(&env),
+            init: Init::default(),
             admissions: Admissions::default(),
             recovery: Recovery::new(env.identity.id),
             planner: Planner::default(),

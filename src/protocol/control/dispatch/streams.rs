@@ -49,9 +49,9 @@ impl Control {
         let dialled = peers.dialled(conn);
         if let Some(address) = dialled {
             self.discovery.on_answer(address, &hello.record);
-            if let Some(answers) = self.discovery.answers(env) {
-                answers.on_hello(env, address, hello);
-            }
+        }
+        if let Some(survey) = self.discovery.survey(env) {
+            survey.on_hello(env, dialled, hello);
         }
         check_cluster(env, hello)?;
         self.recovery.past.check_peer(env, hello.record.descriptor.id)?;
@@ -91,9 +91,9 @@ impl Control {
             return env.refuse(&by, "it rejected this node for an unknown reason");
         };
         if let Some(seed) = address
-            && let Some(answers) = self.discovery.answers(env)
+            && let Some(survey) = self.discovery.survey(env)
         {
-            answers.on_rejection(seed, &rejection);
+            survey.on_rejection(env, seed, &rejection);
         }
         let is_older = match rejection.detail {
             Some(Detail::Level { requirement, .. }) => self.upgrade.is_older(Some(requirement)),
@@ -127,8 +127,8 @@ impl Control {
     pub(super) fn on_dial_failed(&mut self, address: SocketAddr) {
         let Self { env, peers, .. } = self;
         self.detector.on_dial_failed(env, peers, address);
-        if let Some(answers) = self.discovery.answers(env)
-            && answers.on_dial_failed(address)
+        if let Some(survey) = self.discovery.survey(env)
+            && survey.on_dial_failed(address)
         {
             // The bootstrap may have waited for this.
             peers.mark_addresses_changed();
@@ -153,6 +153,9 @@ impl Control {
     pub(super) fn on_message(&mut self, from: NodeId, bytes: Bytes) {
         let Self { env, peers, topology, .. } = self;
         let Some(said) = peers.receive(env, from, bytes) else { return };
+        if said.cluster.is_some() {
+            self.init.on_joined(from);
+        }
         match said.message {
             ControlMessage::Remember(mark) => {
                 if let Some(evidence) = self.recovery.rollback.on_mark(env, peers, from, mark) {
@@ -263,7 +266,8 @@ impl Control {
                 env.refuse(name.as_str(), &rejection.sentence);
                 return peers.evict(env, from, &rejection);
             }
-            match self.bootstrap.on_record(&mut self.env, self.topology.cluster(), record, &name) {
+            let known = self.topology.cluster();
+            match self.bootstrap.on_record(&mut self.env, known, record, from, &name) {
                 Adoption::Ignore => {}
                 Adoption::Store(cluster) => self.store_cluster(cluster),
                 Adoption::Foreign(my_id) => {

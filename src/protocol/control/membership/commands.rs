@@ -109,6 +109,7 @@ impl Commands {
             return Err(Refusal::Busy);
         }
         match command {
+            AdminCommand::Init => Err(Refusal::ClusterExists("this node is a member".to_owned())),
             AdminCommand::Apply { expected, .. } if expected != newest.tag => {
                 Err(Refusal::Stale { expected, newest: newest.tag })
             }

@@ -7,8 +7,7 @@
 //! Invariant: a member that reaches a majority gives up its ID only if a majority rejects it, on streams
 //! that it dialled. Otherwise one node from another cluster, or anyone who can reach the port, could stop
 //! every node. A member without a majority also believes one peer whose log has fenced it, because the
-//! cluster may have changed so much that it knows no other. A cluster that has only ever had one
-//! member yields to that of its seeds.
+//! cluster may have changed so much that it knows no other.
 
 use std::net::SocketAddr;
 
@@ -336,12 +335,7 @@ impl Fencing {
         };
         let (Rejection { code, members, sentence, .. }, source) =
             (rejection, by.address.to_string());
-        let is_second_cluster = code == RejectionCode::OtherNodeId
-            && by.listing == Listing::Seed
-            && topology.cluster().is_some_and(Cluster::has_had_one_member);
-        if is_second_cluster {
-            env.stop(ControlEffect::Stop(why_second_cluster(env, by.address)));
-        } else if is_doubtful {
+        if is_doubtful {
             let why = format!(
                 "it rejected this node, but may belong to another cluster or to a copy of this \
                  one: {sentence}"
@@ -406,16 +400,6 @@ impl Fencing {
             env.persist(vec![change], Pending::Restart(why));
         }
     }
-}
-
-/// The explanation for a node that has bootstrapped while the cluster of its seeds was down.
-fn why_second_cluster(env: &Env, seed: SocketAddr) -> String {
-    format!(
-        "{} has bootstrapped a cluster of its own, but its seed {seed} belongs to another one \
-         named {:?}. To join that one, move the data directory away and start with an empty one. \
-         `coterie salvage` reads any writes that the old directory has taken",
-        env.identity.name, env.config.cluster_name
-    )
 }
 
 /// Whether a rejection is about a running node other than the one that this node wants to

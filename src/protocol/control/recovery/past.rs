@@ -1,9 +1,9 @@
 //! Keeps a damaged data directory from passing for a new one.
 //!
-//! A node that has quarantined its engine knows no cluster, like a node on its first start. If all
-//! initial members were in that state, they would bootstrap an empty cluster, and report every key
-//! as missing. So a directory with any trace of a past joins only a cluster that a peer knows,
-//! and only that of its quarantined engine. Any other may have been bootstrapped on emptied disks.
+//! A node that has quarantined its engine knows no cluster, like a node on its first start. An empty
+//! cluster on such directories would report every key as missing. So a directory with any trace of a
+//! past refuses `coterie init`. It joins only a cluster that a peer knows, and only that of its
+//! quarantined engine.
 //!
 //! If too few intact members are left for that, `recovery.accept_rollback` ends the wait:
 //!
@@ -11,6 +11,7 @@
 //! 2. [`recovered_entries`] make the directory a rolled-back copy of its former disk.
 //! 3. The cluster resumes as it does from snapshots: see [`super::lost_majority`].
 //! 4. If no directory remembers the membership, the initial members bootstrap with their data.
+//!    The setting is their consent, so they need no `coterie init`.
 
 use std::collections::BTreeSet;
 
@@ -109,10 +110,8 @@ impl Past {
         if !self.foreign.contains(&peer) {
             return Ok(());
         }
-        Err(RejectionCode::Stranger.with(format!(
-            "{} has a quarantined engine of an earlier cluster, so this one may have started empty",
-            env.identity.name
-        )))
+        Err(RejectionCode::Stranger
+            .with(format!("{} has a quarantined engine of another cluster", env.identity.name)))
     }
 
     /// Why a node that knows no cluster waits. `old` is the node ID that it has had.
@@ -142,10 +141,9 @@ impl Past {
         } else if !self.foreign.is_empty() {
             Cause::NeedsRollbackConsent.with(format!(
                 "{damaged}, and its quarantined engine is from another cluster than the one that \
-                 it reaches, which may have started empty. To join that one, move forgotten-N \
-                 away, restart the node, and get its data back with `coterie salvage`. To resume \
-                 the earlier cluster, stop the nodes that started empty, and restart the others \
-                 with `--set recovery.accept_rollback=true`"
+                 it reaches. To join that one, move forgotten-N away, restart the node, and get \
+                 its data back with `coterie salvage`. To resume the earlier cluster, stop the \
+                 nodes of the other one, and restart the rest with `--set recovery.accept_rollback=true`"
             ))
         } else {
             Cause::NeedsRollbackConsent.with(format!(

@@ -19,6 +19,7 @@ pub enum Build {
     Older,
     /// The previous release, held at the level of the one before.
     PreviousHeld,
+    Previous,
     Current,
     /// A later build that supports one more level.
     Next,
@@ -44,7 +45,7 @@ impl Build {
     pub fn supported(self) -> FeatureLevel {
         match self {
             Self::Older => BELOW_FLOOR,
-            Self::PreviousHeld => FeatureLevel::OLDEST,
+            Self::PreviousHeld | Self::Previous => FeatureLevel::OLDEST,
             Self::Current | Self::OtherEnvelope => FeatureLevel::NEWEST,
             Self::Next | Self::Held => FeatureLevel(FeatureLevel::NEWEST.0 + 1),
             Self::AfterNext => FeatureLevel(FeatureLevel::NEWEST.0 + 2),

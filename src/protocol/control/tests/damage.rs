@@ -99,8 +99,11 @@ fn one_directory_with_a_past_keeps_empty_ones_from_bootstrapping() {
     (0..3).for_each(|index| world.kill(index));
     quarantine(&mut world, 1);
     (1..3).for_each(|index| _ = world.replace_disk(index));
+    world.nodes.iter_mut().for_each(|node| node.gets_init = true);
     world.run_ms(60_000);
     assert!((0..3).all(|index| world.control(index).cluster().is_none()));
+    let refusal = super::init::attempt(&mut world, 0).unwrap_err();
+    assert!(refusal.to_string().contains(ADVICE), "{refusal}");
 }
 
 #[test]
@@ -139,22 +142,23 @@ fn a_quarantined_node_that_had_joined_later_is_rebuilt_without_an_operator() {
 }
 
 #[test]
-fn quarantined_nodes_do_not_join_a_cluster_that_an_empty_initial_member_has_bootstrapped() {
+fn quarantined_nodes_do_not_join_a_cluster_that_was_created_on_an_empty_disk() {
     let mut world = grown_cluster();
     let before = fingerprint(&world);
     (0..3).for_each(|index| world.kill(index));
     let engines = [1, 2].map(|index| quarantine_one(&mut world, index));
+    world.nodes[0].gets_init = true;
     world.replace_disk(0);
     world.run_ms(30_000);
     assert_ne!(fingerprint(&world), before);
     for index in [1, 2] {
         assert!(world.control(index).cluster().is_none(), "node-{index} has joined");
-        assert_waits(&world, index, &["may have started empty", "coterie salvage", ADVICE]);
+        assert_waits(&world, index, &["is from another cluster", "coterie salvage", ADVICE]);
     }
 
     let members = world.control(0).topology.cluster().unwrap().ids.len();
     assert_eq!(members, 1, "the empty cluster has admitted them");
-    assert!(world.has_logged(0, "may have started empty"));
+    assert!(world.has_logged(0, "quarantined engine of another cluster"));
 
     world.kill(0);
     for (index, old) in [1, 2].into_iter().zip(&engines) {

@@ -46,6 +46,7 @@ pub fn env() -> Env {
         client,
         admin,
         founders: (1..=3).map(name).collect(),
+        automatic_bootstrap: false,
         replicas: 2,
         partitions: 16,
         skew_ms_max: 60_000,

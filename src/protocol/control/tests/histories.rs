@@ -83,11 +83,11 @@ fn the_disk_of_a_removed_node_is_needed_once_another_is_lost() {
 }
 
 /// Node 0 has bootstrapped alone, although its seeds name the two that have joined since.
-fn grown_from_one() -> World {
+pub(super) fn grown_from_one() -> World {
     let mut world = World::cluster(4, 1);
     world.nodes[0].seeds = (0..3).map(address).collect();
     world.start(0);
-    world.reach(50, World::all_bootstrapped);
+    world.reach(2_000, World::all_bootstrapped);
     grow(&mut world, 3);
     settles(&mut world, &[0, 1, 2]);
     world.run_ms(10_000);
@@ -106,41 +106,15 @@ fn the_only_initial_member_is_replaced_like_any_other() {
 }
 
 #[test]
-fn a_node_does_not_bootstrap_after_a_seed_has_known_one() {
-    let mut world = grown_from_one();
-    world.power_off(0);
-    world.wipe(0);
-    world.start(0);
-    world.run_ms(100);
-    (1..3).for_each(|node| world.kill(node));
-    world.run_ms(30_000);
-    assert!(world.nodes[0].view.is_none());
-}
-
-/// Node 0 starts on an empty disk while the others are down, and then they start too.
-fn bootstrap_second_cluster(world: &mut World) {
-    (1..3).for_each(|node| world.kill(node));
-    world.replace_disk(0);
-    world.reach(50, World::all_bootstrapped);
-    (1..3).for_each(|node| world.start(node));
-}
-
-#[test]
-fn a_second_cluster_of_one_node_stops_when_it_meets_that_of_its_seeds() {
-    let mut world = grown_from_one();
-    bootstrap_second_cluster(&mut world);
-    world.reach(5_000, |world| world.nodes[0].stopped.is_some());
-    assert!(world.nodes[0].stopped.as_ref().unwrap().contains("start with an empty one"));
-    world.replace_disk(0);
-    world.reach(CHANGE_MS, |world| world.nodes[0].view.is_some());
-    settles(&mut world, &[0, 1, 2]);
-}
-
-#[test]
 fn two_clusters_that_meet_both_report_it_until_one_is_gone() {
     let mut world = grown_from_one();
     world.nodes[0].seeds = vec![address(0)];
-    bootstrap_second_cluster(&mut world);
+    // The operator runs `coterie init` on an empty disk while all other members are down.
+    (1..3).for_each(|node| world.kill(node));
+    world.nodes[0].gets_init = true;
+    world.replace_disk(0);
+    world.reach(2_000, World::all_bootstrapped);
+    (1..3).for_each(|node| world.start(node));
     let reports = |world: &World, node| world.control(node).namesake(world.clock(node)).is_some();
     world.run_ms(60_000);
     assert!((0..3).all(|node| reports(&world, node)));

@@ -26,14 +26,20 @@ use crate::protocol::wire::message::PlacementTag;
 const EPOCH_MS: u64 = 1_800_000_000_000;
 const DIAL_EVERY: u64 = 250_000;
 
+/// The ID of the attempts that the world makes by itself.
+const INIT: AdminCommandId = AdminCommandId(u64::MAX);
+
 pub type Index = usize;
 
+#[allow(clippy::struct_excessive_bools, reason = "independent facts of one node")]
 pub struct Node {
     pub name: NodeName,
     pub config: ControlConfig,
     /// What its next process runs.
     pub build: Build,
     pub consent: Consent,
+    /// An operator repeats `coterie init` here, until the node is in a cluster.
+    pub gets_init: bool,
     /// Its directory has traces of a cluster besides `disk`.
     pub has_past: bool,
     pub traces: Traces,
@@ -181,6 +187,7 @@ impl World {
             client: format!("127.0.0.1:{}", 7400 + 10 * index),
             admin: format!("127.0.0.1:{}", 7402 + 10 * index),
             founders: founders.to_vec(),
+            automatic_bootstrap: false,
             replicas: 3,
             partitions: 64,
             skew_ms_max: 60_000,
@@ -193,6 +200,7 @@ impl World {
             config,
             build: Build::Current,
             consent: Consent::default(),
+            gets_init: founders.contains(&name(node)),
             has_past: false,
             traces: Traces::default(),
             id: NodeId(self.rng.random()),
@@ -227,7 +235,9 @@ impl World {
     /// Adds a stopped node that is configured for the cluster of node 0.
     pub fn add_node(&mut self, node: &str, seeds: &[SocketAddr]) -> Index {
         let founders = self.nodes[0].config.founders.clone();
-        self.add(node, "demo", &founders, seeds)
+        let index = self.add(node, "demo", &founders, seeds);
+        self.nodes[index].gets_init = false;
+        index
     }
 
     pub fn start_all(&mut self) {
@@ -315,7 +325,14 @@ impl World {
         }
         let seeds = ControlInput::Seeds(node.seeds.clone());
         self.step(index, seeds);
+        self.repeat_init(index);
         self.at(1_000, Event::Dial(index, boot));
+    }
+
+    fn repeat_init(&mut self, index: Index) {
+        if self.nodes[index].gets_init {
+            self.step(index, ControlInput::AdminCommand(INIT, AdminCommand::Init));
+        }
     }
 
     /// As by SIGKILL: streams break at once.
@@ -492,6 +509,7 @@ impl World {
         if self.nodes[index].paused {
             return;
         }
+        self.repeat_init(index);
         for address in self.nodes[index].connect.clone() {
             let open = self
                 .ends
@@ -607,6 +625,7 @@ impl World {
                 assert!(view.feature_level() >= self.nodes[index].build.oldest());
                 self.check_view(index, &view);
                 self.nodes[index].view = Some(view);
+                self.nodes[index].gets_init = false;
                 self.check_feature_level();
                 self.work(index);
             }
@@ -614,6 +633,7 @@ impl World {
                 self.nodes[index].left = Some(sentence);
                 self.kill(index);
             }
+            ControlEffect::Answer(INIT, _) => {}
             ControlEffect::Answer(command, answer) => {
                 self.nodes[index].answers.insert(command, answer);
             }

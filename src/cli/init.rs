@@ -1,0 +1,148 @@
+//! `init`: creates the cluster, once.
+
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use serde_json::json;
+use tonic::Code;
+
+use super::args::{Show, some_time};
+use super::exit::{self, Coded, Exit};
+use super::nodes::client;
+use super::term::{self, Output};
+use crate::client::{Client, Error, ErrorKind};
+use crate::proto::InitResponse;
+
+/// The pause between two attempts.
+const RETRY_AFTER: Duration = Duration::from_millis(100);
+/// Nodes that have just been started need this long, which is worth no message.
+const QUIET_FOR: Duration = Duration::from_secs(2);
+
+/// Create a new cluster from its initial members
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Start the initial members (bootstrap.expect or bootstrap.founders), and run this command once, at
+any node. It waits for nodes that are still starting. Restarts, upgrades, and new or replaced nodes
+do not need it.
+
+If the node belongs to the cluster already, nothing changes. The command refuses if another node
+that it reaches knows a cluster of this name. It cannot see members that are down, so do not run it
+on the empty disks of an existing cluster. With security on, it needs the admin role.
+
+Exit codes: 0 the cluster exists, 1 refused, 4 timed out and nothing was created, 5 the outcome is
+unknown (run the command again).
+
+Examples:
+  coterie init
+  coterie init --addr 10.0.0.10:7400 --timeout 5m")]
+pub struct InitArgs {
+    /// How long to wait for the initial members
+    #[arg(long, value_name = "DURATION", value_parser = some_time, default_value = "60s")]
+    timeout: Duration,
+    #[command(flatten)]
+    show: Show,
+}
+
+/// Runs the command.
+///
+/// # Errors
+/// If a node refuses, or the time runs out.
+pub async fn init(args: InitArgs) -> anyhow::Result<Exit> {
+    let (client, started) = (client(&args.show.target)?, Instant::now());
+    let mut nodes = Candidates { addresses: client.addresses(), pinned: args.show.target.pinned };
+    let (mut told, mut is_known) = (String::new(), true);
+    let InitResponse { name, cluster_name, created } = loop {
+        let error = match nodes.attempt(&client).await {
+            Ok(response) => break response,
+            Err(error) if nodes.may_pass(&error) => error,
+            Err(error) => return Err(error.into()),
+        };
+        is_known &= error.outcome_is_known();
+        let why = describe(&nodes.addresses[0], &error);
+        if started.elapsed() >= args.timeout {
+            let (exit, outcome) = if is_known {
+                (Exit::Degraded, "no cluster was created")
+            } else {
+                (Exit::Unknown, "it is unknown whether the cluster was created")
+            };
+            let timeout = humantime::format_duration(args.timeout);
+            return Err(Coded::error(exit, format!("{outcome} within {timeout}: {why}")));
+        }
+        if why != told && started.elapsed() >= QUIET_FOR && args.show.output == Output::Text {
+            term::note(&why);
+            told = why;
+        }
+        if error.reason() != "INIT_WAITS" {
+            nodes.addresses.rotate_left(1);
+        }
+        tokio::time::sleep(RETRY_AFTER).await;
+    };
+    exit::told(match args.show.output {
+        Output::Json => {
+            term::json(&json!({ "node": name, "cluster_name": cluster_name, "created": created }))
+        }
+        Output::Text if created => {
+            term::line(format_args!("Created the cluster {cluster_name:?}.")).map_err(Into::into)
+        }
+        Output::Text => term::line(format_args!(
+            "The cluster {cluster_name:?} exists already. Nothing was changed."
+        ))
+        .map_err(Into::into),
+    })?;
+    Ok(Exit::Ok)
+}
+
+/// The nodes to ask. The first is next.
+struct Candidates {
+    addresses: Vec<String>,
+    pinned: bool,
+}
+
+impl Candidates {
+    async fn attempt(&mut self, client: &Client) -> Result<InitResponse, Error> {
+        // A paused node must not find the request in its socket when it resumes, perhaps hours later.
+        let status = client.status(&self.addresses[0]).await?;
+        match client.init(&self.addresses[0]).await {
+            Err(error) if error.code() == Code::Unimplemented && !status.cluster_id.is_empty() => {
+                let (name, cluster_name) = (status.name, status.cluster_name);
+                Ok(InitResponse { name, cluster_name, created: false })
+            }
+            Err(error) if is_not_initial(&error) && !self.pinned => {
+                let others = status.members.into_iter().filter(|it| it.name != status.name);
+                for address in others.map(|member| member.client_address) {
+                    if !address.is_empty() && !self.addresses.contains(&address) {
+                        self.addresses.push(address);
+                    }
+                }
+                Err(error)
+            }
+            result => result,
+        }
+    }
+
+    /// Whether waiting, or another node, may help.
+    fn may_pass(&self, error: &Error) -> bool {
+        if is_not_initial(error) {
+            return !self.pinned || self.addresses.len() > 1;
+        }
+        let is_passing = matches!(
+            error.kind(),
+            ErrorKind::Unreachable | ErrorKind::Unavailable | ErrorKind::Timeout
+        );
+        is_passing && !error.is_denial() || error.code() == Code::Unimplemented
+    }
+}
+
+fn is_not_initial(error: &Error) -> bool {
+    error.reason() == "NOT_INITIAL_MEMBER"
+}
+
+fn describe(address: &str, error: &Error) -> String {
+    if error.code() == Code::Unimplemented {
+        format!("{address} runs a release without `coterie init`: ask an upgraded node")
+    } else if error.is_an_answer() {
+        format!("{address}: {}", error.message())
+    } else {
+        format!("waiting for a node to respond at {address}: {}", error.message())
+    }
+}
