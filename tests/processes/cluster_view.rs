@@ -221,6 +221,7 @@ async fn status_names_the_node_whose_clock_is_wrong() {
     assert!(compile.status().unwrap().success());
     cluster.place_mut(0).environment = vec![("LD_PRELOAD", library)];
     (0..3).for_each(|node| cluster.spawn(node));
+    coterie(&["init", "--addr", &cluster.address(1)]).await.exits(0);
 
     // The node with the wrong clock is the one that is asked.
     let is_named = |status: &Value| status["summary"] == "DEGRADED: warnings on node-0";

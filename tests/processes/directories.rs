@@ -66,6 +66,7 @@ async fn a_second_process_on_a_directory_refuses_and_the_first_goes_on() {
 async fn used(dir: &Path) -> Place {
     let place = new_place(dir, address(1), 0);
     let mut process = place.spawn().unwrap();
+    coterie(&["init", "--addr", &place.client.to_string()]).await.exits(0);
     let client = Client::connect([place.client.to_string()], Options::default()).unwrap();
     wait_until(SERVES_WITHIN, "the node accepts no write", async || {
         assert_eq!(process.ended(), None, "{}", place.log_text());

@@ -43,6 +43,7 @@ mod healing;
 mod import_defaults;
 mod import_redis;
 mod impostors;
+mod init;
 mod interrupted_work;
 mod kills;
 mod late_attempts;

@@ -21,6 +21,7 @@ const ELSEWHERE: &[(&str, Kind, &str)] = &[
     ("decommission", Kind::Exit(5), "the same"),
     ("remove", Kind::Exit(5), "the same"),
     ("heal", Kind::Exit(5), "20 s of silence: `cli::exit` tests the code"),
+    ("init", Kind::Exit(5), "the node must fail in the middle of a call"),
     ("export", Kind::Exit(8), "it needs a race: `processes::group_snapshots` tests it"),
     ("register scan", Kind::Exit(8), "the same"),
     ("restore", Kind::Exit(6), "it needs a race: `processes::selective_restore` tests it"),

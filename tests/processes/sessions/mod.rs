@@ -23,6 +23,7 @@ mod first_steps;
 mod groups;
 mod heal;
 mod help;
+mod init;
 mod keys;
 mod large_input;
 mod migration;

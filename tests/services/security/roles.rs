@@ -87,7 +87,8 @@ fn allowed(route: &str) -> Option<&'static [&'static str]> {
         // The console's files. They need TLS, unlike the probes.
         file if file.starts_with("/ui") && !file.starts_with("/ui/api/") => return None,
         // The last three reveal what is stored, so they need both the read and the write role.
-        "Admin/Plan"
+        "Admin/Init"
+        | "Admin/Plan"
         | "Admin/Apply"
         | "Admin/Decommission"
         | "Admin/Remove"
