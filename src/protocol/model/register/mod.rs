@@ -41,6 +41,6 @@ pub use self::range::{RangeAction, RangeStep, Ranges, SortRange, digest};
 pub use self::result::{Answer, Refusal, RegisterError, RegisterResult, Status};
 pub(crate) use self::score::Score;
 pub use self::state::{Ballot, RegisterState, Value};
-pub(crate) use self::state::{Purpose, is_register};
+pub(crate) use self::state::{Purpose, is_register, without_restamp};
 pub use self::transaction::{StepResults, Transaction, TransactionBody, TransactionStep};
 pub(crate) use self::workspace::Workspace;

@@ -174,6 +174,24 @@ pub(crate) fn is_register(record: &Record) -> bool {
     matches!(record.siblings(), [only] if only.dot.actor == ACTOR)
 }
 
+/// The record as its last change left it, if a proposer has since stored it under a higher stamp. It
+/// is empty if the register never existed.
+pub(crate) fn without_restamp(record: &Record) -> Option<Record> {
+    let mut state = RegisterState::of(record);
+    if Purpose::of(record) != Purpose::Settle || state.stamp == state.changed || record.has_freed()
+    {
+        return None;
+    }
+    if state.changed == Stamp::default() {
+        return state.value.is_none().then(Record::default);
+    }
+    if let Some(value) = &mut state.value {
+        let margin_ms = std::mem::take(&mut value.margin_ms).into();
+        value.expiry = value.expiry.map(|expiry| Wall(expiry.0.saturating_sub(margin_ms)));
+    }
+    Some(RegisterState { stamp: state.changed, ..state }.to_record())
+}
+
 /// A record that holds only a stamp. GC never removes it, and a full disk accepts it.
 pub(super) fn marker(stamp: Stamp) -> Record {
     record(stamp, Content::Value(Bytes::new()), None, None)
@@ -211,6 +229,22 @@ mod tests {
             assert_eq!(RegisterState::of(&old.to_record().merge(&new.to_record())), new);
             assert_eq!(RegisterState::of(&new.to_record().merge(&old.to_record())), new);
         }
+    }
+
+    #[test]
+    fn a_restamp_is_undone_and_nothing_else() {
+        let (old, new) = (Ballot(1).stamp(1), Ballot(2).stamp(1));
+        let mut written = state(old, old, Some("a"));
+        written.value.as_mut().unwrap().margin_ms = 0;
+        let mut read = RegisterState { stamp: new, ..written.clone() };
+        read.value.as_mut().unwrap().extend_margin(100);
+        assert_eq!(without_restamp(&read.to_record()), Some(written.to_record()));
+        let undone = |changed| without_restamp(&state(new, changed, None).to_record());
+        assert_eq!(undone(old), Some(state(old, old, None).to_record()));
+        assert_eq!(undone(Stamp::default()), Some(Record::default()));
+        assert_eq!(undone(new), None);
+        assert_eq!(without_restamp(&written.to_record()), None);
+        assert_eq!(without_restamp(&Ballot(3).promise()), None);
     }
 
     #[test]

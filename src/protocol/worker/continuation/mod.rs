@@ -130,6 +130,8 @@ pub enum Reading {
     Replay(NodeName),
     /// A stage of startup.
     Startup(usize),
+    /// The registers of a rolled-back disk, at startup.
+    Restamps,
     SavedTrees,
     /// A checkpoint looks for entries to delete.
     ChangeLog,
@@ -222,6 +224,8 @@ pub enum Waiter {
     RecordRebuilt(RebuildId),
     Batch(BatchId),
     PartitionRebuilt(Partition),
+    /// Startup, about a page of a rolled-back disk's registers.
+    Restamps,
     /// The marker of a partition whose push this node cannot store, and the call to answer.
     Deferred(Partition, NodeId, CallId),
     Gc(Partition, Box<Durable>),

@@ -299,6 +299,7 @@ impl Worker {
             Reading::CountHints => self.on_hint_count_page(result),
             Reading::Replay(target) => self.hints.on_replay_page(&target, result, cx),
             Reading::Startup(stage) => self.on_startup_page(stage, result),
+            Reading::Restamps => self.on_restamps_page(result),
             Reading::SavedTrees => trees.on_saved_page(result, cx),
             Reading::ChangeLog => trees.on_log_page(result, cx),
             Reading::Rescan(partition) => trees.on_rescan_page(partition, result, cx),

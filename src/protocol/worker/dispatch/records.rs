@@ -319,6 +319,7 @@ impl Worker {
                 self.gc.on_indexed(partition, first, &mut cx.env);
                 self.trees.on_indexed(partition, durable, cx);
             }
+            (Waiter::Restamps, _) => self.undo_restamps(),
             (Waiter::Checkpoint, _) => self.trees.on_checkpoint_commit(durable, cx),
             (Waiter::Vote(asked), Some(id)) => self.registers.on_commit(id, asked, durable, cx),
             (Waiter::Serve(asked, record), _) => {

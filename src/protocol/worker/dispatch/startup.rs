@@ -8,7 +8,7 @@ use crate::protocol::step::{Page, ReadFailed};
 use crate::protocol::stored::lost::{LOST_PREFIX, LOST_REGISTERS_PREFIX};
 use crate::protocol::worker::anti_entropy::{AntiEntropy, DIRTY_PREFIX};
 use crate::protocol::worker::continuation::{Reading, Timer};
-use crate::protocol::worker::rebuild::{PartitionRebuild, RecordRebuild};
+use crate::protocol::worker::rebuild::{PartitionRebuild, RecordRebuild, Restamps};
 use crate::protocol::worker::services::{LOST_RECORD_PREFIX, ROUNDS_PREFIX};
 use crate::protocol::worker::tombstone_gc;
 
@@ -47,8 +47,25 @@ impl Worker {
     }
 
     fn start_stage(&mut self, stage: usize) {
-        let Some((prefix, _)) = STAGES.get(stage) else { return self.start_serving() };
+        let Some((prefix, _)) = STAGES.get(stage) else {
+            if self.first_view.as_ref().is_some_and(|view| view.has_past) {
+                self.rebuild.restamps = Restamps::new(&self.cx);
+            }
+            return self.undo_restamps();
+        };
         self.cx.store.scan_meta(prefix, Bytes::new(), Reading::Startup(stage), &mut self.cx.env);
+    }
+
+    pub(super) fn on_restamps_page(&mut self, result: Result<Page, ReadFailed>) {
+        if !self.rebuild.restamps.on_page(result, &mut self.trees, &mut self.cx) {
+            self.undo_restamps();
+        }
+    }
+
+    pub(super) fn undo_restamps(&mut self) {
+        if !self.rebuild.restamps.read_on(&mut self.cx) {
+            self.start_serving();
+        }
     }
 
     fn start_serving(&mut self) {

@@ -12,14 +12,17 @@ mod notice;
 mod partitions;
 mod records;
 mod report;
+mod restamps;
 
 pub use self::partitions::{PartitionRebuild, partitions_rebuilding};
 pub use self::records::RecordRebuild;
 pub use self::report::repair_report;
+pub use self::restamps::Restamps;
 
 /// The rebuilds in progress on one worker.
 #[derive(Debug, Default)]
 pub struct Rebuild {
     pub partitions: PartitionRebuild,
     pub records: RecordRebuild,
+    pub restamps: Restamps,
 }

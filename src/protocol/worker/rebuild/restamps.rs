@@ -1,0 +1,76 @@
+//! Undoes what reads have stored in the registers of a rolled-back disk.
+//!
+//! A read can store a register's unchanged state under a new stamp, so that a write with an unknown
+//! outcome never takes effect. If a quorum of rolled-back disks does that, the old state also outranks the
+//! acknowledged writes that they have lost. Before such a disk merges with the other replicas, each
+//! state therefore returns to the stamp of its last change.
+//!
+//! This is safe because the copy counts as lost. If only one replica has lost data, another one has
+//! every stamp that a quorum has stored.
+
+use bytes::Bytes;
+
+use crate::base::types::Partition;
+use crate::protocol::model::register::{RegisterKey, without_restamp};
+use crate::protocol::step::{Change, Page, ReadFailed, Space};
+use crate::protocol::worker::anti_entropy::MerkleTrees;
+use crate::protocol::worker::continuation::{Reading, RecordId, Waiter};
+use crate::protocol::worker::services::Context;
+
+/// Bounds a read, and the commit that follows it.
+const PAGE_BYTES: u32 = 256 << 10;
+
+/// A pass over the lost register partitions. It ends before the worker serves.
+#[derive(Debug, Default)]
+pub struct Restamps {
+    /// The last one is being read.
+    partitions: Vec<Partition>,
+    /// The last key that was read of it.
+    after: Bytes,
+}
+
+impl Restamps {
+    pub fn new(cx: &Context) -> Self {
+        let mut partitions = cx.losses.partitions();
+        partitions.retain(|partition| partition.holds_registers());
+        Self { partitions, after: Bytes::new() }
+    }
+
+    /// Reads the next page. Returns false if none is left.
+    pub fn read_on(&self, cx: &mut Context) -> bool {
+        let Some(&partition) = self.partitions.last() else { return false };
+        cx.store.scan_records(partition, &self.after, PAGE_BYTES, Reading::Restamps, &mut cx.env);
+        true
+    }
+
+    /// Returns whether a commit must end before the pass goes on. An unreadable partition is
+    /// skipped, because the rebuild must not depend on a damaged disk.
+    pub fn on_page(
+        &mut self,
+        page: Result<Page, ReadFailed>,
+        trees: &mut MerkleTrees,
+        cx: &mut Context,
+    ) -> bool {
+        let Some(&partition) = self.partitions.last() else { return false };
+        let page = page.unwrap_or(Page { entries: Vec::new(), done: true });
+        let last = page.entries.last().filter(|_| !page.done);
+        self.after = last.map(|(key, _)| key.slice(size_of::<Partition>()..)).unwrap_or_default();
+        if self.after.is_empty() {
+            self.partitions.pop();
+        }
+        let mut changes: Vec<Change> = page.entries.into_iter().filter_map(undo).collect();
+        if changes.is_empty() {
+            return false;
+        }
+        changes.push(trees.mark_dirty(partition, &mut cx.env));
+        cx.store.commit(changes, Waiter::Restamps, &mut cx.env);
+        true
+    }
+}
+
+fn undo((key, stored): (Bytes, Bytes)) -> Option<Change> {
+    let id = RecordId::from_record_key(&key).filter(|id| !RegisterKey::is_journal(&id.key))?;
+    let record = without_restamp(&id.open(stored).ok()?)?;
+    let value = (!record.is_empty()).then(|| record.seal(id.partition, &id.key).stored().clone());
+    Some(Change { space: Space::Records, key, value })
+}
