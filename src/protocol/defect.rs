@@ -276,6 +276,8 @@ seeded_defects! {
     DeletedRangeNotListed,
     /// A Get reports no conflict, so it shows only the latest sibling.
     HideConflict,
+    /// A peer that was away attests to a restarted node's disk, like a witness.
+    AbsentPeerVouches,
 }
 
 impl SeededDefect {

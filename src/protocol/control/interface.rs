@@ -99,6 +99,8 @@ pub enum ControlInput {
     Progress(RingProgress),
     /// An operator wants something; answered by [`ControlEffect::Answer`].
     AdminCommand(AdminCommandId, AdminCommand),
+    /// An operator accepts a rollback that was found late, or that no witness has ruled out yet.
+    AcceptRollback,
     /// The node begins to stop.
     Draining,
     /// A timer may be due: see `next_timer`.

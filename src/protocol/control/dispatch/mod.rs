@@ -94,6 +94,9 @@ impl Control {
     fn start_components(&mut self) {
         self.recovery.rollback.start(&mut self.env);
         self.recovery.expiry.start(&mut self.env, &mut self.recovery.consent);
+        if self.recovery.consent.rollback {
+            self.recovery.late.accept(&mut self.env);
+        }
         self.upgrade.warn_of_ignored_limit(&mut self.env);
         self.start_bootstrap();
         self.check_standing();
@@ -145,7 +148,11 @@ impl Control {
             ControlInput::Synced(from, number) => {
                 self.recovery.rollback.on_commit(peers, from, number, false);
             }
-            ControlInput::Broken(conn) => peers.on_broken(conn, env.now.mono),
+            // The peer may have failed, and this node may be next. Its mark must not be lost then.
+            ControlInput::Broken(conn) => {
+                peers.on_broken(conn, env.now.mono);
+                self.write_marks();
+            }
             ControlInput::DialFailed(address) => self.on_dial_failed(address),
             // Members ignore a node's requests until they admit it, so their silence says nothing.
             ControlInput::Answering(id, answering) => {
@@ -158,6 +165,10 @@ impl Control {
             }
             ControlInput::Progress(progress) => self.topology.on_progress(progress),
             ControlInput::AdminCommand(id, command) => self.on_command(id, command),
+            ControlInput::AcceptRollback => {
+                self.recovery.rollback.accept(env);
+                self.recovery.late.accept(env);
+            }
             ControlInput::Draining => {
                 env.drain();
                 detector.leave();
@@ -193,8 +204,9 @@ impl Control {
         peers.publish_reachability(env);
         detector.update_peers(env, peers);
         if let Some(cluster) = topology.cluster() {
-            let (confirmed, clock_suspect) =
-                (self.recovery.rollback.confirm(env, peers, cluster), self.clocks.is_suspect());
+            let has_consent = self.recovery.consent.rollback;
+            let confirmed = self.recovery.rollback.confirm(env, peers, cluster, has_consent);
+            let clock_suspect = self.clocks.is_suspect();
             let conditions = Conditions { confirmed, clock_suspect, ..env.conditions() };
             if conditions != env.conditions() {
                 env.publish_conditions(conditions);
@@ -227,10 +239,21 @@ impl Control {
     }
 
     fn schedule_notes(&mut self) {
+        if self.env.conditions().draining {
+            self.write_marks();
+        }
         if (self.recovery.rollback.marks().waiting() > 0 || self.discovery.has_notes())
             && let Some(micros) = self.env.persistence.schedule_notes(self.env.now.mono)
         {
             self.env.arm(micros, Timer::Notes);
+        }
+    }
+
+    /// Stores the marks without waiting for the next batch of notes.
+    fn write_marks(&mut self) {
+        let marks = self.recovery.rollback.take_notes();
+        if !marks.is_empty() {
+            self.env.emit(ControlEffect::Note(marks));
         }
     }
 
@@ -271,6 +294,7 @@ impl Urgency {
             | ControlInput::Persisted(_)
             | ControlInput::Progress(_)
             | ControlInput::AdminCommand(..)
+            | ControlInput::AcceptRollback
             | ControlInput::Draining => Self::Now,
         }
     }

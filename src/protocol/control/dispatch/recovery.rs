@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::Control;
-use crate::base::types::NodeId;
+use crate::base::types::{NodeId, NodeName, Wall};
 use crate::protocol::control::cluster::Standing;
 use crate::protocol::control::not_ready::{Cause, NotReady};
 use crate::protocol::control::recovery::Recovery;
@@ -35,6 +35,16 @@ impl Control {
     /// Takes the peers that serve, and whose rebuild does not wait for this node's name.
     pub fn on_rebuild_reports(&mut self, in_sync: BTreeSet<NodeId>) {
         self.recovery.last_copy.on_reports(in_sync);
+    }
+
+    /// The witnesses of which one must answer before this node is confirmed, if it waits only for that.
+    pub fn awaited_witnesses(&self) -> &[NodeName] {
+        self.recovery.rollback.awaited_witnesses()
+    }
+
+    /// When this node found that it had served from a rolled-back disk, until an operator accepts that.
+    pub fn late_rollback(&self) -> Option<Wall> {
+        self.recovery.late.found()
     }
 
     pub(super) fn on_propose_timer(&mut self) {

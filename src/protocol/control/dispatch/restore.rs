@@ -26,9 +26,11 @@ use crate::protocol::control::membership::Membership;
 use crate::protocol::control::recovery::Recovery;
 use crate::protocol::control::recovery::consent::EXPIRED_KEY;
 use crate::protocol::control::recovery::fencing::{NEW_ID_KEY, Replacement};
+use crate::protocol::control::recovery::late::{LATE_KEY, LateRollback};
 use crate::protocol::control::recovery::marks::{CONFIRMED_KEY, Confirmed, MARK_PREFIX, Marks};
 use crate::protocol::control::recovery::rollback::RollbackDetector;
 use crate::protocol::control::recovery::starts::{STARTS_KEY, Starts};
+use crate::protocol::control::recovery::witnesses::{WITNESSES_KEY, Witnesses};
 use crate::protocol::control::topology::planner::{PLAN_KEY, Plan, Planner};
 use crate::protocol::control::topology::state::{StoredRing, Topology};
 use crate::protocol::control::topology::view::ViewPublisher;
@@ -105,7 +107,7 @@ impl Control {
     fn restore(&mut self, durable: Vec<(Bytes, Bytes)>) -> Result<(), ControlError> {
         let env = &mut self.env;
         let (mut cluster, mut admissions, mut ring) = (None, Vec::new(), StoredRing::default());
-        let (mut location, mut records) = (None, Vec::new());
+        let (mut location, mut records, mut witnesses) = (None, Vec::new(), None);
         let (mut marks, mut starts) = (Marks::default(), Starts::new(env.identity.id));
         for (key, value) in durable {
             let damaged = || ControlError::Damaged(String::from_utf8_lossy(&key).into_owned());
@@ -130,6 +132,10 @@ impl Control {
                 self.recovery.expiry.restore_expired();
             } else if key == CONFIRMED_KEY {
                 marks.was_confirmed(whole(&value, Confirmed::decode).ok_or_else(damaged)?);
+            } else if key == WITNESSES_KEY {
+                witnesses = Some(whole(&value, Witnesses::decode).ok_or_else(damaged)?);
+            } else if key == LATE_KEY {
+                self.recovery.late = whole(&value, LateRollback::decode).ok_or_else(damaged)?;
             } else if key == STARTS_KEY {
                 starts = whole(&value, Starts::decode).ok_or_else(damaged)?;
             } else if key == FEATURE_KEY {
@@ -151,7 +157,9 @@ impl Control {
             }
         }
         self.discovery.restore(env, location, records);
-        self.recovery.rollback = RollbackDetector::new(marks, starts.still_of(env.identity.id));
+        let id = env.identity.id;
+        let witnesses = witnesses.filter(|it| it.are_of(id, marks.last_confirmed()));
+        self.recovery.rollback = RollbackDetector::new(marks, starts.still_of(id), witnesses);
         let Some(mut cluster) = cluster else { return Ok(()) };
         for admission in admissions {
             let number = admission.number;

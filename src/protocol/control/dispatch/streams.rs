@@ -159,7 +159,10 @@ impl Control {
         match said.message {
             ControlMessage::Remember(mark) => {
                 if let Some(evidence) = self.recovery.rollback.on_mark(env, peers, from, mark) {
-                    self.recovery.fencing.restart_with_new_id(env, topology, &evidence);
+                    if evidence.is_late {
+                        self.recovery.late.record(env);
+                    }
+                    self.recovery.fencing.restart_with_new_id(env, topology, &evidence.text);
                 }
             }
             ControlMessage::Recalled => {

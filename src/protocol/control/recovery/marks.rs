@@ -7,7 +7,7 @@
 //!
 //! [`super::starts`] tells when that is so.
 //!
-//! *Confirmed* is a process once a majority of the members attests that its disk was not rolled back. A member that is new to
+//! To be *confirmed*, a process needs a majority of the members to attest that its disk was not rolled back. A member that is new to
 //! the disk does not: it may have come after what was forgotten. Whom a disk knows is what its last confirmed process has
 //! noted, for one that was not confirmed may have been told of such members.
 //!
@@ -154,8 +154,13 @@ impl Marks {
 
     /// Whether this process of a member has run since before this disk was last written. It cannot
     /// have been rolled back together with it.
-    pub(crate) fn is_witness(&self, id: NodeId, boot: Boot) -> bool {
+    pub(crate) fn has_kept_running(&self, id: NodeId, boot: Boot) -> bool {
         self.known.contains(&id) && self.stored_boots.get(&id) == Some(&boot.0)
+    }
+
+    /// The last process that was confirmed on this disk.
+    pub(crate) fn last_confirmed(&self) -> Option<Generation> {
+        self.confirmed.as_ref().map(|confirmed| confirmed.generation)
     }
 
     /// The members when this disk was last confirmed.
@@ -174,7 +179,7 @@ impl Marks {
             return;
         }
         self.answered.insert(id);
-        let last = self.confirmed.as_ref().map(|confirmed| confirmed.generation);
+        let last = self.last_confirmed();
         let is_of_then = mark.boot != boot.0 && last.is_none_or(|last| mark.generation <= last);
         if self.knows(id) || mark.number > CommitNumber(0) && is_of_then {
             self.attesting.insert(id);

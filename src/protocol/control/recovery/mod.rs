@@ -3,15 +3,18 @@
 pub(super) mod consent;
 pub(super) mod fencing;
 pub(super) mod last_copy;
+pub(super) mod late;
 pub(super) mod lost_majority;
 pub(super) mod marks;
 pub(super) mod past;
 pub(super) mod rollback;
 pub(super) mod starts;
+pub(super) mod witnesses;
 
 use self::consent::{Consent, Expiry};
 use self::fencing::{Fencing, Origin};
 use self::last_copy::LastCopy;
+use self::late::LateRollback;
 use self::marks::Marks;
 use self::past::Past;
 use self::rollback::RollbackDetector;
@@ -22,6 +25,7 @@ use crate::base::types::NodeId;
 /// The parts that decide whether a disk keeps its node ID, and whether it may take another's place.
 pub(crate) struct Recovery {
     pub(crate) rollback: RollbackDetector,
+    pub(crate) late: LateRollback,
     pub(crate) fencing: Fencing,
     pub(crate) last_copy: LastCopy,
     pub(crate) consent: Consent,
@@ -32,7 +36,8 @@ pub(crate) struct Recovery {
 impl Recovery {
     pub(crate) fn new(id: NodeId) -> Self {
         Self {
-            rollback: RollbackDetector::new(Marks::default(), Starts::new(id)),
+            rollback: RollbackDetector::new(Marks::default(), Starts::new(id), None),
+            late: LateRollback::default(),
             fencing: Fencing::default(),
             last_copy: LastCopy::default(),
             consent: Consent::default(),

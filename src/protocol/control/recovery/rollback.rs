@@ -4,45 +4,71 @@
 //! Invariant: a peer's announcements count only after it has checked our mark of it, so a
 //! rolled-back process cannot overwrite the evidence against it.
 //!
-//! Disks that were rolled back together attest to each other. Once confirmed, they are a register
-//! quorum, and even a read stores their old state above the writes that they have lost. A node
-//! therefore waits for the remaining members unless it has a *witness*: a member whose running process
-//! its disk remembers. The wait is bounded, so a member that stays down cannot block the others.
+//! A process is *confirmed* once a majority has attested to its disk, and one of its
+//! [witnesses](super::witnesses) has answered. Only an operator can waive the second condition.
+//!
+//! Disks that were rolled back together are each other's witnesses, and look like the survivors of a
+//! power failure. Unless a peer has kept running, a node therefore waits for its other witnesses too.
+//! That wait is bounded, so a member that stays down cannot block the others.
 
 use super::marks::Marks;
 use super::starts::Starts;
-use crate::base::types::{CommitNumber, Mono, NodeId};
+use super::witnesses::Witnesses;
+use crate::base::types::{CommitNumber, Mono, NodeId, NodeName};
 use crate::protocol::control::cluster::Cluster;
 use crate::protocol::control::connections::peers::{Peer, Peers};
 use crate::protocol::control::env::{Env, Timer};
-use crate::protocol::control::interface::ControlEffect;
+use crate::protocol::control::interface::{ControlEffect, Level};
 use crate::protocol::control::persistence::Pending;
 use crate::protocol::control::wire::messages::{ControlMessage, Mark, MemberState};
+use crate::protocol::defect::SeededDefect;
 use crate::protocol::step::Change;
 
 /// Up to this many members ping each other all the time, so any witness knows of a node's last commits.
 const ALL_INFORMED_MAX: usize = 5;
 /// In a larger cluster, only a few peers may know. A node then waits this long for those outside the
-/// first majority.
+/// first majority. In any cluster, a shorter wait for a witness is not reported.
 const STRAGGLERS_MS: u64 = 1_000;
-/// It waits longer for those that are known to run. Without a witness, it waits this long in a cluster
-/// of any size: nodes that are started together can take seconds longer than others to open their stores.
+/// It waits longer for those that are known to run, or may be starting: nodes that are started together
+/// can take seconds longer than others to open their stores.
 const LIKELY_STRAGGLERS_MS: u64 = 5_000;
+
+/// The proof that this disk has lost commits.
+pub(crate) struct Evidence {
+    pub(crate) text: String,
+    /// A process was confirmed after the loss.
+    pub(crate) is_late: bool,
+}
 
 pub(crate) struct RollbackDetector {
     marks: Marks,
     starts: Starts,
+    /// `None` if the last confirmed process of this node ID has stored none. Any member then counts as one.
+    witnesses: Option<Witnesses>,
+    /// The witnesses of which one must answer, if nothing else keeps this process from being confirmed.
+    awaited: Vec<NodeName>,
+    /// The operator's consent has taken the place of a witness.
+    is_accepted: bool,
     /// The operator's consent has taken the place of a majority: see [`super::lost_majority`].
     resumed: bool,
-    /// Whether a witness has attested to this disk.
-    has_witness: bool,
+    /// Whether a peer has answered that has kept running since this disk was last written.
+    has_survivor: bool,
     /// When the wait for the remaining members began.
     attested_at: Option<Mono>,
 }
 
 impl RollbackDetector {
-    pub(crate) fn new(marks: Marks, starts: Starts) -> Self {
-        Self { marks, starts, resumed: false, has_witness: false, attested_at: None }
+    pub(crate) fn new(marks: Marks, starts: Starts, witnesses: Option<Witnesses>) -> Self {
+        Self {
+            marks,
+            starts,
+            witnesses,
+            awaited: Vec::new(),
+            is_accepted: false,
+            resumed: false,
+            has_survivor: false,
+            attested_at: None,
+        }
     }
 
     pub(crate) fn marks(&self) -> &Marks {
@@ -79,16 +105,16 @@ impl RollbackDetector {
         peers: &Peers,
         from: NodeId,
         mark: Mark,
-    ) -> Option<String> {
+    ) -> Option<Evidence> {
         let Some((generation, recovered)) = self.starts.forgotten(mark, env.identity.boot) else {
             self.marks.answered(from, mark, env.identity.boot);
-            self.has_witness |=
-                peers.get(from).is_some_and(|peer| self.marks.is_witness(from, peer.record.boot));
+            self.has_survivor |=
+                peers.process(from).is_some_and(|boot| self.marks.has_kept_running(from, boot));
             peers.send(env, from, ControlMessage::Recalled);
             return None;
         };
         let name = peers.get(from).map(|peer| peer.record.descriptor.name.to_string());
-        Some(format!(
+        let text = format!(
             "{} has seen commit {} of this node's generation {}, but this data directory \
                  ended at commit {} when generation {} began: it has lost acknowledged writes \
                  (it is an old copy, or the disk ignored fsync)",
@@ -97,7 +123,8 @@ impl RollbackDetector {
             mark.generation.0,
             recovered.0,
             generation.0,
-        ))
+        );
+        Some(Evidence { text, is_late: self.marks.last_confirmed() >= Some(generation) })
     }
 
     /// Takes a peer's commit number. `recalled` says that it has just checked our mark of it.
@@ -122,39 +149,106 @@ impl RollbackDetector {
         self.resumed
     }
 
-    /// Returns whether enough members have attested to this disk, and notes the members if so.
-    pub(crate) fn confirm(&mut self, env: &mut Env, peers: &Peers, cluster: &Cluster) -> bool {
-        let members = cluster.ids.values().copied();
-        let confirmed = env.conditions().confirmed
-            || self.resumed
-            || self.marks.confirm(env.identity.id, members.clone())
-                && !self.awaits_stragglers(env, peers, cluster);
-        if confirmed
-            && let Some(change) = self.marks.note_confirmed(env.identity.generation, members)
-        {
-            env.emit(ControlEffect::Note(vec![change]));
-        }
-        confirmed
+    pub(crate) fn awaited_witnesses(&self) -> &[NodeName] {
+        &self.awaited
     }
 
-    fn awaits_stragglers(&mut self, env: &mut Env, peers: &Peers, cluster: &Cluster) -> bool {
-        if self.has_witness && cluster.ids.len() <= ALL_INFORMED_MAX {
+    /// Ends the wait for a witness. Without such a wait it does nothing, so no consent lingers.
+    pub(crate) fn accept(&mut self, env: &mut Env) {
+        if !self.awaited.is_empty() {
+            self.is_accepted = true;
+            let line = "an operator has accepted that this node serves without a witness";
+            env.log(Level::Warn, line.to_owned());
+        }
+    }
+
+    /// Returns whether this process is confirmed, and notes the members and witnesses if so.
+    /// `has_consent` is `recovery.accept_rollback`.
+    pub(crate) fn confirm(
+        &mut self,
+        env: &mut Env,
+        peers: &Peers,
+        cluster: &Cluster,
+        has_consent: bool,
+    ) -> bool {
+        let was_waiting = !std::mem::take(&mut self.awaited).is_empty();
+        let is_settled = env.conditions().confirmed || self.resumed || self.is_accepted;
+        if is_settled || self.is_vouched_for(env, peers, cluster, has_consent) {
+            self.note_confirmed(env, peers, cluster);
+            return true;
+        }
+        if !was_waiting && !self.awaited.is_empty() {
+            let names: Vec<&str> = self.awaited.iter().map(NodeName::as_str).collect();
+            let line = format!(
+                "this node waits for a witness ({}) to confirm that its data directory was not \
+                 rolled back: see `coterie status`",
+                names.join(", ")
+            );
+            env.log(Level::Warn, line);
+        }
+        false
+    }
+
+    fn is_vouched_for(
+        &mut self,
+        env: &mut Env,
+        peers: &Peers,
+        cluster: &Cluster,
+        has_consent: bool,
+    ) -> bool {
+        if !self.marks.confirm(env.identity.id, cluster.ids.values().copied()) {
             return false;
         }
-        let (me, now) = (env.identity.id, env.now.mono);
         let since = *self.attested_at.get_or_insert_with(|| {
             env.arm(STRAGGLERS_MS * 1000, Timer::Reconcile);
             env.arm(LIKELY_STRAGGLERS_MS * 1000, Timer::Reconcile);
-            now
+            env.now.mono
         });
+        let is_waived = has_consent || env.defects.has(SeededDefect::AbsentPeerVouches);
+        let awaited = match self.witnesses.as_ref().filter(|_| !is_waived) {
+            Some(witnesses) => witnesses.awaited(cluster, |id| self.marks.has_answered(id)),
+            None => Vec::new(),
+        };
+        if awaited.is_empty() {
+            return !self.awaits_stragglers(env, peers, cluster, since);
+        }
+        if !env.is_within(since, STRAGGLERS_MS * 1000) {
+            self.awaited = awaited;
+        }
+        false
+    }
+
+    fn awaits_stragglers(&self, env: &Env, peers: &Peers, cluster: &Cluster, since: Mono) -> bool {
+        let is_large = cluster.ids.len() > ALL_INFORMED_MAX;
         let is_running =
             |peer: &Peer| peer.is_connected() || peer.gossip_state() == MemberState::Alive;
-        let is_silent =
-            |id: &NodeId| *id != me && !self.marks.has_answered(*id) && cluster.is_voter(*id);
-        self.marks.known().filter(is_silent).any(|id| {
-            let is_likely = !self.has_witness || peers.get(id).is_some_and(is_running);
-            now < since.after_millis(if is_likely { LIKELY_STRAGGLERS_MS } else { STRAGGLERS_MS })
-        })
+        let patience_ms = |id: NodeId| {
+            let is_witness = self.witnesses.as_ref().is_none_or(|it| it.contains(id));
+            if is_witness && !self.has_survivor || is_large && peers.get(id).is_some_and(is_running)
+            {
+                LIKELY_STRAGGLERS_MS
+            } else if is_large {
+                STRAGGLERS_MS
+            } else {
+                0
+            }
+        };
+        let is_silent = |id: &NodeId| {
+            *id != env.identity.id && !self.marks.has_answered(*id) && cluster.is_voter(*id)
+        };
+        self.marks.known().filter(is_silent).any(|id| env.is_within(since, patience_ms(id) * 1000))
+    }
+
+    /// Both entries go into one commit, so the witnesses are those of the last confirmed process.
+    fn note_confirmed(&mut self, env: &mut Env, peers: &Peers, cluster: &Cluster) {
+        let members =
+            self.marks.note_confirmed(env.identity.generation, cluster.ids.values().copied());
+        let is_listening = |id| self.marks.has_answered(id) && peers.is_reachable(id);
+        let witnesses = Witnesses::update(&mut self.witnesses, env, cluster, is_listening);
+        let changes: Vec<Change> = members.into_iter().chain(witnesses).collect();
+        if !changes.is_empty() {
+            env.emit(ControlEffect::Note(changes));
+        }
     }
 }
 
@@ -166,7 +260,7 @@ mod tests {
     #[test]
     fn a_peers_commits_count_only_after_it_has_checked_its_mark() {
         let (peers, id) = (&mut fixtures::peers(), NodeId(2));
-        let mut detector = RollbackDetector::new(Marks::default(), Starts::new(NodeId(1)));
+        let mut detector = RollbackDetector::new(Marks::default(), Starts::new(NodeId(1)), None);
         detector.on_commit(peers, id, CommitNumber(5), false);
         assert_eq!(detector.marks().of(id).number, CommitNumber(0));
         detector.on_commit(peers, id, CommitNumber(0), true);
