@@ -113,6 +113,19 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is not ready."
           description: The /readyz endpoint of the node gives the reason.
+      - alert: CoterieWaitingForWitness
+        expr: coterie_waiting_for_witness == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot tell whether its disk was rolled back."
+          description: It does not count toward quorums. Start a member that `coterie status` names, or run `coterie accept-rollback`.
+      - alert: CoterieRolledBack
+        expr: coterie_rollback_unaccepted == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has served from a rolled-back disk."
+          description: Acknowledged writes may be lost. Check your data, and then run `coterie accept-rollback`.
       - alert: CoterieNotScraped
         expr: |
           up{job=~"coterie.*"} == 0

@@ -2587,7 +2587,7 @@ pub struct ReplicaState {
     /// numbers of their own.
     #[prost(uint32, repeated, tag = "1")]
     pub rebuilding: ::prost::alloc::vec::Vec<u32>,
-    /// Whether a majority has confirmed, since the node started, that its disk was not rolled back.
+    /// Whether its peers have confirmed, since the node started, that its disk was not rolled back.
     #[prost(bool, tag = "2")]
     pub is_confirmed: bool,
     /// It refuses values for lack of space.
@@ -2604,6 +2604,13 @@ pub struct ReplicaState {
     /// The newest placement version, if the replicas in that version have this node's data.
     #[prost(message, optional, tag = "7")]
     pub copied: ::core::option::Option<PlacementVersion>,
+    /// The members of which one must answer before it is confirmed, if it waits only for that.
+    #[prost(string, repeated, tag = "8")]
+    pub awaited_witnesses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// When it found that it had served from a rolled-back disk, in Unix milliseconds. It is set until
+    /// an operator accepts that.
+    #[prost(uint64, optional, tag = "9")]
+    pub rollback_found_ms: ::core::option::Option<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PlacementVersion {
@@ -3102,6 +3109,10 @@ pub enum Problem {
     Healed = 8,
     /// Healing could not replace some member, if it failed.
     Exposed = 9,
+    /// A restarted node cannot tell whether its disk was rolled back.
+    NoWitness = 10,
+    /// A node has served from a rolled-back disk.
+    RolledBack = 11,
 }
 impl Problem {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -3120,6 +3131,8 @@ impl Problem {
             Self::Hold => "PROBLEM_HOLD",
             Self::Healed => "PROBLEM_HEALED",
             Self::Exposed => "PROBLEM_EXPOSED",
+            Self::NoWitness => "PROBLEM_NO_WITNESS",
+            Self::RolledBack => "PROBLEM_ROLLED_BACK",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -3135,6 +3148,8 @@ impl Problem {
             "PROBLEM_HOLD" => Some(Self::Hold),
             "PROBLEM_HEALED" => Some(Self::Healed),
             "PROBLEM_EXPOSED" => Some(Self::Exposed),
+            "PROBLEM_NO_WITNESS" => Some(Self::NoWitness),
+            "PROBLEM_ROLLED_BACK" => Some(Self::RolledBack),
             _ => None,
         }
     }
@@ -3158,6 +3173,7 @@ pub enum Act {
     AcceptLoss = 12,
     AcceptRollback = 13,
     Salvage = 14,
+    Consent = 15,
 }
 impl Act {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -3181,6 +3197,7 @@ impl Act {
             Self::AcceptLoss => "ACT_ACCEPT_LOSS",
             Self::AcceptRollback => "ACT_ACCEPT_ROLLBACK",
             Self::Salvage => "ACT_SALVAGE",
+            Self::Consent => "ACT_CONSENT",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -3201,9 +3218,28 @@ impl Act {
             "ACT_ACCEPT_LOSS" => Some(Self::AcceptLoss),
             "ACT_ACCEPT_ROLLBACK" => Some(Self::AcceptRollback),
             "ACT_SALVAGE" => Some(Self::Salvage),
+            "ACT_CONSENT" => Some(Self::Consent),
             _ => None,
         }
     }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AcceptRollbackRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AcceptRollbackResponse {
+    /// Empty if there was nothing to accept.
+    #[prost(message, repeated, tag = "1")]
+    pub accepted: ::prost::alloc::vec::Vec<AcceptedRollback>,
+}
+/// What a node had reported in its ReplicaState.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AcceptedRollback {
+    #[prost(string, tag = "1")]
+    pub node: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "2")]
+    pub awaited_witnesses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(uint64, optional, tag = "3")]
+    pub rollback_found_ms: ::core::option::Option<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ClusterHealthRequest {
@@ -3648,6 +3684,23 @@ pub mod cluster_client {
                 )
                 .await
         }
+        /// Lets the connected nodes that wait for a witness serve without one, which can lose acknowledged
+        /// writes, and clears their rollbacks that were found late. It has no effect on later ones, and is
+        /// safe to repeat. Release 0.1.5 answers UNIMPLEMENTED.
+        pub async fn accept_rollback(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AcceptRollbackRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AcceptRollbackResponse>,
+            tonic::Status,
+        > {
+            crate::proto::codec::unary::call(
+                    &mut self.inner,
+                    request.into_request(),
+                    "/coterie.v1.Cluster/AcceptRollback",
+                )
+                .await
+        }
     }
 }
 /// Generated server implementations.
@@ -3693,6 +3746,16 @@ pub mod cluster_server {
             &self,
             request: tonic::Request<super::CollectRequest>,
         ) -> std::result::Result<tonic::Response<super::NodeReport>, tonic::Status>;
+        /// Lets the connected nodes that wait for a witness serve without one, which can lose acknowledged
+        /// writes, and clears their rollbacks that were found late. It has no effect on later ones, and is
+        /// safe to repeat. Release 0.1.5 answers UNIMPLEMENTED.
+        async fn accept_rollback(
+            &self,
+            request: tonic::Request<super::AcceptRollbackRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AcceptRollbackResponse>,
+            tonic::Status,
+        >;
     }
     #[derive(Debug)]
     pub struct ClusterServer<T> {
@@ -3837,6 +3900,20 @@ pub mod cluster_server {
                         req,
                         move |request| async move {
                             <T as Cluster>::report(&inner, request).await
+                        },
+                    )
+                }
+                "/coterie.v1.Cluster/AcceptRollback" => {
+                    let inner = self.inner.clone();
+                    crate::proto::codec::unary::serve(
+                        (
+                            self.accept_compression_encodings,
+                            self.send_compression_encodings,
+                        ),
+                        (self.max_decoding_message_size, self.max_encoding_message_size),
+                        req,
+                        move |request| async move {
+                            <T as Cluster>::accept_rollback(&inner, request).await
                         },
                     )
                 }

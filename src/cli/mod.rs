@@ -12,11 +12,13 @@
 //!   plan · can-restart                                           what a change would come to
 //!   apply · decommission · remove                                to one node: admin_commands
 //!   heal                                                         the healing policy
+//!   accept-rollback                                              consent, through one node to all
 //! ```
 //!
 //! Data goes to standard output, everything else to standard error. A reader that goes away
 //! (`| head`) ends a command quietly.
 
+mod accept_rollback;
 mod address_book;
 mod admin_commands;
 pub mod args;
@@ -147,6 +149,7 @@ enum Command {
     Decommission(admin_commands::DecommissionArgs),
     Remove(admin_commands::RemoveArgs),
     Heal(heal::HealArgs),
+    AcceptRollback(accept_rollback::AcceptRollbackArgs),
     CanRestart(can_restart::CanRestartArgs),
     Locate(ring::LocateArgs),
     Explain(explain::ExplainArgs),
@@ -263,6 +266,7 @@ fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Decommission(args) => on_one_thread(admin_commands::decommission(args)),
         Command::Remove(args) => on_one_thread(admin_commands::remove(args)),
         Command::Heal(args) => on_one_thread(heal::heal(args)),
+        Command::AcceptRollback(args) => on_one_thread(accept_rollback::accept_rollback(args)),
         Command::CanRestart(args) => on_one_thread(can_restart::can_restart(args)),
         Command::Locate(args) => on_one_thread(ring::locate(args)),
         Command::Explain(args) => on_one_thread(explain::explain(args)),

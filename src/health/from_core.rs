@@ -74,10 +74,18 @@ pub fn add_control(report: &mut proto::NodeReport, control: &Control, now: Now) 
     let peers = report.peers.get_or_insert_default();
     peers.silent = control.silent_members(now).into_iter().map(silent).collect();
     peers.namesake = control.namesake(now).map(|it| it.to_string()).unwrap_or_default();
+    if let Some(replica) = &mut report.replica {
+        replica.awaited_witnesses = awaited_witnesses(control);
+        replica.rollback_found_ms = control.late_rollback().map(|at| at.0);
+    }
     let status = control.healing_status(now);
     let is_known = control.view().is_some() || !status.waiting_joins.is_empty();
     report.healing = is_known.then(|| healing(status));
     report.membership = control.membership_report().map(membership);
+}
+
+pub(crate) fn awaited_witnesses(control: &Control) -> Vec<String> {
+    control.awaited_witnesses().iter().map(ToString::to_string).collect()
 }
 
 fn healing(status: HealingStatus) -> proto::HealingProgress {

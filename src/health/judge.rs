@@ -6,7 +6,7 @@ use super::availability::Availability;
 use super::replicas::{Layout, Node, pending_hints, shares_placement};
 use super::tolerance::tolerance;
 use super::under_way::UnderWay;
-use super::{refusals, security, skew, slow};
+use super::{refusals, rollback, security, skew, slow};
 use crate::base::text::{count, grouped, some_of};
 use crate::proto::node_health::Grade;
 use crate::proto::{
@@ -199,17 +199,22 @@ fn namesake_warning(address: &str) -> String {
     )
 }
 
-/// What makes a member refuse requests although it is ready, and a namesake that it has met.
+/// What makes a member refuse requests although it is ready, a rollback, and a namesake that it has met.
 fn reported_troubles(report: &NodeReport) -> Vec<String> {
     let mut troubles = Vec::new();
     let is_ready = report.status.as_ref().is_some_and(|status| status.ready);
     if let Some(replica) = report.replica.as_ref().filter(|_| is_ready) {
         let full = replica.is_disk_full.then_some("has a full disk (storage.min_free)");
-        let unconfirmed = (!replica.is_confirmed)
-            .then_some("serves no strict requests until a majority has confirmed it");
+        let unconfirmed = (!replica.is_confirmed && replica.awaited_witnesses.is_empty())
+            .then_some("does not count toward quorums until a majority has confirmed it");
         let all = [full, unconfirmed, skew::refusal(replica.clock())];
         troubles.extend(all.into_iter().flatten().map(str::to_owned));
         troubles.extend(report.ports.iter().flat_map(|it| &it.full).map(FullPort::warning));
+    }
+    if let Some(replica) = &report.replica {
+        let witnesses = &replica.awaited_witnesses;
+        troubles.extend((!witnesses.is_empty()).then(|| rollback::awaits_witness(witnesses)));
+        troubles.extend(replica.rollback_found_ms.map(rollback::found_late));
     }
     let namesake = &report.peers().namesake;
     troubles.extend((!namesake.is_empty()).then(|| namesake_warning(namesake)));

@@ -35,6 +35,7 @@ pub(crate) mod refusals;
 mod replicas;
 mod report;
 mod restart;
+pub(crate) mod rollback;
 mod security;
 mod skew;
 mod slow;

@@ -107,6 +107,7 @@ pub(crate) fn add_vitals(
             number: small(&it[0]),
             hash: number(&it[1]),
         }),
+        ..proto::ReplicaState::default()
     });
     report.security = present(&all["security"], |it| proto::SecurityState {
         certificates: list(&it["certificates"], |it| proto::CertificateExpiry {

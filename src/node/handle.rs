@@ -15,7 +15,7 @@ use super::health::disk_watch::{self, DiskWatch, STUCK_AFTER};
 use super::health::majority::{MajorityLatch, QuorumCache, missing_members, no_majority};
 use super::health::strict::{CutOff, has_intact_peer};
 use super::health::watched_store::WatchedStore;
-use super::health::{availability, healing, node_reports, own_report};
+use super::health::{availability, healing, node_reports, own_report, rollback};
 use super::host::Host;
 use super::lifecycle::wires::{Completions, Switchboard};
 use super::requests::window::Window;
@@ -33,6 +33,7 @@ use crate::config::budget::Budget;
 use crate::config::{Config, Seed};
 use crate::gossip::Outlet;
 use crate::health::from_core;
+use crate::health::rollback::awaits_witness;
 use crate::health::top::merge;
 use crate::health::top::slow_log::SlowLog;
 use crate::health::top::traffic::Traffic;
@@ -44,10 +45,11 @@ use crate::ports::node::{
     Trace,
 };
 use crate::proto::{
-    ClusterView, CollectRequest, InspectRegisterResponse, MemberStatus, NodeReport, StatusResponse,
+    AcceptedRollback, ClusterView, CollectRequest, InspectRegisterResponse, MemberStatus,
+    NodeReport, StatusResponse,
 };
 use crate::protocol::control::{
-    AdminCommand, Agreed, Control, FeatureReport, NotReady, PolicyChange, Refusal,
+    AdminCommand, Agreed, Control, ControlInput, FeatureReport, NotReady, PolicyChange, Refusal,
 };
 use crate::protocol::model::op::{Failure, Op, Outcome};
 use crate::protocol::model::quorum::Consistency;
@@ -189,6 +191,12 @@ impl NodeHandle {
         self.obstacle().or_else(full)
     }
 
+    /// Such a node still coordinates requests and stores writes, so only probes call it not ready.
+    fn own_wait_for_witness(&self) -> Option<String> {
+        let witnesses = from_core::awaited_witnesses(&self.core());
+        (!witnesses.is_empty()).then(|| format!("this node {}", awaits_witness(&witnesses)))
+    }
+
     pub(super) fn has_reached_majority(&self) -> bool {
         self.0.majority.update(&self.core())
     }
@@ -278,6 +286,10 @@ impl LocalNode for NodeHandle {
 
     fn recorder(&self) -> Arc<Recorder> {
         self.host().recorder().clone()
+    }
+
+    fn accept_own_rollback(&self) {
+        self.0.node.mailbox.input(ControlInput::AcceptRollback);
     }
 }
 
@@ -466,7 +478,11 @@ impl DataPath for NodeHandle {
 
 impl Readiness for NodeHandle {
     fn not_ready(&self) -> Option<String> {
-        NodeHandle::not_ready(self)
+        NodeHandle::not_ready(self).or_else(|| self.own_wait_for_witness())
+    }
+
+    fn wait_for_witness(&self) -> Option<String> {
+        self.own_wait_for_witness().or_else(|| rollback::waiting_peer(self))
     }
 
     fn not_serving(&self) -> Option<String> {
@@ -549,6 +565,10 @@ impl Administration for NodeHandle {
         healing::change_policy(&self.0.node, change).await
     }
 
+    async fn accept_rollback(&self) -> Result<Vec<AcceptedRollback>, String> {
+        rollback::accept(self).await
+    }
+
     async fn cluster_view(
         &self,
         request: CollectRequest,
@@ -619,6 +639,7 @@ impl NodeApi for NodeHandle {
             sessions.write_metrics(&mut page);
         }
         metrics::members(&status.members, &status.node_id, &mut page);
+        metrics::rollback(report.replica.as_ref(), &mut page);
         capacity::write(&report, self.view().as_deref(), &mut page);
         let changes = self.core().membership_changes();
         capacity::membership(changes, &mut page);

@@ -16,7 +16,8 @@ use crate::health::top::merge::Reports;
 use crate::health::top::slow_log::SlowLog;
 use crate::health::top::traffic::Traffic;
 use crate::proto::{
-    ClusterView, CollectRequest, InspectRegisterResponse, NodeReport, StatusResponse,
+    AcceptedRollback, ClusterView, CollectRequest, InspectRegisterResponse, NodeReport,
+    StatusResponse,
 };
 use crate::protocol::control::PolicyRefused;
 use crate::protocol::control::{AdminCommand, Agreed, FeatureReport, PolicyChange, Refusal};
@@ -149,6 +150,8 @@ pub trait DataPath: ClusterState {
 pub trait Readiness: Clone + Send + Sync + 'static {
     /// Why the node cannot serve every kind of request.
     fn not_ready(&self) -> Option<String>;
+    /// Says that this node or a peer waits for a witness, and how to end that.
+    fn wait_for_witness(&self) -> Option<String>;
     /// Why a load balancer should avoid it. A full disk is no reason.
     fn not_serving(&self) -> Option<String>;
     /// Why a serving node fails strict readiness: it is cut off, or rebuilding.
@@ -184,6 +187,9 @@ pub trait Administration: ClusterState {
         &self,
         change: PolicyChange,
     ) -> impl Future<Output = Result<(), PolicyFailure>> + Send;
+    /// Gives an operator's consent to every connected node that needs it, or says which did not answer.
+    fn accept_rollback(&self)
+    -> impl Future<Output = Result<Vec<AcceptedRollback>, String>> + Send;
     /// Collects every node's report. With `max_age`, callers of the default request share one.
     fn cluster_view(
         &self,

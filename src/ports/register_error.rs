@@ -48,10 +48,12 @@ pub(crate) fn explain(
             "the request needs a higher feature level (see `coterie status`)",
         ),
         RegisterError::NotStarted(Refusal::Stale | Refusal::NotProposer | Refusal::NoQuorum) => {
+            let why = backend.wait_for_witness().map(|why| format!("; {why}")).unwrap_or_default();
             refused(
                 Reason::QuorumNotReached,
                 &format!(
-                    "a majority of the {noun}'s replicas is not available (see `coterie status`)"
+                    "a majority of the {noun}'s replicas is not available (see `coterie \
+                     status`){why}"
                 ),
             )
         }

@@ -473,6 +473,10 @@ impl Readiness for Fake {
         self.state().not_ready.clone()
     }
 
+    fn wait_for_witness(&self) -> Option<String> {
+        None
+    }
+
     fn stuck(&self) -> Option<String> {
         self.state().stuck.clone()
     }
@@ -552,6 +556,10 @@ impl Administration for Fake {
 
     async fn change_policy(&self, _: PolicyChange) -> Result<(), PolicyFailure> {
         Err(PolicyFailure::Refused(PolicyRefused::NotConfirmed))
+    }
+
+    async fn accept_rollback(&self) -> Result<Vec<coterie::proto::AcceptedRollback>, String> {
+        Ok(Vec::new())
     }
 
     async fn cluster_view(&self, _: CollectRequest, _: Option<Duration>) -> ClusterView {

@@ -19,6 +19,38 @@ tests:
         exp_samples:
           - {value: 1, labels: '{alertname="CoterieNotReady", namespace="bad"}'}
 
+  - name: CoterieWaitingForWitness
+    interval: 1m
+    input_series:
+      - series: 'coterie_waiting_for_witness{namespace="bad", instance="n0"}'
+        values: 1x10
+      - series: 'coterie_waiting_for_witness{namespace="good", instance="n0"}'
+        values: 1x1 0x10
+    promql_expr_test:
+      - eval_time: 1m
+        expr: group by (alertname, namespace) (ALERTS{alertstate="firing", alertname=~"CoterieWaitingForWitness"})
+        exp_samples: []
+      - eval_time: 2m
+        expr: group by (alertname, namespace) (ALERTS{alertstate="firing", alertname=~"CoterieWaitingForWitness"})
+        exp_samples:
+          - {value: 1, labels: '{alertname="CoterieWaitingForWitness", namespace="bad"}'}
+
+  - name: CoterieRolledBack
+    interval: 1m
+    input_series:
+      - series: 'coterie_rollback_unaccepted{namespace="bad", instance="n0"}'
+        values: 0x1 1x120
+      - series: 'coterie_rollback_unaccepted{namespace="good", instance="n0"}'
+        values: 0x1 1x5 0x120
+    promql_expr_test:
+      - eval_time: 1m
+        expr: group by (alertname, namespace) (ALERTS{alertstate="firing", alertname=~"CoterieRolledBack"})
+        exp_samples: []
+      - eval_time: 2h
+        expr: group by (alertname, namespace) (ALERTS{alertstate="firing", alertname=~"CoterieRolledBack"})
+        exp_samples:
+          - {value: 1, labels: '{alertname="CoterieRolledBack", namespace="bad"}'}
+
   - name: CoterieStuck
     interval: 1m
     input_series:

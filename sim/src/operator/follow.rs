@@ -214,6 +214,7 @@ impl Cluster {
             | Act::Resume
             | Act::Join
             | Act::FreeSpace
+            | Act::Consent
             | Act::AcceptRollback => true,
             Act::Unknown => false,
         }
@@ -283,6 +284,7 @@ impl Cluster {
             Act::AcceptRollback => {
                 self.restart_with_consent(if named.is_empty() { self.members() } else { named });
             }
+            Act::Consent => named.into_iter().for_each(|at| self.world.accept_rollback(at)),
             Act::Wait | Act::Salvage | Act::Unknown => {}
         }
         Ok(())
@@ -313,7 +315,8 @@ impl Cluster {
 }
 
 fn is_lossy(act: Act) -> bool {
-    matches!(act, Act::RemoveAcceptingLoss | Act::AcceptLoss | Act::AcceptRollback | Act::Salvage)
+    use Act::{AcceptLoss, AcceptRollback, Consent, RemoveAcceptingLoss, Salvage};
+    matches!(act, RemoveAcceptingLoss | AcceptLoss | AcceptRollback | Consent | Salvage)
 }
 
 /// What stays the same while only sizes and times change.

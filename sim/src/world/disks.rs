@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use coterie::base::collections::SmallSet;
 use coterie::base::types::{NodeId, Partition};
-use coterie::protocol::control::{goes_on_as, was_removed};
+use coterie::protocol::control::{ControlInput, goes_on_as, was_removed};
 use coterie::protocol::step::Space;
 use coterie::protocol::stored::lost::{LOST_PREFIX, LOST_REGISTERS_PREFIX, Mark};
 use rand::RngExt;
@@ -55,6 +55,13 @@ impl World {
         self.observer.roll_back(self.time, at, true);
         self.view_lost(at);
         true
+    }
+
+    /// An operator runs `coterie accept-rollback`, and it reaches this node.
+    pub(crate) fn accept_rollback(&mut self, at: usize) {
+        self.trace.say(self.time, Some(at), || "an operator accepts a rollback".into());
+        self.control(at, ControlInput::AcceptRollback);
+        self.settle(at);
     }
 
     /// A control core has found that its disk has forgotten something.

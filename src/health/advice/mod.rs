@@ -8,6 +8,7 @@ mod absent;
 mod growth;
 mod known;
 mod problem;
+mod rollback;
 mod space;
 mod way_out;
 
@@ -21,10 +22,12 @@ use crate::proto::{Advice, Problem, WayOut};
 pub(crate) fn advise(known: &Known<'_>) -> Vec<Advice> {
     let all = [
         absent::cut_off(known),
+        rollback::no_witness(known),
         absent::blocking_removal(known),
         absent::down(known),
         growth::joining(known),
         space::shortage(known),
+        rollback::found_late(known),
         growth::few_copies(known),
         hold(known),
         healed(known),

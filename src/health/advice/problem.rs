@@ -6,7 +6,10 @@ impl Problem {
     /// Whether the cluster works, and commands pass, if it is left alone.
     #[doc(hidden)]
     pub fn can_wait(self) -> bool {
-        matches!(self, Self::FewCopies | Self::Hold | Self::Healed | Self::Exposed)
+        matches!(
+            self,
+            Self::FewCopies | Self::Hold | Self::Healed | Self::Exposed | Self::RolledBack
+        )
     }
 }
 

@@ -8,6 +8,7 @@ use crate::protocol::ring::placement::DEFAULT_WEIGHT;
 
 /// A way out names at most this many nodes. The others follow once these are dealt with.
 const NODES_MAX: usize = 10;
+const CONSENT: &str = "coterie accept-rollback";
 
 impl WayOut {
     pub(crate) fn start(nodes: &[NodeName]) -> Self {
@@ -134,6 +135,15 @@ impl WayOut {
              disk holds"
         );
         Self { flags, ..Self::new(Act::AcceptRollback, nodes, text) }
+    }
+
+    pub(crate) fn do_without_witness(nodes: &[NodeName]) -> Self {
+        let loss = ", which loses acknowledged writes if a data directory is an old copy";
+        Self::run(Act::Consent, nodes, "if no witness can return, ", CONSENT.to_owned(), loss)
+    }
+
+    pub(crate) fn accept_late_rollback(nodes: &[NodeName]) -> Self {
+        Self::run(Act::Consent, nodes, "check your data, and then ", CONSENT.to_owned(), "")
     }
 
     pub(crate) fn salvage() -> Self {

@@ -35,6 +35,8 @@ pub(crate) trait LocalNode: NodeApi {
     fn outlet(&self) -> &impl Outlet;
     fn store(&self) -> Arc<dyn Store>;
     fn recorder(&self) -> Arc<Recorder>;
+    /// Gives an operator's consent to this node's control core.
+    fn accept_own_rollback(&self);
 }
 
 /// What a node needs to collect views.

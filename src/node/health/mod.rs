@@ -16,5 +16,6 @@ pub(super) mod read_failures;
 pub(super) mod readiness;
 pub(super) mod rebuild_reports;
 mod redis_host;
+pub(super) mod rollback;
 pub(super) mod strict;
 pub(super) mod watched_store;

@@ -37,6 +37,7 @@ pub(crate) fn read(
         clock: clock.into(),
         needs_two_zones: settings.replication.min_zones.count() > 1,
         copied: host.copied_version().map(Into::into),
+        ..ReplicaState::default()
     };
     let peers = PeerObservations {
         slow: host.slow_nodes().ids().iter().map(ToString::to_string).collect(),

@@ -23,6 +23,9 @@ pub(crate) async fn answer_peers(node: impl LocalNode, stop: CancellationToken) 
         while let Ok(permit) = permits.clone().acquire_owned().await
             && let Some(call) = node.collector().calls.next().await
         {
+            if call.accepts_rollback {
+                node.accept_own_rollback();
+            }
             let node = node.clone();
             let task = async move {
                 let report = async {

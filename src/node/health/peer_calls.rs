@@ -7,8 +7,8 @@
 //!                          ◀─── frame{report or error}
 //! ```
 //!
-//! Frames travel as control messages, but never reach the control core: they change no state. A
-//! stream belongs to one node ID, so a reused address cannot answer for a peer.
+//! Frames travel as control messages, but are not for the control core. Only a call with an operator's
+//! consent changes any state. A stream belongs to one node ID, so a reused address cannot answer for a peer.
 //!
 //! Every frame also has the sender's Redis [`Announcement`], and whether it has closed its Redis
 //! ports, so a new stream delivers both. A change is sent in an empty frame.
@@ -79,6 +79,9 @@ struct Frame {
     /// With a request, says that the caller needs no `vitals`.
     #[prost(bool, tag = "12")]
     reads_whole_report: bool,
+    /// With a request, carries `coterie accept-rollback`. Release 0.1.5 ignores it.
+    #[prost(bool, tag = "13")]
+    accepts_rollback: bool,
 }
 
 /// What a node tells its peers about its Redis ports.
@@ -104,6 +107,7 @@ pub(crate) struct Call {
     pub(crate) request: CollectRequest,
     pub(crate) register: Option<Bytes>,
     pub(crate) wants_top: bool,
+    pub(crate) accepts_rollback: bool,
     reads_whole_report: bool,
 }
 
@@ -248,8 +252,16 @@ impl PeerCalls {
         };
         if let Some(request) = frame.request {
             let (register, wants_top) = (frame.register, frame.top.is_some());
-            let reads_whole_report = frame.reads_whole_report;
-            let call = Call { from, id, request, register, wants_top, reads_whole_report };
+            let Frame { reads_whole_report, accepts_rollback, .. } = frame;
+            let call = Call {
+                from,
+                id,
+                request,
+                register,
+                wants_top,
+                accepts_rollback,
+                reads_whole_report,
+            };
             let _ = self.incoming.try_send(call);
         } else if let Some(caller) = state.waiting.remove(&(from, id)) {
             let _ = caller.send(frame);
@@ -297,6 +309,17 @@ impl PeerCalls {
         let answer =
             self.exchange(outlet, peer, Frame { request, top, ..Frame::default() }).await?;
         answer.top.ok_or(answer.error)
+    }
+
+    /// Gives a peer an operator's consent to a rollback.
+    pub(crate) async fn call_accept(
+        &self,
+        outlet: &impl Outlet,
+        peer: NodeId,
+    ) -> Result<(), String> {
+        let request = Some(CollectRequest::default());
+        let frame = Frame { request, accepts_rollback: true, ..Frame::default() };
+        self.exchange(outlet, peer, frame).await.map(drop)
     }
 
     async fn exchange(

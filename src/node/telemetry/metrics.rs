@@ -11,7 +11,7 @@ use crate::gossip;
 use crate::node::health::gauges::Gauges;
 use crate::peers;
 use crate::ports::calls::Calls;
-use crate::proto::{MemberStatus, StatusResponse};
+use crate::proto::{MemberStatus, ReplicaState, StatusResponse};
 use crate::protocol::control::ChangeReport;
 use crate::protocol::ring::placement::View;
 use crate::protocol::ring::progress::Waiting;
@@ -228,6 +228,16 @@ pub(crate) fn clock_skew(skew_ms: u64, max_skew: Duration, page: &mut Page) {
     page.gauge("coterie_clock_skew_seconds", help, Duration::from_millis(skew_ms).as_secs_f64());
     let help = "The largest clock skew that this node tolerates (clock.max_skew).";
     page.gauge("coterie_clock_max_skew_seconds", help, max_skew.as_secs_f64());
+}
+
+/// Whether this node's disk may have been rolled back, or was.
+pub(crate) fn rollback(replica: Option<&ReplicaState>, page: &mut Page) {
+    let waits = replica.is_some_and(|it| !it.awaited_witnesses.is_empty());
+    let help = "1 while this node waits for a witness to confirm that it was not rolled back.";
+    page.gauge("coterie_waiting_for_witness", help, u32::from(waits));
+    let is_found = replica.is_some_and(|it| it.rollback_found_ms.is_some());
+    let help = "1 if this node has served from a rolled-back disk, until an operator accepts that.";
+    page.gauge("coterie_rollback_unaccepted", help, u32::from(is_found));
 }
 
 /// How far a change of the ring is, and who holds it up.

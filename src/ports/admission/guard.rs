@@ -71,6 +71,7 @@ const RULES: &[Route] = &[
     ("coterie.v1.Cluster/Outlook", Rule::Monitor),
     ("coterie.v1.Cluster/Collect", Rule::MonitorOrKey),
     ("coterie.v1.Cluster/Report", Rule::Monitor),
+    ("coterie.v1.Cluster/AcceptRollback", Rule::Admin),
     ("coterie.v1.Diagnostics/Top", Rule::Monitor),
     ("coterie.v1.Healing/GetPolicy", Rule::Monitor),
     ("coterie.v1.Healing/SetPolicy", Rule::Admin),

@@ -92,6 +92,7 @@ fn allowed(route: &str) -> Option<&'static [&'static str]> {
         | "Admin/Apply"
         | "Admin/Decommission"
         | "Admin/Remove"
+        | "Cluster/AcceptRollback"
         | "Healing/SetPolicy"
         | "Fencing/RaiseBallots"
         | "Groups/DeleteRange"

@@ -96,6 +96,17 @@ impl<B: NodeApi> Cluster for ClusterService<B> {
         Ok(Response::new(outlook.await.unwrap_or_default()))
     }
 
+    async fn accept_rollback(
+        &self,
+        request: Request<proto::AcceptRollbackRequest>,
+    ) -> Result<Response<proto::AcceptRollbackResponse>, Status> {
+        Grant::of(&request).describe(request.get_ref());
+        let accepted = self.0.accept_rollback().await.map_err(|why| {
+            error::not_begun("NOT_READY", Code::Unavailable, format!("{why}: repeat the command"))
+        })?;
+        Ok(Response::new(proto::AcceptRollbackResponse { accepted }))
+    }
+
     async fn report(
         &self,
         request: Request<CollectRequest>,
