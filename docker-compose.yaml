@@ -9,6 +9,9 @@
 #   docker compose start node-1           and `coterie status --exit-when-healthy`
 #   docker compose down --volumes
 #
+# The service `init` creates the cluster once, and records that in a volume of its own. If the nodes later lose
+# all their volumes, they wait. To start again with an empty cluster, run `docker compose down --volumes`.
+#
 # The nodes have no TLS and no authentication, so their ports are published on loopback only.
 # That needs Docker Engine 28 or newer: older versions let other hosts of the local network reach such ports.
 
@@ -85,6 +88,15 @@ services:
     networks:
       nodes: {ipv4_address: 172.30.74.12, aliases: [nodes]}
 
+  # `up` and `restart` start this container again, so the marker keeps it from creating a second cluster.
+  init:
+    <<: *node
+    command: [init, "--addr=node-0:7400", --timeout=5m, --marker=/data/initialized]
+    depends_on: [node-0, node-1, node-2]
+    healthcheck: {disable: true}
+    volumes: ["init:/data"]
+    networks: [nodes]
+
   otel-collector:
     image: otel/opentelemetry-collector:0.156.0
     command: [--config, /etc/otelcol/collector-config.yaml]
@@ -96,6 +108,9 @@ services:
     image: jaegertracing/jaeger:2.21.0
     command: [--config, /etc/jaeger/jaeger-config.yaml]
     volumes: ["./k8s/components/tracing/jaeger-config.yaml:/etc/jaeger/jaeger-config.yaml:ro"]
+    # `up --wait` fails if a container exits, unless another depends on its completion.
+    depends_on:
+      init: {condition: service_completed_successfully}
     ports: ["127.0.0.1:16686:16686"]
     networks: [nodes]
 
@@ -105,6 +120,7 @@ networks:
       config: [{subnet: 172.30.74.0/24}]
 
 volumes:
+  init:
   node-0:
   node-1:
   node-2:

@@ -24,7 +24,7 @@ from typing import Any
 import yaml
 
 from credentials import certificate_hosts, variables
-from flows import Wrong, demand, template_of
+from flows import Pod, Wrong, demand, lets, template_of
 
 Object = dict[str, Any]
 # By KIND/NAME.
@@ -33,6 +33,7 @@ Objects = dict[str, Object]
 ROOT = Path(__file__).parent.parent
 CHART = ROOT / "k8s/chart"
 NODES = "StatefulSet/coterie"
+INIT = "Job/coterie-init"
 STATE = "ConfigMap/coterie-state"
 PROD = (
     "image.repository=registry.example.org/coterie,storage.size=200Gi,"
@@ -312,6 +313,47 @@ def check_upgrades(helm: str) -> None:
     refuses(helm, "replicas=3", ["replicas=5"], uninstalled(five))
 
 
+def init_command(job: Object, live: Objects) -> list[str]:
+    """The arguments that the Job's container gets, if it starts beside these objects."""
+    (container,) = job["spec"]["template"]["spec"]["containers"]
+    (source,) = (one["valueFrom"]["configMapKeyRef"] for one in container["env"] if one["name"] == "FLAG")
+    flag = live[f"ConfigMap/{source['name']}"]["data"][source["key"]]
+    return [argument.replace("$(FLAG)", flag) for argument in container["args"]]
+
+
+def check_init(helm: str) -> None:
+    """Only a first install creates a cluster."""
+    address = "--addr=coterie-0.coterie-gossip.coterie.svc"
+    for mode in "off", "enforced":
+        first = render(helm, f"security.mode={mode}", {})
+        command = init_command(first[INIT], first)
+        demand(command == ["init", "--timeout=1h", f"{address}:7400"], f"a first install runs {command}")
+        has_token = "COTERIE_TOKEN_FILE" in variables(template_of(first[INIT])["spec"])
+        demand(has_token == (mode == "enforced"), f"init has the wrong credentials in the mode {mode}")
+    demand("annotations" not in first[INIT]["metadata"], "as a hook, init would deadlock with --wait")
+    demand(INIT not in render(helm, ""), "init runs whenever Argo CD syncs")
+    kept = uninstalled(first)
+    for situation, live in {
+        "an upgrade": running(first),
+        "an upgrade without volumes": first,
+        "a reinstall": kept,
+        "a reinstall over one volume": {key: one for key, one in kept.items() if not re.search("-[01]$", key)},
+    }.items():
+        later = render(helm, "", live)
+        demand(INIT not in later, f"{situation} runs init")
+        hooks = later["ConfigMap/coterie-init"]["metadata"]["annotations"]["helm.sh/hook"]
+        disarmed = hooks == "pre-install,pre-upgrade" and "--help" in init_command(first[INIT], later)
+        demand(disarmed, f"a rollback after {situation} runs init")
+    locked = render(helm, "", {"ConfigMap/coterie-restore": {"data": {"COTERIE_ADDR": "127.0.0.1:7410"}}})
+    demand(f"{address}:7410" in init_command(locked[INIT], locked), "init misses the nodes during a restore")
+    for objects, port in (first, 7400), (locked, 7410):
+        policies = [one for one in objects.values() if one["kind"] == "NetworkPolicy"]
+        job, node = (Pod(key, "coterie", template_of(objects[key])["metadata"]["labels"], {}) for key in (INIT, NODES))
+        ends = ("Egress", job, node), ("Ingress", node, job)
+        is_open = all(lets(policies, *end, "client", {"client": (port, "TCP")}) for end in ends)
+        demand(is_open, f"the NetworkPolicies keep init from port {port}")
+
+
 def security_mode(objects: Objects) -> str:
     """The mode that the nodes get, which must agree with their ports and with what the chart records."""
     template = objects[NODES]["spec"]["template"]
@@ -411,7 +453,7 @@ def main(rendered: str, *helms: str) -> None:
         checks += [pool.submit(check, helm) for check in (check_platform_values, check_exposure) for helm in helms]
         # With --dry-run=server, Helm 4 needs more of an API server than the mock offers.
         if subprocess.check_output([helms[0], "version", "--short"]).startswith(b"v3."):
-            with_cluster = check_secrets, check_upgrades, check_security_modes, check_hosts
+            with_cluster = check_secrets, check_upgrades, check_security_modes, check_hosts, check_init
             checks += [pool.submit(check, helms[0]) for check in with_cluster]
         else:
             print("NOT TESTED: the chart's upgrades (needs Helm 3)")

@@ -284,6 +284,7 @@ def check_rendered(path):
     config_maps = {d["metadata"]["name"] for d in documents if d["kind"] == "ConfigMap"}
     kinds = [document["kind"] for document in documents]
     demand(kinds.count("StatefulSet") == 1, f"{path.name} is not a cluster: {kinds}")
+    demand("Job" not in kinds, f"{path.name} has a Job, which a later `kubectl apply` could run again")
     for document in documents:
         name = f"{document['kind']} {document['metadata']['name']} of {path.stem}"
         try:
@@ -312,12 +313,22 @@ def check_compose(path):
     services = yaml.safe_load(path.read_text())["services"]
     for name, service in services.items():
         demand(pinned(service["image"]), f"{name}: {service['image']} has no fixed tag")
-        if service["image"].startswith("coterie:"):
+        if service["command"][0] == "serve":
             env = service["environment"]
             listens = env["COTERIE__LISTEN__REDIS"].endswith(f":{REDIS_PORT}")
             published = f"{env['COTERIE__ADVERTISE__REDIS']}:{REDIS_PORT}" in service["ports"]
             demand(listens and published, f"{name} does not publish the Redis port it advertises")
+    check_compose_init(services)
     return len(services)
+
+
+def check_compose_init(services: dict[str, Any]) -> None:
+    """Compose starts `init` again with every `up`, so its marker must outlive the nodes' volumes."""
+    (mount,) = services["init"]["volumes"]
+    directory = mount.partition(":")[2]
+    marked = any(flag.startswith(f"--marker={directory}/") for flag in services["init"]["command"])
+    users = [name for name, service in services.items() if mount in service["volumes"]]
+    demand(marked and users == ["init"], "init must keep a marker in a volume of its own")
 
 
 def main(compose, *rendered):

@@ -1,4 +1,4 @@
-"""Runs k8s/restore.sh against stand-ins for kubectl and job.sh, and checks what it would destroy."""
+"""Runs k8s/restore.sh and k8s/install.sh against stand-ins, and checks what they would destroy or create."""
 
 import os
 import shutil
@@ -7,7 +7,7 @@ import tempfile
 import unittest
 from pathlib import Path
 
-# Both programs log their arguments, and fail if those match the pattern FAIL.
+# kubectl and job.sh log their arguments, and fail if those match the pattern FAIL.
 STAND_IN = """#!/bin/bash
 echo "$*" >>"$LOG"
 [[ $* =~ $FAIL ]] && exit 1
@@ -15,6 +15,7 @@ case "$*" in
     list) echo " NAME STATE KEYS"; echo "$BACKUPS" ;;
     *"get configmap/"*) echo "$STATE" ;;
     *"get pvc "*) printf '%s\\n' coterie-backups=uid-b data-coterie-x-0=uid-x data-coterie-0=uid-0 ;;
+    *"get statefulsets,"*) echo "$OBJECTS" ;;
     *envFrom*) echo "$NODE_ENV" ;;
     *replicas}|*"={.metadata.name}") echo 3 ;;
 esac
@@ -25,12 +26,17 @@ DEFAULTS = {
     "BACKUPS": SERIES,
     "NODE_ENV": "POD_NAME coterie-restore",
     "FAIL": "^$",
+    "OBJECTS": "",
+    "INIT_SECONDS": "0",
 }
 UNSALVAGED = "closed|uid-0||"
 OPEN = '{"data": null}'
+INIT = "exec coterie-0 -- coterie init"
 
 
-class Restore(unittest.TestCase):
+class Script(unittest.TestCase):
+    script: str
+
     def calls(self, step: str, code: int, **scene: str) -> str:
         """Runs a step that must exit with `code`, and returns the calls that it made."""
         with tempfile.TemporaryDirectory() as root:
@@ -38,14 +44,41 @@ class Restore(unittest.TestCase):
                 Path(root, name).write_text(STAND_IN)
                 Path(root, name).chmod(0o755)
             env = DEFAULTS | scene | {"PATH": f"{root}:{os.environ['PATH']}", "LOG": f"{root}/log"}
-            command = [shutil.copy("k8s/restore.sh", root), *step.split()]
+            shutil.copy("k8s/init.sh", root)
+            command = [shutil.copy(self.script, root), *step.split()]
             done = subprocess.run(command, env=env, capture_output=True, text=True, check=False)
             self.assertEqual(done.returncode, code, done.stderr)
             return Path(root, "log").read_text()
 
+
+class Install(Script):
+    script = "k8s/install.sh"
+
+    def test_a_first_install_runs_init_after_applying(self) -> None:
+        others = "statefulset.apps/coterie-x\npod/coterie-client\npersistentvolumeclaim/coterie-backups"
+        self.assertRegex(self.calls("k8s/overlays/prod", 0, OBJECTS=others), f"(?s)apply -k .*{INIT}")
+
+    def test_an_upgrade_or_a_reinstall_does_not_run_init(self) -> None:
+        for found in "statefulset.apps/coterie", "pod/coterie-1", "persistentvolumeclaim/data-coterie-12":
+            calls = self.calls("k8s/overlays/prod", 0, OBJECTS=f"pod/other\n{found}")
+            self.assertIn("apply -k", calls)
+            self.assertNotIn(INIT, calls)
+
+    def test_init_does_not_follow_a_failure(self) -> None:
+        for failing in "get statefulsets", "^apply", "--version":
+            self.assertNotIn(INIT, self.calls("k8s/overlays/prod", 1, FAIL=failing))
+
+
+class Restore(Script):
+    script = "k8s/restore.sh"
+
+    def test_only_load_runs_init(self) -> None:
+        for step in "close", "salvage", "open":
+            self.assertNotIn(INIT, self.calls(step, 0))
+
     def test_a_salvage_is_verified_before_the_deletion_and_restored_before_opening(self) -> None:
         calls = self.calls("load", 0)
-        steps = ["salvage-1 --verify", "delete pvc data-coterie-0 --", "restore /backups/salvage-1"]
+        steps = ["salvage-1 --verify", "delete pvc data-coterie-0 --", INIT, "restore /backups/salvage-1"]
         positions = [calls.index(step) for step in [*steps, OPEN]]
         self.assertEqual(positions, sorted(positions))
 

@@ -323,7 +323,7 @@ else
     [ -z "$found" ] || had_namespace=true
     printf '%s\n' "$manifests" | sed "s|image: $IMAGE\$|image: ${image:-$IMAGE}|" >"$scratch/manifests.yaml"
     applied=true began=$(date +%s)
-    kubectl apply -f "$scratch/manifests.yaml"
+    env NAMESPACE="$NAMESPACE" FULLNAME=coterie INIT_SECONDS="$PODS_WITHIN" k8s/install.sh "$scratch/manifests.yaml"
     of_coterie rollout status statefulset/coterie --timeout="${PODS_WITHIN}s"
     took=$(($(date +%s) - began))
     echo "All pods were ready $took s after \`kubectl apply\`."

@@ -15,6 +15,7 @@ name=${FULLNAME:-coterie}
 fence=$name-restore
 port=7410
 job=$(dirname "$0")/job.sh
+init=$(dirname "$0")/init.sh
 
 usage() {
     cat >&2 <<EOF
@@ -113,7 +114,7 @@ start_nodes() {
 
 wait_for_nodes() {
     kube rollout status "statefulset/$name" --timeout=15m ||
-        fail "the pods are not ready; see their logs. A new cluster needs at least bootstrap.expect replicas"
+        fail "the pods are not ready; see their logs. If their volumes are empty, restore a backup, or run $init"
 }
 
 # allow POLICY Ingress|Egress RULES adds a policy for the pods that POLICY isolates, if it exists.
@@ -257,6 +258,7 @@ step_load() {
     # shellcheck disable=SC2086 # one word a claim
     [ -z "$doomed" ] || kube delete pvc $doomed --timeout=5m
     start_nodes
+    "$init" || fail "cannot create the new cluster, which needs at least bootstrap.expect replicas. Repeat this step"
     wait_for_nodes
     kube exec "$name-0" -- coterie status --pinned --exit-when-healthy --timeout 15m
     # The nodes advertise their usual port, so the client must not discover them.

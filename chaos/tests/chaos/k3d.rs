@@ -48,6 +48,9 @@ impl Checkout {
             assert!(copy.args(["-m", "755"]).args([from, &at(to)]).status().unwrap().success());
         };
         install(&script, "chaos/k3d.sh");
+        for name in ["k8s/install.sh", "k8s/init.sh"] {
+            install(&Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(name), name);
+        }
         for program in ["cargo", "date", "docker", "k3d", "kubectl"] {
             install(&at("fake"), &format!("bin/{program}"));
         }
@@ -104,13 +107,26 @@ fn a_cluster_is_made_loaded_and_taken_away_again() {
         "docker exec k3d-coterie-chaos-agent-1",
         "kubectl version --output",
         "kubectl get namespace",
+        "kubectl -n coterie",
         "kubectl apply -f",
+        "kubectl -n coterie",
+        "kubectl -n coterie",
         "kubectl --namespace coterie",
         "coterie-chaos run chaos/scenarios/kubernetes.toml",
         "k3d cluster delete",
     ];
     assert_eq!((code, calls), (Some(0), wanted.map(str::to_owned).to_vec()));
     assert!(checkout.read("chaos-k3d.html").contains("page"));
+}
+
+#[test]
+fn only_a_new_deployment_runs_init() {
+    let checkout = Checkout::new();
+    for (there, inits) in [("none", 1), ("kubectl --namespace coterie get statefulset", 0)] {
+        let (code, _) = checkout.run(&["--existing"], &[("CONTEXT", "k3d-mine"), ("THERE", there)]);
+        let calls = checkout.read("calls");
+        assert_eq!((code, calls.matches("coterie init").count()), (Some(0), inits), "{calls}");
+    }
 }
 
 #[test]

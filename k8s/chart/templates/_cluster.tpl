@@ -18,6 +18,11 @@ where a template could not tell it from the user's choice.
 {{- if not $found }}true{{ end }}
 {{- end }}
 
+{{/* Not empty if the chart creates the cluster. `helm template` and Argo CD report every rendering as an install. */}}
+{{- define "coterie.isFirstInstall" -}}
+{{ if and .Release.IsInstall (include "coterie.seesCluster" .) (include "coterie.isNew" .) }}true{{ end }}
+{{- end }}
+
 {{/* off, permissive or enforced. The root context keeps the result, so that all objects get the same one. */}}
 {{- define "coterie.securityMode" -}}
 {{- if not .securityMode }}{{ $_ := set . "securityMode" (include "coterie.chooseSecurityMode" .) }}{{ end }}

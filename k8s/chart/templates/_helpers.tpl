@@ -123,7 +123,7 @@ A sidecar can keep a Job from finishing, so a request to inject one into the nod
 {{- toYaml $metadata }}
 {{- end }}
 
-{{/* The spec of a pod that runs one command as an admin. Takes the root context, then the arguments. */}}
+{{/* The spec of a pod that runs one command as an admin. Takes the root context, the address, and then the arguments. */}}
 {{- define "coterie.adminPod" -}}
 {{- $root := first . }}
 {{- $name := include "coterie.fullname" $root -}}
@@ -132,7 +132,7 @@ containers:
   - name: coterie
     image: {{ include "coterie.image" $root | quote }}
     imagePullPolicy: {{ $root.Values.image.pullPolicy }}
-    args: {{ append (rest .) (printf "--addr=%s:7400" $name) | toJson }}
+    args: {{ append (slice . 2) (print "--addr=" (index . 1)) | toJson }}
     terminationMessagePolicy: FallbackToLogsOnError
     resources:
       requests: {cpu: 10m, memory: 32Mi}

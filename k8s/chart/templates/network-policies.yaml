@@ -43,7 +43,7 @@ spec:
         - {port: 53, protocol: UDP}
         - {port: 53, protocol: TCP}
 ---
-# Lets the tests and the scale-down Job work in a namespace that denies all traffic by default.
+# Lets the tests and the init and scale-down Jobs work in a namespace that denies all traffic by default.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:

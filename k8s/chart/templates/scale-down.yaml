@@ -16,4 +16,4 @@ spec:
     metadata: {{- include "coterie.jobMetadata" (list . (include "coterie.adminSelector" . | fromYaml) dict) | nindent 6 }}
     spec:
       {{- $first := printf "%s-%d" $name (int .Values.replicas) }}
-      {{- include "coterie.adminPod" (list . "decommission" $first "--and-above" "--wait" "--timeout=72h") | nindent 6 }}
+      {{- include "coterie.adminPod" (list . (print $name ":7400") "decommission" $first "--and-above" "--wait" "--timeout=72h") | nindent 6 }}

@@ -11,5 +11,5 @@ metadata:
   namespace: {{ $.Release.Namespace | quote }}
   {{- $hook := dict "helm.sh/hook" "test" "helm.sh/hook-weight" (toString $step) "helm.sh/hook-delete-policy" "before-hook-creation" }}
   {{- include "coterie.jobMetadata" (list $ (include "coterie.adminSelector" $ | fromYaml) $hook) | nindent 2 }}
-spec: {{- include "coterie.adminPod" (prepend $args $) | nindent 2 }}
+spec: {{- include "coterie.adminPod" (concat (list $ (print (include "coterie.fullname" $) ":7400")) $args) | nindent 2 }}
 {{- end }}

@@ -1,6 +1,6 @@
 # Machines of their own for each node, scraped by a Prometheus operator. Set the image's registry,
 # and the volumes' storage class if the default one is not on local or fast disks.
-# Create the namespace and the Secrets first. See "Kustomize" in docs/kubernetes.md.
+# Create the namespace and the Secrets first, and install with k8s/install.sh. See "Kustomize" in docs/kubernetes.md.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: coterie
