@@ -16,7 +16,7 @@ def run(code):
     return subprocess.check_output([sys.executable, "-c", code], text=True, timeout=60)
 
 
-@pytest.mark.parametrize("number", [0, 1, 2, 3, 4, 5, 6])
+@pytest.mark.parametrize("number", range(8))
 def test_the_readme_examples_print_what_they_show(cluster, number):
     code, output = EXAMPLES[number]
     code, count = re.subn(r'"127\.0\.0\.1:7400[^"]*"', repr(",".join(cluster.addresses)), code)

@@ -358,9 +358,10 @@ def test_unchecked_writes_are_reported(connect, fake):
 
         return step
 
-    client = connect(fake(unchecked("true", OK), unchecked("1", batch(OK))).address)
+    flagged = proto.SetResponse(receipt={"unchecked": True})
+    client = connect(fake(unchecked("true", OK), unchecked("1", batch(OK, flagged))).address)
     assert client.set("k", "v").unchecked
-    assert client.set_many({"k": "v"})[0].unchecked
+    assert [it.unchecked for it in client.set_many({"a": "v", "b": "v"})] == [False, True]
 
 
 def test_a_call_overrides_the_clients_defaults(connect, fake):

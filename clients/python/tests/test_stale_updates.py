@@ -1,4 +1,4 @@
-"""Updates with `allow_stale`, while a majority of the replicas is out of reach."""
+"""Sloppy writes and `allow_stale`, while a majority of the replicas is out of reach."""
 
 import json
 import subprocess
@@ -9,7 +9,7 @@ from cluster import PATIENCE, Cluster, eventually
 from fakes import fail, hang
 from grpc import StatusCode
 
-from coterie_client import DELETE, UnavailableError
+from coterie_client import DELETE, CoterieError, UnavailableError
 from coterie_client import _proto as proto
 
 ONE, QUORUM = 1, 2
@@ -60,6 +60,43 @@ def test_no_update_is_lost_while_replicas_are_dead(connect, five, key, dead, mer
         eventually(lambda it=target: words(it.read(key, strict=True).values) == [b"a", b"b", b"c"])
         assert target.update(key, add(b"d"), consistency="all") == b"a b c d"
         assert target.read(key).values == [b"a b c d"]
+
+
+def test_hints_count_only_for_a_sloppy_write(connect, five, key):
+    client, sloppy = connect(five.addresses), connect(five.addresses, sloppy=True)
+    group = client.group(key)
+    with five.killed(*replicas(five, key)[:2]):
+        for target in client, group:
+            assert target.set(key, "a", sloppy=True).unchecked
+            assert target.delete(key, sloppy=True).unchecked
+            assert target.set_many({key: "b"}, sloppy=True)[0].unchecked
+            with pytest.raises(CoterieError, match="QUORUM_NOT_REACHED"):
+                target.get(key, timeout=1)
+        assert sloppy.set(key, "c").unchecked
+        with pytest.raises(CoterieError, match="QUORUM_NOT_REACHED"):
+            client.set(key, "c", timeout=1)
+    eventually(lambda: (client.get(key), group.get(key)) == (b"c", b"b"))
+
+
+@pytest.mark.parametrize(
+    ("defaults", "options", "expected"),
+    [
+        ({}, {}, (False, False)),
+        ({}, {"allow_stale": True}, (False, True)),
+        ({}, {"allow_stale": True, "sloppy": False}, (False, False)),
+        ({"strict": True}, {"allow_stale": True}, (True, False)),
+        ({"strict": True}, {"sloppy": True}, (False, True)),
+        ({"sloppy": True}, {"strict": True}, (True, False)),
+        ({"sloppy": True}, {}, (False, True)),
+    ],
+)
+def test_an_update_is_strict_or_sloppy_as_asked(connect, fake, defaults, options, expected):
+    node = fake(FOUND, proto.SetResponse())
+    client = connect(node.address, **defaults)
+    client.update("k", add(b"new"), **options)
+    with pytest.raises(ValueError, match="both strict and sloppy"):
+        client.set("k", "v", strict=True, sloppy=True)
+    assert [(it.strict, it.sloppy) for it in node.requests] == [expected] * 2
 
 
 def test_the_read_settles_for_one_replica_and_then_for_none(connect, fake):

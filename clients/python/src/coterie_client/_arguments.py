@@ -26,15 +26,24 @@ class Settings:
 
     consistency: str = "QUORUM"
     strict: bool = False
+    sloppy: bool = False
+    latest: bool = False
     timeout: float = 5.0
 
     def override(self, options: Options) -> "Settings":
         refuse_unknown(options, Options.__optional_keys__)
         level = options.get("consistency", self.consistency)
+        # Asking for one of the two overrides a default of the other.
+        strict = bool(options.get("strict", self.strict and not options.get("sloppy")))
+        sloppy = bool(options.get("sloppy", self.sloppy and not strict))
+        if strict and sloppy:
+            raise ValueError("a request cannot be both strict and sloppy")
         return replace(
             self,
             consistency=Consistency(level.upper() if isinstance(level, str) else level).value,
-            strict=bool(options.get("strict", self.strict)),
+            strict=strict,
+            sloppy=sloppy,
+            latest=bool(options.get("latest", self.latest)),
             timeout=seconds("timeout", options.get("timeout", self.timeout)),
         )
 

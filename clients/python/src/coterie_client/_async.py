@@ -36,9 +36,11 @@ if TYPE_CHECKING:
 class AsyncKeys(KeyOperations):
     """The calls that a client has for keys, and a group for items."""
 
-    async def get(self, key: Data, **options: Unpack[Options]) -> bytes | None:
-        """Returns the key's latest value, or None if the key is absent."""
-        return methods.value(await self._run(self._get(key, options, siblings=False)))
+    async def get(
+        self, key: Data, *, merge: Merge | None = None, **options: Unpack[Options]
+    ) -> bytes | None:
+        """Returns the key's value, or None if the key is absent. See `Client.get`."""
+        return await self._run(self._value(key, merge, options))
 
     async def read(self, key: Data, **options: Unpack[Options]) -> Record:
         """Returns all concurrent values of the key, and their context."""
@@ -85,14 +87,14 @@ class AsyncKeys(KeyOperations):
         return await self._run(steps)
 
     async def get_many(
-        self, keys: Iterable[Data], **options: Unpack[Options]
+        self, keys: Iterable[Data], *, merge: Merge | None = None, **options: Unpack[Options]
     ) -> list[bytes | None]:
         """Returns what `get` would for each key, in order. Raises BatchError if any key fails."""
-        return await self._run(self._get_many(keys, methods.value, options, siblings=False))
+        return await self._run(self._values(keys, merge, options))
 
     async def read_many(self, keys: Iterable[Data], **options: Unpack[Options]) -> list[Record]:
         """Returns what `read` would for each key, in order. Raises BatchError if any key fails."""
-        return await self._run(self._get_many(keys, methods.record, options, siblings=True))
+        return await self._run(self._records(keys, options))
 
     async def set_many(self, writes: Writes, **options: Unpack[Options]) -> list[Written]:
         """Writes a mapping, or a list of pairs, Put and Delete. Raises BatchError if any fails."""

@@ -1,9 +1,12 @@
 """Exceptions. Only OutcomeUnknownError, alone or in a BatchError, leaves a write in doubt."""
 
 from collections.abc import Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import grpc
+
+if TYPE_CHECKING:
+    from ._types import Sibling
 
 
 class CoterieError(Exception):
@@ -39,6 +42,31 @@ class AccessDeniedError(CoterieError):
 
 class RefusedError(CoterieError):
     """The key's state forbids the request, as with TOO_MANY_SIBLINGS. Nothing was written."""
+
+
+class ConflictError(RefusedError):
+    """Concurrent writes left values that differ, and returning one would hide an update.
+
+    To end the conflict, call `update`, or write the merged value with `context`.
+
+    Attributes:
+        key: The key that was read or, in a group, the sort key.
+        siblings: All concurrent values, latest first.
+        deleted: A delete is concurrent with them. There may then be only one.
+        context: A write with it replaces the siblings and the delete.
+    """
+
+    reason = "CONFLICT"
+    code = grpc.StatusCode.FAILED_PRECONDITION
+    key: bytes
+    siblings: tuple["Sibling", ...]
+    deleted: bool
+    context: bytes
+
+    @property
+    def values(self) -> list[bytes]:
+        """The siblings' values, latest first."""
+        return [sibling.value for sibling in self.siblings]
 
 
 class UnavailableError(CoterieError):

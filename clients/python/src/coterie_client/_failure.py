@@ -80,6 +80,10 @@ class Failure:
         return self.reason in _NODE_FAULTS if self.reason else self.transient
 
     @property
+    def is_conflict(self) -> bool:
+        return self.reason == errors.ConflictError.reason
+
+    @property
     def lacks_quorum(self) -> bool:
         return self.reason in ("QUORUM_NOT_REACHED", "ZONES_NOT_REACHED")
 

@@ -1,8 +1,10 @@
 """Queries, counts and range deletes, shared by Group and AsyncGroup."""
 
+from functools import partial
 from typing import Any, cast
 
 from . import _arguments as arguments
+from . import _conflicts as conflicts
 from . import _methods as methods
 from . import _proto as proto
 from ._batches import BATCH_KEYS
@@ -58,6 +60,8 @@ class GroupOperations(KeyOperations):
             all_siblings=records,
             contexts=records,
             keys_only=keys_only,
+            # Without values, there is none for a conflict to hide.
+            latest=keys_only or self._begin(rest)[0].latest,
         )
         return Cursor(
             self, request, None if limit is None else arguments.count("limit", limit), rest
@@ -160,8 +164,9 @@ class Cursor:
         _, call = self._group._begin(self._options)
         self.request.limit = min(self._left or 0, REQUEST_LIMIT_MAX)
         response = yield from call.one(methods.QUERY, self.request)
+        begin = partial(self._group._begin, {**self._options, "strict": False})
+        items = yield from conflicts.items(response.items, self.request.group, begin)
         self.request.page_token = response.page_token
         if self._left is not None:
-            self._left -= len(response.items)
-        items = [methods.item(it) for it in response.items]
+            self._left -= len(items)
         return items, b"" if self._left == 0 else response.page_token

@@ -6,20 +6,20 @@ from dataclasses import replace
 from typing import TypeVar
 
 from . import _arguments as arguments
+from . import _conflicts as conflicts
 from . import _methods as methods
 from . import _proto as proto
 from ._batches import choose_replica, is_worth_routing, split, waves
-from ._errors import BatchError, CoterieError, RefusedError, UnavailableError
+from ._errors import BatchError, ConflictError, CoterieError, RefusedError, UnavailableError
 from ._retry import Call, Method, conflict_pauses
 from ._steps import Steps
-from ._types import DELETE, Data, Delete, Duration, Merge, Options, Put, Writes, Written
+from ._types import DELETE, Data, Delete, Duration, Merge, Options, Put, Record, Writes, Written
 
 T = TypeVar("T")
-A = TypeVar("A")
 R = TypeVar("R")
 
 # A write is refused for these reasons when concurrent writes have filled the key's record.
-CONFLICTS = ("TOO_MANY_SIBLINGS", "RECORD_TOO_LARGE")
+RECORD_IS_FULL = ("TOO_MANY_SIBLINGS", "RECORD_TOO_LARGE")
 # The context of a read that saw nothing. A write with it replaces no value.
 EMPTY_CONTEXT = b"\0"
 
@@ -42,6 +42,21 @@ class KeyOperations:
         name = arguments.key(key, self._group)
         return self._routed(call, name).one(method, name)
 
+    def _value(self, key: Data, merge: Merge | None, options: Options) -> Steps[bytes | None]:
+        if merge is not None:
+            return conflicts.merged((yield from self._get(key, options, siblings=True)), merge)
+        try:
+            return conflicts.value((yield from self._get(key, options, siblings=False)))
+        except RefusedError as error:
+            if not conflicts.is_reported(error):
+                raise
+        # A status has room for only 4 KiB of siblings.
+        read = yield from self._get(key, options, siblings=True)
+        result = conflicts.decide(arguments.key(key, self._group), read)
+        if isinstance(result, ConflictError):
+            raise result
+        return conflicts.value(result)
+
     def _write(self, write: Put | Delete, options: Options) -> Steps[Written]:
         entry = arguments.entry(write, self._group)
         settings, call = self._begin(options)
@@ -63,6 +78,8 @@ class KeyOperations:
         if keep_ttl is None:
             keep_ttl = ttl is None
         settings, _ = self._begin(options)
+        if allow_stale and not settings.strict:
+            options = {"sloppy": True, **options}
         pauses = conflict_pauses(settings.timeout)
         while True:
             if allow_stale:
@@ -82,7 +99,7 @@ class KeyOperations:
                 yield from write
             except RefusedError as error:
                 # Nothing was written. The next read covers the siblings that were in the way.
-                if error.reason not in CONFLICTS or (pause := next(pauses, None)) is None:
+                if error.reason not in RECORD_IS_FULL or (pause := next(pauses, None)) is None:
                     raise
                 yield pause
             else:
@@ -112,30 +129,43 @@ class KeyOperations:
                 failure = error
         return proto.GetResponse(context=EMPTY_CONTEXT), failure
 
-    def _get_many(
-        self,
-        keys: Iterable[Data],
-        convert: Callable[[proto.GetResponse], R],
-        options: Options,
-        *,
-        siblings: bool,
-    ) -> Steps[list[R]]:
+    def _values(
+        self, keys: Iterable[Data], merge: Merge | None, options: Options
+    ) -> Steps[list[bytes | None]]:
         names = arguments.keys(keys, self._group)
+        reads = yield from self._get_many(names, options, siblings=merge is not None)
+        if merge is not None:
+            return _complete(reads, lambda it: conflicts.merged(it, merge))
+        if positions := [at for at, it in enumerate(reads) if conflicts.is_reported(it)]:
+            again = yield from self._get_many(
+                [names[at] for at in positions], options, siblings=True
+            )
+            for at, it in zip(positions, again, strict=True):
+                reads[at] = it if isinstance(it, CoterieError) else conflicts.decide(names[at], it)
+        return _complete(reads, conflicts.value)
+
+    def _records(self, keys: Iterable[Data], options: Options) -> Steps[list[Record]]:
+        names = arguments.keys(keys, self._group)
+        return _complete((yield from self._get_many(names, options, siblings=True)), methods.record)
+
+    def _get_many(
+        self, names: list[bytes], options: Options, *, siblings: bool
+    ) -> Steps[list[proto.GetResponse | CoterieError]]:
         settings, call = self._begin(options)
         method = methods.batch_get(settings, self._group, siblings=siblings)
-        return self._batch(call, method, names, convert, key=bytes, size=len)
+        return self._batch(call, method, names, key=bytes, size=len)
 
     def _set_many(self, writes: Writes, options: Options) -> Steps[list[Written]]:
         entries = arguments.entries(writes, self._group)
         settings, call = self._begin(options)
-        return self._batch(
+        results = yield from self._batch(
             call,
             methods.batch_set(settings, self._group),
             entries,
-            lambda it: it,
             key=lambda it: it.message.key,
             size=lambda it: it.message.ByteSize(),
         )
+        return _complete(results, lambda it: it)
 
     def _delete_many(self, keys: Iterable[Data], options: Options) -> Steps[list[Written]]:
         return self._set_many([Delete(key) for key in arguments.keys(keys, self._group)], options)
@@ -143,19 +173,18 @@ class KeyOperations:
     def _batch(
         self,
         call: Call,
-        method: Method[T, A],
+        method: Method[T, R],
         entries: list[T],
-        convert: Callable[[A], R],
         *,
         key: Callable[[T], bytes],
         size: Callable[[T], int],
-    ) -> Steps[list[R]]:
+    ) -> Steps[list[R | CoterieError]]:
         is_routed = self._group is None and is_worth_routing(call.router, len(entries))
 
         def replica(entry: T) -> str | None:
             return choose_replica(call.router, key(entry)) if is_routed else None
 
-        answers: dict[int, A | CoterieError] = {}
+        answers: dict[int, R | CoterieError] = {}
         for wave in waves(split(entries, size, replica)):
             requests = [
                 ([it.replica] if it.replica else call.replicas, list(it.entries.values()))
@@ -163,12 +192,16 @@ class KeyOperations:
             ]
             answered = yield from call.many_at_once(method, requests)
             answers.update(zip((at for it in wave for at in it.entries), answered, strict=True))
-        ordered = (answers[at] for at in range(len(entries)))
-        results = [it if isinstance(it, CoterieError) else convert(it) for it in ordered]
-        succeeded = [it for it in results if not isinstance(it, CoterieError)]
-        if len(succeeded) < len(results):
-            raise BatchError(results)
-        return succeeded
+        return [answers[at] for at in range(len(entries))]
+
+
+def _complete(answers: list[T | CoterieError], convert: Callable[[T], R]) -> list[R]:
+    """The results of a batch. Raises BatchError if any entry failed."""
+    results = [it if isinstance(it, CoterieError) else convert(it) for it in answers]
+    succeeded = [it for it in results if not isinstance(it, CoterieError)]
+    if len(succeeded) < len(results):
+        raise BatchError(results)
+    return succeeded
 
 
 def _time_left(expires_ms: int) -> float | None:

@@ -1,6 +1,6 @@
 """The requests and responses of each gRPC method."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from datetime import datetime, timedelta, timezone
 from operator import attrgetter, itemgetter
 from typing import Any, TypeVar
@@ -12,7 +12,7 @@ from ._arguments import Settings, Write
 from ._failure import Failure
 from ._retry import Method
 from ._steps import Send, Stream
-from ._types import Entry, Item, Record, RegisterEntry, Sibling, Written
+from ._types import Record, RegisterEntry, Sibling, Written
 
 R = TypeVar("R")
 Page = tuple[list[R], bytes]  # The token is empty after the last page.
@@ -27,7 +27,7 @@ def get(
     settings: Settings, group: bytes | None, *, siblings: bool
 ) -> Method[bytes, proto.GetResponse]:
     def request(keys: list[bytes]) -> Message:
-        common = {"all_siblings": siblings, **_level(settings)}
+        common = {"all_siblings": siblings, "latest": settings.latest, **_level(settings)}
         if group is None:
             return proto.GetRequest(key=keys[0], **common)
         return proto.GetItemRequest(group=group, sort=keys[0], **common)
@@ -41,7 +41,7 @@ def batch_get(
     settings: Settings, group: bytes | None, *, siblings: bool
 ) -> Method[bytes, proto.GetResponse]:
     def request(keys: list[bytes]) -> Message:
-        common = {"all_siblings": siblings, **_level(settings)}
+        common = {"all_siblings": siblings, "latest": settings.latest, **_level(settings)}
         if group is None:
             return proto.BatchGetRequest(keys=keys, **common)
         return proto.BatchGetItemsRequest(group=group, sorts=keys, **common)
@@ -68,7 +68,7 @@ def write(settings: Settings, group: bytes | None, *, delete: bool) -> Method[Wr
         "Delete" if delete else "Set",
         proto.DeleteResponse if delete else proto.SetResponse,
         request,
-        lambda send: [_written(send, send.responses[0].context)],
+        lambda send: [Written(send.responses[0].context, "coterie-unchecked" in send.headers)],
         service=_service(group),
     )
 
@@ -85,7 +85,7 @@ def batch_set(settings: Settings, group: bytes | None) -> Method[Write, Written]
         "BatchSet",
         proto.BatchSetResponse,
         request,
-        lambda send: _each(send, lambda response: _written(send, response.context)),
+        lambda send: _each(send, lambda it: Written(it.context, it.receipt.unchecked)),
         service=_service(group),
     )
 
@@ -105,11 +105,8 @@ COMMIT: Method[proto.CommitRequest, proto.TransactResponse] = Method(
 )
 
 
-def scan(start: proto.ScanRequest, stream: Stream) -> Method[Any, Page[Entry]]:
-    def entry(it: proto.ScanEntry) -> Entry:
-        return Entry(it.key, it.value, it.siblings > 0, _expiry(it.expires_ms))
-
-    return _pages("Kv", start, proto.ScanResponse, entry, stream)
+def scan(start: proto.ScanRequest, stream: Stream) -> Method[Any, Page[proto.ScanEntry]]:
+    return _pages("Kv", start, proto.ScanResponse, lambda it: it, stream)
 
 
 def scan_registers(
@@ -117,7 +114,7 @@ def scan_registers(
 ) -> Method[Any, Page[RegisterEntry]]:
     def entry(it: proto.RegisterEntry) -> RegisterEntry:
         kind = register_type(it.type)
-        return RegisterEntry(it.key, it.value, it.version, _expiry(it.expires_ms), kind)
+        return RegisterEntry(it.key, it.value, it.version, expiry(it.expires_ms), kind)
 
     return _pages("Registers", start, proto.RegisterScanResponse, entry, stream)
 
@@ -141,18 +138,16 @@ def _pages(
     return Method("Scan", response_type, lambda _: start, results, stream, advanced, service)
 
 
-def value(response: proto.GetResponse) -> bytes | None:
-    return response.value if response.found else None
+def siblings(found: Iterable[proto.Sibling]) -> tuple[Sibling, ...]:
+    return tuple(Sibling(it.value, _time(it.written_ms), expiry(it.expires_ms)) for it in found)
 
 
-def record(response: proto.GetResponse | proto.Item) -> Record:
-    each = (Sibling(it.value, _time(it.written_ms), _expiry(it.expires_ms)) for it in response.all)
-    return Record(tuple(each), response.context)
+def record(it: proto.GetResponse | proto.Item) -> Record:
+    return Record(siblings(it.all), it.context, it.in_conflict, it.concurrent_delete)
 
 
-def item(it: proto.Item) -> Item:
-    whole = record(it) if it.all else None
-    return Item(it.sort, it.value, it.siblings > 0, _expiry(it.expires_ms), whole)
+def expiry(unix_ms: int) -> datetime | None:
+    return _time(unix_ms) if unix_ms else None
 
 
 def register_type(number: int) -> str:
@@ -169,7 +164,11 @@ def _payload(it: proto.BatchSetEntry) -> dict[str, Any]:
 
 
 def _level(settings: Settings) -> dict[str, Any]:
-    return {"consistency": settings.consistency, "strict": settings.strict}
+    return {
+        "consistency": settings.consistency,
+        "strict": settings.strict,
+        "sloppy": settings.sloppy,
+    }
 
 
 def _each(send: Send, convert: Callable[[Any], R]) -> list[R | Failure]:
@@ -177,13 +176,5 @@ def _each(send: Send, convert: Callable[[Any], R]) -> list[R | Failure]:
     return [convert(it.ok) if it.HasField("ok") else Failure.of_entry(it.error) for it in results]
 
 
-def _written(send: Send, context: bytes) -> Written:
-    return Written(context, unchecked="coterie-unchecked" in send.headers)
-
-
 def _time(unix_ms: int) -> datetime:
     return _EPOCH + timedelta(milliseconds=min(unix_ms, _TIME_MS_MAX))
-
-
-def _expiry(unix_ms: int) -> datetime | None:
-    return _time(unix_ms) if unix_ms else None

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
+from functools import partial
 from typing import TYPE_CHECKING, Generic, TypeVar
 
 import grpc
 
 from . import _arguments as arguments
+from . import _conflicts as conflicts
 from . import _methods as methods
 from . import _proto as proto
 from ._credentials import Credentials
@@ -50,7 +52,7 @@ class Operations(Generic[ChannelT, SlotsT, OwnerT]):
             attempt_timeout: How long to wait for one node before trying another.
             max_in_flight: How many requests run at once. Others wait before their timeout starts.
             channel_options: gRPC channel arguments, which override the client's own.
-            defaults: `consistency` (QUORUM), `strict` (False) and `timeout` (5 s) for all calls.
+            defaults: `consistency` (QUORUM), `strict`, `sloppy`, `latest` and `timeout` (5 s).
         """
         if credentials is not None and not isinstance(credentials, Credentials):
             raise TypeError("credentials must be coterie_client.Credentials")
@@ -91,5 +93,9 @@ class Operations(Generic[ChannelT, SlotsT, OwnerT]):
             consistency=settings.consistency,
             page_token=token,
             keys_only=keys_only,
+            # Without values, there is none for a conflict to hide.
+            latest=keys_only or settings.latest,
         )
-        return call.page(methods.scan(request, stream), request, stream)
+        found, token = yield from call.page(methods.scan(request, stream), request, stream)
+        begin = partial(self._begin, {**options, "strict": False})
+        return (yield from conflicts.entries(found, begin)), token

@@ -21,32 +21,40 @@ QUORUM: Consistency
 ALL: Consistency
 
 class GetRequest(_message.Message):
-    __slots__ = ("key", "consistency", "strict", "all_siblings")
+    __slots__ = ("key", "consistency", "strict", "all_siblings", "sloppy", "latest")
     KEY_FIELD_NUMBER: _ClassVar[int]
     CONSISTENCY_FIELD_NUMBER: _ClassVar[int]
     STRICT_FIELD_NUMBER: _ClassVar[int]
     ALL_SIBLINGS_FIELD_NUMBER: _ClassVar[int]
+    SLOPPY_FIELD_NUMBER: _ClassVar[int]
+    LATEST_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     consistency: Consistency
     strict: bool
     all_siblings: bool
-    def __init__(self, key: _Optional[bytes] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., strict: _Optional[bool] = ..., all_siblings: _Optional[bool] = ...) -> None: ...
+    sloppy: bool
+    latest: bool
+    def __init__(self, key: _Optional[bytes] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., strict: _Optional[bool] = ..., all_siblings: _Optional[bool] = ..., sloppy: _Optional[bool] = ..., latest: _Optional[bool] = ...) -> None: ...
 
 class GetResponse(_message.Message):
-    __slots__ = ("found", "value", "context", "siblings", "all", "expires_ms")
+    __slots__ = ("found", "value", "context", "siblings", "all", "expires_ms", "in_conflict", "concurrent_delete")
     FOUND_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
     CONTEXT_FIELD_NUMBER: _ClassVar[int]
     SIBLINGS_FIELD_NUMBER: _ClassVar[int]
     ALL_FIELD_NUMBER: _ClassVar[int]
     EXPIRES_MS_FIELD_NUMBER: _ClassVar[int]
+    IN_CONFLICT_FIELD_NUMBER: _ClassVar[int]
+    CONCURRENT_DELETE_FIELD_NUMBER: _ClassVar[int]
     found: bool
     value: bytes
     context: bytes
     siblings: int
     all: _containers.RepeatedCompositeFieldContainer[Sibling]
     expires_ms: int
-    def __init__(self, found: _Optional[bool] = ..., value: _Optional[bytes] = ..., context: _Optional[bytes] = ..., siblings: _Optional[int] = ..., all: _Optional[_Iterable[_Union[Sibling, _Mapping]]] = ..., expires_ms: _Optional[int] = ...) -> None: ...
+    in_conflict: bool
+    concurrent_delete: bool
+    def __init__(self, found: _Optional[bool] = ..., value: _Optional[bytes] = ..., context: _Optional[bytes] = ..., siblings: _Optional[int] = ..., all: _Optional[_Iterable[_Union[Sibling, _Mapping]]] = ..., expires_ms: _Optional[int] = ..., in_conflict: _Optional[bool] = ..., concurrent_delete: _Optional[bool] = ...) -> None: ...
 
 class Sibling(_message.Message):
     __slots__ = ("value", "written_ms", "expires_ms")
@@ -58,8 +66,20 @@ class Sibling(_message.Message):
     expires_ms: int
     def __init__(self, value: _Optional[bytes] = ..., written_ms: _Optional[int] = ..., expires_ms: _Optional[int] = ...) -> None: ...
 
+class Conflict(_message.Message):
+    __slots__ = ("siblings", "deleted", "context", "omitted")
+    SIBLINGS_FIELD_NUMBER: _ClassVar[int]
+    DELETED_FIELD_NUMBER: _ClassVar[int]
+    CONTEXT_FIELD_NUMBER: _ClassVar[int]
+    OMITTED_FIELD_NUMBER: _ClassVar[int]
+    siblings: _containers.RepeatedCompositeFieldContainer[Sibling]
+    deleted: bool
+    context: bytes
+    omitted: bool
+    def __init__(self, siblings: _Optional[_Iterable[_Union[Sibling, _Mapping]]] = ..., deleted: _Optional[bool] = ..., context: _Optional[bytes] = ..., omitted: _Optional[bool] = ...) -> None: ...
+
 class SetRequest(_message.Message):
-    __slots__ = ("key", "value", "context", "consistency", "strict", "ttl_ms", "request_id")
+    __slots__ = ("key", "value", "context", "consistency", "strict", "ttl_ms", "request_id", "sloppy")
     KEY_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
     CONTEXT_FIELD_NUMBER: _ClassVar[int]
@@ -67,6 +87,7 @@ class SetRequest(_message.Message):
     STRICT_FIELD_NUMBER: _ClassVar[int]
     TTL_MS_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    SLOPPY_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     value: bytes
     context: bytes
@@ -74,7 +95,8 @@ class SetRequest(_message.Message):
     strict: bool
     ttl_ms: int
     request_id: bytes
-    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., context: _Optional[bytes] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., strict: _Optional[bool] = ..., ttl_ms: _Optional[int] = ..., request_id: _Optional[bytes] = ...) -> None: ...
+    sloppy: bool
+    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., context: _Optional[bytes] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., strict: _Optional[bool] = ..., ttl_ms: _Optional[int] = ..., request_id: _Optional[bytes] = ..., sloppy: _Optional[bool] = ...) -> None: ...
 
 class SetResponse(_message.Message):
     __slots__ = ("context", "receipt")
@@ -85,18 +107,20 @@ class SetResponse(_message.Message):
     def __init__(self, context: _Optional[bytes] = ..., receipt: _Optional[_Union[Receipt, _Mapping]] = ...) -> None: ...
 
 class DeleteRequest(_message.Message):
-    __slots__ = ("key", "context", "consistency", "strict", "request_id")
+    __slots__ = ("key", "context", "consistency", "strict", "request_id", "sloppy")
     KEY_FIELD_NUMBER: _ClassVar[int]
     CONTEXT_FIELD_NUMBER: _ClassVar[int]
     CONSISTENCY_FIELD_NUMBER: _ClassVar[int]
     STRICT_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    SLOPPY_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     context: bytes
     consistency: Consistency
     strict: bool
     request_id: bytes
-    def __init__(self, key: _Optional[bytes] = ..., context: _Optional[bytes] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., strict: _Optional[bool] = ..., request_id: _Optional[bytes] = ...) -> None: ...
+    sloppy: bool
+    def __init__(self, key: _Optional[bytes] = ..., context: _Optional[bytes] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., strict: _Optional[bool] = ..., request_id: _Optional[bytes] = ..., sloppy: _Optional[bool] = ...) -> None: ...
 
 class DeleteResponse(_message.Message):
     __slots__ = ("context", "receipt")
@@ -107,28 +131,34 @@ class DeleteResponse(_message.Message):
     def __init__(self, context: _Optional[bytes] = ..., receipt: _Optional[_Union[Receipt, _Mapping]] = ...) -> None: ...
 
 class Receipt(_message.Message):
-    __slots__ = ("dot", "homes", "hints", "placement")
+    __slots__ = ("dot", "homes", "hints", "placement", "unchecked")
     DOT_FIELD_NUMBER: _ClassVar[int]
     HOMES_FIELD_NUMBER: _ClassVar[int]
     HINTS_FIELD_NUMBER: _ClassVar[int]
     PLACEMENT_FIELD_NUMBER: _ClassVar[int]
+    UNCHECKED_FIELD_NUMBER: _ClassVar[int]
     dot: str
     homes: _containers.RepeatedScalarFieldContainer[str]
     hints: _containers.RepeatedScalarFieldContainer[str]
     placement: int
-    def __init__(self, dot: _Optional[str] = ..., homes: _Optional[_Iterable[str]] = ..., hints: _Optional[_Iterable[str]] = ..., placement: _Optional[int] = ...) -> None: ...
+    unchecked: bool
+    def __init__(self, dot: _Optional[str] = ..., homes: _Optional[_Iterable[str]] = ..., hints: _Optional[_Iterable[str]] = ..., placement: _Optional[int] = ..., unchecked: _Optional[bool] = ...) -> None: ...
 
 class BatchGetRequest(_message.Message):
-    __slots__ = ("keys", "consistency", "strict", "all_siblings")
+    __slots__ = ("keys", "consistency", "strict", "all_siblings", "sloppy", "latest")
     KEYS_FIELD_NUMBER: _ClassVar[int]
     CONSISTENCY_FIELD_NUMBER: _ClassVar[int]
     STRICT_FIELD_NUMBER: _ClassVar[int]
     ALL_SIBLINGS_FIELD_NUMBER: _ClassVar[int]
+    SLOPPY_FIELD_NUMBER: _ClassVar[int]
+    LATEST_FIELD_NUMBER: _ClassVar[int]
     keys: _containers.RepeatedScalarFieldContainer[bytes]
     consistency: Consistency
     strict: bool
     all_siblings: bool
-    def __init__(self, keys: _Optional[_Iterable[bytes]] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., strict: _Optional[bool] = ..., all_siblings: _Optional[bool] = ...) -> None: ...
+    sloppy: bool
+    latest: bool
+    def __init__(self, keys: _Optional[_Iterable[bytes]] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., strict: _Optional[bool] = ..., all_siblings: _Optional[bool] = ..., sloppy: _Optional[bool] = ..., latest: _Optional[bool] = ...) -> None: ...
 
 class BatchGetResponse(_message.Message):
     __slots__ = ("results",)
@@ -145,14 +175,16 @@ class BatchGetResult(_message.Message):
     def __init__(self, ok: _Optional[_Union[GetResponse, _Mapping]] = ..., error: _Optional[_Union[KeyError, _Mapping]] = ...) -> None: ...
 
 class BatchSetRequest(_message.Message):
-    __slots__ = ("entries", "consistency", "strict")
+    __slots__ = ("entries", "consistency", "strict", "sloppy")
     ENTRIES_FIELD_NUMBER: _ClassVar[int]
     CONSISTENCY_FIELD_NUMBER: _ClassVar[int]
     STRICT_FIELD_NUMBER: _ClassVar[int]
+    SLOPPY_FIELD_NUMBER: _ClassVar[int]
     entries: _containers.RepeatedCompositeFieldContainer[BatchSetEntry]
     consistency: Consistency
     strict: bool
-    def __init__(self, entries: _Optional[_Iterable[_Union[BatchSetEntry, _Mapping]]] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., strict: _Optional[bool] = ...) -> None: ...
+    sloppy: bool
+    def __init__(self, entries: _Optional[_Iterable[_Union[BatchSetEntry, _Mapping]]] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., strict: _Optional[bool] = ..., sloppy: _Optional[bool] = ...) -> None: ...
 
 class BatchSetEntry(_message.Message):
     __slots__ = ("key", "value", "context", "ttl_ms", "request_id", "delete")
@@ -185,7 +217,7 @@ class BatchSetResult(_message.Message):
     def __init__(self, ok: _Optional[_Union[SetResponse, _Mapping]] = ..., error: _Optional[_Union[KeyError, _Mapping]] = ...) -> None: ...
 
 class KeyError(_message.Message):
-    __slots__ = ("code", "reason", "message", "outcome_known", "retry_safe", "reached", "missing", "needed", "retry_after_ms")
+    __slots__ = ("code", "reason", "message", "outcome_known", "retry_safe", "reached", "missing", "needed", "retry_after_ms", "conflict", "sloppy_would_help")
     CODE_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_FIELD_NUMBER: _ClassVar[int]
@@ -195,6 +227,8 @@ class KeyError(_message.Message):
     MISSING_FIELD_NUMBER: _ClassVar[int]
     NEEDED_FIELD_NUMBER: _ClassVar[int]
     RETRY_AFTER_MS_FIELD_NUMBER: _ClassVar[int]
+    CONFLICT_FIELD_NUMBER: _ClassVar[int]
+    SLOPPY_WOULD_HELP_FIELD_NUMBER: _ClassVar[int]
     code: int
     reason: str
     message: str
@@ -204,23 +238,27 @@ class KeyError(_message.Message):
     missing: _containers.RepeatedScalarFieldContainer[str]
     needed: int
     retry_after_ms: int
-    def __init__(self, code: _Optional[int] = ..., reason: _Optional[str] = ..., message: _Optional[str] = ..., outcome_known: _Optional[bool] = ..., retry_safe: _Optional[bool] = ..., reached: _Optional[_Iterable[str]] = ..., missing: _Optional[_Iterable[str]] = ..., needed: _Optional[int] = ..., retry_after_ms: _Optional[int] = ...) -> None: ...
+    conflict: Conflict
+    sloppy_would_help: bool
+    def __init__(self, code: _Optional[int] = ..., reason: _Optional[str] = ..., message: _Optional[str] = ..., outcome_known: _Optional[bool] = ..., retry_safe: _Optional[bool] = ..., reached: _Optional[_Iterable[str]] = ..., missing: _Optional[_Iterable[str]] = ..., needed: _Optional[int] = ..., retry_after_ms: _Optional[int] = ..., conflict: _Optional[_Union[Conflict, _Mapping]] = ..., sloppy_would_help: _Optional[bool] = ...) -> None: ...
 
 class ScanRequest(_message.Message):
-    __slots__ = ("prefix", "consistency", "page_token", "all_siblings", "contexts", "keys_only")
+    __slots__ = ("prefix", "consistency", "page_token", "all_siblings", "contexts", "keys_only", "latest")
     PREFIX_FIELD_NUMBER: _ClassVar[int]
     CONSISTENCY_FIELD_NUMBER: _ClassVar[int]
     PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     ALL_SIBLINGS_FIELD_NUMBER: _ClassVar[int]
     CONTEXTS_FIELD_NUMBER: _ClassVar[int]
     KEYS_ONLY_FIELD_NUMBER: _ClassVar[int]
+    LATEST_FIELD_NUMBER: _ClassVar[int]
     prefix: bytes
     consistency: Consistency
     page_token: bytes
     all_siblings: bool
     contexts: bool
     keys_only: bool
-    def __init__(self, prefix: _Optional[bytes] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., page_token: _Optional[bytes] = ..., all_siblings: _Optional[bool] = ..., contexts: _Optional[bool] = ..., keys_only: _Optional[bool] = ...) -> None: ...
+    latest: bool
+    def __init__(self, prefix: _Optional[bytes] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., page_token: _Optional[bytes] = ..., all_siblings: _Optional[bool] = ..., contexts: _Optional[bool] = ..., keys_only: _Optional[bool] = ..., latest: _Optional[bool] = ...) -> None: ...
 
 class ScanResponse(_message.Message):
     __slots__ = ("entries", "page_token", "partitions_done", "partitions_total")
@@ -245,20 +283,26 @@ class PartialScanPage(_message.Message):
     def __init__(self, page_token: _Optional[bytes] = ..., incomplete: _Optional[_Iterable[int]] = ..., missing: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class ScanEntry(_message.Message):
-    __slots__ = ("key", "value", "siblings", "context", "expires_ms", "all")
+    __slots__ = ("key", "value", "siblings", "context", "expires_ms", "all", "in_conflict", "concurrent_delete", "conflict")
     KEY_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
     SIBLINGS_FIELD_NUMBER: _ClassVar[int]
     CONTEXT_FIELD_NUMBER: _ClassVar[int]
     EXPIRES_MS_FIELD_NUMBER: _ClassVar[int]
     ALL_FIELD_NUMBER: _ClassVar[int]
+    IN_CONFLICT_FIELD_NUMBER: _ClassVar[int]
+    CONCURRENT_DELETE_FIELD_NUMBER: _ClassVar[int]
+    CONFLICT_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     value: bytes
     siblings: int
     context: bytes
     expires_ms: int
     all: _containers.RepeatedCompositeFieldContainer[Sibling]
-    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., siblings: _Optional[int] = ..., context: _Optional[bytes] = ..., expires_ms: _Optional[int] = ..., all: _Optional[_Iterable[_Union[Sibling, _Mapping]]] = ...) -> None: ...
+    in_conflict: bool
+    concurrent_delete: bool
+    conflict: Conflict
+    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., siblings: _Optional[int] = ..., context: _Optional[bytes] = ..., expires_ms: _Optional[int] = ..., all: _Optional[_Iterable[_Union[Sibling, _Mapping]]] = ..., in_conflict: _Optional[bool] = ..., concurrent_delete: _Optional[bool] = ..., conflict: _Optional[_Union[Conflict, _Mapping]] = ...) -> None: ...
 
 from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
@@ -459,21 +503,25 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class GetItemRequest(_message.Message):
-    __slots__ = ("group", "sort", "consistency", "strict", "all_siblings")
+    __slots__ = ("group", "sort", "consistency", "strict", "all_siblings", "sloppy", "latest")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     SORT_FIELD_NUMBER: _ClassVar[int]
     CONSISTENCY_FIELD_NUMBER: _ClassVar[int]
     STRICT_FIELD_NUMBER: _ClassVar[int]
     ALL_SIBLINGS_FIELD_NUMBER: _ClassVar[int]
+    SLOPPY_FIELD_NUMBER: _ClassVar[int]
+    LATEST_FIELD_NUMBER: _ClassVar[int]
     group: bytes
     sort: bytes
     consistency: Consistency
     strict: bool
     all_siblings: bool
-    def __init__(self, group: _Optional[bytes] = ..., sort: _Optional[bytes] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., strict: _Optional[bool] = ..., all_siblings: _Optional[bool] = ...) -> None: ...
+    sloppy: bool
+    latest: bool
+    def __init__(self, group: _Optional[bytes] = ..., sort: _Optional[bytes] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., strict: _Optional[bool] = ..., all_siblings: _Optional[bool] = ..., sloppy: _Optional[bool] = ..., latest: _Optional[bool] = ...) -> None: ...
 
 class SetItemRequest(_message.Message):
-    __slots__ = ("group", "sort", "value", "context", "consistency", "strict", "ttl_ms", "request_id")
+    __slots__ = ("group", "sort", "value", "context", "consistency", "strict", "ttl_ms", "request_id", "sloppy")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     SORT_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
@@ -482,6 +530,7 @@ class SetItemRequest(_message.Message):
     STRICT_FIELD_NUMBER: _ClassVar[int]
     TTL_MS_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    SLOPPY_FIELD_NUMBER: _ClassVar[int]
     group: bytes
     sort: bytes
     value: bytes
@@ -490,49 +539,58 @@ class SetItemRequest(_message.Message):
     strict: bool
     ttl_ms: int
     request_id: bytes
-    def __init__(self, group: _Optional[bytes] = ..., sort: _Optional[bytes] = ..., value: _Optional[bytes] = ..., context: _Optional[bytes] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., strict: _Optional[bool] = ..., ttl_ms: _Optional[int] = ..., request_id: _Optional[bytes] = ...) -> None: ...
+    sloppy: bool
+    def __init__(self, group: _Optional[bytes] = ..., sort: _Optional[bytes] = ..., value: _Optional[bytes] = ..., context: _Optional[bytes] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., strict: _Optional[bool] = ..., ttl_ms: _Optional[int] = ..., request_id: _Optional[bytes] = ..., sloppy: _Optional[bool] = ...) -> None: ...
 
 class DeleteItemRequest(_message.Message):
-    __slots__ = ("group", "sort", "context", "consistency", "strict", "request_id")
+    __slots__ = ("group", "sort", "context", "consistency", "strict", "request_id", "sloppy")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     SORT_FIELD_NUMBER: _ClassVar[int]
     CONTEXT_FIELD_NUMBER: _ClassVar[int]
     CONSISTENCY_FIELD_NUMBER: _ClassVar[int]
     STRICT_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    SLOPPY_FIELD_NUMBER: _ClassVar[int]
     group: bytes
     sort: bytes
     context: bytes
     consistency: Consistency
     strict: bool
     request_id: bytes
-    def __init__(self, group: _Optional[bytes] = ..., sort: _Optional[bytes] = ..., context: _Optional[bytes] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., strict: _Optional[bool] = ..., request_id: _Optional[bytes] = ...) -> None: ...
+    sloppy: bool
+    def __init__(self, group: _Optional[bytes] = ..., sort: _Optional[bytes] = ..., context: _Optional[bytes] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., strict: _Optional[bool] = ..., request_id: _Optional[bytes] = ..., sloppy: _Optional[bool] = ...) -> None: ...
 
 class BatchGetItemsRequest(_message.Message):
-    __slots__ = ("group", "sorts", "consistency", "strict", "all_siblings")
+    __slots__ = ("group", "sorts", "consistency", "strict", "all_siblings", "sloppy", "latest")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     SORTS_FIELD_NUMBER: _ClassVar[int]
     CONSISTENCY_FIELD_NUMBER: _ClassVar[int]
     STRICT_FIELD_NUMBER: _ClassVar[int]
     ALL_SIBLINGS_FIELD_NUMBER: _ClassVar[int]
+    SLOPPY_FIELD_NUMBER: _ClassVar[int]
+    LATEST_FIELD_NUMBER: _ClassVar[int]
     group: bytes
     sorts: _containers.RepeatedScalarFieldContainer[bytes]
     consistency: Consistency
     strict: bool
     all_siblings: bool
-    def __init__(self, group: _Optional[bytes] = ..., sorts: _Optional[_Iterable[bytes]] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., strict: _Optional[bool] = ..., all_siblings: _Optional[bool] = ...) -> None: ...
+    sloppy: bool
+    latest: bool
+    def __init__(self, group: _Optional[bytes] = ..., sorts: _Optional[_Iterable[bytes]] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., strict: _Optional[bool] = ..., all_siblings: _Optional[bool] = ..., sloppy: _Optional[bool] = ..., latest: _Optional[bool] = ...) -> None: ...
 
 class BatchSetItemsRequest(_message.Message):
-    __slots__ = ("group", "entries", "consistency", "strict")
+    __slots__ = ("group", "entries", "consistency", "strict", "sloppy")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     ENTRIES_FIELD_NUMBER: _ClassVar[int]
     CONSISTENCY_FIELD_NUMBER: _ClassVar[int]
     STRICT_FIELD_NUMBER: _ClassVar[int]
+    SLOPPY_FIELD_NUMBER: _ClassVar[int]
     group: bytes
     entries: _containers.RepeatedCompositeFieldContainer[ItemWrite]
     consistency: Consistency
     strict: bool
-    def __init__(self, group: _Optional[bytes] = ..., entries: _Optional[_Iterable[_Union[ItemWrite, _Mapping]]] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., strict: _Optional[bool] = ...) -> None: ...
+    sloppy: bool
+    def __init__(self, group: _Optional[bytes] = ..., entries: _Optional[_Iterable[_Union[ItemWrite, _Mapping]]] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., strict: _Optional[bool] = ..., sloppy: _Optional[bool] = ...) -> None: ...
 
 class ItemWrite(_message.Message):
     __slots__ = ("sort", "value", "context", "ttl_ms", "request_id", "delete")
@@ -565,7 +623,7 @@ class SortRange(_message.Message):
     def __init__(self, prefix: _Optional[bytes] = ..., gte: _Optional[bytes] = ..., gt: _Optional[bytes] = ..., lte: _Optional[bytes] = ..., lt: _Optional[bytes] = ...) -> None: ...
 
 class QueryRequest(_message.Message):
-    __slots__ = ("group", "range", "reverse", "limit", "page_token", "consistency", "all_siblings", "contexts", "keys_only")
+    __slots__ = ("group", "range", "reverse", "limit", "page_token", "consistency", "all_siblings", "contexts", "keys_only", "latest")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     RANGE_FIELD_NUMBER: _ClassVar[int]
     REVERSE_FIELD_NUMBER: _ClassVar[int]
@@ -575,6 +633,7 @@ class QueryRequest(_message.Message):
     ALL_SIBLINGS_FIELD_NUMBER: _ClassVar[int]
     CONTEXTS_FIELD_NUMBER: _ClassVar[int]
     KEYS_ONLY_FIELD_NUMBER: _ClassVar[int]
+    LATEST_FIELD_NUMBER: _ClassVar[int]
     group: bytes
     range: SortRange
     reverse: bool
@@ -584,7 +643,8 @@ class QueryRequest(_message.Message):
     all_siblings: bool
     contexts: bool
     keys_only: bool
-    def __init__(self, group: _Optional[bytes] = ..., range: _Optional[_Union[SortRange, _Mapping]] = ..., reverse: _Optional[bool] = ..., limit: _Optional[int] = ..., page_token: _Optional[bytes] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., all_siblings: _Optional[bool] = ..., contexts: _Optional[bool] = ..., keys_only: _Optional[bool] = ...) -> None: ...
+    latest: bool
+    def __init__(self, group: _Optional[bytes] = ..., range: _Optional[_Union[SortRange, _Mapping]] = ..., reverse: _Optional[bool] = ..., limit: _Optional[int] = ..., page_token: _Optional[bytes] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., all_siblings: _Optional[bool] = ..., contexts: _Optional[bool] = ..., keys_only: _Optional[bool] = ..., latest: _Optional[bool] = ...) -> None: ...
 
 class QueryResponse(_message.Message):
     __slots__ = ("items", "page_token")
@@ -595,32 +655,40 @@ class QueryResponse(_message.Message):
     def __init__(self, items: _Optional[_Iterable[_Union[Item, _Mapping]]] = ..., page_token: _Optional[bytes] = ...) -> None: ...
 
 class Item(_message.Message):
-    __slots__ = ("sort", "value", "siblings", "context", "expires_ms", "all")
+    __slots__ = ("sort", "value", "siblings", "context", "expires_ms", "all", "in_conflict", "concurrent_delete", "conflict")
     SORT_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
     SIBLINGS_FIELD_NUMBER: _ClassVar[int]
     CONTEXT_FIELD_NUMBER: _ClassVar[int]
     EXPIRES_MS_FIELD_NUMBER: _ClassVar[int]
     ALL_FIELD_NUMBER: _ClassVar[int]
+    IN_CONFLICT_FIELD_NUMBER: _ClassVar[int]
+    CONCURRENT_DELETE_FIELD_NUMBER: _ClassVar[int]
+    CONFLICT_FIELD_NUMBER: _ClassVar[int]
     sort: bytes
     value: bytes
     siblings: int
     context: bytes
     expires_ms: int
     all: _containers.RepeatedCompositeFieldContainer[Sibling]
-    def __init__(self, sort: _Optional[bytes] = ..., value: _Optional[bytes] = ..., siblings: _Optional[int] = ..., context: _Optional[bytes] = ..., expires_ms: _Optional[int] = ..., all: _Optional[_Iterable[_Union[Sibling, _Mapping]]] = ...) -> None: ...
+    in_conflict: bool
+    concurrent_delete: bool
+    conflict: Conflict
+    def __init__(self, sort: _Optional[bytes] = ..., value: _Optional[bytes] = ..., siblings: _Optional[int] = ..., context: _Optional[bytes] = ..., expires_ms: _Optional[int] = ..., all: _Optional[_Iterable[_Union[Sibling, _Mapping]]] = ..., in_conflict: _Optional[bool] = ..., concurrent_delete: _Optional[bool] = ..., conflict: _Optional[_Union[Conflict, _Mapping]] = ...) -> None: ...
 
 class DeleteRangeRequest(_message.Message):
-    __slots__ = ("group", "range", "page_token", "consistency")
+    __slots__ = ("group", "range", "page_token", "consistency", "sloppy")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     RANGE_FIELD_NUMBER: _ClassVar[int]
     PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     CONSISTENCY_FIELD_NUMBER: _ClassVar[int]
+    SLOPPY_FIELD_NUMBER: _ClassVar[int]
     group: bytes
     range: SortRange
     page_token: bytes
     consistency: Consistency
-    def __init__(self, group: _Optional[bytes] = ..., range: _Optional[_Union[SortRange, _Mapping]] = ..., page_token: _Optional[bytes] = ..., consistency: _Optional[_Union[Consistency, str]] = ...) -> None: ...
+    sloppy: bool
+    def __init__(self, group: _Optional[bytes] = ..., range: _Optional[_Union[SortRange, _Mapping]] = ..., page_token: _Optional[bytes] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., sloppy: _Optional[bool] = ...) -> None: ...
 
 class DeleteRangeResponse(_message.Message):
     __slots__ = ("deleted", "page_token")

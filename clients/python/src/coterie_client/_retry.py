@@ -340,12 +340,13 @@ class Call:
             self._pool.has_contact = True
         rejected = any(it.code is StatusCode.UNAUTHENTICATED for it in failures)
         rotated = rejected and self._pool.has_outdated_secrets(link)
+        has_progress = any(not isinstance(it, Failure) or it.is_conflict for it in results)
         retried = []
         for at, result in zip(list(pending), results, strict=True):
             if not isinstance(result, Failure):
                 done[at] = result
                 self.doubt = pending.pop(at).doubt()
-            elif result.reason == "ANSWER_FULL" and len(failures) < len(results):
+            elif result.reason == "ANSWER_FULL" and has_progress:
                 continue  # The response had no room. The next request needs no pause.
             else:
                 pending[at].note(result, link.address)

@@ -36,9 +36,16 @@ if TYPE_CHECKING:
 class Keys(KeyOperations):
     """The calls that a client has for keys, and a group for items."""
 
-    def get(self, key: Data, **options: Unpack[Options]) -> bytes | None:
-        """Returns the key's latest value, or None if the key is absent."""
-        return methods.value(self._run(self._get(key, options, siblings=False)))
+    def get(
+        self, key: Data, *, merge: Merge | None = None, **options: Unpack[Options]
+    ) -> bytes | None:
+        """Returns the key's value, or None if the key is absent.
+
+        If one value would hide a concurrent update, it raises ConflictError. With `latest=True`, it
+        returns the latest value instead. With `merge`, it returns `merge(values)` for any key that
+        exists, and writes nothing.
+        """
+        return self._run(self._value(key, merge, options))
 
     def read(self, key: Data, **options: Unpack[Options]) -> Record:
         """Returns all concurrent values of the key, and their context."""
@@ -96,18 +103,23 @@ class Keys(KeyOperations):
 
         With `allow_stale`, a read that lacks a quorum or times out is repeated at ONE. `fn` gets
         the values of one replica, or none if the node reports that it reaches no replica. The other
-        values stay as siblings of the new one.
+        values stay as siblings of the new one. It implies `sloppy`, unless the call is strict.
         """
         steps = self._update(key, fn, ttl, options, keep_ttl=keep_ttl, allow_stale=allow_stale)
         return self._run(steps)
 
-    def get_many(self, keys: Iterable[Data], **options: Unpack[Options]) -> list[bytes | None]:
-        """Returns what `get` would for each key, in order. Raises BatchError if any key fails."""
-        return self._run(self._get_many(keys, methods.value, options, siblings=False))
+    def get_many(
+        self, keys: Iterable[Data], *, merge: Merge | None = None, **options: Unpack[Options]
+    ) -> list[bytes | None]:
+        """Returns what `get` would for each key, in order.
+
+        If any key fails or is in conflict, it raises BatchError, which has the result of each key.
+        """
+        return self._run(self._values(keys, merge, options))
 
     def read_many(self, keys: Iterable[Data], **options: Unpack[Options]) -> list[Record]:
         """Returns what `read` would for each key, in order. Raises BatchError if any key fails."""
-        return self._run(self._get_many(keys, methods.record, options, siblings=True))
+        return self._run(self._records(keys, options))
 
     def set_many(self, writes: Writes, **options: Unpack[Options]) -> list[Written]:
         """Writes a mapping, or a list of pairs, Put and Delete. Raises BatchError if any fails."""
@@ -124,8 +136,8 @@ class Keys(KeyOperations):
 class Client(Driver, Keys):
     """A blocking client. Threads can share it.
 
-    Every call takes the keyword arguments `consistency`, `strict` and `timeout`. A call retries on
-    other addresses until its timeout, and then raises a CoterieError.
+    Every call takes the keyword arguments `consistency`, `strict`, `sloppy`, `latest` and
+    `timeout`. A call retries on other addresses until its timeout, and then raises a CoterieError.
     """
 
     @property
@@ -141,6 +153,7 @@ class Client(Driver, Keys):
         """Yields the entries with this prefix, unsorted. `timeout` applies to each page.
 
         It includes the items of every group whose name has the prefix: see `Entry.group`.
+        A key in conflict does not end the scan: see `Entry.conflict`.
         """
         return self._scan(prefix, options, keys_only=False)
 
@@ -185,6 +198,7 @@ class Group(GroupOperations, Keys):
         An item must meet each of `prefix`, `gte`, `gt`, `lte` and `lt`, in either direction.
         `reverse` starts at the greatest sort key. `keys_only` leaves the values empty, and
         `records` adds each item's siblings and context. `page_token` continues after a `page`.
+        An item in conflict does not end the query: see `Item.conflict`.
         """
         cursor = self._query(limit, options)
         return self._client._pages(lambda *_: cursor.advance())

@@ -1,11 +1,13 @@
 """The values that callers pass and receive."""
 
+import copy
 import enum
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass, field
 from datetime import datetime, timedelta
-from typing import Final, Literal, TypeAlias, TypedDict
+from typing import Any, Final, Literal, TypeAlias, TypedDict
 
+from ._errors import ConflictError
 from ._item_names import split_item_key
 from ._register_names import split_item_name
 
@@ -29,6 +31,10 @@ class Options(TypedDict, total=False):
 
     consistency: Consistency | Literal["one", "quorum", "all", "ONE", "QUORUM", "ALL"]
     strict: bool
+    sloppy: bool
+    """Hints count in place of replicas that are down. Reads can then miss acknowledged writes."""
+    latest: bool
+    """A read of a key in conflict returns its latest value, and hides the others."""
     timeout: Duration
 
 
@@ -91,6 +97,10 @@ class Record:
 
     siblings: tuple[Sibling, ...]
     context: bytes
+    in_conflict: bool = False
+    """`get` would have raised ConflictError."""
+    concurrent_delete: bool = False
+    """A delete is concurrent with the values."""
 
     @property
     def values(self) -> list[bytes]:
@@ -109,23 +119,21 @@ class Written:
 
     context: bytes
     unchecked: bool
-    """The write did not use a majority of replicas, so timestamps decide its order.
-
-    Nodes report only a count for a batch. It is true there for every entry that shared a request
-    with an unchecked one.
-    """
+    """The write did not use a majority of replicas, so timestamps decide its order."""
 
 
 @dataclass(frozen=True)
 class Entry:
-    """A key or an item that a scan found, with its latest value."""
+    """A key or an item that a scan found."""
 
     key: bytes
     """For an item, this is an encoding of `group` and `sort`."""
     value: bytes
+    """If `conflict` is set, reading this raises it."""
     conflicted: bool
-    """The key has other concurrent values, which `read` returns."""
+    """The key has other siblings. They are no conflict if they are equal, or all plain writes."""
     expires_at: datetime | None
+    conflict: ConflictError | None = field(default=None, repr=False)
 
     @property
     def group(self) -> bytes | None:
@@ -170,15 +178,50 @@ class QueryOptions(CountOptions, total=False):
 
 @dataclass(frozen=True)
 class Item:
-    """An item that a query found, with its latest value."""
+    """An item that a query found."""
 
     sort: bytes
     value: bytes
+    """If `conflict` is set, reading this raises it."""
     conflicted: bool
-    """The item has other concurrent values."""
+    """The item has other siblings, as for `Entry`."""
     expires_at: datetime | None
     record: Record | None = None
     """All its values and their context, if the query had `records=True`."""
+    conflict: ConflictError | None = field(default=None, repr=False)
+    """It is never set with `records`, `keys_only` or `latest`."""
+
+
+class _InConflict:
+    """Takes `value` away from a result, so that no code can mistake a conflict for a value."""
+
+    conflict: Any
+
+    @property
+    def value(self) -> bytes:
+        raise copy.copy(self.conflict)
+
+    @value.setter
+    def value(self, _: bytes) -> None:
+        """The dataclass's constructor assigns every field."""
+
+    # The methods that the dataclass generates would read `value`.
+    def __eq__(self, other: object) -> bool:
+        return self is other
+
+    def __hash__(self) -> int:
+        return id(self)
+
+    def __repr__(self) -> str:
+        return f"{type(self).__name__}({self.conflict.key!r})"
+
+
+class EntryInConflict(_InConflict, Entry):
+    """An Entry whose `conflict` is set."""
+
+
+class ItemInConflict(_InConflict, Item):
+    """An Item whose `conflict` is set."""
 
 
 @dataclass(frozen=True)
