@@ -1,7 +1,10 @@
 //! `init`: creates the cluster, once.
 
+use std::fs::File;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use anyhow::Context as _;
 use clap::Args;
 use serde_json::json;
 use tonic::Code;
@@ -39,6 +42,10 @@ pub struct InitArgs {
     /// How long to wait for the initial members
     #[arg(long, value_name = "DURATION", value_parser = some_time, default_value = "60s")]
     timeout: Duration,
+    /// Do nothing if this file exists, and create it on success. For scripts that run at every
+    /// start: keep the file apart from the nodes' disks
+    #[arg(long, value_name = "FILE")]
+    marker: Option<PathBuf>,
     #[command(flatten)]
     show: Show,
 }
@@ -46,8 +53,28 @@ pub struct InitArgs {
 /// Runs the command.
 ///
 /// # Errors
-/// If a node refuses, or the time runs out.
+/// If a node refuses, the time runs out, or the marker cannot be read or written.
 pub async fn init(args: InitArgs) -> anyhow::Result<Exit> {
+    let Some(marker) = &args.marker else { return create(&args).await };
+    let name = marker.display();
+    if marker.try_exists().with_context(|| format!("cannot look for the marker {name}"))? {
+        exit::told(match args.show.output {
+            Output::Json => term::json(&json!({ "created": false })),
+            Output::Text => {
+                term::line(format_args!("The marker {name} exists. Nothing was changed."))
+                    .map_err(Into::into)
+            }
+        })?;
+        return Ok(Exit::Ok);
+    }
+    let exit = create(&args).await?;
+    File::create(marker)
+        .and_then(|file| file.sync_all())
+        .with_context(|| format!("the cluster exists, but the marker {name} cannot be written"))?;
+    Ok(exit)
+}
+
+async fn create(args: &InitArgs) -> anyhow::Result<Exit> {
     let (client, started) = (client(&args.show.target)?, Instant::now());
     let mut nodes = Candidates { addresses: client.addresses(), pinned: args.show.target.pinned };
     let (mut told, mut is_known) = (String::new(), true);

@@ -104,3 +104,21 @@ async fn init_needs_the_admin_role_and_waits_for_the_initial_members_behind_any_
     assert!(has_created(said));
     cluster.wait_ready(PATIENCE).await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_marker_keeps_a_repeated_init_from_replacing_a_lost_cluster() {
+    let (mut cluster, dir) = (Cluster::plan(Some(turn::shared().await), 3), directory());
+    let marker = dir.path().join("initialized");
+    let flags = ["--marker", marker.to_str().unwrap(), "-o", "json"];
+    cluster.spawn(0);
+    cluster.until(0, "running", |_| true).await;
+    init(&cluster, 0, &[&flags[..], &["--timeout", "1s"]].concat()).await.exits(4);
+    assert!(!marker.exists());
+    (1..3).for_each(|node| cluster.spawn(node));
+    assert!(has_created(init(&cluster, 0, &flags).await));
+
+    cluster.kill_at_once(&[0, 1, 2]);
+    (0..3).for_each(|node| restart_empty(&mut cluster, node));
+    assert!(!has_created(init(&cluster, 0, &flags).await));
+    assert_waits(&cluster, 0).await;
+}
