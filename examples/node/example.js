@@ -46,7 +46,11 @@ async function* items(group, pageSize) {
   let pageToken = Buffer.alloc(0);
   do {
     const page = await call(groups, "Query", { group, limit: pageSize, pageToken });
-    yield* page.items;
+    for (const item of page.items) {
+      // An item in conflict has an empty value. Read it with allSiblings, and merge.
+      if (item.conflict) throw new Error(`the item ${item.sort} is in conflict`);
+      yield item;
+    }
     pageToken = page.pageToken;
   } while (pageToken.length > 0);
 }
@@ -60,6 +64,20 @@ for (const [key, value] of Object.entries(carts)) {
   assert.equal(found.value.toString(), value);
   console.log(`${key}: ${found.value}`);
 }
+
+// Two writes with one context are concurrent. Get refuses to hide either, so the client merges them.
+// With `sloppy`, hints count in place of replicas that are down, and the cart stays writable.
+const cart = { key: bytes(`cart/${randomUUID()}`), sloppy: true };
+const save = (value, context) => call(kv, "Set", { ...cart, value: bytes(value), context, requestId: randomBytes(16) });
+const seen = await call(kv, "Get", cart);
+await save("milk", seen.context);
+await save("tea", seen.context);
+await assert.rejects(call(kv, "Get", cart), { code: grpc.status.FAILED_PRECONDITION });
+const both = await call(kv, "Get", { ...cart, allSiblings: true });
+await save(both.all.map(({ value }) => value.toString()).sort().join(" "), both.context);
+const merged = await call(kv, "Get", cart);
+assert.equal(merged.value.toString(), "milk tea");
+console.log(`merged a conflict: ${merged.value}`);
 
 const group = bytes(`order/${randomUUID()}`);
 for (const name of ["tea", "apples", "milk", "eggs", "bread"]) {

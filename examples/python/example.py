@@ -115,7 +115,11 @@ class Cluster:
             request = kv.ScanRequest(prefix=prefix, page_token=token)
             try:
                 for page in self.stubs[attempt % len(self.stubs)].Scan(request):
-                    yield from page.entries
+                    for entry in page.entries:
+                        # A key in conflict has an empty value. Read it with all_siblings, and merge.
+                        if entry.HasField("conflict"):
+                            raise ValueError(f"{entry.key!r} is in conflict")
+                        yield entry
                     token = page.page_token
                 return
             except grpc.RpcError as error:
@@ -143,6 +147,13 @@ def main():
     context = cluster.get(b"python/once").context
     cluster.set(b"python/once", b"left", context)
     cluster.set(b"python/once", b"right", context)
+    try:
+        cluster.get(b"python/once")
+    except grpc.RpcError as error:
+        assert error.code() == grpc.StatusCode.FAILED_PRECONDITION
+        print("conflict reported:", error.details())
+    else:
+        sys.exit("a Get hid one of two updates")
     both = cluster.get(b"python/once", all_siblings=True)
     values = sorted(sibling.value for sibling in both.all)
     assert values == [b"left", b"right"], values
