@@ -16,6 +16,7 @@
 //! replica frees its value (see `freed`).
 
 mod conflict;
+mod cutoff;
 pub(crate) mod digest;
 mod freed;
 mod history;
@@ -32,7 +33,7 @@ pub use self::history::{Fingerprint, REPLACES_MAX};
 use self::history::{Histories, History, Lineage};
 pub use self::sibling::{Content, Sibling};
 pub use self::vector::VersionVector;
-use crate::base::types::{Actor, Dot, Key, Partition, RecordHash, RequestId, Wall};
+use crate::base::types::{Actor, Dot, Key, Partition, RecordHash, RequestId, Stamp, Wall};
 use crate::protocol::wire::codec::{DecodeError, Reader, Write};
 
 /// The version of the canonical encoding, for a record without write history.
@@ -41,6 +42,8 @@ const FORMAT: u8 = 1;
 const FORMAT_WITH_HISTORY: u8 = 2;
 /// The same, with each history followed by a flag and, if the value was freed, its fingerprint.
 const FORMAT_WITH_FREED: u8 = 3;
+/// The same, followed by a flag and, if the sibling has one, its cutoff. It needs feature level 8.
+const FORMAT_WITH_CUTOFF: u8 = 4;
 /// A sealed record begins with its checksum.
 const CRC_BYTES: usize = 4;
 /// The fewest bytes a sibling takes: dot, flags and an empty value's length.
@@ -247,6 +250,11 @@ impl Record {
         self.lineage().has_ignored_list(request)
     }
 
+    /// Whether a sibling is an attempt of this request that had read a majority.
+    pub(crate) fn has_checked_attempt(&self, request: RequestId) -> bool {
+        self.siblings.iter().any(|it| it.request == Some(request) && self.lineage().is_checked(it))
+    }
+
     /// The siblings that no other sibling has replaced, oldest first.
     pub fn unreplaced(&self) -> Vec<&Sibling> {
         self.lineage().unreplaced().into_vec()
@@ -307,11 +315,12 @@ impl Record {
 
     /// The oldest format that can hold the record.
     fn format(&self) -> u8 {
-        match (self.has_freed(), self.has_history()) {
-            (true, _) => FORMAT_WITH_FREED,
-            (false, true) => FORMAT_WITH_HISTORY,
-            (false, false) => FORMAT,
-        }
+        let format = |(_, history): &(Dot, History)| match (history.cutoff, history.freed) {
+            (Some(_), _) => FORMAT_WITH_CUTOFF,
+            (None, Some(_)) => FORMAT_WITH_FREED,
+            (None, None) => FORMAT_WITH_HISTORY,
+        };
+        self.histories.iter().map(format).max().unwrap_or(FORMAT)
     }
 
     fn encode_into(&self, out: &mut impl Write) {
@@ -331,6 +340,10 @@ impl Record {
             if let Some(fingerprint) = history.freed {
                 out.put_u64_le(fingerprint.0);
             }
+            if format >= FORMAT_WITH_CUTOFF {
+                out.bool(history.cutoff.is_some());
+                history.cutoff.into_iter().for_each(|cutoff| out.put_u64_le(cutoff.0));
+            }
         }
     }
 
@@ -341,7 +354,7 @@ impl Record {
     pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
         let format = match reader.u8()? {
-            known @ FORMAT..=FORMAT_WITH_FREED => known,
+            known @ FORMAT..=FORMAT_WITH_CUTOFF => known,
             other => return Err(DecodeError::Version(other)),
         };
         let mut record = Self::only_seen(VersionVector::decode(&mut reader)?);
@@ -357,6 +370,9 @@ impl Record {
                         return Err(DecodeError::Malformed("freed value"));
                     }
                     history.freed = Some(Fingerprint(reader.u64()?));
+                }
+                if format >= FORMAT_WITH_CUTOFF && reader.bool()? {
+                    history.cutoff = Some(Stamp(reader.u64()?));
                 }
                 if history != *History::NONE {
                     histories.push((sibling.dot, history));
@@ -442,7 +458,7 @@ pub(crate) fn stored_hash(stored: &[u8]) -> Option<RecordHash> {
 /// Whether `stored` is an intact record in a format that only a later release can read. Such a
 /// record is unreadable here, but it is not damaged and must not be dropped or rebuilt.
 pub(crate) fn is_newer_format(partition: Partition, key: &Key, stored: &Bytes) -> bool {
-    stored.get(CRC_BYTES).is_some_and(|&format| format > FORMAT_WITH_FREED)
+    stored.get(CRC_BYTES).is_some_and(|&format| format > FORMAT_WITH_CUTOFF)
         && Sealed { stored: stored.clone() }.verify(partition, key).is_ok()
 }
 
@@ -499,6 +515,9 @@ pub(crate) mod tests {
                         sibling,
                     ),
                 };
+                if (what, id) == (1, 2) {
+                    replicas[at].cut_off_before(dot);
+                }
             }
             replicas
         })

@@ -43,6 +43,8 @@ pub(super) struct History {
     replaces: Vec<Fingerprint>,
     /// The sibling's own fingerprint, once its value has been freed.
     pub(super) freed: Option<Fingerprint>,
+    /// Writes with an earlier stamp count as replaced: see [`super::cutoff`].
+    pub(super) cutoff: Option<Stamp>,
 }
 
 /// What a write was based on, and so how far its list can be trusted.
@@ -96,7 +98,7 @@ impl Fingerprint {
 
 impl History {
     pub(super) const NONE: &Self =
-        &Self { basis: Basis::Context, replaces: Vec::new(), freed: None };
+        &Self { basis: Basis::Context, replaces: Vec::new(), freed: None, cutoff: None };
 
     /// Lists `alias` too, if `request` is listed.
     pub(super) fn add_alias(&mut self, request: Fingerprint, alias: Fingerprint) {
@@ -106,7 +108,7 @@ impl History {
     }
 
     pub(super) fn encoded_len(&self) -> usize {
-        1 + 8 * self.replaces.len() + self.freed.map_or(0, |_| 9)
+        1 + 8 * self.replaces.len() + self.freed.map_or(0, |_| 9) + self.cutoff.map_or(0, |_| 9)
     }
 
     pub(super) fn encode(&self, out: &mut impl Write) {
@@ -127,7 +129,7 @@ impl History {
         }
         let plain = [Basis::Majority, Basis::Blind, Basis::BlindOverBlind];
         let basis = plain.into_iter().find(|it| *it as u8 == head & BASIS_BITS).unwrap_or_default();
-        Ok(Self { basis, replaces, freed: None })
+        Ok(Self { basis, replaces, freed: None, cutoff: None })
     }
 }
 
@@ -147,7 +149,12 @@ impl<'a> Lineage<'a> {
             None if self.histories.iter().any(is_blind) => Basis::BlindOverBlind,
             None => Basis::Blind,
         };
-        History { basis, replaces: self.replaced_by(covered), freed: None }
+        // A sibling that is listed already has its place in the list of a newer one. Its own list is
+        // older still, and would push more recent requests out.
+        let mut superseded = self.unreplaced();
+        superseded.retain(|sibling| covered.covers(sibling.dot));
+        let cutoff = superseded.iter().filter_map(|it| self.history(it.dot).cutoff).max();
+        History { basis, replaces: self.replaced_by(&superseded), freed: None, cutoff }
     }
 
     /// The dot for the receipt of a request that a sibling has replaced, if one has. The request's
@@ -220,7 +227,20 @@ impl<'a> Lineage<'a> {
             let is_listed = |request| self.history(dot).replaces.contains(&request);
             left.retain(|it| it.dot >= dot || !self.request_of(it).is_some_and(is_listed));
         }
+        let holders = left.clone();
+        left.retain(|it| !holders.iter().any(|holder| self.cuts_off(holder, it)));
         left
+    }
+
+    /// Two plain writes need no cutoff, because their timestamps already decide which one is read.
+    fn cuts_off(self, holder: &Sibling, sibling: &Sibling) -> bool {
+        Some(sibling.dot.stamp) < self.history(holder.dot).cutoff
+            && !(self.is_plain(holder) && self.is_plain(sibling))
+    }
+
+    /// Whether the sibling's write had read a majority.
+    pub(super) fn is_checked(self, sibling: &Sibling) -> bool {
+        self.history(sibling.dot).basis == Basis::Majority
     }
 
     /// Whether the sibling was written without a context.
@@ -254,13 +274,8 @@ impl<'a> Lineage<'a> {
         siblings.iter().filter_map(find).collect()
     }
 
-    /// What a write with `context` lists: the siblings that it supersedes, newest first, and then
-    /// their own lists, merged.
-    fn replaced_by(self, context: &VersionVector) -> Vec<Fingerprint> {
-        // A sibling that is listed already has its place in the list of a newer one. Its own list is
-        // older still, and would push more recent requests out.
-        let mut superseded = self.unreplaced();
-        superseded.retain(|sibling| context.covers(sibling.dot));
+    /// What a write lists: the siblings that it supersedes, newest first, and then their own lists, merged.
+    fn replaced_by(self, superseded: &[&Sibling]) -> Vec<Fingerprint> {
         let newest_first = || superseded.iter().rev();
         let lists: SmallVec<[_; 1]> = newest_first().map(|it| self.list_of(it)).collect();
         let inherited = merge_lists(&lists);
