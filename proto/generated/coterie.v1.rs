@@ -2598,7 +2598,7 @@ pub struct ReplicaState {
     pub is_disk_unreadable: bool,
     #[prost(enumeration = "ClockProblem", tag = "5")]
     pub clock: i32,
-    /// Whether its replication.min_zones is 2.
+    /// Whether its quorum writes must reach two zones (replication.min_zones).
     #[prost(bool, tag = "6")]
     pub needs_two_zones: bool,
     /// The newest placement version, if the replicas in that version have this node's data.
@@ -2946,7 +2946,7 @@ pub struct ZoneTolerance {
     /// Explains min_zones_enforced.
     #[prost(string, tag = "4")]
     pub durability: ::prost::alloc::string::String,
-    /// The nodes that are known to have replication.min_zones = 1.
+    /// The nodes that are known to accept writes in one zone.
     #[prost(string, repeated, tag = "5")]
     pub not_enforcing: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(message, repeated, tag = "6")]

@@ -46,15 +46,14 @@ pub use self::sections::{
 };
 pub(crate) use self::settings::Config;
 use self::values::{
-    AUTO, AutoSize, Domain, Filter, HealAfter, Host, Label, LevelLimit, Parse, Ratio, Size, Url,
-    duration_text, size_text,
+    AUTO, AutoSize, AutoZones, Domain, Filter, HealAfter, Host, Label, LevelLimit, Parse, Ratio,
+    Size, Url, duration_text, size_text,
 };
 pub(crate) use self::values::{HEALING_TIME_MAX, is_heal_after};
 pub use self::values::{LogFormat, Seed};
 use crate::base::collections::ColdSort as _;
 use crate::base::types::NodeName;
 use crate::protocol::control::Consent;
-use crate::protocol::ring::zones::MinZones;
 use crate::security::secrets::redact_setting;
 pub use crate::security::{Mode as SecurityMode, SecuritySettings};
 
@@ -486,10 +485,7 @@ impl Replication {
         Self {
             replicas,
             partitions: layers.number("replication.partitions", 1, 16_384),
-            min_zones: match layers.number("replication.min_zones", 1_u8, 2) {
-                1 => MinZones::One,
-                _ => MinZones::Two,
-            },
+            min_zones: layers.get::<AutoZones>("replication.min_zones").0,
             sloppy: layers.get("replication.sloppy"),
         }
     }

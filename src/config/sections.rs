@@ -84,8 +84,8 @@ pub struct Replication {
     pub replicas: u8,
     /// Q.
     pub partitions: u16,
-    /// How many zones must store a write before it is acknowledged.
-    pub min_zones: MinZones,
+    /// How many zones must store a write before it is acknowledged; none if that follows from the placement.
+    pub min_zones: Option<MinZones>,
     /// Whether requests use a sloppy quorum without asking for it.
     pub sloppy: bool,
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::units;
 use crate::base::types::{NAME_BYTES_MAX, NodeId, NodeName};
+use crate::protocol::ring::zones::MinZones;
 use crate::protocol::wire::feature::FeatureLevel;
 use crate::security::{Mode, node_server_name};
 use crate::store::Durability;
@@ -46,7 +47,11 @@ pub(super) struct Size(pub u64);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct AutoSize(pub Option<u64>);
 
-/// How an [`AutoSize`] without a size is written.
+/// A number of zones, or none if it follows from the placement.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct AutoZones(pub Option<MinZones>);
+
+/// How an [`AutoSize`] or [`AutoZones`] without a value is written.
 pub(super) const AUTO: &str = "auto";
 
 /// A part of one.
@@ -222,6 +227,17 @@ impl Parse for AutoSize {
             return Some(Self(None));
         }
         Some(Self(Some(Size::parse(raw)?.0)))
+    }
+}
+
+impl Parse for AutoZones {
+    const ALLOWED: &'static str = "1, 2 or \"auto\"";
+    fn parse(raw: &Raw) -> Option<Self> {
+        match u64::parse(raw) {
+            Some(1) => Some(Self(Some(MinZones::One))),
+            Some(2) => Some(Self(Some(MinZones::Two))),
+            _ => (raw.keyword().as_deref() == Some(AUTO)).then_some(Self(None)),
+        }
     }
 }
 

@@ -36,7 +36,12 @@ impl Config {
             ("membership.heal_after", self.heal_after_literal()),
             ("replication.replicas", self.replication.replicas.to_string()),
             ("replication.partitions", self.replication.partitions.to_string()),
-            ("replication.min_zones", self.replication.min_zones.count().to_string()),
+            (
+                "replication.min_zones",
+                self.replication
+                    .min_zones
+                    .map_or_else(|| quoted(AUTO), |it| it.count().to_string()),
+            ),
             ("replication.sloppy", self.replication.sloppy.to_string()),
             ("storage.durability", quoted(self.storage.durability.name())),
             ("storage.min_free", size(self.storage.min_free)),

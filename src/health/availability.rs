@@ -9,9 +9,9 @@
 //!   reads a majority, and then writes to a majority in every live placement version.
 //! - A register needs a majority of replicas that both accept writes and are not rebuilding registers.
 //!   Links are not considered for that, because its requests can be relayed.
-//!   With `replication.min_zones = 2`, those replicas must also be in two zones.
+//!   If the called node requires it, those replicas must also be in two zones.
 //!
-//! Hints are ignored. A request that is not strict may still succeed on a sloppy quorum.
+//! Hints are ignored. A sloppy request may still succeed.
 //! `coterie-sim --verdict` compares this model with the core.
 
 use rustc_hash::FxHashMap;
@@ -225,7 +225,7 @@ impl Availability {
         assumed.map(|node| node.name.as_str())
     }
 
-    /// Whether any member is known to have `replication.min_zones = 2`.
+    /// Whether any member is known to require two zones for its writes.
     pub(super) fn needs_two_zones(&self) -> bool {
         self.nodes.iter().any(|node| node.needs_two_zones == Some(true))
     }

@@ -380,7 +380,7 @@ impl Reports<'_> {
     }
 }
 
-/// Whether a node has `replication.min_zones = 2`, if that is known.
+/// Whether a node requires two zones for its writes, if that is known.
 pub(super) fn needs_two_zones(node: &NodeView) -> Option<bool> {
     Some(node.report.as_ref()?.replica.as_ref()?.needs_two_zones)
 }

@@ -30,13 +30,13 @@ impl ZoneTolerance {
             nodes.map(|node| node.member().name.clone()).collect::<Vec<_>>()
         });
         let durability = match (not_enforcing.len(), unknown.len()) {
-            (0, 0) => "Yes: replication.min_zones is 2 on every node.".to_owned(),
+            (0, 0) => "Yes: every node requires it.".to_owned(),
             (0, _) => {
                 format!("Unknown: could not read the setting of {}.", some_of(&unknown, ", "))
             }
             (nodes, _) => format!(
-                "No: replication.min_zones is 1 on {}, so a lost zone can take acknowledged \
-                 writes with it.",
+                "No: writes through {} need only one, so a lost zone can take acknowledged writes with \
+                 it. Use three zones, and do not set replication.min_zones to 1.",
                 if nodes == view.nodes.len() {
                     "every node".to_owned()
                 } else {

@@ -64,7 +64,7 @@ impl World {
             Worker::new(self.worker_config(at, index, Boot(boot), seed))
                 .with_interpreter(program::INTERPRETER)
                 .with_sloppy(self.config.sloppy)
-                .with_min_zones(self.min_zones.get(at).copied().unwrap_or_default())
+                .with_min_zones(self.min_zones.get(at).copied())
         });
         let workers = workers.collect();
         let process = Process {

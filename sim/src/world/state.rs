@@ -175,7 +175,7 @@ pub(crate) struct World {
     /// The offer counts of the workers that have ended.
     pub(super) past_offers: Vec<[u64; 3]>,
     pub(crate) tap: Option<Tapper>,
-    /// `replication.min_zones` by node, for processes that start from now on. It is 1 for those left out.
+    /// `replication.min_zones` by node, for processes that start from now on. It is "auto" for those left out.
     pub(crate) min_zones: Vec<MinZones>,
     /// The nodes to which `config.level_limit` no longer applies.
     pub(crate) upgraded: SmallSet<usize>,

@@ -15,6 +15,7 @@ use crate::ports::calls::Calls;
 use crate::proto::{
     ClockProblem, DiskUsage, NodeReport, PeerObservations, PortState, ReplicaState, Workload,
 };
+use crate::protocol::ring::zones;
 use crate::store::{DiskSpace, Store};
 
 /// The report without its status and its security.
@@ -35,7 +36,9 @@ pub(crate) fn read(
         is_disk_full: store.reserve().is_some_and(|reserve| reserve.is_full),
         is_disk_unreadable: collector.read_failures.is_recent(stats.store_reads_failed, now),
         clock: clock.into(),
-        needs_two_zones: settings.replication.min_zones.count() > 1,
+        needs_two_zones: host
+            .view()
+            .is_some_and(|view| zones::is_enforced(settings.replication.min_zones, &view)),
         copied: host.copied_version().map(Into::into),
         ..ReplicaState::default()
     };

@@ -116,7 +116,7 @@ pub(crate) fn availability(gauges: Gauges, page: &mut Page) {
     let help =
         "1 if keys, registers and membership are known to keep a quorum without any one zone.";
     page.gauge("coterie_zone_loss_tolerated", help, u8::from(zones.can_lose_zone));
-    let help = "1 if every node is known to have replication.min_zones = 2.";
+    let help = "1 if every node is known to require two zones for quorum writes.";
     page.gauge("coterie_min_zones_enforced", help, u8::from(zones.min_zones_enforced));
     let help = "Partitions that would be unavailable without a zone.";
     let family = page.family("coterie_zone_loss_unavailable_partitions", Kind::Gauge, help);

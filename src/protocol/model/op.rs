@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::context::{Context, ContextError};
-use super::quorum::Consistency;
+use super::quorum::{Consistency, QuorumKind};
 use super::record::{Conflict, VersionVector};
 use crate::base::types::{ClusterId, Dot, Key, NodeName, Partition, RequestId, Wall};
 
@@ -108,7 +108,7 @@ pub struct Failure {
     pub missing: Vec<NodeName>,
     /// Whether something may have been written: false means that certainly nothing was.
     pub maybe_applied: bool,
-    /// Whether enough nodes were up for the same request with `sloppy`. It is not sent to peers.
+    /// Whether enough nodes were up for the same request with `sloppy`.
     pub sloppy_would_work: bool,
 }
 
@@ -167,11 +167,11 @@ pub enum Reason {
     /// The node is stopping; nothing was begun.
     #[error("the node is shutting down; the request was not started")]
     ShuttingDown,
-    /// Strict requests wait until a majority has confirmed that this node forgot nothing. Reads
-    /// of values that may have expired wait until a majority has confirmed the time.
+    /// A restarted node may be an old copy of itself until its peers have confirmed that it forgot
+    /// nothing. Reads of values that may have expired wait until a majority has confirmed the time.
     #[error(
-        "this node cannot serve strict requests until a majority of members has confirmed it \
-         after startup, and cannot set or judge a TTL until a majority agrees on the time"
+        "the request needs a node whose data the members have not confirmed since it started, or it \
+         sets or judges a TTL while no majority agrees on the time"
     )]
     NotConfirmed,
     /// Strict requests are served by members of the newest placement version: nobody waits for the reads
@@ -205,6 +205,18 @@ impl Op {
     pub fn set(key: Key, value: Bytes, consistency: Consistency) -> Self {
         let put = Put { value: Some(value), ttl_ms: None, context: None, request: None };
         Self { key, consistency, strict: false, sloppy: false, action: Action::Put(put) }
+    }
+
+    /// Who counts toward its R and W. One answer promises nothing, so ONE is sloppy.
+    #[must_use]
+    pub fn quorum(&self) -> QuorumKind {
+        if self.strict {
+            QuorumKind::Strict
+        } else if self.sloppy || self.consistency == Consistency::One {
+            QuorumKind::Sloppy
+        } else {
+            QuorumKind::Replicas
+        }
     }
 
     /// The op's partition on a ring of `partitions` arcs.

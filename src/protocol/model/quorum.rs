@@ -12,6 +12,24 @@ use smallvec::SmallVec;
 pub use crate::base::consistency::{Consistency, majority};
 use crate::base::types::NodeId;
 
+/// Who counts toward the R and W of a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum QuorumKind {
+    /// Replicas, and hints in their place. A read can miss an acknowledged write.
+    Sloppy,
+    /// Replicas only, so every read meets every acknowledged write. This is the default.
+    Replicas,
+    /// The same, with at least a majority, and a read makes what it returns durable on one.
+    Strict,
+}
+
+impl QuorumKind {
+    #[must_use]
+    pub fn is_strict(self) -> bool {
+        self == Self::Strict
+    }
+}
+
 /// Whether too few of the `voters` are left without `lost` of them.
 pub(crate) fn is_majority_lost(voters: usize, lost: usize) -> bool {
     voters > 0 && voters.saturating_sub(lost) < majority(voters)

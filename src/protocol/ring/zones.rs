@@ -5,8 +5,12 @@
 
 use smallvec::SmallVec;
 
+use super::placement::{Placement, View};
+use crate::base::consistency::majority;
+use crate::base::types::Partition;
+
 /// How many zones must store a write. The node that the client calls decides.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum MinZones {
     #[default]
     One = 1,
@@ -16,7 +20,10 @@ pub enum MinZones {
 /// Why a write is not stored in two zones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub enum ZoneShortage {
-    #[error("the write cannot reach a second zone, which replication.min_zones = 2 requires")]
+    #[error(
+        "the write cannot reach a second zone, so losing one zone could lose it; \
+         replication.min_zones = 1 accepts that risk"
+    )]
     Unreachable,
     #[error(
         "replication.min_zones is 2, but the key does not have replicas in two zones; check the \
@@ -29,6 +36,37 @@ impl MinZones {
     pub fn count(self) -> u8 {
         self as u8
     }
+}
+
+/// Whether a partition has replicas in three zones, in every live version. Only then can its writes
+/// wait for a second zone while any one is lost.
+pub(crate) fn spans_three(view: &View, partition: Partition) -> bool {
+    view.live().iter().all(|version| {
+        let mut zones = zones_of(&version.placement, partition).filter(|it| !it.is_empty());
+        let first = zones.next();
+        let second = zones.find(|it| Some(*it) != first);
+        zones.any(|it| Some(it) != first && Some(it) != second)
+    })
+}
+
+/// Whether a majority of a partition's replicas could be in one zone, in some live version.
+pub(crate) fn one_has_majority(view: &View, partition: Partition) -> bool {
+    view.live().iter().any(|version| {
+        let zones = || zones_of(&version.placement, partition);
+        let needed = majority(version.placement.replicas.into());
+        zones().any(|zone| zones().filter(|&it| it == zone || it.is_empty()).count() >= needed)
+    })
+}
+
+/// Whether every quorum write survives the loss of a zone, or fails. A `setting` of `None` is "auto".
+pub(crate) fn is_enforced(setting: Option<MinZones>, view: &View) -> bool {
+    let all_span_three = || (0..view.partitions()).all(|it| spans_three(view, Partition(it)));
+    setting.map_or_else(all_span_three, |it| it == MinZones::Two)
+}
+
+fn zones_of(placement: &Placement, partition: Partition) -> impl Iterator<Item = &str> {
+    let replicas = placement.replicas(partition).iter();
+    replicas.map(|&member| placement.members[usize::from(member)].zone.as_str())
 }
 
 /// A zone whose loss could destroy all copies, each given as the zones of its holder and its target.

@@ -5,7 +5,7 @@ use crate::base::types::{
 };
 use crate::protocol::model::context::ContextError;
 use crate::protocol::model::op::{Failure, Outcome, Put, Reason, Receipt};
-use crate::protocol::model::quorum::Consistency;
+use crate::protocol::model::quorum::{Consistency, QuorumKind};
 use crate::protocol::model::record::{Content, Record, Sibling, VersionVector};
 use crate::protocol::model::rounds::{Cut, Ghosts, Missed, PastCut};
 use crate::protocol::model::tree::{LeafSet, Tree};
@@ -114,7 +114,7 @@ fn forwarding(record: &Record) -> Vec<PeerMessage> {
         request: Some(RequestId(*b"0123456789abcdef")),
     };
     let delete = Put { value: None, ttl_ms: None, context: None, request: None };
-    let forward = |put, consistency, strict, again| {
+    let forward = |put, consistency, quorum, again| {
         let (call, session, sequence, deadline, key) = (CALL, 11, 12, Mono(13), key());
         let forward = ForwardRequest {
             call,
@@ -124,7 +124,7 @@ fn forwarding(record: &Record) -> Vec<PeerMessage> {
             key,
             put,
             consistency,
-            strict,
+            quorum,
             again,
         };
         PeerMessage::Forward(Box::new(forward))
@@ -141,9 +141,9 @@ fn forwarding(record: &Record) -> Vec<PeerMessage> {
     let mut all = vec![
         PeerMessage::OpenSession(OpenSession { boot: Boot(21) }),
         PeerMessage::Session(Session { boot: Boot(21), nonce: 22, now: Mono(23) }),
-        forward(set.clone(), Consistency::One, true, false),
-        forward(set, Consistency::Quorum, false, true),
-        forward(delete, Consistency::All, false, false),
+        forward(set.clone(), Consistency::One, QuorumKind::Strict, false),
+        forward(set, Consistency::Quorum, QuorumKind::Sloppy, true),
+        forward(delete, Consistency::All, QuorumKind::Sloppy, false),
         PeerMessage::ForwardReply(CALL, ForwardAnswer::NotBegun),
         PeerMessage::ForwardReply(CALL, ForwardAnswer::NoSession),
         ended(Outcome::Written(receipt(false))),

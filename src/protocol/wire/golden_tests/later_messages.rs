@@ -6,7 +6,7 @@ use super::first_messages::{CALL, PARTITION, ROUND, dot, key, name};
 use crate::base::types::{Boot, Mono, NodeId, Partition, RoundNumber, Wall};
 use crate::protocol::model::expiry::TimeRange;
 use crate::protocol::model::op::{Failure, Put, Reason, Receipt};
-use crate::protocol::model::quorum::Consistency;
+use crate::protocol::model::quorum::{Consistency, QuorumKind};
 use crate::protocol::model::record::Record;
 use crate::protocol::model::record::digest::Digest;
 use crate::protocol::model::rounds::CutId;
@@ -60,7 +60,7 @@ fn forwarding(record: &Record) -> Vec<PeerMessage> {
         key: key(),
         put: Put { value: Some("value".into()), ttl_ms: None, context: None, request: None },
         consistency: Consistency::Quorum,
-        strict: true,
+        quorum: QuorumKind::Strict,
         again: false,
     });
     let receipt = Receipt {

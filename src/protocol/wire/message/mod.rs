@@ -60,7 +60,7 @@ pub use self::sync::{SyncAnswer, SyncAsk, SyncDifference, SyncRange};
 use super::codec::DecodeError;
 use crate::base::types::{Boot, Dot, Key, Mono, NodeName, Partition, RecordHash, RoundNumber};
 use crate::protocol::model::op::{Outcome, Put, Receipt};
-use crate::protocol::model::quorum::Consistency;
+use crate::protocol::model::quorum::{Consistency, QuorumKind};
 use crate::protocol::model::record::{Content, Record, Sealed, Sibling, VersionVector};
 
 /// The version of the envelope and of every message in it.
@@ -235,8 +235,8 @@ pub struct ForwardRequest {
     pub put: Put,
     /// W.
     pub consistency: Consistency,
-    /// Whether it is strict.
-    pub strict: bool,
+    /// Who counts toward W. [`QuorumKind::Replicas`] needs feature level 8.
+    pub quorum: QuorumKind,
     /// Whether another replica may have begun it: R replicas are asked for what that has written.
     pub again: bool,
 }

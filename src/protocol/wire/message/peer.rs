@@ -45,7 +45,7 @@ pub enum PeerMessage {
     ForwardReply(CallId, ForwardAnswer),
 
     // Zones.
-    /// A `ForwardRequest` from a node with `replication.min_zones = 2`.
+    /// A `ForwardRequest` that must reach two zones.
     TwoZoneForward(Box<ForwardRequest>),
     /// Fails such a call for lack of a second zone.
     ZoneFailure(CallId, ZoneShortage, Failure),

@@ -19,12 +19,12 @@ use crate::base::types::{
 };
 use crate::protocol::model::context::ContextError;
 use crate::protocol::model::op::{Failure, Outcome, Put, Reason, Receipt};
-use crate::protocol::model::quorum::Consistency;
+use crate::protocol::model::quorum::{Consistency, QuorumKind};
 use crate::protocol::model::record::{Sibling, VersionVector};
 use crate::protocol::model::scan::ScanFilter;
 use crate::protocol::ring::zones::ZoneShortage;
 use crate::protocol::wire::allowance::{Allowance, Oversized};
-use crate::protocol::wire::codec::{DecodeError, Reader, Write};
+use crate::protocol::wire::codec::{DecodeError, Reader, Write, decode_listed, encode_listed};
 
 pub(super) fn encode_data(message: &PeerMessage, out: &mut impl Write) {
     match message {
@@ -424,6 +424,8 @@ fn decode_read_answer(r: &mut Reader) -> Result<ReadAnswer, DecodeError> {
     })
 }
 
+const QUORUMS: [QuorumKind; 3] = [QuorumKind::Sloppy, QuorumKind::Strict, QuorumKind::Replicas];
+
 fn encode_forward(tag: u8, forward: &ForwardRequest, out: &mut impl Write) {
     out.put_u8(tag);
     out.put_u64_le(forward.call.0);
@@ -436,7 +438,7 @@ fn encode_forward(tag: u8, forward: &ForwardRequest, out: &mut impl Write) {
         Consistency::Quorum => 2,
         Consistency::All => 3,
     });
-    out.bool(forward.strict);
+    encode_listed(&QUORUMS, forward.quorum, out);
     out.bool(forward.again);
     let put = &forward.put;
     out.bool(put.value.is_some());
@@ -470,7 +472,7 @@ fn decode_forward(r: &mut Reader) -> Result<ForwardRequest, DecodeError> {
             3 => Consistency::All,
             _ => return Err(DecodeError::Malformed("consistency")),
         },
-        strict: r.bool()?,
+        quorum: decode_listed(&QUORUMS, r)?,
         again: r.bool()?,
         put: Put {
             value: option(r, Reader::bytes)?,
@@ -519,6 +521,10 @@ const REASONS: [Reason; 14] = [
     Reason::RoundsUnknown,
 ];
 
+/// A failure's `maybe_applied` and `sloppy_would_work`. Only a write with [`QuorumKind::Replicas`] gets
+/// the latter, so its sender can read it.
+const VERDICTS: [(bool, bool); 4] = [(false, false), (true, false), (false, true), (true, true)];
+
 fn encode_failure(failure: &Failure, out: &mut impl Write) {
     let code = REASONS.iter().position(|reason| *reason == failure.reason);
     // Any other context error is found before a request is forwarded.
@@ -526,19 +532,15 @@ fn encode_failure(failure: &Failure, out: &mut impl Write) {
     out.put_u32_le(failure.needed);
     encode_names(&failure.reached, out);
     encode_names(&failure.missing, out);
-    out.bool(failure.maybe_applied);
+    encode_listed(&VERDICTS, (failure.maybe_applied, failure.sloppy_would_work), out);
 }
 
 fn decode_failure(r: &mut Reader) -> Result<Failure, DecodeError> {
     let code = usize::try_from(r.varint()?).unwrap_or(usize::MAX);
-    Ok(Failure {
-        reason: *REASONS.get(code).ok_or(DecodeError::Malformed("reason"))?,
-        needed: r.u32()?,
-        reached: list(r, 2, decode_name)?,
-        missing: list(r, 2, decode_name)?,
-        maybe_applied: r.bool()?,
-        sloppy_would_work: false,
-    })
+    let reason = *REASONS.get(code).ok_or(DecodeError::Malformed("reason"))?;
+    let (needed, reached, missing) = (r.u32()?, list(r, 2, decode_name)?, list(r, 2, decode_name)?);
+    let (maybe_applied, sloppy_would_work) = decode_listed(&VERDICTS, r)?;
+    Ok(Failure { reason, needed, reached, missing, maybe_applied, sloppy_would_work })
 }
 
 fn encode_dot(dot: Dot, out: &mut impl Write) {

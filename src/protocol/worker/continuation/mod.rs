@@ -66,6 +66,8 @@ pub enum Timer {
     RetryReplica(OpId, usize),
     /// A replica has left a write unanswered for several replica timeouts.
     Overdue(OpId, usize),
+    /// Read again from a replica that was not confirmed when it answered.
+    Recheck(OpId, usize),
     Rebalance,
     Cleanup,
     GcSweep,

@@ -1,8 +1,8 @@
 //! Counting the acknowledgements of one replicated record.
 //!
 //! Each replica is a *target*, with a slot to fill in every live placement version that lists it.
-//! Two tallies are kept per version: who *stores* the record, and who *counts* toward W. A strict
-//! request counts no hints, and no request counts a hint while its replica is still awaited. Both
+//! Two tallies are kept per version: who *stores* the record, and who *counts* toward W. Only a sloppy
+//! request counts hints, and not while their replicas are still awaited. Both
 //! tallies count distinct nodes in distinct slots. Every stored copy counts toward `min_zones`.
 
 use std::ops::{Index, IndexMut};
@@ -13,7 +13,7 @@ use smallvec::{SmallVec, smallvec};
 use crate::base::collections::SmallSet;
 use crate::base::types::{NodeId, NodeName};
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::model::quorum::{Consistency, Tally};
+use crate::protocol::model::quorum::{Consistency, QuorumKind, Tally};
 use crate::protocol::ring::placement::Versions;
 use crate::protocol::ring::zones::{MinZones, fatal_zone};
 use crate::protocol::wire::message::PlacementTag;
@@ -24,7 +24,7 @@ use crate::protocol::worker::services::{Env, Needed, Route, zones};
 pub struct Acks {
     route: Arc<Route>,
     needed: Needed,
-    strict: bool,
+    quorum: QuorumKind,
     min_zones: MinZones,
     /// The route's versions that have since retired. Nobody reads them, so they need no quorum.
     retired: Versions,
@@ -89,16 +89,16 @@ impl Acks {
     pub fn new(
         route: Arc<Route>,
         consistency: Consistency,
-        strict: bool,
+        quorum: QuorumKind,
         min_zones: MinZones,
     ) -> Self {
         let tallies = || smallvec![Tally::default(); route.view.live().len()];
         Self {
-            needed: route.needed(consistency, strict),
+            needed: route.needed(consistency, quorum.is_strict()),
             stored: tallies(),
             counted: tallies(),
             route,
-            strict,
+            quorum,
             min_zones,
             retired: Versions::NONE,
             asks: SmallVec::new(),
@@ -146,7 +146,7 @@ impl Acks {
     /// finds a write on the replicas, but not one that waits in a hint for a reachable replica.
     pub fn count_hints(&mut self, target: usize) {
         let awaited = |a: &Ask| a.target == target && !a.hint && a.state.is_open() && !a.overdue;
-        if self.strict || self.asks.iter().any(awaited) {
+        if !self.counts_hints() || self.asks.iter().any(awaited) {
             return;
         }
         let is_stored = |a: &&Ask| a.target == target && a.hint && a.state == AskState::Stored;
@@ -212,7 +212,7 @@ impl Acks {
             } else if env.has(SeededDefect::CountNodeTwice) {
                 self.total
             } else if env.has(SeededDefect::CountReplicaAndHint) {
-                let counted = self.stored_asks().filter(|ask| !(ask.hint && self.strict));
+                let counted = self.stored_asks().filter(|ask| !ask.hint || self.counts_hints());
                 counted.map(|ask| ask.node).collect::<SmallSet<_>>().len()
             } else {
                 self.counted[place].count(|slot| self.route.targets[slot].node)
@@ -227,6 +227,25 @@ impl Acks {
         }
     }
 
+    pub fn counts_hints(&self) -> bool {
+        self.quorum == QuorumKind::Sloppy
+    }
+
+    /// Whether what is stored would have acknowledged a sloppy write that needs these zones.
+    pub fn is_sloppy_quorum(&self, min_zones: MinZones, env: &Env) -> bool {
+        self.needed.met(|place| {
+            if self.retired.contains(place) {
+                usize::MAX
+            } else if min_zones == MinZones::Two
+                && self.shared_zone(place, &[AskState::Stored], env).is_some()
+            {
+                0
+            } else {
+                self.stored[place].count(|slot| self.route.targets[slot].node)
+            }
+        })
+    }
+
     /// Whether the record must survive the loss of any zone, and would not yet.
     pub fn lacks_zone(&self, env: &Env) -> bool {
         let mut places = 0..self.stored.len();
@@ -238,6 +257,10 @@ impl Acks {
         if self.min_zones == MinZones::One || self.retired.contains(place) {
             return None;
         }
+        self.shared_zone(place, states, env)
+    }
+
+    fn shared_zone(&self, place: usize, states: &[AskState], env: &Env) -> Option<&str> {
         let counts = |ask: &&Ask| ask.versions.contains(place) && states.contains(&ask.state);
         fatal_zone(self.asks.iter().filter(counts).map(|ask| {
             let holder = zones::of_node(&self.route, place, ask.node);

@@ -24,18 +24,19 @@ use super::write::ClientWrite;
 use crate::base::types::{Key, Mono, NodeId, Partition, TraceContext};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::op::{Action, Failure, Op, Outcome, Reason};
-use crate::protocol::model::quorum::{Consistency, majority};
+use crate::protocol::model::quorum::{Consistency, QuorumKind};
 use crate::protocol::ring::placement::Version;
 use crate::protocol::ring::zones::{MinZones, ZoneShortage};
 use crate::protocol::timers::TimerKey;
 use crate::protocol::wire::allowance::{Allowance, Oversized};
+use crate::protocol::wire::feature::FeatureLevel;
 use crate::protocol::wire::message::{
     CallId, ForwardAnswer, ForwardRequest, OpenSession, PeerMessage, RegisterMessage, Session,
 };
 use crate::protocol::worker::continuation::{OpId, Purpose, Sender, Timer};
 use crate::protocol::worker::interface::WorkerEvent;
 use crate::protocol::worker::services::{
-    Context, Delivery, Env, InboundSessions, OutboundSessions, Permit, Prefer,
+    Context, Delivery, Env, InboundSessions, OutboundSessions, Permit, Prefer, zones,
 };
 
 /// Decides which node coordinates a request, and tracks the writes that other nodes coordinate.
@@ -77,35 +78,35 @@ impl Forwarder {
     pub fn on_request(
         &mut self,
         origin: Origin,
-        request: Op,
+        mut request: Op,
         deadline: Mono,
         trace: Option<TraceContext>,
         coordinator: &mut Coordinator,
         cx: &mut Context,
     ) {
-        let Some(partition) = cx.env.view().map(|view| request.key.partition(view.partitions()))
-        else {
+        let partition = cx.env.view().map(|view| request.key.partition(view.partitions()));
+        let Some(route) = partition.and_then(|partition| cx.env.route(partition)) else {
             return origin.reject(Reason::NotBootstrapped, &mut cx.env);
         };
-        if let Some(reason) = self.refusal(request.strict, coordinator, &cx.env) {
+        request.sloppy |= cx.env.sloppy || cx.env.has(SeededDefect::CountHints);
+        let (partition, quorum) = (route.partition, request.quorum());
+        if let Some(reason) = self.refusal(quorum, coordinator, &cx.env) {
             return origin.reject(reason, &mut cx.env);
         }
-        let Op { key, consistency, strict, sloppy, action } = request;
-        let sloppy = !strict && (sloppy || cx.env.sloppy);
-        let put = match action {
-            Action::Put(put) => put,
-            Action::Get => {
-                let get = Op { key, consistency, strict, sloppy, action: Action::Get };
-                return coordinator.get(origin, partition, get, deadline, trace, cx);
-            }
+        let Action::Put(put) = request.action else {
+            return coordinator.get(origin, route, request, deadline, trace, cx);
         };
-        let is_quorum = strict || consistency != Consistency::One;
+        let is_quorum = quorum.is_strict() || request.consistency != Consistency::One;
         let write = ClientWrite {
-            key,
+            key: request.key,
             put,
-            consistency,
-            strict,
-            min_zones: if is_quorum { cx.env.min_zones } else { MinZones::One },
+            consistency: request.consistency,
+            quorum,
+            min_zones: if is_quorum {
+                zones::required(&route, quorum, &cx.env)
+            } else {
+                MinZones::One
+            },
             again: false,
             is_last_resort: false,
             deadline,
@@ -223,14 +224,14 @@ impl Forwarder {
             key,
             put,
             consistency,
-            strict,
+            quorum,
             again,
         } = forward;
         let write = ClientWrite {
             key,
             put,
             consistency,
-            strict,
+            quorum,
             min_zones,
             again,
             is_last_resort: false,
@@ -242,7 +243,7 @@ impl Forwarder {
             // The first delivery was or will be answered.
             Delivery::Duplicate if !cx.env.has(SeededDefect::RunForwardedTwice) => return,
             Delivery::First | Delivery::Duplicate => {
-                let is_admitted = self.refusal(strict, coordinator, &cx.env).is_none();
+                let is_admitted = self.refusal(quorum, coordinator, &cx.env).is_none();
                 if is_admitted && can_coordinate(partition, &write, coordinator, cx) {
                     let origin = Origin::Peer { from, call, partition, allowance };
                     return coordinator.put(origin, write, cx);
@@ -396,9 +397,9 @@ impl Forwarder {
     }
 
     /// Why a get or put is not admitted now, if so.
-    fn refusal(&self, strict: bool, coordinator: &Coordinator, env: &Env) -> Option<Reason> {
+    fn refusal(&self, quorum: QuorumKind, coordinator: &Coordinator, env: &Env) -> Option<Reason> {
         let refusal = coordinator.refusal(self.in_flight(), env);
-        refusal.or_else(|| if strict { strict_refusal(env) } else { None })
+        refusal.or_else(|| if quorum.is_strict() { strict_refusal(env) } else { None })
     }
 
     /// Forwards to the first reachable candidate.
@@ -420,8 +421,9 @@ impl Forwarder {
             Permit::Granted { session, sequence, deadline, .. } => {
                 forwarded.moves_on_at =
                     silence_ends(SILENCE_MAX, forwarded.write.deadline, &cx.env);
-                let ClientWrite { key, put, consistency, strict, again, trace, .. } =
+                let ClientWrite { key, put, consistency, quorum, again, trace, .. } =
                     forwarded.write.clone();
+                let quorum = quorum_for_peer(quorum, &cx.env);
                 // A refusal would hide that an earlier attempt may have run.
                 let allowance =
                     if again { Allowance::UNLIMITED } else { forwarded.origin.allowance() };
@@ -438,7 +440,7 @@ impl Forwarder {
                         key,
                         put,
                         consistency,
-                        strict,
+                        quorum,
                         again,
                     }))
                     .limited(allowance)
@@ -483,7 +485,8 @@ impl Forwarder {
             it.fail(&mut cx.env);
         } else if is_backlogged {
             it.origin.reject(Reason::Overloaded, &mut cx.env);
-        } else if let Some(reason) = strict_refusal(&cx.env).filter(|_| it.write.strict) {
+        } else if let Some(reason) = strict_refusal(&cx.env).filter(|_| it.write.quorum.is_strict())
+        {
             it.origin.reject(reason, &mut cx.env);
         } else {
             coordinator.put(it.origin, ClientWrite { is_last_resort: true, ..it.write }, cx);
@@ -520,14 +523,9 @@ impl ForwardedWrite {
         if let Outcome::Failed(failure) = &mut outcome {
             failure.maybe_applied |= !self.silent.is_empty();
         }
-        let Outcome::Written(receipt) = outcome else { return self.origin.reply(outcome, env) };
-        // The receipt also shows a sloppy quorum.
-        let replicas = env.route(self.partition).map_or(0, |route| route.slots.len());
-        let is_sloppy = receipt.homes.len() < majority(replicas);
-        if unchecked || (is_sloppy && self.write.needs_majority_check()) {
-            self.origin.reply_unchecked(receipt, env);
-        } else {
-            self.origin.reply(Outcome::Written(receipt), env);
+        match outcome {
+            Outcome::Written(receipt) if unchecked => self.origin.reply_unchecked(receipt, env),
+            outcome => self.origin.reply(outcome, env),
         }
     }
 
@@ -545,6 +543,12 @@ impl ForwardedWrite {
     }
 }
 
+/// Below feature level 8, a peer counts hints for every write that is not strict.
+fn quorum_for_peer(quorum: QuorumKind, env: &Env) -> QuorumKind {
+    let is_unknown = quorum == QuorumKind::Replicas && !env.has_level(FeatureLevel(8));
+    if is_unknown { QuorumKind::Strict } else { quorum }
+}
+
 /// Whether this node should leave all writes to others.
 fn is_sick(cx: &Context) -> bool {
     cx.env.conditions.clock_suspect
@@ -558,9 +562,11 @@ fn is_connecting(partition: Partition, write: &ClientWrite, cx: &mut Context) ->
         return false;
     }
     cx.env.route(partition).is_some_and(|route| {
-        let peers = &cx.rpc.peers;
-        peers.lacks_first_connection(&route)
-            && (!peers.can_reach_quorum(&route, write.consistency, write.strict)
+        // Until this node is confirmed, its own copy does not count in the write's read.
+        let is_unconfirmed = write.quorum == QuorumKind::Replicas && !cx.env.conditions.confirmed;
+        cx.rpc.peers.lacks_first_connection(&route)
+            && (is_unconfirmed
+                || !write.can_reach_quorum(&route, cx)
                 || write.zone_refusal(&route, cx).is_some())
     })
 }
@@ -609,6 +615,7 @@ fn can_coordinate(
         && cx.env.now.mono < write.deadline
         && !coordinator.is_backlogged(cx)
         && !is_connecting(partition, write, cx)
+        && !cx.env.route(partition).is_some_and(|route| write.lacks_replicas(&route, cx))
         && (!cx.store.is_stalled(&cx.env) || other_replicas(partition, cx).is_empty())
         && !cx.lacks_gc_state(partition)
         && (!cx.is_rebuilding(partition, &write.key)

@@ -13,7 +13,7 @@ use super::timing::{RequestTimer, Status};
 use crate::base::types::{Key, Mono, NodeId, RoundNumber, TraceContext};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::op::{Failure, Op, Outcome, ReadOutcome, Reason, VisibleSibling};
-use crate::protocol::model::quorum::Consistency;
+use crate::protocol::model::quorum::{Consistency, QuorumKind};
 use crate::protocol::model::record::{Record, Sibling};
 use crate::protocol::ring::zones::MinZones;
 use crate::protocol::worker::continuation::{OpId, RecordId, Task};
@@ -50,10 +50,11 @@ impl GetRequest {
         trace: Option<TraceContext>,
         cx: &mut Context,
     ) -> Self {
+        let quorum = request.quorum();
         let Op { key, consistency, strict, .. } = request;
         let needed = consistency.needed(route.slots.len(), strict);
         cx.rpc.peers.on_read();
-        let mut read = QuorumRead::new(op, route, key, needed, strict, trace, cx);
+        let mut read = QuorumRead::new(op, route, key, needed, quorum, trace, cx);
         read.limit(origin.allowance());
         read.ask_enough(cx);
         let timer = RequestTimer::start(op, read.hedge_delay(cx), deadline, &mut cx.env);
@@ -73,7 +74,7 @@ impl GetRequest {
     /// Asks every connected replica, and replies to nobody. The caller follows as after [`Self::start`].
     pub fn for_repair(op: OpId, route: Arc<Route>, key: Key, cx: &mut Context) -> Self {
         let replicas = route.slots.len();
-        let mut read = QuorumRead::new(op, route, key, replicas, false, None, cx);
+        let mut read = QuorumRead::new(op, route, key, replicas, QuorumKind::Sloppy, None, cx);
         read.skip_hints();
         read.skip_away(cx);
         while read.ask_next(cx) {}
@@ -220,7 +221,7 @@ impl GetRequest {
             record: merged,
             round: self.read.round(),
             consistency: Consistency::Quorum,
-            strict: true,
+            quorum: QuorumKind::Strict,
             min_zones: MinZones::One,
             deadline: self.deadline(),
             trace: self.read.trace(),

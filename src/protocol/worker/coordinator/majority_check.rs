@@ -2,8 +2,8 @@
 //!
 //! Such a write supersedes what its coordinator knows. It therefore reads a majority of the
 //! replicas first, and is acknowledged once a majority has stored it, so that the next write of the
-//! key finds it. Both waits are bounded. If either ends without a majority, the write still
-//! succeeds on a sloppy quorum, and the client is told that it was *unchecked*.
+//! key finds it. Without either majority, the write fails, unless it is sloppy. A sloppy write waits
+//! for them for a bounded time, and then succeeds as *unchecked*.
 
 use super::timing::{SILENCE_MAX, silence_ends};
 use crate::base::types::{Key, Mono};
@@ -33,7 +33,7 @@ impl MajorityCheck {
     }
 }
 
-/// Until when a write waits to read a majority of its replicas; none if too few can answer. A
+/// Until when a sloppy write waits to read a majority of its replicas; none if too few can answer. A
 /// replica that is merely slow still can.
 pub fn majority_read_due(route: &Route, key: &Key, deadline: Mono, cx: &Context) -> Option<Mono> {
     let can_answer = |node| {

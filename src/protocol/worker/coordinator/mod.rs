@@ -9,6 +9,7 @@
 //! ```
 
 mod acks;
+mod candidates;
 mod findings;
 mod forwarding;
 mod get;

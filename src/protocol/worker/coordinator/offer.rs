@@ -58,7 +58,7 @@ pub fn offer_due(write: &ClientWrite, route: &Route, cx: &Context) -> Option<Mon
     let third = write.deadline.micros_since(env.now.mono) / 3;
     let wait = peers.offer_wait(route, env.config.tuning.replica_timeout.min(third))?;
     let is_plain = write.consistency == Consistency::Quorum
-        && !(write.strict || write.again || write.is_last_resort)
+        && !(write.quorum.is_strict() || write.again || write.is_last_resort)
         && put.request.is_some()
         && put.context.is_none()
         && put.value.as_ref().is_none_or(|it| it.len() <= VALUE_BYTES_MAX);

@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | can be [offered](super::offer) | `Offer` | a majority, through the offer |
 //! | is strict, was forwarded again, or has a context from the future | `Read` | a majority, or fails |
+//! | is not sloppy, and has no context or no complete local copy | `Read` | a majority, or fails |
 //! | needs the majority check, or needs two zones and has no complete local copy | `Read` | a majority, for a bounded time |
 //! | has no complete local copy | `Read` | whatever answers at once |
 //! | is any other | `Apply` | a majority, if its context is ahead of the local copy |
@@ -12,7 +13,7 @@ use super::majority_check::majority_read_due;
 use super::offer::offer_due;
 use super::write::ClientWrite;
 use crate::base::types::Mono;
-use crate::protocol::model::quorum::Consistency;
+use crate::protocol::model::quorum::{Consistency, QuorumKind};
 use crate::protocol::model::record::{Record, VersionVector};
 use crate::protocol::ring::zones::MinZones;
 use crate::protocol::worker::services::{Context, Route};
@@ -52,8 +53,12 @@ impl Plan {
         }
         let (context, key) = (write.put.context.as_ref(), &write.key);
         let is_far = |it: &VersionVector| cx.env.clock.is_far(cx.env.now.wall, it.highest());
-        let required = write.strict || write.again || context.is_some_and(is_far);
         let in_sync = route.own.is_some() && !cx.is_rebuilding(route.partition, key);
+        let as_digest = attempt != Attempt::WithValues && context.is_none();
+        if write.quorum == QuorumKind::Replicas && (context.is_none() || !in_sync) {
+            return Self::Read(ReadPolicy::required(as_digest));
+        }
+        let required = write.quorum.is_strict() || write.again || context.is_some_and(is_far);
         // A write to two zones needs the key's history, even if no replica in sync coordinates it.
         let majority_due =
             if write.needs_majority_check() || write.min_zones == MinZones::Two && !in_sync {
@@ -63,12 +68,15 @@ impl Plan {
             } else {
                 return Self::Apply;
             };
-        let as_digest = attempt != Attempt::WithValues && context.is_none();
         Self::Read(ReadPolicy { required, majority_due, as_digest })
     }
 }
 
 impl ReadPolicy {
+    fn required(as_digest: bool) -> Self {
+        Self { required: true, majority_due: None, as_digest }
+    }
+
     /// The read that is needed if the context covers a write that the local copy has not seen.
     /// Superseding that write unseen would drop its history, and with it the safety of its retries.
     pub fn for_context(
@@ -80,6 +88,9 @@ impl ReadPolicy {
         let context = write.put.context.as_ref()?;
         if write.consistency == Consistency::One || local.seen().covers_all(context) {
             return None;
+        }
+        if write.quorum == QuorumKind::Replicas {
+            return Some(Self::required(false));
         }
         let due = majority_read_due(route, &write.key, write.deadline, cx)?;
         Some(Self { required: false, majority_due: Some(due), as_digest: false })

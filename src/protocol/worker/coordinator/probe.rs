@@ -221,7 +221,9 @@ impl Tally {
     /// The local copy is asked if it counts toward R. Unreachable replicas are not asked.
     fn new(view: &View, partition: Partition, consistency: Consistency, cx: &Context) -> Self {
         let reads = view.reads();
-        let counts = reads.is_replica(partition) && !cx.is_any_rebuilding(partition);
+        let counts = reads.is_replica(partition)
+            && cx.env.conditions.confirmed
+            && !cx.is_any_rebuilding(partition);
         let replicas = reads.replicas(partition);
         let nodes = replicas.iter().filter_map(|&member| reads.id(member));
         let local = counts.then(|| (view.me, cx.store.is_stalled_for_scans(&cx.env)));

@@ -31,14 +31,14 @@ use super::timing::{RequestTimer, SILENCE_MAX, Status, silence_ends};
 use super::write::{Applied, ClientWrite};
 use crate::base::types::{Dot, Key, Mono, NodeId, RoundNumber};
 use crate::protocol::model::op::{Failure, Outcome, Reason, Receipt};
-use crate::protocol::model::quorum::Consistency;
+use crate::protocol::model::quorum::{Consistency, QuorumKind};
 use crate::protocol::model::record::Record;
 use crate::protocol::model::record::digest::Digest;
 use crate::protocol::wire::message::{OfferAnswer, PeerMessage, SyncAsk};
 use crate::protocol::worker::continuation::{
     Decoded, Incoming, OpId, Purpose, RecordId, Task, Waiter,
 };
-use crate::protocol::worker::services::{Context, Env, OfferOutcome, Route};
+use crate::protocol::worker::services::{Context, Env, OfferOutcome, Route, Target};
 
 /// A put request in progress.
 #[derive(Debug)]
@@ -103,6 +103,8 @@ struct Written {
     offered: Option<Dot>,
     /// Until when hints do not make W while a majority of the replicas may still store the write.
     majority_due: Mono,
+    /// Whether a replica can lose the record and rebuild its copy without telling this node.
+    may_miss_loss: bool,
 }
 
 impl PutRequest {
@@ -232,12 +234,19 @@ impl PutRequest {
         let Stage::Reading(read, policy, _) = &self.stage else { return Status::Running };
         match read.progress() {
             ReadProgress::Waiting => Status::Running,
-            ReadProgress::Exhausted if policy.required => {
-                let failure = read.failure();
-                self.abort(failure, &mut cx.env)
+            ReadProgress::Exhausted if policy.required && !read.is_enough_for_write() => {
+                self.abort(self.read_failure(read, cx), &mut cx.env)
             }
             ReadProgress::Quorum | ReadProgress::Exhausted => self.finish_read(cx),
         }
+    }
+
+    fn read_failure(&self, read: &QuorumRead, cx: &Context) -> Failure {
+        let is_up = |target: &Target| {
+            target.node.is_some_and(|it| cx.rpc.peers.should_ask(it) && !read.awaits(it))
+        };
+        let sloppy_would_work = self.write.would_work_if_sloppy(&self.route, is_up, cx);
+        Failure { sloppy_would_work, ..read.failure() }
     }
 
     /// The local copy has been read. Also returns what to write to it, if the write was applied.
@@ -313,6 +322,20 @@ impl PutRequest {
         Status::Done
     }
 
+    /// A rebuild waits only for the replicas to answer its loss notice. Any other coordinator therefore has
+    /// W replicas acknowledge twice: a copy that is lost after that is rebuilt from one that has the write.
+    pub fn verify_copies(&mut self, cx: &mut Context) {
+        if let (Some(_), Stage::Replicating(written)) = (self.origin, &mut self.stage)
+            && written.may_miss_loss
+            && written.replication.acks().progress(&cx.env) == WriteProgress::Quorum
+        {
+            written.may_miss_loss = false;
+            for node in self.route.targets.iter().filter_map(|target| target.node) {
+                written.replication.on_replica_loss(node, cx);
+            }
+        }
+    }
+
     pub fn on_replica_loss(&mut self, node: NodeId, cx: &mut Context) {
         if let Stage::Offering(offer) = &mut self.stage
             && let Some(target) = self.route.targets.iter().position(|it| it.node == Some(node))
@@ -330,7 +353,7 @@ impl PutRequest {
             return self.give_up_offer(cx);
         }
         if self.timer.has_expired(&cx.env) {
-            return self.on_deadline(&mut cx.env);
+            return self.on_deadline(cx);
         }
         let (now, deadline) = (cx.env.now.mono, self.deadline());
         let Stage::Reading(read, policy, _) = &mut self.stage else {
@@ -373,20 +396,20 @@ impl PutRequest {
         Status::Done
     }
 
-    fn on_deadline(&mut self, env: &mut Env) -> Status {
+    fn on_deadline(&mut self, cx: &mut Context) -> Status {
         match &self.stage {
             Stage::ReadingHints(..) | Stage::Loading(_) | Stage::Offering(_) => {
-                self.reject(Reason::QuorumNotReached, env)
+                self.reject(Reason::QuorumNotReached, &mut cx.env)
             }
-            Stage::Reading(read, ..) => self.abort(read.failure(), env),
+            Stage::Reading(read, ..) => self.abort(self.read_failure(read, cx), &mut cx.env),
             Stage::CheckingTime(_) => {
-                self.abort(time_check::failure(&self.write, &self.route), env)
+                self.abort(time_check::failure(&self.write, &self.route), &mut cx.env)
             }
             Stage::Replicating(written) => {
                 if let Some(origin) = self.origin.take() {
-                    written.replication.fail(origin, env);
+                    written.replication.fail(origin, &mut cx.env);
                 }
-                self.on_write_progress(env)
+                self.on_write_progress(&mut cx.env)
             }
         }
     }
@@ -431,11 +454,11 @@ impl PutRequest {
     fn start_read(&mut self, policy: ReadPolicy, known: Known, cx: &mut Context) -> Status {
         let (n, until) = (self.route.slots.len(), policy.until(self.deadline()));
         let needed = if until.is_some() { Consistency::Quorum.of(n) } else { n };
-        let ClientWrite { ref key, strict, trace, .. } = self.write;
+        let ClientWrite { ref key, quorum, trace, .. } = self.write;
         let route = self.route.clone();
-        let mut read = QuorumRead::new(self.op, route, key.clone(), needed, strict, trace, cx);
+        let mut read = QuorumRead::new(self.op, route, key.clone(), needed, quorum, trace, cx);
         read.precede_write(policy.as_digest);
-        if policy.majority_due.is_some() {
+        if policy.majority_due.is_some() || quorum == QuorumKind::Replicas {
             read.skip_hints();
         }
         if !policy.required {
@@ -456,7 +479,7 @@ impl PutRequest {
     fn finish_read(&mut self, cx: &mut Context) -> Status {
         let Stage::Reading(read, _, known) = &mut self.stage else { return Status::Running };
         self.round = self.round.min(read.round());
-        let check = self.write.check_after_reading(read.has_majority());
+        let check = self.write.check_after_reading(read.meets_every_majority());
         let is_time_checked = self.write.put.ttl_ms.is_some() && read.has_peer_time();
         let (local, (merged, digest)) = (read.take_local(), read.finish());
         merged.into_iter().for_each(|merged| known.add(merged));
@@ -514,7 +537,7 @@ impl PutRequest {
     /// `has_merged` says whether the record may include data that the local copy lacks.
     fn replicate(&mut self, applied: Applied, has_merged: bool, cx: &mut Context) -> Status {
         let Applied { record, dot, replaced, check } = applied;
-        let ClientWrite { ref key, consistency, strict, deadline, trace, .. } = self.write;
+        let ClientWrite { ref key, consistency, quorum, deadline, trace, .. } = self.write;
         let majority_due = match consistency {
             Consistency::One => cx.env.now.mono,
             Consistency::Quorum | Consistency::All => silence_ends(SILENCE_MAX, deadline, &cx.env),
@@ -532,7 +555,7 @@ impl PutRequest {
             record: record.into(),
             round: self.round,
             consistency,
-            strict,
+            quorum,
             min_zones: self.write.min_zones,
             deadline,
             trace,
@@ -542,7 +565,9 @@ impl PutRequest {
             _ => Replication::start(plan, &[], cx),
         };
         let offered = self.offered();
-        let written = Written { replication, dot, replaced, check, offered, majority_due };
+        let may_miss_loss = self.route.own_target.is_none() && quorum != QuorumKind::Sloppy;
+        let written =
+            Written { replication, dot, replaced, check, offered, majority_due, may_miss_loss };
         self.stage = Stage::Replicating(written);
         self.on_write_progress(&mut cx.env)
     }

@@ -4,8 +4,7 @@
 //! the others next: those in its own zone first, and then the fastest.
 //!
 //! Each request carries the hash and the dots of the local copy, so a replica with the same
-//! record answers in one word. A fallback that stores a hint answers for an unreachable replica; a
-//! fallback without a hint does not count. The quorum counts distinct nodes in distinct slots.
+//! record answers in one word. The quorum counts distinct nodes in distinct slots.
 //!
 //! A coordinator that is not a replica has no copy to compare with. Only the first replica that it asks sends a large
 //! record. The others hold theirs back, and are asked again with its hash. Distant ones send theirs at once.
@@ -17,19 +16,25 @@ use std::sync::Arc;
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-use crate::base::types::{Key, NodeId, NodeName, RoundNumber, TraceContext};
+use super::candidates::{Candidate, Candidates, candidates};
+use super::timing::SILENCE_MAX;
+use crate::base::types::{Key, Mono, NodeId, NodeName, RoundNumber, TraceContext};
 use crate::protocol::model::op::{Failure, Reason};
-use crate::protocol::model::quorum::{Tally, majority};
+use crate::protocol::model::quorum::{QuorumKind, Tally, majority};
 use crate::protocol::model::record::digest::Digest;
 use crate::protocol::model::record::{Record, Sealed};
 use crate::protocol::step::ReadFailed;
 use crate::protocol::wire::allowance::{Allowance, Oversized};
 use crate::protocol::wire::message::{Known, PeerMessage, ReadAnswer, ReadRequest};
-use crate::protocol::worker::continuation::{Decoded, OpId, Purpose, Reading, RecordId, Sender};
-use crate::protocol::worker::services::{Context, Prefer, Route, stored_hash};
+use crate::protocol::worker::continuation::{
+    Decoded, OpId, Purpose, Reading, RecordId, Sender, Timer,
+};
+use crate::protocol::worker::services::{Context, Env, Route, stored_hash};
 
 /// A second copy of a record up to this size costs less than a second request.
 const SECOND_COPY: Allowance = Allowance(32 << 10);
+/// How often in a replica timeout an unconfirmed replica is asked again.
+const RECHECKS_PER_TIMEOUT: u64 = 4;
 
 /// A read of one key in progress.
 #[derive(Debug)]
@@ -56,6 +61,16 @@ pub struct QuorumRead {
     /// What peers compare their records with: this node's durable copy, or a large record that a peer has sent.
     /// It is set only once, because answers refer to it.
     known: Option<Decoded>,
+    rechecks: Rechecks,
+}
+
+/// A restarted replica is usually confirmed within a round trip, so a read that needs it asks it again.
+#[derive(Debug, Default)]
+struct Rechecks {
+    /// Timers that have yet to fire.
+    pending: usize,
+    /// Set by the first unconfirmed answer.
+    until: Option<Mono>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,25 +87,11 @@ enum Counting {
     Any,
     /// An unconfirmed answer is merged, because it may have the newest write, but another is sought.
     Confirmed,
+    /// The same, and no hint counts. Once every replica has answered, no node can know more.
+    Replicas,
     /// An unconfirmed answer is ignored.
     Strict,
 }
-
-/// A node that can answer for a slot of the preference list.
-#[derive(Debug, Clone, Copy)]
-struct Candidate {
-    slot: usize,
-    node: NodeId,
-    hint: bool,
-}
-
-impl From<Candidate> for NodeId {
-    fn from(candidate: Candidate) -> Self {
-        candidate.node
-    }
-}
-
-type Candidates = SmallVec<[Candidate; 3]>;
 
 #[derive(Debug)]
 enum Answer {
@@ -107,24 +108,28 @@ enum Answer {
 }
 
 impl QuorumRead {
-    /// A read that has asked nobody yet. A strict read uses no hints.
+    /// A read that has asked nobody yet.
     pub fn new(
         op: OpId,
         route: Arc<Route>,
         key: Key,
         needed: usize,
-        strict: bool,
+        quorum: QuorumKind,
         trace: Option<TraceContext>,
         cx: &Context,
     ) -> Self {
         Self {
             round: cx.gc.own_round(route.partition),
-            candidates: candidates(&route, &key, strict, cx),
+            candidates: candidates(&route, &key, quorum, cx),
             op,
             route,
             key,
             needed,
-            counting: if strict { Counting::Strict } else { Counting::Any },
+            counting: match quorum {
+                QuorumKind::Sloppy => Counting::Any,
+                QuorumKind::Replicas => Counting::Replicas,
+                QuorumKind::Strict => Counting::Strict,
+            },
             precedes_write: false,
             as_digest: false,
             allowance: None,
@@ -134,6 +139,7 @@ impl QuorumRead {
             merged: None,
             digest: None,
             known: None,
+            rechecks: Rechecks::default(),
         }
     }
 
@@ -157,7 +163,7 @@ impl QuorumRead {
         self.candidates.retain(|who| !who.hint);
     }
 
-    /// Makes a read that is not strict need confirmed nodes. Call it before anyone is asked.
+    /// Makes a sloppy read need confirmed nodes. Call it before anyone is asked.
     pub fn seek_confirmed(&mut self) {
         self.counting = Counting::Confirmed;
     }
@@ -197,9 +203,14 @@ impl QuorumRead {
     }
 
     pub fn progress(&self) -> ReadProgress {
-        if self.tally.count(|_| None) >= self.needed {
+        if self.tally.count(|_| None) >= self.needed
+            || self.counting == Counting::Replicas && self.has_all_replicas()
+        {
             ReadProgress::Quorum
-        } else if self.is_idle() && self.answers.len() == self.candidates.len() {
+        } else if self.is_idle()
+            && self.answers.len() == self.candidates.len()
+            && (self.rechecks.pending == 0 || self.replicas_heard() < self.needed)
+        {
             ReadProgress::Exhausted
         } else {
             ReadProgress::Waiting
@@ -211,12 +222,29 @@ impl QuorumRead {
         !self.answers.iter().any(|answer| matches!(answer, Answer::Outstanding | Answer::Late))
     }
 
-    /// Whether a majority of the replicas themselves have answered, and were confirmed.
-    pub fn has_majority(&self) -> bool {
-        let counted = self.asked().filter(|(who, answer)| {
+    /// Whether the answers include every write that a majority of the replicas stores. If the only replica
+    /// has lost the key, nothing is left to find.
+    pub fn meets_every_majority(&self) -> bool {
+        let confirmed = self.asked().filter(|(who, answer)| {
             !who.hint && matches!(answer, Answer::Received { is_confirmed: true, .. })
         });
-        counted.count() >= majority(self.route.slots.len())
+        let replicas = self.route.slots.len();
+        confirmed.count() > replicas - majority(replicas)
+            || self.has_all_replicas()
+            || replicas == 1 && self.route.own.is_some()
+    }
+
+    /// Whether a default write can go on although the read has missed its quorum. With an even N, it can
+    /// while half of the copies are being rebuilt.
+    pub fn is_enough_for_write(&self) -> bool {
+        self.counting == Counting::Replicas && self.meets_every_majority()
+    }
+
+    /// Whether `node` was asked, and has not answered yet.
+    pub fn awaits(&self, node: NodeId) -> bool {
+        self.asked().any(|(who, answer)| {
+            who.node == node && matches!(answer, Answer::Outstanding | Answer::Late)
+        })
     }
 
     /// Whether a peer has answered with its time.
@@ -250,11 +278,22 @@ impl QuorumRead {
 
     /// The error for a missed quorum. It lists the nodes in the order in which they were asked.
     pub fn failure(&self) -> Failure {
-        let mut failure = Failure::before(Reason::QuorumNotReached);
+        let is_default = self.counting == Counting::Replicas;
+        let mut failure = Failure::before(if is_default && self.replicas_heard() >= self.needed {
+            Reason::NotConfirmed
+        } else {
+            Reason::QuorumNotReached
+        });
+        let mut sloppy = Tally::default();
+        self.received().for_each(|(who, _)| sloppy.ack(who.slot, who.node));
+        failure.sloppy_would_work = is_default && sloppy.count(|_| None) >= self.needed;
         failure.needed = u32::try_from(self.needed).unwrap_or(u32::MAX);
-        for (who, answer) in self.asked() {
+        for (who, answer) in self.asked().filter(|(who, _)| !(is_default && who.hint)) {
             let name = self.route.view.name_of(who.node).cloned();
             match answer {
+                Answer::Received { is_confirmed: false, .. } if is_default => {
+                    failure.missing.extend(name)
+                }
                 Answer::Received { .. } => failure.reached.extend(name),
                 // Most fallbacks have no hint for the key, which is no fault of theirs.
                 Answer::Failed if who.hint => {}
@@ -302,15 +341,40 @@ impl QuorumRead {
     /// Asks the next candidate. Returns false if none is left.
     pub fn ask_next(&mut self, cx: &mut Context) -> bool {
         let ask = self.answers.len();
-        let Some(&who) = self.candidates.get(ask) else { return false };
+        if ask == self.candidates.len() {
+            return false;
+        }
         self.answers.push(Answer::Outstanding);
+        self.ask(ask, cx);
+        true
+    }
+
+    /// Asks a replica again that was not confirmed when it answered, if the read still needs it.
+    pub fn recheck(&mut self, ask: usize, cx: &mut Context) {
+        let is_needed = self.progress() == ReadProgress::Waiting;
+        self.rechecks.pending -= 1;
+        if is_needed && matches!(self.answers[ask], Answer::Received { is_confirmed: false, .. }) {
+            self.answers[ask] = Answer::Outstanding;
+            self.ask(ask, cx);
+        }
+    }
+
+    fn schedule_recheck(&mut self, ask: usize, env: &mut Env) {
+        let (now, timeout) = (env.now.mono, env.config.tuning.replica_timeout);
+        if now < *self.rechecks.until.get_or_insert(now.after_micros(SILENCE_MAX * timeout)) {
+            self.rechecks.pending += 1;
+            env.arm(now.after_micros(timeout / RECHECKS_PER_TIMEOUT), Timer::Recheck(self.op, ask));
+        }
+    }
+
+    fn ask(&mut self, ask: usize, cx: &mut Context) {
+        let who = self.candidates[ask];
         if who.node == self.route.view.me {
             let (partition, key) = (self.route.partition, self.key.clone());
             self.read_local(ask, RecordId { hint_for: self.hint_for(who), partition, key }, cx);
         } else {
             self.ask_peer(ask, cx);
         }
-        true
     }
 
     fn hint_for(&self, who: Candidate) -> Option<NodeName> {
@@ -391,14 +455,15 @@ impl QuorumRead {
         if adds_data {
             self.lower_round(round);
         }
-        self.accept(ask, record, sender.confirmed);
+        self.accept(ask, record, sender.confirmed, &mut cx.env);
     }
 
     /// A peer has timed out. Returns whether that is news.
     pub fn on_late(&mut self, ask: usize) -> bool {
         let outstanding = matches!(self.answers[ask], Answer::Outstanding);
         if outstanding {
-            self.answers[ask] = Answer::Late;
+            let can_count = self.counting != Counting::Replicas || !self.candidates[ask].hint;
+            self.answers[ask] = if can_count { Answer::Late } else { Answer::Failed };
         }
         outstanding
     }
@@ -430,6 +495,15 @@ impl QuorumRead {
             }
         }
         any
+    }
+
+    fn replicas_heard(&self) -> usize {
+        self.received().filter(|(who, _)| !who.hint).count()
+    }
+
+    fn has_all_replicas(&self) -> bool {
+        let replicas = self.route.slots.len();
+        self.answers.len() >= replicas && self.replicas_heard() == replicas
     }
 
     fn needs_local_copy(&self) -> bool {
@@ -500,7 +574,9 @@ impl QuorumRead {
         let stored = match result {
             Ok(Some(stored)) => stored,
             // A replica without the key is an answer; a missing hint is not.
-            Ok(None) if is_replica => return self.accept(ask, Arc::default(), is_confirmed),
+            Ok(None) if is_replica => {
+                return self.accept(ask, Arc::default(), is_confirmed, &mut cx.env);
+            }
             Ok(None) | Err(ReadFailed) => return self.on_failed(ask),
         };
         // A read that ends with this copy has no use for its hash.
@@ -513,7 +589,7 @@ impl QuorumRead {
         if let Some(hash) = hash {
             self.known.get_or_insert_with(|| Decoded { record: record.clone(), hash });
         }
-        self.accept(ask, record, is_confirmed);
+        self.accept(ask, record, is_confirmed, &mut cx.env);
     }
 
     /// Returns false if the digest is damaged or was not requested.
@@ -527,41 +603,19 @@ impl QuorumRead {
         true
     }
 
-    fn accept(&mut self, ask: usize, record: Arc<Record>, is_confirmed: bool) {
+    fn accept(&mut self, ask: usize, record: Arc<Record>, is_confirmed: bool, env: &mut Env) {
         self.merged = Some(match self.merged.take() {
             None => record.clone(),
             Some(merged) if Arc::ptr_eq(&merged, &record) || merged == record => merged,
             Some(merged) => Arc::new(merged.merge(&record)),
         });
-        if is_confirmed || self.counting != Counting::Confirmed {
-            let who = self.candidates[ask];
-            self.tally.ack(who.slot, who.node);
+        let who = self.candidates[ask];
+        match (self.counting, is_confirmed) {
+            (Counting::Replicas, _) if who.hint => {}
+            (Counting::Replicas, false) => self.schedule_recheck(ask, env),
+            (Counting::Confirmed, false) => {}
+            _ => self.tally.ack(who.slot, who.node),
         }
         self.answers[ask] = Answer::Received { record, is_confirmed };
     }
-}
-
-/// Whom to ask, in order: this node, reachable replicas, slow replicas, fallbacks, and unreachable replicas.
-fn candidates(route: &Route, key: &Key, strict: bool, cx: &Context) -> Candidates {
-    let peers = &cx.rpc.peers;
-    let replica = |slot, node| Candidate { slot, node, hint: false };
-    let own = route.own.filter(|_| !cx.is_rebuilding(route.partition, key));
-    let others = route.slots.iter().enumerate().filter(|&(slot, _)| Some(slot) != route.own);
-    let others = others.filter_map(|(slot, &(_, node))| Some(replica(slot, node?)));
-    let local = own.map(|slot| (replica(slot, route.view.me), cx.store.is_stalled(&cx.env)));
-    let mut all = peers.order(others.clone(), local, Prefer::OwnZone(route));
-    if all.len() == route.slots.len() {
-        return all;
-    }
-    let down: Candidates = others.filter(|who| !peers.should_ask(who.node)).collect();
-    if !strict && !down.is_empty() {
-        let fallbacks = peers.live_fallbacks(route, route.view.reads_place());
-        for &Candidate { slot, .. } in &down {
-            let first = all.len();
-            all.extend(fallbacks.iter().map(|&node| Candidate { slot, node, hint: true }));
-            all[first..].sort_by_key(|who| peers.fallback_rank(who.node, slot, route));
-        }
-    }
-    all.extend(down);
-    all
 }

@@ -1,9 +1,11 @@
-//! Replicating one record to a sloppy quorum (Dynamo, sections 4.3 and 4.6).
+//! Replicating one record to its replicas and their fallbacks (Dynamo, sections 4.3 and 4.6).
 //!
 //! Each replica is asked first. If it is down, refuses or is late, the next live fallback stores the
 //! record as a hint. If no fallback is left, the coordinator stores the hint. Replication continues
 //! after the client's reply, so an acknowledged write is on each replica or waits for it as a hint.
 //! A replica for which no hint could be stored is reported to anti-entropy.
+//!
+//! A hint counts toward W only for a sloppy write:
 //!
 //! ```text
 //!   outstanding ── one replica timeout ──▶ late ── two more ──▶ overdue
@@ -31,7 +33,7 @@ use super::timing::{SILENCE_MAX, silence_ends};
 use crate::base::types::{Key, Mono, NodeId, RecordHash, RoundNumber, TraceContext};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::op::{Failure, Outcome, Reason};
-use crate::protocol::model::quorum::Consistency;
+use crate::protocol::model::quorum::{Consistency, QuorumKind};
 use crate::protocol::model::record::{Record, Sealed, VersionVector};
 use crate::protocol::ring::placement::Versions;
 use crate::protocol::ring::zones::{MinZones, ZoneShortage};
@@ -57,8 +59,7 @@ pub struct ReplicationPlan {
     /// The lowest GC round of anything that the record was built from.
     pub round: RoundNumber,
     pub consistency: Consistency,
-    /// Whether hints do not count toward W.
-    pub strict: bool,
+    pub quorum: QuorumKind,
     pub min_zones: MinZones,
     pub deadline: Mono,
     pub trace: Option<TraceContext>,
@@ -133,7 +134,7 @@ impl Replication {
     fn new(plan: ReplicationPlan, env: &Env) -> Self {
         let mut this = Self {
             sealed: plan.record.seal(plan.route.partition, &plan.key),
-            acks: Acks::new(plan.route.clone(), plan.consistency, plan.strict, plan.min_zones),
+            acks: Acks::new(plan.route.clone(), plan.consistency, plan.quorum, plan.min_zones),
             plan,
             fallbacks: None,
             hints_full: false,
@@ -173,18 +174,21 @@ impl Replication {
 
     /// Reports a missed quorum. Whatever was stored stays stored.
     pub fn fail(&self, origin: Origin, env: &mut Env) {
-        let reason = match (self.store_refused, self.hints_full) {
+        let reason = match (self.store_refused, self.hints_full && self.acks.counts_hints()) {
             (true, _) => Reason::StoreRefused,
             (false, true) => Reason::HintsFull,
             (false, false) => Reason::QuorumNotReached,
         };
+        let ReplicationPlan { ref route, quorum, min_zones, .. } = self.plan;
+        let sloppy_zones = min_zones.max(zones::required(route, QuorumKind::Sloppy, env));
         let failure = Failure {
             reason,
             needed: u32::try_from(self.acks.needed()).unwrap_or(u32::MAX),
-            reached: self.acks.holders(|_| true),
+            reached: self.acks.holders(|ask| !ask.hint || self.acks.counts_hints()),
             missing: self.acks.missing(),
             maybe_applied: true,
-            sloppy_would_work: false,
+            sloppy_would_work: quorum == QuorumKind::Replicas
+                && self.acks.is_sloppy_quorum(sloppy_zones, env),
         };
         if reason == Reason::QuorumNotReached && self.acks.lacks_zone(env) {
             origin.fail_for_zones(ZoneShortage::Unreachable, failure, env);
@@ -463,7 +467,7 @@ impl Replication {
             let zone = zones::of_node(route, place, node);
             let mut replicas = zones::replicas(route, place);
             let has_copy =
-                replicas.any(|it| it.1 == zone && cx.rpc.peers.counts_for_zone(it.0, &cx.env));
+                replicas.any(|it| it.1 == zone && cx.rpc.peers.can_count_on(it.0, &cx.env));
             (cx.rpc.peers.fallback_rank(node, target, route), has_copy)
         };
         // The node may have been replaced since the request began.

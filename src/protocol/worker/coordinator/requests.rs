@@ -1,6 +1,7 @@
 //! The requests that this node coordinates, and the routing of events to them.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use rustc_hash::FxHashMap;
@@ -18,7 +19,7 @@ use super::write::ClientWrite;
 use crate::base::collections::ColdSort as _;
 use crate::base::types::{Key, Mono, NodeId, Partition, RoundNumber, TraceContext};
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::model::op::{Failure, Op, Reason};
+use crate::protocol::model::op::{Failure, Op, Outcome, Reason};
 use crate::protocol::model::query::RangeQuery;
 use crate::protocol::model::record::Record;
 use crate::protocol::model::scan::ScanQuery;
@@ -90,16 +91,14 @@ impl Coordinator {
     pub(super) fn get(
         &mut self,
         origin: Origin,
-        partition: Partition,
+        route: Arc<Route>,
         request: Op,
         deadline: Mono,
         trace: Option<TraceContext>,
         cx: &mut Context,
     ) {
-        let Some(route) = cx.env.route(partition) else {
-            return origin.reject(Reason::NotBootstrapped, &mut cx.env);
-        };
-        if origin.refuse_above(cx.store.cache.size_hint(partition, &request.key), &mut cx.env) {
+        if origin.refuse_above(cx.store.cache.size_hint(route.partition, &request.key), &mut cx.env)
+        {
             return;
         }
         let op = self.next_op();
@@ -119,6 +118,9 @@ impl Coordinator {
         }
         if let Some((why, failure)) = write.zone_refusal(&route, cx) {
             return origin.fail_for_zones(why, failure, &mut cx.env);
+        }
+        if write.lacks_replicas(&route, cx) {
+            return origin.reply(Outcome::Failed(write.replica_refusal(&route, cx)), &mut cx.env);
         }
         if origin.refuse_above(cx.store.cache.size_hint(partition, &write.key), &mut cx.env) {
             return;
@@ -244,6 +246,10 @@ impl Coordinator {
         self.update_read(op, cx, |read, _| read.on_failed(ask));
     }
 
+    pub fn recheck_replica(&mut self, op: OpId, ask: usize, cx: &mut Context) {
+        self.update_read(op, cx, |read, cx| read.recheck(ask, cx));
+    }
+
     pub fn on_read_repair_done(&mut self, node: NodeId, key: &Key) {
         self.read_repair.finish(node, key);
     }
@@ -356,11 +362,17 @@ impl Coordinator {
 /// Events of scans.
 impl Coordinator {
     pub fn on_local_scan(&mut self, op: OpId, result: Result<Page, ReadFailed>, cx: &mut Context) {
-        self.update_scan(op, cx, |scan, _| scan.on_local_page(result));
+        self.update_scan(op, cx, |scan, cx| scan.on_local_page(result, &cx.env));
     }
 
-    pub fn on_scan_reply(&mut self, op: OpId, from: NodeId, answer: ScanAnswer, cx: &mut Context) {
-        self.update_scan(op, cx, |scan, cx| scan.on_reply(from, answer, cx));
+    pub fn on_scan_reply(
+        &mut self,
+        op: OpId,
+        sender: Sender,
+        answer: ScanAnswer,
+        cx: &mut Context,
+    ) {
+        self.update_scan(op, cx, |scan, cx| scan.on_reply(sender, answer, cx));
     }
 
     pub fn on_scan_oversized(&mut self, op: OpId, size: Oversized, cx: &mut Context) {
@@ -674,7 +686,10 @@ impl Request {
         }
         match self {
             Self::Get(get) => get.on_write_progress(&mut cx.env),
-            Self::Put(put) => put.on_write_progress(&mut cx.env),
+            Self::Put(put) => {
+                put.verify_copies(cx);
+                put.on_write_progress(&mut cx.env)
+            }
             Self::Scan(_) => Status::Running,
         }
     }

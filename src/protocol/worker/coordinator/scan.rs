@@ -1,6 +1,7 @@
 //! A scan request: one page of a partition from each of R replicas, merged by key.
 //!
-//! A replica with a corrupt copy does not count, and another is asked. The page of a query is a range,
+//! A replica with a corrupt copy does not count, and another is asked. Nor does an unconfirmed one, which
+//! may be an old snapshot, until every replica has answered. The page of a query is a range,
 //! in either direction, and is hedged like a Get.
 //!
 //! A *partial* scan asks only reachable replicas, and settles for fewer than R. Before it does, it adds
@@ -15,12 +16,13 @@ use crate::base::types::{Key, Mono, NodeId, Partition, RoundNumber};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::op::{Failure, Reason};
 use crate::protocol::model::query::RangeQuery;
+use crate::protocol::model::quorum::Consistency;
 use crate::protocol::model::record::Record;
 use crate::protocol::model::scan::{Direction, ScanFilter, ScanQuery, bound_of, oversized};
 use crate::protocol::step::{MergedPage, Page, ReadFailed, Ticket};
 use crate::protocol::wire::allowance::Oversized;
 use crate::protocol::wire::message::{PeerMessage, RangeRequest, ScanAnswer, ScanRequest};
-use crate::protocol::worker::continuation::{OpId, Purpose, Reading, RecordId};
+use crate::protocol::worker::continuation::{OpId, Purpose, Reading, RecordId, Sender};
 use crate::protocol::worker::interface::WorkerEffect;
 use crate::protocol::worker::services::{Context, Env, Prefer, Route, page_as_stored};
 
@@ -55,6 +57,8 @@ pub struct PageScan {
     /// Replicas that have timed out. Another is asked as well, and their pages still count.
     late: Vec<NodeId>,
     pages: Vec<ReplicaPage>,
+    /// Replicas whose pages are merged, but do not count toward R.
+    unconfirmed: Vec<NodeId>,
     /// Whether the local copy has been asked although it does not count toward R.
     is_last_resort: bool,
     /// Set once a replica has declined a bounded page. Asking another could hide the record that is too large.
@@ -99,6 +103,7 @@ impl PageScan {
             outstanding: vec![],
             late: vec![],
             pages: vec![],
+            unconfirmed: vec![],
             is_last_resort: false,
             declined: None,
         }
@@ -125,15 +130,14 @@ impl PageScan {
         if let Some(size) = self.declined {
             return self.decline(size, &mut cx.env);
         }
-        while self.pages.len() >= self.needed && !self.is_last_resort {
+        while self.counted() >= self.needed && !self.is_last_resort {
             match self.merge(&cx.env) {
                 Ok(page) if self.query.partial => return self.reply(Ok(page), &mut cx.env),
                 Ok(page) => return self.reply(check_expiry(page, &cx.env), &mut cx.env),
                 Err(corrupt) => self.discard(corrupt, cx),
             }
         }
-        while self.pages.len() + self.outstanding.len() < self.needed && !self.candidates.is_empty()
-        {
+        while self.counted() + self.outstanding.len() < self.needed && !self.candidates.is_empty() {
             self.ask_next(cx);
         }
         if self.outstanding.is_empty() && self.late.is_empty() && !self.ask_last_resort(cx) {
@@ -141,6 +145,22 @@ impl PageScan {
         }
         self.timer.reset(self.next_due(cx), &mut cx.env);
         Status::Running
+    }
+
+    fn counted(&self) -> usize {
+        if self.pages.len() == self.route.slots.len() {
+            return self.pages.len();
+        }
+        self.pages.iter().filter(|page| !self.unconfirmed.contains(&page.from)).count()
+    }
+
+    fn add_page(&mut self, page: ReplicaPage, is_confirmed: bool, env: &Env) {
+        let takes_any =
+            self.query.partial || self.query.consistency == Consistency::One || env.sloppy;
+        if !is_confirmed && !takes_any {
+            self.unconfirmed.push(page.from);
+        }
+        self.pages.push(page);
     }
 
     fn can_hedge(&self) -> bool {
@@ -160,7 +180,7 @@ impl PageScan {
         due.min(cx.env.now.mono.after_micros(delay))
     }
 
-    pub fn on_local_page(&mut self, result: Result<Page, ReadFailed>) {
+    pub fn on_local_page(&mut self, result: Result<Page, ReadFailed>, env: &Env) {
         let from = self.route.view.me;
         self.stop_awaiting(from);
         let Some((mut entries, done)) = result.ok().and_then(page_as_stored) else { return };
@@ -185,10 +205,11 @@ impl PageScan {
             // Other replicas go first. The rest of this page remains the last resort.
             return;
         }
-        self.pages.push(ReplicaPage { entries, done, from });
+        self.add_page(ReplicaPage { entries, done, from }, env.conditions.confirmed, env);
     }
 
-    pub fn on_reply(&mut self, from: NodeId, answer: ScanAnswer, cx: &mut Context) {
+    pub fn on_reply(&mut self, sender: Sender, answer: ScanAnswer, cx: &mut Context) {
+        let Sender { from, confirmed, .. } = sender;
         self.stop_awaiting(from);
         match answer {
             ScanAnswer::Page { round, .. } if cx.is_below_drained(self.route.partition, round) => {}
@@ -196,7 +217,7 @@ impl PageScan {
                 if is_well_formed(&entries, done, self.direction()) =>
             {
                 self.lower_round(round);
-                self.pages.push(ReplicaPage { entries, done, from });
+                self.add_page(ReplicaPage { entries, done, from }, confirmed, &cx.env);
             }
             ScanAnswer::Page { .. } => cx.rpc.peers.reject_record(from, SCAN_PAGE, &mut cx.env),
             ScanAnswer::NotMine => {}
@@ -307,11 +328,19 @@ impl PageScan {
     }
 
     fn fail(&self, env: &mut Env) -> Status {
-        let mut failure = Failure::before(Reason::QuorumNotReached);
+        let is_unconfirmed = self.pages.len() >= self.needed && self.counted() < self.needed;
+        let mut failure = Failure::before(if is_unconfirmed {
+            Reason::NotConfirmed
+        } else {
+            Reason::QuorumNotReached
+        });
         failure.needed = u32::try_from(self.needed).unwrap_or(u32::MAX);
         let names = self.route.view.reads().replica_names(self.route.partition);
         for (name, (_, node)) in names.zip(&self.route.slots) {
-            let answered = self.pages.iter().any(|page| Some(page.from) == *node);
+            let answered = self
+                .pages
+                .iter()
+                .any(|page| Some(page.from) == *node && !self.unconfirmed.contains(&page.from));
             let list = if answered { &mut failure.reached } else { &mut failure.missing };
             list.push(name.clone());
         }

@@ -12,7 +12,8 @@ use crate::protocol::worker::services::{Context, Route};
 
 /// A write that needs no peer's acknowledgement must not wait for a peer's time either.
 pub fn is_needed(write: &ClientWrite, route: &Route) -> bool {
-    write.put.ttl_ms.is_some() && route.needed(write.consistency, write.strict).most() > 1
+    write.put.ttl_ms.is_some()
+        && route.needed(write.consistency, write.quorum.is_strict()).most() > 1
 }
 
 /// Asks the other replicas for a digest. If they are down or late, it also asks as many other members,

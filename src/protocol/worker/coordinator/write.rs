@@ -8,11 +8,12 @@ use crate::base::types::{Actor, Dot, Key, Mono, Stamp, TraceContext, Wall};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::context::ContextError;
 use crate::protocol::model::op::{Failure, Put, Reason};
-use crate::protocol::model::quorum::Consistency;
+use crate::protocol::model::quorum::{Consistency, QuorumKind};
 use crate::protocol::model::record::digest::Digest;
 use crate::protocol::model::record::{Content, Fingerprint, Record, Sibling, VersionVector};
 use crate::protocol::ring::zones::{MinZones, ZoneShortage};
 use crate::protocol::step::Tuning;
+use crate::protocol::wire::feature::FeatureLevel;
 use crate::protocol::worker::services::{Context, Env, Route, Target, zones};
 
 /// A write as the client requested it.
@@ -21,7 +22,7 @@ pub struct ClientWrite {
     pub key: Key,
     pub put: Put,
     pub consistency: Consistency,
-    pub strict: bool,
+    pub quorum: QuorumKind,
     pub min_zones: MinZones,
     /// Whether another coordinator may already have started it.
     pub again: bool,
@@ -53,7 +54,8 @@ pub enum DotKind {
 impl ClientWrite {
     /// Whether the write is meant to replace every earlier write of its key.
     pub fn needs_majority_check(&self) -> bool {
-        self.put.context.is_none() && (self.strict || self.consistency != Consistency::One)
+        self.put.context.is_none()
+            && (self.quorum.is_strict() || self.consistency != Consistency::One)
     }
 
     pub fn check_after_reading(&self, majority_answered: bool) -> MajorityCheck {
@@ -72,14 +74,47 @@ impl ClientWrite {
         if !zones::span_two(route, |_| true) {
             return Some((ZoneShortage::Layout, Failure::before(Reason::QuorumNotReached)));
         }
-        let is_up = |target: &Target| cx.rpc.peers.counts_for_zone(target, &cx.env);
+        let is_up = |target: &Target| cx.rpc.peers.can_count_on(target, &cx.env);
         Some((ZoneShortage::Unreachable, self.missed_quorum(route, is_up)))
+    }
+
+    /// Whether enough nodes are up for the write's W.
+    pub fn can_reach_quorum(&self, route: &Route, cx: &Context) -> bool {
+        let is_up = |target: &Target| cx.rpc.peers.can_count_on(target, &cx.env);
+        cx.rpc.peers.can_reach_quorum(route, self.consistency, self.quorum, is_up)
+    }
+
+    /// Whether a default write is known to lack replicas. Storing it on the others would only make its
+    /// outcome unknown.
+    pub fn lacks_replicas(&self, route: &Route, cx: &Context) -> bool {
+        self.quorum == QuorumKind::Replicas && !self.can_reach_quorum(route, cx)
+    }
+
+    /// The error for such a write.
+    pub fn replica_refusal(&self, route: &Route, cx: &Context) -> Failure {
+        let is_up = |target: &Target| cx.rpc.peers.can_count_on(target, &cx.env);
+        let sloppy_would_work = self.would_work_if_sloppy(route, is_up, cx);
+        Failure { sloppy_would_work, ..self.missed_quorum(route, is_up) }
+    }
+
+    /// Whether a default write could have been acknowledged as a sloppy one, with the replicas that are up.
+    pub fn would_work_if_sloppy(
+        &self,
+        route: &Route,
+        is_up: impl Fn(&Target) -> bool,
+        cx: &Context,
+    ) -> bool {
+        let min_zones = self.min_zones.max(zones::required(route, QuorumKind::Sloppy, &cx.env));
+        self.quorum == QuorumKind::Replicas
+            && !self.again
+            && cx.rpc.peers.can_reach_quorum(route, self.consistency, QuorumKind::Sloppy, is_up)
+            && (min_zones == MinZones::One || zones::can_reach_two(route, cx))
     }
 
     /// The error for a write that is not applied because too few replicas are up.
     pub fn missed_quorum(&self, route: &Route, is_up: impl Fn(&Target) -> bool) -> Failure {
         let mut failure = Failure::before(Reason::QuorumNotReached);
-        let needed = route.needed(self.consistency, self.strict).most();
+        let needed = route.needed(self.consistency, self.quorum.is_strict()).most();
         failure.needed = u32::try_from(needed).unwrap_or(u32::MAX);
         for target in &route.targets {
             let names = if is_up(target) { &mut failure.reached } else { &mut failure.missing };
@@ -136,6 +171,9 @@ impl ClientWrite {
         } else {
             base.write_with_history(self.put.context.as_ref(), checked, sibling)
         };
+        if self.has_cutoff(&cx.env) {
+            record.cut_off_before(dot);
+        }
         if let DotKind::After(offer) = kind {
             let mut covered = VersionVector::default();
             covered.add(offer);
@@ -143,6 +181,15 @@ impl ClientWrite {
         }
         check_limits(base, &record, &cx.env.config.tuning)?;
         Ok(Applied { record, dot, replaced: false, check })
+    }
+
+    /// Whether timestamps decide what the write replaces. A sloppy one can miss an earlier write even if
+    /// it has read a majority, because that write may wait in hints.
+    fn has_cutoff(&self, env: &Env) -> bool {
+        self.quorum == QuorumKind::Sloppy
+            && self.put.context.is_none()
+            && env.has_level(FeatureLevel(8))
+            && !env.has(SeededDefect::SloppyDeleteLoses)
     }
 
     /// If `base` shows that the request was written before: the dot for its receipt, and whether a
@@ -161,11 +208,15 @@ impl ClientWrite {
         if base.fingerprint(before) != fingerprint() {
             return Err(Reason::RequestIdReused);
         }
-        // A sibling beside the first attempt may be older or newer than the request. It stays, so
-        // this write does not replace everything that came before it. Nor does it if two unchecked
-        // attempts have left it in doubt what they replaced.
+        // An attempt that read a majority has replaced every earlier write, so a sibling beside it is
+        // concurrent. Beside any other attempt, a sibling may be older. It stays, so this write does not
+        // replace everything that came before it. Nor does it if two unchecked attempts have left it in
+        // doubt what they replaced.
         let has_rival = base.unreplaced().iter().any(|it| it.request != Some(request));
-        if replaced.is_none() && (has_rival || base.has_ignored_list(request)) {
+        if replaced.is_none()
+            && (has_rival || base.has_ignored_list(request))
+            && !base.has_checked_attempt(request)
+        {
             *check = self.check_after_reading(false);
         }
         Ok(Some((before.dot, replaced.is_some())))

@@ -190,7 +190,7 @@ impl Worker {
                 }
             }
             PeerMessage::ScanReply(call, answer) => match answered(call) {
-                Some(Purpose::Scan { op }) => coordinator.on_scan_reply(op, from, answer, cx),
+                Some(Purpose::Scan { op }) => coordinator.on_scan_reply(op, sender, answer, cx),
                 Some(Purpose::Quarantine(job)) => {
                     self.gc.resume_quarantine(job, QuarantineOutcome::Probed(sender, answer), cx);
                 }
@@ -198,6 +198,8 @@ impl Worker {
             },
             PeerMessage::ProbeReply(call, answer) => {
                 if let Some(Purpose::PrefixProbe { op, ask }) = answered(call) {
+                    // An unconfirmed replica may be an old copy, which lacks newer keys.
+                    let answer = if sender.confirmed { answer } else { ProbeAnswer::default() };
                     coordinator.probes.on_answer(op, ask, &answer, cx);
                 }
             }

@@ -137,8 +137,9 @@ impl Worker {
         self
     }
 
+    /// Sets `replication.min_zones`. Without a value, it follows from the placement.
     #[must_use]
-    pub fn with_min_zones(mut self, min_zones: MinZones) -> Self {
+    pub fn with_min_zones(mut self, min_zones: Option<MinZones>) -> Self {
         self.cx.env.min_zones = min_zones;
         self
     }
@@ -336,6 +337,7 @@ impl Worker {
             Timer::StaleView(op, ask) => coordinator.on_replicate_late(op, ask, cx),
             Timer::RetryReplica(op, ask) => coordinator.retry_replica(op, ask, cx),
             Timer::Overdue(op, ask) => coordinator.on_replicate_overdue(op, ask, cx),
+            Timer::Recheck(op, ask) => coordinator.recheck_replica(op, ask, cx),
             Timer::Forward(op) => self.forwarder.on_no_reply(op, coordinator, cx),
             Timer::Backlog(op) => self.forwarder.on_backlog_timer(op, coordinator, cx),
             Timer::ForwardSession(node, lane) => self.on_session_timeout(node, lane),

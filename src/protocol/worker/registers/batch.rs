@@ -32,7 +32,7 @@ use crate::protocol::ring::zones::MinZones;
 use crate::protocol::wire::message::{Grant, Question, Vote};
 use crate::protocol::worker::continuation::OpId;
 use crate::protocol::worker::interface::{JobId, WorkerEffect};
-use crate::protocol::worker::services::{Context, Env, RecordId, Route, zones};
+use crate::protocol::worker::services::{Context, Env, RecordId, Route};
 
 /// Requests in the order in which they run.
 pub type Requests = VecDeque<(OpId, Queued)>;
@@ -329,7 +329,7 @@ impl Batch {
 
     fn duty_needs_second_zone(&self) -> bool {
         self.duty.as_ref().is_some_and(|duty| duty.min_zones == MinZones::Two)
-            && zones::one_has_majority(self.round.route())
+            && self.round.route().one_zone_has_majority
     }
 
     /// Refuses all requests if the local record is too large for each, so that the batch does not hold it
@@ -484,7 +484,7 @@ impl Batch {
 /// Whether a majority is not enough for `min_zones`. Even a write that changes nothing then needs an
 /// Accept, because its base may be stored in one zone.
 fn needs_second_zone(results: &[(OpId, Queued, RegisterResult)], route: &Route) -> bool {
-    results.iter().any(|it| it.1.min_zones == MinZones::Two) && zones::one_has_majority(route)
+    results.iter().any(|it| it.1.min_zones == MinZones::Two) && route.one_zone_has_majority
 }
 
 fn read(key: &RegisterKey, known: Stamp) -> Question {

@@ -4,6 +4,7 @@ use smallvec::SmallVec;
 
 use super::round::is_majority;
 use crate::base::types::{Mono, NodeId, Partition, TraceContext};
+use crate::protocol::model::quorum::QuorumKind;
 use crate::protocol::model::register::{Ballot, Refusal, Request};
 use crate::protocol::ring::zones::{MinZones, ZoneShortage};
 use crate::protocol::step::Ticket;
@@ -138,14 +139,14 @@ impl Routed {
     /// Applies this node's `replication.min_zones` to the next attempt of a client's write.
     pub fn set_min_zones(&mut self, env: &mut Env) -> Result<(), Refusal> {
         let is_client = matches!(self.origin, Origin::Client(_));
-        if env.min_zones == MinZones::One || !is_client || !self.request.operation.is_write() {
+        if !is_client || !self.request.operation.is_write() {
             return Ok(());
         }
-        let route = env.route(self.partition).ok_or(Refusal::NotBootstrapped)?;
-        if !zones::span_two(&route, |_| true) {
+        let Some(route) = env.route(self.partition) else { return Ok(()) };
+        self.request.min_zones = zones::required(&route, QuorumKind::Replicas, env);
+        if self.request.min_zones == MinZones::Two && !zones::span_two(&route, |_| true) {
             return Err(Refusal::Zones(ZoneShortage::Layout));
         }
-        self.request.min_zones = MinZones::Two;
         Ok(())
     }
 }

@@ -446,8 +446,8 @@ impl Router {
         let Some(it) = self.requests.get_mut(&op) else { return };
         if it.request.min_zones == MinZones::Two
             && let Some(route) = cx.env.route(it.partition)
-            && zones::one_has_majority(&route)
-            && !zones::span_two(&route, |target| cx.rpc.peers.counts_for_zone(target, &cx.env))
+            && route.one_zone_has_majority
+            && !zones::span_two(&route, |target| cx.rpc.peers.can_count_on(target, &cx.env))
         {
             let refusal = Refusal::Zones(ZoneShortage::Unreachable);
             return self.on_result(op, Err(RegisterError::NotStarted(refusal)), proposer, cx);

@@ -33,7 +33,7 @@ use crate::protocol::timers::TimerKey;
 use crate::protocol::wire::message::CallId;
 use crate::protocol::worker::continuation::{RegisterTimer, Timer};
 use crate::protocol::worker::interface::{JobId, WorkerEffect};
-use crate::protocol::worker::services::{Context, Env, Route, zones};
+use crate::protocol::worker::services::{Context, Env, Route};
 
 /// The entries of a journal that are applied at a time, so that a large one does not flood the replicas.
 const APPLIES_MAX: usize = 512;
@@ -253,8 +253,7 @@ impl Turn {
     ) {
         let Surroundings { term, route, is_running, .. } = around;
         let writes = loading.writes();
-        let needs_zones =
-            self.conditions.min_zones == MinZones::Two && zones::one_has_majority(route);
+        let needs_zones = self.conditions.min_zones == MinZones::Two && route.one_zone_has_majority;
         let may_use_cache = !needs_zones && (!writes || term.expects_success(route, cx));
         for (key, bytes_max) in wave {
             let cached = (may_use_cache && !is_running(&key)).then(|| {

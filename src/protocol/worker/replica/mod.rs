@@ -55,7 +55,7 @@ impl Replica {
         let is_hint = hint_for.is_some();
         let refusal = if is_retired(sender.placement, &cx.env)
             || !cx.env.key_belongs_to(partition, &key)
-            || !(is_hint || cx.env.is_replica(partition))
+            || !(is_hint || answers_reads(sender.from, partition, &cx.env))
         {
             Some(ReadAnswer::NotMine)
         } else {
@@ -262,6 +262,18 @@ impl Replica {
 /// Whether a peer reads from a placement version that this node has retired.
 fn is_retired(theirs: PlacementTag, env: &Env) -> bool {
     env.view().is_none_or(|view| theirs.number < view.oldest().tag().number)
+}
+
+/// Whether this node answers a peer's reads of a partition as its replica.
+///
+/// The oldest version retires once its members and those of the next have stopped reading it. Writes then skip
+/// a former replica, which may not know that yet, so it answers no other node after it has moved on itself.
+fn answers_reads(from: NodeId, partition: Partition, env: &Env) -> bool {
+    let Some(view) = env.view().filter(|_| env.is_replica(partition)) else { return false };
+    let is_awaited = |name| view.versions_of(name).places().any(|place| place < 2);
+    view.reads_place() == 0
+        || view.live()[view.reads_place()..].iter().any(|it| it.is_replica(partition))
+        || view.name_of(from).is_some_and(is_awaited)
 }
 
 pub(super) fn reply(sender: Sender, partition: Partition, message: PeerMessage, cx: &mut Context) {

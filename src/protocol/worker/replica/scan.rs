@@ -1,6 +1,6 @@
 //! The replica's side of scans: serves pages and prefix probes to coordinators on other nodes.
 
-use super::{is_retired, reply};
+use super::{answers_reads, is_retired, reply};
 use crate::base::types::{Key, Partition};
 use crate::protocol::model::record::Sealed;
 use crate::protocol::model::scan::{ScanFilter, bound_of, oversized};
@@ -94,7 +94,7 @@ pub fn on_probe_read(probe: ReplicaProbe, result: Result<Page, ReadFailed>, cx: 
 /// Whether the local copy of a whole partition counts toward the sender's R.
 fn can_answer(sender: Sender, partition: Partition, cx: &Context) -> bool {
     !is_retired(sender.placement, &cx.env)
-        && cx.env.is_replica(partition)
+        && answers_reads(sender.from, partition, &cx.env)
         && !cx.is_any_rebuilding(partition)
 }
 

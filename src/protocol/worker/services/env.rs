@@ -20,6 +20,7 @@ use crate::protocol::ring::zones::MinZones;
 use crate::protocol::step::{Conditions, Page, Stats, Tuning};
 use crate::protocol::stored::meta::partition_of;
 use crate::protocol::timers::Timers;
+use crate::protocol::wire::feature::FeatureLevel;
 use crate::protocol::wire::message::{PeerMessage, RegisterMessage};
 use crate::protocol::worker::continuation::{Signal, Timer};
 use crate::protocol::worker::interface::{WorkerEffect, WorkerEvent};
@@ -52,8 +53,8 @@ pub struct Env {
     /// The time of the current step.
     pub now: Now,
     pub config: WorkerOptions,
-    /// The setting for the writes of this node's own clients.
-    pub min_zones: MinZones,
+    /// The setting for the writes of this node's own clients; none if it follows from the placement.
+    pub min_zones: Option<MinZones>,
     /// `replication.sloppy`, for the requests of this node's own clients.
     pub sloppy: bool,
     pub clock: Clock,
@@ -90,7 +91,7 @@ impl Env {
         Self {
             now: Now { mono: Mono::default(), wall: Wall(0) },
             clock: Clock::starting_above(last, config.tuning.skew_ms_max),
-            min_zones: MinZones::One,
+            min_zones: None,
             sloppy: false,
             stats: Stats::default(),
             conditions: Conditions::default(),
@@ -126,6 +127,11 @@ impl Env {
     /// The view of the cluster, or `None` until startup has finished.
     pub fn view(&self) -> Option<&Arc<View>> {
         self.view.as_ref()
+    }
+
+    /// Whether every member can read the formats of a feature level.
+    pub fn has_level(&self, level: FeatureLevel) -> bool {
+        self.view().is_some_and(|view| view.feature_level() >= level)
     }
 
     /// The number of views taken so far. Routes and calls carry it, so that rebalancing can wait

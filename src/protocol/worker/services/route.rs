@@ -20,6 +20,7 @@ use smallvec::SmallVec;
 use crate::base::types::{NodeId, NodeName, Partition};
 use crate::protocol::model::quorum::Consistency;
 use crate::protocol::ring::placement::{LIVE_MAX, Versions, View};
+use crate::protocol::ring::zones::{one_has_majority, spans_three};
 use crate::protocol::wire::message::PlacementTag;
 
 /// The replicas of a partition in the view under which an operation began.
@@ -39,6 +40,10 @@ pub struct Route {
     pub targets: SmallVec<[Target; 3]>,
     /// Which target is this node.
     pub own_target: Option<usize>,
+    /// Whether the replicas are in three zones, in every live version.
+    pub spans_three_zones: bool,
+    /// Whether a majority of them could be in one zone, in some live version.
+    pub one_zone_has_majority: bool,
     /// How many replicas each live version has.
     sizes: [usize; LIVE_MAX],
     live: usize,
@@ -72,6 +77,8 @@ impl Route {
             in_own_zone: near.filter_map(|&member| reads.id(member)).collect(),
             targets: SmallVec::new(),
             own_target: None,
+            spans_three_zones: spans_three(&view, partition),
+            one_zone_has_majority: one_has_majority(&view, partition),
             sizes: [0; LIVE_MAX],
             live: view.live().len(),
             view: view.clone(),

@@ -1,10 +1,12 @@
 //! The zones of a partition's replicas. A member may have another zone in each live placement version.
 
 use super::context::Context;
+use super::env::Env;
 use super::route::{Route, Target};
 use crate::base::types::{NodeId, NodeName};
-use crate::protocol::model::quorum::majority;
-use crate::protocol::ring::zones::fatal_zone;
+use crate::protocol::defect::SeededDefect;
+use crate::protocol::model::quorum::QuorumKind;
+use crate::protocol::ring::zones::{MinZones, fatal_zone};
 
 /// The zone of a member in a live version. It is empty if there is none.
 pub fn of_name<'a>(route: &'a Route, place: usize, name: &NodeName) -> &'a str {
@@ -23,13 +25,13 @@ pub fn span_two(route: &Route, counts: impl Fn(&Target) -> bool) -> bool {
     })
 }
 
-/// Whether a majority of the replicas could be in one zone, in some live version.
-pub fn one_has_majority(route: &Route) -> bool {
-    (0..route.view.live().len()).any(|place| {
-        let zones = || replicas(route, place).map(|it| it.1);
-        let needed = majority(zones().count());
-        zones().any(|zone| zones().filter(|&it| it == zone || it.is_empty()).count() >= needed)
-    })
+/// The zones that a write of this node's clients must reach. Unless the setting says otherwise, that is two
+/// wherever the partition spans three. A majority that cannot be in one zone needs no check.
+pub fn required(route: &Route, quorum: QuorumKind, env: &Env) -> MinZones {
+    let is_needed = route.spans_three_zones
+        && (quorum == QuorumKind::Sloppy || route.one_zone_has_majority)
+        && !env.has(SeededDefect::IgnoreZones);
+    env.min_zones.unwrap_or(if is_needed { MinZones::Two } else { MinZones::One })
 }
 
 /// Whether the replicas and fallbacks that are up could store a write in two zones.
@@ -38,11 +40,11 @@ pub fn can_reach_two(route: &Route, cx: &Context) -> bool {
         let holders = cx.rpc.peers.live_fallbacks(route, place);
         let copies = replicas(route, place).flat_map(|(target, zone)| {
             let hints = holders.iter().map(move |&node| [of_node(route, place, node), zone]);
-            hints.chain(cx.rpc.peers.counts_for_zone(target, &cx.env).then_some([zone; 2]))
+            hints.chain(cx.rpc.peers.can_count_on(target, &cx.env).then_some([zone; 2]))
         });
         fatal_zone(copies).is_none()
     };
-    span_two(route, |it| cx.rpc.peers.counts_for_zone(it, &cx.env))
+    span_two(route, |it| cx.rpc.peers.can_count_on(it, &cx.env))
         || (0..route.view.live().len()).all(with_hints)
 }
 

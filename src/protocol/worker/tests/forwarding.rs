@@ -309,7 +309,7 @@ fn a_node_that_has_just_started_holds_a_write_until_it_reaches_a_second_zone() {
     let zoned = zones.map(|(member, zone)| Member { zone: zone.to_owned(), ..member });
     let mut cluster = Cluster::of(3, Placement::bootstrap(zoned.collect(), 3, 64), None);
     restart_unconnected(&mut cluster, 0);
-    cluster.workers[0].cx.env.min_zones = MinZones::Two;
+    cluster.workers[0].cx.env.min_zones = Some(MinZones::Two);
     cluster.input(0, WorkerInput::Reachability(id(1), Reach::Answers));
     let ticket = cluster.start(0, put(&key("k"), "v", None, None));
     cluster.pass(SECOND);

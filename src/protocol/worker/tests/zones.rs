@@ -25,7 +25,7 @@ fn a_bounded_page_fails_if_any_replica_that_it_asks_has_a_larger_record() {
 fn a_sick_node_forwards_a_write_with_its_need_for_two_zones() {
     let zoned = members(0..3).into_iter().map(|it| Member { zone: it.name.to_string(), ..it });
     let mut cluster = Cluster::of(3, Placement::bootstrap(zoned.collect(), 3, 64), None);
-    cluster.workers[0].cx.env.min_zones = MinZones::Two;
+    cluster.workers[0].cx.env.min_zones = Some(MinZones::Two);
     cluster.set(0, &key("k"), "healthy");
     let cx = &mut cluster.workers[0].cx;
     cx.rpc.peers.set_slow(vec![id(0)], &cx.env);

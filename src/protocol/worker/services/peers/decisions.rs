@@ -5,7 +5,7 @@ use smallvec::SmallVec;
 use super::latency::Latency;
 use super::{Health, Peer, Peers};
 use crate::base::types::NodeId;
-use crate::protocol::model::quorum::Consistency;
+use crate::protocol::model::quorum::{Consistency, QuorumKind};
 use crate::protocol::worker::services::env::Env;
 use crate::protocol::worker::services::route::{Route, Target};
 
@@ -86,12 +86,20 @@ impl Peers {
         route.others().flatten().any(|node| !self.should_send(node) && !was_lost(node))
     }
 
-    /// Whether enough nodes are connected for a write, in every live placement version.
-    pub fn can_reach_quorum(&self, route: &Route, consistency: Consistency, strict: bool) -> bool {
-        route.needed(consistency, strict).met(|place| {
-            let targets = route.targets.iter().filter(|it| it.versions.contains(place));
-            let replicas = targets.filter(|it| it.node.is_some_and(|node| self.should_send(node)));
-            replicas.count() + if strict { 0 } else { self.live_fallbacks(route, place).len() }
+    /// Whether the replicas that are up, and the fallbacks if hints count, make W in every live version.
+    pub fn can_reach_quorum(
+        &self,
+        route: &Route,
+        consistency: Consistency,
+        quorum: QuorumKind,
+        is_up: impl Fn(&Target) -> bool,
+    ) -> bool {
+        route.needed(consistency, quorum.is_strict()).met(|place| {
+            let replicas =
+                route.targets.iter().filter(|it| it.versions.contains(place) && is_up(it));
+            let hints =
+                (quorum == QuorumKind::Sloppy).then(|| self.live_fallbacks(route, place).len());
+            replicas.count() + hints.unwrap_or(0)
         })
     }
 
@@ -101,9 +109,11 @@ impl Peers {
             && self.slow_since(node).is_none_or(|at| env.now.mono.micros_since(at) < grace)
     }
 
-    /// Whether a write can count on a replica for a copy in its zone.
-    pub fn counts_for_zone(&self, target: &Target, env: &Env) -> bool {
-        target.node.is_some_and(|node| self.should_send(node) && self.should_wait(node, env))
+    /// Whether a write can count on a replica to store a copy.
+    pub fn can_count_on(&self, target: &Target, env: &Env) -> bool {
+        target.node.is_some_and(|node| {
+            self.should_ask(node) || self.should_send(node) && self.may_return(node, env)
+        })
     }
 
     /// Whether a node is the last choice for work that another could do.
