@@ -68,6 +68,8 @@ pub enum Timer {
     Overdue(OpId, usize),
     /// Read again from a replica that was not confirmed when it answered.
     Recheck(OpId, usize),
+    /// A replica has left the read before a write unanswered for several replica timeouts.
+    ResendRead(OpId, usize),
     Rebalance,
     Cleanup,
     GcSweep,

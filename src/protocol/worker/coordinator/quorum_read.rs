@@ -383,10 +383,15 @@ impl QuorumRead {
     }
 
     fn ask_peer(&mut self, ask: usize, cx: &mut Context) {
-        let who = self.candidates[ask];
-        if !cx.rpc.peers.should_wait(who.node, &cx.env) {
-            return self.on_failed(ask);
+        if cx.rpc.peers.should_wait(self.candidates[ask].node, &cx.env) {
+            self.send(ask, cx);
+        } else {
+            self.on_failed(ask);
         }
+    }
+
+    fn send(&mut self, ask: usize, cx: &mut Context) {
+        let who = self.candidates[ask];
         let (key, hint_for) = (self.key.clone(), self.hint_for(who));
         let known = self.known.as_ref().map(|Decoded { record: local, hash }| {
             let reusable = if self.as_digest { &[] } else { local.siblings() };
@@ -468,6 +473,27 @@ impl QuorumRead {
         outstanding
     }
 
+    /// A backlogged stream drops requests, so a default write repeats those that it still needs.
+    pub fn schedule_resend(&self, ask: usize, env: &mut Env) {
+        if self.precedes_write && self.counting == Counting::Replicas {
+            let due =
+                env.now.mono.after_micros((SILENCE_MAX - 1) * env.config.tuning.replica_timeout);
+            env.arm(due, Timer::ResendRead(self.op, ask));
+        }
+    }
+
+    pub fn resend(&mut self, ask: usize, cx: &mut Context) {
+        if !matches!(self.answers[ask], Answer::Late) {
+            return;
+        }
+        self.answers[ask] = Answer::Outstanding;
+        if cx.rpc.peers.should_send(self.candidates[ask].node) {
+            self.send(ask, cx);
+        } else {
+            self.ask_peer(ask, cx);
+        }
+    }
+
     /// This node has had its time to answer. Returns whether that makes it late.
     pub fn on_local_late(&mut self) -> bool {
         let ask = self.asked().position(|(who, _)| who.node == self.route.view.me);
@@ -480,8 +506,11 @@ impl QuorumRead {
         self.answers[ask] = if ask > 0 && fits { Answer::HeldBack } else { Answer::Failed };
     }
 
+    /// A request that was repeated may already have its answer.
     pub fn on_failed(&mut self, ask: usize) {
-        self.answers[ask] = Answer::Failed;
+        if !matches!(self.answers[ask], Answer::Received { .. }) {
+            self.answers[ask] = Answer::Failed;
+        }
     }
 
     /// Stops counting the answers of fenced nodes. Returns whether any of them was asked.

@@ -232,7 +232,10 @@ impl Coordinator {
     }
 
     pub fn on_read_late(&mut self, op: OpId, ask: usize, cx: &mut Context) {
-        if self.read_mut(op).is_some_and(|read| read.on_late(ask)) {
+        if let Some(read) = self.read_mut(op)
+            && read.on_late(ask)
+        {
+            read.schedule_resend(ask, &mut cx.env);
             self.update(op, cx, Request::on_read_progress);
         }
     }
@@ -244,6 +247,10 @@ impl Coordinator {
 
     pub fn on_read_failed(&mut self, op: OpId, ask: usize, cx: &mut Context) {
         self.update_read(op, cx, |read, _| read.on_failed(ask));
+    }
+
+    pub fn resend_read(&mut self, op: OpId, ask: usize, cx: &mut Context) {
+        self.update_read(op, cx, |read, cx| read.resend(ask, cx));
     }
 
     pub fn recheck_replica(&mut self, op: OpId, ask: usize, cx: &mut Context) {
