@@ -7,6 +7,7 @@ use bytes::Bytes;
 use coterie::client::{Client, Consistency, ReadOptions, SetEntry, WriteOptions};
 use coterie::proto::SetRequest;
 use coterie::proto::kv_client::KvClient;
+use tonic::Code;
 
 use crate::cluster::{Cluster, Threads};
 use crate::common::wait_until;
@@ -127,14 +128,19 @@ async fn unchecked_writes(cluster: &Cluster) -> f64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_write_to_a_sloppy_quorum_succeeds_and_is_reported_as_unchecked() {
+async fn without_a_majority_only_a_sloppy_write_succeeds_and_it_is_unchecked() {
     let mut cluster = Cluster::start(5).await;
     let located = cluster.client_of(0).locate(&cluster.address(0), "key").await.unwrap();
     let number = |name: &str| name.strip_prefix("node-").unwrap().parse::<usize>().unwrap();
     let replicas: Vec<usize> = located.homes.iter().map(|replica| number(&replica.name)).collect();
     // One node coordinates the write itself, and the other forwards it.
     let entry_nodes = [replicas[0], number(&located.fallbacks[0].name)];
-    let set = || SetRequest { key: "key".into(), value: "value".into(), ..SetRequest::default() };
+    let set = || SetRequest {
+        key: "key".into(),
+        value: "value".into(),
+        sloppy: true,
+        ..SetRequest::default()
+    };
 
     for node in entry_nodes {
         assert_eq!(send(cluster.address(node), set()).await, None, "through node-{node}");
@@ -148,6 +154,11 @@ async fn a_write_to_a_sloppy_quorum_succeeds_and_is_reported_as_unchecked() {
             cluster.answer(node).await.members.iter().filter(|m| !m.reachable).count() >= 2
         };
         wait_until(WITHIN, &format!("node-{node} does not notice the failures"), has_noticed).await;
+        let mut client =
+            KvClient::connect(format!("http://{}", cluster.address(node))).await.unwrap();
+        let refusal = client.set(SetRequest { sloppy: false, ..set() }).await.unwrap_err();
+        assert_eq!(refusal.code(), Code::Unavailable, "{refusal}");
+        assert!(refusal.message().contains("sloppy"), "{refusal}");
         let unchecked = send(cluster.address(node), set()).await;
         assert_eq!(unchecked.as_deref(), Some("true"), "through node-{node}");
     }

@@ -15,11 +15,13 @@ mod lost;
 mod newcomers;
 mod partial_scans;
 mod prefix_scans;
+mod quorums;
 mod ranges;
 mod recent;
 mod refusals;
 mod requests;
 mod ring;
+mod sloppy;
 mod slow_replicas;
 mod sync;
 mod transfers;
@@ -46,6 +48,7 @@ use crate::protocol::model::record::{Content, Record, Sealed, Sibling, VersionVe
 use crate::protocol::model::scan::{ScanFilter, ScanQuery};
 use crate::protocol::ring::placement::{Member, Placement, View};
 use crate::protocol::ring::progress::RingProgress;
+use crate::protocol::ring::zones::ZoneShortage;
 use crate::protocol::step::{
     Change, CommitId, Conditions, MergedPage, Page, Reach, ReadFailed, Space, Stats, Ticket, Token,
     Tuning,
@@ -99,6 +102,9 @@ struct Cluster {
     with_past: BTreeSet<usize>,
     /// Whether nobody has confirmed of any peer that it has forgotten nothing.
     unconfirmed: bool,
+    /// `replication.sloppy` on every node.
+    is_sloppy: bool,
+    level: FeatureLevel,
     now: Now,
     messages: VecDeque<(usize, NodeId, Partition, PeerMessage)>,
     /// Everything that was sent, for whoever wants to look.
@@ -110,6 +116,7 @@ struct Cluster {
     events: Vec<(usize, WorkerEvent)>,
     /// The nodes that have acknowledged an unchecked write.
     unchecked: Vec<usize>,
+    zone_failures: Vec<ZoneShortage>,
     incomplete_pages: usize,
     /// For every request.
     allowance: Allowance,
@@ -139,11 +146,14 @@ impl Cluster {
             replaced: BTreeSet::new(),
             with_past: BTreeSet::new(),
             unconfirmed: false,
+            is_sloppy: false,
+            level: FeatureLevel::NEWEST,
             replies: BTreeMap::new(),
             pages: vec![],
             probes: vec![],
             events: vec![],
             unchecked: vec![],
+            zone_failures: vec![],
             incomplete_pages: 0,
             allowance: Allowance::UNLIMITED,
             oversized: vec![],
@@ -177,6 +187,27 @@ impl Cluster {
             seed: boot.0,
             defects: self.defect.into(),
         })
+        .with_sloppy(self.is_sloppy)
+    }
+
+    /// Sets `replication.sloppy`.
+    fn sloppy(mut self) -> Self {
+        self.is_sloppy = true;
+        self.workers.iter_mut().for_each(|worker| worker.cx.env.sloppy = true);
+        self
+    }
+
+    fn at_level(mut self, level: FeatureLevel) -> Self {
+        self.level = level;
+        (0..self.nodes.len()).for_each(|node| self.show(node));
+        self
+    }
+
+    fn set_confirmed(&mut self, node: usize, confirmed: bool) {
+        self.input(
+            node,
+            WorkerInput::Conditions(Conditions { confirmed, ..Conditions::default() }),
+        );
     }
 
     /// Gives a node another worker, with these settings.
@@ -208,8 +239,7 @@ impl Cluster {
         let view = View::new(id(node), name(node), boot, ClusterId(1), live[0].clone(), ids);
         let view = view.with_live(live, live[*reads].tag, Some(live[*acked].tag));
         let view = view.replacing(self.replaced.contains(&node));
-        let view =
-            view.with_past(self.with_past.contains(&node)).at_feature_level(FeatureLevel::NEWEST);
+        let view = view.with_past(self.with_past.contains(&node)).at_feature_level(self.level);
         self.input(node, WorkerInput::View(Arc::new(view)));
     }
 
@@ -222,7 +252,9 @@ impl Cluster {
         partition: Partition,
         message: PeerMessage,
     ) {
-        let (confirmed, trace) = (!self.unconfirmed, None);
+        let sender = (0..self.workers.len()).find(|&it| id(it) == from);
+        let is_confirmed = sender.is_none_or(|it| self.workers[it].cx.env.conditions.confirmed);
+        let (confirmed, trace) = (is_confirmed && !self.unconfirmed, None);
         self.input(
             node,
             WorkerInput::Message(Sender { from, placement, confirmed, trace }, partition, message),
@@ -316,6 +348,10 @@ impl Cluster {
                 return self
                     .carry_out(node, WorkerEffect::Reply(ticket, Outcome::Written(receipt)));
             }
+            WorkerEffect::ZoneFailure(ticket, why, failure) => {
+                self.zone_failures.push(why);
+                return self.carry_out(node, WorkerEffect::Reply(ticket, Outcome::Failed(failure)));
+            }
             WorkerEffect::IncompletePage(_, page) => {
                 self.incomplete_pages += 1;
                 self.pages.push(Ok(page));
@@ -324,8 +360,7 @@ impl Cluster {
             WorkerEffect::RegisterReply(..)
             | WorkerEffect::Run(..)
             | WorkerEffect::Reserved(..)
-            | WorkerEffect::Publish(_)
-            | WorkerEffect::ZoneFailure(..) => unreachable!("the simulator tests these"),
+            | WorkerEffect::Publish(_) => unreachable!("the simulator tests these"),
             WorkerEffect::Activity(_)
             | WorkerEffect::SlowNodes(_)
             | WorkerEffect::LateReply(..)
@@ -656,6 +691,7 @@ fn put(
         key: key.clone(),
         consistency: Consistency::Quorum,
         strict: false,
+        sloppy: false,
         action: Action::Put(put),
     }
 }
@@ -729,4 +765,8 @@ fn failed(outcome: Outcome) -> Failure {
 
 fn strict(op: ClientOp) -> ClientOp {
     ClientOp { strict: true, ..op }
+}
+
+fn sloppy(op: ClientOp) -> ClientOp {
+    ClientOp { sloppy: true, ..op }
 }

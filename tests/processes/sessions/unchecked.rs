@@ -6,7 +6,7 @@ use super::session::Session;
 use crate::cluster::Cluster;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_write_without_a_majority_of_replicas_succeeds_with_a_warning() {
+async fn a_sloppy_write_without_a_majority_of_replicas_succeeds_with_a_warning() {
     let mut cluster = Cluster::start(5).await;
     let mut session = Session::of(&cluster);
     let located = session.unrecorded("coterie locate key -o json").await;
@@ -21,7 +21,10 @@ async fn a_write_without_a_majority_of_replicas_succeeds_with_a_warning() {
 
     cluster.kill_at_once(&replicas[1..]);
     session.until("test $(coterie members | grep -c ' NO ') = 2").await;
-    for line in ["coterie set key second --pinned -o json", "coterie delete key --pinned -o json"] {
+    for line in [
+        "coterie set key second --sloppy --pinned -o json",
+        "coterie delete key --sloppy --pinned -o json",
+    ] {
         let said = session.unrecorded(line).await;
         assert_eq!(said.code, Some(0), "{}", said.err);
         assert!(said.err.starts_with("warning: this write is unchecked"), "{}", said.err);

@@ -120,11 +120,12 @@ fn an_unconfirmed_replica_does_not_complete_the_majority_check() {
 }
 
 #[test]
-fn a_write_that_has_read_an_unconfirmed_replica_supersedes_its_value_and_is_unchecked() {
+fn a_sloppy_write_that_has_read_an_unconfirmed_replica_supersedes_its_value_and_is_unchecked() {
     let id = RecordId::own(key().partition(64), &key());
     let previous = Node::new().write();
     for confirmed in [true, false] {
         let mut node = Node::new();
+        node.cx.env.sloppy = true;
         node.cx.env.now.wall.0 += 1_000_000;
         node.cx.rpc.peers.set_reach(node_id(2), Reach::Away, node.cx.env.now.mono);
         node.request(Consistency::Quorum, put());

@@ -43,7 +43,7 @@ fn a_forwarded_write_of_a_dead_session_or_past_its_deadline_does_not_run() {
 
 #[test]
 fn a_forwarded_sloppy_write_is_reported_as_unchecked() {
-    let (mut cluster, key, replicas, via) = Cluster::new(5, 3).with_roles();
+    let (mut cluster, key, replicas, via) = Cluster::new(5, 3).sloppy().with_roles();
     cluster.kill_all([replicas[1], replicas[2]]);
     cluster.set(via, &key, "v");
     assert_eq!(cluster.unchecked, [via]);
@@ -219,7 +219,7 @@ fn a_forwarded_write_without_a_quorum_blames_the_dead_replicas_even_over_a_slow_
 
 #[test]
 fn nothing_is_forwarded_to_a_replica_that_went_away_while_another_was_asked_for_a_session() {
-    let (mut cluster, key, replicas, gateway) = Cluster::new(5, 3).with_roles();
+    let (mut cluster, key, replicas, gateway) = Cluster::new(5, 3).sloppy().with_roles();
     let [first, known, last] = replicas[..] else { panic!("three homes") };
     cluster.kill_all([first, last]);
     cluster.set(gateway, &key, "opens a session");
@@ -283,7 +283,7 @@ fn a_node_that_has_just_started_returns_a_forwarded_write() {
 
 #[test]
 fn a_node_that_starts_while_two_replicas_are_dead_writes_to_a_sloppy_quorum_at_once() {
-    let (mut cluster, key, replicas, _) = Cluster::new(5, 3).with_roles();
+    let (mut cluster, key, replicas, _) = Cluster::new(5, 3).sloppy().with_roles();
     cluster.kill_all(replicas.clone());
     cluster.restart(replicas[0]);
     let ticket = cluster.start(replicas[0], put(&key, "v", None, None));

@@ -27,7 +27,7 @@ fn reason(outcome: Outcome) -> Reason {
 
 #[test]
 fn a_hint_beyond_the_bound_does_not_count_and_the_write_fails_for_that_reason() {
-    let (mut cluster, key, replicas, fallback) = Cluster::new(4, 3).with_roles();
+    let (mut cluster, key, replicas, fallback) = Cluster::new(4, 3).sloppy().with_roles();
     cluster.bound(fallback, 10);
     cluster.kill_all([replicas[1], replicas[2]]);
     let outcome = cluster.run(replicas[0], put(&key, "v", None, None));
@@ -49,10 +49,10 @@ fn a_bound_that_is_reached_fails_no_write_that_has_its_replicas() {
 
 #[test]
 fn the_bound_counts_hints_that_are_queued_and_those_found_at_the_start() {
-    let mut cluster = Cluster::new(4, 3);
+    let mut cluster = Cluster::new(4, 3).sloppy();
     let keys = keys(&cluster, 4);
     let size = {
-        let mut measured = Cluster::new(4, 3);
+        let mut measured = Cluster::new(4, 3).sloppy();
         measured.kill(1);
         measured.set(0, &keys[0], "value");
         assert_eq!(measured.stats(3).hints_held, 1);
@@ -126,7 +126,7 @@ fn replay_to_full_target(hints: usize) {
 
 #[test]
 fn room_that_a_replay_has_made_is_used_again() {
-    let mut cluster = Cluster::new(4, 3);
+    let mut cluster = Cluster::new(4, 3).sloppy();
     let keys = keys(&cluster, 2);
     cluster.bound(3, 150);
     cluster.kill_all([1, 2]);
@@ -164,7 +164,7 @@ fn hints_of_one_key_are_one_hint_however_often_it_is_written() {
 
 #[test]
 fn a_hint_answers_for_its_replica_and_the_absence_of_one_is_no_answer() {
-    let mut cluster = Cluster::new(5, 3);
+    let mut cluster = Cluster::new(5, 3).sloppy();
     let (old, new) = (key("old"), key("k"));
     cluster.set(0, &old, "old");
     for key in [&old, &new] {
@@ -188,7 +188,7 @@ fn a_hint_answers_for_its_replica_and_the_absence_of_one_is_no_answer() {
 
 #[test]
 fn a_node_that_keeps_two_hints_counts_once_toward_r() {
-    let (mut cluster, key, replicas, fallback) = Cluster::new(4, 3).with_roles();
+    let (mut cluster, key, replicas, fallback) = Cluster::new(4, 3).sloppy().with_roles();
     cluster.kill_all([replicas[1], replicas[2]]);
     cluster.set(replicas[0], &key, "v");
     assert_eq!(cluster.hints(fallback), 1, "the coordinator keeps the second");
@@ -268,7 +268,7 @@ fn what_no_hint_is_kept_of_is_brought_by_comparing_soon_whoever_has_the_lower_na
 
 /// A key of which two replicas have slow disks.
 fn slow_replicas() -> (Cluster, Key, Vec<usize>) {
-    let (mut cluster, key, replicas, _) = Cluster::new(5, 3).with_roles();
+    let (mut cluster, key, replicas, _) = Cluster::new(5, 3).sloppy().with_roles();
     replicas[1..].iter().for_each(|&replica| cluster.nodes[replica].held = true);
     (cluster, key, replicas)
 }

@@ -103,7 +103,7 @@ fn an_answer_that_is_equal_to_nothing_does_not_count() {
 #[test]
 fn a_write_fails_for_the_coordinators_own_store_where_that_has_refused_it() {
     for (refuses, reason) in [(true, Reason::StoreRefused), (false, Reason::QuorumNotReached)] {
-        let mut cluster = Cluster::new(3, 3);
+        let mut cluster = Cluster::new(3, 3).sloppy();
         cluster.kill_all([1, 2]);
         cluster.nodes[0].refuses = refuses;
         let failure = failed(cluster.run(0, put(&key("k"), "v", None, None)));

@@ -101,7 +101,7 @@ fn hints_are_replayed_by_a_holder_that_was_restarted() {
 
 #[test]
 fn a_write_succeeds_on_fallbacks_when_all_replicas_are_dead() {
-    let (mut cluster, key, replicas, other) = Cluster::new(5, 3).with_roles();
+    let (mut cluster, key, replicas, other) = Cluster::new(5, 3).sloppy().with_roles();
     replicas.iter().for_each(|&replica| cluster.kill(replica));
     let receipt = cluster.set(other, &key, "v");
     assert_eq!((receipt.homes.len(), receipt.hints.len()), (0, 2));
@@ -119,7 +119,7 @@ fn a_write_succeeds_on_fallbacks_when_all_replicas_are_dead() {
 
 #[test]
 fn a_node_that_keeps_two_hints_counts_once_toward_w() {
-    let (mut cluster, key, replicas, other) = Cluster::new(4, 3).with_roles();
+    let (mut cluster, key, replicas, other) = Cluster::new(4, 3).sloppy().with_roles();
     replicas.iter().for_each(|&replica| cluster.kill(replica));
     // One disk is not a quorum.
     assert!(failed(cluster.run(other, put(&key, "v", None, None))).maybe_applied);
@@ -294,7 +294,7 @@ fn a_strict_read_counts_no_replica_that_nobody_has_confirmed() {
     assert!(matches!(cluster.run(0, read()), Outcome::Read(_)));
     cluster.unconfirmed = true;
     assert!(matches!(cluster.run(0, read()), Outcome::Failed(_)), "it may have been rolled back");
-    assert_eq!(cluster.get(0, &key, Consistency::Quorum), ["v"]);
+    assert_eq!(cluster.get(0, &key, Consistency::One), ["v"]);
 }
 
 /// The new node was rebuilt without what the old one alone had shown.

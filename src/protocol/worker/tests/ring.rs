@@ -707,3 +707,28 @@ fn what_is_lost_is_not_fetched_for_a_partition_that_was_given_up() {
     cluster.pass(1_200 * SECOND);
     assert_eq!(cluster.stats(2).sync_records, before);
 }
+
+#[test]
+fn a_hint_completes_the_quorum_of_no_live_version() {
+    for down in [[1, 2], [1, 3]] {
+        let (mut cluster, old, new, key) = moving(None);
+        cluster.live(&[&old, &new], 0, 0);
+        cluster.kill_all(down);
+        assert!(!failed(cluster.run(0, put(&key, "v", None, None))).maybe_applied, "{down:?}");
+    }
+}
+
+/// The old version can retire before the stranger or the former replica hears of it.
+#[test]
+fn a_former_replica_that_has_moved_on_answers_no_read_of_a_stranger() {
+    let mut cluster = Cluster::of(5, Placement::bootstrap(members(0..3), 3, 64), None);
+    let (old, new) = (cluster.placement.clone(), next(&cluster.placement, 0..4));
+    let key = moved(&new, 1).remove(0);
+    cluster.kill(0);
+    cluster.live(&[&old, &new], 0, 1);
+    assert_eq!(cluster.get(4, &key, Consistency::Quorum), [""; 0]);
+    cluster.live.1 = 1;
+    [1, 2].into_iter().for_each(|node| cluster.show(node));
+    assert_eq!(cluster.get(3, &key, Consistency::Quorum), [""; 0], "a member is waited for");
+    failed(cluster.run(4, ClientOp::get(key, Consistency::Quorum)));
+}

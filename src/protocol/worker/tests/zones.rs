@@ -65,3 +65,55 @@ fn a_configured_replay_window_applies_to_a_near_node() {
     let unanswered = sent.take_while(|it| it.0 != 1).filter(|it| is_hint(&it.2)).count();
     assert_eq!(unanswered, 200, "{:?}", cluster.stats(3));
 }
+
+/// A cluster in which node `n` is in the zone with the `n`th letter, and a key.
+fn in_zones(zones: &str, replicas: u8, defect: Option<SeededDefect>) -> (Cluster, Key) {
+    let members = members(0..zones.len()).into_iter().zip(zones.chars());
+    let zoned = members.map(|(member, zone)| Member { zone: zone.to_string(), ..member });
+    (
+        Cluster::of(zones.len(), Placement::bootstrap(zoned.collect(), replicas, 64), defect),
+        key("k"),
+    )
+}
+
+#[test]
+fn a_cut_off_zone_of_three_acknowledges_no_write_unless_min_zones_is_1() {
+    for (setting, defect, is_written) in [
+        (None, None, false),
+        (Some(MinZones::One), None, true),
+        (None, Some(SeededDefect::IgnoreZones), true),
+    ] {
+        let (mut cluster, key) = in_zones("aabbcc", 3, defect);
+        cluster.kill_all(0..4);
+        for via in [4, 5] {
+            cluster.workers[via].cx.env.min_zones = setting;
+            let refusal = failed(cluster.run(via, put(&key, "v", None, None)));
+            assert_eq!((refusal.maybe_applied, refusal.sloppy_would_work), (false, is_written));
+            let outcome = cluster.run(via, sloppy(put(&key, "v", None, None)));
+            assert_eq!(matches!(outcome, Outcome::Written(_)), is_written, "{outcome:?}");
+        }
+        assert_eq!(cluster.zone_failures.len(), if is_written { 0 } else { 2 });
+    }
+}
+
+#[test]
+fn a_majority_in_one_zone_of_three_is_not_enough() {
+    let (mut cluster, key) = in_zones("aaabc", 5, None);
+    cluster.kill(4);
+    cluster.set(0, &key, "two zones");
+    cluster.kill(3);
+    assert!(!failed(cluster.run(0, put(&key, "one zone", None, None))).maybe_applied);
+    assert_eq!(cluster.zone_failures, [ZoneShortage::Unreachable]);
+}
+
+#[test]
+fn the_default_refuses_no_write_for_the_loss_of_one_zone() {
+    for (zones, lost) in [("aabbcc", 4..6), ("aabb", 2..4), ("aaaa", 3..4)] {
+        let (mut cluster, _) = in_zones(zones, 3, None);
+        cluster.kill_all(lost);
+        for key in numbered("k").take(20) {
+            let outcome = cluster.run(0, sloppy(put(&key, "v", None, None)));
+            assert!(matches!(outcome, Outcome::Written(_)), "{zones}: {outcome:?}");
+        }
+    }
+}
