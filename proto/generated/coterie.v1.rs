@@ -318,6 +318,10 @@ pub struct ScanRequest {
     /// As in GetRequest.
     #[prost(bool, tag = "7")]
     pub latest: bool,
+    /// Leave out the plain writes that a later plain write has won over. A copy needs this: if it wrote them
+    /// back as siblings, which takes a context, they would be in conflict.
+    #[prost(bool, tag = "8")]
+    pub skip_overruled: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ScanResponse {
@@ -1441,6 +1445,9 @@ pub struct InspectResponse {
     /// Positions in own.siblings of live values that reads skip.
     #[prost(uint64, repeated, tag = "8")]
     pub hidden: ::prost::alloc::vec::Vec<u64>,
+    /// Whether a read of its own copy alone would report a Conflict.
+    #[prost(bool, tag = "9")]
+    pub in_conflict: bool,
 }
 /// One stored copy of a key: a replica's own, or a hint.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -19,7 +19,7 @@ use tonic_types::{ErrorDetails, FieldViolation, StatusExt};
 
 use crate::base::metrics::RequestResult;
 use crate::base::types::NodeName;
-use crate::proto::{ERROR_DOMAIN, FAILED_STEP};
+use crate::proto::{ERROR_DOMAIN, FAILED_STEP, SLOPPY_WOULD_HELP};
 use crate::protocol::model::context::ContextError;
 use crate::protocol::model::op::{Action, Failure, Outcome, Reason};
 use crate::protocol::ring::placement::PlanRefused;
@@ -64,7 +64,16 @@ fn failed_as(told: &Told, cause: String, failure: &Failure, action: &Action) -> 
     };
     let safe = failure.retry_is_safe(action);
     let delay = told.retry_after.filter(|_| safe);
-    status(told.name, code, sentence(cause, failure, safe), metadata(failure, safe), delay)
+    let mut message = sentence(cause, failure, safe);
+    message += match (failure.sloppy_would_work, action) {
+        (false, _) => "",
+        (true, Action::Get) => "; `sloppy` would have worked, but can miss acknowledged writes",
+        (true, Action::Put(_)) => {
+            "; `sloppy` would have worked, but reads can miss a sloppy write until its hints are \
+             delivered"
+        }
+    };
+    status(told.name, code, message, metadata(failure, safe), delay)
 }
 
 /// The status of a request that was refused before anything was begun.
@@ -218,7 +227,8 @@ fn metadata(failure: &Failure, safe: bool) -> HashMap<String, String> {
         ("reached", list(&failure.reached, ",")),
         ("missing", list(&failure.missing, ",")),
     ];
-    pairs.map(|(key, value)| (key.to_owned(), value)).into()
+    let sloppy = failure.sloppy_would_work.then(|| (SLOPPY_WOULD_HELP, "true".to_owned()));
+    pairs.into_iter().chain(sloppy).map(|(key, value)| (key.to_owned(), value)).collect()
 }
 
 /// What happened and what it means, for people.

@@ -10,6 +10,7 @@ pub mod redis;
 pub(crate) mod admission;
 pub(crate) mod cache;
 pub mod calls;
+pub(crate) mod conflict;
 pub(crate) mod error;
 pub mod held_hints;
 pub mod node;

@@ -6,6 +6,7 @@
 #![allow(missing_docs, clippy::all, clippy::pedantic)]
 
 pub(crate) mod codec;
+mod conflict;
 
 include!("../../proto/generated/coterie.v1.rs");
 /// The encoded descriptors, for reflection.
@@ -15,6 +16,11 @@ pub const ERROR_DOMAIN: &str = codec::ERROR_DOMAIN;
 /// What the admin port says to a call: clients know it by these words, for it is no node's answer.
 pub const ADMIN_PORT_SPEAKS_HTTP: &str =
     "this is the admin port (HTTP); the port for clients is listen.client";
+
+/// The error reason of a read that has found a [`Conflict`].
+pub(crate) const CONFLICT: &str = "CONFLICT";
+/// The key, in an error's `ErrorInfo`, that is `true` if enough nodes were up for a sloppy quorum.
+pub(crate) const SLOPPY_WOULD_HELP: &str = "sloppy_would_help";
 
 /// The context of a client that has read nothing. A write with it replaces no value.
 pub(crate) const EMPTY_CONTEXT: &[u8] = &[0];

@@ -126,6 +126,7 @@ impl Echo {
             homes: vec!["node-0".to_owned(), "node-1".to_owned()],
             hints: Vec::new(),
             placement: 1,
+            unchecked: false,
         }
     }
 }

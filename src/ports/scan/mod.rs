@@ -9,6 +9,7 @@ mod journals;
 pub(super) mod names;
 pub(crate) mod pager;
 mod plan;
+pub(super) mod show;
 pub(super) mod snapshot;
 pub(crate) mod token;
 pub(super) mod walk;

@@ -412,12 +412,19 @@ async fn read_pages<B: DataPath>(
     Ok(fetched)
 }
 
-async fn read_page<B: DataPath>(backend: B, query: ScanQuery, timeout: Duration) -> Read {
+async fn read_page<B: DataPath>(backend: B, mut query: ScanQuery, timeout: Duration) -> Read {
     let (partition, consistency) = (query.partition, query.consistency);
     // A bounded page gets a second attempt.
     let limit = if bound_of(query.bytes_max).is_some() { timeout / 4 } else { timeout };
     let has_prefix = !query.filter.prefix.is_empty();
-    let (mut page, agreement) = backend.scan(query, limit).await?;
+    let has_stand_ins = query.filter.omit_values_above.is_some() && !partition.holds_registers();
+    let (mut page, mut agreement) = backend.scan(query.clone(), limit).await?;
+    let now = has_stand_ins.then(|| backend.expiry_time());
+    if now.is_some_and(|now| page.entries.iter().any(|it| it.1.conflict_depends_on_values(now))) {
+        // Stand-ins do not tell whether two values are equal.
+        query.filter.omit_values_above = None;
+        (page, agreement) = backend.scan(query, limit).await?;
+    }
     let mut facts = Facts::of(agreement);
     if partition.holds_registers() {
         note_tags(&page, &mut facts);

@@ -16,6 +16,7 @@ use tonic::metadata::MetadataMap;
 
 use super::groups::Groups;
 use super::pager::{Gap, Order, Page, Position, Selection};
+use super::show::{Scope, Show};
 use super::token::{self, PageToken};
 use crate::base::types::{ClusterId, Key, Partition, Wall};
 use crate::ports::admission::gate::{Gate, Place};
@@ -26,10 +27,8 @@ use crate::ports::settings::Settings;
 use crate::ports::timer::Timer;
 use crate::ports::trace::Traced;
 use crate::proto;
-use crate::protocol::model::context::Context;
 use crate::protocol::model::quorum::Consistency;
-use crate::protocol::model::record::{Record, Sibling};
-use crate::protocol::model::register::{RegisterKey, RegisterState};
+use crate::protocol::model::record::Record;
 
 /// A message is sent once it has this many bytes, or after this time so that progress can be shown.
 const MESSAGE_DUE: (usize, Duration) = (256 << 10, Duration::from_millis(250));
@@ -38,15 +37,6 @@ const MESSAGE_DUE: (usize, Duration) = (256 << 10, Duration::from_millis(250));
 const PREFIX_MESSAGE_DUE: (usize, Duration) = (704 << 10, Duration::from_millis(500));
 
 type Sender = mpsc::Sender<Result<proto::ScanResponse, Status>>;
-
-/// Which keys a scan lists.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Scope {
-    Keys,
-    /// Those of one database, or of all. The prefix must be empty for all, because the database comes
-    /// first in a stored key. Read the entries with [`register_entry`].
-    Registers(Option<u32>),
-}
 
 /// A walk, and where it stands.
 pub(crate) struct Walk {
@@ -66,16 +56,6 @@ pub(crate) struct Walk {
     /// Whether each token is wrapped in a report on register groups.
     reports_groups: bool,
     timer: Timer,
-}
-
-/// What is shown of each key, beside its name.
-#[derive(Clone, Copy)]
-pub(crate) struct Show {
-    pub(crate) scope: Scope,
-    pub(crate) values: bool,
-    pub(crate) all_siblings: bool,
-    /// For contexts: the cluster that they are of.
-    pub(crate) contexts: Option<ClusterId>,
 }
 
 /// The message that is being put together.
@@ -126,12 +106,11 @@ impl Walk {
         let asked = metadata.contains_key("grpc-timeout");
         let whole = || Instant::now() + request::timeout(metadata, Duration::from_secs(86_400));
         let until = asked.then(whole);
-        let show = Show {
-            scope,
-            values: !message.keys_only,
-            all_siblings: message.all_siblings,
-            contexts: message.contexts.then_some(cluster),
-        };
+        let proto::ScanRequest {
+            keys_only, all_siblings, latest, skip_overruled, contexts, ..
+        } = message;
+        let show =
+            Show { scope, cluster, keys_only, all_siblings, latest, skip_overruled, contexts };
         let is_partial = metadata.get(proto::ALLOW_PARTIAL).is_some_and(|value| value == "true");
         let reports_groups = scope != Scope::Keys
             && consistency != Consistency::One
@@ -139,7 +118,7 @@ impl Walk {
         let selection = Selection {
             registers: scope != Scope::Keys,
             prefix,
-            values: show.values,
+            values: !keys_only,
             consistency,
             partial: is_partial,
             order: Order::Sorted,
@@ -297,57 +276,9 @@ impl Walk {
     }
 }
 
-impl Show {
-    /// None if the key is absent to readers.
-    pub(crate) fn entry(self, key: &Key, record: &Record, now: Wall) -> Option<proto::ScanEntry> {
-        let visible = record.visible(now);
-        let winner = visible.last()?;
-        let value = |sibling: &Sibling| {
-            sibling.value().filter(|_| self.values).cloned().unwrap_or_default()
-        };
-        let sibling = |sibling: &&Sibling| proto::Sibling {
-            value: value(sibling),
-            written_ms: sibling.dot.stamp.wall().0,
-            expires_ms: sibling.expiry.map_or(0, |expiry| expiry.0),
-        };
-        let context = self.contexts.map(|cluster| {
-            let partial = !self.all_siblings && visible.len() > 1;
-            Context { cluster, key_hash: key.hash(), partial, seen: record.seen().clone() }
-        });
-        let all = if self.all_siblings { &visible[..] } else { &[] };
-        let (key, context) = match self.scope {
-            Scope::Keys => {
-                (key.bytes().clone(), context.map(|context| context.encode()).unwrap_or_default())
-            }
-            Scope::Registers(_) => {
-                let (key, state) =
-                    (RegisterKey::from_stored(key.clone())?, RegisterState::of(record));
-                let about = [key.database(), state.value.as_ref()?.kind];
-                (key.name(), [&state.version().to_le_bytes()[..], &about].concat().into())
-            }
-        };
-        Some(proto::ScanEntry {
-            key,
-            value: value(winner),
-            siblings: u32::try_from(visible.len() - 1).unwrap_or(u32::MAX),
-            context,
-            expires_ms: winner.expiry.map_or(0, |expiry| expiry.0),
-            all: all.iter().rev().map(sibling).collect(),
-        })
-    }
-}
-
 /// Counts the start of a message for `coterie top`, so that a long scan shows while it runs.
 fn count(backend: &impl DataPath) {
     backend.traffic().count_keyless(std::time::Instant::now());
-}
-
-/// Converts an entry of a register scan, whose context holds the version, the database and the type.
-pub(crate) fn register_entry(entry: proto::ScanEntry) -> proto::RegisterEntry {
-    let proto::ScanEntry { key, value, context, expires_ms, .. } = entry;
-    let [version @ .., database, kind] = <[u8; 10]>::try_from(&context[..]).unwrap_or_default();
-    let (version, database) = (u64::from_le_bytes(version), database.into());
-    proto::RegisterEntry { key, value, version, expires_ms, r#type: kind.into(), database }
 }
 
 impl Gathered {

@@ -15,10 +15,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message as _;
-use tonic::Status;
+use tonic::{Code, Status};
 use tonic_types::StatusExt;
 
-use super::convert::{self, Answering};
+use super::convert::{self, Answering, Level, Resolution};
 use crate::base::types::ClusterId;
 use crate::ports::admission::access::Grant;
 use crate::ports::error;
@@ -43,8 +43,7 @@ pub(crate) struct Batch {
 /// What all keys of a batch have in common.
 #[derive(Clone, Copy)]
 pub(crate) struct Common {
-    pub(crate) consistency: i32,
-    pub(crate) strict: bool,
+    pub(super) level: Level,
     pub(crate) cluster: ClusterId,
     pub(crate) value_bytes_max: usize,
 }
@@ -99,7 +98,7 @@ impl Batch {
     pub(crate) fn of_gets(keys: Vec<Bytes>, common: Common, grant: &Grant) -> Self {
         Self::of(keys.into_iter().map(|key| {
             grant.read(&key)?;
-            convert::get(key, common.consistency, common.strict)
+            convert::get(key, common.level)
         }))
     }
 
@@ -126,22 +125,27 @@ impl Batch {
     }
 
     /// The results of reads: as many as the answer has room for, and at least one.
-    pub(crate) fn got(
+    pub(super) fn got(
         self,
         outcomes: Vec<Option<Outcome>>,
         cluster: ClusterId,
-        all_siblings: bool,
+        resolution: Resolution,
     ) -> Vec<proto::BatchGetResult> {
         use proto::batch_get_result::Result as Is;
         let mut bytes = 0;
         let got = |asked: Answering, outcome| {
-            let answer = convert::shown(outcome, cluster, &asked, all_siblings)?;
-            let more = answer.encoded_len();
+            let answer = convert::shown(outcome, cluster, &asked, resolution);
+            let more = match &answer {
+                Ok(answer) => answer.encoded_len(),
+                // A conflict has values too.
+                Err(status) if status.code() == Code::FailedPrecondition => status.details().len(),
+                Err(_) => return answer,
+            };
             if bytes > 0 && bytes + more > ANSWER_BYTES_MAX {
                 return Err(error::answer_full(ANSWER_BYTES_MAX));
             }
             bytes += more;
-            Ok(answer)
+            answer
         };
         let full = || error::answer_full(ANSWER_BYTES_MAX);
         let results = self.results(outcomes.into_iter(), full, got);
@@ -196,8 +200,8 @@ fn put(entry: proto::BatchSetEntry, common: Common) -> Result<Op, Status> {
         Some(value)
     };
     let parts = convert::PutParts { key, value, ttl_ms, request_id, context };
-    let Common { consistency, strict, cluster, value_bytes_max } = common;
-    convert::put(fields, parts, (consistency, strict), value_bytes_max, || Ok(cluster))
+    let Common { level, cluster, value_bytes_max } = common;
+    convert::put(fields, parts, level, value_bytes_max, || Ok(cluster))
 }
 
 /// What a status says, as the answer of one key.
@@ -221,5 +225,7 @@ fn key_error(status: &Status) -> proto::KeyError {
         missing: names("missing"),
         needed: told("needed").parse().unwrap_or(0),
         retry_after_ms: delay.map_or(0, millis),
+        conflict: proto::Conflict::from_status(status),
+        sloppy_would_help: told(proto::SLOPPY_WOULD_HELP) == "true",
     }
 }

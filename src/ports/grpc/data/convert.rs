@@ -6,14 +6,15 @@ use bytes::Bytes;
 use tonic::Status;
 
 use crate::base::types::{ClusterId, Key};
-use crate::ports::error;
 use crate::ports::node::Reply;
 use crate::ports::request::Fields;
+use crate::ports::{conflict, error};
 use crate::proto;
 use crate::protocol::model::context::Context;
 use crate::protocol::model::op::{
     Action, Failure, Op, Outcome, Put, Reason, Receipt, VisibleSibling,
 };
+use crate::protocol::model::quorum::Consistency;
 use crate::protocol::model::record::VersionVector;
 
 /// Enough for a dot as text.
@@ -24,6 +25,23 @@ pub(super) struct Answering {
     key: Key,
     /// Without its value: what tells whether a retry is safe.
     action: Action,
+}
+
+/// The fields of a request that choose its quorum.
+#[derive(Clone, Copy)]
+pub(super) struct Level {
+    pub(super) consistency: i32,
+    pub(super) strict: bool,
+    pub(super) sloppy: bool,
+}
+
+/// What a read does about siblings.
+#[derive(Clone, Copy)]
+pub(super) struct Resolution {
+    pub(super) all_siblings: bool,
+    pub(super) latest: bool,
+    /// The room for the conflict that it reports without either.
+    pub(super) conflict_bytes_max: usize,
 }
 
 /// A write as a client sent it; no value: a delete.
@@ -47,19 +65,28 @@ impl Answering {
     }
 }
 
-pub(super) fn get(key: Bytes, consistency: i32, strict: bool) -> Result<Op, Status> {
-    let mut fields = Fields::default();
-    let parsed = (fields.key(key), fields.consistency(consistency));
-    let (Some(key), Some(consistency)) = parsed else { return Err(fields.into_status()) };
-    Ok(Op { key, consistency, strict, sloppy: false, action: Action::Get })
+impl Level {
+    pub(super) fn parse(self, fields: &mut Fields) -> Option<Consistency> {
+        if self.strict && self.sloppy {
+            let told = "cannot be combined with strict, which never counts hints";
+            return fields.refuse("sloppy", told.to_owned());
+        }
+        fields.consistency(self.consistency)
+    }
 }
 
-/// The op of a write, with its consistency and whether it is strict. Its context is looked at only once everything else is valid, for that needs
-/// the cluster.
+pub(super) fn get(key: Bytes, level: Level) -> Result<Op, Status> {
+    let mut fields = Fields::default();
+    let parsed = (fields.key(key), level.parse(&mut fields));
+    let (Some(key), Some(consistency)) = parsed else { return Err(fields.into_status()) };
+    Ok(Op { key, consistency, strict: level.strict, sloppy: level.sloppy, action: Action::Get })
+}
+
+/// The op of a write. Its context is checked last, because that needs the cluster.
 pub(super) fn put(
     mut fields: Fields,
     parts: PutParts,
-    (consistency, strict): (i32, bool),
+    level: Level,
     value_bytes_max: usize,
     cluster: impl FnOnce() -> Result<ClusterId, Status>,
 ) -> Result<Op, Status> {
@@ -68,7 +95,7 @@ pub(super) fn put(
         Some(value) => fields.value(value, value_bytes_max).map(Some),
         None => Some(None),
     };
-    let consistency = fields.consistency(consistency);
+    let consistency = level.parse(&mut fields);
     let (ttl_ms, request) = (fields.ttl(parts.ttl_ms), fields.request_id(&parts.request_id));
     let (Some(key), Some(value), Some(consistency), Some(ttl_ms), Some(request), false) =
         (key, value, consistency, ttl_ms, request, fields.any_refused())
@@ -76,13 +103,8 @@ pub(super) fn put(
         return Err(fields.into_status());
     };
     let context = context(parts.context, cluster()?, &key)?;
-    Ok(Op {
-        key,
-        consistency,
-        strict,
-        sloppy: false,
-        action: Action::Put(Put { value, ttl_ms, context, request }),
-    })
+    let action = Action::Put(Put { value, ttl_ms, context, request });
+    Ok(Op { key, consistency, strict: level.strict, sloppy: level.sloppy, action })
 }
 
 fn context(bytes: Bytes, cluster: ClusterId, key: &Key) -> Result<Option<VersionVector>, Status> {
@@ -96,12 +118,13 @@ fn context(bytes: Bytes, cluster: ClusterId, key: &Key) -> Result<Option<Version
     Context::decode(bytes, cluster, key).map(|context| Some(context.seen)).map_err(refused)
 }
 
-/// What a client is shown of a read: the last writer's value, and the others if it wants them.
+/// What a client is shown of a read: the latest value, and the others if it wants them.
+/// A conflict is an error, unless the client has said how to resolve it.
 pub(super) fn shown(
     outcome: Outcome,
     cluster: ClusterId,
     asked: &Answering,
-    all: bool,
+    Resolution { all_siblings, latest, conflict_bytes_max }: Resolution,
 ) -> Result<proto::GetResponse, Status> {
     let read = match outcome {
         Outcome::Read(read) => read,
@@ -113,15 +136,23 @@ pub(super) fn shown(
         written_ms: sibling.dot.stamp.wall().0,
         expires_ms: sibling.expiry.map_or(0, |expiry| expiry.0),
     };
+    let all = || read.visible.iter().rev().map(sibling).collect();
+    if let Some(found) = read.conflict.filter(|_| !all_siblings && !latest) {
+        let context = read.context(cluster, &asked.key, true);
+        let message = conflict::message(found, all(), context, conflict_bytes_max);
+        return Err(conflict::status(&message));
+    }
     let last = read.visible.last();
     let others = read.visible.len().saturating_sub(1);
     Ok(proto::GetResponse {
         found: last.is_some(),
         value: last.map(|last| last.value.clone()).unwrap_or_default(),
-        context: read.context(cluster, &asked.key, all).encode(),
+        context: read.context(cluster, &asked.key, all_siblings).encode(),
         siblings: u32::try_from(others).unwrap_or(u32::MAX),
         expires_ms: last.and_then(|last| last.expiry).map_or(0, |expiry| expiry.0),
-        all: if all { read.visible.iter().rev().map(sibling).collect() } else { vec![] },
+        all: if all_siblings { all() } else { vec![] },
+        in_conflict: read.conflict.is_some(),
+        concurrent_delete: read.conflict.is_some_and(|it| it.deleted),
     })
 }
 
@@ -133,7 +164,7 @@ pub(super) fn written(
 ) -> Result<(Bytes, proto::Receipt), Status> {
     match reply.outcome {
         Outcome::Written(written) => {
-            Ok((written.context(cluster, &asked.key).encode(), receipt(written)))
+            Ok((written.context(cluster, &asked.key).encode(), receipt(written, reply.unchecked)))
         }
         Outcome::Failed(failure) => Err(match reply.zone_shortage {
             Some(why) => error::lacks_zones(why, &failure, &asked.action),
@@ -143,7 +174,7 @@ pub(super) fn written(
     }
 }
 
-fn receipt(receipt: Receipt) -> proto::Receipt {
+fn receipt(receipt: Receipt, unchecked: bool) -> proto::Receipt {
     let mut dot = String::with_capacity(DOT_BYTES);
     write!(dot, "{:?}", receipt.dot).expect("a string takes any write");
     proto::Receipt {
@@ -151,5 +182,6 @@ fn receipt(receipt: Receipt) -> proto::Receipt {
         homes: receipt.homes.into_iter().map(String::from).collect(),
         hints: receipt.hints.into_iter().map(String::from).collect(),
         placement: receipt.placement,
+        unchecked,
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tonic::{Request, Response, Status};
 
-use super::convert::PutParts;
+use super::convert::{Level, PutParts};
 use super::kv::{Call, KvService};
 use super::{batch, ranges};
 use crate::ports::node::NodeApi;
@@ -21,9 +21,22 @@ impl<B: NodeApi> GroupService<B> {
         call: &mut Call,
         message: proto::GetItemRequest,
     ) -> Result<proto::GetResponse, Status> {
-        let proto::GetItemRequest { group, sort, consistency, strict, all_siblings } = message;
+        let proto::GetItemRequest {
+            group,
+            sort,
+            consistency,
+            strict,
+            sloppy,
+            all_siblings,
+            latest,
+        } = message;
         let key = key(&group, &sort)?;
-        self.0.read(call, proto::GetRequest { key, consistency, strict, all_siblings }).await
+        self.0
+            .read(
+                call,
+                proto::GetRequest { key, consistency, strict, sloppy, all_siblings, latest },
+            )
+            .await
     }
 
     /// Writes `parts`, whose key is the sort key.
@@ -32,7 +45,7 @@ impl<B: NodeApi> GroupService<B> {
         call: &mut Call,
         group: &[u8],
         parts: PutParts,
-        level: (i32, bool),
+        level: Level,
     ) -> Result<(Bytes, Option<proto::Receipt>), Status> {
         self.0.write(call, PutParts { key: key(group, &parts.key)?, ..parts }, level).await
     }
@@ -42,10 +55,18 @@ impl<B: NodeApi> GroupService<B> {
         call: &mut Call,
         message: proto::BatchGetItemsRequest,
     ) -> Result<proto::BatchGetResponse, Status> {
-        let proto::BatchGetItemsRequest { group, sorts, consistency, strict, all_siblings } =
-            message;
+        let proto::BatchGetItemsRequest {
+            group,
+            sorts,
+            consistency,
+            strict,
+            sloppy,
+            all_siblings,
+            latest,
+        } = message;
         let keys = keys(&group, "sorts", sorts.iter())?;
-        let message = proto::BatchGetRequest { keys, consistency, strict, all_siblings };
+        let message =
+            proto::BatchGetRequest { keys, consistency, strict, sloppy, all_siblings, latest };
         self.0.read_many(call, message).await
     }
 
@@ -54,13 +75,14 @@ impl<B: NodeApi> GroupService<B> {
         call: &mut Call,
         message: proto::BatchSetItemsRequest,
     ) -> Result<proto::BatchSetResponse, Status> {
-        let proto::BatchSetItemsRequest { group, entries, consistency, strict } = message;
+        let proto::BatchSetItemsRequest { group, entries, consistency, strict, sloppy } = message;
         let keys = keys(&group, "entries", entries.iter().map(|entry| &entry.sort))?;
         let entries = entries.into_iter().zip(keys).map(|(entry, key)| {
             let proto::ItemWrite { value, context, ttl_ms, request_id, delete, .. } = entry;
             proto::BatchSetEntry { key, value, context, ttl_ms, request_id, delete }
         });
-        let message = proto::BatchSetRequest { entries: entries.collect(), consistency, strict };
+        let message =
+            proto::BatchSetRequest { entries: entries.collect(), consistency, strict, sloppy };
         self.0.write_many(call, message, "sort").await
     }
 }
@@ -81,7 +103,11 @@ impl<B: NodeApi> Groups for GroupService<B> {
         request: Request<proto::SetItemRequest>,
     ) -> Result<Response<proto::SetResponse>, Status> {
         let (mut call, message) = self.0.begin("coterie.v1.Groups/Set", request);
-        let level = (message.consistency, message.strict);
+        let level = Level {
+            consistency: message.consistency,
+            strict: message.strict,
+            sloppy: message.sloppy,
+        };
         let proto::SetItemRequest { group, sort, value, context, ttl_ms, request_id, .. } = message;
         let parts = PutParts { key: sort, value: Some(value), ttl_ms, request_id, context };
         let written = self.write(&mut call, &group, parts, level).await;
@@ -93,7 +119,11 @@ impl<B: NodeApi> Groups for GroupService<B> {
         request: Request<proto::DeleteItemRequest>,
     ) -> Result<Response<proto::DeleteResponse>, Status> {
         let (mut call, message) = self.0.begin("coterie.v1.Groups/Delete", request);
-        let level = (message.consistency, message.strict);
+        let level = Level {
+            consistency: message.consistency,
+            strict: message.strict,
+            sloppy: message.sloppy,
+        };
         let proto::DeleteItemRequest { group, sort, context, request_id, .. } = message;
         let parts = PutParts { key: sort, value: None, ttl_ms: 0, request_id, context };
         let written = self.write(&mut call, &group, parts, level).await;

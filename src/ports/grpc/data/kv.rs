@@ -12,16 +12,18 @@ use tonic::{Request, Response, Status};
 use super::asked::Described;
 use super::batch::{self, Batch};
 use super::batch_reads::read_until_full;
-use super::convert::{Answering, PutParts, get, put, shown, written};
+use super::convert::{Answering, Level, PutParts, Resolution, get, put, shown, written};
 use crate::base::metrics::Limit;
 use crate::base::types::ClusterId;
 use crate::ports::admission::access::Grant;
 use crate::ports::admission::gate::{Gate, Place};
 use crate::ports::admission::usage::Usage;
+use crate::ports::conflict::{IN_RESPONSE_BYTES_MAX, IN_STATUS_BYTES_MAX};
 use crate::ports::error;
 use crate::ports::node::NodeApi;
 use crate::ports::request::{self, Fields};
-use crate::ports::scan::walk::{Scope, Walk};
+use crate::ports::scan::show::Scope;
+use crate::ports::scan::walk::Walk;
 use crate::ports::settings::Settings;
 use crate::ports::timer::Timer;
 use crate::ports::trace::{Sampling, Traced};
@@ -142,24 +144,26 @@ impl<B: NodeApi> KvService<B> {
     ) -> Result<proto::GetResponse, Status> {
         call.grant.read(&message.key)?;
         let _place = Gate::enter(&self.requests, 1)?;
-        let op = get(message.key, message.consistency, message.strict)?;
+        let proto::GetRequest { key, consistency, strict, sloppy, all_siblings, latest } = message;
+        let op = get(key, Level { consistency, strict, sloppy })?;
         let (cluster, _) = self.cluster()?;
         let asked = Answering::of(&op);
         let outcome = self.backend.get(op, call.timeout, call.traced.context()).await;
         call.traced.note_outcomes([&outcome]);
-        shown(outcome, cluster, &asked, message.all_siblings)
+        let conflict_bytes_max = IN_STATUS_BYTES_MAX;
+        shown(outcome, cluster, &asked, Resolution { all_siblings, latest, conflict_bytes_max })
     }
 
     pub(super) async fn write(
         &self,
         call: &mut Call,
         parts: PutParts,
-        how: (i32, bool),
+        level: Level,
     ) -> Result<(Bytes, Option<proto::Receipt>), Status> {
         call.grant.write(&parts.key)?;
         let _place = Gate::enter(&self.requests, parts.places())?;
         let mut cluster = ClusterId(0);
-        let op = put(Fields::default(), parts, how, self.settings.value_bytes_max, || {
+        let op = put(Fields::default(), parts, level, self.settings.value_bytes_max, || {
             cluster = self.cluster()?.0;
             Ok(cluster)
         })?;
@@ -177,20 +181,23 @@ impl<B: NodeApi> KvService<B> {
         call: &mut Call,
         message: proto::BatchGetRequest,
     ) -> Result<proto::BatchGetResponse, Status> {
-        let mut fields = Fields::default();
-        let fits = batch::check_count(&mut fields, "keys", message.keys.len());
-        let consistency = fields.consistency(message.consistency);
-        let (Some(()), Some(_)) = (fits, consistency) else {
+        let proto::BatchGetRequest { keys, consistency, strict, sloppy, all_siblings, latest } =
+            message;
+        let (level, mut fields) = (Level { consistency, strict, sloppy }, Fields::default());
+        let fits = batch::check_count(&mut fields, "keys", keys.len());
+        let (Some(()), Some(_)) = (fits, level.parse(&mut fields)) else {
             return Err(fields.into_status());
         };
-        let _place = Gate::enter(&self.requests, message.keys.len())?;
-        let common = self.common(message.consistency, message.strict)?;
-        let mut batch = Batch::of_gets(message.keys, common, &call.grant);
+        let _place = Gate::enter(&self.requests, keys.len())?;
+        let common = self.common(level)?;
+        let mut batch = Batch::of_gets(keys, common, &call.grant);
         let ops = std::mem::take(&mut batch.ops);
         let outcomes =
             read_until_full(&self.backend, ops, call.timeout, call.traced.context()).await;
         call.note_batch(outcomes.iter().flatten());
-        let results = batch.got(outcomes, common.cluster, message.all_siblings);
+        let conflict_bytes_max = IN_RESPONSE_BYTES_MAX;
+        let resolution = Resolution { all_siblings, latest, conflict_bytes_max };
+        let results = batch.got(outcomes, common.cluster, resolution);
         Ok(proto::BatchGetResponse { results })
     }
 
@@ -201,17 +208,17 @@ impl<B: NodeApi> KvService<B> {
         message: proto::BatchSetRequest,
         key_field: &str,
     ) -> Result<proto::BatchSetResponse, Status> {
-        let mut fields = Fields::default();
+        let proto::BatchSetRequest { entries, consistency, strict, sloppy } = message;
+        let (level, mut fields) = (Level { consistency, strict, sloppy }, Fields::default());
         let value_bytes_max = self.settings.value_bytes_max;
-        let fits = batch::check_sets(&mut fields, &message.entries, key_field, value_bytes_max);
-        let consistency = fields.consistency(message.consistency);
-        let (Some(()), Some(_)) = (fits, consistency) else {
+        let fits = batch::check_sets(&mut fields, &entries, key_field, value_bytes_max);
+        let (Some(()), Some(_)) = (fits, level.parse(&mut fields)) else {
             return Err(fields.into_status());
         };
-        let each = message.entries.iter().map(|entry| places(batch::bytes_of(entry)));
+        let each = entries.iter().map(|entry| places(batch::bytes_of(entry)));
         let _place = Gate::enter(&self.requests, each.sum())?;
-        let common = self.common(message.consistency, message.strict)?;
-        let mut batch = Batch::of_sets(message.entries, common, &call.grant);
+        let common = self.common(level)?;
+        let mut batch = Batch::of_sets(entries, common, &call.grant);
         unless_given_up().await;
         let ops = std::mem::take(&mut batch.ops);
         let replies = self.backend.put_many(ops, call.timeout, call.traced.context()).await;
@@ -267,10 +274,10 @@ impl<B: NodeApi> KvService<B> {
     }
 
     /// What the keys of a batch have in common, once the batch as a whole is known to be valid.
-    fn common(&self, consistency: i32, strict: bool) -> Result<batch::Common, Status> {
+    fn common(&self, level: Level) -> Result<batch::Common, Status> {
         let (cluster, _) = self.cluster()?;
         let value_bytes_max = self.settings.value_bytes_max;
-        Ok(batch::Common { consistency, strict, cluster, value_bytes_max })
+        Ok(batch::Common { level, cluster, value_bytes_max })
     }
 }
 
@@ -290,10 +297,14 @@ impl<B: NodeApi> Kv for KvService<B> {
         request: Request<proto::SetRequest>,
     ) -> Result<Response<proto::SetResponse>, Status> {
         let (mut call, message) = self.begin("coterie.v1.Kv/Set", request);
-        let how = message.level();
+        let level = Level {
+            consistency: message.consistency,
+            strict: message.strict,
+            sloppy: message.sloppy,
+        };
         let proto::SetRequest { key, value, context, ttl_ms, request_id, .. } = message;
         let parts = PutParts { key, value: Some(value), ttl_ms, request_id, context };
-        let written = self.write(&mut call, parts, how).await;
+        let written = self.write(&mut call, parts, level).await;
         call.end(written.map(|(context, receipt)| proto::SetResponse { context, receipt }))
     }
 
@@ -302,10 +313,14 @@ impl<B: NodeApi> Kv for KvService<B> {
         request: Request<proto::DeleteRequest>,
     ) -> Result<Response<proto::DeleteResponse>, Status> {
         let (mut call, message) = self.begin("coterie.v1.Kv/Delete", request);
-        let how = message.level();
+        let level = Level {
+            consistency: message.consistency,
+            strict: message.strict,
+            sloppy: message.sloppy,
+        };
         let proto::DeleteRequest { key, context, request_id, .. } = message;
         let parts = PutParts { key, value: None, ttl_ms: 0, request_id, context };
-        let written = self.write(&mut call, parts, how).await;
+        let written = self.write(&mut call, parts, level).await;
         call.end(written.map(|(context, receipt)| proto::DeleteResponse { context, receipt }))
     }
 

@@ -17,8 +17,8 @@ use crate::ports::error;
 use crate::ports::node::NodeApi;
 use crate::ports::request::Fields;
 use crate::ports::scan::names::Names;
+use crate::ports::scan::show::{Scope, Show};
 use crate::ports::scan::token::{PageToken, TokenError, prefix_hash};
-use crate::ports::scan::walk::{Scope, Show};
 use crate::proto;
 use crate::protocol::model::op::{Action, Op};
 use crate::protocol::model::query::{Query, intersection};
@@ -55,15 +55,27 @@ pub(super) async fn query<B: NodeApi>(
     let _place = Gate::enter(&service.requests, 1)?;
     let show = Show {
         scope: Scope::Keys,
-        values: !message.keys_only,
+        cluster: selection.cluster,
+        keys_only: message.keys_only,
         all_siblings: message.all_siblings,
-        contexts: message.contexts.then_some(selection.cluster),
+        latest: message.latest,
+        skip_overruled: false,
+        contexts: message.contexts,
     };
     let (limit, mut items) = (if message.limit == 0 { u32::MAX } else { message.limit }, vec![]);
     let take = |sort, key: Key, record: Record, now| {
         let Some(entry) = show.entry(&key, &record, now) else { return false };
-        let proto::ScanEntry { value, siblings, context, expires_ms, all, .. } = entry;
-        items.push(proto::Item { sort, value, siblings, context, expires_ms, all });
+        items.push(proto::Item {
+            sort,
+            value: entry.value,
+            siblings: entry.siblings,
+            context: entry.context,
+            expires_ms: entry.expires_ms,
+            all: entry.all,
+            in_conflict: entry.in_conflict,
+            concurrent_delete: entry.concurrent_delete,
+            conflict: entry.conflict,
+        });
         true
     };
     let page_token = selection.read(&service.backend, limit, call.timeout, take).await?;
@@ -102,7 +114,7 @@ pub(super) async fn delete<B: NodeApi>(
     call: &mut Call,
     message: proto::DeleteRangeRequest,
 ) -> Result<proto::DeleteRangeResponse, Status> {
-    let proto::DeleteRangeRequest { group, range, page_token, consistency } = message;
+    let proto::DeleteRangeRequest { group, range, page_token, consistency, sloppy } = message;
     call.grant.write(&item::group_prefix(&group))?;
     let query = proto::QueryRequest { group, range, page_token, consistency, ..Default::default() };
     let selection = Selection::new(service, call, &query)?;
@@ -111,7 +123,7 @@ pub(super) async fn delete<B: NodeApi>(
     let take = |_, key, record: Record, now| {
         let request = RequestId(rand::random());
         let delete = range_delete::delete_of(key, &record, now, selection.consistency, request);
-        delete.map(|it| ops.push(it)).is_some()
+        delete.map(|it| ops.push(Op { sloppy, ..it })).is_some()
     };
     // The deletes must leave room for other requests.
     let limit = (service.settings.in_flight_max / 4).clamp(1, KEYS_MAX);

@@ -17,7 +17,7 @@ use crate::ports::grpc::node_clock;
 use crate::ports::node::NodeApi;
 use crate::ports::register_error::register_failed;
 use crate::ports::request::{self, Fields};
-use crate::ports::scan::walk::{Scope, register_entry};
+use crate::ports::scan::show::{Scope, register_entry};
 use crate::proto::registers_server::Registers;
 use crate::proto::{self, RegisterState, RegisterWriteResponse};
 use crate::protocol::model::register::{

@@ -12,9 +12,9 @@ use crate::protocol::worker::inspect::{Inspection, StoredCopy};
 
 /// The answer of the node whose view it is.
 pub(super) fn told(view: &View, found: Inspection, now: Wall) -> proto::InspectResponse {
-    let hidden = match &found.own {
-        StoredCopy::Whole(_, record) => hidden(record, now),
-        StoredCopy::Absent | StoredCopy::Damaged => vec![],
+    let (hidden, in_conflict) = match &found.own {
+        StoredCopy::Whole(_, record) => (hidden(record, now), record.conflict(now).is_some()),
+        StoredCopy::Absent | StoredCopy::Damaged => (vec![], false),
     };
     let hints = found.hints.into_iter().map(|(target, hint)| proto::HintCopy {
         target: target.to_string(),
@@ -29,6 +29,7 @@ pub(super) fn told(view: &View, found: Inspection, now: Wall) -> proto::InspectR
         own: Some(copy(found.own, now)),
         hints: hints.collect(),
         hidden,
+        in_conflict,
     }
 }
 

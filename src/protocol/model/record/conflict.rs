@@ -8,6 +8,8 @@
 //! Record format 1 does not say how a sibling was written. Its siblings count as writes with a context,
 //! because a needless conflict loses nothing and a hidden update does.
 
+use smallvec::SmallVec;
+
 use super::{Content, Record, Sibling};
 use crate::base::types::Wall;
 
@@ -32,10 +34,18 @@ impl Record {
         competing.iter().any(|it| it.value() != Some(latest)).then_some(Conflict { deleted })
     }
 
+    /// The visible values, without the plain writes that a later one has won over. Written again as
+    /// siblings, they are in conflict only if they are now.
+    pub(crate) fn competing_values(&self, wall: Wall) -> SmallVec<[&Sibling; 1]> {
+        if self.siblings.len() < 2 {
+            return self.shown(wall);
+        }
+        self.competing(wall).into_iter().filter(|it| it.value().is_some()).collect()
+    }
+
     /// Whether it takes the bytes of the values to decide [`Self::conflict`].
     pub(crate) fn conflict_depends_on_values(&self, wall: Wall) -> bool {
-        self.siblings.len() > 1
-            && self.competing(wall).iter().filter(|it| it.value().is_some()).count() > 1
+        self.siblings.len() > 1 && self.competing_values(wall).len() > 1
     }
 
     /// The visible values and the deletes that no timestamp overrules, oldest first.
@@ -152,6 +162,7 @@ mod tests {
             let (record, now) = (r[0].merge(&r[1]).merge(&r[2]), Wall(now));
             let (visible, conflict) = (record.visible(now), record.conflict(now));
             prop_assert_eq!(record.free_expired(now).conflict(now), conflict);
+            prop_assert_eq!(record.competing_values(now).last().copied(), visible.last().copied());
             match conflict {
                 Some(Conflict { deleted }) => prop_assert!(visible.len() + usize::from(deleted) > 1),
                 None => for update in visible.iter().filter(|it| !record.lineage().is_plain(it)) {
