@@ -295,7 +295,8 @@ impl Ask<'_> {
         };
         let (context, request_id) = (change.context.clone(), Some(change.request_id));
         let ttl = change.ttl_ms.map(Duration::from_millis);
-        let options = WriteOptions { strict, context, ttl, request_id, timeout, consistency: None };
+        let options =
+            WriteOptions { strict, context, ttl, request_id, timeout, ..Default::default() };
         let written = match change.bytes() {
             Some(value) => client.set_with(key, value, &options).await,
             None => client.delete_with(key, &options).await,
@@ -388,7 +389,7 @@ impl Caller {
             }
             unknown |= !error.no_effect;
             let elsewhere = match error.kind {
-                ErrorKind::Invalid | ErrorKind::Refused => false,
+                ErrorKind::Invalid | ErrorKind::Refused | ErrorKind::Conflict => false,
                 ErrorKind::Unreachable | ErrorKind::Timeout | ErrorKind::Internal => {
                     let out = self.nodes.now_ms() + LEFT_OUT_MS;
                     self.nodes.all[node].out_until.store(out, Relaxed);

@@ -193,6 +193,7 @@ fn status_of(error: proto::KeyError) -> Option<Status> {
         ("needed", error.needed.to_string()),
         ("reached", error.reached.join(",")),
         ("missing", error.missing.join(",")),
+        (proto::SLOPPY_WOULD_HELP, error.sloppy_would_help.to_string()),
     ];
     let metadata = HashMap::from(metadata.map(|(key, value)| (key.to_owned(), value)));
     let mut details = ErrorDetails::with_error_info(error.reason, proto::ERROR_DOMAIN, metadata);
@@ -201,7 +202,8 @@ fn status_of(error: proto::KeyError) -> Option<Status> {
     if error.retry_after_ms > 0 || (is_transient && error.retry_safe) {
         details.set_retry_info(Some(Duration::from_millis(error.retry_after_ms)));
     }
-    Some(Status::with_error_details(code, error.message, details))
+    let status = Status::with_error_details(code, error.message, details);
+    Some(error.conflict.map(|conflict| conflict.attach_to(&status)).unwrap_or(status))
 }
 
 impl Batchable for proto::GetRequest {
@@ -214,8 +216,8 @@ impl Batchable for proto::GetRequest {
     }
 
     fn to_entry(&self) -> (Gets, bytes::Bytes) {
-        let Self { key, consistency, strict, all_siblings } = self.clone();
-        (Gets { consistency, strict, all_siblings }, key)
+        let Self { key, consistency, strict, sloppy, all_siblings, latest } = self.clone();
+        (Gets { consistency, strict, sloppy, all_siblings, latest }, key)
     }
 }
 
@@ -229,9 +231,10 @@ impl Batchable for proto::SetRequest {
     }
 
     fn to_entry(&self) -> (Sets, proto::BatchSetEntry) {
-        let Self { key, value, context, consistency, strict, ttl_ms, request_id } = self.clone();
+        let Self { key, value, context, consistency, strict, sloppy, ttl_ms, request_id } =
+            self.clone();
         let entry = proto::BatchSetEntry { key, value, context, ttl_ms, request_id, delete: false };
-        (Sets { consistency, strict }, entry)
+        (Sets { consistency, strict, sloppy }, entry)
     }
 }
 
@@ -245,9 +248,9 @@ impl Batchable for proto::DeleteRequest {
     }
 
     fn to_entry(&self) -> (Sets, proto::BatchSetEntry) {
-        let Self { key, context, consistency, strict, request_id } = self.clone();
+        let Self { key, context, consistency, strict, sloppy, request_id } = self.clone();
         let entry =
             proto::BatchSetEntry { key, context, request_id, delete: true, ..Default::default() };
-        (Sets { consistency, strict }, entry)
+        (Sets { consistency, strict, sloppy }, entry)
     }
 }

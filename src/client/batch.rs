@@ -22,6 +22,7 @@ use tonic::Status;
 
 use super::batch_kind::{ANSWER_FULL, Gets, Kind, Outcome, Sets};
 use super::call::{self, Preference, Tried};
+use super::conflict;
 use super::error::Error;
 use super::follow::Shared;
 use super::handle::Client;
@@ -92,27 +93,22 @@ impl SetEntry {
 }
 
 impl Gets {
-    pub(super) fn new(client: &Client, options: &BatchOptions) -> Self {
-        let BatchOptions { consistency, strict, all_siblings, .. } = *options;
-        Self {
-            consistency: client.consistency(consistency),
-            strict: client.strict(strict),
-            all_siblings,
-        }
+    fn new(client: &Client, options: &BatchOptions) -> Self {
+        let BatchOptions { consistency, strict, sloppy, all_siblings, latest, .. } = *options;
+        let (strict, sloppy) = client.mode(strict, sloppy);
+        Self { consistency: client.consistency(consistency), strict, sloppy, all_siblings, latest }
     }
 }
 
 impl Sets {
     pub(super) fn new(client: &Client, options: &BatchOptions) -> Self {
-        Self {
-            consistency: client.consistency(options.consistency),
-            strict: client.strict(options.strict),
-        }
+        let (strict, sloppy) = client.mode(options.strict, options.sloppy);
+        Self { consistency: client.consistency(options.consistency), strict, sloppy }
     }
 }
 
 impl Client {
-    /// Reads many keys: a result for each, in their order.
+    /// Reads many keys: a result for each, in their order. A key in conflict has an error.
     pub async fn get_many<K: Into<Bytes>>(
         &self,
         keys: impl IntoIterator<Item = K>,
@@ -127,8 +123,7 @@ impl Client {
         keys: impl IntoIterator<Item = K>,
         options: &BatchOptions,
     ) -> Vec<Result<Reading, Error>> {
-        let kind = Gets::new(self, options);
-        self.run_batches(kind, keys.into_iter().map(Into::into).collect(), options).await
+        self.read_batches(|gets| gets, keys.into_iter().map(Into::into).collect(), options).await
     }
 
     /// Writes many keys: a result for each entry, in their order. It is no transaction, and
@@ -158,6 +153,23 @@ impl Client {
         Some(Arc::as_ptr(&replica).addr())
     }
 
+    /// `kind` tells whether the names are keys, or the sort keys of some group.
+    pub(super) async fn read_batches<K: Kind<Entry = Bytes, Answer = Reading>>(
+        &self,
+        kind: impl Fn(Gets) -> K,
+        names: Vec<Bytes>,
+        options: &BatchOptions,
+    ) -> Vec<Result<Reading, Error>> {
+        let (until, gets) = (self.deadline(options.timeout), kind(Gets::new(self, options)));
+        let reads = self.run_batches(gets, names.clone(), options).await;
+        let again = |open: &[usize], all: BatchOptions| {
+            let names: Vec<Bytes> = open.iter().map(|at| names[*at].clone()).collect();
+            let gets = kind(Gets::new(self, &all));
+            async move { self.run_batches(gets, names, &all).await }
+        };
+        conflict::complete_all(reads, options, until, again).await
+    }
+
     pub(super) async fn write_batches(
         &self,
         kind: impl Kind<Entry = proto::BatchSetEntry, Answer = Written>,
@@ -183,7 +195,7 @@ impl Client {
         self.run_batches(kind, entries, options).await
     }
 
-    pub(super) async fn run_batches<K: Kind>(
+    async fn run_batches<K: Kind>(
         &self,
         kind: K,
         entries: Vec<K::Entry>,
@@ -209,7 +221,7 @@ impl Client {
         entries: Vec<K::Entry>,
         options: &BatchOptions,
     ) -> Vec<Result<K::Answer, Error>> {
-        let until = call::within(options.timeout.unwrap_or(self.shared.options.timeout));
+        let until = self.deadline(options.timeout);
         let count = entries.len();
         let mut batches = plan(&self.shared, &kind, entries);
         if batches.len() <= 1 {

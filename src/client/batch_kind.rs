@@ -56,16 +56,20 @@ pub(super) trait Kind: Clone + PartialEq + Send + Sync + 'static {
 pub(super) type Outcome<A> = Result<A, proto::KeyError>;
 
 #[derive(Clone, Copy, PartialEq)]
+#[expect(clippy::struct_excessive_bools, reason = "the fields of the request")]
 pub(super) struct Gets {
     pub(super) consistency: i32,
     pub(super) strict: bool,
+    pub(super) sloppy: bool,
     pub(super) all_siblings: bool,
+    pub(super) latest: bool,
 }
 
 #[derive(Clone, Copy, PartialEq)]
 pub(super) struct Sets {
     pub(super) consistency: i32,
     pub(super) strict: bool,
+    pub(super) sloppy: bool,
 }
 
 /// Batches of one group's items. The keys of their entries are sort keys.
@@ -94,8 +98,8 @@ impl Kind for Gets {
     }
 
     fn request(&self, keys: Vec<Bytes>) -> proto::BatchGetRequest {
-        let Self { consistency, strict, all_siblings } = *self;
-        proto::BatchGetRequest { keys, consistency, strict, all_siblings }
+        let Self { consistency, strict, sloppy, all_siblings, latest } = *self;
+        proto::BatchGetRequest { keys, consistency, strict, sloppy, all_siblings, latest }
     }
 
     async fn send(
@@ -130,15 +134,15 @@ impl Kind for Sets {
     }
 
     fn request(&self, entries: Vec<proto::BatchSetEntry>) -> proto::BatchSetRequest {
-        let Self { consistency, strict } = *self;
-        proto::BatchSetRequest { entries, consistency, strict }
+        let Self { consistency, strict, sloppy } = *self;
+        proto::BatchSetRequest { entries, consistency, strict, sloppy }
     }
 
     async fn send(
         mut kv: KvClient<Connection>,
         request: Request<proto::BatchSetRequest>,
     ) -> Result<Response<Vec<Outcome<Written>>>, Status> {
-        Ok(kv.batch_set(request).await?.map(written))
+        Ok(written(kv.batch_set(request).await?))
     }
 }
 
@@ -164,8 +168,17 @@ impl Kind for InGroup<Gets> {
     }
 
     fn request(&self, sorts: Vec<Bytes>) -> Self::Request {
-        let (group, Gets { consistency, strict, all_siblings }) = (self.group.clone(), self.kind);
-        proto::BatchGetItemsRequest { group, sorts, consistency, strict, all_siblings }
+        let (group, Gets { consistency, strict, sloppy, all_siblings, latest }) =
+            (self.group.clone(), self.kind);
+        proto::BatchGetItemsRequest {
+            group,
+            sorts,
+            consistency,
+            strict,
+            sloppy,
+            all_siblings,
+            latest,
+        }
     }
 
     async fn send(
@@ -206,15 +219,21 @@ impl Kind for InGroup<Sets> {
             let proto::BatchSetEntry { key, value, context, ttl_ms, request_id, delete } = entry;
             proto::ItemWrite { sort: key, value, context, ttl_ms, request_id, delete }
         });
-        let (group, Sets { consistency, strict }) = (self.group.clone(), self.kind);
-        proto::BatchSetItemsRequest { group, entries: entries.collect(), consistency, strict }
+        let (group, Sets { consistency, strict, sloppy }) = (self.group.clone(), self.kind);
+        proto::BatchSetItemsRequest {
+            group,
+            entries: entries.collect(),
+            consistency,
+            strict,
+            sloppy,
+        }
     }
 
     async fn send(
         mut stub: Self::Stub,
         request: Request<Self::Request>,
     ) -> Result<Response<Vec<Outcome<Written>>>, Status> {
-        Ok(stub.batch_set(request).await?.map(written))
+        Ok(written(stub.batch_set(request).await?))
     }
 }
 
@@ -228,14 +247,22 @@ fn readings(answer: proto::BatchGetResponse) -> Vec<Outcome<Reading>> {
     answer.results.into_iter().map(outcome).collect()
 }
 
-fn written(answer: proto::BatchSetResponse) -> Vec<Outcome<Written>> {
+fn written(response: Response<proto::BatchSetResponse>) -> Response<Vec<Outcome<Written>>> {
     use proto::batch_set_result::Result as Is;
     let outcome = |result: proto::BatchSetResult| match result.result {
         Some(Is::Ok(answer)) => Ok(answer.into()),
         Some(Is::Error(error)) => Err(error),
         None => Err(no_result()),
     };
-    answer.results.into_iter().map(outcome).collect()
+    let has_unchecked = response.metadata().contains_key(proto::UNCHECKED);
+    response.map(|answer| {
+        let mut outcomes: Vec<Outcome<Written>> = answer.results.into_iter().map(outcome).collect();
+        // A node of the previous release does not say which entries were unchecked.
+        if has_unchecked && !outcomes.iter().flatten().any(|it| it.receipt.unchecked) {
+            outcomes.iter_mut().flatten().for_each(|it| it.receipt.unchecked = true);
+        }
+        outcomes
+    })
 }
 
 /// A result that this client does not understand.

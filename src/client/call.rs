@@ -47,6 +47,13 @@ pub(super) struct Preference<'a> {
     pub(super) asked: &'a [Arc<Node>],
 }
 
+impl Client {
+    /// When a call with this timeout must have ended.
+    pub(super) fn deadline(&self, timeout: Option<Duration>) -> Instant {
+        within(timeout.unwrap_or(self.shared.options.timeout))
+    }
+}
+
 /// Runs a call against one node after the other until one answers it.
 pub(super) async fn run<S: RpcClient, M, R, F, Called>(
     client: &Client,

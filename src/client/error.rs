@@ -6,6 +6,7 @@ use std::time::Duration;
 use tonic::{Code, ConnectError, Status};
 use tonic_types::StatusExt;
 
+use super::results::Conflict;
 use super::throttle::Overload;
 use super::tls::{TLS_UNTRUSTED_CERTIFICATE, TLS_WRONG_NAME, TlsError};
 use crate::base::register_item::InvalidName;
@@ -29,6 +30,8 @@ pub enum ErrorKind {
     /// The state of key or cluster forbids it: [`Error::reason`] and the message say what to do.
     /// Also, the credentials are missing or wrong, or the user lacks a role.
     Refused,
+    /// Concurrent updates have left the key with siblings that differ: see [`Error::conflict`].
+    Conflict,
     /// No node could be connected to, or the connection broke. This includes a failed TLS handshake.
     Unreachable,
     /// Too few replicas, or a node that is starting, stopping or overloaded.
@@ -40,6 +43,7 @@ pub enum ErrorKind {
 }
 
 #[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts that a node reports")]
 struct Inner {
     kind: ErrorKind,
     message: String,
@@ -51,6 +55,8 @@ struct Inner {
     reached: Vec<String>,
     missing: Vec<String>,
     needed: u32,
+    sloppy_would_help: bool,
+    conflict: Option<Conflict>,
     violations: Vec<(String, String)>,
     node: String,
     attempts: u32,
@@ -137,6 +143,19 @@ impl Error {
         self.inner.needed
     }
 
+    /// Whether enough nodes were up for a [sloppy](super::Options::sloppy) quorum.
+    #[must_use]
+    pub fn sloppy_would_help(&self) -> bool {
+        self.inner.sloppy_would_help
+    }
+
+    /// The siblings of the key and their context, if the kind is [`ErrorKind::Conflict`]. Large siblings
+    /// take a second read. They are `omitted` only if that has failed.
+    #[must_use]
+    pub fn conflict(&self) -> Option<&Conflict> {
+        self.inner.conflict.as_ref()
+    }
+
     /// The fields of the request that are not valid, each with what is wrong.
     #[must_use]
     pub fn violations(&self) -> &[(String, String)] {
@@ -207,6 +226,8 @@ impl Error {
             reached: vec![],
             missing: vec![],
             needed: 0,
+            sloppy_would_help: false,
+            conflict: None,
             violations: vec![],
             node: String::new(),
             attempts: 0,
@@ -263,13 +284,17 @@ impl Error {
             reached: names("reached"),
             missing: names("missing"),
             needed: told("needed").and_then(|needed| needed.parse().ok()).unwrap_or(0),
+            sloppy_would_help: told(crate::proto::SLOPPY_WOULD_HELP) == Some("true"),
+            conflict: None,
             violations,
             node: address.to_owned(),
             attempts: 1,
             told_by: if cause.is_some() || no_node { Teller::Here } else { Teller::Node },
             status: None,
         };
-        Self { inner: Box::new(Inner { status: Some(status), ..inner }) }
+        let conflict = Conflict::from_status(&status);
+        let error = Self { inner: Box::new(Inner { status: Some(status), ..inner }) };
+        conflict.into_iter().fold(error, Self::with_conflict)
     }
 
     /// What the node at `address` said of one key of a batch.
@@ -292,13 +317,20 @@ impl Error {
             reached: error.reached,
             missing: error.missing,
             needed: error.needed,
+            sloppy_would_help: error.sloppy_would_help,
+            conflict: None,
             violations: vec![],
             node: address.to_owned(),
             attempts: 1,
             told_by: Teller::Node,
             status: Some(Status::new(code, error.message)),
         };
-        Self { inner: Box::new(inner) }
+        error.conflict.into_iter().fold(Self { inner: Box::new(inner) }, Self::with_conflict)
+    }
+
+    pub(super) fn with_conflict(mut self, conflict: Conflict) -> Self {
+        (self.inner.kind, self.inner.conflict) = (ErrorKind::Conflict, Some(conflict));
+        self
     }
 
     /// Takes in what all attempts together mean.
@@ -353,7 +385,9 @@ impl Error {
     pub(super) fn worth_another_node(&self) -> bool {
         let kind = match self.inner.kind {
             ErrorKind::Unreachable | ErrorKind::Unavailable | ErrorKind::Timeout => true,
-            ErrorKind::Invalid | ErrorKind::Refused | ErrorKind::Internal => false,
+            ErrorKind::Invalid | ErrorKind::Refused | ErrorKind::Conflict | ErrorKind::Internal => {
+                false
+            }
         };
         kind && self.inner.retry_safe
     }

@@ -6,8 +6,9 @@ use bytes::Bytes;
 use tonic::{Request, Response, Status};
 
 use super::batch::SetEntry;
-use super::batch_kind::{Gets, InGroup, Sets};
-use super::call::{self, Preference, within};
+use super::batch_kind::{InGroup, Sets};
+use super::call::{self, Preference};
+use super::conflict;
 use super::connection::Connection;
 use super::error::Error;
 use super::handle::Client;
@@ -34,7 +35,10 @@ use crate::proto::groups_client::GroupsClient;
 ///
 /// let mut newest = inbox.query(Query::all().reverse().limit(20));
 /// while let Some(item) = newest.next().await? {
-///     println!("{:?}: {:?}", item.sort, item.value);
+///     match item.conflict {
+///         None => println!("{:?}: {:?}", item.sort, item.value),
+///         Some(conflict) => println!("{:?} is in conflict: {:?}", item.sort, conflict.siblings),
+///     }
 /// }
 /// # Ok(())
 /// # }
@@ -80,12 +84,27 @@ impl Group {
         sort: impl Into<Bytes>,
         options: &ReadOptions,
     ) -> Result<Reading, Error> {
+        let (sort, until) = (sort.into(), self.client.deadline(options.timeout));
+        let read = self.send_get(sort.clone(), options).await;
+        conflict::complete(
+            read,
+            options,
+            until,
+            |all| async move { self.send_get(sort, &all).await },
+        )
+        .await
+    }
+
+    async fn send_get(&self, sort: Bytes, options: &ReadOptions) -> Result<Reading, Error> {
+        let (strict, sloppy) = self.client.mode(options.strict, options.sloppy);
         let message = proto::GetItemRequest {
             group: self.name.clone(),
-            sort: sort.into(),
+            sort,
             consistency: self.client.consistency(options.consistency),
-            strict: self.client.strict(options.strict),
+            strict,
+            sloppy,
             all_siblings: options.all_siblings,
+            latest: options.latest,
         };
         let send = |mut stub: GroupsClient<Connection>, request| async move {
             Ok(stub.get(request).await?.map(Reading::from))
@@ -115,18 +134,20 @@ impl Group {
         value: impl Into<Bytes>,
         options: &WriteOptions,
     ) -> Result<WriteReply, Error> {
+        let (strict, sloppy) = self.client.mode(options.strict, options.sloppy);
         let message = proto::SetItemRequest {
             group: self.name.clone(),
             sort: sort.into(),
             value: value.into(),
             context: options.context.clone(),
             consistency: self.client.consistency(options.consistency),
-            strict: self.client.strict(options.strict),
+            strict,
+            sloppy,
             ttl_ms: ttl_ms(options.ttl)?,
             request_id: request_id(options.request_id),
         };
         let send = |mut stub: GroupsClient<Connection>, request| async move {
-            Ok(WriteReply::of(stub.set(request).await?))
+            Ok(Written::of(stub.set(request).await?).map(WriteReply::from))
         };
         self.call("coterie.v1.Groups/Set", message, Effect::Writes, options.timeout, send).await
     }
@@ -148,16 +169,18 @@ impl Group {
         sort: impl Into<Bytes>,
         options: &WriteOptions,
     ) -> Result<WriteReply, Error> {
+        let (strict, sloppy) = self.client.mode(options.strict, options.sloppy);
         let message = proto::DeleteItemRequest {
             group: self.name.clone(),
             sort: sort.into(),
             context: options.context.clone(),
             consistency: self.client.consistency(options.consistency),
-            strict: self.client.strict(options.strict),
+            strict,
+            sloppy,
             request_id: request_id(options.request_id),
         };
         let send = |mut stub: GroupsClient<Connection>, request| async move {
-            Ok(WriteReply::of(stub.delete(request).await?))
+            Ok(Written::of(stub.delete(request).await?).map(WriteReply::from))
         };
         self.call("coterie.v1.Groups/Delete", message, Effect::Writes, options.timeout, send).await
     }
@@ -168,8 +191,8 @@ impl Group {
         sorts: impl IntoIterator<Item = S>,
         options: &BatchOptions,
     ) -> Vec<Result<Reading, Error>> {
-        let kind = self.batches(Gets::new(&self.client, options));
-        self.client.run_batches(kind, sorts.into_iter().map(Into::into).collect(), options).await
+        let sorts = sorts.into_iter().map(Into::into).collect();
+        self.client.read_batches(|gets| self.batches(gets), sorts, options).await
     }
 
     /// Writes or deletes many items, and returns a result for each in their order. The key of each entry is
@@ -201,7 +224,7 @@ impl Group {
         Called: Future<Output = Result<Response<R>, Status>>,
     {
         let Self { client, routing_key, .. } = self;
-        let until = within(timeout.unwrap_or(client.shared.options.timeout));
+        let until = client.deadline(timeout);
         let replica = client.shared.replica(routing_key);
         let preference = Preference { replica: replica.as_ref(), asked: &[] };
         call::run(client, preference, method, message, effect, until, &send).await.answer

@@ -52,8 +52,12 @@ impl Client {
         self.throttle.is_some() && error.is_overload() && asked >= self.shared.nodes.all().len()
     }
 
-    pub(super) fn strict(&self, asked: Option<bool>) -> bool {
-        asked.unwrap_or(self.shared.options.strict)
+    /// Whether a call is strict, and whether it is sloppy. What the call asks for overrides the client's
+    /// opposite default. Nodes refuse a call that asks for both.
+    pub(super) fn mode(&self, strict: Option<bool>, sloppy: Option<bool>) -> (bool, bool) {
+        let defaults = &self.shared.options;
+        let strict = strict.unwrap_or(defaults.strict && sloppy != Some(true));
+        (strict, sloppy.unwrap_or(defaults.sloppy && !strict))
     }
 
     pub(super) fn consistency(&self, asked: Option<Consistency>) -> i32 {

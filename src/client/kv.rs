@@ -8,7 +8,8 @@ use tonic::{Request, Response, Status};
 
 use super::auto_batch::{self, Batchable, Joined};
 use super::batch_kind::Kind;
-use super::call::{self, Preference, within};
+use super::call::{self, Preference};
+use super::conflict;
 use super::connection::Connection;
 use super::error::Error;
 use super::handle::Client;
@@ -18,14 +19,12 @@ use super::results::{Got, Reading, WriteReply, Written};
 use crate::proto;
 use crate::proto::kv_client::KvClient;
 
-/// Converts the answer of an automatic batch. Without it, a write is sent alone.
-pub(super) type Batched = Option<fn(Written) -> WriteReply>;
-
 impl Client {
     /// Reads a key. None if it is absent.
     ///
     /// # Errors
-    /// See [`Error`].
+    /// See [`Error`]. If concurrent updates have left the key in conflict, [`Error::conflict`] has its
+    /// siblings.
     pub async fn get(&self, key: impl Into<Bytes>) -> Result<Option<Got>, Error> {
         let reading = self.get_with(key, &ReadOptions::default()).await?;
         Ok(reading.into_got())
@@ -40,18 +39,32 @@ impl Client {
         key: impl Into<Bytes>,
         options: &ReadOptions,
     ) -> Result<Reading, Error> {
-        let key = key.into();
+        let (key, until) = (key.into(), self.deadline(options.timeout));
+        let read = self.send_get(key.clone(), options).await;
+        conflict::complete(
+            read,
+            options,
+            until,
+            |all| async move { self.send_get(key, &all).await },
+        )
+        .await
+    }
+
+    async fn send_get(&self, key: Bytes, options: &ReadOptions) -> Result<Reading, Error> {
         let replica = self.shared.replica(&key);
+        let (strict, sloppy) = self.mode(options.strict, options.sloppy);
         let message = proto::GetRequest {
             key,
             consistency: self.consistency(options.consistency),
-            strict: self.strict(options.strict),
+            strict,
+            sloppy,
             all_siblings: options.all_siblings,
+            latest: options.latest,
         };
-        let send = |mut kv: KvClient<Connection>, request: Request<proto::GetRequest>| async move {
+        self.call(replica, message, options.timeout, |mut kv, request| async move {
             Ok(kv.get(request).await?.map(Reading::from))
-        };
-        self.call(replica, message, options.timeout, Some(std::convert::identity), send).await
+        })
+        .await
     }
 
     /// Writes a value, over whatever is there.
@@ -76,7 +89,7 @@ impl Client {
         value: impl Into<Bytes>,
         options: &WriteOptions,
     ) -> Result<Written, Error> {
-        Ok(self.send_set(key.into(), value.into(), options, Some(batched_reply)).await?.written)
+        self.send_set(key.into(), value.into(), options).await
     }
 
     /// Like [`Client::set_with`], and also reports whether the write was unchecked.
@@ -89,28 +102,29 @@ impl Client {
         value: impl Into<Bytes>,
         options: &WriteOptions,
     ) -> Result<WriteReply, Error> {
-        self.send_set(key.into(), value.into(), options, None).await
+        self.send_set(key.into(), value.into(), options).await.map(WriteReply::from)
     }
 
-    pub(super) async fn send_set(
+    async fn send_set(
         &self,
         key: Bytes,
         value: Bytes,
         options: &WriteOptions,
-        batched: Batched,
-    ) -> Result<WriteReply, Error> {
+    ) -> Result<Written, Error> {
+        let (strict, sloppy) = self.mode(options.strict, options.sloppy);
         let replica = self.shared.replica(&key);
         let message = proto::SetRequest {
             key,
             value,
             context: options.context.clone(),
             consistency: self.consistency(options.consistency),
-            strict: self.strict(options.strict),
+            strict,
+            sloppy,
             ttl_ms: ttl_ms(options.ttl)?,
             request_id: request_id(options.request_id),
         };
-        self.call(replica, message, options.timeout, batched, |mut kv, request| async move {
-            Ok(WriteReply::of(kv.set(request).await?))
+        self.call(replica, message, options.timeout, |mut kv, request| async move {
+            Ok(Written::of(kv.set(request).await?))
         })
         .await
     }
@@ -132,7 +146,7 @@ impl Client {
         key: impl Into<Bytes>,
         options: &WriteOptions,
     ) -> Result<Written, Error> {
-        Ok(self.send_delete(key.into(), options, Some(batched_reply)).await?.written)
+        self.send_delete(key.into(), options).await
     }
 
     /// Like [`Client::delete_with`], and also reports whether the write was unchecked.
@@ -144,61 +158,54 @@ impl Client {
         key: impl Into<Bytes>,
         options: &WriteOptions,
     ) -> Result<WriteReply, Error> {
-        self.send_delete(key.into(), options, None).await
+        self.send_delete(key.into(), options).await.map(WriteReply::from)
     }
 
-    pub(super) async fn send_delete(
-        &self,
-        key: Bytes,
-        options: &WriteOptions,
-        batched: Batched,
-    ) -> Result<WriteReply, Error> {
+    async fn send_delete(&self, key: Bytes, options: &WriteOptions) -> Result<Written, Error> {
+        let (strict, sloppy) = self.mode(options.strict, options.sloppy);
         let replica = self.shared.replica(&key);
         let message = proto::DeleteRequest {
             key,
             context: options.context.clone(),
             consistency: self.consistency(options.consistency),
-            strict: self.strict(options.strict),
+            strict,
+            sloppy,
             request_id: request_id(options.request_id),
         };
-        self.call(replica, message, options.timeout, batched, |mut kv, request| async move {
-            Ok(WriteReply::of(kv.delete(request).await?))
+        self.call(replica, message, options.timeout, |mut kv, request| async move {
+            Ok(Written::of(kv.delete(request).await?))
         })
         .await
     }
 
-    /// Runs a call against one node after the other until one answers it. `batched` converts the
-    /// answer of an automatic batch. Without it, the call is always sent alone.
-    async fn call<M, K, R, F, Called>(
+    /// Runs a call against one node after the other until one answers it.
+    async fn call<M, K, F, Called>(
         &self,
         replica: Option<Arc<Node>>,
         message: M,
         limit: Option<Duration>,
-        batched: Option<fn(K::Answer) -> R>,
         send: F,
-    ) -> Result<R, Error>
+    ) -> Result<K::Answer, Error>
     where
         M: Batchable<Kind = K> + 'static,
         K: Kind,
         F: Fn(KvClient<Connection>, Request<M>) -> Called,
-        Called: Future<Output = Result<Response<R>, Status>>,
+        Called: Future<Output = Result<Response<K::Answer>, Status>>,
     {
         let (replica, message, send) = (replica.as_ref(), &message, &send);
-        let batching = self.shared.batching.as_ref().zip(batched);
+        let batching = self.shared.batching.as_ref();
         let attempt = move |node: Arc<Node>, end| async move {
             let _flight = match batching {
-                Some((runtime, convert)) => {
-                    match auto_batch::join(runtime, &node, message, end).await {
-                        Joined::Answered(answer) => return answer.map(convert),
-                        Joined::Alone(flight) => flight,
-                    }
-                }
+                Some(runtime) => match auto_batch::join(runtime, &node, message, end).await {
+                    Joined::Answered(answer) => return answer,
+                    Joined::Alone(flight) => flight,
+                },
                 None => None,
             };
             call::attempt(&node, M::METHOD, message.clone(), end, send).await
         };
         let run = move || async move {
-            let until = within(limit.unwrap_or(self.shared.options.timeout));
+            let until = self.deadline(limit);
             let (preference, bytes) = (Preference { replica, asked: &[] }, message.encoded_len());
             Box::pin(call::retry(self, preference, bytes, K::EFFECT, until, attempt)).await.answer
         };
@@ -208,9 +215,4 @@ impl Client {
             None => run().await,
         }
     }
-}
-
-/// Only for callers that ignore `unchecked`, which a batch does not report for each write.
-pub(super) fn batched_reply(written: Written) -> WriteReply {
-    WriteReply { written, unchecked: false }
 }

@@ -19,6 +19,8 @@
 //! - The client also learns the ring. A key's first attempt goes to one of its replicas, and a
 //!   retry to any node.
 //! - With [`ClientBuilder::auto_batch`], concurrent calls to a node share batch RPCs.
+//! - A read of a key that concurrent updates have left in conflict fails with [`ErrorKind::Conflict`].
+//!   [`Client::update`] merges the siblings.
 //! - [`Client::group`] keeps items in the order of their sort keys.
 //! - [`Client::registers`] serves a second key space, with atomic updates and its own retry rules.
 //! - For a secured cluster, give the credentials to a [`ClientBuilder`].
@@ -53,6 +55,7 @@ mod batch;
 mod batch_kind;
 mod builder;
 mod call;
+mod conflict;
 mod connection;
 mod connector;
 mod credentials;
@@ -100,7 +103,7 @@ pub use self::handle::Client;
 pub use self::options::{BatchOptions, Options, ReadOptions, WriteOptions};
 pub(crate) use self::partial::Gaps;
 pub use self::query::{Item, Items, Query};
-pub use self::results::{Got, Reading, WriteReply, Written};
+pub use self::results::{Conflict, Got, Reading, WriteReply, Written};
 pub use self::scan::{Entry, Scan, ScanOptions, ScanPage};
 pub use self::sort_key::numeric_sort_key;
 pub(crate) use self::throttle::{Overload, Throttle};

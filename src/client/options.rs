@@ -28,6 +28,9 @@ pub struct Options {
     pub consistency: Consistency,
     /// For calls that do not say otherwise.
     pub strict: bool,
+    /// Count hints toward a quorum, for calls that do not say otherwise and are not strict. Calls then
+    /// succeed without a majority of a key's replicas, and reads can miss acknowledged writes.
+    pub sloppy: bool,
     /// Whether only the addresses that were given are used. If not, the client learns those of the
     /// other nodes of the cluster: see [`super::Client`].
     pub pinned: bool,
@@ -40,8 +43,12 @@ pub struct ReadOptions {
     pub consistency: Option<Consistency>,
     /// Read-your-writes and monotonic reads.
     pub strict: Option<bool>,
-    /// Fill [`super::Reading::all`].
+    /// See [`Options::sloppy`].
+    pub sloppy: Option<bool>,
+    /// Fill [`super::Reading::all`], and report no conflict.
     pub all_siblings: bool,
+    /// Return the latest value instead of a conflict, which hides the other updates.
+    pub latest: bool,
     /// The call ends after this.
     pub timeout: Option<Duration>,
 }
@@ -53,6 +60,8 @@ pub struct WriteOptions {
     pub consistency: Option<Consistency>,
     /// Read-your-writes and monotonic reads.
     pub strict: Option<bool>,
+    /// See [`Options::sloppy`].
+    pub sloppy: Option<bool>,
     /// The context of the read that this write is based on; empty: overwrite.
     pub context: Bytes,
     /// How long the value lives; none: for ever. Ignored by deletes.
@@ -70,8 +79,12 @@ pub struct BatchOptions {
     pub consistency: Option<Consistency>,
     /// Read-your-writes and monotonic reads, of each key.
     pub strict: Option<bool>,
+    /// See [`Options::sloppy`].
+    pub sloppy: Option<bool>,
     /// Fill [`super::Reading::all`]; for reads only.
     pub all_siblings: bool,
+    /// As [`ReadOptions::latest`]; for reads only.
+    pub latest: bool,
     /// All of it ends after this.
     pub timeout: Option<Duration>,
 }
@@ -86,6 +99,7 @@ impl Default for Options {
             channels_per_node: 1,
             consistency: Consistency::Quorum,
             strict: false,
+            sloppy: false,
             pinned: false,
         }
     }

@@ -24,7 +24,7 @@ const OVERLOAD_DIVISOR: u64 = 16;
 pub(super) const EMPTY_BOUND: &str =
     "a prefix or a bound must not be empty; use `Query::all()` alone for the whole group";
 
-/// An item that a query has found.
+/// An item that a query has found. Check `conflict` first, as for an [`Entry`](super::Entry).
 pub type Item = proto::Item;
 
 /// Which items of a group to read, count or delete. An item must meet every condition, and the conditions do
@@ -113,7 +113,13 @@ impl Query {
         Self { timeout: Some(timeout), ..self }
     }
 
-    /// Fills `all` of each item.
+    /// Returns the latest value of an item in conflict, which hides the other updates.
+    pub fn latest(mut self) -> Self {
+        self.request.latest = true;
+        self
+    }
+
+    /// Fills `all` of each item, and reports no conflict.
     pub fn all_siblings(mut self) -> Self {
         self.request.all_siblings = true;
         self
@@ -177,7 +183,7 @@ impl Group {
     async fn delete_pages(&self, query: Query, deleted: &mut u64) -> Result<(), Error> {
         let Query { consistency, timeout, .. } = query;
         let options =
-            BatchOptions { consistency, timeout, strict: Some(false), all_siblings: false };
+            BatchOptions { consistency, timeout, strict: Some(false), ..Default::default() };
         let mut query = query.keys_only().all_siblings().contexts();
         // One batch at a time leaves room for other requests.
         let mut limit = batch::KEYS as u64;

@@ -5,6 +5,10 @@ use tonic::Response;
 
 use crate::proto::{self, UNCHECKED};
 
+/// The siblings of a key that concurrent updates have left in conflict. A write with its `context`
+/// replaces them.
+pub type Conflict = proto::Conflict;
+
 /// A value that was found.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Got {
@@ -29,6 +33,10 @@ pub struct Reading {
     pub expires_ms: Option<u64>,
     /// All of them, the last writer's first, if they were asked for.
     pub all: Vec<proto::Sibling>,
+    /// Whether a read without `all_siblings` or `latest` would have reported a [`Conflict`].
+    pub in_conflict: bool,
+    /// Whether a delete is among the siblings of that conflict.
+    pub concurrent_delete: bool,
 }
 
 /// An acknowledged write.
@@ -36,18 +44,18 @@ pub struct Reading {
 pub struct Written {
     /// To be given back with the next write of the key.
     pub context: Bytes,
-    /// What the write has reached.
+    /// What the write has reached, and whether it was `unchecked`.
     pub receipt: proto::Receipt,
 }
 
-/// An acknowledged write, with what the node reported in the response metadata.
+/// An acknowledged write, and whether it was unchecked.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct WriteReply {
     /// The context and the receipt.
     pub written: Written,
-    /// Whether this was a write at QUORUM or ALL, without a context, that did not read a majority
-    /// of replicas or was not stored by a majority. It may not have replaced every earlier write.
+    /// Whether this was a sloppy write without a context that did not read a majority of replicas, or
+    /// was not stored by a majority. It may not have replaced every earlier write.
     pub unchecked: bool,
 }
 
@@ -68,6 +76,8 @@ impl From<proto::GetResponse> for Reading {
             siblings: answer.siblings,
             expires_ms: (answer.expires_ms != 0).then_some(answer.expires_ms),
             all: answer.all,
+            in_conflict: answer.in_conflict,
+            concurrent_delete: answer.concurrent_delete,
         }
     }
 }
@@ -84,9 +94,18 @@ impl From<proto::DeleteResponse> for Written {
     }
 }
 
-impl WriteReply {
-    pub(super) fn of(response: Response<impl Into<Written>>) -> Response<Self> {
+impl Written {
+    /// A node of the previous release reports an unchecked write only in the metadata.
+    pub(super) fn of(response: Response<impl Into<Self>>) -> Response<Self> {
         let unchecked = response.metadata().contains_key(UNCHECKED);
-        response.map(|answer| Self { written: answer.into(), unchecked })
+        let mut response: Response<Self> = response.map(Into::into);
+        response.get_mut().receipt.unchecked |= unchecked;
+        response
+    }
+}
+
+impl From<Written> for WriteReply {
+    fn from(written: Written) -> Self {
+        Self { unchecked: written.receipt.unchecked, written }
     }
 }

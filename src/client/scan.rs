@@ -24,6 +24,7 @@ use crate::proto::kv_client::KvClient;
 
 /// What a walk shows, and where it starts.
 #[derive(Clone, Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "the fields of the request")]
 pub struct ScanOptions {
     /// Only keys that start with this.
     pub prefix: Bytes,
@@ -31,8 +32,12 @@ pub struct ScanOptions {
     pub consistency: Option<Consistency>,
     /// Go on behind an earlier page of a walk with the same prefix.
     pub page_token: Bytes,
-    /// Fill `all` of each entry.
+    /// Fill `all` of each entry, and report no conflict.
     pub all_siblings: bool,
+    /// Return the latest value of a key in conflict, which hides the other updates.
+    pub latest: bool,
+    /// Leave out the writes without a context that a later one has won over, as a copy must.
+    pub skip_overruled: bool,
     /// Fill `context` of each entry.
     pub contexts: bool,
     /// Leave out values.
@@ -42,6 +47,9 @@ pub struct ScanOptions {
 }
 
 /// A key or an [item](Entry::item) that was found.
+///
+/// Check `conflict` first: if it is set, `value` is empty. Siblings over 1 MiB are `omitted` from it, so
+/// read such a key with [`Client::get`].
 pub type Entry = proto::ScanEntry;
 
 /// Some keys, and how far the walk has come.
@@ -197,6 +205,8 @@ impl Scan {
                         consistency: self.client.consistency(self.options.consistency),
                         page_token: self.options.page_token.clone(),
                         all_siblings: self.options.all_siblings,
+                        latest: self.options.latest,
+                        skip_overruled: self.options.skip_overruled,
                         contexts: self.options.contexts,
                         keys_only: self.options.keys_only,
                     };

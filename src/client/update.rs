@@ -7,15 +7,14 @@ use bytes::Bytes;
 use super::error::{Error, ErrorKind};
 use super::group::Group;
 use super::handle::Client;
-use super::kv::{Batched, batched_reply};
 use super::options::{DURATION_MIN, ReadOptions, WriteOptions, ttl_ms};
-use super::results::{Reading, WriteReply};
+use super::results::{Reading, Written};
 use crate::base::consistency::Consistency;
 use crate::proto::EMPTY_CONTEXT;
 
 /// The reasons for which a key has no room for another sibling. The next read covers those in the way.
-const CONFLICTS: [&str; 2] = ["TOO_MANY_SIBLINGS", "RECORD_TOO_LARGE"];
-/// The pause after such a conflict is random, up to this.
+const NO_ROOM: [&str; 2] = ["TOO_MANY_SIBLINGS", "RECORD_TOO_LARGE"];
+/// The pause after such a refusal is random, up to this.
 const PAUSE_MAX: Duration = Duration::from_millis(50);
 
 /// How [`Client::update`] and [`Group::update`] read and write. What is unset comes from
@@ -32,10 +31,13 @@ pub struct UpdateOptions {
     pub keep_ttl: Option<bool>,
     /// For each read and write.
     pub timeout: Option<Duration>,
+    /// See [`Options::sloppy`](super::Options::sloppy).
+    pub sloppy: Option<bool>,
     /// If the read lacks a quorum or times out, go on with what one replica has, or with nothing if
     /// none is in reach. If no node answers that second read, the update fails.
     /// Values that were not read stay as siblings of the new one, until a later update merges them.
     /// A delete fails if no replica answered, because it would delete nothing.
+    /// It implies `sloppy`, unless the client is strict.
     pub allow_stale: bool,
 }
 
@@ -58,6 +60,11 @@ impl UpdateOptions {
         self.allow_stale && error.lacks_quorum()
     }
 
+    /// Whether the update's read and write are sloppy, if it says so.
+    pub(crate) fn sloppy(&self, client: &Client) -> Option<bool> {
+        self.sloppy.or((self.allow_stale && !client.shared.options.strict).then_some(true))
+    }
+
     /// The TTL of the value that replaces `read`. If that has expired meanwhile, it is the shortest.
     fn ttl_after(&self, read: &Reading) -> Option<Duration> {
         if read.value.is_none() || !self.keep_ttl.unwrap_or(self.ttl.is_none()) {
@@ -72,9 +79,9 @@ impl Client {
     /// Replaces the values of a key with the result of `merge`, and returns that. `None` deletes them.
     /// By default, the key keeps its expiry.
     ///
-    /// `merge` gets all siblings, latest first, and none if the key is absent. This is no compare-and-set:
-    /// concurrent updates become siblings, which the next update merges. If they leave no room for
-    /// another, `merge` is called again.
+    /// `merge` gets all values, latest first, and none if the key is absent. It does not see a concurrent
+    /// delete. This is no compare-and-set: concurrent updates become siblings, and a `get` reports a
+    /// conflict until the next update merges them. If they leave no room for another, `merge` is called again.
     ///
     /// # Errors
     /// See [`Error`]. If the outcome is unknown, the last result of `merge` may have been written.
@@ -113,6 +120,7 @@ impl Target {
     ) -> Result<Option<Bytes>, Error> {
         let UpdateOptions { consistency, ttl, timeout, .. } = *options;
         ttl_ms(ttl)?;
+        let sloppy = options.sloppy(client);
         let mut patience = timeout.unwrap_or(client.shared.options.timeout);
         loop {
             let (merged, ttl, context) = match self.read(client, options).await {
@@ -125,9 +133,10 @@ impl Target {
                 }
                 Err(error) => return Err(error),
             };
-            let write = WriteOptions { consistency, context, ttl, timeout, ..Default::default() };
-            match self.write(client, merged.clone(), &write, Some(batched_reply)).await {
-                Err(error) if CONFLICTS.contains(&error.reason()) && error.outcome_is_known() => {
+            let write =
+                WriteOptions { consistency, sloppy, context, ttl, timeout, ..Default::default() };
+            match self.write(client, merged.clone(), &write).await {
+                Err(error) if NO_ROOM.contains(&error.reason()) && error.outcome_is_known() => {
                     let pause = PAUSE_MAX.mul_f64(rand::random());
                     patience = patience.checked_sub(pause).ok_or(error)?;
                     tokio::time::sleep(pause).await;
@@ -145,7 +154,9 @@ impl Target {
     ) -> Result<Reading, Error> {
         let UpdateOptions { consistency, timeout, allow_stale, .. } = *options;
         let client = &Client { waits_for_quorum: !allow_stale, ..client.clone() };
-        let all = ReadOptions { consistency, all_siblings: true, timeout, strict: None };
+        let sloppy = options.sloppy(client);
+        let all =
+            ReadOptions { consistency, sloppy, all_siblings: true, timeout, ..Default::default() };
         let mut read = self.get(client, &all).await;
         // A node that waits for dead replicas refuses only just before the deadline.
         let is_late = |error: &Error| allow_stale && error.kind() == ErrorKind::Timeout;
@@ -175,14 +186,15 @@ impl Target {
         client: &Client,
         value: Option<Bytes>,
         options: &WriteOptions,
-        batched: Batched,
-    ) -> Result<WriteReply, Error> {
+    ) -> Result<Written, Error> {
         let key = self.key.clone();
         match (self.sort.clone(), value) {
-            (None, Some(value)) => client.send_set(key, value, options, batched).await,
-            (None, None) => client.send_delete(key, options, batched).await,
-            (Some(sort), Some(value)) => client.group(key).set_with(sort, value, options).await,
-            (Some(sort), None) => client.group(key).delete_with(sort, options).await,
+            (None, Some(value)) => client.set_with(key, value, options).await,
+            (None, None) => client.delete_with(key, options).await,
+            (Some(sort), Some(value)) => {
+                Ok(client.group(key).set_with(sort, value, options).await?.written)
+            }
+            (Some(sort), None) => Ok(client.group(key).delete_with(sort, options).await?.written),
         }
     }
 }

@@ -108,7 +108,7 @@ async fn calls_that_cannot_share_a_batch_still_succeed_with_their_own_options() 
     );
     assert!(results.iter().all(Result::is_ok) && reply.is_ok() && traced.is_ok(), "{results:?}");
     let state = fake.state();
-    assert_eq!((&state.batches[..], state.asked.len()), (&[2][..], 8));
+    assert_eq!((&state.batches[..], state.asked.len()), (&[3][..], 8));
     for (op, timeout, _) in &state.asked {
         assert_eq!(op.consistency == Consistency::All, op.key.bytes() == "all");
         assert_eq!(*timeout < Duration::from_secs(1), op.key.bytes() == "short");

@@ -327,7 +327,9 @@ where
 fn is_transient(error: &Error) -> bool {
     match error.kind() {
         ErrorKind::Unreachable | ErrorKind::Unavailable | ErrorKind::Timeout => true,
-        ErrorKind::Invalid | ErrorKind::Refused | ErrorKind::Internal => false,
+        ErrorKind::Invalid | ErrorKind::Refused | ErrorKind::Conflict | ErrorKind::Internal => {
+            false
+        }
     }
 }
 

@@ -64,6 +64,6 @@ fn is_outage(error: &Error) -> bool {
         }
         // A load balancer can report a lost node with any of these codes.
         ErrorKind::Internal => error.reason().is_empty(),
-        ErrorKind::Invalid | ErrorKind::Refused => false,
+        ErrorKind::Invalid | ErrorKind::Refused | ErrorKind::Conflict => false,
     }
 }
