@@ -29,7 +29,7 @@ pub struct BackupEntry {
     pub key: Key,
     /// Only a register can be a collection. Its value is then the stored form, and valid.
     pub kind: Kind,
-    /// Newest first, so the first is the one that a Get returns. Never empty.
+    /// Newest first, and never empty. If a delete is concurrent with them, [`Value::DELETE`] follows.
     pub values: Vec<Value>,
 }
 
@@ -69,11 +69,12 @@ impl BackupEntry {
 
     /// What a read of `record` returns at `now`, if anything.
     pub fn of_record(key: Key, record: &Record, now: Wall) -> Option<Self> {
-        let values = record.visible(now).into_iter().rev().filter_map(|sibling| {
+        let values = record.competing_values(now).into_iter().rev().filter_map(|sibling| {
             let expires_ms = sibling.expiry.map(|expiry| expiry.0);
             Some(Value { bytes: sibling.value()?.clone(), expires_ms })
         });
-        let values: Vec<Value> = values.collect();
+        let delete = record.conflict(now).is_some_and(|it| it.deleted).then_some(Value::DELETE);
+        let values: Vec<Value> = values.chain(delete).collect();
         (!values.is_empty()).then(|| Self::ordinary(key, values))
     }
 
@@ -93,7 +94,9 @@ impl BackupEntry {
     /// Converts an entry of a scan that asked for all siblings.
     pub(super) fn of_scan(entry: ScanEntry) -> anyhow::Result<Self> {
         let value = |sibling: Sibling| Value::new(sibling.value, sibling.expires_ms);
-        Ok(Self::ordinary(Key::new(entry.key)?, entry.all.into_iter().map(value).collect()))
+        let delete = entry.concurrent_delete.then_some(Value::DELETE);
+        let values = entry.all.into_iter().map(value).chain(delete).collect();
+        Ok(Self::ordinary(Key::new(entry.key)?, values))
     }
 
     /// Converts an entry of a scan that asked for stored values.
@@ -157,6 +160,11 @@ impl BackupEntry {
         self.values.iter().filter(move |value| value.is_live(now_ms))
     }
 
+    /// Whether the key is in conflict with a delete. That ends when its values expire.
+    pub(super) fn has_delete(&self, now_ms: u64) -> bool {
+        self.values.last() == Some(&Value::DELETE) && self.live(now_ms).next().is_some()
+    }
+
     /// The size of the key and all values.
     pub fn bytes(&self) -> usize {
         self.name().len() + self.values.iter().map(|value| value.bytes.len()).sum::<usize>()
@@ -200,6 +208,9 @@ impl BackupEntry {
 }
 
 impl Value {
+    /// Stands for a delete. It has long expired, so a release that does not know it skips it.
+    pub(super) const DELETE: Self = Self { bytes: Bytes::new(), expires_ms: Some(1) };
+
     /// An expiry of 0 means none, as in the API.
     pub(super) fn new(bytes: Bytes, expires_ms: u64) -> Self {
         Self { bytes, expires_ms: (expires_ms != 0).then_some(expires_ms) }

@@ -45,6 +45,7 @@ impl Pages {
             consistency: Some(Consistency::Quorum),
             page_token: position.clone(),
             all_siblings: true,
+            skip_overruled: true,
             ..ScanOptions::default()
         };
         let mut scan = FullScan::new(client, options);

@@ -2,7 +2,7 @@
 //!
 //! A key's values are written oldest first. The first write has no context, so it replaces what the
 //! cluster holds. The others carry an empty context, so they become siblings, and are strict, so
-//! each gets a later timestamp than the one before.
+//! each gets a later timestamp than the one before. A delete among the siblings is written first.
 //!
 //! Request IDs derive from the backup's ID. A repeated restore is therefore a retry, and creates no
 //! siblings even if an earlier attempt surfaces later. A cluster ignores such a retry if the key was
@@ -28,7 +28,7 @@ use super::units::{self, Work};
 use super::{restore_missing, restore_registers};
 use crate::base::text::{count, grouped};
 use crate::base::types::ClusterId;
-use crate::client::{BatchOptions, Error, SetEntry};
+use crate::client::{BatchOptions, Error, ReadOptions, SetEntry};
 use crate::protocol::model::context::Context;
 use crate::protocol::model::record::VersionVector;
 use crate::protocol::window::Window;
@@ -131,9 +131,10 @@ impl Restore {
     /// The least time of a few reads, if that is long. A repeated read does not wait for a disk.
     async fn distance(&self, extremes: &Extremes) -> Option<u64> {
         let ((_, entry), mut least) = (extremes.largest[1].as_ref()?, u64::MAX);
+        let latest = ReadOptions { latest: true, ..ReadOptions::default() };
         for _ in 0..4 {
-            let (began, read) =
-                (Instant::now(), self.client.get(Bytes::copy_from_slice(entry.name())));
+            let (began, key) = (Instant::now(), Bytes::copy_from_slice(entry.name()));
+            let read = self.client.get_with(key, &latest);
             tokio::time::timeout(Duration::from_micros(DISTANT.end), read).await.ok()?.ok()?;
             least = Some(least.min(micros(began))).filter(|it| DISTANT.contains(it))?;
         }
@@ -171,7 +172,9 @@ impl Restore {
         }
         if self.dry_run {
             for job in jobs.iter_mut().filter(|job| job.oversized.is_none()) {
-                job.written = job.entry.live(self.now_ms()).count();
+                let now_ms = self.now_ms();
+                job.written =
+                    job.entry.live(now_ms).count() + usize::from(job.entry.has_delete(now_ms));
                 planned.extend((job.written > 0).then(|| job.entry.label()));
             }
         } else if self.mode.keeps_values() {
@@ -234,7 +237,7 @@ impl Restore {
         let mut progressed = Instant::now();
         loop {
             let (sent, now_ms) = (Instant::now(), self.now_ms());
-            open.retain(|job| job.value(round).is_live(now_ms));
+            open.retain(|job| job.value(round).is_live(now_ms) || job.deletes(round, now_ms));
             let sets = open.iter().map(|job| job.set(round, seed, self.cluster, now_ms));
             let sets: Vec<SetEntry> = sets.collect();
             let results = self.client.set_many_with(sets, &options).await;
@@ -275,7 +278,10 @@ impl Restore {
         let now_ms = self.now_ms();
         for (job, reading) in jobs.into_iter().zip(readings) {
             let expected = job.entry.live(now_ms).map(|value| &value.bytes);
-            let is_equal = reading.is_ok_and(|it| it.all.iter().map(|it| &it.value).eq(expected));
+            let is_equal = reading.is_ok_and(|it| {
+                it.all.iter().map(|it| &it.value).eq(expected)
+                    && it.concurrent_delete == job.entry.has_delete(now_ms)
+            });
             job.in_doubt |= !is_equal;
         }
     }
@@ -290,8 +296,13 @@ impl Job {
         &self.entry.values[self.entry.values.len() - 1 - round]
     }
 
+    fn deletes(&self, round: usize, now_ms: u64) -> bool {
+        round == 0 && self.entry.has_delete(now_ms)
+    }
+
     fn set(&self, round: usize, seed: u64, cluster: ClusterId, now_ms: u64) -> SetEntry {
-        let (key, value) = (&self.entry.key, self.value(round));
+        let key = &self.entry.key;
+        let value = Some(self.value(round)).filter(|_| !self.deletes(round, now_ms));
         let context = if let Some(read) = &self.read {
             read.clone()
         } else if self.written == 0 {
@@ -305,9 +316,9 @@ impl Job {
         let request_id = xxh3_128_with_seed(key.bytes(), seed.wrapping_add(round as u64));
         SetEntry {
             key: key.bytes().clone(),
-            value: Some(value.bytes.clone()),
+            value: value.map(|it| it.bytes.clone()),
             context,
-            ttl: value.expires_ms.map(|expires_ms| Duration::from_millis(expires_ms - now_ms)),
+            ttl: value.and_then(|it| it.expires_ms).map(|at| Duration::from_millis(at - now_ms)),
             request_id: Some(request_id.to_le_bytes()),
         }
     }

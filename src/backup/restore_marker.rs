@@ -47,7 +47,7 @@ impl Marker {
     }
 
     pub async fn read(&self, cluster: ClusterId) -> anyhow::Result<Mark> {
-        let options = ReadOptions { strict: Some(true), ..ReadOptions::default() };
+        let options = ReadOptions { strict: Some(true), latest: true, ..ReadOptions::default() };
         let reading = self.persist(|| self.client.get_with(self.key.clone(), &options)).await?;
         let Some(reading) = reading else { return Ok(Mark::Absent) };
         if reading.value.is_some() {

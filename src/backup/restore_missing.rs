@@ -1,14 +1,14 @@
 //! The reads of a restore that writes only missing keys.
 //!
 //! A key is missing if a strict read finds no value. Its values are then written with that read's
-//! context, so a write that the read did not see survives as a sibling. The restored value usually
-//! has the later timestamp and hides it. Such keys are found by reading back, and by any later run.
+//! context, so a write that the read did not see survives as a sibling. The key is then in
+//! conflict. Such keys are found by reading back, and by any later run.
 
 use std::time::Instant;
 
 use bytes::Bytes;
 
-use super::entry::BackupEntry;
+use super::entry::{BackupEntry, Value};
 use super::online::{RETRY_PAUSE, is_transient};
 use super::restore_target::{Conflict, Restore, Restored};
 use crate::client::{BatchOptions, Error, Reading};
@@ -86,7 +86,9 @@ fn conflict(
     since_ms: u64,
     now_ms: u64,
 ) -> Option<Conflict> {
-    let is_saved = |it: &Sibling| entry.values.iter().any(|value| value.bytes == it.value);
+    let is_saved = |it: &Sibling| {
+        entry.values.iter().any(|value| *value != Value::DELETE && value.bytes == it.value)
+    };
     found.iter().find(|it| is_saved(it) && it.written_ms >= since_ms)?;
     if !found.iter().all(is_saved) {
         return Some(if is_saved(&found[0]) { Conflict::Hidden } else { Conflict::Visible });

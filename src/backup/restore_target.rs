@@ -110,13 +110,13 @@ impl Named {
 /// Why a key that was missing needs a decision by the user.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub enum Conflict {
-    /// A concurrent write is a sibling, and a Get returns the restored value.
+    /// A concurrent write is a sibling, and the restored value is the latest.
     #[serde(rename = "hidden_write")]
     Hidden,
-    /// A concurrent write is a sibling, and a Get returns it.
+    /// A concurrent write is a sibling, and is the latest.
     #[serde(rename = "concurrent_write")]
     Visible,
-    /// A Get returns one of the backup's older siblings. An interrupted restore leaves that, but so
+    /// The latest value is one of the backup's older siblings. An interrupted restore leaves that, but so
     /// does an application that chose this sibling, so the key is not written.
     #[serde(rename = "older_sibling")]
     Incomplete,

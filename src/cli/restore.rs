@@ -463,7 +463,7 @@ fn print_conflicts(restored: &Restored) {
     term::note(format_args!("warning: conflicts in {keys}:"));
     for (key, conflict) in restored.conflicts.iter().take(CONFLICTS_SHOWN_MAX) {
         let problem = match conflict {
-            Conflict::Hidden => "the restored value hides a concurrent write",
+            Conflict::Hidden => "the restored value is newer than a concurrent write",
             Conflict::Visible => "the restored value is a sibling of a concurrent write",
             Conflict::Incomplete => {
                 "it has an older sibling from the backup as its value. Unless an application chose \

@@ -285,7 +285,7 @@ async fn missing_keys_are_restored_without_losing_a_write_through_races_and_faul
     client.set("raced", "newer").await.unwrap();
     held.release().await;
     let said = running.await.unwrap().exits(6);
-    assert_says(&said.err, &["raced: the restored value hides", "--all-siblings"]);
+    assert_says(&said.err, &["raced: the restored value is newer", "--all-siblings"]);
     assert_eq!(values(&client, "raced").await, ["saved", "newer"]);
     assert_says(&restore("raced -o json").await.exits(6).out, &["\"hidden_write\"", "\"key\""]);
     client.set("raced", "newer").await.unwrap();
@@ -331,7 +331,7 @@ async fn missing_keys_are_restored_without_losing_a_write_through_races_and_faul
     assert_says(&said.out, &["restored 2 keys with 3 values"]);
     assert_says(&said.err, &["node-0 did not respond"]);
     cluster.start_nodes([0]).await;
-    assert_says(&restore("hinted").await.exits(6).err, &["hinted: the restored value hides"]);
+    assert_says(&restore("hinted").await.exits(6).err, &["hinted: the restored value is newer"]);
     assert_eq!(values(&client, "hinted").await, ["saved", "newer"]);
     assert_eq!(values(&client, "cart").await, ["value 1", "value 0"]);
 }
