@@ -25,6 +25,8 @@ pub enum Exit {
     Unknown = 5,
     /// A backup, export or scan may hold half of a transaction, or a backup may lack acknowledged writes.
     NotWhole = 8,
+    /// A read has found a key in conflict.
+    Conflict = 9,
 }
 
 impl From<Exit> for ExitCode {
@@ -76,6 +78,7 @@ pub fn of_call(kind: ErrorKind, outcome_is_known: bool) -> Exit {
     match kind {
         _ if !outcome_is_known => Exit::Unknown,
         ErrorKind::Unreachable | ErrorKind::Unavailable | ErrorKind::Timeout => Exit::Degraded,
+        ErrorKind::Conflict => Exit::Conflict,
         ErrorKind::Invalid | ErrorKind::Refused | ErrorKind::Internal => Exit::Error,
     }
 }

@@ -106,6 +106,9 @@ pub async fn export(args: ExportArgs) -> anyhow::Result<Exit> {
         prefix: Bytes::from(args.prefix.into_bytes()),
         consistency: Some(args.consistency.into()),
         all_siblings: format == Format::Ndjson,
+        // The sink decides whether the other siblings may be lost.
+        latest: true,
+        skip_overruled: true,
         ..ScanOptions::default()
     };
     let mut scan = match &args.group {

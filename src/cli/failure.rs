@@ -9,6 +9,7 @@ use std::ffi::OsString;
 
 use serde::Serialize;
 
+use super::conflict::{self, ConflictDocument};
 use super::exit::{self, Exit};
 use crate::client::{
     Error as CallError, ErrorKind, TLS_HANDSHAKE_FAILED, TLS_NOT_OFFERED,
@@ -77,6 +78,10 @@ struct CallDocument<'a> {
     reached: &'a [String],
     #[serde(skip_serializing_if = "<[String]>::is_empty")]
     missing: &'a [String],
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    sloppy_would_help: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    conflict: Option<ConflictDocument>,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "the signature that serde calls")]
@@ -112,6 +117,8 @@ pub fn json(error: &anyhow::Error) -> String {
             needed: call.needed(),
             reached: call.reached(),
             missing: call.missing(),
+            sloppy_would_help: call.sloppy_would_help(),
+            conflict: call.conflict().map(ConflictDocument::new),
         }),
     })
 }
@@ -156,7 +163,8 @@ pub fn is_denial(error: &anyhow::Error) -> bool {
 
 fn all_advice(error: &anyhow::Error) -> Option<String> {
     let ways = error.downcast_ref::<Advised>().map(|it| it.lines.join("\n"));
-    ways.or_else(|| call_of(error).and_then(advice))
+    let siblings = || call_of(error)?.conflict().map(conflict::advice);
+    ways.or_else(siblings).or_else(|| call_of(error).and_then(advice))
 }
 
 fn call_of(error: &anyhow::Error) -> Option<&CallError> {

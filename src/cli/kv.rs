@@ -9,6 +9,7 @@ use clap::{Args, ValueEnum};
 use serde::Serialize;
 
 use super::args::{self, Consistency, Target};
+use super::conflict::{self, SiblingDocument};
 use super::delete_prefix::PrefixArgs;
 use super::exit::Exit;
 use super::failure::Tried;
@@ -19,9 +20,7 @@ use super::value::value_of;
 use crate::base::text::text_or_base64;
 use crate::cli::term::{self, Output};
 use crate::cli::transfer::syntax::tsv;
-use crate::client::{
-    Client, Options, ReadOptions, Reading, UpdateOptions, WriteOptions, WriteReply, Written,
-};
+use crate::client::{Client, Options, ReadOptions, Reading, UpdateOptions, WriteOptions, Written};
 use crate::proto::{EMPTY_CONTEXT, Sibling};
 
 const UNCHECKED_WARNING: &str = "warning: this write is unchecked: a majority of the key's replicas \
@@ -56,6 +55,12 @@ struct Common {
     /// is unavailable.
     #[arg(long)]
     strict: bool,
+    /// Count hints in place of replicas that are down (a sloppy quorum)
+    ///
+    /// The request can then succeed without a majority of the key's replicas. A sloppy read can miss
+    /// acknowledged writes, and any read can miss a sloppy write until its hints are delivered.
+    #[arg(long, conflicts_with = "strict")]
+    sloppy: bool,
     /// Timeout for the request, including retries
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = args::some_time)]
     timeout: Duration,
@@ -64,11 +69,13 @@ struct Common {
 /// Read a key or an item
 #[derive(Args, Debug)]
 #[command(after_help = "\
-If the key has concurrent values (siblings), the one with the latest timestamp is printed.
+Among concurrent writes without a context, the latest wins. If a write with a context has left
+siblings that differ, the key is in conflict: the command shows them on standard error, and fails.
+
 Registers are a separate key space: read those with `coterie register get`. If the key is not
 found, a note says whether a group or a register has its name.
 
-Exit codes: 0 found, 3 key not found, 4 too few replicas responded.
+Exit codes: 0 found, 3 key not found, 4 too few replicas responded, 9 the key is in conflict.
 
 Examples:
   coterie get greeting
@@ -78,12 +85,15 @@ Examples:
 pub struct GetArgs {
     #[command(flatten)]
     name: NameArgs,
-    /// Print all concurrent values (siblings), not only the latest
+    /// Print all concurrent values (siblings), and report no conflict
     ///
     /// Each value is printed on its own line. Tab, newline, carriage return and backslash are
     /// escaped as \t \n \r \\.
     #[arg(long)]
     all_siblings: bool,
+    /// If the key is in conflict, print the latest value and ignore the other updates
+    #[arg(long, conflicts_with = "all_siblings")]
+    latest: bool,
     /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     output: ValueOutput,
@@ -95,13 +105,12 @@ pub struct GetArgs {
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Without a context, a write at quorum or all replaces every earlier write that a majority of the
-key's replicas stored. If that majority is unavailable, the write can still succeed through a
-sloppy quorum. It is then reported as unchecked, with a warning, and an earlier value may
-reappear.
+key's replicas stored. If that majority is unavailable, the write fails. With --sloppy it can still
+succeed, but it is then reported as unchecked, with a warning, and an earlier value may reappear.
 
 With the context of a read, the write replaces only the values that the read returned. A
-concurrent write is kept as a sibling. For a compare-and-set, a counter or a lock, use
-`coterie register`.
+concurrent write is kept as a sibling, and reads report a conflict until a write merges the two.
+For a compare-and-set, a counter or a lock, use `coterie register`.
 
 Exit codes: 0 written, 4 too few replicas responded and nothing was written, 5 the outcome is
 unknown. If it is unknown, retry with the same --request-id.
@@ -170,7 +179,8 @@ struct Write {
     /// If the read of --context-from-get lacks a quorum, use one replica's context, or an empty one
     ///
     /// Values that the read did not see are kept as siblings. A read that times out is also
-    /// repeated on one replica. A delete fails if no replica answers.
+    /// repeated on one replica. A delete fails if no replica answers. Without --strict, this flag
+    /// implies --sloppy.
     #[arg(long, requires = "context_from_get", conflicts_with = "causal_context")]
     allow_stale: bool,
     /// Request ID, as 32 hexadecimal digits; reuse it to retry a write whose outcome is unknown
@@ -196,17 +206,10 @@ struct GetDocument {
     siblings: u32,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     all: Vec<SiblingDocument>,
-}
-
-#[derive(Serialize)]
-pub(super) struct SiblingDocument {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    value: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    value_b64: Option<String>,
-    written_ms: u64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    expires_ms: Option<u64>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    in_conflict: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    concurrent_delete: bool,
 }
 
 #[derive(Serialize)]
@@ -227,10 +230,14 @@ struct WrittenDocument {
 pub async fn get(args: GetArgs) -> anyhow::Result<Exit> {
     let name = args.name.parse()?;
     let client = args.common.client()?;
-    let options = ReadOptions { all_siblings: args.all_siblings, ..ReadOptions::default() };
+    let GetArgs { all_siblings, latest, .. } = args;
+    let options = ReadOptions { all_siblings, latest, ..ReadOptions::default() };
     let (kind, label) = (if name.sort.is_some() { "" } else { "key " }, &name.label);
     let read = name.target().get(&client, &options).await;
-    let reading = read.with_context(|| format!("cannot read {label}"))?;
+    let reading = read.map_err(|error| {
+        let tried = format!("cannot read {label}{}", sloppy_hint(&error));
+        anyhow::Error::from(error).context(tried)
+    })?;
     match args.output {
         ValueOutput::Json => term::json(&GetDocument::new(&reading))?,
         ValueOutput::Raw => print_values(&reading, args.all_siblings)?,
@@ -247,6 +254,9 @@ pub async fn get(args: GetArgs) -> anyhow::Result<Exit> {
         let verb = if reading.siblings == 1 { "exists" } else { "exist" };
         term::note(format_args!("note: {others} {verb} (see all with --all-siblings)"));
     }
+    if args.output == ValueOutput::Raw {
+        conflict::note_deletes(reading.concurrent_delete.into(), "key");
+    }
     Ok(Exit::Ok)
 }
 
@@ -260,7 +270,7 @@ pub async fn set(args: SetArgs) -> anyhow::Result<Exit> {
     let client = args.write.common.client()?;
     let (mut options, id) = args.write.options(&client, &name, false).await?;
     options.ttl = args.ttl;
-    let written = name.target().write(&client, Some(value.into()), &options, None).await;
+    let written = name.target().write(&client, Some(value.into()), &options).await;
     args.write.report(written, &format!("cannot write {}", name.label), id)
 }
 
@@ -277,7 +287,7 @@ pub async fn delete(args: DeleteArgs) -> anyhow::Result<Exit> {
     let name = args.name.parse()?;
     let client = common.client()?;
     let (options, id) = args.write.options(&client, &name, true).await?;
-    let written = name.target().write(&client, None, &options, None).await;
+    let written = name.target().write(&client, None, &options).await;
     let exit = args.write.report(written, &format!("cannot delete {}", name.label), id)?;
     common.sought(&name, Intent::Delete).print_notes(&client).await;
     Ok(exit)
@@ -293,6 +303,7 @@ impl Common {
             timeout: self.timeout,
             consistency: self.consistency.into(),
             strict: self.strict,
+            sloppy: self.sloppy,
             ..Options::default()
         }
     }
@@ -315,36 +326,34 @@ impl Write {
         name: &Name,
         is_delete: bool,
     ) -> anyhow::Result<(WriteOptions, u128)> {
+        let options = UpdateOptions { allow_stale: self.allow_stale, ..Default::default() };
         let context = match &self.causal_context {
             Some(context) => context.clone(),
-            None if self.context_from_get => {
-                let options = UpdateOptions { allow_stale: self.allow_stale, ..Default::default() };
-                match name.target().read(client, &options).await {
-                    Err(error) if !is_delete && options.may_go_on(&error) => {
-                        term::note(
-                            "warning: no replica answered the read, so every earlier value is kept",
-                        );
-                        Bytes::from_static(EMPTY_CONTEXT)
-                    }
-                    read => read.context("cannot read the key's context")?.context,
+            None if self.context_from_get => match name.target().read(client, &options).await {
+                Err(error) if !is_delete && options.may_go_on(&error) => {
+                    term::note(
+                        "warning: no replica answered the read, so every earlier value is kept",
+                    );
+                    Bytes::from_static(EMPTY_CONTEXT)
                 }
-            }
+                read => read.context("cannot read the key's context")?.context,
+            },
             None => Bytes::new(),
         };
         let id = self.request_id.unwrap_or_else(rand::random);
-        let request_id = Some(id.to_be_bytes());
-        Ok((WriteOptions { context, request_id, ..WriteOptions::default() }, id))
+        let (request_id, sloppy) = (Some(id.to_be_bytes()), options.sloppy(client));
+        Ok((WriteOptions { context, request_id, sloppy, ..WriteOptions::default() }, id))
     }
 
     fn report(
         &self,
-        written: Result<WriteReply, crate::client::Error>,
+        written: Result<Written, crate::client::Error>,
         tried: &str,
         id: u128,
     ) -> anyhow::Result<Exit> {
-        let WriteReply { written, unchecked } = written.map_err(|error| {
+        let written = written.map_err(|error| {
             let message = if error.outcome_is_known() {
-                tried.to_owned()
+                format!("{tried}{}", sloppy_hint(&error))
             } else {
                 format!(
                     "{tried}: the outcome is unknown, and the write may still be applied. Retry \
@@ -353,11 +362,11 @@ impl Write {
             };
             anyhow::Error::from(error).context(Tried { message, request_id: id })
         })?;
-        if unchecked {
+        if written.receipt.unchecked {
             term::note(UNCHECKED_WARNING);
         }
         match self.output {
-            Output::Json => term::json(&WrittenDocument::new(&written, id, unchecked))?,
+            Output::Json => term::json(&WrittenDocument::new(&written, id))?,
             Output::Text => {
                 let receipt = &written.receipt;
                 let replicas = if receipt.homes.is_empty() {
@@ -388,20 +397,14 @@ impl GetDocument {
             context: args::to_base64(&reading.context),
             siblings: reading.siblings,
             all: reading.all.iter().map(SiblingDocument::new).collect(),
+            in_conflict: reading.in_conflict,
+            concurrent_delete: reading.concurrent_delete,
         }
     }
 }
 
-impl SiblingDocument {
-    pub(super) fn new(sibling: &Sibling) -> Self {
-        let (value, value_b64) = text_or_base64(&sibling.value);
-        let expires_ms = (sibling.expires_ms != 0).then_some(sibling.expires_ms);
-        Self { value, value_b64, written_ms: sibling.written_ms, expires_ms }
-    }
-}
-
 impl WrittenDocument {
-    fn new(written: &Written, id: u128, unchecked: bool) -> Self {
+    fn new(written: &Written, id: u128) -> Self {
         let receipt = written.receipt.clone();
         Self {
             context: args::to_base64(&written.context),
@@ -410,9 +413,14 @@ impl WrittenDocument {
             hints: receipt.hints,
             placement: receipt.placement,
             request_id: format!("{id:032x}"),
-            unchecked,
+            unchecked: receipt.unchecked,
         }
     }
+}
+
+/// The node's message says what a sloppy quorum costs. This names the flag.
+fn sloppy_hint(error: &crate::client::Error) -> &'static str {
+    if error.sloppy_would_help() { " without --sloppy" } else { "" }
 }
 
 fn print_values(reading: &Reading, all_siblings: bool) -> std::io::Result<()> {

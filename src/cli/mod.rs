@@ -30,6 +30,7 @@ pub mod bench;
 mod can_restart;
 mod completions;
 mod confirm;
+mod conflict;
 mod credentials;
 mod delete_prefix;
 mod demo;

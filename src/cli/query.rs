@@ -13,9 +13,8 @@ use super::exit::{Coded, Exit};
 use super::name::{bytes_of, item_key, shown};
 use super::namesakes::{Holder, Intent, Sought, not_found};
 use super::range::{Bound, Paging, SortRange, note_page_token, print_count};
-use super::scan::{EntryDocument, ScanOutput};
+use super::scan::{Printer, ScanOutput, Shown};
 use crate::cli::term::{self, Output};
-use crate::cli::transfer::syntax::tsv;
 use crate::client::{Client, Entry, Item, Options, Query};
 
 /// List the items of a group, in the order of their sort keys
@@ -28,7 +27,9 @@ group's replicas, and is not a snapshot.
 If --limit leaves items out, standard error has a token for --page-token. With -o json, that line
 is {\"page_token\":\"…\"}.
 
-Exit codes: 0 found, 3 no items match, 4 too few replicas responded.
+An item in conflict has a line for each sibling, as in `coterie scan`.
+
+Exit codes: 0 found, 3 no items match, 4 too few replicas responded, 9 some items are in conflict.
 
 Examples:
   coterie query cart/7
@@ -44,9 +45,12 @@ pub struct QueryArgs {
     range: SortRange,
     #[command(flatten)]
     paging: Paging,
-    /// Print all concurrent values (siblings), each on its own line, not only the latest
+    /// Print all concurrent values (siblings), each on its own line, and report no conflict
     #[arg(long, conflicts_with_all = ["keys_only", "count"])]
     all_siblings: bool,
+    /// Print the latest value of an item in conflict, and ignore the other updates
+    #[arg(long, conflicts_with_all = ["all_siblings", "count"])]
+    latest: bool,
     /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     output: ScanOutput,
@@ -113,26 +117,23 @@ pub async fn query(args: QueryArgs) -> anyhow::Result<Exit> {
     }
     let mut items = group.query(args.query()?);
     let mut out = BufWriter::with_capacity(1 << 16, term::Escaping::new(io::stdout().lock()));
-    let (mut is_empty, mut with_siblings) = (true, 0);
+    let printer = Printer { output: args.output, keys: args.paging.keys_only };
+    let (mut listed, mut lines) = (Shown::default(), Vec::new());
     while let Some(item) = items.next().await.with_context(failed)? {
-        is_empty = false;
-        with_siblings += u64::from(item.siblings > 0);
-        out.write_all(&args.lines(group.name(), item)?)?;
+        let sort = item.sort.clone();
+        let entry = entry_of(group.name(), item)?;
+        lines.clear();
+        printer.print_as(&entry, &[&sort], &[], &mut lines)?;
+        out.write_all(&lines)?;
+        listed.add(&entry, printer);
     }
     out.flush()?;
-    if is_empty {
+    if listed.keys == 0 {
         return Err(not_found("no items found", sought.notes(&client).await));
     }
-    let is_text = args.output == ScanOutput::Tsv;
-    if with_siblings > 0 && is_text && !args.paging.keys_only && !args.all_siblings {
-        term::note(format_args!(
-            "note: {} with concurrent values; only the latest value is shown (see all with \
-             --all-siblings)",
-            term::count(with_siblings, "item")
-        ));
-    }
+    let exit = listed.report(printer, "item");
     note_page_token(items.page_token(), args.output);
-    Ok(Exit::Ok)
+    Ok(exit)
 }
 
 /// Runs `delete-range`.
@@ -177,31 +178,10 @@ impl QueryArgs {
         if self.paging.keys_only {
             query = query.keys_only();
         }
-        Ok(if self.all_siblings { query.all_siblings() } else { query })
-    }
-
-    fn lines(&self, group: &[u8], item: Item) -> anyhow::Result<Vec<u8>> {
-        let Item { sort, value, siblings, context, expires_ms, all } = item;
-        let mut out = Vec::new();
-        match self.output {
-            ScanOutput::Json => {
-                let key = item_key(group, &sort)?;
-                let entry = Entry { key, value, siblings, context, expires_ms, all };
-                serde_json::to_writer(
-                    &mut out,
-                    &EntryDocument::new(&entry, self.paging.keys_only),
-                )?;
-                out.push(b'\n');
-            }
-            ScanOutput::Tsv if self.paging.keys_only => tsv::row(&[&sort], &mut out),
-            ScanOutput::Tsv if self.all_siblings => {
-                for sibling in all {
-                    tsv::row(&[&sort, &sibling.value], &mut out);
-                }
-            }
-            ScanOutput::Tsv => tsv::row(&[&sort, &value], &mut out),
+        if self.latest {
+            query = query.latest();
         }
-        Ok(out)
+        Ok(if self.all_siblings { query.all_siblings() } else { query })
     }
 }
 
@@ -217,6 +197,20 @@ impl Common {
         let name = bytes_of(group);
         Sought { holder: Holder::Group, name, sort: None, intent, target: &self.target }
     }
+}
+
+fn entry_of(group: &[u8], item: Item) -> anyhow::Result<Entry> {
+    Ok(Entry {
+        key: item_key(group, &item.sort)?,
+        value: item.value,
+        siblings: item.siblings,
+        context: item.context,
+        expires_ms: item.expires_ms,
+        all: item.all,
+        in_conflict: item.in_conflict,
+        concurrent_delete: item.concurrent_delete,
+        conflict: item.conflict,
+    })
 }
 
 fn query_of(range: &SortRange) -> anyhow::Result<Query> {

@@ -121,7 +121,7 @@ pub async fn repair(args: RepairArgs) -> anyhow::Result<Exit> {
 /// Reads every key, so many at a time.
 async fn walk(client: &Client, args: &RepairArgs, summary: &mut Summary) -> anyhow::Result<()> {
     let prefix = Bytes::from(args.prefix.clone().into_bytes());
-    let mut scan = client.scan(ScanOptions { prefix, ..ScanOptions::default() });
+    let mut scan = client.scan(ScanOptions { prefix, latest: true, ..ScanOptions::default() });
     let mut reading = JoinSet::new();
     let mut progress = None;
     while let Some(page) = scan.next().await.context("cannot scan the keys")? {
@@ -152,7 +152,9 @@ async fn walk(client: &Client, args: &RepairArgs, summary: &mut Summary) -> anyh
 
 /// Reads a key from all replicas: none, or why that could not be done.
 async fn read(client: &Client, key: Bytes) -> Option<(Bytes, String)> {
-    let options = ReadOptions { consistency: Some(Consistency::All), ..ReadOptions::default() };
+    // The value is of no interest, and a conflict is no failure of the repair.
+    let options =
+        ReadOptions { consistency: Some(Consistency::All), latest: true, ..ReadOptions::default() };
     let read = client.get_with(key.clone(), &options).await;
     read.err().map(|error| (key, error.message().to_owned()))
 }

@@ -10,9 +10,9 @@ use clap::{Args, ValueEnum};
 use serde::Serialize;
 
 use super::args::{self, Consistency, Target};
+use super::conflict::{self, ConflictDocument, Conflicts, SiblingDocument};
 use super::exit::{Coded, Exit};
 use super::key_space::KeySpace;
-use super::kv::SiblingDocument;
 use super::namesakes::{not_found, note_on_prefix};
 use crate::base::item::item_of;
 use crate::cli::term::{self, ProgressMeter};
@@ -42,12 +42,16 @@ A scan also lists the items of every group whose name starts with the prefix, so
 prefix of their own. An item's line has its group, a tab and its sort key in place of the key, and
 ends with a tab and `(item)`. To list one group, use `coterie query`.
 
-Exit codes: 0 found, 3 no keys match, 4 too few replicas responded.
+A key in conflict has a line for each sibling, which ends with a tab and `(conflict…)`. In JSON, it
+has `conflict` instead of a value. The scan goes on to its end.
+
+Exit codes: 0 found, 3 no keys match, 4 too few replicas responded, 9 some keys are in conflict.
 
 Examples:
   coterie scan users/
   coterie scan users/ --keys | LC_ALL=C sort | head
   coterie scan cart/ -o json --contexts | jq -r .key")]
+#[expect(clippy::struct_excessive_bools, reason = "command-line flags")]
 pub struct ScanArgs {
     /// Key prefix; by default, all keys match
     #[arg(default_value = "")]
@@ -58,6 +62,12 @@ pub struct ScanArgs {
     /// Print only the keys
     #[arg(long)]
     keys: bool,
+    /// Print all concurrent values (siblings), each on its own line, and report no conflict
+    #[arg(long, conflicts_with = "keys")]
+    all_siblings: bool,
+    /// Print the latest value of a key in conflict, and ignore the other updates
+    #[arg(long, conflicts_with = "all_siblings")]
+    latest: bool,
     /// Include each key's context, for `coterie set --causal-context`; requires -o json
     #[arg(long)]
     contexts: bool,
@@ -76,20 +86,23 @@ pub struct ScanArgs {
 
 /// What is printed of an entry.
 #[derive(Clone, Copy)]
-struct Printer {
-    output: ScanOutput,
-    keys: bool,
+pub(super) struct Printer {
+    pub(super) output: ScanOutput,
+    pub(super) keys: bool,
 }
 
 /// What was printed.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Shown {
-    keys: u64,
+pub(super) struct Shown {
+    pub(super) keys: u64,
+    /// Those of which only the latest value was printed.
     with_siblings: u64,
+    with_deletes: u64,
+    conflicts: Conflicts,
 }
 
 #[derive(Serialize)]
-pub(super) struct EntryDocument {
+struct EntryDocument {
     #[serde(flatten)]
     record: Line,
     siblings: u32,
@@ -99,6 +112,10 @@ pub(super) struct EntryDocument {
     context: Option<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     all: Vec<SiblingDocument>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    concurrent_delete: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    conflict: Option<ConflictDocument>,
 }
 
 /// Runs the command.
@@ -116,6 +133,8 @@ pub async fn scan(args: ScanArgs) -> anyhow::Result<Exit> {
         consistency: Some(args.consistency.into()),
         contexts: args.contexts,
         keys_only: args.keys,
+        all_siblings: args.all_siblings,
+        latest: args.latest,
         ..ScanOptions::default()
     });
     let printer = Printer { output: args.output, keys: args.keys };
@@ -129,14 +148,7 @@ pub async fn scan(args: ScanArgs) -> anyhow::Result<Exit> {
         let note = note_on_prefix(KeySpace::Keys, &prefix, &client, &args.target).await;
         return Err(not_found("no keys found", note));
     }
-    if shown.with_siblings > 0 && args.output == ScanOutput::Tsv && !args.keys {
-        let keys = term::count(shown.with_siblings, "key");
-        term::note(format_args!(
-            "note: {keys} with concurrent values; only the latest value is shown (see all with \
-             `coterie get KEY --all-siblings`)"
-        ));
-    }
-    Ok(Exit::Ok)
+    Ok(shown.report(printer, "key"))
 }
 
 /// Prints entries as they come; tells how many.
@@ -154,8 +166,7 @@ async fn run(
             line.clear();
             printer.print(entry, &mut line)?;
             out.write_all(&line)?;
-            shown.keys += 1;
-            shown.with_siblings += u64::from(entry.siblings > 0);
+            shown.add(entry, printer);
             if shown.keys == limit {
                 break 'pages;
             }
@@ -179,36 +190,73 @@ async fn run(
 
 impl Printer {
     fn print(self, entry: &Entry, out: &mut Vec<u8>) -> anyhow::Result<()> {
-        match self.output {
-            ScanOutput::Tsv => {
-                let item = item_of(&entry.key);
-                let mut fields: Vec<&[u8]> = match &item {
-                    Some(item) => vec![&item.group, &item.sort],
-                    None => vec![&entry.key],
-                };
-                fields.extend((!self.keys).then_some(&entry.value[..]));
-                // Otherwise `import` would take an item with an empty value for a key and its value.
-                fields.extend(item.as_ref().map(|_| &b"(item)"[..]));
-                tsv::row(&fields, out);
-            }
-            ScanOutput::Json => {
+        match item_of(&entry.key) {
+            // Without the mark, `import` would take an item with an empty value for a key and its value.
+            Some(item) => self.print_as(entry, &[&item.group, &item.sort], &[b"(item)"], out),
+            None => self.print_as(entry, &[&entry.key], &[], out),
+        }
+    }
+
+    /// In TSV, a row has the cells of `name`, a value, and `marks`.
+    pub(super) fn print_as(
+        self,
+        entry: &Entry,
+        name: &[&[u8]],
+        marks: &[&[u8]],
+        out: &mut Vec<u8>,
+    ) -> anyhow::Result<()> {
+        let mut row = |value: &[u8]| tsv::row(&[name, &[value], marks].concat(), out);
+        match (self.output, &entry.conflict) {
+            (ScanOutput::Json, _) => {
                 serde_json::to_writer(&mut *out, &EntryDocument::new(entry, self.keys))?;
                 out.push(b'\n');
             }
+            (ScanOutput::Tsv, _) if self.keys => tsv::row(&[name, marks].concat(), out),
+            (ScanOutput::Tsv, Some(found)) => conflict::rows(found, name, marks, out),
+            (ScanOutput::Tsv, None) if entry.all.is_empty() => row(&entry.value),
+            (ScanOutput::Tsv, None) => entry.all.iter().for_each(|sibling| row(&sibling.value)),
         }
         Ok(())
     }
 }
 
+impl Shown {
+    pub(super) fn add(&mut self, entry: &Entry, printer: Printer) {
+        self.keys += 1;
+        self.conflicts.add(entry.conflict.as_ref(), printer.keys);
+        if entry.conflict.is_none() {
+            self.with_siblings += u64::from(entry.siblings > 0 && entry.all.is_empty());
+            self.with_deletes += u64::from(entry.concurrent_delete);
+        }
+    }
+
+    /// Notes what the lines do not show, and returns the exit code.
+    pub(super) fn report(&self, printer: Printer, noun: &str) -> Exit {
+        if printer.output == ScanOutput::Tsv && !printer.keys {
+            if self.with_siblings > 0 {
+                term::note(format_args!(
+                    "note: {} with concurrent values; only the latest value is shown (see all \
+                     with --all-siblings)",
+                    term::count(self.with_siblings, noun)
+                ));
+            }
+            conflict::note_deletes(self.with_deletes, noun);
+        }
+        self.conflicts.report(noun)
+    }
+}
+
 impl EntryDocument {
-    pub(super) fn new(entry: &Entry, keys_only: bool) -> Self {
-        let value = (!keys_only).then_some(&entry.value[..]);
+    fn new(entry: &Entry, keys_only: bool) -> Self {
+        let value = (!keys_only && entry.conflict.is_none()).then_some(&entry.value[..]);
         Self {
             record: Line::of_key_or_item(&entry.key, value),
             siblings: entry.siblings,
             expires_ms: (entry.expires_ms != 0).then_some(entry.expires_ms),
             context: (!entry.context.is_empty()).then(|| args::to_base64(&entry.context)),
             all: entry.all.iter().map(SiblingDocument::new).collect(),
+            concurrent_delete: entry.concurrent_delete && !entry.all.is_empty(),
+            conflict: entry.conflict.as_ref().map(ConflictDocument::new),
         }
     }
 }

@@ -125,10 +125,14 @@ test("the Key view labels siblings and names the one that a Get returns", async 
   await cluster.run(["set", "cart", "first"]);
   assert.match(await explain("cart"), /one value, and a Get returns it/);
   const { context } = JSON.parse(await cluster.run(["get", "cart", "-o", "json"]));
-  for (const value of ["abc", "abcdefg"]) await cluster.run(["set", "cart", value, "--causal-context", context]);
+  const update = (/** @type {string} */ value) => cluster.run(["set", "cart", value, "--causal-context", context]);
+  for (const value of ["abc", "abc"]) await update(value);
   assert.match(await explain("cart"), /2 siblings.* A Get returns sibling 2[^]*sibling 1 of 2.*3 B/);
-  assert.match(await page.innerText("tr:has-text('Get returns this')"), /sibling 2 of 2.*7 B/);
-  assert.equal((await cluster.run(["get", "cart"])).trim(), "abcdefg");
+  assert.match(await page.innerText("tr:has-text('Get returns this')"), /sibling 2 of 2.*3 B/);
+  assert.equal((await cluster.run(["get", "cart"])).trim(), "abc");
+  await update("abcdefg");
+  assert.match(await explain("cart"), /in conflict.* A Get fails[^]*sibling 3 of 3.*7 B/);
+  assert.equal(await page.getByText("Get returns this").count(), 0);
   await screenshot("siblings");
   await cluster.run(["delete", "cart"]);
   assert.match(await explain("cart"), /A Get finds no value/);

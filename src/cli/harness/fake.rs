@@ -119,7 +119,12 @@ impl Server {
 
     fn receipt(&self) -> proto::Receipt {
         let replicas = vec![self.name.clone()];
-        proto::Receipt { dot: "0@1.0".to_owned(), homes: replicas, hints: vec![], placement: 1 }
+        proto::Receipt {
+            dot: "0@1.0".to_owned(),
+            homes: replicas,
+            placement: 1,
+            ..Default::default()
+        }
     }
 }
 

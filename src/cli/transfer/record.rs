@@ -17,6 +17,7 @@ pub const LISTED_MAX: usize = 8;
 
 /// A key and its value.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts of an input line")]
 pub struct Record {
     /// The key's bytes.
     pub key: Vec<u8>,
@@ -26,6 +27,8 @@ pub struct Record {
     pub expires_ms: Option<u64>,
     /// The older concurrent values of an ordinary key, the latest first.
     pub siblings: Vec<Sibling>,
+    /// Whether a delete is among its siblings.
+    pub has_concurrent_delete: bool,
     /// `None` for an ordinary key.
     pub register: Option<Register>,
     /// Whether the key is deleted instead. Only an incremental export has such records.
@@ -58,6 +61,7 @@ impl Record {
             value: value.into(),
             expires_ms: None,
             siblings: Vec::new(),
+            has_concurrent_delete: false,
             register: None,
             is_deletion: false,
             is_update: false,
@@ -93,6 +97,11 @@ impl Record {
     /// The number of its type, which is 0 unless it is a register's collection.
     pub fn kind_number(&self) -> i32 {
         self.register.map_or(0, |register| register.kind as i32)
+    }
+
+    /// Whether it takes more than one write.
+    pub fn has_siblings(&self) -> bool {
+        !self.siblings.is_empty() || self.has_concurrent_delete
     }
 
     /// Each value with its expiry, the latest first.

@@ -121,13 +121,14 @@ impl<W: Write> Sink<W> {
         let record = Record {
             expires_ms: expiry(entry.expires_ms),
             siblings: entry.all.into_iter().skip(1).map(sibling).collect(),
+            has_concurrent_delete: entry.concurrent_delete,
             ..Record::new(entry.key, entry.value)
         };
         if self.format != Format::Ndjson {
             if record.expires_ms.is_some() {
                 self.lose(Loss::Expiry, &record)?;
             }
-            if entry.siblings > 0 {
+            if entry.siblings > 0 || entry.concurrent_delete {
                 self.lose(Loss::Siblings, &record)?;
             }
         }

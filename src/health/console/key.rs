@@ -21,8 +21,10 @@ pub(crate) struct KeyDocument<'a> {
 /// The result of a read of every copy that can count toward a quorum. Writes are named by their dots.
 #[derive(Debug, Serialize)]
 pub(super) struct Read {
-    /// Oldest first. A Get returns the last.
+    /// Oldest first. Without a conflict, a Get returns the last.
     values: Vec<String>,
+    /// Whether a Get reports a conflict. `None` if no replica has all the siblings.
+    conflict: Option<bool>,
     /// Writes that some copy still stores, although a later write replaced them.
     superseded: Vec<String>,
 }
@@ -54,6 +56,10 @@ impl Read {
         let writes = copies.iter().filter_map(|held| held.writes());
         let merged = writes.fold(Writes::default(), |sum, one| sum.merge(one));
 
+        let mut own = replicas.clone().filter_map(|own| record(&own.held));
+        let conflict = own.find(|it| it.writes == merged).map(|it| it.in_conflict);
+        let conflict = conflict.or((merged.siblings().len() < 2).then_some(false));
+
         let all = replicas.map(|own| &own.held).chain(findings.elsewhere.iter().map(|it| &it.held));
         let stored = all.filter_map(record).flat_map(|record| &record.siblings);
         let is_readable = |dot: &Dot| {
@@ -65,6 +71,7 @@ impl Read {
         let name = |dot: Dot| format!("{dot:?}");
         Some(Self {
             values: current.iter().copied().filter(is_readable).map(name).collect(),
+            conflict,
             superseded: stored.clone().map(|it| it.dot).filter(is_superseded).map(name).collect(),
         })
     }

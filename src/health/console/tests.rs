@@ -134,7 +134,8 @@ fn a_get_returns_the_last_live_sibling_of_the_copies_that_a_read_uses() {
         silent: vec![],
     };
     let read = json!(Read::of(&findings));
-    assert_eq!(read, json!({ "values": [dot(1, 20), dot(2, 30)], "superseded": [dot(1, 10)] }));
+    let (values, superseded) = ([dot(1, 20), dot(2, 30)], [dot(1, 10)]);
+    assert_eq!(read, json!({ "values": values, "conflict": false, "superseded": superseded }));
 
     findings.homes[2].own = Err("it is down".into());
     assert_eq!(json!(Read::of(&findings))["values"], json!([dot(1, 20), dot(2, 30), dot(4, 50)]));

@@ -35,6 +35,8 @@ pub struct HeldRecord {
     pub hash: String,
     /// As the node described its siblings, in the order of `writes`.
     pub siblings: Vec<Described>,
+    /// Whether a read of it alone would report a conflict. It is known only of a node's own copy.
+    pub in_conflict: bool,
 }
 
 /// A sibling, described.
@@ -104,6 +106,7 @@ impl Holding {
     pub fn of((answer, hidden): &Inspected) -> Result<Self, String> {
         let mut held = Held::of(answer.own.as_ref())?;
         if let Held::Record(record) = &mut held {
+            record.in_conflict = answer.in_conflict;
             for (at, sibling) in record.siblings.iter_mut().enumerate() {
                 sibling.hidden = hidden.contains(&at);
             }
@@ -123,7 +126,7 @@ impl HeldRecord {
         let writes =
             writes.map_err(|error| format!("its response is not a valid record: {error}"))?;
         let siblings = copy.siblings.iter().map(Described::of).collect();
-        Ok(Self { writes, hash: copy.hash.clone(), siblings })
+        Ok(Self { writes, hash: copy.hash.clone(), siblings, in_conflict: false })
     }
 }
 

@@ -201,7 +201,7 @@ fn sentence(findings: &Findings, states: &[CopyState], merged: &Writes, agree: b
         } else {
             format!("{replicas} agree{}", if count == 1 { "s with all other copies" } else { "" })
         });
-        parts.extend(gone(findings, merged).map(str::to_owned));
+        parts.extend(without_value(findings, merged).map(str::to_owned));
     } else {
         if findings.homes.iter().all(|replica| replica.own.is_err()) {
             parts.push("no replica responded, so the state of the key is unknown".to_owned());
@@ -220,8 +220,8 @@ fn sentence(findings: &Findings, states: &[CopyState], merged: &Writes, agree: b
     parts.join("; ")
 }
 
-/// Why a reader of replicas that agree would find nothing, if it would.
-fn gone(findings: &Findings, merged: &Writes) -> Option<&'static str> {
+/// Why a reader of replicas that agree would get no value, if it would not.
+fn without_value(findings: &Findings, merged: &Writes) -> Option<&'static str> {
     if merged.is_empty() {
         return None;
     }
@@ -230,6 +230,9 @@ fn gone(findings: &Findings, merged: &Writes) -> Option<&'static str> {
     }
     let own = findings.homes.first()?.own.as_ref().ok()?;
     let Held::Record(record) = &own.held else { return None };
+    if record.in_conflict {
+        return Some("its siblings are in conflict, which `coterie get` shows");
+    }
     let values = || record.siblings.iter().filter(|sibling| sibling.kind == "value");
     if values().next().is_some() && values().all(|sibling| sibling.hidden) {
         return Some(

@@ -19,7 +19,7 @@ fn write(record: &Record, context: &VersionVector, stamp: u64, content: Content)
 
 fn held(writes: &Record) -> Held {
     let (writes, hash) = (writes.clone(), format!("{:?}", writes.encode()));
-    Held::Record(Box::new(HeldRecord { writes, hash, siblings: vec![] }))
+    Held::Record(Box::new(HeldRecord { writes, hash, siblings: vec![], in_conflict: false }))
 }
 
 fn replica(name: &str, held: Held) -> Replica {
@@ -56,7 +56,8 @@ fn replicas_agree_although_only_some_have_freed_a_value() {
         let (dot, kind) = (writes.siblings()[0].dot, "expired");
         let (hidden, written_ms, expires_ms, request_id) = (false, 0, Some(1), None);
         let it = Described { dot, kind, hidden, value_bytes, written_ms, expires_ms, request_id };
-        let record = HeldRecord { writes, hash: hash.into(), siblings: vec![it] };
+        let record =
+            HeldRecord { writes, hash: hash.into(), siblings: vec![it], in_conflict: false };
         replica(hash, Held::Record(record.into()))
     };
     let agree = |copies: [_; 3]| judge(&findings(copies.map(copy), vec![])).agree;

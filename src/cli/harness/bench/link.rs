@@ -142,7 +142,12 @@ impl Grpc {
 
 impl Link for Grpc {
     async fn get(&mut self, key: Bytes, level: Consistency) -> Result<Option<Bytes>, Status> {
-        let request = proto::GetRequest { key, consistency: level.into(), ..Default::default() };
+        let request = proto::GetRequest {
+            key,
+            consistency: level.into(),
+            latest: true,
+            ..Default::default()
+        };
         let answer = self.0.get(request).await?.into_inner();
         Ok(answer.found.then_some(answer.value))
     }
@@ -155,7 +160,8 @@ impl Link for Grpc {
 
     async fn count_found(&mut self, keys: Vec<Bytes>, level: Consistency) -> Result<usize, Status> {
         let consistency = level.into();
-        let request = proto::BatchGetRequest { keys, consistency, ..Default::default() };
+        let request =
+            proto::BatchGetRequest { keys, consistency, latest: true, ..Default::default() };
         let mut found = 0;
         for result in self.0.batch_get(request).await?.into_inner().results {
             match result.result {
@@ -177,7 +183,7 @@ impl Link for Grpc {
         let entry = |(key, value)| proto::BatchSetEntry { key, value, ..Default::default() };
         let entries: Vec<_> = records.into_iter().map(entry).collect();
         let (asked, consistency) = (entries.len(), level.into());
-        let request = proto::BatchSetRequest { entries, consistency, strict: false };
+        let request = proto::BatchSetRequest { entries, consistency, ..Default::default() };
         let results = self.0.batch_set(request).await?.into_inner().results;
         let failed = results.iter().find_map(|result| match &result.result {
             Some(batch_set_result::Result::Ok(_)) => None,

@@ -21,6 +21,9 @@ const DATE_MS_MAX: u64 = 253_402_300_799_000;
 pub struct Stored {
     /// The latest first. It is empty if the key is absent.
     values: SmallVec<[Value; 1]>,
+    /// Whether the latest value stands for all of them, as after writes without a context.
+    is_resolved: bool,
+    has_concurrent_delete: bool,
     /// As [`Record::kind_number`] gives it.
     kind: i32,
     /// A write with this context replaces only these values.
@@ -73,7 +76,13 @@ impl Stored {
                 .map(|it| Value::new(&it.value, Some(it.expires_ms).filter(|at| *at != 0)))
                 .collect(),
         };
-        Self { values, context: reading.context, ..Self::default() }
+        Self {
+            values,
+            is_resolved: !reading.in_conflict,
+            has_concurrent_delete: reading.concurrent_delete,
+            context: reading.context,
+            ..Self::default()
+        }
     }
 
     pub fn is_absent(&self) -> bool {
@@ -115,7 +124,10 @@ impl Stored {
         } else if !latest.is_on_time(&wanted[0]) {
             let [found, wanted] = [latest.expires_ms, record.expires_ms].map(lifetime);
             Some(format!("{found}, but in the input it {wanted}"))
-        } else if !covers(&self.values, &wanted) || !covers(&wanted, &self.values) {
+        } else if !covers(&self.values, &wanted)
+            || !(self.is_resolved || covers(&wanted, &self.values))
+            || self.has_concurrent_delete != record.has_concurrent_delete
+        {
             Some("has other concurrent values".to_owned())
         } else {
             None
@@ -125,7 +137,7 @@ impl Stored {
 
 /// Reads ordinary keys. The results are in their order.
 pub async fn read_keys(client: &Client, keys: Vec<Bytes>, strict: bool) -> Vec<Found> {
-    let options = BatchOptions { strict: Some(strict), ..BatchOptions::default() };
+    let options = BatchOptions { strict: Some(strict), latest: true, ..BatchOptions::default() };
     let mut readings = client.get_many_with(keys.clone(), &options).await;
     // A read of all siblings returns the latest value twice, so only these keys get one.
     let has_siblings = |at: &usize| readings[*at].as_ref().is_ok_and(|it| it.siblings > 0);

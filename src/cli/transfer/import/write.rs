@@ -48,7 +48,7 @@ pub async fn keys(client: &Client, tally: &Tally, batch: Vec<Numbered>) {
         // Only a write of one value shows whether the key has others.
         let is_concurrent =
             keeps && result.as_ref().is_ok_and(|it| Context::is_partial(&it.context));
-        if !it.record.siblings.is_empty()
+        if it.record.has_siblings()
             && let Ok(first) = result
         {
             result = Box::pin(write_siblings(client, &it.record, &context, first)).await;
@@ -165,9 +165,12 @@ async fn write_siblings(
     };
     let (mut last, options) =
         (first, BatchOptions { strict: Some(true), ..BatchOptions::default() });
-    for index in (0..count).rev() {
-        last =
-            client.set_many_with(vec![entry(record, index, &context)], &options).await.remove(0)?;
+    let delete = record.has_concurrent_delete.then(|| SetEntry {
+        context: context.clone(),
+        ..SetEntry::delete(Bytes::copy_from_slice(&record.key))
+    });
+    for write in (0..count).rev().map(|index| entry(record, index, &context)).chain(delete) {
+        last = client.set_many_with(vec![write], &options).await.remove(0)?;
     }
     Ok(last)
 }

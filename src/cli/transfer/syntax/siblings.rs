@@ -5,6 +5,7 @@
 //! ```
 //!
 //! `all` starts with the latest value, which `value` repeats for programs that read only that.
+//! `"concurrent_delete":true` says that a delete is among the siblings.
 
 use serde::Serialize;
 
@@ -18,6 +19,8 @@ use crate::cli::transfer::record::{LineError, Record, Sibling};
 pub struct Siblings {
     siblings: usize,
     all: Vec<Value>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    concurrent_delete: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -31,14 +34,17 @@ struct Value {
 }
 
 impl Siblings {
-    /// `None` for a record with one value.
+    /// `None` for a record without siblings.
     pub fn of(record: &Record) -> Option<Self> {
         let value = |(value, expires_ms)| {
             let (text, base64) = text_or_base64(value);
             Value { text, base64, expires_ms }
         };
-        let siblings = record.siblings.len();
-        (siblings > 0).then(|| Self { siblings, all: record.values().map(value).collect() })
+        record.has_siblings().then(|| Self {
+            siblings: record.siblings.len(),
+            all: record.values().map(value).collect(),
+            concurrent_delete: record.has_concurrent_delete,
+        })
     }
 }
 
@@ -56,6 +62,11 @@ pub fn take(fields: &mut Fields, record: &mut Record) -> Result<Option<Doubt>, L
     fields.take("siblings")?;
     // A context is only valid in the cluster that issued it.
     fields.take("context")?;
+    if let Some(json) = fields.take("concurrent_delete")? {
+        record.has_concurrent_delete = json
+            .parse()
+            .map_err(|_| LineError::new("`concurrent_delete` must be true or false"))?;
+    }
     if let Some(json) = fields.take("all")? {
         let all: Vec<Fields> = serde_json::from_str(json)
             .map_err(|_| LineError::new("`all` must be an array of objects with a `value`"))?;

@@ -68,16 +68,21 @@ const summary = (typed, { agree, verdict }) => [
 /** @type {(message: string) => Content} */
 const failure = (message) => h("p", { class: "card failure" }, badge("bad", "error"), " ", message);
 
+/** @type {(read: Read) => string} */
+function describeRead({ values, conflict }) {
+  const all = values.length;
+  if (!all) return "A Get finds no value.";
+  if (conflict) return "The key is in conflict: concurrent updates left siblings that differ. A Get fails, unless it asks for all_siblings or latest.";
+  if (conflict === null) return "The copies have concurrent writes. A Get returns the last one written, or reports a conflict.";
+  return all > 1
+    ? `The key has ${all} siblings, which were written concurrently. A Get returns sibling ${all}, the last one written, or all of them with all_siblings.`
+    : "The key has one value, and a Get returns it.";
+}
+
 /** @type {(found: Explanation) => string} */
 function getResult({ read, agree }) {
   if (!read) return "No replica that is in sync answered, so the result of a Get is not known.";
-  const all = read.values.length;
-  const result =
-    all > 1
-      ? `The key has ${all} siblings, which were written concurrently. A Get returns sibling ${all}, the last one written, or all of them with all_siblings.`
-      : all
-        ? "The key has one value, and a Get returns it."
-        : "A Get finds no value.";
+  const result = describeRead(read);
   return agree ? result : `${result} This assumes that the Get reaches its quorum and reads the newest of these copies.`;
 }
 
@@ -86,7 +91,7 @@ function label(dot, read) {
   if (!read) return UNKNOWN;
   const [place, all] = [read.values.indexOf(dot) + 1, read.values.length];
   if (!place) return read.superseded.includes(dot) ? "superseded" : "not returned";
-  return [all > 1 ? `sibling ${place} of ${all} ` : "only value ", place === all && badge("good", "Get returns this")];
+  return [all > 1 ? `sibling ${place} of ${all} ` : "only value ", place === all && read.conflict === false && badge("good", "Get returns this")];
 }
 
 /** @type {(replica: Omit<Replica, "siblings">) => Content} */

@@ -89,6 +89,7 @@ export interface Explanation {
 }
 
 export interface Read {
+  conflict: boolean | null;
   values: string[];
   superseded: string[];
 }
