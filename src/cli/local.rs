@@ -43,7 +43,7 @@ Examples:
   coterie local                                  three nodes on ports 7400 to 7423
   coterie local --secure                         with TLS and a token; prints how to connect
   coterie local --nodes 5 --data /tmp/five
-  COTERIE__REPLICATION__MIN_ZONES=2 coterie local --nodes 6 --zones 3
+  coterie local --nodes 6 --zones 3
   coterie set greeting hello                     in another terminal")]
 pub struct LocalArgs {
     /// Number of nodes

@@ -285,7 +285,7 @@ impl Quorums<'_> {
     /// The spare of quorum reads and strict writes that clients send to one node.
     fn spare_through(self, at: usize) -> isize {
         let node = self.node(at);
-        let read = self.spare_in(node.reads, at, |replica| self.is_readable(replica));
+        let read = self.read_spare(at);
         if node.coordinates != Coordinates::Everything {
             return read;
         }
@@ -308,6 +308,15 @@ impl Quorums<'_> {
         };
         let forwarded = replicas.iter().filter(accepts).map(|&other| self.write_spare(other)).min();
         read.min(forwarded.unwrap_or_else(|| self.write_spare(at)))
+    }
+
+    /// An unconfirmed replica counts for a read only if every replica answers.
+    fn read_spare(self, at: usize) -> isize {
+        let version = self.node(at).reads;
+        let confirmed = self.spare_in(version, at, |it| self.is_readable(it) && it.is_confirmed);
+        let answers = |&to: &usize| self.answers(at, to) && self.is_readable(self.node(to));
+        let replicas = self.cluster.versions[version].replicas(self.partition);
+        if confirmed < 0 && replicas.iter().all(answers) { 0 } else { confirmed }
     }
 
     /// The spare of a strict write that the node `at` coordinates itself.

@@ -125,7 +125,7 @@ async fn a_local_cluster_in_three_zones_can_lose_one() {
     let (directory, port) = (directory(), free_port());
     let session = Session::new(directory.path(), format!("127.0.0.1:{port}"));
     let line = format!(
-        "COTERIE__REPLICATION__MIN_ZONES=2 coterie local --zones 3 --port {port} > log 2>&1 & \
+        "coterie local --zones 3 --port {port} > log 2>&1 & \
          coterie status --exit-when-healthy; coterie can-restart --zone b; \
          coterie can-restart --zone d 2>&1; kill -TERM $!; wait $!; \
          coterie local --zones 2 --port {port} 2>&1"

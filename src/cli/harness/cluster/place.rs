@@ -219,7 +219,8 @@ fn is_overriding(variable: &str) -> bool {
         return variable == crate::config::SECURITY_DIR;
     };
     let own = ["NODE__", "LISTEN__", "ADVERTISE__", "BOOTSTRAP__", "CLUSTER__", "REPLICATION__"];
-    (own.iter().any(|section| key.starts_with(section)) && key != "REPLICATION__MIN_ZONES")
+    (own.iter().any(|section| key.starts_with(section))
+        && !matches!(key, "REPLICATION__MIN_ZONES" | "REPLICATION__SLOPPY"))
         || key.starts_with("SECURITY__")
         || key == "STORAGE__DURABILITY"
 }
