@@ -25,9 +25,8 @@ about a minute. It pauses one node, then kills and restarts one, while three wor
   registers      concurrent increments of shared counters, by compare-and-set
 
 The exit code is 0 only if every key was read back, no acknowledged write was lost, no deleted key
-came back, no overwritten value was returned and every counter is exact. A wrong result that
-involves an unchecked write (see `coterie set --help`) is outside the guarantee, and is counted as
-excused. The directory is removed after a successful run.
+came back, no overwritten value was returned and every counter is exact. The directory is removed
+after a successful run.
 
 Examples:
   coterie demo

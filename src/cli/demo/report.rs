@@ -38,13 +38,12 @@ pub async fn print(report: &Report, plan: &Plan, addresses: &[String]) -> std::i
             term::line(format_args!("  … and {} more keys", keys.len() - SHOWN_MAX))?;
         }
     }
-    let Tally { lost, revived, stale, excused, .. } = &report.plain;
+    let Tally { lost, revived, stale, .. } = &report.plain;
     let Count { wrong, unread, .. } = &report.count;
     for (what, keys) in [
         ("lost", lost),
         ("revived", revived),
         ("stale", stale),
-        ("excused", excused),
         ("wrong", wrong),
         ("unread", unread),
     ] {
@@ -192,21 +191,16 @@ fn mixed_rows(report: &Report) -> Vec<(&'static str, String)> {
 
 fn plain_rows(plain: &Tally) -> Vec<(&'static str, String)> {
     let acknowledged = format!(
-        "{} to {} ({} retried, {} unchecked)",
+        "{} to {} ({} retried)",
         term::count(plain.acknowledged, "write"),
         term::count(plain.keys, "key"),
         term::grouped(plain.retried),
-        term::grouped(plain.unchecked),
     );
     let mut rows = vec![
         ("acknowledged", acknowledged),
         ("lost", format!("{} ({})", keys(&plain.lost), term::count(plain.reads, "read"))),
         ("revived", format!("{} had a value after a delete or an expiry", keys(&plain.revived))),
         ("stale", format!("{} had an overwritten value", keys(&plain.stale))),
-        (
-            "excused",
-            format!("{} had a wrong result after an unchecked write", keys(&plain.excused)),
-        ),
     ];
     if plain.unknown > 0 {
         rows.push((
@@ -296,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn plain_writes_count_in_the_verdict_and_excused_keys_are_reported() {
+    fn plain_writes_count_in_the_verdict() {
         let key = || BTreeMap::from([("k".to_owned(), String::new())]);
         let of = |plain| conclusion(&Report { plain, ..Report::default() }, &plan());
         for plain in [
@@ -307,9 +301,6 @@ mod tests {
             assert!(of(plain).starts_with("VERDICT: FAILED"));
         }
         assert!(of(Tally { unread: key(), ..Tally::default() }).starts_with("VERDICT: not proven"));
-        let excused = of(Tally { excused: key(), ..Tally::default() });
-        assert!(excused.starts_with("VERDICT: no acknowledged write was lost"));
-        assert!(excused.contains("excused       1 key"), "{excused}");
     }
 
     #[test]

@@ -113,6 +113,7 @@ async fn a_copy_of_the_binary_runs_the_demo_from_any_directory() {
     // At the edges of a phase, each of the 32 writers may exceed its share by two requests.
     let before = |field: &str| report["phases"][0][field].as_f64().unwrap();
     assert!(before("requests_per_second") <= offered + 64.0 / before("seconds"), "{report}");
+    assert!(report["outage"]["hints_replayed"].as_u64() > Some(0), "{report}");
     for count in ["acknowledged", "retried", "reads"] {
         assert!(report["plain_writes"][count].as_u64() > Some(0), "{count}: {report}");
     }

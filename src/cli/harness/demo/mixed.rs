@@ -119,7 +119,10 @@ impl Writer {
     async fn read(&mut self) -> Result<Done, String> {
         let at = text::below(&mut self.random, self.keys.len() + self.own.len());
         let key = self.keys.get(at).unwrap_or_else(|| &self.own[at - self.keys.len()].key);
-        self.client.get(key.clone()).await.map(|_| Done::Read(1)).map_err(|error| error.to_string())
+        // An overwrite with an unknown outcome can leave a sibling. That conflict is no failed request.
+        let all = ReadOptions { all_siblings: true, ..ReadOptions::default() };
+        let reading = self.client.get_with(key.clone(), &all).await;
+        reading.map(|_| Done::Read(1)).map_err(|error| error.to_string())
     }
 
     async fn write_new(&mut self, key: Vec<u8>) -> Result<Done, String> {

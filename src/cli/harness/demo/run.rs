@@ -272,7 +272,7 @@ impl Acts<'_> {
             ..Outage::default()
         };
         self.story.tell(format_args!(
-            "the other nodes have stored {} for it",
+            "the other nodes have stored {} for it; hints do not count toward a quorum",
             term::count(outage.hints_held, "hint")
         ));
         Ok(outage)

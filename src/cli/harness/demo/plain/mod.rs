@@ -20,7 +20,7 @@ pub use self::oracle::Tally;
 use self::oracle::{Oracle, ReadTime, Reply, Write};
 use super::text;
 use crate::cli::harness::load::{Done, Load, Operation, Phases};
-use crate::client::{Client, Consistency, Error, Options, ReadOptions, WriteOptions};
+use crate::client::{Client, Consistency, Error, Options, ReadOptions, WriteOptions, Written};
 
 /// How long the client waits for one attempt. The demo pauses a node for longer than this.
 pub const DEADLINE: Duration = Duration::from_millis(400);
@@ -172,7 +172,7 @@ impl Writer {
             let client = self.nodes[node].clone();
             let attempt = send(client, key.clone(), write.value.clone(), options.clone());
             match timeout(DEADLINE, self.attempts.spawn(attempt)).await {
-                Ok(Ok(Ok(reply))) => return Write { reply, ..write },
+                Ok(Ok(Ok(_))) => return Write { reply: Reply::Acknowledged, ..write },
                 Ok(_) => sleep(PACE).await,
                 Err(_) => {}
             }
@@ -218,10 +218,9 @@ async fn send(
     key: Bytes,
     value: Option<Bytes>,
     options: WriteOptions,
-) -> Result<Reply, Error> {
-    let reply = match value {
-        Some(value) => client.set_with_reply(key, value, &options).await?,
-        None => client.delete_with_reply(key, &options).await?,
-    };
-    Ok(if reply.unchecked { Reply::Unchecked } else { Reply::Acknowledged })
+) -> Result<Written, Error> {
+    match value {
+        Some(value) => client.set_with(key, value, &options).await,
+        None => client.delete_with(key, &options).await,
+    }
 }

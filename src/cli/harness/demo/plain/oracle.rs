@@ -1,8 +1,7 @@
 //! The oracle for plain writes: a map from each key to its writes, in the order they were sent.
 //!
 //! A read must return what the key's last write left behind. The oracle knows nothing about dots,
-//! siblings or replicas. It excuses one thing, and counts it: a wrong read that involves a write
-//! that the cluster reported as unchecked.
+//! siblings or replicas. It excuses nothing.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -28,8 +27,6 @@ pub struct Write {
 pub enum Reply {
     /// Acknowledged.
     Acknowledged,
-    /// Acknowledged, but without a majority of replicas.
-    Unchecked,
     /// Never acknowledged, so it may or may not have been applied. The key is not written again.
     Unknown,
 }
@@ -57,8 +54,6 @@ pub struct Tally {
     pub keys: u64,
     /// Acknowledged writes.
     pub acknowledged: u64,
-    /// Acknowledged writes that the cluster reported as unchecked.
-    pub unchecked: u64,
     /// Writes that were sent more than once.
     pub retried: u64,
     /// Writes that were never acknowledged.
@@ -71,8 +66,6 @@ pub struct Tally {
     pub revived: BTreeMap<String, String>,
     /// Keys that had a value other than the last one written.
     pub stale: BTreeMap<String, String>,
-    /// Keys whose wrong read involved an unchecked write.
-    pub excused: BTreeMap<String, String>,
     /// Keys whose final read failed.
     pub unread: BTreeMap<String, String>,
 }
@@ -83,7 +76,6 @@ impl Oracle {
         let writes = self.writes.entry(key.clone()).or_default();
         self.tally.keys += u64::from(writes.is_empty());
         self.tally.acknowledged += u64::from(write.reply != Reply::Unknown);
-        self.tally.unchecked += u64::from(write.reply == Reply::Unchecked);
         self.tally.unknown += u64::from(write.reply == Reply::Unknown);
         self.tally.retried += u64::from(write.retried);
         writes.push(write);
@@ -98,23 +90,9 @@ impl Oracle {
         if writes[last..].iter().any(|write| write.allows(found, time)) {
             return;
         }
-        // The earliest write that can have produced the result. For an absent key, that is any
-        // delete or expired value.
-        let source = writes.iter().position(|write| match found {
-            Some(_) => write.value.as_ref() == found,
-            None => write.allows(None, time),
-        });
-        let involved = match (source, found) {
-            // No replica set explains a value that outlives its TTL, or that was never written.
-            (Some(at), Some(_)) if at >= last => &[],
-            (None, Some(_)) => &[],
-            (Some(at), _) => &writes[at..],
-            (None, None) => &writes[last..],
-        };
+        let source = writes.iter().position(|write| write.value.as_ref() == found);
         let tally = &mut self.tally;
-        let findings = if involved.iter().any(|write| write.reply == Reply::Unchecked) {
-            &mut tally.excused
-        } else if found.is_none() {
+        let findings = if found.is_none() {
             &mut tally.lost
         } else if writes[last].allows(None, time) {
             &mut tally.revived
@@ -156,14 +134,12 @@ impl Tally {
     pub fn add(&mut self, other: Self) {
         self.keys += other.keys;
         self.acknowledged += other.acknowledged;
-        self.unchecked += other.unchecked;
         self.retried += other.retried;
         self.unknown += other.unknown;
         self.reads += other.reads;
         self.lost.extend(other.lost);
         self.revived.extend(other.revived);
         self.stale.extend(other.stale);
-        self.excused.extend(other.excused);
         self.unread.extend(other.unread);
     }
 
@@ -188,7 +164,6 @@ fn describe(writes: &[Write], found: bool, source: Option<usize>) -> String {
         let note = match (write.reply, write.retried) {
             (Reply::Acknowledged, false) => "",
             (Reply::Acknowledged, true) => " (retried)",
-            (Reply::Unchecked, _) => " (unchecked)",
             (Reply::Unknown, _) => " (not acknowledged)",
         };
         format!("#{number} {kind}{note}")
@@ -215,10 +190,6 @@ mod tests {
         Write { value: None, expires: None, reply: Reply::Acknowledged, retried: false }
     }
 
-    fn unchecked(write: Write) -> Write {
-        Write { reply: Reply::Unchecked, ..write }
-    }
-
     fn tally(writes: &[Write], found: Option<&'static str>, time: ReadTime) -> Tally {
         let (mut oracle, key) = (Oracle::default(), Bytes::from("k"));
         writes.iter().for_each(|write| oracle.wrote(&key, write.clone()));
@@ -227,8 +198,8 @@ mod tests {
     }
 
     fn finding_at(writes: &[Write], found: Option<&'static str>, time: ReadTime) -> &'static str {
-        let Tally { lost, revived, stale, excused, .. } = tally(writes, found, time);
-        let all = [("lost", lost), ("revived", revived), ("stale", stale), ("excused", excused)];
+        let Tally { lost, revived, stale, .. } = tally(writes, found, time);
+        let all = [("lost", lost), ("revived", revived), ("stale", stale)];
         all.into_iter().find(|(_, keys)| !keys.is_empty()).map_or("ok", |(name, _)| name)
     }
 
@@ -242,6 +213,7 @@ mod tests {
         assert_eq!(finding(&[set("a"), set("b")], Some("a")), "stale");
         assert_eq!(finding(&[set("a"), set("b")], None), "lost");
         assert_eq!(finding(&[set("a"), delete(), set("b")], None), "lost");
+        assert_eq!(finding(&[set("a")], Some("never written")), "stale");
         assert_eq!(finding(&[set("a"), delete()], None), "ok");
         assert_eq!(finding(&[set("a"), delete()], Some("a")), "revived");
     }
@@ -266,16 +238,6 @@ mod tests {
         assert_eq!(finding(&writes, Some("c")), "ok");
         assert_eq!(finding(&writes, Some("a")), "stale");
         assert_eq!(finding(&writes, None), "lost");
-    }
-
-    #[test]
-    fn only_an_unchecked_write_that_is_involved_excuses_a_read() {
-        assert_eq!(finding(&[set("a"), unchecked(delete())], Some("a")), "excused");
-        assert_eq!(finding(&[unchecked(set("a")), delete()], Some("a")), "excused");
-        assert_eq!(finding(&[unchecked(set("a")), set("b"), delete()], Some("b")), "revived");
-        assert_eq!(finding(&[unchecked(set("a")), set("b")], None), "lost");
-        assert_eq!(finding(&[unchecked(set("a"))], Some("never written")), "stale");
-        assert!(!tally(&[unchecked(set("a"))], None, ReadTime::Final).has_violations());
     }
 
     #[test]
