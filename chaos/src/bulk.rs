@@ -100,5 +100,5 @@ impl Bulk {
 }
 
 fn subject(key: &str) -> Subject<'_> {
-    Subject { workload: WorkloadKind::Sequence, key, strict: false }
+    Subject { workload: WorkloadKind::Sequence, key }
 }

@@ -16,7 +16,7 @@ use crate::bulk_value;
 use crate::credentials::Credentials;
 use crate::history::{Action, Answer, Event, Failure, Invoke, Recorder};
 use crate::scenario::WorkloadKind;
-use crate::stock::{Acknowledged, AttemptError, Change, Stock, is_denial};
+use crate::stock::{Acknowledged, AttemptError, Change, Shown, Stock, is_denial};
 
 /// A request ends after this, with all its attempts.
 const REQUEST_WITHIN: Duration = Duration::from_secs(5);
@@ -74,6 +74,8 @@ pub struct Caller {
     turn: usize,
     /// Whether a node that has failed lately is asked last.
     avoids_failed: bool,
+    /// Whether its requests are sloppy, unless their workload is strict.
+    sloppy: bool,
 }
 
 /// What an operation is about.
@@ -83,8 +85,6 @@ pub struct Subject<'a> {
     pub workload: WorkloadKind,
     /// Which key.
     pub key: &'a str,
-    /// Whether it is a strict request.
-    pub strict: bool,
 }
 
 impl From<Error> for AttemptError {
@@ -110,11 +110,12 @@ struct Ask<'a> {
     subject: &'a Subject<'a>,
     /// None: it reads.
     change: Option<&'a Change>,
+    sloppy: bool,
 }
 
 /// What a node has answered.
 enum Told {
-    Reading(Reading),
+    Shown(Shown),
     Written(Acknowledged),
 }
 
@@ -280,36 +281,59 @@ impl Nodes {
 impl Ask<'_> {
     async fn once(&self, node: &Node, timeout: Duration) -> Result<Told, AttemptError> {
         let Clients { load: client, stock, .. } = node.clients();
-        // The checkers of these workloads must know which writes were unchecked.
-        if let (WorkloadKind::Sequence | WorkloadKind::Overwrite, Some(change)) =
-            (self.subject.workload, self.change)
-        {
-            return stock.write(self.subject.key, change, timeout).await.map(Told::Written);
+        let (Subject { workload, key }, sloppy) = (self.subject, self.sloppy);
+        // Some workloads use the stock client, so that a run tests both clients.
+        match (workload, self.change) {
+            (WorkloadKind::Mixed, None) => {
+                return stock.read(key, sloppy, timeout).await.map(Told::Shown);
+            }
+            (
+                WorkloadKind::Sequence | WorkloadKind::Overwrite | WorkloadKind::Mixed,
+                Some(change),
+            ) => {
+                return stock.write(key, change, sloppy, timeout).await.map(Told::Written);
+            }
+            _ => {}
         }
-        let (key, strict) = (self.subject.key.to_owned(), Some(self.subject.strict));
-        let timeout = Some(timeout);
+        let (key, strict) = ((*key).to_owned(), Some(workload.is_strict()));
+        let (sloppy, timeout) = (Some(sloppy), Some(timeout));
         let Some(change) = self.change else {
-            let options =
-                ReadOptions { strict, all_siblings: true, timeout, ..ReadOptions::default() };
-            return Ok(Told::Reading(client.get_with(key, &options).await?));
+            let options = ReadOptions {
+                strict,
+                sloppy,
+                all_siblings: true,
+                timeout,
+                ..ReadOptions::default()
+            };
+            return Ok(Told::Shown(all_siblings(client.get_with(key, &options).await?)));
         };
         let (context, request_id) = (change.context.clone(), Some(change.request_id));
         let ttl = change.ttl_ms.map(Duration::from_millis);
         let options =
-            WriteOptions { strict, context, ttl, request_id, timeout, ..Default::default() };
-        let written = match change.bytes() {
-            Some(value) => client.set_with(key, value, &options).await,
-            None => client.delete_with(key, &options).await,
+            WriteOptions { strict, sloppy, context, ttl, request_id, timeout, consistency: None };
+        let reply = match change.bytes() {
+            Some(value) => client.set_with_reply(key, value, &options).await,
+            None => client.delete_with_reply(key, &options).await,
         }?;
-        let (context, dot) = (written.context, written.receipt.dot);
-        Ok(Told::Written(Acknowledged { context, dot, unchecked: None }))
+        let (context, dot) = (reply.written.context, reply.written.receipt.dot);
+        Ok(Told::Written(Acknowledged { context, dot, unchecked: reply.unchecked }))
     }
 }
 
 impl Caller {
     /// A client with a number.
     pub fn new(nodes: Arc<Nodes>, recorder: Arc<Recorder>, client: u32) -> Self {
-        Self { nodes, recorder, client, turn: client as usize, avoids_failed: true }
+        Self { nodes, recorder, client, turn: client as usize, avoids_failed: true, sloppy: false }
+    }
+
+    /// This client, with or without sloppy requests.
+    pub fn with_sloppy(self, sloppy: bool) -> Self {
+        Self { sloppy, ..self }
+    }
+
+    /// Whether this client's requests for a workload are sloppy.
+    pub fn is_sloppy(&self, workload: WorkloadKind) -> bool {
+        self.sloppy && !workload.is_strict()
     }
 
     /// This client, but it asks the node whose turn it is even if that has just failed others.
@@ -322,12 +346,13 @@ impl Caller {
         self.turn = turn;
     }
 
-    /// Reads a key and all of its siblings.
-    pub async fn read(&mut self, subject: &Subject<'_>) -> Called<Reading> {
+    /// Reads a key. Answers with the read's number in the history, and what it showed.
+    pub async fn read(&mut self, subject: &Subject<'_>) -> Called<(u64, Shown)> {
         let op = self.invoke(subject, Action::Read, &Change::default());
-        let tried = self.attempts(&Ask { subject, change: None }).await;
+        let sloppy = self.is_sloppy(subject.workload);
+        let tried = self.attempts(&Ask { subject, change: None, sloppy }).await;
         match self.ended(op, tried) {
-            Called::Ok(Told::Reading(reading)) => Called::Ok(reading),
+            Called::Ok(Told::Shown(shown)) => Called::Ok((op, shown)),
             Called::Ok(Told::Written(_)) => unreachable!("a read was asked for"),
             Called::Failed => Called::Failed,
             Called::Unknown => Called::Unknown,
@@ -338,10 +363,11 @@ impl Caller {
     pub async fn write(&mut self, subject: &Subject<'_>, change: &Change) -> Called<Bytes> {
         let action = if change.value.is_some() { Action::Write } else { Action::Delete };
         let op = self.invoke(subject, action, change);
-        let tried = self.attempts(&Ask { subject, change: Some(change) }).await;
+        let sloppy = self.is_sloppy(subject.workload);
+        let tried = self.attempts(&Ask { subject, change: Some(change), sloppy }).await;
         match self.ended(op, tried) {
             Called::Ok(Told::Written(written)) => Called::Ok(written.context),
-            Called::Ok(Told::Reading(_)) => unreachable!("a write was asked for"),
+            Called::Ok(Told::Shown(_)) => unreachable!("a write was asked for"),
             Called::Failed => Called::Failed,
             Called::Unknown => Called::Unknown,
         }
@@ -358,7 +384,9 @@ impl Caller {
             key: subject.key.to_owned(),
             value: change.value.clone(),
             request: (action != Action::Read).then(|| hex(&change.request_id)),
-            strict: subject.strict,
+            strict: subject.workload.is_strict(),
+            sloppy: self.is_sloppy(subject.workload),
+            basis: change.basis,
             ttl_ms: change.ttl_ms,
         }));
         op
@@ -411,8 +439,8 @@ impl Caller {
         let Tried { attempts, second_failed_us, .. } = tried;
         match tried.answer {
             Ok(answer) => {
-                let (values, written) = match &answer {
-                    Told::Reading(reading) => (Some(values(reading)), None),
+                let (shown, written) = match &answer {
+                    Told::Shown(shown) => (Some(shown), None),
                     Told::Written(written) => (None, Some(written)),
                 };
                 let event = Answer {
@@ -421,10 +449,11 @@ impl Caller {
                     node,
                     attempts,
                     second_failed_us,
-                    values,
+                    values: shown.map(|shown| shown.values.clone()),
+                    conflict: shown.and_then(|shown| shown.conflict),
                     dot: written.map(|written| written.dot.clone()),
                     abandoned: written.map(|_| tried.unknown),
-                    unchecked: written.and_then(|written| written.unchecked),
+                    unchecked: written.map(|written| written.unchecked),
                     errors: tried.errors,
                 };
                 self.recorder.record(&Event::Ok(event));
@@ -444,9 +473,10 @@ impl Caller {
     }
 }
 
-/// All values of a key, the last writer's first.
-pub fn values(reading: &Reading) -> Vec<String> {
-    reading.all.iter().map(|one| bulk_value::shorten(&one.value)).collect()
+/// What a read with `all_siblings` showed.
+pub fn all_siblings(reading: Reading) -> Shown {
+    let values = reading.all.iter().map(|one| bulk_value::shorten(&one.value)).collect();
+    Shown { values, conflict: None, context: reading.context }
 }
 
 fn hex(bytes: &[u8]) -> String {
@@ -483,7 +513,7 @@ mod tests {
         let (closed, _held) = crate::closed_port::closed_port().await;
         let nodes = Nodes::new(&[("n0".to_owned(), closed.to_string())], 1).unwrap();
         let mut caller = Caller::new(Arc::new(nodes), recorder.clone(), 0);
-        let subject = Subject { workload: WorkloadKind::Set, key: "set/a", strict: false };
+        let subject = Subject { workload: WorkloadKind::Set, key: "set/a" };
         let change = Change { value: Some("v".to_owned()), ..Change::default() };
         assert!(matches!(caller.write(&subject, &change).await, Called::Failed));
         recorder.finish().unwrap();

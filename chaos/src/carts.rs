@@ -44,6 +44,7 @@ pub struct Shop {
     recorder: Arc<Recorder>,
     /// Part of each cart's name, so that runs can share a cluster.
     run: String,
+    sloppy_percent: u32,
 }
 
 /// The running clients.
@@ -76,7 +77,12 @@ impl Shop {
     }
 
     pub fn new(header: &Header, nodes: &Arc<Nodes>, recorder: &Arc<Recorder>) -> Self {
-        Self { nodes: nodes.clone(), recorder: recorder.clone(), run: header.run.clone() }
+        Self {
+            nodes: nodes.clone(),
+            recorder: recorder.clone(),
+            run: header.run.clone(),
+            sloppy_percent: header.sloppy_percent,
+        }
     }
 
     /// Starts the clients beside a load of `rate` operations a second.
@@ -159,11 +165,21 @@ impl Shop {
     }
 
     /// Adds a line in one attempt, through the member with this number. Nothing is recorded.
-    pub async fn add(&self, cart: String, line: &str, member: u32) -> (Edit, Option<WriteReply>) {
+    pub async fn add(
+        &self,
+        cart: String,
+        line: &str,
+        member: u32,
+        sloppy: bool,
+    ) -> (Edit, Option<WriteReply>) {
         let (group, call) = self.begin(cart, member);
-        let options = WriteOptions { timeout: Some(CALL_WITHIN), ..WriteOptions::default() };
+        let options = WriteOptions {
+            sloppy: Some(sloppy),
+            timeout: Some(CALL_WITHIN),
+            ..WriteOptions::default()
+        };
         let result = group.set_with(line.to_owned(), value_of(line), &options).await;
-        let edit = Edit { call, line: line.to_owned(), ..Edit::default() };
+        let edit = Edit { call, line: line.to_owned(), sloppy, ..Edit::default() };
         (self.end_edit(edit, &result), result.ok())
     }
 
@@ -231,10 +247,16 @@ impl Client {
         format!("{:02x}", self.random.random::<u8>())
     }
 
+    /// Chooses whether the next edit is sloppy.
+    fn choose_sloppy(&mut self) -> bool {
+        self.random.random_ratio(self.shop.sloppy_percent, 100)
+    }
+
     async fn add(&mut self, cart: String) {
         self.added += 1;
         let line = format!("{}-{}-{}", self.position(), self.number, self.added);
-        let (edit, reply) = self.shop.add(cart.clone(), &line, self.number).await;
+        let sloppy = self.choose_sloppy();
+        let (edit, reply) = self.shop.add(cart.clone(), &line, self.number, sloppy).await;
         self.shop.recorder.record(&CartEvent::CartEdit(edit));
         if let (true, Some(WriteReply { written, .. })) = (self.random.random_ratio(1, 3), reply) {
             let versions = vec![written_ms(&written.receipt.dot)];
@@ -242,12 +264,13 @@ impl Client {
         }
     }
 
-    async fn remove(&self, Seen { cart, line, versions, context }: Seen) {
+    async fn remove(&mut self, Seen { cart, line, versions, context }: Seen) {
         let (group, call) = self.shop.begin(cart, self.number);
-        let timeout = Some(CALL_WITHIN);
-        let options = WriteOptions { context, timeout, ..WriteOptions::default() };
+        let (sloppy, timeout) = (self.choose_sloppy(), Some(CALL_WITHIN));
+        let options =
+            WriteOptions { context, sloppy: Some(sloppy), timeout, ..WriteOptions::default() };
         let result = group.delete_with(line.clone(), &options).await;
-        let edit = Edit { call, line, removes: Some(versions), stored: 0 };
+        let edit = Edit { call, line, removes: Some(versions), stored: 0, sloppy };
         self.shop.recorder.record(&CartEvent::CartEdit(self.shop.end_edit(edit, &result)));
     }
 

@@ -1,6 +1,6 @@
 //! The command line.
 
-use std::io::Write as _;
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use clap::{Args, Parser, Subcommand};
 
 use crate::credentials::Credentials;
 use crate::fault::Fault;
-use crate::history::{History, faults};
+use crate::history::{History, Repairs, faults};
 use crate::report;
 use crate::run::{self, Job};
 use crate::scenario::{Durability, Scenario, TargetKind};
@@ -113,6 +113,9 @@ struct RunArgs {
     /// Override the maximum rate, in operations per second
     #[arg(long)]
     rate: Option<u32>,
+    /// Override the share of the clients that send sloppy requests
+    #[arg(long, value_name = "PERCENT")]
+    sloppy_percent: Option<u32>,
     /// Set up the cluster with TLS and authentication (local and netns targets)
     #[arg(long)]
     secure: bool,
@@ -243,6 +246,7 @@ fn job(args: &RunArgs) -> anyhow::Result<Job> {
     scenario.seconds = args.seconds.unwrap_or(scenario.seconds);
     scenario.clients = args.clients.unwrap_or(scenario.clients);
     scenario.rate = args.rate.unwrap_or(scenario.rate);
+    scenario.sloppy_percent = args.sloppy_percent.unwrap_or(scenario.sloppy_percent);
     scenario.secure |= args.secure;
     scenario.range_deletes |= args.range_deletes;
     if args.registers {
@@ -318,6 +322,7 @@ fn repeating(args: &RunArgs, scenario: &Scenario, seed: u64) -> String {
     say("seconds", args.seconds.map(|seconds| seconds.to_string()));
     say("clients", args.clients.map(|clients| clients.to_string()));
     say("rate", args.rate.map(|rate| rate.to_string()));
+    say("sloppy-percent", args.sloppy_percent.map(|percent| percent.to_string()));
     for (flag, path) in [
         ("program", &args.program),
         ("old-program", &args.old_program),
@@ -449,6 +454,19 @@ fn tell(
     if let Some(comparison) = &judged.comparison {
         writeln!(out, "\n{}", comparison.text())?;
     }
+    writeln!(out)?;
+    for mode in &judged.modes {
+        writeln!(out, "{}", mode.line())?;
+    }
+    tell_verdict(&mut out, history, judged)?;
+    if let Some(path) = report {
+        writeln!(out, "  report        {}", path.display())?;
+    }
+    writeln!(out, "  history       {}", kept.display())?;
+    writeln!(out, "  repeat with   {}", history.header.command)
+}
+
+fn tell_verdict(out: &mut impl Write, history: &History, judged: &Judged) -> std::io::Result<()> {
     let writes = &judged.writes;
     let found = &judged.availability;
     writeln!(out, "\nVERDICT: {}: {}", judged.verdict.word(), judged.sentence())?;
@@ -478,12 +496,14 @@ fn tell(
         found.silence_us as f64 / 1e6,
         found.key_silence_us as f64 / 1e6
     )?;
-    writeln!(out, "  faults        {}", faults(history).len())?;
-    if let Some(path) = report {
-        writeln!(out, "  report        {}", path.display())?;
+    if let Some(Repairs { hints_written, hints_replayed, read_repairs }) = judged.repairs {
+        writeln!(
+            out,
+            "  handoff       {hints_replayed} hints replayed, from {hints_written} writes"
+        )?;
+        writeln!(out, "  read repair   {read_repairs} records")?;
     }
-    writeln!(out, "  history       {}", kept.display())?;
-    writeln!(out, "  repeat with   {}", history.header.command)
+    writeln!(out, "  faults        {}", faults(history).len())
 }
 
 /// The directory of a run: removed with it, unless it is to be kept.

@@ -10,6 +10,7 @@
 //!                      ├─▶ transfers   clients that move amounts within register groups
 //!                      ├─▶ backups     a backup during each fault
 //!                      ├─▶ compare     the same register clients and faults, on Valkey
+//!                      ├─▶ repairs     counts hinted handoff and read repair
 //!                      ├─▶ settle      heal, wait, read every key back and look at every copy
 //!                      ├─▶ restore     restore each backup into a new cluster, and read again
 //!                      │        │
@@ -43,6 +44,7 @@ mod nemesis;
 mod partition;
 mod ranges;
 mod registers;
+mod repairs;
 mod report;
 mod restore;
 mod run;

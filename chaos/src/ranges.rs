@@ -102,7 +102,7 @@ impl RangeClient {
                 if added == ADDS_BEFORE {
                     self.delete(&group).await;
                 }
-                let (add, _) = self.shared.shop.add(group.clone(), sort, self.number).await;
+                let (add, _) = self.shared.shop.add(group.clone(), sort, self.number, false).await;
                 self.shared.recorder.record(&RangeEvent::Add(add));
             }
         }

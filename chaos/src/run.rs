@@ -23,6 +23,7 @@ use crate::history::{Event, Header, History, Recorder, say};
 use crate::nemesis::{Director, Health, Watch};
 use crate::ranges::RangeClients;
 use crate::registers;
+use crate::repairs::RepairWatch;
 use crate::restore;
 use crate::scenario::{Network, REPLICAS, Scenario, TargetKind};
 use crate::settle::Settle;
@@ -254,14 +255,8 @@ async fn on(job: &Job, valkey: Option<ValkeyRun>, target: &mut impl Target) -> a
     let registers: Vec<_> = groups.into_iter().map(|(_, caller)| caller).collect();
     let group_clients = GroupClients::of(&header, &nodes, &recorder);
     let mut group_loads = group_clients.start(scenario.rate, job.seed)?;
-    let mix = Mix {
-        run: header.run,
-        clients: scenario.clients,
-        rate: scenario.rate,
-        weights: scenario.workloads.clone(),
-        seed: job.seed,
-    };
-    let load = Load::start(&mix, &client_groups(scenario, &nodes)?, &recorder);
+    let repairs = RepairWatch::start(&nodes, &watch);
+    let load = Load::start(&mix(job, header.run), &client_groups(scenario, &nodes)?, &recorder);
     let until = tokio::time::Instant::now() + Duration::from_secs(u64::from(scenario.seconds));
     tokio::time::sleep(CALM).await;
     let replicas = scenario.replicas();
@@ -297,7 +292,13 @@ async fn on(job: &Job, valkey: Option<ValkeyRun>, target: &mut impl Target) -> a
         restore_network(target, network, &recorder).await?;
     }
     let settle = Settle { nodes, watch, recorder, registers, replicas, compares_every };
-    verify(job, target, &settle, &group_clients, crashes).await
+    verify(job, target, &settle, &group_clients, repairs, crashes).await
+}
+
+fn mix(job: &Job, run: String) -> Mix {
+    let Scenario { clients, rate, sloppy_percent, .. } = job.scenario;
+    let weights = job.scenario.workloads.clone();
+    Mix { run, clients, rate, weights, sloppy_percent, seed: job.seed }
 }
 
 fn ensure_offered(scenario: &Scenario, target: &impl Target) -> anyhow::Result<()> {
@@ -339,12 +340,14 @@ async fn verify(
     target: &mut impl Target,
     settle: &Settle,
     group_clients: &GroupClients,
+    repairs: RepairWatch,
     crashes: Vec<String>,
 ) -> anyhow::Result<()> {
     let recorder = &settle.recorder;
     recorder.finish()?;
     let history = History::read(&job.history)?;
     let mut settled = settle.run(&history).await;
+    recorder.record(&Event::Repairs(repairs.finish().await));
     group_clients.read_back(&history).await;
     if let Err(error) = target.look_for_ends().await {
         settled.unknown = Some(format!("cannot check for unexpected exits: {error:#}"));
@@ -418,6 +421,7 @@ fn header(
         silence_ms_max: u64::try_from(scenario.limits.silence.as_millis()).unwrap_or(u64::MAX),
         nemeses: scenario.nemesis.iter().map(|nemesis| nemesis.fault.to_string()).collect(),
         workloads: weights.filter(|(_, weight)| **weight > 0).map(|(kind, _)| *kind).collect(),
+        sloppy_percent: scenario.sloppy_percent,
         registers: scenario.registers.as_ref().map(registers::Settings::setup),
         groups: groups.iter().skip(1).map(|(it, caller)| (caller.group, it.setup())).collect(),
         lacks_redis_port: scenario.registers.as_ref().is_some_and(|it| it.redis_keys)

@@ -80,6 +80,9 @@ pub struct Scenario {
     /// Which workloads, and how often each relative to the others.
     #[serde(default = "default_workloads", deserialize_with = "weights")]
     pub workloads: BTreeMap<WorkloadKind, u32>,
+    /// The share of the clients of `workloads`, and of the cart edits, that send sloppy requests.
+    #[serde(default = "default_sloppy_percent")]
+    pub sloppy_percent: u32,
     /// Clients of sorted groups, which run beside the others: `on`, `off` or `split`. They are on by
     /// default if the workloads are the default ones.
     #[serde(default, deserialize_with = "some_keyword")]
@@ -145,6 +148,10 @@ pub struct Nemesis {
     /// ordinary writes that a node acknowledged too early.
     #[serde(default, deserialize_with = "span")]
     pub idle_registers: Duration,
+    /// For `power-cut`: how long the disk is slow before it. The cut then interrupts a sync on every
+    /// node, which exposes a node that acknowledges before its sync has ended.
+    #[serde(default, deserialize_with = "span")]
+    pub slow_syncs: Duration,
     /// For `fill-volumes`: the size of each node's volume.
     #[serde(default = "default_volume_mib")]
     pub volume_mib: u32,
@@ -224,6 +231,8 @@ pub enum WorkloadKind {
     Delete,
     /// Sets, overwrites, expires and deletes keys of its own in sequence, without contexts.
     Sequence,
+    /// Reads, sets, deletes and updates keys that the clients share, with a stock gRPC client.
+    Mixed,
 }
 
 /// In which order faults come.
@@ -284,6 +293,9 @@ impl Scenario {
         if self.threads.is_empty() || self.threads.iter().any(|&threads| threads > THREADS_MAX) {
             bail!("threads must list at least one number, each from 0 to {THREADS_MAX}");
         }
+        if self.sloppy_percent > 100 {
+            bail!("sloppy_percent = {}: must be from 0 to 100", self.sloppy_percent);
+        }
         if self.workloads.values().sum::<u32>() == 0 {
             bail!("no workload has a weight above 0");
         }
@@ -294,8 +306,9 @@ impl Scenario {
         if self.has(Fault::FillVolumes) && (self.nemesis.len() > 1 || all > REPLICAS) {
             bail!("fill-volumes must be the only fault, with at most {REPLICAS} nodes");
         }
-        if self.carts() == Carts::Split && !self.has(Fault::Partition) {
-            bail!("carts = \"split\" requires a partition fault");
+        let can_split = self.has(Fault::Partition) && self.sloppy_percent > 0;
+        if self.carts() == Carts::Split && !can_split {
+            bail!("carts = \"split\" requires a partition fault and sloppy_percent above 0");
         }
         if self.backups && (self.nemesis.is_empty() || !self.transfers()) {
             bail!("`backups` requires a fault and the transfer clients");
@@ -477,8 +490,8 @@ impl Nemesis {
         if *struck > 1 && !matches!(fault, Fault::Kill | Fault::Pause) {
             bail!("{fault} affects one node at a time; only kill and pause accept several");
         }
-        if !self.idle_registers.is_zero() && *fault != Fault::PowerCut {
-            bail!("{fault}: `idle_registers` applies only to a power cut");
+        if !self.idle_registers.max(self.slow_syncs).is_zero() && *fault != Fault::PowerCut {
+            bail!("{fault}: `idle_registers` and `slow_syncs` apply only to a power cut");
         }
         if self.oldest && !matches!(fault, Fault::Die | Fault::ReturnLate) {
             bail!("{fault}: `oldest` applies only to die and return-late");
@@ -557,7 +570,7 @@ impl fmt::Display for Durability {
 
 impl WorkloadKind {
     /// All of them.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::Set,
         Self::Cart,
         Self::Register,
@@ -565,6 +578,7 @@ impl WorkloadKind {
         Self::Overwrite,
         Self::Delete,
         Self::Sequence,
+        Self::Mixed,
     ];
 
     /// As scenarios spell it; also how its keys begin.
@@ -577,7 +591,18 @@ impl WorkloadKind {
             Self::Overwrite => "overwrite",
             Self::Delete => "delete",
             Self::Sequence => "sequence",
+            Self::Mixed => "mixed",
         }
+    }
+
+    /// The workload that a key belongs to.
+    pub fn of_key(key: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|kind| key.split('/').next() == Some(kind.name()))
+    }
+
+    /// Whether its requests are strict, and so never sloppy.
+    pub fn is_strict(self) -> bool {
+        matches!(self, Self::Register | Self::Session)
     }
 }
 
@@ -595,7 +620,11 @@ fn default_threads() -> Vec<u16> {
 }
 
 fn default_workloads() -> BTreeMap<WorkloadKind, u32> {
-    WorkloadKind::ALL.into_iter().zip([4, 2, 2, 1, 1, 1, 5]).collect()
+    WorkloadKind::ALL.into_iter().zip([4, 2, 2, 1, 1, 1, 5, 4]).collect()
+}
+
+fn default_sloppy_percent() -> u32 {
+    25
 }
 
 fn default_pause() -> Duration {

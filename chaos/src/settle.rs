@@ -9,13 +9,14 @@ use coterie::client::ReadOptions;
 use coterie::proto::stored_copy::State;
 use tokio::task::JoinSet;
 
-use crate::caller::{Nodes, values};
+use crate::caller::{Nodes, all_siblings};
 use crate::history::{
     Copies, Copy, DAMAGED, Event, Final, History, NodeState, Recorder, Settled, say,
 };
 use crate::nemesis::{Health, Watch};
 use crate::registers;
 use crate::scenario::WorkloadKind;
+use crate::stock::Shown;
 use crate::workload::TTL_MS;
 
 /// How long hints may take to be delivered, and then copies to become equal once they were compared.
@@ -144,23 +145,13 @@ impl Settle {
     }
 
     async fn read(&self, key: String) -> Final {
-        let options = |strict| ReadOptions {
-            all_siblings: true,
-            strict: Some(strict),
-            timeout: Some(READ_WITHIN),
-            ..ReadOptions::default()
-        };
-        // Registers and sessions promise something to strict readers only.
-        let strict = [WorkloadKind::Register, WorkloadKind::Session];
-        let options = options(strict.iter().any(|kind| key.split('/').next() == Some(kind.name())));
         let (members, first) = (self.nodes.members(), key.bytes().map(usize::from).sum::<usize>());
-        let mut read = Final { t_us: self.recorder.now_us(), key, values: None };
+        let mut read = Final { t_us: self.recorder.now_us(), key, values: None, conflict: None };
         for attempt in 0..READS {
-            let (client, _) =
-                self.nodes.client(members[(first + attempt as usize) % members.len()]);
+            let node = members[(first + attempt as usize) % members.len()];
             read.t_us = self.recorder.now_us();
-            if let Ok(reading) = client.get_with(read.key.clone(), &options).await {
-                read.values = Some(values(&reading));
+            if let Some(shown) = self.read_through(node, &read.key).await {
+                (read.values, read.conflict) = (Some(shown.values), shown.conflict);
                 break;
             }
             if attempt + 1 < READS {
@@ -168,6 +159,21 @@ impl Settle {
             }
         }
         read
+    }
+
+    /// Reads a key as its workload does, but never with a sloppy quorum.
+    async fn read_through(&self, node: usize, key: &str) -> Option<Shown> {
+        let workload = WorkloadKind::of_key(key);
+        if workload == Some(WorkloadKind::Mixed) {
+            return self.nodes.stock(node).read(key, false, READ_WITHIN).await.ok();
+        }
+        let options = ReadOptions {
+            all_siblings: true,
+            strict: Some(workload.is_some_and(WorkloadKind::is_strict)),
+            timeout: Some(READ_WITHIN),
+            ..ReadOptions::default()
+        };
+        self.nodes.client(node).0.get_with(key.to_owned(), &options).await.ok().map(all_siblings)
     }
 
     /// Looks at every disk, until all copies are equal or time is up.

@@ -1,5 +1,4 @@
-//! A gRPC client generated from the proto file, as an application in any language has it. Unlike
-//! the project's own client, it exposes response metadata.
+//! A gRPC client generated from the proto file, as an application in any language has it.
 
 use std::error::Error;
 use std::task::{Context, Poll};
@@ -10,8 +9,9 @@ use bytes::Bytes;
 use coterie::client::ErrorKind;
 use coterie::proto::kv_client::KvClient;
 use coterie::proto::registers_client::RegistersClient;
-use coterie::proto::{DeleteRequest, SetRequest};
+use coterie::proto::{self, DeleteRequest, GetRequest, SetRequest};
 use hyper_util::rt::TokioIo;
+use prost::Message as _;
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 use tonic::codegen::{BoxFuture, Service};
@@ -22,9 +22,12 @@ use tonic_types::StatusExt as _;
 
 use crate::bulk_value;
 use crate::credentials::Credentials;
+use crate::history::Conflict;
 
 /// Response metadata: the write did not read a majority of replicas, or no majority stored it.
 const UNCHECKED: &str = "coterie-unchecked";
+/// The type of the status detail that carries the siblings of a conflict.
+const CONFLICT: &str = "type.googleapis.com/coterie.v1.Conflict";
 const CONNECT_WITHIN: Duration = Duration::from_secs(1);
 /// Keep-alive pings detect a connection whose peer disappeared without closing it.
 const PING_EVERY: Duration = Duration::from_secs(5);
@@ -84,6 +87,30 @@ impl Stock {
         self.registers.clone()
     }
 
+    /// Makes one attempt at a read, at the default consistency level. A conflict is an answer.
+    pub async fn read(
+        &self,
+        key: &str,
+        sloppy: bool,
+        timeout: Duration,
+    ) -> Result<Shown, AttemptError> {
+        let get = GetRequest { key: Bytes::from(key.to_owned()), sloppy, ..Default::default() };
+        let call = async { self.kv.clone().get(self.request(get, Some(timeout))?).await };
+        let answer = tokio::time::timeout(timeout, call).await;
+        match answer.unwrap_or_else(|_| Err(no_response(timeout))) {
+            Ok(response) => {
+                let reply = response.into_inner();
+                let value = reply.found.then(|| bulk_value::shorten(&reply.value));
+                Ok(Shown {
+                    values: value.into_iter().collect(),
+                    conflict: None,
+                    context: reply.context,
+                })
+            }
+            Err(status) => conflict_in(&status).ok_or_else(|| classify(&status)),
+        }
+    }
+
     /// Makes one attempt at a write, at the default consistency level.
     ///
     /// Applications time out in two ways, and the request id picks one. Some set a gRPC deadline and
@@ -92,17 +119,18 @@ impl Stock {
         &self,
         key: &str,
         change: &Change,
+        sloppy: bool,
         timeout: Duration,
     ) -> Result<Acknowledged, AttemptError> {
         let cancels = change.request_id[0].is_multiple_of(2);
         let deadline = cancels.then_some(timeout);
         let key = Bytes::from(key.to_owned());
-        let mut call = tokio::spawn(self.clone().send(key, change.clone(), deadline));
+        let mut call = tokio::spawn(self.clone().send(key, change.clone(), sloppy, deadline));
         let status = match tokio::time::timeout(timeout, &mut call).await {
             Ok(Ok(Ok(acknowledged))) => return Ok(acknowledged),
             Ok(Ok(Err(status))) => status,
             Ok(Err(error)) => Status::internal(error.to_string()),
-            Err(_) => Status::deadline_exceeded(format!("no response within {timeout:.1?}")),
+            Err(_) => no_response(timeout),
         };
         if cancels {
             call.abort();
@@ -114,6 +142,7 @@ impl Stock {
         mut self,
         key: Bytes,
         change: Change,
+        sloppy: bool,
         deadline: Option<Duration>,
     ) -> Result<Acknowledged, Status> {
         let value = change.bytes();
@@ -121,14 +150,22 @@ impl Stock {
         let (metadata, context, receipt) = match value {
             Some(value) => {
                 let ttl_ms = change.ttl_ms.unwrap_or(0);
-                let set =
-                    SetRequest { key, value, context, ttl_ms, request_id, ..Default::default() };
+                let set = SetRequest {
+                    key,
+                    value,
+                    context,
+                    ttl_ms,
+                    request_id,
+                    sloppy,
+                    ..Default::default()
+                };
                 let request = self.request(set, deadline)?;
                 let (metadata, reply, _) = self.kv.set(request).await?.into_parts();
                 (metadata, reply.context, reply.receipt)
             }
             None => {
-                let delete = DeleteRequest { key, context, request_id, ..Default::default() };
+                let delete =
+                    DeleteRequest { key, context, request_id, sloppy, ..Default::default() };
                 let request = self.request(delete, deadline)?;
                 let response = self.kv.delete(request).await?;
                 let (metadata, reply, _) = response.into_parts();
@@ -136,7 +173,7 @@ impl Stock {
             }
         };
         let dot = receipt.unwrap_or_default().dot;
-        Ok(Acknowledged { context, dot, unchecked: Some(is_unchecked(&metadata)) })
+        Ok(Acknowledged { context, dot, unchecked: is_unchecked(&metadata) })
     }
 
     /// Adds the deadline and the token to a message.
@@ -161,6 +198,22 @@ impl Stock {
 /// as failed.
 pub fn is_denial(code: Code) -> bool {
     matches!(code, Code::Unauthenticated | Code::PermissionDenied)
+}
+
+fn no_response(timeout: Duration) -> Status {
+    Status::deadline_exceeded(format!("no response within {timeout:.1?}"))
+}
+
+/// The siblings among a status's details.
+fn conflict_in(status: &Status) -> Option<Shown> {
+    let details = tonic_types::Status::decode(status.details()).ok()?.details;
+    let detail = details.iter().find(|detail| detail.type_url == CONFLICT)?;
+    let conflict = proto::Conflict::decode(detail.value.as_slice()).ok()?;
+    Some(Shown {
+        values: conflict.siblings.iter().map(|it| bulk_value::shorten(&it.value)).collect(),
+        conflict: Some(Conflict { deleted: conflict.deleted }),
+        context: conflict.context,
+    })
 }
 
 fn is_unchecked(metadata: &MetadataMap) -> bool {
@@ -209,6 +262,8 @@ pub struct Change {
     pub value: Option<String>,
     /// The context of the read that it is based on.
     pub context: Bytes,
+    /// The number of that read in the history, if a checker needs it.
+    pub basis: Option<u64>,
     /// Names the request.
     pub request_id: [u8; 16],
     /// The TTL of the value, in milliseconds.
@@ -225,6 +280,17 @@ impl Change {
     }
 }
 
+/// The answer to a read.
+#[derive(Debug)]
+pub struct Shown {
+    /// The last writer's value comes first. Empty if the key is absent.
+    pub values: Vec<String>,
+    /// Set if the node reported a conflict.
+    pub conflict: Option<Conflict>,
+    /// The context for a write that replaces the values.
+    pub context: Bytes,
+}
+
 /// An acknowledged write.
 #[derive(Debug)]
 pub struct Acknowledged {
@@ -232,8 +298,8 @@ pub struct Acknowledged {
     pub context: Bytes,
     /// The dot in the receipt.
     pub dot: String,
-    /// Whether the node reported the write as unchecked. None if the client cannot see that.
-    pub unchecked: Option<bool>,
+    /// Whether the node reported the write as unchecked.
+    pub unchecked: bool,
 }
 
 /// Why one attempt failed.
@@ -260,12 +326,14 @@ mod tests {
         for first_byte in [0, 1] {
             let change = Change { request_id: [first_byte; 16], ..Change::default() };
             let stock = Stock::new(&address, None).unwrap();
-            let error = stock.write("k", &change, Duration::from_millis(50)).await.unwrap_err();
+            let error =
+                stock.write("k", &change, false, Duration::from_millis(50)).await.unwrap_err();
             assert_eq!((error.kind, error.no_effect), (ErrorKind::Timeout, false));
         }
         let (closed, _held) = crate::closed_port::closed_port().await;
         let stock = Stock::new(&closed.to_string(), None).unwrap();
-        let error = stock.write("k", &Change::default(), Duration::from_secs(5)).await.unwrap_err();
+        let error =
+            stock.write("k", &Change::default(), false, Duration::from_secs(5)).await.unwrap_err();
         assert_eq!((error.kind, error.no_effect), (ErrorKind::Unreachable, true));
     }
 

@@ -13,7 +13,7 @@ use rand::rngs::ChaCha8Rng;
 use rand::{Rng as _, RngExt as _, SeedableRng as _};
 use tokio::task::JoinSet;
 
-use crate::caller::{Called, Caller, Nodes, Subject, values};
+use crate::caller::{Called, Caller, Nodes, Subject};
 use crate::history::Recorder;
 use crate::scenario::WorkloadKind;
 use crate::stock::Change;
@@ -39,6 +39,11 @@ const SHORT: std::ops::RangeInclusive<u32> = 2..=4;
 /// Writes per key for one key in ten: around the limit of eight writes for a safe retry.
 const LONG: std::ops::RangeInclusive<u32> = 5..=12;
 
+/// Keys of the `mixed` workload that are written at a time.
+const MIXED_KEYS: u64 = 16;
+/// How often clients change each. A change is at most two writes, so every retry is within its limit.
+const MIXED_CHANGES: u64 = 4;
+
 /// A key that a client will write again.
 struct OpenKey {
     key: String,
@@ -51,6 +56,8 @@ struct OpenKey {
 struct Shared {
     stop: AtomicBool,
     additions: AtomicU64,
+    /// The changes of the `mixed` workload: the default ones, and the sloppy ones.
+    mixed_changes: [AtomicU64; 2],
 }
 
 /// The clients, under way.
@@ -71,6 +78,8 @@ pub struct Mix {
     pub rate: u32,
     /// Which workloads, and how often each.
     pub weights: BTreeMap<WorkloadKind, u32>,
+    /// The share of the clients that send sloppy requests.
+    pub sloppy_percent: u32,
     /// For all choices.
     pub seed: u64,
 }
@@ -96,10 +105,13 @@ impl Load {
         let mut clients = JoinSet::new();
         let pace = Duration::from_secs(1).mul_f64(f64::from(mix.clients) / f64::from(mix.rate));
         for (number, nodes) in (0..mix.clients).zip(groups.iter().cycle()) {
+            // The sloppy clients are spread evenly among the others.
+            let sloppy_among = |clients: u32| clients * mix.sloppy_percent / 100;
+            let sloppy = sloppy_among(number + 1) > sloppy_among(number);
             let worker = Worker {
                 run: mix.run.clone(),
                 number,
-                caller: Caller::new(nodes.clone(), recorder.clone(), number),
+                caller: Caller::new(nodes.clone(), recorder.clone(), number).with_sloppy(sloppy),
                 shared: shared.clone(),
                 random: ChaCha8Rng::seed_from_u64(mix.seed ^ (u64::from(number) << 32)),
                 weights: mix.weights.iter().map(|(kind, weight)| (*kind, *weight)).collect(),
@@ -142,6 +154,7 @@ impl Worker {
                 WorkloadKind::Overwrite => self.overwrite().await,
                 WorkloadKind::Delete => self.delete().await,
                 WorkloadKind::Sequence => self.sequence().await,
+                WorkloadKind::Mixed => self.mixed().await,
             }
         }
     }
@@ -165,9 +178,10 @@ impl Worker {
         *count
     }
 
-    /// A key of this run.
+    /// A key of this run. Sloppy and default requests never share one.
     fn key(&self, kind: WorkloadKind, rest: impl Display) -> String {
-        format!("{}/{}/{rest}", kind.name(), self.run)
+        let mode = if self.caller.is_sloppy(kind) { "sloppy/" } else { "" };
+        format!("{}/{}/{mode}{rest}", kind.name(), self.run)
     }
 
     fn percent(&mut self) -> u64 {
@@ -185,12 +199,12 @@ impl Worker {
         if percent >= NEW_PERCENT && !self.written.is_empty() {
             let at = self.random.random_range(0..self.written.len());
             let key = self.written[at].clone();
-            let subject = Subject { workload: WorkloadKind::Set, key: &key, strict: false };
+            let subject = Subject { workload: WorkloadKind::Set, key: &key };
             self.caller.read(&subject).await;
             return;
         }
         let key = self.key(WorkloadKind::Set, format_args!("{}/{number}", self.number));
-        let subject = Subject { workload: WorkloadKind::Set, key: &key, strict: false };
+        let subject = Subject { workload: WorkloadKind::Set, key: &key };
         let change = self.change(Some(format!("{number}@{key}")), Bytes::new());
         self.caller.write(&subject, &change).await;
         self.written.push(key);
@@ -200,15 +214,15 @@ impl Worker {
         let generation = self.shared.additions.fetch_add(1, Relaxed) / ADDITIONS;
         let cart = self.random.random_range(0..CARTS);
         let key = self.key(WorkloadKind::Cart, format_args!("{generation}/{cart}"));
-        let subject = Subject { workload: WorkloadKind::Cart, key: &key, strict: false };
+        let subject = Subject { workload: WorkloadKind::Cart, key: &key };
         let count = self.count(WorkloadKind::Cart);
         let token = format!("{}-{count}", self.number);
-        let Called::Ok(reading) = self.caller.read(&subject).await else { return };
-        let siblings = values(&reading);
-        let mut union: BTreeSet<&str> = siblings.iter().flat_map(|value| tokens(value)).collect();
+        let Called::Ok((_, shown)) = self.caller.read(&subject).await else { return };
+        let mut union: BTreeSet<&str> =
+            shown.values.iter().flat_map(|value| tokens(value)).collect();
         union.insert(&token);
         let value = union.into_iter().collect::<Vec<_>>().join(" ");
-        let change = self.change(Some(value), reading.context);
+        let change = self.change(Some(value), shown.context);
         self.caller.write(&subject, &change).await;
     }
 
@@ -216,7 +230,7 @@ impl Worker {
         let (percent, number) = (self.percent(), self.count(WorkloadKind::Register));
         let register = self.random.random_range(0..REGISTERS);
         let key = self.key(WorkloadKind::Register, register);
-        let subject = Subject { workload: WorkloadKind::Register, key: &key, strict: true };
+        let subject = Subject { workload: WorkloadKind::Register, key: &key };
         if percent < WRITES_PERCENT {
             let change = self.change(Some(format!("{}-{number}", self.number)), Bytes::new());
             self.caller.write(&subject, &change).await;
@@ -228,7 +242,7 @@ impl Worker {
     async fn session(&mut self) {
         let percent = self.percent();
         let key = self.key(WorkloadKind::Session, self.number);
-        let subject = Subject { workload: WorkloadKind::Session, key: &key, strict: true };
+        let subject = Subject { workload: WorkloadKind::Session, key: &key };
         if percent < WRITES_PERCENT {
             let number = self.count(WorkloadKind::Session);
             let change = self.change(Some(format!("{number}@{key}")), Bytes::new());
@@ -242,7 +256,7 @@ impl Worker {
         let number = self.count(WorkloadKind::Overwrite);
         let overwritten = self.random.random_range(0..OVERWRITTEN);
         let key = self.key(WorkloadKind::Overwrite, overwritten);
-        let subject = Subject { workload: WorkloadKind::Overwrite, key: &key, strict: false };
+        let subject = Subject { workload: WorkloadKind::Overwrite, key: &key };
         let change = self.change(Some(format!("{}-{number}", self.number)), Bytes::new());
         self.caller.write(&subject, &change).await;
     }
@@ -250,14 +264,14 @@ impl Worker {
     /// Writes a key, and the next time deletes it: so a fault may come between the two.
     async fn delete(&mut self) {
         if let Some((key, context)) = self.doomed.take() {
-            let subject = Subject { workload: WorkloadKind::Delete, key: &key, strict: false };
+            let subject = Subject { workload: WorkloadKind::Delete, key: &key };
             let change = self.change(None, context);
             self.caller.write(&subject, &change).await;
             return;
         }
         let count = self.count(WorkloadKind::Delete);
         let key = self.key(WorkloadKind::Delete, format_args!("{}/{count}", self.number));
-        let subject = Subject { workload: WorkloadKind::Delete, key: &key, strict: false };
+        let subject = Subject { workload: WorkloadKind::Delete, key: &key };
         let change = self.change(Some(format!("doomed@{key}")), Bytes::new());
         if let Called::Ok(context) = self.caller.write(&subject, &change).await {
             self.doomed = Some((key, context));
@@ -290,12 +304,42 @@ impl Worker {
         let mut change = self.change(value, Bytes::new());
         change.ttl_ms = ttl_ms;
         self.caller.set_turn(self.random.random::<u16>().into());
-        let subject = Subject { workload: WorkloadKind::Sequence, key: &open.key, strict: false };
+        let subject = Subject { workload: WorkloadKind::Sequence, key: &open.key };
         let outcome = self.caller.write(&subject, &change).await;
         // A write with an unknown outcome may take effect at any time, so nothing can follow it in
         // sequence.
         if open.written < open.planned && !matches!(outcome, Called::Unknown) {
             self.open_keys.push(open);
+        }
+    }
+
+    /// Reads a recent key, or makes the next change: a plain write, an update, or two updates that
+    /// share a context and so conflict.
+    async fn mixed(&mut self) {
+        let (workload, percent) = (WorkloadKind::Mixed, self.percent());
+        let changes = &self.shared.mixed_changes[usize::from(self.caller.is_sloppy(workload))];
+        let first_key = |change: u64| change / (MIXED_KEYS * MIXED_CHANGES) * MIXED_KEYS;
+        if percent < 50 {
+            let first = first_key(changes.load(Relaxed));
+            let at = self.random.random_range(first.saturating_sub(MIXED_KEYS)..first + MIXED_KEYS);
+            let key = self.key(workload, at);
+            self.caller.read(&Subject { workload, key: &key }).await;
+            return;
+        }
+        let number = changes.fetch_add(1, Relaxed);
+        let key = self.key(workload, first_key(number) + number % MIXED_KEYS);
+        let subject = Subject { workload, key: &key };
+        let (mut context, mut basis) = (Bytes::new(), None);
+        if percent >= 75 {
+            let Called::Ok((read, shown)) = self.caller.read(&subject).await else { return };
+            // A write with an empty context is a plain one.
+            basis = Some(read).filter(|_| !shown.context.is_empty());
+            context = shown.context;
+        }
+        for write in 0..=u8::from(percent >= 90) {
+            let value = (self.percent() < 70).then(|| format!("v{number}.{write}"));
+            let change = Change { basis, ..self.change(value, context.clone()) };
+            self.caller.write(&subject, &change).await;
         }
     }
 }

@@ -20,6 +20,8 @@ pub struct Availability {
     pub requests: usize,
     /// Of those that failed: at the first node, and at the second one.
     pub failed: usize,
+    /// Of those whose first attempt failed on a node that no fault had struck.
+    pub failed_once: usize,
     /// The longest time in which requests waited or failed and none succeeded, in microseconds.
     pub silence_us: u64,
     /// The longest such time of the requests for one key.
@@ -131,16 +133,22 @@ fn is_stranded(op: &Op, loss: &Fault<'_>) -> bool {
 
 /// Counts the requests that began and ended while a quorum lived.
 pub fn availability(history: &History) -> Availability {
+    availability_of(history, |_| true)
+}
+
+/// The same for some of the requests.
+pub fn availability_of(history: &History, counts: impl Fn(&Op) -> bool) -> Availability {
+    let faults = faults(history);
     let without = without_quorum(history);
-    let loss = faults(history).into_iter().find(Fault::is_zone_loss);
+    let loss = faults.iter().find(|fault| fault.is_zone_loss());
     let overlaps = |op: &Op| {
         let (from, to) = (op.invoke.t_us, op.ended_us().unwrap_or(u64::MAX));
         without.iter().any(|(begin, end)| from < *end && to > *begin)
-            || loss.as_ref().is_some_and(|loss| is_stranded(op, loss))
+            || loss.is_some_and(|loss| is_stranded(op, loss))
     };
     let mut found = Availability::default();
     let mut moments = Vec::new();
-    for op in history.ops.iter().filter(|op| !overlaps(op)) {
+    for op in history.ops.iter().filter(|op| counts(op) && !overlaps(op)) {
         let failed = match &op.outcome {
             Outcome::Ok(_) => false,
             Outcome::Fail(failure) if failure.refused => continue,
@@ -157,6 +165,7 @@ pub fn availability(history: &History) -> Availability {
         moments.extend(op.ended_us().map(|t_us| moment(t_us, failed)));
         found.requests += 1;
         found.failed += usize::from(failed || op.second_failed_us().is_some());
+        found.failed_once += usize::from(has_failed_on_a_sound_node(op, &faults));
     }
     moments.sort_unstable();
     let mut keys = HashMap::<&str, Vec<&Moment>>::new();
@@ -167,6 +176,17 @@ pub fn availability(history: &History) -> Availability {
     found.key_silence_us =
         keys.values().map(|moments| longest_silence(moments, &without)).max().unwrap_or(0);
     found
+}
+
+/// Whether the first attempt failed although its node was not struck. The history does not name the
+/// first node of a request that failed altogether, so such a request counts.
+fn has_failed_on_a_sound_node(op: &Op, faults: &[Fault<'_>]) -> bool {
+    let Some(answer) = op.answer() else { return true };
+    let Some((node, _)) = answer.errors.first().and_then(|it| it.split_once(": ")) else {
+        return false;
+    };
+    let mut during = faults.iter().filter(|fault| fault.overlaps(op.invoke.t_us, answer.t_us));
+    !during.any(|fault| fault.begin.nodes.iter().any(|struck| struck == node))
 }
 
 /// When no quorum of some key may have lived.
@@ -186,11 +206,27 @@ mod tests {
         let ops = [write(0, "set/a", "v", 10, 20), failed(1, "set/b", "v", 30, 40)].concat();
         let one = fault(&["n1"], 25, 50, Some("dead"));
         let found = availability(&history([ops.clone(), one]));
-        let (silence_us, key_silence_us) = (10, 10);
-        assert_eq!(found, Availability { requests: 2, failed: 1, silence_us, key_silence_us });
+        let waited = Availability { silence_us: 10, key_silence_us: 10, ..Availability::default() };
+        assert_eq!(found, Availability { requests: 2, failed: 1, failed_once: 1, ..waited });
         let two = fault(&["n1", "n2"], 25, 50, Some("dead"));
         let found = availability(&history([ops, two]));
-        assert_eq!(found, Availability { requests: 1, failed: 0, silence_us, key_silence_us });
+        assert_eq!(found, Availability { requests: 1, ..waited });
+    }
+
+    #[test]
+    fn a_failed_first_attempt_counts_unless_a_fault_had_struck_its_node() {
+        let failed_once = |node: &str, at: u64| {
+            let mut history =
+                history([write(0, "set/a", "v", at, at + 9), fault(&["n1"], 20, 50, Some("dead"))]);
+            if let Outcome::Ok(answer) = &mut history.ops[0].outcome {
+                answer.errors.push(format!("{node}: no quorum"));
+            }
+            availability(&history).failed_once
+        };
+        assert_eq!(
+            [failed_once("n1", 30), failed_once("n2", 30), failed_once("n1", 60)],
+            [0, 1, 1]
+        );
     }
 
     #[test]

@@ -90,9 +90,11 @@ impl Key<'_> {
             }
             return;
         }
-        // A write that checked a majority replaces the writes that ended before it began.
-        let is_checked = |op: &Op| op.answer().is_some_and(|it| it.unchecked != Some(true));
-        let checked = self.acknowledged.iter().filter(|op| is_checked(op));
+        // A write that checked a majority replaces the writes that ended before it began. An update
+        // replaces only what it read.
+        let is_checked = |op: &Op| op.answer().is_some() && !guarantee::is_unchecked(history, op);
+        let checked =
+            self.acknowledged.iter().filter(|op| is_checked(op) && op.invoke.basis.is_none());
         let replaced_before = checked.map(|op| op.invoke.t_us).max().unwrap_or(0);
         let is_replaced = |op: &Op| {
             is_checked(op)
@@ -124,7 +126,8 @@ mod tests {
             held.t_us = 200;
         }
         let values = Some(values.iter().map(|&value| value.to_owned()).collect());
-        let restored = vec![Event::Restored(Final { t_us: 999, key: key.to_owned(), values })];
+        let restored =
+            vec![Event::Restored(Final { t_us: 999, key: key.to_owned(), values, conflict: None })];
         let judgement = judge(&history([writes.concat(), backup, restored]));
         judgement.violations.iter().map(|violation| violation.lost).collect()
     }

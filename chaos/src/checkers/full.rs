@@ -46,10 +46,8 @@ fn check_request(op: &Op, writes: &HashMap<&str, &Op>, to: &mut Judgement) {
     match &op.outcome {
         Outcome::Ok(answer) => {
             let (Some(values), Some(write)) = (&answer.values, writes.get(key)) else { return };
-            // A quorum read must see a write only if a majority stored it.
-            let is_checked = write.answer().is_some_and(|it| it.unchecked != Some(true));
             let is_foreign = |value| Some(value) != write.invoke.value.as_ref();
-            if (values.is_empty() && is_checked) || values.iter().any(is_foreign) {
+            if (values.is_empty() && write.answer().is_some()) || values.iter().any(is_foreign) {
                 to.wrong(key, format!("a read on full volumes returned {values:?}"));
             }
         }

@@ -1,12 +1,16 @@
 //! The limits of the write guarantee, as far as a client can observe them.
 //!
-//! A write without a context that checked a majority replaces every earlier write that a majority
-//! stored. A retry with the same request id is safe across the
-//! key's next eight writes, if each of them checked a majority. Checkers may excuse an earlier write
-//! that survives a later one only for the reasons in [`Excuse`].
+//! A default write without a context replaces every default write that was acknowledged before it. A
+//! sloppy write does so only if neither is unchecked. A retry with the same request ID is safe across
+//! the key's next eight writes, unless one is unchecked. Checkers may excuse an earlier write that
+//! survives a later one only for the reasons in [`Excuse`].
 
+use crate::history::carts::Edit;
 use crate::history::{History, Op, Outcome, Phase};
 
+/// Below this feature level, a node may run a release that treats every request as sloppy, and that
+/// reports no conflicts.
+const SAFE_DEFAULTS_LEVEL: u32 = 8;
 /// A retry is safe across this many writes of its key.
 const SAFE_WRITES: usize = 8;
 /// An abandoned attempt is assumed to run within this time: longer than any fault in a scenario.
@@ -18,11 +22,11 @@ const DELAYING: [&str; 4] = ["partition", "zone-cut", "network", "slow-disk"];
 /// Why the guarantee does not cover a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Excuse {
-    /// It, or a later write that had to replace it, did not check a majority.
+    /// It, or a later write that had to replace it, was sloppy and did not check a majority.
     Unchecked,
     /// An abandoned attempt may have been more than eight writes behind.
     FarBehind,
-    /// An abandoned attempt may have started after tombstone GC removed the key.
+    /// An abandoned attempt or an update may have arrived after tombstone GC removed the key.
     Collected,
 }
 
@@ -32,9 +36,33 @@ impl Excuse {
         match self {
             Self::Unchecked => "unchecked write",
             Self::FarBehind => "retry more than eight writes late",
-            Self::Collected => "retry after tombstone GC",
+            Self::Collected => "retry or update after tombstone GC",
         }
     }
+}
+
+/// Whether the cluster's defaults may still have been those of release 0.1.5.
+pub fn has_old_defaults(history: &History, t_us: u64) -> bool {
+    let current = history.levels.iter().rfind(|it| it.t_us <= t_us).or(history.levels.first());
+    current.is_some_and(|it| it.level < SAFE_DEFAULTS_LEVEL)
+}
+
+/// Whether a write may lack a majority. A default write never may, whatever its response says.
+pub fn is_unchecked(history: &History, write: &Op) -> bool {
+    (write.invoke.sloppy || has_old_defaults(history, write.invoke.t_us))
+        && write.answer().is_none_or(|answer| answer.unchecked == Some(true))
+}
+
+/// Whether every later QUORUM query must reflect this edit.
+pub fn is_on_majority(history: &History, edit: &Edit) -> bool {
+    let is_default = !edit.sloppy && !has_old_defaults(history, edit.call.began_us);
+    edit.call.is_ok() && (is_default || edit.stored > history.header.replicas / 2)
+}
+
+/// Whether an attempt of `write` may have been held up while tombstone GC went on.
+pub fn may_outlive_gc(history: &History, write: &Op) -> bool {
+    may_have_run_twice(history, write)
+        && overlaps_fault(history, write, |kind| DELAYING.contains(&kind))
 }
 
 /// Whether more than eight of a key's operations may have written between `write` and `until_us`.
@@ -69,7 +97,7 @@ pub fn may_have_run_twice(history: &History, write: &Op) -> bool {
 pub fn excuse(history: &History, write: &Op, ops: &[&Op]) -> Option<Excuse> {
     let ended = write.ended_us().unwrap_or(u64::MAX);
     let later = || ops.iter().filter(move |op| op.writes() && op.invoke.t_us >= ended);
-    let is_checked = |op: &Op| op.answer().is_some_and(|answer| answer.unchecked == Some(false));
+    let is_checked = |op: &Op| op.answer().is_some() && !is_unchecked(history, op);
     if !is_checked(write) || !later().any(|op| is_checked(op)) {
         return Some(Excuse::Unchecked);
     }
@@ -78,13 +106,11 @@ pub fn excuse(history: &History, write: &Op, ops: &[&Op]) -> Option<Excuse> {
         return None;
     }
     let is_dead = |op: &Op| op.invoke.value.is_none() || op.invoke.ttl_ms.is_some();
-    if later().any(|op| !is_checked(op) && !matches!(op.outcome, Outcome::Fail(_))) {
+    if later().any(|op| is_unchecked(history, op) && !matches!(op.outcome, Outcome::Fail(_))) {
         Some(Excuse::Unchecked)
     } else if is_far_behind(write, ops, u64::MAX) {
         Some(Excuse::FarBehind)
-    } else if later().any(|op| is_dead(op))
-        && overlaps_fault(history, write, |kind| DELAYING.contains(&kind))
-    {
+    } else if later().any(|op| is_dead(op)) && may_outlive_gc(history, write) {
         Some(Excuse::Collected)
     } else {
         None

@@ -13,6 +13,7 @@ mod causal;
 mod convergence;
 mod deletes;
 mod dots;
+mod freshness;
 mod full;
 mod guarantee;
 mod judgement;
@@ -26,7 +27,7 @@ mod set;
 mod transfers;
 mod winner;
 
-pub use self::availability::{Availability, availability};
+pub use self::availability::{Availability, availability, availability_of};
 pub use self::full::writes_to_resume;
 pub use self::judgement::{Judgement, Violation};
 pub use self::registers::tally;
@@ -49,6 +50,8 @@ pub fn judge(history: &History) -> Vec<Judgement> {
         deletes::judge(history),
         sessions::judge(history),
         sequence::judge(history),
+        freshness::judge_default(history),
+        freshness::judge_sloppy(history),
         availability::judge(history),
     ];
     if history.header.nemeses.contains("backup") {

@@ -43,8 +43,9 @@ pub fn judge(history: &History) -> Judgement {
     let promise = "the last writer wins, and an overwritten value does not survive as a sibling";
     let mut judgement = Judgement::of(WorkloadKind::Overwrite, "C5", promise);
     let mut keys: BTreeMap<&str, Writes> = BTreeMap::new();
-    // C1, C7 and C9 judge keys that are written once, or that are deleted.
-    let others = [WorkloadKind::Set, WorkloadKind::Delete, WorkloadKind::Sequence];
+    // Other checkers judge keys that are written once, or that are deleted.
+    let others =
+        [WorkloadKind::Set, WorkloadKind::Delete, WorkloadKind::Sequence, WorkloadKind::Mixed];
     let writes = history.ops.iter().filter(|op| op.invoke.action == Action::Write);
     for op in writes.filter(|op| !others.contains(&op.invoke.workload)) {
         keys.entry(&op.invoke.key).or_default().add(op);
@@ -114,8 +115,8 @@ impl<'a> Writes<'a> {
     fn judge_survivors(&self, history: &History, key: &str, judgement: &mut Judgement) {
         for value in history.final_values(key).unwrap_or_default() {
             let Some(write) = self.write_of(value) else { continue };
-            // Only the client of the overwrite workload records whether a write was unchecked.
-            let Some(answer) = write.answer().filter(|answer| answer.unchecked.is_some()) else {
+            let is_overwrite = write.invoke.workload == WorkloadKind::Overwrite;
+            let Some(answer) = write.answer().filter(|_| is_overwrite) else {
                 continue;
             };
             if !self.ops.iter().any(|op| op.answer().is_some() && op.invoke.t_us >= answer.t_us) {

@@ -11,7 +11,8 @@ pub enum Carts {
     #[default]
     Off,
     On,
-    /// Both sides of every partition must also list carts at ONE, and add and remove lines.
+    /// Both sides of every partition must also list carts at ONE, and add and remove lines with
+    /// sloppy requests.
     Split,
 }
 
@@ -57,6 +58,8 @@ pub struct Edit {
     pub removes: Option<Vec<u64>>,
     /// How many replicas had stored it, according to the receipt.
     pub stored: usize,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub sloppy: bool,
 }
 
 /// Consecutive pages of one query. After an error, it has the pages that came before.

@@ -37,6 +37,10 @@ pub enum Event {
     Fault(FaultEvent),
     /// A stage of the `fill-volumes` fault begins.
     Stage(StageEvent),
+    /// The cluster's feature level before or after an upgrade.
+    Level(Level),
+    /// What the nodes did to repair replicas.
+    Repairs(Repairs),
     /// What a key reads as when all is over.
     Final(Final),
     /// What a key reads as in a new cluster into which the backup was restored.
@@ -85,6 +89,9 @@ pub struct Header {
     /// What clients did.
     #[serde(default)]
     pub workloads: BTreeSet<WorkloadKind>,
+    /// The share of the clients that sent sloppy requests.
+    #[serde(default)]
+    pub sloppy_percent: u32,
     /// The register clients, if the run has any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub registers: Option<registers::Setup>,
@@ -144,6 +151,12 @@ pub struct Invoke {
     /// Whether it is a strict request.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub strict: bool,
+    /// Whether it is a sloppy request.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub sloppy: bool,
+    /// For an update of the `mixed` workload: the read whose context it carries.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub basis: Option<u64>,
     /// The TTL of the value, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ttl_ms: Option<u64>,
@@ -166,18 +179,28 @@ pub struct Answer {
     /// What was read: the last writer's value first; nothing if the key is absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub values: Option<Vec<String>>,
+    /// Set if the read reported a conflict between `values`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub conflict: Option<Conflict>,
     /// The store's name for the write.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dot: Option<String>,
     /// Whether an earlier attempt of the write may have had an effect. Older histories omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub abandoned: Option<bool>,
-    /// Whether the node reported the write as unchecked. None if the client cannot see that.
+    /// Whether the node reported the write as unchecked. Older histories omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unchecked: Option<bool>,
     /// Why the earlier attempts failed, each with its node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub errors: Vec<String>,
+}
+
+/// A read found siblings that the client must merge.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Conflict {
+    /// Whether a delete is among them.
+    pub deleted: bool,
 }
 
 /// An operation failed.
@@ -266,6 +289,26 @@ pub struct StageEvent {
     pub what: String,
 }
 
+/// The feature level that every node reported.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Level {
+    /// When.
+    pub t_us: u64,
+    /// The level.
+    pub level: u32,
+}
+
+/// The sums of the nodes' counters. They lack what a node did just before it was killed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Repairs {
+    /// Writes that were stored as a hint.
+    pub hints_written: u64,
+    /// Hints that were delivered. One hint can hold several writes.
+    pub hints_replayed: u64,
+    /// Records that read repair sent.
+    pub read_repairs: u64,
+}
+
 /// What a key reads as when all is over.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Final {
@@ -275,6 +318,9 @@ pub struct Final {
     pub key: String,
     /// All of its values, the last writer's first; none if nobody could read it.
     pub values: Option<Vec<String>>,
+    /// Set if a default read reported a conflict between them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub conflict: Option<Conflict>,
 }
 
 /// What the disks of its replicas hold of a key when all is over.

@@ -14,6 +14,8 @@
 //!   backup · restore                  a backup beside a fault, and the banks that it restores
 //!   fault                     began, held, ended: with what was seen of its effect
 //!   stage                     while volumes are filled: what the cluster must do from now on
+//!   level                     the feature level before and after an upgrade
+//!   repairs                   how many hints and read repairs the nodes counted
 //!   final · copies · node     after all faults: what each key reads as, what each disk holds
 //!   restored                  after a backup: what each key reads as in a new cluster
 //!   settled                   whether the cluster came to rest
@@ -38,8 +40,8 @@ use anyhow::Context as _;
 
 use self::carts::CartEvent;
 pub use self::event::{
-    Action, Answer, Copies, Copy, DAMAGED, Event, Failure, FaultEvent, Final, Header, Invoke,
-    NodeState, Phase, Settled, Stage, StageEvent,
+    Action, Answer, Conflict, Copies, Copy, DAMAGED, Event, Failure, FaultEvent, Final, Header,
+    Invoke, Level, NodeState, Phase, Repairs, Settled, Stage, StageEvent,
 };
 pub use self::faults::{Fault, faults};
 pub use self::recorder::{Recorder, say};
@@ -90,6 +92,10 @@ pub struct History {
     pub faults: Vec<FaultEvent>,
     /// In order of time.
     pub stages: Vec<StageEvent>,
+    /// In order of time. Empty unless the run has an upgrade.
+    pub levels: Vec<Level>,
+    /// None if the run was interrupted.
+    pub repairs: Option<Repairs>,
     /// What each key reads as when all is over.
     pub finals: BTreeMap<String, Final>,
     /// What each key reads as after the backup was restored.
@@ -225,6 +231,8 @@ impl History {
                 }
                 Event::Fault(fault) => history.faults.push(fault),
                 Event::Stage(stage) => history.stages.push(stage),
+                Event::Level(level) => history.levels.push(level),
+                Event::Repairs(repairs) => history.repairs = Some(repairs),
                 Event::Final(read) => drop(history.finals.insert(read.key.clone(), read)),
                 Event::Restored(read) => drop(history.restored.insert(read.key.clone(), read)),
                 Event::Copies(copies) => drop(history.copies.insert(copies.key.clone(), copies)),

@@ -1,7 +1,8 @@
 //! Histories for tests of checkers, written down rather than run.
 
 use super::{
-    Action, Answer, Copies, Copy, Event, Failure, FaultEvent, Final, Header, History, Invoke, Phase,
+    Action, Answer, Conflict, Copies, Copy, Event, Failure, FaultEvent, Final, Header, History,
+    Invoke, Level, Phase,
 };
 use crate::scenario::WorkloadKind;
 
@@ -19,18 +20,18 @@ pub fn history(events: impl IntoIterator<Item = Vec<Event>>) -> History {
 }
 
 fn invoke(op: u64, action: Action, key: &str, value: Option<&str>, t_us: u64) -> Event {
-    let kind = key.split('/').next().unwrap_or_default();
-    let workload = WorkloadKind::ALL.into_iter().find(|one| one.name() == kind);
     Event::Invoke(Invoke {
         t_us,
         op,
         client: 0,
-        workload: workload.unwrap_or(WorkloadKind::Set),
+        workload: WorkloadKind::of_key(key).unwrap_or(WorkloadKind::Set),
         action,
         key: key.to_owned(),
         value: value.map(str::to_owned),
         request: None,
         strict: true,
+        sloppy: false,
+        basis: None,
         ttl_ms: None,
     })
 }
@@ -47,6 +48,7 @@ fn ok(op: u64, values: Option<&[&str]>, t_us: u64) -> Event {
         attempts: 1,
         second_failed_us,
         values,
+        conflict: None,
         dot,
         abandoned,
         unchecked,
@@ -88,12 +90,12 @@ pub fn read(op: u64, key: &str, values: &[&str], from: u64, to: u64) -> Vec<Even
 /// What a key reads as when all is over.
 pub fn last(key: &str, values: &[&str]) -> Vec<Event> {
     let values = Some(values.iter().map(|&value| value.to_owned()).collect());
-    vec![Event::Final(Final { t_us: 1_000_000, key: key.to_owned(), values })]
+    vec![Event::Final(Final { t_us: 1_000_000, key: key.to_owned(), values, conflict: None })]
 }
 
 /// A key that nobody could read when all was over.
 pub fn unreadable(key: &str) -> Vec<Event> {
-    vec![Event::Final(Final { t_us: 1_000_000, key: key.to_owned(), values: None })]
+    vec![Event::Final(Final { t_us: 1_000_000, key: key.to_owned(), values: None, conflict: None })]
 }
 
 /// What three disks hold of a key: a hash and the dots for each.
@@ -153,9 +155,34 @@ pub fn checked(events: Vec<Event>) -> Vec<Event> {
     with_answer(events, |answer| answer.unchecked = Some(false))
 }
 
-/// The same write, reported as unchecked.
+/// The same write, sloppy and reported as unchecked.
 pub fn unchecked(events: Vec<Event>) -> Vec<Event> {
+    sloppy(reported_unchecked(events))
+}
+
+/// The same write, reported as unchecked whether or not it was sloppy.
+pub fn reported_unchecked(events: Vec<Event>) -> Vec<Event> {
     with_answer(events, |answer| answer.unchecked = Some(true))
+}
+
+/// The same read, which reported a conflict.
+pub fn in_conflict(deleted: bool, events: Vec<Event>) -> Vec<Event> {
+    with_answer(events, |answer| answer.conflict = Some(Conflict { deleted }))
+}
+
+/// The same operation, as a sloppy request.
+pub fn sloppy(events: Vec<Event>) -> Vec<Event> {
+    with_invoke(events, |invoke| invoke.sloppy = true)
+}
+
+/// The same write, with the context of a read.
+pub fn based_on(read: u64, events: Vec<Event>) -> Vec<Event> {
+    with_invoke(events, |invoke| invoke.basis = Some(read))
+}
+
+/// An upgrade from level 7 that ends at a time.
+pub fn upgraded_at(t_us: u64) -> Vec<Event> {
+    [Level { t_us: 0, level: 7 }, Level { t_us, level: 8 }].map(Event::Level).to_vec()
 }
 
 /// The same write, acknowledged after a first attempt with an unknown outcome.
@@ -164,10 +191,14 @@ pub fn retried(events: Vec<Event>) -> Vec<Event> {
 }
 
 /// The same write, with a TTL.
-pub fn with_ttl(mut events: Vec<Event>) -> Vec<Event> {
+pub fn with_ttl(events: Vec<Event>) -> Vec<Event> {
+    with_invoke(events, |invoke| invoke.ttl_ms = Some(1))
+}
+
+fn with_invoke(mut events: Vec<Event>, change: impl Fn(&mut Invoke)) -> Vec<Event> {
     for event in &mut events {
         if let Event::Invoke(invoke) = event {
-            invoke.ttl_ms = Some(1);
+            change(invoke);
         }
     }
     events

@@ -14,7 +14,7 @@ use anyhow::{Context as _, bail};
 use tokio::time::{Instant, sleep};
 
 use super::{Director, Health, Strike};
-use crate::history::say;
+use crate::history::{Event, Level, say};
 use crate::scrape::scrape;
 use crate::target::{Build, Target};
 
@@ -28,6 +28,7 @@ impl<T: Target> Director<'_, T> {
     pub(super) async fn hold_upgrade(&mut self, strike: &Strike<'_>) -> anyhow::Result<String> {
         let nodes = &strike.nodes;
         let before = self.levels(nodes).await?.into_iter().max().unwrap_or(0);
+        self.record_level(before);
         for (node, build) in steps(nodes) {
             let levels = self.levels(nodes).await?;
             if levels.iter().any(|&level| level > before) {
@@ -40,6 +41,7 @@ impl<T: Target> Director<'_, T> {
         let (client, address) = self.nodes.client(nodes[0]);
         let supported = client.feature_level(address).await?.supported_level;
         self.expect_level(nodes, supported).await?;
+        self.record_level(supported);
         let upgraded = format!("upgraded {} nodes with one rollback", nodes.len());
         if supported > before {
             return Ok(format!("{upgraded}; the feature level rose from {before} to {supported}"));
@@ -48,6 +50,10 @@ impl<T: Target> Director<'_, T> {
             self.restart_with(node, Build::Old, strike).await?;
         }
         Ok(format!("{upgraded}, and then rolled all of them back at feature level {before}"))
+    }
+
+    fn record_level(&self, level: u32) {
+        self.recorder.record(&Event::Level(Level { t_us: self.recorder.now_us(), level }));
     }
 
     async fn restart_with(

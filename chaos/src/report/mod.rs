@@ -10,7 +10,7 @@ use self::bins::Bins;
 use self::markup::escaped;
 use crate::checkers::{Judgement, Violation};
 use crate::history::{Fault, FaultEvent, History, Phase, faults};
-use crate::verdict::{Judged, Verdict};
+use crate::verdict::{Judged, Mode, Verdict};
 
 const STYLE: &str = include_str!("style.css");
 /// How many violations of a promise are shown at once; the others unfold.
@@ -43,6 +43,7 @@ pub fn page(history: &History, judged: &Judged) -> String {
     page += "<section><h2>Timeline</h2>\n";
     page += &chart::draw(&bins, &faults);
     page += "</section>\n";
+    page += &modes(&judged.modes);
     page += &promises(&judged.judgements);
     page += &fault_table(&faults);
     page += &nodes(history);
@@ -106,7 +107,7 @@ fn numbers(history: &History, judged: &Judged) -> String {
     let failed = format!("{:.3}%", found.failed_percent());
     let (all, key) = (found.silence_us as f64 / 1e6, found.key_silence_us as f64 / 1e6);
     let silence = format!("{all:.2} s, {key:.2} s");
-    let tiles = [
+    let mut tiles = vec![
         ("acknowledged writes", grouped(writes.acknowledged), ""),
         ("keys lost", read_back(writes.lost), lost),
         ("writes superseded", read_back(writes.superseded), ""),
@@ -114,11 +115,38 @@ fn numbers(history: &History, judged: &Judged) -> String {
         ("requests failed while a quorum was up", failed, ""),
         ("longest wait for a success: any key, single key", silence, ""),
     ];
+    if let Some(repairs) = judged.repairs {
+        let count = |count: u64| grouped(usize::try_from(count).unwrap_or(usize::MAX));
+        tiles.push(("hints replayed", count(repairs.hints_replayed), ""));
+        tiles.push(("read repairs", count(repairs.read_repairs), ""));
+    }
     let mut text = "<section class=\"tiles\">\n".to_owned();
     for (what, number, class) in tiles {
         let _ = writeln!(text, "<div class=\"{class}\"><b>{number}</b><span>{what}</span></div>");
     }
     text + "</section>\n"
+}
+
+fn modes(modes: &[Mode]) -> String {
+    let columns = ["Requests", "Failed", "Failed once", "Writes", "Unchecked", "Keys lost"];
+    let mut text = "<section><h2>Default and sloppy requests</h2>\n<table class=\"cards\">\n\
+                    <thead><tr><th>Mode</th>"
+        .to_owned();
+    text.extend(columns.into_iter().flat_map(|column| ["<th>", column, "</th>"]));
+    text += "</tr></thead>\n<tbody>\n";
+    for mode in modes {
+        let Mode { name, requests, failed, failed_once, acknowledged, unchecked, lost } = *mode;
+        let _ = write!(text, "<tr><td data-is=\"Mode\">{name}</td>");
+        let counts = [requests, failed, failed_once, acknowledged, unchecked, lost];
+        for (column, count) in columns.into_iter().zip(counts) {
+            let _ = write!(text, "<td data-is=\"{column}\">{}</td>", grouped(count));
+        }
+        text += "</tr>\n";
+    }
+    text + "</tbody></table>\n<p class=\"quiet\">Requests count while a quorum was up. \
+            One has failed if two nodes failed it, and failed once if its first node did so \
+            although no fault had struck that node. Writes are the acknowledged ones.\
+            </p></section>\n"
 }
 
 fn fault_table(faults: &[Fault<'_>]) -> String {

@@ -117,7 +117,7 @@ impl Load {
         let mut caller = Caller::new(nodes, recorder, number).strictly_in_turn();
         caller.set_turn(turn);
         let key = format!("set/{number}");
-        let subject = Subject { workload: WorkloadKind::Set, key: &key, strict: false };
+        let subject = Subject { workload: WorkloadKind::Set, key: &key };
         if !is_write {
             return matches!(caller.read(&subject).await, Called::Ok(_));
         }

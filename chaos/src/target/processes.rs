@@ -158,6 +158,7 @@ impl Processes {
             let disk = PowerDisk::create(&self.plan.dir, self.nodes.len()).await?;
             for node in &mut self.nodes {
                 node.place.prefix.extend_from_slice(disk.namespace().enter());
+                node.environment.extend_from_slice(disk.variables());
             }
             self.power = Some(disk);
         }
@@ -233,7 +234,7 @@ impl Processes {
             replicas = self.plan.replicas,
             zone = zone.unwrap_or_default(),
         );
-        if let Some(min_zones) = self.plan.min_zones.filter(|&it| it > 1) {
+        if let Some(min_zones) = self.plan.min_zones {
             let _ = writeln!(text, "min_zones = {min_zones}");
         }
         if !self.plan.default_settings {
@@ -326,7 +327,9 @@ impl Processes {
         }
         command.envs(self.nodes[number].environment.clone());
         if let Some(library) = self.faketime.filter(|_| self.plan.may_be_sick(number)) {
-            command.env("LD_PRELOAD", library).env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
+            let others = self.nodes[number].environment.iter().filter(|it| it.0 == "LD_PRELOAD");
+            let preload: Vec<&str> = others.map(|it| it.1.as_str()).chain([library]).collect();
+            command.env("LD_PRELOAD", preload.join(":")).env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
             command.env("FAKETIME_TIMESTAMP_FILE", self.file(number, "clock"));
             command.env("FAKETIME_CACHE_DURATION", "1");
         }
@@ -405,9 +408,12 @@ impl Processes {
     }
 
     /// Kills all nodes as the shared disk shuts down, and mounts the disk again.
-    pub async fn cut_power(&mut self) -> anyhow::Result<String> {
+    pub async fn cut_power(&mut self, slow_syncs: Duration) -> anyhow::Result<String> {
         self.notice_ends();
         let disk = self.power.as_ref().context("the nodes have no disk that can lose power")?;
+        if !slow_syncs.is_zero() {
+            disk.slow_down(slow_syncs).await?;
+        }
         let running = self.nodes.iter().filter_map(|it| it.child.as_ref()?.id());
         disk.cut(&running.collect::<Vec<_>>()).await?;
         let mut children: Vec<_> = self.nodes.iter_mut().filter_map(|it| it.child.take()).collect();

@@ -1,16 +1,18 @@
 //! The verdict over a run, from its history alone.
 
 mod comparison;
+mod modes;
 
 use std::collections::BTreeSet;
 
 use serde::Serialize;
 
 use self::comparison::Comparison;
+pub use self::modes::Mode;
 use crate::checkers::{Availability, Judgement, availability, judge};
 use crate::history::backups::Backups;
 use crate::history::carts::Outcome;
-use crate::history::{History, Phase};
+use crate::history::{History, Phase, Repairs};
 
 /// Why nothing can be told.
 const BROKEN_OFF: &str = "the run was interrupted";
@@ -46,6 +48,10 @@ pub struct Judged {
     pub availability: Availability,
     /// Writes by what became of them.
     pub writes: Writes,
+    /// The default and the sloppy requests for ordinary keys, if the run had such.
+    pub modes: Vec<Mode>,
+    /// What hinted handoff and read repair did.
+    pub repairs: Option<Repairs>,
     /// Coterie beside Valkey, if the scenario compares them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub comparison: Option<Comparison>,
@@ -90,7 +96,8 @@ impl Judged {
             (false, false) => Verdict::Invalid,
             (false, true) => Verdict::Pass,
         };
-        let writes = writes(history, &judgements);
+        let lost = lost_keys(&judgements);
+        let (writes, modes) = (writes(history, &lost), Mode::all(history, &lost));
         let struck: BTreeSet<&String> = history.faults.iter().map(|event| &event.kind).collect();
         let never_struck = history.header.nemeses.iter().filter(|kind| !struck.contains(kind));
         let never_struck: Vec<String> = never_struck.cloned().collect();
@@ -102,6 +109,8 @@ impl Judged {
             never_struck,
             availability: availability(history),
             writes,
+            modes,
+            repairs: history.repairs,
             comparison: Comparison::of(history),
         }
     }
@@ -187,13 +196,16 @@ fn untested(history: &History, judgements: &[Judgement]) -> Vec<String> {
     why
 }
 
-fn writes(history: &History, judgements: &[Judgement]) -> Writes {
-    let lost: BTreeSet<&str> = judgements
+fn lost_keys(judgements: &[Judgement]) -> BTreeSet<&str> {
+    judgements
         .iter()
         .flat_map(|judgement| &judgement.violations)
         .filter(|violation| violation.lost)
         .map(|violation| violation.key.as_str())
-        .collect();
+        .collect()
+}
+
+fn writes(history: &History, lost: &BTreeSet<&str>) -> Writes {
     let mut writes = Writes { lost: lost.len(), ..Writes::default() };
     for op in history.ops.iter().filter(|op| op.writes()) {
         if op.answer().is_none() {

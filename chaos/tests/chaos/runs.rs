@@ -15,6 +15,7 @@ use loop_devices::can_test_power_cuts;
 use crate::program::harness;
 
 const POWER_CUT: &str = include_str!("../../scenarios/power-cut.toml");
+const POWER_CUT_ONE_NODE: &str = include_str!("../../scenarios/power-cut-one-node.toml");
 
 /// A kubectl for a cluster with one pod, which is a process here. The first forward of a run starts it, on the
 /// data that it has; it outlives the forwards, and ends after a minute. Once it was deleted it has another uid, and runs on.
@@ -172,6 +173,8 @@ fn a_cluster_that_is_killed_and_paused_in_mid_load_loses_nothing() {
         "was killed with SIGKILL",
         "did not respond for",
         "C9  held",
+        "C10  held",
+        "C11  held",
         "G1  held",
         "G2  held",
         "G3  held",
@@ -184,8 +187,10 @@ fn a_cluster_that_is_killed_and_paused_in_mid_load_loses_nothing() {
     ] {
         assert!(text.contains(seen), "`{seen}` is not in:\n{text}");
     }
+    assert!(text.contains("  handoff  ") && !text.contains(" 0 hints replayed"), "{text}");
     let report = run.read("report.html");
     assert!(report.contains("<p class=\"word\">PASS</p>") && report.contains("--seed 7"));
+    assert!(report.contains(">default</td>") && report.contains(">sloppy</td>"));
 
     // The history alone leads to the same verdict, and to the same report.
     let again = run.check();
@@ -307,6 +312,20 @@ fn a_store_that_loses_writes_fails_and_the_keys_are_named() {
 }
 
 #[test]
+#[ignore = "long soak: a chaos run"]
+fn a_store_that_hides_a_concurrent_update_breaks_the_rule_for_default_reads() {
+    let run = Run::new();
+    let mut command = run.command(
+        "about = 'x'\ntarget = 'local'\nnodes = 3\nseconds = 3\nworkloads = { mixed = 1 }\n",
+    );
+    command.arg("--program").arg(coterie());
+    let output = command.env("COTERIE_SEEDED_DEFECT", "HideConflict").output().unwrap();
+    let text = said(&output);
+    assert_eq!(output.status.code(), Some(1), "{text}");
+    assert!(text.contains("C10  VIOLATED") && text.contains("without the update"), "{text}");
+}
+
+#[test]
 #[ignore = "long soak: takes over 25 s"]
 fn a_backup_taken_during_a_kill_restores_every_earlier_write() {
     let _alone = alone();
@@ -403,6 +422,38 @@ fn a_power_cut_of_all_nodes_loses_writes_only_with_buffered_durability() {
         for seen in expected {
             assert!(text.contains(seen), "`{seen}` is not in:\n{text}");
         }
+    }
+}
+
+#[test]
+#[ignore = "long soak: needs root and loop devices"]
+fn both_power_cut_scenarios_fail_for_nodes_that_acknowledge_one_sync_early() {
+    if !can_test_power_cuts() {
+        return;
+    }
+    let _alone = alone();
+    let run = Run::new();
+    let (library, program) = (run.path("early_sync.so"), run.path("hasty-coterie"));
+    std::fs::write(run.path("early_sync.c"), include_str!("early_sync.c")).unwrap();
+    let mut compile = Command::new("cc");
+    compile.args(["-shared", "-fPIC", "-pthread", "-o"]).arg(&library);
+    assert!(compile.arg(run.path("early_sync.c")).arg("-ldl").status().unwrap().success());
+    let script = "#!/bin/sh\nLD_PRELOAD=\"$EARLY_SYNC:$LD_PRELOAD\" exec \"$COTERIE\" \"$@\"\n";
+    std::fs::write(run.path("script"), script).unwrap();
+    let mut copy = Command::new("install");
+    assert!(
+        copy.args(["-m", "755"]).arg(run.path("script")).arg(&program).status().unwrap().success()
+    );
+
+    for scenario in [POWER_CUT, POWER_CUT_ONE_NODE] {
+        // Each of its cuts happens once, however slow the machine is.
+        let mut command = run.command(&format!("order = 'once'\n{scenario}"));
+        command.args(["--seconds", "3", "--program"]).arg(&program);
+        let output =
+            command.env("EARLY_SYNC", &library).env("COTERIE", coterie()).output().unwrap();
+        let text = said(&output);
+        assert_eq!(output.status.code(), Some(1), "{text}");
+        assert!(text.contains("acknowledged writes were lost"), "{text}");
     }
 }
 

@@ -9,6 +9,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::guarantee;
 use super::judgement::Judgement;
 use crate::history::carts::{Carts, Edit, Line, Listing, ListingKind, value_of};
 use crate::history::{Fault, Header, History, faults};
@@ -31,7 +32,8 @@ pub fn judge(history: &History) -> Vec<Judgement> {
     let promise =
         "a listing is sorted, keeps its bound and limit, and has only lines that were added";
     let mut form = Judgement::new("G1", promise);
-    let promise = "a QUORUM listing reflects every edit that a majority had stored before it began";
+    let promise =
+        "a QUORUM listing reflects every earlier default edit, and every sloppy one on a majority";
     let mut fresh = Judgement::new("G2", promise);
     let promise = "in the end, acknowledged adds are listed and acknowledged removes stay removed";
     let mut last = Judgement::new("G3", promise);
@@ -40,7 +42,7 @@ pub fn judge(history: &History) -> Vec<Judgement> {
         let cart = carts.get(listing.call.cart.as_str()).unwrap_or(&empty);
         check_form(listing, cart, &mut form);
         let is_stored = |edit: &Edit| {
-            edit.stored > history.header.replicas / 2 && edit.call.ended_us < listing.call.began_us
+            guarantee::is_on_majority(history, edit) && edit.call.ended_us < listing.call.began_us
         };
         match listing.kind {
             ListingKind::One => {}

@@ -11,7 +11,7 @@ fn call(began_us: u64) -> Call {
 
 /// An add that a majority stored.
 fn add(line: &str, at: u64) -> Edit {
-    Edit { call: call(at), line: line.to_owned(), removes: None, stored: 2 }
+    Edit { call: call(at), line: line.to_owned(), removes: None, stored: 2, sloppy: false }
 }
 
 fn remove(line: &str, at: u64) -> Edit {
@@ -80,6 +80,8 @@ fn a_listing_at_any_level_has_only_what_was_added() {
 fn a_quorum_listing_reflects_what_a_majority_had_stored() {
     let count = |edits: &[Edit], names| violations("G2", edits, quorum(names)).len();
     assert_eq!((count(&[add("a", 0)], &["a"]), count(&[add("a", 0)], &[])), (0, 1));
+    assert_eq!(count(&[Edit { stored: 1, ..add("a", 0) }], &[]), 1, "a default edit is always due");
+    assert_eq!(count(&[Edit { sloppy: true, ..add("a", 0) }], &[]), 1);
     let removed = [add("a", 0), remove("a", 10)];
     assert_eq!((count(&removed, &[]), count(&removed, &["a"])), (0, 1));
     for remove in [remove("a", 200), ending(Outcome::Failed, remove("a", 10))] {
@@ -89,12 +91,12 @@ fn a_quorum_listing_reflects_what_a_majority_had_stored() {
 }
 
 #[test]
-fn a_quorum_listing_may_miss_an_edit_that_is_concurrent_or_only_on_a_minority() {
+fn a_quorum_listing_may_miss_an_edit_that_is_concurrent_or_sloppy_and_only_on_a_minority() {
     for edits in [
         vec![add("a", 98)],
-        vec![Edit { stored: 1, ..add("a", 0) }],
+        vec![Edit { stored: 1, sloppy: true, ..add("a", 0) }],
         vec![add("a", 0), remove("a", 98)],
-        vec![add("a", 0), Edit { stored: 1, ..remove("a", 10) }],
+        vec![add("a", 0), Edit { stored: 1, sloppy: true, ..remove("a", 10) }],
         vec![add("a", 0), ending(Outcome::Unknown, remove("a", 10))],
     ] {
         for names in [&["a"][..], &[]] {

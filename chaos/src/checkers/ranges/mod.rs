@@ -9,8 +9,8 @@
 //! | failed with a known outcome | must survive |
 //! | any other | may be either |
 //!
-//! A range delete sees only what a majority of replicas has stored. An item that was on fewer, or whose
-//! add may have run twice, can therefore outlive it.
+//! A range delete sees only what a majority of replicas has stored. An item can therefore outlive it if
+//! its add counted a hint, or may have run twice.
 
 #[cfg(test)]
 mod tests;
@@ -18,6 +18,7 @@ mod tests;
 use std::collections::BTreeMap;
 
 use super::carts::may_have_run_twice;
+use super::guarantee;
 use super::judgement::Judgement;
 use crate::history::carts::{Edit, Listing, Outcome, value_of};
 use crate::history::ranges::RangeDelete;
@@ -61,7 +62,7 @@ pub fn judge(history: &History) -> Vec<Judgement> {
         for add in &group.adds {
             let item = &add.line;
             let is_listed = listing.lines().any(|line| line.name == *item);
-            let may_escape = add.stored <= history.header.replicas / 2
+            let may_escape = !guarantee::is_on_majority(history, add)
                 || may_have_run_twice(&history.header, &faults, add);
             match fate(add, &group.deletes) {
                 Fate::DeletedBy(_) if is_listed && may_escape => gone.open += 1,

@@ -13,7 +13,7 @@ fn call(began_us: u64, outcome: Outcome) -> Call {
 
 /// An add that a majority stored.
 fn add(item: &str, at: u64) -> Edit {
-    Edit { call: call(at, Outcome::Ok), line: item.into(), removes: None, stored: 2 }
+    Edit { call: call(at, Outcome::Ok), line: item.into(), removes: None, stored: 2, sloppy: false }
 }
 
 /// A delete of the prefix `a`.
@@ -101,7 +101,9 @@ fn a_delete_that_failed_with_a_known_outcome_removes_nothing() {
 #[test]
 fn an_add_that_the_delete_need_not_see_may_end_either_way() {
     let unknown = Edit { call: call(0, Outcome::Unknown), ..add("a0", 0) };
-    for add in [add("a0", 6), add("a0", 14), Edit { stored: 1, ..add("a0", 0) }, unknown] {
+    for add in
+        [add("a0", 6), add("a0", 14), Edit { stored: 1, sloppy: true, ..add("a0", 0) }, unknown]
+    {
         let adds = [add];
         for listed in [&["a0"][..], &[]] {
             let history = run(&adds, &[delete(10, Outcome::Ok)], listed);
