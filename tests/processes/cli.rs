@@ -98,7 +98,7 @@ async fn exit_codes_tell_a_whole_cluster_from_a_degraded_a_silent_and_an_absent_
 
     // One silent besides: no majority.
     cluster.signal(1, Signal::STOP);
-    let said = run(&["set", "key", "unknown", "--timeout", "3s"]).await.exits(5);
+    let said = run(&["set", "key", "unknown", "--sloppy", "--timeout", "3s"]).await.exits(5);
     assert_says(&said.err, &["the outcome is unknown", "--request-id"]);
     run(&["get", "key", "--timeout", "3s"]).await.exits(4);
     run(&["get", "key", "--consistency", "one"]).await.exits(0);

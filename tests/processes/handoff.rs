@@ -59,7 +59,8 @@ async fn hints_are_bounded_by_keys_and_handed_over_however_many_writes_were_miss
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "soak: waits for many refused writes"]
 async fn hints_beyond_their_bound_are_refused_and_the_bound_outlives_a_restart() {
-    let mut cluster = Cluster::start_with(4, "[hints]\nmax_bytes = \"2KiB\"\n").await;
+    let mut cluster =
+        Cluster::start_with(4, "sloppy = true\n[hints]\nmax_bytes = \"2KiB\"\n").await;
     cluster.kill(2);
     cluster.kill(3);
     let (mut written, mut refused) = (Vec::new(), Vec::new());

@@ -341,7 +341,7 @@ fn a_write_that_two_new_replicas_hold_and_one_old_one_is_acknowledged_only_by_mi
         let (mut cluster, old, new, key) = moving(defect);
         cluster.live(&[&old, &new], 0, 0);
         cluster.kill_all([1, 2]);
-        assert_eq!(written(&cluster.run(0, put(&key, "v", None, None))), passes);
+        assert_eq!(written(&cluster.run(0, sloppy(put(&key, "v", None, None)))), passes);
     }
 }
 
@@ -351,7 +351,7 @@ fn a_node_that_leaves_keeps_no_more_hints() {
     let (mut cluster, old, new, key) = leaving(false);
     cluster.live(&[&old, &new], 0, 0);
     cluster.kill_all([1, 2]);
-    let outcome = cluster.run(0, put(&key, "v", None, None));
+    let outcome = cluster.run(0, sloppy(put(&key, "v", None, None)));
     assert!(matches!(outcome, Outcome::Failed(_)), "{outcome:?}");
     assert!(cluster.hint_names(3).is_empty(), "{:?}", cluster.hint_names(3));
 }
