@@ -243,7 +243,7 @@ class KeyError(_message.Message):
     def __init__(self, code: _Optional[int] = ..., reason: _Optional[str] = ..., message: _Optional[str] = ..., outcome_known: _Optional[bool] = ..., retry_safe: _Optional[bool] = ..., reached: _Optional[_Iterable[str]] = ..., missing: _Optional[_Iterable[str]] = ..., needed: _Optional[int] = ..., retry_after_ms: _Optional[int] = ..., conflict: _Optional[_Union[Conflict, _Mapping]] = ..., sloppy_would_help: _Optional[bool] = ...) -> None: ...
 
 class ScanRequest(_message.Message):
-    __slots__ = ("prefix", "consistency", "page_token", "all_siblings", "contexts", "keys_only", "latest")
+    __slots__ = ("prefix", "consistency", "page_token", "all_siblings", "contexts", "keys_only", "latest", "skip_overruled")
     PREFIX_FIELD_NUMBER: _ClassVar[int]
     CONSISTENCY_FIELD_NUMBER: _ClassVar[int]
     PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
@@ -251,6 +251,7 @@ class ScanRequest(_message.Message):
     CONTEXTS_FIELD_NUMBER: _ClassVar[int]
     KEYS_ONLY_FIELD_NUMBER: _ClassVar[int]
     LATEST_FIELD_NUMBER: _ClassVar[int]
+    SKIP_OVERRULED_FIELD_NUMBER: _ClassVar[int]
     prefix: bytes
     consistency: Consistency
     page_token: bytes
@@ -258,7 +259,8 @@ class ScanRequest(_message.Message):
     contexts: bool
     keys_only: bool
     latest: bool
-    def __init__(self, prefix: _Optional[bytes] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., page_token: _Optional[bytes] = ..., all_siblings: _Optional[bool] = ..., contexts: _Optional[bool] = ..., keys_only: _Optional[bool] = ..., latest: _Optional[bool] = ...) -> None: ...
+    skip_overruled: bool
+    def __init__(self, prefix: _Optional[bytes] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., page_token: _Optional[bytes] = ..., all_siblings: _Optional[bool] = ..., contexts: _Optional[bool] = ..., keys_only: _Optional[bool] = ..., latest: _Optional[bool] = ..., skip_overruled: _Optional[bool] = ...) -> None: ...
 
 class ScanResponse(_message.Message):
     __slots__ = ("entries", "page_token", "partitions_done", "partitions_total")
