@@ -8,7 +8,7 @@
 //! For `coterie local --secure`, first set the variables that it prints.
 
 use anyhow::Context as _;
-use coterie::client::{Client, ReadOptions, ScanOptions, SetEntry, WriteOptions};
+use coterie::client::{Client, ScanOptions, SetEntry, WriteOptions};
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> anyhow::Result<()> {
@@ -51,21 +51,22 @@ async fn single_keys(client: &Client) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Two writers change a cart at the same time. Neither change is lost: both are kept as siblings,
-/// until somebody who has seen both writes what they mean together.
+/// Two writers change a cart at the same time. Both changes are kept as siblings, and a read reports
+/// the conflict until a write merges them. The sloppy quorum keeps the cart writable without a majority.
 async fn shopping_cart(client: &Client) -> anyhow::Result<()> {
     client.set("tour/cart", "apples").await?;
     let seen =
         client.get("tour/cart").await?.context("the key was not found after it was written")?;
-    let after = WriteOptions { context: seen.context, ..WriteOptions::default() };
-    client.set_with("tour/cart", "apples, pears", &after).await?;
-    client.set_with("tour/cart", "apples, plums", &after).await?;
+    let after = |context| WriteOptions { context, sloppy: Some(true), ..WriteOptions::default() };
+    client.set_with("tour/cart", "apples, pears", &after(seen.context.clone())).await?;
+    client.set_with("tour/cart", "apples, plums", &after(seen.context)).await?;
 
-    let all = ReadOptions { all_siblings: true, ..ReadOptions::default() };
-    let both = client.get_with("tour/cart", &all).await?;
-    anyhow::ensure!(both.all.len() == 2, "expected 2 concurrent values, found {}", both.all.len());
-    let mut things: Vec<String> = both
-        .all
+    let error = client.get("tour/cart").await.err().context("the read hid an update")?;
+    let Some(conflict) = error.conflict() else { return Err(error.into()) };
+    let count = conflict.siblings.len();
+    anyhow::ensure!(count == 2, "expected 2 concurrent values, found {count}");
+    let mut things: Vec<String> = conflict
+        .siblings
         .iter()
         .flat_map(|sibling| {
             let text = String::from_utf8_lossy(&sibling.value).into_owned();
@@ -74,8 +75,7 @@ async fn shopping_cart(client: &Client) -> anyhow::Result<()> {
         .collect();
     things.sort();
     things.dedup();
-    let after = WriteOptions { context: both.context, ..WriteOptions::default() };
-    client.set_with("tour/cart", things.join(", "), &after).await?;
+    client.set_with("tour/cart", things.join(", "), &after(conflict.context.clone())).await?;
 
     let settled =
         client.get("tour/cart").await?.context("the key was not found after it was written")?;
