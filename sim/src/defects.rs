@@ -62,7 +62,7 @@ fn meant_for(defect: SeededDefect) -> &'static [Check] {
         SeededDefect::SkipOlderVersion | SeededDefect::SyncEarly => {
             &[C1, C2, C3, C4, C8, R, S, Z, M]
         }
-        SeededDefect::CountHints => &[Check::Missed],
+        SeededDefect::CountHints | SeededDefect::AbsentPeerVouches => &[Check::Missed],
         SeededDefect::SloppyDeleteLoses => &[Check::Undeleted],
         SeededDefect::IgnoreZones => &[Check::Zone],
         SeededDefect::HideConflict => &[Check::Conflict],
@@ -209,6 +209,7 @@ fn a_node_that_believes_its_own_clock_is_caught_in_both_key_spaces() {
 fn a_weaker_default_is_caught_in_what_clients_get() {
     for (defect, recorded, text) in [
         (SeededDefect::CountHints, 0, "but misses the acknowledged"),
+        (SeededDefect::AbsentPeerVouches, 0, "but misses the acknowledged"),
         (SeededDefect::SloppyDeleteLoses, 0, "which was acknowledged before the"),
         (SeededDefect::IgnoreZones, 0, "which is lost with zone"),
         (SeededDefect::IgnoreZones, 0, "is lost from"),

@@ -50,7 +50,7 @@ fn fault(
     }
     let had_to_see =
         world.observer.is_among(&receipt.homes, write.key(), |n| round.consistency.of(n))
-            && !world.observer.was_rolled_back(round.invoked?, ended)
+            && !world.observer.rollbacks.had_old_copy(round.invoked?, ended)
             && !may_be_half_deleted(world, round, write.key());
     let has_survived = returned == Returned::Success && had_to_see && is_shown(receipt.dot);
     has_survived.then_some((Check::C3, "has survived a successful range delete"))

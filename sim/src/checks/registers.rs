@@ -63,9 +63,15 @@ impl Histories {
         scans: &[&GroupScan],
     ) {
         self.checked += 1;
+        let ended = |at: usize| {
+            let end = numbers.get(at).and_then(|call| world.history.registers[*call].end.as_ref());
+            end.map_or(world.time, |(time, _)| *time)
+        };
         match verdict {
             HistoryVerdict::Linearizable => {}
             HistoryVerdict::Undecided => self.undecided += 1,
+            // What a rolled-back disk has lost or overwritten stays so.
+            HistoryVerdict::Violated(at) if world.observer.was_rolled_back(0, ended(at)) => {}
             HistoryVerdict::Violated(at) if at >= numbers.len() => {
                 self.violations.push(format!("no order explains {:?}", scans[at - numbers.len()]));
             }

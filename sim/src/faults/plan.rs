@@ -54,6 +54,7 @@ pub(crate) enum Kind {
     PausedMachine,
     Split,
     ZoneLoss,
+    UnwitnessedRollback,
 }
 
 /// The kinds that any seed may draw.
@@ -183,6 +184,10 @@ impl Plan {
         if theme.is_some_and(|kinds| kinds.contains(&Kind::Split)) {
             plan.kinds.push(Kind::Split);
             plan.draw_splits(cast, rng);
+        }
+        if theme.is_some_and(|kinds| kinds.contains(&Kind::UnwitnessedRollback)) {
+            plan.kinds.push(Kind::UnwitnessedRollback);
+            plan.draw_unwitnessed_rollback(rng);
         }
         if theme.is_some_and(|kinds| kinds.contains(&Kind::ZoneLoss)) {
             plan.kinds.push(Kind::ZoneLoss);
@@ -315,7 +320,8 @@ impl Plan {
             | Kind::ColdStart
             | Kind::PausedMachine
             | Kind::Split
-            | Kind::ZoneLoss => {}
+            | Kind::ZoneLoss
+            | Kind::UnwitnessedRollback => {}
         }
     }
 
@@ -445,7 +451,7 @@ impl Kind {
             | Self::ClockStrobe => 2,
             Self::ClockOffset | Self::Damage | Self::Overload | Self::RoughStart => 4,
             Self::Ring | Self::Sick | Self::ColdStart | Self::PausedMachine => 3,
-            Self::Wipe | Self::Restore => 6,
+            Self::Wipe | Self::Restore | Self::UnwitnessedRollback => 6,
             Self::Twin | Self::Remove | Self::Split | Self::ZoneLoss => 8,
         }
     }
@@ -470,6 +476,7 @@ impl Kind {
             | Self::PausedMachine
             | Self::Split
             | Self::ZoneLoss
+            | Self::UnwitnessedRollback
             | Self::RoughStart => false,
             Self::Network
             | Self::Full

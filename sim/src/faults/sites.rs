@@ -5,8 +5,8 @@ use rand::rngs::ChaCha8Rng;
 use rand::seq::SliceRandom;
 
 use super::inject::{Fault, Shape};
-use super::plan::{Cast, Plan};
-use crate::model::clock::SECOND;
+use super::plan::{Cast, Plan, Span};
+use crate::model::clock::{SECOND, Time};
 
 /// The nodes of a run that loses a zone are dealt into this many.
 pub(crate) const ZONES: usize = 3;
@@ -40,6 +40,31 @@ impl Plan {
             self.push(destroyed + rng.random_range(2..length / 4), Fault::Start(node));
         }
         self.push(destroyed + 1, Fault::Mend);
+    }
+
+    /// One of three nodes is down while a second one writes. That one is then rolled back, and returns
+    /// with the first. The third, which knows better, comes last. All of it ends with the run's faults.
+    pub(super) fn draw_unwitnessed_rollback(&mut self, rng: &mut ChaCha8Rng) {
+        let mut nodes = [0, 1, 2];
+        nodes.shuffle(rng);
+        let [victim, witness, absent] = nodes;
+        self.victims = vec![victim];
+        let (mut at, Span { heal, pace, .. }) = (self.span.begin, self.span);
+        let steps = [
+            (0..2_000, Fault::Kill(absent)),
+            (2_500..5_000, Fault::Snapshot(victim)),
+            (2_000..5_000, Fault::Kill(witness)),
+            (1..500, Fault::Restore(victim)),
+            (1..500, Fault::Start(victim)),
+            (1..500, Fault::Start(absent)),
+            (1_000..15_000, Fault::Start(witness)),
+        ];
+        for (millis, fault) in steps {
+            at += rng.random_range::<Time, _>(millis) * (SECOND / 1_000) / pace;
+            if at < heal {
+                self.push(at, fault);
+            }
+        }
     }
 }
 

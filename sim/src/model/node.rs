@@ -5,7 +5,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use coterie::base::types::{Boot, NodeId, NodeName, Stamp};
+use coterie::base::collections::{SmallMap, SmallSet};
+use coterie::base::types::{Boot, CommitNumber, NodeId, NodeName, Stamp};
 use coterie::protocol::control::{Control, ControlInput};
 use coterie::protocol::model::record::Record;
 use coterie::protocol::ring::placement::View;
@@ -52,6 +53,7 @@ pub(crate) struct SimNode {
     pub(crate) snapshot: Option<Snapshot>,
     /// An old snapshot was put back, and its process has not found out yet.
     pub(crate) is_rolled_back: bool,
+    pub(crate) audience: Option<Audience>,
 }
 
 /// A running process.
@@ -85,6 +87,21 @@ pub(crate) struct Snapshot {
     pub(crate) disk: Disk,
     pub(crate) id: NodeId,
     pub(crate) generation: u64,
+}
+
+/// Who could hear of the commits that a node has made since its last snapshot.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Audience {
+    /// The last commit in the snapshot.
+    pub(crate) after: CommitNumber,
+    /// The nodes of which it knew that they were away.
+    pub(crate) absent: SmallSet<usize>,
+    /// When each process, by node ID and generation, first heard of one.
+    pub(crate) heard: SmallMap<(NodeId, u64), Time>,
+    /// The node IDs that have had time to store that.
+    pub(crate) informed: SmallSet<NodeId>,
+    /// When the snapshot was put back.
+    pub(crate) restored: Option<Time>,
 }
 
 /// What a process has not been told of its disk.
@@ -138,6 +155,7 @@ impl SimNode {
             generation: 0,
             snapshot: None,
             is_rolled_back: false,
+            audience: None,
         }
     }
 

@@ -18,6 +18,7 @@
 
 pub(super) mod collected;
 mod freed;
+mod rollbacks;
 pub(super) mod violation;
 mod zones;
 
@@ -36,6 +37,7 @@ use coterie::protocol::stored::meta::partition_key;
 
 use self::collected::{Collected, is_mortal, revived};
 use self::freed::Freed;
+use self::rollbacks::Rollbacks;
 use self::violation::{Check, Violation};
 use super::model::clock::Time;
 use super::model::describe;
@@ -83,8 +85,7 @@ pub(crate) struct Observer {
     damaged: SmallSet<(usize, Bytes)>,
     /// The same, for ever and by key.
     ever_damaged: SmallSet<(usize, Key)>,
-    /// Nodes whose disk was rolled back, since when, and until when nobody knew.
-    rolled_back: Vec<(usize, Time, Option<Time>)>,
+    pub(crate) rollbacks: Rollbacks,
     /// Where a record is gone without a trace.
     vanished: SmallSet<(usize, Partition)>,
     /// Nodes whose whole disk was lost: what they had acknowledged may be gone with it.
@@ -120,7 +121,7 @@ impl Observer {
             hinted: SmallMap::new(),
             damaged: SmallSet::new(),
             ever_damaged: SmallSet::new(),
-            rolled_back: Vec::new(),
+            rollbacks: Rollbacks::default(),
             vanished: SmallSet::new(),
             lost: SmallSet::new(),
             kept: SmallMap::new(),
@@ -308,7 +309,7 @@ impl Observer {
             }
             let content = (record.fingerprint(sibling), sibling.expiry);
             let first = *self.contents.entry((key.clone(), sibling.dot)).or_insert(content);
-            if first != content {
+            if first != content && !self.rollbacks.has_returned_to(key, sibling.dot) {
                 let (name, dot) = (describe::key(key), describe::dot(sibling.dot));
                 let what = format!("the dot {dot} of {name} has different content on node-{node}");
                 self.violate(Check::C3, time, what);
@@ -343,19 +344,10 @@ impl Observer {
         of_node.any(|(_, stored)| stored.starts_with(&partition.0.to_be_bytes()))
     }
 
-    /// A node's disk holds less than it has told of, and nobody knows yet; or by now somebody does.
-    pub(crate) fn roll_back(&mut self, time: Time, node: usize, unknown: bool) {
-        if unknown {
-            self.rolled_back.push((node, time, None));
-        }
-        let open = self.rolled_back.iter_mut().filter(|spell| spell.0 == node && spell.2.is_none());
-        open.filter(|_| !unknown).for_each(|spell| spell.2 = Some(time));
-    }
-
-    /// Whether a disk was rolled back, and nobody knew, at some time from `begun` to `ended`.
+    /// Whether a rolled-back disk was confirmed at some time from `begun` to `ended`, although no node
+    /// could know better, or with an operator's consent.
     pub(crate) fn was_rolled_back(&self, begun: Time, ended: Time) -> bool {
-        let mut spells = self.rolled_back.iter();
-        spells.any(|&(_, from, to)| from <= ended && to.is_none_or(|to| begun <= to))
+        self.rollbacks.excuses(begun, ended)
     }
 
     /// A disk was emptied, or an old snapshot of it was put back.
@@ -420,7 +412,11 @@ impl Observer {
         let grows = after.as_ref().is_some_and(|after| after.contains(&before));
         // What an older state of a disk holds may be quarantined, to be rebuilt from the other replicas.
         let is_quarantined = after.is_none() && self.lost.contains(&node);
-        if grows || was_damaged || is_quarantined {
+        let is_undone = self.lost.contains(&node)
+            && after
+                .as_ref()
+                .is_some_and(|it| self.rollbacks.undoes_restamp(&place.key, &before, it));
+        if grows || was_damaged || is_quarantined || is_undone {
             return;
         }
         if after.is_none() && self.is_given_up(time, nodes, names, node, &place, &before) {

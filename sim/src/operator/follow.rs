@@ -98,7 +98,10 @@ impl Operator {
     }
 
     fn choose(&mut self, cluster: &mut Cluster, status: &Status, steady: usize) -> Option<WayOut> {
-        let urgent = || status.advice.iter().filter(|it| !it.problem().can_wait());
+        // A late rollback blocks nothing, but the cluster is not OK until it is accepted.
+        let is_urgent =
+            |it: &&Advice| !it.problem().can_wait() || it.problem() == Problem::RolledBack;
+        let urgent = || status.advice.iter().filter(is_urgent);
         self.waits.take_if(|way| urgent().all(|it| !it.ways_out.contains(way)));
         if steady < STEADY_LOOKS {
             return None;

@@ -19,6 +19,7 @@ mod fairness;
 mod group;
 mod places;
 mod reads;
+mod rollbacks;
 mod scenarios;
 pub(super) mod schedules;
 mod script;

@@ -34,6 +34,8 @@ const DEATHS: &[Kind] = &[Kind::Disk];
 const SPLITS: &[Kind] = &[Kind::Split];
 /// One of three zones is destroyed.
 const ZONE_LOSS: &[Kind] = &[Kind::ZoneLoss];
+/// One of three disks is rolled back while the only node that knows better is down.
+const ROLLBACK: &[Kind] = &[Kind::UnwitnessedRollback];
 /// The seeded defects that show only where hints count.
 const NEED_SLOPPY: [SeededDefect; 4] = [
     SeededDefect::CountNodeTwice,
@@ -130,10 +132,10 @@ impl RunConfig {
 
     /// The slow events of a run, if it has control cores.
     pub(crate) fn ageing(&self, seed: u64) -> Ageing {
-        // A death in addition to a lost zone would destroy more than the guarantee allows.
+        // A death in addition to a lost zone or disk would destroy more than the guarantee allows.
         let is_drawn = self.story.is_none()
             && !matches!(self.preset, Preset::Sick | Preset::Verdict)
-            && self.theme(seed) != Some(ZONE_LOSS);
+            && !matches!(self.theme(seed), Some(ZONE_LOSS | ROLLBACK));
         if is_drawn { Ageing::draw(seed, self.defect) } else { Ageing::default() }
     }
 
@@ -150,6 +152,7 @@ impl RunConfig {
                 | SeededDefect::HideConflict,
             ) => Some(SPLITS),
             Some(SeededDefect::IgnoreZones) => Some(ZONE_LOSS),
+            Some(SeededDefect::AbsentPeerVouches) => Some(ROLLBACK),
             Some(mistake) if mistake.is_of_healing() => Some(DEATHS),
             Some(mistake) if mistake.is_of_the_ring() => Some(&[Kind::Kill, Kind::Cut, Kind::Ring]),
             Some(_) => None,
@@ -158,6 +161,7 @@ impl RunConfig {
                 (15, _) => Some(NEWCOMERS),
                 (7, Preset::Mixed | Preset::Keys) => Some(SPLITS),
                 (11, Preset::Mixed | Preset::Keys) => Some(ZONE_LOSS),
+                (3, Preset::Mixed | Preset::Keys | Preset::Registers) => Some(ROLLBACK),
                 _ => None,
             },
         }
@@ -221,6 +225,9 @@ pub(crate) fn draw_world(seed: u64, options: &RunConfig) -> WorldConfig {
         Some(NEWCOMERS) => WorldConfig { nodes: nodes + 2, control: true, ..drawn },
         Some(DAMAGE) => WorldConfig { nodes: 3, founders: 3, replicas: 3, control: false, ..drawn },
         Some(SPLITS) => WorldConfig { nodes: 5, founders: 5, replicas: 3, ..drawn },
+        Some(ROLLBACK) => {
+            WorldConfig { nodes: 3, founders: 3, replicas: 3, control: true, ..drawn }
+        }
         Some(ZONE_LOSS) => {
             // No zone has half of the members.
             let nodes = nodes.max(5);

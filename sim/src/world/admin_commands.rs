@@ -112,6 +112,7 @@ impl World {
     /// A removal for which nodes say that they wait, an operator requests; if its node lives, he stops it
     /// for that, and starts it again afterwards, or if they do not wait for it any more.
     pub(crate) fn operate(&mut self) {
+        self.do_without_lost_witnesses();
         let cores = self.nodes.iter().filter(|node| node.is_live());
         let mut cores = cores.filter_map(|node| node.process.as_ref()?.brain.mind());
         let wanted = cores.find_map(|mind| mind.control.removal_to_command().cloned());

@@ -189,6 +189,9 @@ impl World {
             }
             ControlEffect::Conditions(conditions) => {
                 self.trace.say(self.time, Some(at), || format!("{conditions:?}"));
+                if conditions.confirmed {
+                    self.note_confirmed(at);
+                }
                 self.feed_all(at, &WorkerInput::Conditions(conditions));
             }
             ControlEffect::Log(_, line) => self.trace.say(self.time, Some(at), || line),

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use coterie::base::collections::SmallSet;
 use coterie::base::types::{NodeId, Partition};
-use coterie::protocol::control::{ControlInput, goes_on_as, was_removed};
+use coterie::protocol::control::{goes_on_as, was_removed};
 use coterie::protocol::step::Space;
 use coterie::protocol::stored::lost::{LOST_PREFIX, LOST_REGISTERS_PREFIX, Mark};
 use rand::RngExt;
@@ -32,7 +32,12 @@ impl World {
 
     /// What the disk holds now.
     pub(crate) fn snapshot(&mut self, at: usize) {
+        let audience = self.audience(at);
         let node = &mut self.nodes[at];
+        // A copy of an old copy lacks the same commits.
+        if !node.is_rolled_back {
+            node.audience = Some(audience);
+        }
         let (disk, id, generation) = (node.disk.copy(), node.id, node.generation);
         node.snapshot = Some(Snapshot { disk, id, generation });
         self.trace.say(self.time, Some(at), || "a snapshot of its disk is taken".into());
@@ -51,17 +56,11 @@ impl World {
         node.disk.set_to(snapshot.disk);
         node.generation = snapshot.generation;
         node.is_rolled_back = true;
+        node.audience.iter_mut().for_each(|it| it.restored = Some(self.time));
         self.observer.disk_lost(at);
-        self.observer.roll_back(self.time, at, true);
+        self.observer.rollbacks.begin(self.time, at);
         self.view_lost(at);
         true
-    }
-
-    /// An operator runs `coterie accept-rollback`, and it reaches this node.
-    pub(crate) fn accept_rollback(&mut self, at: usize) {
-        self.trace.say(self.time, Some(at), || "an operator accepts a rollback".into());
-        self.control(at, ControlInput::AcceptRollback);
-        self.settle(at);
     }
 
     /// A control core has found that its disk has forgotten something.
@@ -112,7 +111,7 @@ impl World {
     fn change_node_id(&mut self, at: usize, id: NodeId) {
         self.nodes[at].id = id;
         self.nodes[at].is_rolled_back = false;
-        self.observer.roll_back(self.time, at, false);
+        self.observer.rollbacks.end(self.time, at);
         self.ids.retain(|_, node| *node != at);
         self.ids.insert(id, at);
     }

@@ -19,3 +19,4 @@ pub(super) mod state;
 mod streams;
 mod twin;
 mod views;
+mod witnesses;

@@ -343,6 +343,9 @@ impl World {
             }
             WorkerEffect::Commit { id, changes, clock } => {
                 let recovered = self.nodes[at].process.as_ref().map_or(clock, |p| p.recovered);
+                if self.nodes[at].process.as_ref().is_some_and(|it| !it.workers[worker].serves()) {
+                    self.observer.rollbacks.note_startup(&changes);
+                }
                 self.observer.formed(self.time, at, &changes, clock, recovered);
                 self.trace.say(self.time, Some(at), || describe::commit(id, &changes));
                 self.commit(at, Source::Worker(worker, id), changes, clock);

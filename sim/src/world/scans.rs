@@ -253,7 +253,7 @@ impl World {
         let record = shown.map(|at| &page.entries[at].1);
         let known = record.is_some_and(|record| record.seen().covers(receipt.dot));
         // A disk that was put back to an older state shows that until another node remembers more of it.
-        let rolled_back = self.observer.was_rolled_back(scan.invoked, self.time);
+        let rolled_back = self.observer.rollbacks.had_old_copy(scan.invoked, self.time);
         if known || rolled_back || self.observer.collected.covers(op.key(), receipt.dot) {
             return None;
         }

@@ -171,6 +171,7 @@ impl World {
     /// A message of a peer names the highest commit that it has synced: the control core is told if that is news, as by
     /// its driver.
     pub(crate) fn hear_synced(&mut self, at: usize, from: NodeId, synced: CommitNumber) {
+        self.note_heard(at, from, synced);
         let process = self.nodes[at].process.as_mut();
         let Some(mind) = process.and_then(|process| process.brain.mind_mut()) else { return };
         let known = mind.synced.entry(from).or_default();

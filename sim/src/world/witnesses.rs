@@ -1,0 +1,91 @@
+//! Who could know that a disk was rolled back, and the operator's consent where nobody can.
+//!
+//! The world decides that from what each node has heard, not from the witnesses that the core stores.
+
+use coterie::base::types::{CommitNumber, NodeId, NodeName};
+use coterie::protocol::control::ControlInput;
+
+use super::state::World;
+use crate::model::clock::SECOND;
+use crate::model::node::Audience;
+
+/// A node that has a majority knows by then that a silent peer is away.
+const ABSENT_MS: u64 = 2_000;
+
+impl World {
+    /// The audience of the commits that a node makes from now on.
+    pub(crate) fn audience(&self, at: usize) -> Audience {
+        let node = &self.nodes[at];
+        let knows = node.control().filter(|it| it.conditions().confirmed && it.is_settled());
+        let silent = knows.into_iter().flat_map(|it| it.silent_members(node.clock.now(self.time)));
+        let absent = silent.filter(|(_, ms)| *ms >= ABSENT_MS);
+        let absent = absent.filter_map(|(name, _)| self.names.get(&name).copied()).collect();
+        Audience { after: node.disk.number(), absent, ..Audience::default() }
+    }
+
+    /// The process at `at` hears of a peer's commit. It has stored that if it still runs a second later.
+    pub(crate) fn note_heard(&mut self, at: usize, from: NodeId, synced: CommitNumber) {
+        let Some(&peer) = self.ids.get(&from) else { return };
+        let (listener, now, second) = (&self.nodes[at], self.time, self.paced(SECOND));
+        let (id, generation) = (listener.id, listener.generation);
+        let audience = self.nodes[peer].audience.as_mut();
+        if let Some(audience) = audience.filter(|it| synced > it.after && it.restored.is_none())
+            && *audience.heard.entry((id, generation)).or_insert(now) + second <= now
+        {
+            audience.informed.insert(id);
+        }
+    }
+
+    /// A process has been confirmed. If it runs on an old copy, that is excused if an operator has
+    /// consented, if a peer that was present has answered and cannot know, or if no such peer is left.
+    pub(crate) fn note_confirmed(&mut self, at: usize) {
+        let node = &self.nodes[at];
+        let audience = node.audience.as_ref().filter(|_| node.is_rolled_back);
+        let Some((audience, control)) = audience.zip(node.control()) else { return };
+        let members = control.members(node.clock.now(self.time));
+        let has_answered = |peer: usize| {
+            members.iter().any(|it| it.reachable && it.name == self.nodes[peer].name.as_str())
+                || self.healing.stopped.get(&peer).copied() > audience.restored
+        };
+        let present: Vec<usize> = (0..self.config.nodes)
+            .filter(|peer| *peer != at && !audience.absent.contains(peer))
+            .filter(|&peer| control.admitted_id(&self.nodes[peer].name).is_some())
+            .collect();
+        let cannot_know =
+            |&peer: &usize| has_answered(peer) && !audience.informed.contains(&self.nodes[peer].id);
+        if self.admin_commands.consent.rollback
+            || present.is_empty()
+            || present.iter().any(cannot_know)
+        {
+            self.observer.rollbacks.excuse(self.time, at);
+        }
+    }
+
+    /// The operator consents for each node whose witnesses are all dead, or have lost their disks.
+    pub(crate) fn do_without_lost_witnesses(&mut self) {
+        for at in 0..self.config.nodes {
+            let Some(control) = self.nodes[at].control().filter(|_| self.nodes[at].is_live())
+            else {
+                continue;
+            };
+            let is_lost = |name: &NodeName| {
+                let witness = &self.nodes[self.names[name]];
+                witness.process.is_none() || control.admitted_id(name) != Some(witness.id)
+            };
+            let awaited = control.awaited_witnesses();
+            if !awaited.is_empty() && awaited.iter().all(is_lost) {
+                self.accept_rollback(at);
+            }
+        }
+    }
+
+    /// An operator runs `coterie accept-rollback`, and it reaches this node.
+    pub(crate) fn accept_rollback(&mut self, at: usize) {
+        self.trace.say(self.time, Some(at), || "an operator accepts a rollback".into());
+        if self.nodes[at].control().is_some_and(|it| !it.awaited_witnesses().is_empty()) {
+            self.observer.rollbacks.excuse(self.time, at);
+        }
+        self.control(at, ControlInput::AcceptRollback);
+        self.settle(at);
+    }
+}
