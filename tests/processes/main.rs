@@ -89,3 +89,4 @@ mod traces;
 mod transfer;
 mod turn;
 mod version;
+mod witnesses;

@@ -16,6 +16,7 @@ mod ring;
 mod robust;
 mod trouble;
 mod upgrades;
+mod witnesses;
 mod zones;
 
 use self::net::{World, address, name};

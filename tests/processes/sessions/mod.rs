@@ -14,6 +14,7 @@
 // The snapshots contain fixed ports, so each cluster needs a loopback address of its own.
 #![cfg(target_os = "linux")]
 
+mod accept_rollback;
 mod backup;
 mod changes;
 mod coverage;

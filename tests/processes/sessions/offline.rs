@@ -21,6 +21,7 @@ async fn a_cluster_that_is_not_there_is_named() {
         "coterie decommission node-1",
         "coterie remove node-1 --force",
         "coterie heal",
+        "coterie accept-rollback",
         "coterie can-restart node-1",
         "coterie locate key",
         "coterie explain key",
