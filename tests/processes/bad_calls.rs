@@ -103,7 +103,7 @@ async fn contexts_that_are_forged_foreign_or_partial_are_refused_and_nothing_is_
         let request = SetRequest { context: of_key.clone(), ..set("k", value) };
         node.set(request).await.unwrap();
     }
-    let both = node.get(get("k")).await.unwrap().into_inner();
+    let both = node.get(GetRequest { latest: true, ..get("k") }).await.unwrap().into_inner();
     assert_eq!(both.siblings, 1, "two concurrent values");
 
     let cases = [

@@ -28,6 +28,7 @@ mod cluster;
 mod cluster_view;
 #[path = "../common/mod.rs"]
 mod common;
+mod conflicts;
 mod counts;
 mod damage;
 mod directories;

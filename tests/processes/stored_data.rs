@@ -129,7 +129,9 @@ impl Fixture {
             let with_siblings = format!(r#"{start},"siblings":{},"all":{all}}}"#, read["siblings"]);
             text = text.replace(&format!("{start}}}"), &with_siblings);
         }
-        text
+        let beside_tombstone = r#"/beside-tombstone","value":"kept""#;
+        let delete = r#""siblings":0,"all":[{"value":"kept"}],"concurrent_delete":true"#;
+        text.replace(&format!("{beside_tombstone}}}"), &format!("{beside_tombstone},{delete}}}"))
     }
 
     /// Starts the nodes, checks their data, and returns the running cluster.
@@ -226,6 +228,7 @@ async fn data_directories_of_22ef933_open_without_loss_and_accept_writes() {
     let client = cluster.client_of(1);
     for prefix in PREFIXES {
         let key = format!("{prefix}/beside-tombstone");
+        assert!(client.get(key.clone()).await.unwrap_err().conflict().unwrap().deleted);
         client.delete(key.clone()).await.unwrap();
         assert_eq!(client.get(key).await.unwrap(), None);
     }

@@ -129,7 +129,7 @@ async fn a_context_that_comes_back_supersedes_what_was_read_and_a_partial_one_is
     let (_server, mut kv) = node.serve_kv().await;
     node.put_sibling("k", "one");
     node.put_sibling("k", "two");
-    let some = kv.get(get("k")).await.unwrap().into_inner();
+    let some = kv.get(GetRequest { latest: true, ..get("k") }).await.unwrap().into_inner();
     assert_eq!((&some.value[..], some.siblings, some.all.len()), (&b"two"[..], 1, 0));
     let partial = SetRequest { context: some.context, ..set("k", "three") };
     let status = kv.set(partial).await.unwrap_err();

@@ -236,7 +236,7 @@ async fn siblings_contexts_and_expiry_come_through_as_in_the_single_calls() {
     let (_server, mut kv) = node.serve_kv().await;
     node.put_sibling("k", "one");
     node.put_sibling("k", "two");
-    let some = get(&mut kv, keys(["k"])).await;
+    let some = get(&mut kv, BatchGetRequest { latest: true, ..keys(["k"]) }).await;
     assert_eq!((&found(&some[0]).value[..], found(&some[0]).siblings), (&b"two"[..], 1));
     let with = |context: &Bytes, key: &'static str| BatchSetEntry {
         context: context.clone(),

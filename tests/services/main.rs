@@ -9,6 +9,7 @@ mod batches;
 mod client;
 #[path = "../common/mod.rs"]
 mod common;
+mod conflicts;
 mod connections;
 mod fake;
 mod follow;
@@ -23,5 +24,6 @@ mod reflection;
 mod ring;
 mod scans;
 mod security;
+mod sloppy;
 mod status;
 mod traces;

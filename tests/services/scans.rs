@@ -42,7 +42,7 @@ async fn a_walk_shows_every_live_key_once_by_partition_then_key() {
     let some = scan_keys(&client, prefix).await;
     assert!(in_order(&some) && some.len() == 49 && some.iter().all(|key| key.starts_with("a-")));
 
-    let prefix = ScanOptions { prefix: "b-002".into(), ..ScanOptions::default() };
+    let prefix = ScanOptions { prefix: "b-002".into(), latest: true, ..ScanOptions::default() };
     let page = client.scan(prefix).next().await.unwrap().unwrap();
     assert_eq!(page.entries[0].value, "the later value");
     assert_eq!(page.entries[0].siblings, 1);
@@ -158,7 +158,7 @@ async fn a_walk_shows_siblings_contexts_and_expiry_like_a_get_if_asked_to() {
     };
     let under = |prefix: &'static str| ScanOptions { prefix: prefix.into(), ..Default::default() };
 
-    let plain = entry(under("k")).await;
+    let plain = entry(ScanOptions { latest: true, ..under("k") }).await;
     assert_eq!((&plain.value[..], plain.siblings, plain.all.len()), (&b"two"[..], 1, 0));
     assert_eq!((plain.context.len(), plain.expires_ms), (0, 0));
     let lives = entry(under("t")).await;

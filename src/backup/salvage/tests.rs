@@ -193,7 +193,7 @@ fn a_stale_majority_gives_what_the_cluster_served_in_both_formats() {
             let of = |name| values.get(&format!("{prefix}/{name}")).cloned().unwrap_or_default();
             assert_eq!(of("overwritten"), ["second"]);
             assert_eq!(of("siblings"), ["right", "left"]);
-            assert_eq!(of("beside-tombstone"), ["kept"]);
+            assert_eq!(of("beside-tombstone"), ["kept", ""], "the value, and the delete");
             assert!(of("deleted").is_empty() && of("expired").is_empty());
         }
     }

@@ -115,6 +115,7 @@ async fn keys_are_shown_by_their_prefix() {
         "coterie scan cart",
         "coterie scan cart -o json",
         "coterie get cart",
+        "coterie get cart --latest",
         "coterie get cart --all-siblings | LC_ALL=C sort",
     ] {
         session.run(line).await;

@@ -126,7 +126,7 @@ impl Stored {
             Some(format!("{found}, but in the input it {wanted}"))
         } else if !covers(&self.values, &wanted)
             || !(self.is_resolved || covers(&wanted, &self.values))
-            || self.has_concurrent_delete != record.has_concurrent_delete
+            || (record.has_concurrent_delete && !self.has_concurrent_delete)
         {
             Some("has other concurrent values".to_owned())
         } else {
