@@ -371,7 +371,7 @@ pub struct ScanEntry {
     #[prost(bool, tag = "8")]
     pub concurrent_delete: bool,
     /// Set if the key is in conflict, unless the request has all_siblings or latest. `value` is then empty,
-    /// so check this field first.
+    /// so check this field first. `siblings` then counts a delete too, and is never 0.
     #[prost(message, optional, tag = "9")]
     pub conflict: ::core::option::Option<Conflict>,
 }
@@ -5665,7 +5665,7 @@ pub struct Item {
     #[prost(bool, tag = "8")]
     pub concurrent_delete: bool,
     /// Set if the item is in conflict, unless the request has all_siblings or latest. `value` is then empty,
-    /// so check this field first.
+    /// so check this field first. `siblings` then counts a delete too, and is never 0.
     #[prost(message, optional, tag = "9")]
     pub conflict: ::core::option::Option<Conflict>,
 }

@@ -60,14 +60,15 @@ impl Show {
                 entry.conflict = Some(conflict::message(found, all(), context(false), room));
                 entry.value.clear();
                 entry.expires_ms = 0;
+                // The only sign of it for a client that does not know `conflict`.
+                entry.siblings = entry.siblings.saturating_add(found.deleted.into());
             }
         }
         if self.all_siblings {
             entry.all = all();
         }
         if self.contexts {
-            let hides_a_value = entry.siblings > 0 || entry.conflict.is_some();
-            entry.context = context(hides_a_value && !self.all_siblings).encode();
+            entry.context = context(entry.siblings > 0 && !self.all_siblings).encode();
         }
         Some(entry)
     }
