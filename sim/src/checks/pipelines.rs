@@ -54,6 +54,8 @@ impl Event<'_> {
         match (self.command.outcome?, self.command.end) {
             // The connection broke, and would perhaps have repeated this read.
             (_, None) if self.command.verb == Verb::Get => None,
+            // The version of a key that was never written depends on the proposer.
+            (Outcome::Done { value: 0, has_written: false, .. }, _) => Some((0, u32::MAX)),
             (Outcome::Done { version, has_written, .. }, _) => {
                 Some((version, if has_written { self.command.number } else { u32::MAX }))
             }

@@ -28,4 +28,5 @@ mod snapshots;
 mod tests;
 mod transactions;
 pub(super) mod turns;
+mod vacancy;
 mod warming;

@@ -6,7 +6,8 @@
 use super::key::RegisterKey;
 use crate::base::types::{NodeId, Partition};
 
-/// The proposer's ballot and a counter. A late duplicate of a claim therefore gets another ID.
+/// A stamp of the proposer's term. A late duplicate of a claim therefore gets another ID, and a lower
+/// version was given before the place was granted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PlaceId(pub(crate) u64);
 

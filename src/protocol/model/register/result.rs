@@ -14,7 +14,8 @@ pub type RegisterResult = Result<Answer, RegisterError>;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Answer {
     pub status: Status,
-    /// Zero if the register does not exist. A program gets the version of a tombstone too.
+    /// Zero if the register does not exist. A program gets the version of a tombstone too. One that only
+    /// reads gets a version even without a tombstone, which changes if GC may have removed one.
     pub version: u64,
     /// Empty after a successful Set or Expire, whose caller has no use for it. It may also be
     /// empty after a watch that saw no change. For a program, it is the output.

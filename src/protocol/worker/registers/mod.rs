@@ -38,6 +38,7 @@ mod takeover;
 mod term;
 mod turn;
 mod turns;
+mod vacancy;
 mod warming;
 
 use std::sync::Arc;

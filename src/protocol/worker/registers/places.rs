@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use crate::base::types::{Mono, Partition};
-use crate::protocol::model::register::{Ballot, PlaceId, RegisterKey};
+use crate::protocol::model::register::{PlaceId, RegisterKey};
 use crate::protocol::worker::continuation::{RegisterTimer, Timer};
 use crate::protocol::worker::services::Env;
 
@@ -19,7 +19,6 @@ const IDLE_TIMEOUTS: u64 = 20;
 pub struct Places {
     /// Each one's key, and since when it is empty.
     empty: BTreeMap<(Partition, PlaceId), (RegisterKey, Mono)>,
-    issued: u32,
     is_armed: bool,
 }
 
@@ -38,11 +37,6 @@ impl Places {
 
     pub fn has_any(&self, partition: Partition) -> bool {
         self.empty.range((partition, PlaceId(0))..).next().is_some_and(|it| it.0.0 == partition)
-    }
-
-    pub fn issue(&mut self, ballot: Ballot) -> PlaceId {
-        self.issued = self.issued.wrapping_add(1);
-        PlaceId(ballot.stamp(self.issued).0)
     }
 
     pub fn insert(&mut self, partition: Partition, id: PlaceId, key: RegisterKey, env: &mut Env) {

@@ -292,6 +292,9 @@ impl Proposer {
     /// state, other replicas may lack it: it comes from a late repair, from GC or from freeing a value.
     pub fn on_record_changed(&mut self, partition: Partition, ballot: Ballot, cx: &mut Context) {
         let Some(term) = self.terms.get_mut(&partition) else { return };
+        if ballot == Ballot::default() {
+            term.on_removal();
+        }
         if term.ballot() != Some(ballot) {
             if !cx.env.has(SeededDefect::SettledSurvivesRepair) {
                 term.settlement.clear();

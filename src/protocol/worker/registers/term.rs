@@ -24,6 +24,7 @@ use super::shared::{Lost, Results, Shared, ended};
 use super::takeover::newest_journal;
 use super::turn::{Surroundings, Turn, TurnProgress};
 use super::turns::Turns;
+use super::vacancy::Vacancy;
 use crate::base::types::{NodeId, RoundNumber};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::register::{
@@ -53,6 +54,7 @@ pub struct Term {
     publishing: usize,
     contact: Contact,
     pub settlement: Settlement,
+    vacancy: Vacancy,
     /// `None` until the term has met a transaction, a query or a journal.
     turns: Option<Box<Turns>>,
 }
@@ -81,6 +83,7 @@ impl Term {
             publishing: 0,
             contact: Contact::default(),
             settlement: Settlement::default(),
+            vacancy: Vacancy::default(),
             turns: None,
         }
     }
@@ -139,6 +142,7 @@ impl Term {
     ) {
         self.electors = Electors::new(prepare);
         let stamps = self.stamps.insert(Stamps { ballot, used: 0 });
+        self.vacancy.renew(stamps);
         self.contact.on_win(&self.route, cx);
         if let Some(journal) = newest_journal(prepare) {
             let gc_round = cx.gc.own_round(self.route.partition);
@@ -214,7 +218,8 @@ impl Term {
         if self.keys.is_empty() {
             self.electors.on_idle();
         }
-        let place = EmptyPlace { id: places.issue(self.ballot()?), writes: access != Access::Read };
+        let id = PlaceId(self.stamps.as_mut()?.next().0);
+        let place = EmptyPlace { id, writes: access != Access::Read };
         self.keys.entry(key.clone()).or_default().line.reserve(place).then(|| {
             self.phase = Phase::Reserving;
             places.insert(partition, place.id, key, &mut cx.env);
@@ -239,6 +244,13 @@ impl Term {
             queue.line.drop_place(id);
             shared.places.remove(partition, id);
             self.start_batch(&key, shared, cx);
+        }
+    }
+
+    /// The proposer's copy is about to lose a record.
+    pub fn on_removal(&mut self) {
+        if let Some(stamps) = &self.stamps {
+            self.vacancy.renew(stamps);
         }
     }
 
@@ -488,9 +500,10 @@ impl Term {
         let (partition, is_settled) = (self.route.partition, self.settlement.is_settled());
         let result =
             read_cached(partition, key, request, ballot, is_settled, shared.interpreter, cx);
-        let Some(result) = result.filter(|it| request.kept_place(it).is_none()) else {
+        let Some(mut result) = result.filter(|it| request.kept_place(it).is_none()) else {
             return false;
         };
+        self.vacancy.label(&request.operation, &mut result);
         self.confirm(op, request, result, shared, cx);
         true
     }
@@ -595,6 +608,9 @@ impl Term {
             Tally::Won => {
                 if batch.proves_contact() {
                     self.contact.on_win(&self.route, cx);
+                }
+                for (_, request, result) in &mut batch.results {
+                    self.vacancy.label(&request.operation, result);
                 }
                 if let Some(turns) = &mut self.turns {
                     if batch.has_written() && !cx.env.has(SeededDefect::GroupVersionStays) {
