@@ -2,7 +2,7 @@
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reason {
-    /// A transaction or MSET over several keys.
+    /// A transaction or MSET over several keys, or a read of several that keep changing.
     NonAtomic,
     /// A script or WATCH over several keys.
     SeveralKeys,

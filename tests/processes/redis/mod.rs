@@ -6,6 +6,7 @@ mod cluster_mode;
 mod connections;
 mod error_codes;
 mod faults;
+mod multi_reads;
 mod order;
 mod pipelines;
 mod pubsub;

@@ -7,6 +7,7 @@
 //!   queue        holds the plans that have no reply yet, each in a typed state
 //!   pipeline     groups the tasks into rounds of requests, and keeps the replies in order
 //!   messages     keeps published messages in order
+//!   multi_reads  reads the keys of an MGET or EXISTS at one instant, in place of a round
 //!   round        runs one round
 //!   node         sends a request to the core
 //! ```
@@ -24,6 +25,7 @@ mod keyspace;
 mod login;
 mod memory;
 mod messages;
+mod multi_reads;
 mod node;
 mod order;
 mod pipeline;

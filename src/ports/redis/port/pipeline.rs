@@ -1,7 +1,7 @@
 //! Runs the commands of a connection in *rounds*, and keeps their replies in order. It does no I/O.
 //!
 //! A round has one request for each of a few keys, with that key's tasks in order. [`Reserved`] selects
-//! its commands, or else [`Order`] does.
+//! its commands, or else [`Order`] does. A multi-read runs between rounds, after all earlier commands.
 
 use bytes::{Bytes, BytesMut};
 
@@ -93,6 +93,21 @@ impl Pipeline {
         }
     }
 
+    pub(super) fn starts_with_multi_read(&self) -> bool {
+        self.queue.iter().find(|it| !it.is_done()).is_some_and(|it| it.plan.is_multi_read())
+    }
+
+    /// Lends the queue to a multi-read. [`Self::end_multi_read`] must follow.
+    pub(super) fn lend(&mut self) -> (&mut Queue, &mut Width) {
+        (&mut self.queue, &mut self.width)
+    }
+
+    /// `cut_off` is the failure that all further commands would have.
+    pub(super) fn end_multi_read(&mut self, cut_off: Option<&Failure>) {
+        self.advance(cut_off);
+        self.end_run_if_idle();
+    }
+
     /// The commands for which to claim places now, if that can widen the next round.
     pub(super) fn candidates(&mut self) -> Option<Candidates> {
         let setting = self.order.setting;
@@ -176,8 +191,17 @@ impl Pipeline {
             self.reserved.on_result(request, has_failed, &self.queue);
         }
         self.reserved.repeat_lost(&mut self.queue);
+        self.advance(cut_off.as_ref());
+        for (request, commit) in commits {
+            self.messages.on_commit(&mut self.queue, request, commit);
+        }
+        self.reserved.end_round(&self.queue);
+        self.end_run_if_idle();
+    }
+
+    fn advance(&mut self, cut_off: Option<&Failure>) {
         for queued in self.queue.iter_mut().filter(|it| !it.has_run()) {
-            if let Some(failure) = &cut_off {
+            if let Some(failure) = cut_off {
                 // Each further round would wait for the whole timeout too.
                 queued.fail(failure);
             } else if queued.reply_bytes > REPLY_BYTES_MAX {
@@ -185,10 +209,9 @@ impl Pipeline {
             }
             queued.advance();
         }
-        for (request, commit) in commits {
-            self.messages.on_commit(&mut self.queue, request, commit);
-        }
-        self.reserved.end_round(&self.queue);
+    }
+
+    fn end_run_if_idle(&mut self) {
         if self.queue.iter().all(Queued::has_run) {
             self.order.end_run();
         }
@@ -286,8 +309,10 @@ impl Pipeline {
 
     /// The end of a round without places.
     fn plain_end(&self) -> usize {
-        let open = self.queue.iter().enumerate().filter(|(_, it)| !it.is_done());
-        self.order.round_end(open.map(|(at, it)| (at, &it.plan, it.position)))
+        let is_barrier = |it: &Queued| it.plan.is_multi_read() && !it.is_done();
+        let barrier = self.queue.iter().position(is_barrier).unwrap_or(usize::MAX);
+        let open = self.queue.iter().enumerate().take(barrier).filter(|(_, it)| !it.is_done());
+        self.order.round_end(open.map(|(at, it)| (at, &it.plan, it.position))).min(barrier)
     }
 }
 

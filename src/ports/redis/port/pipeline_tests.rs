@@ -116,6 +116,26 @@ fn only_the_commands_of_one_key_or_one_run_share_a_round() {
 }
 
 #[test]
+fn no_round_reaches_into_a_multi_read_or_past_it() {
+    for order in [Strict, Runs, Concurrent] {
+        let mut it = pipeline(order, &["GET a", "MGET a b", "SET a 1", "GET c"]);
+        it.queue[1].plan.needs_instant = true;
+        assert!(!it.starts_with_multi_read() && it.candidates().is_none());
+        assert_eq!(round(&mut it, &[1], vec![Returned::Value(None)]), "$-1 ");
+        assert!(it.starts_with_multi_read());
+    }
+}
+
+#[test]
+fn a_read_of_one_slot_becomes_a_multi_read_once_it_is_split() {
+    let mut it = transactions(Runs, &["MGET {t}a {t}b"], true);
+    it.queue[0].plan.needs_instant = true;
+    assert!(!it.starts_with_multi_read());
+    assert_eq!(round(&mut it, &[1], vec![failed(Cause::TooLarge)]), "");
+    assert!(it.starts_with_multi_read());
+}
+
+#[test]
 fn a_transaction_publishes_only_after_its_commit() {
     for (returned, due, expected) in
         [(output(&[":1"]), 1, "*2 :5 :1 "), (failed(Cause::Unavailable), 0, "-ERR no ")]

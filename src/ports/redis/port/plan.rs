@@ -32,6 +32,8 @@ pub(super) struct Plan {
     pub(super) home: Target,
     /// Whether it may run key by key, if its values turn out too large for a transaction.
     pub(super) may_split: bool,
+    /// Whether it is a read that must show one instant even if it runs key by key.
+    pub(super) needs_instant: bool,
     /// Whether a failed transaction answers with its error for each command. phpredis takes a single
     /// error for a WATCH conflict.
     pub(super) repeats_failure: bool,
@@ -100,6 +102,7 @@ impl Plan {
             channels: None,
             home: Target::Node,
             may_split: false,
+            needs_instant: false,
             repeats_failure: false,
             publishes: false,
             is_local: false,
@@ -172,6 +175,11 @@ impl Plan {
             self.close_tasks();
         }
         self.shape.substitute(&mut shapes);
+    }
+
+    /// Whether its tasks run as a multi-read, and in no round.
+    pub(super) fn is_multi_read(&self) -> bool {
+        self.needs_instant && self.tasks.len() > 1
     }
 
     pub(super) fn publish(&mut self, content: Content) -> Shape {

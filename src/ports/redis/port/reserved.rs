@@ -131,7 +131,7 @@ impl Reserved {
     }
 }
 
-/// The tasks that have not run, up to the first PUBLISH, or task that has not exactly one key.
+/// The tasks that have not run, up to the first PUBLISH, multi-read, or task that has not exactly one key.
 fn steps(queue: &Queue, width: usize) -> impl Iterator<Item = Step<'_>> {
     let mut bytes = 0;
     let mut scripts = FxHashMap::<_, usize>::default();
@@ -144,6 +144,7 @@ fn steps(queue: &Queue, width: usize) -> impl Iterator<Item = Step<'_>> {
         bytes <= ROUND_BYTES
             && count <= SCRIPTS_MAX
             && !queued.plan.publishes
+            && !queued.plan.is_multi_read()
             && queued.plan.tasks.iter().all(|it| it.target.only_key().is_some())
     };
     queue.iter().enumerate().take_while(fits).flat_map(move |(command, queued)| {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use smallvec::SmallVec;
 use tokio::sync::SemaphorePermit;
 
+use super::multi_reads;
 use super::node::Node;
 use super::pipeline::Pipeline;
 use super::pubsub;
@@ -16,6 +17,9 @@ use crate::protocol::model::register::window::Candidates;
 use crate::protocol::model::register::{self, Answer, Operation, Time};
 
 pub(super) async fn run<B: NodeApi>(node: &Node<B>, client: &Arc<Usage>, pipeline: &mut Pipeline) {
+    if pipeline.starts_with_multi_read() {
+        return Box::pin(multi_reads::run(node, client, pipeline)).await;
+    }
     let (end, admission) = match pipeline.candidates() {
         Some(candidates) => Box::pin(reserve(node, pipeline, candidates)).await,
         None => (None, None),

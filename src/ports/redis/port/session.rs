@@ -327,6 +327,9 @@ impl<'a, B: NodeApi> Session<'a, B> {
                 if names_several_keys(command, &args) {
                     plan.home = self.home_of(command, &args).unwrap_or_default();
                     plan.may_split = self.may_split(command) && plan.home != Target::Node;
+                    plan.needs_instant = command.is_divisible()
+                        && !command.writes()
+                        && !self.node.settings.allow_non_atomic;
                 }
                 return self.plan(command, args, &grant, plan).map(Some);
             }
