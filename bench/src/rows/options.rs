@@ -81,7 +81,7 @@ pub enum Row {
     Background,
     /// Queries of sorted groups beside Gets and etcd, and by group and cluster size (1M)
     Groups,
-    /// Transactions on idle and busy register groups, and MGET and DEL in one slot (1k)
+    /// Transactions on idle and busy register groups, MGET and DEL in one slot, and MGET across slots (1k)
     Transactions,
     /// Conditions on counters, backups of busy register groups, and the memory of the largest requests (10k)
     Snapshots,

@@ -1,5 +1,6 @@
-//! What transactions on register groups cost, and Redis commands on several keys of one slot.
+//! What transactions on register groups cost, and Redis commands on several keys.
 
+use std::cell::Cell;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -25,6 +26,9 @@ const IDLE: usize = 48;
 const RATE: f64 = 200.0;
 /// The keys of one Redis command.
 const KEYS: usize = 10;
+/// The keys of an MGET over several slots, and how many of them are written all the time.
+const SPREAD_KEYS: usize = 20;
+const HOT_KEYS: usize = 2;
 
 pub async fn measure(lab: &mut Lab<'_>) -> anyhow::Result<()> {
     over_grpc(lab).await?;
@@ -93,8 +97,8 @@ async fn over_redis(lab: &mut Lab<'_>) -> anyhow::Result<()> {
     let goal = Some(("baseline-redis", AtLeast(0.8)));
 
     let run = async |at: usize| {
-        let tags = Tag::filled(cases[at].1, shape.clients).await?;
-        let calls = tags.into_iter().map(|tag| Call::new(tag, Tag::get_all)).collect();
+        let tags = Keys::tagged(cases[at].1, shape.clients).await?;
+        let calls = tags.into_iter().map(|tag| Call::new(tag, Keys::get_all)).collect();
         cases[at].1.call_in_turn(&shape, calls).await
     };
     let outcomes = lab.rows.series("transactions: MGET of 10", Figure::Rate, &cases, run).await;
@@ -105,9 +109,9 @@ async fn over_redis(lab: &mut Lab<'_>) -> anyhow::Result<()> {
         let began = Instant::now();
         let mut measured = Measured::default();
         while measured.keys == 0 || began.elapsed() < shape.measure {
-            let tags = Tag::filled(cases[at].1, shape.clients).await?;
+            let tags = Keys::tagged(cases[at].1, shape.clients).await?;
             let round = Instant::now();
-            for latency in try_join_all(tags.iter().map(Tag::delete_all)).await? {
+            for latency in try_join_all(tags.iter().map(Keys::delete_all)).await? {
                 measured.writes.record(latency);
                 measured.keys += 1;
             }
@@ -116,7 +120,39 @@ async fn over_redis(lab: &mut Lab<'_>) -> anyhow::Result<()> {
         Ok(measured)
     };
     let outcomes = lab.rows.series("transactions: DEL of 10", Figure::Rate, &cases, run).await;
-    lab.compared(outcomes, goal)
+    lab.compared(outcomes, goal)?;
+    across_slots(lab, &cases).await
+}
+
+/// All clients read the same keys, and each hot key has one writer.
+async fn across_slots(lab: &mut Lab<'_>, cases: &[(&str, &Target)]) -> anyhow::Result<()> {
+    let shape = lab.rows.shape();
+    let (failed, sent) = (Cell::new(0), Cell::new(0));
+    let run = async |at: usize| {
+        let target = cases[at].1;
+        let names = || (0..SPREAD_KEYS).map(|key| format!("spread-{key}")).collect();
+        let fill = |client| Keys::fill(target, client, names());
+        let clients = try_join_all((0..shape.clients.max(HOT_KEYS)).map(fill)).await?;
+        let writer = |key: usize| Call::new(clients[key].clone(), move |it| it.set(key));
+        let load: Load<Call, Phases> = Load::closed((0..HOT_KEYS).map(writer));
+        let calls = clients.into_iter().map(|it| Call::new(it, Keys::get_all)).collect();
+        load.recorder().begin();
+        let measured = target.call_in_turn(&shape, calls).await;
+        load.recorder().end();
+        let writes = load.stop().await.0.into_totals().remove(0);
+        ensure!(writes.errors == 0, "a SET failed: {:?}", writes.first_error);
+        let measured = measured?;
+        if at == 0 {
+            failed.set(failed.get() + measured.errors);
+            sent.set(sent.get() + measured.errors + measured.reads.count());
+        }
+        Ok(measured)
+    };
+    let name = "transactions: MGET of 20 slots beside writers";
+    let outcomes = lab.rows.series(name, Figure::Rate, cases, run).await;
+    lab.compared(outcomes, Some(("baseline-redis", AtLeast(0.6))))?;
+    let percent = 100.0 * failed.get() as f64 / sent.get().max(1) as f64;
+    lab.judge("failed MGETs of 20 slots, %", percent, AtMost(0.1))
 }
 
 /// Moves 1 between two items.
@@ -138,27 +174,33 @@ fn keys_of_other_slots(groups: usize) -> Vec<String> {
     keys.filter(|key| !taken.contains(&RegisterKey::slot(key.as_bytes()))).take(IDLE).collect()
 }
 
-/// Redis keys of one slot.
+/// The Redis keys of one client's commands.
 #[derive(Clone)]
-struct Tag {
+struct Keys {
     pool: Pool,
     keys: Arc<[String]>,
 }
 
-impl Tag {
+impl Keys {
     /// Writes the keys of `count` tags.
-    async fn filled(target: &Target, count: usize) -> anyhow::Result<Vec<Self>> {
-        let fill = async |tag: usize| {
-            let StoreLink::Redis(pool) = target.clients.link(tag) else {
-                anyhow::bail!("MGET and DEL need a Redis port");
-            };
-            let keys: Vec<_> = (0..KEYS).map(|at| format!("{{tag-{tag}}}{at}")).collect();
-            let records: Vec<_> =
-                keys.iter().map(|key| (key.clone().into(), target.data().value())).collect();
-            pool.set_many(&records).await?;
-            Ok(Self { pool, keys: keys.into() })
+    async fn tagged(target: &Target, count: usize) -> anyhow::Result<Vec<Self>> {
+        let names = |tag| (0..KEYS).map(|at| format!("{{tag-{tag}}}{at}")).collect();
+        try_join_all((0..count).map(|tag| Self::fill(target, tag, names(tag)))).await
+    }
+
+    async fn fill(target: &Target, client: usize, keys: Vec<String>) -> anyhow::Result<Self> {
+        let StoreLink::Redis(pool) = target.clients.link(client) else {
+            anyhow::bail!("MGET and DEL need a Redis port");
         };
-        try_join_all((0..count).map(fill)).await
+        let records: Vec<_> =
+            keys.iter().map(|key| (key.clone().into(), target.data().value())).collect();
+        pool.set_many(&records).await?;
+        Ok(Self { pool, keys: keys.into() })
+    }
+
+    async fn set(self, key: usize) -> anyhow::Result<Done> {
+        self.pool.call(&[&[b"SET", self.keys[key].as_bytes(), b"1"]]).await?;
+        Ok(Done::Wrote(1))
     }
 
     async fn get_all(self) -> anyhow::Result<Done> {
