@@ -1,8 +1,12 @@
-//! Deadlines on this node's monotonic clock.
+//! Deadlines on a node's clock.
 //!
 //! A gRPC timeout counts from a request's arrival, so a delayed request can start long after its client
-//! has given up. A client prevents that without synchronised clocks: it reads this node's clock from a
+//! has given up. A client prevents that without synchronised clocks: it reads a node's monotonic clock from a
 //! health check, and sends a deadline on that clock. Both have the form `CLOCK:MILLISECONDS`.
+//!
+//! `CLOCK` is `PROCESS_ORIGIN`, where the origin is the cluster time at which the clock showed zero. Any node can
+//! therefore judge the deadline: a proxy may send the request to another one, and a paused virtual machine
+//! stops the monotonic clock.
 
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
@@ -10,66 +14,94 @@ use std::time::{Duration, Instant};
 use tonic::metadata::{AsciiMetadataValue, MetadataMap};
 use tonic::{Code, Status};
 
+use crate::base::types::Wall;
 use crate::ports::error::not_begun;
+use crate::ports::node::ClusterState;
 use crate::proto::DEADLINE;
 
 static CLOCK: LazyLock<Clock> = LazyLock::new(|| Clock {
-    name: format!("{:016x}", rand::random::<u64>()),
+    process: format!("{:016x}", rand::random::<u64>()),
     origin: Instant::now(),
 });
 
 struct Clock {
-    /// Differs between processes.
-    name: String,
+    process: String,
     origin: Instant,
 }
 
 /// The current time, for a response's metadata.
-pub(crate) fn reading() -> AsciiMetadataValue {
-    let text = format!("{}:{}", CLOCK.name, CLOCK.origin.elapsed().as_millis());
-    text.try_into().expect("digits and a colon are valid metadata")
+pub(crate) fn reading(cluster_time: Wall) -> AsciiMetadataValue {
+    let millis = CLOCK.origin.elapsed().as_millis();
+    let origin = u128::from(cluster_time.0).saturating_sub(millis);
+    let text = format!("{}_{origin}:{millis}", CLOCK.process);
+    text.try_into().expect("digits and punctuation are valid metadata")
 }
 
 /// Shortens `timeout` to the request's deadline, or refuses a request that has missed it.
-///
-/// A deadline on another clock is ignored, because a proxy may send each request to another node.
-pub(crate) fn limit(timeout: Duration, metadata: &MetadataMap) -> Result<Duration, Status> {
-    let Some(deadline) = deadline(metadata) else { return Ok(timeout) };
-    let left = deadline.saturating_sub(CLOCK.origin.elapsed());
-    if left.is_zero() {
-        let message = "the request arrived after its deadline; it was not started";
-        return Err(not_begun("OUT_OF_TIME", Code::DeadlineExceeded, message));
+pub(crate) fn limit(
+    timeout: Duration,
+    metadata: &MetadataMap,
+    node: &impl ClusterState,
+) -> Result<Duration, Status> {
+    let deadline = metadata.get(DEADLINE).and_then(|it| it.to_str().ok());
+    match deadline.and_then(|deadline| time_left(deadline, node.cluster_time())) {
+        Some(Duration::ZERO) => {
+            let message = "the request arrived after its deadline; it was not started";
+            Err(not_begun("OUT_OF_TIME", Code::DeadlineExceeded, message))
+        }
+        left => Ok(left.map_or(timeout, |left| left.min(timeout))),
     }
-    Ok(timeout.min(left))
 }
 
-fn deadline(metadata: &MetadataMap) -> Option<Duration> {
-    let (name, millis) = metadata.get(DEADLINE)?.to_str().ok()?.split_once(':')?;
-    millis.parse().ok().filter(|_| name == CLOCK.name).map(Duration::from_millis)
+/// `None` if it is malformed, or from a node of release 0.1.5, whose clock has no origin.
+fn time_left(deadline: &str, cluster_time: Wall) -> Option<Duration> {
+    let (clock, millis) = deadline.split_once(':')?;
+    let (process, origin) = clock.split_once('_')?;
+    let (origin, millis) = (origin.parse::<u64>().ok()?, millis.parse::<u64>().ok()?);
+    let left = Duration::from_millis(origin.saturating_add(millis).saturating_sub(cluster_time.0));
+    let own = Duration::from_millis(millis).saturating_sub(CLOCK.origin.elapsed());
+    Some(if process == CLOCK.process { left.min(own) } else { left })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const HOUR: Duration = Duration::from_secs(3600);
+    const NOW: Wall = Wall(1_800_000_000_000);
+    const MINUTE: Duration = Duration::from_secs(60);
 
-    fn limit_with(deadline: &str) -> Result<Duration, Code> {
-        let mut metadata = MetadataMap::new();
-        metadata.insert(DEADLINE, deadline.parse().unwrap());
-        limit(HOUR, &metadata).map_err(|status| status.code())
+    /// The clock's name, and its time a minute after a reading.
+    fn in_a_minute() -> (String, u64) {
+        let reading = reading(NOW);
+        let (name, millis) = reading.to_str().unwrap().split_once(':').unwrap();
+        (name.to_owned(), millis.parse::<u64>().unwrap() + 60_000)
     }
 
     #[test]
-    fn only_a_deadline_on_this_clock_limits_a_request() {
-        let reading = reading();
-        let now = reading.to_str().unwrap();
-        let (name, millis) = now.split_once(':').unwrap();
-        let in_a_minute = millis.parse::<u64>().unwrap() + 60_000;
-        assert_eq!(limit_with(now), Err(Code::DeadlineExceeded));
-        assert!(limit_with(&format!("{name}:{in_a_minute}")).unwrap() <= Duration::from_secs(60));
-        for other in [&format!("{name}:{}", u64::MAX), &format!("{name}:soon"), "other:0", "0"] {
-            assert_eq!(limit_with(other), Ok(HOUR), "{other}");
+    fn a_deadline_passes_on_another_node_and_during_a_pause() {
+        let (name, millis) = in_a_minute();
+        let (own, other) = (format!("{name}:{millis}"), format!("other{name}:{millis}"));
+        assert_eq!(time_left(&other, NOW), Some(MINUTE));
+        assert!(time_left(&own, NOW).is_some_and(|left| !left.is_zero() && left <= MINUTE));
+        for deadline in [own, other] {
+            assert_eq!(time_left(&deadline, Wall(NOW.0 + 60_000)), Some(Duration::ZERO));
         }
+    }
+
+    #[test]
+    fn a_cluster_time_that_steps_back_does_not_extend_a_deadline_on_this_clock() {
+        let (name, millis) = in_a_minute();
+        assert_eq!(
+            time_left(&format!("{name}:{}", millis - 60_000), Wall(0)),
+            Some(Duration::ZERO)
+        );
+    }
+
+    #[test]
+    fn a_deadline_that_cannot_be_judged_is_ignored() {
+        for deadline in ["a_1:soon", "a_b:0", "0123456789abcdef:0", "0"] {
+            assert_eq!(time_left(deadline, NOW), None, "{deadline}");
+        }
+        assert!(time_left(&format!("a_{0}:{0}", u64::MAX), NOW) > Some(MINUTE));
     }
 }

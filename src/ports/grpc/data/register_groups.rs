@@ -46,7 +46,7 @@ impl<B: NodeApi> RegisterGroupService<B> {
         let request = register::Request::transact(transaction);
         let _places = Gate::enter(&self.0.requests, count)?;
         unless_given_up().await;
-        let timeout = node_clock::limit(call.timeout, &call.metadata)?;
+        let timeout = node_clock::limit(call.timeout, &call.metadata, &self.0.backend)?;
         for (_, step) in &steps.items {
             self.count_traffic(&step.key, step.action.write.is_some());
         }

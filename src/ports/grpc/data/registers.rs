@@ -80,7 +80,7 @@ impl<B: NodeApi> RegisterService<B> {
         let _place =
             Gate::enter(&self.keys.requests, places(name.len() + operation.value_bytes()))?;
         unless_given_up().await;
-        let timeout = node_clock::limit(call.timeout, &call.metadata)?;
+        let timeout = node_clock::limit(call.timeout, &call.metadata, &self.keys.backend)?;
         let answer = self.run(call, key, operation, timeout).await?;
         let is_changed = answer.status == register::Status::Changed;
         Ok(RegisterWriteResponse {

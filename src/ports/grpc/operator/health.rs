@@ -14,7 +14,7 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 use crate::base::metrics::Limit;
 use crate::ports::admission::usage::Usage;
 use crate::ports::grpc::node_clock;
-use crate::ports::node::Readiness;
+use crate::ports::node::{ClusterState, Readiness};
 use crate::proto::CLOCK;
 
 /// The services that can be asked about; the empty name is the node as a whole.
@@ -68,7 +68,7 @@ pub(crate) struct HealthService<B> {
     extra_watches_max: usize,
 }
 
-impl<B: Readiness> HealthService<B> {
+impl<B: Readiness + ClusterState> HealthService<B> {
     /// Must be called within a tokio runtime.
     pub(crate) fn server(backend: B, extra_watches_max: usize) -> HealthServer<Self> {
         let status = Arc::new(watch::Sender::new(Checks::default()));
@@ -99,7 +99,7 @@ fn response(status: ServingStatus) -> HealthCheckResponse {
 }
 
 #[tonic::async_trait]
-impl<B: Readiness> Health for HealthService<B> {
+impl<B: Readiness + ClusterState> Health for HealthService<B> {
     async fn check(
         &self,
         request: Request<HealthCheckRequest>,
@@ -110,7 +110,7 @@ impl<B: Readiness> Health for HealthService<B> {
             return Err(Status::not_found(told));
         }
         let mut response = Response::new(response(status));
-        response.metadata_mut().insert(CLOCK, node_clock::reading());
+        response.metadata_mut().insert(CLOCK, node_clock::reading(self.backend.cluster_time()));
         Ok(response)
     }
 
