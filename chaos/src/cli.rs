@@ -496,12 +496,12 @@ fn tell_verdict(out: &mut impl Write, history: &History, judged: &Judged) -> std
         found.silence_us as f64 / 1e6,
         found.key_silence_us as f64 / 1e6
     )?;
-    if let Some(Repairs { hints_written, hints_replayed, read_repairs }) = judged.repairs {
+    if let Some(Repairs { hints_written, hints_replayed, records_repaired }) = judged.repairs {
         writeln!(
             out,
             "  handoff       {hints_replayed} hints replayed, from {hints_written} writes"
         )?;
-        writeln!(out, "  read repair   {read_repairs} records")?;
+        writeln!(out, "  read repair   {records_repaired} records")?;
     }
     writeln!(out, "  faults        {}", faults(history).len())
 }

@@ -69,7 +69,7 @@ impl Tally {
         let before = last.counters.filter(|_| !has_restarted).unwrap_or_default();
         self.sum.hints_written += now.hints_written.saturating_sub(before.hints_written);
         self.sum.hints_replayed += now.hints_replayed.saturating_sub(before.hints_replayed);
-        self.sum.read_repairs += now.repairs_sent.saturating_sub(before.repairs_sent);
+        self.sum.records_repaired += now.repairs_sent.saturating_sub(before.repairs_sent);
     }
 }
 

@@ -342,7 +342,7 @@ impl Write {
         };
         let id = self.request_id.unwrap_or_else(rand::random);
         let (request_id, sloppy) = (Some(id.to_be_bytes()), options.sloppy(client));
-        Ok((WriteOptions { context, request_id, sloppy, ..WriteOptions::default() }, id))
+        Ok((WriteOptions { sloppy, context, request_id, ..WriteOptions::default() }, id))
     }
 
     fn report(

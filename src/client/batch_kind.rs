@@ -237,6 +237,7 @@ impl Kind for InGroup<Sets> {
     }
 }
 
+#[expect(clippy::result_large_err, reason = "the response holds the errors unboxed too")]
 fn readings(answer: proto::BatchGetResponse) -> Vec<Outcome<Reading>> {
     use proto::batch_get_result::Result as Is;
     let outcome = |result: proto::BatchGetResult| match result.result {
@@ -247,6 +248,7 @@ fn readings(answer: proto::BatchGetResponse) -> Vec<Outcome<Reading>> {
     answer.results.into_iter().map(outcome).collect()
 }
 
+#[expect(clippy::result_large_err, reason = "the response holds the errors unboxed too")]
 fn written(response: Response<proto::BatchSetResponse>) -> Response<Vec<Outcome<Written>>> {
     use proto::batch_set_result::Result as Is;
     let outcome = |result: proto::BatchSetResult| match result.result {

@@ -306,7 +306,7 @@ pub struct Repairs {
     /// Hints that were delivered. One hint can hold several writes.
     pub hints_replayed: u64,
     /// Records that read repair sent.
-    pub read_repairs: u64,
+    pub records_repaired: u64,
 }
 
 /// What a key reads as when all is over.

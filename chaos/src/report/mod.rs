@@ -118,7 +118,7 @@ fn numbers(history: &History, judged: &Judged) -> String {
     if let Some(repairs) = judged.repairs {
         let count = |count: u64| grouped(usize::try_from(count).unwrap_or(usize::MAX));
         tiles.push(("hints replayed", count(repairs.hints_replayed), ""));
-        tiles.push(("read repairs", count(repairs.read_repairs), ""));
+        tiles.push(("read repairs", count(repairs.records_repaired), ""));
     }
     let mut text = "<section class=\"tiles\">\n".to_owned();
     for (what, number, class) in tiles {

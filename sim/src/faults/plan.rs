@@ -290,11 +290,7 @@ impl Plan {
                     self.push(at, Fault::WallClock(node, offset, FaultKind::ClockStrobe));
                 }
             }
-            Kind::Damage => {
-                let victim = self.victim(node);
-                let fault = if rng.random_ratio(2, 3) { Fault::Flip } else { Fault::Misdirect };
-                self.push(at, fault(victim));
-            }
+            Kind::Damage => self.draw_damage(node, at, rng),
             Kind::Wipe => {
                 let victim = self.victim(node);
                 self.push(at, Fault::Wipe(victim));
@@ -323,6 +319,12 @@ impl Plan {
             | Kind::ZoneLoss
             | Kind::UnwitnessedRollback => {}
         }
+    }
+
+    fn draw_damage(&mut self, node: usize, at: Time, rng: &mut ChaCha8Rng) {
+        let victim = self.victim(node);
+        let fault = if rng.random_ratio(2, 3) { Fault::Flip } else { Fault::Misdirect };
+        self.push(at, fault(victim));
     }
 
     /// Somebody dies for good, and is given up.

@@ -13,6 +13,7 @@ use coterie::protocol::step::Tuning;
 use coterie::protocol::wire::message::PeerMessage;
 
 use super::support::{key, set};
+use crate::checks::shown::Premises;
 use crate::model::clock::SECOND;
 use crate::model::history::End;
 use crate::model::node::held_at;
@@ -242,7 +243,8 @@ fn read_after_slow_write(defect: Option<SeededDefect>) -> (Vec<String>, Vec<Chec
     assert!(matches!(s.world.history.ops[write].end, Some(End::Written(_))));
     s.run(1_000);
     let read = s.get(3, "w", Consistency::All).unwrap();
-    s.world.judge(&BTreeSet::from([key("w")]), &SmallMap::new());
+    let premises = Premises { clock_resolution: None };
+    s.world.judge(&BTreeSet::from([key("w")]), &SmallMap::new(), premises);
     (read, s.violations().iter().map(|it| it.check).collect())
 }
 

@@ -49,6 +49,7 @@ pub(crate) enum Answer {
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
+#[expect(clippy::struct_excessive_bools, reason = "a protobuf message")]
 struct Frame {
     #[prost(fixed64, tag = "1")]
     id: u64,

@@ -60,7 +60,7 @@ impl fmt::Display for Read<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.node {
             Some(node) => {
-                write!(f, "a read through {node} at {:.3} s", self.began_us as f64 / 1e6)?
+                write!(f, "a read through {node} at {:.3} s", self.began_us as f64 / 1e6)?;
             }
             None => f.write_str("the final read")?,
         }

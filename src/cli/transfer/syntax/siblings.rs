@@ -17,7 +17,8 @@ use crate::cli::transfer::record::{LineError, Record, Sibling};
 
 #[derive(Debug, Serialize)]
 pub struct Siblings {
-    siblings: usize,
+    #[serde(rename = "siblings")]
+    count: usize,
     all: Vec<Value>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     concurrent_delete: bool,
@@ -41,7 +42,7 @@ impl Siblings {
             Value { text, base64, expires_ms }
         };
         record.has_siblings().then(|| Self {
-            siblings: record.siblings.len(),
+            count: record.siblings.len(),
             all: record.values().map(value).collect(),
             concurrent_delete: record.has_concurrent_delete,
         })

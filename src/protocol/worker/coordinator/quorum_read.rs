@@ -292,7 +292,7 @@ impl QuorumRead {
             let name = self.route.view.name_of(who.node).cloned();
             match answer {
                 Answer::Received { is_confirmed: false, .. } if is_default => {
-                    failure.missing.extend(name)
+                    failure.missing.extend(name);
                 }
                 Answer::Received { .. } => failure.reached.extend(name),
                 // Most fallbacks have no hint for the key, which is no fault of theirs.

@@ -129,7 +129,7 @@ fn all_replicas_together_need_no_confirmation() {
     cluster.set(1, &key, "new");
     assert_eq!(cluster.get(2, &key, Consistency::Quorum), ["new"]);
     assert_eq!(cluster.scan(0, key.partition(64), Consistency::Quorum), Some(vec![key]));
-    assert_eq!(cluster.unchecked, []);
+    assert!(cluster.unchecked.is_empty());
 }
 
 #[test]
@@ -137,7 +137,7 @@ fn one_complete_copy_of_two_is_enough_for_the_read_before_a_write() {
     let (mut cluster, key) = Cluster::new(2, 2).with_value("old");
     cluster.damage(1, &key);
     cluster.set(0, &key, "new");
-    assert_eq!(cluster.unchecked, []);
+    assert!(cluster.unchecked.is_empty());
 }
 
 #[test]
