@@ -95,6 +95,8 @@ fn every_defect_is_hunted_or_has_a_schedule() {
         SeededDefect::DeleteEngineAfterLoss,
         SeededDefect::JoinsWaitForDeadMember,
         SeededDefect::DelayRunsWhileBlocked,
+        // The tests of registers search for this one.
+        SeededDefect::ReadKeyByKey,
         // The tests of snapshots search for these.
         SeededDefect::GroupVersionStays,
         SeededDefect::PageTakenForOneInstant,

@@ -278,6 +278,8 @@ seeded_defects! {
     HideConflict,
     /// A peer that was away attests to a restarted node's disk, like a witness.
     AbsentPeerVouches,
+    /// A read of several slots takes no places, and compares no versions.
+    ReadKeyByKey,
 }
 
 impl SeededDefect {

@@ -2,6 +2,8 @@
 //!
 //! That order must contain each connection's order, each key's order of versions, and real time. It
 //! exists unless these three form a cycle. A write with an unknown outcome counts only if a read has seen it.
+//!
+//! An MGET shows one instant, so whatever precedes one of its reads precedes them all.
 
 use crate::model::pipeline::{Command, Outcome, Pipeline};
 use crate::model::program::Verb;
@@ -68,6 +70,14 @@ impl Event<'_> {
     }
 
     fn precedes(&self, later: &Self) -> bool {
+        let pipeline = later.pipeline;
+        if pipeline.multi_read.is_none() || std::ptr::eq(self.pipeline, pipeline) {
+            return self.precedes_command(later);
+        }
+        pipeline.commands.iter().any(|command| self.precedes_command(&Self { pipeline, command }))
+    }
+
+    fn precedes_command(&self, later: &Self) -> bool {
         let (own, other) = (self.command, later.command);
         if self.is_unknown() {
             return later.value() == Some(own.number);

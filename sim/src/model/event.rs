@@ -43,7 +43,7 @@ pub(crate) enum Event {
     RegisterResult { call: usize, result: Option<RegisterResult> },
     /// A worker gets an input from a pipeline or from the bus.
     Input { node: usize, boot: u64, worker: usize, input: Box<WorkerInput> },
-    /// A pipeline goes on, if its claims are answered.
+    /// A pipeline goes on, if its claims are answered or its pause is over.
     Reserved { pipeline: usize },
     /// A process hears of the cluster.
     News { node: usize, boot: u64, news: News },

@@ -1,7 +1,8 @@
 //! A connection that has sent a pipeline, and what became of its commands.
 
+use coterie::protocol::model::register::multi_read::MultiRead;
 use coterie::protocol::model::register::window::{Candidates, Window};
-use coterie::protocol::model::register::{Place, RegisterKey, Reservation};
+use coterie::protocol::model::register::{Claim, Place, RegisterKey, Reservation};
 
 use super::clock::Time;
 use super::program::Verb;
@@ -13,6 +14,8 @@ pub(crate) struct Pipeline {
     pub(crate) commands: Vec<Command>,
     /// Whether its only command is sent as a transaction.
     pub(crate) is_transaction: bool,
+    /// Set if its commands are the keys of one MGET, which must show one instant.
+    pub(crate) multi_read: Option<MultiRead>,
     pub(crate) window: Window,
     pub(crate) state: PipelineState,
 }
@@ -48,5 +51,12 @@ pub(crate) enum PipelineState {
     Reserving(Candidates, Vec<Option<Reservation>>),
     /// The call of each request of the round, and its commands.
     Running(Vec<(usize, Vec<usize>)>),
+    /// The claims of an MGET, by command.
+    Claiming(Vec<(usize, Claim)>, Vec<Option<Reservation>>),
+    /// The calls of an MGET, each with its command.
+    Reading {
+        calls: Vec<(usize, usize)>,
+        is_pivot: bool,
+    },
     Over,
 }

@@ -105,6 +105,9 @@ fn count_register_calls(world: &World, counts: &mut Counters) {
     }
     let filled = world.history.registers.iter().filter(|it| it.request.place.is_some());
     counts.extend([("places", filled.count() as u64)]);
+    let multi_reads = world.history.pipelines.iter().filter(|it| it.multi_read.is_some());
+    let shown = multi_reads.filter(|it| it.commands[0].end.is_some());
+    counts.extend([("multi_reads", shown.count() as u64)]);
     let in_turns = world.history.registers.iter().filter(|it| it.request.operation.needs_turn());
     let answered = in_turns.filter(|it| matches!(it.end, Some((_, Some(Ok(_))))));
     counts.extend([("transactions_and_queries", answered.count() as u64)]);

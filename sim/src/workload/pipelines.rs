@@ -1,8 +1,9 @@
-//! Connections that send short pipelines over a few shared keys, in bursts.
+//! Connections that send short pipelines over a few shared keys, in bursts, and MGETs of those keys.
 
+use coterie::protocol::defect::SeededDefect;
 use coterie::protocol::model::register::RegisterKey;
 use rand::rngs::ChaCha8Rng;
-use rand::seq::IndexedRandom as _;
+use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use rand::{RngExt, SeedableRng};
 
 use crate::model::program::Verb;
@@ -47,6 +48,17 @@ impl Pipelines {
         if self.turns_left > 0 {
             self.turns_left -= 1;
             (0..self.rng.random_range(1..=3)).for_each(|_| self.send(world));
+            self.read_all(world);
+        }
+    }
+
+    /// Sends an MGET to any node. Its places would slow down the search for other seeded defects.
+    fn read_all(&mut self, world: &mut World) {
+        let is_wanted = world.config.defect.is_none_or(|it| it == SeededDefect::ReadKeyByKey);
+        if is_wanted && self.rng.random_ratio(1, 2) && world.history.admit() {
+            let mut keys = self.keys.clone();
+            keys.shuffle(&mut self.rng);
+            world.send_multi_read(self.rng.random_range(0..world.config.nodes), keys);
         }
     }
 

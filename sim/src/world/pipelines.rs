@@ -3,8 +3,8 @@
 use coterie::base::collections::SmallMap;
 use coterie::protocol::model::register::window::{Assignment, Fate, Step, Window, repeat_from};
 use coterie::protocol::model::register::{
-    Access, Operation, Place, Refusal, RegisterError, RegisterKey, Request, Reservation, Status,
-    Transaction, TransactionBody,
+    Access, Claim, Operation, Place, Refusal, RegisterError, RegisterKey, Request, Reservation,
+    Status, Transaction, TransactionBody,
 };
 use coterie::protocol::step::Ticket;
 use coterie::protocol::wire::allowance::Allowance;
@@ -37,7 +37,11 @@ impl World {
         index
     }
 
-    fn add_pipeline(&mut self, node: usize, commands: Vec<(RegisterKey, Verb)>) -> usize {
+    pub(super) fn add_pipeline(
+        &mut self,
+        node: usize,
+        commands: Vec<(RegisterKey, Verb)>,
+    ) -> usize {
         let last = self.history.pipelines.last().and_then(|it| it.commands.last());
         let numbers = last.map_or(1, |it| it.number + 1)..;
         let command = |((key, verb), number)| Command {
@@ -55,6 +59,7 @@ impl World {
             begin: self.time,
             commands,
             is_transaction: false,
+            multi_read: None,
             window,
             state: PipelineState::Over,
         });
@@ -83,20 +88,24 @@ impl World {
                 let requests = std::mem::take(requests);
                 self.end_round(index, &requests);
             }
+            PipelineState::Claiming(..) | PipelineState::Reading { .. } => {
+                self.advance_multi_read(index);
+            }
             PipelineState::Running(_) | PipelineState::Over => {}
         }
     }
 
     pub(super) fn reserved(&mut self, worker: usize, ticket: Ticket, answers: Vec<Reservation>) {
         let (index, config) = (usize::try_from(ticket.0).unwrap(), &self.config);
-        let PipelineState::Reserving(candidates, all) = &mut self.history.pipelines[index].state
-        else {
-            unreachable!("claims are answered once");
+        let (claims, all): (Vec<&Claim>, _) = match &mut self.history.pipelines[index].state {
+            PipelineState::Reserving(candidates, all) => (candidates.claims.iter().collect(), all),
+            PipelineState::Claiming(claims, all) => (claims.iter().map(|it| &it.1).collect(), all),
+            _ => unreachable!("claims are answered once"),
         };
-        let own =
-            candidates.claims.iter().zip(all).filter(|it| {
-                it.0.key.partition(config.partitions).worker(config.workers) == worker
-            });
+        let own = claims
+            .into_iter()
+            .zip(all)
+            .filter(|it| it.0.key.partition(config.partitions).worker(config.workers) == worker);
         own.zip(answers).for_each(|((_, slot), answer)| *slot = Some(answer));
         self.schedule(WAY, Event::Reserved { pipeline: index });
     }
@@ -124,7 +133,7 @@ impl World {
         self.schedule(WAY, Event::Input { node, boot, worker, input });
     }
 
-    fn release(&mut self, index: usize, places: Vec<Place>) {
+    pub(super) fn release(&mut self, index: usize, places: Vec<Place>) {
         for place in places {
             let worker = place.partition.worker(self.config.workers);
             self.send_input(
@@ -147,13 +156,17 @@ impl World {
         let Some(candidates) = kept.is_empty().then(|| window.select(steps)).flatten() else {
             return self.send_round(index, kept);
         };
+        let (node, claims) = (*node, candidates.claims.clone());
+        *state = PipelineState::Reserving(candidates, vec![None; claims.len()]);
+        self.send_claims(index, node, claims);
+    }
+
+    pub(super) fn send_claims(&mut self, index: usize, node: usize, claims: Vec<Claim>) {
         let mut by_worker = SmallMap::<usize, Vec<_>>::new();
-        for claim in &candidates.claims {
+        for claim in claims {
             let worker = claim.key.partition(self.config.partitions).worker(self.config.workers);
-            by_worker.entry(worker).or_default().push(claim.clone());
+            by_worker.entry(worker).or_default().push(claim);
         }
-        let (node, answers) = (*node, vec![None; candidates.claims.len()]);
-        *state = PipelineState::Reserving(candidates, answers);
         for (worker, claims) in by_worker {
             self.send_input(node, worker, WorkerInput::Reserve(Ticket(index as u64), claims));
         }

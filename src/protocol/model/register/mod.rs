@@ -8,7 +8,7 @@ mod evaluation;
 mod journal;
 mod key;
 mod mark;
-pub(crate) mod multi_read;
+pub mod multi_read;
 mod operation;
 mod place;
 mod program;

@@ -25,6 +25,7 @@ use std::time::Duration;
 use super::key::RegisterKey;
 use super::place::{Access, Claim, Place, Reservation};
 use super::transaction::Transaction;
+use crate::protocol::defect::{Defects, SeededDefect};
 
 /// A longer read would block writers for many rounds, so at first it holds only restless registers.
 const EAGER_HOLDS_MAX: usize = 1024;
@@ -46,7 +47,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(32);
 const SMALL_BYTES: usize = 1024;
 
 #[derive(Debug)]
-pub(crate) struct MultiRead {
+pub struct MultiRead {
     entries: Vec<Entry>,
     /// The entries after so many are dropped at their first difficulty.
     required: usize,
@@ -63,11 +64,12 @@ pub(crate) struct MultiRead {
     /// The entries that this pass has yet to read, in order.
     unread: VecDeque<usize>,
     spare: Vec<Place>,
+    pub defects: Defects,
 }
 
 /// What the caller must do next. Entries are named by their indexes.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Action {
+pub enum Action {
     /// Send the claims, and pass each answer to [`MultiRead::on_claim`].
     Claim(Vec<(usize, Claim)>),
     /// Fetch these registers of one slot in one request, and call [`MultiRead::on_pivot`].
@@ -82,7 +84,7 @@ pub(crate) enum Action {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Read {
+pub struct Read {
     pub entry: usize,
     pub place: Option<Place>,
     /// If false, the caller keeps the value that it has, and asks only for a sighting.
@@ -91,14 +93,14 @@ pub(crate) struct Read {
 
 /// What a read has found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Sighting {
+pub struct Sighting {
     /// As a program gets it.
     pub version: u64,
     pub exists: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Outcome {
+pub enum Outcome {
     /// With the size of the value, if it was fetched.
     Found(Sighting, Option<usize>),
     /// It has not run, and has kept its place.
@@ -131,7 +133,7 @@ struct Entry {
 
 impl MultiRead {
     /// The first `required` keys must be distinct, and of one database.
-    pub(crate) fn new(keys: Vec<RegisterKey>, required: usize, has_dated_places: bool) -> Self {
+    pub fn new(keys: Vec<RegisterKey>, required: usize, has_dated_places: bool) -> Self {
         let entry = |key| Entry {
             key,
             seen: None,
@@ -152,11 +154,12 @@ impl MultiRead {
             has_lost_pivot: false,
             unread: VecDeque::new(),
             spare: Vec::new(),
+            defects: Defects::default(),
         }
     }
 
     /// The previous action must have all its results. At most `width` reads are sent together.
-    pub(crate) fn next(&mut self, width: usize, is_overdue: bool) -> Action {
+    pub fn next(&mut self, width: usize, is_overdue: bool) -> Action {
         loop {
             match self.stage {
                 Stage::Starting => self.start_pass(),
@@ -179,14 +182,14 @@ impl MultiRead {
         }
     }
 
-    pub(crate) fn on_claim(&mut self, entry: usize, answer: Reservation) {
+    pub fn on_claim(&mut self, entry: usize, answer: Reservation) {
         let entry = &mut self.entries[entry];
         entry.reservation = Some(answer);
         entry.has_had_place |= entry.is_held();
     }
 
     /// After a failure, its registers are read like the others.
-    pub(crate) fn on_pivot(&mut self, has_succeeded: bool) {
+    pub fn on_pivot(&mut self, has_succeeded: bool) {
         self.has_lost_pivot |= !has_succeeded;
         for at in std::mem::take(&mut self.pivot) {
             let entry = &mut self.entries[at];
@@ -196,7 +199,7 @@ impl MultiRead {
         self.unread.retain(|&at| !self.entries[at].is_proven);
     }
 
-    pub(crate) fn on_read(&mut self, at: usize, outcome: Outcome) {
+    pub fn on_read(&mut self, at: usize, outcome: Outcome) {
         let entry = &mut self.entries[at];
         match outcome {
             Outcome::Postponed => self.unread.push_front(at),
@@ -218,12 +221,12 @@ impl MultiRead {
     }
 
     /// The places that it will not fill. The caller releases them before each action.
-    pub(crate) fn take_spare_places(&mut self) -> Vec<Place> {
+    pub fn take_spare_places(&mut self) -> Vec<Place> {
         std::mem::take(&mut self.spare)
     }
 
     /// Ends it early, and returns the places to release.
-    pub(crate) fn abandon(&mut self) -> Vec<Place> {
+    pub fn abandon(&mut self) -> Vec<Place> {
         self.truncate(0);
         self.take_spare_places()
     }
@@ -240,7 +243,7 @@ impl MultiRead {
             // The pivot would wait for a place in its own slot.
             claimed.extend(quiet.into_iter().filter(|at| !is_in_slot(at)));
         }
-        claimed.truncate(HOLDS_MAX);
+        claimed.truncate(if self.defects.has(SeededDefect::ReadKeyByKey) { 0 } else { HOLDS_MAX });
         (self.pivot, self.claimed, self.stage) = (pivot, claimed, Stage::Claiming(0));
         self.entries.iter_mut().for_each(|entry| entry.is_proven = false);
     }
@@ -283,7 +286,8 @@ impl MultiRead {
         self.drop_optional_from(|entry| !entry.is_proven);
         self.pass += 1;
         self.stage = Stage::Starting;
-        if self.entries.iter().all(|entry| entry.is_proven) {
+        let needs_no_proof = self.defects.has(SeededDefect::ReadKeyByKey);
+        if self.entries.iter().all(|entry| entry.is_proven || needs_no_proof) {
             Action::Done(self.entries.len())
         } else if self.pass >= PASSES_MAX || is_overdue && self.pass >= PASSES_MIN {
             Action::GiveUp
