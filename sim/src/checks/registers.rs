@@ -9,6 +9,7 @@ use coterie::protocol::model::register::RegisterKey;
 
 use super::observed::Observed;
 use super::{pipelines, slots};
+use crate::model::clock::Time;
 use crate::model::history::{GroupScan, RegisterCall};
 use crate::world::state::World;
 
@@ -48,8 +49,20 @@ impl World {
             let scans: Vec<_> = scans.collect();
             histories.add(self, slots::judge(observed, numbers, &scans), numbers, &scans);
         }
-        histories.violations.extend(pipelines::judge(&self.history.pipelines));
+        let piped = self.history.registers.iter().filter(|it| it.pipeline.is_some());
+        if !self.met_rollback(piped, self.time) {
+            histories.violations.extend(pipelines::judge(&self.history.pipelines));
+        }
         histories
+    }
+
+    /// Whether one of these calls, begun by `until`, may have been served from an old copy of a disk that
+    /// no node could know of. What it has read or overwritten there stays so.
+    fn met_rollback<'a>(&self, calls: impl Iterator<Item = &'a RegisterCall>, until: Time) -> bool {
+        calls.filter(|call| call.begin <= until).any(|call| {
+            let ended = call.end.as_ref().map_or(self.time, |(time, _)| *time);
+            self.observer.was_rolled_back(call.begin, ended)
+        })
     }
 }
 
@@ -67,11 +80,11 @@ impl Histories {
             let end = numbers.get(at).and_then(|call| world.history.registers[*call].end.as_ref());
             end.map_or(world.time, |(time, _)| *time)
         };
+        let calls = numbers.iter().map(|call| &world.history.registers[*call]);
         match verdict {
             HistoryVerdict::Linearizable => {}
             HistoryVerdict::Undecided => self.undecided += 1,
-            // What a rolled-back disk has lost or overwritten stays so.
-            HistoryVerdict::Violated(at) if world.observer.was_rolled_back(0, ended(at)) => {}
+            HistoryVerdict::Violated(at) if world.met_rollback(calls.clone(), ended(at)) => {}
             HistoryVerdict::Violated(at) if at >= numbers.len() => {
                 self.violations.push(format!("no order explains {:?}", scans[at - numbers.len()]));
             }

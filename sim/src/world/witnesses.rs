@@ -7,7 +7,7 @@ use coterie::protocol::control::ControlInput;
 
 use super::state::World;
 use crate::model::clock::SECOND;
-use crate::model::node::Audience;
+use crate::model::node::{Audience, SimNode};
 
 /// A node that has a majority knows by then that a silent peer is away.
 const ABSENT_MS: u64 = 2_000;
@@ -51,8 +51,11 @@ impl World {
             .filter(|peer| *peer != at && !audience.absent.contains(peer))
             .filter(|&peer| control.admitted_id(&self.nodes[peer].name).is_some())
             .collect();
-        let cannot_know =
-            |&peer: &usize| has_answered(peer) && !audience.informed.contains(&self.nodes[peer].id);
+        let cannot_know = |&peer: &usize| {
+            let SimNode { id, generation, process, .. } = &self.nodes[peer];
+            let remembers = process.is_some() && audience.heard.contains_key(&(*id, *generation));
+            has_answered(peer) && !remembers && !audience.informed.contains(id)
+        };
         if self.admin_commands.consent.rollback
             || present.is_empty()
             || present.iter().any(cannot_know)
