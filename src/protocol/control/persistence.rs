@@ -39,6 +39,8 @@ pub(crate) enum Pending {
     /// The removal of the lost-partition markers of a node that replaces nobody.
     Unmarked,
     Features(Steps),
+    /// A commit whose number this peer must hear.
+    Announce(NodeId),
     /// Nothing waits for the write.
     Nothing,
 }

@@ -45,6 +45,7 @@ impl Control {
                 self.recovery.fencing.on_unmarked();
                 self.refresh_view();
             }
+            Pending::Announce(to) => self.recovery.rollback.send_mark(env, peers, to),
             Pending::Nothing => {}
         }
     }

@@ -14,6 +14,7 @@
 use super::marks::Marks;
 use super::starts::Starts;
 use super::witnesses::Witnesses;
+use crate::base::collections::SmallSet;
 use crate::base::types::{CommitNumber, Mono, NodeId, NodeName};
 use crate::protocol::control::cluster::Cluster;
 use crate::protocol::control::connections::peers::{Peer, Peers};
@@ -55,6 +56,8 @@ pub(crate) struct RollbackDetector {
     has_survivor: bool,
     /// When the wait for the remaining members began.
     attested_at: Option<Mono>,
+    /// The peers that are shutting down, and for which a commit has been made.
+    leaving: SmallSet<NodeId>,
 }
 
 impl RollbackDetector {
@@ -68,6 +71,7 @@ impl RollbackDetector {
             resumed: false,
             has_survivor: false,
             attested_at: None,
+            leaving: SmallSet::new(),
         }
     }
 
@@ -175,6 +179,7 @@ impl RollbackDetector {
         let is_settled = env.conditions().confirmed || self.resumed || self.is_accepted;
         if is_settled || self.is_vouched_for(env, peers, cluster, has_consent) {
             self.note_confirmed(env, peers, cluster);
+            self.commit_for_leaving_peers(env, peers);
             return true;
         }
         if !was_waiting && !self.awaited.is_empty() {
@@ -237,6 +242,20 @@ impl RollbackDetector {
             *id != env.identity.id && !self.marks.has_answered(*id) && cluster.is_voter(*id)
         };
         self.marks.known().filter(is_silent).any(|id| env.is_within(since, patience_ms(id) * 1000))
+    }
+
+    /// Makes a commit for each peer that begins to shut down, so that its mark exposes every earlier
+    /// copy of this disk. Such a copy lists the peer as a witness, and may lack no other commit that it knows.
+    fn commit_for_leaving_peers(&mut self, env: &mut Env, peers: &Peers) {
+        let is_leaving =
+            |peer: &Peer| peer.is_connected() && peer.gossip_state() == MemberState::Down;
+        let leaving: SmallSet<NodeId> =
+            peers.iter().filter(|(_, peer)| is_leaving(peer)).map(|(id, _)| id).collect();
+        for id in leaving.difference(&self.leaving) {
+            // Only the commit's number matters, so it repeats an entry that no longer changes.
+            env.persist(vec![self.starts.to_stored()], Pending::Announce(*id));
+        }
+        self.leaving = leaving;
     }
 
     /// Both entries go into one commit, so the witnesses are those of the last confirmed process.

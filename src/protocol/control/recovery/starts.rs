@@ -60,6 +60,10 @@ impl Starts {
             let Some(least) = self.least_telling() else { break };
             self.by_generation.remove(&least);
         }
+        self.to_stored()
+    }
+
+    pub(crate) fn to_stored(&self) -> Change {
         put(STARTS_KEY, |out| self.encode(out))
     }
 

@@ -58,6 +58,22 @@ fn a_peer_that_was_away_confirms_no_disk_however_often_they_restart() {
 }
 
 #[test]
+fn a_peer_that_shuts_down_exposes_an_earlier_copy_of_an_idle_disk() {
+    let mut world = cluster(11, 3, 3);
+    world.run_ms(10_000);
+    let (old, snapshot) = (world.nodes[0].id, world.snapshot(0));
+    world.step(2, ControlInput::Draining);
+    world.run_ms(250);
+    world.kill_for(2, 10_000);
+    (0..20).for_each(|_| world.write(0));
+    (0..2).for_each(|it| world.kill(it));
+    world.put_back(0, snapshot);
+    [0, 2].into_iter().for_each(|it| world.start(it));
+    world.reach(AT_ONCE_MS, |w| w.nodes[0].id != old);
+    assert_eq!(world.control(0).late_rollback(), None, "it has served nothing");
+}
+
+#[test]
 fn a_majority_of_five_without_a_witness_confirms_nothing() {
     let mut world = cluster(2, 5, 3);
     world.kill(3);
