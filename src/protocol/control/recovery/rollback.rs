@@ -128,7 +128,12 @@ impl RollbackDetector {
             recovered.0,
             generation.0,
         );
-        Some(Evidence { text, is_late: self.marks.last_confirmed() >= Some(generation) })
+        // A mark of a process that this disk never had does not tell at which start the loss happened.
+        let confirmed = self.marks.last_confirmed();
+        let is_late = confirmed >= Some(generation)
+            || confirmed < Some(mark.generation)
+                && self.witnesses.as_ref().is_some_and(|it| it.was_skipped(from));
+        Some(Evidence { text, is_late })
     }
 
     /// Takes a peer's commit number. `recalled` says that it has just checked our mark of it.
@@ -262,8 +267,8 @@ impl RollbackDetector {
     fn note_confirmed(&mut self, env: &mut Env, peers: &Peers, cluster: &Cluster) {
         let members =
             self.marks.note_confirmed(env.identity.generation, cluster.ids.values().copied());
-        let is_listening = |id| self.marks.has_answered(id) && peers.is_reachable(id);
-        let witnesses = Witnesses::update(&mut self.witnesses, env, cluster, is_listening);
+        let has_answered = |id| self.marks.has_answered(id);
+        let witnesses = Witnesses::update(&mut self.witnesses, env, cluster, peers, has_answered);
         let changes: Vec<Change> = members.into_iter().chain(witnesses).collect();
         if !changes.is_empty() {
             env.emit(ControlEffect::Note(changes));

@@ -9,9 +9,10 @@
 //!
 //! Release 0.1.5 ignores the entry, and does not update it.
 
-use crate::base::collections::SmallMap;
+use crate::base::collections::{SmallMap, SmallSet};
 use crate::base::types::{Generation, Mono, NodeId, NodeName};
 use crate::protocol::control::cluster::Cluster;
+use crate::protocol::control::connections::peers::Peers;
 use crate::protocol::control::env::{Env, Timer};
 use crate::protocol::control::wire::encoding::{decode_list, encode_list, put, put_u64};
 use crate::protocol::step::Change;
@@ -27,13 +28,20 @@ pub(crate) struct Witnesses {
     of: (NodeId, Generation),
     /// Each with the time since which it has been away.
     members: SmallMap<NodeId, Option<Mono>>,
+    /// The members that were witnesses of an earlier process, and have not answered a confirmed one since.
+    skipped: SmallSet<NodeId>,
 }
 
 impl Witnesses {
     pub(crate) fn decode(r: &mut Reader) -> Result<Self, DecodeError> {
         let of = (NodeId(r.u128()?), Generation(r.u64()?));
         let members = decode_list(r, 16, |r| Ok((NodeId(r.u128()?), None)))?;
-        Ok(Self { of, members: members.into_iter().collect() })
+        let skipped = decode_list(r, 16, |r| Ok(NodeId(r.u128()?)))?;
+        Ok(Self {
+            of,
+            members: members.into_iter().collect(),
+            skipped: skipped.into_iter().collect(),
+        })
     }
 
     /// Whether they are those of this node ID's last confirmed process.
@@ -43,6 +51,11 @@ impl Witnesses {
 
     pub(crate) fn contains(&self, id: NodeId) -> bool {
         self.members.contains_key(&id)
+    }
+
+    /// Whether this disk has served without the answer of this witness, and still lacks it.
+    pub(crate) fn was_skipped(&self, id: NodeId) -> bool {
+        self.skipped.contains(&id)
     }
 
     /// The witnesses that are still members, unless one of them has answered.
@@ -63,8 +76,10 @@ impl Witnesses {
         stored: &mut Option<Self>,
         env: &mut Env,
         cluster: &Cluster,
-        is_listening: impl Fn(NodeId) -> bool,
+        peers: &Peers,
+        has_answered: impl Fn(NodeId) -> bool,
     ) -> Option<Change> {
+        let is_listening = |id| has_answered(id) && peers.is_reachable(id);
         let of = (env.identity.id, env.identity.generation);
         let before = stored.take();
         let others = || cluster.ids.values().copied().filter(|id| *id != of.0);
@@ -86,19 +101,28 @@ impl Witnesses {
                 }
             }
         }
-        let is_stored =
-            before.is_some_and(|it| it.of == of && it.members.keys().eq(members.keys()));
-        let witnesses = stored.insert(Self { of, members });
+        let is_skipped = |id: &NodeId| {
+            !has_answered(*id)
+                && before.as_ref().is_some_and(|it| it.contains(*id) || it.was_skipped(*id))
+        };
+        let skipped: SmallSet<NodeId> = others().filter(is_skipped).collect();
+        let is_stored = before.is_some_and(|it| {
+            it.of == of && it.members.keys().eq(members.keys()) && it.skipped == skipped
+        });
+        let witnesses = stored.insert(Self { of, members, skipped });
         (!is_stored).then(|| witnesses.to_stored())
     }
 
     fn to_stored(&self) -> Change {
         let (id, generation) = self.of;
         let members: Vec<NodeId> = self.members.keys().copied().collect();
+        let skipped: Vec<NodeId> = self.skipped.iter().copied().collect();
         put(WITNESSES_KEY, |out| {
             out.extend_from_slice(&id.0.to_le_bytes());
             put_u64(out, generation.0);
-            encode_list(&members, out, |id, out| out.extend_from_slice(&id.0.to_le_bytes()));
+            for ids in [&members, &skipped] {
+                encode_list(ids, out, |id, out| out.extend_from_slice(&id.0.to_le_bytes()));
+            }
         })
     }
 }

@@ -166,6 +166,29 @@ fn a_rollback_that_is_found_late_is_reported_until_it_is_accepted() {
 }
 
 #[test]
+fn a_rollback_across_restarts_is_late_although_the_process_that_served_has_ended() {
+    let mut world = without_node_2(12);
+    let (old, snapshot) = (world.nodes[0].id, world.snapshot(0));
+    for _ in 0..4 {
+        restart(&mut world, &[0]);
+        world.run_ms(5_000);
+    }
+    (0..2).for_each(|it| world.kill(it));
+    world.put_back(0, snapshot);
+    [0, 2].into_iter().for_each(|it| world.start(it));
+    assert_waits_for_node_1(&mut world);
+    world.step(0, ControlInput::AcceptRollback);
+    world.run_ms(3_000);
+    world.kill(2);
+    restart(&mut world, &[0]);
+    world.start(1);
+    world.reach(10_000, |w| w.nodes[0].id != old);
+    world.start(2);
+    world.reach(ADMITTED_MS, all_serve);
+    assert!(world.control(0).late_rollback().is_some());
+}
+
+#[test]
 fn a_directory_of_the_previous_release_needs_no_witness() {
     let mut world = without_node_2(9);
     let outdated = world.nodes[0].disk[WITNESSES_KEY].clone();
