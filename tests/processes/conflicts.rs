@@ -1,6 +1,6 @@
 //! Keys in conflict, as the commands show and copy them.
 
-use coterie::client::{Client, Consistency, ErrorKind, ScanOptions, WriteOptions};
+use coterie::client::{Client, Consistency, ErrorKind, ReadOptions, ScanOptions, WriteOptions};
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 
@@ -68,6 +68,31 @@ async fn reads_show_a_conflict_and_its_ways_out() {
     assert_eq!(said.out, "a\t2\t(conflict)\na\t1\t(conflict)\nb\t3\n");
     assert_eq!(run(&cluster, "query list --latest").await.exits(0).out, "a\t2\nb\t3\n");
     assert_eq!(run(&cluster, "delete-range list --all").await.exits(0).out, "deleted 2 items\n");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_a_context_that_has_shown_a_delete_replaces_it() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client_of(0);
+    let after = |context| WriteOptions { context, ..Default::default() };
+    let read = after(client.set("k", "read").await.unwrap().context);
+    client.delete_with("k", &read).await.unwrap();
+    let of_write = client.set_with("k", "update", &read).await.unwrap().context;
+    let latest = ReadOptions { latest: true, ..Default::default() };
+    let of_get = client.get_with("k", &latest).await.unwrap().context;
+    let mut scan = client.scan(ScanOptions { latest: true, contexts: true, ..Default::default() });
+    let of_scan = loop {
+        if let Some(entry) = scan.next().await.unwrap().unwrap().entries.pop() {
+            break entry.context;
+        }
+    };
+    for context in [of_write, of_get, of_scan] {
+        let error = client.set_with("k", "next", &after(context)).await.unwrap_err();
+        assert_eq!(error.reason(), "CONTEXT_PARTIAL");
+    }
+    let of_conflict = client.get("k").await.unwrap_err().conflict().unwrap().context.clone();
+    client.set_with("k", "merged", &after(of_conflict)).await.unwrap();
+    assert_eq!(client.get("k").await.unwrap().unwrap().value, "merged");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

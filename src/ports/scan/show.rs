@@ -68,7 +68,8 @@ impl Show {
             entry.all = all();
         }
         if self.contexts {
-            entry.context = context(entry.siblings > 0 && !self.all_siblings).encode();
+            let has_others = entry.siblings > 0 || entry.in_conflict;
+            entry.context = context(has_others && !self.all_siblings).encode();
         }
         Some(entry)
     }

@@ -230,7 +230,7 @@ impl ReadOutcome {
     /// The context to give to the client: partial if `shown_all` is false and siblings are hidden.
     #[must_use]
     pub fn context(&self, cluster: ClusterId, key: &Key, shown_all: bool) -> Context {
-        let partial = !shown_all && self.visible.len() > 1;
+        let partial = !shown_all && (self.visible.len() > 1 || self.conflict.is_some());
         Context { cluster, key_hash: key.hash(), partial, seen: self.seen.clone() }
     }
 }

@@ -140,7 +140,8 @@ pub async fn read_keys(client: &Client, keys: Vec<Bytes>, strict: bool) -> Vec<F
     let options = BatchOptions { strict: Some(strict), latest: true, ..BatchOptions::default() };
     let mut readings = client.get_many_with(keys.clone(), &options).await;
     // A read of all siblings returns the latest value twice, so only these keys get one.
-    let has_siblings = |at: &usize| readings[*at].as_ref().is_ok_and(|it| it.siblings > 0);
+    let has_siblings =
+        |at: &usize| readings[*at].as_ref().is_ok_and(|it| it.siblings > 0 || it.in_conflict);
     let again: Vec<usize> = (0..keys.len()).filter(has_siblings).collect();
     let names: Vec<Bytes> = again.iter().map(|at| keys[*at].clone()).collect();
     let options = BatchOptions { all_siblings: true, ..options };

@@ -197,7 +197,7 @@ fn time_left(expires_ms: Option<u64>) -> Option<Duration> {
 
 fn written_meanwhile(record: &Record) -> String {
     format!(
-        "another client wrote {} at the same time, and its value remains as a sibling; see \
+        "another client wrote {} at the same time, and its write remains as a sibling; see \
          `coterie get --all-siblings`",
         record.label()
     )

@@ -574,11 +574,13 @@ impl PutRequest {
 
     fn acknowledge(&self, origin: Origin, written: &Written, env: &mut Env) {
         let (record, acks) = (written.replication.record(), written.replication.acks());
-        let visible = record.shown(env.expiry_clock().earliest(env.now));
+        let now = env.expiry_clock().earliest(env.now);
+        let has_others = record.shown(now).iter().any(|sibling| sibling.dot != written.dot)
+            || record.conflict(now).is_some();
         let receipt = Receipt {
             dot: written.dot,
             seen: record.seen().clone(),
-            partial: written.replaced || visible.iter().any(|sibling| sibling.dot != written.dot),
+            partial: written.replaced || has_others,
             homes: acks.holders(|ask| !ask.hint),
             hints: acks.holders(|ask| ask.hint),
             placement: self.route.view.newest().tag().number,
