@@ -160,9 +160,14 @@ impl BackupEntry {
         self.values.iter().filter(move |value| value.is_live(now_ms))
     }
 
+    /// Whether the key was saved in conflict with a delete.
+    pub(super) fn ends_with_delete(&self) -> bool {
+        matches!(&self.values[..], [_, .., last] if *last == Value::DELETE)
+    }
+
     /// Whether the key is in conflict with a delete. That ends when its values expire.
     pub(super) fn has_delete(&self, now_ms: u64) -> bool {
-        self.values.last() == Some(&Value::DELETE) && self.live(now_ms).next().is_some()
+        self.ends_with_delete() && self.live(now_ms).next().is_some()
     }
 
     /// The size of the key and all values.
@@ -208,7 +213,7 @@ impl BackupEntry {
 }
 
 impl Value {
-    /// Stands for a delete. It has long expired, so a release that does not know it skips it.
+    /// Stands for a delete. No saved value has this expiry, and it is never live.
     pub(super) const DELETE: Self = Self { bytes: Bytes::new(), expires_ms: Some(1) };
 
     /// An expiry of 0 means none, as in the API.

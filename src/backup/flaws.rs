@@ -1,6 +1,6 @@
 //! Decides whether a backup is whole. Retention, listing, verification and restore all ask here.
 //!
-//! The answer comes from the manifest alone. Formats 1 and 2 record three of the flaws only as warnings, so the
+//! The answer comes from the manifest alone. All formats record three of the flaws only as warnings, so the
 //! parts of those sentences that are named below belong to the format.
 
 use super::entry::BackupEntry;

@@ -159,8 +159,8 @@ fn swapped_files_are_found() {
 #[test]
 fn a_newer_format_is_not_reported_as_damage() {
     let dir = tempfile::tempdir().unwrap();
-    manifest::store(dir.path(), MANIFEST, &serde_json::json!({ "format": 3 })).unwrap();
-    assert_unreadable(dir.path(), "backup format 3");
+    manifest::store(dir.path(), MANIFEST, &serde_json::json!({ "format": 4 })).unwrap();
+    assert_unreadable(dir.path(), "backup format 4");
 }
 
 #[test]
@@ -177,6 +177,19 @@ fn only_a_backup_with_registers_has_format_2() {
         manifest::store(dir.path(), MANIFEST, &written).unwrap();
         assert_eq!(read(dir.path()).is_ok(), count == 0);
     }
+}
+
+#[test]
+fn a_concurrent_delete_gives_a_backup_and_its_checkpoint_format_3() {
+    let (dir, mut entries) = (tempfile::tempdir().unwrap(), entries(1, 10));
+    entries[0].values = vec![Value::new("kept".into(), 0), Value::DELETE];
+    let mut writer = create(dir.path(), source("a")).unwrap();
+    writer.add(&entries[0]).unwrap();
+    writer.checkpoint(REGISTERS_POSITION).unwrap();
+    assert_eq!(manifest::load::<Manifest>(dir.path(), CHECKPOINT).unwrap().unwrap().format, 3);
+    let Manifest { format, totals, .. } = writer.finish(Incomplete::default()).unwrap();
+    assert_eq!((format, totals.concurrent_deletes, totals.expiring_values), (3, 1, 0));
+    assert!(read(dir.path()).unwrap() == entries);
 }
 
 #[test]

@@ -25,6 +25,8 @@ pub(super) const TEMPORARY: &str = ".document.tmp";
 pub(super) const FORMAT_KEYS: u32 = 1;
 /// The format of a backup with registers.
 pub(super) const FORMAT_REGISTERS: u32 = 2;
+/// The format of a backup in which a key is in conflict with a delete.
+const FORMAT_DELETES: u32 = 3;
 /// Starts the position of a backup that has all ordinary keys. The register scan's token follows.
 pub(super) const REGISTERS_POSITION: &[u8] = b"registers:";
 /// Covers the takeovers after a backup, each of which raises a ballot by one.
@@ -99,6 +101,9 @@ pub struct Totals {
     pub registers: u64,
     #[serde(default)]
     pub expiring_registers: u64,
+    /// The keys that are in conflict with a delete. `values` counts each such delete.
+    #[serde(default)]
+    pub concurrent_deletes: u64,
 }
 
 /// The partitions that were not read from a majority of their replicas, in ascending order.
@@ -169,7 +174,9 @@ impl Totals {
                 self.keys += 1;
                 self.values += entry.values.len() as u64;
                 self.keys_with_siblings += u64::from(entry.values.len() > 1);
-                self.expiring_values += expiring.count() as u64;
+                let deletes = u64::from(entry.ends_with_delete());
+                self.expiring_values += expiring.count() as u64 - deletes;
+                self.concurrent_deletes += deletes;
             }
             KeySpace::Registers => {
                 self.registers += 1;
@@ -194,7 +201,11 @@ impl Totals {
 
     /// The oldest format that can hold this.
     pub(super) fn format(&self) -> u32 {
-        if self.registers == 0 { FORMAT_KEYS } else { FORMAT_REGISTERS }
+        match (self.concurrent_deletes, self.registers) {
+            (0, 0) => FORMAT_KEYS,
+            (0, _) => FORMAT_REGISTERS,
+            _ => FORMAT_DELETES,
+        }
     }
 }
 
@@ -276,8 +287,8 @@ pub(crate) fn parse<T: DeserializeOwned>(text: &[u8], name: &str) -> anyhow::Res
     let invalid = || format!("{name} is invalid");
     let Versioned { format } = serde_json::from_slice(text).with_context(invalid)?;
     ensure!(
-        (FORMAT_KEYS..=FORMAT_REGISTERS).contains(&format),
-        "it has backup format {format}, and this build reads formats up to {FORMAT_REGISTERS}; use \
+        (FORMAT_KEYS..=FORMAT_DELETES).contains(&format),
+        "it has backup format {format}, and this build reads formats up to {FORMAT_DELETES}; use \
          a newer release"
     );
     serde_json::from_slice(text).with_context(invalid)

@@ -207,7 +207,8 @@ impl Writer {
     fn store_checkpoint(&self) -> io::Result<()> {
         // An older release must not resume the scan of registers, even if that has found none yet.
         let is_at_registers = self.position.starts_with(REGISTERS_POSITION);
-        let format = if is_at_registers { FORMAT_REGISTERS } else { self.manifest.totals.format() };
+        let least = if is_at_registers { FORMAT_REGISTERS } else { FORMAT_KEYS };
+        let format = self.manifest.totals.format().max(least);
         let manifest = Manifest { format, ..self.manifest.clone() };
         let position = STANDARD.encode(&self.position);
         manifest::store(&self.dir, CHECKPOINT, &Checkpoint { manifest, position })
