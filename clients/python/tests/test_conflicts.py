@@ -92,7 +92,7 @@ def test_scans_and_queries_continue_after_a_conflict(client, key, size):
     assert {it.value for it in client.scan(key, latest=True)} <= {*values, b"plain"}
     assert next(group.query(latest=True)).value in values
     assert len(list(client.keys(key))) == 3
-    assert [it.conflicted for it in group.query(keys_only=True)] == [True, False]
+    assert [bool(it.conflict) for it in group.query(keys_only=True)] == [True, False]
     group.set("a", "merged", context=next(group.query()).conflict.context)
     assert [it.value for it in group.query()] == [b"merged", b"plain"]
 

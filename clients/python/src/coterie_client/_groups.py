@@ -60,8 +60,7 @@ class GroupOperations(KeyOperations):
             all_siblings=records,
             contexts=records,
             keys_only=keys_only,
-            # Without values, there is none for a conflict to hide.
-            latest=keys_only or self._begin(rest)[0].latest,
+            latest=self._begin(rest)[0].latest,
         )
         return Cursor(
             self, request, None if limit is None else arguments.count("limit", limit), rest

@@ -93,7 +93,7 @@ class Operations(Generic[ChannelT, SlotsT, OwnerT]):
             consistency=settings.consistency,
             page_token=token,
             keys_only=keys_only,
-            # Without values, there is none for a conflict to hide.
+            # A list of names has no place for a conflict, and includes a key in conflict.
             latest=keys_only or settings.latest,
         )
         found, token = yield from call.page(methods.scan(request, stream), request, stream)

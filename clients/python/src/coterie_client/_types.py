@@ -189,7 +189,7 @@ class Item:
     record: Record | None = None
     """All its values and their context, if the query had `records=True`."""
     conflict: ConflictError | None = field(default=None, repr=False)
-    """It is never set with `records`, `keys_only` or `latest`."""
+    """It is never set with `records` or `latest`."""
 
 
 class _InConflict:
