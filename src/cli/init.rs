@@ -4,8 +4,9 @@ use std::fs::File;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use anyhow::Context as _;
+use anyhow::{Context as _, bail};
 use clap::Args;
+use futures_util::future::join_all;
 use serde_json::json;
 use tonic::Code;
 
@@ -14,12 +15,17 @@ use super::exit::{self, Coded, Exit};
 use super::nodes::client;
 use super::term::{self, Output};
 use crate::client::{Client, Error, ErrorKind};
-use crate::proto::InitResponse;
+use crate::proto::{InitResponse, StatusResponse};
 
 /// The pause between two attempts.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 /// Nodes that have just been started need this long, which is worth no message.
 const QUIET_FOR: Duration = Duration::from_secs(2);
+/// The members of an existing cluster dial a lost node at most 2 s apart. If its seeds omit them,
+/// their calls are all that it hears of them, so it must have run this long before it is asked.
+const LISTEN_FOR: Duration = Duration::from_secs(3);
+/// A node learns within this time of a cluster that another `init` has just created.
+const JOIN_WITHIN: Duration = Duration::from_secs(2);
 
 /// Create a new cluster from its initial members
 #[derive(Args, Debug)]
@@ -28,9 +34,10 @@ Start the initial members (bootstrap.expect or bootstrap.founders), and run this
 any node. It waits for nodes that are still starting. Restarts, upgrades, and new or replaced nodes
 do not need it.
 
-If the node belongs to the cluster already, nothing changes. The command refuses if another node
-that it reaches knows a cluster of this name. It cannot see members that are down, so do not run it
-on the empty disks of an existing cluster. With security on, it needs the admin role.
+If the node belongs to the cluster already, nothing changes. The command refuses if one of the
+node's peers, or another node in --addr, knows a cluster of this name. It cannot see members that
+are down, so do not run it on the empty disks of an existing cluster. With security on, it needs the
+admin role.
 
 Exit codes: 0 the cluster exists, 1 refused, 4 timed out and nothing was created, 5 the outcome is
 unknown (run the command again).
@@ -80,7 +87,13 @@ async fn create(args: &InitArgs) -> anyhow::Result<Exit> {
     let (mut told, mut is_known) = (String::new(), true);
     let InitResponse { name, cluster_name, created } = loop {
         let error = match nodes.attempt(&client).await {
-            Ok(response) => break response,
+            Ok(Found::Cluster(response)) => break response,
+            Ok(Found::OtherMember { address, cluster_name }) => bail!(
+                "no cluster was created, because one exists already: the node at {address} belongs \
+                 to {cluster_name:?}, but the one at {} does not. To join it, list a member in \
+                 bootstrap.seeds; for a separate cluster, choose another cluster.name",
+                nodes.addresses[0]
+            ),
             Err(error) if nodes.may_pass(&error) => error,
             Err(error) => return Err(error.into()),
         };
@@ -119,6 +132,14 @@ async fn create(args: &InitArgs) -> anyhow::Result<Exit> {
     Ok(Exit::Ok)
 }
 
+/// What ends the command, apart from an error.
+enum Found {
+    /// The node that was asked belongs to the cluster.
+    Cluster(InitResponse),
+    /// It does not, but another candidate does.
+    OtherMember { address: String, cluster_name: String },
+}
+
 /// The nodes to ask. The first is next.
 struct Candidates {
     addresses: Vec<String>,
@@ -126,9 +147,40 @@ struct Candidates {
 }
 
 impl Candidates {
-    async fn attempt(&mut self, client: &Client) -> Result<InitResponse, Error> {
-        // A paused node must not find the request in its socket when it resumes, perhaps hours later.
-        let status = client.status(&self.addresses[0]).await?;
+    async fn attempt(&mut self, client: &Client) -> Result<Found, Error> {
+        let (mut status, mut member) = (client.status(&self.addresses[0]).await?, None);
+        if status.cluster_id.is_empty() {
+            let uptime = Duration::from_millis(status.uptime_ms);
+            tokio::time::sleep(LISTEN_FOR.saturating_sub(uptime)).await;
+            member = self.other_member(client, &status.cluster_name).await;
+            if member.is_some() {
+                tokio::time::sleep(JOIN_WITHIN).await;
+            }
+            // A paused node must not find the request in its socket when it resumes, hours later.
+            status = client.status(&self.addresses[0]).await?;
+        }
+        match member.filter(|_| status.cluster_id.is_empty()) {
+            Some(address) => Ok(Found::OtherMember { address, cluster_name: status.cluster_name }),
+            None => self.ask(client, status).await.map(Found::Cluster),
+        }
+    }
+
+    /// The address of another candidate that responds, and belongs to a cluster of this name.
+    async fn other_member(&self, client: &Client, cluster_name: &str) -> Option<String> {
+        let others = &self.addresses[1..];
+        let answers = join_all(others.iter().map(|address| client.status(address))).await;
+        let index = answers.into_iter().position(|answer| {
+            answer.is_ok_and(|it| !it.cluster_id.is_empty() && it.cluster_name == cluster_name)
+        })?;
+        Some(others[index].clone())
+    }
+
+    /// Calls `Admin.Init` at the first candidate, which has just reported `status`.
+    async fn ask(
+        &mut self,
+        client: &Client,
+        status: StatusResponse,
+    ) -> Result<InitResponse, Error> {
         match client.init(&self.addresses[0]).await {
             Err(error) if error.code() == Code::Unimplemented && !status.cluster_id.is_empty() => {
                 let (name, cluster_name) = (status.name, status.cluster_name);

@@ -247,7 +247,8 @@ impl Bootstrap {
             "waiting for the initial members to agree on a feature level".to_owned()
         } else {
             format!(
-                "waiting for initial members {waiting} to propose the same placement; see their logs"
+                "waiting for initial members {waiting} to propose the same placement; if they are \
+                 running, see their logs"
             )
         })
     }

@@ -6,16 +6,11 @@ use super::Control;
 use crate::protocol::control::admission::handshake::disconnect_misnamed;
 use crate::protocol::control::cluster::{Cluster, Standing};
 use crate::protocol::control::command::Refusal;
-use crate::protocol::control::env::Timer;
 use crate::protocol::control::interface::Level;
 use crate::protocol::control::persistence::Pending;
 use crate::protocol::control::topology::state::StoredRing;
 use crate::protocol::control::wire::messages::Push;
 use crate::protocol::defect::SeededDefect;
-
-/// The members of an existing cluster dial a lost node at least once a second. The only initial
-/// member needs no seeds, so their calls may be all that it hears of them.
-const LISTEN_MICROS: u64 = 1_500_000;
 
 /// What keeps an initial member out of a bootstrap, although it has consent.
 #[derive(Clone, Copy)]
@@ -25,16 +20,9 @@ enum Obstacle {
     Past,
     UnresolvedSeeds,
     UnaskedSeed(SocketAddr),
-    Listening,
 }
 
 impl Control {
-    pub(super) fn start_bootstrap(&mut self) {
-        if self.env.cluster_id.is_none() {
-            self.env.arm(LISTEN_MICROS, Timer::Reconcile);
-        }
-    }
-
     /// Whether this node may create the cluster without `coterie init`. Recovered directories that have
     /// lost only their membership resume the cluster that they were.
     fn has_standing_consent(&self) -> bool {
@@ -51,13 +39,9 @@ impl Control {
         if env.defects.has(SeededDefect::BootstrapWithoutInit) {
             return None;
         }
-        let is_listening = env.config.founders.len() == 1
-            && !env.config.automatic_bootstrap
-            && env.is_within(env.started_at, LISTEN_MICROS);
         (discovery.known_member(env).map(Obstacle::Member))
             .or_else(|| discovery.is_resolving(env).then_some(Obstacle::UnresolvedSeeds))
             .or_else(|| discovery.unasked_seed(env, peers).map(Obstacle::UnaskedSeed))
-            .or_else(|| is_listening.then_some(Obstacle::Listening))
     }
 
     /// Without consent, a node does not even raise its feature level, because it may have to join a
@@ -202,7 +186,10 @@ impl Control {
             bootstrap.missing(env).is_empty() && env.is_initial_member(&env.identity.name);
         Some(match self.obstacle().filter(|_| !bootstrap.is_storing_record()) {
             Some(Obstacle::Member(at)) => {
-                format!("waiting to join the cluster {name:?}, to which the node at {at} belongs")
+                format!(
+                    "waiting to join the cluster {name:?}, to which the node at {at} belongs; \
+                     bootstrap.seeds must lead to a member"
+                )
             }
             Some(Obstacle::Past) => return self.why_not_admitted().map(|why| why.text),
             Some(Obstacle::UnresolvedSeeds) if is_next => "resolving bootstrap.seeds".to_owned(),
@@ -210,11 +197,9 @@ impl Control {
                 "waiting for the seed {seed}, which may belong to the cluster {name:?} already; if \
                  it refuses this node, the log says why"
             ),
-            Some(Obstacle::Listening) if is_next => {
-                "listening for members of an existing cluster".to_owned()
+            Some(Obstacle::UnresolvedSeeds | Obstacle::UnaskedSeed(_)) | None => {
+                return bootstrap.not_ready(env);
             }
-            Some(Obstacle::UnresolvedSeeds | Obstacle::UnaskedSeed(_) | Obstacle::Listening)
-            | None => return bootstrap.not_ready(env),
         })
     }
 }

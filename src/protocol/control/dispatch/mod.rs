@@ -98,7 +98,6 @@ impl Control {
             self.recovery.late.accept(&mut self.env);
         }
         self.upgrade.warn_of_ignored_limit(&mut self.env);
-        self.start_bootstrap();
         self.check_standing();
         self.refresh_view();
         self.env.arm_jittered(500, 1000, Timer::Announce);
