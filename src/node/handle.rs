@@ -311,6 +311,11 @@ impl ClusterState for NodeHandle {
         self.view().map_or(Wall(0), |view| view.expiry_clock().earliest(now))
     }
 
+    fn latest_time(&self) -> Option<Wall> {
+        let view = self.view().filter(|view| view.expiry_clock().is_confirmed())?;
+        Some(view.expiry_clock().latest(self.0.node.clock.now()))
+    }
+
     fn cluster_time(&self) -> Wall {
         let now = self.0.node.clock.now();
         self.view().map_or(now, |view| view.expiry_clock().correct(now)).wall

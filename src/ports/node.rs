@@ -72,6 +72,8 @@ pub trait ClusterState: Clone + Send + Sync + 'static {
     fn placements(&self) -> Vec<Arc<Placement>>;
     /// The time by which values count as expired.
     fn expiry_time(&self) -> Wall;
+    /// The latest that the cluster time can be. `None` until a majority has confirmed a time.
+    fn latest_time(&self) -> Option<Wall>;
     /// The best estimate of the cluster time.
     fn cluster_time(&self) -> Wall;
     /// The round trip to the farthest reachable member, or zero if all are near.

@@ -447,6 +447,10 @@ impl ClusterState for Fake {
         Wall(wall())
     }
 
+    fn latest_time(&self) -> Option<Wall> {
+        Some(Wall(wall()))
+    }
+
     fn cluster_time(&self) -> Wall {
         Wall(wall())
     }

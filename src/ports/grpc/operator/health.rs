@@ -110,7 +110,7 @@ impl<B: Readiness + ClusterState> Health for HealthService<B> {
             return Err(Status::not_found(told));
         }
         let mut response = Response::new(response(status));
-        response.metadata_mut().insert(CLOCK, node_clock::reading(self.backend.cluster_time()));
+        response.metadata_mut().insert(CLOCK, node_clock::reading(self.backend.latest_time()));
         Ok(response)
     }
 
