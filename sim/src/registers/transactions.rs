@@ -203,6 +203,40 @@ fn queries_of_one_turn_agree_on_the_unfinished_creates_that_their_quorums_list()
     assert_eq!(s.violation(), None);
 }
 
+/// The items of a query that begins while events are held back.
+fn items_once_released(s: &mut Script) -> usize {
+    let call = s.submit(A, |s| s.query(everything(Direction::Forward)));
+    s.release();
+    QueryPage::decode(s.result(call).unwrap().unwrap().value).unwrap().items.len()
+}
+
+#[test]
+fn a_query_settles_an_unknown_create_that_only_the_slowest_replica_holds() {
+    let mut s = cluster();
+    s.repairs = false;
+    s.hold(|_, to, kind| [(A, Kind::Commit), (B, Kind::Accept)].contains(&(to, kind)));
+    s.submit(A, |s| s.on("x", set("1", None)));
+    s.world.kill(A);
+    s.discard();
+    s.world.start(A);
+    s.run(5_000);
+    s.answer(A, add());
+    s.hold(|_, to, kind| (to, kind) == (C, Kind::List(Direction::Forward)));
+    assert_eq!(items_once_released(&mut s), 1);
+    assert_eq!(s.violation(), None);
+}
+
+#[test]
+fn a_query_settles_an_unknown_create_that_is_still_running() {
+    let mut s = cluster();
+    s.hold(|_, to, kind| kind == Kind::Accept || (to, kind) == (A, Kind::Commit));
+    s.timeout = SECOND;
+    assert_eq!(s.call(A, |s| s.on("x", set("1", None))), Err(RegisterError::Unknown));
+    s.timeout = 5 * SECOND;
+    assert_eq!(items_once_released(&mut s), 1);
+    assert_eq!(s.violation(), None);
+}
+
 #[test]
 fn only_a_partition_that_has_had_a_transaction_pays_for_the_journal() {
     let take_over = |s: &mut Script| {

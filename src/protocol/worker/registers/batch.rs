@@ -19,7 +19,7 @@ use std::sync::Arc;
 use super::disks::DiskConditions;
 use super::duty::{Conditions, Done, Duty, Load};
 use super::round::{Round, Tally};
-use crate::base::types::{NodeId, Now, RoundNumber, Stamp, TraceContext, Wall};
+use crate::base::types::{Mono, NodeId, Now, RoundNumber, Stamp, TraceContext, Wall};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::expiry::{ClockBase, TOLERANCE_MS};
 use crate::protocol::model::record::Sealed;
@@ -184,8 +184,16 @@ impl Batch {
     }
 
     pub fn has_places(&self) -> bool {
-        let requests = self.requests.iter().map(|it| &it.1);
-        requests.chain(self.results.iter().map(|it| &it.1)).any(|request| request.place.is_some())
+        self.all_requests().any(|request| request.place.is_some())
+    }
+
+    /// Whether the sender of one of its writes may already have reported an unknown outcome.
+    pub fn has_overdue_write(&self, now: Mono) -> bool {
+        self.all_requests().any(|request| now >= request.start_by && request.operation.is_write())
+    }
+
+    fn all_requests(&self) -> impl Iterator<Item = &Queued> {
+        self.requests.iter().map(|it| &it.1).chain(self.results.iter().map(|it| &it.1))
     }
 
     /// Whether a quorum has granted its last round, given that it is won.

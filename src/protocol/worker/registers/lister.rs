@@ -65,12 +65,14 @@ impl Lister {
         self.round = Some(Round::start(ballot, question, route.clone(), trace, cx).into());
     }
 
-    /// Takes the listings, once a quorum has sent them.
-    pub fn tally(&mut self, cx: &mut Context) -> Result<(), Lost> {
+    /// Takes the listings, once a quorum has sent them. Until the partition is settled, any replica may hold the
+    /// only copy of an unknown create, so it also waits for the others that are likely to answer.
+    pub fn tally(&mut self, is_settled: bool, cx: &mut Context) -> Result<(), Lost> {
         let Some(round) = &self.round else { return Ok(()) };
         match round.tally(cx) {
             Tally::Pending => return Ok(()),
             Tally::Lost => return Err(Lost),
+            Tally::Won if !is_settled && round.expects_more(1, cx) => return Ok(()),
             Tally::Won => round.cancel(&mut cx.env),
         }
         let Question::List(scan) = round.question() else { unreachable!("it only lists") };

@@ -107,9 +107,9 @@ impl Loading {
         }
     }
 
-    /// Takes the listings that a quorum has sent.
-    pub fn tally(&mut self, cx: &mut Context) -> Result<(), Lost> {
-        self.listers.iter_mut().try_for_each(|lister| lister.tally(cx))
+    /// Takes the listings that enough replicas have sent.
+    pub fn tally(&mut self, is_settled: bool, cx: &mut Context) -> Result<(), Lost> {
+        self.listers.iter_mut().try_for_each(|lister| lister.tally(is_settled, cx))
     }
 
     /// Starts the next listings, and returns the registers to load. It refuses the requests that have turned

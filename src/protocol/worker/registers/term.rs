@@ -460,12 +460,15 @@ impl Term {
         if turns.is_running() {
             return turns.advance(around, cx);
         }
-        let mut reserved_slots = BTreeSet::new();
-        if self.phase != Phase::Serving && !cx.env.has(SeededDefect::TurnSplitsWindow) {
-            reserved_slots
-                .extend(keys.iter().filter(|it| it.1.has_places()).map(|it| it.0.own_slot()));
-        }
-        Ok(turns.start(&reserved_slots, around, cx).then(TurnProgress::default))
+        let has_granted =
+            self.phase != Phase::Serving && !cx.env.has(SeededDefect::TurnSplitsWindow);
+        let is_blocking = |queue: &KeyQueue| {
+            has_granted && queue.has_places()
+                || queue.batch.as_ref().is_some_and(|it| it.has_overdue_write(cx.env.now.mono))
+        };
+        let mut blocked_slots = BTreeSet::new();
+        blocked_slots.extend(keys.iter().filter(|it| is_blocking(it.1)).map(|it| it.0.own_slot()));
+        Ok(turns.start(&blocked_slots, around, cx).then(TurnProgress::default))
     }
 
     fn start_due_batches(&mut self, shared: &mut Shared<'_>, cx: &mut Context) {

@@ -150,7 +150,7 @@ impl Turn {
         cx: &mut Context,
     ) -> Result<Option<TurnProgress>, Lost> {
         if let Stage::Loading(loading) = &mut self.stage {
-            loading.tally(cx)?;
+            loading.tally(around.term.is_settled, cx)?;
         }
         if !self.duties.is_empty() {
             return Ok(None);

@@ -2,7 +2,8 @@
 //!
 //! A turn takes the waiting requests in order, up to its limits. It leaves out those whose slot has places,
 //! because it could otherwise run in the middle of a pipeline's window. No place is granted in such a slot
-//! meanwhile. Between two turns, each key that has waited starts one batch, so neither kind can starve.
+//! meanwhile. It also leaves out a slot with a running write that may have been reported as unknown, because a
+//! listing would miss the item that it creates. Between two turns, each key that has waited starts one batch, so neither kind can starve.
 
 use std::collections::BTreeSet;
 
@@ -143,14 +144,14 @@ impl Turns {
         loading.is_some_and(|loading| line::remove(&mut loading.transactions, op))
     }
 
-    /// Begins a turn, if a request waits outside the slots that have places. Returns whether it did.
+    /// Begins a turn, if a request waits outside the blocked slots. Returns whether it did.
     pub fn start(
         &mut self,
-        reserved_slots: &BTreeSet<u32>,
+        blocked_slots: &BTreeSet<u32>,
         around: &mut Surroundings<'_>,
         cx: &mut Context,
     ) -> bool {
-        let taken = self.take_requests(reserved_slots);
+        let taken = self.take_requests(blocked_slots);
         if taken.is_empty() {
             return false;
         }
@@ -215,13 +216,13 @@ impl Turns {
     }
 
     /// The first request always fits.
-    fn take_requests(&mut self, reserved_slots: &BTreeSet<u32>) -> Vec<Waiting> {
+    fn take_requests(&mut self, blocked_slots: &BTreeSet<u32>) -> Vec<Waiting> {
         let mut keys = BTreeSet::new();
         let mut bytes = 0;
         let mut queries = 0;
         let mut is_first = true;
         let fits = |it: &mut Waiting| {
-            if reserved_slots.contains(&it.slot) && !it.is_scan() {
+            if blocked_slots.contains(&it.slot) && !it.is_scan() {
                 return false;
             }
             let Operation::Transact(transaction) = &it.request.operation else {
