@@ -1,12 +1,13 @@
-//! A rolling upgrade from the previous release, with a rollback.
+//! A rolling upgrade from the previous release, after a trial that is rolled back.
+//!
+//! In the trial, every node runs the new binary with its feature level held, and then returns to the old
+//! one. The upgrade itself rolls one node back on the way:
 //!
 //! ```text
 //!   node-0   old │ new   new │ old   old │ new      the feature level must not rise until the
 //!   node-1   old   old │ new   new   new   new      last step, although every node has run the
 //!   node-2   old   old   old   old │ new   new      new binary one step earlier
 //! ```
-//!
-//! If the new binary adds no feature level, a rollback stays possible. So all nodes then return to the old one.
 
 use std::time::Duration;
 
@@ -29,12 +30,14 @@ impl<T: Target> Director<'_, T> {
         let nodes = &strike.nodes;
         let before = self.levels(nodes).await?.into_iter().max().unwrap_or(0);
         self.record_level(before);
-        for (node, build) in steps(nodes) {
+        for (node, build) in steps(nodes, before) {
             let levels = self.levels(nodes).await?;
             if levels.iter().any(|&level| level > before) {
-                bail!(self.violated(format!(
-                    "the feature level rose while a node ran the old binary: {levels:?}"
-                )));
+                bail!(
+                    self.violated(format!(
+                        "the feature level rose before the last step: {levels:?}"
+                    ))
+                );
             }
             self.restart_with(node, build, strike).await?;
         }
@@ -42,14 +45,11 @@ impl<T: Target> Director<'_, T> {
         let supported = client.feature_level(address).await?.supported_level;
         self.expect_level(nodes, supported).await?;
         self.record_level(supported);
-        let upgraded = format!("upgraded {} nodes with one rollback", nodes.len());
-        if supported > before {
-            return Ok(format!("{upgraded}; the feature level rose from {before} to {supported}"));
-        }
-        for &node in nodes {
-            self.restart_with(node, Build::Old, strike).await?;
-        }
-        Ok(format!("{upgraded}, and then rolled all of them back at feature level {before}"))
+        Ok(format!(
+            "upgraded {} nodes at feature level {before}, rolled them back, and upgraded them to \
+             level {supported}",
+            nodes.len()
+        ))
     }
 
     fn record_level(&self, level: u32) {
@@ -67,7 +67,11 @@ impl<T: Target> Director<'_, T> {
         sleep(strike.nemesis.lasts).await;
         self.target.start(node).await?;
         self.watch.well(&strike.nodes, Health::Ready).await?;
-        let what = if build == Build::New { "upgraded" } else { "rolled back" };
+        let what = match build {
+            Build::Old => "rolled back".to_owned(),
+            Build::Held(level) => format!("upgraded, and held at feature level {level}"),
+            Build::New => "upgraded".to_owned(),
+        };
         say(self.recorder.now_us(), &format!("{} {what}", self.nodes.name(node)));
         sleep(strike.nemesis.pause).await;
         Ok(())
@@ -109,10 +113,15 @@ impl<T: Target> Director<'_, T> {
 }
 
 /// Which node is restarted with which binary, in order. There are at least two nodes.
-fn steps(nodes: &[usize]) -> Vec<(usize, Build)> {
+fn steps(nodes: &[usize], level: u32) -> Vec<(usize, Build)> {
     let (first, last) = (nodes[0], nodes[nodes.len() - 1]);
-    let others = nodes[..nodes.len() - 1].iter().map(|&node| (node, Build::New));
-    others.chain([(first, Build::Old), (last, Build::New), (first, Build::New)]).collect()
+    let mut steps = Vec::new();
+    for build in [Build::Held(level), Build::Old] {
+        steps.extend(nodes.iter().map(|&node| (node, build)));
+    }
+    steps.extend(nodes[..nodes.len() - 1].iter().map(|&node| (node, Build::New)));
+    steps.extend([(first, Build::Old), (last, Build::New), (first, Build::New)]);
+    steps
 }
 
 fn level_in(response: &str) -> anyhow::Result<u32> {
@@ -130,16 +139,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn some_node_runs_the_old_binary_until_the_last_step() {
+    fn all_nodes_are_held_and_rolled_back_and_only_the_last_step_frees_the_level() {
         for count in 2..6 {
             let nodes: Vec<usize> = (0..count).collect();
-            let mut builds = vec![Build::Old; count];
-            for (node, build) in steps(&nodes) {
-                assert!(builds.contains(&Build::Old) && builds[node] != build);
+            let (mut builds, mut uniform) = (vec![Build::Old; count], Vec::new());
+            for (node, build) in steps(&nodes, 7) {
+                assert_ne!(builds[node], build);
                 builds[node] = build;
+                if builds.iter().all(|&it| it == build) {
+                    uniform.push(build);
+                }
             }
+            assert_eq!(uniform, [Build::Held(7), Build::Old, Build::New]);
             assert_eq!(builds, vec![Build::New; count]);
-            assert_eq!(steps(&nodes).len(), count + 2, "one rollback");
         }
     }
 

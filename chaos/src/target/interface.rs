@@ -78,6 +78,8 @@ pub struct Plan {
 pub enum Build {
     /// [`Plan::old_program`].
     Old,
+    /// [`Plan::program`], with this `upgrade.max_feature_level`.
+    Held(u32),
     /// [`Plan::program`].
     New,
 }

@@ -315,6 +315,9 @@ impl Processes {
         let words: Vec<&str> = prefix.iter().map(String::as_str).chain([&*program]).collect();
         let mut command = Command::new(words[0]);
         command.args(&words[1..]).args(["serve", "--exit-with-parent", "--config"]).arg(&config);
+        if let Build::Held(level) = self.nodes[number].build {
+            command.arg("--set").arg(format!("upgrade.max_feature_level={level}"));
+        }
         command.stdin(Stdio::piped()).stdout(said).stderr(also).kill_on_drop(true).process_group(0);
         for (name, _) in std::env::vars_os() {
             if name.to_string_lossy().starts_with("COTERIE__") && name != MEMORY_BUDGET {

@@ -566,8 +566,6 @@ fn a_pod_that_is_replaced_while_its_process_runs_on_makes_the_run_invalid() {
     );
 }
 
-/// The first release recorded no TTLs, abandoned attempts or unchecked writes, and did not guarantee
-/// that a retry is safe once a later write has replaced it.
 /// An engine that creates a container, and signals the harness before it answers.
 const DOCKER: &str = r#"#!/bin/sh
 cd "$(dirname "$0")"
@@ -600,6 +598,8 @@ fn a_signal_during_docker_create_leaves_no_container_and_no_network() {
     }
 }
 
+/// The first release recorded no TTLs, abandoned attempts or unchecked writes, and did not guarantee
+/// that a retry is safe once a later write has replaced it.
 #[test]
 fn a_history_of_the_first_release_is_still_checked() {
     let header = r#"{"event":"run","scenario":"s","about":"","target":"local","nodes":["n"],"replicas":1,"clients":1,"seconds":1,"seed":1,"command":"c","began_unix_ms":1,"failed_percent_max":0.1,"silence_ms_max":10000}"#;
