@@ -391,6 +391,7 @@ async fn a_user_without_the_role_learns_nothing_of_a_group() {
         coterie(&["security", "add-token", user, "--role", role, "--dir", dir]).await.exits(0);
     }
     cluster.spawn(0).unwrap();
+    cluster.wait_ready(LONG).await.unwrap();
     let [writer, reader, other] = ["writer", "reader", "other"].map(|user| {
         let builder = Client::builder().ca_file(security.join("ca.crt"));
         let builder = builder.token_file(security.join(format!("clients/{user}.token")));

@@ -317,6 +317,7 @@ async fn roles_cover_prefixes_and_a_user_who_cannot_read_learns_no_state() {
         coterie(&["security", "add-token", user, "--role", role, "--dir", dir]).await.exits(0);
     }
     cluster.spawn(0).unwrap();
+    cluster.wait_ready(LONG).await.unwrap();
     let [writer, reader] = ["writer", "reader"].map(|user| {
         let builder = Client::builder().options(patient()).ca_file(security.join("ca.crt"));
         let builder = builder.token_file(security.join(format!("clients/{user}.token")));
