@@ -28,12 +28,13 @@ use bytes::{BufMut, Bytes, BytesMut};
 use smallvec::SmallVec;
 
 pub use self::conflict::Conflict;
+use self::cutoff::Cutoffs;
 pub use self::freed::FREED_BYTES_MIN;
 pub use self::history::{Fingerprint, REPLACES_MAX};
 use self::history::{Histories, History, Lineage};
 pub use self::sibling::{Content, Sibling};
 pub use self::vector::VersionVector;
-use crate::base::types::{Actor, Dot, Key, Partition, RecordHash, RequestId, Stamp, Wall};
+use crate::base::types::{Actor, Dot, Key, Partition, RecordHash, RequestId, Wall};
 use crate::protocol::wire::codec::{DecodeError, Reader, Write};
 
 /// The version of the canonical encoding, for a record without write history.
@@ -42,7 +43,7 @@ const FORMAT: u8 = 1;
 const FORMAT_WITH_HISTORY: u8 = 2;
 /// The same, with each history followed by a flag and, if the value was freed, its fingerprint.
 const FORMAT_WITH_FREED: u8 = 3;
-/// The same, followed by a flag and, if the sibling has one, its cutoff. It needs feature level 8.
+/// The same, followed by the sibling's cutoffs. It needs feature level 8.
 const FORMAT_WITH_CUTOFF: u8 = 4;
 /// A sealed record begins with its checksum.
 const CRC_BYTES: usize = 4;
@@ -225,6 +226,25 @@ impl Record {
         record
     }
 
+    /// Sets the cutoffs of the sibling that was just written.
+    pub(crate) fn set_cutoffs(&mut self, dot: Dot, is_sloppy: bool) {
+        let is_delete = self.siblings.iter().any(|it| it.dot == dot && it.value().is_none());
+        let own = match (self.lineage().history(dot).is_plain(), is_sloppy) {
+            (true, _) => Cutoffs::of_plain(dot.stamp, is_sloppy, is_delete),
+            (false, true) => Cutoffs::SLOPPY_UPDATE,
+            (false, false) => Cutoffs::NONE,
+        };
+        if own == Cutoffs::NONE {
+            return;
+        }
+        let at = self.histories.partition_point(|(other, _)| *other < dot);
+        if self.histories.get(at).is_none_or(|(other, _)| *other != dot) {
+            self.histories.insert(at, (dot, History::default()));
+        }
+        let history = &mut self.histories[at].1;
+        history.cutoffs = own.inherit(history.cutoffs);
+    }
+
     /// Whether any sibling has a history, which record format 1 cannot hold.
     pub(crate) fn has_history(&self) -> bool {
         !self.histories.is_empty()
@@ -315,10 +335,10 @@ impl Record {
 
     /// The oldest format that can hold the record.
     fn format(&self) -> u8 {
-        let format = |(_, history): &(Dot, History)| match (history.cutoff, history.freed) {
-            (Some(_), _) => FORMAT_WITH_CUTOFF,
-            (None, Some(_)) => FORMAT_WITH_FREED,
-            (None, None) => FORMAT_WITH_HISTORY,
+        let format = |(_, history): &(Dot, History)| match (history.cutoffs, history.freed) {
+            (Cutoffs::NONE, None) => FORMAT_WITH_HISTORY,
+            (Cutoffs::NONE, Some(_)) => FORMAT_WITH_FREED,
+            _ => FORMAT_WITH_CUTOFF,
         };
         self.histories.iter().map(format).max().unwrap_or(FORMAT)
     }
@@ -341,8 +361,7 @@ impl Record {
                 out.put_u64_le(fingerprint.0);
             }
             if format >= FORMAT_WITH_CUTOFF {
-                out.bool(history.cutoff.is_some());
-                history.cutoff.into_iter().for_each(|cutoff| out.put_u64_le(cutoff.0));
+                history.cutoffs.encode(out);
             }
         }
     }
@@ -371,8 +390,8 @@ impl Record {
                     }
                     history.freed = Some(Fingerprint(reader.u64()?));
                 }
-                if format >= FORMAT_WITH_CUTOFF && reader.bool()? {
-                    history.cutoff = Some(Stamp(reader.u64()?));
+                if format >= FORMAT_WITH_CUTOFF {
+                    history.cutoffs = Cutoffs::decode(&mut reader)?;
                 }
                 if history != *History::NONE {
                     histories.push((sibling.dot, history));
@@ -515,8 +534,8 @@ pub(crate) mod tests {
                         sibling,
                     ),
                 };
-                if (what, id) == (1, 2) {
-                    replicas[at].cut_off_before(dot);
+                if id > 1 {
+                    replicas[at].set_cutoffs(dot, id == 2);
                 }
             }
             replicas

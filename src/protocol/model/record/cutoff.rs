@@ -1,29 +1,105 @@
-//! Cutoffs: how a sloppy write without a context replaces the writes that it could not see.
+//! Cutoffs: how a write without a context replaces the writes that it could not see.
 //!
-//! Such a write may reach no node that has an earlier one, so the two become siblings. Its history
-//! therefore holds its own stamp as a *cutoff*, and reads skip the siblings before that. A write that
-//! supersedes it inherits the cutoff, because the earlier one may arrive later still.
+//! A sloppy write may reach no node that has an earlier one, and a later write may miss it while it waits in
+//! hints. The two become siblings. A history therefore holds stamps, before which reads skip siblings:
 //!
-//! A cutoff is fixed when its sibling is written and drops nothing from a record, so merges are
-//! unaffected. Records without one keep their meaning.
+//! | Stamp of | Hides an earlier |
+//! |---|---|
+//! | a sloppy write without a context | write with a context |
+//! | any delete without a context | write without a context, or sloppy write with one |
+//!
+//! A default delete has read every earlier default write, so no clock decides between those. A write
+//! inherits the cutoffs of what it supersedes, because the earlier one may arrive later still.
+//!
+//! Cutoffs are fixed when their sibling is written and drop nothing from a record, so merges are
+//! unaffected. Records without them keep their meaning.
 
-use super::Record;
-use crate::base::types::Dot;
+use crate::base::types::Stamp;
+use crate::protocol::wire::codec::{DecodeError, Reader, Write};
 
-impl Record {
-    /// Gives a cutoff to the sibling that was just written without a context.
-    pub(crate) fn cut_off_before(&mut self, dot: Dot) {
-        if let Some((_, history)) = self.histories.iter_mut().find(|it| it.0 == dot) {
-            history.cutoff = Some(dot.stamp);
+/// The bits of the first byte. Each of the first two announces a stamp.
+const HAS_SLOPPY_WRITE: u8 = 1;
+const HAS_DELETE: u8 = 2;
+const IS_SLOPPY_UPDATE: u8 = 4;
+
+/// How timestamps order a sibling against the writes that it did not see. A stamp of zero hides nothing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Cutoffs {
+    /// The last sloppy write without a context that the sibling is or has replaced.
+    sloppy_write: Stamp,
+    /// The same for deletes without a context, sloppy or not.
+    delete: Stamp,
+    /// Whether the sibling is a sloppy write with a context.
+    is_sloppy_update: bool,
+}
+
+impl Cutoffs {
+    pub(super) const NONE: Self =
+        Self { sloppy_write: Stamp(0), delete: Stamp(0), is_sloppy_update: false };
+
+    pub(super) const SLOPPY_UPDATE: Self = Self { is_sloppy_update: true, ..Self::NONE };
+
+    /// The cutoffs of a write without a context.
+    pub(super) fn of_plain(stamp: Stamp, is_sloppy: bool, is_delete: bool) -> Self {
+        let stamp_if = |applies: bool| if applies { stamp } else { Stamp(0) };
+        Self { sloppy_write: stamp_if(is_sloppy), delete: stamp_if(is_delete), ..Self::NONE }
+    }
+
+    /// Whether they hide a write without a context. Beside another, a sloppy one needs no cutoff, because
+    /// their timestamps already decide which one is read.
+    pub(super) fn hide_plain(self, stamp: Stamp, is_holder_plain: bool) -> bool {
+        stamp < self.delete || stamp < self.sloppy_write && !is_holder_plain
+    }
+
+    /// Whether they hide a write with a context, which has the cutoffs `theirs`.
+    pub(super) fn hide_update(self, stamp: Stamp, theirs: Self) -> bool {
+        stamp < self.sloppy_write || stamp < self.delete && theirs.is_sloppy_update
+    }
+
+    /// The cutoffs of a write that also supersedes a sibling with `other`.
+    pub(super) fn inherit(self, other: Self) -> Self {
+        Self {
+            sloppy_write: self.sloppy_write.max(other.sloppy_write),
+            delete: self.delete.max(other.delete),
+            ..self
         }
+    }
+
+    /// At least the bytes that they add to a record of format 2.
+    pub(super) fn encoded_len(self) -> usize {
+        if self == Self::NONE { 0 } else { 18 }
+    }
+
+    pub(super) fn encode(self, out: &mut impl Write) {
+        out.put_u8(self.flags());
+        for stamp in [self.sloppy_write, self.delete].into_iter().filter(|it| it.0 != 0) {
+            out.put_u64_le(stamp.0);
+        }
+    }
+
+    pub(super) fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
+        let flags = reader.u8()?;
+        let mut stamp = |flag: u8| if flags & flag == 0 { Ok(0) } else { reader.u64() };
+        let cutoffs = Self {
+            sloppy_write: Stamp(stamp(HAS_SLOPPY_WRITE)?),
+            delete: Stamp(stamp(HAS_DELETE)?),
+            is_sloppy_update: flags & IS_SLOPPY_UPDATE != 0,
+        };
+        if cutoffs.flags() == flags { Ok(cutoffs) } else { Err(DecodeError::Malformed("cutoffs")) }
+    }
+
+    fn flags(self) -> u8 {
+        u8::from(self.sloppy_write.0 != 0) * HAS_SLOPPY_WRITE
+            + u8::from(self.delete.0 != 0) * HAS_DELETE
+            + u8::from(self.is_sloppy_update) * IS_SLOPPY_UPDATE
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::types::{Actor, RequestId, Stamp, Wall};
-    use crate::protocol::model::record::{Content, Sibling};
+    use crate::base::types::{Actor, Dot, RequestId, Wall};
+    use crate::protocol::model::record::{Content, Record, Sibling};
 
     /// Request `id`, written at `stamp`. An empty value stands for a delete.
     fn attempt(id: u8, stamp: u64, value: &'static str) -> Sibling {
@@ -37,11 +113,13 @@ mod tests {
         Record::default().write_with_history(None, false, sibling)
     }
 
-    fn sloppy(sibling: Sibling) -> Record {
-        let dot = sibling.dot;
-        let mut record = plain(sibling);
-        record.cut_off_before(dot);
+    fn with_cutoffs(mut record: Record, is_sloppy: bool) -> Record {
+        record.set_cutoffs(record.siblings()[0].dot, is_sloppy);
         record
+    }
+
+    fn sloppy(sibling: Sibling) -> Record {
+        with_cutoffs(plain(sibling), true)
     }
 
     fn update(read: &Record, sibling: Sibling) -> Record {
@@ -80,6 +158,28 @@ mod tests {
         }
         let concurrent = update(&Record::default(), attempt(4, 6, "concurrent"));
         assert_eq!(read(&again, &concurrent), (vec![6, 7], true));
+    }
+
+    #[test]
+    fn a_default_delete_hides_an_earlier_update_only_if_that_was_sloppy() {
+        let delete = with_cutoffs(plain(attempt(2, 5, "")), false);
+        let other = |stamp, is_sloppy| {
+            with_cutoffs(update(&Record::default(), attempt(1, stamp, "u")), is_sloppy)
+        };
+        assert_eq!(read(&delete, &other(4, true)), (vec![], false));
+        assert_eq!(read(&delete, &other(6, true)), (vec![6], true));
+        assert_eq!(read(&delete, &other(4, false)), (vec![4], true));
+        let again = update(&delete, attempt(3, 7, "again"));
+        assert_eq!(read(&again, &other(4, true)), (vec![7], false));
+    }
+
+    #[test]
+    fn a_deleted_value_is_no_sibling_of_a_later_plain_one() {
+        for is_sloppy in [false, true] {
+            let delete = with_cutoffs(plain(attempt(2, 5, "")), is_sloppy);
+            let again = delete.write_with_history(None, true, attempt(3, 7, "again"));
+            assert_eq!(read(&again, &sloppy(attempt(1, 4, "old"))), (vec![7], false));
+        }
     }
 
     #[test]

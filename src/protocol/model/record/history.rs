@@ -13,6 +13,7 @@
 use smallvec::{SmallVec, smallvec};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+use super::cutoff::Cutoffs;
 use super::sibling::Sibling;
 use super::vector::VersionVector;
 use crate::base::types::{Actor, Dot, RequestId, Stamp, Wall};
@@ -43,8 +44,8 @@ pub(super) struct History {
     replaces: Vec<Fingerprint>,
     /// The sibling's own fingerprint, once its value has been freed.
     pub(super) freed: Option<Fingerprint>,
-    /// Writes with an earlier stamp count as replaced: see [`super::cutoff`].
-    pub(super) cutoff: Option<Stamp>,
+    /// Which unseen writes count as replaced.
+    pub(super) cutoffs: Cutoffs,
 }
 
 /// What a write was based on, and so how far its list can be trusted.
@@ -98,7 +99,12 @@ impl Fingerprint {
 
 impl History {
     pub(super) const NONE: &Self =
-        &Self { basis: Basis::Context, replaces: Vec::new(), freed: None, cutoff: None };
+        &Self { basis: Basis::Context, replaces: Vec::new(), freed: None, cutoffs: Cutoffs::NONE };
+
+    /// Whether its sibling was written without a context.
+    pub(super) fn is_plain(&self) -> bool {
+        self.basis != Basis::Context
+    }
 
     /// Lists `alias` too, if `request` is listed.
     pub(super) fn add_alias(&mut self, request: Fingerprint, alias: Fingerprint) {
@@ -108,7 +114,7 @@ impl History {
     }
 
     pub(super) fn encoded_len(&self) -> usize {
-        1 + 8 * self.replaces.len() + self.freed.map_or(0, |_| 9) + self.cutoff.map_or(0, |_| 9)
+        1 + 8 * self.replaces.len() + self.freed.map_or(0, |_| 9) + self.cutoffs.encoded_len()
     }
 
     pub(super) fn encode(&self, out: &mut impl Write) {
@@ -129,7 +135,7 @@ impl History {
         }
         let plain = [Basis::Majority, Basis::Blind, Basis::BlindOverBlind];
         let basis = plain.into_iter().find(|it| *it as u8 == head & BASIS_BITS).unwrap_or_default();
-        Ok(Self { basis, replaces, freed: None, cutoff: None })
+        Ok(Self { basis, replaces, freed: None, cutoffs: Cutoffs::NONE })
     }
 }
 
@@ -153,8 +159,9 @@ impl<'a> Lineage<'a> {
         // older still, and would push more recent requests out.
         let mut superseded = self.unreplaced();
         superseded.retain(|sibling| covered.covers(sibling.dot));
-        let cutoff = superseded.iter().filter_map(|it| self.history(it.dot).cutoff).max();
-        History { basis, replaces: self.replaced_by(&superseded), freed: None, cutoff }
+        let cutoffs = superseded.iter().map(|it| self.history(it.dot).cutoffs);
+        let cutoffs = cutoffs.fold(Cutoffs::NONE, Cutoffs::inherit);
+        History { basis, replaces: self.replaced_by(&superseded), freed: None, cutoffs }
     }
 
     /// The dot for the receipt of a request that a sibling has replaced, if one has. The request's
@@ -232,10 +239,13 @@ impl<'a> Lineage<'a> {
         left
     }
 
-    /// Two plain writes need no cutoff, because their timestamps already decide which one is read.
     fn cuts_off(self, holder: &Sibling, sibling: &Sibling) -> bool {
-        Some(sibling.dot.stamp) < self.history(holder.dot).cutoff
-            && !(self.is_plain(holder) && self.is_plain(sibling))
+        let (ours, theirs) = (self.history(holder.dot), self.history(sibling.dot));
+        if theirs.is_plain() {
+            ours.cutoffs.hide_plain(sibling.dot.stamp, ours.is_plain())
+        } else {
+            ours.cutoffs.hide_update(sibling.dot.stamp, theirs.cutoffs)
+        }
     }
 
     /// Whether the sibling's write had read a majority.
@@ -245,7 +255,7 @@ impl<'a> Lineage<'a> {
 
     /// Whether the sibling was written without a context.
     pub(super) fn is_plain(self, sibling: &Sibling) -> bool {
-        self.history(sibling.dot).basis != Basis::Context
+        self.history(sibling.dot).is_plain()
     }
 
     /// The values that a read may return at `wall`, oldest first. Among writes without a context

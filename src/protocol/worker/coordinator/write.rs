@@ -171,8 +171,8 @@ impl ClientWrite {
         } else {
             base.write_with_history(self.put.context.as_ref(), checked, sibling)
         };
-        if self.has_cutoff(&cx.env) {
-            record.cut_off_before(dot);
+        if cx.env.has_level(FeatureLevel(8)) && !cx.env.has(SeededDefect::SloppyDeleteLoses) {
+            record.set_cutoffs(dot, self.quorum == QuorumKind::Sloppy);
         }
         if let DotKind::After(offer) = kind {
             let mut covered = VersionVector::default();
@@ -181,15 +181,6 @@ impl ClientWrite {
         }
         check_limits(base, &record, &cx.env.config.tuning)?;
         Ok(Applied { record, dot, replaced: false, check })
-    }
-
-    /// Whether timestamps decide what the write replaces. A sloppy one can miss an earlier write even if
-    /// it has read a majority, because that write may wait in hints.
-    fn has_cutoff(&self, env: &Env) -> bool {
-        self.quorum == QuorumKind::Sloppy
-            && self.put.context.is_none()
-            && env.has_level(FeatureLevel(8))
-            && !env.has(SeededDefect::SloppyDeleteLoses)
     }
 
     /// If `base` shows that the request was written before: the dot for its receipt, and whether a

@@ -33,8 +33,8 @@ fn a_sloppy_delete_has_no_cutoff_while_the_cluster_can_be_rolled_back() {
     assert_eq!(after_unseen_update(cluster, None), ["old"]);
 }
 
-#[test]
-fn a_sloppy_delete_on_a_majority_hides_an_update_that_waits_in_hints() {
+/// What is read after a delete that has missed an update, because that waited in hints.
+fn after_hinted_update(is_sloppy: bool) -> Vec<String> {
     let (mut cluster, key, replicas, via) = Cluster::new(5, 3).with_roles();
     let others: Vec<usize> = (0..5).filter(|node| !replicas.contains(node)).collect();
     cluster.kill_all(replicas.clone());
@@ -43,12 +43,18 @@ fn a_sloppy_delete_on_a_majority_hides_an_update_that_waits_in_hints() {
     cluster.kill_all(others.clone());
     cluster.restart_all(replicas.clone());
     cluster.pass(SECOND);
-    let delete = cluster.start(replicas[0], plain(&key, None));
+    let delete = cluster.start(replicas[0], ClientOp { sloppy: is_sloppy, ..plain(&key, None) });
     cluster.assert_written(delete);
     cluster.restart_all(others);
     cluster.pass(5 * SECOND);
     assert_eq!(cluster.stored(replicas[0], &key).unwrap().siblings().len(), 2);
-    assert_eq!(cluster.get(via, &key, Consistency::All), [""; 0]);
+    cluster.get(via, &key, Consistency::All)
+}
+
+#[test]
+fn a_delete_on_a_majority_hides_an_update_that_waits_in_hints() {
+    assert_eq!(after_hinted_update(true), [""; 0]);
+    assert_eq!(after_hinted_update(false), [""; 0]);
 }
 
 #[test]
