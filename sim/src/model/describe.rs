@@ -183,6 +183,7 @@ fn data_message(partition: Partition, message: &PeerMessage) -> String {
                 ForwardAnswer::Ended(end) => outcome(end),
                 ForwardAnswer::Unchecked(receipt) => format!("unchecked {}", dot(receipt.dot)),
                 ForwardAnswer::NotBegun => "not started".into(),
+                ForwardAnswer::TooLate => "too late to start".into(),
                 ForwardAnswer::NoSession => "no such session".into(),
             };
             format!("PassReply {said}, call {}", call.0)

@@ -126,6 +126,7 @@ fn forwarding(record: &Record) -> Vec<PeerMessage> {
             consistency,
             quorum,
             again,
+            start_by: None,
         };
         PeerMessage::Forward(Box::new(forward))
     };

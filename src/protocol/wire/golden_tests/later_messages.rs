@@ -62,6 +62,7 @@ fn forwarding(record: &Record) -> Vec<PeerMessage> {
         consistency: Consistency::Quorum,
         quorum: QuorumKind::Strict,
         again: false,
+        start_by: None,
     });
     let receipt = Receipt {
         dot: dot(1),

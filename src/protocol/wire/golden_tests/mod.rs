@@ -13,9 +13,10 @@ use bytes::Bytes;
 
 pub(crate) use self::first_messages::{PARTITION, key};
 use self::first_messages::{name, record, record_of, siblings};
-use super::message::{Body, Header, Packet, PeerMessage, PlacementTag};
-use crate::base::types::{ClusterId, CommitNumber, NodeId, TraceContext};
+use super::message::{Body, ForwardAnswer, Header, Packet, PeerMessage, PlacementTag};
+use crate::base::types::{ClusterId, CommitNumber, Mono, NodeId, TraceContext};
 use crate::protocol::model::context::Context;
+use crate::protocol::model::quorum::QuorumKind;
 use crate::protocol::model::record::{Record, Sealed, VersionVector};
 use crate::protocol::ring::placement::{Member, Placement};
 
@@ -134,4 +135,17 @@ fn first_placements_are_computed_and_encoded_as_in_22ef933() {
         |placement| placement.encode().into(),
         |bytes| Placement::decode(&bytes).unwrap(),
     );
+}
+
+#[test]
+fn forwarded_writes_of_feature_level_8_are_decoded_as_they_were_sent() {
+    let late = PeerMessage::ForwardReply(first_messages::CALL, ForwardAnswer::TooLate);
+    let forwards = peer_messages(&record()).into_iter().filter_map(|message| {
+        let PeerMessage::Forward(mut forward) = message else { return None };
+        (forward.quorum, forward.start_by) = (QuorumKind::Replicas, Some(Mono(14)));
+        Some(PeerMessage::Forward(forward))
+    });
+    for sample in packets(forwards.chain([late]).collect()) {
+        assert_eq!(Packet::decode(encoded(&sample)).unwrap(), sample);
+    }
 }

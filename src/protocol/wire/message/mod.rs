@@ -239,6 +239,8 @@ pub struct ForwardRequest {
     pub quorum: QuorumKind,
     /// Whether another replica may have begun it: R replicas are asked for what that has written.
     pub again: bool,
+    /// On the same clock: from when the sender may have retried it elsewhere. It needs feature level 8.
+    pub start_by: Option<Mono>,
 }
 
 /// What became of a forwarded request.
@@ -252,6 +254,8 @@ pub enum ForwardAnswer {
     NoSession,
     /// It was acknowledged, but missed its majority check.
     Unchecked(Receipt),
+    /// It was not ready by [`ForwardRequest::start_by`]. It has changed nothing, and never will.
+    TooLate,
 }
 
 /// A question for a page of a partition.

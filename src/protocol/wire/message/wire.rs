@@ -299,6 +299,7 @@ fn encode_forward_answer(answer: &ForwardAnswer, out: &mut impl Write) {
             out.put_u8(4);
             encode_receipt(receipt, out);
         }
+        ForwardAnswer::TooLate => out.put_u8(5),
         ForwardAnswer::Ended(Outcome::Read(_)) => unreachable!("only writes are passed"),
     }
 }
@@ -310,6 +311,7 @@ fn decode_forward_answer(r: &mut Reader) -> Result<ForwardAnswer, DecodeError> {
         2 => ForwardAnswer::Ended(Outcome::Written(decode_receipt(r)?)),
         3 => ForwardAnswer::Ended(Outcome::Failed(decode_failure(r)?)),
         4 => ForwardAnswer::Unchecked(decode_receipt(r)?),
+        5 => ForwardAnswer::TooLate,
         _ => return Err(DecodeError::Malformed("answer to a passed request")),
     })
 }
@@ -425,6 +427,8 @@ fn decode_read_answer(r: &mut Reader) -> Result<ReadAnswer, DecodeError> {
 }
 
 const QUORUMS: [QuorumKind; 3] = [QuorumKind::Sloppy, QuorumKind::Strict, QuorumKind::Replicas];
+/// Two flags in one byte. The second needs feature level 8.
+const TWO_FLAGS: [(bool, bool); 4] = [(false, false), (true, false), (false, true), (true, true)];
 
 fn encode_forward(tag: u8, forward: &ForwardRequest, out: &mut impl Write) {
     out.put_u8(tag);
@@ -439,7 +443,10 @@ fn encode_forward(tag: u8, forward: &ForwardRequest, out: &mut impl Write) {
         Consistency::All => 3,
     });
     encode_listed(&QUORUMS, forward.quorum, out);
-    out.bool(forward.again);
+    encode_listed(&TWO_FLAGS, (forward.again, forward.start_by.is_some()), out);
+    if let Some(start_by) = forward.start_by {
+        out.put_u64_le(start_by.0);
+    }
     let put = &forward.put;
     out.bool(put.value.is_some());
     if let Some(value) = &put.value {
@@ -460,20 +467,26 @@ fn encode_forward(tag: u8, forward: &ForwardRequest, out: &mut impl Write) {
 }
 
 fn decode_forward(r: &mut Reader) -> Result<ForwardRequest, DecodeError> {
+    let (call, session, sequence) = (CallId(r.u64()?), r.u64()?, r.u64()?);
+    let (deadline, key) = (Mono(r.u64()?), decode_key(r)?);
+    let consistency = match r.u8()? {
+        1 => Consistency::One,
+        2 => Consistency::Quorum,
+        3 => Consistency::All,
+        _ => return Err(DecodeError::Malformed("consistency")),
+    };
+    let quorum = decode_listed(&QUORUMS, r)?;
+    let (again, has_start_by) = decode_listed(&TWO_FLAGS, r)?;
     Ok(ForwardRequest {
-        call: CallId(r.u64()?),
-        session: r.u64()?,
-        sequence: r.u64()?,
-        deadline: Mono(r.u64()?),
-        key: decode_key(r)?,
-        consistency: match r.u8()? {
-            1 => Consistency::One,
-            2 => Consistency::Quorum,
-            3 => Consistency::All,
-            _ => return Err(DecodeError::Malformed("consistency")),
-        },
-        quorum: decode_listed(&QUORUMS, r)?,
-        again: r.bool()?,
+        call,
+        session,
+        sequence,
+        deadline,
+        key,
+        consistency,
+        quorum,
+        again,
+        start_by: if has_start_by { Some(Mono(r.u64()?)) } else { None },
         put: Put {
             value: option(r, Reader::bytes)?,
             ttl_ms: option(r, Reader::u64)?,
@@ -521,10 +534,7 @@ const REASONS: [Reason; 14] = [
     Reason::RoundsUnknown,
 ];
 
-/// A failure's `maybe_applied` and `sloppy_would_work`. Only a write with [`QuorumKind::Replicas`] gets
-/// the latter, so its sender can read it.
-const VERDICTS: [(bool, bool); 4] = [(false, false), (true, false), (false, true), (true, true)];
-
+/// Only a write with [`QuorumKind::Replicas`] gets `sloppy_would_work`, so its sender can read that.
 fn encode_failure(failure: &Failure, out: &mut impl Write) {
     let code = REASONS.iter().position(|reason| *reason == failure.reason);
     // Any other context error is found before a request is forwarded.
@@ -532,14 +542,14 @@ fn encode_failure(failure: &Failure, out: &mut impl Write) {
     out.put_u32_le(failure.needed);
     encode_names(&failure.reached, out);
     encode_names(&failure.missing, out);
-    encode_listed(&VERDICTS, (failure.maybe_applied, failure.sloppy_would_work), out);
+    encode_listed(&TWO_FLAGS, (failure.maybe_applied, failure.sloppy_would_work), out);
 }
 
 fn decode_failure(r: &mut Reader) -> Result<Failure, DecodeError> {
     let code = usize::try_from(r.varint()?).unwrap_or(usize::MAX);
     let reason = *REASONS.get(code).ok_or(DecodeError::Malformed("reason"))?;
     let (needed, reached, missing) = (r.u32()?, list(r, 2, decode_name)?, list(r, 2, decode_name)?);
-    let (maybe_applied, sloppy_would_work) = decode_listed(&VERDICTS, r)?;
+    let (maybe_applied, sloppy_would_work) = decode_listed(&TWO_FLAGS, r)?;
     Ok(Failure { reason, needed, reached, missing, maybe_applied, sloppy_would_work })
 }
 

@@ -14,6 +14,9 @@
 //! may still run the write later, so the write is forwarded again only if write history makes that
 //! harmless. Otherwise the receiver is awaited until the deadline. Such a write therefore goes only to a
 //! node that is answering now: without other traffic to show that, it requests its session again.
+//!
+//! Write history covers only a few writes, so a receiver that is still not ready when the sender may move on
+//! returns the write. If the sender has not moved on, it forwards the write again, and then awaits it.
 
 use rustc_hash::FxHashMap;
 
@@ -62,6 +65,8 @@ struct ForwardedWrite {
     sent: Option<(NodeId, CallId)>,
     /// From when that attempt may be given up.
     moves_on_at: Mono,
+    /// Whether a receiver was too late. The next one has until the deadline, and is not replaced.
+    was_late: bool,
     /// Nodes that were sent the write and never answered. They may have started it.
     silent: Vec<NodeId>,
     /// Until when it may wait for a backlog to clear.
@@ -109,6 +114,7 @@ impl Forwarder {
             },
             again: false,
             is_last_resort: false,
+            start_by: None,
             deadline,
             trace,
         };
@@ -158,6 +164,7 @@ impl Forwarder {
             answered: None,
             sent: None,
             moves_on_at: deadline,
+            was_late: false,
             silent: vec![],
             waits_until: now.after_micros(deadline.micros_since(now) / 2),
             timer,
@@ -226,6 +233,7 @@ impl Forwarder {
             consistency,
             quorum,
             again,
+            start_by,
         } = forward;
         let write = ClientWrite {
             key,
@@ -235,6 +243,7 @@ impl Forwarder {
             min_zones,
             again,
             is_last_resort: false,
+            start_by,
             deadline,
             trace,
         };
@@ -317,6 +326,10 @@ impl Forwarder {
             ForwardAnswer::Ended(outcome) => (outcome, false),
             ForwardAnswer::Unchecked(receipt) => (Outcome::Written(receipt), true),
             ForwardAnswer::NotBegun => return self.forward_elsewhere(op, node, coordinator, cx),
+            ForwardAnswer::TooLate => {
+                forwarded.was_late = true;
+                return self.forward(op, coordinator, cx);
+            }
             ForwardAnswer::NoSession => {
                 self.outbound.expire_link((node, forwarded.partition.lane()));
                 return self.forward(op, coordinator, cx);
@@ -417,8 +430,10 @@ impl Forwarder {
         if !is_answering && !forwarded.survives_late_attempt() {
             self.outbound.expire_link((to, partition.lane()));
         }
+        let left = deadline.micros_since(now);
         match self.outbound.acquire((to, partition.lane()), op, deadline, now) {
             Permit::Granted { session, sequence, deadline, .. } => {
+                let start_by = forwarded.start_by(Mono(deadline.0.saturating_sub(left)), &cx.env);
                 forwarded.moves_on_at =
                     silence_ends(SILENCE_MAX, forwarded.write.deadline, &cx.env);
                 let ClientWrite { key, put, consistency, quorum, again, trace, .. } =
@@ -442,6 +457,7 @@ impl Forwarder {
                         consistency,
                         quorum,
                         again,
+                        start_by,
                     }))
                     .limited(allowance)
                 };
@@ -515,7 +531,15 @@ impl Forwarder {
 impl ForwardedWrite {
     /// Whether write history recognises an attempt of this write that runs after its acknowledgement.
     fn survives_late_attempt(&self) -> bool {
-        self.write.put.request.is_some() && self.write.consistency != Consistency::One
+        self.write.put.request.is_some()
+            && self.write.consistency != Consistency::One
+            && !self.was_late
+    }
+
+    /// When a receiver whose clock now reads `theirs` can no longer count on being awaited.
+    fn start_by(&self, theirs: Mono, env: &Env) -> Option<Mono> {
+        (self.survives_late_attempt() && env.has_level(FeatureLevel(8)))
+            .then(|| theirs.after_micros(SILENCE_MAX * env.config.tuning.replica_timeout))
     }
 
     /// Relays the coordinator's outcome to the client.

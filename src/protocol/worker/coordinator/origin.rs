@@ -63,6 +63,17 @@ impl Origin {
         self.reply(Outcome::Failed(Failure::before(reason)), env);
     }
 
+    /// Returns a forwarded write that has missed its `start_by`, and has changed nothing.
+    pub fn return_late(self, env: &mut Env) {
+        match self {
+            Self::Client(..) => self.reject(Reason::QuorumNotReached, env),
+            Self::Peer { from, call, partition, .. } => {
+                let message = PeerMessage::ForwardReply(call, ForwardAnswer::TooLate);
+                env.send(from, partition, None, message);
+            }
+        }
+    }
+
     /// Fails a write that had to reach two zones.
     pub fn fail_for_zones(self, why: ZoneShortage, failure: Failure, env: &mut Env) {
         env.stats.failures += 1;

@@ -503,6 +503,15 @@ impl PutRequest {
         if self.timer.has_expired(&cx.env) {
             return self.reject(Reason::QuorumNotReached, &mut cx.env);
         }
+        // So may the peer that forwarded it, and more writes may have followed than the history lists.
+        if self.write.start_by.is_some_and(|due| cx.env.now.mono >= due)
+            && !self.may_be_stored()
+            && let Some(origin) = self.origin.take()
+        {
+            origin.return_late(&mut cx.env);
+            self.timer.cancel(&mut cx.env);
+            return Status::Done;
+        }
         let Stage::Loading(next) = &mut self.stage else { return Status::Running };
         let findings = match next {
             Next::Offer => return self.start_offer(local, cx),

@@ -28,6 +28,8 @@ pub struct ClientWrite {
     pub again: bool,
     /// Whether no other node took it, so that this one must wait for its own disk.
     pub is_last_resort: bool,
+    /// From when the peer that forwarded it may have retried it elsewhere.
+    pub start_by: Option<Mono>,
     pub deadline: Mono,
     pub trace: Option<TraceContext>,
 }

@@ -193,6 +193,46 @@ fn a_write_with_a_request_id_is_forwarded_again_when_its_coordinator_stays_silen
 }
 
 #[test]
+fn a_paused_receiver_does_not_undo_the_writes_that_followed_the_retry() {
+    let (mut cluster, key, _, gateway) = Cluster::new(5, 3).with_roles();
+    cluster.set(gateway, &key, "opens a session");
+    let paused = index(first_forward(&cluster).1);
+    cluster.nodes[paused].down = true;
+    cluster.sent.clear();
+    let ticket = cluster.start(gateway, put(&key, "old", None, Some(1)));
+    let (from, to, forward) = first_forward(&cluster);
+    assert_eq!(to, id(paused));
+    cluster.input(gateway, WorkerInput::Reachability(to, Reach::Silent));
+    cluster.pass(2 * SECOND);
+    cluster.assert_written(ticket);
+    for request in 2..20 {
+        let ticket = cluster.start(gateway, put(&key, "new", None, Some(request)));
+        cluster.assert_written(ticket);
+    }
+    cluster.nodes[paused].down = false;
+    cluster.messages.push_back((from, to, key.partition(64), PeerMessage::Forward(forward)));
+    cluster.pass(SECOND);
+    assert_eq!(cluster.get(gateway, &key, Consistency::Quorum), ["new"]);
+}
+
+#[test]
+fn a_receiver_that_is_only_slow_returns_a_write_once() {
+    let (mut cluster, key, replicas, gateway) = Cluster::new(5, 3).with_roles();
+    cluster.set(gateway, &key, "opens a session");
+    cluster.sent.clear();
+    let ticket = cluster.submit(gateway, put(&key, "w", None, Some(2)), 5 * SECOND);
+    cluster.now.mono = cluster.now.mono.after_micros(SECOND);
+    cluster.deliver();
+    cluster.assert_written(ticket);
+    let limits = cluster.sent.iter().filter_map(|sent| match &sent.2 {
+        PeerMessage::Forward(forward) => Some(forward.start_by.is_some()),
+        _ => None,
+    });
+    assert_eq!(limits.collect::<Vec<_>>(), [true, false]);
+    assert_eq!(cluster.get(replicas[0], &key, Consistency::All), ["w"]);
+}
+
+#[test]
 fn a_forwarded_write_is_waited_for_until_its_deadline_and_leaves_nothing_behind() {
     let mut forwarded = Forwarded::within(30 * SECOND, None);
     forwarded.cluster.nodes[forwarded.home].down = true;
