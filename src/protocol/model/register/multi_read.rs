@@ -61,6 +61,8 @@ pub struct MultiRead {
     pivot: Vec<usize>,
     /// Whether a pivot has failed. It may be too large for one request.
     has_lost_pivot: bool,
+    /// Whether a claim of this pass has got no place. Otherwise a pause would only let more registers expire.
+    was_denied: bool,
     /// The entries that this pass has yet to read, in order.
     unread: VecDeque<usize>,
     spare: Vec<Place>,
@@ -152,6 +154,7 @@ impl MultiRead {
             claimed: Vec::new(),
             pivot: Vec::new(),
             has_lost_pivot: false,
+            was_denied: false,
             unread: VecDeque::new(),
             spare: Vec::new(),
             defects: Defects::default(),
@@ -274,6 +277,7 @@ impl MultiRead {
 
     /// Places that block a writer are filled first.
     fn end_claims(&mut self) {
+        self.was_denied = self.claimed.iter().any(|&at| !self.entries[at].is_held());
         self.drop_optional_from(|entry| !entry.is_held());
         let entries = &self.entries;
         let held = self.claimed.iter().filter(|&&at| entries.get(at).is_some_and(Entry::is_held));
@@ -292,7 +296,8 @@ impl MultiRead {
         } else if self.pass >= PASSES_MAX || is_overdue && self.pass >= PASSES_MIN {
             Action::GiveUp
         } else {
-            let millis = self.pass.checked_sub(HOLDING_PASS).map_or(0, |late| 1 << late);
+            let late = self.pass.checked_sub(HOLDING_PASS).filter(|_| self.was_denied);
+            let millis = late.map_or(0, |late| 1 << late);
             Action::Pause(Duration::from_millis(millis).min(PAUSE_MAX))
         }
     }

@@ -297,3 +297,22 @@ fn a_read_that_cannot_succeed_gives_up_after_a_bounded_number_of_passes() {
         assert!(read.pass == passes && paused < Duration::from_secs(1));
     }
 }
+
+#[test]
+fn a_read_whose_registers_expire_in_their_places_tries_again_at_once() {
+    let keys = ["a", "b"].map(|name| RegisterKey::new(name.as_bytes()).unwrap());
+    let mut read = MultiRead::new(keys.into(), 2, true);
+    for stamp in 1.. {
+        let place = Place { proposer: NodeId(1), partition: Partition(0), id: PlaceId(stamp) };
+        let expired = Outcome::Found(Sighting { version: stamp, exists: false }, Some(1));
+        match read.next(2, false) {
+            Action::Claim(all) => {
+                all.iter().for_each(|it| read.on_claim(it.0, Reservation::Granted(place)));
+            }
+            Action::Read(all) => all.iter().for_each(|it| read.on_read(it.entry, expired)),
+            Action::Pause(pause) => assert_eq!(pause, Duration::ZERO),
+            Action::GiveUp => break,
+            action @ (Action::Pivot(_) | Action::Done(_)) => panic!("{action:?}"),
+        }
+    }
+}
