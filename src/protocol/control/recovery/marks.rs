@@ -152,6 +152,11 @@ impl Marks {
         self.answered.contains(&id)
     }
 
+    /// Whether a peer has answered that the disk knew, or that remembers one of its confirmed processes.
+    pub(crate) fn is_attested_by(&self, id: NodeId) -> bool {
+        self.attesting.contains(&id)
+    }
+
     /// Whether this process of a member has run since before this disk was last written. It cannot
     /// have been rolled back together with it.
     pub(crate) fn has_kept_running(&self, id: NodeId, boot: Boot) -> bool {

@@ -216,7 +216,7 @@ impl RollbackDetector {
         });
         let is_waived = has_consent || env.defects.has(SeededDefect::AbsentPeerVouches);
         let awaited = match self.witnesses.as_ref().filter(|_| !is_waived) {
-            Some(witnesses) => witnesses.awaited(cluster, |id| self.marks.has_answered(id)),
+            Some(witnesses) => witnesses.awaited(cluster, peers, &self.marks),
             None => Vec::new(),
         };
         if awaited.is_empty() {
@@ -267,8 +267,7 @@ impl RollbackDetector {
     fn note_confirmed(&mut self, env: &mut Env, peers: &Peers, cluster: &Cluster) {
         let members =
             self.marks.note_confirmed(env.identity.generation, cluster.ids.values().copied());
-        let has_answered = |id| self.marks.has_answered(id);
-        let witnesses = Witnesses::update(&mut self.witnesses, env, cluster, peers, has_answered);
+        let witnesses = Witnesses::update(&mut self.witnesses, env, cluster, peers, &self.marks);
         let changes: Vec<Change> = members.into_iter().chain(witnesses).collect();
         if !changes.is_empty() {
             env.emit(ControlEffect::Note(changes));

@@ -9,6 +9,7 @@
 //!
 //! Release 0.1.5 ignores the entry, and does not update it.
 
+use super::marks::Marks;
 use crate::base::collections::{SmallMap, SmallSet};
 use crate::base::types::{Generation, Mono, NodeId, NodeName};
 use crate::protocol::control::cluster::Cluster;
@@ -58,16 +59,16 @@ impl Witnesses {
         self.skipped.contains(&id)
     }
 
-    /// The witnesses that are still members, unless one of them has answered.
-    pub(crate) fn awaited(
-        &self,
-        cluster: &Cluster,
-        has_answered: impl Fn(NodeId) -> bool,
-    ) -> Vec<NodeName> {
-        if self.members.keys().any(|id| has_answered(*id)) {
+    /// The witnesses that are still members, unless one of them has answered. One that has lost
+    /// commits answers under its new node ID, provided that it still remembers this disk.
+    pub(crate) fn awaited(&self, cluster: &Cluster, peers: &Peers, marks: &Marks) -> Vec<NodeName> {
+        let members = cluster.ids.iter().filter(|(_, id)| self.contains(**id));
+        let has_successor = |name| peers.named(name).any(|(id, _)| marks.is_attested_by(id));
+        if self.members.keys().any(|id| marks.has_answered(*id))
+            || members.clone().any(|(name, _)| has_successor(name))
+        {
             return Vec::new();
         }
-        let members = cluster.ids.iter().filter(|(_, id)| self.contains(**id));
         members.map(|(name, _)| name.clone()).collect()
     }
 
@@ -77,9 +78,9 @@ impl Witnesses {
         env: &mut Env,
         cluster: &Cluster,
         peers: &Peers,
-        has_answered: impl Fn(NodeId) -> bool,
+        marks: &Marks,
     ) -> Option<Change> {
-        let is_listening = |id| has_answered(id) && peers.is_reachable(id);
+        let is_listening = |id| marks.has_answered(id) && peers.is_reachable(id);
         let of = (env.identity.id, env.identity.generation);
         let before = stored.take();
         let others = || cluster.ids.values().copied().filter(|id| *id != of.0);
@@ -102,7 +103,7 @@ impl Witnesses {
             }
         }
         let is_skipped = |id: &NodeId| {
-            !has_answered(*id)
+            !marks.has_answered(*id)
                 && before.as_ref().is_some_and(|it| it.contains(*id) || it.was_skipped(*id))
         };
         let skipped: SmallSet<NodeId> = others().filter(is_skipped).collect();

@@ -70,7 +70,24 @@ fn a_peer_that_shuts_down_exposes_an_earlier_copy_of_an_idle_disk() {
     world.put_back(0, snapshot);
     [0, 2].into_iter().for_each(|it| world.start(it));
     world.reach(AT_ONCE_MS, |w| w.nodes[0].id != old);
+    world.run_ms(5_000);
+    // The old node ID was node 1's only witness.
+    world.start(1);
+    world.reach(ADMITTED_MS, all_serve);
     assert_eq!(world.control(0).late_rollback(), None, "it has served nothing");
+}
+
+#[test]
+fn a_witness_that_returns_empty_confirms_nothing() {
+    let mut world = without_node_2(13);
+    roll_back_unwitnessed(&mut world);
+    world.wipe(1);
+    world.start(1);
+    assert_waits_for_node_1(&mut world);
+    restart(&mut world, &[0]);
+    assert_waits_for_node_1(&mut world);
+    world.step(0, ControlInput::AcceptRollback);
+    world.reach(ADMITTED_MS, all_serve);
 }
 
 #[test]
