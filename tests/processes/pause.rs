@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use coterie::client::{ReadOptions, WriteOptions};
 use coterie::proto::SetRequest;
 use coterie::proto::kv_client::KvClient;
+use futures_util::future::join_all;
 
 use crate::cluster::{Cluster, Threads};
 use crate::load::Load;
@@ -57,6 +58,31 @@ async fn a_node_that_wakes_up_does_not_write_what_its_clients_have_given_up() {
     let read = other.get_with("key", &all).await.unwrap();
     let values: Vec<_> = read.all.iter().map(|sibling| sibling.value.clone()).collect();
     assert_eq!(values, ["after"]);
+}
+
+/// It reads these large requests well before their cancellations.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_wakes_up_does_not_undo_newer_writes_with_old_attempts() {
+    let mut cluster = Cluster::start(3).await;
+    let (frozen, other) = (cluster.client_of(1), cluster.client_of(0));
+    let keys: Vec<String> = (0..16).map(|number| format!("key/{number}")).collect();
+    frozen.set("connected", "yes").await.unwrap();
+    cluster.signal(1, Signal::STOP);
+    let options = WriteOptions { timeout: Some(FROZEN), ..WriteOptions::default() };
+    let attempts = keys.iter().map(|it| frozen.set_with(it.clone(), vec![0_u8; 20_000], &options));
+    assert!(join_all(attempts).await.iter().all(Result::is_err));
+    for key in &keys {
+        other.set(key.clone(), "after").await.unwrap();
+    }
+    cluster.signal(1, Signal::CONT);
+    frozen.set("connected", "again").await.unwrap();
+    cluster.wait_ready().await;
+    cluster.wait_without_hints().await;
+    let all = ReadOptions { all_siblings: true, ..ReadOptions::default() };
+    for key in keys {
+        let read = other.get_with(key.clone(), &all).await.unwrap();
+        assert!(read.all.len() == 1 && read.all[0].value == "after", "{key}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

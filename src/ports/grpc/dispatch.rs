@@ -40,6 +40,7 @@ use crate::ports::grpc::request_body::RequestBody;
 use crate::ports::grpc::unary;
 use crate::ports::node::NodeApi;
 use crate::ports::settings::Settings;
+use crate::ports::transport::stalls::Stalls;
 use crate::ports::{error, request};
 use crate::proto;
 use crate::proto::admin_server::AdminServer;
@@ -79,6 +80,7 @@ pub(crate) struct Dispatch<B: NodeApi> {
     transactions: Gate,
     /// Whether a call may get a span, which names its connection.
     is_tracing: bool,
+    pub(super) stalls: Stalls,
 }
 
 type Pending = Pin<Box<dyn Future<Output = Response<Body>> + Send>>;
@@ -131,6 +133,7 @@ impl<B: NodeApi> Dispatch<B> {
                 backend.transaction_pool(),
             ),
             is_tracing: backend.traces().are_on(),
+            stalls: Stalls::default(),
         }
     }
 
@@ -166,7 +169,9 @@ impl<B: NodeApi> Dispatch<B> {
                 if let Some(hold) = hold {
                     hold.cancelled().await;
                 }
-                self.route(head, body).await
+                let is_write = is_write(head.uri.path());
+                let call = pin!(self.route(head, body));
+                if is_write { self.stalls.guard(call).await } else { call.await }
             });
             let routed = pin!(caller.serve(origin.scope(routed)));
             let response = match limit {
@@ -325,6 +330,11 @@ fn is_for_keys(path: &str) -> bool {
     ]
     .iter()
     .any(|it| path.starts_with(it))
+}
+
+/// Whether a call sets or deletes keys, items or a register.
+fn is_write(path: &str) -> bool {
+    path.ends_with("Set") || path.ends_with("/Delete") || path.ends_with("/DeleteRange")
 }
 
 /// Abandons a call at its client's deadline.

@@ -59,9 +59,11 @@ pub(crate) async fn serve<B: NodeApi>(
     let (dispatch, mut shutdown) = (Arc::new(dispatch), pin!(shutdown));
     let (stop, connections) = (CancellationToken::new(), TaskTracker::new());
     let closing = Closing::new(&stop, disconnect);
+    let mut stalls = pin!(dispatch.stalls.watch());
     loop {
         let (stream, _) = tokio::select! {
             () = &mut shutdown => break,
+            never = &mut stalls => match never {},
             accepted = incoming.accept() => accepted,
         };
         connections.spawn(serve_connection(stream, dispatch.clone(), closing.token()).boxed());
@@ -70,7 +72,11 @@ pub(crate) async fn serve<B: NodeApi>(
     drop(incoming);
     stop.cancel();
     connections.close();
-    if tokio::time::timeout(grace, connections.wait()).await.is_err() {
+    let ended = tokio::select! {
+        never = stalls => match never {},
+        ended = tokio::time::timeout(grace, connections.wait()) => ended,
+    };
+    if ended.is_err() {
         tracing::warn!(?grace, "calls were still running at the end of the shutdown grace period");
     }
 }

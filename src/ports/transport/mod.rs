@@ -5,5 +5,6 @@ pub(crate) mod capacity;
 pub(crate) mod closing;
 pub(crate) mod connection;
 pub(super) mod empty_frames;
+pub(super) mod stalls;
 mod stream;
 mod vanished;
