@@ -148,8 +148,8 @@ pub struct Nemesis {
     /// ordinary writes that a node acknowledged too early.
     #[serde(default, deserialize_with = "span")]
     pub idle_registers: Duration,
-    /// For `power-cut`: how long the disk is slow before it. The cut then interrupts a sync on every
-    /// node, which exposes a node that acknowledges before its sync has ended.
+    /// For `power-cut`: how long syncs are slow before it, and for how long they then hang. That exposes
+    /// a node that acknowledges a write before its sync has ended.
     #[serde(default, deserialize_with = "span")]
     pub slow_syncs: Duration,
     /// For `fill-volumes`: the size of each node's volume.

@@ -81,7 +81,7 @@ impl<T: Target> Director<'_, T> {
             self.idle_switches.iter().for_each(|switch| switch.store(true, Relaxed));
             tokio::time::sleep(nemesis.idle_registers).await;
         }
-        let until = Instant::now() + nemesis.slow_syncs + nemesis.lasts;
+        let until = Instant::now() + nemesis.slow_syncs * 2 + nemesis.lasts;
         let seen = self.target.cut_power(nemesis.slow_syncs).await;
         self.idle_switches.iter().for_each(|switch| switch.store(false, Relaxed));
         sleep_until(until).await;

@@ -69,14 +69,6 @@ impl fmt::Display for Way {
     }
 }
 
-/// Loads the library into the sick node at its next start.
-async fn install(io: &SlowIo, target: &mut Local, fsync_ms: Option<u32>) -> anyhow::Result<()> {
-    for (name, value) in io.build(fsync_ms).await? {
-        target.set_variable(SICK, name, &value);
-    }
-    Ok(())
-}
-
 impl Sickness {
     pub fn new(way: Way, dir: &Path) -> Self {
         let sound = Network::default();
@@ -98,13 +90,13 @@ impl Sickness {
     /// Runs before the nodes start.
     pub async fn prepare(&self, target: &mut Local) -> anyhow::Result<()> {
         match self {
-            Self::SlowFsync(io, ms) => install(io, target, Some(*ms)).await,
+            Self::SlowFsync(io, ms) => io.install(target, SICK, Some(*ms)).await,
             Self::HungReads(io) => {
                 // With any delay, even zero, the node treats the page cache as cold.
                 target.set_variable(SICK, "COTERIE_READ_DELAY", "0ms");
                 // Takeovers and the first scrub would otherwise load every block of so little data.
                 target.set_variable(SICK, "COTERIE__STORAGE__CACHE", "64KiB");
-                install(io, target, None).await
+                io.install(target, SICK, None).await
             }
             Self::Clock(_) => target.offers(Fault::ClockJump).map_err(anyhow::Error::msg),
             Self::FullDisk => target.offers(Fault::FullDisk).map_err(anyhow::Error::msg),

@@ -21,6 +21,7 @@ mod power;
 mod processes;
 mod security_tool;
 mod slow_io;
+mod stall_syncs;
 mod valkey;
 mod volume;
 mod wires;

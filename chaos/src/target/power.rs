@@ -4,32 +4,22 @@
 //! to it. Mounting it again replays the journal, as a boot does. All nodes share the file system, so
 //! they lose power at the same instant.
 //!
-//! A sync takes a small part of a node's time, so few cuts would interrupt one. The syncs can therefore
-//! be slowed down before a cut.
-//!
 //! The mount is in a private namespace, and `mount -o loop` makes the kernel detach the loop device
 //! with it. Both therefore go away however the harness ends.
 
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
 
 use super::command::{run, run_with_input};
 use super::namespace::MountNamespace;
-use super::slow_io::SlowIo;
 
 /// Enough for a run of some minutes above the default `storage.min_free`. The image is sparse.
 const BYTES_PER_NODE: u64 = 1 << 30;
 /// Written just before a cut, and never synced.
 const PROBE: &str = "unsynced";
-/// How long a slow sync takes: far longer than a request, and less than `timeouts.replica`.
-const SLOW_SYNC_MS: u32 = 100;
-/// Under load, some node begins a sync within this time.
-const SYNC_WITHIN: Duration = Duration::from_secs(10);
-const POLL_EVERY: Duration = Duration::from_millis(10);
 const REQUIREMENTS: &str = "cannot set up a disk for power cuts; this requires root, loop devices, \
                             util-linux, mkfs.ext4 and a C compiler";
 
@@ -43,9 +33,6 @@ pub struct PowerDisk {
     directory: PathBuf,
     /// The compiled `shut_down.c`.
     program: PathBuf,
-    slow_io: SlowIo,
-    /// These load the library of `slow_io`.
-    variables: [(&'static str, String); 2],
 }
 
 impl PowerDisk {
@@ -60,9 +47,6 @@ impl PowerDisk {
         fs::write(&source, include_str!("shut_down.c"))?;
         run(&["cc", "-o", &program.to_string_lossy(), &source.to_string_lossy()]).await?;
 
-        let slow_io = SlowIo::new(dir);
-        let variables = slow_io.build(Some(SLOW_SYNC_MS)).await?;
-
         let image_path = dir.join("disk.image");
         let image = File::create_new(&image_path)?;
         image.set_len(BYTES_PER_NODE * nodes as u64)?;
@@ -71,7 +55,7 @@ impl PowerDisk {
         let directory = dir.join("disk");
         fs::create_dir(&directory)?;
         let namespace = MountNamespace::create(false).await?;
-        let disk = Self { namespace, image_path, image, directory, program, slow_io, variables };
+        let disk = Self { namespace, image_path, image, directory, program };
         disk.mount().await?;
         Ok(disk)
     }
@@ -83,26 +67,6 @@ impl PowerDisk {
     /// The mount point, inside the namespace.
     pub fn directory(&self) -> &Path {
         &self.directory
-    }
-
-    /// The environment of a node that uses the disk.
-    pub fn variables(&self) -> &[(&'static str, String)] {
-        &self.variables
-    }
-
-    /// Delays every sync until the disk is restored. Returns `span` after the first delayed one began.
-    pub async fn slow_down(&self, span: Duration) -> anyhow::Result<()> {
-        self.slow_io.start()?;
-        let until = Instant::now() + SYNC_WITHIN;
-        while let Err(error) = self.slow_io.affected_calls(1) {
-            if Instant::now() > until {
-                self.slow_io.stop()?;
-                return Err(error.context("no node began a sync"));
-            }
-            tokio::time::sleep(POLL_EVERY).await;
-        }
-        tokio::time::sleep(span).await;
-        Ok(())
     }
 
     /// Kills the processes with these IDs, and at once shuts the file system down. It refuses all further writes.
@@ -127,7 +91,6 @@ impl PowerDisk {
     /// # Errors
     /// Also if the cut did not discard unsynced data.
     pub async fn restore(&self) -> anyhow::Result<()> {
-        self.slow_io.stop()?;
         self.unmount().await?;
         self.mount().await?;
         let survived = fs::read(self.probe()).is_ok_and(|bytes| bytes == PROBE.as_bytes());

@@ -21,6 +21,7 @@ use super::interface::{
 };
 use super::power::PowerDisk;
 use super::security_tool::SecurityTool;
+use super::stall_syncs::SyncStall;
 use super::volume::Volume;
 
 /// How long a node may take to stop when it is asked to.
@@ -47,7 +48,7 @@ pub struct Processes {
     plan: Plan,
     nodes: Vec<Node>,
     /// Holds all data directories, if the scenario cuts the power.
-    power: Option<PowerDisk>,
+    power: Option<(PowerDisk, SyncStall)>,
     faketime: Option<&'static str>,
     /// `security.mode`, unless security is off.
     security_mode: Option<&'static str>,
@@ -156,11 +157,12 @@ impl Processes {
     pub async fn start_all(&mut self) -> anyhow::Result<()> {
         if self.plan.power_cuts {
             let disk = PowerDisk::create(&self.plan.dir, self.nodes.len()).await?;
+            let stall = SyncStall::build(&self.plan.dir).await?;
             for node in &mut self.nodes {
                 node.place.prefix.extend_from_slice(disk.namespace().enter());
-                node.environment.extend_from_slice(disk.variables());
+                node.environment.extend(stall.variables());
             }
-            self.power = Some(disk);
+            self.power = Some((disk, stall));
         }
         for number in 0..self.nodes.len() {
             let data = self.data_outside(number);
@@ -186,14 +188,15 @@ impl Processes {
     }
 
     fn data(&self, number: usize) -> PathBuf {
-        let parent = self.power.as_ref().map_or(self.plan.dir.as_path(), PowerDisk::directory);
+        let parent =
+            self.power.as_ref().map_or(self.plan.dir.as_path(), |(disk, _)| disk.directory());
         parent.join(&self.nodes[number].name)
     }
 
     /// The path at which the harness reaches a node's data directory.
     fn data_outside(&self, number: usize) -> PathBuf {
         match &self.power {
-            Some(disk) => disk.namespace().outside(&self.data(number)),
+            Some((disk, _)) => disk.namespace().outside(&self.data(number)),
             None => self.data(number),
         }
     }
@@ -413,12 +416,15 @@ impl Processes {
     /// Kills all nodes as the shared disk shuts down, and mounts the disk again.
     pub async fn cut_power(&mut self, slow_syncs: Duration) -> anyhow::Result<String> {
         self.notice_ends();
-        let disk = self.power.as_ref().context("the nodes have no disk that can lose power")?;
-        if !slow_syncs.is_zero() {
-            disk.slow_down(slow_syncs).await?;
+        let (disk, stall) =
+            self.power.as_ref().context("the nodes have no disk that can lose power")?;
+        let running: Vec<_> = self.nodes.iter().filter_map(|it| it.child.as_ref()?.id()).collect();
+        let mut cut = stall.begin(slow_syncs).await;
+        if cut.is_ok() {
+            cut = disk.cut(&running).await;
         }
-        let running = self.nodes.iter().filter_map(|it| it.child.as_ref()?.id());
-        disk.cut(&running.collect::<Vec<_>>()).await?;
+        stall.end();
+        cut?;
         let mut children: Vec<_> = self.nodes.iter_mut().filter_map(|it| it.child.take()).collect();
         for child in &mut children {
             child.wait().await.context("cannot wait for a child process")?;

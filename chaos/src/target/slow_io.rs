@@ -1,4 +1,4 @@
-//! Delays a node's fsyncs or blocks its reads, with a preloaded library. Needs a C compiler.
+//! Delays one node's fsyncs or blocks its reads, with a preloaded library. Needs a C compiler.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, ensure};
 
 use super::command::run;
+use super::local::Local;
 
 /// The library of one cluster, and the file that switches it on.
 #[derive(Debug)]
@@ -18,12 +19,13 @@ impl SlowIo {
         Self { switch: dir.join("slow-io") }
     }
 
-    /// Compiles the library, and returns the variables that load it into a node. Without `fsync_ms`,
-    /// it blocks reads instead.
-    pub async fn build(
+    /// Loads the library at a node's next start. Without `fsync_ms`, it blocks reads instead.
+    pub async fn install(
         &self,
+        target: &mut Local,
+        node: usize,
         fsync_ms: Option<u32>,
-    ) -> anyhow::Result<[(&'static str, String); 2]> {
+    ) -> anyhow::Result<()> {
         let switch = self.switch.to_string_lossy();
         let (source, library) = (format!("{switch}.c"), format!("{switch}.so"));
         fs::write(&source, include_str!("slow_io.c"))
@@ -31,7 +33,9 @@ impl SlowIo {
         let mode =
             fsync_ms.map_or_else(|| "-UFSYNC_MS".to_owned(), |ms| format!("-DFSYNC_MS={ms}"));
         run(&["cc", "-shared", "-fPIC", &mode, "-o", &library, &source]).await?;
-        Ok([("LD_PRELOAD", library), ("CHAOS_IO_SWITCH", switch.into_owned())])
+        target.set_variable(node, "LD_PRELOAD", &library);
+        target.set_variable(node, "CHAOS_IO_SWITCH", &switch);
+        Ok(())
     }
 
     pub fn start(&self) -> anyhow::Result<()> {
@@ -49,9 +53,6 @@ impl SlowIo {
     }
 
     pub fn stop(&self) -> anyhow::Result<()> {
-        if self.switch.exists() {
-            fs::remove_file(&self.switch).context("cannot end the disk fault")?;
-        }
-        Ok(())
+        fs::remove_file(&self.switch).context("cannot end the disk fault")
     }
 }

@@ -445,15 +445,23 @@ fn both_power_cut_scenarios_fail_for_nodes_that_acknowledge_one_sync_early() {
         copy.args(["-m", "755"]).arg(run.path("script")).arg(&program).status().unwrap().success()
     );
 
-    for scenario in [POWER_CUT, POWER_CUT_ONE_NODE] {
-        // Each of its cuts happens once, however slow the machine is.
+    // Each cut happens once, however slow the machine is. Three nodes lose a write only if it is in
+    // the last batch of two of them, so one cut may not be enough.
+    let cut = "[[nemesis]]\nfault = 'power-cut'\nfor = '0s'\npause = '1s'\n\
+               idle_registers = '700ms'\nslow_syncs = '400ms'\n";
+    let three_nodes = format!("{POWER_CUT}{}", cut.repeat(4));
+    for (scenario, program, code, expected) in [
+        (three_nodes.as_str(), &program, 1, "acknowledged writes were lost"),
+        (POWER_CUT_ONE_NODE, &program, 1, "C1  VIOLATED"),
+        (POWER_CUT_ONE_NODE, &coterie(), 0, "C1  held"),
+    ] {
         let mut command = run.command(&format!("order = 'once'\n{scenario}"));
-        command.args(["--seconds", "3", "--program"]).arg(&program);
+        command.args(["--seconds", "3", "--program"]).arg(program);
         let output =
             command.env("EARLY_SYNC", &library).env("COTERIE", coterie()).output().unwrap();
         let text = said(&output);
-        assert_eq!(output.status.code(), Some(1), "{text}");
-        assert!(text.contains("acknowledged writes were lost"), "{text}");
+        assert_eq!(output.status.code(), Some(code), "{text}");
+        assert!(text.contains(expected), "{text}");
     }
 }
 
