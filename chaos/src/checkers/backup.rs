@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::guarantee;
 use super::judgement::Judgement;
+use super::{freshness, guarantee};
 use crate::history::{History, Op, Outcome};
 use crate::scenario::WorkloadKind;
 use crate::workload::tokens;
@@ -48,6 +48,7 @@ pub fn judge(history: &History) -> Judgement {
             None => judgement.lost(name, "the read after the restore failed"),
         }
     }
+    freshness::check_restore(history, &window, &mut judgement);
     let restored = history.restored.values().filter_map(|read| read.values.as_ref());
     let count = |least: usize| restored.clone().filter(|values| values.len() >= least).count();
     judgement.note = format!("{} keys were restored, {} with siblings", count(1), count(2));

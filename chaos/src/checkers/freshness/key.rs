@@ -1,6 +1,7 @@
 //! The operations on one key, and which of its writes a read accounts for.
 
 use std::fmt;
+use std::ops::Range;
 
 use crate::checkers::guarantee::{self, Excuse};
 use crate::history::{Action, Conflict, Final, History, Op, Outcome};
@@ -15,8 +16,15 @@ pub struct Read<'a> {
     pub conflict: Option<Conflict>,
     ended_us: u64,
     values: &'a [String],
-    /// None for the final read.
-    node: Option<&'a str>,
+    source: Source<'a>,
+}
+
+#[derive(Clone, Copy)]
+enum Source<'a> {
+    /// A client under load, through this node.
+    Node(&'a str),
+    Final,
+    Restore,
 }
 
 /// The operations on one key. Each write has a value of its own, or is a delete.
@@ -35,17 +43,24 @@ impl<'a> Read<'a> {
             conflict: answer.conflict,
             ended_us: answer.t_us,
             values: answer.values.as_deref()?,
-            node: Some(&answer.node),
+            source: Source::Node(&answer.node),
         })
     }
 
     pub fn of_final(read: &'a Final) -> Option<Self> {
         let (began_us, conflict, values) = (read.t_us, read.conflict, read.values.as_deref()?);
-        Some(Self { began_us, conflict, ended_us: began_us, values, node: None })
+        Some(Self { began_us, conflict, ended_us: began_us, values, source: Source::Final })
     }
 
+    /// What a restored key shows counts as a read that lasted as long as the backup.
+    pub fn of_restore(read: &'a Final, backup: &Range<u64>) -> Option<Self> {
+        let (began_us, ended_us) = (backup.start, backup.end);
+        Some(Self { began_us, ended_us, source: Source::Restore, ..Self::of_final(read)? })
+    }
+
+    /// Whether a write that it lacks is gone for good.
     pub fn is_final(&self) -> bool {
-        self.node.is_none()
+        !matches!(self.source, Source::Node(_))
     }
 
     /// Deletes look alike, so a read that shows one may show any.
@@ -58,11 +73,12 @@ impl<'a> Read<'a> {
 
 impl fmt::Display for Read<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.node {
-            Some(node) => {
+        match self.source {
+            Source::Node(node) => {
                 write!(f, "a read through {node} at {:.3} s", self.began_us as f64 / 1e6)?;
             }
-            None => f.write_str("the final read")?,
+            Source::Final => f.write_str("the final read")?,
+            Source::Restore => f.write_str("the read after the restore")?,
         }
         let values = self.values;
         match self.conflict {

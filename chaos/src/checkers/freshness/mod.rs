@@ -14,6 +14,7 @@ mod key;
 mod tests;
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use self::key::{Key, Read};
 use super::guarantee::{self, Excuse};
@@ -33,11 +34,31 @@ pub fn judge_sloppy(history: &History) -> Judgement {
     judge(history, true, Judgement::new("C11", promise))
 }
 
-fn judge(history: &History, sloppy: bool, mut judgement: Judgement) -> Judgement {
+/// The part of B1 that holds a restore to the rule, so that it neither hides nor invents a conflict.
+pub fn check_restore(history: &History, backup: &Range<u64>, to: &mut Judgement) {
+    for (name, ops) in &keys(history, false) {
+        let read = history.restored.get(*name).and_then(|it| Read::of_restore(it, backup));
+        let is_old = guarantee::has_old_defaults(history, ops[0].invoke.t_us);
+        let Some(read) = read.filter(|_| !is_old) else { continue };
+        let key = Key::new(history, ops);
+        match key.invention(&read) {
+            Some(what) => to.wrong(name, format!("{read}, but {what}")),
+            None => check(name, &key, &read, false, to),
+        }
+    }
+}
+
+/// The operations on each key of one mode.
+fn keys(history: &History, sloppy: bool) -> BTreeMap<&str, Vec<&Op>> {
     let mut keys: BTreeMap<&str, Vec<&Op>> = BTreeMap::new();
     for op in history.of(WorkloadKind::Mixed).filter(|op| op.invoke.sloppy == sloppy) {
         keys.entry(&op.invoke.key).or_default().push(op);
     }
+    keys
+}
+
+fn judge(history: &History, sloppy: bool, mut judgement: Judgement) -> Judgement {
+    let keys = keys(history, sloppy);
     if keys.is_empty() {
         return judgement;
     }

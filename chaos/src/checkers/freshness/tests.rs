@@ -1,6 +1,6 @@
 use super::*;
-use crate::history::Event;
 use crate::history::testing::*;
+use crate::history::{Conflict, Event, Final};
 
 const KEY: &str = "mixed/a";
 
@@ -153,4 +153,21 @@ fn sloppy_reads_may_be_stale_but_a_sloppy_delete_holds_in_the_end() {
 fn the_rule_holds_for_the_keys_that_begin_after_an_upgrade() {
     let upgraded = |t_us| after(&[upgraded_at(t_us), set(1), set(2)], &["v1"]);
     assert_eq!([upgraded(5), upgraded(15)], ["stale", ""]);
+}
+
+#[test]
+fn a_restore_keeps_the_conflicts_that_began_before_the_backup() {
+    let violations = |backup: Range<u64>, conflict| {
+        let values = Some(vec!["v3".to_owned()]);
+        let restored =
+            vec![Event::Restored(Final { t_us: 999, key: KEY.into(), values, conflict })];
+        let events = [set(1), get(2, &["v1"]), based_on(2, set(3)), based_on(2, del(4)), restored];
+        let mut judgement = Judgement::new("B1", "");
+        check_restore(&history(events), &backup, &mut judgement);
+        judgement.violations.len()
+    };
+    let conflict = Some(Conflict { deleted: true });
+    assert_eq!([violations(50..60, conflict), violations(50..60, None)], [0, 1]);
+    assert_eq!([violations(45..60, conflict), violations(45..60, None)], [0, 0]);
+    assert_eq!(violations(20..35, conflict), 1);
 }
