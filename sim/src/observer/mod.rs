@@ -60,8 +60,8 @@ pub(crate) struct Observer {
     live: Vec<Arc<Placement>>,
     /// All versions that there ever were.
     ever: Vec<Arc<Placement>>,
-    /// Whether every partition has spanned three zones in all of them.
-    has_three_zones: bool,
+    /// Whether every partition has spanned three zones in all of them, and no setting waives that.
+    pub(crate) needs_two_zones: bool,
     /// How many nodes there are, beside a process on a copied directory.
     nodes: usize,
     /// Nodes that are no members any more: what is on their disks is of another time.
@@ -105,7 +105,7 @@ impl Observer {
     pub(crate) fn new(placement: Arc<Placement>, nodes: usize, sloppy: bool) -> Self {
         Self {
             sloppy,
-            has_three_zones: zones::spans_three_zones(&placement),
+            needs_two_zones: zones::spans_three_zones(&placement),
             bootstrapped: placement.clone(),
             live: vec![placement.clone()],
             ever: vec![placement],
@@ -165,7 +165,7 @@ impl Observer {
         if self.ever.iter().any(|known| known.tag == version.tag) {
             return false;
         }
-        self.has_three_zones &= zones::spans_three_zones(version);
+        self.needs_two_zones &= zones::spans_three_zones(version);
         self.ever.push(version.clone());
         self.version(version.tag.number).is_none()
     }
@@ -660,7 +660,7 @@ impl Observer {
             );
             self.violate(Check::Z, time, what);
         } else if needed > 1
-            && self.has_three_zones
+            && self.needs_two_zones
             && let Some(zone) = zones::fatal_zone(version, &copies)
         {
             self.violate(Check::Zone, time, format!("{}, which is lost with {zone}", write()));

@@ -325,7 +325,8 @@ fn a_paused_machine_shortens_no_lock() {
 #[test]
 fn a_paused_machine_shortens_no_ttl_on_any_path_of_a_write() {
     for path in ["read", "context", "offer", "retry", "hints"] {
-        let mut s = Scenario::new(if path == "hints" { 5 } else { 3 });
+        let mut s =
+            if path == "hints" { Scenario::sloppy(5, Tuning::default()) } else { Scenario::new(3) };
         let replicas = s.replicas("k");
         let via = replicas[0];
         if path == "offer" {
@@ -389,7 +390,8 @@ fn a_replica_without_a_confirmed_time_still_shows_that_its_coordinator_was_pause
     pause_machine(&mut s, paused, 30_000);
     s.start(started);
     s.run(NOTICE_MS);
-    set(&mut s, paused, "k", 28_000);
+    let op = Op { sloppy: true, ..write("k", put_long(28_000), Consistency::Quorum) };
+    assert!(matches!(s.ask(paused, op), Outcome::Written(_)));
     (0..5).for_each(|node| s.start(node));
     s.run(25_000);
     assert!(is_live(&mut s, started, "k"));

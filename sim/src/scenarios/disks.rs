@@ -1,11 +1,10 @@
 //! Rules about disks that are lost, as stories. A test's name is its rule.
 
-use coterie::base::types::Key;
 use coterie::protocol::model::op::{Op, Outcome};
 use coterie::protocol::model::quorum::Consistency;
 use coterie::protocol::wire::message::{PeerMessage, WriteAnswer};
 
-use super::support::values;
+use super::support::{set, values};
 use crate::{Scenario, Tap};
 
 /// A lost disk's place is taken, and the new disk is whole, within this.
@@ -58,8 +57,10 @@ fn no_answer_of_a_disk_that_is_rebuilt_counts_as_a_read() {
         assert_eq!(s.get(via, "k", Consistency::One).unwrap(), ["v"]);
         assert_eq!(s.get(via, "k", Consistency::Quorum), None, "an empty disk's answer counted");
     }
-    // It takes writes all the same.
-    s.put(0, "other", "w").unwrap();
+    // A default write must first read a majority. A sloppy one is stored all the same.
+    assert_eq!(s.put(0, "other", "w"), None);
+    let sloppy = Op { sloppy: true, ..set("other", "w", Consistency::Quorum) };
+    assert!(matches!(s.ask(0, sloppy), Outcome::Written(_)));
     s.settle();
 }
 
@@ -77,8 +78,7 @@ fn late_messages_of_a_fenced_node_id_are_refused_and_its_acknowledgements_do_not
             if from == 1 && to == 0 && stored(message) { Tap::Park } else { Tap::Pass }
         },
     );
-    let key = Key::new("k").unwrap();
-    let begun = s.begin(0, Op::set(key, "v".into(), Consistency::All));
+    let begun = s.begin(0, Op { sloppy: true, ..set("k", "v", Consistency::All) });
     assert!(s.wait(5_000, |s| s.parked() > 0), "node 1 did not store it");
     s.wipe(1);
     s.start(1);

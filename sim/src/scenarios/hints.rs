@@ -4,7 +4,7 @@ use coterie::protocol::model::op::{Outcome, Reason};
 use coterie::protocol::model::quorum::Consistency;
 use coterie::protocol::step::Tuning;
 
-use super::support::{cluster_with_key, set};
+use super::support::{cluster_with_key, set, sloppy_cluster_with_key};
 use crate::Scenario;
 
 /// Room for a hint or two.
@@ -14,7 +14,7 @@ fn tight() -> Tuning {
 
 #[test]
 fn hints_beyond_their_bound_are_refused_across_restarts_and_what_was_kept_is_handed_over() {
-    let mut s = Scenario::with_tuning(4, tight());
+    let mut s = Scenario::sloppy(4, tight());
     s.kill(1);
     s.kill(2);
     s.run(200);
@@ -56,7 +56,7 @@ fn hints_beyond_their_bound_are_refused_across_restarts_and_what_was_kept_is_han
 
 #[test]
 fn what_was_acknowledged_on_hints_can_be_read_while_their_replicas_are_away() {
-    let (mut s, k) = cluster_with_key(6);
+    let (mut s, k) = sloppy_cluster_with_key(6);
     (0..3).for_each(|replica| s.kill(replica));
     s.run(200);
     s.put(3, &k, "v").expect("two fallbacks are two nodes in two slots");

@@ -7,7 +7,7 @@ use coterie::protocol::model::quorum::Consistency;
 use coterie::protocol::step::Tuning;
 use coterie::protocol::wire::message::PeerMessage;
 
-use super::support::{cluster_with_key, set, write};
+use super::support::{cluster_with_key, set, sloppy_cluster_with_key, write};
 use crate::{Scenario, Tap};
 
 /// No copy in memory hides what happens on disk.
@@ -104,7 +104,7 @@ fn a_write_builds_on_what_is_queued_and_not_only_on_what_is_stored() {
 
 #[test]
 fn a_coordinator_that_is_no_replica_keeps_its_actor_only_over_all_that_it_wrote() {
-    let (mut s, k) = cluster_with_key(5);
+    let (mut s, k) = sloppy_cluster_with_key(5);
     (0..3).for_each(|replica| s.kill(replica));
     s.run(200);
     let first = s.put(3, &k, "first").expect("two fallbacks are two nodes in two slots");

@@ -230,7 +230,7 @@ fn an_abandoned_offer_ends_its_epoch_unless_the_coordinator_stores_it() {
             PeerMessage::Offer(_) | PeerMessage::ReadDigest(_) => Tap::Drop,
             _ => Tap::Pass,
         });
-        written(&mut s, 0, set(4));
+        written(&mut s, 0, Op { sloppy: true, ..set(4) });
         assert!(s.was_unchecked());
         s.settle();
         assert_ne!(written(&mut s, 0, set(5)).actor, actor);

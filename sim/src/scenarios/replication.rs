@@ -11,7 +11,7 @@ use coterie::protocol::model::record::VersionVector;
 use coterie::protocol::step::Tuning;
 use coterie::protocol::wire::message::{PeerMessage, RegisterMessage, WriteAnswer};
 
-use super::support::{cluster_with_key, key, set, values, write};
+use super::support::{cluster_with_key, key, set, sloppy_cluster_with_key, values, write};
 use crate::{DRAIN, Scenario, Tap};
 
 fn strict(mut op: Op) -> Op {
@@ -273,7 +273,7 @@ fn a_clock_set_back_288_seconds_at_a_restart_reuses_no_stamp() {
 
 #[test]
 fn a_node_counts_once_however_many_hints_it_keeps() {
-    let mut s = Scenario::new(3);
+    let mut s = Scenario::sloppy(3, Tuning::default());
     s.kill(1);
     s.kill(2);
     s.run(200);
@@ -287,7 +287,7 @@ fn a_node_counts_once_however_many_hints_it_keeps() {
 
 #[test]
 fn two_fallbacks_with_hints_of_two_dead_replicas_make_a_quorum_with_none() {
-    let (mut s, k) = cluster_with_key(5);
+    let (mut s, k) = sloppy_cluster_with_key(5);
     s.kill(1);
     s.kill(2);
     s.run(200);

@@ -93,6 +93,15 @@ impl Scenario {
         Self::made(WorldConfig { control: true, replicas, ..Self::plan(nodes, tuning) })
     }
 
+    /// Like [`Scenario::with_tuning`], with `replication.sloppy = true` and `replication.min_zones = 1`.
+    #[cfg(test)]
+    pub(crate) fn sloppy(nodes: usize, tuning: Tuning) -> Self {
+        let mut world = World::new(WorldConfig { sloppy: true, ..Self::plan(nodes, tuning) });
+        world.min_zones = vec![coterie::protocol::ring::zones::MinZones::One; nodes];
+        world.observer.needs_two_zones = false;
+        Self::in_made_world(world)
+    }
+
     /// Sets the `[recovery]` settings of the nodes that start from now on.
     #[cfg(test)]
     pub(crate) fn consent(&mut self, consent: coterie::protocol::control::Consent) {

@@ -5,6 +5,7 @@ use coterie::base::types::Key;
 use coterie::protocol::model::op::{Action, Op, Put};
 use coterie::protocol::model::quorum::Consistency;
 use coterie::protocol::model::record::{Record, Sibling};
+use coterie::protocol::step::Tuning;
 
 use crate::Scenario;
 
@@ -28,6 +29,13 @@ pub(super) fn write(name: &str, put: Put, consistency: Consistency) -> Op {
 /// A cluster, and a key whose replicas are the first three nodes.
 pub(super) fn cluster_with_key(nodes: usize) -> (Scenario, String) {
     let s = Scenario::new(nodes);
+    let key = s.key_of(&[0, 1, 2]);
+    (s, key)
+}
+
+/// The same with sloppy quorums.
+pub(super) fn sloppy_cluster_with_key(nodes: usize) -> (Scenario, String) {
+    let s = Scenario::sloppy(nodes, Tuning::default());
     let key = s.key_of(&[0, 1, 2]);
     (s, key)
 }

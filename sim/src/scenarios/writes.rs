@@ -6,7 +6,7 @@ use coterie::protocol::model::quorum::Consistency;
 use coterie::protocol::step::Tuning;
 use coterie::protocol::wire::message::{PeerMessage, RoundMessage};
 
-use super::support::{cluster_with_key, write};
+use super::support::{cluster_with_key, sloppy_cluster_with_key, write};
 use crate::{Scenario, Tap};
 
 const DELETE: Option<&str> = None;
@@ -37,8 +37,7 @@ fn is_write(message: &PeerMessage) -> bool {
 }
 
 /// Node 0 runs again, but has missed the write `old`, which a fast clock stamped.
-fn with_stale_node(nodes: usize) -> (Scenario, String) {
-    let mut s = Scenario::new(nodes);
+fn with_stale_node(mut s: Scenario) -> (Scenario, String) {
     let key = s.key_of(&[0, 1, 2]);
     s.kill(0);
     s.run(100);
@@ -75,7 +74,7 @@ fn with_orphan(first: impl Fn(&str) -> Op) -> (Scenario, String) {
 #[test]
 fn a_write_through_a_stale_replica_replaces_the_write_that_it_missed() {
     for (value, expected) in [(DELETE, &ABSENT[..]), (Some("new"), &["new"])] {
-        let (mut s, key) = with_stale_node(3);
+        let (mut s, key) = with_stale_node(Scenario::new(3));
         written(&mut s, 0, request(&key, 2, value, None));
         assert!(!s.was_unchecked());
         assert_eq!(finally(&mut s, &key), expected);
@@ -84,7 +83,7 @@ fn a_write_through_a_stale_replica_replaces_the_write_that_it_missed() {
 
 #[test]
 fn the_check_waits_for_a_link_that_is_slower_than_the_hedge_time() {
-    let (mut s, key) = with_stale_node(3);
+    let (mut s, key) = with_stale_node(Scenario::new(3));
     s.intercept(|_, to, message| match message {
         PeerMessage::ReadReply(..) if to == 0 => Tap::Park,
         PeerMessage::Write(_) if to == 0 => Tap::Drop,
@@ -103,7 +102,7 @@ fn the_check_waits_for_a_link_that_is_slower_than_the_hedge_time() {
 #[test]
 fn a_check_that_runs_out_is_reported_also_through_a_forwarding_node() {
     for via in [0, 3] {
-        let (mut s, key) = cluster_with_key(4);
+        let (mut s, key) = sloppy_cluster_with_key(4);
         s.intercept(|_, _, message| match message {
             PeerMessage::Read(_) | PeerMessage::ReadDigest(_) => Tap::Drop,
             _ => Tap::Pass,
@@ -115,7 +114,7 @@ fn a_check_that_runs_out_is_reported_also_through_a_forwarding_node() {
 
 #[test]
 fn with_two_replicas_down_hints_still_make_w_and_the_write_is_unchecked() {
-    let (mut s, key) = cluster_with_key(5);
+    let (mut s, key) = sloppy_cluster_with_key(5);
     written(&mut s, 0, request(&key, 1, Some("old"), None));
     s.run(100);
     s.kill(1);
@@ -129,7 +128,7 @@ fn with_two_replicas_down_hints_still_make_w_and_the_write_is_unchecked() {
 
 #[test]
 fn a_hint_does_not_make_w_while_a_majority_may_still_store_the_write() {
-    let (mut s, key) = cluster_with_key(5);
+    let (mut s, key) = sloppy_cluster_with_key(5);
     s.kill(2);
     s.run(100);
     s.stall_disk(1);
@@ -143,7 +142,7 @@ fn a_hint_does_not_make_w_while_a_majority_may_still_store_the_write() {
 
 #[test]
 fn a_coordinator_with_a_stalled_disk_stops_waiting_for_itself() {
-    let (mut s, key) = cluster_with_key(5);
+    let (mut s, key) = sloppy_cluster_with_key(5);
     s.kill(2);
     s.run(100);
     s.stall_disk(0);
@@ -153,7 +152,7 @@ fn a_coordinator_with_a_stalled_disk_stops_waiting_for_itself() {
 
 #[test]
 fn a_write_at_all_with_one_replica_down_succeeds_through_a_hint() {
-    let (mut s, key) = cluster_with_key(4);
+    let (mut s, key) = sloppy_cluster_with_key(4);
     s.kill(2);
     s.run(100);
     let op = Op { consistency: Consistency::All, ..request(&key, 1, Some("v"), None) };
@@ -203,7 +202,7 @@ fn a_stalled_attempt_that_runs_after_a_delete_changes_nothing() {
 
 #[test]
 fn a_write_with_a_context_through_a_stale_replica_keeps_a_late_attempt_harmless() {
-    let (mut s, key) = with_stale_node(3);
+    let (mut s, key) = with_stale_node(Scenario::new(3));
     let mut delete = request(&key, 2, DELETE, None);
     let Action::Put(put) = &mut delete.action else { unreachable!() };
     put.context = Some(s.stored(1, &key).unwrap().seen().clone());
@@ -225,7 +224,7 @@ fn two_retried_writes_that_cross_leave_the_later_one() {
 
 #[test]
 fn a_retried_delete_beside_its_unchecked_first_attempt_hides_the_value_and_says_so() {
-    let (mut s, key) = with_stale_node(3);
+    let (mut s, key) = with_stale_node(Scenario::sloppy(3, Tuning::default()));
     s.wall_clock(0, 40_000);
     s.intercept(|from, to, _| if from == 0 || to == 0 { Tap::Drop } else { Tap::Pass });
     assert!(matches!(s.ask(0, request(&key, 2, DELETE, None)), Outcome::Failed(_)));

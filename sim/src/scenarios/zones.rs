@@ -21,8 +21,8 @@ use crate::world::state::{World, WorldConfig};
 /// The writes to each key space in one wave.
 const WAVE: usize = 24;
 
-fn world(seed: u64, zones: usize) -> World {
-    let config = WorldConfig::new(seed, 6, TraceMode::Hash);
+fn world(seed: u64, zones: usize, sloppy: bool) -> World {
+    let config = WorldConfig { sloppy, ..WorldConfig::new(seed, 6, TraceMode::Hash) };
     let mut world = World::new(WorldConfig { control: false, zones: Some(zones), ..config });
     world.min_zones = vec![MinZones::Two; 6];
     world
@@ -84,9 +84,10 @@ fn endangered(world: &World) -> Option<String> {
 
 /// Cuts off a zone or any two nodes, writes, and reconnects one node at a time, so that only some
 /// hints are delivered. A third of the seeds have two zones, and another third change a node's zone.
+/// Two thirds of each kind are sloppy.
 fn cut_and_heal(seed: u64, defect: Option<SeededDefect>) -> Option<String> {
     let zones = if seed.is_multiple_of(3) { 2 } else { 3 };
-    let (mut world, mut order) = (world(seed, zones), [0_usize, 1, 2, 3, 4, 5]);
+    let (mut world, mut order) = (world(seed, zones, seed % 18 < 12), [0_usize, 1, 2, 3, 4, 5]);
     world.config.defect = defect;
     start(&mut world, &[]);
     order.shuffle(&mut world.rng);
@@ -133,9 +134,9 @@ fn defects_of_the_zone_rule_lose_a_write() {
 }
 
 #[test]
-fn two_nodes_in_different_zones_take_every_key() {
+fn two_nodes_in_different_zones_take_every_sloppy_write() {
     for seed in 0..4 {
-        let mut world = world(seed, 3);
+        let mut world = world(seed, 3, true);
         start(&mut world, &[2, 3, 4, 5]);
         assert_eq!(wave(&mut world, &[0, 1], Consistency::Quorum, false)[0], WAVE, "seed {seed}");
     }
@@ -143,7 +144,7 @@ fn two_nodes_in_different_zones_take_every_key() {
 
 #[test]
 fn two_zones_serve_while_the_third_is_lost_and_removed() {
-    let mut world = world(1, 3);
+    let mut world = world(1, 3, false);
     start(&mut world, &[2, 5]);
     for node in [None, Some(2), Some(5), None, None, None] {
         // The oracle removes a node only if it remembers no earlier removal.
@@ -162,7 +163,7 @@ fn the_called_node_decides_and_its_refusal_names_the_cause() {
     for (zones, why, refusal) in
         [(2, down, Refusal::Zones(down)), (1, layout, Refusal::Zones(layout))]
     {
-        let mut world = world(1, zones);
+        let mut world = world(1, zones, true);
         world.min_zones.truncate(1);
         start(&mut world, &[1, 3, 5]);
         assert_eq!(wave(&mut world, &[0], Consistency::Quorum, false), [0; 2], "{refusal:?}");
