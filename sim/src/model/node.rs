@@ -42,6 +42,8 @@ pub(crate) struct SimNode {
     pub(crate) disk_life: u64,
     pub(crate) process: Option<Process>,
     pub(crate) paused: bool,
+    /// When its last pause began.
+    pub(crate) paused_at: Time,
     /// What arrived while it was paused.
     pub(crate) held: VecDeque<Event>,
     /// While its disk answers no reads: the answers that are held back.
@@ -149,6 +151,7 @@ impl SimNode {
             disk_life: 0,
             process: None,
             paused: false,
+            paused_at: 0,
             held: VecDeque::new(),
             hung_reads: None,
             starts: 0,

@@ -57,6 +57,7 @@ impl World {
         node.generation = snapshot.generation;
         node.is_rolled_back = true;
         node.audience.iter_mut().for_each(|it| it.restored = Some(self.time));
+        self.forget_heard(at);
         self.observer.disk_lost(at);
         self.observer.rollbacks.begin(self.time, at);
         self.view_lost(at);

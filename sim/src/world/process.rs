@@ -174,7 +174,7 @@ impl World {
     /// SIGSTOP: nothing is handled; what arrives waits.
     pub(crate) fn pause(&mut self, at: usize) {
         if self.nodes[at].process.is_some() && !self.nodes[at].paused {
-            self.nodes[at].paused = true;
+            (self.nodes[at].paused, self.nodes[at].paused_at) = (true, self.time);
             self.trace.set_lane(at, Lane::Stopped);
             self.trace.say(self.time, Some(at), || "is paused".into());
         }

@@ -6,11 +6,13 @@ use coterie::base::types::{CommitNumber, NodeId, NodeName};
 use coterie::protocol::control::ControlInput;
 
 use super::state::World;
-use crate::model::clock::SECOND;
+use crate::model::clock::{SECOND, Time};
 use crate::model::node::{Audience, SimNode};
 
 /// A node that has a majority knows by then that a silent peer is away.
 const ABSENT_MS: u64 = 2_000;
+/// The same for a paused peer, whose streams stay open.
+const PAUSED_ABSENT: Time = 10 * SECOND;
 
 impl World {
     /// The audience of the commits that a node makes from now on.
@@ -18,8 +20,12 @@ impl World {
         let node = &self.nodes[at];
         let knows = node.control().filter(|it| it.conditions().confirmed && it.is_settled());
         let silent = knows.into_iter().flat_map(|it| it.silent_members(node.clock.now(self.time)));
-        let absent = silent.filter(|(_, ms)| *ms >= ABSENT_MS);
-        let absent = absent.filter_map(|(name, _)| self.names.get(&name).copied()).collect();
+        let is_absent = |(peer, ms): &(usize, u64)| {
+            let SimNode { paused, paused_at, .. } = self.nodes[*peer];
+            *ms >= ABSENT_MS || paused && self.time >= paused_at + self.paced(PAUSED_ABSENT)
+        };
+        let silent = silent.filter_map(|(name, ms)| Some((*self.names.get(&name)?, ms)));
+        let absent = silent.filter(is_absent).map(|(peer, _)| peer).collect();
         Audience { after: node.disk.number(), absent, ..Audience::default() }
     }
 
@@ -33,6 +39,15 @@ impl World {
             && *audience.heard.entry((id, generation)).or_insert(now) + second <= now
         {
             audience.informed.insert(id);
+        }
+    }
+
+    /// A disk that is rolled back forgets what its node has heard of the others.
+    pub(crate) fn forget_heard(&mut self, at: usize) {
+        let id = self.nodes[at].id;
+        for audience in self.nodes.iter_mut().filter_map(|node| node.audience.as_mut()) {
+            audience.heard.retain(|(listener, _), _| *listener != id);
+            audience.informed.remove(&id);
         }
     }
 
