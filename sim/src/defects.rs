@@ -10,8 +10,9 @@ use super::presets::run;
 use super::registers::{schedules, turns};
 use super::{Check, Preset, RunConfig, Story};
 
-/// Seeds that a mistake may survive.
-const BUDGET: u64 = 1500;
+/// Seeds that a mistake may survive. Every change of the protocol redraws them, and the rarest mistake
+/// shows in about one seed of 1,000.
+const BUDGET: u64 = 8000;
 
 /// The checkers, of which one must catch the mistake.
 fn meant_for(defect: SeededDefect) -> &'static [Check] {
@@ -157,7 +158,7 @@ fn hunt(defect: SeededDefect) -> Option<(u64, Vec<Check>)> {
 }
 
 #[test]
-#[ignore = "long soak: up to 1,500 simulation runs for each seeded defect"]
+#[ignore = "long soak: up to 8,000 simulation runs for each seeded defect"]
 fn every_mistake_is_caught() {
     let left =
         Mutex::new(SeededDefect::ALL.iter().copied().filter(|&it| !meant_for(it).is_empty()));
@@ -202,8 +203,8 @@ fn a_node_that_believes_its_own_clock_is_caught_in_both_key_spaces() {
     for (text, sick, mixed) in
         [("a key expired early", 41, 173), ("a register expired early", 533, 68)]
     {
-        assert_caught((5..2_000).step_by(6), sick, Preset::Sick, defect, text);
-        assert_caught(0..200, mixed, Preset::Mixed, defect, text);
+        assert_caught((5..12_000).step_by(6), sick, Preset::Sick, defect, text);
+        assert_caught(0..2_000, mixed, Preset::Mixed, defect, text);
     }
 }
 

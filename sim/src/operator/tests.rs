@@ -58,6 +58,6 @@ fn a_defect_of_each_rule_is_caught() {
         (SeededDefect::JoinsWaitForDeadMember, 24, "the operator is stuck"),
         (SeededDefect::DelayRunsWhileBlocked, 1, "of its delay"),
     ] {
-        assert_caught(0..300, recorded, Preset::Operator, defect, text);
+        assert_caught(0..1_000, recorded, Preset::Operator, defect, text);
     }
 }

@@ -98,6 +98,6 @@ fn a_defect_of_each_condition_and_of_joined_pages_is_caught() {
         (SeededDefect::UnchangedRangeNotListed, 2),
         (SeededDefect::DeletedRangeNotListed, 1),
     ] {
-        assert_caught(0..200, recorded, Preset::Registers, defect, "no order explains");
+        assert_caught(0..500, recorded, Preset::Registers, defect, "no order explains");
     }
 }

@@ -43,6 +43,8 @@ const NEED_SLOPPY: [SeededDefect; 4] = [
     SeededDefect::IgnoreZones,
     SeededDefect::SloppyDeleteLoses,
 ];
+/// Those that break a promise which only the default makes.
+const NEED_DEFAULT: [SeededDefect; 2] = [SeededDefect::CountHints, SeededDefect::AbsentPeerVouches];
 /// From one round of comparisons to the next: a tenth of the usual.
 pub(crate) const ROUND: Time = 60 * SECOND;
 /// From one scrub to the next; and where nothing is damaged behind anybody's back, so that none has anything to find.
@@ -105,10 +107,12 @@ impl RunConfig {
         draw_level_limit(seed).filter(|_| self.defect.is_none() && self.preset != Preset::Operator)
     }
 
-    /// Five runs in six keep the default settings.
+    /// Five runs in six keep the default settings. The search for a seeded defect uses both settings,
+    /// because a sloppy quorum reaches more states of hints, and the default has stricter checks.
     pub(crate) fn sloppiness(&self, seed: u64) -> Sloppiness {
         match (self.defect, ChaCha8Rng::seed_from_u64(seed ^ 0x5109).random_range(0..6)) {
             (Some(defect), _) if NEED_SLOPPY.contains(&defect) => Sloppiness::Cluster,
+            (Some(defect), 0..3) if !NEED_DEFAULT.contains(&defect) => Sloppiness::Cluster,
             (None, 0) => Sloppiness::Cluster,
             (None, 1 | 2) => Sloppiness::SomeRequests,
             _ => Sloppiness::Nobody,

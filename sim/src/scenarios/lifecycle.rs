@@ -102,7 +102,7 @@ fn a_cluster_that_was_bootstrapped_without_healing_does_not_heal() {
 #[test]
 fn random_runs_find_a_change_that_waits_for_a_full_disk() {
     assert_caught(
-        0..60,
+        0..300,
         0,
         Preset::Keys,
         SeededDefect::WaitForFullDisks,

@@ -126,7 +126,7 @@ fn a_coordinator_that_is_no_replica_keeps_its_actor_only_over_all_that_it_wrote(
 
 #[test]
 fn a_fallback_without_a_hint_is_no_answer() {
-    let (mut s, k) = cluster_with_key(4);
+    let (mut s, k) = sloppy_cluster_with_key(4);
     s.put(0, &k, "v").unwrap();
     s.run(500);
     s.kill(1);
