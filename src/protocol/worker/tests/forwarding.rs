@@ -68,7 +68,11 @@ struct Forwarded {
 
 impl Forwarded {
     fn within(micros: u64, request: Option<u8>) -> Self {
-        let (mut cluster, key, _, gateway) = Cluster::new(5, 3).with_roles();
+        Self::in_cluster(Cluster::new(5, 3), micros, request)
+    }
+
+    fn in_cluster(cluster: Cluster, micros: u64, request: Option<u8>) -> Self {
+        let (mut cluster, key, _, gateway) = cluster.with_roles();
         cluster.nodes.iter_mut().for_each(|node| node.held = true);
         let ticket = cluster.start_within(gateway, put(&key, "v", None, request), micros);
         let replica = index(first_forward(&cluster).1);
@@ -169,12 +173,15 @@ fn what_was_forwarded_to_a_replica_that_is_gone_is_forwarded_to_another_if_it_be
 
 #[test]
 fn what_no_replica_has_answered_of_those_it_was_forwarded_to_ends_as_unknown() {
-    let mut forwarded = Forwarded::within(5 * SECOND, Some(7));
-    for replica in forwarded.cluster.replicas(&key("k")) {
-        assert!(forwarded.is_waited_for());
-        forwarded.cluster.kill(replica);
+    // The last replica cannot acknowledge a default write alone.
+    for (cluster, killed) in [(Cluster::new(5, 3).sloppy(), 3), (Cluster::new(5, 3), 2)] {
+        let mut forwarded = Forwarded::in_cluster(cluster, 5 * SECOND, Some(7));
+        for replica in forwarded.cluster.replicas(&key("k")).into_iter().take(killed) {
+            assert!(forwarded.is_waited_for());
+            forwarded.cluster.kill(replica);
+        }
+        assert!(forwarded.is_unknown());
     }
-    assert!(forwarded.is_unknown());
 }
 
 #[test]
