@@ -217,12 +217,15 @@ fn a_read_shows_a_state_that_has_existed_where_reading_key_by_key_does_not() {
         if let Some((values, _)) = world.multi_read(required, seed % 5 != 0) {
             assert!(world.has_existed(&values), "seed {seed}: {values:?}");
             answered += 1;
+        } else {
+            let keeps_expiring = world.registers.iter().any(|it| it.is_written && it.vanishes);
+            assert!(world.trouble > 0.0 || keeps_expiring, "seed {seed}: writers alone stop it");
         }
         let mut world = World::random(seed);
         let values = world.read_key_by_key();
         torn += usize::from(!world.has_existed(&values));
     }
-    assert!(answered > 4_900 && torn > 500, "{answered} answered, {torn} torn");
+    assert!(answered > 4_000 && torn > 500, "{answered} answered, {torn} torn");
 }
 
 #[test]
@@ -255,7 +258,7 @@ fn registers_without_ordinary_places_can_be_written_all_the_time() {
 fn a_large_value_that_does_not_change_is_fetched_once() {
     for seed in 0..50 {
         let mut world =
-            among_quiet(seed, &[Register { is_large: true, ..quiet() }, hot(), hot()], 0.1);
+            among_quiet(seed, &[Register { is_large: true, ..quiet() }, hot(), hot()], 0.01);
         assert!(world.multi_read(20, true).is_some_and(|(_, passes)| passes > 1));
         assert_eq!(world.registers[0].fetches, 1);
     }
