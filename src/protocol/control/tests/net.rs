@@ -409,7 +409,7 @@ impl World {
                 control.next_timer().map(|at| (at.0.max(self.now), index))
             };
             let timer = self.nodes.iter().enumerate().filter_map(timer).min();
-            let next = event.into_iter().chain(timer.map(|(at, _)| at)).min().unwrap_or(end);
+            let next = event.into_iter().chain(timer.map(|(at, _)| at)).min().unwrap_or(u64::MAX);
             if next > end {
                 self.now = end;
                 return done(self).then_some(ms);
