@@ -170,8 +170,8 @@ pub enum Reason {
     /// A restarted node may be an old copy of itself until its peers have confirmed that it forgot
     /// nothing. Reads of values that may have expired wait until a majority has confirmed the time.
     #[error(
-        "the request needs a node whose data the members have not confirmed since it started, or it \
-         sets or judges a TTL while no majority agrees on the time"
+        "the request needs a restarted node whose data is not confirmed yet, or it involves a TTL \
+         while no majority agrees on the time; `coterie status` says what to do"
     )]
     NotConfirmed,
     /// Strict requests are served by members of the newest placement version: nobody waits for the reads
