@@ -67,7 +67,7 @@ async fn a_failed_init_creates_nothing_later_and_two_at_once_create_one_cluster(
 async fn the_only_initial_member_waits_on_an_empty_disk_and_init_does_not_split_its_cluster() {
     let mut cluster = Cluster::start_part(1, 3, Threads::One, "").await;
     cluster.start_nodes([1, 2]).await;
-    let old = cluster.answer(0).await;
+    let old = cluster.answer(0).await.node_id;
     cluster.kill_at_once(&[0, 1, 2]);
     cluster.place_mut(0).seeds.clear();
     restart_empty(&mut cluster, 0);
@@ -79,10 +79,9 @@ async fn the_only_initial_member_waits_on_an_empty_disk_and_init_does_not_split_
         cluster.until(node, "ready", |status| status.ready).await;
     }
     restart_empty(&mut cluster, 0);
-    // The command is refused until the node has replaced its old disk, and then changes nothing.
-    let said = init(&cluster, 0, &[]).await;
-    assert_says(&(said.out + &said.err), &["exists already"]);
-    cluster.until(0, "in its cluster", |it| it.ready && it.cluster_id == old.cluster_id).await;
+    let refused = init(&cluster, 0, &[]).await.exits(1);
+    assert_says(&refused.err, &["exists already"]);
+    cluster.until(0, "replacing its old disk", |it| it.not_ready_because.contains(&old)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -106,6 +105,7 @@ async fn init_is_refused_if_another_node_in_addr_belongs_to_a_cluster_of_the_nam
     let existing = Cluster::start(1).await;
     let mut empty = Cluster::plan(None, 1);
     empty.spawn(0);
+    empty.until(0, "running", |_| true).await;
     let both = format!("{},{}", empty.address(0), existing.address(0));
     let refused = coterie(&["init", "--addr", &both]).await.exits(1);
     assert_says(&refused.err, &["exists already", &existing.address(0)]);
@@ -114,6 +114,7 @@ async fn init_is_refused_if_another_node_in_addr_belongs_to_a_cluster_of_the_nam
     empty.kill(0);
     "another".clone_into(&mut empty.place_mut(0).cluster);
     restart_empty(&mut empty, 0);
+    empty.until(0, "running", |_| true).await;
     assert!(has_created(coterie(&["init", "--addr", &both, "-o", "json"]).await));
 }
 

@@ -125,8 +125,8 @@ fn init_is_refused_if_a_seed_or_a_caller_knows_the_cluster() {
         world.replace_disk(0);
         if !seeds.contains(&address(1)) {
             // The command gives the members this long to call.
-            let waits = |why: String| why.contains("`coterie init`");
-            world.reach(3_000, |world| !world.control(0).not_ready().is_some_and(waits));
+            let has_heard = |why: String| why.contains("to join") || why.contains("to replace");
+            world.reach(3_000, |world| world.control(0).not_ready().is_some_and(has_heard));
         }
         let answer = attempt(&mut world, 0);
         assert!(matches!(answer, Err(Refusal::ClusterExists(_))), "{seeds:?}: {answer:?}");
