@@ -60,8 +60,10 @@ fn a_lost_partition_does_not_answer_until_all_other_replicas_are_merged() {
     assert_eq!(cluster.stats(0).partitions_rebuilding, 1);
     let report = cluster.workers[0].repair_report();
     assert_eq!((report.rebuilding, report.waits_for), (1, BTreeMap::from([(name(2), 1)])));
-    // It takes writes meanwhile.
-    cluster.set(0, &k, "three");
+    // It takes writes meanwhile, but only a sloppy one can do without reading a majority.
+    let write = put(&k, "three", None, None);
+    assert!(failed(cluster.run(0, write.clone())).sloppy_would_work);
+    assert!(matches!(cluster.run(0, sloppy(write)), Outcome::Written(_)));
     assert!(cluster.is_marked(0));
     cluster.restart(2);
     cluster.pass(2 * ROUND);

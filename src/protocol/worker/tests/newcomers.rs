@@ -318,8 +318,8 @@ fn who_joins_a_second_time_has_to_catch_up() {
 #[test]
 fn who_is_new_takes_no_write_before_it_is_told_where_the_rounds_are() {
     for defect in [None, Some(SeededDefect::TakeUntold)] {
-        let (mut cluster, key, _) = joined(defect);
-        let partition = key.partition(64);
+        let (cluster, key, _) = joined(defect);
+        let (mut cluster, partition) = (cluster.sloppy(), key.partition(64));
         cluster.took_part(&[0, 1, 2], partition, true);
         // Cut off from all who know.
         cluster.kill_all([1, 2]);
@@ -458,7 +458,8 @@ fn rolled_back_and_rebuilt() -> (Cluster, Key, Arc<Placement>) {
 /// It kept a hint that counted toward W, heard of the rounds when it replayed that, and quarantined it.
 #[test]
 fn a_node_that_was_rolled_back_hears_of_the_rounds_before_it_keeps_a_hint() {
-    let (mut cluster, key, _) = rolled_back_and_rebuilt();
+    let (cluster, key, _) = rolled_back_and_rebuilt();
+    let mut cluster = cluster.sloppy();
     cluster.kill_all([1, 3]);
     assert!((0..20).any(|_| {
         cluster.pass(5 * SECOND);

@@ -298,7 +298,7 @@ fn nodes_that_are_replaced_at_once_count_no_more_at_once() {
     let late: Vec<usize> = [1, 2].into_iter().chain(joined(&key)).collect();
     let begin = |cluster: &mut Cluster| {
         late.iter().for_each(|&node| cluster.nodes[node].held = true);
-        let ticket = cluster.start(0, put(&key, "v", None, None));
+        let ticket = cluster.start(0, sloppy(put(&key, "v", None, None)));
         cluster.pass(300_000);
         ticket
     };
