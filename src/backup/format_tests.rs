@@ -341,3 +341,19 @@ fn file_sizes_in_a_manifest_cannot_overflow_their_sum() {
     manifest.files[0].bytes = u64::MAX;
     assert_eq!(manifest.stored_bytes(), u64::MAX);
 }
+
+#[test]
+fn the_fixture_of_format_3_is_read() {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/backup-3");
+    let mut entries = read(&dir).unwrap();
+    entries.sort_by_key(|entry| entry.name().to_vec());
+    let value = |text: &'static str| Value::new(text.into(), 0);
+    let entry = |key: &'static str, values| BackupEntry::ordinary(Key::new(key).unwrap(), values);
+    let expected = [
+        entry("cart", vec![value("pears"), value("apples"), Value::DELETE]),
+        entry("gone", vec![value("kept"), Value::DELETE]),
+        BackupEntry::register(0, b"lock", 0, value("owner")).unwrap(),
+        entry("plain", vec![value("value")]),
+    ];
+    assert_eq!(entries, expected);
+}
