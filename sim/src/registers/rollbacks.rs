@@ -53,6 +53,22 @@ fn the_checker_does_not_excuse_an_absent_peer_that_vouches() {
 }
 
 #[test]
+fn a_sloppy_cluster_scans_no_registers_from_a_disk_that_waits_for_its_witness() {
+    let mut s = roll_back_beside_an_absent_peer(&Fault::Kill(C), None);
+    s.world.config.sloppy = true;
+    s.restart(A);
+    let scans = |s: &mut Script| {
+        s.run(30_000);
+        s.world.scan_group(A, s.key.clone(), 0);
+        s.run(10_000);
+        s.world.history.group_scans.len()
+    };
+    assert_eq!(scans(&mut s), 0);
+    s.world.start(B);
+    assert_eq!((scans(&mut s), s.violation()), (1, None));
+}
+
+#[test]
 fn the_operator_consents_if_the_witness_stays_dead() {
     let mut s = roll_back_beside_an_absent_peer(&Fault::Kill(C), None);
     s.world.operate();

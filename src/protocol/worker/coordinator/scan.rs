@@ -155,8 +155,9 @@ impl PageScan {
     }
 
     fn add_page(&mut self, page: ReplicaPage, is_confirmed: bool, env: &Env) {
+        let is_sloppy = env.sloppy && !self.route.partition.holds_registers();
         let takes_any =
-            self.query.partial || self.query.consistency == Consistency::One || env.sloppy;
+            self.query.partial || self.query.consistency == Consistency::One || is_sloppy;
         if !is_confirmed && !takes_any {
             self.unconfirmed.push(page.from);
         }
