@@ -209,7 +209,9 @@ fn a_paused_receiver_does_not_undo_the_writes_that_followed_the_retry() {
     let ticket = cluster.start(gateway, put(&key, "old", None, Some(1)));
     let (from, to, forward) = first_forward(&cluster);
     assert_eq!(to, id(paused));
-    cluster.input(gateway, WorkerInput::Reachability(to, Reach::Silent));
+    for node in (0..5).filter(|&node| node != paused) {
+        cluster.input(node, WorkerInput::Reachability(to, Reach::Silent));
+    }
     cluster.pass(2 * SECOND);
     cluster.assert_written(ticket);
     for request in 2..20 {
