@@ -8,9 +8,10 @@
 //!   dispatch                         routes inputs, timers and durable writes
 //!   healing                          replaces dead members
 //!   membership                       automatic joins, admin commands, state exchange
+//!   creation                         decides whether this node may create a cluster
 //!   admission, recovery              handshake, Paxos; rollback detection, fencing, last-copy check
 //!   topology                         membership log, placement versions, the workers' view
-//!   bootstrap, init, upgrade, level_floor, clocks, failure_detection
+//!   bootstrap, init, upgrade, level_floor, clocks, failure_detection, pacing
 //!   connections                      peers, streams, discovery
 //!   env, persistence, cluster, wire  services, values and formats
 //! ```
@@ -26,6 +27,7 @@ mod clocks;
 mod cluster;
 mod command;
 mod connections;
+mod creation;
 mod dispatch;
 mod env;
 mod failure_detection;
@@ -38,6 +40,7 @@ mod level_floor;
 mod membership;
 mod node_reports;
 mod not_ready;
+mod pacing;
 mod persistence;
 mod recovery;
 mod rejection;

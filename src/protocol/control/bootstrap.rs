@@ -19,6 +19,7 @@ use std::sync::Arc;
 use super::cluster::Cluster;
 use super::connections::peers::Peers;
 use super::env::Env;
+use super::init::Init;
 use super::interface::Level;
 use super::persistence::Pending;
 use super::wire::encoding::put;
@@ -56,6 +57,7 @@ enum Phase {
 
 #[derive(Default)]
 pub(crate) struct Bootstrap {
+    pub(crate) init: Init,
     phase: Phase,
     /// The initial members that have connected since startup, and this node.
     descriptors: SmallMap<NodeName, Descriptor>,

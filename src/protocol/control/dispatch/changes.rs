@@ -78,7 +78,7 @@ impl Control {
 
     pub(super) fn on_command(&mut self, id: AdminCommandId, command: AdminCommand) {
         if command == AdminCommand::Init && !self.env.conditions().draining {
-            return self.init.begin(&mut self.env, id);
+            return self.bootstrap.init.begin(&mut self.env, id);
         }
         if let Some(why) = self.not_ready() {
             return self.env.emit(ControlEffect::Answer(id, Err(Refusal::NotReady(why))));

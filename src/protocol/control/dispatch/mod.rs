@@ -4,13 +4,11 @@ mod bootstrap;
 mod changes;
 mod healing;
 mod level_floor;
-mod pacing;
 mod queries;
 mod recovery;
 mod restore;
 mod streams;
 
-use self::pacing::Pacing;
 use super::admission::log_pages::LogPages;
 use super::admission::proposer::Admissions;
 use super::bootstrap::Bootstrap;
@@ -19,9 +17,9 @@ use super::connections::discovery::Discovery;
 use super::connections::peers::Peers;
 use super::env::{Env, Timer};
 use super::failure_detection::detector::FailureDetector;
-use super::init::Init;
 use super::interface::{ControlEffect, ControlInput};
 use super::membership::Membership;
+use super::pacing::{Pacing, Urgency};
 use super::recovery::Recovery;
 use super::topology::planner::Planner;
 use super::topology::state::Topology;
@@ -40,7 +38,6 @@ pub struct Control {
     detector: FailureDetector,
     clocks: Clocks,
     bootstrap: Bootstrap,
-    init: Init,
     pub(super) admissions: Admissions,
     recovery: Recovery,
     planner: Planner,
@@ -262,39 +259,6 @@ impl Control {
         self.discovery.add_notes(&self.env, &self.peers, self.topology.cluster(), &mut notes);
         if !notes.is_empty() {
             self.env.emit(ControlEffect::Note(notes));
-        }
-    }
-}
-
-/// How soon an input must be reconciled.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Urgency {
-    /// It is frequent, and normally affects only gossip and marks.
-    Routine,
-    /// Every peer may cause one at the same time.
-    Soon,
-    Now,
-}
-
-impl Urgency {
-    fn of(input: &ControlInput) -> Self {
-        match input {
-            ControlInput::Synced(..)
-            | ControlInput::Datagram(..)
-            | ControlInput::DialFailed(_)
-            | ControlInput::Tick => Self::Routine,
-            ControlInput::Dialled(..)
-            | ControlInput::Hello(..)
-            | ControlInput::Rejected(..)
-            | ControlInput::Message(..)
-            | ControlInput::Broken(_)
-            | ControlInput::Answering(..) => Self::Soon,
-            ControlInput::Seeds(_)
-            | ControlInput::Persisted(_)
-            | ControlInput::Progress(_)
-            | ControlInput::AdminCommand(..)
-            | ControlInput::AcceptRollback
-            | ControlInput::Draining => Self::Now,
         }
     }
 }

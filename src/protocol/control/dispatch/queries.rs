@@ -79,7 +79,7 @@ impl Control {
             .or_else(|| self.recovery.fencing.is_restarting().then(|| restarting.to_owned()))
             .map(NotReady::other)
             .or_else(|| self.why_not_admitted())
-            .or_else(|| self.why_no_cluster().map(NotReady::other))
+            .or_else(|| self.creation().why_no_cluster().map(NotReady::other))
             .or_else(|| why_not_in_ring(env, peers, topology).map(|it| Cause::RingChange.with(it)))
     }
 

@@ -3,7 +3,6 @@
 use bytes::Bytes;
 
 use super::Control;
-use super::pacing::Pacing;
 use crate::base::collections::ColdSort as _;
 use crate::base::types::Now;
 use crate::protocol::control::admission::acceptor::Acceptor;
@@ -20,9 +19,9 @@ use crate::protocol::control::connections::peers::Peers;
 use crate::protocol::control::env::Env;
 use crate::protocol::control::failure_detection::detector::FailureDetector;
 use crate::protocol::control::healing::policy::HEALS_KEY;
-use crate::protocol::control::init::Init;
 use crate::protocol::control::interface::{ControlConfig, ControlError, Identity, check_config};
 use crate::protocol::control::membership::Membership;
+use crate::protocol::control::pacing::Pacing;
 use crate::protocol::control::recovery::Recovery;
 use crate::protocol::control::recovery::consent::EXPIRED_KEY;
 use crate::protocol::control::recovery::fencing::{NEW_ID_KEY, Replacement};
@@ -67,7 +66,6 @@ impl Control {
             detector: FailureDetector::new(&mut env),
             clocks: Clocks::new(env.config.skew_ms_max),
             bootstrap: Bootstrap::new(&env),
-            init: Init::default(),
             admissions: Admissions::default(),
             recovery: Recovery::new(env.identity.id),
             planner: Planner::default(),

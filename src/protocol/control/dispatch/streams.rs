@@ -154,7 +154,7 @@ impl Control {
         let Self { env, peers, topology, .. } = self;
         let Some(said) = peers.receive(env, from, bytes) else { return };
         if said.cluster.is_some() {
-            self.init.on_joined(from);
+            self.bootstrap.init.on_joined(from);
         }
         match said.message {
             ControlMessage::Remember(mark) => {
