@@ -60,7 +60,7 @@ fn three_and_five_founders_bootstrap_one_cluster_unanimously() {
                 assert_eq!(view.newest().my_member(), view.newest().placement.member(&node.name));
                 assert_eq!(view.newest().replicas(Partition(0)).len(), count.min(3));
                 assert_eq!(node.control.as_ref().unwrap().not_ready(), None);
-                assert_eq!(node.persists, 3, "the level, a promise and the bootstrap record");
+                assert_eq!(node.persists, 5, "three level steps, a promise and the record");
             }
         }
     }

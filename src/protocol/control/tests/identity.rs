@@ -265,6 +265,8 @@ fn an_empty_twin_node_at_the_address_of_a_dead_member_is_not_recruited() {
     world.start(3);
     world.start(4);
     world.start(2);
+    // The twin takes no part in a bootstrap until the originals have stopped calling it for 10 s.
+    world.reach(20_000, World::all_bootstrapped);
     world.run_ms(10_000);
     assert_cluster(&world, ORIGINALS);
     assert_cluster(&world, OTHERS);

@@ -107,7 +107,7 @@ fn the_level_rises_after_the_last_upgrade_and_survives_restarts() {
     assert!(can_roll_back(&world));
     assert!(!world.has_logged(2, "refused"), "{:?}", world.nodes[2].log);
     let blockers = world.control(0).feature_report().blockers;
-    assert_eq!(blockers, ["node-2 runs a build that supports only level 7"]);
+    assert_eq!(blockers, [format!("node-2 runs a build that supports only level {OLD}")]);
 
     restart_as(&mut world, 2, Build::Next);
     for is_up in [false, true] {
@@ -134,7 +134,7 @@ fn the_level_follows_the_oldest_build_through_two_upgrades() {
     assert_eq!(levels(&world), [NEW; 3]);
     assert_connected(&world);
     let blockers = world.control(0).feature_report().blockers;
-    assert_eq!(blockers, ["node-2 runs a build that supports only level 8"]);
+    assert_eq!(blockers, [format!("node-2 runs a build that supports only level {NEW}")]);
     let prepared = |index: Index| stored_steps(&world.nodes[index].disk).unwrap().prepared.0;
     assert_eq!([0, 1, 2].map(prepared), [NEW; 3], "the next build can still open them");
     restart_as(&mut world, 2, Build::AfterNext);
@@ -166,7 +166,7 @@ fn one_held_node_keeps_rollback_open_for_all() {
     assert!(can_roll_back(&world));
     for index in 0..3 {
         let blockers = world.control(index).feature_report().blockers;
-        assert_eq!(blockers, ["node-2 has upgrade.max_feature_level = 7"]);
+        assert_eq!(blockers, [format!("node-2 has upgrade.max_feature_level = {OLD}")]);
     }
     restart_as(&mut world, 2, Build::Next);
     assert_reaches(&mut world, &[NEW; 3]);
@@ -174,7 +174,7 @@ fn one_held_node_keeps_rollback_open_for_all() {
     restart_as(&mut world, 2, Build::Held);
     world.run_ms(2_000);
     assert_eq!(levels(&world), [NEW; 3], "the level never falls");
-    assert!(world.has_logged(2, "upgrade.max_feature_level = 7 has no effect"));
+    assert!(world.has_logged(2, &format!("upgrade.max_feature_level = {OLD} has no effect")));
     assert_connected(&world);
 }
 
@@ -241,7 +241,7 @@ fn an_old_build_that_joins_afterwards_is_refused_and_both_sides_log_why() {
     assert!(world.control(joiner).not_ready().is_some());
     assert!(world.nodes[joiner].view.is_none());
     for index in [joiner, 0] {
-        assert!(world.has_logged(index, "feature level 8"), "node {index}");
+        assert!(world.has_logged(index, &format!("feature level {NEW}")), "node {index}");
     }
     assert_eq!(world.report(0).members.len(), 3);
     restart_as(&mut world, joiner, Build::Next);
@@ -256,7 +256,7 @@ fn an_old_build_that_replaces_a_disk_afterwards_is_refused() {
     restart_as(&mut world, 2, Build::Current);
     world.run_ms(SETTLE_MS);
     assert!(world.control(2).not_ready().is_some());
-    assert!(world.has_logged(2, "feature level 8"), "{:?}", world.nodes[2].log);
+    assert!(world.has_logged(2, &format!("feature level {NEW}")), "{:?}", world.nodes[2].log);
     assert!(world.report(0).admissions.is_empty());
     restart_as(&mut world, 2, Build::Next);
     assert_reaches(&mut world, &[NEW; 3]);
@@ -350,14 +350,16 @@ fn a_build_below_the_level_of_its_cluster_is_not_ready_and_says_why() {
     assert_eq!(levels(&world), [NEW; 3]);
     let joiner = join(&mut world, Build::Current);
     world.run_ms(SETTLE_MS);
-    let why = "the cluster is at feature level 8, but this build supports only levels up to 7";
+    let why = &format!(
+        "the cluster is at feature level {NEW}, but this build supports only levels up to {OLD}"
+    );
     assert!(world.control(joiner).not_ready().unwrap().contains(why));
     assert_eq!(world.nodes[joiner].log.iter().filter(|line| line.contains(why)).count(), 1);
     assert!(!is_raised(&world.nodes[joiner]));
 
     restart_as(&mut world, 2, Build::Current);
     let error = world.nodes[2].error.as_ref().unwrap().to_string();
-    assert!(error.contains("the data directory is at feature level 8"), "{error}");
+    assert!(error.contains(&format!("the data directory is at feature level {NEW}")), "{error}");
 }
 
 #[test]
