@@ -325,7 +325,8 @@ impl Upgrade {
         if was_dialled && speaks_for(cluster, by) {
             self.meet_requirement(env, requirement);
         }
-        !was_dialled || speaks_for(cluster, by)
+        // An empty node is at the oldest level until it has read this node's hello.
+        !was_dialled || speaks_for(cluster, by) || requirement.level < self.requirement().level
     }
 
     /// Why this build cannot work with a member that it met recently.

@@ -118,6 +118,15 @@ fn the_only_initial_member_waits_on_an_empty_disk_until_the_others_are_back() {
 }
 
 #[test]
+fn members_that_call_an_empty_node_do_not_warn_of_its_level() {
+    let mut world = settled(7, 3);
+    world.nodes[0].seeds.clear();
+    world.replace_disk(0);
+    world.reach(CHANGE_MS, |world| world.nodes[0].view.is_some());
+    assert!(!(1..3).any(|node| world.has_logged(node, "it rejected this node")));
+}
+
+#[test]
 fn init_is_refused_if_a_seed_or_a_caller_knows_the_cluster() {
     for seeds in [Vec::new(), vec![address(1)], vec![address(9)]] {
         let mut world = grown_from_one();
