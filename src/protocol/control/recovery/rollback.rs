@@ -15,7 +15,7 @@ use super::marks::Marks;
 use super::starts::Starts;
 use super::witnesses::Witnesses;
 use crate::base::collections::SmallSet;
-use crate::base::types::{CommitNumber, Mono, NodeId, NodeName};
+use crate::base::types::{CommitNumber, Generation, Mono, NodeId, NodeName};
 use crate::protocol::control::cluster::Cluster;
 use crate::protocol::control::connections::peers::{Peer, Peers};
 use crate::protocol::control::env::{Env, Timer};
@@ -128,12 +128,17 @@ impl RollbackDetector {
             recovered.0,
             generation.0,
         );
+        Some(Evidence { text, is_late: self.has_served_since(env, generation, from, mark) })
+    }
+
+    /// Whether a process was confirmed after the loss that this mark has exposed at the start of `found`.
+    fn has_served_since(&self, env: &Env, found: Generation, from: NodeId, mark: Mark) -> bool {
+        // If only the file GENERATION is old, the stored generations say nothing about this start.
+        let earlier = self.marks.last_confirmed().filter(|it| *it < env.identity.generation);
         // A mark of a process that this disk never had does not tell at which start the loss happened.
-        let confirmed = self.marks.last_confirmed();
-        let is_late = confirmed >= Some(generation)
-            || confirmed < Some(mark.generation)
-                && self.witnesses.as_ref().is_some_and(|it| it.was_skipped(from));
-        Some(Evidence { text, is_late })
+        let was_skipped = self.witnesses.as_ref().is_some_and(|it| it.was_skipped(from));
+        env.conditions().confirmed
+            || earlier.is_some_and(|it| it >= found || it < mark.generation && was_skipped)
     }
 
     /// Takes a peer's commit number. `recalled` says that it has just checked our mark of it.

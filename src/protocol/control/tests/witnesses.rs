@@ -206,6 +206,23 @@ fn a_rollback_across_restarts_is_late_although_the_process_that_served_has_ended
 }
 
 #[test]
+fn a_reused_generation_is_no_late_rollback() {
+    for starts in [1, 2] {
+        let mut world = cluster(14, 3, 3);
+        for _ in 0..2 {
+            restart(&mut world, &[0]);
+            world.run_ms(5_000);
+        }
+        let old = world.nodes[0].id;
+        world.kill(0);
+        world.nodes[0].generation -= starts;
+        world.start(0);
+        world.reach(ADMITTED_MS, |w| w.nodes[0].id != old && all_serve(w));
+        assert_eq!(world.control(0).late_rollback(), None, "{starts}");
+    }
+}
+
+#[test]
 fn a_directory_of_the_previous_release_needs_no_witness() {
     let mut world = without_node_2(9);
     let outdated = world.nodes[0].disk[WITNESSES_KEY].clone();
