@@ -198,7 +198,8 @@ fn directories_of_older_releases_find_their_peers_while_the_only_seed_is_down() 
             world.nodes[at].seeds.clone_from(&seeds);
             world.start(at);
         }
-        world.run_ms(5_000);
+        // Nodes that restart together wait 5 s for their other witness.
+        world.run_ms(10_000);
         assert_cluster(&world, 0..2);
     }
 }
