@@ -22,6 +22,7 @@ from ._errors import (
     UnavailableError,
 )
 from ._numbers import numeric_sort_key
+from ._sibling import Sibling
 from ._sync import Client, Group
 from ._sync_registers import Lock, RegisterGroup, RegisterQuery, Registers
 from ._types import (
@@ -40,7 +41,6 @@ from ._types import (
     RegisterEntry,
     RegisterItem,
     RegisterPage,
-    Sibling,
     StepOutcome,
     TransactionOutcome,
     Written,

@@ -1,12 +1,11 @@
 """Exceptions. Only OutcomeUnknownError, alone or in a BatchError, leaves a write in doubt."""
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import grpc
 
-if TYPE_CHECKING:
-    from ._types import Sibling
+from ._sibling import Sibling
 
 
 class CoterieError(Exception):
@@ -59,7 +58,7 @@ class ConflictError(RefusedError):
     reason = "CONFLICT"
     code = grpc.StatusCode.FAILED_PRECONDITION
     key: bytes
-    siblings: tuple["Sibling", ...]
+    siblings: tuple[Sibling, ...]
     deleted: bool
     context: bytes
 

@@ -11,8 +11,9 @@ from . import _proto as proto
 from ._arguments import Settings, Write
 from ._failure import Failure
 from ._retry import Method
+from ._sibling import Sibling
 from ._steps import Send, Stream
-from ._types import Record, RegisterEntry, Sibling, Written
+from ._types import Record, RegisterEntry, Written
 
 R = TypeVar("R")
 Page = tuple[list[R], bytes]  # The token is empty after the last page.

@@ -10,6 +10,7 @@ from typing import Any, Final, Literal, TypeAlias, TypedDict
 from ._errors import ConflictError
 from ._item_names import split_item_key
 from ._register_names import split_item_name
+from ._sibling import Sibling
 
 Data: TypeAlias = str | bytes | bytearray | memoryview
 """A key or a value. A str is encoded as UTF-8."""
@@ -80,15 +81,6 @@ Writes: TypeAlias = (
     | Mapping[str | bytes, Data]
     | Iterable[Put | Delete | tuple[Data, Data]]
 )
-
-
-@dataclass(frozen=True)
-class Sibling:
-    """One of a key's concurrent values."""
-
-    value: bytes
-    written_at: datetime
-    expires_at: datetime | None
 
 
 @dataclass(frozen=True)
