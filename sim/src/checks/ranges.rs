@@ -48,10 +48,11 @@ fn fault(
         let what = "is lost, but started after the range delete had returned";
         return (is_lost && returned != Returned::Unanswered).then_some((Check::C1, what));
     }
-    let had_to_see =
-        world.observer.is_among(&receipt.homes, write.key(), |n| round.consistency.of(n))
-            && !world.observer.rollbacks.had_old_copy(round.invoked?, ended)
-            && !may_be_half_deleted(world, round, write.key());
+    let had_to_see = world
+        .observer
+        .is_among(&receipt.homes, write.key(), |n| round.consistency.of(n))
+        && !world.observer.may_scan_old_copy(&write.op, round.consistency, round.invoked?, ended)
+        && !may_be_half_deleted(world, round, write.key());
     let has_survived = returned == Returned::Success && had_to_see && is_shown(receipt.dot);
     has_survived.then_some((Check::C3, "has survived a successful range delete"))
 }

@@ -350,6 +350,21 @@ impl Observer {
         self.rollbacks.excuses(begun, ended)
     }
 
+    /// Whether a rollback excuses a scan that misses `write`. Only weaker ones rely on unconfirmed replicas.
+    pub(crate) fn may_scan_old_copy(
+        &self,
+        write: &Op,
+        level: Consistency,
+        begun: Time,
+        ended: Time,
+    ) -> bool {
+        if self.sloppy || !self.is_default(write) || level == Consistency::One {
+            self.rollbacks.had_old_copy(begun, ended)
+        } else {
+            self.was_rolled_back(begun, ended)
+        }
+    }
+
     /// A disk was emptied, or an old snapshot of it was put back.
     pub(crate) fn disk_lost(&mut self, node: usize) {
         self.lost.insert(node);

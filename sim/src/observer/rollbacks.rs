@@ -41,7 +41,7 @@ impl Rollbacks {
     }
 
     /// Whether a request that needs no confirmed replicas can have read an old copy.
-    pub(crate) fn had_old_copy(&self, begun: Time, ended: Time) -> bool {
+    pub(super) fn had_old_copy(&self, begun: Time, ended: Time) -> bool {
         self.spells.iter().any(|it| it.began <= ended && it.ended.is_none_or(|to| begun <= to))
     }
 

@@ -252,8 +252,8 @@ impl World {
         let shown = page.entries.binary_search_by(|entry| entry.0.cmp(op.key())).ok();
         let record = shown.map(|at| &page.entries[at].1);
         let known = record.is_some_and(|record| record.seen().covers(receipt.dot));
-        // A disk that was put back to an older state shows that until another node remembers more of it.
-        let rolled_back = self.observer.rollbacks.had_old_copy(scan.invoked, self.time);
+        let rolled_back =
+            self.observer.may_scan_old_copy(&op.op, scan.consistency, scan.invoked, self.time);
         if known || rolled_back || self.observer.collected.covers(op.key(), receipt.dot) {
             return None;
         }
