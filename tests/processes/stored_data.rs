@@ -312,6 +312,17 @@ async fn data_directories_of_format_11_open_without_loss() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn data_directories_of_format_12_open_without_loss_and_keep_their_cutoffs() {
+    let mut cluster = open_with_registers(12).await;
+    let client = cluster.client_of(0);
+    let own = client.inspect(&cluster.address(0), "cutoff").await.unwrap().own.unwrap();
+    let kinds: Vec<Kind> = own.siblings.iter().map(StoredSibling::kind).collect();
+    assert_eq!(kinds, [Kind::Value, Kind::Tombstone]);
+    assert!(client.get("cutoff").await.unwrap().is_none());
+    cluster.assert_running();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn data_directories_with_a_change_log_open_without_loss() {
     open_fixture_with_registers(&Fixture::named("format-9-log"), 9).await.assert_running();
 }
