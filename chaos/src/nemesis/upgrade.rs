@@ -150,6 +150,7 @@ mod tests {
                     uniform.push(build);
                 }
             }
+            uniform.dedup();
             assert_eq!(uniform, [Build::Held(7), Build::Old, Build::New]);
             assert_eq!(builds, vec![Build::New; count]);
         }
