@@ -66,6 +66,17 @@ impl OldCluster {
         .await;
     }
 
+    /// Nodes that start together wait 5 s for a member that is down, before they confirm each other.
+    async fn until_confirmed(&self) {
+        eventually(PATIENCE, async || {
+            let status = self.json("status").await;
+            let is_waiting = status.to_string().contains("until a majority has confirmed it");
+            ensure!(status["unavailable_partitions"] == 0 && !is_waiting, "{status}");
+            Ok(())
+        })
+        .await;
+    }
+
     async fn until_healthy(&mut self, members: usize) {
         let status = self.json("status --exit-when-healthy --timeout 50s").await;
         assert_eq!(status["fine"], true, "{status}");
@@ -126,6 +137,7 @@ async fn remove_the_dead_member(level: u32) {
     let mut old = OldCluster::unpack("dead-member", level, 3, 4).await;
     old.nodes.start_nodes(0..3).await;
     old.until_metric("coterie_hints_held", |held| held > 0.0).await;
+    old.until_confirmed().await;
     old.fixture.assert_served_by(&old.nodes, 1).await;
     old.assert_accepts_writes(1).await;
 
