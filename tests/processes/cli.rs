@@ -83,7 +83,9 @@ async fn exit_codes_tell_a_whole_cluster_from_a_degraded_a_silent_and_an_absent_
     run(&["set", "key", "with one down"]).await.exits(0);
     let said = run(&["get", "key"]).await.exits(0);
     assert_eq!(said.out, "with one down");
-    let said = run(&["set", "key", "v", "--consistency", "all", "--timeout", "3s"]).await.exits(5);
+    let to_all = ["set", "key", "v", "--consistency", "all", "--timeout", "3s"];
+    assert_says(&run(&to_all).await.exits(4).err, &["cannot write `key`", "node-2"]);
+    let said = run(&[&to_all[..], &["--sloppy"]].concat()).await.exits(5);
     assert_says(&said.err, &["the outcome is unknown", "--request-id", "node-2"]);
     run(&["get", "key", "--consistency", "all", "--timeout", "3s"]).await.exits(4);
     // A walk that gets nowhere ends.
