@@ -3,10 +3,11 @@
 use std::net::SocketAddr;
 use std::ops::Range;
 
+use super::init::attempt;
 use super::net::{Index, World, address, name};
 use super::settled;
 use crate::protocol::control::connections::discovery::LOCATION_KEY;
-use crate::protocol::control::{ConnId, ControlInput};
+use crate::protocol::control::{ConnId, ControlInput, Refusal};
 
 const ORIGINALS: Range<Index> = 0..3;
 const OTHERS: Range<Index> = 3..6;
@@ -266,8 +267,14 @@ fn an_empty_twin_node_at_the_address_of_a_dead_member_is_not_recruited() {
     world.start(3);
     world.start(4);
     world.start(2);
-    // The twin takes no part in a bootstrap until the originals have stopped calling it for 10 s.
-    world.reach(20_000, World::all_bootstrapped);
+    world.run_ms(10_000);
+    // The originals' seeds still list the twin's address, so it keeps hearing of their cluster.
+    let answer = attempt(&mut world, 5);
+    assert!(matches!(answer, Err(Refusal::ClusterExists(_))), "{answer:?}");
+    for at in ORIGINALS {
+        world.step(at, ControlInput::Seeds(vec![address(0), address(1)]));
+    }
+    world.reach(30_000, World::all_bootstrapped);
     world.run_ms(10_000);
     assert_cluster(&world, ORIGINALS);
     assert_cluster(&world, OTHERS);
