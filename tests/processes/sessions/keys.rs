@@ -50,10 +50,10 @@ async fn what_cannot_be_done_is_said() {
     let first = cluster.address(0);
     for line in [
         "coterie get key",
-        "coterie set key value --consistency all --timeout 3s \
+        "coterie set key value --consistency all --sloppy --timeout 3s \
          --request-id 00000000000000000000000000000002",
         "coterie get key --consistency all --timeout 3s",
-        "coterie delete key --consistency all --timeout 3s \
+        "coterie delete key --consistency all --sloppy --timeout 3s \
          --request-id 00000000000000000000000000000003",
     ] {
         session.run(&format!("{line} --addr {first}")).await;
@@ -62,7 +62,7 @@ async fn what_cannot_be_done_is_said() {
     for line in [
         "coterie get key --consistency all --timeout 3s",
         "coterie get key --consistency all --timeout 3s -o json",
-        "coterie set key value --consistency all --timeout 3s \
+        "coterie set key value --consistency all --sloppy --timeout 3s \
          --request-id 00000000000000000000000000000004 -o json",
     ] {
         session.run(&format!("{line} --addr {both}")).await;
