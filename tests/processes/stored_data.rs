@@ -10,6 +10,7 @@ use coterie::proto::stored_sibling::Kind;
 use serde_json::Value;
 
 use crate::cluster::{Cluster, FULL_SIZE, Threads};
+use crate::common::{PATIENCE, eventually};
 use crate::process::{coterie, run};
 use crate::turn;
 
@@ -149,6 +150,11 @@ impl Fixture {
             let held = client.inspect(&cluster.address(0), key.clone()).await.unwrap();
             let hints: Vec<_> = held.hints.iter().map(|h| (&*h.target, &h.copy)).collect();
             assert_eq!(hints, [("node-2", &held.own)], "the hint for {key}");
+        }
+        // Without stored witnesses, nodes that start together wait 5 s for a member that is down.
+        for node in [0, 1] {
+            let client = cluster.client_of(node);
+            eventually(PATIENCE, async || Ok(client.get("table/value").await?)).await;
         }
         self.assert_served_by(&cluster, 1).await;
 
