@@ -8,7 +8,6 @@ use crate::cluster::{Cluster, FULL_SIZE, NO_EARLY_HINTS};
 /// A token depends on the cluster. Control characters would make the snapshot a binary file.
 const FILTERS: &[(&str, &str)] = &[
     (r#"(with --page-token |"page_token":")[\w+/=]+"#, "$1[token]"),
-    (r#""written_ms":\d+"#, r#""written_ms":[ms]"#),
     ("\x00", "␀"),
     ("\x1b", "␛"),
 ];

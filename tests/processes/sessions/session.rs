@@ -42,6 +42,7 @@ const FILTERS: &[(&str, &str)] = &[
     (r"\d[\d,.]*/s\b", "[rate]"),
     (r"[\d.]+ seeds/s, \d+ × real time, \d+ × by the nodes' timers", "[rate]"),
     (r#""(\w+_ms)": [1-9]\d*"#, r#""$1": [ms]"#),
+    (r#""written_ms":\d+"#, r#""written_ms":[ms]"#),
     (r"process \d+", "process [pid]"),
     // Any W of the N homes are enough for an OK; who is asked first is drawn at random.
     (r"OK \[dot\] on [^\n]*", "OK [dot] on [homes]"),
