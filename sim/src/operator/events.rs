@@ -37,6 +37,8 @@ pub(super) enum Event {
     DestroyDisk,
     /// The initial members restart on empty directories, with the settings of their first start.
     EmptyInitialMembers,
+    /// A member crashes while the largest minority is down, and the others lose their disks.
+    LoseWitnesses,
     /// An absent host returns, with its old disk or an empty one.
     Return,
     /// Most members are put back to snapshots.
@@ -60,7 +62,7 @@ pub(super) struct Stage(pub Vec<Event>);
 pub(super) fn draw(founders: usize, rng: &mut ChaCha8Rng) -> Vec<Stage> {
     use Event::{
         Away, Copies, Crash, Cut, DestroyDisk, EmptyInitialMembers, Fill, Grow, GrowSmall, Hold,
-        Pause, Retire, Return, RollBack, Shrink, TurnOffHealing, ZoneAway,
+        LoseWitnesses, Pause, Retire, Return, RollBack, Shrink, TurnOffHealing, ZoneAway,
     };
     let mut stages = Vec::new();
     if founders == 1 || rng.random_ratio(1, 4) {
@@ -106,6 +108,7 @@ pub(super) fn draw(founders: usize, rng: &mut ChaCha8Rng) -> Vec<Stage> {
         7 => stages.push(vec![TurnOffHealing, Pause(2), Retire]),
         8 => stages.push(vec![DestroyDisk; 3]),
         9 => stages.extend([vec![Grow(1)], vec![EmptyInitialMembers, pause(rng)]]),
+        19 => stages.push(vec![LoseWitnesses]),
         _ => stages.push([first, second].concat()),
     }
     stages.extend((0..rng.random_range(0..=2)).map(|_| vec![Return]));
@@ -167,6 +170,7 @@ impl Cluster {
             Event::Crash => victims.iter().take(1).for_each(|&at| self.world.kill(at)),
             Event::DestroyDisk => victims.iter().take(1).for_each(|&at| self.destroy_disk(at)),
             Event::EmptyInitialMembers => return self.empty_initial_members(&running),
+            Event::LoseWitnesses => return self.lose_witnesses(&running),
             Event::Return => return self.bring_back(totals),
             Event::RollBack => return self.roll_back(&running),
             Event::Fill => {
@@ -215,6 +219,20 @@ impl Cluster {
         if running.len() - emptied.len() < majority(self.members().len()) {
             emptied.iter().for_each(|&at| self.destroy_disk(at));
         }
+        Ok(())
+    }
+
+    /// Only among an odd number of members are the survivors a majority.
+    fn lose_witnesses(&mut self, members: &[usize]) -> Result<(), String> {
+        if members.len().is_multiple_of(2) {
+            return Ok(());
+        }
+        let (witnesses, survivors) = members.split_at(members.len() / 2);
+        survivors[1..].iter().for_each(|&at| self.world.kill(at));
+        self.run(3 * SECOND)?;
+        self.world.kill(survivors[0]);
+        witnesses.iter().for_each(|&at| self.destroy_disk(at));
+        survivors.iter().for_each(|&at| self.world.start(at));
         Ok(())
     }
 
