@@ -51,7 +51,7 @@ fn a_removal_is_not_refused_while_healing_stores_a_version() {
 #[test]
 fn a_defect_of_each_rule_is_caught() {
     for (defect, recorded, text) in [
-        (SeededDefect::BootstrapWithoutInit, 55, "cluster of its own"),
+        (SeededDefect::BootstrapWithoutInit, 20, "serves a second cluster"),
         (SeededDefect::RemovalNeedsMajority, 22, "serves a cluster that it is not in"),
         (SeededDefect::RejoinWithMarkers, 2, "has returned, a register call"),
         (SeededDefect::DeleteEngineAfterLoss, 15, "deletes the last copy"),
