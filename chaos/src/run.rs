@@ -262,6 +262,7 @@ async fn on(job: &Job, valkey: Option<ValkeyRun>, target: &mut impl Target) -> a
     let replicas = scenario.replicas();
     let mut director = Director::new(target, &nodes, &watch, &recorder, (replicas, job.seed));
     director.redis = registers.first().and_then(|main| main.redis.clone());
+    director.load_switch = Some(load.idle_switch());
     director.idle_switches = register_loads.iter().map(registers::Load::idle_switch).collect();
     director.idle_switches.extend(group_clients.banks.as_ref().map(Banks::idle_switch));
     if let (Backups::On, Some(banks)) = (header.backups, &group_clients.banks) {

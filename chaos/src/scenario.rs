@@ -148,10 +148,10 @@ pub struct Nemesis {
     /// ordinary writes that a node acknowledged too early.
     #[serde(default, deserialize_with = "span")]
     pub idle_registers: Duration,
-    /// For `power-cut`: how long syncs are slow before it, and for how long they then hang. That exposes
-    /// a node that acknowledges a write before its sync has ended.
+    /// For `power-cut`: how long syncs hang before it, while the clients are idle except for one probe
+    /// write. That exposes a node that acknowledges a write before its sync has ended.
     #[serde(default, deserialize_with = "span")]
-    pub slow_syncs: Duration,
+    pub hung_syncs: Duration,
     /// For `fill-volumes`: the size of each node's volume.
     #[serde(default = "default_volume_mib")]
     pub volume_mib: u32,
@@ -490,8 +490,8 @@ impl Nemesis {
         if *struck > 1 && !matches!(fault, Fault::Kill | Fault::Pause) {
             bail!("{fault} affects one node at a time; only kill and pause accept several");
         }
-        if !self.idle_registers.max(self.slow_syncs).is_zero() && *fault != Fault::PowerCut {
-            bail!("{fault}: `idle_registers` and `slow_syncs` apply only to a power cut");
+        if !self.idle_registers.max(self.hung_syncs).is_zero() && *fault != Fault::PowerCut {
+            bail!("{fault}: `idle_registers` and `hung_syncs` apply only to a power cut");
         }
         if self.oldest && !matches!(fault, Fault::Die | Fault::ReturnLate) {
             bail!("{fault}: `oldest` applies only to die and return-late");

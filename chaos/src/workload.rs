@@ -55,6 +55,7 @@ struct OpenKey {
 #[derive(Debug, Default)]
 struct Shared {
     stop: AtomicBool,
+    idle: Arc<AtomicBool>,
     additions: AtomicU64,
     /// The changes of the `mixed` workload: the default ones, and the sloppy ones.
     mixed_changes: [AtomicU64; 2],
@@ -126,6 +127,11 @@ impl Load {
         Self { shared, clients }
     }
 
+    /// While it is set, the clients begin no request.
+    pub fn idle_switch(&self) -> Arc<AtomicBool> {
+        self.shared.idle.clone()
+    }
+
     /// Lets every client end what it is at.
     ///
     /// # Errors
@@ -146,6 +152,9 @@ impl Worker {
             tokio::time::sleep_until(next).await;
             // Whoever is late does not catch up: the rate is a ceiling.
             next = (next + pace).max(tokio::time::Instant::now());
+            if self.shared.idle.load(Relaxed) {
+                continue;
+            }
             match self.choose() {
                 WorkloadKind::Set => self.set().await,
                 WorkloadKind::Cart => self.cart().await,

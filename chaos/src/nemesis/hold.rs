@@ -9,14 +9,18 @@ use tokio::time::{Instant, sleep_until};
 
 use super::clock::{Probes, reported_skew};
 use super::{Director, Health, Strike};
+use crate::caller::{Caller, Subject};
 use crate::fault::Fault;
 use crate::partition::Wire;
-use crate::scenario::Nemesis;
+use crate::scenario::{Nemesis, WorkloadKind};
+use crate::stock::Change;
 use crate::target::Target;
 
 /// The cluster refuses to remove a node until it has declared it down.
 const REMOVABLE_WITHIN: Duration = Duration::from_secs(90);
 const RETRY_EVERY: Duration = Duration::from_secs(1);
+/// After the last write, a node still stores its peers' commit numbers for over half a second.
+const IDLE_BEFORE_PROBE: Duration = Duration::from_millis(1200);
 
 impl<T: Target> Director<'_, T> {
     /// Brings it about, and answers with what was seen of it after its time.
@@ -77,13 +81,40 @@ impl<T: Target> Director<'_, T> {
     }
 
     async fn hold_power_cut(&mut self, nemesis: &Nemesis) -> anyhow::Result<String> {
-        if !nemesis.idle_registers.is_zero() {
-            self.idle_switches.iter().for_each(|switch| switch.store(true, Relaxed));
-            tokio::time::sleep(nemesis.idle_registers).await;
+        let has_probe = !nemesis.hung_syncs.is_zero();
+        let before_probe = if has_probe { IDLE_BEFORE_PROBE } else { Duration::ZERO };
+        let idle = nemesis.idle_registers.max(before_probe);
+        let switches =
+            self.idle_switches.iter().chain(self.load_switch.iter().filter(|_| has_probe));
+        let switches: Vec<_> = switches.cloned().collect();
+        if !idle.is_zero() {
+            for switch in &switches {
+                switch.store(true, Relaxed);
+            }
+            tokio::time::sleep(idle).await;
         }
-        let until = Instant::now() + nemesis.slow_syncs * 2 + nemesis.lasts;
-        let seen = self.target.cut_power(nemesis.slow_syncs).await;
-        self.idle_switches.iter().for_each(|switch| switch.store(false, Relaxed));
+        let until = Instant::now() + nemesis.hung_syncs + nemesis.lasts;
+        // An idle cluster puts the probe into the first hung batch of every replica.
+        let number = self.next_fault;
+        let mut caller = Caller::new(self.nodes.clone(), self.recorder.clone(), number);
+        let probe = async {
+            if has_probe {
+                let key = format!("set/power-cut/{number}");
+                let (value, request_id) = (Some(key.clone()), u128::from(number).to_be_bytes());
+                let change = Change { value, request_id, ..Change::default() };
+                caller.write(&Subject { workload: WorkloadKind::Set, key: &key }, &change).await;
+            }
+            std::future::pending::<anyhow::Result<String>>().await
+        };
+        // In this order, the syncs hang before the probe begins. The cut ends an unanswered probe.
+        let seen = tokio::select! {
+            biased;
+            seen = self.target.cut_power(nemesis.hung_syncs) => seen,
+            never = probe => never,
+        };
+        for switch in &switches {
+            switch.store(false, Relaxed);
+        }
         sleep_until(until).await;
         seen
     }

@@ -112,6 +112,8 @@ pub struct Director<'a, T> {
     pub redis: Option<Arc<Redis>>,
     /// Each makes one group of register clients idle.
     pub idle_switches: Vec<Arc<AtomicBool>>,
+    /// Makes the clients of ordinary keys idle.
+    pub load_switch: Option<Arc<AtomicBool>>,
     /// When the nodes of the current kill, pause or partition were seen to be down or cut off.
     down_since_us: Option<u64>,
     /// The network that the nodes have when nothing is wrong with it.
@@ -174,6 +176,7 @@ impl<'a, T: Target> Director<'a, T> {
             has_enabled_security: false,
             redis: None,
             idle_switches: Vec::new(),
+            load_switch: None,
             down_since_us: None,
             network,
             crashes,

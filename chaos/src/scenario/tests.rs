@@ -22,7 +22,7 @@ fn what_makes_no_sense_is_refused_with_the_reason() {
         ("carts = 'split'", "requires a partition"),
         ("carts = 'split'\nsloppy_percent = 0\n[[nemesis]]\nfault = 'partition'", "above 0"),
         ("sloppy_percent = 101", "from 0 to 100"),
-        ("[[nemesis]]\nfault = 'kill'\nslow_syncs = '1s'", "only to a power cut"),
+        ("[[nemesis]]\nfault = 'kill'\nhung_syncs = '1s'", "only to a power cut"),
         ("backups = true", "requires a fault"),
         ("backups = true\ntransfers = false\n[[nemesis]]\nfault = 'kill'", "transfer clients"),
         ("zones = 0", "zones must be"),

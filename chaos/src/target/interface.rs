@@ -142,9 +142,9 @@ pub trait Target {
     /// Ends nodes at once, all at the same time. Answers with what was seen of their ends.
     async fn kill(&mut self, nodes: &[usize]) -> anyhow::Result<String>;
 
-    /// Discards what no node has synced, and kills all nodes. Their syncs are first slow, and then hang.
+    /// Discards what no node has synced, and kills all nodes. Their syncs first hang for some time.
     /// Answers with what was seen of that.
-    async fn cut_power(&mut self, _slow_syncs: Duration) -> anyhow::Result<String> {
+    async fn cut_power(&mut self, _hung_syncs: Duration) -> anyhow::Result<String> {
         not_here("power cut")
     }
 

@@ -125,8 +125,8 @@ impl Target for Local {
         self.processes.kill(nodes).await
     }
 
-    async fn cut_power(&mut self, slow_syncs: Duration) -> anyhow::Result<String> {
-        self.processes.cut_power(slow_syncs).await
+    async fn cut_power(&mut self, hung_syncs: Duration) -> anyhow::Result<String> {
+        self.processes.cut_power(hung_syncs).await
     }
 
     async fn stop(&mut self, node: usize) -> anyhow::Result<String> {

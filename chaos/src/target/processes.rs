@@ -414,12 +414,12 @@ impl Processes {
     }
 
     /// Kills all nodes as the shared disk shuts down, and mounts the disk again.
-    pub async fn cut_power(&mut self, slow_syncs: Duration) -> anyhow::Result<String> {
+    pub async fn cut_power(&mut self, hung_syncs: Duration) -> anyhow::Result<String> {
         self.notice_ends();
         let (disk, stall) =
             self.power.as_ref().context("the nodes have no disk that can lose power")?;
         let running: Vec<_> = self.nodes.iter().filter_map(|it| it.child.as_ref()?.id()).collect();
-        let mut cut = stall.begin(slow_syncs).await;
+        let mut cut = stall.begin(hung_syncs).await;
         if cut.is_ok() {
             cut = disk.cut(&running).await;
         }

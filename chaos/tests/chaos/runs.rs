@@ -445,14 +445,15 @@ fn both_power_cut_scenarios_fail_for_nodes_that_acknowledge_one_sync_early() {
         copy.args(["-m", "755"]).arg(run.path("script")).arg(&program).status().unwrap().success()
     );
 
-    // Each cut happens once, however slow the machine is. Three nodes lose a write only if it is in
-    // the last batch of two of them, so one cut may not be enough.
+    // Each cut happens once, however slow the machine is. A background commit can use up the one
+    // early acknowledgement of a node, so one cut may not be enough.
     let cut = "[[nemesis]]\nfault = 'power-cut'\nfor = '0s'\npause = '1s'\n\
-               idle_registers = '700ms'\nslow_syncs = '400ms'\n";
+               idle_registers = '700ms'\nhung_syncs = '400ms'\n";
     let three_nodes = format!("{POWER_CUT}{}", cut.repeat(4));
+    let one_node = format!("{POWER_CUT_ONE_NODE}{}", cut.repeat(2));
     for (scenario, program, code, expected) in [
         (three_nodes.as_str(), &program, 1, "acknowledged writes were lost"),
-        (POWER_CUT_ONE_NODE, &program, 1, "C1  VIOLATED"),
+        (one_node.as_str(), &program, 1, "C1  VIOLATED"),
         (POWER_CUT_ONE_NODE, &coterie(), 0, "C1  held"),
     ] {
         let mut command = run.command(&format!("order = 'once'\n{scenario}"));
