@@ -229,8 +229,9 @@ impl Record {
     /// Sets the cutoffs of the sibling that was just written.
     pub(crate) fn set_cutoffs(&mut self, dot: Dot, is_sloppy: bool) {
         let is_delete = self.siblings.iter().any(|it| it.dot == dot && it.value().is_none());
-        let own = match (self.lineage().history(dot).is_plain(), is_sloppy) {
-            (true, _) => Cutoffs::of_plain(dot.stamp, is_sloppy, is_delete),
+        let history = self.lineage().history(dot);
+        let own = match (history.is_plain(), is_sloppy) {
+            (true, _) => Cutoffs::of_plain(dot.stamp, is_sloppy && history.is_blind(), is_delete),
             (false, true) => Cutoffs::SLOPPY_UPDATE,
             (false, false) => Cutoffs::NONE,
         };

@@ -5,10 +5,10 @@
 //!
 //! | Stamp of | Hides an earlier |
 //! |---|---|
-//! | a sloppy write without a context | write with a context |
+//! | a sloppy write without a context that has read no majority | write with a context |
 //! | any delete without a context | write without a context, or sloppy write with one |
 //!
-//! A default delete has read every earlier default write, so no clock decides between those. A write
+//! A read of a majority finds every earlier default write, so no clock decides after one. A write
 //! inherits the cutoffs of what it supersedes, because the earlier one may arrive later still.
 //!
 //! Cutoffs are fixed when their sibling is written and drop nothing from a record, so merges are
@@ -25,9 +25,9 @@ const IS_SLOPPY_UPDATE: u8 = 4;
 /// How timestamps order a sibling against the writes that it did not see. A stamp of zero hides nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Cutoffs {
-    /// The last sloppy write without a context that the sibling is or has replaced.
+    /// The last sloppy write without a context or a read of a majority that the sibling is or has replaced.
     sloppy_write: Stamp,
-    /// The same for deletes without a context, sloppy or not.
+    /// The same for all deletes without a context.
     delete: Stamp,
     /// Whether the sibling is a sloppy write with a context.
     is_sloppy_update: bool,
@@ -40,9 +40,9 @@ impl Cutoffs {
     pub(super) const SLOPPY_UPDATE: Self = Self { is_sloppy_update: true, ..Self::NONE };
 
     /// The cutoffs of a write without a context.
-    pub(super) fn of_plain(stamp: Stamp, is_sloppy: bool, is_delete: bool) -> Self {
+    pub(super) fn of_plain(stamp: Stamp, may_have_missed: bool, is_delete: bool) -> Self {
         let stamp_if = |applies: bool| if applies { stamp } else { Stamp(0) };
-        Self { sloppy_write: stamp_if(is_sloppy), delete: stamp_if(is_delete), ..Self::NONE }
+        Self { sloppy_write: stamp_if(may_have_missed), delete: stamp_if(is_delete), ..Self::NONE }
     }
 
     /// Whether they hide a write without a context. Beside another, a sloppy one needs no cutoff, because
@@ -141,6 +141,17 @@ mod tests {
         assert_eq!(read(&set, &earlier), (vec![5], false));
         assert_eq!(read(&delete, &later), (vec![6], true));
         assert_eq!(read(&set, &later), (vec![5, 6], true));
+    }
+
+    #[test]
+    fn a_sloppy_write_that_has_read_a_majority_hides_no_concurrent_update() {
+        let concurrent = update(&Record::default(), attempt(1, 4, "u"));
+        let [delete, set] = ["", "v"].map(|value| {
+            let checked = Record::default().write_with_history(None, true, attempt(2, 5, value));
+            with_cutoffs(checked, true)
+        });
+        assert_eq!(read(&delete, &concurrent), (vec![4], true));
+        assert_eq!(read(&set, &concurrent), (vec![4, 5], true));
     }
 
     #[test]

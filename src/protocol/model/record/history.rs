@@ -106,6 +106,11 @@ impl History {
         self.basis != Basis::Context
     }
 
+    /// Whether its sibling was written with neither a context nor a read of a majority.
+    pub(super) fn is_blind(&self) -> bool {
+        matches!(self.basis, Basis::Blind | Basis::BlindOverBlind)
+    }
+
     /// Lists `alias` too, if `request` is listed.
     pub(super) fn add_alias(&mut self, request: Fingerprint, alias: Fingerprint) {
         if self.replaces.contains(&request) {
@@ -147,12 +152,10 @@ impl<'a> Lineage<'a> {
         read_majority: bool,
         covered: &VersionVector,
     ) -> History {
-        let is_blind =
-            |it: &(Dot, History)| matches!(it.1.basis, Basis::Blind | Basis::BlindOverBlind);
         let basis = match context {
             Some(_) => Basis::Context,
             None if read_majority => Basis::Majority,
-            None if self.histories.iter().any(is_blind) => Basis::BlindOverBlind,
+            None if self.histories.iter().any(|it| it.1.is_blind()) => Basis::BlindOverBlind,
             None => Basis::Blind,
         };
         // A sibling that is listed already has its place in the list of a newer one. Its own list is
