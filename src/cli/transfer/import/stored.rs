@@ -126,7 +126,7 @@ impl Stored {
             Some(format!("{found}, but in the input it {wanted}"))
         } else if !covers(&self.values, &wanted)
             || !(self.is_resolved || covers(&wanted, &self.values))
-            || (record.has_concurrent_delete && !self.has_concurrent_delete)
+            || record.has_concurrent_delete != self.has_concurrent_delete
         {
             Some("has other concurrent values".to_owned())
         } else {
@@ -186,6 +186,16 @@ mod tests {
         );
         for found in [None, Some(79), Some(u64::MAX / 2000)] {
             assert!(differs(Some(100), found).is_some(), "{found:?}");
+        }
+    }
+
+    #[test]
+    fn a_key_differs_if_only_one_side_has_a_concurrent_delete() {
+        for (wanted, found) in [(false, false), (false, true), (true, false), (true, true)] {
+            let values = smallvec![Value::new(b"v", None)];
+            let stored = Stored { values, has_concurrent_delete: found, ..Stored::default() };
+            let record = Record { has_concurrent_delete: wanted, ..Record::new("k", "v") };
+            assert_eq!(stored.difference(&record).is_some(), wanted != found);
         }
     }
 

@@ -110,7 +110,7 @@ fn admit(tally: &Tally, it: &Numbered, found: Found, now_ms: u64) -> Option<Stor
     }
     let stored = match found {
         Ok(stored) => stored,
-        // A user with only the write role can overwrite, and so can a cluster without a read quorum.
+        // A user with only the write role can overwrite, and so can one whose read has failed.
         Err(error) if tally.mode == Mode::Overwrite && error.kind() != ErrorKind::Invalid => {
             tally.unchecked.get_or_init(|| error.to_string());
             return Some(Stored::default());
