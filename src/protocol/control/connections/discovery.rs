@@ -410,6 +410,8 @@ mod tests {
 
         discovery.on_seeds(env, peers, vec![seed]);
         let refusal = RejectionCode::Stranger.with("plaintext is refused");
+        discovery.survey.on_dial_failed(seed);
+        assert_eq!(discovery.unasked_seed(env, peers), None);
         discovery.survey.on_rejection(env, seed, &refusal);
         assert_eq!(discovery.unasked_seed(env, peers), Some(seed));
         discovery.survey.on_rejection(env, seed, &Rejection::other_cluster("a", "b"));

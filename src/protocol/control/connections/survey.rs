@@ -43,6 +43,8 @@ impl Survey {
         }
         if is_member || rejection.code == RejectionCode::Itself || rejection.is_of_other_cluster() {
             self.asked.insert(address);
+        } else {
+            self.asked.remove(&address);
         }
     }
 
