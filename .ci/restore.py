@@ -58,11 +58,16 @@ class Install(Script):
         others = "statefulset.apps/coterie-x\npod/coterie-client\npersistentvolumeclaim/coterie-backups"
         self.assertRegex(self.calls("k8s/overlays/prod", 0, OBJECTS=others), f"(?s)apply -k .*{INIT}")
 
-    def test_an_upgrade_or_a_reinstall_does_not_run_init(self) -> None:
-        for found in "statefulset.apps/coterie", "pod/coterie-1", "persistentvolumeclaim/data-coterie-12":
-            calls = self.calls("k8s/overlays/prod", 0, OBJECTS=f"pod/other\n{found}")
-            self.assertIn("apply -k", calls)
+    def test_a_running_cluster_is_left_alone(self) -> None:
+        for found in "statefulset.apps/coterie", "pod/coterie-1":
+            calls = self.calls("k8s/overlays/prod", 1, OBJECTS=f"pod/other\n{found}")
+            self.assertNotIn("apply", calls)
             self.assertNotIn(INIT, calls)
+
+    def test_a_reinstall_over_kept_claims_does_not_run_init(self) -> None:
+        calls = self.calls("k8s/overlays/prod", 0, OBJECTS="pod/other\npersistentvolumeclaim/data-coterie-12")
+        self.assertIn("apply -k", calls)
+        self.assertNotIn(INIT, calls)
 
     def test_init_does_not_follow_a_failure(self) -> None:
         for failing in "get statefulsets", "^apply", "--version":
