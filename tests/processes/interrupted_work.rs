@@ -84,9 +84,14 @@ impl OldCluster {
         self.nodes.wait_without_hints().await;
     }
 
-    /// The cluster is at the newest level, and accepts writes of both key spaces.
-    async fn assert_accepts_writes(&self, node: usize) {
-        assert_eq!(self.json("status").await["feature_level"], NEWEST_LEVEL);
+    /// The cluster reaches `level`, and accepts writes of both key spaces.
+    async fn assert_accepts_writes(&self, node: usize, level: u32) {
+        eventually(PATIENCE, async || {
+            let status = self.json("status").await;
+            ensure!(status["feature_level"] == level, "{status}");
+            Ok(())
+        })
+        .await;
         let client = self.nodes.client_of(node);
         client.set("new", "key").await.unwrap();
         client.registers().set("new", "register").await.unwrap();
@@ -103,7 +108,7 @@ impl OldCluster {
             self.fixture.assert_registers_work(&self.nodes, node).await;
         }
         self.fixture.assert_contexts_work(&self.nodes).await;
-        self.assert_accepts_writes(node).await;
+        self.assert_accepts_writes(node, NEWEST_LEVEL).await;
         self.nodes.assert_running();
     }
 
@@ -139,7 +144,8 @@ async fn remove_the_dead_member(level: u32) {
     old.until_metric("coterie_hints_held", |held| held > 0.0).await;
     old.until_confirmed().await;
     old.fixture.assert_served_by(&old.nodes, 1).await;
-    old.assert_accepts_writes(1).await;
+    // The dead member holds the level back.
+    old.assert_accepts_writes(1, NEWEST_LEVEL - 1).await;
 
     old.run("remove node-3 --force --wait --timeout 50s").await.exits(0);
     old.until_healthy(3).await;

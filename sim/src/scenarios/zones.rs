@@ -16,6 +16,7 @@ use crate::model::node::held_at;
 use crate::model::place::Place;
 use crate::model::ring::Move;
 use crate::model::trace::TraceMode;
+use crate::observer::violation::Check;
 use crate::world::state::{World, WorldConfig};
 
 /// The writes to each key space in one wave.
@@ -115,7 +116,9 @@ fn cut_and_heal(seed: u64, defect: Option<SeededDefect>) -> Option<String> {
         run(&mut world, SECOND * 2 / 3);
         lost
     });
-    assert!(world.observer.violations().is_empty(), "{seed}: {:?}", world.observer.violations());
+    let violations = world.observer.violations();
+    let is_seeded = |check| defect.is_some() && check == Check::Zone;
+    assert!(violations.iter().all(|it| is_seeded(it.check)), "{seed}: {violations:?}");
     lost
 }
 
