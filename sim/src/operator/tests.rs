@@ -49,6 +49,13 @@ fn a_removal_is_not_refused_while_healing_stores_a_version() {
 }
 
 #[test]
+fn no_vote_is_advised_while_a_node_waits_for_a_witness() {
+    for seed in [339_043, 339_253, 339_328] {
+        assert_hold(seed..seed + 1, Preset::Operator);
+    }
+}
+
+#[test]
 fn a_defect_of_each_rule_is_caught() {
     for (defect, recorded, text) in [
         (SeededDefect::BootstrapWithoutInit, 20, "serves a second cluster"),

@@ -20,9 +20,12 @@ use crate::proto::{Advice, Problem, WayOut};
 
 /// The advice on what is wrong now, most urgent first.
 pub(crate) fn advise(known: &Known<'_>) -> Vec<Advice> {
+    // Without a node and its witnesses, no majority is left to vote for any other way out.
+    if let Some(no_witness) = rollback::no_witness(known) {
+        return absent::cut_off(known).into_iter().chain([no_witness]).collect();
+    }
     let all = [
         absent::cut_off(known),
-        rollback::no_witness(known),
         absent::blocking_removal(known),
         absent::down(known),
         growth::joining(known),
