@@ -30,7 +30,7 @@ use crate::base::text::{count, grouped};
 use crate::base::types::ClusterId;
 use crate::client::{BatchOptions, Error, ReadOptions, SetEntry};
 use crate::protocol::model::context::Context;
-use crate::protocol::model::record::VersionVector;
+use crate::protocol::model::record::Seen;
 use crate::protocol::window::Window;
 
 /// Batches in flight, as in an import, and the most that distant replicas add.
@@ -309,7 +309,7 @@ impl Job {
             Bytes::new()
         } else {
             // What a read of a key that was never written returns.
-            let seen = VersionVector::default();
+            let seen = Seen::default();
             Context { cluster, key_hash: key.hash(), partial: false, seen }.encode()
         };
         let seed = seed ^ self.read.as_deref().map_or(0, xxh3_64);

@@ -6,7 +6,7 @@ use tonic::{Code, Status};
 use super::error;
 use crate::proto;
 use crate::protocol::model::context::Context;
-use crate::protocol::model::record::{Conflict, VersionVector};
+use crate::protocol::model::record::{Conflict, Seen};
 
 /// Clients accept 8 KiB of trailers. Those also hold the error message twice, and base64 adds a third.
 pub(crate) const IN_STATUS_BYTES_MAX: usize = 4 << 10;
@@ -26,7 +26,7 @@ pub(crate) fn message(
         return whole;
     }
     // An empty context would be accepted, as a plain write over the unseen siblings.
-    let refused = Context { partial: true, seen: VersionVector::default(), ..context };
+    let refused = Context { partial: true, seen: Seen::default(), ..context };
     proto::Conflict { siblings: vec![], deleted, context: refused.encode(), omitted: true }
 }
 

@@ -6,7 +6,7 @@ use coterie::client::ANSWER_BYTES_MAX;
 use coterie::proto::kv_client::KvClient;
 use coterie::proto::{DeleteRequest, GetRequest, ScanRequest, SetRequest};
 use coterie::protocol::model::context::Context;
-use coterie::protocol::model::record::VersionVector;
+use coterie::protocol::model::record::{Seen, VersionVector};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 use tonic_types::StatusExt;
@@ -88,13 +88,13 @@ async fn contexts_that_are_forged_foreign_or_partial_are_refused_and_nothing_is_
     let id = cluster.answer(0).await.cluster_id;
     let id: ClusterId = id.parse().unwrap();
     let key_hash = Key::new("k").unwrap().hash();
-    let with = |cluster: ClusterId, seen: VersionVector| {
+    let with = |cluster: ClusterId, seen: Seen| {
         Context { cluster, key_hash, partial: false, seen }.encode()
     };
     let mut damaged = of_key.to_vec();
     *damaged.last_mut().unwrap() ^= 1;
     let read = Context::decode(of_key.clone(), id, &Key::new("k").unwrap()).unwrap();
-    let mut ahead = read.seen.clone();
+    let mut ahead = VersionVector::clone(&read.seen);
     let actor = ahead.entries()[0].0;
     ahead.add(Dot::new(actor, Stamp(u64::MAX >> 2)));
 
@@ -111,7 +111,7 @@ async fn contexts_that_are_forged_foreign_or_partial_are_refused_and_nothing_is_
         (damaged.into(), Code::InvalidArgument, "CONTEXT_MALFORMED"),
         (of_other, Code::InvalidArgument, "CONTEXT_OF_ANOTHER_KEY"),
         (with(ClusterId(7), read.seen), Code::FailedPrecondition, "CONTEXT_OF_ANOTHER_CLUSTER"),
-        (with(id, ahead), Code::FailedPrecondition, "CONTEXT_AHEAD"),
+        (with(id, ahead.into()), Code::FailedPrecondition, "CONTEXT_AHEAD"),
         (both.context, Code::FailedPrecondition, "CONTEXT_PARTIAL"),
     ];
     for (context, code, reason) in cases {

@@ -7,7 +7,7 @@ use coterie::base::types::{ClusterId, Key, NodeName, TraceContext};
 use coterie::proto::{self, DeleteRequest, GetRequest, ScanRequest, SetRequest};
 use coterie::protocol::model::context::{Context, ContextError};
 use coterie::protocol::model::op::{Failure, Reason};
-use coterie::protocol::model::record::VersionVector;
+use coterie::protocol::model::record::Seen;
 use rand::{Rng, RngExt, SeedableRng};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -98,7 +98,7 @@ async fn contexts_are_taken_only_for_their_key_and_cluster() {
     let (_server, mut kv) = Fake::default().serve_kv().await;
     let of = |cluster: u128, key: &str, partial: bool| {
         let key_hash = Key::new(key.to_owned()).unwrap().hash();
-        let seen = VersionVector::default();
+        let seen = Seen::default();
         Context { cluster: ClusterId(cluster), key_hash, partial, seen }.encode()
     };
     let mut damaged = of(CLUSTER.0, "k", false).to_vec();

@@ -245,9 +245,9 @@ impl State {
         let dot = Dot::new(Actor(1), Stamp(self.stamp << 16));
         let content = put.value.clone().map_or(Content::Tombstone, Content::Value);
         let expiry = put.ttl_ms.map(|ttl| Wall(wall() + ttl));
-        let base = put.context.clone().unwrap_or_else(|| record.seen().clone());
+        let base = put.context.clone().unwrap_or_else(|| record.context());
         let record = record.write(&base, Sibling { dot, content, expiry, request: put.request });
-        let seen = record.seen().clone();
+        let seen = record.context();
         self.records.insert(op.key.bytes().clone(), record);
         let replicas = vec![NodeName::new("node-0").unwrap(), NodeName::new("node-1").unwrap()];
         let hints = vec![];
@@ -268,7 +268,7 @@ fn read(record: &Record) -> Outcome {
         dot: sibling.dot,
         expiry: sibling.expiry,
     });
-    let (visible, seen) = (visible.collect(), record.seen().clone());
+    let (visible, seen) = (visible.collect(), record.context());
     Outcome::Read(ReadOutcome { visible, seen, conflict: record.conflict(Wall(wall())) })
 }
 

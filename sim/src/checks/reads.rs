@@ -67,7 +67,9 @@ fn shown(op: &OpRecord) -> Option<&ReadOutcome> {
 /// The dots that were made for a write with a context, each with that context.
 fn written_over<'a>(observer: &Observer, op: &'a OpRecord) -> Vec<(Dot, &'a VersionVector)> {
     let Action::Put(put) = &op.op.action else { return Vec::new() };
-    let (Some(context), Some(request)) = (&put.context, put.request) else { return Vec::new() };
+    let (Some(context), Some(request)) = (put.context.as_deref(), put.request) else {
+        return Vec::new();
+    };
     observer.dots_of(request).map(|dot| (dot, context)).collect()
 }
 

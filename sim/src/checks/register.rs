@@ -112,7 +112,7 @@ mod tests {
     use coterie::base::types::{Actor, Key, Stamp};
     use coterie::protocol::model::op::{Op, ReadOutcome, Receipt, VisibleSibling};
     use coterie::protocol::model::quorum::Consistency;
-    use coterie::protocol::model::record::VersionVector;
+    use coterie::protocol::model::record::{Seen, VersionVector};
 
     use super::*;
 
@@ -120,10 +120,10 @@ mod tests {
         Dot::new(Actor(number), Stamp(number))
     }
 
-    fn knowing(numbers: &[u64]) -> VersionVector {
+    fn knowing(numbers: &[u64]) -> Seen {
         let mut seen = VersionVector::default();
         numbers.iter().for_each(|number| seen.add(dot(*number)));
-        seen
+        seen.into()
     }
 
     fn strict(mut op: Op) -> Op {

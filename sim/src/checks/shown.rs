@@ -227,7 +227,7 @@ fn name(op: &OpRecord) -> String {
 mod tests {
     use coterie::base::types::{Actor, Key, Stamp};
     use coterie::protocol::model::op::{Op, Receipt, VisibleSibling};
-    use coterie::protocol::model::record::{Conflict, VersionVector};
+    use coterie::protocol::model::record::{Conflict, Seen, VersionVector};
 
     use super::*;
     use crate::model::trace::TraceMode;
@@ -237,10 +237,10 @@ mod tests {
         Dot::new(Actor(number), Stamp(number))
     }
 
-    fn covering(numbers: &[u64]) -> VersionVector {
+    fn covering(numbers: &[u64]) -> Seen {
         let mut seen = VersionVector::default();
         numbers.iter().for_each(|number| seen.add(dot(*number)));
-        seen
+        seen.into()
     }
 
     fn get() -> Op {

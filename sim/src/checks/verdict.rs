@@ -363,7 +363,7 @@ fn context_of<'a>(
     op: &'a &OpRecord,
 ) -> Option<&'a coterie::protocol::model::record::VersionVector> {
     match &op.op.action {
-        Action::Put(put) => put.context.as_ref(),
+        Action::Put(put) => put.context.as_deref(),
         Action::Get => None,
     }
 }
@@ -391,7 +391,7 @@ fn replaces_offer(sibling: &Sibling, op: &OpRecord, acknowledged: Dot) -> bool {
 mod tests {
     use coterie::base::types::{Actor, Stamp};
     use coterie::protocol::model::op::{Op, Receipt};
-    use coterie::protocol::model::record::{Content, VersionVector};
+    use coterie::protocol::model::record::{Content, Seen, VersionVector};
 
     use super::*;
 
@@ -408,7 +408,7 @@ mod tests {
         let content = Content::Value("v".into());
         let sibling = Sibling { dot: last, content, expiry: None, request: None };
         let record = Record::from_parts(seen.clone(), vec![sibling]).unwrap();
-        let (replicas, hints) = (vec![], vec![]);
+        let (seen, replicas, hints) = (seen.into(), vec![], vec![]);
         let receipt =
             Receipt { dot: dot(5), seen, partial: false, homes: replicas, hints, placement: 1 };
         let op = Op::set(key.clone(), "v".into(), Consistency::Quorum);
@@ -425,7 +425,7 @@ mod tests {
         let replaces = |context, sibling: &Sibling| {
             let put = Put { value: Some("v".into()), ttl_ms: None, context, request };
             let set = Op::set(Key::new("u0".to_owned()).unwrap(), "v".into(), Consistency::Quorum);
-            let (seen, replicas, hints) = (VersionVector::default(), vec![], vec![]);
+            let (seen, replicas, hints) = (Seen::default(), vec![], vec![]);
             let receipt =
                 Receipt { dot: dot(5), seen, partial: false, homes: replicas, hints, placement: 1 };
             let op = Op { action: Action::Put(put), ..set };
@@ -435,7 +435,7 @@ mod tests {
         let later =
             Sibling { dot: dot(7), content: Content::Value("v".into()), expiry: None, request };
         assert!(replaces(None, &later));
-        assert!(!replaces(Some(VersionVector::default()), &later));
+        assert!(!replaces(Some(Seen::default()), &later));
         assert!(!replaces(None, &Sibling { dot: dot(3), ..later.clone() }));
         assert!(!replaces(None, &Sibling { request: None, ..later.clone() }));
         assert!(!replaces(None, &Sibling { content: Content::Value("w".into()), ..later.clone() }));

@@ -148,9 +148,7 @@ fn data_message(partition: Partition, message: &PeerMessage) -> String {
         PeerMessage::Oversized(..)
         | PeerMessage::Deferred(_)
         | PeerMessage::ZoneFailure(..)
-        | PeerMessage::OfferReply(..) => {
-            format!("{message:?}")
-        }
+        | PeerMessage::OfferReply(..) => format!("{message:?}"),
         PeerMessage::ReadDigest(read) => {
             let (name, hint) = (key(&read.key), hint_for(read.hint_for.as_ref()));
             format!("ReadDigest {name}{hint}, call {}", read.call.0)

@@ -4,7 +4,7 @@
 use coterie::base::types::RequestId;
 use coterie::protocol::model::op::{Op, Outcome, Put, Reason};
 use coterie::protocol::model::quorum::Consistency;
-use coterie::protocol::model::record::VersionVector;
+use coterie::protocol::model::record::Seen;
 use coterie::protocol::model::register::{
     Condition, Operation, RegisterKey, Request, Status, Write,
 };
@@ -338,7 +338,7 @@ fn a_paused_machine_shortens_no_ttl_on_any_path_of_a_write() {
         }
         s.run(200);
         pause_machine(&mut s, via, 30_000);
-        let context = (path == "context").then(VersionVector::default);
+        let context = (path == "context").then(Seen::default);
         let op = write("k", Put { context, ..put_long(28_000) }, Consistency::Quorum);
         if path == "retry" {
             s.partition(&[&[via], &replicas[1..]]);

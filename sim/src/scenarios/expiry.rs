@@ -54,7 +54,7 @@ fn repair_frees_the_copy_of_a_replica_that_returns_with_a_slow_clock() {
     for reader in [Some(0), Some(2), None] {
         let mut s = Scenario::new(3);
         // With a context, the record has no history, so replicas omit the values that a reader knows.
-        let (value, context) = (Some(VALUE.into()), Some(Record::default().seen().clone()));
+        let (value, context) = (Some(VALUE.into()), Some(Record::default().context()));
         let put = Put { value, ttl_ms: Some(1_000), context, request: None };
         s.ask(0, write("k", put, Consistency::All));
         s.kill(2);
@@ -110,7 +110,7 @@ fn a_healthy_cluster_frees_only_what_gc_leaves() {
     let mut s = Scenario::new(3);
     set(&mut s, "alone", VALUE).unwrap();
     set(&mut s, "k", VALUE).unwrap();
-    let (value, context) = (Some("live".into()), Some(Record::default().seen().clone()));
+    let (value, context) = (Some("live".into()), Some(Record::default().context()));
     s.ask(0, write("k", Put { value, ttl_ms: None, context, request: None }, Consistency::All));
     s.run(250_000);
     assert_eq!(copies(&s, "alone"), (3, 0));

@@ -6,7 +6,7 @@ use coterie::base::types::{Dot, RequestId};
 use coterie::protocol::defect::SeededDefect;
 use coterie::protocol::model::op::{Op, Outcome, Put};
 use coterie::protocol::model::quorum::Consistency;
-use coterie::protocol::model::record::VersionVector;
+use coterie::protocol::model::record::Seen;
 use coterie::protocol::step::Tuning;
 use coterie::protocol::wire::message::{OfferAnswer, PeerMessage};
 
@@ -195,7 +195,7 @@ fn a_refused_offer_stays_refused_after_a_later_offer_or_gc() {
 #[test]
 fn other_writes_do_not_erase_an_open_offer() {
     catches(SeededDefect::OfferSharesActor, |defect| {
-        let empty = Some(VersionVector::default());
+        let empty = Some(Seen::default());
         for (context, level) in [(empty, Consistency::Quorum), (None, Consistency::One)] {
             let mut s = cluster(config(), defect);
             s.begin(0, set(1));

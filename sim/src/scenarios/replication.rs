@@ -7,7 +7,7 @@ use coterie::base::collections::ColdSort as _;
 use coterie::base::types::RequestId;
 use coterie::protocol::model::op::{Op, Outcome, Put};
 use coterie::protocol::model::quorum::Consistency;
-use coterie::protocol::model::record::VersionVector;
+use coterie::protocol::model::record::Seen;
 use coterie::protocol::step::Tuning;
 use coterie::protocol::wire::message::{PeerMessage, RegisterMessage, WriteAnswer};
 
@@ -119,7 +119,7 @@ fn forgets_its_write(world: u64) -> bool {
     let put = Put {
         value: Some("kept".into()),
         ttl_ms: None,
-        context: Some(VersionVector::default()),
+        context: Some(Seen::default()),
         request: None,
     };
     let op = write("k", put, Consistency::Quorum);
@@ -130,7 +130,7 @@ fn forgets_its_write(world: u64) -> bool {
     s.start(0);
     s.resume_disk(0);
     s.run(500);
-    let context = s.stored(0, "k").unwrap().seen().clone();
+    let context = s.stored(0, "k").unwrap().context();
     let put =
         Put { value: Some("new".into()), ttl_ms: None, context: Some(context), request: None };
     let op = write("k", put, Consistency::One);

@@ -26,6 +26,12 @@ fn a_removal_that_may_have_been_decided_ends_though_its_node_has_come_back() {
     assert_passes(None, 8_813);
 }
 
+/// A client read a delete on one side of a split, and wrote with that context on the other.
+#[test]
+fn a_context_keeps_a_delete_in_force_where_the_delete_has_not_arrived() {
+    assert_mixed_passes(2_000_327);
+}
+
 /// The retry's majority had neither its first attempt nor the write that replaced it.
 #[test]
 fn a_strict_retry_is_ordered_before_the_write_that_replaced_it() {

@@ -205,7 +205,7 @@ fn a_write_with_a_context_through_a_stale_replica_keeps_a_late_attempt_harmless(
     let (mut s, key) = with_stale_node(Scenario::new(3));
     let mut delete = request(&key, 2, DELETE, None);
     let Action::Put(put) = &mut delete.action else { unreachable!() };
-    put.context = Some(s.stored(1, &key).unwrap().seen().clone());
+    put.context = Some(s.stored(1, &key).unwrap().context());
     written(&mut s, 0, delete);
     s.settle();
     written(&mut s, 2, request(&key, 1, Some("old"), None));

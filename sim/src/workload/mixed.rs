@@ -23,7 +23,7 @@ use coterie::base::item;
 use coterie::base::types::{Key, RequestId};
 use coterie::protocol::model::op::{Action, Op, Put, ReadOutcome};
 use coterie::protocol::model::quorum::Consistency;
-use coterie::protocol::model::record::{FREED_BYTES_MIN, VersionVector};
+use coterie::protocol::model::record::{FREED_BYTES_MIN, Seen};
 use rand::rngs::ChaCha8Rng;
 use rand::seq::SliceRandom;
 use rand::{Rng, RngExt};
@@ -128,7 +128,7 @@ enum Intent {
 #[derive(Clone, Debug)]
 struct Thought {
     key: Key,
-    context: VersionVector,
+    context: Seen,
     union: BTreeSet<u32>,
     intent: Intent,
 }
@@ -460,12 +460,7 @@ impl Workload {
         }
     }
 
-    fn put(
-        &mut self,
-        world: &mut World,
-        context: Option<VersionVector>,
-        ttl_ms: Option<u64>,
-    ) -> Put {
+    fn put(&mut self, world: &mut World, context: Option<Seen>, ttl_ms: Option<u64>) -> Put {
         self.written += 1;
         let width = if ttl_ms.is_some() { FREED_BYTES_MIN } else { 0 };
         let request = Some(RequestId(world.rng.random()));

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use coterie::base::types::{Key, RequestId};
 use coterie::protocol::model::op::{Action, Op, Put};
 use coterie::protocol::model::quorum::Consistency;
-use coterie::protocol::model::record::{FREED_BYTES_MIN, VersionVector};
+use coterie::protocol::model::record::{FREED_BYTES_MIN, Seen};
 use coterie::protocol::model::register::{Operation, RegisterKey, Request, Write};
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
@@ -93,7 +93,7 @@ impl Ttls {
         let (key, rng) = (Key::new(name).expect("the name is short"), &mut self.rng);
         let mut op = Op::get(key, Consistency::Quorum);
         if ttl_ms.is_some() {
-            let context = rng.random_ratio(1, 3).then(VersionVector::default);
+            let context = rng.random_ratio(1, 3).then(Seen::default);
             let request = Some(RequestId(rng.random()));
             op.action = Action::Put(Put { value: Some(value), ttl_ms, context, request });
         } else if rng.random_ratio(1, 3) {

@@ -47,7 +47,7 @@ struct Toy {
 fn seen(count: u64) -> Outcome {
     let mut seen = VersionVector::default();
     seen.add(Dot::new(Actor(1), Stamp(count)));
-    Outcome::Read(ReadOutcome { visible: vec![], seen, conflict: None })
+    Outcome::Read(ReadOutcome { visible: vec![], seen: seen.into(), conflict: None })
 }
 
 fn failed(reason: Reason) -> Outcome {

@@ -49,7 +49,7 @@ impl Show {
         }
         let all = || visible.iter().rev().map(|it| self.sibling(it)).collect();
         let context = |partial| {
-            let seen = record.seen().clone();
+            let seen = record.context();
             Context { cluster: self.cluster, key_hash: key.hash(), partial, seen }
         };
         entry.key = key.bytes().clone();

@@ -1,15 +1,17 @@
 //! Contexts: what a client has read, given back with its next write.
 //!
 //! To a client a context is an opaque string. Inside are the cluster's id, the key's hash, the
-//! version vector that was read, and a checksum: a context that was forged, damaged or taken
+//! version vector that was read with any cutoffs, and a checksum: a context that was forged, damaged or taken
 //! from another key or cluster is refused before it can make a write supersede what its writer
 //! never saw.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::record::VersionVector;
+use super::record::{Seen, VersionVector};
 use crate::base::types::{ClusterId, Key};
-use crate::protocol::wire::codec::{self, Checked, DecodeError, Reader, Write};
+use crate::protocol::wire::codec::{
+    self, Checked, DecodeError, Reader, TWO_FLAGS, decode_listed, encode_listed,
+};
 
 const FORMAT: u8 = 1;
 /// The format, the cluster, the key's hash, the flag and the checksum.
@@ -26,7 +28,7 @@ pub struct Context {
     /// refused: it would supersede what its writer never saw.
     pub partial: bool,
     /// Every dot that the write made with this context supersedes.
-    pub seen: VersionVector,
+    pub seen: Seen,
 }
 
 /// Why a context is refused. Nothing was written.
@@ -63,12 +65,15 @@ impl Context {
     #[must_use]
     pub fn encode(&self) -> Bytes {
         // With the exact capacity, `freeze` needs no second allocation.
-        let mut out = BytesMut::with_capacity(FIXED_BYTES + self.seen.encoded_len());
+        let mut out = BytesMut::with_capacity(
+            FIXED_BYTES + self.seen.encoded_len() + self.seen.cutoffs_len(),
+        );
         out.put_u8(FORMAT);
         out.put_u128_le(self.cluster.0);
         out.put_u64_le(self.key_hash);
-        out.bool(self.partial);
+        encode_listed(&TWO_FLAGS, (self.partial, self.seen.has_cutoffs()), &mut out);
         self.seen.encode(&mut out);
+        self.seen.encode_cutoffs(&mut out);
         out.put_crc();
         out.freeze()
     }
@@ -102,8 +107,9 @@ impl Context {
         }
         let cluster = ClusterId(reader.u128()?);
         let key_hash = reader.u64()?;
-        let partial = reader.bool()?;
-        let seen = VersionVector::decode(&mut reader)?;
+        let (partial, has_cutoffs) = decode_listed(&TWO_FLAGS, &mut reader)?;
+        let seen =
+            Seen::decode_cutoffs(VersionVector::decode(&mut reader)?, has_cutoffs, &mut reader)?;
         reader.end()?;
         Ok(Self { cluster, key_hash, partial, seen })
     }
@@ -118,7 +124,7 @@ mod tests {
     fn context(key: &Key, partial: bool) -> Context {
         let mut seen = VersionVector::default();
         seen.add(Dot::new(Actor(1), Stamp(2)));
-        Context { cluster: ClusterId(7), key_hash: key.hash(), partial, seen }
+        Context { cluster: ClusterId(7), key_hash: key.hash(), partial, seen: seen.into() }
     }
 
     #[test]

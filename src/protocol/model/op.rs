@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::context::{Context, ContextError};
 use super::quorum::{Consistency, QuorumKind};
-use super::record::{Conflict, VersionVector};
+use super::record::{Conflict, Seen};
 use crate::base::types::{ClusterId, Dot, Key, NodeName, Partition, RequestId, Wall};
 
 /// One request for one key.
@@ -40,7 +40,7 @@ pub struct Put {
     /// How long the value lives, in milliseconds.
     pub ttl_ms: Option<u64>,
     /// What the client has read. None overwrites what the coordinator holds.
-    pub context: Option<VersionVector>,
+    pub context: Option<Seen>,
     /// The client's name for the request.
     pub request: Option<RequestId>,
 }
@@ -62,7 +62,7 @@ pub struct ReadOutcome {
     /// What is visible, the last writer's last; empty if the key is absent.
     pub visible: Vec<VisibleSibling>,
     /// Every dot that the replicas have seen of the key.
-    pub seen: VersionVector,
+    pub seen: Seen,
     /// Set if the last of `visible` alone would hide an update. A default read then reports it.
     pub conflict: Option<Conflict>,
 }
@@ -84,7 +84,7 @@ pub struct Receipt {
     /// The write's name.
     pub dot: Dot,
     /// Every dot that the new record has seen: the context for the writer's next write.
-    pub seen: VersionVector,
+    pub seen: Seen,
     /// Whether the new record holds siblings that the writer has not seen.
     pub partial: bool,
     /// Replicas that hold it durably.

@@ -21,7 +21,7 @@ pub fn delete_of(
     if record.shown(now).is_empty() {
         return None;
     }
-    let context = Some(record.seen().clone());
+    let context = Some(record.context());
     let action = Action::Put(Put { value: None, ttl_ms: None, context, request: Some(request) });
     Some(Op { key, consistency, strict: false, sloppy: false, action })
 }
@@ -47,13 +47,13 @@ mod tests {
     use super::*;
     use crate::base::types::{Actor, Dot, Stamp};
     use crate::protocol::model::op::{Reason, Receipt};
-    use crate::protocol::model::record::VersionVector;
+    use crate::protocol::model::record::Seen;
 
     #[test]
     fn a_failure_has_a_known_outcome_only_if_no_delete_may_have_been_applied() {
         let written = Outcome::Written(Receipt {
             dot: Dot::new(Actor(1), Stamp(1)),
-            seen: VersionVector::default(),
+            seen: Seen::default(),
             partial: false,
             homes: vec![],
             hints: vec![],

@@ -20,6 +20,7 @@ mod cutoff;
 pub(crate) mod digest;
 mod freed;
 mod history;
+mod seen;
 mod sibling;
 mod stand_in;
 mod vector;
@@ -28,10 +29,11 @@ use bytes::{BufMut, Bytes, BytesMut};
 use smallvec::SmallVec;
 
 pub use self::conflict::Conflict;
-use self::cutoff::Cutoffs;
+pub(crate) use self::cutoff::Cutoffs;
 pub use self::freed::FREED_BYTES_MIN;
 pub use self::history::{Fingerprint, REPLACES_MAX};
 use self::history::{Histories, History, Lineage};
+pub use self::seen::Seen;
 pub use self::sibling::{Content, Sibling};
 pub use self::vector::VersionVector;
 use crate::base::types::{Actor, Dot, Key, Partition, RecordHash, RequestId, Wall};
@@ -226,8 +228,8 @@ impl Record {
         record
     }
 
-    /// Sets the cutoffs of the sibling that was just written.
-    pub(crate) fn set_cutoffs(&mut self, dot: Dot, is_sloppy: bool) {
+    /// Sets the cutoffs of the sibling that was just written. It also inherits those of its context.
+    pub(crate) fn set_cutoffs(&mut self, dot: Dot, is_sloppy: bool, of_context: Cutoffs) {
         let is_delete = self.siblings.iter().any(|it| it.dot == dot && it.value().is_none());
         let history = self.lineage().history(dot);
         let own = match (history.is_plain(), is_sloppy) {
@@ -235,6 +237,7 @@ impl Record {
             (false, true) => Cutoffs::SLOPPY_UPDATE,
             (false, false) => Cutoffs::NONE,
         };
+        let own = own.inherit(of_context);
         if own == Cutoffs::NONE {
             return;
         }
@@ -536,7 +539,7 @@ pub(crate) mod tests {
                     ),
                 };
                 if id > 1 {
-                    replicas[at].set_cutoffs(dot, id == 2);
+                    replicas[at].set_cutoffs(dot, id == 2, Cutoffs::NONE);
                 }
             }
             replicas

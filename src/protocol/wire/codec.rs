@@ -194,6 +194,10 @@ pub trait Write: BufMut {
     }
 }
 
+/// Two flags in one byte. The second needs feature level 8.
+pub(crate) const TWO_FLAGS: [(bool, bool); 4] =
+    [(false, false), (true, false), (false, true), (true, true)];
+
 /// Writes the position of `value` in `table`, which must list it and have under 128 entries.
 pub(crate) fn encode_listed<T: PartialEq>(table: &[T], value: T, out: &mut impl Write) {
     out.varint(table.iter().position(|it| *it == value).expect("every value is listed") as u64);

@@ -44,7 +44,7 @@ use crate::base::types::{
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::op::{Action, Failure, Op as ClientOp, Outcome, Put, Reason, Receipt};
 use crate::protocol::model::quorum::Consistency;
-use crate::protocol::model::record::{Content, Record, Sealed, Sibling, VersionVector};
+use crate::protocol::model::record::{Content, Record, Sealed, Seen, Sibling, VersionVector};
 use crate::protocol::model::scan::{ScanFilter, ScanQuery};
 use crate::protocol::ring::placement::{Member, Placement, View};
 use crate::protocol::ring::progress::RingProgress;
@@ -675,12 +675,7 @@ fn key(text: &'static str) -> Key {
     Key::new(text).unwrap()
 }
 
-fn put(
-    key: &Key,
-    value: &'static str,
-    context: Option<VersionVector>,
-    request: Option<u8>,
-) -> ClientOp {
+fn put(key: &Key, value: &'static str, context: Option<Seen>, request: Option<u8>) -> ClientOp {
     let put = Put {
         value: Some(Bytes::from_static(value.as_bytes())),
         ttl_ms: None,

@@ -15,7 +15,7 @@ use crate::protocol::model::op::{
     Action, Failure, Op, Outcome, Put, Reason, Receipt, VisibleSibling,
 };
 use crate::protocol::model::quorum::Consistency;
-use crate::protocol::model::record::VersionVector;
+use crate::protocol::model::record::Seen;
 
 /// Enough for a dot as text.
 const DOT_BYTES: usize = 48;
@@ -107,12 +107,12 @@ pub(super) fn put(
     Ok(Op { key, consistency, strict: level.strict, sloppy: level.sloppy, action })
 }
 
-fn context(bytes: Bytes, cluster: ClusterId, key: &Key) -> Result<Option<VersionVector>, Status> {
+fn context(bytes: Bytes, cluster: ClusterId, key: &Key) -> Result<Option<Seen>, Status> {
     if bytes.is_empty() {
         return Ok(None);
     }
     if bytes == proto::EMPTY_CONTEXT {
-        return Ok(Some(VersionVector::default()));
+        return Ok(Some(Seen::default()));
     }
     let refused = |error| error::failed(&Failure::before(Reason::Context(error)), &Action::Get);
     Context::decode(bytes, cluster, key).map(|context| Some(context.seen)).map_err(refused)

@@ -9,7 +9,8 @@
 //! | any delete without a context | write without a context, or sloppy write with one |
 //!
 //! A read of a majority finds every earlier default write, so no clock decides after one. A write
-//! inherits the cutoffs of what it supersedes, because the earlier one may arrive later still.
+//! inherits the cutoffs of what it supersedes, because the earlier one may arrive later still. Its
+//! context carries them, in case its coordinator lacks those siblings.
 //!
 //! Cutoffs are fixed when their sibling is written and drop nothing from a record, so merges are
 //! unaffected. Records without them keep their meaning.
@@ -24,7 +25,7 @@ const IS_SLOPPY_UPDATE: u8 = 4;
 
 /// How timestamps order a sibling against the writes that it did not see. A stamp of zero hides nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Cutoffs {
+pub(crate) struct Cutoffs {
     /// The last sloppy write without a context or a read of a majority that the sibling is or has replaced.
     sloppy_write: Stamp,
     /// The same for all deletes without a context.
@@ -65,6 +66,10 @@ impl Cutoffs {
         }
     }
 
+    pub(super) fn latest(self) -> Stamp {
+        self.sloppy_write.max(self.delete)
+    }
+
     /// At least the bytes that they add to a record of format 2.
     pub(super) fn encoded_len(self) -> usize {
         if self == Self::NONE { 0 } else { 18 }
@@ -98,8 +103,9 @@ impl Cutoffs {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::types::{Actor, Dot, RequestId, Wall};
-    use crate::protocol::model::record::{Content, Record, Sibling};
+    use crate::base::types::{Actor, ClusterId, Dot, Key, RequestId, Wall};
+    use crate::protocol::model::context::Context;
+    use crate::protocol::model::record::{Content, Record, Seen, Sibling};
 
     /// Request `id`, written at `stamp`. An empty value stands for a delete.
     fn attempt(id: u8, stamp: u64, value: &'static str) -> Sibling {
@@ -114,7 +120,7 @@ mod tests {
     }
 
     fn with_cutoffs(mut record: Record, is_sloppy: bool) -> Record {
-        record.set_cutoffs(record.siblings()[0].dot, is_sloppy);
+        record.set_cutoffs(record.siblings()[0].dot, is_sloppy, Cutoffs::NONE);
         record
     }
 
@@ -169,6 +175,34 @@ mod tests {
         }
         let concurrent = update(&Record::default(), attempt(4, 6, "concurrent"));
         assert_eq!(read(&again, &concurrent), (vec![6, 7], true));
+    }
+
+    /// An update at stamp 20 whose coordinator holds only `base`.
+    fn update_elsewhere(base: &Record, context: &Seen) -> Record {
+        let sibling = attempt(9, 20, "again");
+        let (dot, mut record) =
+            (sibling.dot, base.write_with_history(Some(context), true, sibling));
+        record.set_cutoffs(dot, false, context.cutoffs_beyond(base));
+        record
+    }
+
+    #[test]
+    fn a_context_carries_the_cutoffs_to_a_coordinator_that_lacks_the_delete() {
+        let (old, delete) =
+            (update(&Record::default(), attempt(1, 4, "u")), sloppy(attempt(2, 5, "")));
+        let key = Key::new("k").unwrap();
+        let (cluster, key_hash) = (ClusterId(1), key.hash());
+        let token = Context { cluster, key_hash, partial: false, seen: delete.context() }.encode();
+        let context = Context::decode(token, cluster, &key).unwrap().seen;
+        assert_eq!(read(&update_elsewhere(&old, &context), &delete), (vec![20], false));
+    }
+
+    #[test]
+    fn a_context_of_a_late_attempt_hides_nothing_from_a_coordinator_that_knows_better() {
+        let newer = update(&sloppy(attempt(1, 2, "")), attempt(2, 3, "newer"));
+        let late = sloppy(attempt(1, 9, ""));
+        let record = update_elsewhere(&newer.merge(&late), &late.context());
+        assert_eq!(read(&record, &late), (vec![3, 20], true));
     }
 
     #[test]

@@ -162,9 +162,14 @@ impl<'a> Lineage<'a> {
         // older still, and would push more recent requests out.
         let mut superseded = self.unreplaced();
         superseded.retain(|sibling| covered.covers(sibling.dot));
-        let cutoffs = superseded.iter().map(|it| self.history(it.dot).cutoffs);
-        let cutoffs = cutoffs.fold(Cutoffs::NONE, Cutoffs::inherit);
+        let cutoffs = self.cutoffs_of(&superseded);
         History { basis, replaces: self.replaced_by(&superseded), freed: None, cutoffs }
+    }
+
+    /// What a write inherits that supersedes these siblings.
+    pub(super) fn cutoffs_of(self, siblings: &[&Sibling]) -> Cutoffs {
+        let cutoffs = siblings.iter().map(|it| self.history(it.dot).cutoffs);
+        cutoffs.fold(Cutoffs::NONE, Cutoffs::inherit)
     }
 
     /// The dot for the receipt of a request that a sibling has replaced, if one has. The request's

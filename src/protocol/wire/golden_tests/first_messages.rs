@@ -110,7 +110,7 @@ fn forwarding(record: &Record) -> Vec<PeerMessage> {
     let set = Put {
         value: Some("value".into()),
         ttl_ms: Some(60_000),
-        context: Some(record.seen().clone()),
+        context: Some(record.context()),
         request: Some(RequestId(*b"0123456789abcdef")),
     };
     let delete = Put { value: None, ttl_ms: None, context: None, request: None };
@@ -132,7 +132,7 @@ fn forwarding(record: &Record) -> Vec<PeerMessage> {
     };
     let receipt = |partial| Receipt {
         dot: dot(1),
-        seen: record.seen().clone(),
+        seen: record.context(),
         partial,
         homes: vec![name(0), name(1)],
         hints: vec![name(3)],

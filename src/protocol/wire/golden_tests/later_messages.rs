@@ -66,7 +66,7 @@ fn forwarding(record: &Record) -> Vec<PeerMessage> {
     });
     let receipt = Receipt {
         dot: dot(1),
-        seen: record.seen().clone(),
+        seen: record.context(),
         partial: false,
         homes: vec![name(0)],
         hints: vec![name(3)],

@@ -17,7 +17,7 @@ use super::message::{Body, ForwardAnswer, Header, Packet, PeerMessage, Placement
 use crate::base::types::{ClusterId, CommitNumber, Mono, NodeId, TraceContext};
 use crate::protocol::model::context::Context;
 use crate::protocol::model::quorum::QuorumKind;
-use crate::protocol::model::record::{Record, Sealed, VersionVector};
+use crate::protocol::model::record::{Cutoffs, Record, Sealed, VersionVector};
 use crate::protocol::ring::placement::{Member, Placement};
 
 /// Checks each sample against its line of `fixture`, which is hexadecimal, in both directions.
@@ -91,6 +91,18 @@ fn later_data_messages_are_encoded_as_in_bd75b339() {
 }
 
 #[test]
+fn forwarded_contexts_and_receipts_keep_their_cutoffs() {
+    let sibling = siblings().remove(0);
+    let (dot, mut record) =
+        (sibling.dot, Record::default().write_with_history(None, false, sibling));
+    record.set_cutoffs(dot, true, Cutoffs::default());
+    assert!(record.context().has_cutoffs());
+    for packet in packets(peer_messages(&record)) {
+        assert_eq!(Packet::decode(encoded(&packet)).unwrap(), packet);
+    }
+}
+
+#[test]
 fn register_messages_are_encoded_as_in_bd75b339() {
     assert_same_packets(
         include_str!("../../../../tests/fixtures/bd75b339/wire/register-messages.hex"),
@@ -116,7 +128,7 @@ fn contexts_are_encoded_as_in_22ef933() {
     let context = |seen| Context { cluster, key_hash: key().hash(), partial: false, seen };
     assert_same_bytes(
         include_str!("../../../../tests/fixtures/22ef933/wire/contexts.hex"),
-        &[context(VersionVector::default()), context(record().seen().clone())],
+        &[context(VersionVector::default().into()), context(record().context())],
         Context::encode,
         |bytes| Context::decode(bytes, cluster, &key()).unwrap(),
     );

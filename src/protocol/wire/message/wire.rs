@@ -20,11 +20,13 @@ use crate::base::types::{
 use crate::protocol::model::context::ContextError;
 use crate::protocol::model::op::{Failure, Outcome, Put, Reason, Receipt};
 use crate::protocol::model::quorum::{Consistency, QuorumKind};
-use crate::protocol::model::record::{Sibling, VersionVector};
+use crate::protocol::model::record::{Seen, Sibling, VersionVector};
 use crate::protocol::model::scan::ScanFilter;
 use crate::protocol::ring::zones::ZoneShortage;
 use crate::protocol::wire::allowance::{Allowance, Oversized};
-use crate::protocol::wire::codec::{DecodeError, Reader, Write, decode_listed, encode_listed};
+use crate::protocol::wire::codec::{
+    DecodeError, Reader, TWO_FLAGS, Write, decode_listed, encode_listed,
+};
 
 pub(super) fn encode_data(message: &PeerMessage, out: &mut impl Write) {
     match message {
@@ -427,8 +429,6 @@ fn decode_read_answer(r: &mut Reader) -> Result<ReadAnswer, DecodeError> {
 }
 
 const QUORUMS: [QuorumKind; 3] = [QuorumKind::Sloppy, QuorumKind::Strict, QuorumKind::Replicas];
-/// Two flags in one byte. The second needs feature level 8.
-const TWO_FLAGS: [(bool, bool); 4] = [(false, false), (true, false), (false, true), (true, true)];
 
 fn encode_forward(tag: u8, forward: &ForwardRequest, out: &mut impl Write) {
     out.put_u8(tag);
@@ -456,9 +456,11 @@ fn encode_forward(tag: u8, forward: &ForwardRequest, out: &mut impl Write) {
     if let Some(ttl) = put.ttl_ms {
         out.put_u64_le(ttl);
     }
-    out.bool(put.context.is_some());
+    let has_cutoffs = put.context.as_ref().is_some_and(Seen::has_cutoffs);
+    encode_listed(&TWO_FLAGS, (put.context.is_some(), has_cutoffs), out);
     if let Some(context) = &put.context {
         context.encode(out);
+        context.encode_cutoffs(out);
     }
     out.bool(put.request.is_some());
     if let Some(request) = &put.request {
@@ -490,26 +492,39 @@ fn decode_forward(r: &mut Reader) -> Result<ForwardRequest, DecodeError> {
         put: Put {
             value: option(r, Reader::bytes)?,
             ttl_ms: option(r, Reader::u64)?,
-            context: option(r, VersionVector::decode)?,
+            context: decode_context(r)?,
             request: option(r, |r| Ok(RequestId(r.u128()?.to_le_bytes())))?,
         },
     })
 }
 
+fn decode_context(r: &mut Reader) -> Result<Option<Seen>, DecodeError> {
+    match decode_listed(&TWO_FLAGS, r)? {
+        (true, has_cutoffs) => {
+            Seen::decode_cutoffs(VersionVector::decode(r)?, has_cutoffs, r).map(Some)
+        }
+        (false, false) => Ok(None),
+        (false, true) => Err(DecodeError::Malformed("cutoffs")),
+    }
+}
+
 fn encode_receipt(receipt: &Receipt, out: &mut impl Write) {
     encode_dot(receipt.dot, out);
     receipt.seen.encode(out);
-    out.bool(receipt.partial);
+    encode_listed(&TWO_FLAGS, (receipt.partial, receipt.seen.has_cutoffs()), out);
+    receipt.seen.encode_cutoffs(out);
     encode_names(&receipt.homes, out);
     encode_names(&receipt.hints, out);
     out.put_u32_le(receipt.placement);
 }
 
 fn decode_receipt(r: &mut Reader) -> Result<Receipt, DecodeError> {
+    let (dot, dots) = (decode_dot(r)?, VersionVector::decode(r)?);
+    let (partial, has_cutoffs) = decode_listed(&TWO_FLAGS, r)?;
     Ok(Receipt {
-        dot: decode_dot(r)?,
-        seen: VersionVector::decode(r)?,
-        partial: r.bool()?,
+        dot,
+        seen: Seen::decode_cutoffs(dots, has_cutoffs, r)?,
+        partial,
         homes: list(r, 2, decode_name)?,
         hints: list(r, 2, decode_name)?,
         placement: r.u32()?,

@@ -275,5 +275,5 @@ fn read_outcome(record: &Record, env: &Env) -> Outcome {
     let now = clock.earliest(env.now);
     let visible = record.shown(now).into_iter().filter_map(show).collect();
     let conflict = record.conflict(now).filter(|_| !env.has(SeededDefect::HideConflict));
-    Outcome::Read(ReadOutcome { visible, seen: record.seen().clone(), conflict })
+    Outcome::Read(ReadOutcome { visible, seen: record.context(), conflict })
 }

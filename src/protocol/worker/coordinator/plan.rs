@@ -51,7 +51,7 @@ impl Plan {
         if attempt == Attempt::First && offer_due(write, route, cx).is_some() {
             return Self::Offer;
         }
-        let (context, key) = (write.put.context.as_ref(), &write.key);
+        let (context, key) = (write.put.context.as_deref(), &write.key);
         let is_far = |it: &VersionVector| cx.env.clock.is_far(cx.env.now.wall, it.highest());
         let in_sync = route.own.is_some() && !cx.is_rebuilding(route.partition, key);
         let as_digest = attempt != Attempt::WithValues && context.is_none();

@@ -588,7 +588,7 @@ impl PutRequest {
             || record.conflict(now).is_some();
         let receipt = Receipt {
             dot: written.dot,
-            seen: record.seen().clone(),
+            seen: record.context(),
             partial: written.replaced || has_others,
             homes: acks.holders(|ask| !ask.hint),
             hints: acks.holders(|ask| ask.hint),

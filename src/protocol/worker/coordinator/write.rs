@@ -153,7 +153,7 @@ impl ClientWrite {
         if expiry.is_some() && !waives_quorum && cx.env.refuses_ttls(route) {
             return Err(Reason::NotConfirmed);
         }
-        let context = match &self.put.context {
+        let context = match self.put.context.as_deref() {
             None => seen,
             Some(context) if is_plausible(context, base, &cx.env) => context,
             Some(_) => return Err(Reason::Context(ContextError::Ahead)),
@@ -171,10 +171,15 @@ impl ClientWrite {
         } else if let Some(digest) = digest {
             digest.overwrite(checked, sibling)
         } else {
-            base.write_with_history(self.put.context.as_ref(), checked, sibling)
+            base.write_with_history(self.put.context.as_deref(), checked, sibling)
         };
         if cx.env.has_level(FeatureLevel(8)) && !cx.env.has(SeededDefect::SloppyDeleteLoses) {
-            record.set_cutoffs(dot, self.quorum == QuorumKind::Sloppy);
+            let of_context = self.put.context.as_ref().map(|it| it.cutoffs_beyond(base));
+            record.set_cutoffs(
+                dot,
+                self.quorum == QuorumKind::Sloppy,
+                of_context.unwrap_or_default(),
+            );
         }
         if let DotKind::After(offer) = kind {
             let mut covered = VersionVector::default();

@@ -21,7 +21,7 @@ fn a_write_without_enough_replicas_is_refused_at_once_and_stores_nothing() {
         let (mut cluster, key, replicas, _) = Cluster::new(6, 3).with_roles();
         cluster.kill_all(replicas[up..].to_vec());
         for via in (0..6).filter(|node| !replicas[up..].contains(node)) {
-            for context in [None, Some(VersionVector::default())] {
+            for context in [None, Some(Seen::default())] {
                 let write = ClientOp { consistency, ..put(&key, "v", context, Some(1)) };
                 let failure = refused_at_once(&mut cluster, via, write);
                 assert_eq!((failure.reason, failure.reached.len()), (Reason::QuorumNotReached, up));
@@ -155,7 +155,7 @@ fn a_retry_beside_a_concurrent_write_is_unchecked_only_if_its_first_attempt_was(
     for consistency in [Consistency::Quorum, Consistency::One] {
         let (mut cluster, key) = (Cluster::new(3, 3), key("k"));
         cluster.run(0, ClientOp { consistency, ..put(&key, "a", None, Some(1)) });
-        cluster.run(1, put(&key, "b", Some(VersionVector::default()), Some(2)));
+        cluster.run(1, put(&key, "b", Some(Seen::default()), Some(2)));
         let retry = cluster.start(2, put(&key, "a", None, Some(1)));
         cluster.assert_written(retry);
         assert_eq!(cluster.unchecked.is_empty(), consistency == Consistency::Quorum);

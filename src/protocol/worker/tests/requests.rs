@@ -252,7 +252,7 @@ fn a_context_from_the_future_that_a_replica_bears_out_supersedes_what_it_has_see
     let key = key("k");
     let record = record_at(Dot::new(Actor(7), Stamp::at(Wall(u64::MAX >> 17))), "far");
     (1..3).for_each(|node| cluster.store(node, &key, &record));
-    let outcome = cluster.run(0, put(&key, "v", Some(record.seen().clone()), None));
+    let outcome = cluster.run(0, put(&key, "v", Some(record.context()), None));
     assert!(matches!(outcome, Outcome::Written(_)), "{outcome:?}");
     assert_eq!(cluster.get(1, &key, Consistency::All), ["v"]);
 }
@@ -263,7 +263,7 @@ fn a_context_from_the_future_that_no_replica_bears_out_is_refused() {
     let key = key("k");
     let mut context = VersionVector::default();
     context.add(Dot::new(Actor(7), Stamp::at(Wall(u64::MAX >> 17))));
-    let failure = failed(cluster.run(0, put(&key, "v", Some(context), None)));
+    let failure = failed(cluster.run(0, put(&key, "v", Some(context.into()), None)));
     assert!(matches!(failure.reason, Reason::Context(_)));
 }
 

@@ -11,7 +11,7 @@ fn plain(key: &Key, value: Option<&'static str>) -> ClientOp {
 fn after_unseen_update(mut cluster: Cluster, value: Option<&'static str>) -> Vec<String> {
     let key = key("k");
     let (replicas, via) = (cluster.replicas(&key), cluster.stranger(&key));
-    cluster.run(replicas[0], put(&key, "old", Some(VersionVector::default()), None));
+    cluster.run(replicas[0], put(&key, "old", Some(Seen::default()), None));
     cluster.kill_all(replicas.clone());
     cluster.pass(SECOND);
     let ticket = cluster.start(via, plain(&key, value));
@@ -38,7 +38,7 @@ fn after_hinted_update(is_sloppy: bool) -> Vec<String> {
     let (mut cluster, key, replicas, via) = Cluster::new(5, 3).with_roles();
     let others: Vec<usize> = (0..5).filter(|node| !replicas.contains(node)).collect();
     cluster.kill_all(replicas.clone());
-    let update = cluster.start(via, sloppy(put(&key, "old", Some(VersionVector::default()), None)));
+    let update = cluster.start(via, sloppy(put(&key, "old", Some(Seen::default()), None)));
     cluster.assert_written(update);
     cluster.kill_all(others.clone());
     cluster.restart_all(replicas.clone());
