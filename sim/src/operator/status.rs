@@ -38,10 +38,14 @@ impl Cluster {
         let mut verdict = reports.collect(report, Access::Connected).judgement.health;
         let ring = self.world.nodes[report.node].control()?.view();
         verdict.capacity = Some(capacity::assess(verdict.view(), ring.map(AsRef::as_ref)));
+        let mut notes = capacity::notes(&verdict);
+        for node in &verdict.nodes {
+            notes.extend(node.warnings.iter().map(|it| format!("{}: {it}.", node.name)));
+        }
         Some(Status {
             asked: report.node,
             is_ok: verdict.healthy,
-            notes: capacity::notes(&verdict),
+            notes,
             summary: verdict.summary,
             advice: verdict.capacity.unwrap_or_default().advice,
         })

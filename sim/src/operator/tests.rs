@@ -56,6 +56,11 @@ fn no_vote_is_advised_while_a_node_waits_for_a_witness() {
 }
 
 #[test]
+fn a_peer_that_has_missed_its_suspicion_does_not_stay_suspect() {
+    assert_hold(340_201..340_202, Preset::Operator);
+}
+
+#[test]
 fn a_defect_of_each_rule_is_caught() {
     for (defect, recorded, text) in [
         (SeededDefect::BootstrapWithoutInit, 20, "serves a second cluster"),

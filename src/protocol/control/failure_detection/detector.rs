@@ -118,7 +118,22 @@ impl FailureDetector {
             Ok((header, payload)) => {
                 peers.on_datagram(header.from, env.now.mono);
                 self.swim.datagram(&payload);
+                self.end_forgotten_suspicion(env, peers, header.from);
             }
+        }
+    }
+
+    /// A rumour is repeated only a few times, so a suspect that was cut off may never hear it. If its accuser
+    /// has reconnected or rejoined, no timer ends the suspicion either. A datagram then refutes it.
+    fn end_forgotten_suspicion(&mut self, env: &Env, peers: &mut Peers, from: NodeId) {
+        let sight = peers.get(from).and_then(|peer| peer.sight);
+        if let Some(GossipState { state: MemberState::Suspect, since, .. }) = sight
+            && !env.is_within(since, 2 * micros(self.swim.suspicion()))
+            && let Some(Sighting { who, incarnation, state: MemberState::Suspect }) =
+                self.find(from)
+        {
+            self.swim.tell(who, incarnation.saturating_add(1), MemberState::Alive);
+            peers.mark_liveness_changed();
         }
     }
 
