@@ -61,6 +61,11 @@ fn a_peer_that_has_missed_its_suspicion_does_not_stay_suspect() {
 }
 
 #[test]
+fn a_strict_write_succeeds_although_its_first_answers_had_no_stream() {
+    assert_hold(343_102..343_103, Preset::Operator);
+}
+
+#[test]
 fn a_defect_of_each_rule_is_caught() {
     for (defect, recorded, text) in [
         (SeededDefect::BootstrapWithoutInit, 20, "serves a second cluster"),

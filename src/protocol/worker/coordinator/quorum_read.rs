@@ -473,9 +473,9 @@ impl QuorumRead {
         outstanding
     }
 
-    /// A backlogged stream drops requests, so a default write repeats those that it still needs.
+    /// A backlogged stream drops requests, so a write that cannot go on without them repeats them.
     pub fn schedule_resend(&self, ask: usize, env: &mut Env) {
-        if self.precedes_write && self.counting == Counting::Replicas {
+        if self.precedes_write && matches!(self.counting, Counting::Replicas | Counting::Strict) {
             let due =
                 env.now.mono.after_micros((SILENCE_MAX - 1) * env.config.tuning.replica_timeout);
             env.arm(due, Timer::ResendRead(self.op, ask));

@@ -142,12 +142,15 @@ fn one_complete_copy_of_two_is_enough_for_the_read_before_a_write() {
 
 #[test]
 fn a_write_repeats_a_read_that_was_dropped() {
-    let mut cluster = Cluster::new(3, 3);
-    cluster.kill(2);
-    let ticket = cluster.submit(0, put(&key("k"), "v", None, None), 5 * SECOND);
-    cluster.messages.clear();
-    cluster.pass(SECOND);
-    cluster.assert_written(ticket);
+    for strict in [false, true] {
+        let mut cluster = Cluster::new(3, 3);
+        cluster.kill(2);
+        let write = ClientOp { strict, ..put(&key("k"), "v", None, None) };
+        let ticket = cluster.submit(0, write, 5 * SECOND);
+        cluster.messages.clear();
+        cluster.pass(SECOND);
+        cluster.assert_written(ticket);
+    }
 }
 
 #[test]
