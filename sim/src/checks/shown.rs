@@ -4,7 +4,7 @@
 //!   replaced it. A conflict must carry one of the two.
 //! - No read picks one of several siblings if one of them has a context, and plain writes never conflict.
 //! - While clocks agree, no read that has seen a plain delete shows a value that was acknowledged before
-//!   the delete began, even if the delete was sloppy.
+//!   the delete began, even if the delete was sloppy. That takes feature level 8.
 //!
 //! A write with a context replaces what that context covers. A plain write can replace any write that did
 //! not begin after its acknowledgement. The marks that nodes put on writes, such as "unchecked", are ignored.
@@ -27,6 +27,8 @@ use crate::observer::violation::Check;
 pub(crate) struct Premises {
     /// The shortest time that timestamps can tell apart. `None` if any clock is wrong.
     pub(crate) clock_resolution: Option<Time>,
+    /// A write that began by then may be stored in a format without cutoffs.
+    pub(crate) old_level_until: Time,
 }
 
 /// The answer to a Get without `all_siblings` or `latest`.
@@ -114,10 +116,24 @@ impl KeyHistory<'_> {
         if early.is_plain() && !self.observer.is_default(&early.record.op) && !is_ordered {
             return true;
         }
-        // The record no longer lists the request ID of a repeated attempt.
+        self.is_unlisted(early, by)
+    }
+
+    /// Whether a write was stored twice, and the record may no longer list its request ID.
+    fn is_unlisted(&self, write: &Write, by: Time) -> bool {
         let since = self.writes.iter().filter(|it| it.record.invoked <= by);
-        let since = since.filter(|it| !std::ptr::eq(*it, early) && !it.precedes(early, 0));
-        early.dots.len() > 1 && (since.count() > REPLACES_MAX || self.is_collected(early, by))
+        let since = since.filter(|it| !std::ptr::eq(*it, write) && !it.precedes(write, 0));
+        write.dots.len() > 1 && (since.count() > REPLACES_MAX || self.is_collected(write, by))
+    }
+
+    /// Whether a sloppy plain write was acknowledged before `later`, and then stored again over it. The
+    /// coordinator of that attempt may have found no trace of the first.
+    fn is_repeated_over(&self, write: &Write, later: &Write) -> bool {
+        write.is_plain()
+            && !self.observer.is_default(&write.record.op)
+            && write.precedes(later, 0)
+            && write.dots.len() > 1
+            && write.dots.iter().max() > later.dots.iter().min()
     }
 
     fn is_collected(&self, write: &Write, by: Time) -> bool {
@@ -137,13 +153,17 @@ impl KeyHistory<'_> {
     }
 
     fn undone_delete(&self, op: &OpRecord, read: &ReadOutcome, shown: &Shown) -> Option<String> {
-        let resolution = self.premises.clock_resolution?;
+        let (resolution, ended) = (self.premises.clock_resolution?, op.ended?);
         let values = read.visible.iter().filter(|it| shown.values.contains(&&it.value));
-        // An attempt that arrives after the acknowledged one has a new timestamp.
+        // A later attempt than the acknowledged one has a new timestamp, and only the list hides an earlier one.
         let values: Vec<&Write> = values
             .filter_map(|value| {
                 let writer = self.writer_of(&value.value)?;
-                (value.dot <= writer.record.receipt()?.dot).then_some(writer)
+                let acknowledged = writer.record.receipt()?.dot;
+                let is_stray = value.dot > acknowledged
+                    || value.dot < acknowledged && self.is_unlisted(writer, ended);
+                (!is_stray && writer.record.invoked > self.premises.old_level_until)
+                    .then_some(writer)
             })
             .collect();
         let mut deletes = self.writes.iter().filter(|it| it.is_plain() && it.put.value.is_none());
@@ -152,6 +172,7 @@ impl KeyHistory<'_> {
                 && delete.acknowledged().is_some_and(|at| at < op.invoked)
                 && delete.record.receipt().is_some_and(|it| read.seen.covers(it.dot))
                 && values.iter().any(|value| value.precedes(delete, resolution))
+                && !self.writes.iter().any(|it| self.is_repeated_over(it, delete))
         })?;
         Some(format!("which was acknowledged before the {}", name(undone.record)))
     }
@@ -266,7 +287,11 @@ mod tests {
         let read = OpRecord::of_the_past(0, get(), (100, 105), read);
         let ops: Vec<&OpRecord> = writes.iter().chain([&read]).collect();
         let world = World::new(WorldConfig::new(1, 3, TraceMode::Hash));
-        let found = judge(&world.observer, Premises { clock_resolution: Some(1) }, &ops);
+        let found = judge(
+            &world.observer,
+            Premises { clock_resolution: Some(1), old_level_until: 0 },
+            &ops,
+        );
         found.into_iter().map(|(check, _)| check).collect()
     }
 
