@@ -20,9 +20,11 @@ use crate::proto::{Advice, Problem, WayOut};
 
 /// The advice on what is wrong now, most urgent first.
 pub(crate) fn advise(known: &Known<'_>) -> Vec<Advice> {
-    // Without a node and its witnesses, no majority is left to vote for any other way out.
+    // Without a node and its witnesses, no majority is left to vote for a change of the ring.
     if let Some(no_witness) = rollback::no_witness(known) {
-        return absent::cut_off(known).into_iter().chain([no_witness]).collect();
+        let space = space::shortage(known).filter(|_| !known.situation.down.is_empty());
+        let all = [absent::cut_off(known), Some(no_witness), space, rollback::found_late(known)];
+        return all.into_iter().flatten().collect();
     }
     let all = [
         absent::cut_off(known),
