@@ -126,14 +126,15 @@ impl KeyHistory<'_> {
         write.dots.len() > 1 && (since.count() > REPLACES_MAX || self.is_collected(write, by))
     }
 
-    /// Whether a sloppy plain write was acknowledged before `later`, and then stored again over it. The
-    /// coordinator of that attempt may have found no trace of the first.
-    fn is_repeated_over(&self, write: &Write, later: &Write) -> bool {
+    /// Whether a sloppy plain write was acknowledged before `later`, and the read has seen it stored again
+    /// afterwards. The coordinator of that attempt may have found no trace of the first.
+    fn is_repeated_over(&self, write: &Write, later: &Write, read: &ReadOutcome) -> bool {
+        let last_seen = write.dots.iter().filter(|dot| read.seen.covers(**dot)).max();
         write.is_plain()
             && !self.observer.is_default(&write.record.op)
             && write.precedes(later, 0)
             && write.dots.len() > 1
-            && write.dots.iter().max() > later.dots.iter().min()
+            && last_seen > later.dots.iter().min()
     }
 
     fn is_collected(&self, write: &Write, by: Time) -> bool {
@@ -155,24 +156,26 @@ impl KeyHistory<'_> {
     fn undone_delete(&self, op: &OpRecord, read: &ReadOutcome, shown: &Shown) -> Option<String> {
         let (resolution, ended) = (self.premises.clock_resolution?, op.ended?);
         let values = read.visible.iter().filter(|it| shown.values.contains(&&it.value));
-        // A later attempt than the acknowledged one has a new timestamp, and only the list hides an earlier one.
+        // A later attempt than the acknowledged one has a new timestamp. Only the list hides an earlier
+        // attempt of a default update, and level 7 does not mark an update as sloppy.
         let values: Vec<&Write> = values
             .filter_map(|value| {
                 let writer = self.writer_of(&value.value)?;
                 let acknowledged = writer.record.receipt()?.dot;
-                let is_stray = value.dot > acknowledged
-                    || value.dot < acknowledged && self.is_unlisted(writer, ended);
-                (!is_stray && writer.record.invoked > self.premises.old_level_until)
-                    .then_some(writer)
+                let is_beyond_cutoffs = !writer.is_plain()
+                    && (value.dot < acknowledged && self.is_unlisted(writer, ended)
+                        || writer.record.invoked <= self.premises.old_level_until);
+                (value.dot <= acknowledged && !is_beyond_cutoffs).then_some(writer)
             })
             .collect();
         let mut deletes = self.writes.iter().filter(|it| it.is_plain() && it.put.value.is_none());
         let undone = deletes.find(|delete| {
             delete.record.op.consistency != Consistency::One
+                && delete.record.invoked > self.premises.old_level_until
                 && delete.acknowledged().is_some_and(|at| at < op.invoked)
                 && delete.record.receipt().is_some_and(|it| read.seen.covers(it.dot))
                 && values.iter().any(|value| value.precedes(delete, resolution))
-                && !self.writes.iter().any(|it| self.is_repeated_over(it, delete))
+                && !self.writes.iter().any(|it| self.is_repeated_over(it, delete, read))
         })?;
         Some(format!("which was acknowledged before the {}", name(undone.record)))
     }
