@@ -7,6 +7,7 @@ from grpc import StatusCode
 from coterie_client import (
     DELETE,
     AccessDeniedError,
+    ConflictError,
     Delete,
     Entry,
     InvalidRequestError,
@@ -47,7 +48,9 @@ def test_an_item_behaves_like_a_key_of_its_own(client, group, key):
     assert group.update("a", lambda values: b"+".join(sorted(values))) == b"2+3"
     assert group.read("a").values == [b"2+3"]
     group.delete("a", context=first.context)
-    assert group.get("a") == b"2+3"
+    with pytest.raises(ConflictError, match="1 value and a delete"):
+        group.get("a")
+    assert group.get("a", latest=True) == b"2+3"
     assert group.update("a", lambda _: DELETE) is None
     assert list(group.query()) == []
 
@@ -89,7 +92,7 @@ def test_a_query_can_omit_values_or_add_records(group):
     context = group.read("a").context
     group.set("a", "1", context=context)
     group.set("a", "2", context=context)
-    (bare,) = group.query(keys_only=True)
+    (bare,) = group.query(keys_only=True, latest=True)
     assert (bare.sort, bare.value, bare.record) == (b"a", b"", None)
     (item,) = group.query(records=True)
     assert sorted(item.record.values) == [b"1", b"2"]

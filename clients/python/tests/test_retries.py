@@ -38,7 +38,7 @@ def broken(request, context):
 
 
 def batch(*results):
-    each = [{"ok": OK} if it is OK else {"error": it} for it in results]
+    each = [{"ok" if isinstance(it, proto.SetResponse) else "error": it} for it in results]
     return proto.BatchSetResponse(results=each)
 
 
