@@ -289,6 +289,7 @@ impl Cluster {
         self.carry_out_all(node, effects);
     }
 
+    #[expect(clippy::too_many_lines, reason = "one arm for each effect")]
     fn carry_out(&mut self, node: usize, effect: WorkerEffect) -> Vec<WorkerInput> {
         match effect {
             WorkerEffect::Read { token, space, key } => {
