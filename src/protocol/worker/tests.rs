@@ -289,20 +289,30 @@ impl Cluster {
         self.carry_out_all(node, effects);
     }
 
-    #[expect(clippy::too_many_lines, reason = "one arm for each effect")]
+    fn answer_read(
+        &mut self,
+        node: usize,
+        token: Token,
+        space: Space,
+        key: Bytes,
+    ) -> Vec<WorkerInput> {
+        let node = &mut self.nodes[node];
+        node.reads += usize::from(space == Space::Records);
+        if let Some(late) = &mut node.late_reads {
+            late.push((token, space, key));
+            return vec![];
+        }
+        let value = node.disk.get(&(space, key)).cloned();
+        if space == Space::Records {
+            node.record_bytes_read += value.as_ref().map_or(0, Bytes::len);
+        }
+        vec![WorkerInput::ReadDone(token, Ok(value))]
+    }
+
     fn carry_out(&mut self, node: usize, effect: WorkerEffect) -> Vec<WorkerInput> {
         match effect {
             WorkerEffect::Read { token, space, key } => {
-                self.nodes[node].reads += usize::from(space == Space::Records);
-                if let Some(late) = &mut self.nodes[node].late_reads {
-                    late.push((token, space, key));
-                    return vec![];
-                }
-                let value = self.nodes[node].disk.get(&(space, key)).cloned();
-                if space == Space::Records {
-                    self.nodes[node].record_bytes_read += value.as_ref().map_or(0, Bytes::len);
-                }
-                return vec![WorkerInput::ReadDone(token, Ok(value))];
+                return self.answer_read(node, token, space, key);
             }
             WorkerEffect::Scan { token, space, prefix, .. }
                 if space == Space::Records
