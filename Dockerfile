@@ -3,7 +3,7 @@
 
 # The builder needs Rust, gcc, and either g++ or apt-get: Luau, which runs Redis scripts, is C++.
 # The runtime needs glibc, libgcc and libstdc++, none older than the builder's. Distroless "cc" has them.
-ARG BUILDER=rust:1.95.0-slim-trixie
+ARG BUILDER=rust:1.100.1-slim-trixie
 ARG RUNTIME=gcr.io/distroless/cc-debian13:nonroot
 
 # .ci/image measures what the image adds to this stage.

@@ -15,13 +15,13 @@ jobs:
     # Some tests create mount and network namespaces. The manual names Debian 12's versions of
     # phpredis, redis-rb and the exporter.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init
     steps:
       - uses: actions/checkout@v7
       - uses: actions/setup-node@v7
         with:
-          node-version: 20
+          node-version: 26
       - uses: azure/setup-helm@v5
       - run: apt-get update && apt-get install --yes --no-install-recommends iproute2 python3-venv
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"

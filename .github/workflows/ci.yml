@@ -18,30 +18,22 @@ jobs:
     timeout-minutes: 90
     # .ci/run installs Debian packages, and some tests create mount and network namespaces.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init
     steps:
       - uses: actions/checkout@v7
       - uses: actions/setup-node@v7
         with:
-          node-version: 20
+          node-version: 26
       - uses: azure/setup-helm@v5
       - run: apt-get update && apt-get install --yes --no-install-recommends iproute2 python3-venv
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: .ci/run
 
-  oldest-rust:
-    runs-on: ubuntu-24.04
-    timeout-minutes: 30
-    container: rust:1.90-bookworm
-    steps:
-      - uses: actions/checkout@v7
-      - run: cargo check --workspace --locked
-
   cross:
     runs-on: ubuntu-24.04
     timeout-minutes: 30
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     steps:
       - uses: actions/checkout@v7
       - run: .ci/run cross

@@ -57,8 +57,8 @@ jobs:
       matrix:
         # The Linux binaries need at least the container's glibc, which is 2.36.
         include:
-          - {platform: linux-x86_64, runner: ubuntu-24.04, container: "rust:1.95-bookworm"}
-          - {platform: linux-aarch64, runner: ubuntu-24.04-arm, container: "rust:1.95-bookworm"}
+          - {platform: linux-x86_64, runner: ubuntu-24.04, container: "rust:1.100-bookworm"}
+          - {platform: linux-aarch64, runner: ubuntu-24.04-arm, container: "rust:1.100-bookworm"}
           - {platform: macos-x86_64, runner: macos-26-intel}
           - {platform: macos-aarch64, runner: macos-26}
     runs-on: ${{ matrix.runner }}
@@ -70,7 +70,7 @@ jobs:
     steps:
       - uses: actions/checkout@v7
       - if: runner.os == 'macOS'
-        run: rustup toolchain install 1.95 --profile minimal && rustup default 1.95
+        run: rustup toolchain install 1.100 --profile minimal && rustup default 1.100
       - run: rustup component add llvm-tools
       - run: .ci/archive "$NAME"
         env:

@@ -23,7 +23,16 @@ use coterie::cli::harness::cluster::temporary_dir;
 use self::workload::{KEYS, Operation, Workload};
 
 /// The functions through which Rust code allocates.
-const ALLOCATORS: [&str; 3] = ["mi_malloc_aligned", "mi_zalloc_aligned", "mi_realloc_aligned"];
+const ALLOCATORS: [&str; 8] = [
+    "mi_wmalloc_small",
+    "mi_malloc",
+    "mi_malloc_aligned",
+    "mi_wzalloc_small",
+    "mi_zalloc",
+    "mi_zalloc_aligned",
+    "mi_realloc",
+    "mi_realloc_aligned",
+];
 /// Long enough for the slowest replica to finish the requests that were already answered.
 const SETTLE: Duration = Duration::from_millis(300);
 

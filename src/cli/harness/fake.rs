@@ -110,7 +110,7 @@ impl Server {
     }
 
     fn admit(&self) -> Result<(), Status> {
-        if self.refusals.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_err() {
+        if self.refusals.try_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_err() {
             return Ok(());
         }
         let details = ErrorDetails::with_error_info("OVERLOADED", proto::ERROR_DOMAIN, []);

@@ -9,6 +9,8 @@
 use std::env::var_os;
 use std::ffi::c_long;
 
+use libmimalloc_sys::{mi_option_purge_delay, mi_option_set};
+
 /// The smallest memory budget with huge pages.
 const HUGE_PAGES_BUDGET_MIN: u64 = 1 << 30;
 /// Freed pages are kept for a millisecond for each such part of the budget. A node that frees 250 MiB a second
@@ -16,8 +18,6 @@ const HUGE_PAGES_BUDGET_MIN: u64 = 1 << 30;
 const BUDGET_PER_PURGE_MS: u64 = 8 << 20;
 /// The allocator's default.
 const PURGE_DELAY_MS_MAX: c_long = 1000;
-/// `mi_option_purge_delay`, for which the bindings have no name.
-const PURGE_DELAY: libmimalloc_sys::mi_option_t = 15;
 
 /// Turns huge pages off for this process. Call it before much is allocated.
 pub(crate) fn start_small() {
@@ -34,7 +34,7 @@ pub(crate) fn fit(budget: u64) {
         #[expect(unsafe_code, reason = "the allocator has no safe call for its options")]
         // SAFETY: The call stores an integer in a static table, and no other thread runs yet.
         unsafe {
-            libmimalloc_sys::mi_option_set(PURGE_DELAY, delay_ms.min(PURGE_DELAY_MS_MAX));
+            mi_option_set(mi_option_purge_delay, delay_ms.min(PURGE_DELAY_MS_MAX));
         }
     }
 }

@@ -203,12 +203,12 @@ impl<C: HostedWorker> Host<C> {
     /// share a turn.
     pub(super) fn begin_registers(
         &self,
-        requests: SmallVec<[(Request, Option<TraceContext>); 1]>,
+        requests: SmallVec<(Request, Option<TraceContext>), 1>,
         timeout_micros: u64,
-    ) -> SmallVec<[impl Future<Output = RegisterResult> + use<C>; 1]> {
+    ) -> SmallVec<impl Future<Output = RegisterResult> + use<C>, 1> {
         let partitions = self.partitions();
-        let mut results = SmallVec::<[_; 1]>::with_capacity(requests.len());
-        let mut unstarted = SmallVec::<[_; 1]>::with_capacity(requests.len());
+        let mut results = SmallVec::<_, 1>::with_capacity(requests.len());
+        let mut unstarted = SmallVec::<_, 1>::with_capacity(requests.len());
         for (request, trace) in requests {
             let (answer, answered) = oneshot::channel();
             let cut_off = match partitions {

@@ -246,7 +246,7 @@ pub(super) struct Turn<'a, C> {
 /// Whom to wake once the worker's lock is free.
 #[derive(Default)]
 struct Wakeups {
-    pub streams: SmallVec<[Wake; 4]>,
+    pub streams: SmallVec<Wake, 4>,
     pub committer: bool,
     pub readers: bool,
     pub jobs: Vec<(JobId, Box<Job>)>,

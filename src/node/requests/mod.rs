@@ -170,7 +170,7 @@ impl<'a> Requests<'a> {
     async fn begin_registers(
         self,
         requests: &[(Request, Trace)],
-    ) -> (Turn<'a>, SmallVec<[impl Future<Output = RegisterResult> + use<>; 1]>) {
+    ) -> (Turn<'a>, SmallVec<impl Future<Output = RegisterResult> + use<>, 1>) {
         let count = requests.iter().filter(|it| !it.0.operation.is_watch()).count();
         let writes = total(
             (requests.iter().filter(|it| it.0.operation.is_write()))
@@ -192,7 +192,7 @@ impl<'a> Requests<'a> {
             })
             .collect();
         let mut begun = self.host.begin_registers(admitted, micros(self.left())).into_iter();
-        let mut results = SmallVec::<[_; 1]>::with_capacity(requests.len());
+        let mut results = SmallVec::<_, 1>::with_capacity(requests.len());
         for (request, _) in requests {
             results.push(match runs(request).then(|| begun.next()).flatten() {
                 Some(result) => Either::Left(result),
@@ -213,7 +213,7 @@ impl<'a> Requests<'a> {
             *micros = 0;
         }
         let attempt = |allowance, left| {
-            let requests = SmallVec::from_buf([(Request { allowance, ..request.clone() }, trace)]);
+            let requests = SmallVec::from([(Request { allowance, ..request.clone() }, trace)]);
             let result = self.host.begin_registers(requests, micros(left)).remove(0);
             async move {
                 let result = result.await;

@@ -39,7 +39,7 @@ pub(crate) fn is_majority_lost(voters: usize, lost: usize) -> bool {
 #[derive(Clone, Debug, Default)]
 pub struct Tally {
     /// (slot, node) pairs that have acknowledged.
-    acks: SmallVec<[(usize, NodeId); 3]>,
+    acks: SmallVec<(usize, NodeId), 3>,
 }
 
 impl Tally {

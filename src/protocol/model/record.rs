@@ -62,7 +62,7 @@ pub struct Record {
 }
 
 /// Nearly every record has one sibling, which then needs no allocation.
-type Siblings = SmallVec<[Sibling; 1]>;
+type Siblings = SmallVec<Sibling, 1>;
 
 /// A record's checksum over partition, key and canonical bytes, and those bytes: the only shape
 /// in which a record travels or is stored. Cheap to clone.
@@ -120,7 +120,7 @@ impl Record {
     }
 
     /// Like [`Self::visible`], but a record with one sibling needs no allocation.
-    pub fn shown(&self, wall: Wall) -> SmallVec<[&Sibling; 1]> {
+    pub fn shown(&self, wall: Wall) -> SmallVec<&Sibling, 1> {
         if let [only] = &self.siblings[..] {
             return only.is_live(wall).then_some(only).into_iter().collect();
         }

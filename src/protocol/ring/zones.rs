@@ -72,7 +72,7 @@ fn zones_of(placement: &Placement, partition: Partition) -> impl Iterator<Item =
 /// A zone whose loss could destroy all copies, each given as the zones of its holder and its target.
 /// The name is empty if no copy counts.
 pub(crate) fn fatal_zone<'a>(copies: impl Iterator<Item = [&'a str; 2]>) -> Option<&'a str> {
-    let copies: SmallVec<[_; 4]> = copies.filter(|copy| !copy.contains(&"")).collect();
+    let copies: SmallVec<_, 4> = copies.filter(|copy| !copy.contains(&"")).collect();
     let Some(&first) = copies.first() else { return Some("") };
     first.into_iter().find(|zone| copies.iter().all(|copy| copy.contains(zone)))
 }

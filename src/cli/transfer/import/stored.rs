@@ -3,7 +3,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::cli::term;
@@ -20,7 +20,7 @@ const DATE_MS_MAX: u64 = 253_402_300_799_000;
 #[derive(Clone, Debug, Default)]
 pub struct Stored {
     /// The latest first. It is empty if the key is absent.
-    values: SmallVec<[Value; 1]>,
+    values: SmallVec<Value, 1>,
     /// Whether the latest value stands for all of them, as after writes without a context.
     is_resolved: bool,
     has_concurrent_delete: bool,
@@ -70,7 +70,7 @@ impl Stored {
         let values = match &reading.value {
             None => SmallVec::new(),
             Some(value) if reading.all.is_empty() => {
-                smallvec![Value::new(value, reading.expires_ms)]
+                SmallVec::from([Value::new(value, reading.expires_ms)])
             }
             Some(_) => (reading.all.iter())
                 .map(|it| Value::new(&it.value, Some(it.expires_ms).filter(|at| *at != 0)))
@@ -107,7 +107,7 @@ impl Stored {
     /// How an existing key differs from a record: a sentence that goes on from the record's name.
     pub fn difference(&self, record: &Record) -> Option<String> {
         let latest = self.values.first()?;
-        let wanted: SmallVec<[Value; 1]> =
+        let wanted: SmallVec<Value, 1> =
             record.values().map(|(it, at)| Value::new(it, at)).collect();
         // A write that was sent twice can leave two equal siblings.
         let covers = |all: &[Value], others: &[Value]| {
@@ -175,8 +175,10 @@ mod tests {
     fn lifetimes_agree_within_the_slack() {
         let at = |seconds: Option<u64>| seconds.map(|it| NOW_MS + it * 1000);
         let differs = |wanted, found| {
-            let stored =
-                Stored { values: smallvec![Value::new(b"v", at(found))], ..Stored::default() };
+            let stored = Stored {
+                values: SmallVec::from([Value::new(b"v", at(found))]),
+                ..Stored::default()
+            };
             stored.difference(&Record { expires_ms: at(wanted), ..Record::new("k", "v") })
         };
         assert_eq!([differs(None, None), differs(Some(100), Some(119))], [None, None]);
@@ -192,7 +194,7 @@ mod tests {
     #[test]
     fn a_key_differs_if_only_one_side_has_a_concurrent_delete() {
         for (wanted, found) in [(false, false), (false, true), (true, false), (true, true)] {
-            let values = smallvec![Value::new(b"v", None)];
+            let values = SmallVec::from([Value::new(b"v", None)]);
             let stored = Stored { values, has_concurrent_delete: found, ..Stored::default() };
             let record = Record { has_concurrent_delete: wanted, ..Record::new("k", "v") };
             assert_eq!(stored.difference(&record).is_some(), wanted != found);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::KeyEntry;
 use crate::ports::redis::reply::{Error, ErrorKind};
@@ -17,7 +17,7 @@ const NOT_LOADED: Error =
 #[derive(Clone, Debug)]
 pub(in crate::ports::redis) struct Keyspace {
     /// In the order of the program's keys.
-    entries: SmallVec<[KeyEntry; 1]>,
+    entries: SmallVec<KeyEntry, 1>,
     /// The index of each name. `None` in a program on one key, which is not told that key's name.
     indexes: Option<Arc<BTreeMap<Bytes, usize>>>,
 }
@@ -25,14 +25,14 @@ pub(in crate::ports::redis) struct Keyspace {
 impl Keyspace {
     /// Every name stands for this entry.
     pub(in crate::ports::redis) fn of_one(entry: KeyEntry) -> Self {
-        Self { entries: smallvec![entry], indexes: None }
+        Self { entries: SmallVec::from([entry]), indexes: None }
     }
 
     /// The names must be distinct. `None` if there are none.
     pub(in crate::ports::redis) fn of_named(
         named: impl Iterator<Item = (Bytes, KeyEntry)>,
     ) -> Option<Self> {
-        let (names, entries): (Vec<Bytes>, SmallVec<_>) = named.unzip();
+        let (names, entries): (Vec<Bytes>, SmallVec<_, _>) = named.unzip();
         let indexes = Arc::new(names.into_iter().zip(0..).collect());
         (!entries.is_empty()).then_some(Self { entries, indexes: Some(indexes) })
     }

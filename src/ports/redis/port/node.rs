@@ -191,7 +191,7 @@ impl<B: NodeApi> Node<B> {
         mut admission: Option<SemaphorePermit<'a>>,
         client: &Arc<Usage>,
     ) -> Vec<Result<Answer, Failure>> {
-        let mut spans = SmallVec::<[Traced; 1]>::new();
+        let mut spans = SmallVec::<Traced, 1>::new();
         let begin = |(request, command): (Request, &Command)| {
             let mut traced = self.sampling.begin(command.label, None);
             traced.note_register_client(client);

@@ -20,7 +20,7 @@ use crate::protocol::model::register::{RegisterKey, integer};
 pub(super) struct Plan {
     /// The command under which it is counted.
     pub(super) counted: Option<(&'static Command, Instant)>,
-    pub(super) tasks: SmallVec<[Task; 1]>,
+    pub(super) tasks: SmallVec<Task, 1>,
     pub(super) shape: Shape,
     /// The size of its tasks, and of the known replies within a transaction.
     pub(super) bytes: usize,

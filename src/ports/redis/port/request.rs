@@ -19,7 +19,7 @@ use crate::protocol::model::register::{Answer, Operation, Place, RegisterKey, Va
 /// A request takes no further task once it has this many bytes.
 const REQUEST_BYTES: usize = 256 << 10;
 
-pub(super) type Round = SmallVec<[Request; 1]>;
+pub(super) type Round = SmallVec<Request, 1>;
 
 /// The tasks of a round that have the same target, in order.
 pub(super) struct Request {
@@ -27,7 +27,7 @@ pub(super) struct Request {
     pub(super) command: &'static Command,
     pub(super) place: Option<Box<Place>>,
     pub(super) publisher: Publisher,
-    pub(super) tasks: SmallVec<[TaskId; 1]>,
+    pub(super) tasks: SmallVec<TaskId, 1>,
     size: usize,
 }
 

@@ -57,7 +57,7 @@ async fn send<B: NodeApi>(
     admission: Option<SemaphorePermit<'_>>,
 ) -> Vec<Returned> {
     let mut requests = Vec::with_capacity(round.len());
-    let mut readers = SmallVec::<[fn(Answer) -> Returned; 4]>::new();
+    let mut readers = SmallVec::<fn(Answer) -> Returned, 4>::new();
     let mut keyless = None;
     for request @ Request { target, command, place, publisher, .. } in round {
         let (built, read): (_, fn(Answer) -> Returned) =

@@ -36,7 +36,7 @@ impl Record {
 
     /// The visible values, without the plain writes that a later one has won over. Written again as
     /// siblings, they are in conflict only if they are now.
-    pub(crate) fn competing_values(&self, wall: Wall) -> SmallVec<[&Sibling; 1]> {
+    pub(crate) fn competing_values(&self, wall: Wall) -> SmallVec<&Sibling, 1> {
         if self.siblings.len() < 2 {
             return self.shown(wall);
         }

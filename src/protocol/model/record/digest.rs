@@ -5,7 +5,7 @@
 //! record in which each value is its fingerprint. It is never stored or shown to a client.
 
 use bytes::Bytes;
-use smallvec::smallvec;
+use smallvec::SmallVec;
 
 use super::history::{Fingerprint, Lineage};
 use super::{Content, Record, Sealed, Sibling, VersionVector};
@@ -68,7 +68,7 @@ impl Digest {
     /// The record after a write without a context. Only `sibling` is left in it.
     pub fn overwrite(&self, read_majority: bool, sibling: Sibling) -> Record {
         let history = self.lineage().next(None, read_majority, self.seen());
-        let histories = smallvec![(sibling.dot, history)];
+        let histories = SmallVec::from([(sibling.dot, history)]);
         Record { histories, ..Record::default().write(self.seen(), sibling) }
     }
 

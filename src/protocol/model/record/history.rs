@@ -10,7 +10,7 @@
 //!   Merges only carry it along: dropping listed siblings would make merging depend on its order.
 //! - A record without any history is encoded in format 1, which the first release reads.
 
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::cutoff::Cutoffs;
@@ -30,7 +30,7 @@ const REPLACES_DECODED_MAX: u8 = 32;
 const BASIS_BITS: u8 = 0xc0;
 
 /// The histories of a record's siblings.
-pub(super) type Histories = SmallVec<[(Dot, History); 1]>;
+pub(super) type Histories = SmallVec<(Dot, History), 1>;
 
 /// Identifies a request by its id and its content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -216,9 +216,9 @@ impl<'a> Lineage<'a> {
 
     /// The siblings that no other sibling has replaced, oldest first. Two retried writes can
     /// replace each other; if that leaves none, all of them count.
-    pub(super) fn unreplaced(self) -> SmallVec<[&'a Sibling; 1]> {
+    pub(super) fn unreplaced(self) -> SmallVec<&'a Sibling, 1> {
         match self.siblings {
-            [only] => smallvec![only],
+            [only] => SmallVec::from([only]),
             all => {
                 let listed: Vec<&Fingerprint> =
                     all.iter().flat_map(|it| self.list_of(it)).collect();
@@ -226,7 +226,7 @@ impl<'a> Lineage<'a> {
                     !listed.is_empty()
                         && self.request_of(sibling).is_some_and(|it| listed.contains(&&it))
                 };
-                let left: SmallVec<_> = all.iter().filter(|it| !is_listed(it)).collect();
+                let left: SmallVec<_, _> = all.iter().filter(|it| !is_listed(it)).collect();
                 if left.is_empty() { all.iter().collect() } else { left }
             }
         }
@@ -295,7 +295,7 @@ impl<'a> Lineage<'a> {
     /// What a write lists: the siblings that it supersedes, newest first, and then their own lists, merged.
     fn replaced_by(self, superseded: &[&Sibling]) -> Vec<Fingerprint> {
         let newest_first = || superseded.iter().rev();
-        let lists: SmallVec<[_; 1]> = newest_first().map(|it| self.list_of(it)).collect();
+        let lists: SmallVec<_, 1> = newest_first().map(|it| self.list_of(it)).collect();
         let inherited = merge_lists(&lists);
         let mut replaces = Vec::new();
         for request in newest_first().filter_map(|it| self.request_of(it)).chain(inherited) {
@@ -311,7 +311,7 @@ impl<'a> Lineage<'a> {
 /// Interleaves lists that are each newest first. A request that several lists share ranks as old as
 /// the list that knows most writes after it, so a stale list cannot displace newer requests.
 fn merge_lists(lists: &[&[Fingerprint]]) -> impl Iterator<Item = Fingerprint> {
-    let mut ages = SmallVec::<[(Fingerprint, usize); LISTED_MAX]>::new();
+    let mut ages = SmallVec::<(Fingerprint, usize), LISTED_MAX>::new();
     // The second pass applies to the first lists what the later ones have shown.
     for list in lists.iter().chain(lists) {
         let mut age = 0;

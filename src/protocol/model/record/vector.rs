@@ -6,17 +6,10 @@ use crate::base::types::{Actor, Dot, Stamp};
 use crate::protocol::wire::codec::{DecodeError, Reader, Write, varint_len};
 
 /// Which dots are known: for each actor, all up to a stamp.
-#[derive(Debug, Default, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct VersionVector {
     /// Most keys are written by no more than their three replicas.
-    pub(super) entries: SmallVec<[(Actor, Stamp); 3]>,
-}
-
-// The derived clone would copy entry by entry.
-impl Clone for VersionVector {
-    fn clone(&self) -> Self {
-        Self { entries: SmallVec::from_slice(&self.entries) }
-    }
+    pub(super) entries: SmallVec<(Actor, Stamp), 3>,
 }
 
 impl VersionVector {
@@ -88,7 +81,7 @@ impl VersionVector {
 
     pub(crate) fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
         let count = reader.count(16)?;
-        let mut entries = SmallVec::<[(Actor, Stamp); 3]>::with_capacity(count);
+        let mut entries = SmallVec::<(Actor, Stamp), 3>::with_capacity(count);
         for _ in 0..count {
             let entry = (Actor(reader.u64()?), Stamp(reader.u64()?));
             if entries.last().is_some_and(|last| last.0 >= entry.0) {

@@ -52,7 +52,7 @@ pub struct Evaluation {
     pub state: RegisterState,
     /// Takes the place of `state` in a turn.
     pub(crate) workspace: Option<Box<Workspace>>,
-    pub results: SmallVec<[RegisterResult; 1]>,
+    pub results: SmallVec<RegisterResult, 1>,
     pub time: Time,
     /// Whether enough disks accept new values.
     has_room: bool,

@@ -8,7 +8,7 @@
 use std::ops::{Index, IndexMut};
 use std::sync::Arc;
 
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use crate::base::collections::SmallSet;
 use crate::base::types::{NodeId, NodeName};
@@ -28,10 +28,10 @@ pub struct Acks {
     min_zones: MinZones,
     /// The route's versions that have since retired. Nobody reads them, so they need no quorum.
     retired: Versions,
-    asks: SmallVec<[Ask; 3]>,
+    asks: SmallVec<Ask, 3>,
     /// One tally for each live version.
-    stored: SmallVec<[Tally; 1]>,
-    counted: SmallVec<[Tally; 1]>,
+    stored: SmallVec<Tally, 1>,
+    counted: SmallVec<Tally, 1>,
     /// All acknowledgements, duplicates included. Only a seeded defect uses it.
     total: usize,
 }
@@ -92,7 +92,7 @@ impl Acks {
         quorum: QuorumKind,
         min_zones: MinZones,
     ) -> Self {
-        let tallies = || smallvec![Tally::default(); route.view.live().len()];
+        let tallies = || smallvec::from_elem(Tally::default(), route.view.live().len());
         Self {
             needed: route.needed(consistency, quorum.is_strict()),
             stored: tallies(),

@@ -23,7 +23,7 @@ impl From<Candidate> for NodeId {
     }
 }
 
-pub type Candidates = SmallVec<[Candidate; 3]>;
+pub type Candidates = SmallVec<Candidate, 3>;
 
 /// Whom to ask, in order: this node, reachable replicas, slow replicas, and unreachable replicas.
 /// Fallbacks precede the unreachable replicas if they count, and otherwise follow them.

@@ -53,7 +53,7 @@ pub struct QuorumRead {
     round: RoundNumber,
     /// Whom to ask, in order. `answers[i]` is from `candidates[i]`.
     candidates: Candidates,
-    answers: SmallVec<[Answer; 3]>,
+    answers: SmallVec<Answer, 3>,
     tally: Tally,
     merged: Option<Arc<Record>>,
     /// The merge of the answers that are digests. Elsewhere they count as empty records.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use smallvec::smallvec;
+use smallvec::SmallVec;
 
 use super::Worker;
 use crate::protocol::defect::SeededDefect;
@@ -241,9 +241,9 @@ impl Worker {
         });
         let waiters = if cx.env.has(SeededDefect::AckBeforeFsync) {
             self.notify(waiter, Some(id), true);
-            smallvec![Waiter::None]
+            SmallVec::from([Waiter::None])
         } else {
-            smallvec![waiter]
+            SmallVec::from([waiter])
         };
         let (record, stored, hint) = (Some(id.clone()), update.stored, update.hint);
         let commit = Commit { record, stored, waiters, hint, tree };

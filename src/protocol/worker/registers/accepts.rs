@@ -28,7 +28,7 @@ struct Accept {
     partition: Partition,
     sent: Mono,
     /// The other replicas that have not granted it.
-    awaited: SmallVec<[NodeId; 2]>,
+    awaited: SmallVec<NodeId, 2>,
     /// When those have missed it. `None` until the state is durable here.
     due: Option<Mono>,
 }

@@ -12,13 +12,13 @@ use crate::protocol::wire::message::{CallId, Vote};
 pub struct Electors {
     prepare: Option<CallId>,
     /// All that have promised, earliest first. Only so many of them count.
-    promised: SmallVec<[NodeId; 3]>,
+    promised: SmallVec<NodeId, 3>,
     count: usize,
 }
 
 impl Electors {
     pub fn new(prepare: &Round) -> Self {
-        let promised: SmallVec<_> = prepare.grants().map(|it| it.0).collect();
+        let promised: SmallVec<_, _> = prepare.grants().map(|it| it.0).collect();
         Self { prepare: Some(prepare.call()), count: promised.len(), promised }
     }
 

@@ -33,7 +33,7 @@ pub struct Check {
     next_trace: Option<TraceContext>,
 }
 
-type Answers = SmallVec<[(OpId, RegisterResult); 1]>;
+type Answers = SmallVec<(OpId, RegisterResult), 1>;
 
 /// The result of a read, unless it needs a batch. No batch of the key may be running or due.
 pub fn read_cached(
@@ -89,7 +89,7 @@ impl Check {
     ) -> Self {
         let trace = trace.filter(TraceContext::is_sampled);
         let round = Round::to_quorum(ballot, Question::Confirm, route, trace, cx);
-        Self { round, answers: Answers::from_buf([answer]), next: Answers::new(), next_trace: None }
+        Self { round, answers: Answers::from([answer]), next: Answers::new(), next_trace: None }
     }
 
     /// Adds an answer to the next check. The running one may have been granted before its read arrived.

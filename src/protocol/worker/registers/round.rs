@@ -30,7 +30,7 @@ pub struct Round {
     route: Arc<Route>,
     trace: Option<TraceContext>,
     /// The last vote of each replica. A grant is final.
-    votes: SmallVec<[(NodeId, Vote); 3]>,
+    votes: SmallVec<(NodeId, Vote), 3>,
     /// Whether the other replicas have been asked.
     is_open: bool,
     /// Set while only some of them have been asked.
@@ -42,7 +42,7 @@ pub struct Round {
 /// The peers that were asked first.
 #[derive(Debug)]
 struct Narrow {
-    peers: SmallVec<[NodeId; 3]>,
+    peers: SmallVec<NodeId, 3>,
     asked: Mono,
 }
 

@@ -31,7 +31,7 @@ pub struct Routed {
     /// Until when a watch may wait, over all attempts.
     pub hold_until: Mono,
     /// The replicas that are left to try in this pass, the next one last.
-    pub candidates: SmallVec<[NodeId; 3]>,
+    pub candidates: SmallVec<NodeId, 3>,
     pub passes: u32,
     /// The best reason that any replica has given.
     pub refusal: Refusal,

@@ -394,7 +394,7 @@ impl Router {
             let disk = |node| proposer.disks.of_replica(node, &route, cx);
             let ranked =
                 it.candidates.iter().map(|&node| (rank(node, disk(node), &route, cx), node));
-            let mut ranked: SmallVec<[_; 3]> = ranked.collect();
+            let mut ranked: SmallVec<_, 3> = ranked.collect();
             ranked.sort_by(|a, b| b.0.cmp(&a.0));
             it.candidates.iter_mut().zip(&ranked).for_each(|(node, ranked)| *node = ranked.1);
             it.all_lack_quorum = it.candidates.len() == route.slots.len();

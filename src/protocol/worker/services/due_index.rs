@@ -20,7 +20,7 @@ use crate::protocol::step::{Change, Space};
 use crate::protocol::stored::meta::{DUE_PREFIX, partition_key};
 use crate::protocol::worker::continuation::RecordId;
 
-pub type DueTimes = SmallVec<[Wall; 2]>;
+pub type DueTimes = SmallVec<Wall, 2>;
 
 /// The expiry after which a record is collectable, or zero if it needs none. `None` if that takes
 /// another write.

@@ -31,13 +31,13 @@ pub struct Route {
     /// The view epoch in which it was computed.
     pub epoch: u64,
     /// The replicas that reads use: the index among the members, and the node ID if it is known.
-    pub slots: SmallVec<[(u16, Option<NodeId>); 3]>,
+    pub slots: SmallVec<(u16, Option<NodeId>), 3>,
     /// Which slot is this node's.
     pub own: Option<usize>,
     /// The nodes of `slots` that are in this node's zone, if it has one.
-    pub in_own_zone: SmallVec<[NodeId; 1]>,
+    pub in_own_zone: SmallVec<NodeId, 1>,
     /// The replicas in all live versions; those of `slots` first, in the same order.
-    pub targets: SmallVec<[Target; 3]>,
+    pub targets: SmallVec<Target, 3>,
     /// Which target is this node.
     pub own_target: Option<usize>,
     /// Whether the replicas are in three zones, in every live version.

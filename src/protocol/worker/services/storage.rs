@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rustc_hash::FxHashMap;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::commit_watch::CommitWatch;
 use super::env::Env;
@@ -124,7 +124,7 @@ pub struct Commit {
     pub record: Option<RecordId>,
     /// What it stores there.
     pub stored: Option<Bytes>,
-    pub waiters: SmallVec<[Waiter; 1]>,
+    pub waiters: SmallVec<Waiter, 1>,
     /// To be undone if the commit is refused.
     pub hint: HintChange,
     /// To be applied to the Merkle tree once the commit is durable.
@@ -574,7 +574,7 @@ impl Storage {
     /// Commits changes atomically, bypassing the loaded records.
     pub fn commit(&mut self, changes: Vec<Change>, waiter: Waiter, env: &mut Env) {
         self.commit_record(
-            Commit { waiters: smallvec![waiter], ..Commit::default() },
+            Commit { waiters: SmallVec::from([waiter]), ..Commit::default() },
             changes,
             env,
         );

@@ -141,8 +141,8 @@ impl Peers {
         nodes: impl IntoIterator<Item = T>,
         local: Option<(T, bool)>,
         prefer: Prefer<'_>,
-    ) -> SmallVec<[T; 3]> {
-        let mut all: SmallVec<[T; 3]> = self.to_ask(nodes).collect();
+    ) -> SmallVec<T, 3> {
+        let mut all: SmallVec<T, 3> = self.to_ask(nodes).collect();
         let millis = |it: T| self.measure(it.into(), Latency::typical) / 1024;
         match prefer {
             Prefer::OwnZone(route) => {
