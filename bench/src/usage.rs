@@ -104,7 +104,7 @@ pub fn cpu_time(processes: &[u32]) -> Option<Duration> {
 pub fn compacting(processes: &[u32]) -> (Duration, bool) {
     let (mut cpu, mut is_active) = (Duration::ZERO, false);
     for &id in processes {
-        cpu += Task::read(&proc(id)).map(|it| it.children_cpu).unwrap_or_default();
+        cpu += Task::read(&proc(id)).map_or_default(|it| it.children_cpu);
         let threads = list(proc(id).join("task")).filter_map(|dir| Task::read(&dir));
         for task in threads.filter(|it| COMPACTING.contains(&&*it.name)).chain(children(id)) {
             (cpu, is_active) = (cpu + task.cpu, is_active || task.is_active);

@@ -186,7 +186,7 @@ impl Shop {
     /// Notes when and how a call ended.
     pub fn end(&self, call: &mut Call, error: Option<&Error>) {
         call.ended_us = self.recorder.now_us();
-        call.error = error.map(Error::to_string).unwrap_or_default();
+        call.error = error.map_or_default(Error::to_string);
         call.outcome = match error {
             None => Outcome::Ok,
             Some(error) if !error.outcome_is_known() => Outcome::Unknown,

@@ -128,7 +128,7 @@ impl Banks {
     async fn audit(&self, bank: u32, member: u32) -> Option<Vec<Item>> {
         let (group, call) = self.begin(bank, member);
         let result = list(&group, BOOK).await;
-        let book = result.as_deref().map(values).unwrap_or_default();
+        let book = result.as_deref().map_or_default(values);
         let mut audit = Audit { call, book, ..Audit::default() };
         self.end(&mut audit.call, result.as_ref().err());
         self.recorder.record(&TransferEvent::Audit(audit));
@@ -165,7 +165,7 @@ impl Banks {
 
     fn end(&self, call: &mut Call, error: Option<&Error>) {
         call.ended_us = self.recorder.now_us();
-        call.error = error.map(Error::to_string).unwrap_or_default();
+        call.error = error.map_or_default(Error::to_string);
         call.outcome = match error {
             None => Outcome::Ok,
             Some(error) if !error.outcome_is_known() => Outcome::Unknown,

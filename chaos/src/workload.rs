@@ -342,7 +342,7 @@ impl Worker {
         if percent >= 75 {
             let Called::Ok((read, shown)) = self.caller.read(&subject).await else { return };
             // A write with an empty context is a plain one.
-            basis = Some(read).filter(|_| !shown.context.is_empty());
+            basis = (!shown.context.is_empty()).then_some(read);
             context = shown.context;
         }
         for write in 0..=u8::from(percent >= 90) {

@@ -214,7 +214,6 @@ struct CountsDocument {
 }
 
 /// Parses the flags of this process and runs the seeds. It fails if a run has violated an invariant.
-#[must_use]
 pub fn main() -> ExitCode {
     let args = SimArgs::parse();
     // With `requires`, clap would accept --trace beside any flag that conflicts with --seed.

@@ -75,7 +75,7 @@ impl Search<'_> {
         for nodes in NODES_MIN..all {
             if self.fails(Limits { nodes: Some(nodes), ..self.best.limits.clone() }) {
                 // N may need more of them.
-                self.best.limits.nodes = Some(nodes).filter(|_| self.best.size.nodes < all);
+                self.best.limits.nodes = (self.best.size.nodes < all).then_some(nodes);
                 return;
             }
         }

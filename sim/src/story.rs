@@ -44,7 +44,7 @@ impl Story {
 
     /// What the command that repeats a run says of its story, with a space before it.
     pub(crate) fn flag(story: Option<Self>) -> String {
-        story.map(|story| format!(" --story {story}")).unwrap_or_default()
+        story.map_or_default(|story| format!(" --story {story}"))
     }
 
     /// The world of a seed, as the story has it.

@@ -302,7 +302,7 @@ impl Job {
 
     fn set(&self, round: usize, seed: u64, cluster: ClusterId, now_ms: u64) -> SetEntry {
         let key = &self.entry.key;
-        let value = Some(self.value(round)).filter(|_| !self.deletes(round, now_ms));
+        let value = (!self.deletes(round, now_ms)).then(|| self.value(round));
         let context = if let Some(read) = &self.read {
             read.clone()
         } else if self.written == 0 {

@@ -18,7 +18,7 @@ use super::reader::Backup;
 use super::writer::is_locked;
 use crate::base::collections::SmallSet;
 
-const DAY: Duration = Duration::from_secs(24 * 3_600);
+const DAY: Duration = Duration::from_hours(24);
 
 /// What [`prune`] deleted, and what it left for an operator.
 #[derive(Debug, Default)]

@@ -13,7 +13,7 @@ use super::writer::Writer;
 
 /// An unfinished backup is resumed if its last checkpoint is this recent. That covers a restarted
 /// job. After that, its data would be older than the name of a new backup suggests.
-const RESUME_WITHIN: Duration = Duration::from_secs(15 * 60);
+const RESUME_WITHIN: Duration = Duration::from_mins(15);
 
 /// Resumes the newest backup in `root` if it was just interrupted, and otherwise starts a new one.
 pub fn next(root: &Path, source: Source) -> anyhow::Result<Writer> {

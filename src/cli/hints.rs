@@ -156,7 +156,7 @@ fn cells(name: &str, held: &TargetHints) -> Vec<String> {
 impl<'a> NodeDocument<'a> {
     fn new(answer: &'a Answer<HintsResponse>) -> Self {
         let said = answer.said.as_ref();
-        let targets = said.map(|said| said.targets.as_slice()).unwrap_or_default();
+        let targets = said.map_or_default(|said| said.targets.as_slice());
         let targets = targets.iter().map(|held| TargetDocument {
             target: &held.target,
             hints: held.hints,

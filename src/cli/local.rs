@@ -268,8 +268,8 @@ fn print_addresses(
     let scheme = if files.is_some() { "https" } else { "http" };
     for (node, (place, process)) in cluster.places().enumerate() {
         let process = process.map_or_else(|| "-".to_owned(), |id| id.to_string());
-        let zone = zone(node).map(|zone| format!("  zone {zone}")).unwrap_or_default();
-        let redis = redis.of(node).map(|address| format!("  redis {address}")).unwrap_or_default();
+        let zone = zone(node).map_or_default(|zone| format!("  zone {zone}"));
+        let redis = redis.of(node).map_or_default(|address| format!("  redis {address}"));
         term::line(format_args!(
             "{}{zone}  process {process}  clients {}  internal {}  admin {scheme}://{}{redis}",
             place.name, place.client, place.internal, place.admin

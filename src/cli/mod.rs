@@ -163,7 +163,6 @@ enum Command {
 }
 
 /// Parses the flags of this process, runs the command and reports how it ended.
-#[must_use]
 pub fn main() -> ExitCode {
     crate::config::budget::allocator::start_small();
     let words: Vec<OsString> = std::env::args_os().collect();
@@ -322,7 +321,7 @@ mod tests {
     fn every_command_for_users_explains_itself_with_examples() {
         for command in Cli::command().get_subcommands().filter(|c| !c.is_hide_set()) {
             assert!(command.get_about().is_some(), "{}", command.get_name());
-            let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+            let help = command.get_after_help().map_or_default(ToString::to_string);
             assert!(help.contains("Examples:"), "{}", command.get_name());
         }
     }

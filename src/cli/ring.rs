@@ -153,7 +153,7 @@ fn print_ring(ring: &RingResponse, partitions: bool) -> anyhow::Result<()> {
 }
 
 fn print_located(item: Option<&Name>, located: &LocateResponse) -> anyhow::Result<()> {
-    let item = item.map(|it| format!("{}: ", it.label)).unwrap_or_default();
+    let item = item.map_or_default(|it| format!("{}: ", it.label));
     term::line(format_args!(
         "{item}partition {}, placement {}, reported by {}",
         located.partition, located.placement_number, located.name

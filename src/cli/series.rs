@@ -52,7 +52,7 @@ pub(super) fn open(dir: &Path, if_unsure: IfUnsure) -> anyhow::Result<Backup> {
     term::note(format_args!("using the newest backup, {}", newest.dir.display()));
     for older in older.iter().rev() {
         let flaw = older.manifest().and_then(|it| Flaws::of(it).label());
-        let flaw = flaw.map(|label| format!(" ({label})")).unwrap_or_default();
+        let flaw = flaw.map_or_default(|label| format!(" ({label})"));
         term::note(format_args!("  older: {}{flaw}", older.dir.display()));
     }
     if_unsure.apply(series::other_cluster(&finished).or_else(|| series::emptied(&finished)))?;

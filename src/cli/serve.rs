@@ -296,7 +296,7 @@ fn print(found: &CheckDocument) -> anyhow::Result<()> {
         ("clients", found.client.to_string()),
         ("internal", found.internal.to_string()),
         ("admin", format!("{scheme}://{}", found.admin)),
-        ("redis", found.redis.map(|address| address.to_string()).unwrap_or_default()),
+        ("redis", found.redis.map_or_default(|address| address.to_string())),
         ("redis", cluster_mode.unwrap_or_default()),
         ("security", security),
         ("bootstrap", found.founders.join(", ")),

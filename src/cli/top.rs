@@ -77,7 +77,7 @@ pub async fn top(args: TopArgs) -> anyhow::Result<Exit> {
 async fn scan(args: &TopArgs) -> anyhow::Result<Exit> {
     let client =
         args.show.target.client(Options { timeout: PAGE_TIMEOUT, ..Options::default() })?;
-    let prefix = args.prefix.as_ref().map(bytes_of).unwrap_or_default();
+    let prefix = args.prefix.as_ref().map_or_default(bytes_of);
     let options = ScanOptions { prefix, all_siblings: true, ..ScanOptions::default() };
     let mut scan = FullScan::new(&client.throttled(PAGE_TIMEOUT), options);
     let (progress, limit) = (ProgressMeter::start("scan", None, "keys"), args.limit);

@@ -203,7 +203,7 @@ fn attempt_end(until: Instant, nodes: usize, patience: Duration, last: bool) -> 
 
 /// So long from now; `Duration::MAX` is a year.
 pub(super) fn within(limit: Duration) -> Instant {
-    Instant::now() + limit.min(Duration::from_secs(365 * 86_400))
+    Instant::now() + limit.min(Duration::from_hours(365 * 24))
 }
 
 pub(super) fn time_until(end: Instant) -> Duration {

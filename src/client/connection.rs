@@ -94,7 +94,7 @@ impl Dialer {
         // A proxy that terminates TLS expects the verified name as the authority.
         let authority = match (&tls.server_name, endpoint.uri().authority()) {
             (Some(ServerName::DnsName(name)), _) => name.as_ref().to_owned(),
-            (_, address) => address.map(ToString::to_string).unwrap_or_default(),
+            (_, address) => address.map_or_default(ToString::to_string),
         };
         let endpoint = match format!("https://{authority}").parse() {
             Ok(origin) => endpoint.origin(origin),

@@ -86,7 +86,7 @@ impl FullScan {
 
     /// What the scan has said about register groups since the last call.
     pub(crate) fn take_group_report(&mut self) -> registers::GroupReport {
-        self.registers.as_mut().map(|it| std::mem::take(&mut it.report)).unwrap_or_default()
+        self.registers.as_mut().map_or_default(|it| std::mem::take(&mut it.report))
     }
 
     /// The next page, or `None` at the end. After an error, another call continues the scan.

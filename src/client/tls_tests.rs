@@ -20,7 +20,7 @@ use crate::proto::{GetRequest, MemberStatus};
 use crate::security::testing::Fixture;
 use crate::security::{self, AuthError, Caller, Mode, Port, Security, Step, Stream};
 
-const DAY: Duration = Duration::from_secs(86_400);
+const DAY: Duration = Duration::from_hours(24);
 
 struct Node {
     address: String,

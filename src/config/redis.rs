@@ -95,5 +95,5 @@ impl Redis {
 }
 
 fn optional(address: Option<&impl ToString>) -> String {
-    quoted(&address.map(ToString::to_string).unwrap_or_default())
+    quoted(&address.map_or_default(ToString::to_string))
 }

@@ -89,7 +89,7 @@ pub(super) struct HealAfter(pub Duration);
 /// Failure detection takes about this long, so a shorter delay would have no effect.
 const HEAL_AFTER_MIN: Duration = Duration::from_secs(5);
 /// The longest delay or hold. A longer one is probably a mistake, and healing can be turned off.
-pub(crate) const HEALING_TIME_MAX: Duration = Duration::from_secs(365 * 86_400);
+pub(crate) const HEALING_TIME_MAX: Duration = Duration::from_hours(365 * 24);
 
 /// The units in which sizes are written, smallest first.
 const SIZES: [(&str, u64); 4] =

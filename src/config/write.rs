@@ -94,7 +94,7 @@ impl Config {
         let paths = [("security.dir", security.dir.as_ref())].into_iter().chain(security.files());
         let mut all = vec![("security.mode", quoted(security.mode.name()))];
         for (key, path) in paths {
-            all.push((key, quoted(&path.map(|path| path.to_string_lossy()).unwrap_or_default())));
+            all.push((key, quoted(&path.map_or_default(|path| path.to_string_lossy()))));
         }
         all.push(("security.node_domain", quoted(&security.node_domain)));
         all.push(("security.admin_hosts", list(&security.admin_hosts)));

@@ -37,7 +37,7 @@ impl Build {
         Self {
             version: version.to_owned(),
             // The text comes from another node, and goes to terminals.
-            commit: Some(commit.to_owned()).filter(|_| is_short_hash(commit)),
+            commit: is_short_hash(commit).then(|| commit.to_owned()),
             feature_level: said.feature_level,
             supported_feature_level: said.supported_level,
             required_feature_level: said.required_level,
@@ -58,7 +58,7 @@ impl ClusterLevel {
         let newest = builds.clone().max_by_key(|it| (it.supported_feature_level, it.feature_level));
         Self {
             feature_level: builds.map(|build| build.feature_level).max(),
-            feature_level_blockers: newest.map(|build| build.blockers.clone()).unwrap_or_default(),
+            feature_level_blockers: newest.map_or_default(|build| build.blockers.clone()),
         }
     }
 

@@ -73,7 +73,7 @@ pub fn add_control(report: &mut proto::NodeReport, control: &Control, now: Now) 
     };
     let peers = report.peers.get_or_insert_default();
     peers.silent = control.silent_members(now).into_iter().map(silent).collect();
-    peers.namesake = control.namesake(now).map(|it| it.to_string()).unwrap_or_default();
+    peers.namesake = control.namesake(now).map_or_default(|it| it.to_string());
     if let Some(replica) = &mut report.replica {
         replica.awaited_witnesses = awaited_witnesses(control);
         replica.rollback_found_ms = control.late_rollback().map(|at| at.0);

@@ -62,7 +62,7 @@ impl Judgement {
         CanRestartResponse {
             can_restart: is_member && is_known && short == 0 && !loses_majority && !must_wait,
             is_member,
-            changing: changing.map(|change| change.way()).unwrap_or_default(),
+            changing: changing.map_or_default(|change| change.way()),
             short_partitions: narrow(short),
             not_counted: others.filter_map(why).collect(),
             view: None,

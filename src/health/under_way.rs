@@ -107,7 +107,7 @@ impl UnderWay {
     /// From which version to which, by number.
     pub fn way(&self) -> String {
         let number = |tag: Option<&String>| {
-            let tag = tag.map(String::as_str).unwrap_or_default();
+            let tag = tag.map_or_default(String::as_str);
             tag.split(':').next().unwrap_or_default().to_owned()
         };
         format!("from version {} to {}", number(self.live.first()), number(self.live.last()))

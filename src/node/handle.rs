@@ -344,7 +344,7 @@ impl ClusterState for NodeHandle {
         StatusResponse {
             node_id: shared.node.me.to_string(),
             name: shared.settings.node.name.to_string(),
-            cluster_id: view.as_ref().map(|view| view.cluster.to_string()).unwrap_or_default(),
+            cluster_id: view.as_ref().map_or_default(|view| view.cluster.to_string()),
             cluster_name: shared.settings.cluster.name.clone(),
             placement_number: placement.map_or(0, |placement| placement.tag.number),
             placement_hash: placement.map_or_else(String::new, |p| format!("{:016x}", p.tag.hash)),

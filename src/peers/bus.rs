@@ -111,6 +111,6 @@ impl Bus {
     }
 
     fn serve(&self, verb: Verb, args: &[Bytes]) -> Counts {
-        self.0.listener.get().map(|it| it.serve(verb, args)).unwrap_or_default()
+        self.0.listener.get().map_or_default(|it| it.serve(verb, args))
     }
 }

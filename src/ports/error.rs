@@ -103,7 +103,7 @@ pub(super) fn not_begun(reason: &str, code: Code, message: impl Into<String>) ->
 
 /// The status of a transaction whose step with this index was rejected. Nothing was changed.
 pub(super) fn of_step(index: usize, rejection: &Status) -> Status {
-    let reason = rejection.get_details_error_info().map(|info| info.reason).unwrap_or_default();
+    let reason = rejection.get_details_error_info().map_or_default(|info| info.reason);
     let mut metadata = nothing_begun();
     metadata.insert(FAILED_STEP.to_owned(), index.to_string());
     let message = format!("steps[{index}]: {}", rejection.message());
@@ -277,7 +277,7 @@ pub(super) fn is_of_server(code: Code) -> bool {
 
 /// Classifies a call by its status code, and by the headers or trailers that carry the code.
 pub(super) fn result_of_call(code: Code, headers: &HeaderMap) -> RequestResult {
-    let reason = || Status::from_header_map(headers).as_ref().map(name_of).unwrap_or_default();
+    let reason = || Status::from_header_map(headers).as_ref().map_or_default(name_of);
     match result_of_code(code) {
         // tonic reports a malformed or broken request as INTERNAL or UNKNOWN, without a reason.
         RequestResult::Internal if reason().is_empty() => RequestResult::ClientError,
@@ -319,7 +319,7 @@ pub(super) fn result_of_code(code: Code) -> RequestResult {
 
 /// The name that a status has beside its code; empty if it is none of ours.
 pub(super) fn name_of(status: &Status) -> String {
-    status.get_error_details().error_info().map(|info| info.reason.clone()).unwrap_or_default()
+    status.get_error_details().error_info().map_or_default(|info| info.reason.clone())
 }
 
 fn told(reason: Reason) -> Told {

@@ -48,7 +48,7 @@ pub(crate) fn explain(
             "the request needs a higher feature level (see `coterie status`)",
         ),
         RegisterError::NotStarted(Refusal::Stale | Refusal::NotProposer | Refusal::NoQuorum) => {
-            let why = backend.wait_for_witness().map(|why| format!("; {why}")).unwrap_or_default();
+            let why = backend.wait_for_witness().map_or_default(|why| format!("; {why}"));
             refused(
                 Reason::QuorumNotReached,
                 &format!(

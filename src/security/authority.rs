@@ -17,7 +17,7 @@ use crate::base::text::hex;
 
 /// The common name of every CA that this module creates starts with this.
 pub(super) const CA_NAME_PREFIX: &str = "Coterie CA ";
-const YEAR: Duration = Duration::from_secs(365 * 86_400);
+const YEAR: Duration = Duration::from_hours(365 * 24);
 pub(super) const CA_LIFETIME: Duration = YEAR.saturating_mul(10);
 /// A new certificate is valid at once on a machine whose clock is behind.
 const BACKDATE: Duration = Duration::from_secs(3600);

@@ -73,7 +73,7 @@ impl Roots {
         let found = rustls_native_certs::load_native_certs();
         let mut roots = Self::empty();
         if found.certs.into_iter().filter_map(|der| roots.add(der).ok()).count() == 0 {
-            let why = found.errors.first().map(|error| format!(" ({error})")).unwrap_or_default();
+            let why = found.errors.first().map_or_default(|error| format!(" ({error})"));
             return Err(Error::new(format!("this system has no trusted CA certificates{why}")));
         }
         Ok(roots)

@@ -19,7 +19,7 @@ use super::*;
 use crate::base::metrics::{self, Page};
 use crate::base::types::NodeName;
 
-const DAY: Duration = Duration::from_secs(86_400);
+const DAY: Duration = Duration::from_hours(24);
 const STEPS: [Step; 3] = [Step::Add, Step::Use, Step::Remove];
 
 fn node(fixture: &Fixture, name: &str) -> Security {

@@ -258,7 +258,7 @@ impl ClientCertVerifier for KeyPossession {
             return verify_tls12_signature(message, leaf, signed, algorithms());
         }
         let of_scheme = algorithms().mapping.iter().find(|(scheme, _)| *scheme == signed.scheme);
-        let candidates = of_scheme.map(|(_, candidates)| *candidates).unwrap_or_default();
+        let candidates = of_scheme.map_or_default(|(_, candidates)| *candidates);
         version1::verify_signature(&certificate.public_key, candidates, message, signed.signature())
             .map(|()| HandshakeSignatureValid::assertion())
     }

@@ -39,7 +39,7 @@ impl Watched {
 
     fn point(&self) -> CommitPoint {
         let bytes = self.memory.get(Space::Meta, COMMIT_KEY).unwrap();
-        bytes.map(|bytes| BatchPoint::decode(&bytes, SECRET).unwrap().point).unwrap_or_default()
+        bytes.map_or_default(|bytes| BatchPoint::decode(&bytes, SECRET).unwrap().point)
     }
 
     fn records(&self) -> Vec<Bytes> {

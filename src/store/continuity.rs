@@ -72,7 +72,7 @@ pub(super) fn check(
 ) -> Result<Result<Findings, Loss>, Unreadable> {
     let meta = ids[index(Space::Meta)];
     let point = tables.get(meta, COMMIT_KEY)?.and_then(|it| BatchPoint::decode(&it, secret).ok());
-    let commit = point.map(|it| it.point.number).unwrap_or_default();
+    let commit = point.map_or_default(|it| it.point.number);
     let note = tables.get(meta, FLUSH_NOTE_KEY)?.and_then(FlushNote::decode);
     let engine = Engine { tables, ids, secret, commit, note };
 

@@ -132,7 +132,7 @@ pub(crate) fn open_or_rebuild(
     };
     let mut directory = DataDirectory::open(path, name)?;
     let marked = match Mark::open(&directory.mark()) {
-        Ok(mark) => mark.map(|mark| mark.at()).unwrap_or_default(),
+        Ok(mark) => mark.map_or_default(|mark| mark.at()),
         Err(MarkError::Damaged { .. }) => CommitPoint::default(),
         Err(error @ MarkError::Io { .. }) => return Err(OpenError::Mark(error)),
     };
@@ -240,7 +240,7 @@ fn open_directory(
         }
         Err(error @ MarkError::Io { .. }) => return Err(OpenError::Mark(error)),
     };
-    let marked = mark.as_ref().map(|mark| mark.at().number).unwrap_or_default();
+    let marked = mark.as_ref().map_or_default(|mark| mark.at().number);
     let engine = directory.engine();
     // An interrupted recovery has left it. It holds only copies.
     let _ = std::fs::remove_dir_all(recovery_directory(&engine));
@@ -308,7 +308,7 @@ fn delete_saved_trees(store: &FjallStore) -> Result<(), StoreError> {
 pub fn scan_meta(store: &dyn Store, prefix: &[u8]) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
     let mut entries = Vec::new();
     loop {
-        let after = entries.last().map(|(key, _): &(Bytes, Bytes)| key.clone()).unwrap_or_default();
+        let after = entries.last().map_or_default(|(key, _): &(Bytes, Bytes)| key.clone());
         let page = store.scan(Space::Meta, prefix, &after, META_PAGE_BYTES)?;
         entries.extend(page.entries);
         if page.done {

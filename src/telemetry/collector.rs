@@ -132,7 +132,7 @@ impl Collector {
         let causes = std::iter::successors(std::error::Error::source(status), |it| it.source());
         let cause = causes.last().map(ToString::to_string);
         let cause = cause.filter(|cause| !status.message().contains(cause));
-        let cause = cause.map(|cause| format!(": {cause}")).unwrap_or_default();
+        let cause = cause.map_or_default(|cause| format!(": {cause}"));
         let text = format!("{:?}: {}{cause}", status.code(), status.message());
         let values = self.headers.as_ref().values().filter_map(|value| value.to_str().ok());
         let secrets = values.flat_map(str::split_whitespace);

@@ -144,7 +144,7 @@ impl Guard {
     #[must_use]
     pub fn traces(&self) -> Traces {
         let tracer = self.provider.as_ref().map(|provider| provider.tracer("coterie"));
-        tracer.map(Traces::new).unwrap_or_default().of_node(self.node.clone())
+        tracer.map_or_default(Traces::new).of_node(self.node.clone())
     }
 
     /// Where metrics go, if they go anywhere.

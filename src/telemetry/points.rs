@@ -79,7 +79,7 @@ fn metric(family: &Family, span: Span) -> Metric {
 fn unit(name: &str) -> &'static str {
     let name = name.strip_suffix("_total").unwrap_or(name);
     let found = UNITS.iter().find(|(ending, _)| name.ends_with(ending));
-    found.map(|(_, unit)| *unit).unwrap_or_default()
+    found.map_or_default(|(_, unit)| *unit)
 }
 
 fn number(sample: &Sample, span: Span) -> Option<NumberDataPoint> {

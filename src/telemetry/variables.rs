@@ -18,7 +18,7 @@ use crate::config::otel::{self, Sampler};
 /// How long one export may take, unless a variable sets the limit.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 /// Stands in for a timeout of 0, which means no limit.
-const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 3600);
+const TIMEOUT_MAX: Duration = Duration::from_hours(24);
 const SPAN_DELAY_DEFAULT: Duration = Duration::from_secs(5);
 /// The SDK's batch processor reads these itself, and ignores invalid values silently.
 const BATCH_VARIABLES: [&str; 2] = ["OTEL_BSP_MAX_QUEUE_SIZE", "OTEL_BSP_MAX_EXPORT_BATCH_SIZE"];

@@ -287,7 +287,7 @@ impl Told {
             service: named("service.name"),
             resource: resource.to_vec(),
             headers: headers.clone(),
-            why: span.status.as_ref().map(|status| status.message.clone()).unwrap_or_default(),
+            why: span.status.as_ref().map_or_default(|status| status.message.clone()),
             kind: span.kind(),
             nanos: span.end_time_unix_nano - span.start_time_unix_nano,
             failed: span.status.is_some_and(|status| status.code() == StatusCode::Error),

@@ -140,7 +140,7 @@ async fn single_calls_and_scans_reach_the_same_items(registers: &Registers) {
     let mut found = Vec::new();
     while let Some(page) = scan.next().await.unwrap() {
         let name = |(group, sort): (bytes::Bytes, bytes::Bytes)| text(&group) + " " + &text(&sort);
-        found.extend(page.iter().map(|entry| entry.item().map(name).unwrap_or_default()));
+        found.extend(page.iter().map(|entry| entry.item().map_or_default(name)));
     }
     found.sort();
     assert_eq!(found, ["", "single a", "single {c}", "single2 other"]);

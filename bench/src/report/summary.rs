@@ -73,7 +73,7 @@ impl Ratio {
         under: &[Measured],
         value: impl Fn(&[Measured]) -> f64,
     ) -> Option<Self> {
-        let pairs = over.chunks_exact(2).zip(under.chunks_exact(2));
+        let pairs = over.as_chunks::<2>().0.iter().zip(under.as_chunks::<2>().0);
         Self::of(&pairs.map(|(over, under)| value(over) / value(under)).collect::<Vec<_>>())
     }
 

@@ -185,7 +185,7 @@ impl DataSet<'_> {
             Kind::Valkey => "valkey".to_owned(),
         };
         let Size { records, value_bytes, large_bytes } = self.size;
-        let large = large_bytes.map(|bytes| format!("+{bytes}")).unwrap_or_default();
+        let large = large_bytes.map_or_default(|bytes| format!("+{bytes}"));
         self.options.dir.join(format!("sets/{records}x{value_bytes}{large}/{name}"))
     }
 }

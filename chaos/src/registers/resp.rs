@@ -43,7 +43,7 @@ impl Value {
 
     /// Looks a name up in an array of names and values.
     pub fn field(&self, name: &str) -> Option<&str> {
-        self.items().chunks_exact(2).find(|pair| pair[0].text() == Some(name))?[1].text()
+        self.items().as_chunks::<2>().0.iter().find(|pair| pair[0].text() == Some(name))?[1].text()
     }
 }
 

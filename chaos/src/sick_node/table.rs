@@ -164,7 +164,7 @@ fn tails(rows: &[Row], comparison: &Comparison) -> String {
         line.extend(row.cells.iter().map(|cell| {
             [2, 1000].map(|one_in| millis(exceeded_by(&cell.latencies, one_in))).join(" / ")
         }));
-        line.push(comparison.limits().map(|it| row.slow_by_second(it)).unwrap_or_default());
+        line.push(comparison.limits().map_or_default(|it| row.slow_by_second(it)));
         lines.push(line);
     }
     let legend = "Times are p50 / p99.9 in ms. Slow requests: those above twice the baseline's p99, \

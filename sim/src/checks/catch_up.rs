@@ -54,7 +54,7 @@ impl World {
             let place = Place { hint_for: None, partition, key: key.stored().clone() };
             let state = |name| {
                 let held = held_at(&self.nodes[self.names[name]], &place);
-                held.as_ref().map(RegisterState::of).unwrap_or_default()
+                held.as_ref().map_or_default(RegisterState::of)
             };
             let replicas = self.observer.replicas(partition);
             let written = replicas.iter().map(state).find(|it| it.version() == version)?;

@@ -270,8 +270,7 @@ impl Splitter<'_> {
                 continue;
             }
             let item = items.next_if(|it| it.sort == sort);
-            let (version, value) =
-                item.map(|it| (it.version, it.value.to_vec())).unwrap_or_default();
+            let (version, value) = item.map_or_default(|it| (it.version, it.value.to_vec()));
             self.push(key, Input::Read, Some(Output::Saw { version, value }));
             if page.last.as_deref() == Some(sort) {
                 break;

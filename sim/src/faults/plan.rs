@@ -422,8 +422,8 @@ impl World {
         if self.config.control {
             self.begin_streams();
         }
-        for at in 0..plan.faults.len() {
-            self.schedule(plan.faults[at].0, Event::Planned(at));
+        for (at, fault) in plan.faults.iter().enumerate() {
+            self.schedule(fault.0, Event::Planned(at));
         }
     }
 }

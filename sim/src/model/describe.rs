@@ -133,7 +133,7 @@ fn write(write: &WriteRequest, partition: Partition) -> String {
 }
 
 fn hint_for(name: Option<&coterie::base::types::NodeName>) -> String {
-    name.map(|name| format!(" as hint for {name}")).unwrap_or_default()
+    name.map_or_default(|name| format!(" as hint for {name}"))
 }
 
 fn data_message(partition: Partition, message: &PeerMessage) -> String {

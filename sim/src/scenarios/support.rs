@@ -18,7 +18,7 @@ pub(super) fn set(name: &str, value: &str, consistency: Consistency) -> Op {
 }
 
 pub(super) fn values(record: Option<&Record>) -> Vec<Bytes> {
-    let siblings = record.map(Record::siblings).unwrap_or_default();
+    let siblings = record.map_or_default(Record::siblings);
     siblings.iter().filter_map(Sibling::value).cloned().collect()
 }
 

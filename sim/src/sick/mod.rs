@@ -43,7 +43,7 @@ pub(super) struct SickNode {
 impl SickNode {
     pub(super) fn draw(seed: u64, options: &RunConfig) -> Self {
         let mut rng = ChaCha8Rng::seed_from_u64(seed ^ 0x51c4);
-        let sickness = Some(Sickness::draw(&mut rng)).filter(|_| options.limits.keeps_fault(0));
+        let sickness = options.limits.keeps_fault(0).then_some(Sickness::draw(&mut rng));
         let is_steady = matches!(sickness, Some(Sickness::SlowCommits(_) | Sickness::SlowLinks(_)));
         let affects_all = is_steady && rng.random_ratio(1, 6);
         Self { run: Run::start(seed, options), sickness, affects_all }

@@ -61,7 +61,7 @@ impl Report {
             node_id: node.id.to_string(),
             name: node.name.to_string(),
             placement_number: newest.map_or(0, |it| it.tag.number),
-            placement_hash: newest.map(|it| format!("{:016x}", it.tag.hash)).unwrap_or_default(),
+            placement_hash: newest.map_or_default(|it| format!("{:016x}", it.tag.hash)),
             members: control.members(now).into_iter().map(Into::into).collect(),
             counters: Some((&node.stats()).into()),
             change: Some(control.change_report(now).into()),

@@ -187,7 +187,7 @@ impl World {
         let Some(process) = &node.process else { return };
         let Some(mind) = process.brain.mind() else { return };
         let Some(&mine) = mind.streams.get(&to) else { return };
-        let placement = process.view.as_ref().map(|view| view.newest().tag()).unwrap_or_default();
+        let placement = process.view.as_ref().map_or_default(|view| view.newest().tag());
         let header = Header {
             from: node.id,
             placement,

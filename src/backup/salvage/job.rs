@@ -399,8 +399,8 @@ pub(in crate::backup) fn origin(
     let ids = cluster.into_iter().flat_map(|cluster| cluster.ids.values());
     manifest::Source {
         method: Method::Salvage,
-        cluster_name: cluster.map(|cluster| cluster.name.clone()).unwrap_or_default(),
-        cluster_id: cluster.map(|cluster| cluster.id.to_string()).unwrap_or_default(),
+        cluster_name: cluster.map_or_default(|cluster| cluster.name.clone()),
+        cluster_id: cluster.map_or_default(|cluster| cluster.id.to_string()),
         partitions,
         node_ids: ids.map(ToString::to_string).collect(),
         cluster_fingerprint: cluster.map(|cluster| manifest::hex(cluster.fingerprint)),

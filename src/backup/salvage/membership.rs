@@ -142,7 +142,7 @@ impl Membership {
         let number = |version: &Arc<Placement>| version.tag.number;
         let newest =
             clusters().max_by_key(|it| (it.versions.first().map(number), it.versions.len()));
-        let mut versions = newest.map(|cluster| cluster.versions.clone()).unwrap_or_default();
+        let mut versions = newest.map_or_default(|cluster| cluster.versions.clone());
         // A version cannot have retired unless each of its members had started to read a later one.
         let holds_back = |version: &Arc<Placement>| {
             sources.iter().zip(&standings).any(|(source, standing)| {

@@ -95,7 +95,7 @@ impl Goal {
         ring: &RingResponse,
         gave_way: Option<&GaveWay>,
     ) -> bool {
-        let live = status.change.as_ref().map(|change| change.live.as_slice()).unwrap_or_default();
+        let live = status.change.as_ref().map_or_default(|change| change.live.as_slice());
         let [only] = live else { return false };
         let number = |tag: &str| -> u32 {
             tag.split(':').next().and_then(|number| number.parse().ok()).unwrap_or(0)

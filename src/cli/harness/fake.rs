@@ -232,7 +232,7 @@ impl Kv for Server {
         let pages = (0..total).map(|at| {
             let entries = entries.iter().skip(at * PAGE_ENTRIES).take(PAGE_ENTRIES);
             let entries: Vec<_> = entries.cloned().collect();
-            let last = entries.last().map(|entry| entry.key.clone()).unwrap_or_default();
+            let last = entries.last().map_or_default(|entry| entry.key.clone());
             Ok(proto::ScanResponse {
                 entries,
                 page_token: if at + 1 == total { Bytes::new() } else { last },

@@ -48,7 +48,7 @@ async fn filter(current: Option<&Register>, args: &UpdateArgs) -> anyhow::Result
         .spawn()
         .with_context(|| format!("cannot run {name}"))?;
     let (mut stdin, stdout) = child.stdin.take().zip(child.stdout.take()).context("no pipes")?;
-    let input = current.map(|register| register.value.clone()).unwrap_or_default();
+    let input = current.map_or_default(|register| register.value.clone());
     // The command need not read its input, so a failed write is no error.
     tokio::spawn(async move { stdin.write_all(&input).await });
     let mut output = Vec::new();

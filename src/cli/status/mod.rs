@@ -290,10 +290,7 @@ fn print_refusals(refusals: &[RedisRefusal]) -> anyhow::Result<()> {
         };
         let (count, age) = (term::grouped(*count), coarse(*age_ms));
         say(&format!("  {count} {what} ({reason}), last {age} ago from {client}{}", who.concat()))?;
-        say(&format!(
-            "    {message}{}",
-            advice.map(|it| format!(" (see {it})")).unwrap_or_default()
-        ))?;
+        say(&format!("    {message}{}", advice.map_or_default(|it| format!(" (see {it})"))))?;
     }
     if is_full {
         say(&format!(

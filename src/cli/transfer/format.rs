@@ -65,7 +65,7 @@ impl Format {
             Self::GroupedTsv | Self::GroupedCsv => {
                 // The key stays, so that a release without groups imports the file too.
                 let item = item_of(&record.key);
-                let (group, sort) = item.map(|it| (it.group, it.sort)).unwrap_or_default();
+                let (group, sort) = item.map_or_default(|it| (it.group, it.sort));
                 let row = if self == Self::GroupedTsv { tsv::row } else { csv::row };
                 row(&[&record.key, &record.value, &group, &sort], out);
             }

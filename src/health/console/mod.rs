@@ -156,7 +156,7 @@ impl Report {
         let Repair { partitions, rebuilding, waits_for, whole, .. } =
             status.repair.clone().unwrap_or_default();
         Some(Self {
-            build: Build::of(report).map(|build| build.label()).unwrap_or_default(),
+            build: Build::of(report).map_or_default(|build| build.label()),
             uptime_ms: status.uptime_ms,
             hints: status.counters.unwrap_or_default().hints_held,
             partitions,

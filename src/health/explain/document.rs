@@ -57,11 +57,7 @@ impl<'a> Document<'a> {
                 name: &replica.name,
                 state,
                 rebuilding: replica.own.as_ref().is_ok_and(|own| own.rebuilding),
-                copy: replica
-                    .own
-                    .as_ref()
-                    .map(|own| CopyDocument::of(&own.held))
-                    .unwrap_or_default(),
+                copy: replica.own.as_ref().map_or_default(|own| CopyDocument::of(&own.held)),
             });
         let elsewhere = findings.elsewhere.iter().map(|copy| ElsewhereDocument {
             holder: &copy.holder,

@@ -109,7 +109,7 @@ async fn live(
         Err(TelemetryError::Twice(_)) => None,
         logs => Some(logs?),
     };
-    let traces = logs.as_ref().map(telemetry::Guard::traces).unwrap_or_default();
+    let traces = logs.as_ref().map_or_default(telemetry::Guard::traces);
     let node = Node::start(settings, prepared, ports.internal.listen()?, ports.gossip, traces)?;
     node.warm_up().await;
     // Together, so that a node whose probe says "ready" also accepts clients.

@@ -264,7 +264,7 @@ impl Inbox for Switchboard {
 
 impl Outlet for Switchboard {
     fn send(&self, to: NodeId, message: Bytes) {
-        let placement = self.host.view().map(|view| view.newest().tag()).unwrap_or_default();
+        let placement = self.host.view().map_or_default(|view| view.newest().tag());
         let synced = self.committer.announced();
         let header = Header { from: self.me, placement, synced, confirmed: false, trace: None };
         let packet = Packet { header, body: Body::Control(message) };

@@ -301,7 +301,7 @@ fn pager<B: DataPath>(backend: &B, selection: &Selection, position: &Position) -
 /// appended since.
 fn after_groups(entries: &[(Key, Record)]) -> Bytes {
     let Some(last) = entries.last().map(|it| it.0.bytes().clone()) else { return Bytes::new() };
-    group_prefix(&last).map(|it| end_marker(&it)).unwrap_or_default().max(last)
+    group_prefix(&last).map_or_default(|it| end_marker(&it)).max(last)
 }
 
 /// A position after practically all items of a group.

@@ -116,7 +116,7 @@ async fn read(
         return Err(Failure::before(Reason::QuorumNotReached));
     }
     let journal = page.entries.into_iter().find(|(key, _)| RegisterKey::is_journal(key));
-    Ok(journal.map(|(_, record)| record).unwrap_or_default())
+    Ok(journal.map_or_default(|(_, record)| record))
 }
 
 /// Selects only the journal.

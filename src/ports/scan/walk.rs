@@ -104,7 +104,7 @@ impl Walk {
             return Err(fields.into_status());
         };
         let asked = metadata.contains_key("grpc-timeout");
-        let whole = || Instant::now() + request::timeout(metadata, Duration::from_secs(86_400));
+        let whole = || Instant::now() + request::timeout(metadata, Duration::from_hours(24));
         let until = asked.then(whole);
         let proto::ScanRequest {
             keys_only, all_siblings, latest, skip_overruled, contexts, ..

@@ -255,7 +255,7 @@ impl Roster<'_> {
 fn unheard(name: &NodeName, id: Option<NodeId>) -> MemberReport {
     MemberReport {
         name: name.to_string(),
-        id: id.map(|id| id.to_string()).unwrap_or_default(),
+        id: id.map_or_default(|id| id.to_string()),
         internal_address: String::new(),
         client_address: String::new(),
         admin_address: String::new(),

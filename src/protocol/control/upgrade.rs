@@ -403,7 +403,7 @@ impl Upgrade {
 }
 
 fn features_of(peers: &Peers, id: NodeId) -> PeerFeatures {
-    peers.get(id).map(|peer| peer.features).unwrap_or_default()
+    peers.get(id).map_or_default(|peer| peer.features)
 }
 
 /// Closes the streams that a committed node must not keep. Their peers connect again, and then

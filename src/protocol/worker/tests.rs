@@ -428,7 +428,7 @@ impl Cluster {
             let node = index(to);
             if !self.nodes[node].down && !self.nodes[from].down {
                 let known = self.workers[from].cx.env.view();
-                let placement = known.map(|view| view.newest().tag()).unwrap_or_default();
+                let placement = known.map_or_default(|view| view.newest().tag());
                 let from = id(from);
                 self.says(node, from, placement, partition, message);
             }

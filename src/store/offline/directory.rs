@@ -30,7 +30,7 @@ pub(crate) enum OfflineError {
     Denied { path: PathBuf },
     #[error(
         "{path} is not a data directory: specify a node's node.data, which contains FORMAT and \
-         engine, or a forgotten-N inside it{}", example.as_ref().map(|it| format!(", such as {}", it.display())).unwrap_or_default()
+         engine, or a forgotten-N inside it{}", example.as_ref().map_or_default(|it| format!(", such as {}", it.display()))
     )]
     NotData { path: PathBuf, example: Option<PathBuf> },
     #[error(
@@ -82,7 +82,7 @@ impl OfflineStore {
         directory::check_not_newer(path).map_err(OfflineError::Newer)?;
 
         let identity = directory::stored_identity(path);
-        let secret = identity.as_ref().map(|(_, _, secret)| *secret).unwrap_or_default();
+        let secret = identity.as_ref().map_or_default(|(_, _, secret)| *secret);
         let mut current = Self::open(&path.join(directory::ENGINE), secret);
         current.path = path.into();
         match identity {
@@ -103,7 +103,7 @@ impl OfflineStore {
         // Earlier releases did not copy IDENTITY and MARK into it. A node keeps its secret.
         let own = directory::stored_identity(engine);
         let identity = own.clone().or_else(|| directory::stored_identity(&engine.join("..")));
-        let secret = identity.as_ref().map(|(_, _, secret)| *secret).unwrap_or_default();
+        let secret = identity.as_ref().map_or_default(|(_, _, secret)| *secret);
         let mut store = Self::open(engine, secret);
         store.is_quarantined = true;
         store.former_node = identity.map(|(_, name, _)| name);
@@ -177,7 +177,7 @@ impl OfflineStore {
         let last_commit = |keyspaces: &[Keyspace; 3]| {
             let stored = keyspaces[index(Space::Meta)].scan(COMMIT_KEY, false).next();
             let point = stored.and_then(|(_, value)| BatchPoint::decode(&value, secret).ok());
-            point.map(|it| it.point).unwrap_or_default()
+            point.map_or_default(|it| it.point)
         };
         let flushed = last_commit(&keyspaces).number;
         let replay = Replay::run(&journals, secret, flushed, |sequence, item| {

@@ -113,7 +113,7 @@ fn wanted(command: &clap::Command) -> BTreeSet<Kind> {
     if command.get_arguments().any(|argument| argument.get_id() == "output") {
         wanted.extend([Kind::Json, Kind::JsonError]);
     }
-    let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+    let help = command.get_after_help().map_or_default(ToString::to_string);
     let codes = help.split_once("Exit codes: ").map(|(_, rest)| rest.split("\n\n").next());
     for word in codes.flatten().unwrap_or_default().split([' ', '\n', '.', ',']) {
         wanted.extend(word.parse().ok().map(Kind::Exit));

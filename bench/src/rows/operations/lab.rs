@@ -22,7 +22,7 @@ use crate::stores::target::Target;
 use crate::usage;
 
 /// No step of a row takes as long, even at the lowest transfer rate.
-pub const PATIENCE: Duration = Duration::from_secs(1_200);
+pub const PATIENCE: Duration = Duration::from_mins(20);
 pub const MIB: f64 = 1_048_576.0;
 /// The setting for rows whose data must exceed the caches, or that run many nodes.
 pub const SMALLEST_BUDGET: (&str, &str) = ("COTERIE__MEMORY__BUDGET", "128MiB");

@@ -147,7 +147,7 @@ async fn run(lab: &mut Lab<'_>, running: &Running) -> anyhow::Result<[f64; 3]> {
     let redis = running.target(&shape).await?;
     let gets = async {
         let mut seconds = tokio::time::interval(Duration::from_secs(1));
-        for number in 0_u32.. {
+        for number in 0..=u32::MAX {
             seconds.tick().await;
             if let Err(status) =
                 redis.clients.link(0).get(format!("k{number}").into(), Quorum).await

@@ -102,7 +102,7 @@ impl Plan {
             threads: threads_of(self.nodes),
             more: format!(
                 "{}{}[storage]\ndurability = \"{}\"\n{security}",
-                self.zone(index).map(|it| format!("[node]\nzone = \"{it}\"\n")).unwrap_or_default(),
+                self.zone(index).map_or_default(|it| format!("[node]\nzone = \"{it}\"\n")),
                 self.redis.settings(self.first, index),
                 self.durability.as_str()
             ),

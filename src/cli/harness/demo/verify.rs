@@ -120,7 +120,7 @@ pub async fn testimony(key: &[u8], histories: &Histories, addresses: &[String]) 
 
 fn name_of(histories: &Histories, key: &[u8], value: u64) -> String {
     let attempts =
-        histories.get(key).map(crate::cli::harness::verdict::History::attempts).unwrap_or_default();
+        histories.get(key).map_or_default(crate::cli::harness::verdict::History::attempts);
     match attempts.iter().position(|attempt| attempt.value == value) {
         Some(at) => format!("write #{at} ({:?})", attempts[at].fate).to_lowercase(),
         None => "a value that was never written".to_owned(),

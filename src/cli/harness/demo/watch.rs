@@ -51,7 +51,7 @@ pub async fn seen(
     let look = |watcher| async move {
         while since.elapsed() < limit {
             let status = client.status(watcher).await;
-            let members = status.map(|status| status.members).unwrap_or_default();
+            let members = status.map_or_default(|status| status.members);
             let member = members.iter().find(|member| member.name == name);
             if member.is_some_and(|member| sight.is_seen(member)) {
                 return Some(since.elapsed());

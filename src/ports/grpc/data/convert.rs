@@ -146,7 +146,7 @@ pub(super) fn shown(
     let others = read.visible.len().saturating_sub(1);
     Ok(proto::GetResponse {
         found: last.is_some(),
-        value: last.map(|last| last.value.clone()).unwrap_or_default(),
+        value: last.map_or_default(|last| last.value.clone()),
         context: read.context(cluster, &asked.key, all_siblings).encode(),
         siblings: u32::try_from(others).unwrap_or(u32::MAX),
         expires_ms: last.and_then(|last| last.expiry).map_or(0, |expiry| expiry.0),

@@ -105,7 +105,7 @@ pub(super) async fn count<B: NodeApi>(
         }
     }
     call.traced.details.note_items(count);
-    let page_token = names.rest().map(|rest| selection.token(rest)).unwrap_or_default();
+    let page_token = names.rest().map_or_default(|rest| selection.token(rest));
     Ok(proto::CountResponse { count: count as u64, page_token, is_same_instant: false })
 }
 
@@ -207,7 +207,7 @@ impl Selection {
                 break;
             }
         }
-        Ok(query.rest().map(|rest| self.token(rest)).unwrap_or_default())
+        Ok(query.rest().map_or_default(|rest| self.token(rest)))
     }
 
     fn token(&self, rest: Range<Bytes>) -> Bytes {

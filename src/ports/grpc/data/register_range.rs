@@ -207,7 +207,7 @@ mod tests {
                 ..Default::default()
             };
             let selection = Selection::parse(&message, Form::Page).unwrap();
-            let token = last.map(|it| selection.token(it, ClusterId(1))).unwrap_or_default();
+            let token = last.map_or_default(|it| selection.token(it, ClusterId(1)));
             let query = selection.query_after(token, ClusterId(1)).unwrap();
             let is_covered =
                 query.is_some_and(|it| it.start <= key && it.end.is_none_or(|end| key < end));

@@ -263,7 +263,7 @@ mod tests {
 
     fn refusal(steps: Vec<proto::TransactStep>) -> String {
         let refused = parse(proto::TransactRequest { group: "g".into(), steps }, 1 << 20).err();
-        refused.map(|status| status.message().to_owned()).unwrap_or_default()
+        refused.map_or_default(|status| status.message().to_owned())
     }
 
     #[test]

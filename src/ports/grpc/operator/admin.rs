@@ -205,7 +205,7 @@ pub(crate) fn locate(
         let known = status.members.iter().find(|known| known.name == name);
         proto::Place {
             name: name.to_owned(),
-            client_address: known.map(|known| known.client_address.clone()).unwrap_or_default(),
+            client_address: known.map_or_default(|known| known.client_address.clone()),
             reachable: name == view.name.as_str() || known.is_some_and(|known| known.reachable),
         }
     };

@@ -37,7 +37,7 @@ pub(super) async fn give<B: Administration>(
     match answer.unwrap_or_else(|_| silent()) {
         Ok(Agreed { placement }) => Ok(proto::OrderResponse {
             name: backend.status().name,
-            tag: placement.map(|tag| tag.to_string()).unwrap_or_default(),
+            tag: placement.map_or_default(|tag| tag.to_string()),
         }),
         Err(refusal) => Err(refused(&refusal)),
     }

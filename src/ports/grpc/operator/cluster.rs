@@ -167,7 +167,7 @@ pub(crate) async fn report<B: NodeApi>(
         let request = Request::new(proto::InspectRequest { key: request.key });
         inspect = Some(admin.inspect(request).await?.into_inner());
     }
-    let hidden = inspect.as_ref().map(|found| found.hidden.clone()).unwrap_or_default();
+    let hidden = inspect.as_ref().map_or_default(|found| found.hidden.clone());
     let features = upgrade.feature_level(Request::new(proto::FeatureLevelRequest {})).await?;
     Ok(NodeReport {
         features: Some(features.into_inner()),

@@ -83,9 +83,9 @@ async fn report(backend: &impl Administration) -> Result<HealingReport, Status> 
         has_majority: has_majority(backend),
         after_ms: own.map_or(0, |it| it.after_ms),
         hold_ms: own.map_or(0, |it| it.hold_ms),
-        state: activity.map(|it| it.state.clone()).unwrap_or_default(),
-        guard: activity.map(|it| it.guard.clone()).unwrap_or_default(),
-        activity: activity.map(|it| it.text.clone()).unwrap_or_default(),
+        state: activity.map_or_default(|it| it.state.clone()),
+        guard: activity.map_or_default(|it| it.guard.clone()),
+        activity: activity.map_or_default(|it| it.text.clone()),
         removed: own.iter().flat_map(|it| &it.removed).map(|it| it.name.clone()).collect(),
         waiting_joins: fresh().flat_map(|status| status.waiting_joins.clone()).collect(),
     })

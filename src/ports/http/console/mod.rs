@@ -149,7 +149,7 @@ async fn encoded_state(backend: &impl NodeApi) -> Bytes {
 }
 
 async fn top<B: NodeApi>(State(backend): State<B>, grant: Option<Extension<Grant>>) -> Response {
-    let grant = grant.map(|grant| grant.0).unwrap_or_default();
+    let grant = grant.map_or_default(|grant| grant.0);
     let found = diagnostics::top(&backend, top::report::DEFAULT_ROWS, &grant).await;
     Json(top::document::document(&found)).into_response()
 }

@@ -184,7 +184,7 @@ impl Pipeline {
         for (request, mut returned) in round.iter().zip(returned) {
             let has_failed = returned.failure().is_some();
             if let Returned::Ordered(answer) = &mut returned {
-                let receivers = answer.extras.take().map(|it| it.receivers).unwrap_or_default();
+                let receivers = answer.extras.take().map_or_default(|it| it.receivers);
                 commits.push((request, Commit { version: answer.version, receivers }));
             }
             self.end_request(request, returned);

@@ -166,7 +166,7 @@ pub(super) fn subject_of(command: &Command, args: &[Bytes], database: u8) -> Sub
     let pattern = match command.name {
         "keys" => Some(args[1].clone()),
         "scan" => {
-            let given = args[2..].chunks_exact(2).rfind(|option| is(&option[0], "match"));
+            let given = args[2..].as_chunks::<2>().0.iter().rfind(|option| is(&option[0], "match"));
             Some(given.map_or(Bytes::from_static(b"*"), |option| option[1].clone()))
         }
         _ => None,

@@ -249,7 +249,9 @@ impl Decoder<'_> {
                     return Ok(Value::String(self.lua.create_string(out)?));
                 }
                 rest @ [b'\\', b'u', ..] => {
-                    let mut chars = char::decode_utf16(rest.chunks_exact(6).map_while(code_unit));
+                    let mut chars = char::decode_utf16(
+                        rest.as_chunks::<6>().0.iter().copied().map_while(code_unit),
+                    );
                     let Some(Ok(it)) = chars.next() else { break "invalid unicode escape code" };
                     out.extend(it.encode_utf8(&mut [0; 4]).bytes());
                     6 * it.len_utf16()
@@ -270,7 +272,7 @@ impl Decoder<'_> {
     }
 }
 
-fn code_unit(escape: &[u8]) -> Option<u16> {
+fn code_unit(escape: [u8; 6]) -> Option<u16> {
     let digits = escape.strip_prefix(b"\\u").filter(|digits| digits[0] != b'+')?;
     u16::from_str_radix(str::from_utf8(digits).ok()?, 16).ok()
 }

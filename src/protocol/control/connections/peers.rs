@@ -354,7 +354,7 @@ impl Peers {
 
     /// Closes all streams of a peer.
     pub(crate) fn disconnect(&mut self, env: &mut Env, id: NodeId, rejection: &Rejection) {
-        for conn in self.get(id).map(|peer| peer.conns.clone()).unwrap_or_default() {
+        for conn in self.get(id).map_or_default(|peer| peer.conns.clone()) {
             self.on_broken(conn, env.now.mono);
             self.reject(env, conn, rejection);
         }

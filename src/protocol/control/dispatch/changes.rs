@@ -66,7 +66,7 @@ impl Control {
                 self.discovery.save_later(admission.name);
             }
         }
-        let log = topology.cluster().map(Cluster::log_to_push).unwrap_or_default();
+        let log = topology.cluster().map_or_default(Cluster::log_to_push);
         for id in recipients {
             peers.push(env, id, log.clone());
         }

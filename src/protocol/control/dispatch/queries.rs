@@ -169,11 +169,10 @@ impl Control {
             generation: self.env.identity.generation.0,
             boot: self.env.identity.boot.to_string(),
             cluster_name: self.env.config.cluster_name.clone(),
-            cluster_id: self.cluster().map(|id| id.to_string()).unwrap_or_default(),
+            cluster_id: self.cluster().map_or_default(|id| id.to_string()),
             placement_number: placement.map_or(0, |placement| placement.tag.number),
             placement_hash: placement
-                .map(|placement| format!("{:016x}", placement.tag.hash))
-                .unwrap_or_default(),
+                .map_or_default(|placement| format!("{:016x}", placement.tag.hash)),
             founding: self.not_ready().unwrap_or_else(|| "founded".to_owned()),
             members: self.members(now),
             differences: roster.differences(now),

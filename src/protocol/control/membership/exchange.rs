@@ -70,7 +70,7 @@ impl Sections<'_> {
     /// The reply to a message that has been applied. `ring` is the topology's part of it.
     pub(crate) fn answer_push(&self, push: &Push, ring: Push) -> Option<Push> {
         let mut answer =
-            push.digests.map(|theirs| self.differing(self.digests(), theirs)).unwrap_or_default();
+            push.digests.map_or_default(|theirs| self.differing(self.digests(), theirs));
         if let Some(versions) = &push.versions {
             answer.views = self.views.newer_than(versions);
             if push.digests.is_some() && self.views.lacks(versions) {
@@ -94,7 +94,7 @@ impl Sections<'_> {
             promises: (mine.promises != theirs.promises).then(|| self.promises.clone()),
             trackers: (mine.trackers != theirs.trackers).then(|| self.topology.trackers()),
             placements: placements.unwrap_or_default(),
-            ..cluster.map(Cluster::to_push).unwrap_or_default()
+            ..cluster.map_or_default(Cluster::to_push)
         }
     }
 

@@ -173,7 +173,7 @@ impl Topology {
     }
 
     pub(crate) fn newest_tag(&self) -> PlacementTag {
-        self.newest().map(|version| version.tag).unwrap_or_default()
+        self.newest().map_or_default(|version| version.tag)
     }
 
     pub(crate) fn read_version(&self) -> Option<&Arc<Placement>> {

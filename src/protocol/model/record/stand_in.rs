@@ -15,7 +15,7 @@ impl Record {
     /// What replaces `value` in a sibling that `request` wrote.
     pub fn stand_in(request: Option<RequestId>, value: &[u8]) -> Bytes {
         let fingerprint = request.map(|request| Fingerprint::new(request, Some(value)));
-        fingerprint.map(|it| Bytes::copy_from_slice(&it.to_bytes())).unwrap_or_default()
+        fingerprint.map_or_default(|it| Bytes::copy_from_slice(&it.to_bytes()))
     }
 
     /// Replaces every value with its stand-in.

@@ -26,8 +26,7 @@ pub struct Journal {
 
 impl Journal {
     pub fn of(record: &Record) -> Result<Self, DecodeError> {
-        let mut r =
-            Reader::new(RegisterState::of(record).value.map(|it| it.bytes).unwrap_or_default());
+        let mut r = Reader::new(RegisterState::of(record).value.map_or_default(|it| it.bytes));
         let mut entries = Vec::new();
         while !r.is_at_end() {
             let key = Key::new(r.bytes()?).ok().and_then(RegisterKey::from_stored);

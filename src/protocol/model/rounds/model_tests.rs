@@ -194,7 +194,7 @@ impl Model {
             if refused || node.hint.as_ref().is_some_and(|hint| hint.0 != target) {
                 return false;
             }
-            let held = node.hint.take().map(|hint| hint.1).unwrap_or_default();
+            let held = node.hint.take().map_or_default(|hint| hint.1);
             node.hint = Some((target, held.merge(&write.record)));
             return true;
         }

@@ -161,7 +161,7 @@ mod tests {
                 let end = page.last().map(|(key, _)| key.clone()).filter(|_| !done);
                 let inside = page.iter().filter(|(key, _)| leaves.contains(leaf_of(key)));
                 let held = inside.map(|(key, s)| (key.clone(), s.as_ref().unwrap().hash())).collect();
-                let from = after.as_ref().map(|key: &Key| key.bytes().clone()).unwrap_or_default();
+                let from = after.as_ref().map_or_default(|key: &Key| key.bytes().clone());
                 let round = RoundNumber(1);
                 let range = SyncRange { round, leaves, after: from, end: end.clone(), held };
                 let (page, done) = behind(&other, &after, their_page);

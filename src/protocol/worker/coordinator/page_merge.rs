@@ -82,7 +82,7 @@ fn merge_copies<'a>(
             Some((record, first, equal)) => (record.merge(&open()?), first, equal),
         });
     }
-    Ok(merged.map(|(record, _, equal)| (record, equal)).unwrap_or_default())
+    Ok(merged.map_or_default(|(record, _, equal)| (record, equal)))
 }
 
 #[cfg(test)]

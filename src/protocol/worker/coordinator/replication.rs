@@ -530,5 +530,5 @@ fn hint_holders(route: &Route, place: usize, cx: &Context) -> Vec<NodeId> {
 }
 
 fn newest_placement(env: &Env) -> PlacementTag {
-    env.view().map(|view| view.newest().tag()).unwrap_or_default()
+    env.view().map_or_default(|view| view.newest().tag())
 }

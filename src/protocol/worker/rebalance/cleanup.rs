@@ -116,7 +116,7 @@ impl Cleanup {
         };
         let Some(cursor) = &mut self.cursor else { return };
         let (mut bytes, records, space) = (0, page.entries.len(), cursor.space);
-        cursor.after = page.entries.last().map(|(key, _)| key.clone()).unwrap_or_default();
+        cursor.after = page.entries.last().map_or_default(|(key, _)| key.clone());
         if records == 0 && space == Space::Records {
             cursor.space = Space::Meta;
             return cursor.read(cx);

@@ -38,7 +38,7 @@ impl ProgressTracker {
             .filter(|epoch| *epoch < newest_since)
             .fold((u64::MAX, 0), |(oldest, count), epoch| (oldest.min(epoch), count + 1));
         let known = self.since.iter().take_while(|(_, since)| *since <= oldest).last();
-        (known.or(self.since.first()).map(|(tag, _)| *tag).unwrap_or_default(), count)
+        (known.or(self.since.first()).map_or_default(|(tag, _)| *tag), count)
     }
 
     /// The oldest version that is still read, and the number of reads of superseded versions.

@@ -191,7 +191,7 @@ impl PartitionRebuild {
             // A rolled-back copy reports no GC state until now, so a replica that was rebuilt from it
             // sooner has not learned which rounds it has missed.
             let restored = cx.env.view().filter(|view| view.has_past);
-            for node in restored.map(|view| view.other_replicas(partition)).unwrap_or_default() {
+            for node in restored.map_or_default(|view| view.other_replicas(partition)) {
                 cx.notify_if_behind(node, partition, RoundNumber::default());
             }
             // Operators see one partition for both key spaces.

@@ -54,7 +54,7 @@ impl Restamps {
         let Some(&partition) = self.partitions.last() else { return false };
         let page = page.unwrap_or(Page { entries: Vec::new(), done: true });
         let last = page.entries.last().filter(|_| !page.done);
-        self.after = last.map(|(key, _)| key.slice(size_of::<Partition>()..)).unwrap_or_default();
+        self.after = last.map_or_default(|(key, _)| key.slice(size_of::<Partition>()..));
         if self.after.is_empty() {
             self.partitions.pop();
         }

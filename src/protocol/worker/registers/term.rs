@@ -472,7 +472,7 @@ impl Term {
     }
 
     fn start_due_batches(&mut self, shared: &mut Shared<'_>, cx: &mut Context) {
-        for key in self.turns.as_mut().map(|it| it.take_due_keys()).unwrap_or_default() {
+        for key in self.turns.as_mut().map_or_default(|it| it.take_due_keys()) {
             self.keys.entry(key.clone()).or_default();
             self.start_batch(&key, shared, cx);
         }

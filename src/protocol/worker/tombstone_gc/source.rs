@@ -103,7 +103,7 @@ pub fn on_page(read: SweepRead, page: Page, cx: &mut Context) -> Option<Found> {
 /// The times under which the due index must list a loaded record.
 pub fn indexed_times(id: &RecordId, cx: &Context) -> DueTimes {
     let record = id.hint_for.is_none().then(|| cx.store.record(id)).flatten();
-    record.map(|record| due_index::due_times(&record, &cx.env)).unwrap_or_default()
+    record.map_or_default(|record| due_index::due_times(&record, &cx.env))
 }
 
 impl Item {

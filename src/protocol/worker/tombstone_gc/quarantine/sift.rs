@@ -193,7 +193,7 @@ impl Sift {
         let range = SyncRange {
             round: cx.gc.own_round(self.partition),
             leaves: LeafSet::ALL,
-            after: self.cursor.as_ref().map(|key| key.bytes().clone()).unwrap_or_default(),
+            after: self.cursor.as_ref().map_or_default(|key| key.bytes().clone()),
             end: Some(batch.end.clone()),
             held: batch.unmatched.iter().filter_map(hash_of).collect(),
         };
