@@ -1,7 +1,7 @@
 //! Contexts: what a client has read, given back with its next write.
 //!
 //! To a client a context is an opaque string. Inside are the cluster's id, the key's hash, the
-//! version vector that was read with any cutoffs, and a checksum: a context that was forged, damaged or taken
+//! [`Seen`] of the read, and a checksum: a context that was forged, damaged or taken
 //! from another key or cluster is refused before it can make a write supersede what its writer
 //! never saw.
 
@@ -66,14 +66,14 @@ impl Context {
     pub fn encode(&self) -> Bytes {
         // With the exact capacity, `freeze` needs no second allocation.
         let mut out = BytesMut::with_capacity(
-            FIXED_BYTES + self.seen.encoded_len() + self.seen.cutoffs_len(),
+            FIXED_BYTES + self.seen.encoded_len() + self.seen.heritage_len(),
         );
         out.put_u8(FORMAT);
         out.put_u128_le(self.cluster.0);
         out.put_u64_le(self.key_hash);
-        encode_listed(&TWO_FLAGS, (self.partial, self.seen.has_cutoffs()), &mut out);
+        encode_listed(&TWO_FLAGS, (self.partial, self.seen.has_heritage()), &mut out);
         self.seen.encode(&mut out);
-        self.seen.encode_cutoffs(&mut out);
+        self.seen.encode_heritage(&mut out);
         out.put_crc();
         out.freeze()
     }
@@ -107,9 +107,9 @@ impl Context {
         }
         let cluster = ClusterId(reader.u128()?);
         let key_hash = reader.u64()?;
-        let (partial, has_cutoffs) = decode_listed(&TWO_FLAGS, &mut reader)?;
+        let (partial, has_heritage) = decode_listed(&TWO_FLAGS, &mut reader)?;
         let seen =
-            Seen::decode_cutoffs(VersionVector::decode(&mut reader)?, has_cutoffs, &mut reader)?;
+            Seen::decode_heritage(VersionVector::decode(&mut reader)?, has_heritage, &mut reader)?;
         reader.end()?;
         Ok(Self { cluster, key_hash, partial, seen })
     }

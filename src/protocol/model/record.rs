@@ -29,8 +29,9 @@ use bytes::{BufMut, Bytes, BytesMut};
 use smallvec::SmallVec;
 
 pub use self::conflict::Conflict;
-pub(crate) use self::cutoff::Cutoffs;
+use self::cutoff::Cutoffs;
 pub use self::freed::FREED_BYTES_MIN;
+pub(crate) use self::history::Heritage;
 pub use self::history::{Fingerprint, REPLACES_MAX};
 use self::history::{Histories, History, Lineage};
 pub use self::seen::Seen;
@@ -228,8 +229,8 @@ impl Record {
         record
     }
 
-    /// Sets the cutoffs of the sibling that was just written. It also inherits those of its context.
-    pub(crate) fn set_cutoffs(&mut self, dot: Dot, is_sloppy: bool, of_context: Cutoffs) {
+    /// Sets the cutoffs of the sibling that was just written. It also inherits what its context hands on.
+    pub(crate) fn set_cutoffs(&mut self, dot: Dot, is_sloppy: bool, heritage: Option<&Heritage>) {
         let is_delete = self.siblings.iter().any(|it| it.dot == dot && it.value().is_none());
         let history = self.lineage().history(dot);
         let own = match (history.is_plain(), is_sloppy) {
@@ -237,8 +238,7 @@ impl Record {
             (false, true) => Cutoffs::SLOPPY_UPDATE,
             (false, false) => Cutoffs::NONE,
         };
-        let own = own.inherit(of_context);
-        if own == Cutoffs::NONE {
+        if own == Cutoffs::NONE && heritage.is_none() {
             return;
         }
         let at = self.histories.partition_point(|(other, _)| *other < dot);
@@ -247,6 +247,7 @@ impl Record {
         }
         let history = &mut self.histories[at].1;
         history.cutoffs = own.inherit(history.cutoffs);
+        heritage.into_iter().for_each(|it| history.inherit(it));
     }
 
     /// Whether any sibling has a history, which record format 1 cannot hold.
@@ -539,7 +540,7 @@ pub(crate) mod tests {
                     ),
                 };
                 if id > 1 {
-                    replicas[at].set_cutoffs(dot, id == 2, Cutoffs::NONE);
+                    replicas[at].set_cutoffs(dot, id == 2, None);
                 }
             }
             replicas

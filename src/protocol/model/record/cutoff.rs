@@ -25,7 +25,7 @@ const IS_SLOPPY_UPDATE: u8 = 4;
 
 /// How timestamps order a sibling against the writes that it did not see. A stamp of zero hides nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) struct Cutoffs {
+pub(super) struct Cutoffs {
     /// The last sloppy write without a context or a read of a majority that the sibling is or has replaced.
     sloppy_write: Stamp,
     /// The same for all deletes without a context.
@@ -120,7 +120,7 @@ mod tests {
     }
 
     fn with_cutoffs(mut record: Record, is_sloppy: bool) -> Record {
-        record.set_cutoffs(record.siblings()[0].dot, is_sloppy, Cutoffs::NONE);
+        record.set_cutoffs(record.siblings()[0].dot, is_sloppy, None);
         record
     }
 
@@ -182,7 +182,7 @@ mod tests {
         let sibling = attempt(9, 20, "again");
         let (dot, mut record) =
             (sibling.dot, base.write_with_history(Some(context), true, sibling));
-        record.set_cutoffs(dot, false, context.cutoffs_beyond(base));
+        record.set_cutoffs(dot, false, context.heritage_beyond(base));
         record
     }
 
@@ -195,6 +195,15 @@ mod tests {
         let token = Context { cluster, key_hash, partial: false, seen: delete.context() }.encode();
         let context = Context::decode(token, cluster, &key).unwrap().seen;
         assert_eq!(read(&update_elsewhere(&old, &context), &delete), (vec![20], false));
+    }
+
+    #[test]
+    fn a_context_hides_the_stray_attempt_of_a_deleted_update() {
+        let [stray, acknowledged] =
+            [3, 4].map(|at| update(&Record::default(), attempt(1, at, "u")));
+        let delete =
+            with_cutoffs(acknowledged.write_with_history(None, true, attempt(2, 5, "")), false);
+        assert_eq!(read(&update_elsewhere(&stray, &delete.context()), &delete), (vec![20], false));
     }
 
     #[test]

@@ -48,6 +48,14 @@ pub(super) struct History {
     pub(super) cutoffs: Cutoffs,
 }
 
+/// What a context hands on from the siblings that it covers, because the coordinator of its write may
+/// never receive them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Heritage {
+    pub(super) cutoffs: Cutoffs,
+    replaces: Vec<Fingerprint>,
+}
+
 /// What a write was based on, and so how far its list can be trusted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[repr(u8)]
@@ -111,6 +119,12 @@ impl History {
         matches!(self.basis, Basis::Blind | Basis::BlindOverBlind)
     }
 
+    pub(super) fn inherit(&mut self, heritage: &Heritage) {
+        self.cutoffs = self.cutoffs.inherit(heritage.cutoffs);
+        let merged = merge_lists(&[&self.replaces, &heritage.replaces]);
+        self.replaces = merged.take(LISTED_MAX).collect();
+    }
+
     /// Lists `alias` too, if `request` is listed.
     pub(super) fn add_alias(&mut self, request: Fingerprint, alias: Fingerprint) {
         if self.replaces.contains(&request) {
@@ -144,6 +158,27 @@ impl History {
     }
 }
 
+impl Heritage {
+    pub(super) fn encoded_len(&self) -> usize {
+        self.cutoffs.encoded_len() + 1 + 8 * self.replaces.len()
+    }
+
+    pub(super) fn encode(&self, out: &mut impl Write) {
+        self.cutoffs.encode(out);
+        out.varint(self.replaces.len() as u64);
+        self.replaces.iter().for_each(|request| out.put_u64_le(request.0));
+    }
+
+    pub(super) fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
+        let (cutoffs, count) = (Cutoffs::decode(reader)?, reader.count(8)?);
+        if cutoffs == Cutoffs::NONE || count > REPLACES_DECODED_MAX.into() {
+            return Err(DecodeError::Malformed("cutoffs"));
+        }
+        let replaces = (0..count).map(|_| reader.u64().map(Fingerprint));
+        Ok(Self { cutoffs, replaces: replaces.collect::<Result<_, _>>()? })
+    }
+}
+
 impl<'a> Lineage<'a> {
     /// The history of a new write that supersedes `covered`.
     pub(super) fn next(
@@ -166,8 +201,16 @@ impl<'a> Lineage<'a> {
         History { basis, replaces: self.replaced_by(&superseded), freed: None, cutoffs }
     }
 
+    /// Nothing without cutoffs, so that the context of a key that was never deleted stays short.
+    pub(super) fn heritage(self) -> Option<Heritage> {
+        let siblings = self.unreplaced();
+        let cutoffs = Some(self.cutoffs_of(&siblings)).filter(|it| *it != Cutoffs::NONE)?;
+        let lists: SmallVec<_, 1> = siblings.iter().rev().map(|it| self.list_of(it)).collect();
+        Some(Heritage { cutoffs, replaces: merge_lists(&lists).take(LISTED_MAX).collect() })
+    }
+
     /// What a write inherits that supersedes these siblings.
-    pub(super) fn cutoffs_of(self, siblings: &[&Sibling]) -> Cutoffs {
+    fn cutoffs_of(self, siblings: &[&Sibling]) -> Cutoffs {
         let cutoffs = siblings.iter().map(|it| self.history(it.dot).cutoffs);
         cutoffs.fold(Cutoffs::NONE, Cutoffs::inherit)
     }
@@ -310,7 +353,7 @@ impl<'a> Lineage<'a> {
 
 /// Interleaves lists that are each newest first. A request that several lists share ranks as old as
 /// the list that knows most writes after it, so a stale list cannot displace newer requests.
-fn merge_lists(lists: &[&[Fingerprint]]) -> impl Iterator<Item = Fingerprint> {
+fn merge_lists(lists: &[&[Fingerprint]]) -> impl Iterator<Item = Fingerprint> + use<> {
     let mut ages = SmallVec::<(Fingerprint, usize), LISTED_MAX>::new();
     // The second pass applies to the first lists what the later ones have shown.
     for list in lists.iter().chain(lists) {

@@ -2,67 +2,62 @@
 
 use std::ops::Deref;
 
-use super::cutoff::Cutoffs;
-use super::{Record, VersionVector};
+use super::{Heritage, Record, VersionVector};
 use crate::protocol::wire::codec::{DecodeError, Reader, Write};
 
-/// The dots that a write supersedes, and the [cutoffs](super::cutoff) of those siblings. The write's
-/// coordinator may never receive the siblings, and must inherit their cutoffs all the same.
+/// The dots that a write supersedes, and what it inherits from those siblings.
+///
+/// The two parts are encoded separately. A flag announces the second, and is never set below feature level 8.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Seen {
     dots: VersionVector,
-    cutoffs: Cutoffs,
+    heritage: Option<Box<Heritage>>,
 }
 
 impl Record {
     /// What a reader of this record has seen.
     #[must_use]
     pub fn context(&self) -> Seen {
-        let lineage = self.lineage();
-        Seen { dots: self.seen.clone(), cutoffs: lineage.cutoffs_of(&lineage.unreplaced()) }
+        Seen { dots: self.seen.clone(), heritage: self.lineage().heritage().map(Box::new) }
     }
 }
 
 impl Seen {
-    /// The cutoffs that a write over `base` cannot inherit from it. If `base` has seen as much, it
-    /// knows better: the reader may have met a late attempt of a delete that was long replaced.
-    pub(crate) fn cutoffs_beyond(&self, base: &Record) -> Cutoffs {
-        if base.seen.covers_all(&self.dots) { Cutoffs::NONE } else { self.cutoffs }
+    /// What a write over `base` cannot inherit from it. If `base` has seen as much, it knows better:
+    /// the reader may have met a late attempt of a delete that was long replaced.
+    pub(crate) fn heritage_beyond(&self, base: &Record) -> Option<&Heritage> {
+        self.heritage.as_deref().filter(|_| !base.seen.covers_all(&self.dots))
     }
 
-    /// An encoding announces them in a flag, which is never set below feature level 8.
-    pub(crate) fn has_cutoffs(&self) -> bool {
-        self.cutoffs != Cutoffs::NONE
+    pub(crate) fn has_heritage(&self) -> bool {
+        self.heritage.is_some()
     }
 
-    pub(crate) fn cutoffs_len(&self) -> usize {
-        self.cutoffs.encoded_len()
+    pub(crate) fn heritage_len(&self) -> usize {
+        self.heritage.as_deref().map_or(0, Heritage::encoded_len)
     }
 
-    /// Writes nothing if it has none.
-    pub(crate) fn encode_cutoffs(&self, out: &mut impl Write) {
-        if self.has_cutoffs() {
-            self.cutoffs.encode(out);
-        }
+    pub(crate) fn encode_heritage(&self, out: &mut impl Write) {
+        self.heritage.as_deref().into_iter().for_each(|it| it.encode(out));
     }
 
-    /// Reads the cutoffs that belong to `dots`, if a flag has announced any.
-    pub(crate) fn decode_cutoffs(
+    /// Reads the heritage that belongs to `dots`, if the flag has announced one.
+    pub(crate) fn decode_heritage(
         dots: VersionVector,
-        has_cutoffs: bool,
+        has_heritage: bool,
         reader: &mut Reader,
     ) -> Result<Self, DecodeError> {
-        let cutoffs = if has_cutoffs { Cutoffs::decode(reader)? } else { Cutoffs::NONE };
-        let seen = Self { dots, cutoffs };
-        (seen.has_cutoffs() == has_cutoffs && cutoffs.latest() <= seen.highest())
-            .then_some(seen)
-            .ok_or(DecodeError::Malformed("cutoffs"))
+        let heritage = has_heritage.then(|| Heritage::decode(reader).map(Box::new)).transpose()?;
+        if heritage.as_ref().is_some_and(|it| it.cutoffs.latest() > dots.highest()) {
+            return Err(DecodeError::Malformed("cutoffs"));
+        }
+        Ok(Self { dots, heritage })
     }
 }
 
 impl From<VersionVector> for Seen {
     fn from(dots: VersionVector) -> Self {
-        Self { dots, cutoffs: Cutoffs::NONE }
+        Self { dots, heritage: None }
     }
 }
 

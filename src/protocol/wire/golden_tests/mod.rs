@@ -17,7 +17,7 @@ use super::message::{Body, ForwardAnswer, Header, Packet, PeerMessage, Placement
 use crate::base::types::{ClusterId, CommitNumber, Mono, NodeId, TraceContext};
 use crate::protocol::model::context::Context;
 use crate::protocol::model::quorum::QuorumKind;
-use crate::protocol::model::record::{Cutoffs, Record, Sealed, VersionVector};
+use crate::protocol::model::record::{Record, Sealed, VersionVector};
 use crate::protocol::ring::placement::{Member, Placement};
 
 /// Checks each sample against its line of `fixture`, which is hexadecimal, in both directions.
@@ -95,8 +95,8 @@ fn forwarded_contexts_and_receipts_keep_their_cutoffs() {
     let sibling = siblings().remove(0);
     let (dot, mut record) =
         (sibling.dot, Record::default().write_with_history(None, false, sibling));
-    record.set_cutoffs(dot, true, Cutoffs::default());
-    assert!(record.context().has_cutoffs());
+    record.set_cutoffs(dot, true, None);
+    assert!(record.context().has_heritage());
     for packet in packets(peer_messages(&record)) {
         assert_eq!(Packet::decode(encoded(&packet)).unwrap(), packet);
     }

@@ -456,11 +456,11 @@ fn encode_forward(tag: u8, forward: &ForwardRequest, out: &mut impl Write) {
     if let Some(ttl) = put.ttl_ms {
         out.put_u64_le(ttl);
     }
-    let has_cutoffs = put.context.as_ref().is_some_and(Seen::has_cutoffs);
-    encode_listed(&TWO_FLAGS, (put.context.is_some(), has_cutoffs), out);
+    let has_heritage = put.context.as_ref().is_some_and(Seen::has_heritage);
+    encode_listed(&TWO_FLAGS, (put.context.is_some(), has_heritage), out);
     if let Some(context) = &put.context {
         context.encode(out);
-        context.encode_cutoffs(out);
+        context.encode_heritage(out);
     }
     out.bool(put.request.is_some());
     if let Some(request) = &put.request {
@@ -500,8 +500,8 @@ fn decode_forward(r: &mut Reader) -> Result<ForwardRequest, DecodeError> {
 
 fn decode_context(r: &mut Reader) -> Result<Option<Seen>, DecodeError> {
     match decode_listed(&TWO_FLAGS, r)? {
-        (true, has_cutoffs) => {
-            Seen::decode_cutoffs(VersionVector::decode(r)?, has_cutoffs, r).map(Some)
+        (true, has_heritage) => {
+            Seen::decode_heritage(VersionVector::decode(r)?, has_heritage, r).map(Some)
         }
         (false, false) => Ok(None),
         (false, true) => Err(DecodeError::Malformed("cutoffs")),
@@ -511,8 +511,8 @@ fn decode_context(r: &mut Reader) -> Result<Option<Seen>, DecodeError> {
 fn encode_receipt(receipt: &Receipt, out: &mut impl Write) {
     encode_dot(receipt.dot, out);
     receipt.seen.encode(out);
-    encode_listed(&TWO_FLAGS, (receipt.partial, receipt.seen.has_cutoffs()), out);
-    receipt.seen.encode_cutoffs(out);
+    encode_listed(&TWO_FLAGS, (receipt.partial, receipt.seen.has_heritage()), out);
+    receipt.seen.encode_heritage(out);
     encode_names(&receipt.homes, out);
     encode_names(&receipt.hints, out);
     out.put_u32_le(receipt.placement);
@@ -520,10 +520,10 @@ fn encode_receipt(receipt: &Receipt, out: &mut impl Write) {
 
 fn decode_receipt(r: &mut Reader) -> Result<Receipt, DecodeError> {
     let (dot, dots) = (decode_dot(r)?, VersionVector::decode(r)?);
-    let (partial, has_cutoffs) = decode_listed(&TWO_FLAGS, r)?;
+    let (partial, has_heritage) = decode_listed(&TWO_FLAGS, r)?;
     Ok(Receipt {
         dot,
-        seen: Seen::decode_cutoffs(dots, has_cutoffs, r)?,
+        seen: Seen::decode_heritage(dots, has_heritage, r)?,
         partial,
         homes: list(r, 2, decode_name)?,
         hints: list(r, 2, decode_name)?,

@@ -174,12 +174,8 @@ impl ClientWrite {
             base.write_with_history(self.put.context.as_deref(), checked, sibling)
         };
         if cx.env.has_level(FeatureLevel(8)) && !cx.env.has(SeededDefect::SloppyDeleteLoses) {
-            let of_context = self.put.context.as_ref().map(|it| it.cutoffs_beyond(base));
-            record.set_cutoffs(
-                dot,
-                self.quorum == QuorumKind::Sloppy,
-                of_context.unwrap_or_default(),
-            );
+            let heritage = self.put.context.as_ref().and_then(|it| it.heritage_beyond(base));
+            record.set_cutoffs(dot, self.quorum == QuorumKind::Sloppy, heritage);
         }
         if let DotKind::After(offer) = kind {
             let mut covered = VersionVector::default();
