@@ -3,6 +3,7 @@
 use coterie::base::linearizability::{Call, Change, Condition, Input, Output};
 use coterie::protocol::model::register::{self, Answer, Operation, RegisterError, Status, Write};
 
+use crate::model::clock::Time;
 use crate::model::history::RegisterCall;
 use crate::world::state::World;
 
@@ -21,6 +22,8 @@ pub(crate) struct Guarantees {
 pub(super) struct Observed<'a> {
     pub(super) world: &'a World,
     pub(super) guarantees: Guarantees,
+    /// No answer counts from this time on.
+    pub(super) until: Time,
 }
 
 impl Observed<'_> {
@@ -29,7 +32,8 @@ impl Observed<'_> {
     pub(super) fn outcome(self, record: &RegisterCall) -> Option<(u64, Option<&Answer>)> {
         let operation = &record.request.operation;
         let is_settled = self.guarantees.settling || operation.needs_turn();
-        Some(match &record.end {
+        Some(match record.end.as_ref().filter(|(end, _)| *end < self.until) {
+            _ if record.begin >= self.until => return None,
             Some((end, Some(Ok(answer)))) => (*end, Some(answer)),
             _ if !operation.is_write() => return None,
             Some((_, Some(Err(error)))) if *error != RegisterError::Unknown => return None,

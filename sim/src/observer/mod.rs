@@ -512,6 +512,17 @@ impl Observer {
         if is_replica(&nodes[node], place) && place.hint_for.as_ref().is_none_or(is_read) {
             return false;
         }
+        // A commit that survives a crash becomes durable when its process has no view any more.
+        let holds = |version: &Arc<Placement>| {
+            replica_names(version, place.partition).any(|it| *it == nodes[node].name)
+        };
+        if nodes[node].process.is_none()
+            && place.hint_for.is_none()
+            && self.live.iter().all(holds)
+            && before.siblings().iter().all(is_mortal)
+        {
+            return false;
+        }
         let replicas: SmallSet<&NodeName> = replicas_up_to(u32::MAX).collect();
         let knows = |&at: &usize| {
             let own = held_at(&nodes[at], &place.own());

@@ -32,6 +32,23 @@ fn a_context_keeps_a_delete_in_force_where_the_delete_has_not_arrived() {
     assert_mixed_passes(2_000_327);
 }
 
+/// The first attempt of an update stayed on an isolated node, which then took a write with the context of the delete.
+#[test]
+fn a_context_keeps_the_stray_attempt_of_a_deleted_update_hidden() {
+    [423, 775].into_iter().for_each(assert_mixed_passes);
+}
+
+#[test]
+fn a_tombstone_counts_as_collected_if_its_removal_survives_a_power_loss() {
+    assert_mixed_passes(371);
+}
+
+/// The checker looks ahead, so it blamed a call from before the rollback, which no node could know of.
+#[test]
+fn a_history_is_judged_only_up_to_an_excused_rollback() {
+    assert_mixed_passes(5_003_235);
+}
+
 /// The retry's majority had neither its first attempt nor the write that replaced it.
 #[test]
 fn a_strict_retry_is_ordered_before_the_write_that_replaced_it() {
