@@ -9,7 +9,9 @@
 use std::env::var_os;
 use std::ffi::c_long;
 
-use libmimalloc_sys::{mi_option_purge_delay, mi_option_set};
+use libmimalloc_sys::{
+    mi_option_allow_thp, mi_option_arena_purge_mult, mi_option_purge_delay, mi_option_set_default,
+};
 
 /// The smallest memory budget with huge pages.
 const HUGE_PAGES_BUDGET_MIN: u64 = 1 << 30;
@@ -29,12 +31,19 @@ pub(crate) fn start_small() {
 pub(crate) fn fit(budget: u64) {
     let is_wanted = var_os("MIMALLOC_ALLOW_THP").is_none_or(|it| it != "0");
     allow_huge_pages(budget >= HUGE_PAGES_BUDGET_MIN && is_wanted);
-    if var_os("MIMALLOC_PURGE_DELAY").is_none() {
-        let delay_ms = c_long::try_from(budget / BUDGET_PER_PURGE_MS).unwrap_or(c_long::MAX);
+    let delay_ms = c_long::try_from(budget / BUDGET_PER_PURGE_MS).unwrap_or(c_long::MAX);
+    let options = [
+        (mi_option_purge_delay, delay_ms.min(PURGE_DELAY_MS_MAX)),
+        // Otherwise most freed pages are kept four times as long.
+        (mi_option_arena_purge_mult, 1),
+        // Otherwise only whole huge pages are returned, even if the process uses none.
+        (mi_option_allow_thp, 1),
+    ];
+    for (option, value) in options {
         #[expect(unsafe_code, reason = "the allocator has no safe call for its options")]
         // SAFETY: The call stores an integer in a static table, and no other thread runs yet.
         unsafe {
-            mi_option_set(mi_option_purge_delay, delay_ms.min(PURGE_DELAY_MS_MAX));
+            mi_option_set_default(option, value);
         }
     }
 }
