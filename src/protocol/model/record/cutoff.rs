@@ -207,6 +207,15 @@ mod tests {
     }
 
     #[test]
+    fn a_context_does_not_hand_on_what_a_late_attempt_has_overwritten_in_isolation() {
+        let failed = sloppy(attempt(2, 4, "newer"));
+        let late =
+            with_cutoffs(failed.write_with_history(None, false, attempt(1, 5, "older")), true);
+        let retried = Record::default().write_with_history(None, true, attempt(2, 6, "newer"));
+        assert_eq!(read(&update_elsewhere(&retried, &late.context()), &late), (vec![6, 20], true));
+    }
+
+    #[test]
     fn a_context_of_a_late_attempt_hides_nothing_from_a_coordinator_that_knows_better() {
         let newer = update(&sloppy(attempt(1, 2, "")), attempt(2, 3, "newer"));
         let late = sloppy(attempt(1, 9, ""));

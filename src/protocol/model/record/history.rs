@@ -201,11 +201,13 @@ impl<'a> Lineage<'a> {
         History { basis, replaces: self.replaced_by(&superseded), freed: None, cutoffs }
     }
 
-    /// Nothing without cutoffs, so that the context of a key that was never deleted stays short.
+    /// Nothing without cutoffs, so that most contexts stay short. A doubtful list is left out, because
+    /// that of its heir would be trusted.
     pub(super) fn heritage(self) -> Option<Heritage> {
         let siblings = self.unreplaced();
         let cutoffs = Some(self.cutoffs_of(&siblings)).filter(|it| *it != Cutoffs::NONE)?;
-        let lists: SmallVec<_, 1> = siblings.iter().rev().map(|it| self.list_of(it)).collect();
+        let trusted = siblings.iter().rev().filter(|it| !self.is_doubtful(it));
+        let lists: SmallVec<_, 1> = trusted.map(|it| self.list_of(it)).collect();
         Some(Heritage { cutoffs, replaces: merge_lists(&lists).take(LISTED_MAX).collect() })
     }
 
