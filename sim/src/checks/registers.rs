@@ -58,7 +58,11 @@ impl World {
         for (slot, numbers) in &by_slot {
             let scans = self.history.group_scans.iter().filter(|it| it.prefix.own_slot() == *slot);
             let observed = observed(numbers);
-            let scans: Vec<_> = scans.filter(|it| it.end < observed.until).collect();
+            let scans: Vec<_> = scans
+                .filter(|it| {
+                    it.end < observed.until && !self.observer.was_rolled_back(it.begin, it.end)
+                })
+                .collect();
             histories.add(self, slots::judge(observed, numbers, &scans), numbers, &scans);
         }
         let piped = self.history.registers.iter().filter(|it| it.pipeline.is_some());
@@ -68,12 +72,12 @@ impl World {
         histories
     }
 
-    /// The first end of a call that may have been served from an old copy of a disk that no node could
+    /// When one of these calls may first have been served from an old copy of a disk that no node could
     /// know of. What it has read or overwritten there stays so.
     fn meets_rollback<'a>(&self, calls: impl Iterator<Item = &'a RegisterCall>) -> Option<Time> {
         let spans =
             calls.map(|it| (it.begin, it.end.as_ref().map_or(self.time, |(time, _)| *time)));
-        spans.filter(|&(begin, end)| self.observer.was_rolled_back(begin, end)).map(|it| it.1).min()
+        spans.filter_map(|(begin, end)| self.observer.rollbacks.first_excused(begin, end)).min()
     }
 }
 

@@ -47,9 +47,16 @@ impl Rollbacks {
 
     /// Whether an old copy was confirmed, with an excuse, at some time from `begun` to `ended`.
     pub(crate) fn excuses(&self, begun: Time, ended: Time) -> bool {
-        self.spells.iter().any(|it| {
-            it.excused.is_some_and(|from| from <= ended) && it.ended.is_none_or(|to| begun <= to)
-        })
+        self.first_excused(begun, ended).is_some()
+    }
+
+    /// The first such time.
+    pub(crate) fn first_excused(&self, begun: Time, ended: Time) -> Option<Time> {
+        let open = self.spells.iter().filter(|it| it.ended.is_none_or(|to| begun <= to));
+        open.filter_map(|it| it.excused)
+            .filter(|from| *from <= ended)
+            .min()
+            .map(|from| from.max(begun))
     }
 
     /// Takes a commit that a worker has formed before it serves.
