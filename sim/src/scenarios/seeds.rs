@@ -49,6 +49,12 @@ fn a_history_is_judged_only_up_to_an_excused_rollback() {
     assert_mixed_passes(5_003_235);
 }
 
+/// Healing removed the only node with a write at ONE, and the value expired before that node returned.
+#[test]
+fn a_late_write_that_has_expired_is_not_lost() {
+    assert_mixed_passes(6_002_702);
+}
+
 /// The retry's majority had neither its first attempt nor the write that replaced it.
 #[test]
 fn a_strict_retry_is_ordered_before_the_write_that_replaced_it() {

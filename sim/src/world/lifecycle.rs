@@ -143,12 +143,18 @@ impl World {
         let Some((write, _)) = writes.remove(&ticket) else { return };
         self.trace
             .say(self.time, Some(at), || format!("late write of {:?}: {outcome:?}", write.key));
+        let record = write.record.open(write.partition, &write.key).unwrap_or_default();
         match outcome {
-            LateOutcome::Delivered => lifecycle.delivered += 1,
+            LateOutcome::Delivered => {
+                lifecycle.delivered += 1;
+                // Replicas without the key need not store a record that has expired.
+                if record.visible(self.nodes[at].clock.wall(self.time)).is_empty() {
+                    self.observer.keep_for_operator(&write.key, &record);
+                }
+            }
             LateOutcome::Retry => _ = writes.insert(ticket, (write, None)),
             LateOutcome::Refused => {
                 lifecycle.refused += 1;
-                let record = write.record.open(write.partition, &write.key).unwrap_or_default();
                 self.observer.keep_for_operator(&write.key, &record);
             }
         }
