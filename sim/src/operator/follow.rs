@@ -124,12 +124,16 @@ impl Operator {
     }
 
     fn pick(&self, cluster: &mut Cluster, advice: &Advice, is_desperate: bool) -> Option<WayOut> {
+        // Its means are limited only because new nodes are at hand, but a world has few hosts.
+        let lacks_hosts =
+            advice.ways_out.iter().any(|it| it.act() == Act::AddNodes && !cluster.is_possible(it));
         let is_unable = |way: &WayOut| {
             let waits_instead =
                 way.act() != Act::Remove || advice.ways_out.iter().any(|it| it.act() == Act::Wait);
             self.unable.contains(&way.act())
                 && advice.problem() != Problem::Joining
                 && waits_instead
+                && !lacks_hosts
         };
         let ways = advice
             .ways_out

@@ -66,6 +66,16 @@ fn a_strict_write_succeeds_although_its_first_answers_had_no_stream() {
 }
 
 #[test]
+fn nobody_is_told_to_wait_for_a_node_that_has_room_only_beside_a_manual_one() {
+    assert_hold(607_042..607_043, Preset::Operator);
+}
+
+#[test]
+fn an_operator_frees_space_once_the_hosts_run_out() {
+    assert_hold(606_969..606_970, Preset::Operator);
+}
+
+#[test]
 fn a_defect_of_each_rule_is_caught() {
     for (defect, recorded, text) in [
         (SeededDefect::BootstrapWithoutInit, 20, "serves a second cluster"),
