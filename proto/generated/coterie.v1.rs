@@ -4058,6 +4058,9 @@ pub struct RegisterDeleteRequest {
     pub key: ::prost::bytes::Bytes,
     #[prost(message, optional, tag = "2")]
     pub condition: ::core::option::Option<RegisterCondition>,
+    /// For tools: delete it even if a restore has closed its group.
+    #[prost(bool, tag = "3")]
+    pub during_restore: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RegisterIncrementRequest {
@@ -4139,21 +4142,24 @@ pub struct RegisterScanResponse {
     #[prost(uint32, tag = "4")]
     pub partitions_total: u32,
 }
-/// With the request metadata `coterie-group-reports: true`, a message never ends inside a group that fits
-/// a snapshot, so it can have 8 MiB. A node that supports this at the scan's consistency level echoes the
-/// metadata, and the page_token of each response then holds this message.
+/// With the request metadata `coterie-group-reports: true`, a scan reports what it cannot show as of one instant,
+/// instead of failing, and a message can have 8 MiB. A node that supports this at the scan's consistency level
+/// echoes the metadata, and the page_token of each response then holds this message.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RegisterScanPage {
     /// What the response would have had instead.
     #[prost(bytes = "bytes", tag = "1")]
     pub page_token: ::prost::bytes::Bytes,
-    /// Groups that may not be shown as of one instant: larger ones that have changed, and one in the middle
-    /// of which the scan has resumed.
+    /// Groups that may not be shown as of one instant, because their snapshot was lost or their restore is
+    /// unfinished.
     #[prost(bytes = "bytes", repeated, tag = "2")]
     pub changed_groups: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
-    /// How many partitions of this page may show half of a transaction on other keys with a hash tag.
+    /// How many partitions of this page may show half of a transaction on other keys.
     #[prost(uint32, tag = "3")]
     pub split_partitions: u32,
+    /// Whether a scan that resumes from page_token depends on a snapshot, which may be lost by then.
+    #[prost(bool, tag = "4")]
+    pub is_inside_snapshot: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RegisterEntry {
@@ -4393,7 +4399,7 @@ pub mod registers_client {
         /// is not linearizable: it can show a write whose outcome is unknown, and that never takes effect.
         /// It accepts the metadata coterie-allow-partial, as Kv.Scan does. The metadata coterie-consistency,
         /// with the number of a Consistency, makes it read one replica or all instead. Unless it reads one, it
-        /// shows each register group as of one instant: see RegisterScanPage for the exceptions.
+        /// shows each register group and each hash tag as of one instant, or fails with GROUP_CHANGED.
         pub async fn scan(
             &mut self,
             request: impl tonic::IntoRequest<super::RegisterScanRequest>,
@@ -4514,7 +4520,7 @@ pub mod registers_server {
         /// is not linearizable: it can show a write whose outcome is unknown, and that never takes effect.
         /// It accepts the metadata coterie-allow-partial, as Kv.Scan does. The metadata coterie-consistency,
         /// with the number of a Consistency, makes it read one replica or all instead. Unless it reads one, it
-        /// shows each register group as of one instant: see RegisterScanPage for the exceptions.
+        /// shows each register group and each hash tag as of one instant, or fails with GROUP_CHANGED.
         async fn scan(
             &self,
             request: tonic::Request<super::RegisterScanRequest>,
@@ -6612,8 +6618,8 @@ pub struct CommitRequest {
     /// If it is empty, the only step is on one item, and its sort key is the whole name of a register.
     #[prost(bytes = "bytes", tag = "1")]
     pub group: ::prost::bytes::Bytes,
-    /// 1 to 256 steps, of which up to 16 are on ranges. Together, the ranges must fit a snapshot. All
-    /// conditions apply to the state before the transaction.
+    /// 1 to 256 steps, of which up to 16 are on ranges. Together, the ranges hold at most 10,000
+    /// items, and 4 MiB of names and values. All conditions apply to the state before the transaction.
     #[prost(message, repeated, tag = "2")]
     pub steps: ::prost::alloc::vec::Vec<CommitStep>,
 }
@@ -6696,6 +6702,14 @@ pub struct RegisterGroupLoadRequest {
     /// Only create registers. If one has another value, or any would be deleted, nothing is changed.
     #[prost(bool, tag = "4")]
     pub missing_only: bool,
+    /// A restore that takes several calls closes its group first, and reopens it at the end. Meanwhile, only
+    /// Registers.Load, Dump and a Delete with during_restore reach its items. Set one of these, and no other
+    /// field. It is the name of any item, or of any other register with a hash tag, which stands for all of that
+    /// tag and needs the write role on every key.
+    #[prost(bytes = "bytes", optional, tag = "5")]
+    pub close: ::core::option::Option<::prost::bytes::Bytes>,
+    #[prost(bytes = "bytes", optional, tag = "6")]
+    pub reopen: ::core::option::Option<::prost::bytes::Bytes>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RegisterGroupLoadResponse {
@@ -6742,12 +6756,15 @@ pub struct RegisterQueryRequest {
     /// Omit the values.
     #[prost(bool, tag = "6")]
     pub keys_only: bool,
-    /// Fill the page up to the size of a snapshot. Raise the client's limit on messages to 8 MiB or more.
+    /// Fill the page up to 4 MiB. Raise the client's limit on messages to 8 MiB or more.
     #[prost(bool, tag = "7")]
     pub large_page: bool,
+    /// If the snapshot is lost, show a later instant instead of failing.
+    #[prost(bool, tag = "8")]
+    pub allow_torn: bool,
 }
 /// A page ends at the limit, after 10,000 items, or once it has 1 MiB of names and values. It can be shorter, or even
-/// empty, if it passes more deleted items than a snapshot holds, or takes too long.
+/// empty, if it takes too long.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RegisterQueryResponse {
     #[prost(message, repeated, tag = "1")]
@@ -6755,8 +6772,8 @@ pub struct RegisterQueryResponse {
     /// Empty only if the range has no further item.
     #[prost(bytes = "bytes", tag = "2")]
     pub page_token: ::prost::bytes::Bytes,
-    /// Whether the group has not changed since the first page. It is false on a later page if that is
-    /// unknown.
+    /// Whether it shows the same instant as the pages before it. After a page that ended at its limit, that is
+    /// so only if the group is known not to have changed since the first page.
     #[prost(bool, tag = "3")]
     pub is_same_instant: bool,
     /// For require_unchanged. It covers this page.
@@ -6788,6 +6805,8 @@ pub struct RegisterCountRequest {
     pub range: ::core::option::Option<SortRange>,
     #[prost(bytes = "bytes", tag = "3")]
     pub page_token: ::prost::bytes::Bytes,
+    #[prost(bool, tag = "4")]
+    pub allow_torn: bool,
 }
 /// Generated client implementations.
 pub mod register_groups_client {
@@ -6943,7 +6962,8 @@ pub mod register_groups_client {
                 .await
         }
         /// Reads one page of a group's items, in order. Each page is linearizable, and never shows a part of a
-        /// transaction. Each says whether it shows the same instant as the first.
+        /// transaction. The exception is a page that follows one which ended before its limit: it belongs to
+        /// the same read, and shows the same instant.
         pub async fn query(
             &mut self,
             request: impl tonic::IntoRequest<super::RegisterQueryRequest>,
@@ -6959,7 +6979,7 @@ pub mod register_groups_client {
                 .await
         }
         /// Counts the items that Query would return, without sending their values. Continue with the page token
-        /// until there is none, and add up the counts. The count is linearizable if the range fits a snapshot.
+        /// until there is none, and add up the counts. Their sum is that of one instant.
         pub async fn count(
             &mut self,
             request: impl tonic::IntoRequest<super::RegisterCountRequest>,
@@ -7021,7 +7041,8 @@ pub mod register_groups_server {
             tonic::Status,
         >;
         /// Reads one page of a group's items, in order. Each page is linearizable, and never shows a part of a
-        /// transaction. Each says whether it shows the same instant as the first.
+        /// transaction. The exception is a page that follows one which ended before its limit: it belongs to
+        /// the same read, and shows the same instant.
         async fn query(
             &self,
             request: tonic::Request<super::RegisterQueryRequest>,
@@ -7030,7 +7051,7 @@ pub mod register_groups_server {
             tonic::Status,
         >;
         /// Counts the items that Query would return, without sending their values. Continue with the page token
-        /// until there is none, and add up the counts. The count is linearizable if the range fits a snapshot.
+        /// until there is none, and add up the counts. Their sum is that of one instant.
         async fn count(
             &self,
             request: tonic::Request<super::RegisterCountRequest>,

@@ -101,6 +101,13 @@ fn every_defect_is_hunted_or_has_a_schedule() {
         // The tests of snapshots search for these.
         SeededDefect::GroupVersionStays,
         SeededDefect::PageTakenForOneInstant,
+        SeededDefect::WriteNotKept,
+        SeededDefect::TransactionNotKept,
+        SeededDefect::BlindSetInSnapshot,
+        SeededDefect::SnapshotGapIgnored,
+        SeededDefect::GapSurvivesGc,
+        SeededDefect::DeletedRunStays,
+        SeededDefect::TakeoverReopens,
         SeededDefect::AtLeastIgnored,
         SeededDefect::AtMostIgnored,
         SeededDefect::EmptyRangeNotListed,

@@ -7,6 +7,7 @@ use tokio::task::spawn_blocking;
 
 use super::entry::BackupEntry;
 use super::fencing::highest_ballot;
+use super::flaws::Flaws;
 use super::manifest::{Incomplete, Manifest, REGISTERS_POSITION, Totals};
 use super::writer::Writer;
 use crate::base::types::Stamp;
@@ -17,6 +18,8 @@ use crate::protocol::model::register::Ballot;
 
 /// The pause between attempts while the cluster is unavailable.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(250);
+/// How often a backup returns to the same checkpoint after a lost snapshot, before it goes on as a torn one.
+const REWINDS_MAX: usize = 5;
 const NO_PROMISES: &str = "this user may not read the registers' promises: \
     if a clock was ever ahead, fencing tokens may be lower after a restore";
 
@@ -124,15 +127,19 @@ pub(super) fn unfinished(error: Error, what: &str, advice: &str) -> anyhow::Erro
 /// partitions that are done, and the totals so far.
 ///
 /// One page is decoded at a time. While it is written, the next ones arrive in the connection's
-/// flow-control window.
+/// flow-control window. Checkpoints lie outside snapshots, so the backup can return to the last one if a
+/// snapshot is lost.
 pub async fn back_up(
     client: &Client,
     patience: Duration,
     mut writer: Writer,
     mut progress: impl FnMut(u32, &Totals),
 ) -> anyhow::Result<Manifest> {
-    let mut position = writer.position().to_vec();
-    let mut scan = Pages::new(client, patience, &position);
+    let mut scan = Pages::new(client, patience, writer.position());
+    // After the last page, if a checkpoint may be taken there.
+    let mut position = None::<Vec<u8>>;
+    // The checkpoint to which it has returned, and how often.
+    let mut rewinds = (Vec::new(), 0);
     let advice = "run the same command again to resume it";
     loop {
         let page = match scan.next().await {
@@ -148,22 +155,35 @@ pub async fn back_up(
                 return spawn_blocking(move || writer.finish(Incomplete::default())).await?;
             }
             Err(error) => {
-                spawn_blocking(move || writer.checkpoint(&position)).await??;
+                if let Some(position) = position {
+                    spawn_blocking(move || writer.checkpoint(&position)).await??;
+                }
                 return Err(unfinished(error, "backup", advice));
             }
         };
-        writer.note_groups(scan.scan.take_group_report());
-        let partitions = page.partitions_done;
-        position.clone_from(&page.position);
-        writer = spawn_blocking(move || write_page(writer, &page)).await??;
+        let report = scan.scan.take_group_report();
+        if report.is_torn() && !Flaws::of(writer.manifest()).is_torn() {
+            let earlier = if rewinds.0 == writer.position() { rewinds.1 } else { 0 };
+            if earlier < REWINDS_MAX {
+                (rewinds, position) = ((writer.position().to_vec(), earlier + 1), None);
+                writer = spawn_blocking(move || writer.rewind().map(|()| writer)).await??;
+                tokio::time::sleep(RETRY_PAUSE).await;
+                scan = Pages::new(client, patience, writer.position());
+                continue;
+            }
+        }
+        let (partitions, may_checkpoint) = (page.partitions_done, !report.is_inside_snapshot);
+        writer.note_groups(report);
+        position = may_checkpoint.then(|| page.position.clone());
+        writer = spawn_blocking(move || write_page(writer, &page, may_checkpoint)).await??;
         progress(partitions, &writer.manifest().totals);
     }
 }
 
-fn write_page(mut writer: Writer, page: &Page) -> anyhow::Result<Writer> {
+fn write_page(mut writer: Writer, page: &Page, may_checkpoint: bool) -> anyhow::Result<Writer> {
     page.entries.iter().try_for_each(|entry| writer.add(entry))?;
     writer.note_ballot(page.ballot.0);
-    if !page.position.is_empty() {
+    if may_checkpoint && !page.position.is_empty() {
         writer.advance(&page.position)?;
     }
     Ok(writer)

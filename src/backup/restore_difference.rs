@@ -96,10 +96,13 @@ pub(super) async fn visit(
         }
     };
     if !unit.is_group {
-        for chunk in unit.head.chunks(WRITES_IN_FLIGHT) {
-            let reads: Vec<_> = chunk.iter().map(|entry| read(restore, entry)).collect();
-            for (entry, present) in chunk.iter().zip(try_join_all(reads).await?) {
-                add(entry, present.as_ref().map(|(kind, value)| (*kind, value)));
+        let mut batches = unit.batches(&restore.selection)?;
+        while let Some(batch) = batches.recv().await {
+            for chunk in batch?.chunks(WRITES_IN_FLIGHT) {
+                let reads: Vec<_> = chunk.iter().map(|entry| read(restore, entry)).collect();
+                for (entry, present) in chunk.iter().zip(try_join_all(reads).await?) {
+                    add(entry, present.as_ref().map(|(kind, value)| (*kind, value)));
+                }
             }
         }
         return Ok(found);
@@ -107,7 +110,7 @@ pub(super) async fn visit(
     let mut saved = Saved::of(restore, unit)?;
     for prefix in prefixes {
         let prefix = register_item::encode(&unit.tag, prefix)?;
-        let mut scan = restore.client.registers().scan(prefix).stored_values();
+        let mut scan = restore.client.registers().scan(prefix).stored_values().allow_torn();
         while let Some(page) = scan.next().await? {
             for item in page {
                 let mut is_saved = false;
@@ -135,7 +138,8 @@ pub(super) async fn delete_others(
     let (registers, mut saved, mut deleted) =
         (restore.client.registers(), Saved::of(restore, unit)?, 0);
     for prefix in prefixes {
-        let mut scan = registers.scan(register_item::encode(&unit.tag, prefix)?).keys_only();
+        let mut scan =
+            registers.scan(register_item::encode(&unit.tag, prefix)?).keys_only().allow_torn();
         while let Some(page) = scan.next().await? {
             let mut others = Vec::new();
             for item in page {
@@ -149,7 +153,7 @@ pub(super) async fn delete_others(
             deleted += others.len() as u64;
             for chunk in others.chunks(WRITES_IN_FLIGHT).filter(|_| !restore.dry_run) {
                 let deletes: Vec<_> =
-                    chunk.iter().map(|key| registers.delete(key.clone()).into_future()).collect();
+                    chunk.iter().map(|key| registers.delete_during_restore(key)).collect();
                 try_join_all(deletes).await?;
             }
         }

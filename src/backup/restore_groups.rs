@@ -1,8 +1,8 @@
 //! Restores a register group, or the keys of a hash tag, as one thing.
 //!
-//! One transaction does that if the unit fits a snapshot, both in the backup and in the cluster. Otherwise the unit
-//! is compared with the cluster, written entry by entry, and compared again. A unit that is left half written lacks
-//! only saved entries, so a repeated restore completes it.
+//! One transaction does that if the unit is small enough, both in the backup and in the cluster. Otherwise the unit
+//! is compared with the cluster, closed to applications, written entry by entry, compared again, and reopened. After an
+//! interruption it stays closed, and a repeated restore completes it.
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
@@ -12,6 +12,8 @@ use super::restore_difference::{self, Difference};
 use super::restore_registers::{self, WRITES_IN_FLIGHT, load_of};
 use super::restore_target::{Mode, Restore, Restored, is_oversized};
 use super::units::Unit;
+use crate::base::register_item;
+use crate::client::Error;
 use crate::client::registers::GroupLoad;
 use crate::protocol::model::register::Ranges;
 
@@ -23,14 +25,14 @@ enum Loaded {
     Done(Box<Restored>),
     /// It would have replaced or deleted something that is to be kept.
     Refused,
-    /// It exceeds a limit of the cluster.
-    TooLarge,
+    /// It exceeds a limit of the cluster, or an interrupted restore has left the unit closed.
+    NeedsSteps,
 }
 
 pub(super) async fn restore_unit(restore: &Restore, unit: &Unit) -> anyhow::Result<Batch> {
     let prefixes =
         if unit.is_group { restore.selection.sort_prefixes(&unit.tag) } else { Vec::new() };
-    if unit.fits_snapshot() && prefixes.len() <= Ranges::STEPS_MAX && !restore.dry_run {
+    if unit.fits_transaction() && prefixes.len() <= Ranges::STEPS_MAX && !restore.dry_run {
         let loaded = if restore.mode == Mode::Merge {
             Box::pin(merge_at_once(restore, unit, &prefixes)).await?
         } else {
@@ -43,7 +45,7 @@ pub(super) async fn restore_unit(restore: &Restore, unit: &Unit) -> anyhow::Resu
                 let found = Box::pin(restore_difference::find(restore, unit, &prefixes)).await?;
                 return Ok((left_alone(restore, unit, &found), Vec::new()));
             }
-            Loaded::Refused | Loaded::TooLarge => {}
+            Loaded::Refused | Loaded::NeedsSteps => {}
         }
     }
     Box::pin(in_steps(restore, unit, &prefixes)).await
@@ -86,8 +88,11 @@ async fn at_once(
     match restore.client.registers().load_group(&load, restore.patience).await {
         Ok(response) if response.succeeded => Ok(done(response.written, response.deleted)),
         Ok(_) => Ok(Loaded::Refused),
-        Err(error) if error.reason() == "TRANSACTION_TOO_LARGE" || is_oversized(&error) => {
-            Ok(Loaded::TooLarge)
+        Err(error)
+            if ["TRANSACTION_TOO_LARGE", "GROUP_RESTORING"].contains(&error.reason())
+                || is_oversized(&error) =>
+        {
+            Ok(Loaded::NeedsSteps)
         }
         Err(error) => Err(error.into()),
     }
@@ -125,13 +130,19 @@ async fn in_steps(restore: &Restore, unit: &Unit, prefixes: &[Bytes]) -> anyhow:
     if restored.oversized_keys > 0 {
         return Ok((restored, planned));
     }
-    if has_live && !keeps_changes(restore, unit) {
-        restored.deleted_items = restore_difference::delete_others(restore, unit, prefixes).await?;
-    } else if has_live && restore.mode != Mode::Merge {
+    let mut writes = has_live;
+    if has_live && keeps_changes(restore, unit) {
         let found = restore_difference::find(restore, unit, prefixes).await?;
-        if found.has_changes() {
+        if found.has_changes() && restore.mode != Mode::Merge {
             return Ok((left_alone(restore, unit, &found), planned));
         }
+        writes = found.missing > 0;
+    }
+    if writes {
+        set_closed(restore, unit, true).await?;
+    }
+    if has_live && !keeps_changes(restore, unit) {
+        restored.deleted_items = restore_difference::delete_others(restore, unit, prefixes).await?;
     }
     let mut batches = unit.batches(&restore.selection)?;
     while let Some(batch) = batches.recv().await {
@@ -158,7 +169,22 @@ async fn in_steps(restore: &Restore, unit: &Unit, prefixes: &[Bytes]) -> anyhow:
             }
         }
     }
+    set_closed(restore, unit, false).await?;
     Ok((restored, planned))
+}
+
+/// Does nothing while the cluster's feature level is that of the previous release, whose nodes refuse the request
+/// as invalid.
+async fn set_closed(restore: &Restore, unit: &Unit, is_closed: bool) -> Result<(), Error> {
+    if restore.dry_run {
+        return Ok(());
+    }
+    let name = register_item::unit_name(&unit.tag, unit.is_group);
+    match Box::pin(restore.client.registers().set_closed(&name, is_closed, restore.patience)).await
+    {
+        Err(error) if ["UPGRADE_REQUIRED", "INVALID_REQUEST"].contains(&error.reason()) => Ok(()),
+        result => result,
+    }
 }
 
 /// Counts the entries and the oversized ones. Also returns whether any has not expired.

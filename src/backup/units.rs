@@ -1,9 +1,10 @@
 //! Sorts the entries of a backup into what a restore writes together.
 //!
 //! The items of a register group follow each other. The other keys of a hash tag can be anywhere in their
-//! partition, so they are collected until it ends.
+//! partition, so they are collected until it ends. A unit that is too large for one transaction is not held in
+//! memory, but read from the backup again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 use std::sync::{Arc, Mutex};
 
@@ -17,7 +18,7 @@ use super::selection::Selection;
 use crate::base::item::printable;
 use crate::base::sync::lock;
 use crate::base::types::Partition;
-use crate::protocol::model::register::Snapshot;
+use crate::protocol::model::register::TurnLimit;
 
 /// The units of a batch are written concurrently.
 const BATCH_UNITS: usize = 32;
@@ -39,8 +40,15 @@ pub(super) struct Unit {
     /// All of its entries, unless it has a `rest`.
     pub(super) head: Vec<BackupEntry>,
     bytes: usize,
-    /// Where a group goes on that is too large to hold in memory.
-    rest: Option<Arc<Mutex<Entries>>>,
+    rest: Option<Rest>,
+}
+
+/// Where a unit goes on that is too large to hold in memory.
+struct Rest {
+    entries: Arc<Mutex<Entries>>,
+    partition: Partition,
+    /// Of the backup's ring.
+    partitions: u16,
 }
 
 /// Holds each kind of work until it makes a batch.
@@ -70,6 +78,8 @@ struct UnitBatch {
 struct TaggedKeys {
     partition: Option<Partition>,
     by_tag: BTreeMap<Bytes, Unit>,
+    /// The tags whose units have been passed on with a rest.
+    large: BTreeSet<Bytes>,
     bytes: usize,
 }
 
@@ -84,8 +94,8 @@ impl Unit {
         format!("{noun} `{}`{caveat}", printable(&self.tag))
     }
 
-    pub(super) fn fits_snapshot(&self) -> bool {
-        self.head.len() <= Snapshot::RECORDS_MAX && self.bytes <= Snapshot::BYTES_MAX
+    pub(super) fn fits_transaction(&self) -> bool {
+        self.head.len() <= TurnLimit::ITEMS_MAX && self.bytes <= TurnLimit::BYTES_MAX
     }
 
     /// Reads all its entries, in order.
@@ -93,19 +103,41 @@ impl Unit {
         &self,
         selection: &Selection,
     ) -> anyhow::Result<mpsc::Receiver<anyhow::Result<Vec<BackupEntry>>>> {
-        let (tag, selection) = (self.tag.clone(), selection.clone());
-        let is_inside = move |it: &anyhow::Result<BackupEntry>| {
-            it.as_ref().map_or(true, |it| it.register_item().is_some_and(|it| it.group == tag))
+        let (tag, is_group, selection) = (self.tag.clone(), self.is_group, selection.clone());
+        let is_member = move |entry: &BackupEntry| {
+            entry.tag().as_ref() == Some(&tag) && entry.register_item().is_some() == is_group
         };
-        let rest = self.rest.as_ref().map(|it| lock(it).fork()).transpose()?;
-        let rest = rest.into_iter().flat_map(Entries::into_iter).take_while(is_inside);
-        let entries = self.head.clone().into_iter().map(Ok).chain(rest);
-        Ok(reader::batches(entries, move |it| selection.contains(it)))
+        let mut rest = None;
+        if let Some(&Rest { ref entries, partition, partitions }) = self.rest.as_ref() {
+            let is_member = is_member.clone();
+            let goes_on = move |it: &anyhow::Result<BackupEntry>| match it {
+                Ok(entry) if is_group => is_member(entry),
+                Ok(entry) => entry.partition(partitions) == partition,
+                Err(_) => true,
+            };
+            rest = Some(lock(entries).fork()?.into_iter().take_while(goes_on));
+        }
+        let entries = self.head.clone().into_iter().map(Ok).chain(rest.into_iter().flatten());
+        Ok(reader::batches(entries, move |it| is_member(it) && selection.contains(it)))
     }
 
-    fn push(&mut self, entry: BackupEntry) {
-        self.bytes += entry.bytes();
-        self.head.push(entry);
+    /// Takes the entry that `entries` has just returned, unless it has a rest.
+    fn push(
+        &mut self,
+        entry: BackupEntry,
+        entries: &Entries,
+        partitions: u16,
+    ) -> anyhow::Result<()> {
+        if self.rest.is_none() {
+            let partition = entry.partition(partitions);
+            self.bytes += entry.bytes();
+            self.head.push(entry);
+            if !self.fits_transaction() {
+                let entries = Arc::new(Mutex::new(entries.fork()?));
+                self.rest = Some(Rest { entries, partition, partitions });
+            }
+        }
+        Ok(())
     }
 }
 
@@ -158,18 +190,9 @@ impl Sorter {
                     let is_partial = minority.contains(&partition) || missing.contains(&partition);
                     Unit { is_partial, ..Unit::new(group, true) }
                 });
-                if unit.rest.is_none() {
-                    unit.push(entry);
-                    if !unit.fits_snapshot() {
-                        unit.rest = Some(Arc::new(Mutex::new(entries.fork()?)));
-                    }
-                }
+                unit.push(entry, &entries, partitions)?;
             } else if let Some(tag) = entry.tag() {
-                let partition = entry.partition(partitions);
-                if !self.tagged.has_room_for(partition) {
-                    self.end_tags();
-                }
-                self.tagged.push(partition, tag, entry);
+                self.add_tagged(tag, entry, &entries, partitions)?;
             } else {
                 self.add_single(entry);
             }
@@ -181,8 +204,40 @@ impl Sorter {
         Ok(())
     }
 
+    fn add_tagged(
+        &mut self,
+        tag: Bytes,
+        entry: BackupEntry,
+        entries: &Entries,
+        partitions: u16,
+    ) -> anyhow::Result<()> {
+        let partition = Some(entry.partition(partitions));
+        if self.tagged.partition != partition {
+            self.end_tags();
+            self.tagged = TaggedKeys { partition, ..TaggedKeys::default() };
+        } else if self.tagged.bytes > TAGGED_BYTES_MAX {
+            self.end_tags();
+        }
+        let TaggedKeys { by_tag, large, bytes, .. } = &mut self.tagged;
+        if large.contains(&tag) {
+            return Ok(());
+        }
+        *bytes += entry.bytes();
+        let unit = by_tag.entry(tag.clone()).or_insert_with(|| Unit::new(tag.clone(), false));
+        unit.push(entry, entries, partitions)?;
+        if unit.rest.is_some()
+            && let Some(unit) = by_tag.remove(&tag)
+        {
+            *bytes -= unit.bytes;
+            large.insert(tag);
+            self.add_unit(unit);
+        }
+        Ok(())
+    }
+
     fn end_tags(&mut self) {
-        for mut unit in take(&mut self.tagged).by_tag.into_values() {
+        self.tagged.bytes = 0;
+        for mut unit in take(&mut self.tagged.by_tag).into_values() {
             match unit.head.len() {
                 1 => self.add_single(unit.head.remove(0)),
                 _ => self.add_unit(unit),
@@ -214,17 +269,5 @@ impl Sorter {
 
     fn send_units(&mut self) {
         _ = self.sender.blocking_send(Ok(Work::Units(take(&mut self.units).units)));
-    }
-}
-
-impl TaggedKeys {
-    fn has_room_for(&self, partition: Partition) -> bool {
-        self.partition == Some(partition) && self.bytes <= TAGGED_BYTES_MAX
-    }
-
-    fn push(&mut self, partition: Partition, tag: Bytes, entry: BackupEntry) {
-        self.partition = Some(partition);
-        self.bytes += entry.bytes();
-        self.by_tag.entry(tag.clone()).or_insert_with(|| Unit::new(tag, false)).push(entry);
     }
 }

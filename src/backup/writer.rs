@@ -37,8 +37,8 @@ pub struct Writer {
     manifest: Manifest,
     /// Where the source stood at the last checkpoint.
     position: Vec<u8>,
-    /// `manifest.totals.bytes` at the last checkpoint.
-    durable_bytes: u64,
+    /// `manifest.totals` at the last checkpoint.
+    durable: Totals,
     last: Option<(Partition, Key)>,
     block: BlockEncoder,
     file: Option<OpenFile>,
@@ -119,8 +119,8 @@ impl Writer {
 
     /// Notes that every key up to `position` was added, and writes a checkpoint if one is due.
     pub fn advance(&mut self, position: &[u8]) -> anyhow::Result<()> {
-        let due = (self.durable_bytes / 4).clamp(FILE_BYTES_MIN, FILE_BYTES_MAX);
-        if self.manifest.totals.bytes - self.durable_bytes < due {
+        let due = (self.durable.bytes / 4).clamp(FILE_BYTES_MIN, FILE_BYTES_MAX);
+        if self.manifest.totals.bytes - self.durable.bytes < due {
             return Ok(());
         }
         self.checkpoint(position)
@@ -130,8 +130,19 @@ impl Writer {
     pub(super) fn checkpoint(&mut self, position: &[u8]) -> anyhow::Result<()> {
         self.close_file().with_context(|| self.unwritable())?;
         self.position = position.to_vec();
-        self.durable_bytes = self.manifest.totals.bytes;
+        self.durable = self.manifest.totals.clone();
         self.store_checkpoint().with_context(|| self.unwritable())
+    }
+
+    /// Drops the keys that were added since the last checkpoint. The source must go on from [`Self::position`].
+    pub(super) fn rewind(&mut self) -> anyhow::Result<()> {
+        (self.last, self.block) = (None, BlockEncoder::default());
+        self.manifest.totals = self.durable.clone();
+        if self.file.take().is_some() {
+            let name = DataFile::name_at(self.manifest.files.len());
+            fs::remove_file(self.dir.join(name)).with_context(|| self.unwritable())?;
+        }
+        Ok(())
     }
 
     /// Completes the backup.
@@ -161,7 +172,7 @@ impl Writer {
         let writer = Self {
             dir: dir.to_owned(),
             _lock: Lock(lock),
-            durable_bytes: manifest.totals.bytes,
+            durable: manifest.totals.clone(),
             manifest,
             position,
             last: None,

@@ -47,6 +47,12 @@ pub(crate) fn encode(group: &[u8], sort: &[u8]) -> Result<Bytes, InvalidName> {
     Ok([group, b"{", group, b"}", sort].concat().into())
 }
 
+/// The name that stands for all items of a group, or else for all other registers with a hash tag.
+#[cfg(feature = "server")]
+pub(crate) fn unit_name(tag: &[u8], is_group: bool) -> Bytes {
+    [if is_group { tag } else { &[] }, b"{", tag, b"}"].concat().into()
+}
+
 /// `None` if this register of database 0 is not an item.
 pub(crate) fn decode(name: &Bytes) -> Option<ItemName> {
     let group = name.iter().position(|&byte| byte == b'{').filter(|_| is_item(name))?;

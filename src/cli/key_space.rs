@@ -45,7 +45,7 @@ impl KeySpace {
                 ..ScanOptions::default()
             }))),
             Self::Registers { database } => {
-                let scan = client.registers().scan(prefix.clone());
+                let scan = client.registers().scan(prefix.clone()).allow_torn();
                 Listing::Registers(Box::new(scan.keys_only().in_database(database)))
             }
         }

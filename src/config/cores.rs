@@ -34,6 +34,7 @@ impl Config {
             recent_bytes_max: size(memory.record_cache) / workers,
             in_flight_max: self.limits.in_flight.div_ceil(workers),
             commit_bytes_max: size(memory.commit_queue_each(workers)),
+            snapshot_bytes_max: size(self.memory.bytes() / 8) / workers,
             sync_interval: micros(self.anti_entropy.interval),
             sync_bytes_per_second: self.anti_entropy.bytes_per_second.div_ceil(workers as u64),
             rebuild_bytes_per_second: self

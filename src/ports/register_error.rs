@@ -5,10 +5,27 @@ use tonic::{Code, Status};
 use super::error::{self, not_begun};
 use super::node::NodeApi;
 use crate::protocol::model::op::Reason;
-use crate::protocol::model::register::{Refusal, RegisterError, Transaction};
+use crate::protocol::model::register::{Refusal, RegisterError, Transaction, TurnLimit};
 
 /// Ends the message of an operation on a register that has had no effect.
 pub(crate) const NOTHING_CHANGED: &str = "; nothing was changed";
+
+const SNAPSHOT_LOST: &str = "the rest of the read cannot show the same instant as its beginning, \
+    because registers have changed while the reader paused, their proposer failed, or its memory for \
+    snapshots was full; start the read again";
+
+pub(super) fn snapshot_lost() -> Status {
+    not_begun("GROUP_CHANGED", Code::FailedPrecondition, SNAPSHOT_LOST)
+}
+
+/// The status of a scan that has met a closed group or hash tag.
+pub(super) fn half_restored(name: &str) -> Status {
+    let why = format!(
+        "the restore of `{name}` has not finished; wait for it, or run the same restore again if it \
+         was interrupted"
+    );
+    not_begun("GROUP_RESTORING", Code::FailedPrecondition, why)
+}
 
 /// The status of an operation on a register that failed.
 pub(crate) fn register_failed(error: RegisterError, backend: &impl NodeApi) -> Status {
@@ -38,9 +55,17 @@ pub(crate) fn explain(
             "TRANSACTION_TOO_LARGE",
             &format!(
                 "the {noun}s of a transaction are limited to {} MiB in total, before and after it, and its \
-                 ranges to {} items, including recently deleted ones",
+                 ranges to {} items",
                 Transaction::BYTES_MAX >> 20,
-                crate::protocol::model::register::Snapshot::RECORDS_MAX
+                TurnLimit::ITEMS_MAX
+            ),
+        ),
+        RegisterError::SnapshotLost => (snapshot_lost(), SNAPSHOT_LOST.to_owned()),
+        RegisterError::Restoring => rejected(
+            "GROUP_RESTORING",
+            &format!(
+                "a restore of the {noun}'s group or hash tag has not finished; wait for it, or run \
+                 the same restore again if it was interrupted"
             ),
         ),
         RegisterError::NotStarted(Refusal::UpgradeRequired) => rejected(

@@ -262,6 +262,20 @@ seeded_defects! {
     TurnSplitsWindow,
     /// A group keeps its version when it is written, so pages are joined without a check.
     GroupVersionStays,
+    /// A write of one register does not keep its earlier state for a snapshot.
+    WriteNotKept,
+    /// The same for a transaction.
+    TransactionNotKept,
+    /// A Set without a condition does not read the state that a snapshot needs.
+    BlindSetInSnapshot,
+    /// A proposer goes on with a snapshot that it has not kept, as if nothing had changed meanwhile.
+    SnapshotGapIgnored,
+    /// It does so although GC may have removed the tombstones of such changes.
+    GapSurvivesGc,
+    /// A run of deleted items stays when an item is created in it.
+    DeletedRunStays,
+    /// A new proposer forgets which groups are closed for a restore.
+    TakeoverReopens,
     /// A scan takes no snapshot, whatever the journal and the replicas show.
     PageTakenForOneInstant,
     /// A counter's lower bound is ignored.

@@ -291,6 +291,10 @@ pub struct Tuning {
     /// Bytes of records on their way to the disk with which no further writes are taken: a disk that is slower than
     /// those of the other replicas would else fall ever further behind.
     pub commit_bytes_max: usize,
+    /// Bytes of earlier states that this worker keeps for snapshots.
+    pub snapshot_bytes_max: usize,
+    /// The tombstones of the shortest run that listings skip. A shorter one costs them less than a round.
+    pub deleted_run_min: usize,
     /// How often two replicas compare what they hold.
     pub sync_interval: u64,
     /// Bytes a second that this worker exchanges for that, or reads to know its trees; at least 1.
@@ -324,6 +328,8 @@ impl Default for Tuning {
             recent_bytes_max: 16 << 20,
             in_flight_max: 16_384,
             commit_bytes_max: 64 << 20,
+            snapshot_bytes_max: 64 << 20,
+            deleted_run_min: 64,
             sync_interval: 600_000_000,
             sync_bytes_per_second: 16 << 20,
             rebuild_bytes_per_second: 128 << 20,

@@ -68,7 +68,7 @@ async fn fill(cluster: &Cluster) -> Contents {
     cluster.client_of(0).set("shared", "ordinary").await.unwrap();
     set(cluster, b"expired", b"gone", 1).await;
     set(cluster, b"deleted", b"gone", 0).await;
-    let delete = RegisterDeleteRequest { key: "deleted".into(), condition: None };
+    let delete = RegisterDeleteRequest { key: "deleted".into(), ..Default::default() };
     stub(cluster).await.delete(delete).await.unwrap();
     set(cluster, b"shared", b"register", 0).await;
     set(cluster, b"", b"", 0).await;

@@ -109,7 +109,11 @@ async fn rpc(stock: &Stock, key: Bytes, request: Request) -> Result<(bool, Regis
             stub.set(stock.request(set, deadline)?).await?
         }
         Request::Delete { condition } => {
-            let delete = RegisterDeleteRequest { key, condition: condition.map(encode) };
+            let delete = RegisterDeleteRequest {
+                key,
+                condition: condition.map(encode),
+                during_restore: false,
+            };
             stub.delete(stock.request(delete, deadline)?).await?
         }
         Request::Increment => {

@@ -36,14 +36,24 @@ pub(super) fn judge(
     let mut indexes = Vec::new();
     let mut calls = Vec::new();
     let mut pages = SmallMap::<u64, Call>::new();
+    // The position of each snapshot's first page among the calls.
+    let mut snapshots = SmallMap::<u64, usize>::new();
     for (index, record) in records.enumerate() {
         match split(observed, &keys, record) {
             Ok(None) => {}
             Ok(Some(call)) => {
+                if let Some(stamp) = continued_snapshot(record) {
+                    if let Some(&first) = snapshots.get(&stamp) {
+                        add_page(&mut calls[first], call);
+                    }
+                    continue;
+                }
                 if let Some(joined) = join(&mut pages, record, &call) {
                     indexes.push(index);
                     calls.push(joined);
                 }
+                let opened = page_of(record).and_then(|page| page.instant?.snapshot);
+                snapshots.extend(opened.map(|id| (id.stamp.0, calls.len())));
                 indexes.push(index);
                 calls.push(call);
             }
@@ -61,12 +71,7 @@ pub(super) fn judge(
 /// Pages with the same group version must show one instant. Returns this page joined with the earlier ones.
 /// Readers notice an expiry themselves, so a page with a TTL ends the series.
 fn join(pages: &mut SmallMap<u64, Call>, record: &RegisterCall, call: &Call) -> Option<Call> {
-    let (Operation::Query(_), Some((_, Some(Ok(answer))))) =
-        (&record.request.operation, &record.end)
-    else {
-        return None;
-    };
-    let page = QueryPage::decode(answer.value.clone()).ok()?;
+    let page = page_of(record)?;
     let version = page.instant.map(|it| it.group_version).filter(|it| *it != 0)?;
     let joined = pages.remove(&version).filter(|it| it.end < call.begin).map(|earlier| Call {
         begin: earlier.begin,
@@ -77,6 +82,27 @@ fn join(pages: &mut SmallMap<u64, Call>, record: &RegisterCall, call: &Call) -> 
         pages.insert(version, call.clone());
     }
     joined
+}
+
+/// A later page of a snapshot must show the same instant as the first, which lies within the first call.
+fn add_page(first: &mut Call, later: Call) {
+    let (begin, end) = (first.begin, first.end);
+    let moved = |(register, step)| (register, linearizability::Call { begin, end, ..step });
+    first.steps.extend(later.steps.into_iter().map(moved));
+}
+
+fn continued_snapshot(record: &RegisterCall) -> Option<u64> {
+    let Operation::Query(query) = &record.request.operation else { return None };
+    query.snapshot().map(|id| id.stamp.0)
+}
+
+fn page_of(record: &RegisterCall) -> Option<QueryPage> {
+    let (Operation::Query(_), Some((_, Some(Ok(answer))))) =
+        (&record.request.operation, &record.end)
+    else {
+        return None;
+    };
+    QueryPage::decode(answer.value.clone()).ok()
 }
 
 fn named_keys(record: &RegisterCall) -> &[RegisterKey] {
@@ -109,6 +135,8 @@ fn split(
                 splitter.program(transaction.keys(), it.writes, answer)?;
             }
         },
+        // Its scan is judged instead.
+        Operation::Query(query) if query.form == Form::Kept => return Ok(None),
         Operation::Query(query) => {
             splitter.call.kind = Kind::Query;
             splitter.query(&record.request.key, query, answer.ok_or(Malformed)?)?;
@@ -218,6 +246,7 @@ impl Splitter<'_> {
                     inside.map(|key| version(key, items.get(key).copied().unwrap_or(0))).collect()
                 }
                 RangeAction::RequireNoOthers => others.map(|key| version(key, 0)).collect(),
+                RangeAction::Close | RangeAction::Reopen => continue,
                 RangeAction::Delete => {
                     let deleted = others.filter(|_| !has_failed);
                     deleted

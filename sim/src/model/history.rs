@@ -9,7 +9,7 @@ use coterie::protocol::model::op::{Failure, Op, ReadOutcome, Receipt};
 use coterie::protocol::model::query::Query;
 use coterie::protocol::model::quorum::Consistency;
 use coterie::protocol::model::register::{
-    Mark, RegisterKey, RegisterResult, RegisterState, Request,
+    Mark, RegisterKey, RegisterResult, RegisterState, Request, SnapshotId,
 };
 use coterie::protocol::model::scan::{Agreement, Direction, ScanFilter};
 use coterie::protocol::step::MergedPage;
@@ -84,6 +84,8 @@ pub(crate) struct GroupScan {
     pub(crate) end: Time,
     pub(crate) states: Vec<(RegisterKey, RegisterState)>,
     pub(crate) stage: GroupScanStage,
+    /// In a snapshot, the last key that `states` covers.
+    pub(crate) after: Bytes,
 }
 
 /// What a [`GroupScan`] reads, with the first journal and with how the replicas served the page.
@@ -92,6 +94,8 @@ pub(crate) enum GroupScanStage {
     FirstJournal,
     Page(Mark),
     SecondJournal(Mark, Agreement),
+    /// Any page in a snapshot.
+    Held(SnapshotId),
 }
 
 /// One response of a query in progress.
@@ -131,6 +135,8 @@ pub(crate) struct History {
     pub(crate) registers: Vec<RegisterCall>,
     /// Those that claim to show one instant.
     pub(crate) group_scans: Vec<GroupScan>,
+    /// The scans in snapshots, each with the page that it has read, by the call that asks for the kept states.
+    pub(crate) rewinding: SmallMap<usize, (GroupScan, MergedPage)>,
     /// The items and versions behind each digest that a transaction has required.
     pub(crate) digests: SmallMap<u128, SmallMap<RegisterKey, u64>>,
     pub(crate) pipelines: Vec<Pipeline>,

@@ -22,6 +22,7 @@ pub(super) fn everything(direction: Direction) -> Query {
         limit: 1_000,
         keys_only: false,
         form: Form::Basic,
+        hold: None,
     }
 }
 

@@ -17,6 +17,7 @@ macro_rules! schedules {
 mod catch_up;
 mod fairness;
 mod group;
+mod held;
 mod places;
 mod reads;
 mod rollbacks;

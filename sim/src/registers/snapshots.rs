@@ -1,8 +1,9 @@
-//! Snapshots, group versions, and transactions with ranges or bounds.
+//! Large pages, group versions, deleted items, and transactions with ranges or bounds.
 
 use coterie::protocol::defect::SeededDefect;
 use coterie::protocol::model::register::{
-    Form, Operation, Query, RangeAction, RangeStep, Ranges, Request, SortRange, Transaction, Write,
+    Form, Operation, Query, QueryPage, RangeAction, RangeStep, Ranges, RegisterError, Request,
+    SortRange, StepResults, Transaction, Write,
 };
 use coterie::protocol::model::scan::Direction;
 use coterie::protocol::step::Tuning;
@@ -14,17 +15,29 @@ use crate::Preset;
 use crate::defects::assert_caught;
 
 fn snapshot(limit: u32) -> Query {
-    Query { limit, form: Form::Snapshot, ..everything(Direction::Forward) }
+    Query { limit, form: Form::LargePage, ..everything(Direction::Forward) }
 }
 
 /// A cluster whose group has so many items of this size.
 fn filled(items: usize, bytes: usize) -> Script {
     let mut s = Script::new(false, Tuning::default(), None);
-    let sorts: Vec<String> = (0..items).map(|number| format!("{number:04}")).collect();
-    for chunk in sorts.chunks(200) {
-        s.call(B, |s| s.each(chunk, Some(store(vec![b'1'; bytes], None)))).unwrap();
-    }
+    write_all(&mut s, 0..items, &store(vec![b'1'; bytes], None));
     s
+}
+
+fn write_all(s: &mut Script, items: std::ops::Range<usize>, write: &Write) {
+    let sorts: Vec<String> = items.map(|number| format!("{number:04}")).collect();
+    for chunk in sorts.chunks(200) {
+        s.call(B, |s| s.each(chunk, Some(write.clone()))).unwrap();
+    }
+}
+
+fn sorts(page: &QueryPage) -> Vec<&[u8]> {
+    page.items.iter().map(|it| &it.sort[..]).collect()
+}
+
+fn ranges_served(s: &Script) -> u64 {
+    s.world.nodes.iter().map(|it| it.disk.ranges_served).sum()
 }
 
 fn delete_from(s: &Script, start: &'static str) -> Request {
@@ -40,8 +53,42 @@ fn a_large_range_is_deleted_at_once_and_its_tombstones_do_not_end_a_page() {
     s.call(A, |s| s.on("z", Operation::Write(store("1", None), None))).unwrap();
     s.call(C, |s| delete_from(s, "0001")).unwrap();
     let page = s.page(B, &snapshot(2));
-    assert_eq!(page.items.iter().map(|it| &it.sort[..]).collect::<Vec<_>>(), [&b"0000"[..], b"z"]);
+    assert_eq!(sorts(&page), [&b"0000"[..], b"z"]);
     assert_eq!(page.last, None);
+}
+
+#[test]
+fn deleted_items_cost_one_listing_from_the_second_read_on_and_hide_no_new_item() {
+    for (direction, deleted, first) in
+        [(Direction::Forward, 0..1_500, b"1500"), (Direction::Backward, 1..1_501, b"0000")]
+    {
+        let mut s = filled(1_501, 1);
+        write_all(&mut s, deleted, &Write::Delete);
+        // Its successor must load tombstones of an earlier ballot, with a replica down.
+        s.lose_proposer();
+        let query = Query { direction, ..snapshot(1) };
+        assert_eq!(sorts(&s.page(B, &query)), [first]);
+        let before = (ranges_served(&s), s.world.register_stats().batches);
+        assert_eq!(sorts(&s.page(B, &query)), [first]);
+        assert_eq!(ranges_served(&s) - before.0, 2, "one listing on each replica");
+        assert!(s.world.register_stats().batches - before.1 <= 2);
+
+        s.call(C, |s| s.on("0700", Operation::Write(store("1", None), None))).unwrap();
+        assert_eq!(sorts(&s.page(B, &query)), [b"0700"]);
+    }
+}
+
+#[test]
+#[ignore = "soak: it writes 33,000 items"]
+fn only_existing_items_count_toward_the_limit_of_a_range() {
+    let mut s = filled(10_001, 1);
+    assert_eq!(s.call(A, |s| delete_from(s, "0")), Err(RegisterError::TooLarge));
+    write_all(&mut s, 0..10_001, &Write::Delete);
+    write_all(&mut s, 10_001..13_000, &store("1", None));
+    s.lose_proposer();
+    let results = StepResults::decode(s.call(B, |s| delete_from(s, "0")).unwrap().value);
+    assert!(matches!(results, Ok(StepResults::Answers(it)) if it[0].value == "2999"));
+    assert!(s.page(C, &snapshot(1)).items.is_empty());
 }
 
 #[test]
@@ -70,32 +117,32 @@ fn a_request_is_refused_before_it_has_loaded_more_than_its_allowance() {
 
 #[test]
 fn concurrent_requests_for_one_range_share_their_listings() {
-    let served = |s: &Script| s.world.nodes.iter().map(|it| it.disk.ranges_served).sum::<u64>();
     let listings = |requests: usize| {
         let mut s = filled(600, 1);
         s.page(A, &snapshot(u32::MAX));
-        let (request, before) = (s.query(snapshot(u32::MAX)), served(&s));
+        let (request, before) = (s.query(snapshot(u32::MAX)), ranges_served(&s));
         let mut ask = || s.world.call_register(A, request.clone(), s.timeout);
         let calls: Vec<_> = std::iter::repeat_with(&mut ask).take(requests).collect();
         while calls.iter().any(|it| s.world.history.registers[*it].end.is_none()) {
             s.world.next(s.world.time + s.timeout);
         }
-        served(&s) - before
+        ranges_served(&s) - before
     };
     // The first request has a turn to itself.
     assert_eq!(listings(10), 2 * listings(1));
 }
 
 #[test]
-#[ignore = "soak: it searches seeds for seven defects"]
+#[ignore = "soak: it searches seeds for eight defects"]
 fn a_defect_of_each_condition_and_of_joined_pages_is_caught() {
     for (defect, recorded) in [
         (SeededDefect::GroupVersionStays, 1),
-        (SeededDefect::PageTakenForOneInstant, 0),
+        (SeededDefect::PageTakenForOneInstant, 64),
+        (SeededDefect::DeletedRunStays, 0),
         (SeededDefect::AtLeastIgnored, 0),
         (SeededDefect::AtMostIgnored, 0),
-        (SeededDefect::EmptyRangeNotListed, 10),
-        (SeededDefect::UnchangedRangeNotListed, 2),
+        (SeededDefect::EmptyRangeNotListed, 15),
+        (SeededDefect::UnchangedRangeNotListed, 31),
         (SeededDefect::DeletedRangeNotListed, 1),
     ] {
         assert_caught(0..500, recorded, Preset::Registers, defect, "no order explains");

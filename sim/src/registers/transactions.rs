@@ -160,8 +160,9 @@ fn pages_go_on_over_tombstones_in_both_directions() {
     }
     s.only(&[B, C]);
     let mut expected = [sorts(0..3), sorts(597..600)].concat();
-    for direction in [Direction::Forward, Direction::Backward] {
-        for (limit, pages) in [(1_000, 3), (2, 5)] {
+    // Only the first read has to load the tombstones, and they end its first page.
+    for (direction, first_pages) in [(Direction::Forward, 2), (Direction::Backward, 1)] {
+        for (limit, pages) in [(1_000, first_pages), (2, 3)] {
             let found = read_pages(&mut s, Query { limit, ..everything(direction) });
             assert_eq!(found.0, expected);
             assert_eq!(found.1, pages, "{direction:?}, {limit}");

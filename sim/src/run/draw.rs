@@ -212,6 +212,9 @@ pub(crate) fn draw_world(seed: u64, options: &RunConfig) -> WorldConfig {
             collect_interval: *COLLECT.get(rng.random_range(0..6)).unwrap_or(&0),
             collect_rest: rng.random_range(100..=20_000),
             bygone_max: if seed % 3 == 1 { 16 } else { 2 },
+            // Groups have only a few items. The smaller bound holds one of them.
+            deleted_run_min: 1,
+            snapshot_bytes_max: if seed % 4 == 1 { 300 } else { 1 << 20 },
             ..Tuning::default()
         },
         trace: options.trace,

@@ -313,7 +313,10 @@ impl Runner {
                 None if self.world.time >= time => return done(self),
                 None | Some(Notice::None) => {}
                 Some(Notice::RegisterEnded(call)) => {
-                    self.clients.registers.iter_mut().for_each(|it| it.ended(&self.world, call));
+                    self.clients
+                        .registers
+                        .iter_mut()
+                        .for_each(|it| it.ended(&mut self.world, call));
                 }
                 Some(Notice::Ended(op)) => self.ended(op),
                 Some(Notice::Planned(what)) => self.planned(what),

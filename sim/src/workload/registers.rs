@@ -131,7 +131,7 @@ impl Registers {
         }
     }
 
-    pub(crate) fn ended(&mut self, world: &World, call: usize) {
+    pub(crate) fn ended(&mut self, world: &mut World, call: usize) {
         self.transactions.ended(world, call);
         let call = &world.history.registers[call];
         let Some((_, Some(Ok(answer)))) = &call.end else { return };

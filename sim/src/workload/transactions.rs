@@ -5,8 +5,9 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use coterie::base::collections::{InsertAll as _, SmallMap};
 use coterie::protocol::model::register::{
-    Condition, Form, Operation, Query, RangeAction, RangeStep, Ranges, RegisterKey, Request,
-    SortRange, StepResults, Transaction, TransactionBody, TransactionStep, Write, digest,
+    Condition, Form, Hold, Operation, Query, QueryPage, RangeAction, RangeStep, Ranges,
+    RegisterKey, Request, SortRange, StepResults, Transaction, TransactionBody, TransactionStep,
+    Write, digest,
 };
 use coterie::protocol::model::scan::Direction;
 use coterie::protocol::wire::allowance::Allowance;
@@ -19,6 +20,7 @@ use crate::faults::inject::Fault;
 use crate::faults::plan::{Plan, Span};
 use crate::model::clock::{SECOND, Time};
 use crate::model::event::Event;
+use crate::model::history::RegisterCall;
 use crate::model::program::{self, Verb};
 use crate::world::state::World;
 
@@ -32,6 +34,8 @@ const LEADS: [Time; 3] = [3_000, 8_000, 30_000];
 const SORTS: [&str; 4] = ["a", "b", "c", "d"];
 /// Deadlines in the nodes' time: one that is shorter than a start deadline, and the default.
 const TIMEOUTS: [Time; 3] = [SECOND / 2, 2 * SECOND, 5 * SECOND];
+/// The longest pauses between two pages of a snapshot, in the nodes' time. The last outlasts a takeover.
+const PAUSES: [Time; 4] = [5_000, 50_000, 300_000, 3 * SECOND];
 
 pub(crate) struct Transactions {
     span: Span,
@@ -99,14 +103,18 @@ impl Transactions {
 
     pub(crate) fn read_unread(&mut self, world: &mut World) {
         for key in self.unread.clone() {
-            let operation =
-                if key == self.prefix { self.query(Form::Basic) } else { Operation::Get };
+            let operation = if key == self.prefix {
+                Operation::Query(self.query(Form::Basic))
+            } else {
+                Operation::Get
+            };
             let node = self.rng.random_range(0..world.config.nodes);
             world.call_register(node, Request::new(key, operation), SECOND);
         }
     }
 
-    pub(crate) fn ended(&mut self, world: &World, call: usize) {
+    pub(crate) fn ended(&mut self, world: &mut World, call: usize) {
+        self.read_on(world, call);
         let call = &world.history.registers[call];
         let Some((_, Some(Ok(answer)))) = &call.end else { return };
         match &call.request.operation {
@@ -125,22 +133,58 @@ impl Transactions {
         }
     }
 
+    /// Asks for the next page of a snapshot after a pause, in which other clients write.
+    fn read_on(&mut self, world: &mut World, call: usize) {
+        let RegisterCall { request, end, .. } = &world.history.registers[call];
+        let (Operation::Query(query), Some((_, Some(Ok(answer))))) = (&request.operation, end)
+        else {
+            return;
+        };
+        let (mut query, page) = (query.clone(), answer.value.clone());
+        let Some(Hold { page_items, .. }) = query.hold else { return };
+        let longest = PAUSES[self.rng.random_range(0..PAUSES.len())];
+        let pause = self.rng.random_range(0..world.paced(longest));
+        if query.form == Form::Kept {
+            world.rewind_group_scan(call, pause);
+        } else {
+            let QueryPage { last, instant, .. } = QueryPage::decode(page).expect("it is a page");
+            let Some((last, id)) = last.zip(instant.and_then(|it| it.snapshot)) else { return };
+            query.continue_after(&last);
+            query.hold = Some(Hold { id: Some(id), keys: query.keys(&self.prefix), page_items });
+            let request = Request::new(self.prefix.clone(), Operation::Query(query));
+            let node = self.rng.random_range(0..world.config.nodes);
+            world.call_register_after(pause, node, request, 2 * SECOND);
+        }
+        if world.time < self.span.heal && self.rng.random_ratio(2, 3) {
+            let value = unique_value(world);
+            let request =
+                if self.rng.random() { self.transaction(&value) } else { self.single(&value) };
+            self.send(world, request);
+        }
+    }
+
     fn note(&mut self, key: &RegisterKey, version: u64) {
         self.seen.iter_mut().filter(|it| it.0 == *key).for_each(|it| it.1 = version);
     }
 
     fn call(&mut self, world: &mut World) {
-        // Each value is a unique integer, and long enough to be freed.
-        let value = Bytes::from(format!("2{:012}000", world.history.registers.len()));
-        let mut request = match self.rng.random_range(0..17) {
-            10..12 => Request::new(self.prefix.clone(), self.query(Form::Snapshot)),
+        let value = unique_value(world);
+        let request = match self.rng.random_range(0..19) {
+            10..12 => {
+                Request::new(self.prefix.clone(), Operation::Query(self.query(Form::LargePage)))
+            }
             12 => self.backup(),
             13 => self.restore(&value),
+            17.. => self.snapshot(),
             14.. => self.with_range(world, &value),
             0..6 => self.transaction(&value),
-            6 => Request::new(self.prefix.clone(), self.query(Form::Basic)),
+            6 => Request::new(self.prefix.clone(), Operation::Query(self.query(Form::Basic))),
             _ => self.single(&value),
         };
+        self.send(world, request);
+    }
+
+    fn send(&mut self, world: &mut World, mut request: Request) {
         if self.rng.random_ratio(1, 8) {
             request.allowance = Allowance(4);
         }
@@ -204,12 +248,27 @@ impl Transactions {
         )
     }
 
-    /// The snapshot that a scan takes of the group.
+    /// The first page of a query that takes one for each item.
+    fn snapshot(&mut self) -> Request {
+        let mut query = self.query(Form::Page);
+        query.limit = u32::MAX;
+        query.hold = Some(Hold { id: None, keys: query.keys(&self.prefix), page_items: 1 });
+        Request::new(self.prefix.clone(), Operation::Query(query))
+    }
+
+    /// What a scan asks of a proposer of the previous release.
     fn backup(&self) -> Request {
         let keys = SortRange::default().stored(self.prefix.stored().bytes());
         let (start, end, direction) = (keys.start, Some(keys.end), Direction::Forward);
-        let query =
-            Query { start, end, direction, limit: u32::MAX, keys_only: false, form: Form::Stored };
+        let query = Query {
+            start,
+            end,
+            direction,
+            limit: u32::MAX,
+            keys_only: false,
+            form: Form::Stored,
+            hold: None,
+        };
         Request::new(self.prefix.clone(), Operation::Query(Box::new(query)))
     }
 
@@ -258,15 +317,21 @@ impl Transactions {
         TransactionStep { condition, write }
     }
 
-    fn query(&mut self, form: Form) -> Operation {
+    fn query(&mut self, form: Form) -> Box<Query> {
         let rng = &mut self.rng;
-        Operation::Query(Box::new(Query {
+        Box::new(Query {
             start: if rng.random_ratio(1, 4) { SORTS[1].into() } else { Bytes::new() },
             end: rng.random_ratio(1, 4).then(|| SORTS[2].into()),
             direction: if rng.random() { Direction::Forward } else { Direction::Backward },
             limit: rng.random_range(1..=if form == Form::Basic { 6 } else { 2 }),
             keys_only: false,
             form,
-        }))
+            hold: None,
+        })
     }
+}
+
+/// An integer that is long enough to be freed.
+fn unique_value(world: &World) -> Bytes {
+    format!("2{:012}000", world.history.registers.len()).into()
 }

@@ -1,22 +1,30 @@
 //! A client that scans a register group on the replicas, as a backup does: the journal, a page, and the journal again.
 //!
-//! A page that needs no snapshot joins the history of the group's slot.
+//! A page that needs no snapshot joins the history of the group's slot. Otherwise the client opens a snapshot, and
+//! reads the group again, one record at a time. Those pages join the history together, as of the snapshot's opening.
 
 use bytes::Bytes;
+use coterie::base::types::Key;
 use coterie::protocol::defect::SeededDefect;
-use coterie::protocol::model::register::{Mark, RegisterKey, RegisterState, is_one_instant};
-use coterie::protocol::model::scan::{Agreement, ScanFilter};
+use coterie::protocol::model::record::Record;
+use coterie::protocol::model::register::{
+    Form, Hold, KeptPage, Mark, Operation, Query, RegisterKey, RegisterState, Request, Rewound,
+    SortRange, is_one_instant,
+};
+use coterie::protocol::model::scan::{Agreement, Direction, ScanFilter, just_after};
 use coterie::protocol::step::MergedPage;
+use rand::RngExt as _;
 
 use super::queries::page_request;
 use super::state::World;
-use crate::model::clock::Time;
-use crate::model::history::{GroupScan, GroupScanStage, ScanRecord};
+use crate::model::clock::{SECOND, Time};
+use crate::model::history::{GroupScan, GroupScanStage, RegisterCall, ScanRecord};
 
 impl World {
     pub(crate) fn scan_group(&mut self, node: usize, prefix: RegisterKey, delay: Time) {
         let (begin, end, states) = (self.time + delay, Time::MAX, Vec::new());
-        let scan = GroupScan { prefix, begin, end, states, stage: GroupScanStage::FirstJournal };
+        let (stage, after) = (GroupScanStage::FirstJournal, Bytes::new());
+        let scan = GroupScan { prefix, begin, end, states, stage, after };
         self.read_for(node, scan, delay);
     }
 
@@ -32,37 +40,100 @@ impl World {
         scan.stage = match scan.stage {
             GroupScanStage::FirstJournal => GroupScanStage::Page(mark),
             GroupScanStage::Page(before) => {
-                let state =
-                    |(key, it)| Some((RegisterKey::from_stored(key)?, RegisterState::of(&it)));
-                scan.states = page.entries.into_iter().filter_map(state).collect();
+                scan.states = states_of(page.entries).collect();
                 GroupScanStage::SecondJournal(before, agreement)
             }
             GroupScanStage::SecondJournal(before, agreement) => {
                 let is_trusting = self.config.defect == Some(SeededDefect::PageTakenForOneInstant);
-                // Only the proposer can tell whether a value has expired.
-                let has_ttls = scan.states.iter().any(|it| it.1.expiry().is_some());
                 let is_shown = is_one_instant(agreement, mark.had_transactions_since(before));
-                if (is_shown || is_trusting) && !has_ttls {
-                    self.history.group_scans.push(GroupScan { end: self.time, ..scan });
+                if is_shown || is_trusting {
+                    self.finish_group_scan(GroupScan { end: self.time, ..scan });
+                } else {
+                    self.ask_for_kept(node, GroupScan { states: Vec::new(), ..scan }, None);
                 }
                 return;
             }
+            GroupScanStage::Held(_) => return self.ask_for_kept(node, scan, Some(page)),
         };
         self.read_for(node, scan, 0);
     }
 
+    /// Goes on with the scan that has made this call, if any. It gives up after a failure or a doubt.
+    pub(crate) fn rewind_group_scan(&mut self, call: usize, pause: Time) {
+        let Some((mut scan, MergedPage { entries, next })) = self.history.rewinding.remove(&call)
+        else {
+            return;
+        };
+        let RegisterCall { begin, end: Some((end, Some(Ok(answer)))), .. } =
+            &self.history.registers[call]
+        else {
+            return;
+        };
+        let kept = KeptPage::decode(answer.value.clone()).expect("it has asked for kept states");
+        if matches!(scan.stage, GroupScanStage::Held(_)) {
+            let before = Key::new(scan.after.clone()).ok().and_then(RegisterKey::from_stored);
+            let Rewound { entries, doubtful } = kept.rewind(before, entries);
+            if !doubtful.is_empty() {
+                return;
+            }
+            scan.states.extend(states_of(entries));
+            let Some(next) = next else { return self.finish_group_scan(scan) };
+            scan.after = next.bytes().clone();
+        } else {
+            (scan.begin, scan.end, scan.stage) = (*begin, *end, GroupScanStage::Held(kept.id));
+        }
+        let node = self.rng.random_range(0..self.config.nodes);
+        self.read_for(node, scan, pause);
+    }
+
+    fn finish_group_scan(&mut self, scan: GroupScan) {
+        // Only the proposer can tell whether a value has expired.
+        if scan.states.iter().all(|it| it.1.expiry().is_none()) {
+            self.history.group_scans.push(scan);
+        }
+    }
+
+    /// Asks for the kept states in the range of a page. Without one, it opens the snapshot.
+    fn ask_for_kept(&mut self, node: usize, scan: GroupScan, page: Option<MergedPage>) {
+        let all = SortRange::default().stored(scan.prefix.stored().bytes());
+        let keys = just_after(&scan.after).max(all.start)..all.end;
+        let end = page.as_ref().map_or(keys.start.clone(), |page| {
+            page.next.as_ref().map_or(keys.end.clone(), |next| just_after(next.bytes()))
+        });
+        let id = if let GroupScanStage::Held(id) = scan.stage { Some(id) } else { None };
+        let query = Query {
+            start: keys.start.clone(),
+            end: Some(end.min(keys.end.clone())),
+            direction: Direction::Forward,
+            limit: u32::MAX,
+            keys_only: false,
+            form: Form::Kept,
+            hold: Some(Hold::new(id, keys)),
+        };
+        let request = Request::new(scan.prefix.clone(), Operation::Query(query.into()));
+        let call = self.call_register(node, request, 2 * SECOND);
+        self.history.rewinding.insert(call, (scan, page.unwrap_or_default()));
+    }
+
     fn read_for(&mut self, node: usize, scan: GroupScan, delay: Time) {
-        let prefix: Bytes = match scan.stage {
-            GroupScanStage::Page(_) => scan.prefix.stored().bytes().clone(),
+        let (prefix, bytes_max) = match scan.stage {
+            GroupScanStage::Page(_) => (scan.prefix.clone(), 1 << 20),
+            GroupScanStage::Held(_) => (scan.prefix.clone(), 1),
             GroupScanStage::FirstJournal | GroupScanStage::SecondJournal(..) => {
-                RegisterKey::journal().stored().bytes().clone()
+                (RegisterKey::journal(), 1 << 20)
             }
         };
         let request = ScanRecord {
-            bytes_max: 1 << 20,
-            filter: ScanFilter { prefix, omit_values_above: None },
+            after: scan.after.clone(),
+            bytes_max,
+            filter: ScanFilter { prefix: prefix.stored().bytes().clone(), omit_values_above: None },
             ..page_request(node, scan.prefix.partition(self.config.partitions))
         };
         self.send_page_request(ScanRecord { group: Some(scan), ..request }, delay);
     }
+}
+
+fn states_of(entries: Vec<(Key, Record)>) -> impl Iterator<Item = (RegisterKey, RegisterState)> {
+    let state = |(key, it)| Some((RegisterKey::from_stored(key)?, RegisterState::of(&it)));
+    entries.into_iter().filter_map(state)
 }

@@ -25,7 +25,17 @@ const JOB_DELAYS: [Time; 4] = [1_000, 1_000, 100_000, 1_200_000];
 impl World {
     /// A client sends a request to a node. `timeout` is in the nodes' time.
     pub(crate) fn call_register(&mut self, node: usize, request: Request, timeout: Time) -> usize {
-        let (call, begin) = (self.history.registers.len(), self.time);
+        self.call_register_after(0, node, request, timeout)
+    }
+
+    pub(crate) fn call_register_after(
+        &mut self,
+        delay: Time,
+        node: usize,
+        request: Request,
+        timeout: Time,
+    ) -> usize {
+        let (call, begin) = (self.history.registers.len(), self.time + delay);
         let record = RegisterCall {
             node,
             request,
@@ -36,7 +46,7 @@ impl World {
             end: None,
         };
         self.history.registers.push(record);
-        self.schedule(WAY, Event::RegisterRequest { call });
+        self.schedule(delay + WAY, Event::RegisterRequest { call });
         call
     }
 

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use serde::Serialize;
 
 use super::coverage::{Coverage, Facts, Use, judge};
-use super::journal::Replay;
+use super::journal::{Replay, half_restored};
 use super::membership::{self, Membership};
 use super::merge::Merge;
 use super::source::{Kind, PartitionState, Source};
@@ -152,8 +152,9 @@ impl Salvage {
             let with_cuts = if plan.needs_cuts { &sources[..] } else { &[] };
             let cuts = with_cuts.iter().flat_map(|source| source.cuts(partition).0);
             let mut merge = Merge::new(partition, copies, cuts);
-            for (key, record) in Replay::new(merge.by_ref(), plan.read_journal(sources, partitions))
-            {
+            let journal = plan.read_journal(sources, partitions);
+            writer.note_groups(half_restored(&journal));
+            for (key, record) in Replay::new(merge.by_ref(), journal) {
                 let entry = if partition.holds_registers() {
                     writer.note_ballot(Ballot::of(record.seen().highest()).0);
                     BackupEntry::of_register_record(&key, &record, now)?

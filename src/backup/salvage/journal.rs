@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::iter::Peekable;
 
 use crate::base::collections::InsertAll as _;
+use crate::base::register_item;
 use crate::base::types::Key;
+use crate::client::registers::GroupReport;
 use crate::protocol::model::record::Record;
 use crate::protocol::model::register::{Journal, RegisterState};
 
@@ -38,4 +40,16 @@ impl<I: Iterator<Item = (Key, Record)>> Iterator for Replay<I> {
         let newer = stored.filter(|(_, record)| RegisterState::of(record).changed >= entry.changed);
         Some(newer.unwrap_or_else(|| (key, entry.to_record())))
     }
+}
+
+/// Reports the groups and hash tags that an unfinished restore has left closed.
+pub(super) fn half_restored(journal: &Journal) -> GroupReport {
+    let mut report = GroupReport::default();
+    for unit in &journal.closed {
+        match register_item::decode(&unit.name()) {
+            Some(item) => _ = report.changed.insert(item.group),
+            None => report.split_partitions = 1,
+        }
+    }
+    report
 }

@@ -138,7 +138,7 @@ fn applied((key, state): (RegisterKey, RegisterState)) -> Change {
 
 /// The journal of the partition of `g`.
 fn journal(sequence: u32, entries: Vec<(RegisterKey, RegisterState)>) -> Change {
-    let record = Journal { entries }.to_commit(Ballot(1).stamp(sequence));
+    let record = Journal { entries, ..Journal::default() }.to_commit(Ballot(1).stamp(sequence));
     put_in(item("", 0, None).0.partition(PARTITIONS), RegisterKey::journal().stored(), &record)
 }
 

@@ -218,8 +218,8 @@ Examples:
 Each line has an item's sort key, a tab and its value. With -o json, it also has the version and the
 TTL. Sort keys are compared byte by byte, so `10` comes before `9`.
 
-Up to 10,000 items and 4 MiB are read at one instant. Recently deleted items count too. A larger
-range has several pages, and the command fails if the group changes between them.
+The result shows one instant, however large it is. If that snapshot is lost, for example because
+nothing has read the output for a minute, the command fails at the first item that has changed.
 
 If --limit leaves items out, standard error has a token for --page-token. With -o json, that line
 is {\"page_token\":\"…\"}.
@@ -234,8 +234,8 @@ Examples:
     Query(QueryArgs),
     /// Delete a range of a register group, or all of it, atomically
     #[command(after_help = "\
-The range can have up to 10,000 items and 4 MiB. Recently deleted items count too. To delete more,
-though not atomically, use `register delete --prefix`.
+The range can have up to 10,000 items and 4 MiB. To delete more, though not atomically, use
+`register delete --prefix`.
 
 Exit codes: 0 deleted or already empty. `coterie register --help` lists the others.
 
@@ -243,6 +243,18 @@ Examples:
   coterie register delete-range inbox/7 --prefix msg/ --lt msg/40
   coterie register delete-range inbox/7 --all")]
     DeleteRange(DeleteRangeArgs),
+    /// Reopen a register group whose restore will not be finished
+    #[command(after_help = "\
+A restore closes a large group or hash tag while it writes it. After an interruption, the group stays
+closed until the same restore has run again. Use this command only if that is impossible. The group
+then keeps whatever mixture of saved and other items it has.
+
+Exit codes: 0 the group is open. `coterie register --help` lists the others.
+
+Examples:
+  coterie register reopen inbox/7 --allow-torn
+  coterie register reopen app --tag --allow-torn")]
+    Reopen(ReopenArgs),
     /// List the registers that start with a prefix, and their values
     #[command(after_help = "\
 Registers are ordered by partition, and bytewise within each partition. A scan is not a snapshot
@@ -346,7 +358,7 @@ pub(super) struct GroupArgs {
     target: Target,
     /// Timeout for each request, including retries
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = args::some_time)]
-    timeout: Duration,
+    pub(super) timeout: Duration,
 }
 
 #[derive(Args, Debug)]
@@ -366,7 +378,7 @@ pub(super) struct QueryArgs {
     pub(super) range: SortRange,
     #[command(flatten)]
     pub(super) paging: Paging,
-    /// Fail if the group changes between pages; this is the default
+    /// Fail if the snapshot is lost; this is the default
     #[arg(long, overrides_with = "allow_torn")]
     snapshot: bool,
     /// Succeed even if the result may show half of a transaction
@@ -389,6 +401,21 @@ pub(super) struct DeleteRangeArgs {
     /// Delete the whole group
     #[arg(long, conflicts_with = "SortRange", required_unless_present = "SortRange")]
     all: bool,
+    /// Output format
+    #[arg(short, long, value_enum, default_value_t)]
+    pub(super) output: Output,
+    #[command(flatten)]
+    pub(super) group: GroupArgs,
+}
+
+#[derive(Args, Debug)]
+pub(super) struct ReopenArgs {
+    /// The name is that of a Redis hash tag, without its braces
+    #[arg(long)]
+    pub(super) tag: bool,
+    /// Accept that the group may be in a state that it never had
+    #[arg(long, required = true)]
+    allow_torn: bool,
     /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     pub(super) output: Output,

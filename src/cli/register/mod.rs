@@ -6,6 +6,7 @@ mod listing;
 mod lock;
 mod output;
 mod query;
+mod reopen;
 mod scan;
 mod steps;
 mod supervise;
@@ -74,6 +75,7 @@ pub async fn register(args: RegisterArgs) -> anyhow::Result<ExitCode> {
         Command::Transact(args) => transact::transact(&args).await,
         Command::Query(args) => query::query(&args).await,
         Command::DeleteRange(args) => query::delete_range(&args).await,
+        Command::Reopen(args) => reopen::reopen(&args).await,
         Command::Scan(args) => scan::scan(args).await,
         Command::Update(args) => update::update(&args).await,
         Command::Lock(args) => lock::lock(&args).await,

@@ -45,7 +45,7 @@ pub(super) async fn query(args: &QueryArgs) -> anyhow::Result<ExitCode> {
     }
     warn_if(items.has_changed(), args);
     if args.range_version {
-        let why = "there is no range version: the result does not fit one snapshot";
+        let why = "there is no range version: the result has more than one page";
         let version = to_base64(&Bytes::from(items.range_version().context(why)?));
         match args.output {
             ScanOutput::Tsv => term::note(format_args!("range version: {version}")),

@@ -21,12 +21,13 @@ use crate::client::registers::Entry;
 pub(super) async fn scan(args: ScanArgs) -> anyhow::Result<ExitCode> {
     let client = args.target.client(Options { timeout: args.timeout, ..Options::default() })?;
     let prefix = bytes_of(&args.prefix);
-    let scan = client.registers().scan(prefix.clone());
+    let scan = client.registers().scan(prefix.clone()).allow_torn();
     let mut scan = if args.keys { scan.keys_only() } else { scan };
     let mut out = BufWriter::with_capacity(1 << 16, term::Escaping::new(io::stdout().lock()));
     let (mut shown, limit) = (0, args.limit.unwrap_or(u64::MAX));
     while shown < limit
         && let Some(page) = scan.next().await.context("the scan failed")?
+        && (args.allow_torn || !scan.report.is_torn())
     {
         for (entry, number) in page.iter().zip(shown..limit) {
             out.write_all(&line(entry, &args)?)?;

@@ -13,8 +13,8 @@ use crate::client::link::{GroupStub, Stub};
 use crate::client::options::millis;
 use crate::client::throttle::Overload as _;
 use crate::proto::{
-    RegisterDumpRequest, RegisterDumpResponse, RegisterGroupLoadRequest, RegisterGroupLoadResponse,
-    RegisterLimitsRequest, RegisterLoadRequest, RegisterWriteResponse,
+    RegisterDeleteRequest, RegisterDumpRequest, RegisterDumpResponse, RegisterGroupLoadRequest,
+    RegisterGroupLoadResponse, RegisterLimitsRequest, RegisterLoadRequest, RegisterWriteResponse,
 };
 use crate::protocol::model::register;
 
@@ -64,13 +64,49 @@ impl Registers {
         patience: Duration,
     ) -> Result<RegisterGroupLoadResponse, Error> {
         let began = Instant::now();
+        let message = || RegisterGroupLoadRequest {
+            registers: load.registers.iter().map(|it| it.to_proto(began.elapsed())).collect(),
+            group: load.group.clone(),
+            sort_prefixes: load.sort_prefixes.clone(),
+            missing_only: load.missing_only,
+            ..RegisterGroupLoadRequest::default()
+        };
+        self.load_many(&message, patience).await
+    }
+
+    /// Closes or reopens the group or hash tag of a register, for a restore. It retries for `patience`.
+    pub(crate) async fn set_closed(
+        &self,
+        name: &Bytes,
+        is_closed: bool,
+        patience: Duration,
+    ) -> Result<(), Error> {
+        let message = || RegisterGroupLoadRequest {
+            close: is_closed.then(|| name.clone()),
+            reopen: (!is_closed).then(|| name.clone()),
+            ..RegisterGroupLoadRequest::default()
+        };
+        self.load_many(&message, patience).await.map(drop)
+    }
+
+    /// Deletes a register even if its group is closed. It is not repeated after an unknown outcome, because
+    /// an attempt could then take effect after a later write.
+    pub(crate) async fn delete_during_restore(&self, name: &Bytes) -> Result<(), Error> {
+        let send = |mut stub: Stub, request: Request<()>| {
+            let (key, condition) = (name.clone(), None);
+            let message = RegisterDeleteRequest { key, condition, during_restore: true };
+            async move { stub.delete(request.map(|()| message)).await }
+        };
+        Call::throttled(self, "coterie.v1.Registers/Delete", Kind::Write, send).await.map(drop)
+    }
+
+    async fn load_many(
+        &self,
+        message: &(dyn Fn() -> RegisterGroupLoadRequest + Sync),
+        patience: Duration,
+    ) -> Result<RegisterGroupLoadResponse, Error> {
         let send = |mut stub: GroupStub, request: Request<()>| {
-            let request = request.map(|()| RegisterGroupLoadRequest {
-                registers: load.registers.iter().map(|it| it.to_proto(began.elapsed())).collect(),
-                group: load.group.clone(),
-                sort_prefixes: load.sort_prefixes.clone(),
-                missing_only: load.missing_only,
-            });
+            let request = request.map(|()| message());
             async move { stub.load_many(request).await }
         };
         let call =

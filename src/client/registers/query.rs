@@ -20,7 +20,6 @@ use crate::proto::{RegisterCountRequest, RegisterItem, RegisterQueryRequest, Sor
 pub struct Query {
     request: RegisterQueryRequest,
     limit: Option<u64>,
-    allows_torn: bool,
     /// The request cannot tell an empty prefix from none.
     has_empty_bound: bool,
 }
@@ -131,15 +130,17 @@ impl Query {
         self
     }
 
-    /// Fails with the reason `GROUP_CHANGED` if pages may show different instants. This is the default.
-    pub fn snapshot(self) -> Self {
-        Self { allows_torn: false, ..self }
+    /// Fails with the reason `GROUP_CHANGED` if the snapshot is lost. This is the default.
+    pub fn snapshot(mut self) -> Self {
+        self.request.allow_torn = false;
+        self
     }
 
-    /// Joins pages that may show different instants, so the result may show half of a transaction.
+    /// Goes on at a later instant if the snapshot is lost, so the result may show half of a transaction.
     /// [`Items::has_changed`] tells whether that happened.
-    pub fn allow_torn(self) -> Self {
-        Self { allows_torn: true, ..self }
+    pub fn allow_torn(mut self) -> Self {
+        self.request.allow_torn = true;
+        self
     }
 
     /// The range for a step, or why there is none.
@@ -155,12 +156,12 @@ impl Query {
 
     /// Takes the news that pages of a group may show different instants.
     fn on_change(&self, group: &Group) -> Result<(), Error> {
-        if self.allows_torn {
+        if self.request.allow_torn {
             return Ok(());
         }
         let message = format!(
-            "register group `{}` may have changed between two pages, because the range exceeds a snapshot; \
-             to accept half of a transaction, use --allow-torn or `Query::allow_torn()`",
+            "register group `{}` may have changed between two pages, and no snapshot joins them; \
+             start the read again, or, to accept half of a transaction, use --allow-torn or `Query::allow_torn()`",
             group.name().escape_ascii()
         );
         Err(Error::concluded(Code::FailedPrecondition, "GROUP_CHANGED", message))
@@ -178,11 +179,10 @@ impl Query {
 }
 
 impl Group {
-    /// Reads items in order. A range of up to 10,000 items and 4 MiB is one *snapshot*: it shows a single
-    /// instant. Recently deleted items count too.
+    /// Reads items in order. The result is a *snapshot*: it shows a single instant, however many pages it has.
     ///
-    /// A larger range has several pages. If the group changes between them, the query fails with the
-    /// reason `GROUP_CHANGED`, unless it has [`Query::allow_torn`].
+    /// A snapshot can be lost, for example if the caller takes no page for a minute. The query then fails with
+    /// the reason `GROUP_CHANGED` if it meets an item that has changed, unless it has [`Query::allow_torn`].
     #[must_use]
     pub fn query(&self, query: Query) -> Items {
         Items {
@@ -195,8 +195,8 @@ impl Group {
         }
     }
 
-    /// Counts the items in the range of `query`, without transferring their values. It treats a change
-    /// of a large group as a [query](Group::query) does.
+    /// Counts the items in the range of `query`, without transferring their values. It treats a lost
+    /// snapshot as a [query](Group::query) does.
     ///
     /// # Errors
     /// See [`Error`]. A query with a limit is refused.
@@ -209,8 +209,9 @@ impl Group {
         if query.limit.is_some() {
             return Err(Error::invalid("a count has no limit".to_owned()));
         }
-        let RegisterQueryRequest { range, page_token, .. } = query.request.clone();
-        let mut message = RegisterCountRequest { group: self.name().clone(), range, page_token };
+        let RegisterQueryRequest { range, page_token, allow_torn, .. } = query.request.clone();
+        let group = self.name().clone();
+        let mut message = RegisterCountRequest { group, range, page_token, allow_torn };
         let (mut count, mut has_changed) = (0, false);
         loop {
             let call =

@@ -16,9 +16,16 @@ pub(crate) struct GroupReport {
     pub(crate) split_partitions: u32,
     /// Whether a scan without reports, which is one at ONE, has shown an item.
     pub(crate) is_unchecked: bool,
+    /// Whether a scan that resumes after the last page depends on a snapshot.
+    pub(crate) is_inside_snapshot: bool,
 }
 
 impl GroupReport {
+    /// Whether a node has reported a group or a partition.
+    pub(crate) fn is_torn(&self) -> bool {
+        !self.changed.is_empty() || self.split_partitions > 0
+    }
+
     /// Takes the report out of the page's token, if its node `makes_reports`.
     pub(super) fn on_page(
         &mut self,
@@ -35,6 +42,7 @@ impl GroupReport {
         page.page_token = told.page_token;
         self.changed.extend(told.changed_groups);
         self.split_partitions += told.split_partitions;
+        self.is_inside_snapshot = told.is_inside_snapshot;
         Ok(())
     }
 }
@@ -49,8 +57,8 @@ impl GroupReport {
     pub(crate) fn warnings(&self) -> Vec<String> {
         let changed = (!self.changed.is_empty()).then(|| changed_groups_warning(&self.names()));
         let split = (self.split_partitions > 0).then(|| {
-            "Redis keys with hash tags may show half of a transaction, because transactions ran in a \
-             partition that could not be read at one instant"
+            "Redis keys with hash tags may show half of a transaction, because their \
+             partition could not be read at one instant"
                 .to_owned()
         });
         let unchecked = self.is_unchecked.then(|| {

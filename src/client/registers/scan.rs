@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use tonic::metadata::MetadataValue;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::Registers;
 use super::call::{Call, Kind};
@@ -30,6 +30,7 @@ pub struct Scan {
     pub(crate) report: GroupReport,
     /// Whether the node of `stream` reports on groups.
     gets_reports: bool,
+    allows_torn: bool,
 }
 
 /// A register that a scan found.
@@ -53,8 +54,8 @@ impl Registers {
     /// Lists the registers of database 0 with a prefix, ordered by partition and then by key.
     ///
     /// A scan is not a snapshot, and is not linearizable. It can show a write whose outcome is
-    /// unknown, and that never takes effect. It shows each group as of one instant, except those in
-    /// [`Scan::changed_groups`].
+    /// unknown, and that never takes effect. It shows each group and each hash tag as of one instant, or
+    /// fails with the reason `GROUP_CHANGED`.
     #[must_use]
     pub fn scan(&self, prefix: impl Into<Bytes>) -> Scan {
         let request = RegisterScanRequest { prefix: prefix.into(), ..Default::default() };
@@ -67,6 +68,7 @@ impl Registers {
             has_ended: false,
             report: GroupReport::default(),
             gets_reports: false,
+            allows_torn: false,
         }
     }
 }
@@ -88,8 +90,16 @@ impl Scan {
         self
     }
 
-    /// The groups so far that may not be shown as of one instant, because they exceed a snapshot and have
-    /// changed, or because the scan had to resume in the middle of them.
+    /// Goes on if it cannot show a group or hash tag as of one instant, so the result may show half of a
+    /// transaction. [`Scan::changed_groups`] names such groups.
+    #[must_use]
+    pub fn allow_torn(mut self) -> Self {
+        self.allows_torn = true;
+        self
+    }
+
+    /// The groups so far that may not be shown as of one instant, because their snapshot was lost or their restore
+    /// is unfinished.
     pub fn changed_groups(&self) -> impl Iterator<Item = &Bytes> {
         self.report.changed.iter()
     }
@@ -110,7 +120,7 @@ impl Scan {
     /// The next page, which may be empty. `None` at the end.
     ///
     /// # Errors
-    /// See [`Error`]. The next call then resumes the scan.
+    /// See [`Error`]. The next call then resumes the scan, unless the reason is `GROUP_CHANGED`.
     pub async fn next(&mut self) -> Result<Option<Vec<Entry>>, Error> {
         let entry = |RegisterEntry { key, value, version, expires_ms, r#type, .. }| Entry {
             key,
@@ -119,7 +129,18 @@ impl Scan {
             version,
             expires_ms: (expires_ms != 0).then_some(expires_ms),
         };
-        Ok(self.next_response().await?.map(|page| page.entries.into_iter().map(entry).collect()))
+        let page = self.next_response().await?;
+        if self.report.is_torn() && !self.allows_torn {
+            let message = "the scan cannot show a register group or hash tag as of one instant, because its \
+                snapshot was lost or its restore is unfinished; start the scan again, or, to accept half of a \
+                transaction, use `Scan::allow_torn()`";
+            return Err(Error::concluded(
+                Code::FailedPrecondition,
+                "GROUP_CHANGED",
+                message.to_owned(),
+            ));
+        }
+        Ok(page.map(|page| page.entries.into_iter().map(entry).collect()))
     }
 
     pub(in crate::client) async fn next_response(

@@ -35,8 +35,8 @@ impl Group {
         commit(&self.registers, self.name().clone(), steps.into_iter().collect()).await
     }
 
-    /// Deletes the items in the range of `query` at one instant, and returns their number. They must fit a
-    /// [snapshot](Group::query).
+    /// Deletes the items in the range of `query` at one instant, and returns their number. They are limited to
+    /// 10,000 items and 4 MiB.
     ///
     /// # Errors
     /// See [`Group::transact`].
@@ -93,8 +93,8 @@ impl Group {
     }
 }
 
-/// A transaction can have 16 steps on ranges, whose items must fit one
-/// [snapshot](Group::query) together. Their queries must have no limit, page token or empty bound.
+/// A transaction can have 16 steps on ranges, which hold up to 10,000 items
+/// and 4 MiB together. Their queries must have no limit, page token or empty bound.
 impl Step {
     /// Runs the transaction only if the range of `query` has no item.
     pub fn require_empty(query: Query) -> Self {

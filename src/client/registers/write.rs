@@ -184,7 +184,9 @@ impl Write {
                 stub.set(request.map(|()| message)).await
             }
             Operation::Delete => {
-                stub.delete(request.map(|()| proto::RegisterDeleteRequest { key, condition })).await
+                let message =
+                    proto::RegisterDeleteRequest { key, condition, during_restore: false };
+                stub.delete(request.map(|()| message)).await
             }
             Operation::Increment(delta) => {
                 let message = proto::RegisterIncrementRequest { key, delta, ttl_ms, condition };

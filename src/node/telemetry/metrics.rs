@@ -60,6 +60,12 @@ pub(crate) fn registers(stats: RegisterStats, page: &mut Page) {
     page.gauge("coterie_register_partitions_proposing", help, stats.proposing);
     let help = "Watches that this node coordinates or holds as a proposer.";
     page.gauge("coterie_register_watches", help, stats.watches);
+    let help = "Snapshots that this node keeps open as a proposer.";
+    page.gauge("coterie_register_snapshots", help, stats.snapshots);
+    let help = "Memory of the earlier states that those snapshots keep.";
+    page.gauge("coterie_register_snapshot_bytes", help, stats.snapshot_bytes);
+    let help = "Snapshots that this node dropped at its bound on their memory or number.";
+    page.counter("coterie_register_snapshots_evicted_total", help, stats.snapshots_evicted);
 }
 
 /// Who this is, and whether it serves.

@@ -78,7 +78,8 @@ fn half_applied(group: &str) -> Vec<Change> {
     let item = |sort, sequence, value: &'static str| {
         put(key(group, sort).stored(), state(sequence, Some(value.into())).to_record())
     };
-    let journal = Journal { entries: transaction(group) }.to_commit(PROPOSER.stamp(3));
+    let journal =
+        Journal { entries: transaction(group), ..Journal::default() }.to_commit(PROPOSER.stamp(3));
     vec![
         item("applied", 2, "new"),
         item("deleted", 1, "old"),

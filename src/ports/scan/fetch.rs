@@ -30,6 +30,7 @@ pub(super) type Read = Result<(MergedPage, Facts), Failure>;
 
 /// What a scan knows of a page, besides its live records.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub(super) struct Facts {
     pub(super) agreement: Agreement,
     /// Some register with a hash tag, which may be deleted.
@@ -40,6 +41,11 @@ pub(super) struct Facts {
     pub(super) journal: Option<Mark>,
     /// Whether a transaction may have run while it was read.
     pub(super) had_transactions: bool,
+    /// Whether no register of the rest of the partition depends on another: none has a hash tag, and the partition
+    /// has never had a transaction. All of those pages have arrived.
+    pub(super) is_unrelated: bool,
+    /// Whether the rest of the partition needs no snapshot.
+    pub(super) is_one_instant: bool,
 }
 
 impl Facts {
@@ -50,6 +56,8 @@ impl Facts {
             has_loose_tags: false,
             journal: None,
             had_transactions: false,
+            is_unrelated: true,
+            is_one_instant: true,
         }
     }
 }
@@ -60,6 +68,8 @@ pub(super) struct Fetched {
     /// Counted only with a reservation.
     pub(super) bytes: u32,
     pub(super) slowest: Duration,
+    /// Whether no page of the partition follows.
+    pub(super) is_last: bool,
     reserved: Option<OwnedSemaphorePermit>,
 }
 
@@ -89,12 +99,12 @@ pub(super) async fn fetch<R: Future<Output = Read>>(
         }
         let page = result.as_ref().ok().filter(|_| room > 0).map(|(page, _)| page);
         fetched.bytes = fetched.bytes.saturating_add(page.map_or(0, |page| size(page, limit)));
-        let next = page.and_then(|page| page.next.clone());
+        let next = result.as_ref().ok().and_then(|it| it.0.next.clone());
         fetched.pages.push_back(result);
         let has_enough = (is_due && fetched.bytes >= room) || fetched.slowest > SLOW_PAGE;
         match next_page(next, &query.after, &query.filter.prefix) {
-            Ok(Some(after)) if !has_enough => query.after = after,
-            _ => return fetched,
+            Ok(Some(after)) if room > 0 && !has_enough => query.after = after,
+            next => return Fetched { is_last: matches!(next, Ok(None)), ..fetched },
         }
     }
 }

@@ -8,6 +8,7 @@ use crate::protocol::wire::golden_tests::assert_same_bytes;
 fn page_tokens_are_encoded_as_in_22ef933() {
     let (cluster, prefix) = (ClusterId(0x0c0d_0e0f), prefix_hash(b"cart/"));
     let token = |after: &'static str| PageToken {
+        snapshot: None,
         cluster,
         prefix,
         partition: Partition(1027),

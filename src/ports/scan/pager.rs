@@ -25,7 +25,7 @@ use crate::ports::node::DataPath;
 use crate::protocol::model::op::{Action, Failure, Reason};
 use crate::protocol::model::quorum::Consistency;
 use crate::protocol::model::record::Record;
-use crate::protocol::model::register::{Mark, RegisterKey};
+use crate::protocol::model::register::{Mark, RegisterKey, is_one_instant};
 use crate::protocol::model::scan::{
     Agreement, ProbeQuery, ScanFilter, ScanQuery, bound_of, just_before,
 };
@@ -82,7 +82,8 @@ pub(crate) struct Position {
     pub(crate) after: Bytes,
 }
 
-/// Some records of one partition, which may be none. All have the prefix, and no register has expired.
+/// Some records of one partition, which may be none. All have the prefix. No register has expired, unless
+/// the page was read for a snapshot.
 pub(crate) struct Page {
     pub(crate) partition: Partition,
     pub(crate) entries: Vec<(Key, Record)>,
@@ -97,6 +98,8 @@ enum Before {
     Replay,
     /// It was like this before the fetch began.
     Known(Mark),
+    /// A snapshot makes it irrelevant. The pages keep their deleted and expired registers.
+    Snapshot,
 }
 
 /// What a partial scan could not read.
@@ -115,6 +118,8 @@ pub(crate) struct Pager<B> {
     /// `None` if the scan reads registers as they are stored.
     journals: Option<Journals>,
     position: Position,
+    /// The partition that is read in a snapshot.
+    held: Option<Partition>,
     /// The pages from `position` on that have arrived.
     current: Fetched,
     /// At most one for each partition.
@@ -172,6 +177,7 @@ impl<B: DataPath> Pager<B> {
             plan,
             journals,
             position,
+            held: None,
             current,
             ahead,
             window,
@@ -189,9 +195,18 @@ impl<B: DataPath> Pager<B> {
         self
     }
 
-    /// Whether its pages say if transactions ran meanwhile.
-    pub(super) fn reads_journals(&self) -> bool {
-        self.journals.is_some()
+    /// Whether each register group is to be shown as of one instant. An interleaved scan only has the journals
+    /// replayed, so that writers never wait for it.
+    pub(super) fn shows_instants(&self) -> bool {
+        self.journals.is_some() && self.selection.order == Order::Sorted
+    }
+
+    /// Returns to a position in the partition of the last page, and reads the rest of that for a snapshot.
+    pub(super) fn reread(&mut self, at: Position) {
+        (self.current, self.held) = (Fetched::default(), Some(at.partition));
+        self.ahead.retain(|it| it.at.partition != at.partition);
+        self.ahead.push_front(self.request(at.clone(), self.reserve(), true, Before::Snapshot));
+        self.position = at;
     }
 
     /// How many partitions it may read at a time.
@@ -314,10 +329,11 @@ impl<B: DataPath> Pager<B> {
                 Order::Sorted => 0,
                 Order::Interleaved => self.ahead.len(),
             };
-            let before = facts
-                .journal
-                .filter(|_| self.reads_journals())
-                .map_or(Before::Ignore, Before::Known);
+            let before = match facts.journal.filter(|_| self.journals.is_some()) {
+                _ if self.held == Some(at.partition) => Before::Snapshot,
+                Some(mark) => Before::Known(mark),
+                None => Before::Ignore,
+            };
             self.ahead.insert(place, self.request(next, self.reserve(), place < AHEAD, before));
         }
         self.move_to_next_page();
@@ -377,8 +393,9 @@ async fn read_pages<B: DataPath>(
     timeout: Duration,
     before: Before,
 ) -> Result<Fetched, Status> {
+    let is_raw = matches!(before, Before::Snapshot);
     let replayed = match before {
-        Before::Ignore => Ok(None),
+        Before::Ignore | Before::Snapshot => Ok(None),
         Before::Known(mark) => Ok(Some(mark)),
         // Few fetches need it, so the others do not carry its state.
         Before::Replay => {
@@ -392,19 +409,27 @@ async fn read_pages<B: DataPath>(
         Err(NotReplayed::Failed(status)) => return Err(status),
     };
     let reader = backend.clone();
-    let read = move |query| read_page(reader.clone(), query, timeout);
+    let read = move |query| read_page(reader.clone(), query, timeout, is_raw);
     let mut fetched = fetch(query.clone(), reserved, due, read).await;
     let Some(before) = before else { return Ok(fetched) };
     let shown = fetched.pages.back().and_then(|it| it.as_ref().ok()?.1.journal);
     let has_tags = fetched.pages.iter().flatten().any(|it| it.1.tagged.is_some());
     let after = match shown {
         Some(mark) => mark,
-        None if has_tags => Box::pin(journals::mark(&backend, &query, timeout)).await,
+        None if has_tags || before != Mark::ABSENT => {
+            Box::pin(journals::mark(&backend, &query, timeout)).await
+        }
         None => before,
     };
+    let (is_last, is_single) = (fetched.is_last, fetched.pages.len() == 1);
     for (_, facts) in fetched.pages.iter_mut().flatten() {
         (facts.journal, facts.had_transactions) =
             (Some(after), after.had_transactions_since(before));
+        facts.is_unrelated = is_last && !has_tags && after == Mark::ABSENT;
+        // Replicas that differ in a register without a tag show no more than a write that is running.
+        let agreement = if has_tags { facts.agreement } else { Agreement::Unanimous };
+        facts.is_one_instant = facts.is_unrelated
+            || is_last && is_single && is_one_instant(agreement, facts.had_transactions);
         if !is_replayed {
             facts.agreement = Agreement::Incomplete;
         }
@@ -412,7 +437,12 @@ async fn read_pages<B: DataPath>(
     Ok(fetched)
 }
 
-async fn read_page<B: DataPath>(backend: B, mut query: ScanQuery, timeout: Duration) -> Read {
+async fn read_page<B: DataPath>(
+    backend: B,
+    mut query: ScanQuery,
+    timeout: Duration,
+    is_raw: bool,
+) -> Read {
     let (partition, consistency) = (query.partition, query.consistency);
     // A bounded page gets a second attempt.
     let limit = if bound_of(query.bytes_max).is_some() { timeout / 4 } else { timeout };
@@ -426,7 +456,7 @@ async fn read_page<B: DataPath>(backend: B, mut query: ScanQuery, timeout: Durat
         (page, agreement) = backend.scan(query, limit).await?;
     }
     let mut facts = Facts::of(agreement);
-    if partition.holds_registers() {
+    if partition.holds_registers() && !is_raw {
         note_tags(&page, &mut facts);
         // The journal follows all registers.
         facts.journal = (!has_prefix && page.next.is_none()).then(|| {
@@ -459,6 +489,11 @@ pub(super) fn group_prefix(stored: &Bytes) -> Option<Bytes> {
     let (0, name) = stored.split_first()? else { return None };
     let group = name.iter().position(|&byte| byte == b'{')?;
     register_item::is_item(name).then(|| stored.slice(..2 * group + 3))
+}
+
+/// The name of the group with this prefix, which is the database and `GROUP{GROUP}`.
+pub(super) fn group_name(prefix: &Bytes) -> Bytes {
+    prefix.slice(1..prefix.len() / 2)
 }
 
 /// Why there is no page. A walk begins only where the cluster is known: a worker that then speaks of none does not serve yet, or

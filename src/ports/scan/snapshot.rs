@@ -1,4 +1,4 @@
-//! Asks a proposer for a snapshot.
+//! Asks a proposer for a page of a query.
 
 use std::time::{Duration, Instant};
 
@@ -6,9 +6,16 @@ use crate::ports::node::{DataPath, Trace};
 use crate::protocol::model::register::{
     Operation, Query, QueryPage, RegisterError, RegisterKey, Request,
 };
+use crate::protocol::wire::feature::FeatureLevel;
 
 /// A proposer stops early if writers wait. What it has loaded is final then, so the next attempt gets further.
+/// With a snapshot, the reader goes on from the short page instead.
 const ATTEMPTS_MAX: u32 = 3;
+
+/// Whether every proposer can keep a snapshot open.
+pub(in crate::ports) fn can_hold(backend: &impl DataPath) -> bool {
+    backend.view().is_some_and(|view| view.feature_level() == FeatureLevel::NEWEST)
+}
 
 /// One page of a query. `None` if the answer is not a page.
 pub(in crate::ports) async fn read(
@@ -24,7 +31,10 @@ pub(in crate::ports) async fn read(
         let left = timeout.saturating_sub(began.elapsed());
         let answer = backend.registers(vec![(request, trace)], left).await.pop().transpose()?;
         let page = answer.and_then(|it| QueryPage::decode(it.value).ok());
-        let is_hurried = page.as_ref().and_then(|it| it.instant).is_some_and(|it| it.is_hurried);
+        let is_hurried = page
+            .as_ref()
+            .and_then(|it| it.instant)
+            .is_some_and(|it| it.is_hurried && it.snapshot.is_none());
         attempts += 1;
         if !is_hurried || attempts == ATTEMPTS_MAX || began.elapsed() > timeout / 2 {
             return Ok(page);

@@ -4,10 +4,13 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::base::types::{ClusterId, KEY_BYTES_MAX, Partition};
+use crate::protocol::model::register::SnapshotId;
 use crate::protocol::wire::codec::{self, Checked, DecodeError, Reader, Write};
 
 /// Format 1 did not name the prefix.
 const FORMAT: u8 = 2;
+/// The same, followed by a snapshot.
+const FORMAT_WITH_SNAPSHOT: u8 = 3;
 
 /// Where a walk goes on.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,6 +21,8 @@ pub(crate) struct PageToken {
     pub(crate) partition: Partition,
     /// Go on behind this key; empty: from the partition's start.
     pub(crate) after: Bytes,
+    /// The instant at which the rest of the partition is read.
+    pub(crate) snapshot: Option<SnapshotId>,
 }
 
 /// Why a token is refused.
@@ -43,11 +48,12 @@ pub(crate) fn prefix_hash(prefix: &[u8]) -> u64 {
 impl PageToken {
     pub(crate) fn encode(&self) -> Bytes {
         let mut out = BytesMut::with_capacity(32 + self.after.len());
-        out.put_u8(FORMAT);
+        out.put_u8(if self.snapshot.is_some() { FORMAT_WITH_SNAPSHOT } else { FORMAT });
         out.put_u128_le(self.cluster.0);
         out.put_u64_le(self.prefix);
         out.put_u16_le(self.partition.0);
         out.bytes(&self.after);
+        self.snapshot.iter().for_each(|id| id.encode(&mut out));
         out.put_crc();
         out.freeze()
     }
@@ -73,22 +79,25 @@ impl PageToken {
 
     fn decode_body(bytes: Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
-        match reader.u8()? {
-            FORMAT => {}
+        let has_snapshot = match reader.u8()? {
+            FORMAT => false,
+            FORMAT_WITH_SNAPSHOT => true,
             other => return Err(DecodeError::Version(other)),
-        }
+        };
         let cluster = ClusterId(reader.u128()?);
         let prefix = reader.u64()?;
         let partition = Partition(reader.u16()?);
         let after = reader.bytes()?;
+        let snapshot = has_snapshot.then(|| SnapshotId::decode(&mut reader)).transpose()?;
         reader.end()?;
-        Ok(Self { cluster, prefix, partition, after })
+        Ok(Self { cluster, prefix, partition, after, snapshot })
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::types::Stamp;
     use proptest::prelude::*;
 
     fn token() -> PageToken {
@@ -98,6 +107,7 @@ mod tests {
             prefix: prefix_hash(b"k"),
             partition: Partition(9),
             after,
+            snapshot: Some(SnapshotId { stamp: Stamp(300), ..SnapshotId::default() }),
         }
     }
 

@@ -1,6 +1,6 @@
 //! Streams the pages of a scan to a gRPC client, in messages that each carry a page token.
 //!
-//! A scan holds at most two messages besides its pages and one snapshot, and ends if the client stops reading.
+//! A scan holds at most two messages besides its pages, and ends if the client stops reading.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,6 +29,7 @@ use crate::ports::trace::Traced;
 use crate::proto;
 use crate::protocol::model::quorum::Consistency;
 use crate::protocol::model::record::Record;
+use crate::protocol::model::register::SnapshotId;
 
 /// A message is sent once it has this many bytes, or after this time so that progress can be shown.
 const MESSAGE_DUE: (usize, Duration) = (256 << 10, Duration::from_millis(250));
@@ -45,6 +46,8 @@ pub(crate) struct Walk {
     cluster: ClusterId,
     /// The position after the entries that were gathered.
     position: Position,
+    /// The snapshot that the position lies in.
+    snapshot: Option<SnapshotId>,
     /// The position in the last message.
     sent: Position,
     /// How long a client may take nothing.
@@ -93,13 +96,14 @@ impl Walk {
         let prefix_hash = token::prefix_hash(prefix.as_deref().unwrap_or_default());
         let consistency = fields.consistency(message.consistency);
         let start = match message.page_token {
-            token if token.is_empty() => Some((Partition(0), Bytes::new())),
+            token if token.is_empty() => Some((Partition(0), Bytes::new(), None)),
             token => match PageToken::decode(token, cluster, prefix_hash, partitions) {
-                Ok(token) => Some((token.partition, token.after)),
+                Ok(token) => Some((token.partition, token.after, token.snapshot)),
                 Err(error) => fields.refuse("page_token", error.to_string()),
             },
         };
-        let (Some(prefix), Some(consistency), Some((at, after))) = (prefix, consistency, start)
+        let (Some(prefix), Some(consistency), Some((at, after, snapshot))) =
+            (prefix, consistency, start)
         else {
             return Err(fields.into_status());
         };
@@ -133,6 +137,7 @@ impl Walk {
             cluster,
             sent: position.clone(),
             position,
+            snapshot,
             patience: settings.scan_patience,
             until,
             gaps: is_partial.then(proto::PartialScanPage::default),
@@ -187,26 +192,35 @@ impl Walk {
 
     async fn walk<B: DataPath>(&mut self, backend: &B, sender: &Sender) -> Result<(), End> {
         let mut gathered = Gathered::new();
-        let mut pager = Groups::new(backend.clone(), self.selection.clone(), self.position.clone());
+        let (selection, position) = (self.selection.clone(), self.position.clone());
+        let mut pager = Groups::resume(
+            backend.clone(),
+            selection,
+            position,
+            self.snapshot,
+            self.reports_groups,
+        );
         let ended = loop {
-            let Some(page) = pager.next().await.transpose() else { break Ok(()) };
+            let page = match pager.next().await {
+                Ok(Some(page)) => page,
+                ended => break ended.map(drop),
+            };
             if self.until.is_some_and(|until| Instant::now() >= until) {
                 break Err(error::out_of_time("scan"));
             }
-            self.position = pager.position().clone();
-            match page {
-                Ok(page) => self.gather(backend, page, &mut gathered),
-                Err(status) => break Err(status),
-            }
-            let must_go_on = self.reports_groups && pager.is_inside_snapshot();
-            if !self.has_ended() && !must_go_on && self.is_due(&gathered) {
-                self.send(&mut gathered, &mut pager.report, sender).await?;
+            let was_inside = self.snapshot.is_some();
+            (self.position, self.snapshot) = pager.position();
+            self.gather(backend, page, &mut gathered);
+            // The end of a snapshot is where a backup can take a checkpoint.
+            let is_due = self.is_due(&gathered) || was_inside && self.snapshot.is_none();
+            if is_due && !self.has_ended() && !(self.reports_groups && pager.is_inside_turn()) {
+                self.send(&mut gathered, pager.take_report(), sender).await?;
                 count(backend);
             }
         };
         // Before an error, a message that says nothing new would pass for progress.
         if ended.is_ok() || self.sent != self.position {
-            self.send(&mut gathered, &mut pager.report, sender).await?;
+            self.send(&mut gathered, pager.take_report(), sender).await?;
         }
         ended.map_err(End::Failed)
     }
@@ -239,7 +253,7 @@ impl Walk {
     async fn send(
         &mut self,
         gathered: &mut Gathered,
-        report: &mut proto::RegisterScanPage,
+        mut report: proto::RegisterScanPage,
         sender: &Sender,
     ) -> Result<(), End> {
         let Position { partition, after } = self.position.clone();
@@ -249,12 +263,13 @@ impl Walk {
             partition,
             // The caller may have no right to see a key outside the prefix.
             after: if after < self.selection.prefix { Bytes::new() } else { after },
+            snapshot: self.snapshot,
         };
         let mut page_token = if self.has_ended() { Bytes::new() } else { token.encode() };
         if let Some(gaps) = self.gaps.as_mut().map(std::mem::take) {
             page_token = proto::PartialScanPage { page_token, ..gaps }.encode_to_vec().into();
         }
-        let report = std::mem::take(report);
+        report.is_inside_snapshot = self.snapshot.is_some();
         if self.reports_groups {
             page_token = proto::RegisterScanPage { page_token, ..report }.encode_to_vec().into();
         }

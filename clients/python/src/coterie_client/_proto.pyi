@@ -393,12 +393,14 @@ class RegisterLimits(_message.Message):
     def __init__(self, value_bytes: _Optional[int] = ...) -> None: ...
 
 class RegisterDeleteRequest(_message.Message):
-    __slots__ = ("key", "condition")
+    __slots__ = ("key", "condition", "during_restore")
     KEY_FIELD_NUMBER: _ClassVar[int]
     CONDITION_FIELD_NUMBER: _ClassVar[int]
+    DURING_RESTORE_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     condition: RegisterCondition
-    def __init__(self, key: _Optional[bytes] = ..., condition: _Optional[_Union[RegisterCondition, _Mapping]] = ...) -> None: ...
+    during_restore: bool
+    def __init__(self, key: _Optional[bytes] = ..., condition: _Optional[_Union[RegisterCondition, _Mapping]] = ..., during_restore: _Optional[bool] = ...) -> None: ...
 
 class RegisterIncrementRequest(_message.Message):
     __slots__ = ("key", "delta", "ttl_ms", "condition")
@@ -471,14 +473,16 @@ class RegisterScanResponse(_message.Message):
     def __init__(self, entries: _Optional[_Iterable[_Union[RegisterEntry, _Mapping]]] = ..., page_token: _Optional[bytes] = ..., partitions_done: _Optional[int] = ..., partitions_total: _Optional[int] = ...) -> None: ...
 
 class RegisterScanPage(_message.Message):
-    __slots__ = ("page_token", "changed_groups", "split_partitions")
+    __slots__ = ("page_token", "changed_groups", "split_partitions", "is_inside_snapshot")
     PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     CHANGED_GROUPS_FIELD_NUMBER: _ClassVar[int]
     SPLIT_PARTITIONS_FIELD_NUMBER: _ClassVar[int]
+    IS_INSIDE_SNAPSHOT_FIELD_NUMBER: _ClassVar[int]
     page_token: bytes
     changed_groups: _containers.RepeatedScalarFieldContainer[bytes]
     split_partitions: int
-    def __init__(self, page_token: _Optional[bytes] = ..., changed_groups: _Optional[_Iterable[bytes]] = ..., split_partitions: _Optional[int] = ...) -> None: ...
+    is_inside_snapshot: bool
+    def __init__(self, page_token: _Optional[bytes] = ..., changed_groups: _Optional[_Iterable[bytes]] = ..., split_partitions: _Optional[int] = ..., is_inside_snapshot: _Optional[bool] = ...) -> None: ...
 
 class RegisterEntry(_message.Message):
     __slots__ = ("key", "value", "version", "expires_ms", "type", "database")
@@ -872,16 +876,20 @@ class TransactResult(_message.Message):
     def __init__(self, state: _Optional[_Union[RegisterState, _Mapping]] = ..., condition_failed: _Optional[bool] = ..., deleted: _Optional[bool] = ..., deleted_items: _Optional[int] = ...) -> None: ...
 
 class RegisterGroupLoadRequest(_message.Message):
-    __slots__ = ("registers", "group", "sort_prefixes", "missing_only")
+    __slots__ = ("registers", "group", "sort_prefixes", "missing_only", "close", "reopen")
     REGISTERS_FIELD_NUMBER: _ClassVar[int]
     GROUP_FIELD_NUMBER: _ClassVar[int]
     SORT_PREFIXES_FIELD_NUMBER: _ClassVar[int]
     MISSING_ONLY_FIELD_NUMBER: _ClassVar[int]
+    CLOSE_FIELD_NUMBER: _ClassVar[int]
+    REOPEN_FIELD_NUMBER: _ClassVar[int]
     registers: _containers.RepeatedCompositeFieldContainer[RegisterLoadRequest]
     group: bytes
     sort_prefixes: _containers.RepeatedScalarFieldContainer[bytes]
     missing_only: bool
-    def __init__(self, registers: _Optional[_Iterable[_Union[RegisterLoadRequest, _Mapping]]] = ..., group: _Optional[bytes] = ..., sort_prefixes: _Optional[_Iterable[bytes]] = ..., missing_only: _Optional[bool] = ...) -> None: ...
+    close: bytes
+    reopen: bytes
+    def __init__(self, registers: _Optional[_Iterable[_Union[RegisterLoadRequest, _Mapping]]] = ..., group: _Optional[bytes] = ..., sort_prefixes: _Optional[_Iterable[bytes]] = ..., missing_only: _Optional[bool] = ..., close: _Optional[bytes] = ..., reopen: _Optional[bytes] = ...) -> None: ...
 
 class RegisterGroupLoadResponse(_message.Message):
     __slots__ = ("succeeded", "written", "deleted")
@@ -910,7 +918,7 @@ class RegisterDumpResponse(_message.Message):
     def __init__(self, state: _Optional[_Union[RegisterState, _Mapping]] = ..., type: _Optional[_Union[RegisterType, str]] = ...) -> None: ...
 
 class RegisterQueryRequest(_message.Message):
-    __slots__ = ("group", "range", "reverse", "limit", "page_token", "keys_only", "large_page")
+    __slots__ = ("group", "range", "reverse", "limit", "page_token", "keys_only", "large_page", "allow_torn")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     RANGE_FIELD_NUMBER: _ClassVar[int]
     REVERSE_FIELD_NUMBER: _ClassVar[int]
@@ -918,6 +926,7 @@ class RegisterQueryRequest(_message.Message):
     PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     KEYS_ONLY_FIELD_NUMBER: _ClassVar[int]
     LARGE_PAGE_FIELD_NUMBER: _ClassVar[int]
+    ALLOW_TORN_FIELD_NUMBER: _ClassVar[int]
     group: bytes
     range: SortRange
     reverse: bool
@@ -925,7 +934,8 @@ class RegisterQueryRequest(_message.Message):
     page_token: bytes
     keys_only: bool
     large_page: bool
-    def __init__(self, group: _Optional[bytes] = ..., range: _Optional[_Union[SortRange, _Mapping]] = ..., reverse: _Optional[bool] = ..., limit: _Optional[int] = ..., page_token: _Optional[bytes] = ..., keys_only: _Optional[bool] = ..., large_page: _Optional[bool] = ...) -> None: ...
+    allow_torn: bool
+    def __init__(self, group: _Optional[bytes] = ..., range: _Optional[_Union[SortRange, _Mapping]] = ..., reverse: _Optional[bool] = ..., limit: _Optional[int] = ..., page_token: _Optional[bytes] = ..., keys_only: _Optional[bool] = ..., large_page: _Optional[bool] = ..., allow_torn: _Optional[bool] = ...) -> None: ...
 
 class RegisterQueryResponse(_message.Message):
     __slots__ = ("items", "page_token", "is_same_instant", "range_version")
@@ -954,14 +964,16 @@ class RegisterItem(_message.Message):
     def __init__(self, sort: _Optional[bytes] = ..., value: _Optional[bytes] = ..., version: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., type: _Optional[_Union[RegisterType, str]] = ...) -> None: ...
 
 class RegisterCountRequest(_message.Message):
-    __slots__ = ("group", "range", "page_token")
+    __slots__ = ("group", "range", "page_token", "allow_torn")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     RANGE_FIELD_NUMBER: _ClassVar[int]
     PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    ALLOW_TORN_FIELD_NUMBER: _ClassVar[int]
     group: bytes
     range: SortRange
     page_token: bytes
-    def __init__(self, group: _Optional[bytes] = ..., range: _Optional[_Union[SortRange, _Mapping]] = ..., page_token: _Optional[bytes] = ...) -> None: ...
+    allow_torn: bool
+    def __init__(self, group: _Optional[bytes] = ..., range: _Optional[_Union[SortRange, _Mapping]] = ..., page_token: _Optional[bytes] = ..., allow_torn: _Optional[bool] = ...) -> None: ...
 
 from google.protobuf.internal import containers as _containers
 from google.protobuf import descriptor as _descriptor

@@ -118,6 +118,7 @@ class RegisterGroupOperations(RegisterOperations):
             page_token=token,
             keys_only=bool(options.get("keys_only")),
             large_page=True,
+            allow_torn=options.get("snapshot") is False,
         )
         left = None if limit is None else arguments.count("limit", limit)
         instant = InstantCheck(self.group, options)
@@ -134,7 +135,9 @@ class RegisterGroupOperations(RegisterOperations):
 
     def count(self, options: RegisterCountOptions) -> Steps[int]:
         arguments.refuse_unknown(options, RegisterCountOptions.__optional_keys__)
-        request = proto.RegisterCountRequest(group=self.group, range=_bounds(options))
+        request = proto.RegisterCountRequest(
+            group=self.group, range=_bounds(options), allow_torn=options.get("snapshot") is False
+        )
         timeout = self.timeout(options.get("timeout"))
         instant = InstantCheck(self.group, options)
         total = 0

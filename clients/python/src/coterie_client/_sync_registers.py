@@ -260,7 +260,7 @@ class RegisterGroup(RegisterCalls):
         """Deletes the items in a range atomically, and returns their number.
 
         It takes the bounds of `query`, but refuses None and empty ones. For the whole group, pass
-        `all=True`. If the items exceed a snapshot, it raises RefusedError and deletes nothing. It
+        `all=True`. Beyond 10,000 items or 4 MiB, it raises RefusedError and deletes nothing. It
         is not resent after an unknown outcome.
         """
         return self._client._run(self._operations.delete_range(options))
@@ -270,9 +270,9 @@ class RegisterGroup(RegisterCalls):
     ) -> RegisterQuery:
         """Yields at most `limit` items in order. It reads a response only when the loop needs it.
 
-        It takes the bounds, `reverse`, `keys_only` and `page_token` of `Group.query`. Each response
-        is a snapshot of up to 10,000 items, counting recently deleted ones, and 4 MiB. If the group
-        may have changed between responses, it raises RefusedError with the reason GROUP_CHANGED.
+        It takes the bounds, `reverse`, `keys_only` and `page_token` of `Group.query`. All items are
+        those of one instant. If that snapshot is lost, for example because the loop pauses for a
+        minute, and later items have changed, it raises RefusedError with the reason GROUP_CHANGED.
         With `snapshot=False`, it issues one GroupChangedWarning and continues.
         """
         return RegisterQuery(self._client, self._operations.query(limit, options))
@@ -288,7 +288,6 @@ class RegisterGroup(RegisterCalls):
     def count(self, **options: Unpack[RegisterCountOptions]) -> int:
         """Counts the items within the bounds of `query`, without transferring their values.
 
-        The count is linearizable if the items fit a snapshot. Otherwise it raises or warns as
-        `query` does.
+        The count is that of one instant. After a lost snapshot, it raises or warns as `query` does.
         """
         return self._client._run(self._operations.count(options))

@@ -5,7 +5,7 @@ conditions `if_absent`, `if_present`, `if_version` and `if_value`, or else the b
 and `if_at_most` on a counter.
 
 A step on a range takes `prefix`, `gte`, `gt`, `lte` and `lt`. None of them may be empty. A
-transaction has up to 16 such steps, and their items must fit one snapshot together.
+transaction has up to 16 such steps, whose ranges hold up to 10,000 items and 4 MiB together.
 
 All conditions apply to the state before the transaction. A step can be used in many transactions.
 """

@@ -217,7 +217,7 @@ impl Selection {
         };
         let after = position.slice(self.prefix.len().min(position.len())..);
         let Self { cluster, partition, fingerprint: prefix, .. } = *self;
-        PageToken { cluster, prefix, partition, after }.encode()
+        PageToken { cluster, prefix, partition, after, snapshot: None }.encode()
     }
 }
 

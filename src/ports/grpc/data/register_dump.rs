@@ -15,14 +15,15 @@ use crate::protocol::model::register::{
 };
 use crate::protocol::model::scan::{Direction, just_after};
 
-/// A Get serves strings. Only a snapshot shows a collection, and it briefly holds up the partition's writers.
+/// A Get serves strings. Only a query shows a collection, and it briefly holds up the partition's writers.
 pub(super) async fn read(
     backend: &impl NodeApi,
     key: &RegisterKey,
     trace: Trace,
     timeout: Duration,
 ) -> Result<RegisterDumpResponse, Status> {
-    let (began, get) = (Instant::now(), Request::new(key.clone(), Operation::Get));
+    let get = Request { is_restore: true, ..Request::new(key.clone(), Operation::Get) };
+    let began = Instant::now();
     match backend.registers(vec![(get, trace)], timeout).await.pop() {
         Some(Ok(answer)) => {
             let r#type = RegisterType::String.into();
@@ -40,12 +41,13 @@ pub(super) async fn read(
         limit: 1,
         keys_only: false,
         form: Form::Stored,
+        hold: None,
     };
     let page =
         snapshot::read(backend, (key, &query), trace, timeout.saturating_sub(began.elapsed()))
             .await
             .map_err(|error| register_failed(error, backend))?
-            .ok_or_else(|| error::defect("a snapshot is not a page"))?;
+            .ok_or_else(|| error::defect("the result of a query is not a page"))?;
     // Without an item, it was deleted after the Get.
     Ok(page.items.into_iter().next().map_or_else(RegisterDumpResponse::default, |item| {
         let ttl_ms = item.ttl_ms.unwrap_or(0);

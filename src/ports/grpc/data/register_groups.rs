@@ -51,7 +51,7 @@ impl<B: NodeApi> RegisterGroupService<B> {
             self.count_traffic(&step.key, step.action.write.is_some());
         }
         for (_, range) in &steps.ranges {
-            self.count_traffic(&request.key, range.step.action == RangeAction::Delete);
+            self.count_traffic(&request.key, range.step.action.is_write());
         }
         let backend = &self.0.backend;
         let answer =
@@ -121,21 +121,15 @@ impl<B: NodeApi> RegisterGroupService<B> {
         timeout: Duration,
     ) -> Result<proto::RegisterQueryResponse, Status> {
         let backend = &self.0.backend;
-        let form = if message.large_page { Form::Snapshot } else { Form::Page };
+        let form = if message.large_page { Form::LargePage } else { Form::Page };
         let selection = Selection::parse(&message, form)?;
         call.grant.query(&selection.common_prefix())?;
         let (cluster, _) = self.0.cluster()?;
         let _place = Gate::enter(&self.0.requests, 1)?;
         self.count_traffic(selection.group(), false);
         let trace = call.traced.context();
-        let page = register_pages::read(
-            backend,
-            (&selection, cluster),
-            message.page_token,
-            trace,
-            timeout,
-        )
-        .await?;
+        let page =
+            register_pages::read(backend, (&selection, cluster), &message, trace, timeout).await?;
         call.traced.details.items = Some(page.items.len());
         Ok(page)
     }
@@ -146,11 +140,12 @@ impl<B: NodeApi> RegisterGroupService<B> {
         call: &mut Call,
         message: proto::RegisterCountRequest,
     ) -> Result<proto::CountResponse, Status> {
-        let proto::RegisterCountRequest { group, range, page_token } = message;
+        let proto::RegisterCountRequest { group, range, page_token, allow_torn } = message;
         let mut query = proto::RegisterQueryRequest {
             group,
             range,
             page_token,
+            allow_torn,
             keys_only: true,
             large_page: true,
             ..Default::default()
@@ -252,7 +247,9 @@ fn check_roles(grant: &Grant, steps: &Steps) -> Result<(), Status> {
     }
     for (_, range) in &steps.ranges {
         match range.step.action {
-            RangeAction::Delete => grant.write(&range.name_prefix)?,
+            RangeAction::Delete | RangeAction::Close | RangeAction::Reopen => {
+                grant.write(&range.name_prefix)?;
+            }
             RangeAction::Require(_) | RangeAction::RequireNoOthers => {
                 grant.query(&range.name_prefix)?;
             }

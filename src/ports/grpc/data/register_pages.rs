@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use tonic::Status;
 
 use super::page_budget::PageBudget;
@@ -14,39 +13,60 @@ use crate::ports::node::{NodeApi, Trace};
 use crate::ports::register_error::register_failed;
 use crate::ports::scan::snapshot;
 use crate::proto;
-use crate::protocol::model::register::{Query, QueryItem, QueryPage, Snapshot};
+use crate::protocol::model::register::{
+    Hold, Query, QueryItem, QueryPage, RegisterError, TurnLimit,
+};
 
-/// The page that follows `token`. While deleted items leave it short, it goes on with the proposer's next one.
+/// The page that follows the message's token. While the proposer's page is short, it goes on with the next one.
 pub(super) async fn read(
     backend: &impl NodeApi,
     (selection, cluster): (&Selection, ClusterId),
-    mut token: Bytes,
+    message: &proto::RegisterQueryRequest,
     trace: Trace,
     timeout: Duration,
 ) -> Result<proto::RegisterQueryResponse, Status> {
-    let earlier = Since::take(&mut token);
-    let Some(query) = selection.query_after(token, cluster)? else {
+    let mut token = message.page_token.clone();
+    let mut earlier = Since::take(&mut token);
+    let Some(mut query) = selection.query_after(token, cluster)? else {
         return Ok(proto::RegisterQueryResponse { is_same_instant: true, ..Default::default() });
     };
+    // A token with a snapshot shows that the level has risen, even if this node has yet to learn that.
+    if query.snapshot().is_none() && !snapshot::can_hold(backend) {
+        query.hold = None;
+    }
     let budget = PageBudget::start(timeout);
     let ask = async |query: &Query| {
-        let page = snapshot::read(backend, (selection.group(), query), trace, budget.left()).await;
+        snapshot::read(backend, (selection.group(), query), trace, budget.left()).await
+    };
+    let check = |page: Result<Option<QueryPage>, _>| {
         let page = page.map_err(|error| register_failed(error, backend))?;
         page.ok_or_else(|| error::defect("the result of a query is not a page"))
     };
-    let mut page = ask(&query).await?;
-    let (mut since, is_same_instant) = Since::add(earlier, &page);
+    let mut first = ask(&query).await;
+    if message.allow_torn && first == Err(RegisterError::SnapshotLost) {
+        earlier = Some(Since::default());
+        query.hold = query.hold.map(|hold| Hold::new(None, hold.keys));
+        first = ask(&query).await;
+    }
+    let mut page = check(first)?;
+    let (mut since, is_same_instant) = Since::add(earlier, &query, &page);
     // It joins pages by their own version, even if the group has changed since an earlier call.
-    let mut own = Since::add(None, &page).0;
+    let mut own = Since::add(None, &query, &page).0;
     while let Some(rest) = rest_of(&query, &page).filter(|_| !budget.is_spent()) {
-        let next = ask(&rest).await?;
-        let (joined, true) = Since::add(Some(own), &next) else { break };
-        (own, since) = (joined, Since::add(Some(since), &next).0);
+        // The next call will meet a lost snapshot again.
+        let next = ask(&rest).await;
+        if next == Err(RegisterError::SnapshotLost) {
+            break;
+        }
+        let next = check(next)?;
+        let (joined, true) = Since::add(Some(own), &rest, &next) else { break };
+        (own, since) = (joined, Since::add(Some(since), &rest, &next).0);
         page.items.extend(next.items);
-        page.last = next.last;
+        (page.last, page.instant) = (next.last, next.instant);
     }
     let range_version = page.instant.map(|_| range_version(selection, &query, &page));
-    let token = page.last.map(|last| since.put(selection.token(last, cluster)));
+    let snapshot = page.instant.and_then(|it| it.snapshot);
+    let token = page.last.map(|last| since.put(selection.token(last, snapshot, cluster)));
     Ok(proto::RegisterQueryResponse {
         items: page.items.into_iter().map(item).collect(),
         page_token: token.unwrap_or_default(),
@@ -55,15 +75,17 @@ pub(super) async fn read(
     })
 }
 
-/// The query that continues a page, if deleted items have ended it.
+/// The query that continues a page, if the response has room for all that it can return.
 fn rest_of(query: &Query, page: &QueryPage) -> Option<Query> {
-    let last = page.last.as_ref().filter(|_| page.instant.is_some())?;
+    let (last, instant) = page.last.as_ref().zip(page.instant)?;
     let items = u32::try_from(page.items.len()).ok().filter(|it| *it < query.limit)?;
     let bytes: usize = page.items.iter().map(|it| it.sort.len() + it.value.len()).sum();
-    let is_short =
-        page.items.len() < Snapshot::RECORDS_MAX / 2 && bytes < query.form.bytes_max() / 2;
     let mut rest = Query { limit: query.limit - items, ..query.clone() };
     rest.continue_after(last);
+    rest.hold = rest.hold.map(|hold| Hold::new(instant.snapshot, hold.keys));
+    let more = rest.items_max().min(TurnLimit::ITEMS_MAX / 2);
+    let is_short =
+        page.items.len() + more <= TurnLimit::ITEMS_MAX && bytes < query.form.bytes_max() / 2;
     is_short.then_some(rest)
 }
 

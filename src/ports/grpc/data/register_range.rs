@@ -9,7 +9,7 @@ use crate::ports::request::Fields;
 use crate::ports::scan::token::{PageToken, prefix_hash};
 use crate::proto;
 use crate::protocol::model::register::{
-    Form, PageInstant, Query, QueryPage, RegisterKey, SortRange,
+    Form, Hold, PageInstant, Query, QueryPage, RegisterKey, SnapshotId, SortRange,
 };
 use crate::protocol::model::scan::{Direction, just_after};
 use crate::protocol::wire::codec::Write as _;
@@ -38,14 +38,16 @@ pub(super) struct Since {
 }
 
 impl Since {
-    /// Takes a page in. `earlier` is `None` for the first. Returns whether all show one instant.
-    pub(super) fn add(earlier: Option<Self>, page: &QueryPage) -> (Self, bool) {
-        let is_same = |it: &_| earlier.is_none_or(|earlier| earlier.holds_at(it));
+    /// Takes in the page of `query`. `earlier` is `None` for the first. Returns whether all show one instant.
+    pub(super) fn add(earlier: Option<Self>, query: &Query, page: &QueryPage) -> (Self, bool) {
+        let held = earlier.filter(|_| query.snapshot().is_some());
+        let is_same = |it: &_| held.is_some() || earlier.is_none_or(|earlier| earlier.holds_at(it));
         let Some(instant) = page.instant.filter(is_same) else { return (Self::default(), false) };
         let ttl_ms = page.items.iter().filter_map(|item| item.ttl_ms).min().unwrap_or(u64::MAX);
         let own = Wall(instant.time.0.saturating_add(ttl_ms));
         let expiry = earlier.map_or(own, |it| it.expiry.min(own));
-        (Self { group_version: instant.group_version, expiry }, true)
+        let group_version = held.map_or(instant.group_version, |it| it.group_version);
+        (Self { group_version, expiry }, true)
     }
 
     fn holds_at(self, instant: &PageInstant) -> bool {
@@ -114,6 +116,7 @@ impl Selection {
             limit: if message.limit == 0 { u32::MAX } else { message.limit },
             keys_only: message.keys_only,
             form,
+            hold: None,
         };
         Ok(Self { group, sort_prefix: range.prefix, first })
     }
@@ -132,25 +135,33 @@ impl Selection {
     }
 
     /// The query of the page that follows `token`, or of the first one. `None` if its range is empty.
-    /// A token can only narrow the range.
+    /// A token can only narrow the range. The query holds a snapshot, which is the token's if that has one.
     pub(super) fn query_after(
         &self,
         token: Bytes,
         cluster: ClusterId,
     ) -> Result<Option<Query>, Status> {
-        let mut query = self.first.clone();
+        let (mut query, mut id) = (self.first.clone(), None);
         if !token.is_empty() {
-            let token = PageToken::decode(token, cluster, self.fingerprint(), 1);
-            query.continue_after(&token.map_err(refuse_token)?.after);
+            let token =
+                PageToken::decode(token, cluster, self.fingerprint(), 1).map_err(refuse_token)?;
+            query.continue_after(&token.after);
+            id = token.snapshot;
         }
         truncate(&self.group, &mut query.start, &mut query.end);
+        query.hold = Some(Hold::new(id, query.keys(&self.group)));
         Ok(query.end.as_ref().is_none_or(|end| query.start < *end).then_some(query))
     }
 
     /// The token that continues after the sort key `last`.
-    pub(super) fn token(&self, last: Bytes, cluster: ClusterId) -> Bytes {
+    pub(super) fn token(
+        &self,
+        last: Bytes,
+        snapshot: Option<SnapshotId>,
+        cluster: ClusterId,
+    ) -> Bytes {
         let prefix = self.fingerprint();
-        PageToken { cluster, prefix, partition: TOKEN_PARTITION, after: last }.encode()
+        PageToken { cluster, prefix, partition: TOKEN_PARTITION, after: last, snapshot }.encode()
     }
 
     /// Ties a page token to the group, the range and the direction.
@@ -207,7 +218,7 @@ mod tests {
                 ..Default::default()
             };
             let selection = Selection::parse(&message, Form::Page).unwrap();
-            let token = last.map_or_default(|it| selection.token(it, ClusterId(1)));
+            let token = last.map_or_default(|it| selection.token(it, None, ClusterId(1)));
             let query = selection.query_after(token, ClusterId(1)).unwrap();
             let is_covered =
                 query.is_some_and(|it| it.start <= key && it.end.is_none_or(|end| key < end));

@@ -38,6 +38,20 @@ pub(crate) struct RegisterService<B> {
     watches: Gate,
 }
 
+/// The register of a write.
+struct Target<'a> {
+    database: u32,
+    name: &'a Bytes,
+    /// Whether to write it even if a restore has closed it.
+    is_restore: bool,
+}
+
+impl<'a> Target<'a> {
+    fn plain(name: &'a Bytes) -> Self {
+        Self { database: 0, name, is_restore: false }
+    }
+}
+
 leveled!(|_| (proto::Consistency::Quorum.into(), true);
     RegisterGetRequest, RegisterSetRequest, RegisterDeleteRequest, RegisterIncrementRequest,
     RegisterExpireRequest, RegisterWatchRequest, RegisterScanRequest, RegisterLoadRequest);
@@ -52,15 +66,14 @@ impl<B: NodeApi> RegisterService<B> {
         let _place = Gate::enter(&self.keys.requests, 1)?;
         let mut fields = Fields::default();
         let Some(key) = fields.register_key(0, name) else { return Err(fields.into_status()) };
-        self.run(call, key, Operation::Get, call.timeout).await.map(state)
+        self.run(call, register::Request::new(key, Operation::Get), call.timeout).await.map(state)
     }
 
     /// `parse` returns `None` after it has refused a field.
     async fn write(
         &self,
         call: &Call,
-        database: u32,
-        name: &Bytes,
+        Target { database, name, is_restore }: Target<'_>,
         condition: Option<proto::RegisterCondition>,
         parse: impl FnOnce(&mut Fields) -> Option<Write>,
     ) -> Result<RegisterWriteResponse, Status> {
@@ -81,7 +94,8 @@ impl<B: NodeApi> RegisterService<B> {
             Gate::enter(&self.keys.requests, places(name.len() + operation.value_bytes()))?;
         unless_given_up().await;
         let timeout = node_clock::limit(call.timeout, &call.metadata, &self.keys.backend)?;
-        let answer = self.run(call, key, operation, timeout).await?;
+        let request = register::Request { is_restore, ..register::Request::new(key, operation) };
+        let answer = self.run(call, request, timeout).await?;
         let is_changed = answer.status == register::Status::Changed;
         Ok(RegisterWriteResponse {
             succeeded: answer.status != register::Status::ConditionFailed,
@@ -117,9 +131,8 @@ impl<B: NodeApi> RegisterService<B> {
             let step = end.saturating_duration_since(Instant::now()).min(WATCH_STEP);
             let micros = u64::try_from(step.as_micros()).unwrap_or(u64::MAX);
             let timeout = (step + call.timeout).min(limit.saturating_sub(start.elapsed()));
-            let result = self
-                .attempt(call, key.clone(), Operation::Watch { version, micros }, timeout)
-                .await?;
+            let watch = register::Request::new(key.clone(), Operation::Watch { version, micros });
+            let result = self.attempt(call, watch, timeout).await?;
             let answer = match result {
                 // Other watchers of a large value are ahead in the queue.
                 Err(RegisterError::NotStarted(Refusal::Oversized(_))) if Instant::now() < end => {
@@ -133,7 +146,9 @@ impl<B: NodeApi> RegisterService<B> {
             } else if Instant::now() >= end {
                 // An unchanged value may have been left out.
                 let timeout = call.timeout.min(limit.saturating_sub(start.elapsed()));
-                let result = self.attempt(call, key, Operation::Get, timeout).await?;
+                let result = self
+                    .attempt(call, register::Request::new(key, Operation::Get), timeout)
+                    .await?;
                 return result.map(state).map_err(|it| register_failed(it, &self.keys.backend));
             }
         }
@@ -142,12 +157,11 @@ impl<B: NodeApi> RegisterService<B> {
     async fn run(
         &self,
         call: &Call,
-        key: RegisterKey,
-        operation: Operation,
+        request: register::Request,
         timeout: Duration,
     ) -> Result<Answer, Status> {
-        self.count(&key, operation.is_write());
-        let result = self.attempt(call, key, operation, timeout).await?;
+        self.count(&request.key, request.operation.is_write());
+        let result = self.attempt(call, request, timeout).await?;
         result.map_err(|error| register_failed(error, &self.keys.backend))
     }
 
@@ -158,11 +172,10 @@ impl<B: NodeApi> RegisterService<B> {
     async fn attempt(
         &self,
         call: &Call,
-        key: RegisterKey,
-        operation: Operation,
+        request: register::Request,
         timeout: Duration,
     ) -> Result<register::RegisterResult, Status> {
-        let (backend, request) = (&self.keys.backend, register::Request::new(key, operation));
+        let backend = &self.keys.backend;
         let result = backend.registers(vec![(request, call.traced.context())], timeout).await.pop();
         result.ok_or_else(|| error::defect("a request has no result"))
     }
@@ -194,7 +207,7 @@ impl<B: NodeApi> Registers for RegisterService<B> {
                 keep_ttl,
             })
         };
-        let answer = self.write(&call, 0, &key, condition, parse).await;
+        let answer = self.write(&call, Target::plain(&key), condition, parse).await;
         call.end(answer)
     }
 
@@ -203,8 +216,8 @@ impl<B: NodeApi> Registers for RegisterService<B> {
         request: Request<proto::RegisterDeleteRequest>,
     ) -> Result<Response<RegisterWriteResponse>, Status> {
         let (call, message) = self.keys.begin("coterie.v1.Registers/Delete", request);
-        let answer =
-            self.write(&call, 0, &message.key, message.condition, |_| Some(Write::Delete)).await;
+        let target = Target { is_restore: message.during_restore, ..Target::plain(&message.key) };
+        let answer = self.write(&call, target, message.condition, |_| Some(Write::Delete)).await;
         call.end(answer)
     }
 
@@ -216,7 +229,7 @@ impl<B: NodeApi> Registers for RegisterService<B> {
         let proto::RegisterIncrementRequest { key, delta, ttl_ms, condition } = message;
         let parse =
             |fields: &mut Fields| Some(Write::Increment { delta, ttl_ms: fields.ttl(ttl_ms)? });
-        let answer = self.write(&call, 0, &key, condition, parse).await;
+        let answer = self.write(&call, Target::plain(&key), condition, parse).await;
         call.end(answer)
     }
 
@@ -227,7 +240,7 @@ impl<B: NodeApi> Registers for RegisterService<B> {
         let (call, message) = self.keys.begin("coterie.v1.Registers/Expire", request);
         let proto::RegisterExpireRequest { key, ttl_ms, condition } = message;
         let parse = |fields: &mut Fields| Some(Write::Expire { ttl_ms: fields.ttl(ttl_ms)? });
-        let answer = self.write(&call, 0, &key, condition, parse).await;
+        let answer = self.write(&call, Target::plain(&key), condition, parse).await;
         call.end(answer)
     }
 
@@ -281,7 +294,8 @@ impl<B: NodeApi> Registers for RegisterService<B> {
                 keep_ttl: false,
             })
         };
-        let answer = self.write(&call, database, &key, condition, parse).await;
+        let target = Target { database, name: &key, is_restore: true };
+        let answer = self.write(&call, target, condition, parse).await;
         call.end(answer)
     }
 

@@ -11,8 +11,8 @@ use crate::proto;
 use crate::proto::commit_step::{Bounded, Kind};
 use crate::proto::transact_step::{self, Action};
 use crate::protocol::model::register::{
-    Condition, RangeAction, Ranges, RegisterKey, Snapshot, Transaction, TransactionBody,
-    TransactionStep, Value, Write,
+    Condition, RangeAction, RangeStep, Ranges, RegisterKey, SortRange, Transaction,
+    TransactionBody, TransactionStep, TurnLimit, Value, Write,
 };
 
 /// They are within the limits of a [`Transaction`], and name distinct registers of one slot.
@@ -147,10 +147,27 @@ pub(super) fn parse_load(
     message: proto::RegisterGroupLoadRequest,
     value_bytes_max: usize,
 ) -> Result<Steps, Status> {
-    let proto::RegisterGroupLoadRequest { registers, group, sort_prefixes, missing_only } = message;
+    let proto::RegisterGroupLoadRequest {
+        registers,
+        group,
+        sort_prefixes,
+        missing_only,
+        close,
+        reopen,
+    } = message;
     let (mut fields, mut parsed) = (Fields::default(), Steps::default());
-    if !(1..=Snapshot::RECORDS_MAX).contains(&registers.len()) {
-        fields.refuse::<()>("registers", format!("give 1 to {}", Snapshot::RECORDS_MAX));
+    let is_alone = registers.is_empty() && sort_prefixes.is_empty();
+    match (close, reopen) {
+        (None, None) => {}
+        (Some(name), None) if is_alone => return on_unit(&name, "close", RangeAction::Close),
+        (None, Some(name)) if is_alone => return on_unit(&name, "reopen", RangeAction::Reopen),
+        (_, _) => {
+            fields.refuse::<()>("close", "set close or reopen, and no other field".to_owned());
+            return Err(fields.into_status());
+        }
+    }
+    if !(1..=TurnLimit::ITEMS_MAX).contains(&registers.len()) {
+        fields.refuse::<()>("registers", format!("give 1 to {}", TurnLimit::ITEMS_MAX));
         return Err(fields.into_status());
     }
     for (index, register) in registers.into_iter().enumerate() {
@@ -174,6 +191,23 @@ pub(super) fn parse_load(
         );
     }
     parsed.check(fields, "registers")
+}
+
+/// The only step of a request that closes or reopens the unit of a register.
+fn on_unit(name: &[u8], field: &str, action: RangeAction) -> Result<Steps, Status> {
+    let Some(unit) = RegisterKey::new(name).and_then(|key| key.unit()) else {
+        let mut fields = Fields::default();
+        fields.refuse::<()>(field, "give the name of a register with a hash tag".to_owned());
+        return Err(fields.into_status());
+    };
+    // The other keys of a hash tag can start with anything.
+    let name_prefix = if unit.name().starts_with(b"{") { Vec::new() } else { unit.name().into() };
+    let step = RangeStep { range: SortRange::default(), action };
+    Ok(Steps {
+        items: Vec::new(),
+        ranges: vec![(0, OnRange { name_prefix, step })],
+        group: Some(unit),
+    })
 }
 
 fn parse_register(

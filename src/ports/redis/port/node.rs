@@ -289,6 +289,7 @@ impl<B: NodeApi> Node<B> {
             }
             RegisterError::Unknown => return Failure::new(Cause::Unknown, text),
             RegisterError::NotAnInteger | RegisterError::Overflow => Cause::Client,
+            RegisterError::SnapshotLost | RegisterError::Restoring => Cause::Unavailable,
             RegisterError::NotStarted(Refusal::DiskFull) => Cause::DiskFull,
             RegisterError::NotStarted(Refusal::Overloaded) => Cause::Overloaded,
             RegisterError::NotStarted(Refusal::Oversized(size)) => Cause::Oversized(size.bytes()),

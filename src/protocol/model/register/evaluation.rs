@@ -5,10 +5,12 @@
 
 use smallvec::SmallVec;
 
+use super::journal::Journal;
 use super::key::RegisterKey;
 use super::operation::Operation;
 use super::place::PlaceId;
 use super::program::{Effort, Interpreter, Output, Program, Step, Time};
+use super::range::Ranges;
 use super::result::{Answer, Refusal, RegisterError, RegisterResult, Status};
 use super::state::{Ballot, RegisterState, Value};
 use super::transaction::Transaction;
@@ -36,6 +38,7 @@ pub(crate) struct Queued {
     /// The ballot that a quorum has confirmed since this read arrived, if any.
     pub confirmed: Option<Ballot>,
     pub place: Option<PlaceId>,
+    pub is_restore: bool,
 }
 
 /// Hands out the stamps of a ballot.
@@ -64,6 +67,8 @@ pub struct Evaluation {
     pub(crate) has_new_expiry: bool,
     /// Whether the first state may be newer than the key's places, so that they are void.
     pub(crate) voids_places: bool,
+    /// Whether the register of `state` is closed for a restore.
+    pub(crate) is_restoring: bool,
     /// Whether the other requests must wait, because the last has kept its place or has filled the journal.
     pub(crate) is_closed: bool,
 }
@@ -127,6 +132,7 @@ impl Evaluation {
             is_time_unknown: false,
             has_new_expiry: false,
             voids_places: false,
+            is_restoring: false,
             is_closed: false,
         }
     }
@@ -166,6 +172,9 @@ impl Evaluation {
         effort: Effort,
     ) -> Result<Option<Answer>, RegisterError> {
         let operation = &request.operation;
+        if self.is_restoring && !request.is_restore && !matches!(operation, Operation::Fence(_)) {
+            return Err(RegisterError::Restoring);
+        }
         if self.is_time_unknown
             && self.state.has_ttl()
             && !operation.is_blind()
@@ -208,10 +217,20 @@ impl Evaluation {
         interpreter: Interpreter,
         effort: Effort,
     ) -> Result<Option<Answer>, RegisterError> {
-        let keys = transaction.keys();
+        let (keys, closed) = (transaction.keys(), &mut self.workspace().closed);
+        let closes = transaction.ranges().and_then(Ranges::closes);
+        if let Some((closes, unit)) = closes.zip(transaction.key().unit()) {
+            closed.retain(|it| *it != unit);
+            if closes && closed.len() >= Journal::CLOSED_MAX {
+                return Err(RegisterError::TooLarge);
+            }
+            closed.extend(closes.then_some(unit));
+        } else if keys.iter().chain([transaction.key()]).any(|key| key.is_in(closed)) {
+            return Err(RegisterError::Restoring);
+        }
         let mut states = self.workspace().states(keys);
         let mut ranges = transaction.evaluate_ranges(self.workspace());
-        if self.is_time_unknown && self.meets_ttl(transaction, &states) {
+        if closes.is_none() && self.is_time_unknown && self.meets_ttl(transaction, &states) {
             return Err(RegisterError::NotStarted(Refusal::UncertainClock));
         }
         Transaction::admit(states.iter().map(RegisterState::size).sum(), allowance)?;
@@ -220,7 +239,7 @@ impl Evaluation {
         let evaluated =
             transaction.evaluate((&states, &mut ranges), stamp, self.time, interpreter, effort);
         let Some(Output { step: steps, bytes, extras }) = evaluated else { return Ok(None) };
-        let mut status = Status::Unchanged;
+        let mut status = if closes.is_some() { Status::Changed } else { Status::Unchanged };
         let mut changes = Vec::new();
         for (index, step) in steps.into_iter().enumerate() {
             let is_relative = matches!(step, Step::Store(_));
@@ -298,6 +317,7 @@ impl Job {
             trace: None,
             confirmed: None,
             place: None,
+            is_restore: false,
         };
         let evaluation = Evaluation::new(RegisterState::default(), time, true);
         Self { key: None, evaluation, requests: vec![request], stamps: Stamps::default() }

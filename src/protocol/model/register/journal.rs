@@ -4,8 +4,13 @@
 //!
 //! ```text
 //!   value    entry...
-//!   entry    key ‖ version (8) ‖ 0 (a tombstone), or 1 ‖ type (1) ‖ expiry, or 0 ‖ margin (4) ‖ value
+//!   entry    key ‖ version (8) ‖ 0 (a tombstone)
+//!            key ‖ version (8) ‖ 1 ‖ type (1) ‖ expiry, or 0 ‖ margin (4) ‖ value
+//!            key ‖ zero (8) ‖ 2 (a closed unit)
 //! ```
+//!
+//! It also lists the *closed* [units](RegisterKey::unit), which a restore is writing in several steps. Every
+//! takeover reads the journal, so they stay closed until a restore has finished.
 //!
 //! An empty journal is a value too. GC never removes it, so a quorum that has no journal at all proves that
 //! no replica has one with entries.
@@ -18,24 +23,59 @@ use crate::base::types::{Key, Stamp, Wall};
 use crate::protocol::model::record::Record;
 use crate::protocol::wire::codec::{DecodeError, Reader, Write as _};
 
+const TOMBSTONE: u8 = 0;
+const VALUE: u8 = 1;
+const CLOSED: u8 = 2;
+
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Journal {
     /// An entry replaces a state only if its `changed` is higher.
     pub entries: Vec<(RegisterKey, RegisterState)>,
+    pub closed: Vec<RegisterKey>,
 }
 
 impl Journal {
+    /// Every transaction of the partition stores their names again.
+    pub(crate) const CLOSED_MAX: usize = 256;
+
     pub fn of(record: &Record) -> Result<Self, DecodeError> {
-        let mut r = Reader::new(RegisterState::of(record).value.map_or_default(|it| it.bytes));
-        let mut entries = Vec::new();
+        Self::read(Reader::new(RegisterState::of(record).value.map_or_default(|it| it.bytes)))
+    }
+
+    pub(super) fn read(mut r: Reader) -> Result<Self, DecodeError> {
+        let mut journal = Self::default();
         while !r.is_at_end() {
             let key = Key::new(r.bytes()?).ok().and_then(RegisterKey::from_stored);
             let key = key.ok_or(DecodeError::Malformed("register key"))?;
             let version = Stamp(r.u64()?);
-            let value = if r.bool()? { Some(decode_value(&mut r)?) } else { None };
-            entries.push((key, RegisterState { stamp: version, changed: version, value }));
+            let state = |value| RegisterState { stamp: version, changed: version, value };
+            match r.u8()? {
+                TOMBSTONE => journal.entries.push((key, state(None))),
+                VALUE => journal.entries.push((key, state(Some(decode_value(&mut r)?)))),
+                CLOSED => journal.closed.push(key),
+                _ => return Err(DecodeError::Malformed("journal entry")),
+            }
         }
-        Ok(Self { entries })
+        Ok(journal)
+    }
+
+    pub(super) fn write(&self, out: &mut Vec<u8>) {
+        for (key, state) in &self.entries {
+            out.bytes(key.stored().bytes());
+            out.put_u64_le(state.changed.0);
+            out.put_u8(if state.value.is_some() { VALUE } else { TOMBSTONE });
+            if let Some(value) = &state.value {
+                out.put_u8(value.kind);
+                out.varint(value.expiry.map_or(0, |expiry| expiry.0));
+                out.put_u32_le(value.margin_ms);
+                out.bytes(&value.bytes);
+            }
+        }
+        for unit in &self.closed {
+            out.bytes(unit.stored().bytes());
+            out.put_u64_le(0);
+            out.put_u8(CLOSED);
+        }
     }
 
     /// The record that commits the entries. A full disk refuses it if it has a new value.
@@ -50,20 +90,10 @@ impl Journal {
     }
 
     fn encode(&self, stamp: Stamp, changed: Stamp) -> Record {
-        if self.entries.is_empty() {
-            return marker(stamp);
-        }
         let mut out = Vec::new();
-        for (key, state) in &self.entries {
-            out.bytes(key.stored().bytes());
-            out.put_u64_le(state.changed.0);
-            out.bool(state.value.is_some());
-            if let Some(value) = &state.value {
-                out.put_u8(value.kind);
-                out.varint(value.expiry.map_or(0, |expiry| expiry.0));
-                out.put_u32_le(value.margin_ms);
-                out.bytes(&value.bytes);
-            }
+        self.write(&mut out);
+        if out.is_empty() {
+            return marker(stamp);
         }
         let value = Value { kind: Value::PLAIN, bytes: out.into(), expiry: None, margin_ms: 0 };
         RegisterState { stamp, changed, value: Some(value) }.to_record()
@@ -95,12 +125,15 @@ mod tests {
             let key = RegisterKey::new(&index.to_le_bytes()).unwrap();
             (key, RegisterState { stamp: Stamp(7), changed: Stamp(7), value })
         };
-        Journal { entries: values.iter().copied().enumerate().map(entry).collect() }
+        let entries = values.iter().copied().enumerate().map(entry).collect();
+        Journal { entries, closed: Vec::new() }
     }
 
     #[test]
     fn a_journal_comes_back_from_its_record() {
-        for journal in [journal(&[]), journal(&[Some("a"), None, Some("")])] {
+        let closing = |it| Journal { closed: vec![RegisterKey::new(b"g{g}").unwrap()], ..it };
+        let (empty, full) = (journal(&[]), journal(&[Some("a"), None, Some("")]));
+        for journal in [empty.clone(), full.clone(), closing(empty), closing(full)] {
             assert_eq!(Journal::of(&journal.to_commit(Stamp(9))), Ok(journal.clone()));
             assert_eq!(Journal::of(&journal.to_record(Stamp(9))), Ok(journal));
         }

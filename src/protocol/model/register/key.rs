@@ -6,6 +6,7 @@ use bytes::Bytes;
 use crc::{CRC_16_XMODEM, Crc};
 
 use crate::base::collections::SmallMap;
+use crate::base::register_item;
 use crate::base::types::{KEY_BYTES_MAX, Key, Partition};
 
 /// The whole key of a partition's promise. As a record, the promise is copied by every repair,
@@ -59,6 +60,12 @@ impl RegisterKey {
         found.values().filter_map(|name| Self::new(name)).collect()
     }
 
+    /// The same for one partition, which is found sooner. `None` if no slot belongs to it.
+    pub(crate) fn one_in(partition: Partition, partitions: u16) -> Option<Self> {
+        let mut names = (0..=u16::MAX).map(u16::to_be_bytes);
+        Self::new(&names.find(|name| partition_of(name, partitions) == partition.registers())?)
+    }
+
     /// The key under which each register partition stores its promise.
     pub(crate) fn promise() -> Key {
         Key::new(Bytes::from_static(PROMISE)).expect("one byte is a valid key")
@@ -99,6 +106,18 @@ impl RegisterKey {
     /// Its hash tag, if it has one.
     pub fn tag(&self) -> Option<&[u8]> {
         tag(&self.0.bytes()[1..])
+    }
+
+    /// What a restore writes as one thing: the register's group, named by the prefix of its items, or else
+    /// all other registers with its hash tag, named `{TAG}`.
+    pub fn unit(&self) -> Option<Self> {
+        let tag = self.tag()?;
+        let is_item = self.database() == 0 && register_item::is_item(&self.0.bytes()[1..]);
+        Self::new(&register_item::unit_name(tag, is_item))
+    }
+
+    pub(crate) fn is_in(&self, units: &[Self]) -> bool {
+        !units.is_empty() && self.unit().is_some_and(|unit| units.contains(&unit))
     }
 
     pub fn own_slot(&self) -> u32 {

@@ -7,6 +7,7 @@ use super::key::RegisterKey;
 use super::place::Place;
 use super::program::{Effort, Interpreter, Output, Program, Step, Time};
 use super::query::Query;
+use super::range::Ranges;
 use super::result::{Answer, RegisterError, Status};
 use super::state::{Ballot, RegisterState};
 use super::transaction::Transaction;
@@ -27,6 +28,8 @@ pub struct Request {
     pub min_zones: MinZones,
     /// The place that it fills.
     pub place: Option<Box<Place>>,
+    /// Whether it runs even if its unit is closed for a restore.
+    pub is_restore: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,7 +54,7 @@ impl Request {
     /// A request with an unlimited allowance.
     pub fn new(key: RegisterKey, operation: Operation) -> Self {
         let (allowance, min_zones) = (Allowance::UNLIMITED, MinZones::One);
-        Self { key, operation, allowance, min_zones, place: None }
+        Self { key, operation, allowance, min_zones, place: None, is_restore: false }
     }
 
     pub fn transact(transaction: Transaction) -> Self {
@@ -81,6 +84,17 @@ impl Operation {
     /// Whether it concerns several registers, and so runs in a turn.
     pub fn needs_turn(&self) -> bool {
         matches!(self, Self::Transact(_) | Self::Query(_))
+    }
+
+    /// Whether it needs the newest feature level.
+    pub(crate) fn is_new(&self) -> bool {
+        match self {
+            Self::Query(query) => query.hold.is_some(),
+            Self::Transact(transaction) => transaction.ranges().and_then(Ranges::closes).is_some(),
+            Self::Get | Self::Watch { .. } | Self::Write(..) | Self::Run(_) | Self::Fence(_) => {
+                false
+            }
+        }
     }
 
     /// The bytes of the values that it carries.

@@ -4,21 +4,24 @@
 //! they store in the range. The proposer merges a quorum's listings, and reads those registers in order.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use bytes::{BufMut as _, Bytes};
 
 use super::key::RegisterKey;
-use super::range::{Snapshot, SortRange};
-use super::state::RegisterState;
+use super::range::{SortRange, TurnLimit};
+use super::snapshot::{Hold, Kept, SnapshotId};
+use super::state::{Ballot, RegisterState};
 use crate::base::types::Wall;
-use crate::protocol::model::scan::{Direction, RangeScan};
+use crate::protocol::model::scan::{Direction, RangeScan, just_after};
 use crate::protocol::wire::codec::{DecodeError, Reader, Write as _};
 
 /// The size of a page that stock gRPC clients accept, even with one more value.
 const PAGE_BYTES: usize = 1 << 20;
 const BASIC_RECORDS_MAX: usize = 256;
-/// Starts the encoding of a page that has an instant. Other pages start with 0 or 1.
+/// Start the encoding of a page that has an instant, without and with a snapshot. Other pages start with 0 or 1.
 const INSTANT: u8 = 2;
+const SNAPSHOT: u8 = 3;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Query {
@@ -31,6 +34,8 @@ pub struct Query {
     pub limit: u32,
     pub keys_only: bool,
     pub form: Form,
+    /// Only the newest feature level has it.
+    pub hold: Option<Hold>,
 }
 
 /// How much a page holds.
@@ -38,20 +43,40 @@ pub struct Query {
 pub enum Form {
     /// Up to 256 records, without a [`PageInstant`].
     Basic,
-    /// A snapshot that ends after 1 MiB.
+    /// Up to 1 MiB.
     Page,
-    Snapshot,
-    /// A snapshot for a scan. It can cover the whole partition, so its sort keys are whole stored keys.
+    /// As much as a turn reads.
+    LargePage,
+    /// The same for a tool. It can cover the whole partition, so its sort keys are whole stored keys.
     /// It has the values of collections too.
     Stored,
+    /// For a scan, with a hold and with whole stored keys. The answer is a [`KeptPage`](super::KeptPage).
+    Kept,
 }
 
 /// The first names of a range in the query's direction, including those of tombstones.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Listing {
     pub keys: Vec<RegisterKey>,
     /// Whether they reach the end of the range.
     pub is_complete: bool,
+    /// One for each key, in the proposer's own listing. They are never sent.
+    pub(crate) copies: Vec<Option<LocalCopy>>,
+}
+
+/// What the proposer stores under a name, unless it can expire.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct LocalCopy {
+    pub(crate) ballot: Ballot,
+    pub(crate) exists: bool,
+}
+
+/// The registers that a turn has loaded, as a reader sees them.
+#[derive(Clone, Copy)]
+pub(crate) struct Loaded<'a> {
+    pub(crate) present: &'a BTreeMap<RegisterKey, RegisterState>,
+    /// Set if it continues a snapshot.
+    pub(crate) kept: Option<&'a Kept>,
 }
 
 /// What the value of a query's answer holds.
@@ -72,6 +97,8 @@ pub struct PageInstant {
     pub time: Wall,
     /// Whether the page has ended early, because writers were waiting.
     pub(crate) is_hurried: bool,
+    /// The snapshot that serves the next page, if the query has opened or continued one and has not ended.
+    pub snapshot: Option<SnapshotId>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -93,74 +120,92 @@ pub struct Coverage {
     pub bytes: usize,
     /// Whether it takes no further record.
     pub(crate) is_finished: bool,
+    /// Whether the reader needs another page, because this one reaches neither the end nor the limit.
+    pub(crate) goes_on: bool,
 }
 
 impl Form {
-    /// Encoded by position.
-    pub(crate) const ALL: [Self; 4] = [Self::Basic, Self::Page, Self::Snapshot, Self::Stored];
+    /// Those of a query without a hold. They are encoded by position.
+    pub(crate) const ALL: [Self; 4] = [Self::Basic, Self::Page, Self::LargePage, Self::Stored];
+    /// The same with a hold.
+    pub(crate) const HELD: [Self; 3] = [Self::Page, Self::LargePage, Self::Kept];
 
     /// A page takes no further register once it has this many bytes.
     pub(crate) fn bytes_max(self) -> usize {
-        if matches!(self, Self::Basic | Self::Page) { PAGE_BYTES } else { Snapshot::BYTES_MAX }
+        match self {
+            Self::Basic | Self::Page | Self::Kept => PAGE_BYTES,
+            Self::LargePage | Self::Stored => TurnLimit::BYTES_MAX,
+        }
     }
+}
 
-    pub(crate) fn records_max(self) -> usize {
-        if self == Self::Basic { BASIC_RECORDS_MAX } else { Snapshot::RECORDS_MAX }
+impl<'a> Loaded<'a> {
+    pub(crate) fn get(self, key: &RegisterKey) -> Option<&'a RegisterState> {
+        let present = self.present.get(key)?;
+        Some(self.kept.map_or(present, |kept| kept.state_of(key, present)))
     }
 }
 
 impl Query {
-    /// What the replicas list first. `key` is that of the request.
+    /// The stored keys of its range. `key` is that of the request.
+    pub fn keys(&self, key: &RegisterKey) -> Range<Bytes> {
+        SortRange { start: self.start.clone(), end: self.end.clone() }.stored(self.prefix(key))
+    }
+
+    /// What the replicas list first.
     pub fn scan(&self, key: &RegisterKey) -> RangeScan {
-        let range = SortRange { start: self.start.clone(), end: self.end.clone() };
-        let count = (self.limit as usize).clamp(BASIC_RECORDS_MAX, self.form.records_max());
+        let count = (self.limit as usize).min(self.items_max()).max(BASIC_RECORDS_MAX);
         RangeScan {
-            keys: range.stored(self.prefix(key)),
+            keys: self.keys(key),
             direction: self.direction,
             count_max: u32::try_from(count).unwrap_or(u32::MAX),
             bytes_max: u32::try_from(self.form.bytes_max()).unwrap_or(u32::MAX),
         }
     }
 
-    pub(crate) fn coverage(
-        &self,
-        listing: &Listing,
-        states: &BTreeMap<RegisterKey, RegisterState>,
-    ) -> Coverage {
+    /// The snapshot that it continues.
+    pub fn snapshot(&self) -> Option<SnapshotId> {
+        self.hold.as_ref()?.id
+    }
+
+    /// A page ends after this many items, or after as many tombstones that had to be loaded.
+    pub(crate) fn items_max(&self) -> usize {
+        let most = if self.form == Form::Basic { BASIC_RECORDS_MAX } else { TurnLimit::ITEMS_MAX };
+        self.hold.as_ref().map_or(most, |hold| (hold.page_items as usize).clamp(1, most))
+    }
+
+    pub(crate) fn coverage(&self, listing: &Listing, loaded: Loaded<'_>) -> Coverage {
         let (mut records, mut bytes, mut items) = (0, 0, 0);
+        let items_max = self.items_max().min(self.limit.max(1) as usize);
+        let mut is_full = false;
         for key in &listing.keys {
-            let Some(state) = states.get(key) else { break };
+            let Some(state) = loaded.get(key).filter(|_| !is_full) else { break };
             records += 1;
-            bytes += key.stored().bytes().len() + state.size();
-            items += u32::from(state.value.is_some());
-            if items >= self.limit.max(1)
+            bytes += key.stored().bytes().len() + state.size().max(loaded.present[key].size());
+            items += usize::from(state.value.is_some());
+            is_full = items >= items_max
                 || bytes >= self.form.bytes_max()
-                || records >= self.form.records_max()
-            {
-                return Coverage { records, bytes, is_finished: true };
-            }
+                || records - items >= self.items_max();
         }
-        Coverage {
-            records,
-            bytes,
-            is_finished: listing.is_complete && records == listing.keys.len(),
-        }
+        let is_last = listing.is_complete && records == listing.keys.len();
+        let goes_on = !is_last && items < self.limit as usize;
+        Coverage { records, bytes, is_finished: is_full || is_last, goes_on }
     }
 
     /// The page of the covered records at the time `now`. `key` is that of the request.
-    pub fn page(
+    pub(crate) fn page(
         &self,
         key: &RegisterKey,
         listing: &Listing,
         coverage: &Coverage,
-        states: &BTreeMap<RegisterKey, RegisterState>,
+        loaded: Loaded<'_>,
         now: Wall,
     ) -> QueryPage {
         let covered = &listing.keys[..coverage.records];
         let prefix = self.prefix(key).len();
         let sort = |key: &RegisterKey| key.stored().bytes().slice(prefix..);
         let item = |key: &RegisterKey| {
-            let state = &states[key];
+            let state = loaded.get(key)?;
             let value = state.value.as_ref()?;
             let is_shown = !self.keys_only && (self.form == Form::Stored || state.plain().is_ok());
             Some(QueryItem {
@@ -177,7 +222,7 @@ impl Query {
     }
 
     /// Makes it the query of the page that follows the sort key `last`. It can only narrow the range.
-    pub(crate) fn continue_after(&mut self, last: &Bytes) {
+    pub fn continue_after(&mut self, last: &Bytes) {
         match self.direction {
             Direction::Forward => {
                 self.start = self.start.clone().max([last, &[0][..]].concat().into());
@@ -187,7 +232,7 @@ impl Query {
     }
 
     fn prefix<'a>(&self, key: &'a RegisterKey) -> &'a [u8] {
-        if self.form == Form::Stored { &[] } else { key.stored().bytes() }
+        if matches!(self.form, Form::Stored | Form::Kept) { &[] } else { key.stored().bytes() }
     }
 }
 
@@ -202,7 +247,19 @@ impl Listing {
         let mut keys: Vec<RegisterKey> = in_range.cloned().collect();
         keys.sort_by(|a, b| direction.order(a, b));
         keys.retain(|key| end.is_none_or(|end| direction.order(key, end).is_le()));
-        Self { keys, is_complete: end.is_none() }
+        Self { keys, is_complete: end.is_none(), copies: Vec::new() }
+    }
+
+    /// The part of the range that it covers.
+    pub(crate) fn reach(&self, scan: &RangeScan) -> Range<Bytes> {
+        let Range { start, end } = scan.keys.clone();
+        let last = self.keys.last().map(|it| it.stored().bytes());
+        match (last, scan.direction) {
+            _ if self.is_complete => start.clone()..end.max(start),
+            (None, _) => start.clone()..start,
+            (Some(last), Direction::Forward) => start..just_after(last),
+            (Some(last), Direction::Backward) => last.clone()..end,
+        }
     }
 
     /// Adds those of the keys that lie in the part of the range that it covers.
@@ -214,11 +271,9 @@ impl Listing {
         let is_listed = |key: &RegisterKey| {
             self.keys.binary_search_by(|it| scan.direction.order(it, key)).is_ok()
         };
-        let has_begun = self.is_complete || !self.keys.is_empty();
-        let new = keys.filter(|&key| {
-            has_begun && scan.keys.contains(key.stored().bytes()) && !is_listed(key)
-        });
-        let new = Self { keys: new.cloned().collect(), is_complete: true };
+        let reach = self.reach(scan);
+        let new = keys.filter(|&key| reach.contains(key.stored().bytes()) && !is_listed(key));
+        let new = Self { keys: new.cloned().collect(), is_complete: true, copies: Vec::new() };
         if !new.keys.is_empty() {
             *self = Self::merge(&[self, &new], scan);
         }
@@ -228,11 +283,12 @@ impl Listing {
 impl QueryPage {
     pub fn encode(&self) -> Bytes {
         let mut out = Vec::with_capacity(self.items.iter().map(|it| it.value.len() + 32).sum());
-        if let Some(PageInstant { group_version, time, is_hurried }) = self.instant {
-            out.put_u8(INSTANT);
+        if let Some(PageInstant { group_version, time, is_hurried, snapshot }) = self.instant {
+            out.put_u8(if snapshot.is_some() { SNAPSHOT } else { INSTANT });
             out.put_u64_le(group_version);
             out.put_u64_le(time.0);
             out.bool(is_hurried);
+            snapshot.iter().for_each(|id| id.encode(&mut out));
         }
         out.bool(self.last.is_some());
         self.last.iter().for_each(|last| out.bytes(last));
@@ -247,12 +303,14 @@ impl QueryPage {
     }
 
     pub fn decode(value: Bytes) -> Result<Self, DecodeError> {
-        let has_instant = value.first() == Some(&INSTANT);
+        let has_snapshot = value.first() == Some(&SNAPSHOT);
+        let has_instant = has_snapshot || value.first() == Some(&INSTANT);
         let mut r = Reader::new(value.slice(usize::from(has_instant)..));
         let mut instant = None;
         if has_instant {
-            let (group_version, time) = (r.u64()?, Wall(r.u64()?));
-            instant = Some(PageInstant { group_version, time, is_hurried: r.bool()? });
+            let (group_version, time, is_hurried) = (r.u64()?, Wall(r.u64()?), r.bool()?);
+            let snapshot = has_snapshot.then(|| SnapshotId::decode(&mut r)).transpose()?;
+            instant = Some(PageInstant { group_version, time, is_hurried, snapshot });
         }
         let last = if r.bool()? { Some(r.bytes()?) } else { None };
         let mut items = Vec::new();
@@ -282,7 +340,7 @@ mod tests {
     /// One key for each letter. A final `+` marks it as incomplete.
     fn listing(sorts: &str) -> Listing {
         let keys = sorts.trim_end_matches('+').chars().map(key).collect();
-        Listing { keys, is_complete: !sorts.ends_with('+') }
+        Listing { keys, is_complete: !sorts.ends_with('+'), copies: Vec::new() }
     }
 
     /// The range from `a` to `y`.
@@ -294,6 +352,7 @@ mod tests {
             limit: 9,
             keys_only: false,
             form: Form::Basic,
+            hold: None,
         };
         query.scan(&RegisterKey::new(b"{g}").unwrap())
     }
@@ -307,7 +366,8 @@ mod tests {
             value: "v".into(),
             ttl_ms: Some(300),
         };
-        let instant = Some(PageInstant { group_version: 4, time: Wall(5), is_hurried: true });
+        let instant =
+            Some(PageInstant { group_version: 4, time: Wall(5), is_hurried: true, snapshot: None });
         crate::protocol::wire::golden_tests::assert_same_bytes(
             include_str!("../../../../tests/fixtures/bd75b339/wire/query-pages.hex"),
             &[
@@ -360,14 +420,16 @@ mod tests {
                 limit,
                 keys_only: false,
                 form: Form::Basic,
+                hold: None,
             };
             let listing = listing(listed);
-            let coverage = query.coverage(&listing, &states);
+            let loaded = Loaded { present: &states, kept: None };
+            let coverage = query.coverage(&listing, loaded);
             let missing = listing.keys.len() - coverage.records;
             if missing > 0 && !coverage.is_finished {
                 return Err(missing);
             }
-            let page = query.page(&prefix, &listing, &coverage, &states, Wall(0));
+            let page = query.page(&prefix, &listing, &coverage, loaded, Wall(0));
             let page = QueryPage::decode(page.encode()).unwrap();
             Ok::<_, usize>((page.items.len(), page.last))
         };

@@ -10,8 +10,8 @@ use super::key::RegisterKey;
 use super::result::{Answer, Status};
 use super::state::RegisterState;
 
-/// The most that a proposer reads at one instant. It holds all of it in memory, and writers wait meanwhile.
-pub(crate) struct Snapshot;
+/// The most that a proposer reads for one request. It holds all of it in memory, and writers wait meanwhile.
+pub(crate) struct TurnLimit;
 
 /// Sort keys, which follow the group's prefix in the names of its items.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -42,6 +42,9 @@ pub enum RangeAction {
     RequireNoOthers,
     /// Deletes the items that the transaction does not write.
     Delete,
+    /// Closes the group's [unit](RegisterKey::unit) to all requests but those of a restore. It ignores the range.
+    Close,
+    Reopen,
 }
 
 /// What the range steps of a transaction find.
@@ -52,9 +55,9 @@ pub(super) struct RangeResults {
     pub(super) deleted: BTreeSet<RegisterKey>,
 }
 
-impl Snapshot {
-    /// Tombstones count too, because each must be loaded.
-    pub(crate) const RECORDS_MAX: usize = 10_000;
+impl TurnLimit {
+    /// Deleted items do not count.
+    pub(crate) const ITEMS_MAX: usize = 10_000;
     /// Of keys and values.
     pub(crate) const BYTES_MAX: usize = 4 << 20;
 }
@@ -67,12 +70,28 @@ impl SortRange {
     }
 }
 
+impl RangeAction {
+    pub fn reads_range(self) -> bool {
+        !matches!(self, Self::Close | Self::Reopen)
+    }
+
+    pub fn is_write(self) -> bool {
+        matches!(self, Self::Delete | Self::Close | Self::Reopen)
+    }
+}
+
 impl Ranges {
     /// Each costs a listing.
     pub(crate) const STEPS_MAX: usize = 16;
 
     pub fn keys_of(&self, step: &RangeStep) -> Range<Bytes> {
         step.range.stored(self.group.stored().bytes())
+    }
+
+    /// Whether it leaves its unit closed. `None` if it has no such step.
+    pub(super) fn closes(&self) -> Option<bool> {
+        let mut actions = self.steps.iter().map(|step| step.action);
+        actions.rfind(|it| !it.reads_range()).map(|it| it == RangeAction::Close)
     }
 
     /// `states` must have every register of the ranges.
@@ -96,6 +115,7 @@ impl Ranges {
                         == expected
                 }
                 RangeAction::RequireNoOthers => others.next().is_none(),
+                RangeAction::Close | RangeAction::Reopen => true,
                 RangeAction::Delete => {
                     let count = others.filter(|&key| results.deleted.insert(key.clone())).count();
                     let status = if count == 0 { Status::Unchanged } else { Status::Changed };

@@ -45,6 +45,10 @@ pub enum RegisterError {
     WrongType,
     /// The values of a transaction exceed its limit.
     TooLarge,
+    /// The proposer no longer knows the state that the page had at its snapshot's instant.
+    SnapshotLost,
+    /// Its unit is closed until a restore has finished.
+    Restoring,
     /// It was not applied and never will be, so it may be sent again.
     NotStarted(Refusal),
     /// The next answer for the register settles whether it took effect.

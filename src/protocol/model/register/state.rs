@@ -15,6 +15,7 @@
 use bytes::Bytes;
 
 use crate::base::types::{Actor, Dot, RequestId, Stamp, Wall};
+use crate::protocol::model::expiry::TOLERANCE_MS;
 use crate::protocol::model::record::{Content, Record, Sibling, VersionVector};
 
 const ACTOR: Actor = Actor(u64::from_le_bytes(*b"register"));
@@ -108,6 +109,16 @@ impl RegisterState {
 
     pub fn expiry(&self) -> Option<Wall> {
         self.value.as_ref()?.expiry
+    }
+
+    /// For the proposer of `ballot`. An earlier one's clock may have been behind, so its expiry times get a margin.
+    pub(crate) fn has_expired(&mut self, ballot: Ballot, now: Wall) -> bool {
+        let is_inherited = Ballot::of(self.stamp) < ballot;
+        let Some(value) = &mut self.value else { return false };
+        if is_inherited {
+            value.extend_margin(TOLERANCE_MS);
+        }
+        value.expiry.is_some_and(|expiry| expiry <= now)
     }
 
     /// The time that it has left. It must not have expired.

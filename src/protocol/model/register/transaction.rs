@@ -7,7 +7,7 @@ use bytes::{BufMut as _, Bytes};
 use super::change::{Condition, Write};
 use super::key::RegisterKey;
 use super::program::{Effort, Interpreter, Output, Program, Step, Time};
-use super::range::{RangeAction, RangeResults, Ranges, Snapshot};
+use super::range::{RangeResults, Ranges, TurnLimit};
 use super::result::{Answer, RegisterError, Status};
 use super::state::RegisterState;
 use super::workspace::Workspace;
@@ -63,15 +63,17 @@ impl Transaction {
         Some(Self { keys, body, ranges: None }).filter(|it| fits && it.is_valid())
     }
 
-    /// The same with steps on ranges. It can have as many keys as a snapshot, or none.
+    /// The same with steps on ranges. It can have as many keys as a range, or none.
     pub fn with_ranges(
         keys: Vec<RegisterKey>,
         steps: Vec<TransactionStep>,
         ranges: Ranges,
     ) -> Option<Self> {
-        let fits = keys.len() <= Snapshot::RECORDS_MAX
+        let fits = keys.len() <= TurnLimit::ITEMS_MAX
             && ranges.steps.len() <= Ranges::STEPS_MAX
             && (ranges.steps.is_empty() || ranges.group.tag().is_some());
+        // It could otherwise fail, and would have to leave its unit as it was.
+        let fits = fits && (ranges.closes().is_none() || keys.len() + ranges.steps.len() == 1);
         let (body, ranges) = (TransactionBody::Steps(steps), Some(Box::new(ranges)));
         Some(Self { keys, body, ranges }).filter(|it| fits && it.is_valid())
     }
@@ -105,7 +107,7 @@ impl Transaction {
             TransactionBody::Steps(steps) => {
                 let mut ranges = self.ranges.iter().flat_map(|it| &it.steps);
                 steps.iter().any(|step| step.write.is_some())
-                    || ranges.any(|step| step.action == RangeAction::Delete)
+                    || ranges.any(|step| step.action.is_write())
             }
             TransactionBody::Program(program) => program.writes,
         }

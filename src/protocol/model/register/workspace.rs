@@ -9,7 +9,10 @@ use super::state::RegisterState;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Workspace {
     states: BTreeMap<RegisterKey, RegisterState>,
-    changed: BTreeSet<RegisterKey>,
+    /// The first state of each register that has changed.
+    replaced: BTreeMap<RegisterKey, RegisterState>,
+    /// The units that are closed for a restore.
+    pub(super) closed: Vec<RegisterKey>,
     /// The registers whose expiry a transaction has set as a TTL.
     new_ttls: BTreeSet<RegisterKey>,
     /// The size of all keys and values that were stored, including those that were replaced again.
@@ -17,14 +20,21 @@ pub(crate) struct Workspace {
 }
 
 impl Workspace {
-    pub(crate) fn new(states: BTreeMap<RegisterKey, RegisterState>) -> Self {
-        Self { states, ..Self::default() }
+    pub(crate) fn new(
+        states: BTreeMap<RegisterKey, RegisterState>,
+        closed: Vec<RegisterKey>,
+    ) -> Self {
+        Self { states, closed, ..Self::default() }
     }
 
     /// The changes, as the turn commits them.
     pub(crate) fn journal(&self) -> Journal {
         let entry = |key: &RegisterKey| (key.clone(), self.states[key].clone());
-        Journal { entries: self.changed.iter().map(entry).collect() }
+        Journal { entries: self.replaced.keys().map(entry).collect(), closed: self.closed.clone() }
+    }
+
+    pub(crate) fn replaced(&self) -> &BTreeMap<RegisterKey, RegisterState> {
+        &self.replaced
     }
 
     pub(crate) fn into_new_ttls(self) -> BTreeSet<RegisterKey> {
@@ -54,7 +64,7 @@ impl Workspace {
             }
         }
         self.stored_bytes += key.stored().bytes().len() + state.size();
-        self.changed.insert(key.clone());
-        self.states.insert(key.clone(), state);
+        let before = self.states.insert(key.clone(), state).unwrap_or_default();
+        self.replaced.entry(key.clone()).or_insert(before);
     }
 }

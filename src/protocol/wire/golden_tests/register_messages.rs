@@ -41,6 +41,7 @@ fn turn_samples() -> Vec<RegisterMessage> {
         limit: 5,
         keys_only: true,
         form: register::Form::Basic,
+        hold: None,
     };
     let scan = Box::new(query.scan(&keys[0]));
     let queries = register::Form::ALL.map(|form| {
@@ -69,7 +70,7 @@ fn turn_samples() -> Vec<RegisterMessage> {
     };
     let state = Sealed::from_stored(Bytes::from_static(b"state")).unwrap();
     let commit = Question::Accept { key: RegisterKey::journal(), state, round: RoundNumber(2) };
-    let listing = Some(Box::new(Listing { keys, is_complete: false }));
+    let listing = Some(Box::new(Listing { keys, ..Listing::default() }));
     let listed = Vote::Granted(Grant { listing, ..Grant::default() });
     (transactions.into_iter().chain(queries).chain([with_ranges]).map(forward))
         .chain([Question::List(scan), commit].map(|it| RegisterMessage::Ask(call, Ballot(4), it)))

@@ -3,8 +3,9 @@
 use super::fields::{decode_register_key, list, option};
 use super::scan::decode_direction;
 use crate::protocol::model::register::{
-    self, Ballot, Condition, Form, Listing, Operation, Program, Query, RangeAction, RangeStep,
-    Ranges, RegisterKey, SortRange, Transaction, TransactionBody, TransactionStep,
+    self, Ballot, Condition, Form, Hold, Listing, Operation, Program, Query, RangeAction,
+    RangeStep, Ranges, RegisterKey, SnapshotId, SortRange, Transaction, TransactionBody,
+    TransactionStep,
 };
 use crate::protocol::model::scan::Direction;
 use crate::protocol::wire::codec::{DecodeError, Reader, Write, decode_listed, encode_listed};
@@ -17,6 +18,7 @@ const QUERY: u8 = 9;
 const QUERY_OF_FORM: u8 = 10;
 const STEPS_WITH_RANGES: u8 = 11;
 const FILL: u8 = 12;
+const QUERY_WITH_HOLD: u8 = 13;
 
 /// The request's key precedes the operation, so a transaction leaves out its first key.
 pub(super) fn encode_operation(operation: &Operation, out: &mut impl Write) {
@@ -41,7 +43,14 @@ pub(super) fn encode_operation(operation: &Operation, out: &mut impl Write) {
         }
         Operation::Transact(transaction) => encode_transaction(transaction, out),
         Operation::Query(query) => {
-            if query.form == Form::Basic {
+            if let Some(Hold { id, keys, page_items }) = &query.hold {
+                out.put_u8(QUERY_WITH_HOLD);
+                out.bool(id.is_some());
+                id.iter().for_each(|id| id.encode(out));
+                [&keys.start, &keys.end].into_iter().for_each(|bound| out.bytes(bound));
+                out.put_u32_le(*page_items);
+                encode_listed(&Form::HELD, query.form, out);
+            } else if query.form == Form::Basic {
                 out.put_u8(QUERY);
             } else {
                 out.put_u8(QUERY_OF_FORM);
@@ -66,14 +75,7 @@ pub(super) fn decode_operation(
         PROGRAM => Operation::Run(decode_program(r)?),
         STEPS | PROGRAM_ON_KEYS => Operation::Transact(Box::new(decode_transaction(key, tag, r)?)),
         STEPS_WITH_RANGES => Operation::Transact(Box::new(decode_with_ranges(key, r)?)),
-        QUERY | QUERY_OF_FORM => Operation::Query(Box::new(Query {
-            form: if tag == QUERY { Form::Basic } else { decode_listed(&Form::ALL, r)? },
-            start: r.bytes()?,
-            end: option(r, Reader::bytes)?,
-            direction: decode_direction(r)?,
-            limit: r.u32()?,
-            keys_only: r.bool()?,
-        })),
+        QUERY | QUERY_OF_FORM | QUERY_WITH_HOLD => Operation::Query(decode_query(tag, r)?.into()),
         15 => Operation::Fence(Ballot(r.u32()?)),
         _ => Operation::Write(decode_write(tag, r)?, decode_condition(r)?),
     })
@@ -94,9 +96,31 @@ pub(super) fn encode_listing(listing: &Listing, out: &mut impl Write) {
 }
 
 pub(super) fn decode_listing(r: &mut Reader) -> Result<Listing, DecodeError> {
-    let listing = Listing { keys: list(r, 2, decode_register_key)?, is_complete: r.bool()? };
+    let keys = list(r, 2, decode_register_key)?;
+    let listing = Listing { keys, is_complete: r.bool()?, copies: Vec::new() };
     let is_valid = listing.is_complete || !listing.keys.is_empty();
     is_valid.then_some(listing).ok_or(DecodeError::Malformed("listing"))
+}
+
+fn decode_query(tag: u8, r: &mut Reader) -> Result<Query, DecodeError> {
+    let (hold, form) = match tag {
+        QUERY => (None, Form::Basic),
+        QUERY_OF_FORM => (None, decode_listed(&Form::ALL, r)?),
+        _ => {
+            let (id, keys) = (option(r, SnapshotId::decode)?, r.bytes()?..r.bytes()?);
+            let hold = Hold { id, keys, page_items: r.u32()? };
+            (Some(hold), decode_listed(&Form::HELD, r)?)
+        }
+    };
+    Ok(Query {
+        start: r.bytes()?,
+        end: option(r, Reader::bytes)?,
+        direction: decode_direction(r)?,
+        limit: r.u32()?,
+        keys_only: r.bool()?,
+        form,
+        hold,
+    })
 }
 
 fn encode_transaction(transaction: &Transaction, out: &mut impl Write) {
@@ -161,6 +185,8 @@ fn encode_range_step(RangeStep { range, action }: &RangeStep, out: &mut impl Wri
         }
         RangeAction::RequireNoOthers => out.put_u8(1),
         RangeAction::Delete => out.put_u8(2),
+        RangeAction::Close => out.put_u8(3),
+        RangeAction::Reopen => out.put_u8(4),
     }
 }
 
@@ -170,6 +196,8 @@ fn decode_range_step(r: &mut Reader) -> Result<RangeStep, DecodeError> {
         0 => RangeAction::Require(r.u128()?),
         1 => RangeAction::RequireNoOthers,
         2 => RangeAction::Delete,
+        3 => RangeAction::Close,
+        4 => RangeAction::Reopen,
         _ => return Err(DecodeError::Malformed("range step")),
     };
     Ok(RangeStep { range, action })

@@ -46,6 +46,8 @@ const RELEASE: u8 = 24;
 const PUBLISHED: u8 = 25;
 /// This precedes the operation of a request that fills a place, and is no operation's tag.
 const PLACE: u8 = 16;
+/// The same for a request of a restore, which has no place.
+const RESTORE: u8 = 17;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RegisterMessage {
@@ -167,7 +169,7 @@ const DISKS: [DiskCondition; 3] = [DiskCondition::Good, DiskCondition::Full, Dis
 /// A forward's `may_relay` and `min_zones`.
 const MODES: [(bool, MinZones); 4] =
     [(false, MinZones::One), (true, MinZones::One), (false, MinZones::Two), (true, MinZones::Two)];
-const ERRORS: [RegisterError; 16] = [
+const ERRORS: [RegisterError; 18] = [
     RegisterError::Unknown,
     RegisterError::NotAnInteger,
     RegisterError::Overflow,
@@ -184,6 +186,8 @@ const ERRORS: [RegisterError; 16] = [
     RegisterError::NotStarted(Refusal::UncertainClock),
     RegisterError::NotStarted(Refusal::PlaceLost),
     RegisterError::TooLarge,
+    RegisterError::SnapshotLost,
+    RegisterError::Restoring,
 ];
 
 impl RegisterMessage {
@@ -455,6 +459,8 @@ fn encode_forward(forward: &Forward, out: &mut impl Write) {
     if let Some(place) = &forward.request.place {
         out.put_u8(PLACE);
         encode_place(place, out);
+    } else if forward.request.is_restore {
+        out.put_u8(RESTORE);
     }
     encode_operation(&forward.request.operation, out);
 }
@@ -468,9 +474,10 @@ fn decode_forward(
     let (start_by, timeout) = (Mono(r.varint()?), r.varint()?);
     let (may_relay, min_zones) = decode_listed(&MODES, r)?;
     let key = decode_register_key(r)?;
-    let (place, tag) = match r.u8()? {
-        PLACE => (Some(Box::new(decode_place(r)?)), r.u8()?),
-        tag => (None, tag),
+    let (place, is_restore, tag) = match r.u8()? {
+        PLACE => (Some(Box::new(decode_place(r)?)), false, r.u8()?),
+        RESTORE => (None, true, r.u8()?),
+        tag => (None, false, tag),
     };
     let operation = decode_operation(&key, tag, r)?;
     if place.is_some() && operation.needs_turn() {
@@ -483,7 +490,7 @@ fn decode_forward(
         start_by,
         timeout,
         may_relay,
-        request: Request { key, operation, allowance, min_zones, place },
+        request: Request { key, operation, allowance, min_zones, place, is_restore },
         confirmation: None,
     })
 }

@@ -16,6 +16,8 @@ pub enum RegisterTimer {
     Claims(Ticket),
     /// Look for places that have been empty for long.
     Places,
+    /// Look for snapshots that are idle or old.
+    Snapshots,
     Request(OpId),
     Round(Partition, CallId),
     /// A watch has waited long enough, or its register may have expired.

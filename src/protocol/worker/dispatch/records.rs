@@ -55,6 +55,11 @@ impl Worker {
         while let Some(commit) = self.cx.store.pop_durable(through, &self.cx.env) {
             if let (Some(id), Some(change)) = (&commit.record, commit.tree) {
                 self.trees.on_committed(id, change, &self.cx);
+                if let Some(stored) =
+                    commit.stored.as_ref().filter(|_| id.partition.holds_registers())
+                {
+                    self.registers.on_stored(id, stored, &self.cx);
+                }
                 if commit.waiters.first().is_some_and(Waiter::is_hint_delivery) {
                     self.anti_entropy.catch_up.on_hint_merged(id.partition, &mut self.cx.env);
                 }

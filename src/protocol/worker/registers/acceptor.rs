@@ -10,13 +10,16 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use rustc_hash::FxHashMap;
 
 use super::disks::DiskConditions;
 use crate::base::types::{Mono, NodeId, Partition, RoundNumber};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::record::Record;
-use crate::protocol::model::register::{Ballot, Listing, Operation, RegisterKey};
+use crate::protocol::model::register::{
+    Ballot, Listing, LocalCopy, Operation, RegisterKey, RegisterState,
+};
 use crate::protocol::step::{Page, ReadFailed};
 use crate::protocol::wire::message::{Confirmation, Grant, Question, RegisterMessage, Vote};
 use crate::protocol::worker::continuation::{Asked, Incoming, Reading, Signal, Task, Waiter};
@@ -270,12 +273,25 @@ pub fn vote(asked: &Asked, vote: Vote, disks: &DiskConditions, cx: &mut Context)
 pub fn listing_vote(asked: &Asked, page: Result<Page, ReadFailed>, cx: &Context) -> Vote {
     let listing = page.ok().filter(|_| may_answer(asked, cx)).and_then(|page| {
         let keys = page.entries.iter().map(|(key, _)| RegisterKey::from_stored(stored_name(key)?));
-        Some(Listing { keys: keys.collect::<Option<_>>()?, is_complete: page.done })
+        let keys: Vec<_> = keys.collect::<Option<_>>()?;
+        let is_own = cx.env.view().is_some_and(|view| view.me == asked.sender.from);
+        let own = keys.iter().zip(page.entries).take_while(|_| is_own);
+        let copies =
+            own.map(|(key, (_, stored))| local_copy(asked.partition, key, stored)).collect();
+        Some(Listing { keys, is_complete: page.done, copies })
     });
     match listing.filter(|it| it.is_complete || !it.keys.is_empty()) {
         Some(listing) => Vote::Granted(Grant { listing: Some(listing.into()), ..Grant::default() }),
         None => Vote::Abstained,
     }
+}
+
+fn local_copy(partition: Partition, key: &RegisterKey, stored: Bytes) -> Option<LocalCopy> {
+    let record = RecordId::own(partition, key.stored()).open(stored).ok()?;
+    let (state, can_expire) =
+        (RegisterState::of(&record), record.siblings().last()?.expiry.is_some());
+    (!can_expire)
+        .then(|| LocalCopy { ballot: Ballot::of(state.stamp), exists: state.value.is_some() })
 }
 
 /// Whether this node is still not confirmed long after its start, so that nothing should wait for its vote.

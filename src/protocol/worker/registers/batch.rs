@@ -19,7 +19,8 @@ use std::sync::Arc;
 use super::disks::DiskConditions;
 use super::duty::{Conditions, Done, Duty, Load};
 use super::round::{Round, Tally};
-use crate::base::types::{Mono, NodeId, Now, RoundNumber, Stamp, TraceContext, Wall};
+use super::snapshots::Snapshots;
+use crate::base::types::{Mono, NodeId, Now, RoundNumber, Stamp, TraceContext};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::expiry::{ClockBase, TOLERANCE_MS};
 use crate::protocol::model::record::Sealed;
@@ -75,7 +76,10 @@ struct AwaitedJob {
 pub struct Proposing<'a> {
     pub stamps: &'a mut Stamps,
     pub disks: &'a DiskConditions,
+    pub snapshots: &'a mut Snapshots,
     pub interpreter: Interpreter,
+    /// Whether the batch's key is closed for a restore.
+    pub is_restoring: bool,
     /// Whether another replica may have taken over unnoticed.
     pub is_in_doubt: bool,
     /// Whether the proposer's copy of every key is final.
@@ -108,6 +112,20 @@ impl Proposing<'_> {
     pub fn expects_success(&self, route: &Route, cx: &Context) -> bool {
         !self.is_in_doubt && self.disks.have_room(route, cx)
     }
+
+    /// Gives the base to the open snapshots, if `state` replaces it.
+    fn keep(
+        &mut self,
+        key: &RegisterKey,
+        base: &Base,
+        state: &RegisterState,
+        route: &Route,
+        env: &Env,
+    ) {
+        if state.changed != base.state.changed && !env.has(SeededDefect::WriteNotKept) {
+            self.snapshots.keep(route.partition, key, &base.state, env);
+        }
+    }
 }
 
 impl Batch {
@@ -124,6 +142,9 @@ impl Batch {
             |first: &Queued| first.operation.is_blind() && cx.env.now.mono < first.start_by;
         let skips_read = requests.front().is_some_and(|it| is_blind(&it.1))
             && !cx.env.refuses_ttls(&route)
+            && !term.is_restoring
+            && (!term.snapshots.need(route.partition, &key)
+                || cx.env.has(SeededDefect::BlindSetInSnapshot))
             && term.expects_success(&route, cx);
         let base = Base::default();
         let blind = skips_read.then(|| evaluate(&requests, &base, &route, term, cx));
@@ -318,6 +339,7 @@ impl Batch {
             base = Base { state, ..Base::default() };
         }
         let mut state = evaluate(&Requests::new(), &base, &route, term, cx).state;
+        term.keep(&self.key, &base, &state, &route, &cx.env);
         let is_unchanged = state.stamp == base.state.stamp;
         let is_final = is_unchanged && base.is_final && !needs_second_zone;
         if is_unchanged && !is_final {
@@ -369,6 +391,7 @@ impl Batch {
         cx: &mut Context,
     ) -> Tally {
         self.ttl_clock = self.ttl_clock.filter(|_| evaluation.has_new_expiry);
+        term.keep(&self.key, base, &evaluation.state, self.round.route(), &cx.env);
         let (route, requests) = (self.round.route().clone(), &mut self.requests);
         let trace = requests.iter().find_map(|it| it.1.trace.filter(TraceContext::is_sampled));
         let applied = conclude(&self.key, requests, base, evaluation, self.gc_round, &route, term);
@@ -523,7 +546,7 @@ fn evaluate(
     let env = &cx.env;
     let mut evaluation = begin_evaluation(base.state.clone(), route, term, cx);
     let state = &mut evaluation.state;
-    if has_expired(state, term.stamps.ballot, evaluation.time.earliest) {
+    if state.has_expired(term.stamps.ballot, evaluation.time.earliest) {
         state.value = None;
         if !env.has(SeededDefect::ExpiryNotAgreed) {
             state.stamp = term.stamps.next();
@@ -531,6 +554,7 @@ fn evaluate(
         }
     }
     evaluation.voids_places = base.voids_places;
+    evaluation.is_restoring = term.is_restoring;
     for (_, request) in requests {
         if !evaluation.apply(request, term.stamps, term.interpreter, Effort::Inline, env.now.mono)
             || evaluation.is_closed
@@ -579,14 +603,4 @@ pub fn time(env: &Env) -> Time {
 
 fn ttl_clock(env: &Env) -> ClockBase {
     ClockBase::of(Now { wall: env.ttl_start(), ..env.now })
-}
-
-/// An earlier proposer's clock may have been behind this one, so its expiry times get a margin.
-pub fn has_expired(state: &mut RegisterState, ballot: Ballot, now: Wall) -> bool {
-    let is_inherited = Ballot::of(state.stamp) < ballot;
-    let Some(value) = &mut state.value else { return false };
-    if is_inherited {
-        value.extend_margin(TOLERANCE_MS);
-    }
-    value.expiry.is_some_and(|expiry| expiry <= now)
 }

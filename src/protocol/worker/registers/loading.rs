@@ -4,21 +4,28 @@
 //! record only reports its size. All loaded states are final, and none has expired when the stage ends.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
-use super::batch::{Queued, Requests, Stamps, time};
-use super::group_versions::GroupVersions;
-use super::lister::{Asking, Lister};
+use bytes::Bytes;
+
+use super::batch::{Proposing, Queued, Requests, time};
+use super::deleted_runs::DeletedRuns;
+use super::lister::{Asking, Finality, Lister};
+use super::reader::{Answering, Reader, query_of};
 use super::round::Round;
 use super::shared::{Finished, Lost, Results};
+use super::snapshots::{Beginning, Snapshots};
+use super::turn_memory::TurnMemory;
 use crate::base::collections::{ColdSort as _, SmallMap};
-use crate::base::types::Mono;
+use crate::base::types::Partition;
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::register::{
-    Answer, Ballot, Condition, Form, Listing, Operation, PageInstant, Query, RangeAction, Refusal,
-    RegisterError, RegisterKey, RegisterResult, RegisterState, Snapshot, Status, Transaction,
+    Ballot, Condition, Form, Hold, Loaded, Operation, RangeAction, RegisterError, RegisterKey,
+    RegisterState, Transaction, TurnLimit,
 };
 use crate::protocol::model::scan::{Direction, RangeScan};
+use crate::protocol::ring::zones::MinZones;
 use crate::protocol::wire::allowance::{Allowance, Oversized};
 use crate::protocol::wire::message::CallId;
 use crate::protocol::worker::continuation::OpId;
@@ -44,22 +51,11 @@ pub struct Loading {
     pub states: BTreeMap<RegisterKey, RegisterState>,
     /// The sizes of the records that were too large for their loads.
     pub sizes: SmallMap<RegisterKey, usize>,
-    /// Requests for the same range share one. A running round finishes, even if its requests have left.
+    /// A running round finishes, even if its requests have left.
     listers: Vec<Lister>,
     /// The position of the lister of each range of a transaction.
     ranges: Vec<(OpId, usize)>,
     readers: Vec<Reader>,
-}
-
-/// A query.
-#[derive(Debug)]
-struct Reader {
-    op: OpId,
-    key: RegisterKey,
-    request: Queued,
-    /// Its position.
-    lister: usize,
-    hurry_at: Mono,
 }
 
 /// Chooses the loads of one wave.
@@ -68,21 +64,46 @@ struct Planner<'a> {
     sizes: &'a SmallMap<RegisterKey, usize>,
     ballot: Ballot,
     route: &'a Arc<Route>,
+    runs: &'a DeletedRuns,
+    snapshots: &'a Snapshots,
     wave: Wave,
 }
 
 impl Loading {
-    pub fn add(&mut self, op: OpId, key: RegisterKey, mut request: Queued, env: &Env) {
+    pub fn add(
+        &mut self,
+        (op, key, mut request): (OpId, RegisterKey, Queued),
+        route: &Route,
+        term: &mut Proposing<'_>,
+        memory: &TurnMemory,
+        env: &mut Env,
+    ) {
         let Operation::Transact(transaction) = &mut request.operation else {
-            let lister = self.lister_of(query_of(&request).scan(&key));
+            let (query, partition) = (query_of(&request), route.partition);
+            let mut since = None;
+            if let Some(Hold { id: Some(id), keys, .. }) = &query.hold {
+                let at = Beginning { partition, stamps: term.stamps, closed: &memory.restoring };
+                since = Some(term.snapshots.resume(*id, keys, at, env));
+            }
+            let mut scan = query.scan(&key);
+            if query.form == Form::Kept {
+                scan.keys = Range::default();
+            }
+            let lister = match query.snapshot() {
+                // It adds the names of its kept states. A tombstone can show a change in its gap.
+                Some(id) => self.push_lister(Lister::new(scan, since == Some(id.stamp))),
+                None => self.lister_of(scan, true),
+            };
             let hold = HOLD_TIMEOUTS * env.config.tuning.replica_timeout;
             let hurry_at = env.now.mono.after_micros(hold);
-            return self.readers.push(Reader { op, key, request, lister, hurry_at });
+            return self.readers.push(Reader { op, key, request, lister, hurry_at, since });
         };
         if transaction.ranges().is_some() {
             seed_defects(transaction, env);
+            // A load would store a tombstone in a second zone.
+            let skips_deleted = request.min_zones == MinZones::One || !route.one_zone_has_majority;
             for scan in scans(transaction, env) {
-                let lister = self.lister_of(scan);
+                let lister = self.lister_of(scan, skips_deleted);
                 self.ranges.push((op, lister));
             }
         }
@@ -108,24 +129,34 @@ impl Loading {
     }
 
     /// Takes the listings that enough replicas have sent.
-    pub fn tally(&mut self, is_settled: bool, cx: &mut Context) -> Result<(), Lost> {
-        self.listers.iter_mut().try_for_each(|lister| lister.tally(is_settled, cx))
+    pub fn tally(&mut self, finality: Finality<'_>, cx: &mut Context) -> Result<(), Lost> {
+        self.listers.iter_mut().try_for_each(|lister| lister.tally(finality, cx))
+    }
+
+    /// The ranges of which its queries are about to open snapshots, once no wave is left.
+    pub fn openings(&self) -> impl Iterator<Item = &Range<Bytes>> {
+        let holds = self.readers.iter().map(|it| it.opens(&self.listers[it.lister], &self.states));
+        holds.flatten().map(|hold| &hold.keys)
     }
 
     /// Starts the next listings, and returns the registers to load. It refuses the requests that have turned
     /// out too large.
     pub fn next_wave(
         &mut self,
-        ballot: Ballot,
+        term: &Proposing<'_>,
         route: &Arc<Route>,
+        runs: &mut DeletedRuns,
         results: &mut Results,
         cx: &mut Context,
     ) -> Wave {
         // Registers with the same expiry must expire together, although their loads end at different times.
         let now = time(&cx.env).earliest;
         self.states.retain(|_, state| state.expiry().is_none_or(|expiry| expiry > now));
+        self.listers.iter_mut().for_each(|lister| lister.learn(&self.states, runs, &cx.env));
+        self.drop_deleted();
         let Self { transactions, states, sizes, listers, ranges, readers } = self;
-        let mut planner = Planner { states, sizes, ballot, route, wave: Wave::new() };
+        let (ballot, snapshots, wave) = (term.stamps.ballot, &*term.snapshots, Wave::new());
+        let mut planner = Planner { states, sizes, ballot, route, runs, snapshots, wave };
         let mut keeps = |op: OpId, planned: Result<(), RegisterError>| {
             planned.map_err(|error| results.push_back((op, Err(error)))).is_ok()
         };
@@ -145,13 +176,14 @@ impl Loading {
     /// Answers the queries, once no wave is left. The caller must confirm the ballot.
     pub fn take_pages(
         &mut self,
-        versions: &mut GroupVersions,
-        stamps: &mut Stamps,
-        env: &Env,
+        partition: Partition,
+        term: &mut Proposing<'_>,
+        memory: &mut TurnMemory,
+        cx: &mut Context,
     ) -> Vec<Finished> {
+        let mut with = Answering { partition, states: &self.states, term, memory };
         let finish = |reader: Reader| {
-            let listing = &self.listers[reader.lister].listing;
-            let result = reader.result(listing, &self.states, versions, stamps, env);
+            let result = reader.result(&self.listers[reader.lister], &mut with, cx);
             (reader.op, reader.request, result)
         };
         std::mem::take(&mut self.readers).into_iter().map(finish).collect()
@@ -164,11 +196,30 @@ impl Loading {
         transactions.chain(self.readers.iter().map(|reader| reader.op)).collect()
     }
 
-    fn lister_of(&mut self, scan: RangeScan) -> usize {
-        self.listers.iter().position(|it| it.lists(&scan)).unwrap_or_else(|| {
-            self.listers.push(Lister::new(scan));
-            self.listers.len() - 1
-        })
+    /// Keeps the tombstones in the ranges of transactions from filling the memory. A page of a query is bounded.
+    fn drop_deleted(&mut self) {
+        let Self { transactions, states, listers, ranges, readers, .. } = self;
+        ranges.iter().for_each(|(_, lister)| listers[*lister].drop_deleted(states));
+        if readers.is_empty() && states.len() > 2 * TurnLimit::ITEMS_MAX {
+            let named = transactions.iter().flat_map(|(_, request)| keys_of(request));
+            let markers = listers.iter().filter_map(|lister| lister.listing.keys.last());
+            let mut needed: Vec<_> = named.chain(markers).collect();
+            needed.cold_sort();
+            states.retain(|key, state| state.value.is_some() || needed.binary_search(&key).is_ok());
+        }
+    }
+
+    /// Requests for the same range share a lister, unless they continue a snapshot.
+    fn lister_of(&mut self, scan: RangeScan, skips_deleted: bool) -> usize {
+        let is_shared = |at| !self.readers.iter().any(|it| it.lister == at && it.since.is_some());
+        let fits = |at: &usize| self.listers[*at].lists(&scan, skips_deleted) && is_shared(*at);
+        let found = (0..self.listers.len()).find(fits);
+        found.unwrap_or_else(|| self.push_lister(Lister::new(scan, skips_deleted)))
+    }
+
+    fn push_lister(&mut self, lister: Lister) -> usize {
+        self.listers.push(lister);
+        self.listers.len() - 1
     }
 
     fn rounds(&mut self) -> impl Iterator<Item = &mut Round> {
@@ -189,8 +240,12 @@ impl Planner<'_> {
             listed.cold_sort();
             listed.dedup();
         }
-        let names: usize = listed.iter().map(|key| key.stored().bytes().len()).sum();
-        if listed.len() > Snapshot::RECORDS_MAX || names > Snapshot::BYTES_MAX {
+        let exists =
+            |key: &&&RegisterKey| self.states.get(**key).is_some_and(|it| it.value.is_some());
+        let names: usize = listed.iter().filter(exists).map(|key| key.stored().bytes().len()).sum();
+        let items = listed.iter().filter(exists).count();
+        let items = listers.iter().map(|it| it.existing).fold(items, usize::max);
+        if items > TurnLimit::ITEMS_MAX || names > TurnLimit::BYTES_MAX {
             return Err(RegisterError::TooLarge);
         } else if !listed.is_empty() {
             keys.retain(|key| listed.binary_search(key).is_err());
@@ -210,7 +265,7 @@ impl Planner<'_> {
             return Ok(());
         }
         let share = room / listers.len().max(1);
-        listers.iter_mut().for_each(|it| it.extend(share, self.asking(request), cx));
+        listers.iter_mut().for_each(|it| it.extend(share, self.runs, self.asking(request), cx));
         Ok(())
     }
 
@@ -221,9 +276,16 @@ impl Planner<'_> {
         cx: &mut Context,
     ) -> Result<(), RegisterError> {
         let Reader { request, hurry_at, .. } = reader;
-        let query = query_of(request);
-        lister.include(self.states);
-        let covered = query.coverage(&lister.listing, self.states);
+        let (query, snapshot) =
+            (reader.query(), reader.snapshot(self.route.partition, self.snapshots)?);
+        // Two quorums can list different unfinished creates, and all pages of a turn must show the same ones.
+        lister.include(self.states.keys());
+        if let Some(snapshot) = snapshot {
+            let kept: Vec<_> = snapshot.states(lister.reach()).map(|it| it.0).collect();
+            lister.include(kept.iter());
+        }
+        let loaded = Loaded { present: self.states, kept: snapshot.map(|it| &it.kept) };
+        let covered = query.coverage(&lister.listing, loaded);
         if covered.is_finished || covered.records > 0 && cx.env.now.mono >= *hurry_at {
             return Ok(());
         }
@@ -235,7 +297,11 @@ impl Planner<'_> {
         let room =
             request.allowance.bytes().min(query.form.bytes_max()).saturating_sub(covered.bytes);
         if keys.is_empty() {
-            lister.extend(room, self.asking(request), cx);
+            lister.extend(room, self.runs, self.asking(request), cx);
+            // A run of deleted items may have taken it to the end, and past kept states.
+            if lister.round.is_none() {
+                return self.plan_query(reader, lister, cx);
+            }
         } else {
             self.want(&keys, room, cx);
         }
@@ -269,35 +335,6 @@ impl Planner<'_> {
     }
 }
 
-impl Reader {
-    fn result(
-        &self,
-        listing: &Listing,
-        states: &BTreeMap<RegisterKey, RegisterState>,
-        versions: &mut GroupVersions,
-        stamps: &mut Stamps,
-        env: &Env,
-    ) -> RegisterResult {
-        let (query, time) = (query_of(&self.request), time(env).latest);
-        let coverage = query.coverage(listing, states);
-        let mut page = query.page(&self.key, listing, &coverage, states, time);
-        if env.expiry_clock().is_unknown() && page.items.iter().any(|item| item.ttl_ms.is_some()) {
-            return Err(RegisterError::NotStarted(Refusal::UncertainClock));
-        }
-        if query.form != Form::Basic {
-            if page.last.is_some() {
-                versions.watch(&self.key, stamps);
-            }
-            let is_hurried = !coverage.is_finished;
-            page.instant =
-                Some(PageInstant { group_version: versions.of(&self.key), time, is_hurried });
-        }
-        let output = page.encode();
-        self.request.allowance.check(output.len())?;
-        Ok(Answer::with_output(Status::Unchanged, 0, output))
-    }
-}
-
 /// Refuses a request that needs more than its allowance. It then asks for ample room, up to the most that it
 /// `may_need`, because each further attempt queues again and repeats the work.
 fn admit(request: &Queued, needed: usize, may_need: usize) -> Result<(), Oversized> {
@@ -325,10 +362,11 @@ fn scans(transaction: &Transaction, env: &Env) -> Vec<RangeScan> {
             RangeAction::RequireNoOthers | RangeAction::Delete => {
                 SeededDefect::DeletedRangeNotListed
             }
+            RangeAction::Close | RangeAction::Reopen => return true,
         })
     };
-    // One record more than a snapshot holds shows that the range is too large.
-    let count_max = u32::try_from(Snapshot::RECORDS_MAX + 1).unwrap_or(u32::MAX);
+    // One item more than a turn reads shows that the range is too large.
+    let count_max = u32::try_from(TurnLimit::ITEMS_MAX + 1).unwrap_or(u32::MAX);
     let scan = |step| {
         let (keys, direction) = (ranges.keys_of(step), Direction::Forward);
         RangeScan { keys, direction, count_max, bytes_max: u32::MAX }
@@ -346,9 +384,4 @@ fn seed_defects(transaction: &mut Transaction, env: &Env) {
             _ => {}
         }
     }
-}
-
-fn query_of(request: &Queued) -> &Query {
-    let Operation::Query(query) = &request.operation else { unreachable!("a reader has a query") };
-    query
 }

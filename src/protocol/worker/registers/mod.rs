@@ -16,6 +16,7 @@ mod accepts;
 mod batch;
 mod claims;
 mod contact;
+mod deleted_runs;
 mod disks;
 mod duty;
 mod electors;
@@ -27,21 +28,26 @@ mod loading;
 mod places;
 mod proposer;
 mod queue;
+mod reader;
 mod reads;
 mod round;
 mod routed;
 mod router;
 mod settlement;
 mod shared;
+mod snapshots;
 mod stats;
 mod takeover;
 mod term;
 mod turn;
+mod turn_memory;
 mod turns;
 mod vacancy;
 mod warming;
 
 use std::sync::Arc;
+
+use bytes::Bytes;
 
 use self::acceptor::Acceptor;
 use self::accepts::Accepts;
@@ -248,6 +254,7 @@ impl Registers {
             }
             RegisterTimer::Claims(ticket) => self.claims.finish(ticket, &mut cx.env),
             RegisterTimer::Places => self.proposer.on_places_timer(cx),
+            RegisterTimer::Snapshots => self.proposer.snapshots.on_timer(&mut cx.env),
             RegisterTimer::Request(op) => self.router.on_timer(op, &mut self.proposer, cx),
             RegisterTimer::Round(partition, call) => self.proposer.on_timer(partition, call, cx),
             RegisterTimer::Watch(partition, key, op) => self.proposer.wake(partition, &key, op, cx),
@@ -308,6 +315,13 @@ impl Registers {
         self.acceptor.on_record_changed(id, ballot);
         self.proposer.on_record_changed(id.partition, ballot, cx);
         self.settle(cx);
+    }
+
+    /// A commit of a record has become durable. Its waiters must be told after this.
+    pub fn on_stored(&mut self, id: &RecordId, stored: &Bytes, cx: &Context) {
+        if !cx.env.has(SeededDefect::DeletedRunStays) {
+            self.proposer.on_stored(id, stored);
+        }
     }
 
     /// The local copy of a partition has lost data, or has missed a GC round.

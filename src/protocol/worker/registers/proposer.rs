@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use rustc_hash::FxHashMap;
 
 use super::acceptor::is_stranded;
@@ -17,6 +18,7 @@ use super::places::{Overdue, Places};
 use super::round::is_quorum;
 use super::settlement::can_settle;
 use super::shared::{Lost, Results, Shared};
+use super::snapshots::Snapshots;
 use super::stats::RegisterStats;
 use super::takeover::{Takeover, TakeoverProgress, rank};
 use super::term::Term;
@@ -31,7 +33,7 @@ use crate::protocol::ring::placement::Version;
 use crate::protocol::wire::message::{CallId, DiskCondition, Vote};
 use crate::protocol::worker::continuation::OpId;
 use crate::protocol::worker::interface::Publication;
-use crate::protocol::worker::services::{Context, Env, Route, Sender};
+use crate::protocol::worker::services::{Context, Env, RecordId, Route, Sender};
 
 /// A failed takeover is repeated after this long, or up to twice as long, in microseconds. At that
 /// rate, the ballots last for years of continuous failure.
@@ -45,6 +47,7 @@ pub struct Proposer {
     pub interpreter: Interpreter,
     terms: FxHashMap<Partition, Term>,
     places: Places,
+    pub snapshots: Snapshots,
     /// The takeovers of the terms that have no ballot yet.
     takeovers: BTreeMap<Partition, Takeover>,
     pauses: BTreeMap<Partition, Pause>,
@@ -303,6 +306,13 @@ impl Proposer {
         }
     }
 
+    /// A commit of the local copy has become durable.
+    pub fn on_stored(&mut self, id: &RecordId, stored: &Bytes) {
+        if let Some(term) = self.terms.get_mut(&id.partition) {
+            term.on_stored(id, stored);
+        }
+    }
+
     /// A peer may have restarted. The next comparison makes it load the promise that it attaches to reads.
     pub fn on_connected(&mut self, node: NodeId) {
         let is_shared = |term: &Term| term.route().others().any(|other| other == Some(node));
@@ -389,7 +399,15 @@ impl Proposer {
         let proposing = (self.terms.len() - self.takeovers.len()) as u64;
         let settled =
             self.terms.values().filter(|term| term.settlement.is_settled()).count() as u64;
-        RegisterStats { proposing, settled, ..self.stats }
+        let [snapshots, snapshot_bytes, snapshots_evicted] = self.snapshots.counts();
+        RegisterStats {
+            proposing,
+            settled,
+            snapshots,
+            snapshot_bytes,
+            snapshots_evicted,
+            ..self.stats
+        }
     }
 
     fn take_over(&mut self, route: Arc<Route>, trace: Option<TraceContext>, cx: &mut Context) {
@@ -485,10 +503,10 @@ impl Proposer {
         cx: &mut Context,
         step: impl FnOnce(&mut Term, &mut Shared<'_>, &mut Context) -> Result<(), Lost>,
     ) {
-        let Self { terms, places, disks, results, stats, interpreter, .. } = self;
+        let Self { terms, places, snapshots, disks, results, stats, interpreter, .. } = self;
         let Some(term) = terms.get_mut(&partition) else { return };
         let (batches, interpreter) = (&mut stats.batches, *interpreter);
-        let shared = &mut Shared { disks, results, places, batches, interpreter };
+        let shared = &mut Shared { disks, results, places, snapshots, batches, interpreter };
         if step(term, shared, cx).and_then(|()| term.advance_turns(shared, cx)).is_err() {
             self.fail(partition, cx);
         } else if term.is_over(places) {
@@ -514,6 +532,7 @@ impl Proposer {
     fn end(&mut self, partition: Partition, refusal: Refusal, cx: &mut Context) {
         self.leaving.remove(&partition);
         self.places.remove_all(partition);
+        self.snapshots.close_all(partition);
         if let Some(takeover) = self.takeovers.remove(&partition) {
             takeover.round.cancel(&mut cx.env);
         }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
-use super::batch::{Queued, has_expired, time};
+use super::batch::{Queued, time};
 use super::round::{Round, Tally};
 use super::shared::{Results, Shared};
 use crate::base::types::{Partition, TraceContext};
@@ -75,7 +75,7 @@ pub fn cached_state(
         || cx.env.has(SeededDefect::TrustColdCopy);
     let may_have_expired = state.has_ttl()
         && (cx.env.expiry_clock().is_unknown()
-            || has_expired(&mut state, ballot, time(&cx.env).earliest));
+            || state.has_expired(ballot, time(&cx.env).earliest));
     (is_final && !may_have_expired).then_some(state)
 }
 

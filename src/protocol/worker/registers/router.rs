@@ -29,6 +29,7 @@ use crate::protocol::model::register::{
 };
 use crate::protocol::ring::zones::{MinZones, ZoneShortage};
 use crate::protocol::step::{Reach, Ticket};
+use crate::protocol::wire::feature::FeatureLevel;
 use crate::protocol::wire::message::{CallId, Forward, RegisterMessage, Session};
 use crate::protocol::worker::continuation::{OpId, Signal};
 use crate::protocol::worker::interface::WorkerEffect;
@@ -83,16 +84,20 @@ impl Router {
     pub fn on_request(
         &mut self,
         ticket: Ticket,
-        request: Request,
+        mut request: Request,
         deadline: Mono,
         trace: Option<TraceContext>,
         acceptor: &Acceptor,
         proposer: &mut Proposer,
         cx: &mut Context,
     ) {
+        let is_newest = cx.env.has_level(FeatureLevel::NEWEST);
+        // Below that level, nothing is closed.
+        request.is_restore &= is_newest;
         let partition = match cx.env.view() {
             _ if cx.env.conditions.draining => Err(Refusal::ShuttingDown),
             None => Err(Refusal::NotBootstrapped),
+            Some(_) if !is_newest && request.operation.is_new() => Err(Refusal::UpgradeRequired),
             Some(_) if self.is_overloaded(&request, &cx.env) => Err(Refusal::Overloaded),
             Some(view) => Ok(request.key.partition(view.partitions())),
         };
@@ -467,6 +472,7 @@ impl Router {
             trace: it.trace,
             confirmed: it.votes.confirmed,
             place: it.request.place.as_ref().map(|it| it.id),
+            is_restore: it.request.is_restore,
         };
         proposer.submit(it.partition, &it.request.key, op, queued, cx);
     }

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use super::batch::{Proposing, Queued, Stamps};
 use super::disks::DiskConditions;
 use super::places::Places;
+use super::snapshots::Snapshots;
 use crate::base::types::NodeId;
 use crate::protocol::model::register::{
     Interpreter, Refusal, RegisterError, RegisterResult, Status,
@@ -31,22 +32,26 @@ pub struct Shared<'a> {
     pub disks: &'a mut DiskConditions,
     pub results: &'a mut Results,
     pub places: &'a mut Places,
+    pub snapshots: &'a mut Snapshots,
     pub batches: &'a mut u64,
     pub interpreter: Interpreter,
 }
 
 impl Shared<'_> {
     pub fn proposing<'a>(
-        &'a self,
+        &'a mut self,
         stamps: &'a mut Stamps,
         is_in_doubt: bool,
         is_settled: bool,
+        is_restoring: bool,
         electors: Option<&'a [NodeId]>,
     ) -> Proposing<'a> {
         Proposing {
             stamps,
             disks: self.disks,
+            snapshots: self.snapshots,
             interpreter: self.interpreter,
+            is_restoring,
             is_in_doubt,
             is_settled,
             electors,

@@ -13,6 +13,10 @@ pub struct RegisterStats {
     pub confirmed_reads: u64,
     /// Partitions that are settled in this node's term.
     pub settled: u64,
+    pub snapshots: u64,
+    /// Of the earlier states that they keep.
+    pub snapshot_bytes: u64,
+    pub snapshots_evicted: u64,
 }
 
 impl std::ops::Add for RegisterStats {
@@ -27,6 +31,9 @@ impl std::ops::Add for RegisterStats {
             watches: self.watches + other.watches,
             confirmed_reads: self.confirmed_reads + other.confirmed_reads,
             settled: self.settled + other.settled,
+            snapshots: self.snapshots + other.snapshots,
+            snapshot_bytes: self.snapshot_bytes + other.snapshot_bytes,
+            snapshots_evicted: self.snapshots_evicted + other.snapshots_evicted,
         }
     }
 }

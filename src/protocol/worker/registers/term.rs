@@ -6,8 +6,10 @@
 //!   therefore been accepted by a quorum whenever the next batch reads it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use rustc_hash::FxHashMap;
 
 use super::batch::{Batch, Proposing, Queued, Stamps};
@@ -32,7 +34,7 @@ use crate::protocol::model::register::{
 };
 use crate::protocol::wire::message::{CallId, Question, Vote};
 use crate::protocol::worker::continuation::OpId;
-use crate::protocol::worker::services::{Context, Env, Route};
+use crate::protocol::worker::services::{Context, Env, RecordId, Route};
 
 /// A term yields after this many stamps. Its running batches cannot use up the rest.
 const STAMPS_MAX: u32 = 1 << 31;
@@ -254,6 +256,13 @@ impl Term {
         }
     }
 
+    /// A commit of the proposer's copy has become durable.
+    pub fn on_stored(&mut self, id: &RecordId, stored: &Bytes) {
+        if let Some(turns) = &mut self.turns {
+            turns.on_stored(id, stored);
+        }
+    }
+
     pub fn on_published(&mut self) {
         self.publishing = self.publishing.saturating_sub(1);
     }
@@ -449,14 +458,19 @@ impl Term {
         let term = Proposing {
             stamps,
             disks: shared.disks,
+            snapshots: shared.snapshots,
             interpreter: shared.interpreter,
+            is_restoring: false,
             is_in_doubt: self.contact.is_in_doubt(&self.route, cx),
             is_settled: self.settlement.is_settled(),
             electors: None,
         };
         let is_running = &|key: &RegisterKey| keys.get(key).is_some_and(|it| it.batch.is_some());
-        let around =
-            &mut Surroundings { term, route: &self.route, results: shared.results, is_running };
+        let is_any_running = &|range: &Range<Bytes>| {
+            keys.iter().any(|it| it.1.batch.is_some() && range.contains(it.0.stored().bytes()))
+        };
+        let (route, results) = (&self.route, &mut *shared.results);
+        let around = &mut Surroundings { term, route, results, is_running, is_any_running };
         if turns.is_running() {
             return turns.advance(around, cx);
         }
@@ -497,7 +511,8 @@ impl Term {
     ) -> bool {
         let is_read = !request.operation.is_write() && !request.operation.is_watch();
         let Some(ballot) = self.ballot().filter(|_| is_read) else { return false };
-        if self.turns.as_ref().is_some_and(|it| must_wait(key, request, it, &cx.env)) {
+        let needs_batch = |it: &Turns| must_wait(key, request, it, &cx.env) || it.is_restoring(key);
+        if self.turns.as_deref().is_some_and(needs_batch) {
             return false;
         }
         let (partition, is_settled) = (self.route.partition, self.settlement.is_settled());
@@ -570,8 +585,9 @@ impl Term {
             }
             let requests = std::mem::take(&mut queue.line.ready);
             let is_in_doubt = self.contact.is_in_doubt(route, cx);
-            let mut term =
-                shared.proposing(stamps, is_in_doubt, self.settlement.is_settled(), None);
+            let is_settled = self.settlement.is_settled();
+            let is_restoring = self.turns.as_ref().is_some_and(|it| it.is_restoring(key));
+            let mut term = shared.proposing(stamps, is_in_doubt, is_settled, is_restoring, None);
             Batch::start(key.clone(), requests, route.clone(), &mut term, cx)
         } else {
             if queue.is_idle() {
@@ -600,7 +616,9 @@ impl Term {
         let is_in_doubt = self.contact.is_in_doubt(&self.route, cx);
         let is_settled = self.settlement.is_settled();
         let electors = (self.phase != Phase::Serving).then_some(self.electors.get());
-        match batch.advance(&mut shared.proposing(stamps, is_in_doubt, is_settled, electors), cx) {
+        let is_restoring = self.turns.as_ref().is_some_and(|it| it.is_restoring(&key));
+        let mut term = shared.proposing(stamps, is_in_doubt, is_settled, is_restoring, electors);
+        match batch.advance(&mut term, cx) {
             Tally::Pending => _ = self.rounds.insert(batch.round.call(), key),
             Tally::Lost => {
                 if batch.round.lacks_own_vote() {
@@ -617,7 +635,7 @@ impl Term {
                 }
                 if let Some(turns) = &mut self.turns {
                     if batch.has_written() && !cx.env.has(SeededDefect::GroupVersionStays) {
-                        turns.versions.on_write(&key);
+                        turns.memory.versions.on_write(&key);
                     }
                     if let Some(duty) = batch.duty.take() {
                         turns.on_duty_done(&key, duty.done, batch.gc_round);

@@ -12,15 +12,20 @@
 //!   single records, so nothing could undo an earlier write.
 //! - The journal is cleared after all its entries are applied, and before its slots open. Otherwise a
 //!   replay could revive a register that was deleted and collected since.
+//! - A snapshot opens only while no batch is running in its range, so every lower stamp has taken effect.
 
+use std::ops::Range;
 use std::sync::Arc;
+
+use bytes::Bytes;
 
 use super::batch::{Proposing, Requests, Stamps, begin_evaluation, time};
 use super::duty::{Conditions, Duties, Duty, Load};
-use super::group_versions::GroupVersions;
+use super::lister::Finality;
 use super::loading::{Loading, Wave, keys_of};
 use super::reads::cached_state;
 use super::shared::{Finished, Lost, Results, ended};
+use super::turn_memory::TurnMemory;
 use crate::base::types::{Mono, Now, RoundNumber};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::expiry::ClockBase;
@@ -75,6 +80,7 @@ pub struct Surroundings<'a> {
     pub results: &'a mut Results,
     /// Whether a batch of this key is running.
     pub is_running: &'a dyn Fn(&RegisterKey) -> bool,
+    pub is_any_running: &'a dyn Fn(&Range<Bytes>) -> bool,
 }
 
 /// What the term must do after a turn has advanced.
@@ -146,11 +152,13 @@ impl Turn {
     pub fn advance(
         &mut self,
         around: &mut Surroundings<'_>,
-        versions: &mut GroupVersions,
+        memory: &mut TurnMemory,
         cx: &mut Context,
     ) -> Result<Option<TurnProgress>, Lost> {
         if let Stage::Loading(loading) = &mut self.stage {
-            loading.tally(around.term.is_settled, cx)?;
+            let (ballot, is_settled) = (around.term.stamps.ballot, around.term.is_settled);
+            let is_changing = &|key: &_| (around.is_running)(key) || memory.runs.was_stored(key);
+            loading.tally(Finality { ballot, is_settled, is_changing }, cx)?;
         }
         if !self.duties.is_empty() {
             return Ok(None);
@@ -158,18 +166,18 @@ impl Turn {
         let mut progress = TurnProgress::default();
         self.stage = match std::mem::replace(&mut self.stage, Stage::Over) {
             Stage::Loading(mut loading) => {
-                let wave =
-                    loading.next_wave(around.term.stamps.ballot, around.route, around.results, cx);
+                let Surroundings { term, route, results, .. } = around;
+                let wave = loading.next_wave(term, route, &mut memory.runs, results, cx);
                 if !wave.is_empty() {
                     self.load(wave, &mut loading, around, cx);
                     Stage::Loading(loading)
-                } else if loading.is_listing() {
+                } else if loading.is_listing() || loading.openings().any(around.is_any_running) {
                     self.stage = Stage::Loading(loading);
                     return Ok(None);
                 } else {
-                    progress.unconfirmed =
-                        loading.take_pages(versions, around.term.stamps, &cx.env);
-                    self.evaluate(loading, &mut progress, around, cx)
+                    let (partition, term) = (around.route.partition, &mut around.term);
+                    progress.unconfirmed = loading.take_pages(partition, term, memory, cx);
+                    self.evaluate(loading, &mut progress, around, memory, cx)
                 }
             }
             Stage::Evaluating(mut job) => {
@@ -178,7 +186,8 @@ impl Turn {
                     return Ok(None);
                 };
                 cx.env.timers.cancel(job.timer);
-                self.commit(job.transactions, evaluation, job.clock, &mut progress, around, &cx.env)
+                let AwaitedJob { transactions, clock, .. } = *job;
+                self.commit(transactions, evaluation, clock, &mut progress, around, memory, &cx.env)
             }
             // Its journal is empty already.
             Stage::Committing(applies, finished) if applies.is_empty() => {
@@ -188,7 +197,7 @@ impl Turn {
             Stage::Committing(applies, mut finished) => {
                 let rest = self.apply_wave(applies);
                 if cx.env.has(SeededDefect::ClearWithApply) {
-                    self.store_empty_journal(&mut around.term);
+                    self.store_empty_journal(&mut around.term, memory);
                 }
                 if cx.env.has(SeededDefect::AnswerBeforeApply) {
                     progress.finished.append(&mut finished);
@@ -202,7 +211,7 @@ impl Turn {
                 progress.finished = finished;
                 // A journal that survives a lost zone is only replayed again.
                 self.conditions.min_zones = MinZones::One;
-                self.store_empty_journal(&mut around.term);
+                self.store_empty_journal(&mut around.term, memory);
                 Stage::Clearing
             }
             Stage::Clearing | Stage::Over => Stage::Over,
@@ -210,8 +219,9 @@ impl Turn {
         Ok(Some(progress))
     }
 
-    pub fn store_empty_journal(&mut self, term: &mut Proposing<'_>) {
-        let record = Journal::default().to_record(term.stamps.next());
+    pub fn store_empty_journal(&mut self, term: &mut Proposing<'_>, memory: &TurnMemory) {
+        let journal = Journal { entries: Vec::new(), closed: memory.restoring.clone() };
+        let record = journal.to_record(term.stamps.next());
         self.duties.add(RegisterKey::journal(), Duty::Store(record, None));
     }
 
@@ -272,11 +282,12 @@ impl Turn {
         Loading { transactions, states, .. }: Loading,
         progress: &mut TurnProgress,
         around: &mut Surroundings<'_>,
+        memory: &mut TurnMemory,
         cx: &mut Context,
     ) -> Stage {
         let Surroundings { term, route, .. } = around;
         let mut evaluation = begin_evaluation(RegisterState::default(), route, term, cx);
-        evaluation.workspace = Some(Box::new(Workspace::new(states)));
+        evaluation.workspace = Some(Box::new(Workspace::new(states, memory.restoring.clone())));
         let clock = ClockBase::of(Now { wall: evaluation.time.latest, ..cx.env.now });
         let now =
             if cx.env.has(SeededDefect::DeadlineOnArrival) { Mono(0) } else { cx.env.now.mono };
@@ -288,7 +299,7 @@ impl Turn {
             }
         }
         if evaluation.is_over(transactions.len()) {
-            return self.commit(transactions, evaluation, clock, progress, around, &cx.env);
+            return self.commit(transactions, evaluation, clock, progress, around, memory, &cx.env);
         }
         let requests: Vec<_> = transactions.iter().map(|(_, request)| request.clone()).collect();
         let due = requests.iter().map(|request| request.ran_by).min().unwrap_or_default();
@@ -310,6 +321,7 @@ impl Turn {
         clock: ClockBase,
         progress: &mut TurnProgress,
         around: &mut Surroundings<'_>,
+        memory: &mut TurnMemory,
         env: &Env,
     ) -> Stage {
         progress.left = transactions.split_off(evaluation.results.len());
@@ -321,13 +333,20 @@ impl Turn {
                 finished.push((op, request, result));
             }
         }
-        let workspace = evaluation.workspace.unwrap_or_default();
+        // A job that was late has none.
+        let Some(workspace) = evaluation.workspace else { return Stage::Over };
         let journal = workspace.journal();
         // Messages leave only after a commit, so that they keep the order of the commits.
         let publishes = finished.iter().any(|it| it.2.as_ref().is_ok_and(Answer::has_messages));
-        if journal.entries.is_empty() && !publishes {
+        if journal.entries.is_empty() && journal.closed == memory.restoring && !publishes {
             progress.unconfirmed.append(&mut finished);
             return Stage::Over;
+        }
+        memory.restoring.clone_from(&journal.closed);
+        for (key, before) in workspace.replaced() {
+            if !env.has(SeededDefect::TransactionNotKept) {
+                around.term.snapshots.keep(around.route.partition, key, before, env);
+            }
         }
         let record = journal.to_commit(around.term.stamps.next());
         self.duties.add(RegisterKey::journal(), Duty::Store(record, None));

@@ -7,24 +7,26 @@
 
 use std::collections::BTreeSet;
 
+use bytes::Bytes;
+
 use super::batch::{Queued, Stamps};
 use super::duty::{Conditions, Done, Duty};
-use super::group_versions::GroupVersions;
 use super::line;
 use super::loading::{Loading, key_of, keys_of};
 use super::shared::{Lost, Results};
 use super::turn::{Surroundings, Turn, TurnProgress};
+use super::turn_memory::TurnMemory;
 use crate::base::collections::InsertAll as _;
 use crate::base::types::{RoundNumber, TraceContext};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::register::{
-    Form, Journal, Operation, Refusal, RegisterError, RegisterKey, Transaction,
+    Form, Journal, Operation, Refusal, RegisterError, RegisterKey, RegisterState, Transaction,
 };
 use crate::protocol::ring::zones::MinZones;
 use crate::protocol::worker::continuation::OpId;
-use crate::protocol::worker::services::{Context, Env};
+use crate::protocol::worker::services::{Context, Env, RecordId};
 
-/// The queries and the transactions with ranges of one turn. Each can hold a snapshot in memory.
+/// The queries and the transactions with ranges of one turn. Each can hold a large page in memory.
 const QUERIES_MAX: usize = 16;
 
 #[derive(Debug, Default)]
@@ -34,9 +36,7 @@ pub struct Turns {
     closed: Closed,
     /// The keys whose batches wait for their slot to open.
     deferred: BTreeSet<RegisterKey>,
-    /// Whether a quorum has a journal, or will have one before the running turn commits.
-    has_journal: bool,
-    pub versions: GroupVersions,
+    pub memory: TurnMemory,
 }
 
 #[derive(Debug)]
@@ -47,10 +47,18 @@ struct Waiting {
     request: Queued,
 }
 
+/// What a request closes. A scan may see the middle of a pipeline's window, so only a request of one slot waits for places.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Scope {
+    Nothing,
+    Slot,
+    Partition,
+}
+
 #[derive(Debug)]
 enum Closed {
     Slots(BTreeSet<u32>),
-    /// For the snapshot of a scan, and until a new proposer has stored and replayed the journal.
+    /// For a scan, and until a new proposer has stored and replayed the journal.
     Partition,
 }
 
@@ -58,12 +66,16 @@ impl Turns {
     /// The turns of a term whose takeover has found a journal.
     pub fn recover(
         &mut self,
-        journal: Journal,
+        mut journal: Journal,
         gc_round: RoundNumber,
         stamps: &mut Stamps,
         env: &Env,
     ) {
-        self.has_journal = true;
+        if env.has(SeededDefect::TakeoverReopens) {
+            journal.closed.clear();
+        }
+        self.memory.has_journal = true;
+        self.memory.restoring.clone_from(&journal.closed);
         if !(journal.entries.is_empty() && env.has(SeededDefect::EmptyJournalNotSettled)) {
             self.running = Some(Turn::recover(journal, gc_round, stamps, env));
             self.closed = Closed::Partition;
@@ -95,6 +107,23 @@ impl Turns {
         match &self.closed {
             Closed::Slots(slots) => !slots.is_empty() && slots.contains(&key.own_slot()),
             Closed::Partition => true,
+        }
+    }
+
+    /// Whether the key is closed for a restore.
+    #[inline]
+    pub fn is_restoring(&self, key: &RegisterKey) -> bool {
+        key.is_in(&self.memory.restoring)
+    }
+
+    /// A commit of the proposer's copy has become durable.
+    pub fn on_stored(&mut self, id: &RecordId, stored: &Bytes) {
+        let Some(key) = RegisterKey::from_stored(id.key.clone()) else { return };
+        let is_listing = self.running().and_then(Turn::loading).is_some() && self.is_closed(&key);
+        let exists =
+            || !id.open(stored.clone()).is_ok_and(|it| RegisterState::of(&it).value.is_none());
+        if (is_listing || self.memory.runs.contain(&key)) && exists() {
+            self.memory.runs.on_stored(key, is_listing);
         }
     }
 
@@ -155,11 +184,13 @@ impl Turns {
         if taken.is_empty() {
             return false;
         }
-        self.closed = if taken.iter().any(Waiting::is_scan) {
+        self.closed = if taken.iter().any(|it| it.scope() == Scope::Partition) {
             Closed::Partition
         } else {
-            Closed::Slots(taken.iter().map(|it| it.slot).insert_all())
+            let in_slots = taken.iter().filter(|it| it.scope() == Scope::Slot);
+            Closed::Slots(in_slots.map(|it| it.slot).insert_all())
         };
+        self.memory.runs.begin_turn();
         let needs_zones = taken.iter().any(|it| it.request.min_zones == MinZones::Two);
         let conditions = Conditions {
             gc_round: cx.gc.own_round(around.route.partition),
@@ -168,14 +199,15 @@ impl Turns {
         };
         let mut loading = Loading::default();
         for Waiting { op, key, request, .. } in taken {
-            loading.add(op, key, request, &cx.env);
+            let Surroundings { term, route, .. } = around;
+            loading.add((op, key, request), route, term, &self.memory, &mut cx.env);
         }
         // A quorum could miss a first journal that has reached only a minority.
-        let needs_marker = loading.writes() && !self.has_journal;
+        let needs_marker = loading.writes() && !self.memory.has_journal;
         let turn = self.running.insert(Turn::new(loading, conditions));
         if needs_marker && !cx.env.has(SeededDefect::NoMarker) {
-            turn.store_empty_journal(&mut around.term);
-            self.has_journal = true;
+            turn.store_empty_journal(&mut around.term, &self.memory);
+            self.memory.has_journal = true;
         }
         true
     }
@@ -187,7 +219,7 @@ impl Turns {
         cx: &mut Context,
     ) -> Result<Option<TurnProgress>, Lost> {
         let Some(turn) = &mut self.running else { return Ok(None) };
-        let Some(mut progress) = turn.advance(around, &mut self.versions, cx)? else {
+        let Some(mut progress) = turn.advance(around, &mut self.memory, cx)? else {
             return Ok(None);
         };
         if turn.is_over() {
@@ -222,7 +254,7 @@ impl Turns {
         let mut queries = 0;
         let mut is_first = true;
         let fits = |it: &mut Waiting| {
-            if blocked_slots.contains(&it.slot) && !it.is_scan() {
+            if blocked_slots.contains(&it.slot) && it.scope() == Scope::Slot {
                 return false;
             }
             let Operation::Transact(transaction) = &it.request.operation else {
@@ -247,9 +279,13 @@ impl Turns {
 }
 
 impl Waiting {
-    /// A scan may see the middle of a pipeline's window, so it does not wait for places.
-    fn is_scan(&self) -> bool {
-        matches!(&self.request.operation, Operation::Query(query) if query.form == Form::Stored)
+    fn scope(&self) -> Scope {
+        let Operation::Query(query) = &self.request.operation else { return Scope::Slot };
+        match query.form {
+            Form::Basic | Form::Page | Form::LargePage => Scope::Slot,
+            Form::Kept if query.snapshot().is_some() => Scope::Nothing,
+            Form::Stored | Form::Kept => Scope::Partition,
+        }
     }
 }
 

@@ -1,0 +1,269 @@
+//! The open snapshots of all terms of a worker, and the earlier states that they keep.
+//!
+//! Forgetting a snapshot is always safe, because its reader then finds a [gap](crate::protocol::model::register::Kept).
+//! So writers never wait for a reader. At a bound, the snapshot that has been idle longest goes.
+
+use std::collections::BTreeMap;
+use std::ops::{Range, RangeInclusive};
+
+use bytes::Bytes;
+
+use crate::base::types::{Key, Mono, Partition, Stamp};
+use crate::protocol::defect::SeededDefect;
+use crate::protocol::model::register::{
+    Ballot, Form, Journal, Kept, KeptPage, RegisterKey, RegisterState, SnapshotId, Stamps,
+};
+use crate::protocol::worker::continuation::{RegisterTimer, Timer};
+use crate::protocol::worker::services::{Context, Env};
+
+/// Each write looks at all snapshots of its partition.
+const SNAPSHOTS_MAX: usize = 256;
+/// A reader that takes no page for this long has probably gone.
+const IDLE_MICROS: u64 = 60_000_000;
+/// No reader makes writers pay for longer than this.
+const AGE_MICROS: u64 = 3_600_000_000;
+/// About what a kept state takes in memory, besides its key and value.
+const OVERHEAD_BYTES: usize = 192;
+
+type Name = (Partition, Stamp);
+
+#[derive(Debug, Default)]
+pub struct Snapshots {
+    open: BTreeMap<Name, Snapshot>,
+    /// The sum over all of them.
+    bytes: usize,
+    /// How many were forgotten at a bound on memory.
+    evicted: u64,
+    is_armed: bool,
+}
+
+#[derive(Debug)]
+pub struct Snapshot {
+    id: SnapshotId,
+    /// It keeps states only in this range.
+    keys: Range<Bytes>,
+    pub kept: Kept,
+    /// The units that were closed for a restore when it began to keep states.
+    pub closed: Vec<RegisterKey>,
+    bytes: usize,
+    began: Mono,
+    used: Mono,
+}
+
+/// What a snapshot takes from its term when it begins.
+pub struct Beginning<'a> {
+    pub partition: Partition,
+    pub stamps: &'a mut Stamps,
+    pub closed: &'a [RegisterKey],
+}
+
+impl Snapshots {
+    /// How many are open, their bytes, and how many were evicted.
+    pub fn counts(&self) -> [u64; 3] {
+        [self.open.len() as u64, self.bytes as u64, self.evicted]
+    }
+
+    /// No transaction may be half applied, and no batch may be running in the range.
+    pub fn open(&mut self, keys: Range<Bytes>, at: Beginning<'_>, cx: &mut Context) -> SnapshotId {
+        let (stamp, round) = (at.stamps.next(), cx.gc.own_round(at.partition));
+        let id = SnapshotId { stamp, round, time: cx.env.expiry_clock().earliest(cx.env.now) };
+        self.insert(id, stamp, keys, &at, &mut cx.env);
+        id
+    }
+
+    /// Narrows a snapshot to the keys that its reader still needs. If it does not cover them, it begins again
+    /// with a gap. Returns the stamp since which it keeps states.
+    pub fn resume(
+        &mut self,
+        id: SnapshotId,
+        keys: &Range<Bytes>,
+        at: Beginning<'_>,
+        env: &mut Env,
+    ) -> Stamp {
+        let found = self.open.get_mut(&(at.partition, id.stamp));
+        if let Some(snapshot) = found.filter(|it| it.id == id && it.covers(keys)) {
+            self.bytes -= snapshot.narrow(keys.clone());
+            snapshot.used = env.now.mono;
+            return snapshot.kept.since;
+        }
+        let since =
+            if env.has(SeededDefect::SnapshotGapIgnored) { id.stamp } else { at.stamps.next() };
+        self.insert(id, since, keys.clone(), &at, env);
+        since
+    }
+
+    pub fn get(&self, partition: Partition, id: SnapshotId) -> Option<&Snapshot> {
+        self.open.get(&(partition, id.stamp)).filter(|it| it.id == id)
+    }
+
+    pub fn close(&mut self, partition: Partition, id: SnapshotId) {
+        self.bytes -= self.open.remove(&(partition, id.stamp)).map_or(0, |it| it.bytes);
+    }
+
+    pub fn close_all(&mut self, partition: Partition) {
+        self.retain(|name, _| name.0 != partition);
+    }
+
+    /// Whether a write of this key must first read its state.
+    #[inline]
+    pub fn need(&self, partition: Partition, key: &RegisterKey) -> bool {
+        !self.open.is_empty()
+            && self.open.range(names(partition)).any(|it| it.1.keys.contains(key.stored().bytes()))
+    }
+
+    /// Must be called in the step that proposes a change of the register.
+    #[inline]
+    pub fn keep(
+        &mut self,
+        partition: Partition,
+        key: &RegisterKey,
+        before: &RegisterState,
+        env: &Env,
+    ) {
+        if self.open.is_empty() {
+            return;
+        }
+        for (_, snapshot) in self.open.range_mut(names(partition)) {
+            self.bytes += snapshot.keep(key.stored().bytes(), before);
+        }
+        while self.bytes > env.config.tuning.snapshot_bytes_max {
+            self.evict(|it| it.bytes > 0);
+        }
+    }
+
+    pub fn on_timer(&mut self, env: &mut Env) {
+        let now = env.now.mono;
+        self.retain(|_, it| {
+            now.micros_since(it.used) < IDLE_MICROS && now.micros_since(it.began) < AGE_MICROS
+        });
+        self.is_armed = false;
+        self.arm(env);
+    }
+
+    fn insert(
+        &mut self,
+        id: SnapshotId,
+        since: Stamp,
+        keys: Range<Bytes>,
+        at: &Beginning<'_>,
+        env: &mut Env,
+    ) {
+        self.close(at.partition, id);
+        if self.open.len() >= SNAPSHOTS_MAX {
+            self.evict(|_| true);
+        }
+        let (kept, now) = (Kept { since, states: BTreeMap::new() }, env.now.mono);
+        let (keys, closed) = (copy_range(&keys), at.closed.to_vec());
+        let snapshot = Snapshot { id, keys, kept, closed, bytes: 0, began: now, used: now };
+        self.open.insert((at.partition, id.stamp), snapshot);
+        self.arm(env);
+    }
+
+    fn evict(&mut self, is_candidate: fn(&Snapshot) -> bool) {
+        let idlest = self.open.iter().filter(|it| is_candidate(it.1)).min_by_key(|it| it.1.used);
+        let (&(partition, _), &Snapshot { id, .. }) = idlest.expect("a bound is exceeded");
+        self.close(partition, id);
+        self.evicted += 1;
+    }
+
+    fn retain(&mut self, stays: impl Fn(&Name, &Snapshot) -> bool) {
+        self.open.retain(|name, it| stays(name, it));
+        self.bytes = self.open.values().map(|it| it.bytes).sum();
+    }
+
+    fn arm(&mut self, env: &mut Env) {
+        if !self.is_armed && !self.open.is_empty() {
+            self.is_armed = true;
+            let due = env.now.mono.after_micros(IDLE_MICROS / 8);
+            env.arm(due, Timer::Register(RegisterTimer::Snapshots));
+        }
+    }
+}
+
+impl Snapshot {
+    pub fn covers(&self, keys: &Range<Bytes>) -> bool {
+        keys.start <= keys.end && self.keys.start <= keys.start && keys.end <= self.keys.end
+    }
+
+    /// Whether GC may have removed the tombstone of a change in its gap.
+    pub fn has_collected(&self, partition: Partition, cx: &Context) -> bool {
+        self.kept.since != self.id.stamp
+            && cx.gc.own_round(partition) != self.id.round
+            && !cx.env.has(SeededDefect::GapSurvivesGc)
+    }
+
+    /// The registers in a range whose states it has kept, in ascending order.
+    pub fn states(
+        &self,
+        keys: Range<Bytes>,
+    ) -> impl Iterator<Item = (RegisterKey, &RegisterState)> {
+        let states = self.kept.states.range(keys.start.clone()..keys.end.max(keys.start));
+        states.filter_map(|(key, it)| {
+            Some((RegisterKey::from_stored(Key::new(key.clone()).ok()?)?, it))
+        })
+    }
+
+    /// The first kept states of a range. The caller adds what it knows of the partition.
+    pub fn page(&self, keys: Range<Bytes>, keys_only: bool) -> KeptPage {
+        let (mut states, mut entries, mut bytes) = (self.states(keys).peekable(), Vec::new(), 0);
+        while let Some((key, state)) = states.next_if(|_| bytes < Form::Kept.bytes_max() / 4) {
+            let mut state = state.clone();
+            state.value.iter_mut().filter(|_| keys_only).for_each(|it| it.bytes.clear());
+            bytes += key.stored().bytes().len() + state.size();
+            entries.push((key, state));
+        }
+        KeptPage {
+            id: self.id,
+            since: self.kept.since,
+            has_collected: false,
+            has_transactions: false,
+            kept: Journal { entries, closed: self.closed.clone() },
+            has_more: states.peek().is_some(),
+        }
+    }
+
+    /// Returns the bytes that it has added.
+    fn keep(&mut self, key: &Bytes, before: &RegisterState) -> usize {
+        if !self.keys.contains(key)
+            || before.changed > self.kept.since
+            || self.kept.states.contains_key(key)
+        {
+            return 0;
+        }
+        let mut state = before.clone();
+        let has_expired = state.has_expired(Ballot::of(self.kept.since), self.id.time);
+        // Without a kept state, the register counts as created since.
+        if state.changed <= self.id.stamp && (has_expired || state.value.is_none()) {
+            return 0;
+        }
+        // A slice would hold on to the whole buffer that it was read from.
+        state.value.iter_mut().for_each(|it| it.bytes = Bytes::copy_from_slice(&it.bytes));
+        let bytes = size(key, &state);
+        self.kept.states.insert(Bytes::copy_from_slice(key), state);
+        self.bytes += bytes;
+        bytes
+    }
+
+    /// Returns the bytes that it has freed.
+    fn narrow(&mut self, keys: Range<Bytes>) -> usize {
+        let states = &mut self.kept.states;
+        let after = states.split_off(&keys.end);
+        let inside = states.split_off(&keys.start);
+        let before = std::mem::replace(states, inside);
+        let freed = before.iter().chain(&after).map(|(key, state)| size(key, state)).sum();
+        (self.keys, self.bytes) = (copy_range(&keys), self.bytes - freed);
+        freed
+    }
+}
+
+fn names(partition: Partition) -> RangeInclusive<Name> {
+    (partition, Stamp(0))..=(partition, Stamp(u64::MAX))
+}
+
+fn size(key: &Bytes, state: &RegisterState) -> usize {
+    OVERHEAD_BYTES + key.len() + state.size()
+}
+
+fn copy_range(keys: &Range<Bytes>) -> Range<Bytes> {
+    Bytes::copy_from_slice(&keys.start)..Bytes::copy_from_slice(&keys.end)
+}
