@@ -21,8 +21,7 @@ use crate::history::transfers::TransferEvent;
 use crate::history::{Recorder, say};
 use crate::target::BackupTool;
 
-/// Each backup costs a restore after the run. Later ones would also find banks whose receipts have
-/// outgrown a snapshot.
+/// Each backup costs a restore after the run.
 const BACKUPS_MAX: u32 = 8;
 
 /// The client that takes the backups.

@@ -22,8 +22,8 @@ use crate::carts::{Load, pace};
 use crate::history::backups::{Backups, RestoredBank};
 use crate::history::carts::{Call, Outcome};
 use crate::history::transfers::{
-    ACCOUNTS, Audit, BOOK, COUNT, OPENING_BALANCE, PADDING, PADDING_BYTES, PADDING_ITEMS, RECEIPTS,
-    Transfer, TransferEvent,
+    ACCOUNTS, Audit, BOOK, COUNT, EARLY_PADDING_ITEMS, OPENING_BALANCE, PADDING, PADDING_BYTES,
+    PADDING_ITEMS, RECEIPTS, Transfer, TransferEvent,
 };
 use crate::history::{Header, Recorder};
 
@@ -189,6 +189,12 @@ impl Teller {
             }
             let bank = self.random.random_range(0..BANKS);
             let Some(book) = self.banks.audit(bank, self.number).await else { continue };
+            if book.is_empty() && self.banks.is_padded {
+                let group = self.banks.begin(bank, self.number).0;
+                if group.transact((0..EARLY_PADDING_ITEMS).map(padding)).await.is_err() {
+                    continue;
+                }
+            }
             // The checker reports a book that lacks an account or a number.
             let Some(plan) = self.plan(&book) else { continue };
             self.sent += 1;
@@ -206,8 +212,7 @@ impl Teller {
                 plan.amounts.insert(account.to_owned(), OPENING_BALANCE);
             }
             if self.banks.is_padded {
-                let pad = |item| Step::set(format!("{PADDING}{item:02}"), vec![0; PADDING_BYTES]);
-                plan.steps.extend((0..PADDING_ITEMS).map(pad));
+                plan.steps.extend((EARLY_PADDING_ITEMS..PADDING_ITEMS).map(padding));
             }
             return Some(plan);
         }
@@ -255,6 +260,10 @@ async fn read_all(group: &Group, audit: &mut Audit) -> Result<(), Error> {
         audit.receipts = Some(receipts);
     }
     Ok(())
+}
+
+fn padding(item: usize) -> Step {
+    Step::set(format!("{PADDING}{item:02}"), vec![0; PADDING_BYTES])
 }
 
 fn name(run: &str, bank: u32) -> String {

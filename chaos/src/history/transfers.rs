@@ -22,8 +22,10 @@ pub const COUNT: &str = "book/count";
 /// It sorts between the book and the receipts, and puts them several pages of a scan apart. Every
 /// transfer writes both, so a backup that reads those pages at different times shows a mismatch.
 pub const PADDING: &str = "padding/";
-/// Together 2 MiB: a page has at most 768 KiB, and a snapshot 4 MiB.
-pub const PADDING_ITEMS: usize = 32;
+/// Together 5 MiB: a page has at most 768 KiB, and a proposer reads 4 MiB at a time.
+pub const PADDING_ITEMS: usize = 80;
+/// One transaction cannot write all of them. These come first, and the others when the bank opens.
+pub const EARLY_PADDING_ITEMS: usize = 48;
 pub const PADDING_BYTES: usize = 64 << 10;
 pub const RECEIPTS: &str = "receipt/";
 /// A bank's first transfer puts this into each account.

@@ -12,7 +12,9 @@ use std::collections::BTreeSet;
 use super::judgement::Judgement;
 use super::transfers::{Bank, banks, count, total};
 use crate::history::backups::{Backup, Backups, Restore, RestoredBank};
-use crate::history::transfers::{PADDING_BYTES, PADDING_ITEMS, TOTAL, Transfer};
+use crate::history::transfers::{
+    EARLY_PADDING_ITEMS, PADDING_BYTES, PADDING_ITEMS, TOTAL, Transfer,
+};
 use crate::history::{Fault, History, faults};
 
 pub fn judge(history: &History) -> Option<Judgement> {
@@ -80,8 +82,8 @@ fn flaws(bank: &Bank<'_>, backup: &Backup, restored: &RestoredBank) -> Vec<Strin
     if *book != expected {
         flaws.push(format!("has the book {book:?}, but its receipts give {expected:?}"));
     }
-    let padded = if book.is_empty() { 0 } else { PADDING_ITEMS * PADDING_BYTES };
-    if *padding_bytes != padded {
+    let padded = PADDING_BYTES * if book.is_empty() { EARLY_PADDING_ITEMS } else { PADDING_ITEMS };
+    if *padding_bytes != padded && (!book.is_empty() || *padding_bytes != 0) {
         flaws.push(format!("has {padding_bytes} bytes of padding instead of {padded}"));
     }
     flaws.extend(impossible_receipt(bank, backup, restored));
