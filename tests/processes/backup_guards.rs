@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use bytes::Bytes;
-use coterie::client::registers::{Query, Registers, Step};
+use coterie::client::registers::{Query, Registers};
 use coterie::proto::registers_client::RegistersClient;
 use coterie::proto::{RegisterScanPage, RegisterScanRequest};
 use prost::Message as _;
@@ -119,7 +119,7 @@ async fn a_backup_of_an_emptied_cluster_neither_displaces_nor_hides_the_data() {
 async fn deleted_items_are_merged_with_newer_ones_or_the_restore_fails() {
     let ((cluster, registers), dir) = (start().await, directory());
     let dir = dir.path();
-    // The last two exceed a snapshot.
+    // The last two exceed a transaction.
     let units = [("inbox{inbox}", 1), ("{tag}", 1), ("big{big}", 300_000), ("{bigtag}", 300_000)];
     for (prefix, repeats) in units {
         for sort in ["a", "b", "c", "d", "e", "f"] {
@@ -147,19 +147,44 @@ async fn deleted_items_are_merged_with_newer_ones_or_the_restore_fails() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_write_to_a_group_between_the_steps_of_its_restore_fails_the_restore() {
-    let ((cluster, registers), dir) = (start().await, directory());
-    let group = registers.group("big");
-    group.set("a", "first item").await.unwrap();
-    for sort in ["b", "c", "d", "e", "f"] {
-        group.set(sort, vec![7; 900_000]).await.unwrap();
+async fn an_interrupted_restore_leaves_a_large_unit_closed_until_it_is_repeated() {
+    let ((mut cluster, registers), dir) = (start().await, directory());
+    let (saved, later) = (dir.path().join("saved"), dir.path().join("later"));
+    let units = [("big{big}", "big --allow-torn"), ("{big}", "big --tag --allow-torn")];
+    for (prefix, _) in units {
+        registers.set(format!("{prefix}a"), "first item").await.unwrap();
+        for sort in ["b", "c", "d", "e", "f"] {
+            registers.set(format!("{prefix}{sort}"), "old".repeat(300_000)).await.unwrap();
+        }
     }
-    run(&cluster.address(0), "backup", dir.path(), "").await.exits(0);
-    group.delete("a").await.unwrap();
-    let (held, running) = restore_until(&cluster, dir.path(), "--overwrite", b"first item").await;
-    group.set("newer", "item").await.unwrap();
-    held.release().await;
-    assert_says(&running.await.unwrap().exits(6).err, &["several steps", "register group `big`"]);
+    let address = cluster.address(0);
+    run(&address, "backup", &saved, "").await.exits(0);
+    for ((prefix, reopen), (other, _)) in units.into_iter().zip([units[1], units[0]]) {
+        let (flags, item) = (format!("--overwrite --prefix {prefix}"), format!("{prefix}f"));
+        let interrupt = async |cluster: &Cluster| {
+            let (_held, running) = restore_until(cluster, &saved, &flags, b"first item").await;
+            running.abort();
+            running.await.unwrap_err();
+        };
+        registers.set(item.clone(), "new").await.unwrap();
+        interrupt(&cluster).await;
+        cluster.restart(0).await;
+        let is_up = async || registers.get(format!("{other}a")).await.is_ok();
+        wait_until(PATIENCE, "the other unit cannot be read", is_up).await;
+        assert_eq!(registers.get(item.clone()).await.unwrap_err().reason(), "GROUP_RESTORING");
+        assert_eq!(registers.set(item.clone(), "x").await.unwrap_err().reason(), "GROUP_RESTORING");
+        assert_eq!(registers.scan(prefix).next().await.unwrap_err().reason(), "GROUP_CHANGED");
+        run(&address, "backup", &later, "").await.exits(8);
+        std::fs::remove_dir_all(&later).unwrap();
+
+        restore(&cluster, &saved, &flags, 0).await;
+        assert!(registers.get(item.clone()).await.unwrap().unwrap().value.starts_with(b"old"));
+
+        interrupt(&cluster).await;
+        let words = ["register", "reopen", "--addr", &address].into_iter().chain(reopen.split(' '));
+        coterie(&words.collect::<Vec<_>>()).await.exits(0);
+        registers.get(item).await.unwrap();
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -198,30 +223,47 @@ async fn a_restore_resumes_until_it_has_finished_and_is_then_refused() {
     assert_eq!(contents(&client).await.len(), 3);
 }
 
-/// A backup may stop after any page, and resume with its token.
+/// A scan may stop after any page, and resume with its token.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_scan_reports_a_torn_partition_no_later_than_with_its_last_page() {
+async fn a_resumed_scan_reports_a_hash_tag_as_torn_only_if_it_has_changed() {
     let (cluster, registers) = start().await;
     for number in 0..12 {
         registers.set(format!("{{app}}{number:02}"), vec![7; 900_000]).await.unwrap();
     }
-    registers.group("app").transact([Step::set("a", ""), Step::set("b", "")]).await.unwrap();
     let mut stub =
         RegistersClient::connect(format!("http://{}", cluster.address(0))).await.unwrap();
     stub = stub.max_decoding_message_size(16 << 20);
-    // Each call stops after its first message, so the node cannot rule out transactions in between.
-    let (mut page_token, mut split, mut entries) = (Bytes::new(), 0, 0);
-    loop {
-        let mut request =
-            tonic::Request::new(RegisterScanRequest { page_token, ..Default::default() });
-        request.metadata_mut().insert("coterie-group-reports", "true".parse().unwrap());
-        let page = stub.scan(request).await.unwrap().into_inner().message().await.unwrap().unwrap();
-        let report = RegisterScanPage::decode(page.page_token).unwrap();
-        (split, entries) = (split + report.split_partitions, entries + page.entries.len());
-        page_token = report.page_token;
-        if page_token.is_empty() {
-            break;
+    for changes in [false, true] {
+        let (mut page_token, mut split, mut entries) = (Bytes::new(), 0, 0);
+        loop {
+            let message = RegisterScanRequest { page_token, ..Default::default() };
+            let mut request = tonic::Request::new(message);
+            request.metadata_mut().insert("coterie-group-reports", "true".parse().unwrap());
+            let mut stream = stub.scan(request).await.unwrap().into_inner();
+            let page = stream.message().await.unwrap().unwrap();
+            // The end of the stream ends its snapshot, so the next call finds a gap.
+            while stream.message().await.unwrap().is_some() {}
+            let report = RegisterScanPage::decode(page.page_token).unwrap();
+            (split, entries) = (split + report.split_partitions, entries + page.entries.len());
+            page_token = report.page_token;
+            if page_token.is_empty() {
+                break;
+            } else if changes && entries == 1 {
+                registers.set("{app}11", vec![8; 900_000]).await.unwrap();
+                let request =
+                    RegisterScanRequest { page_token: page_token.clone(), ..<_>::default() };
+                let mut stock = stub.scan(request).await.unwrap().into_inner();
+                let status = loop {
+                    match stock.message().await {
+                        Ok(page) => {
+                            assert!(page.unwrap().entries.iter().all(|it| it.value[0] == 7))
+                        }
+                        Err(status) => break status,
+                    }
+                };
+                assert_says(status.message(), &["start the read again"]);
+            }
         }
+        assert_eq!((entries, split), (12, changes.into()));
     }
-    assert_eq!((entries, split), (14, 1));
 }

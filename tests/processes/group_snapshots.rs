@@ -1,6 +1,7 @@
 //! Register groups as queries, backups and restores see them, and steps on ranges and counters.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use coterie::client::Options;
@@ -8,6 +9,9 @@ use coterie::client::registers::{Change, Condition, Group, Query, Registers, Ste
 use coterie::proto::RegisterScanRequest;
 use coterie::proto::registers_client::RegistersClient;
 use futures_util::future::join_all;
+use tokio::io::{AsyncReadExt as _, copy};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::oneshot;
 
 use crate::cluster::Cluster;
 use crate::common::wait_until;
@@ -80,13 +84,19 @@ impl Bank {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_busy_group_is_queried_and_backed_up_at_one_instant() {
     let (cluster, registers) = start().await;
-    let bank = Bank::open(&registers, "bank", 300, 10_000).await;
+    // A proposer reads 4 MiB at a time.
+    let bank = Bank::open(&registers, "bank", 300, 20_000).await;
     let backup = cluster.dir().join("backup").display().to_string();
     bank.busy(async {
         for _ in 0..5 {
             assert_eq!(bank.amounts().await.iter().sum::<i64>(), 30_000);
         }
         run(&cluster, &["backup", &backup]).await.exits(0);
+        for command in ["query", "scan"] {
+            let said = run(&cluster, &["register", command, "bank"]).await.exits(0);
+            let values = said.out.lines().map(|line| line.split('\t').nth(1).unwrap());
+            assert_eq!(values.map(|it| amount(it.as_bytes())).sum::<i64>(), 30_000);
+        }
         // A stock client does not reopen a scan whose last token is not empty.
         let mut stock =
             RegistersClient::connect(format!("http://{}", cluster.address(0))).await.unwrap();
@@ -137,44 +147,90 @@ async fn a_restore_completes_a_group_or_leaves_it_alone_at_any_size() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_change_between_the_pages_of_a_large_group_is_reported() {
-    let (cluster, registers) = start().await;
+async fn a_query_keeps_its_instant_until_its_snapshot_is_lost_and_then_fails() {
+    let mut cluster = Cluster::start(1).await;
+    let registers = cluster.client(Options { timeout: LONG, ..Options::default() }).registers();
     let bank = Bank::open(&registers, "large", 100, 50_000).await;
-    assert_eq!(bank.group.query(Query::all()).collect().await.unwrap().len(), 100);
-    let mut pages = [Query::all().allow_torn(), Query::all()].map(|it| bank.group.query(it));
-    for items in &mut pages {
+    let queries = [Query::all(), Query::all(), Query::all().allow_torn()];
+    let [mut kept, mut lost, mut torn] = queries.map(|it| bank.group.query(it));
+    for items in [&mut kept, &mut lost, &mut torn] {
         items.next_page().await.unwrap();
     }
     bank.transfer(1).await;
-    pages[0].collect().await.unwrap();
-    assert!(pages[0].has_changed());
-    assert_eq!(pages[1].collect().await.unwrap_err().reason(), "GROUP_CHANGED");
-    for (command, code) in [("query", 1), ("scan", 8)] {
-        let fails =
-            async || run(&cluster, &["register", command, "large"]).await.code == Some(code);
-        bank.busy(wait_until(LONG, "no read has noticed a transfer", fails)).await;
-        let warns = async || {
-            let said = run(&cluster, &["register", command, "large", "--allow-torn"]).await;
-            said.exits(0).err.contains("half of a transaction")
-        };
-        bank.busy(wait_until(LONG, "no read has warned of a transfer", warns)).await;
-    }
+    assert_eq!(amount(&kept.collect().await.unwrap().last().unwrap().value), 100);
 
-    let backup = |number: u32| cluster.dir().join(format!("backup-{number}")).display().to_string();
-    let attempts = std::cell::Cell::new(0);
-    let is_named = async || {
-        run(&cluster, &["backup", &backup(attempts.replace(attempts.get() + 1))]).await.code
-            == Some(8)
-    };
-    bank.busy(wait_until(LONG, "no backup has noticed a transfer", is_named)).await;
-    let is_noticed =
-        async || run(&cluster, &["export", &(backup(0) + ".ndjson")]).await.code == Some(8);
-    bank.busy(wait_until(LONG, "no export has noticed a transfer", is_noticed)).await;
-    let manifest = std::fs::read_to_string(backup(attempts.get() - 1) + "/manifest.json").unwrap();
-    assert!(manifest.contains("half of a transaction: large"), "{manifest}");
-    let torn = backup(attempts.get() - 1);
-    run(&cluster, &["backup", &torn, "--verify"]).await.exits(8);
-    run(&cluster, &["restore", &torn, "--overwrite"]).await.exits(8);
+    cluster.restart(0).await;
+    assert_eq!(lost.collect().await.unwrap_err().reason(), "GROUP_CHANGED");
+    assert_eq!(amount(&torn.collect().await.unwrap().last().unwrap().value), 101);
+    assert!(torn.has_changed());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_page_after_a_limit_shows_the_writes_before_it() {
+    let (_cluster, registers) = start().await;
+    let bank = Bank::open(&registers, "paged", 3, 0).await;
+    let mut first = bank.group.query(Query::all().limit(2));
+    first.collect().await.unwrap();
+    bank.transfer(1).await;
+    let mut rest = bank.group.query(Query::all().page_token(first.page_token().unwrap()));
+    assert_eq!(amount(&rest.collect().await.unwrap()[0].value), 101);
+}
+
+/// Forwards connections to a node. Once, after 1 MB from the node, it sends on `stalled`, and then breaks that
+/// connection when the receiver of that message drops it.
+async fn stalling_proxy(node: String, stalled: oneshot::Sender<oneshot::Sender<()>>) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (address, stalled) = (listener.local_addr().unwrap(), Arc::new(Mutex::new(Some(stalled))));
+    tokio::spawn(async move {
+        while let Ok((mut client, _)) = listener.accept().await {
+            let Ok(mut node) = TcpStream::connect(&node).await else { continue };
+            let stalled = stalled.clone();
+            tokio::spawn(async move {
+                let ((mut requests, mut to_client), (mut replies, mut to_node)) =
+                    (client.split(), node.split());
+                let reply = async {
+                    copy(&mut (&mut replies).take(1_000_000), &mut to_client).await.ok();
+                    let stalled = stalled.lock().unwrap().take();
+                    let Some(stalled) = stalled else {
+                        return drop(copy(&mut replies, &mut to_client).await);
+                    };
+                    let (resume, resumed) = oneshot::channel();
+                    stalled.send(resume).unwrap();
+                    resumed.await.ok();
+                };
+                tokio::select! {
+                    _ = copy(&mut requests, &mut to_node) => {}
+                    () = reply => {}
+                }
+            });
+        }
+    });
+    address.to_string()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn after_a_lost_snapshot_a_backup_starts_over_and_an_export_fails() {
+    let mut cluster = Cluster::start(1).await;
+    let registers = cluster.client(Options { timeout: LONG, ..Options::default() }).registers();
+    let bank = Bank::open(&registers, "large", 100, 50_000).await;
+    let path = |name: &str| cluster.dir().join(name).display().to_string();
+    let (backup, export) = (path("backup"), path("export.ndjson"));
+    for (command, path, code, amount) in [("export", &export, 8, 1), ("backup", &backup, 0, 2)] {
+        let (stalled, stall) = oneshot::channel();
+        let proxy = stalling_proxy(cluster.address(0), stalled).await;
+        let words = [command, path, "--addr", &proxy, "--pinned"];
+        let interrupt = async {
+            let _resume = stall.await.unwrap();
+            // The node has read ahead of the client, so it no longer covers the client's position.
+            bank.transfer(amount).await;
+        };
+        tokio::join!(coterie(&words), interrupt).0.exits(code);
+    }
+    cluster.assert_running();
+    bank.transfer(3).await;
+    run(&cluster, &["restore", &backup, "--overwrite"]).await.exits(0);
+    let amounts = bank.amounts().await;
+    assert_eq!((amounts.len(), amounts[0], amounts[99]), (100, 98, 102));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -80,25 +80,22 @@ def test_deleted_items_and_large_values_do_not_split_a_snapshot(group):
     assert group.count(snapshot=True) == 2
 
 
-def test_a_large_query_warns_once_and_only_if_the_group_changes(large):
-    query = large.query()
-    assert (sorts(query), query.range_version) == ("abcdefghi", None)
-    query = large.query(snapshot=False)
-    next(query)
-    large.set("j", "")
-    with pytest.warns(GroupChangedWarning) as caught:
-        assert sorts(query) == "bcdefghij"
-    assert len(caught) == 1
-
-
-def test_a_snapshot_fails_before_it_yields_a_later_instant(large):
-    query = large.query()
+@pytest.mark.parametrize("snapshot", [True, False])
+def test_a_large_query_shows_the_instant_of_its_first_response(large, snapshot):
+    query = large.query(snapshot=snapshot)
     items = [next(query)]
-    newer = large.transact(*(Set(sort, "") for sort in "bcde")).steps[0].register.version
-    with pytest.raises(RefusedError) as caught:
-        items.extend(query)
-    assert caught.value.reason == "GROUP_CHANGED"
+    newer = large.transact(*(Set(sort, "") for sort in "bfj")).steps[0].register.version
+    large.delete("i")
+    items.extend(query)
+    assert (sorts(items), query.range_version) == ("abcdefghi", None)
     assert max(it.version for it in items) < newer
+
+
+def test_only_a_read_that_gives_up_its_snapshot_lets_the_node_go_on_without_it(scripted):
+    for options, allowed in ({}, False), ({"snapshot": False}, True):
+        group, requests = scripted(*changing_pages("a"), proto.CountResponse(count=1))
+        assert (sorts(group.query(**options)), group.count(**options)) == ("a", 1)
+        assert [it.allow_torn for it in requests] == [allowed] * 2
 
 
 def test_only_a_second_response_can_show_a_change(scripted):

@@ -71,6 +71,10 @@ async fn counters_and_ranges_guard_writes_and_ranges_are_deleted() {
         "coterie register delete-range 'a{b}' --all -o json",
         "coterie register delete-range shop --lt a -o json",
         "coterie register delete-range shop --all",
+        "coterie register reopen shop --allow-torn",
+        "coterie register reopen app --tag --allow-torn -o json",
+        "coterie register reopen 'a{b}' --allow-torn",
+        "coterie register reopen '' --allow-torn -o json",
     ] {
         session.run(line).await;
     }
