@@ -85,6 +85,8 @@ pub enum Row {
     Transactions,
     /// Conditions on counters, backups of busy register groups, and the memory of the largest requests (10k)
     Snapshots,
+    /// Backups of very large busy register groups, and reads behind deleted items (1M)
+    Instants,
     /// Small requests among values of 1 MB and without them, and the bytes that a backup and a scan read (300k)
     Large,
     /// What each node costs, and how soon the cluster is healthy, for each of --nodes (1k)
@@ -120,7 +122,7 @@ impl Options {
             Row::Snapshots => "10k",
             Row::Large => "300k",
             Row::Hints | Row::Resize => "100k",
-            Row::Backup | Row::Groups => "1M",
+            Row::Backup | Row::Groups | Row::Instants => "1M",
             Row::Rebuild => "1M,300kx1KiB",
             Row::Background => "102400x4KiB",
             Row::Soak => "82kx64KiB",

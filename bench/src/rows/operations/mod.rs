@@ -4,6 +4,7 @@
 pub mod background;
 pub mod backup;
 pub mod groups;
+pub mod instants;
 pub mod lab;
 pub mod large_values;
 pub mod nodes;

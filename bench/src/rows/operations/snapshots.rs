@@ -22,7 +22,7 @@ use crate::stores::target::{Call, Target};
 use crate::usage;
 
 /// The limits of a transaction: its items, and those that its ranges may hold.
-const STEPS_MAX: usize = 256;
+pub(super) const STEPS_MAX: usize = 256;
 const RANGE_ITEMS_MAX: usize = 10_000;
 const ORDERS: usize = 300;
 const BUYERS: usize = 20;
@@ -75,6 +75,17 @@ async fn writers_during_backups(
         group.transact(ends).await?;
         Ok(Done::Wrote(1))
     });
+    time_writers(lab, "snapshots: writers of 3 MB", (running, target), write, 5.0).await
+}
+
+/// Bounds the ratio of a write's p99 during backups to that without them.
+pub(super) async fn time_writers(
+    lab: &mut Lab<'_>,
+    title: &str,
+    (running, target): (&Running, &Target),
+    write: Call,
+    ratio_max: f64,
+) -> anyhow::Result<()> {
     let shape = open_loop(lab);
     let run = async |at: usize| {
         let work = async {
@@ -91,8 +102,8 @@ async fn writers_during_backups(
         ended.map(|()| Measured { cpu: None, ..measured })
     };
     let cases = [("during backups", target), ("without", target)];
-    let outcomes = lab.rows.series("snapshots: writers of 3 MB", Figure::P99, &cases, run).await;
-    lab.compared(outcomes, Some((cases[1].0, AtMost(5.0))))
+    let outcomes = lab.rows.series(title, Figure::P99, &cases, run).await;
+    lab.compared(outcomes, Some((cases[1].0, AtMost(ratio_max))))
 }
 
 /// The groups are as many as the size has records.
@@ -174,14 +185,17 @@ async fn largest_requests(lab: &mut Lab<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn start(lab: &Lab<'_>, system: &System) -> anyhow::Result<(Running, Target, Registers)> {
+pub(super) async fn start(
+    lab: &Lab<'_>,
+    system: &System,
+) -> anyhow::Result<(Running, Target, Registers)> {
     let shape = Shape { value_bytes: OVERSIZED_GROUP.1, ..lab.rows.shape() };
     let (running, target) = lab.start(system, &shape).await?;
     let registers = Client::builder().connect(&running.addresses)?.registers();
     Ok((running, target, registers))
 }
 
-fn open_loop(lab: &Lab<'_>) -> Shape {
+pub(super) fn open_loop(lab: &Lab<'_>) -> Shape {
     Shape { rate: Some(lab.rows.options.shape.rate.unwrap_or(RATE)), ..lab.rows.shape() }
 }
 
