@@ -43,8 +43,10 @@ impl Waiting {
         let without_room = known.situation.drop_those_without_room(&mut change);
         let mut automatic = change.clone();
         automatic.joins.retain(|it| !manual.contains(&it.name));
-        // Without the others, their shares are larger.
-        known.situation.drop_those_without_room(&mut automatic);
+        if (1..change.joins.len()).contains(&automatic.joins.len()) {
+            // Without the others, their shares are larger.
+            known.situation.drop_those_without_room(&mut automatic);
+        }
         Self { change, without_room, automatic }
     }
 
