@@ -42,6 +42,8 @@ mod groups;
 mod handoff;
 mod healing;
 mod import_defaults;
+#[cfg(target_os = "linux")]
+mod import_memory;
 mod import_redis;
 mod impostors;
 mod init;

@@ -12,6 +12,7 @@
 mod batches;
 mod doubt;
 pub mod dry_run;
+mod elements;
 pub mod encoding;
 pub mod export;
 mod findings;

@@ -2,11 +2,11 @@
 
 use std::fmt;
 
-use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::base::item::{self, ItemName};
-use crate::protocol::model::register::{Kind, Score, encode_elements};
+use crate::config::VALUE_BYTES_MAX;
+use crate::protocol::model::register::Kind;
 
 /// Characters of the input that a message quotes.
 const EXCERPT_CHARS_MAX: usize = 40;
@@ -179,39 +179,15 @@ impl LineError {
 /// A record, or why this part of the file is not one. Reading can continue in both cases.
 pub type Parsed = Result<Record, LineError>;
 
-/// The stored form of a collection. The elements of a hash are its fields and values in turn, and
-/// those of a sorted set its members and their scores as text.
-///
-/// # Errors
-/// If it is empty, or has a name twice or an invalid score.
-pub fn stored_collection(kind: Kind, mut elements: Vec<Bytes>) -> Result<Bytes, LineError> {
-    match kind {
-        Kind::Hash => elements.as_chunks_mut::<2>().0.sort_unstable(),
-        Kind::SortedSet => {
-            let pairs = elements.as_chunks_mut::<2>().0;
-            pairs.sort_unstable();
-            for [_, text] in pairs {
-                let Some(score) = Score::parse(text) else {
-                    return Err(LineError(format!("{} is not a valid score", excerpt(text))));
-                };
-                *text = score.encode();
-            }
-        }
-        Kind::Set => {
-            elements.sort_unstable();
-            elements.dedup();
-        }
-        Kind::String | Kind::List => {}
+/// Refuses a value of at least so many bytes, if no cluster can store it.
+pub fn check_value_size(bytes: usize) -> Result<(), LineError> {
+    if bytes as u64 <= VALUE_BYTES_MAX {
+        return Ok(());
     }
-    let stored = encode_elements(&elements);
-    match kind.decode(stored.clone()) {
-        Ok(_) => Ok(stored),
-        Err(_) if elements.is_empty() => {
-            Err(LineError(format!("a {} cannot be empty", kind.name())))
-        }
-        Err(_) if kind == Kind::SortedSet => Err(LineError::new("the zset has a member twice")),
-        Err(_) => Err(LineError::new("the hash has a field twice")),
-    }
+    Err(LineError(format!(
+        "the value is larger than {} MiB, the highest limits.value_bytes that a cluster can have",
+        VALUE_BYTES_MAX >> 20
+    )))
 }
 
 /// The stored key of an item.

@@ -7,7 +7,9 @@ use crate::cli::term;
 use crate::cli::transfer::doubt::{Doubt, is_expiry};
 use crate::cli::transfer::findings::Findings;
 use crate::cli::transfer::options::InputOptions;
-use crate::cli::transfer::record::{LineError, Parsed, Place, Record, excerpt, item_key, list};
+use crate::cli::transfer::record::{
+    LineError, Parsed, Place, Record, check_value_size, excerpt, item_key, list,
+};
 
 /// It sorts before all printable text, and every output format shows it as `\t`.
 const SEPARATOR: &str = "\t";
@@ -93,14 +95,21 @@ impl Mapping {
         let key = self.key(&row, findings)?;
         let value = match self.value_column() {
             Some(name) => {
-                bytes(name, find(&row, name, "--value-column, or use --value-json")?)?.into()
+                let value = bytes(name, find(&row, name, "--value-column, or use --value-json")?)?;
+                check_value_size(value.len())?;
+                value.into()
             }
-            None => json_object(&row).map_err(|name| {
-                LineError(format!(
-                    "{} is not UTF-8; use --encoding, such as --encoding windows-1252",
-                    excerpt(name.as_bytes())
-                ))
-            })?,
+            None => {
+                check_value_size(
+                    row.iter().filter_map(|it| it.value.bytes()).map(<[_]>::len).sum(),
+                )?;
+                json_object(&row).map_err(|name| {
+                    LineError(format!(
+                        "{} is not UTF-8; use --encoding, such as --encoding windows-1252",
+                        excerpt(name.as_bytes())
+                    ))
+                })?
+            }
         };
         if self.options.value_column.is_none() && !self.options.value_json {
             let mut used = self.required(names(&row));

@@ -46,7 +46,7 @@ impl Json {
             lines: 0,
             elements: None,
             place,
-            text: Vec::new(),
+            text: lines::buffer(),
         }
     }
 

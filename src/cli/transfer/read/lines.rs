@@ -8,6 +8,12 @@ use crate::cli::transfer::input::Input;
 /// with every byte written as a six-character JSON escape, and much to spare.
 pub const RECORD_BYTES_MAX: usize = 64 << 20;
 
+/// An empty buffer for a record. Only the pages that are used take memory, whereas a buffer that grows
+/// would leave copies of a long record behind.
+pub fn buffer() -> Vec<u8> {
+    Vec::with_capacity(RECORD_BYTES_MAX)
+}
+
 /// The error for a record over [`RECORD_BYTES_MAX`]. Reading cannot continue after it.
 pub fn too_long(what: &str) -> io::Error {
     io::Error::other(format!("the {what} is longer than {RECORD_BYTES_MAX} bytes"))

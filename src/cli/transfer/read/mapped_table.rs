@@ -88,7 +88,7 @@ impl MappedTable {
         let mapping = Mapping::new(options);
         Ok(Self {
             rows: Rows::new(input, header.dialect),
-            row: Row::default(),
+            row: Row::for_records(),
             roles: roles(&header.names, &mapping, options),
             header,
             mapping,

@@ -38,7 +38,7 @@ impl Objects {
             elements_of_object: 0,
             outer: None,
             place: Place::default(),
-            text: Vec::new(),
+            text: lines::buffer(),
         }
     }
 
@@ -86,7 +86,7 @@ impl Objects {
                     self.input.consume(1);
                     (self.elements, self.elements_of_object) = (None, elements);
                     if let Some(outer) = self.outer.take() {
-                        self.text = outer;
+                        self.text.extend(outer);
                         if self.read_fields()? {
                             return Ok(true);
                         }
@@ -108,7 +108,7 @@ impl Objects {
             self.take(b':')?;
             if self.skip()? == Some(b'[') && holds_records {
                 self.text.extend_from_slice(b"[]");
-                self.outer = Some(std::mem::take(&mut self.text));
+                self.outer = Some(self.text.clone());
                 self.start_array();
                 return Ok(false);
             }

@@ -21,7 +21,7 @@ use crate::cli::transfer::input::Input;
 use crate::cli::transfer::options::{InputFormat, InputOptions};
 use crate::cli::transfer::precedence::{KNOWN_MAX, Occurrence, Occurrences};
 use crate::cli::transfer::prefix::prefixed;
-use crate::cli::transfer::record::{Parsed, Place, Record};
+use crate::cli::transfer::record::{Parsed, Place, Record, check_value_size};
 use crate::cli::transfer::source::{Remarks, Source};
 use crate::cli::transfer::syntax::tsv;
 use crate::ports::TTL_MS_MAX;
@@ -131,7 +131,7 @@ impl Source for Reader {
             let is_change = parsed.as_ref().is_ok_and(Record::is_change);
             *(if is_change { &mut self.seen.changes } else { &mut self.seen.values }) = true;
             let prefix = self.findings.options().prefix();
-            let mut record = match parsed.and_then(|it| prefixed(it, prefix)) {
+            let mut record = match parsed.and_then(storable).and_then(|it| prefixed(it, prefix)) {
                 Ok(record) => self.with_lifetime(record),
                 Err(error) => return Ok(Some(Err(error))),
             };
@@ -192,6 +192,12 @@ impl Source for Reader {
         }
         remarks
     }
+}
+
+/// A value that no cluster accepts is neither queued nor sent.
+fn storable(record: Record) -> Parsed {
+    record.values().try_for_each(|(value, _)| check_value_size(value.len()))?;
+    Ok(record)
 }
 
 fn conflict(record: &Record, place: Place) -> String {

@@ -64,6 +64,11 @@ pub struct Row {
 }
 
 impl Row {
+    /// One for reading a whole input, whose rows may be long.
+    pub fn for_records() -> Self {
+        Self { text: lines::buffer(), ..Self::default() }
+    }
+
     /// The number of cells.
     pub fn width(&self) -> usize {
         self.cells.len()

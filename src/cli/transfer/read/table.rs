@@ -72,7 +72,7 @@ impl Table {
         };
         layout.header_line = layout.header_line.max(hint.is_some().into());
         let provenance = Provenance::new(origin, quoted);
-        let (rows, row) = (Rows::new(input, dialect), Row::default());
+        let (rows, row) = (Rows::new(input, dialect), Row::for_records());
         Ok(Self { rows, row, format, layout, options: options.clone(), provenance })
     }
 

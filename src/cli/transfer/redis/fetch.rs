@@ -15,7 +15,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::resp::{Bounds, Command, Connection, Reply, malformed};
 use crate::cli::term;
-use crate::cli::transfer::record::stored_collection;
+use crate::cli::transfer::elements::stored_collection;
 use crate::protocol::model::register::{Kind, RegisterKey, Score, element_bytes};
 
 /// A page of this many keys takes the server about a millisecond.
@@ -148,7 +148,12 @@ impl Fetcher {
             (Kind::String, Reply::Null) => return Ok(Found::Gone),
             (_, Reply::Array(elements)) if elements.is_empty() => return Ok(Found::Gone),
             (Kind::Hash | Kind::Set | Kind::List | Kind::SortedSet, Reply::Array(elements)) => {
-                stored_collection(kind, texts(elements)?).map_err(|_| malformed())?
+                let elements = texts(elements)?;
+                let sizes = entries(kind, &elements).map(|entry| entry_bytes(kind, entry));
+                if sizes.sum::<usize>() > self.value_bytes_max {
+                    return Ok(Found::Oversized);
+                }
+                stored_collection(kind, elements.iter().map(Ok)).map_err(|_| malformed())?.into()
             }
             (_, other) => return failure(other),
         };
@@ -206,7 +211,7 @@ impl Fetcher {
                 }
             };
             // A scan may return an element twice.
-            let entries = elements.chunks(if kind.has_pairs() { 2 } else { 1 });
+            let entries = entries(kind, &elements);
             let new = entries.filter(|entry| kind == Kind::List || seen.insert(xxh3_64(&entry[0])));
             bytes += new.map(|entry| entry_bytes(kind, entry)).sum::<usize>();
             if is_last || bytes > most {
@@ -232,6 +237,11 @@ pub fn scan_keys(
     let command = [b"SCAN", cursor, b"COUNT", PAGE_KEYS];
     let (cursor, keys) = scan_page(connection.call(&command, PAGE_BOUNDS)?)?;
     Ok(((cursor != "0").then_some(cursor), keys))
+}
+
+/// Each member, with its value or score.
+fn entries(kind: Kind, elements: &[Bytes]) -> impl Iterator<Item = &[Bytes]> {
+    elements.chunks(if kind.has_pairs() { 2 } else { 1 })
 }
 
 /// The stored size of a member, with its value or score.

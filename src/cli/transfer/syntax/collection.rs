@@ -9,11 +9,11 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde::Serialize;
-use serde_json::value::RawValue;
 
-use super::fields::{Fields, text_of};
+use super::fields::{Fields, members, text_of};
 use crate::base::collections::InsertAll as _;
-use crate::cli::transfer::record::{LineError, Register, stored_collection};
+use crate::cli::transfer::elements::stored_collection;
+use crate::cli::transfer::record::{LineError, Register};
 use crate::protocol::model::register::{Kind, RegisterKey, Score};
 
 /// What a line has as its value.
@@ -49,30 +49,18 @@ pub fn encode(kind: Kind, stored: &[u8]) -> (Option<Json>, Option<Json>) {
 
 /// The stored form of the collection in `json`.
 pub fn decode(kind: Kind, json: &str, is_base64: bool) -> Result<Vec<u8>, LineError> {
-    let expected =
-        |shape| LineError(format!("the value of a {} must be a JSON {shape}", kind.name()));
-    let text = |json: &str| match json {
-        "null" => Err(LineError::new("an element is null, which cannot be stored")),
-        _ => text_of("value", json),
-    };
-    let texts: Vec<_> = if kind.has_pairs() {
-        let fields: Fields = serde_json::from_str(json).map_err(|_| expected("object"))?;
-        fields
-            .into_pairs()
-            .flat_map(|(name, json)| [Ok(name.as_bytes().to_vec()), text(json)])
-            .collect()
-    } else {
-        let members: Vec<&RawValue> = serde_json::from_str(json).map_err(|_| expected("array"))?;
-        members.into_iter().map(|json| text(json.get())).collect()
+    let (opening, shape) = if kind.has_pairs() { ('{', "object") } else { ('[', "array") };
+    let Some(members) = members(json, opening) else {
+        return Err(LineError(format!("the value of a {} must be a JSON {shape}", kind.name())));
     };
     let invalid =
         |error| LineError(format!("an element of `value_b64` is not valid base64: {error}"));
-    let mut elements = Vec::with_capacity(texts.len());
-    for text in texts {
-        elements
-            .push(if is_base64 { STANDARD.decode(text?).map_err(invalid)? } else { text? }.into());
-    }
-    stored_collection(kind, elements).map(Vec::from)
+    let element = |json| match json {
+        "null" => Err(LineError::new("an element is null, which cannot be stored")),
+        _ if is_base64 => STANDARD.decode(text_of("value", json)?).map_err(invalid),
+        _ => text_of("value", json),
+    };
+    stored_collection(kind, members.map(element))
 }
 
 /// Takes the fields `database` and `type`. The default is a string in database 0.

@@ -8,9 +8,8 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::value::RawValue;
 
-use super::fields::{Fields, text_of};
+use super::fields::{Fields, members, text_of};
 use crate::cli::transfer::mapping::value::{Column, Value, json_object};
 use crate::cli::transfer::record::{LineError, excerpt};
 
@@ -140,9 +139,9 @@ fn scalar(kind: &str, json: &str) -> Option<Value> {
 
 fn array(json: &str, value_of: impl Fn(&str) -> Option<Value>) -> Option<Value> {
     let mut out = vec![b'['];
-    for (at, element) in serde_json::from_str::<Vec<&RawValue>>(json).ok()?.iter().enumerate() {
+    for (at, element) in members(json, '[')?.enumerate() {
         out.extend((at > 0).then_some(b','));
-        value_of(element.get())?.push_json(&mut out).ok()?;
+        value_of(element)?.push_json(&mut out).ok()?;
     }
     out.push(b']');
     Some(Value::Json(out))

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::fmt;
 
-use serde::de::{MapAccess, Visitor};
+use serde::de::{Error as _, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
@@ -11,6 +11,8 @@ use crate::cli::transfer::record::{LineError, excerpt};
 
 /// A parser's message can quote a whole value.
 const MESSAGE_CHARS_MAX: usize = 200;
+/// More than an item of DynamoDB can have. Each field takes about 100 bytes while a record is read.
+const FIELDS_MAX: usize = 1 << 17;
 
 /// The fields that have not been taken yet, in the order of the input.
 pub struct Fields<'a>(Vec<(Name<'a>, &'a RawValue)>);
@@ -87,10 +89,26 @@ impl<'a> Visitor<'a> for Fields<'a> {
 
     fn visit_map<M: MapAccess<'a>>(mut self, mut map: M) -> Result<Self, M::Error> {
         while let Some(field) = map.next_entry()? {
+            if self.0.len() == FIELDS_MAX {
+                return Err(M::Error::custom(format!("it has more than {FIELDS_MAX} fields")));
+            }
             self.0.push(field);
         }
         Ok(self)
     }
+}
+
+/// The elements of a valid JSON array, or the names and values of an object in turn, one at a time.
+/// `None` if it does not start with `opening`.
+pub(super) fn members(json: &str, opening: char) -> Option<impl Iterator<Item = &str>> {
+    let mut rest = json.strip_prefix(opening)?;
+    Some(std::iter::from_fn(move || {
+        let mut values = serde_json::Deserializer::from_str(rest).into_iter::<&RawValue>();
+        let member = values.next()?.ok()?.get();
+        // A comma, a colon or the closing bracket follows.
+        rest = rest[values.byte_offset()..].trim_ascii_start().get(1..)?;
+        Some(member)
+    }))
 }
 
 /// The content of a string, or the text of any other value without its white space. Numbers keep

@@ -9,11 +9,14 @@
 
 use serde::Serialize;
 
-use super::fields::Fields;
+use super::fields::{Fields, members};
 use super::own_fields::{expiry, take_bytes};
 use crate::base::text::text_or_base64;
 use crate::cli::transfer::doubt::Doubt;
 use crate::cli::transfer::record::{LineError, Record, Sibling};
+
+/// Far more than a key can have: `limits.siblings` is at most 1,024 for each write.
+const VALUES_MAX: usize = 1 << 16;
 
 #[derive(Debug, Serialize)]
 pub struct Siblings {
@@ -69,9 +72,12 @@ pub fn take(fields: &mut Fields, record: &mut Record) -> Result<Option<Doubt>, L
             .map_err(|_| LineError::new("`concurrent_delete` must be true or false"))?;
     }
     if let Some(json) = fields.take("all")? {
-        let all: Vec<Fields> = serde_json::from_str(json)
-            .map_err(|_| LineError::new("`all` must be an array of objects with a `value`"))?;
-        for mut it in all {
+        let malformed = || LineError::new("`all` must be an array of objects with a `value`");
+        for json in members(json, '[').ok_or_else(malformed)? {
+            if record.siblings.len() == VALUES_MAX {
+                return Err(LineError(format!("`all` has more than {VALUES_MAX} values")));
+            }
+            let mut it = Fields::parse(json.as_bytes()).map_err(|_| malformed())?;
             let value = take_bytes(&mut it, "value", false)?;
             record.siblings.push(Sibling { value, expires_ms: expiry(it.take("expires_ms")?)? });
         }

@@ -7,7 +7,7 @@
 use bytes::Bytes;
 
 use super::score::Score;
-use crate::protocol::wire::codec::{DecodeError, Reader, Write as _};
+use crate::protocol::wire::codec::{DecodeError, Reader};
 
 /// The type of a register. The numbers are stored in records and backups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,7 +71,10 @@ impl Kind {
 }
 
 /// The stored form of a collection. The elements must be in their stored order.
+#[cfg(test)]
 pub(crate) fn encode_elements<'a>(elements: impl IntoIterator<Item = &'a Bytes>) -> Bytes {
+    use crate::protocol::wire::codec::Write as _;
+
     let mut stored = Vec::new();
     elements.into_iter().for_each(|element| stored.bytes(element));
     stored.into()

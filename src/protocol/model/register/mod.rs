@@ -23,7 +23,9 @@ pub mod window;
 mod workspace;
 
 pub use self::change::{Condition, Write, integer};
-pub(crate) use self::collection::{Kind, element_bytes, encode_elements};
+#[cfg(test)]
+pub(crate) use self::collection::encode_elements;
+pub(crate) use self::collection::{Kind, element_bytes};
 pub use self::evaluation::Job;
 pub(crate) use self::evaluation::{Evaluation, Queued, Stamps};
 pub use self::journal::Journal;

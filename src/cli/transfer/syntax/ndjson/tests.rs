@@ -1,7 +1,7 @@
 //! Lines of keys, items and registers.
 
 use super::*;
-use crate::cli::transfer::record::stored_collection;
+use crate::cli::transfer::elements::stored_collection;
 use crate::cli::transfer::syntax::own_fields::EXPIRES_MS_MIN;
 use proptest::prelude::*;
 
@@ -142,7 +142,7 @@ proptest! {
             let value = if is_register && kind != Kind::String {
                 let is_scored = kind == Kind::SortedSet;
                 let second = if is_scored { score.to_string().into_bytes() } else { value.clone() };
-                stored_collection(kind, vec![value.into(), second.into()]).unwrap().into()
+                stored_collection(kind, [value, second].map(Ok)).unwrap()
             } else {
                 value
             };
