@@ -250,6 +250,12 @@ fn an_undecided_healing_step_does_not_block_a_replacement() {
     assert!(report.violations.is_empty(), "with --registers, {report}");
 }
 
+/// The full replica had begun to read the next version. A sender with a new node ID had not.
+#[test]
+fn a_full_replica_defers_again_for_a_sender_that_reads_an_older_version() {
+    assert_mixed_passes(5_002_490);
+}
+
 #[test]
 #[ignore = "soak: 48 simulation runs"]
 fn rings_change_under_all_other_faults_and_nothing_is_lost() {

@@ -16,7 +16,9 @@ pub enum Intake {
 pub fn intake(partition: Partition, cx: &Context) -> Intake {
     let is_short = cx.store.is_low || cx.store.is_full;
     let Some(view) = cx.env.view().filter(|_| is_short) else { return Intake::Store };
-    let unread = &view.live()[view.reads_place()..];
+    // A sender may still read an older version than this node, and wait for it to defer again.
+    let has_deferred = cx.store.is_full && cx.losses.is_lost(partition);
+    let unread = &view.live()[if has_deferred { 0 } else { view.reads_place() }..];
     // A replica of the version that is read has its copy, and a former one needs none.
     let Some(first @ 1..) = unread.iter().position(|version| version.is_replica(partition)) else {
         return Intake::Store;
