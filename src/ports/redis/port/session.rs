@@ -488,7 +488,7 @@ impl<'a, B: NodeApi> Session<'a, B> {
                         Error::of(ErrorKind::NoScript, "No matching script. Please use EVAL.");
                     args[1] = self.node.scripts.source(&args[1]).ok_or(missing)?;
                 } else {
-                    self.node.scripts.load(&args[1])?;
+                    self.node.scripts.note(&args[1])?;
                 }
             }
             (_, Keys::Pairs) => self.check_pairs(command, &args)?,

@@ -1,4 +1,4 @@
-//! A Luau virtual machine. It keeps only compiled scripts between runs.
+//! A Luau virtual machine. It keeps only the latest compiled scripts between runs.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -24,6 +24,10 @@ const SOURCE_BYTES_MAX: usize = 128 << 10;
 const MEMORY_BYTES_MAX: usize = 64 << 20;
 /// A machine that holds more after a run is replaced, so that the next script has the rest.
 const KEPT_BYTES_MAX: usize = 8 << 20;
+/// The weight of one generation of compiled scripts: about 200 short ones.
+const GENERATION_BYTES_MAX: usize = 512 << 10;
+/// What a short script takes once it is compiled.
+const SCRIPT_BYTES: usize = 2 << 10;
 /// Makes the arguments local variables. It is on the first line, so line numbers stay right.
 const PROLOGUE: &[u8] = b"local KEYS, ARGV = ...; ";
 
@@ -38,8 +42,14 @@ pub(super) struct Machine {
     globals: Table,
     /// Calls a script and catches its error.
     start: Function,
-    compiled: HashMap<Vec<u8>, Function>,
-    source_bytes: usize,
+    /// A script that is used moves to the first generation. When that is full, it replaces the second.
+    compiled: [Generation; 2],
+}
+
+#[derive(Default)]
+struct Generation {
+    functions: HashMap<Vec<u8>, Function>,
+    bytes: usize,
 }
 
 /// The name of a script in EVALSHA.
@@ -83,18 +93,32 @@ impl Machine {
             load(include_str!("sandbox.lua")).call((command, sha1hex, clock, refuse, added))?;
         lua.set_memory_limit(MEMORY_BYTES_MAX)?;
         lua.set_interrupt(|lua| check_limits(lua).map(|()| VmState::Continue));
-        Ok(Self { lua, globals, start, compiled: HashMap::new(), source_bytes: 0 })
+        Ok(Self { lua, globals, start, compiled: Default::default() })
     }
 
     /// Whether it is worth keeping for the next script.
     pub(super) fn is_small(&self) -> bool {
-        self.lua.used_memory() + self.source_bytes <= KEPT_BYTES_MAX
+        self.lua.used_memory() <= KEPT_BYTES_MAX
     }
 
-    pub(super) fn compile(&mut self, source: &[u8]) -> Result<Function, Error> {
-        if let Some(function) = self.compiled.get(source) {
+    /// Compiles a script, unless it has run recently.
+    fn function(&mut self, source: &[u8]) -> Result<Function, Error> {
+        if let Some(function) = self.compiled[0].functions.get(source) {
             return Ok(function.clone());
-        } else if source.len() > SOURCE_BYTES_MAX {
+        }
+        let older = self.compiled[1].functions.remove(source);
+        let function = older.map_or_else(|| self.compile(source), Ok)?;
+        let [recent, older] = &mut self.compiled;
+        if recent.bytes >= GENERATION_BYTES_MAX {
+            *older = std::mem::take(recent);
+        }
+        recent.functions.insert(source.to_vec(), function.clone());
+        recent.bytes += SCRIPT_BYTES + source.len();
+        Ok(function)
+    }
+
+    pub(super) fn compile(&self, source: &[u8]) -> Result<Function, Error> {
+        if source.len() > SOURCE_BYTES_MAX {
             return Err(Error::refusal(format!("a script is limited to {SOURCE_BYTES_MAX} bytes")));
         }
         declares_no_writes(source)?;
@@ -103,15 +127,12 @@ impl Machine {
         let text = translated(&[PROLOGUE, comment, source].concat());
         let chunk = self.lua.load(&text[..]).set_name("@user_script").set_mode(ChunkMode::Text);
         let function = chunk.set_environment(self.globals.clone()).into_function();
-        let function = function.map_err(|error| match error {
+        function.map_err(|error| match error {
             mlua::Error::SyntaxError { message, .. } => {
                 format!("Error compiling script (new function): {message}").into()
             }
             _ => out_of_memory(),
-        })?;
-        self.compiled.insert(source.to_vec(), function.clone());
-        self.source_bytes += source.len();
-        Ok(function)
+        })
     }
 
     /// Returns the reply with the effects of the script, and the CPU time that it took.
@@ -122,7 +143,7 @@ impl Machine {
 
     fn call(&mut self, mut call: Call) -> Result<(Reply, Running), Error> {
         let (source, keys) = (&call.args[1], script_keys(&call.args)?);
-        let (function, arguments) = (self.compile(source)?, &call.args[3 + keys.len()..]);
+        let (function, arguments) = (self.function(source)?, &call.args[3 + keys.len()..]);
         let list = |all| to_lua(&self.lua, Reply::Array(Reply::bulks(all)));
         let lists = list(keys).and_then(|keys| Ok((keys, list(arguments)?)));
         call.allowance.may_write &= !declares_no_writes(source)?;
@@ -180,4 +201,21 @@ fn declares_no_writes(source: &[u8]) -> Result<bool, Error> {
         }
     }
     Ok(line.contains("no-writes"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stream_of_new_scripts_neither_grows_a_machine_nor_displaces_a_script_in_use() {
+        let mut machine = Machine::new().unwrap();
+        let in_use = machine.function(b"return 1").unwrap();
+        for number in 0..5_000 {
+            machine.function(format!("return '{number:0500}'").as_bytes()).unwrap();
+            assert_eq!(machine.function(b"return 1").unwrap(), in_use);
+            let bytes = machine.lua.used_memory();
+            assert!(bytes < 3 << 20, "{bytes} bytes after {number} scripts");
+        }
+    }
 }
