@@ -2,7 +2,7 @@
 //!
 //! At most one thread is being woken at a time, and a thread that takes a job wakes the next one if
 //! more are queued. So slow reads spread over many threads, while a few threads work off quick ones
-//! without a wake-up for each. Threads start on demand.
+//! without a wake-up for each. Threads start on demand, and end when they have had nothing to do.
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -18,6 +18,9 @@ use super::lock;
 /// slow node, so there must be a bound.
 const QUEUED_MAX: usize = 65_536;
 
+/// An idle thread keeps the allocator's pages of its past jobs, and perhaps a script's virtual machine.
+const IDLE_MAX: Duration = Duration::from_secs(10);
+
 /// Must not panic.
 type Job = Box<dyn FnOnce() + Send>;
 
@@ -29,6 +32,7 @@ struct Shared {
     nice: i32,
     queued_max: usize,
     threads_max: usize,
+    idle_max: Duration,
     state: Mutex<PoolState>,
     work: Condvar,
 }
@@ -57,7 +61,8 @@ impl ThreadPool {
 
     fn with(name: &'static str, threads_max: usize, nice: i32, queued_max: usize) -> Self {
         let (state, work) = Default::default();
-        Self(Arc::new(Shared { name, nice, queued_max, threads_max, state, work }))
+        let idle_max = IDLE_MAX;
+        Self(Arc::new(Shared { name, nice, queued_max, threads_max, idle_max, state, work }))
     }
 
     /// Queues a job, which may lie until [`Self::wake`]. Returns false if the queue is full.
@@ -143,9 +148,15 @@ impl Shared {
                 state = lock(&self.state);
             } else {
                 state.idle += 1;
-                state = self.work.wait(state).unwrap_or_else(PoisonError::into_inner);
+                let waited = self.work.wait_timeout(state, self.idle_max);
+                let waited = waited.unwrap_or_else(PoisonError::into_inner);
+                state = waited.0;
                 state.idle -= 1;
                 state.is_waking = false;
+                if waited.1.timed_out() && state.jobs.is_empty() {
+                    state.threads -= 1;
+                    return;
+                }
             }
         }
     }
@@ -191,6 +202,19 @@ mod tests {
         let (pool, (sender, receiver)) = (ThreadPool::unbounded("test", 1, 0), channel());
         tokio::spawn(async move { sender.send(7) });
         assert_eq!(pool.run(move || receiver.recv_timeout(Duration::from_secs(30))).await, Ok(7));
+    }
+
+    #[tokio::test]
+    async fn an_idle_thread_ends_and_the_next_job_starts_another() {
+        let mut pool = ThreadPool::unbounded("test", 1, 0);
+        Arc::get_mut(&mut pool.0).unwrap().idle_max = Duration::from_millis(1);
+        let first = pool.run(|| std::thread::current().id()).await;
+        let began = std::time::Instant::now();
+        while lock(&pool.0.state).threads > 0 {
+            assert!(began.elapsed() < Duration::from_secs(60), "the thread is still there");
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        assert_ne!(pool.run(|| std::thread::current().id()).await, first);
     }
 
     #[test]
