@@ -2895,6 +2895,70 @@ pub struct QuarantinedDirectory {
     #[prost(bool, tag = "3")]
     pub is_deletable: bool,
 }
+/// Why tombstone GC removes nothing.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GcPause {
+    #[prost(enumeration = "gc_pause::Reason", tag = "1")]
+    pub reason: i32,
+    /// The unreachable members, or in a verdict those with GC disabled.
+    #[prost(string, repeated, tag = "2")]
+    pub nodes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// When it ends at the latest, in Unix milliseconds, if that is known.
+    #[prost(uint64, optional, tag = "3")]
+    pub until_ms: ::core::option::Option<u64>,
+}
+/// Nested message and enum types in `GcPause`.
+pub mod gc_pause {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Reason {
+        Unspecified = 0,
+        /// collection.interval is 0.
+        Disabled = 1,
+        /// It ends when the members return or are removed.
+        Unreachable = 2,
+        /// A member that healing has removed may still return.
+        Healing = 3,
+        /// It ends with the change.
+        RingChange = 4,
+    }
+    impl Reason {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Unspecified => "REASON_UNSPECIFIED",
+                Self::Disabled => "DISABLED",
+                Self::Unreachable => "UNREACHABLE",
+                Self::Healing => "HEALING",
+                Self::RingChange => "RING_CHANGE",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "REASON_UNSPECIFIED" => Some(Self::Unspecified),
+                "DISABLED" => Some(Self::Disabled),
+                "UNREACHABLE" => Some(Self::Unreachable),
+                "HEALING" => Some(Self::Healing),
+                "RING_CHANGE" => Some(Self::RingChange),
+                _ => None,
+            }
+        }
+    }
+}
 /// Why a node refuses requests that depend on a TTL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -3306,6 +3370,9 @@ pub struct ClusterHealth {
     /// Unlike the cluster ID, it differs between clusters with the same configuration.
     #[prost(string, tag = "15")]
     pub cluster_fingerprint: ::prost::alloc::string::String,
+    /// One for each reason that any node reports.
+    #[prost(message, repeated, tag = "16")]
+    pub gc_pauses: ::prost::alloc::vec::Vec<GcPause>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NodeHealth {
@@ -3537,6 +3604,9 @@ pub struct NodeReport {
     /// Absent if there is none.
     #[prost(message, optional, tag = "16")]
     pub returned: ::core::option::Option<ReturnedData>,
+    /// Empty while its tombstone GC runs.
+    #[prost(message, repeated, tag = "17")]
+    pub gc_pauses: ::prost::alloc::vec::Vec<GcPause>,
 }
 /// Generated client implementations.
 pub mod cluster_client {

@@ -8,7 +8,7 @@ use super::json;
 use super::under_way::UnderWay;
 use crate::base::collections::ColdSort as _;
 use crate::proto::{
-    ClusterHealth, NodeHealth, NodeView, RedisRefusal, SecurityWarning, StatusResponse,
+    ClusterHealth, GcPause, NodeHealth, NodeView, RedisRefusal, SecurityWarning, StatusResponse,
     ZoneTolerance, node_health,
 };
 
@@ -54,6 +54,9 @@ pub struct Health {
     /// They change neither the verdict nor an exit code.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) redis_refusals: Vec<RedisRefusal>,
+    /// They change neither the verdict nor an exit code.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    gc_pauses: Vec<GcPause>,
     /// It changes neither the verdict nor an exit code.
     #[serde(flatten)]
     capacity: serde_json::Map<String, serde_json::Value>,
@@ -186,6 +189,7 @@ impl Health {
             permissive: health.permissive.clone(),
             security_warnings: health.security_warnings.clone(),
             redis_refusals: health.redis_refusals.clone(),
+            gc_pauses: health.gc_pauses.clone(),
             capacity: json::capacity(health),
             members,
         }

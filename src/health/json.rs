@@ -65,7 +65,7 @@ fn way_out(way: &WayOut) -> Value {
     })))
 }
 
-fn without_empty(object: Value) -> Map<String, Value> {
+pub(super) fn without_empty(object: Value) -> Map<String, Value> {
     let Value::Object(mut fields) = object else { return Map::new() };
     fields.retain(|_, value| match value {
         Value::Null => false,

@@ -6,7 +6,7 @@ use super::availability::Availability;
 use super::replicas::{Layout, Node, pending_hints, shares_placement};
 use super::tolerance::tolerance;
 use super::under_way::UnderWay;
-use super::{refusals, rollback, security, skew, slow};
+use super::{gc_pauses, refusals, rollback, security, skew, slow};
 use crate::base::text::{count, grouped, some_of};
 use crate::proto::node_health::Grade;
 use crate::proto::{
@@ -55,6 +55,7 @@ pub(super) fn judge_layouts(view: ClusterView, layouts: &[Layout]) -> Judgement 
         partitions,
         zones: ZoneTolerance::new(&view, &availability),
         redis_refusals: refusals::merge(ports.flat_map(|it| it.redis_refusals.iter().cloned())),
+        gc_pauses: gc_pauses::merge(&view),
         ..ClusterHealth::default()
     };
     health.conclude(verdict, cause);

@@ -22,6 +22,7 @@ pub(crate) mod console;
 mod document;
 pub(crate) mod explain;
 pub mod from_core;
+mod gc_pauses;
 mod json;
 mod judge;
 #[cfg(test)]

@@ -211,6 +211,8 @@ pub struct Stats {
     pub rounds_opened: u64,
     /// Of those, rounds that all members have closed and applied.
     pub rounds_over: u64,
+    /// Rounds of this driver that a member refused, usually because a record had changed.
+    pub rounds_refused: u64,
     /// Dead records of this node's own that were collected.
     pub records_collected: u64,
     /// Rounds that this node drives now.
@@ -258,7 +260,7 @@ impl Stats {
                 repairs_sent hedges passed records_lost store_reads_failed messages_refused records_refused in_flight
                 syncs syncs_equal syncs_failed syncs_refused sync_records sync_bytes
                 partitions_rebuilding partitions_rebuilt trees_unknown trees_rebuilt records_scrubbed
-                rounds_opened rounds_over records_collected rounds_open partitions_leaving;
+                rounds_opened rounds_over rounds_refused records_collected rounds_open partitions_leaving;
             max: round_age_micros_max sync_slowing_percent
         }
     }

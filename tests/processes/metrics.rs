@@ -566,6 +566,7 @@ async fn a_node_shows_who_it_is_and_what_it_sees() {
         ("coterie_store_unreclaimable_bytes", 0.0),
         ("coterie_store_reads_deferred_total", 0.0),
         ("coterie_memory_budget_bytes", 1e8),
+        ("coterie_collection_rounds_refused_total", 0.0),
         ("coterie_gossip_datagrams_total{direction=\"in\"}", 1.0),
         ("coterie_gossip_datagrams_total{direction=\"out\"}", 1.0),
         #[cfg(target_os = "linux")]

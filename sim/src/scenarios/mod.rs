@@ -13,6 +13,8 @@ mod full_disks;
 #[cfg(test)]
 mod gc;
 #[cfg(test)]
+mod gc_busy_keys;
+#[cfg(test)]
 mod gc_cost;
 #[cfg(test)]
 mod hints;

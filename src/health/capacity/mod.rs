@@ -20,6 +20,7 @@ pub(crate) use self::losses::needed_after_loss;
 pub(crate) use self::outlook::outlook;
 use super::advice::{self, Known};
 use super::from_core::narrow;
+use super::gc_pauses;
 use crate::base::text::{coarse, count, some_of};
 use crate::proto::{
     Act, Advice, Capacity, ClusterHealth, ClusterView, DiskUsage, HealingProgress, Problem,
@@ -159,10 +160,11 @@ impl Capacity {
     }
 }
 
-/// What an operator should know about disk space and healing, a paragraph each. The advice says what
-/// to do about it.
+/// What an operator should know about disk space, healing and tombstone GC, a paragraph each. The advice
+/// says what to do about it.
 pub fn notes(health: &ClusterHealth) -> Vec<String> {
     let mut notes = health.capacity().notes();
+    notes.extend(gc_pauses::notes(health));
     notes.extend(health.returned().flat_map(|(name, it)| returned_notes(name, it)));
     notes
 }
@@ -187,16 +189,12 @@ fn healing_notes(healing: &HealingProgress) -> Vec<String> {
     let hold = (healing.hold_ms > 0)
         .then(|| format!("Healing is on hold for another {}.", coarse(healing.hold_ms)));
     let joins = healing.waiting_joins.iter().map(|it| sentence(it));
-    let removals = healing.removed.iter().map(|it| removal_note(it, healing.gc_pause_ms));
+    let removals = healing.removed.iter().map(removal_note);
     removals.chain(activity).chain(hold).chain(joins).collect()
 }
 
-fn removal_note(RemovedMember { name, ago_ms }: &RemovedMember, gc_pause_ms: u64) -> String {
-    let pause = match gc_pause_ms {
-        0 => String::new(),
-        left => format!(" Tombstone GC waits for it for another {}.", coarse(left)),
-    };
-    format!("Healing: {name} was removed {} ago, because it was down.{pause}", coarse(*ago_ms))
+fn removal_note(RemovedMember { name, ago_ms }: &RemovedMember) -> String {
+    format!("Healing: {name} was removed {} ago, because it was down.", coarse(*ago_ms))
 }
 
 fn returned_notes(name: &str, returned: &ReturnedData) -> Vec<String> {

@@ -187,16 +187,11 @@ fn a_change_that_would_fill_a_disk_gets_the_ways_to_make_room() {
 }
 
 #[test]
-fn a_member_that_healing_has_removed_is_named_with_the_pause_of_gc() {
+fn a_member_that_healing_has_removed_is_named() {
     let mut cluster = Cluster::new(3, 1, 1000);
     let removal = RemovedMember { name: "node-3".into(), ago_ms: 7_200_000 };
-    cluster.own(0).healing = Some(HealingProgress {
-        removed: vec![removal],
-        gc_pause_ms: 36_000_000,
-        ..Default::default()
-    });
-    let note = "Healing: node-3 was removed 2h ago, because it was down. Tombstone GC waits for it \
-                for another 10h.";
+    cluster.own(0).healing = Some(HealingProgress { removed: vec![removal], ..Default::default() });
+    let note = "Healing: node-3 was removed 2h ago, because it was down.";
     assert_eq!(cluster.capacity().notes(), [note]);
     assert_eq!(cluster.acts(Problem::Healed), [Act::Start, Act::Resume]);
 }

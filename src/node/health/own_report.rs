@@ -74,6 +74,7 @@ pub(crate) fn read(
         workload: Some(workload),
         ports: Some(ports),
         returned: collector.returned.report(),
+        gc_pauses: host.gc_pauses().into_iter().map(Into::into).collect(),
         ..NodeReport::default()
     };
     from_core::add_control(&mut report, &lock(core), node.clock.now());

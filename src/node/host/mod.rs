@@ -62,7 +62,7 @@ use crate::protocol::ring::progress::Progresses;
 use crate::protocol::step::{Conditions, MergedPage, Reach, RepairReport, Stats};
 use crate::protocol::wire::allowance::Allowance;
 use crate::protocol::wire::message::Packet;
-use crate::protocol::worker::{RegisterStats, ReplicaLag, Worker, WorkerInput};
+use crate::protocol::worker::{GcPause, RegisterStats, ReplicaLag, Worker, WorkerInput};
 use crate::telemetry::Traces;
 
 /// All workers of a node. Cheap to clone.
@@ -548,6 +548,11 @@ impl Host {
     /// [`Worker::distance_micros`] of the first worker. All use the same connections.
     pub(super) fn distance_micros(&self) -> u64 {
         self.0.workers[0].state.lock().map_or(0, |state| state.core.distance_micros())
+    }
+
+    /// [`Worker::gc_pauses`].
+    pub(super) fn gc_pauses(&self) -> Vec<GcPause> {
+        self.0.workers[0].state.lock().map_or_default(|state| state.core.gc_pauses())
     }
 
     /// [`Worker::replica_lag`] of every worker.

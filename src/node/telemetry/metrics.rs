@@ -212,6 +212,9 @@ fn upkeep(stats: &Stats, page: &mut Page) {
     page.counter("coterie_collection_rounds_opened_total", help, stats.rounds_opened);
     let help = "Tombstone GC rounds started by this node that every member has completed.";
     page.counter("coterie_collection_rounds_over_total", help, stats.rounds_over);
+    let help = "Tombstone GC rounds started by this node that a member refused, usually because a \
+                key was written again. The round is then repeated without that key.";
+    page.counter("coterie_collection_rounds_refused_total", help, stats.rounds_refused);
     let help = "Deleted or expired records that tombstone GC has removed from this node.";
     page.counter("coterie_collection_records_total", help, stats.records_collected);
     let help = "Tombstone GC rounds that this node is coordinating now.";

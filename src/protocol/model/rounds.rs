@@ -114,6 +114,13 @@ impl Cut {
         &self.entries
     }
 
+    /// The cut of those entries whose flag is set.
+    #[must_use]
+    pub fn only(&self, flags: &[bool]) -> Self {
+        let entries = self.entries.iter().zip(flags).filter(|(_, is_set)| **is_set);
+        Self { entries: entries.map(|(entry, _)| entry.clone()).collect() }
+    }
+
     /// The hash of the record that it lists of a key.
     #[must_use]
     pub fn of(&self, key: &Key) -> Option<RecordHash> {

@@ -16,7 +16,7 @@ use crate::protocol::worker::rebalance::Cleanup;
 use crate::protocol::worker::rebuild::{self, Rebuild};
 use crate::protocol::worker::registers::{RegisterStats, Registers};
 use crate::protocol::worker::services::{Context, RecordId};
-use crate::protocol::worker::tombstone_gc::{LocalData, TombstoneGc};
+use crate::protocol::worker::tombstone_gc::{self, GcPause, LocalData, TombstoneGc};
 
 impl Worker {
     /// Whether startup has finished.
@@ -62,6 +62,11 @@ impl Worker {
         let all: BTreeSet<_> =
             self.cx.rebuilding().chain(self.rebuild.partitions.unmarking()).insert_all();
         all.into_iter().filter(|&it| self.cx.env.is_replica(it)).collect()
+    }
+
+    /// Why tombstone GC starts no rounds. All workers of a node have the same reasons.
+    pub fn gc_pauses(&self) -> Vec<GcPause> {
+        tombstone_gc::pauses(&self.cx)
     }
 
     /// How many offers were matched, refused and abandoned.

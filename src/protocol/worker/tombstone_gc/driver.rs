@@ -4,14 +4,15 @@
 //! asks, and a driver closes a round only after every member has drained that same cut. The driver
 //! takes each step itself first, durably, so it resumes from its own state after a restart. If a
 //! member refuses a round, the driver abandons it and uses a higher number for the next.
+//!
+//! Keys that change do not hold back the others. A round that is refused for such keys starts again
+//! at once without them, and a scan continues behind a cut of which nothing is left.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
-
 use super::members::{all_reachable, is_driver, round_members};
-use super::outage::{Outage, is_paused};
-use super::round::{Ack, Round, Stage};
+use super::outage::{Outage, healing_pause, is_ring_changing, pauses};
+use super::round::{Ack, Round, Stage, Surveyed};
 use super::source::Found;
 use super::sweep::{Scan, Sweep};
 use crate::base::collections::SmallMap;
@@ -80,17 +81,17 @@ impl Driver {
         }
         if !self.sweep.is_scanning() {
             self.sweep.refill(&cx.env, |partition| is_driver(partition, cx));
-            let must_wait =
-                self.outage.check(cx) || is_paused(cx) || self.rounds.len() >= ROUNDS_MAX;
+            let must_wait = self.outage.check(cx)
+                || healing_pause(cx).is_some()
+                || self.rounds.len() >= ROUNDS_MAX;
             if must_wait && !cx.env.has(SeededDefect::CollectEarly) {
                 return self.sweep.postpone(&mut cx.env);
             }
             let is_eligible = |partition| {
                 let is_unsettled = is_ring_changing(cx) || cx.is_any_rebuilding(partition);
                 (!is_unsettled || self.abandoned.contains(&partition))
-                    && !cx.lacks_gc_state(partition)
                     && !self.rounds.contains_key(&partition)
-                    && is_driver(partition, cx)
+                    && may_drive(partition, cx)
             };
             if !self.sweep.advance(is_eligible) {
                 return self.sweep.schedule_next_pass(&mut cx.env);
@@ -113,10 +114,9 @@ impl Driver {
     /// A replica waits for the next round, because only some members opened round `number`. Its
     /// driver may no longer be a replica, so an empty round starts here unless one is running.
     pub fn on_round_wanted(&mut self, partition: Partition, number: RoundNumber, cx: &mut Context) {
-        let may_drive = is_driver(partition, cx) && !cx.lacks_gc_state(partition);
         let is_needed = number > cx.gc.closed(partition) && !self.is_driving(partition);
         // `ROUNDS_MAX` does not apply: those rounds may wait for a ring change that waits for this.
-        if may_drive && is_needed && all_reachable(cx) {
+        if may_drive(partition, cx) && is_needed && all_reachable(cx) {
             self.abandoned.insert(partition);
             self.survey(partition, Cut::default(), cx);
         }
@@ -137,8 +137,21 @@ impl Driver {
         cx: &mut Context,
     ) {
         let Some(round) = self.rounds.get_mut(&partition) else { return };
-        if !round.on_surveyed(from, number, held, self.abandoned.contains(&partition), cx) {
-            self.abandon(partition);
+        match round.on_surveyed(from, number, held, self.abandoned.contains(&partition), cx) {
+            Surveyed::Continues => {}
+            Surveyed::Empty => {
+                self.abandon(partition);
+                self.sweep.on_round_over(partition, &mut cx.env);
+            }
+            Surveyed::Refused(rest) => {
+                cx.env.stats.rounds_refused += 1;
+                self.abandon(partition);
+                // A new scan would find the busy keys again. The cut only shrinks, so this ends.
+                let is_free = pauses(cx).is_empty() && !cx.is_any_rebuilding(partition);
+                if is_free && may_drive(partition, cx) {
+                    self.survey(partition, rest, cx);
+                }
+            }
         }
     }
 
@@ -159,8 +172,15 @@ impl Driver {
     }
 
     /// Abandons the round if a member's state shows that it can never complete.
-    pub fn on_state(&mut self, from: NodeId, partition: Partition, reached: Reached, cx: &Context) {
+    pub fn on_state(
+        &mut self,
+        from: NodeId,
+        partition: Partition,
+        reached: Reached,
+        cx: &mut Context,
+    ) {
         if self.rounds.get(&partition).is_some_and(|it| it.is_refused_by(from, reached, cx)) {
+            cx.env.stats.rounds_refused += 1;
             let refused = self.refused.entry(partition).or_default();
             *refused = reached.number.max(*refused);
             self.abandon(partition);
@@ -197,7 +217,7 @@ impl Driver {
     }
 
     fn propose(&mut self, scan: Scan, cx: &mut Context) {
-        let Scan { partition, after, found } = scan;
+        let Scan { partition, start, after, found } = scan;
         let is_full = found.is_full();
         let prefer_live = found.has_both_kinds() && cx.env.random().is_multiple_of(LIVE_EVERY);
         let entries = found.into_entries(prefer_live);
@@ -212,7 +232,7 @@ impl Driver {
         if let Some(cut) = cut.filter(|_| !self.is_driving(partition)) {
             self.survey(partition, cut, cx);
             if prefer_live {
-                self.sweep.mark_unfinished(partition, Bytes::new());
+                self.sweep.mark_unfinished(partition, start);
             } else if is_full {
                 self.sweep.mark_unfinished(partition, after);
             }
@@ -254,6 +274,6 @@ impl Driver {
     }
 }
 
-fn is_ring_changing(cx: &Context) -> bool {
-    cx.env.view().is_some_and(|view| view.is_changing())
+fn may_drive(partition: Partition, cx: &Context) -> bool {
+    is_driver(partition, cx) && !cx.lacks_gc_state(partition)
 }

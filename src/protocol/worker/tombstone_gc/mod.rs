@@ -38,6 +38,7 @@ use self::expired::{ExpirySweep, FIRST_EXPIRY};
 pub use self::local_data::LocalData;
 pub use self::look::inspect;
 use self::newcomer::StateQueries;
+pub use self::outage::{GcPause, pauses};
 use self::participant::{MissedRound, Participant, Proposal, Request};
 use self::quarantine::Quarantine;
 pub use self::quarantine::{Outcome as QuarantineOutcome, QUARANTINE_PREFIX};

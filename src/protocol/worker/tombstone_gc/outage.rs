@@ -1,7 +1,7 @@
-//! The times in which no round starts: while a member is unreachable, and after it was removed.
+//! The times in which no round starts to remove records.
 
 use super::members::unreachable_members;
-use crate::base::types::Mono;
+use crate::base::types::{Mono, NodeName, Wall};
 use crate::protocol::worker::interface::WorkerEvent;
 use crate::protocol::worker::services::Context;
 
@@ -9,6 +9,20 @@ use crate::protocol::worker::services::Context;
 const FIRST_WARNING_MS: u64 = 20_000;
 /// The time between later warnings.
 const WARNING_MS: u64 = 600_000;
+
+/// Why this node starts no round that removes records.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum GcPause {
+    /// `collection.interval` is zero.
+    Disabled,
+    /// These members may hold hints.
+    Unreachable(Vec<NodeName>),
+    /// A member that healing has removed may return with writes that only it has.
+    Healing {
+        until: Wall,
+    },
+    RingChange,
+}
 
 /// When the wait began and when the next warning is due, while GC waits.
 #[derive(Debug, Default)]
@@ -37,7 +51,27 @@ impl Outage {
     }
 }
 
-/// Whether GC gives a removed member time to return. A disk that is short of space cannot wait.
-pub fn is_paused(cx: &Context) -> bool {
-    !cx.store.is_low && cx.env.view().is_some_and(|view| view.gc_pause().contains(&cx.env.now.wall))
+/// Every reason that applies now. A node outside the ring drives no rounds, and has none.
+pub fn pauses(cx: &Context) -> Vec<GcPause> {
+    if !cx.env.view().is_some_and(|view| view.is_member()) {
+        return Vec::new();
+    }
+    let unreachable = unreachable_members(cx);
+    let reasons = [
+        (cx.env.config.tuning.collect_interval == 0).then_some(GcPause::Disabled),
+        (!unreachable.is_empty()).then_some(GcPause::Unreachable(unreachable)),
+        healing_pause(cx).map(|until| GcPause::Healing { until }),
+        is_ring_changing(cx).then_some(GcPause::RingChange),
+    ];
+    reasons.into_iter().flatten().collect()
+}
+
+/// Until when GC gives a removed member time to return. A disk that is short of space cannot wait.
+pub fn healing_pause(cx: &Context) -> Option<Wall> {
+    let pause = cx.env.view()?.gc_pause();
+    (!cx.store.is_low && pause.contains(&cx.env.now.wall)).then_some(pause.end)
+}
+
+pub fn is_ring_changing(cx: &Context) -> bool {
+    cx.env.view().is_some_and(|view| view.is_changing())
 }

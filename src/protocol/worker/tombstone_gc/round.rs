@@ -39,6 +39,17 @@ impl From<GcStep> for Stage {
     }
 }
 
+/// What a replica's report on the records of the cut means for the round.
+#[derive(Debug)]
+pub enum Surveyed {
+    Continues,
+    /// No candidate is held by every replica.
+    Empty,
+    /// Records have changed since the survey, so the replica will not open the round. This is the
+    /// rest of the cut.
+    Refused(Cut),
+}
+
 #[derive(Debug)]
 pub struct Round {
     partition: Partition,
@@ -151,8 +162,7 @@ impl Round {
         never_will && name.is_some_and(|name| self.waiting.contains(name))
     }
 
-    /// Counts a survey reply, and opens the round after the last one. Returns false if the round
-    /// must be abandoned.
+    /// Counts a survey reply, and opens the round after the last one.
     pub fn on_surveyed(
         &mut self,
         from: NodeId,
@@ -160,30 +170,30 @@ impl Round {
         held: &[bool],
         may_be_empty: bool,
         cx: &mut Context,
-    ) -> bool {
+    ) -> Surveyed {
         if self.number != number || self.held.len() != held.len() {
-            return true;
+            return Surveyed::Continues;
         }
         if self.stage == Stage::Opening && held.contains(&false) {
-            // A record has changed since the survey.
-            return false;
+            return Surveyed::Refused(self.cut.only(held));
         }
         if self.stage != Stage::Surveying || !self.take_reply(from, cx) {
-            return true;
+            return Surveyed::Continues;
         }
         self.held.iter_mut().zip(held).for_each(|(all, one)| *all &= one);
         if !self.waiting.is_empty() {
-            return true;
+            return Surveyed::Continues;
         }
-        let entries = self.cut.entries().iter().zip(&self.held).filter(|(_, held)| **held);
-        let cut = Cut::new(entries.map(|(entry, _)| entry.clone()).collect());
-        let Some(cut) = cut.filter(|cut| !cut.is_empty() || may_be_empty) else { return false };
+        let cut = self.cut.only(&self.held);
+        if cut.is_empty() && !may_be_empty {
+            return Surveyed::Empty;
+        }
         self.id = cut.id();
         self.held = vec![true; cut.entries().len()];
         self.cut = cut;
         cx.env.stats.rounds_opened += 1;
         self.enter(Stage::Opening, cx);
-        true
+        Surveyed::Continues
     }
 
     /// Counts a member's acknowledgement of a stage. Returns true if it was the last one.

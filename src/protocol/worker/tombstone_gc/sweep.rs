@@ -47,6 +47,8 @@ pub struct Sweep {
 #[derive(Debug)]
 pub struct Scan {
     pub partition: Partition,
+    /// The cursor at which it began.
+    pub start: Bytes,
     /// The cursor after the last record that was examined.
     pub after: Bytes,
     pub found: Candidates,
@@ -87,7 +89,8 @@ impl Sweep {
                     self.suspects.remove(&partition);
                 }
                 self.unfinished.remove(&partition);
-                self.current = Some(Scan { partition, after, found: Candidates::default() });
+                let (start, found) = (after.clone(), Candidates::default());
+                self.current = Some(Scan { partition, start, after, found });
                 return true;
             }
         }
