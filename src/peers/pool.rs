@@ -7,6 +7,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
+use crate::base::metrics::MemoryPart;
+
 /// A connection may always queue this much, so that control messages pass when the pool is full.
 const QUEUE_BYTES_MIN: usize = 32 << 10;
 /// What every connection takes: that much, its read buffer and TLS records.
@@ -39,6 +41,12 @@ impl Pool {
     pub(super) fn open(self: &Arc<Self>) -> Account {
         self.connections.fetch_add(1, Relaxed);
         Account { pool: self.clone(), queued: 0.into() }
+    }
+
+    /// The queued bytes, and the buffers that each connection always has.
+    pub(super) fn memory(&self) -> MemoryPart {
+        let buffers = self.connections.load(Relaxed) * CONNECTION_BYTES;
+        MemoryPart::new("peer_connections", buffers + self.queued.load(Relaxed), self.bytes)
     }
 }
 

@@ -25,6 +25,7 @@ use super::streams::{Pending, Streams};
 use super::transport::{self, Socket, Tls};
 use crate::base::collections::SmallMap;
 use crate::base::metrics::Limit;
+use crate::base::metrics::MemoryPart;
 use crate::base::types::NodeId;
 use crate::protocol::control::{ConnId, ControlInput};
 use crate::protocol::wire::message::Packet;
@@ -270,6 +271,10 @@ impl Peers {
             unreadable: of(&counters.unreadable),
             refused: of(&counters.refused),
         }
+    }
+
+    pub(crate) fn memory(&self) -> MemoryPart {
+        self.0.pool.memory()
     }
 
     fn security(&self) -> Option<&Security> {

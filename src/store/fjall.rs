@@ -44,12 +44,13 @@ use super::engine::{
 use super::flush_note::FlushNotes;
 use super::layout::{KEYSPACES, index};
 use super::paths::KEYSPACES_DIRECTORY;
-use super::range::{self, Bounds, Live, RangeEntry};
+use super::range::{self, Bounds, Gaps, Live, RangeEntry};
 use super::reclaim::Reclaimer;
 use super::tables::is_system_error;
 use super::trees::{ABSENT, Trees};
 use super::{admission, layout};
 use crate::base::files::private;
+use crate::base::metrics::MemoryPart;
 use crate::base::sync::lock;
 use crate::protocol::model::scan::{Direction, RangeScan};
 
@@ -177,6 +178,13 @@ impl FjallStore {
     /// The bytes by which the block cache exceeds its configured size. The record cache makes way for them.
     pub(crate) fn cache_growth(&self) -> u64 {
         self.trees.views.cache_growth()
+    }
+
+    /// What the memtables and the caches hold. It never waits for the disk.
+    pub(crate) fn memory(&self) -> Vec<MemoryPart> {
+        let Trees { views, gaps, .. } = &*self.trees;
+        let memtables = MemoryPart::new("memtables", views.memtable_bytes(), self.memtable_bytes);
+        [&[memtables][..], &views.cache_memory(), &gaps.each_ref().map(Gaps::memory)].concat()
     }
 
     /// Records which tables the journal relies on: see [`super::flush_note`].

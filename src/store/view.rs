@@ -11,6 +11,7 @@
 //! Invariant: the contents of a keyspace change only through its active memtable.
 
 use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Sender, channel};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
@@ -25,6 +26,7 @@ use super::lookup::Lookup;
 use super::memtables::Memtables;
 use super::range::Source;
 use super::seek;
+use crate::base::metrics::MemoryPart;
 use crate::base::sync::lock;
 
 /// Drops values on another thread: freeing a memtable is slow, and a table may delete its file.
@@ -35,6 +37,8 @@ pub(super) struct Views {
     keyspaces: Vec<(Tree, Mutex<Arc<View>>)>,
     /// Locked for the whole of a refresh.
     memtables: Mutex<Memtables>,
+    /// Their size at the last refresh, for those who must not wait.
+    memtable_bytes: AtomicU64,
     cache: Mutex<BlockCache>,
     disposal: Disposal,
     /// Last, because the thread ends only when the fields above are gone.
@@ -76,7 +80,8 @@ impl Views {
         };
         let keyspaces = keyspaces.iter().map(&mut first_view).collect();
         let (memtables, cache) = (Mutex::new(memtables), Mutex::new(cache));
-        Ok(Self { keyspaces, memtables, cache, disposal, _disposer: Disposer(Some(thread)) })
+        let (memtable_bytes, disposer) = (AtomicU64::new(0), Disposer(Some(thread)));
+        Ok(Self { keyspaces, memtables, memtable_bytes, cache, disposal, _disposer: disposer })
     }
 
     /// The value of a key, or `None` if the keyspace's view is stale.
@@ -131,9 +136,16 @@ impl Views {
         self.keyspaces.iter().map(|(_, view)| lock(view).table_bytes).sum()
     }
 
-    /// The size of all memtables that have not been freed.
+    /// The size of all memtables that had not been freed at the last refresh.
     pub fn memtable_bytes(&self) -> u64 {
-        lock(&self.memtables).bytes()
+        self.memtable_bytes.load(Ordering::Relaxed)
+    }
+
+    /// The store's block cache, and the one that the engine's keyspaces share.
+    pub fn cache_memory(&self) -> [MemoryPart; 2] {
+        let part = |name, cache: &Cache| MemoryPart::new(name, cache.size(), cache.capacity());
+        let own = part("block_cache", lock(&self.cache).current());
+        [own, part("engine_cache", &self.keyspaces[0].0.config.cache)]
     }
 
     /// Catches up with the engine, and frees what is no longer used. May wait for the disk.
@@ -152,6 +164,7 @@ impl Views {
             }
         }
         let unused = memtables.take_unused();
+        self.memtable_bytes.store(memtables.bytes(), Ordering::Relaxed);
         if !unused.is_empty() {
             let _ = self.disposal.send(Box::new(unused));
         }

@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::base::collections::SmallMap;
+use crate::base::metrics::MemoryPart;
 use crate::base::sync::lock;
 use crate::protocol::model::scan::RangeScan;
 use crate::store::{
@@ -48,6 +49,10 @@ struct Running<'a>(&'a Mutex<Reads>, u64);
 impl WatchedStore {
     pub(crate) fn cache_growth(&self) -> u64 {
         self.store.cache_growth()
+    }
+
+    pub(crate) fn memory(&self) -> Vec<MemoryPart> {
+        self.store.memory()
     }
 }
 

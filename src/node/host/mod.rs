@@ -43,6 +43,7 @@ pub(super) use self::turn::Attempt;
 use self::turn::{HostedState, NEVER, Shared, Slot, Turn, Waiter};
 use super::telemetry::slow_nodes::SlowNodes;
 use super::top::recorder::Recorder;
+use crate::base::metrics::MemoryPart;
 use crate::base::sync::lock;
 use crate::base::sync::pool::ThreadPool;
 use crate::base::types::{Mono, NodeId, NodeName, Partition, TraceContext};
@@ -548,6 +549,12 @@ impl Host {
     /// [`Worker::distance_micros`] of the first worker. All use the same connections.
     pub(super) fn distance_micros(&self) -> u64 {
         self.0.workers[0].state.lock().map_or(0, |state| state.core.distance_micros())
+    }
+
+    /// [`Worker::memory`] of every worker.
+    pub(super) fn memory(&self) -> Vec<MemoryPart> {
+        let states = self.0.workers.iter().filter_map(|slot| slot.state.lock().ok());
+        states.flat_map(|state| state.core.memory()).collect()
     }
 
     /// [`Worker::gc_pauses`].

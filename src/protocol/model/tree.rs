@@ -94,6 +94,13 @@ impl LeafSet {
 }
 
 impl Tree {
+    pub(crate) const LEAF_BYTES_MAX: usize = size_of::<[u128; LEAVES]>();
+
+    /// The memory that its leaves take.
+    pub(crate) fn leaf_bytes(&self) -> usize {
+        self.leaves.as_ref().map_or(0, |_| Self::LEAF_BYTES_MAX)
+    }
+
     /// The sum of all leaves.
     #[must_use]
     pub fn root(&self) -> u128 {

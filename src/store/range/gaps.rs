@@ -16,6 +16,7 @@ use lsm_tree::{SeqNo, Slice};
 
 use super::bounds::Bounds;
 use crate::base::collections::{ColdSort as _, SmallMap};
+use crate::base::metrics::MemoryPart;
 use crate::base::sync::lock;
 use crate::protocol::model::scan::Direction;
 
@@ -74,6 +75,10 @@ pub struct Reading<'a> {
 }
 
 impl Gaps {
+    pub fn memory(&self) -> MemoryPart {
+        MemoryPart::new("deleted_ranges", lock(&self.0).map.bytes, BYTES_MAX)
+    }
+
     /// Must precede every write that gives values to keys.
     pub fn begin_write<'k>(&self, keys: impl Iterator<Item = &'k Slice>) -> Writing<'_> {
         let mut state = lock(&self.0);

@@ -71,6 +71,11 @@ impl RecentKeys {
         }
     }
 
+    /// The bytes of all full blocks.
+    pub fn bytes(&self) -> usize {
+        self.full_bytes
+    }
+
     /// The cursor after the newest change.
     pub fn end(&self, partition: Partition) -> Cursor {
         Cursor(self.blocks(partition).back().map_or(0, Block::end))

@@ -28,6 +28,7 @@ use super::recovery::Recovery;
 use super::rescan::{Completed, RescanReason, Rescans};
 use super::saved_tree::{DIRTY_PREFIX, Summary, delete_saved, dirty_marker};
 use crate::base::collections::ColdSort as _;
+use crate::base::metrics::MemoryPart;
 use crate::base::types::{Key, NodeId, Partition, RecordHash, Wall};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::tree::{Tree, delta};
@@ -94,6 +95,15 @@ impl MerkleTrees {
 
     pub fn recent(&self) -> &RecentKeys {
         &self.recent
+    }
+
+    pub fn memory(&self, env: &Env) -> [MemoryPart; 2] {
+        let trees = self.entries.values().map(|entry| entry.summary.tree.leaf_bytes());
+        let trees_max = self.partitions.len() * Tree::LEAF_BYTES_MAX;
+        [
+            MemoryPart::new("merkle_trees", trees.sum::<usize>(), trees_max),
+            MemoryPart::new("recent_keys", self.recent.bytes(), env.config.recent_keys_bytes_max),
+        ]
     }
 
     /// A known tree, and the cursor of the first change that it does not count.

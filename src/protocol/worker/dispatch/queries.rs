@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::Worker;
 use crate::base::collections::{InsertAll as _, SmallSet};
+use crate::base::metrics::MemoryPart;
 use crate::base::types::{Key, NodeName, Partition, RoundNumber};
 use crate::protocol::model::tree::Tree;
 use crate::protocol::step::{RepairReport, Stats};
@@ -47,6 +48,11 @@ impl Worker {
             hint_bytes_max: env.config.tuning.hint_bytes_max,
             ..env.stats
         }
+    }
+
+    /// What its caches and queues hold.
+    pub(crate) fn memory(&self) -> Vec<MemoryPart> {
+        [&self.cx.store.memory(&self.cx.env)[..], &self.trees.memory(&self.cx.env)].concat()
     }
 
     /// The number and the bytes of the hints for each target that has any.

@@ -151,6 +151,10 @@ impl CacheLog {
         self.segments.len() * self.segment_bytes + self.most_entries.max(self.entries) * INDEX_BYTES
     }
 
+    pub fn size_max(&self) -> usize {
+        self.bytes_max
+    }
+
     fn slot(&self, partition: Partition, key: &[u8]) -> Slot {
         let hash = self.hasher.hash_one((partition, key));
         #[expect(clippy::cast_possible_truncation, reason = "each takes half of the hash")]

@@ -14,6 +14,7 @@ use rustc_hash::FxHashMap;
 
 use super::env::Env;
 use super::hashing::Seeded;
+use crate::base::metrics::MemoryPart;
 use crate::base::types::Mono;
 use crate::protocol::step::{ReadFailed, Token};
 
@@ -45,6 +46,10 @@ enum PrefetchEntry {
 #[derive(Debug)]
 pub struct Prefetched(pub Option<Bytes>);
 
+fn bytes_max(env: &Env) -> usize {
+    env.config.tuning.commit_bytes_max / SHARE_OF_BACKLOG
+}
+
 impl Prefetch {
     pub fn new(hashing: Seeded) -> Self {
         Self { entries: HashMap::with_hasher(hashing), keys: FxHashMap::default(), bytes: 0 }
@@ -67,12 +72,16 @@ impl Prefetch {
         let Ok(stored) = result else { return self.forget(&key) };
         let (record, tuning) = (Prefetched(stored.clone()), &env.config.tuning);
         // This is also how the entries go whose write never came.
-        if self.bytes > tuning.commit_bytes_max / SHARE_OF_BACKLOG {
+        if self.bytes > bytes_max(env) {
             self.clear();
         }
         self.bytes += record.weight(&key);
         let expires = env.now.mono.after_micros(LIFETIME_TIMEOUTS * tuning.replica_timeout);
         self.entries.insert(key, PrefetchEntry::Read { record, expires });
+    }
+
+    pub fn memory(&self, env: &Env) -> MemoryPart {
+        MemoryPart::new("prefetched_records", self.bytes, bytes_max(env))
     }
 
     /// Removes the entry of `key`, and returns its record if that is known.

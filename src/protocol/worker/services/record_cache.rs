@@ -17,6 +17,7 @@ use bytes::{Bytes, BytesMut};
 
 use super::cache_log::CacheLog;
 use super::hashing::Seeded;
+use crate::base::metrics::MemoryPart;
 use crate::base::types::{Key, Partition, RecordHash};
 use crate::protocol::model::register::Ballot;
 use crate::protocol::worker::continuation::{CacheVersion, RecordId, stored_hash};
@@ -126,6 +127,10 @@ impl RecordCache {
     /// See [`CacheLog::shrink_toward`].
     pub fn shrink_toward(&mut self, bytes_max: usize) {
         self.log.shrink_toward(bytes_max);
+    }
+
+    pub fn memory(&self) -> MemoryPart {
+        MemoryPart::new("record_cache", self.log.size(), self.log.size_max())
     }
 
     pub fn clear(&mut self) {

@@ -28,6 +28,7 @@ use super::key_reads::KeyReads;
 use super::prefetch::{Prefetch, Prefetched};
 use super::read_watch::ReadWatch;
 use super::record_cache::RecordCache;
+use crate::base::metrics::MemoryPart;
 use crate::base::types::{Key, NodeName, Partition, RecordHash};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::record::{Record, Sealed};
@@ -610,6 +611,12 @@ impl Storage {
     /// Whether the disk is so far behind that no more writes may be accepted.
     pub fn is_backlogged(&self, env: &Env) -> bool {
         self.commit_bytes + self.waiting_bytes >= env.config.tuning.commit_bytes_max
+    }
+
+    pub fn memory(&self, env: &Env) -> [MemoryPart; 3] {
+        let queued = self.commit_bytes + self.waiting_bytes;
+        let queue = MemoryPart::new("commit_queue", queued, env.config.tuning.commit_bytes_max);
+        [queue, self.cache.memory(), self.prefetch.memory(env)]
     }
 
     /// Bytes of hints that pending commits will free, unless the store refuses them.
