@@ -10,6 +10,8 @@ pub(crate) mod keepalive;
 #[cfg(feature = "server")]
 pub mod linearizability;
 #[cfg(feature = "server")]
+pub(crate) mod memory_part;
+#[cfg(feature = "server")]
 pub mod metrics;
 pub(crate) mod number;
 pub(crate) mod register_item;

@@ -26,7 +26,7 @@ use super::telemetry::metrics::{self, Meters, OldestHint};
 use super::top::collect;
 use super::top::recorder::Recorder;
 use crate::base::collections::InsertAll as _;
-use crate::base::metrics::{MemoryPart, Page, process};
+use crate::base::metrics::{Page, process};
 use crate::base::sync::lock;
 use crate::base::types::{ClusterId, Key, Mono, NodeId, Now, Partition, Wall};
 use crate::config::budget::Budget;
@@ -639,7 +639,7 @@ impl NodeApi for NodeHandle {
         let help = "The memory budget in effect (memory.budget), in bytes.";
         page.gauge("coterie_memory_budget_bytes", help, self.0.settings.memory.bytes());
         let parts = [self.0.store.memory(), node.host.memory(), vec![node.peers.memory()]];
-        MemoryPart::write(parts.concat(), &mut page);
+        metrics::memory(parts.concat(), &mut page);
         metrics::streams(&node.peers.report(), &mut page);
         metrics::datagrams(&node.mailbox.report(), node.mailbox.stalls(), &mut page);
         if let Some(sessions) = node.peers.sessions() {

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-use crate::base::metrics::MemoryPart;
+use crate::base::memory_part::MemoryPart;
 
 /// A connection may always queue this much, so that control messages pass when the pool is full.
 const QUEUE_BYTES_MIN: usize = 32 << 10;

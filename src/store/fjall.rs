@@ -50,7 +50,7 @@ use super::tables::is_system_error;
 use super::trees::{ABSENT, Trees};
 use super::{admission, layout};
 use crate::base::files::private;
-use crate::base::metrics::MemoryPart;
+use crate::base::memory_part::MemoryPart;
 use crate::base::sync::lock;
 use crate::protocol::model::scan::{Direction, RangeScan};
 

@@ -26,7 +26,7 @@ use super::lookup::Lookup;
 use super::memtables::Memtables;
 use super::range::Source;
 use super::seek;
-use crate::base::metrics::MemoryPart;
+use crate::base::memory_part::MemoryPart;
 use crate::base::sync::lock;
 
 /// Drops values on another thread: freeing a memtable is slow, and a table may delete its file.

@@ -17,7 +17,6 @@
 mod commands;
 mod histogram;
 mod limits;
-mod memory;
 mod page;
 mod process;
 pub(crate) mod quiet;
@@ -28,7 +27,6 @@ mod text;
 pub(crate) use commands::{CommandMeters, Tally};
 pub use histogram::{COUNTS, Histogram, LATENCIES};
 pub(crate) use limits::Limit;
-pub(crate) use memory::MemoryPart;
 pub use page::{Distribution, Family, Kind, Number, Page, Sample, Value};
 pub(crate) use process::ProcessUsage;
 pub use process::cpu_time;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::base::collections::SmallMap;
-use crate::base::metrics::MemoryPart;
+use crate::base::memory_part::MemoryPart;
 use crate::base::sync::lock;
 use crate::protocol::model::scan::RangeScan;
 use crate::store::{

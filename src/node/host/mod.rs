@@ -43,7 +43,7 @@ pub(super) use self::turn::Attempt;
 use self::turn::{HostedState, NEVER, Shared, Slot, Turn, Waiter};
 use super::telemetry::slow_nodes::SlowNodes;
 use super::top::recorder::Recorder;
-use crate::base::metrics::MemoryPart;
+use crate::base::memory_part::MemoryPart;
 use crate::base::sync::lock;
 use crate::base::sync::pool::ThreadPool;
 use crate::base::types::{Mono, NodeId, NodeName, Partition, TraceContext};

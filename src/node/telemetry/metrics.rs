@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use crate::base::collections::SmallMap;
+use crate::base::memory_part::MemoryPart;
 use crate::base::metrics::{Kind, Page};
 use crate::base::types::Wall;
 use crate::gossip;
@@ -326,6 +328,25 @@ pub(crate) fn store(store: &dyn Store, page: &mut Page) {
     page.gauge("coterie_store_reserved_bytes", help, reserve.reserved);
     let help = "Estimated bytes of deleted and overwritten data that the node failed to reclaim.";
     page.gauge("coterie_store_unreclaimable_bytes", help, reserve.unreclaimable);
+}
+
+/// The caches and queues. Parts with the same name, such as those of the workers, are added up.
+pub(crate) fn memory(parts: impl IntoIterator<Item = MemoryPart>, page: &mut Page) {
+    let mut sums = SmallMap::<_, (u64, u64)>::new();
+    for MemoryPart { name, bytes, limit } in parts {
+        let sum = sums.entry(name).or_default();
+        *sum = (sum.0.saturating_add(bytes), sum.1.saturating_add(limit));
+    }
+    let help = "Bytes that a cache or a queue holds.";
+    let family = page.family("coterie_memory_part_bytes", Kind::Gauge, help);
+    for (name, (bytes, _)) in &sums {
+        family.sample(&[("part", name)], *bytes);
+    }
+    let help = "Bytes that a cache or a queue may hold.";
+    let family = page.family("coterie_memory_part_limit_bytes", Kind::Gauge, help);
+    for (name, (_, limit)) in &sums {
+        family.sample(&[("part", name)], *limit);
+    }
 }
 
 /// The streams to and from other nodes.

@@ -16,7 +16,7 @@ use lsm_tree::{SeqNo, Slice};
 
 use super::bounds::Bounds;
 use crate::base::collections::{ColdSort as _, SmallMap};
-use crate::base::metrics::MemoryPart;
+use crate::base::memory_part::MemoryPart;
 use crate::base::sync::lock;
 use crate::protocol::model::scan::Direction;
 

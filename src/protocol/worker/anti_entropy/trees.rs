@@ -28,7 +28,7 @@ use super::recovery::Recovery;
 use super::rescan::{Completed, RescanReason, Rescans};
 use super::saved_tree::{DIRTY_PREFIX, Summary, delete_saved, dirty_marker};
 use crate::base::collections::ColdSort as _;
-use crate::base::metrics::MemoryPart;
+use crate::base::memory_part::MemoryPart;
 use crate::base::types::{Key, NodeId, Partition, RecordHash, Wall};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::tree::{Tree, delta};

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::Worker;
 use crate::base::collections::{InsertAll as _, SmallSet};
-use crate::base::metrics::MemoryPart;
+use crate::base::memory_part::MemoryPart;
 use crate::base::types::{Key, NodeName, Partition, RoundNumber};
 use crate::protocol::model::tree::Tree;
 use crate::protocol::step::{RepairReport, Stats};

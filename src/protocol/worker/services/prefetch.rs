@@ -14,7 +14,7 @@ use rustc_hash::FxHashMap;
 
 use super::env::Env;
 use super::hashing::Seeded;
-use crate::base::metrics::MemoryPart;
+use crate::base::memory_part::MemoryPart;
 use crate::base::types::Mono;
 use crate::protocol::step::{ReadFailed, Token};
 

@@ -17,7 +17,7 @@ use bytes::{Bytes, BytesMut};
 
 use super::cache_log::CacheLog;
 use super::hashing::Seeded;
-use crate::base::metrics::MemoryPart;
+use crate::base::memory_part::MemoryPart;
 use crate::base::types::{Key, Partition, RecordHash};
 use crate::protocol::model::register::Ballot;
 use crate::protocol::worker::continuation::{CacheVersion, RecordId, stored_hash};

@@ -28,7 +28,7 @@ use super::key_reads::KeyReads;
 use super::prefetch::{Prefetch, Prefetched};
 use super::read_watch::ReadWatch;
 use super::record_cache::RecordCache;
-use crate::base::metrics::MemoryPart;
+use crate::base::memory_part::MemoryPart;
 use crate::base::types::{Key, NodeName, Partition, RecordHash};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::record::{Record, Sealed};
