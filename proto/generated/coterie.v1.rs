@@ -4198,6 +4198,9 @@ pub struct RegisterScanRequest {
     /// It excludes a prefix and a database.
     #[prost(bool, tag = "6")]
     pub all_databases: bool,
+    /// Go on instead of failing with GROUP_CHANGED or GROUP_RESTORING.
+    #[prost(bool, tag = "7")]
+    pub allow_torn: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RegisterScanResponse {
@@ -4230,6 +4233,9 @@ pub struct RegisterScanPage {
     /// Whether a scan that resumes from page_token depends on a snapshot, which may be lost by then.
     #[prost(bool, tag = "4")]
     pub is_inside_snapshot: bool,
+    /// Whether an unfinished restore is among the reasons, so that another scan would meet it too.
+    #[prost(bool, tag = "5")]
+    pub has_closed: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RegisterEntry {
@@ -6773,13 +6779,16 @@ pub struct RegisterGroupLoadRequest {
     #[prost(bool, tag = "4")]
     pub missing_only: bool,
     /// A restore that takes several calls closes its group first, and reopens it at the end. Meanwhile, only
-    /// Registers.Load, Dump and a Delete with during_restore reach its items. Set one of these, and no other
-    /// field. It is the name of any item, or of any other register with a hash tag, which stands for all of that
-    /// tag and needs the write role on every key.
+    /// Registers.Load, Dump and a Delete with during_restore reach its items. Set one of these two, and no field
+    /// above. "GROUP{GROUP}" names a group. "{TAG}" names all other registers with that hash tag, and needs the
+    /// write role on every key.
     #[prost(bytes = "bytes", optional, tag = "5")]
     pub close: ::core::option::Option<::prost::bytes::Bytes>,
     #[prost(bytes = "bytes", optional, tag = "6")]
     pub reopen: ::core::option::Option<::prost::bytes::Bytes>,
+    /// Identifies the restore. Both fail with GROUP_RESTORING if another one has closed the group, unless this is 0.
+    #[prost(uint64, tag = "7")]
+    pub owner: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RegisterGroupLoadResponse {
@@ -6842,7 +6851,7 @@ pub struct RegisterQueryResponse {
     /// Empty only if the range has no further item.
     #[prost(bytes = "bytes", tag = "2")]
     pub page_token: ::prost::bytes::Bytes,
-    /// Whether it shows the same instant as the pages before it. After a page that ended at its limit, that is
+    /// Whether it shows the same instant as the earlier pages of its read. After a page that ended at its limit, that is
     /// so only if the group is known not to have changed since the first page.
     #[prost(bool, tag = "3")]
     pub is_same_instant: bool,

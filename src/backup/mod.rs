@@ -18,6 +18,7 @@ pub(crate) mod manifest;
 pub(crate) mod online;
 pub(crate) mod reader;
 pub(crate) mod restore;
+mod restore_closing;
 mod restore_difference;
 mod restore_groups;
 pub(crate) mod restore_marker;

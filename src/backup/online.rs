@@ -7,7 +7,6 @@ use tokio::task::spawn_blocking;
 
 use super::entry::BackupEntry;
 use super::fencing::highest_ballot;
-use super::flaws::Flaws;
 use super::manifest::{Incomplete, Manifest, REGISTERS_POSITION, Totals};
 use super::writer::Writer;
 use crate::base::types::Stamp;
@@ -162,7 +161,7 @@ pub async fn back_up(
             }
         };
         let report = scan.scan.take_group_report();
-        if report.is_torn() && !Flaws::of(writer.manifest()).is_torn() {
+        if report.is_torn() && !report.has_closed {
             let earlier = if rewinds.0 == writer.position() { rewinds.1 } else { 0 };
             if earlier < REWINDS_MAX {
                 (rewinds, position) = ((writer.position().to_vec(), earlier + 1), None);

@@ -1,18 +1,18 @@
 //! Restores a register group, or the keys of a hash tag, as one thing.
 //!
 //! One transaction does that if the unit is small enough, both in the backup and in the cluster. Otherwise the unit
-//! is compared with the cluster, closed to applications, written entry by entry, compared again, and reopened. After an
-//! interruption it stays closed, and a repeated restore completes it.
+//! is closed to applications, compared with the cluster, written entry by entry, and reopened. After an interruption it
+//! stays closed, and the same restore completes it. A merge promises no single state, so it closes nothing.
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 
 use super::entry::BackupEntry;
+use super::restore_closing::Closing;
 use super::restore_difference::{self, Difference};
 use super::restore_registers::{self, WRITES_IN_FLIGHT, load_of};
 use super::restore_target::{Mode, Restore, Restored, is_oversized};
 use super::units::Unit;
-use crate::base::register_item;
 use crate::client::Error;
 use crate::client::registers::GroupLoad;
 use crate::protocol::model::register::Ranges;
@@ -48,7 +48,21 @@ pub(super) async fn restore_unit(restore: &Restore, unit: &Unit) -> anyhow::Resu
             Loaded::Refused | Loaded::NeedsSteps => {}
         }
     }
-    Box::pin(in_steps(restore, unit, &prefixes)).await
+    match Box::pin(in_steps(restore, unit, &prefixes)).await {
+        Err(error) if error.downcast_ref().is_some_and(is_closed) => Ok(left_closed(unit)),
+        result => result,
+    }
+}
+
+fn is_closed(error: &Error) -> bool {
+    error.reason() == "GROUP_RESTORING"
+}
+
+/// The result for a unit that only another restore can complete.
+fn left_closed(unit: &Unit) -> Batch {
+    let mut restored = Restored::default();
+    restored.kept_groups.push(format!("{}, which an unfinished restore has closed", unit.label()));
+    (restored, Vec::new())
 }
 
 /// Replacing a group with the part that a salvage has would delete the rest.
@@ -83,13 +97,15 @@ async fn at_once(
         }))
     };
     if load.registers.is_empty() {
-        return Ok(done(0, 0));
+        let is_closed = Closing::of(restore, unit).is_closed().await;
+        return Ok(if is_closed { Loaded::NeedsSteps } else { done(0, 0) });
     }
     match restore.client.registers().load_group(&load, restore.patience).await {
         Ok(response) if response.succeeded => Ok(done(response.written, response.deleted)),
         Ok(_) => Ok(Loaded::Refused),
         Err(error)
-            if ["TRANSACTION_TOO_LARGE", "GROUP_RESTORING"].contains(&error.reason())
+            if error.reason() == "TRANSACTION_TOO_LARGE"
+                || is_closed(&error)
                 || is_oversized(&error) =>
         {
             Ok(Loaded::NeedsSteps)
@@ -125,25 +141,64 @@ fn left_alone(restore: &Restore, unit: &Unit, found: &Difference) -> Restored {
 }
 
 async fn in_steps(restore: &Restore, unit: &Unit, prefixes: &[Bytes]) -> anyhow::Result<Batch> {
-    let (mut restored, has_live) = check_sizes(restore, unit).await?;
-    let mut planned = Vec::new();
+    let (restored, has_live) = check_sizes(restore, unit).await?;
     if restored.oversized_keys > 0 {
-        return Ok((restored, planned));
+        return Ok((restored, Vec::new()));
     }
-    let mut writes = has_live;
-    if has_live && keeps_changes(restore, unit) {
-        let found = restore_difference::find(restore, unit, prefixes).await?;
-        if found.has_changes() && restore.mode != Mode::Merge {
-            return Ok((left_alone(restore, unit, &found), planned));
+    let closing = Closing::of(restore, unit);
+    if !has_live || restore.mode == Mode::Merge {
+        if closing.is_closed().await {
+            return Ok(left_closed(unit));
         }
-        writes = found.missing > 0;
+        return write_entries(restore, unit, restored).await;
     }
-    if writes {
-        set_closed(restore, unit, true).await?;
+    // Applications do not wait for a unit that needs no write.
+    if keeps_changes(restore, unit) && !closing.is_closed().await {
+        let found = restore_difference::find(restore, unit, prefixes).await?;
+        if found.has_changes() || found.missing == 0 {
+            return Ok((left_alone(restore, unit, &found), Vec::new()));
+        }
     }
-    if has_live && !keeps_changes(restore, unit) {
+    let is_closed = closing.close().await?;
+    let batch = write_unit(restore, unit, prefixes, restored, is_closed).await?;
+    if is_closed {
+        closing.reopen().await?;
+    }
+    Ok(batch)
+}
+
+async fn write_unit(
+    restore: &Restore,
+    unit: &Unit,
+    prefixes: &[Bytes],
+    mut restored: Restored,
+    is_closed: bool,
+) -> anyhow::Result<Batch> {
+    let compare = async || Box::pin(restore_difference::find(restore, unit, prefixes)).await;
+    if !keeps_changes(restore, unit) {
         restored.deleted_items = restore_difference::delete_others(restore, unit, prefixes).await?;
+    } else if is_closed {
+        let found = compare().await?;
+        if found.has_changes() {
+            return Ok((left_alone(restore, unit, &found), Vec::new()));
+        }
     }
+    let (mut restored, planned) = write_entries(restore, unit, restored).await?;
+    if !is_closed && restored.stepwise_groups.count > 0 {
+        let found = compare().await?;
+        if found.has_changes() || found.missing > 0 {
+            restored.mixed_groups.push(unit.label());
+        }
+    }
+    Ok((restored, planned))
+}
+
+async fn write_entries(
+    restore: &Restore,
+    unit: &Unit,
+    mut restored: Restored,
+) -> anyhow::Result<Batch> {
+    let mut planned = Vec::new();
     let mut batches = unit.batches(&restore.selection)?;
     while let Some(batch) = batches.recv().await {
         let write = async |entries| {
@@ -162,29 +217,8 @@ async fn in_steps(restore: &Restore, unit: &Unit, prefixes: &[Bytes]) -> anyhow:
     if !restore.dry_run && restored.processed > 1 && restored.registers + restored.deleted_items > 0
     {
         restored.stepwise_groups.push(unit.label());
-        if restore.mode != Mode::Merge {
-            let found = restore_difference::find(restore, unit, prefixes).await?;
-            if found.has_changes() || found.missing > 0 {
-                restored.mixed_groups.push(unit.label());
-            }
-        }
     }
-    set_closed(restore, unit, false).await?;
     Ok((restored, planned))
-}
-
-/// Does nothing while the cluster's feature level is that of the previous release, whose nodes refuse the request
-/// as invalid.
-async fn set_closed(restore: &Restore, unit: &Unit, is_closed: bool) -> Result<(), Error> {
-    if restore.dry_run {
-        return Ok(());
-    }
-    let name = register_item::unit_name(&unit.tag, unit.is_group);
-    match Box::pin(restore.client.registers().set_closed(&name, is_closed, restore.patience)).await
-    {
-        Err(error) if ["UPGRADE_REQUIRED", "INVALID_REQUEST"].contains(&error.reason()) => Ok(()),
-        result => result,
-    }
 }
 
 /// Counts the entries and the oversized ones. Also returns whether any has not expired.

@@ -19,6 +19,7 @@ use super::manifest::{
     self, CHECKPOINT, Checkpoint, DataFile, FORMAT_KEYS, FORMAT_REGISTERS, Incomplete, MANIFEST,
     Manifest, Method, REGISTERS_POSITION, Source, Totals,
 };
+use crate::base::collections::ColdSort as _;
 use crate::base::files::{DirectorySync, private, sync_parent};
 use crate::base::types::{Key, Partition};
 use crate::client::registers::{GroupReport, changed_groups_warning};
@@ -88,8 +89,11 @@ impl Writer {
     /// Records what a scan has said about the groups that were added last.
     pub(super) fn note_groups(&mut self, mut report: GroupReport) {
         let Manifest { changed_groups, warnings, .. } = &mut self.manifest;
-        changed_groups.extend(report.names());
-        changed_groups.dedup();
+        if report.is_torn() {
+            changed_groups.extend(report.names());
+            changed_groups.cold_sort();
+            changed_groups.dedup();
+        }
         report.changed.clear();
         for warning in report.warnings() {
             warnings.retain(|it| *it != warning);

@@ -10,9 +10,10 @@ use crate::protocol::model::register::{Refusal, RegisterError, Transaction, Turn
 /// Ends the message of an operation on a register that has had no effect.
 pub(crate) const NOTHING_CHANGED: &str = "; nothing was changed";
 
-const SNAPSHOT_LOST: &str = "the rest of the read cannot show the same instant as its beginning, \
-    because registers have changed while the reader paused, their proposer failed, or its memory for \
-    snapshots was full; start the read again";
+const SNAPSHOT_LOST: &str = "the read cannot go on at the same instant, because its snapshot is lost: \
+    the reader paused, the proposer changed, or its memory for snapshots was full; start the read again";
+const NOT_RESTORED: &str = "has not finished; wait for it, or run the same restore again if it was \
+    interrupted; if that is impossible, see `coterie register reopen --help`";
 
 pub(super) fn snapshot_lost() -> Status {
     not_begun("GROUP_CHANGED", Code::FailedPrecondition, SNAPSHOT_LOST)
@@ -20,10 +21,7 @@ pub(super) fn snapshot_lost() -> Status {
 
 /// The status of a scan that has met a closed group or hash tag.
 pub(super) fn half_restored(name: &str) -> Status {
-    let why = format!(
-        "the restore of `{name}` has not finished; wait for it, or run the same restore again if it \
-         was interrupted"
-    );
+    let why = format!("the restore of `{name}` {NOT_RESTORED}");
     not_begun("GROUP_RESTORING", Code::FailedPrecondition, why)
 }
 
@@ -63,10 +61,7 @@ pub(crate) fn explain(
         RegisterError::SnapshotLost => (snapshot_lost(), SNAPSHOT_LOST.to_owned()),
         RegisterError::Restoring => rejected(
             "GROUP_RESTORING",
-            &format!(
-                "a restore of the {noun}'s group or hash tag has not finished; wait for it, or run \
-                 the same restore again if it was interrupted"
-            ),
+            &format!("a restore of the {noun}'s group or hash tag {NOT_RESTORED}"),
         ),
         RegisterError::NotStarted(Refusal::UpgradeRequired) => rejected(
             "UPGRADE_REQUIRED",

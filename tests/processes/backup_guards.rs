@@ -173,16 +173,24 @@ async fn an_interrupted_restore_leaves_a_large_unit_closed_until_it_is_repeated(
         wait_until(PATIENCE, "the other unit cannot be read", is_up).await;
         assert_eq!(registers.get(item.clone()).await.unwrap_err().reason(), "GROUP_RESTORING");
         assert_eq!(registers.set(item.clone(), "x").await.unwrap_err().reason(), "GROUP_RESTORING");
-        assert_eq!(registers.scan(prefix).next().await.unwrap_err().reason(), "GROUP_CHANGED");
+        assert_eq!(registers.scan(prefix).next().await.unwrap_err().reason(), "GROUP_RESTORING");
         run(&address, "backup", &later, "").await.exits(8);
         std::fs::remove_dir_all(&later).unwrap();
+        // None of these would complete it.
+        let others = ["a --overwrite", " --missing-only", " --missing-only --merge-groups"];
+        // One key of a hash tag is no unit.
+        for other in &others[usize::from(prefix == "{big}")..] {
+            let said = run(&address, "restore", &saved, &format!("--prefix {prefix}{other}")).await;
+            assert_says(&said.exits(6).err, &["an unfinished restore has closed"]);
+            assert_eq!(registers.get(item.clone()).await.unwrap_err().reason(), "GROUP_RESTORING");
+        }
 
         restore(&cluster, &saved, &flags, 0).await;
         assert!(registers.get(item.clone()).await.unwrap().unwrap().value.starts_with(b"old"));
 
         interrupt(&cluster).await;
         let words = ["register", "reopen", "--addr", &address].into_iter().chain(reopen.split(' '));
-        coterie(&words.collect::<Vec<_>>()).await.exits(0);
+        assert_says(&coterie(&words.collect::<Vec<_>>()).await.exits(0).out, &["reopened"]);
         registers.get(item).await.unwrap();
     }
 }

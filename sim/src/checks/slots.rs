@@ -246,7 +246,7 @@ impl Splitter<'_> {
                     inside.map(|key| version(key, items.get(key).copied().unwrap_or(0))).collect()
                 }
                 RangeAction::RequireNoOthers => others.map(|key| version(key, 0)).collect(),
-                RangeAction::Close | RangeAction::Reopen => continue,
+                RangeAction::Close(_) | RangeAction::Reopen(_) => continue,
                 RangeAction::Delete => {
                     let deleted = others.filter(|_| !has_failed);
                     deleted

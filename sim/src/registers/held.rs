@@ -174,14 +174,19 @@ fn a_closed_group_serves_only_its_restore_until_it_is_reopened_whoever_proposes(
     for defect in [None, Some(SeededDefect::TakeoverReopens)] {
         let mut s = Script::new(false, Tuning::default(), defect);
         assert_eq!(refusals(&mut s), [false; 4]);
-        s.call(B, |s| on_unit(s, RangeAction::Close)).unwrap();
+        s.call(B, |s| on_unit(s, RangeAction::Close(7))).unwrap();
         assert_eq!(refusals(&mut s), [true; 4]);
         let load = s.on("b", Operation::Write(store("7", None), None));
         s.call(C, |_| Request { is_restore: true, ..load }).unwrap();
 
         s.lose_proposer();
         assert_eq!(refusals(&mut s), [defect.is_none(); 4]);
-        s.call(C, |s| on_unit(s, RangeAction::Reopen)).unwrap();
+        if defect.is_none() {
+            for foreign in [RangeAction::Close(8), RangeAction::Reopen(8)] {
+                assert_eq!(s.call(C, |s| on_unit(s, foreign)), Err(RegisterError::Restoring));
+            }
+        }
+        s.call(C, |s| on_unit(s, RangeAction::Reopen(7))).unwrap();
         assert_eq!(s.values(B, Script::get_both), ["1", "7"]);
     }
 }

@@ -45,8 +45,9 @@ impl<I: Iterator<Item = (Key, Record)>> Iterator for Replay<I> {
 /// Reports the groups and hash tags that an unfinished restore has left closed.
 pub(super) fn half_restored(journal: &Journal) -> GroupReport {
     let mut report = GroupReport::default();
-    for unit in &journal.closed {
-        match register_item::decode(&unit.name()) {
+    for closed in &journal.closed {
+        report.has_closed = true;
+        match register_item::decode(&closed.unit.name()) {
             Some(item) => _ = report.changed.insert(item.group),
             None => report.split_partitions = 1,
         }

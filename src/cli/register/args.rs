@@ -219,7 +219,7 @@ Each line has an item's sort key, a tab and its value. With -o json, it also has
 TTL. Sort keys are compared byte by byte, so `10` comes before `9`.
 
 The result shows one instant, however large it is. If that snapshot is lost, for example because
-nothing has read the output for a minute, the command fails at the first item that has changed.
+nothing has read the output for a minute, the command fails if items may have changed since.
 
 If --limit leaves items out, standard error has a token for --page-token. With -o json, that line
 is {\"page_token\":\"…\"}.
@@ -249,7 +249,7 @@ A restore closes a large group or hash tag while it writes it. After an interrup
 closed until the same restore has run again. Use this command only if that is impossible. The group
 then keeps whatever mixture of saved and other items it has.
 
-Exit codes: 0 the group is open. `coterie register --help` lists the others.
+Exit codes: 0 reopened or not closed. `coterie register --help` lists the others.
 
 Examples:
   coterie register reopen inbox/7 --allow-torn
@@ -358,7 +358,7 @@ pub(super) struct GroupArgs {
     target: Target,
     /// Timeout for each request, including retries
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = args::some_time)]
-    pub(super) timeout: Duration,
+    timeout: Duration,
 }
 
 #[derive(Args, Debug)]
@@ -410,6 +410,8 @@ pub(super) struct DeleteRangeArgs {
 
 #[derive(Args, Debug)]
 pub(super) struct ReopenArgs {
+    /// The register group's name
+    pub(super) group: OsString,
     /// The name is that of a Redis hash tag, without its braces
     #[arg(long)]
     pub(super) tag: bool,
@@ -420,7 +422,10 @@ pub(super) struct ReopenArgs {
     #[arg(short, long, value_enum, default_value_t)]
     pub(super) output: Output,
     #[command(flatten)]
-    pub(super) group: GroupArgs,
+    pub(super) target: Target,
+    /// Timeout for each request, including retries
+    #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = args::some_time)]
+    pub(super) timeout: Duration,
 }
 
 #[derive(Args, Debug)]

@@ -7,19 +7,33 @@ use serde_json::json;
 
 use super::args::ReopenArgs;
 use crate::base::register_item;
-use crate::cli::exit::{self, Exit};
+use crate::cli::exit::{self, Coded, Exit};
+use crate::cli::name;
+use crate::cli::register_name::item_key;
 use crate::cli::term::{self, Output};
+use crate::client::Options;
+use crate::protocol::model::register::ClosedUnit;
 
 pub(super) async fn reopen(args: &ReopenArgs) -> anyhow::Result<ExitCode> {
-    let group = args.group.open()?;
-    let noun = if args.tag { "hash tag" } else { "register group" };
-    let label = format!("{noun} {}", args.group.name());
-    let unit = register_item::unit_name(group.name(), !args.tag);
-    let reopened = group.registers().set_closed(&unit, false, args.group.timeout).await;
+    let (noun, tag) =
+        (if args.tag { "hash tag" } else { "register group" }, name::bytes_of(&args.group));
+    if !args.tag {
+        item_key(&tag, b"")?;
+    } else if tag.is_empty() || tag.contains(&b'}') {
+        return Err(Coded::error(Exit::Usage, "a hash tag must not be empty or contain `}`"));
+    }
+    let client = args.target.client(Options { timeout: args.timeout, ..Options::default() })?;
+    let (registers, unit) = (client.registers(), register_item::unit_name(&tag, !args.tag));
+    let label = format!("{noun} {}", name::shown(&args.group));
+    let was_closed = registers.is_closed(&unit).await;
+    let reopened = registers.set_closed(&unit, false, ClosedUnit::ANY_OWNER, args.timeout).await;
     reopened.with_context(|| format!("cannot reopen {label}"))?;
     exit::told(match args.output {
-        Output::Json => term::json(&json!({ "open": true })),
-        Output::Text => term::line(format_args!("{label} is open")).map_err(Into::into),
+        Output::Json => term::json(&json!({ "reopened": was_closed })),
+        Output::Text if was_closed => {
+            term::line(format_args!("reopened {label}")).map_err(Into::into)
+        }
+        Output::Text => term::line(format_args!("{label} was not closed")).map_err(Into::into),
     })?;
     Ok(Exit::Ok.into())
 }

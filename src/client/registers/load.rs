@@ -79,14 +79,21 @@ impl Registers {
         &self,
         name: &Bytes,
         is_closed: bool,
+        owner: u64,
         patience: Duration,
     ) -> Result<(), Error> {
         let message = || RegisterGroupLoadRequest {
             close: is_closed.then(|| name.clone()),
             reopen: (!is_closed).then(|| name.clone()),
+            owner,
             ..RegisterGroupLoadRequest::default()
         };
         self.load_many(&message, patience).await.map(drop)
+    }
+
+    /// Whether a read of this register is refused because of a restore.
+    pub(crate) async fn is_closed(&self, name: &Bytes) -> bool {
+        self.get(name.clone()).await.is_err_and(|error| error.reason() == "GROUP_RESTORING")
     }
 
     /// Deletes a register even if its group is closed. It is not repeated after an unknown outcome, because

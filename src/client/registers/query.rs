@@ -181,8 +181,8 @@ impl Query {
 impl Group {
     /// Reads items in order. The result is a *snapshot*: it shows a single instant, however many pages it has.
     ///
-    /// A snapshot can be lost, for example if the caller takes no page for a minute. The query then fails with
-    /// the reason `GROUP_CHANGED` if it meets an item that has changed, unless it has [`Query::allow_torn`].
+    /// A snapshot can be lost, for example if the caller takes no page for a minute. If items may have changed
+    /// since, the query then fails with the reason `GROUP_CHANGED`, unless it has [`Query::allow_torn`].
     #[must_use]
     pub fn query(&self, query: Query) -> Items {
         Items {

@@ -16,6 +16,8 @@ pub(crate) struct GroupReport {
     pub(crate) split_partitions: u32,
     /// Whether a scan without reports, which is one at ONE, has shown an item.
     pub(crate) is_unchecked: bool,
+    /// Whether an unfinished restore is among the reasons.
+    pub(crate) has_closed: bool,
     /// Whether a scan that resumes after the last page depends on a snapshot.
     pub(crate) is_inside_snapshot: bool,
 }
@@ -42,6 +44,7 @@ impl GroupReport {
         page.page_token = told.page_token;
         self.changed.extend(told.changed_groups);
         self.split_partitions += told.split_partitions;
+        self.has_closed |= told.has_closed;
         self.is_inside_snapshot = told.is_inside_snapshot;
         Ok(())
     }
@@ -65,7 +68,11 @@ impl GroupReport {
             "register groups may show half of a transaction, because they were read at ONE"
                 .to_owned()
         });
-        [changed, split, unchecked].into_iter().flatten().collect()
+        let closed = self.has_closed.then(|| {
+            "the restore of a register group or hash tag has not finished, so it may be half restored"
+                .to_owned()
+        });
+        [changed, split, unchecked, closed].into_iter().flatten().collect()
     }
 }
 

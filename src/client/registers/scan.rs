@@ -120,7 +120,8 @@ impl Scan {
     /// The next page, which may be empty. `None` at the end.
     ///
     /// # Errors
-    /// See [`Error`]. The next call then resumes the scan, unless the reason is `GROUP_CHANGED`.
+    /// See [`Error`]. The next call then resumes the scan, unless the reason is `GROUP_CHANGED` or
+    /// `GROUP_RESTORING`.
     pub async fn next(&mut self) -> Result<Option<Vec<Entry>>, Error> {
         let entry = |RegisterEntry { key, value, version, expires_ms, r#type, .. }| Entry {
             key,
@@ -131,14 +132,16 @@ impl Scan {
         };
         let page = self.next_response().await?;
         if self.report.is_torn() && !self.allows_torn {
-            let message = "the scan cannot show a register group or hash tag as of one instant, because its \
-                snapshot was lost or its restore is unfinished; start the scan again, or, to accept half of a \
-                transaction, use `Scan::allow_torn()`";
-            return Err(Error::concluded(
-                Code::FailedPrecondition,
-                "GROUP_CHANGED",
-                message.to_owned(),
-            ));
+            let (reason, why) = if self.report.has_closed {
+                ("GROUP_RESTORING", "its restore has not finished")
+            } else {
+                ("GROUP_CHANGED", "its snapshot was lost")
+            };
+            let message = format!(
+                "the scan cannot show a register group or hash tag as of one instant, because {why}; \
+                 to accept half of a transaction, use `Scan::allow_torn()`"
+            );
+            return Err(Error::concluded(Code::FailedPrecondition, reason, message));
         }
         Ok(page.map(|page| page.entries.into_iter().map(entry).collect()))
     }

@@ -18,7 +18,8 @@ use crate::ports::node::DataPath;
 use crate::ports::register_error::{half_restored, snapshot_lost};
 use crate::proto;
 use crate::protocol::model::register::{
-    Form, Hold, KeptPage, Operation, Query, RegisterKey, Request, Rewound, SnapshotId, SortRange,
+    ClosedUnit, Form, Hold, KeptPage, Operation, Query, RegisterKey, Request, Rewound, SnapshotId,
+    SortRange,
 };
 use crate::protocol::model::scan::{Direction, just_after};
 
@@ -169,11 +170,12 @@ impl<B: DataPath> Instants<B> {
             current.position.after = last.clone();
         }
         let Rewound { mut entries, doubtful } = kept.rewind(before, page.entries);
+        let closed = doubtful.iter().find(|key| ClosedUnit::any_has(&kept.kept.closed, key));
         if !self.reports && !doubtful.is_empty() {
-            let closed = doubtful.iter().find(|key| key.is_in(&kept.kept.closed));
             let tag = closed.and_then(RegisterKey::tag);
             return Err(tag.map_or_else(snapshot_lost, |tag| half_restored(&printable(tag))));
         }
+        self.report.has_closed |= closed.is_some();
         self.report(doubtful, current);
         // A scan can resume after any pause.
         let now = if kept.has_gap() { self.backend.expiry_time() } else { id.time };

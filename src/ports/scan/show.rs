@@ -13,7 +13,10 @@ pub(crate) enum Scope {
     Keys,
     /// Those of one database, or of all. The prefix must be empty for all, because the database comes
     /// first in a stored key. Read the entries with [`register_entry`].
-    Registers(Option<u32>),
+    Registers {
+        database: Option<u32>,
+        allows_torn: bool,
+    },
 }
 
 /// What is shown of each key, beside its name. The flags are those of `ScanRequest`.

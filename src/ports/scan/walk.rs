@@ -87,11 +87,11 @@ impl Walk {
         let mut fields = Fields::default();
         let prefix = match scope {
             Scope::Keys => fields.prefix(message.prefix),
-            Scope::Registers(Some(database)) => {
+            Scope::Registers { database: Some(database), .. } => {
                 let key = fields.register_key(database, &message.prefix);
                 key.map(|key| key.stored().bytes().clone())
             }
-            Scope::Registers(None) => Some(Bytes::new()),
+            Scope::Registers { database: None, .. } => Some(Bytes::new()),
         };
         let prefix_hash = token::prefix_hash(prefix.as_deref().unwrap_or_default());
         let consistency = fields.consistency(message.consistency);
@@ -193,13 +193,10 @@ impl Walk {
     async fn walk<B: DataPath>(&mut self, backend: &B, sender: &Sender) -> Result<(), End> {
         let mut gathered = Gathered::new();
         let (selection, position) = (self.selection.clone(), self.position.clone());
-        let mut pager = Groups::resume(
-            backend.clone(),
-            selection,
-            position,
-            self.snapshot,
-            self.reports_groups,
-        );
+        let goes_on = self.reports_groups
+            || matches!(self.show.scope, Scope::Registers { allows_torn: true, .. });
+        let mut pager =
+            Groups::resume(backend.clone(), selection, position, self.snapshot, goes_on);
         let ended = loop {
             let page = match pager.next().await {
                 Ok(Some(page)) => page,

@@ -158,12 +158,19 @@ class AsyncRegisters(AsyncRegisterCalls):
         return AsyncRegisterGroup(self._client, name)
 
     def scan(
-        self, prefix: Data = b"", *, keys_only: bool = False, timeout: Duration | None = None
+        self,
+        prefix: Data = b"",
+        *,
+        keys_only: bool = False,
+        snapshot: bool = True,
+        timeout: Duration | None = None,
     ) -> AsyncIterator[RegisterEntry]:
         """Yields the registers with this prefix, unsorted. A scan is not linearizable."""
         page = self._operations.scan_page
         return self._client._pages(
-            lambda stream, token: page(stream, prefix, token, timeout, keys_only=keys_only)
+            lambda stream, token: page(
+                stream, prefix, token, timeout, keys_only=keys_only, snapshot=snapshot
+            )
         )
 
 

@@ -445,20 +445,22 @@ class RegisterWatchRequest(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., version: _Optional[int] = ..., timeout_ms: _Optional[int] = ...) -> None: ...
 
 class RegisterScanRequest(_message.Message):
-    __slots__ = ("prefix", "page_token", "keys_only", "stored_values", "database", "all_databases")
+    __slots__ = ("prefix", "page_token", "keys_only", "stored_values", "database", "all_databases", "allow_torn")
     PREFIX_FIELD_NUMBER: _ClassVar[int]
     PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     KEYS_ONLY_FIELD_NUMBER: _ClassVar[int]
     STORED_VALUES_FIELD_NUMBER: _ClassVar[int]
     DATABASE_FIELD_NUMBER: _ClassVar[int]
     ALL_DATABASES_FIELD_NUMBER: _ClassVar[int]
+    ALLOW_TORN_FIELD_NUMBER: _ClassVar[int]
     prefix: bytes
     page_token: bytes
     keys_only: bool
     stored_values: bool
     database: int
     all_databases: bool
-    def __init__(self, prefix: _Optional[bytes] = ..., page_token: _Optional[bytes] = ..., keys_only: _Optional[bool] = ..., stored_values: _Optional[bool] = ..., database: _Optional[int] = ..., all_databases: _Optional[bool] = ...) -> None: ...
+    allow_torn: bool
+    def __init__(self, prefix: _Optional[bytes] = ..., page_token: _Optional[bytes] = ..., keys_only: _Optional[bool] = ..., stored_values: _Optional[bool] = ..., database: _Optional[int] = ..., all_databases: _Optional[bool] = ..., allow_torn: _Optional[bool] = ...) -> None: ...
 
 class RegisterScanResponse(_message.Message):
     __slots__ = ("entries", "page_token", "partitions_done", "partitions_total")
@@ -473,16 +475,18 @@ class RegisterScanResponse(_message.Message):
     def __init__(self, entries: _Optional[_Iterable[_Union[RegisterEntry, _Mapping]]] = ..., page_token: _Optional[bytes] = ..., partitions_done: _Optional[int] = ..., partitions_total: _Optional[int] = ...) -> None: ...
 
 class RegisterScanPage(_message.Message):
-    __slots__ = ("page_token", "changed_groups", "split_partitions", "is_inside_snapshot")
+    __slots__ = ("page_token", "changed_groups", "split_partitions", "is_inside_snapshot", "has_closed")
     PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     CHANGED_GROUPS_FIELD_NUMBER: _ClassVar[int]
     SPLIT_PARTITIONS_FIELD_NUMBER: _ClassVar[int]
     IS_INSIDE_SNAPSHOT_FIELD_NUMBER: _ClassVar[int]
+    HAS_CLOSED_FIELD_NUMBER: _ClassVar[int]
     page_token: bytes
     changed_groups: _containers.RepeatedScalarFieldContainer[bytes]
     split_partitions: int
     is_inside_snapshot: bool
-    def __init__(self, page_token: _Optional[bytes] = ..., changed_groups: _Optional[_Iterable[bytes]] = ..., split_partitions: _Optional[int] = ..., is_inside_snapshot: _Optional[bool] = ...) -> None: ...
+    has_closed: bool
+    def __init__(self, page_token: _Optional[bytes] = ..., changed_groups: _Optional[_Iterable[bytes]] = ..., split_partitions: _Optional[int] = ..., is_inside_snapshot: _Optional[bool] = ..., has_closed: _Optional[bool] = ...) -> None: ...
 
 class RegisterEntry(_message.Message):
     __slots__ = ("key", "value", "version", "expires_ms", "type", "database")
@@ -876,20 +880,22 @@ class TransactResult(_message.Message):
     def __init__(self, state: _Optional[_Union[RegisterState, _Mapping]] = ..., condition_failed: _Optional[bool] = ..., deleted: _Optional[bool] = ..., deleted_items: _Optional[int] = ...) -> None: ...
 
 class RegisterGroupLoadRequest(_message.Message):
-    __slots__ = ("registers", "group", "sort_prefixes", "missing_only", "close", "reopen")
+    __slots__ = ("registers", "group", "sort_prefixes", "missing_only", "close", "reopen", "owner")
     REGISTERS_FIELD_NUMBER: _ClassVar[int]
     GROUP_FIELD_NUMBER: _ClassVar[int]
     SORT_PREFIXES_FIELD_NUMBER: _ClassVar[int]
     MISSING_ONLY_FIELD_NUMBER: _ClassVar[int]
     CLOSE_FIELD_NUMBER: _ClassVar[int]
     REOPEN_FIELD_NUMBER: _ClassVar[int]
+    OWNER_FIELD_NUMBER: _ClassVar[int]
     registers: _containers.RepeatedCompositeFieldContainer[RegisterLoadRequest]
     group: bytes
     sort_prefixes: _containers.RepeatedScalarFieldContainer[bytes]
     missing_only: bool
     close: bytes
     reopen: bytes
-    def __init__(self, registers: _Optional[_Iterable[_Union[RegisterLoadRequest, _Mapping]]] = ..., group: _Optional[bytes] = ..., sort_prefixes: _Optional[_Iterable[bytes]] = ..., missing_only: _Optional[bool] = ..., close: _Optional[bytes] = ..., reopen: _Optional[bytes] = ...) -> None: ...
+    owner: int
+    def __init__(self, registers: _Optional[_Iterable[_Union[RegisterLoadRequest, _Mapping]]] = ..., group: _Optional[bytes] = ..., sort_prefixes: _Optional[_Iterable[bytes]] = ..., missing_only: _Optional[bool] = ..., close: _Optional[bytes] = ..., reopen: _Optional[bytes] = ..., owner: _Optional[int] = ...) -> None: ...
 
 class RegisterGroupLoadResponse(_message.Message):
     __slots__ = ("succeeded", "written", "deleted")

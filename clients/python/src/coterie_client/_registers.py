@@ -176,9 +176,13 @@ class RegisterOperations:
         timeout: Duration | None,
         *,
         keys_only: bool,
+        snapshot: bool,
     ) -> Steps[methods.Page[RegisterEntry]]:
         request = proto.RegisterScanRequest(
-            prefix=arguments.data("prefix", prefix), page_token=token, keys_only=keys_only
+            prefix=arguments.data("prefix", prefix),
+            page_token=token,
+            keys_only=keys_only,
+            allow_torn=not snapshot,
         )
         call = self.call(self.timeout(timeout))
         return call.page(methods.scan_registers(request, stream), request, stream)

@@ -171,12 +171,23 @@ class Registers(RegisterCalls):
         return RegisterGroup(self._client, name)
 
     def scan(
-        self, prefix: Data = b"", *, keys_only: bool = False, timeout: Duration | None = None
+        self,
+        prefix: Data = b"",
+        *,
+        keys_only: bool = False,
+        snapshot: bool = True,
+        timeout: Duration | None = None,
     ) -> Iterator[RegisterEntry]:
-        """Yields the registers with this prefix, unsorted. A scan is not linearizable."""
+        """Yields the registers with this prefix, unsorted. A scan is not linearizable.
+
+        It shows each group and hash tag at one instant, or raises RefusedError. With
+        `snapshot=False`, it goes on instead.
+        """
         page = self._operations.scan_page
         return self._client._pages(
-            lambda stream, token: page(stream, prefix, token, timeout, keys_only=keys_only)
+            lambda stream, token: page(
+                stream, prefix, token, timeout, keys_only=keys_only, snapshot=snapshot
+            )
         )
 
 
@@ -272,7 +283,7 @@ class RegisterGroup(RegisterCalls):
 
         It takes the bounds, `reverse`, `keys_only` and `page_token` of `Group.query`. All items are
         those of one instant. If that snapshot is lost, for example because the loop pauses for a
-        minute, and later items have changed, it raises RefusedError with the reason GROUP_CHANGED.
+        minute, and items may have changed, it raises RefusedError with the reason GROUP_CHANGED.
         With `snapshot=False`, it issues one GroupChangedWarning and continues.
         """
         return RegisterQuery(self._client, self._operations.query(limit, options))

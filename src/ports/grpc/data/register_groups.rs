@@ -247,7 +247,7 @@ fn check_roles(grant: &Grant, steps: &Steps) -> Result<(), Status> {
     }
     for (_, range) in &steps.ranges {
         match range.step.action {
-            RangeAction::Delete | RangeAction::Close | RangeAction::Reopen => {
+            RangeAction::Delete | RangeAction::Close(_) | RangeAction::Reopen(_) => {
                 grant.write(&range.name_prefix)?;
             }
             RangeAction::Require(_) | RangeAction::RequireNoOthers => {

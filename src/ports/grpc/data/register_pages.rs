@@ -50,6 +50,9 @@ pub(super) async fn read(
     }
     let mut page = check(first)?;
     let (mut since, is_same_instant) = Since::add(earlier, &query, &page);
+    // A new snapshot does not undo the loss of an earlier one.
+    let is_same_instant =
+        is_same_instant && !(message.allow_torn && earlier.is_some_and(Since::is_torn));
     // It joins pages by their own version, even if the group has changed since an earlier call.
     let mut own = Since::add(None, &query, &page).0;
     while let Some(rest) = rest_of(&query, &page).filter(|_| !budget.is_spent()) {

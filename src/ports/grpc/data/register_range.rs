@@ -50,10 +50,12 @@ impl Since {
         (Self { group_version, expiry }, true)
     }
 
+    pub(super) fn is_torn(self) -> bool {
+        self.group_version == 0
+    }
+
     fn holds_at(self, instant: &PageInstant) -> bool {
-        self.group_version != 0
-            && self.group_version == instant.group_version
-            && instant.time < self.expiry
+        !self.is_torn() && self.group_version == instant.group_version && instant.time < self.expiry
     }
 
     /// Takes it off the front of a token. `None` for the empty token of a first page.
@@ -67,7 +69,7 @@ impl Since {
 
     /// Puts it in front of a token. The default leaves the token as it is.
     pub(super) fn put(self, token: Bytes) -> Bytes {
-        if self.group_version == 0 {
+        if self.is_torn() {
             return token;
         }
         let mut out = vec![SINCE];

@@ -327,7 +327,8 @@ fn scope(message: &proto::RegisterScanRequest) -> Result<Scope, Status> {
         fields.refuse::<()>("all_databases", "it excludes a prefix and a database".to_owned());
         return Err(fields.into_status());
     }
-    Ok(Scope::Registers((!message.all_databases).then_some(message.database)))
+    let database = (!message.all_databases).then_some(message.database);
+    Ok(Scope::Registers { database, allows_torn: message.allow_torn })
 }
 
 pub(super) fn state(answer: Answer) -> RegisterState {

@@ -154,13 +154,18 @@ pub(super) fn parse_load(
         missing_only,
         close,
         reopen,
+        owner,
     } = message;
     let (mut fields, mut parsed) = (Fields::default(), Steps::default());
     let is_alone = registers.is_empty() && sort_prefixes.is_empty();
     match (close, reopen) {
         (None, None) => {}
-        (Some(name), None) if is_alone => return on_unit(&name, "close", RangeAction::Close),
-        (None, Some(name)) if is_alone => return on_unit(&name, "reopen", RangeAction::Reopen),
+        (Some(name), None) if is_alone => {
+            return on_unit(&name, "close", RangeAction::Close(owner));
+        }
+        (None, Some(name)) if is_alone => {
+            return on_unit(&name, "reopen", RangeAction::Reopen(owner));
+        }
         (_, _) => {
             fields.refuse::<()>("close", "set close or reopen, and no other field".to_owned());
             return Err(fields.into_status());

@@ -5,12 +5,10 @@
 
 use smallvec::SmallVec;
 
-use super::journal::Journal;
 use super::key::RegisterKey;
 use super::operation::Operation;
 use super::place::PlaceId;
 use super::program::{Effort, Interpreter, Output, Program, Step, Time};
-use super::range::Ranges;
 use super::result::{Answer, Refusal, RegisterError, RegisterResult, Status};
 use super::state::{Ballot, RegisterState, Value};
 use super::transaction::Transaction;
@@ -217,20 +215,10 @@ impl Evaluation {
         interpreter: Interpreter,
         effort: Effort,
     ) -> Result<Option<Answer>, RegisterError> {
-        let (keys, closed) = (transaction.keys(), &mut self.workspace().closed);
-        let closes = transaction.ranges().and_then(Ranges::closes);
-        if let Some((closes, unit)) = closes.zip(transaction.key().unit()) {
-            closed.retain(|it| *it != unit);
-            if closes && closed.len() >= Journal::CLOSED_MAX {
-                return Err(RegisterError::TooLarge);
-            }
-            closed.extend(closes.then_some(unit));
-        } else if keys.iter().chain([transaction.key()]).any(|key| key.is_in(closed)) {
-            return Err(RegisterError::Restoring);
-        }
+        let (keys, is_on_unit) = (transaction.keys(), self.workspace().pass_closed(transaction)?);
         let mut states = self.workspace().states(keys);
         let mut ranges = transaction.evaluate_ranges(self.workspace());
-        if closes.is_none() && self.is_time_unknown && self.meets_ttl(transaction, &states) {
+        if !is_on_unit && self.is_time_unknown && self.meets_ttl(transaction, &states) {
             return Err(RegisterError::NotStarted(Refusal::UncertainClock));
         }
         Transaction::admit(states.iter().map(RegisterState::size).sum(), allowance)?;
@@ -239,7 +227,7 @@ impl Evaluation {
         let evaluated =
             transaction.evaluate((&states, &mut ranges), stamp, self.time, interpreter, effort);
         let Some(Output { step: steps, bytes, extras }) = evaluated else { return Ok(None) };
-        let mut status = if closes.is_some() { Status::Changed } else { Status::Unchanged };
+        let mut status = if is_on_unit { Status::Changed } else { Status::Unchanged };
         let mut changes = Vec::new();
         for (index, step) in steps.into_iter().enumerate() {
             let is_relative = matches!(step, Step::Store(_));

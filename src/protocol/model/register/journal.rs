@@ -6,7 +6,7 @@
 //!   value    entry...
 //!   entry    key ‖ version (8) ‖ 0 (a tombstone)
 //!            key ‖ version (8) ‖ 1 ‖ type (1) ‖ expiry, or 0 ‖ margin (4) ‖ value
-//!            key ‖ zero (8) ‖ 2 (a closed unit)
+//!            key ‖ owner (8) ‖ 2 (a closed unit)
 //! ```
 //!
 //! It also lists the *closed* [units](RegisterKey::unit), which a restore is writing in several steps. Every
@@ -31,7 +31,23 @@ const CLOSED: u8 = 2;
 pub struct Journal {
     /// An entry replaces a state only if its `changed` is higher.
     pub entries: Vec<(RegisterKey, RegisterState)>,
-    pub closed: Vec<RegisterKey>,
+    pub closed: Vec<ClosedUnit>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClosedUnit {
+    pub unit: RegisterKey,
+    /// Identifies the restore that has closed it. Another one would leave it half written.
+    pub owner: u64,
+}
+
+impl ClosedUnit {
+    /// The owner that may take over from any other, because it replaces the whole unit.
+    pub const ANY_OWNER: u64 = 0;
+
+    pub(crate) fn any_has(closed: &[Self], key: &RegisterKey) -> bool {
+        !closed.is_empty() && key.unit().is_some_and(|unit| closed.iter().any(|it| it.unit == unit))
+    }
 }
 
 impl Journal {
@@ -52,7 +68,7 @@ impl Journal {
             match r.u8()? {
                 TOMBSTONE => journal.entries.push((key, state(None))),
                 VALUE => journal.entries.push((key, state(Some(decode_value(&mut r)?)))),
-                CLOSED => journal.closed.push(key),
+                CLOSED => journal.closed.push(ClosedUnit { unit: key, owner: version.0 }),
                 _ => return Err(DecodeError::Malformed("journal entry")),
             }
         }
@@ -71,9 +87,9 @@ impl Journal {
                 out.bytes(&value.bytes);
             }
         }
-        for unit in &self.closed {
+        for ClosedUnit { unit, owner } in &self.closed {
             out.bytes(unit.stored().bytes());
-            out.put_u64_le(0);
+            out.put_u64_le(*owner);
             out.put_u8(CLOSED);
         }
     }
@@ -131,7 +147,8 @@ mod tests {
 
     #[test]
     fn a_journal_comes_back_from_its_record() {
-        let closing = |it| Journal { closed: vec![RegisterKey::new(b"g{g}").unwrap()], ..it };
+        let closed = ClosedUnit { unit: RegisterKey::new(b"g{g}").unwrap(), owner: 7 };
+        let closing = |it| Journal { closed: vec![closed.clone()], ..it };
         let (empty, full) = (journal(&[]), journal(&[Some("a"), None, Some("")]));
         for journal in [empty.clone(), full.clone(), closing(empty), closing(full)] {
             assert_eq!(Journal::of(&journal.to_commit(Stamp(9))), Ok(journal.clone()));

@@ -116,10 +116,6 @@ impl RegisterKey {
         Self::new(&register_item::unit_name(tag, is_item))
     }
 
-    pub(crate) fn is_in(&self, units: &[Self]) -> bool {
-        !units.is_empty() && self.unit().is_some_and(|unit| units.contains(&unit))
-    }
-
     pub fn own_slot(&self) -> u32 {
         Self::slot(&self.0.bytes()[1..])
     }

@@ -28,7 +28,7 @@ pub(crate) use self::collection::encode_elements;
 pub(crate) use self::collection::{Kind, element_bytes};
 pub use self::evaluation::Job;
 pub(crate) use self::evaluation::{Evaluation, Queued, Stamps};
-pub use self::journal::Journal;
+pub use self::journal::{ClosedUnit, Journal};
 pub use self::key::RegisterKey;
 pub(crate) use self::key::belongs_to;
 pub use self::mark::{Mark, is_one_instant};

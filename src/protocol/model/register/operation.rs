@@ -90,7 +90,7 @@ impl Operation {
     pub(crate) fn is_new(&self) -> bool {
         match self {
             Self::Query(query) => query.hold.is_some(),
-            Self::Transact(transaction) => transaction.ranges().and_then(Ranges::closes).is_some(),
+            Self::Transact(transaction) => transaction.ranges().and_then(Ranges::on_unit).is_some(),
             Self::Get | Self::Watch { .. } | Self::Write(..) | Self::Run(_) | Self::Fence(_) => {
                 false
             }

@@ -133,7 +133,8 @@ impl Form {
     /// A page takes no further register once it has this many bytes.
     pub(crate) fn bytes_max(self) -> usize {
         match self {
-            Self::Basic | Self::Page | Self::Kept => PAGE_BYTES,
+            Self::Kept => PAGE_BYTES / 4,
+            Self::Basic | Self::Page => PAGE_BYTES,
             Self::LargePage | Self::Stored => TurnLimit::BYTES_MAX,
         }
     }
@@ -166,6 +167,11 @@ impl Query {
     /// The snapshot that it continues.
     pub fn snapshot(&self) -> Option<SnapshotId> {
         self.hold.as_ref()?.id
+    }
+
+    /// Its hold, if it asks only for kept states.
+    pub(crate) fn hold_of_scan(&self) -> Option<&Hold> {
+        self.hold.as_ref().filter(|_| self.form == Form::Kept)
     }
 
     /// A page ends after this many items, or after as many tombstones that had to be loaded.

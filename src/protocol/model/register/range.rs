@@ -43,8 +43,9 @@ pub enum RangeAction {
     /// Deletes the items that the transaction does not write.
     Delete,
     /// Closes the group's [unit](RegisterKey::unit) to all requests but those of a restore. It ignores the range.
-    Close,
-    Reopen,
+    /// The number is the [owner](super::ClosedUnit).
+    Close(u64),
+    Reopen(u64),
 }
 
 /// What the range steps of a transaction find.
@@ -72,11 +73,11 @@ impl SortRange {
 
 impl RangeAction {
     pub fn reads_range(self) -> bool {
-        !matches!(self, Self::Close | Self::Reopen)
+        !matches!(self, Self::Close(_) | Self::Reopen(_))
     }
 
     pub fn is_write(self) -> bool {
-        matches!(self, Self::Delete | Self::Close | Self::Reopen)
+        matches!(self, Self::Delete | Self::Close(_) | Self::Reopen(_))
     }
 }
 
@@ -88,10 +89,9 @@ impl Ranges {
         step.range.stored(self.group.stored().bytes())
     }
 
-    /// Whether it leaves its unit closed. `None` if it has no such step.
-    pub(super) fn closes(&self) -> Option<bool> {
-        let mut actions = self.steps.iter().map(|step| step.action);
-        actions.rfind(|it| !it.reads_range()).map(|it| it == RangeAction::Close)
+    /// Its step that closes or reopens a unit, if any.
+    pub(super) fn on_unit(&self) -> Option<RangeAction> {
+        self.steps.iter().map(|step| step.action).find(|it| !it.reads_range())
     }
 
     /// `states` must have every register of the ranges.
@@ -115,7 +115,7 @@ impl Ranges {
                         == expected
                 }
                 RangeAction::RequireNoOthers => others.next().is_none(),
-                RangeAction::Close | RangeAction::Reopen => true,
+                RangeAction::Close(_) | RangeAction::Reopen(_) => true,
                 RangeAction::Delete => {
                     let count = others.filter(|&key| results.deleted.insert(key.clone())).count();
                     let status = if count == 0 { Status::Unchanged } else { Status::Changed };

@@ -19,7 +19,7 @@ use std::ops::Range;
 
 use bytes::{BufMut as _, Bytes};
 
-use super::journal::Journal;
+use super::journal::{ClosedUnit, Journal};
 use super::key::RegisterKey;
 use super::state::RegisterState;
 use crate::base::types::{Key, RoundNumber, Stamp, Wall};
@@ -143,7 +143,7 @@ impl KeptPage {
         let is_doubtful = |(key, changed): &(RegisterKey, Stamp)| {
             let may_have_changed = self.has_collected || *changed > self.id.stamp;
             may_have_changed && (self.has_transactions || key.tag().is_some())
-                || key.is_in(&self.kept.closed)
+                || ClosedUnit::any_has(&self.kept.closed, key)
         };
         let changes = entries.iter().filter_map(|(key, record)| {
             Some((RegisterKey::from_stored(key.clone())?, RegisterState::of(record).changed))
@@ -240,7 +240,7 @@ mod tests {
     #[test]
     fn the_items_of_a_half_restored_group_are_doubtful() {
         let mut page = page(10, &[]);
-        page.kept.closed.push(key("g{g}"));
+        page.kept.closed.push(ClosedUnit { unit: key("g{g}"), owner: 0 });
         assert_eq!(rewind(&page, &[("g{g}a", 1), ("h{h}a", 1), ("{g}a", 1)]).1, [key("g{g}a")]);
     }
 }

@@ -73,7 +73,7 @@ impl Transaction {
             && ranges.steps.len() <= Ranges::STEPS_MAX
             && (ranges.steps.is_empty() || ranges.group.tag().is_some());
         // It could otherwise fail, and would have to leave its unit as it was.
-        let fits = fits && (ranges.closes().is_none() || keys.len() + ranges.steps.len() == 1);
+        let fits = fits && (ranges.on_unit().is_none() || keys.len() + ranges.steps.len() == 1);
         let (body, ranges) = (TransactionBody::Steps(steps), Some(Box::new(ranges)));
         Some(Self { keys, body, ranges }).filter(|it| fits && it.is_valid())
     }

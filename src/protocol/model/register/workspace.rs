@@ -2,9 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::journal::Journal;
+use super::journal::{ClosedUnit, Journal};
 use super::key::RegisterKey;
+use super::range::{RangeAction, Ranges};
+use super::result::{Refusal, RegisterError};
 use super::state::RegisterState;
+use super::transaction::Transaction;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Workspace {
@@ -12,7 +15,7 @@ pub(crate) struct Workspace {
     /// The first state of each register that has changed.
     replaced: BTreeMap<RegisterKey, RegisterState>,
     /// The units that are closed for a restore.
-    pub(super) closed: Vec<RegisterKey>,
+    closed: Vec<ClosedUnit>,
     /// The registers whose expiry a transaction has set as a TTL.
     new_ttls: BTreeSet<RegisterKey>,
     /// The size of all keys and values that were stored, including those that were replaced again.
@@ -22,7 +25,7 @@ pub(crate) struct Workspace {
 impl Workspace {
     pub(crate) fn new(
         states: BTreeMap<RegisterKey, RegisterState>,
-        closed: Vec<RegisterKey>,
+        closed: Vec<ClosedUnit>,
     ) -> Self {
         Self { states, closed, ..Self::default() }
     }
@@ -39,6 +42,30 @@ impl Workspace {
 
     pub(crate) fn into_new_ttls(self) -> BTreeSet<RegisterKey> {
         self.new_ttls
+    }
+
+    /// Refuses a transaction on a closed unit, unless it closes or reopens that for its owner. Returns whether it does.
+    pub(super) fn pass_closed(&mut self, transaction: &Transaction) -> Result<bool, RegisterError> {
+        let action = transaction.ranges().and_then(Ranges::on_unit);
+        let (Some(RangeAction::Close(owner) | RangeAction::Reopen(owner)), Some(unit)) =
+            (action, action.and_then(|_| transaction.key().unit()))
+        else {
+            let mut keys = transaction.keys().iter().chain([transaction.key()]);
+            let is_closed = keys.any(|key| ClosedUnit::any_has(&self.closed, key));
+            return if is_closed { Err(RegisterError::Restoring) } else { Ok(false) };
+        };
+        let is_foreign = |it: &ClosedUnit| it.unit == unit && it.owner != owner;
+        if owner != ClosedUnit::ANY_OWNER && self.closed.iter().any(is_foreign) {
+            return Err(RegisterError::Restoring);
+        }
+        self.closed.retain(|it| it.unit != unit);
+        if action == Some(RangeAction::Close(owner)) {
+            if self.closed.len() >= Journal::CLOSED_MAX {
+                return Err(RegisterError::NotStarted(Refusal::Overloaded));
+            }
+            self.closed.push(ClosedUnit { unit, owner });
+        }
+        Ok(true)
     }
 
     /// All of the keys must have been loaded.

@@ -185,8 +185,10 @@ fn encode_range_step(RangeStep { range, action }: &RangeStep, out: &mut impl Wri
         }
         RangeAction::RequireNoOthers => out.put_u8(1),
         RangeAction::Delete => out.put_u8(2),
-        RangeAction::Close => out.put_u8(3),
-        RangeAction::Reopen => out.put_u8(4),
+        RangeAction::Close(owner) | RangeAction::Reopen(owner) => {
+            out.put_u8(if *action == RangeAction::Close(*owner) { 3 } else { 4 });
+            out.put_u64_le(*owner);
+        }
     }
 }
 
@@ -196,8 +198,8 @@ fn decode_range_step(r: &mut Reader) -> Result<RangeStep, DecodeError> {
         0 => RangeAction::Require(r.u128()?),
         1 => RangeAction::RequireNoOthers,
         2 => RangeAction::Delete,
-        3 => RangeAction::Close,
-        4 => RangeAction::Reopen,
+        3 => RangeAction::Close(r.u64()?),
+        4 => RangeAction::Reopen(r.u64()?),
         _ => return Err(DecodeError::Malformed("range step")),
     };
     Ok(RangeStep { range, action })

@@ -15,7 +15,7 @@ use super::lister::{Asking, Finality, Lister};
 use super::reader::{Answering, Reader, query_of};
 use super::round::Round;
 use super::shared::{Finished, Lost, Results};
-use super::snapshots::{Beginning, Snapshots};
+use super::snapshots::{OfTerm, Snapshots};
 use super::turn_memory::TurnMemory;
 use crate::base::collections::{ColdSort as _, SmallMap};
 use crate::base::types::Partition;
@@ -80,19 +80,18 @@ impl Loading {
     ) {
         let Operation::Transact(transaction) = &mut request.operation else {
             let (query, partition) = (query_of(&request), route.partition);
-            let mut since = None;
-            if let Some(Hold { id: Some(id), keys, .. }) = &query.hold {
-                let at = Beginning { partition, stamps: term.stamps, closed: &memory.restoring };
-                since = Some(term.snapshots.resume(*id, keys, at, env));
-            }
-            let mut scan = query.scan(&key);
-            if query.form == Form::Kept {
-                scan.keys = Range::default();
-            }
-            let lister = match query.snapshot() {
+            let (scan, mut since) = (query.scan(&key), None);
+            let lister = match &query.hold {
+                _ if query.form == Form::Kept => {
+                    self.lister_of(RangeScan { keys: Range::default(), ..scan }, true)
+                }
                 // It adds the names of its kept states. A tombstone can show a change in its gap.
-                Some(id) => self.push_lister(Lister::new(scan, since == Some(id.stamp))),
-                None => self.lister_of(scan, true),
+                Some(Hold { id: Some(id), keys, .. }) => {
+                    let at = &mut OfTerm { partition, stamps: term.stamps, memory };
+                    since = Some(term.snapshots.resume(*id, keys, at, env));
+                    self.push_lister(Lister::new(scan, since == Some(id.stamp)))
+                }
+                Some(_) | None => self.lister_of(scan, true),
             };
             let hold = HOLD_TIMEOUTS * env.config.tuning.replica_timeout;
             let hurry_at = env.now.mono.after_micros(hold);
@@ -198,12 +197,12 @@ impl Loading {
 
     /// Keeps the tombstones in the ranges of transactions from filling the memory. A page of a query is bounded.
     fn drop_deleted(&mut self) {
-        let Self { transactions, states, listers, ranges, readers, .. } = self;
+        let Self { transactions, states, listers, ranges, .. } = self;
         ranges.iter().for_each(|(_, lister)| listers[*lister].drop_deleted(states));
-        if readers.is_empty() && states.len() > 2 * TurnLimit::ITEMS_MAX {
+        if !ranges.is_empty() && states.len() > 2 * TurnLimit::ITEMS_MAX {
             let named = transactions.iter().flat_map(|(_, request)| keys_of(request));
-            let markers = listers.iter().filter_map(|lister| lister.listing.keys.last());
-            let mut needed: Vec<_> = named.chain(markers).collect();
+            let listed = listers.iter().flat_map(|lister| &lister.listing.keys);
+            let mut needed: Vec<_> = named.chain(listed).collect();
             needed.cold_sort();
             states.retain(|key, state| state.value.is_some() || needed.binary_search(&key).is_ok());
         }
@@ -279,9 +278,15 @@ impl Planner<'_> {
         let (query, snapshot) =
             (reader.query(), reader.snapshot(self.route.partition, self.snapshots)?);
         // Two quorums can list different unfinished creates, and all pages of a turn must show the same ones.
-        lister.include(self.states.keys());
+        lister.include(self.states.iter().filter(|it| it.1.value.is_some()).map(|it| it.0));
         if let Some(snapshot) = snapshot {
-            let kept: Vec<_> = snapshot.states(lister.reach()).map(|it| it.0).collect();
+            // So many of them fill the page.
+            let (kept, count) =
+                (snapshot.states(lister.reach()).map(|it| it.0), query.items_max() + 1);
+            let kept: Vec<_> = match query.direction {
+                Direction::Forward => kept.take(count).collect(),
+                Direction::Backward => kept.rev().take(count).collect(),
+            };
             lister.include(kept.iter());
         }
         let loaded = Loaded { present: self.states, kept: snapshot.map(|it| &it.kept) };
@@ -362,7 +367,7 @@ fn scans(transaction: &Transaction, env: &Env) -> Vec<RangeScan> {
             RangeAction::RequireNoOthers | RangeAction::Delete => {
                 SeededDefect::DeletedRangeNotListed
             }
-            RangeAction::Close | RangeAction::Reopen => return true,
+            RangeAction::Close(_) | RangeAction::Reopen(_) => return true,
         })
     };
     // One item more than a turn reads shows that the range is too large.

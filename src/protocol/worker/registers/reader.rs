@@ -2,16 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
-
 use super::batch::{Proposing, Queued, time};
 use super::lister::Lister;
-use super::snapshots::{Beginning, Snapshot, Snapshots};
+use super::snapshots::{OfTerm, Snapshot, Snapshots};
 use super::turn_memory::TurnMemory;
 use crate::base::types::{Mono, Partition, Stamp};
 use crate::protocol::model::register::{
-    Answer, Form, Hold, KeptPage, Loaded, Operation, PageInstant, Query, Refusal, RegisterError,
-    RegisterKey, RegisterResult, RegisterState, SnapshotId, Status,
+    Answer, ClosedUnit, Form, Hold, Loaded, Operation, PageInstant, Query, Refusal, RegisterError,
+    RegisterKey, RegisterResult, RegisterState, Status,
 };
 use crate::protocol::worker::continuation::OpId;
 use crate::protocol::worker::services::Context;
@@ -24,7 +22,7 @@ pub struct Reader {
     /// The position of its lister.
     pub lister: usize,
     pub hurry_at: Mono,
-    /// If it continues a snapshot, the stamp since which that has kept states.
+    /// If it reads a later page of a snapshot, the stamp since which that has kept states.
     pub since: Option<Stamp>,
 }
 
@@ -47,9 +45,12 @@ impl Reader {
         partition: Partition,
         snapshots: &'a Snapshots,
     ) -> Result<Option<&'a Snapshot>, RegisterError> {
-        let Some(Hold { id: Some(id), keys, .. }) = &self.query().hold else { return Ok(None) };
+        let (Some(Hold { id: Some(id), keys, .. }), Some(since)) = (&self.query().hold, self.since)
+        else {
+            return Ok(None);
+        };
         let found = snapshots.get(partition, *id);
-        let found = found.filter(|it| Some(it.kept.since) == self.since && it.covers(keys));
+        let found = found.filter(|it| it.kept.since == since && it.covers(keys));
         found.map(Some).ok_or(RegisterError::NotStarted(Refusal::Stale))
     }
 
@@ -68,55 +69,28 @@ impl Reader {
     pub fn result(
         &self,
         lister: &Lister,
-        with: &mut Answering<'_, '_>,
+        Answering { partition, states, term, memory }: &mut Answering<'_, '_>,
         cx: &mut Context,
     ) -> RegisterResult {
-        let Answering { partition, states, term, memory } = with;
-        let (partition, query) = (*partition, self.query());
-        let is_plain = matches!(query.form, Form::Basic | Form::Page | Form::LargePage);
-        if is_plain && query.snapshot().is_none() && self.key.is_in(&memory.restoring) {
+        let (partition, query, allowance) = (*partition, self.query(), self.request.allowance);
+        let at = &mut OfTerm { partition, stamps: term.stamps, memory };
+        if let Some(hold) = query.hold_of_scan() {
+            return term.snapshots.answer_scan((&self.key, query, hold), allowance, at, cx);
+        }
+        // A later page shows an instant at which the group was open.
+        let is_checked = query.form != Form::Stored && query.snapshot().is_none();
+        if is_checked && ClosedUnit::any_has(&memory.restoring, &self.key) {
             return Err(RegisterError::Restoring);
         }
-        let id = query.snapshot().or_else(|| {
-            let at = Beginning { partition, stamps: term.stamps, closed: &memory.restoring };
-            Some(term.snapshots.open(self.opens(lister, states)?.keys.clone(), at, cx))
-        });
-        let result = if query.form == Form::Kept {
-            self.kept_page(id.and_then(|id| with.term.snapshots.get(partition, id)), with, cx)
-        } else {
-            self.page(lister, id, with, cx)
-        };
-        let result = result.and_then(|(output, goes_on)| {
-            self.request.allowance.check(output.len())?;
-            Ok((output, goes_on))
-        });
-        let is_needed = match &result {
-            Ok((_, goes_on)) => *goes_on,
-            // The request will be repeated.
-            Err(error) => matches!(error, RegisterError::NotStarted(_)) && self.since.is_some(),
-        };
-        id.filter(|_| !is_needed)
-            .into_iter()
-            .for_each(|id| with.term.snapshots.close(partition, id));
-        Ok(Answer::with_output(Status::Unchanged, 0, result?.0))
-    }
-
-    /// Also returns whether the reader goes on.
-    fn page(
-        &self,
-        lister: &Lister,
-        id: Option<SnapshotId>,
-        Answering { partition, states, term, memory }: &mut Answering<'_, '_>,
-        cx: &Context,
-    ) -> Result<(Bytes, bool), RegisterError> {
-        let (query, time, listing) = (self.query(), time(&cx.env).latest, &lister.listing);
-        let snapshot = self.snapshot(*partition, term.snapshots)?;
+        let (time, listing) = (time(&cx.env).latest, &lister.listing);
+        let snapshot = self.snapshot(partition, term.snapshots)?;
         let loaded = Loaded { present: states, kept: snapshot.map(|it| &it.kept) };
         let coverage = query.coverage(listing, loaded);
-        if let Some((snapshot, id)) = snapshot.zip(id) {
+        if let Some((snapshot, id)) = snapshot.zip(query.snapshot()) {
             let mut covered =
                 listing.keys[..coverage.records].iter().filter_map(|it| loaded.get(it));
-            if snapshot.has_collected(*partition, cx) || covered.any(|it| it.changed > id.stamp) {
+            if snapshot.has_collected(partition, cx) || covered.any(|it| it.changed > id.stamp) {
+                term.snapshots.close(partition, id);
                 return Err(RegisterError::SnapshotLost);
             }
         }
@@ -125,37 +99,29 @@ impl Reader {
         if cx.env.expiry_clock().is_unknown() && has_ttls {
             return Err(RegisterError::NotStarted(Refusal::UncertainClock));
         }
+        let hold = query.hold.as_ref().filter(|_| coverage.goes_on);
+        let opened = hold
+            .filter(|it| it.id.is_none())
+            .map(|it| term.snapshots.open(it.keys.clone(), at, cx));
         if query.form != Form::Basic {
             if page.last.is_some() {
                 memory.versions.watch(&self.key, term.stamps);
             }
             page.instant = Some(PageInstant {
-                group_version: if snapshot.is_some() { 0 } else { memory.versions.of(&self.key) },
+                group_version: if self.since.is_some() { 0 } else { memory.versions.of(&self.key) },
                 time,
                 is_hurried: !coverage.is_finished,
-                snapshot: id.filter(|_| coverage.goes_on),
+                snapshot: hold.and_then(|it| it.id).or(opened),
             });
         }
-        Ok((page.encode(), coverage.goes_on))
-    }
-
-    fn kept_page(
-        &self,
-        snapshot: Option<&Snapshot>,
-        with: &Answering<'_, '_>,
-        cx: &Context,
-    ) -> Result<(Bytes, bool), RegisterError> {
-        self.snapshot(with.partition, with.term.snapshots)?;
-        let (query, stale) = (self.query(), RegisterError::NotStarted(Refusal::Stale));
-        let (snapshot, hold) = snapshot.zip(query.hold.as_ref()).ok_or(stale)?;
-        let keys = query.keys(&self.key);
-        let is_last = keys.end >= hold.keys.end;
-        let page = KeptPage {
-            has_collected: snapshot.has_collected(with.partition, cx),
-            has_transactions: with.memory.has_journal,
-            ..snapshot.page(keys, query.keys_only)
-        };
-        Ok((page.encode(), page.has_more || !is_last))
+        let output = page.encode();
+        let fits = allowance.check(output.len());
+        // A request that does not fit is repeated.
+        let unneeded =
+            if fits.is_ok() { query.snapshot().filter(|_| hold.is_none()) } else { opened };
+        unneeded.into_iter().for_each(|id| term.snapshots.close(partition, id));
+        fits?;
+        Ok(Answer::with_output(Status::Unchanged, 0, output))
     }
 }
 

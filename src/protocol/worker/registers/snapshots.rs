@@ -8,11 +8,14 @@ use std::ops::{Range, RangeInclusive};
 
 use bytes::Bytes;
 
+use super::turn_memory::TurnMemory;
 use crate::base::types::{Key, Mono, Partition, Stamp};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::register::{
-    Ballot, Form, Journal, Kept, KeptPage, RegisterKey, RegisterState, SnapshotId, Stamps,
+    Answer, Ballot, ClosedUnit, Form, Hold, Journal, Kept, KeptPage, Query, RegisterKey,
+    RegisterResult, RegisterState, SnapshotId, Stamps, Status,
 };
+use crate::protocol::wire::allowance::Allowance;
 use crate::protocol::worker::continuation::{RegisterTimer, Timer};
 use crate::protocol::worker::services::{Context, Env};
 
@@ -44,17 +47,17 @@ pub struct Snapshot {
     keys: Range<Bytes>,
     pub kept: Kept,
     /// The units that were closed for a restore when it began to keep states.
-    pub closed: Vec<RegisterKey>,
+    closed: Vec<ClosedUnit>,
     bytes: usize,
     began: Mono,
     used: Mono,
 }
 
-/// What a snapshot takes from its term when it begins.
-pub struct Beginning<'a> {
+/// What snapshots borrow from a term.
+pub struct OfTerm<'a> {
     pub partition: Partition,
     pub stamps: &'a mut Stamps,
-    pub closed: &'a [RegisterKey],
+    pub memory: &'a TurnMemory,
 }
 
 impl Snapshots {
@@ -64,10 +67,15 @@ impl Snapshots {
     }
 
     /// No transaction may be half applied, and no batch may be running in the range.
-    pub fn open(&mut self, keys: Range<Bytes>, at: Beginning<'_>, cx: &mut Context) -> SnapshotId {
+    pub fn open(
+        &mut self,
+        keys: Range<Bytes>,
+        at: &mut OfTerm<'_>,
+        cx: &mut Context,
+    ) -> SnapshotId {
         let (stamp, round) = (at.stamps.next(), cx.gc.own_round(at.partition));
         let id = SnapshotId { stamp, round, time: cx.env.expiry_clock().earliest(cx.env.now) };
-        self.insert(id, stamp, keys, &at, &mut cx.env);
+        self.insert(id, stamp, keys, at, &mut cx.env);
         id
     }
 
@@ -77,7 +85,7 @@ impl Snapshots {
         &mut self,
         id: SnapshotId,
         keys: &Range<Bytes>,
-        at: Beginning<'_>,
+        at: &mut OfTerm<'_>,
         env: &mut Env,
     ) -> Stamp {
         let found = self.open.get_mut(&(at.partition, id.stamp));
@@ -88,8 +96,49 @@ impl Snapshots {
         }
         let since =
             if env.has(SeededDefect::SnapshotGapIgnored) { id.stamp } else { at.stamps.next() };
-        self.insert(id, since, keys.clone(), &at, env);
+        self.insert(id, since, keys.clone(), at, env);
         since
+    }
+
+    /// Answers a scan with the first kept states in the range of its query. Only opening a snapshot needs a turn.
+    pub fn answer_scan(
+        &mut self,
+        (key, query, hold): (&RegisterKey, &Query, &Hold),
+        allowance: Allowance,
+        at: &mut OfTerm<'_>,
+        cx: &mut Context,
+    ) -> RegisterResult {
+        let id = match hold.id {
+            Some(id) => {
+                self.resume(id, &hold.keys, at, &mut cx.env);
+                id
+            }
+            None => self.open(hold.keys.clone(), at, cx),
+        };
+        let (snapshot, keys) = (&self.open[&(at.partition, id.stamp)], query.keys(key));
+        let is_last = keys.end >= hold.keys.end;
+        let (mut states, mut entries, mut bytes) =
+            (snapshot.states(keys).peekable(), Vec::new(), 0);
+        while let Some((key, state)) = states.next_if(|_| bytes < Form::Kept.bytes_max()) {
+            let mut state = state.clone();
+            state.value.iter_mut().filter(|_| query.keys_only).for_each(|it| it.bytes.clear());
+            bytes += key.stored().bytes().len() + state.size();
+            entries.push((key, state));
+        }
+        let page = KeptPage {
+            id,
+            since: snapshot.kept.since,
+            has_collected: snapshot.has_collected(at.partition, cx),
+            has_transactions: at.memory.has_journal,
+            kept: Journal { entries, closed: snapshot.closed.clone() },
+            has_more: { states }.next().is_some(),
+        };
+        let output = page.encode();
+        allowance.check(output.len())?;
+        if is_last && !page.has_more {
+            self.close(at.partition, id);
+        }
+        Ok(Answer::with_output(Status::Unchanged, 0, output))
     }
 
     pub fn get(&self, partition: Partition, id: SnapshotId) -> Option<&Snapshot> {
@@ -145,7 +194,7 @@ impl Snapshots {
         id: SnapshotId,
         since: Stamp,
         keys: Range<Bytes>,
-        at: &Beginning<'_>,
+        at: &OfTerm<'_>,
         env: &mut Env,
     ) {
         self.close(at.partition, id);
@@ -153,7 +202,7 @@ impl Snapshots {
             self.evict(|_| true);
         }
         let (kept, now) = (Kept { since, states: BTreeMap::new() }, env.now.mono);
-        let (keys, closed) = (copy_range(&keys), at.closed.to_vec());
+        let (keys, closed) = (copy_range(&keys), at.memory.restoring.clone());
         let snapshot = Snapshot { id, keys, kept, closed, bytes: 0, began: now, used: now };
         self.open.insert((at.partition, id.stamp), snapshot);
         self.arm(env);
@@ -196,30 +245,11 @@ impl Snapshot {
     pub fn states(
         &self,
         keys: Range<Bytes>,
-    ) -> impl Iterator<Item = (RegisterKey, &RegisterState)> {
+    ) -> impl DoubleEndedIterator<Item = (RegisterKey, &RegisterState)> {
         let states = self.kept.states.range(keys.start.clone()..keys.end.max(keys.start));
         states.filter_map(|(key, it)| {
             Some((RegisterKey::from_stored(Key::new(key.clone()).ok()?)?, it))
         })
-    }
-
-    /// The first kept states of a range. The caller adds what it knows of the partition.
-    pub fn page(&self, keys: Range<Bytes>, keys_only: bool) -> KeptPage {
-        let (mut states, mut entries, mut bytes) = (self.states(keys).peekable(), Vec::new(), 0);
-        while let Some((key, state)) = states.next_if(|_| bytes < Form::Kept.bytes_max() / 4) {
-            let mut state = state.clone();
-            state.value.iter_mut().filter(|_| keys_only).for_each(|it| it.bytes.clear());
-            bytes += key.stored().bytes().len() + state.size();
-            entries.push((key, state));
-        }
-        KeptPage {
-            id: self.id,
-            since: self.kept.since,
-            has_collected: false,
-            has_transactions: false,
-            kept: Journal { entries, closed: self.closed.clone() },
-            has_more: states.peek().is_some(),
-        }
     }
 
     /// Returns the bytes that it has added.

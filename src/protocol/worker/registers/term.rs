@@ -23,6 +23,7 @@ use super::reads::{Check, read_cached};
 use super::round::{Round, Tally};
 use super::settlement::Settlement;
 use super::shared::{Lost, Results, Shared, ended};
+use super::snapshots::OfTerm;
 use super::takeover::newest_journal;
 use super::turn::{Surroundings, Turn, TurnProgress};
 use super::turns::Turns;
@@ -30,7 +31,8 @@ use super::vacancy::Vacancy;
 use crate::base::types::{NodeId, RoundNumber};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::register::{
-    Access, Ballot, Claim, Job, PlaceId, Refusal, RegisterError, RegisterKey, RegisterResult,
+    Access, Ballot, Claim, Job, Operation, PlaceId, Refusal, RegisterError, RegisterKey,
+    RegisterResult,
 };
 use crate::protocol::wire::message::{CallId, Question, Vote};
 use crate::protocol::worker::continuation::OpId;
@@ -167,7 +169,17 @@ impl Term {
     ) {
         if request.operation.needs_turn() {
             self.try_to_settle(cx);
-            return self.turns.get_or_insert_default().push(key, op, request);
+            let turns = self.turns.get_or_insert_default();
+            if let (Operation::Query(query), Some(stamps)) = (&request.operation, &mut self.stamps)
+                && let Some(hold) = query.hold_of_scan().filter(|it| it.id.is_some())
+            {
+                let at =
+                    &mut OfTerm { partition: self.route.partition, stamps, memory: &turns.memory };
+                let result =
+                    shared.snapshots.answer_scan((key, query, hold), request.allowance, at, cx);
+                return self.confirm(op, &request, result, shared, cx);
+            }
+            return turns.push(key, op, request);
         }
         let stored_bytes = cx.store.cache.size_hint(self.route.partition, key.stored());
         if let Err(error) = request.admit(stored_bytes) {

@@ -2,14 +2,14 @@
 
 use super::deleted_runs::DeletedRuns;
 use super::group_versions::GroupVersions;
-use crate::protocol::model::register::RegisterKey;
+use crate::protocol::model::register::ClosedUnit;
 
 #[derive(Debug, Default)]
 pub struct TurnMemory {
     /// Whether a quorum has a journal, or will have one before the running turn commits.
     pub has_journal: bool,
     /// The units that the journal closes for a restore.
-    pub restoring: Vec<RegisterKey>,
+    pub restoring: Vec<ClosedUnit>,
     pub versions: GroupVersions,
     pub runs: DeletedRuns,
 }

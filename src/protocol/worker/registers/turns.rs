@@ -20,7 +20,8 @@ use crate::base::collections::InsertAll as _;
 use crate::base::types::{RoundNumber, TraceContext};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::register::{
-    Form, Journal, Operation, Refusal, RegisterError, RegisterKey, RegisterState, Transaction,
+    ClosedUnit, Form, Journal, Operation, Refusal, RegisterError, RegisterKey, RegisterState,
+    Transaction,
 };
 use crate::protocol::ring::zones::MinZones;
 use crate::protocol::worker::continuation::OpId;
@@ -45,14 +46,6 @@ struct Waiting {
     key: RegisterKey,
     slot: u32,
     request: Queued,
-}
-
-/// What a request closes. A scan may see the middle of a pipeline's window, so only a request of one slot waits for places.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Scope {
-    Nothing,
-    Slot,
-    Partition,
 }
 
 #[derive(Debug)]
@@ -113,7 +106,7 @@ impl Turns {
     /// Whether the key is closed for a restore.
     #[inline]
     pub fn is_restoring(&self, key: &RegisterKey) -> bool {
-        key.is_in(&self.memory.restoring)
+        ClosedUnit::any_has(&self.memory.restoring, key)
     }
 
     /// A commit of the proposer's copy has become durable.
@@ -184,11 +177,10 @@ impl Turns {
         if taken.is_empty() {
             return false;
         }
-        self.closed = if taken.iter().any(|it| it.scope() == Scope::Partition) {
+        self.closed = if taken.iter().any(Waiting::is_scan) {
             Closed::Partition
         } else {
-            let in_slots = taken.iter().filter(|it| it.scope() == Scope::Slot);
-            Closed::Slots(in_slots.map(|it| it.slot).insert_all())
+            Closed::Slots(taken.iter().map(|it| it.slot).insert_all())
         };
         self.memory.runs.begin_turn();
         let needs_zones = taken.iter().any(|it| it.request.min_zones == MinZones::Two);
@@ -254,7 +246,7 @@ impl Turns {
         let mut queries = 0;
         let mut is_first = true;
         let fits = |it: &mut Waiting| {
-            if blocked_slots.contains(&it.slot) && it.scope() == Scope::Slot {
+            if blocked_slots.contains(&it.slot) && !it.is_scan() {
                 return false;
             }
             let Operation::Transact(transaction) = &it.request.operation else {
@@ -279,13 +271,10 @@ impl Turns {
 }
 
 impl Waiting {
-    fn scope(&self) -> Scope {
-        let Operation::Query(query) = &self.request.operation else { return Scope::Slot };
-        match query.form {
-            Form::Basic | Form::Page | Form::LargePage => Scope::Slot,
-            Form::Kept if query.snapshot().is_some() => Scope::Nothing,
-            Form::Stored | Form::Kept => Scope::Partition,
-        }
+    /// A scan may see the middle of a pipeline's window, so it does not wait for places.
+    fn is_scan(&self) -> bool {
+        let Operation::Query(query) = &self.request.operation else { return false };
+        matches!(query.form, Form::Stored | Form::Kept)
     }
 }
 

@@ -1,0 +1,63 @@
+//! Closes a unit to applications while a restore writes it in several steps.
+
+use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::restore_target::{Mode, Restore};
+use super::units::Unit;
+use crate::base::register_item;
+use crate::client::Error;
+use crate::protocol::model::register::ClosedUnit;
+
+/// A dry run changes nothing, and finds every unit open.
+pub(super) struct Closing<'a> {
+    restore: &'a Restore,
+    name: Bytes,
+    owner: u64,
+}
+
+impl<'a> Closing<'a> {
+    /// Only the same restore may finish a unit, or one that replaces all of it.
+    pub(super) fn of(restore: &'a Restore, unit: &Unit) -> Self {
+        let Restore { selection, mode, backup_ms, .. } = restore;
+        let has_all = if unit.is_group {
+            selection.sort_prefixes(&unit.tag) == [Bytes::new()]
+        } else {
+            selection.patterns.is_empty() && selection.database.is_none()
+        };
+        let owner = if has_all && *mode == Mode::Replace && !unit.is_partial {
+            ClosedUnit::ANY_OWNER
+        } else {
+            xxh3_64(format!("{backup_ms} {mode:?} {selection:?}").as_bytes()) | 1
+        };
+        Self { restore, name: register_item::unit_name(&unit.tag, unit.is_group), owner }
+    }
+
+    pub(super) async fn is_closed(&self) -> bool {
+        !self.restore.dry_run
+            && Box::pin(self.restore.client.registers().is_closed(&self.name)).await
+    }
+
+    /// Returns whether it is closed now. That needs the newest feature level. A node of the previous release
+    /// refuses the request as invalid.
+    pub(super) async fn close(&self) -> Result<bool, Error> {
+        if self.restore.dry_run {
+            return Ok(false);
+        }
+        match self.set(true).await {
+            Err(error) if ["UPGRADE_REQUIRED", "INVALID_REQUEST"].contains(&error.reason()) => {
+                Ok(false)
+            }
+            result => result.map(|()| true),
+        }
+    }
+
+    pub(super) async fn reopen(&self) -> Result<(), Error> {
+        self.set(false).await
+    }
+
+    async fn set(&self, is_closed: bool) -> Result<(), Error> {
+        let (registers, patience) = (self.restore.client.registers(), self.restore.patience);
+        Box::pin(registers.set_closed(&self.name, is_closed, self.owner, patience)).await
+    }
+}
