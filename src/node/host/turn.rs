@@ -41,6 +41,8 @@ use crate::store::{Store, StoreError};
 use crate::telemetry::Traces;
 
 pub(super) const NEVER: u64 = u64::MAX;
+/// A reader's thread delivers a larger record itself, so that such records do not pile up while the worker is busy.
+const POSTED_BYTES_MAX: usize = 32 << 10;
 
 /// The reply to a request, unless it exceeds its allowance.
 pub(in crate::node) type Attempt = Result<Reply, Oversized>;
@@ -132,8 +134,14 @@ impl<C: HostedWorker> Shared<C> {
             return around.ending.defect("a read of the store has panicked");
         };
         self.recorder.sizes.note(space, key, found.as_ref().ok().and_then(Option::as_ref));
+        let is_large = matches!(&found, Ok(Some(stored)) if stored.len() > POSTED_BYTES_MAX);
         let answer = WorkerInput::ReadDone(token, found.map_err(|error| self.read_failed(&error)));
-        self.post(index, answer);
+        if is_large {
+            let _context = around.runtime.enter();
+            self.turn(index, |turn| turn.input(answer));
+        } else {
+            self.post(index, answer);
+        }
     }
 
     /// Gives a worker an input soon, without waiting for its lock. Inputs keep their order.
@@ -179,8 +187,9 @@ impl<C> Shared<C> {
 pub(super) struct HostedState<C> {
     pub core: C,
     effects: Vec<WorkerEffect>,
-    /// Answers of the store that the worker has not been given yet.
-    answers: VecDeque<WorkerInput>,
+    /// Point reads that have not begun. The worker gets each answer before the next read, so that it holds only the
+    /// records that it wants.
+    reads: VecDeque<(Token, Space, Bytes)>,
     pub waiting: FxHashMap<Ticket, Waiter>,
     next_ticket: u64,
     /// The placement that the worker knows.
@@ -208,7 +217,7 @@ impl<C> HostedState<C> {
         Self {
             core,
             effects: Vec::new(),
-            answers: VecDeque::new(),
+            reads: VecDeque::new(),
             waiting: FxHashMap::default(),
             next_ticket: 0,
             placement: PlacementTag::default(),
@@ -285,8 +294,10 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
         self.state.core.handle(self.now, input, &mut effects);
         loop {
             effects.drain(..).for_each(|effect| self.carry_out(effect));
-            let Some(answer) = self.state.answers.pop_front() else { break };
-            self.state.core.handle(self.now, answer, &mut effects);
+            let Some((token, space, key)) = self.state.reads.pop_front() else { break };
+            if let Some(found) = self.read(token, space, key) {
+                self.state.core.handle(self.now, WorkerInput::ReadDone(token, found), &mut effects);
+            }
         }
         self.state.spans.after();
         self.state.effects = effects;
@@ -333,7 +344,9 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
             }
             WorkerEffect::Oversized(ticket, size) => self.reply(ticket, Err(size)),
             WorkerEffect::Run(id, job) => self.wakeups.jobs.push((id, job)),
-            WorkerEffect::Read { token, space, key } => self.read(token, space, key),
+            WorkerEffect::Read { token, space, key } => {
+                self.state.reads.push_back((token, space, key));
+            }
             WorkerEffect::Scan { token, space, prefix, after, bytes_max } => {
                 self.scan(token, space, move |store| store.scan(space, &prefix, &after, bytes_max));
             }
@@ -437,7 +450,13 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
         }
     }
 
-    fn read(&mut self, token: Token, space: Space, key: Bytes) {
+    /// `None` if a reader's thread will answer.
+    fn read(
+        &mut self,
+        token: Token,
+        space: Space,
+        key: Bytes,
+    ) -> Option<Result<Option<Bytes>, ReadFailed>> {
         let found = match self.host.around.store.try_get(space, &key) {
             Some(found) => {
                 found.inspect(|stored| self.host.recorder.sizes.note(space, &key, stored.as_ref()))
@@ -446,13 +465,12 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
                 let (host, index) = (self.host.clone(), self.index);
                 self.wakeups.readers = true;
                 if self.host.readers.queue(move || host.read_and_wait(index, token, space, &key)) {
-                    return;
+                    return None;
                 }
                 Err(StoreError::Read("too many reads are waiting for the disk".into()))
             }
         };
-        let found = found.map_err(|error| self.host.read_failed(&error));
-        self.state.answers.push_back(WorkerInput::ReadDone(token, found));
+        Some(found.map_err(|error| self.host.read_failed(&error)))
     }
 
     /// A scan may take long: it is carried out elsewhere, and its answer comes as an input.
