@@ -4,13 +4,15 @@
 //! sixth faster. They also add about 40 MiB to the process, which only a large budget can spare.
 //!
 //! The allocator keeps freed pages for a second, in case they are needed again. With large values, the pages
-//! that a node frees in that time can outweigh a small budget.
+//! that a node frees in that time can outweigh a small budget. So can large ranges, however short the delay: the
+//! allocator reuses them for blocks that need only a part, and the rest stays resident.
 
 use std::env::var_os;
 use std::ffi::c_long;
 
 use libmimalloc_sys::{
-    mi_option_allow_thp, mi_option_arena_purge_mult, mi_option_purge_delay, mi_option_set_default,
+    mi_option_allow_thp, mi_option_arena_purge_immediate_size, mi_option_arena_purge_mult,
+    mi_option_purge_delay, mi_option_set_default,
 };
 
 /// The smallest memory budget with huge pages.
@@ -20,6 +22,10 @@ const HUGE_PAGES_BUDGET_MIN: u64 = 1 << 30;
 const BUDGET_PER_PURGE_MS: u64 = 8 << 20;
 /// The allocator's default.
 const PURGE_DELAY_MS_MAX: c_long = 1000;
+/// A freed range of this part of the budget is returned at once.
+const IMMEDIATE_PURGE_DIVISOR: u64 = 32;
+/// The allocator's default.
+const IMMEDIATE_PURGE_KIB_MAX: c_long = 32 << 10;
 
 /// Turns huge pages off for this process. Call it before much is allocated.
 pub(crate) fn start_small() {
@@ -32,7 +38,10 @@ pub(crate) fn fit(budget: u64) {
     let is_wanted = var_os("MIMALLOC_ALLOW_THP").is_none_or(|it| it != "0");
     allow_huge_pages(budget >= HUGE_PAGES_BUDGET_MIN && is_wanted);
     let delay_ms = c_long::try_from(budget / BUDGET_PER_PURGE_MS).unwrap_or(c_long::MAX);
+    let range_kib =
+        c_long::try_from((budget / IMMEDIATE_PURGE_DIVISOR) >> 10).unwrap_or(c_long::MAX);
     let options = [
+        (mi_option_arena_purge_immediate_size, range_kib.min(IMMEDIATE_PURGE_KIB_MAX)),
         (mi_option_purge_delay, delay_ms.min(PURGE_DELAY_MS_MAX)),
         // Otherwise most freed pages are kept four times as long.
         (mi_option_arena_purge_mult, 1),
