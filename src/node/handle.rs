@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::stream::{self, FuturesUnordered, Stream, StreamExt as _};
 use serde_json::json;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::Notify;
 
 use super::health::collector::{self, Collector, LocalNode};
 use super::health::disk_watch::{self, DiskWatch, STUCK_AFTER};
@@ -37,6 +37,7 @@ use crate::health::rollback::awaits_witness;
 use crate::health::top::merge;
 use crate::health::top::slow_log::SlowLog;
 use crate::health::top::traffic::Traffic;
+use crate::ports::Pool;
 use crate::ports::cache::Cache;
 use crate::ports::calls::Calls;
 use crate::ports::held_hints::HintsHeld;
@@ -87,7 +88,6 @@ struct Shared {
     /// Hints are counted by one at a time: it reads all of them.
     counting: tokio::sync::Mutex<()>,
     window: Window,
-    scan_pool: Arc<Semaphore>,
     top: Cache<Arc<merge::Reports>>,
     majority: MajorityLatch,
     quorums: QuorumCache,
@@ -109,9 +109,7 @@ impl NodeHandle {
         window: Window,
     ) -> Self {
         let (meters, disk, counting, majority) = Default::default();
-        let scan_bytes = settings.memory.scan_pool(settings.limits.in_flight);
         Self(Arc::new(Shared {
-            scan_pool: Arc::new(Semaphore::new(scan_bytes)),
             top: Cache::default(),
             settings,
             security,
@@ -396,7 +394,7 @@ impl DataPath for NodeHandle {
         timeout: Duration,
         trace: Trace,
     ) -> impl Stream<Item = (usize, Outcome)> + Send {
-        let begun = stream::once(self.requests(timeout).begin_reads(ops, trace));
+        let begun = stream::once(self.requests(timeout).begin(ops, trace));
         begun.flat_map(move |replies| {
             let outcomes = replies.into_iter().enumerate().map(|(at, reply)| async move {
                 let Reply { outcome, .. } = reply.await;
@@ -443,7 +441,7 @@ impl DataPath for NodeHandle {
         time: register::Time,
         timeout: Duration,
     ) -> Option<Bytes> {
-        self.0.node.host.run_keyless(program, time, micros(timeout)).await
+        self.requests(timeout).keyless(program, time).await
     }
 
     async fn scan(&self, query: ScanQuery, timeout: Duration) -> Scanned {
@@ -472,12 +470,8 @@ impl DataPath for NodeHandle {
         &self.host().recorder().slow
     }
 
-    fn transaction_pool(&self) -> usize {
-        self.0.settings.memory.transaction_pool()
-    }
-
-    fn scan_pool(&self) -> Arc<Semaphore> {
-        self.0.scan_pool.clone()
+    fn pool(&self) -> &Arc<Pool> {
+        self.0.window.pool()
     }
 }
 
@@ -640,6 +634,7 @@ impl NodeApi for NodeHandle {
         page.gauge("coterie_memory_budget_bytes", help, self.0.settings.memory.bytes());
         let parts = [self.0.store.memory(), node.host.memory(), vec![node.peers.memory()]];
         metrics::memory(parts.concat(), &mut page);
+        self.pool().write_metrics(&mut page);
         metrics::streams(&node.peers.report(), &mut page);
         metrics::datagrams(&node.mailbox.report(), node.mailbox.stalls(), &mut page);
         if let Some(sessions) = node.peers.sessions() {

@@ -145,6 +145,11 @@ impl Calls {
         self.methods.iter().position(is_it).unwrap_or(self.methods.len() - 1)
     }
 
+    /// Whether the method with this number belongs to one of our own services.
+    pub(super) fn is_ours(&self, method: usize) -> bool {
+        method < self.methods.len() - 1
+    }
+
     /// Times a call of a method until it is answered.
     pub(super) fn time<A>(self: &Arc<Self>, method: usize, answer: A) -> Timed<A> {
         Timed { calls: self.clone(), method, began: Instant::now(), answer, ended: false }

@@ -19,6 +19,7 @@ use tonic_types::{ErrorDetails, FieldViolation, StatusExt};
 
 use crate::base::metrics::RequestResult;
 use crate::base::types::NodeName;
+use crate::ports::admission::memory::Pool;
 use crate::proto::{ERROR_DOMAIN, FAILED_STEP, SLOPPY_WOULD_HELP};
 use crate::protocol::model::context::ContextError;
 use crate::protocol::model::op::{Action, Failure, Outcome, Reason};
@@ -117,6 +118,12 @@ pub(super) fn too_much(what: &str, limit: usize) -> Status {
         "this node is at its limit of {limit} {what} at a time; the request was not started"
     );
     status(told.name, told.code, message, nothing_begun(), told.retry_after)
+}
+
+/// Refuses a request for which the pool has no room.
+pub(super) fn no_memory(pool: &Pool) -> Status {
+    pool.note_refusal();
+    too_much("bytes of requests and responses", pool.size())
 }
 
 /// The status of a key for which the answer to its batch had no room.

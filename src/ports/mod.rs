@@ -22,5 +22,6 @@ pub(crate) mod timer;
 pub(crate) mod trace;
 pub(crate) mod transport;
 
+pub use self::admission::memory::Pool;
 pub(crate) use self::request::TTL_MS_MAX;
 pub use self::settings::Settings;

@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::Stream;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::Notify;
 
+use super::admission::memory::Pool;
 use super::calls::Calls;
 use super::held_hints::HintsHeld;
 use crate::base::metrics::Page;
@@ -137,10 +138,8 @@ pub trait DataPath: ClusterState {
         query: ProbeQuery,
         timeout: Duration,
     ) -> impl Future<Output = Vec<Partition>> + Send;
-    /// The bytes that scans may read ahead.
-    fn scan_pool(&self) -> Arc<Semaphore>;
-    /// The bytes that large transactions may hold, from their first byte until their answer.
-    fn transaction_pool(&self) -> usize;
+    /// The memory for clients. The methods above wait for it, and charge their results to the calling task.
+    fn pool(&self) -> &Arc<Pool>;
     /// Where requests are counted by key. The methods above count the reads and writes of ordinary keys.
     /// Their callers count queries and registers, of which one request can take several calls, or share one.
     fn traffic(&self) -> &Traffic;

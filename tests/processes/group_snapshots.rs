@@ -272,38 +272,3 @@ async fn orders_need_one_attempt_each_and_ranges_guard_a_transaction() {
     join_all((0..5).map(|_| shop.update_items(["stock", "copy"], add))).await;
     assert_eq!(shop.get("copy").await.unwrap().unwrap().value, "011111");
 }
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn large_transactions_are_admitted_by_the_size_that_they_announce() {
-    let settings = "[memory]\nbudget = \"128MiB\"\n[timeouts]\nrequest = \"60s\"\n";
-    let cluster = Cluster::start_with(1, settings).await;
-    let options = Options { attempts: 1, timeout: Duration::from_secs(1), ..Options::default() };
-    let group = cluster.client(options).registers().group("group");
-    let write = async |bytes: usize| group.transact([Step::set("item", vec![7; bytes])]).await;
-    wait_until(LONG, "no transactions", async || write(500_000).await.is_ok()).await;
-
-    let socket = tokio::net::TcpStream::connect(cluster.address(0)).await.unwrap();
-    let (channel, connection) = h2::client::handshake(socket).await.unwrap();
-    let connection = tokio::spawn(connection);
-    let mut begun = Vec::new();
-    for _ in 0..4 {
-        let request = axum::http::Request::post("http://node/coterie.v1.RegisterGroups/Transact")
-            .header("content-type", "application/grpc");
-        let mut channel = channel.clone().ready().await.unwrap();
-        let mut call = channel.send_request(request.body(()).unwrap(), false).unwrap();
-        // A busy connection has room for only one byte at first.
-        call.1.send_data(vec![0].into(), false).unwrap();
-        call.1.send_data((4_u32 << 20).to_be_bytes().to_vec().into(), false).unwrap();
-        begun.push(call);
-    }
-    // Its answer follows the four on their connection, so they have filled the pool before a write looks.
-    let request = axum::http::Request::post("http://node/coterie.v1.RegisterGroups/Transact");
-    let mut channel = channel.ready().await.unwrap();
-    channel.send_request(request.body(()).unwrap(), true).unwrap().0.await.unwrap();
-    let is_refused =
-        async || write(500_000).await.is_err_and(|it| it.to_string().contains("of transactions"));
-    wait_until(LONG, "the announced sizes take no room", is_refused).await;
-    wait_until(LONG, "a small transaction is refused", async || write(100).await.is_ok()).await;
-    connection.abort();
-    wait_until(LONG, "the room is not returned", async || write(500_000).await.is_ok()).await;
-}

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -21,7 +21,7 @@ use coterie::ports::node::{
     Administration, ClusterState, DataPath, NodeApi, PolicyFailure, Readiness, Reply, Scanned,
     Trace,
 };
-use coterie::ports::{self, Settings};
+use coterie::ports::{self, Pool, Settings};
 use coterie::proto::kv_client::KvClient;
 use coterie::proto::{ClusterView, CollectRequest, InspectRegisterResponse};
 use coterie::proto::{MemberStatus, NodeReport, StatusResponse};
@@ -44,7 +44,7 @@ use coterie::security::Security;
 use coterie::telemetry::Traces;
 use futures_util::stream::{self, Stream, StreamExt as _};
 use tokio::net::TcpListener;
-use tokio::sync::{Notify, Semaphore, oneshot};
+use tokio::sync::{Notify, oneshot};
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 
@@ -63,6 +63,8 @@ pub struct Fake {
     /// Where the spans of requests go.
     pub traces: Traces,
     calls: Arc<Calls>,
+    /// A test can set it before the node serves.
+    pub pool: Arc<OnceLock<Arc<Pool>>>,
     top: Arc<Top>,
     released: CancellationToken,
 }
@@ -385,12 +387,8 @@ impl DataPath for Fake {
         Vec::new()
     }
 
-    fn scan_pool(&self) -> Arc<Semaphore> {
-        Arc::new(Semaphore::new(0))
-    }
-
-    fn transaction_pool(&self) -> usize {
-        usize::MAX / 2
+    fn pool(&self) -> &Arc<Pool> {
+        self.pool.get_or_init(|| Pool::new(1 << 30))
     }
 
     fn traffic(&self) -> &Traffic {

@@ -1,7 +1,7 @@
 //! Compressed requests work on every service, and count at their decompressed size.
 
 use bytes::Bytes;
-use coterie::ports::Settings;
+use coterie::ports::{Pool, Settings};
 use coterie::proto::admin_client::AdminClient;
 use coterie::proto::{BatchGetRequest, GetRequest, StatusRequest};
 use tonic::Code;
@@ -67,7 +67,8 @@ async fn limits_apply_after_decompression() {
 async fn decompressed_bytes_count_toward_the_request_buffer_until_the_call_ends() {
     let node = Fake::default();
     node.state().delay = FOREVER;
-    // The buffer holds one request of the maximum size, which is 5 MiB.
+    // Requests may fill three quarters of it, which is 5.25 MiB.
+    node.pool.get_or_init(|| Pool::new(7 << 20));
     let server = node.serve_with(Settings { value_bytes_max: 2 << 20, ..settings() }).await;
     let mut kv = kv(&server).await.send_compressed(Gzip);
     let mut first = kv.clone();

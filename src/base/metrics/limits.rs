@@ -29,6 +29,7 @@ pub(crate) enum Limit {
     HealthWatches,
     RegisterWatches,
     RedisReplies,
+    SlowClients,
 }
 
 struct Tally {
@@ -37,7 +38,7 @@ struct Tally {
 }
 
 impl Limit {
-    const ALL: [Self; 16] = [
+    const ALL: [Self; 17] = [
         Self::ClientConnections,
         Self::ClientHandshakes,
         Self::AdminConnections,
@@ -54,6 +55,7 @@ impl Limit {
         Self::HealthWatches,
         Self::RegisterWatches,
         Self::RedisReplies,
+        Self::SlowClients,
     ];
 
     /// Counts one occurrence and logs it, at most once every 10 s for each limit. `max` is the
@@ -111,7 +113,7 @@ impl Limit {
             ),
             Self::RequestBuffer => (
                 "request_buffer",
-                "refused a request: too many bytes of requests are buffered (limits.in_flight, memory.budget)",
+                "refused a request: the memory pool for requests is full (memory.budget)",
             ),
             Self::RequestSize => ("request_size", "refused a request: it is too large"),
             Self::Overload => {
@@ -124,6 +126,11 @@ impl Limit {
             Self::RedisReplies => {
                 ("redis_replies", "closed a Redis connection: its client does not read its replies")
             }
+            Self::SlowClients => (
+                "slow_clients",
+                "closed a connection: its client sends or reads slowly, and other requests need \
+                 the memory that it held (memory.budget)",
+            ),
             Self::HealthWatches => (
                 "health_watches",
                 "refused a health watch: too many watches beyond the first of each connection",

@@ -30,8 +30,6 @@ const BLOCK_CACHE_MAX: u64 = 4 << 30;
 const RECENT_KEYS_MAX: u64 = 1 << 30;
 /// The least that stays unassigned, for memory that the allocator has not returned yet.
 const SPARE_MIN: u64 = 8 << 20;
-/// The most for each pool of the Redis port: 2,048 connections at their own limit.
-const REDIS_POOL_MAX: u64 = 512 << 20;
 /// Client writes in progress. A slow disk commits those of three nodes in about two seconds.
 const WRITE_WINDOW_MAX: u64 = 8 << 20;
 
@@ -66,26 +64,6 @@ impl Memory {
     /// The budget in effect.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes_within(Available::here())
-    }
-
-    /// The bytes that the Redis port may hold in requests, and again in replies. They are not part of
-    /// the budget, and must fit the room that it leaves under a cgroup's limit.
-    pub(crate) fn redis_pool(&self) -> u64 {
-        (self.bytes() / 8).min(REDIS_POOL_MAX)
-    }
-
-    /// The bytes that all scans may read ahead from distant peers. They borrow from the peers' share,
-    /// of which a stalled peer leaves a third, and fit into one peer's queue. A read takes at
-    /// least 16 KiB, so they also stay within an eighth of `limits.in_flight`.
-    pub(crate) fn scan_pool(&self, in_flight: usize) -> usize {
-        let bytes = (self.shares().peers / 4).min(QUEUE_MAX / 2);
-        usize::try_from(bytes).unwrap_or(0).min(in_flight.saturating_mul(2 << 10))
-    }
-
-    /// The bytes of the large transactions that a node takes from its clients at a time. It holds each
-    /// several times over, and so do the replicas.
-    pub(crate) fn transaction_pool(&self) -> usize {
-        usize::try_from(self.bytes() / 8).unwrap_or(usize::MAX / 2)
     }
 
     /// The shares when the caches are `"auto"`.
@@ -176,6 +154,13 @@ impl Shares {
     /// The most that is queued for one peer.
     pub(crate) fn peer_queue(&self) -> u64 {
         self.peers.min(QUEUE_MAX)
+    }
+
+    /// The memory for the requests and responses of clients. It overlaps the two queues, which hold the
+    /// copies of their writes. It always has room to receive, copy and read the largest record.
+    pub(crate) fn request_pool(&self, record_bytes: usize) -> usize {
+        let bytes = (self.commit_queue + self.peers) * 4 / 5;
+        usize::try_from(bytes).unwrap_or(usize::MAX).max(4 * record_bytes)
     }
 
     /// The client writes that a node runs at a time. A commit queue must hold those of three nodes.

@@ -151,14 +151,26 @@ fn open_files_fit_every_accepted_limit() {
 fn the_manual_shows_the_actual_shares() {
     let manual = include_str!("../../../docs/configuration.md");
     let mut rows = Vec::new();
+    let mut parts = [
+        "| Memtables |",
+        "| Block cache |",
+        "| Record cache |",
+        "anti-entropy) |",
+        "| Queue to the disk |",
+        "| All peer connections |",
+        "request-pool) |",
+    ]
+    .map(str::to_owned);
     for (name, mib) in [("128 MiB", 128), ("512 MiB", 512), ("2 GiB", 2048), ("8 GiB", 8192)] {
         let machine = machine(1 << 20, 256, 1 << 20);
         let Budget { memory, threads, .. } =
             Budget::on(machine, &settings(machine, Some(mib * MIB)));
         let Shares { memtables, block_cache, record_cache, commit_queue, peers, .. } = memory;
-        let sizes = [memtables, block_cache, record_cache, memory.recent_keys, commit_queue, peers];
-        let sizes = sizes.map(|bytes| format!("{} MiB", bytes / MIB));
-        rows.push(format!("| {name} | {} |", sizes.join(" | ")));
+        let (recent_keys, pool) = (memory.recent_keys, memory.request_pool(0) as u64);
+        let sizes = [memtables, block_cache, record_cache, recent_keys, commit_queue, peers, pool];
+        for (row, bytes) in parts.iter_mut().zip(sizes) {
+            *row = format!("{row} {} MiB |", bytes / MIB);
+        }
         let Threads { requests, workers, readers, scanners } = threads;
         rows.push(format!("| {name} | {requests} | {workers} | {readers} | {scanners} |"));
     }
@@ -168,6 +180,7 @@ fn the_manual_shows_the_actual_shares() {
             Budget::on(machine, &settings(machine, None)).files;
         rows.push(format!("| {limit} | {clients} | {admin} | {peers} | {tables} |"));
     }
+    rows.extend(parts);
     rows.retain(|row| !manual.contains(row));
     assert!(rows.is_empty(), "not in docs/configuration.md:\n{}", rows.join("\n"));
 }

@@ -27,6 +27,7 @@ use crate::node::requests::admin_commands::PendingCommands;
 use crate::node::requests::window::Window;
 use crate::peers::bus::Bus;
 use crate::peers::{Limits, Peers};
+use crate::ports::Pool;
 use crate::protocol::control::{ControlInput, Identity};
 use crate::security::Security;
 use crate::store::{self, Committer, DataDirectory, FjallStore, Flag, Opened};
@@ -185,7 +186,7 @@ impl Node {
             completions,
             beats,
             watched,
-            Window::new(budget.memory.write_window()),
+            window(&budget, settings),
         );
         Ok(Self { handle, switchboard, gossip, tasks, watch, store, _directory: directory })
     }
@@ -341,6 +342,11 @@ fn spawn(
         }
     };
     tokio::spawn(task.boxed());
+}
+
+fn window(budget: &Budget, settings: &Config) -> Window {
+    let pool = Pool::new(budget.memory.request_pool(settings.limits.record_bytes));
+    Window::new(budget.memory.write_window(), pool)
 }
 
 fn seeds(settings: &Config) -> Vec<Seed> {

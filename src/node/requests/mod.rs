@@ -9,25 +9,28 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use futures_util::future::{Either, join_all, ready};
 use smallvec::SmallVec;
 
 use self::window::{CALL_BYTES_MAX, Turn, Window};
 use super::host::{Attempt, Host, overloaded};
 use crate::base::types::{Partition, TraceContext};
-use crate::ports::admission::caller::Caller;
+use crate::ports::admission::memory::{Charge, Need, SMALL_BYTES, tab};
 use crate::ports::node::Reply;
 use crate::protocol::model::op::{Action, Failure, Op, Outcome, Reason};
 use crate::protocol::model::query::RangeQuery;
 use crate::protocol::model::quorum::Consistency;
 use crate::protocol::model::register::{
-    Operation, REPEATED_BYTES_MAX, Refusal, RegisterError, RegisterResult, Request,
+    Operation, Program, REPEATED_BYTES_MAX, Refusal, RegisterError, RegisterResult, Request, Time,
 };
 use crate::protocol::model::scan::RangeScan;
 use crate::protocol::step::MergedPage;
 use crate::protocol::wire::allowance::{Allowance, Oversized};
 
 type Trace = Option<TraceContext>;
+
+const NO_WRITES: (usize, usize) = (0, 0);
 
 #[derive(Clone, Copy)]
 pub(super) struct Requests<'a> {
@@ -42,19 +45,14 @@ impl<'a> Requests<'a> {
         self.count(std::slice::from_ref(&op));
         let Some(turn) = self.enter(std::slice::from_ref(&op)).await else { return overloaded() };
         let first = self.host.attempt(op.clone(), turn.allowance, micros(self.left()), trace).await;
+        keep_read(&first);
         drop(turn);
         self.finish(op, first, trace).await
     }
 
     /// Returns the replies in order.
     pub async fn many(self, ops: Vec<Op>, trace: Trace) -> Vec<Reply> {
-        self.count(&ops);
-        let Some(turn) = self.enter(&ops).await else {
-            return ops.iter().map(|_| overloaded()).collect();
-        };
-        let begun =
-            self.host.begin_all(ops.clone(), turn.allowance, micros(self.left()), trace).await;
-        join_all(self.finish_each(ops, begun, turn, trace)).await
+        join_all(self.begin(ops, trace).await).await
     }
 
     /// Reads a page of a range, which is admitted like a Get. Its allowance bounds the page.
@@ -64,34 +62,58 @@ impl<'a> Requests<'a> {
         scan: RangeScan,
         consistency: Consistency,
     ) -> Result<MergedPage, Failure> {
-        let attempt = |allowance: Allowance, left| {
+        let scan = &scan;
+        let attempt = |allowance: Allowance, left| async move {
             let scan = RangeScan { bytes_max: scan.bytes_max.min(allowance.0), ..scan.clone() };
-            self.host.range(RangeQuery { partition, scan, consistency, allowance }, micros(left))
+            let query = RangeQuery { partition, scan, consistency, allowance };
+            let page = self.host.range(query, micros(left)).await?;
+            let entries = page.iter().flat_map(|it| &it.entries);
+            tab::keep(entries.map(|(key, it)| key.bytes().len() + it.encoded_len_max()).sum());
+            Ok(page)
         };
-        let turn = self.window.enter_reads(1);
+        let overloaded = || Failure::before(Reason::Overloaded);
+        let turn = self.window.enter(1, NO_WRITES, self.left()).await.ok_or_else(overloaded)?;
         let first = attempt(turn.allowance, self.left()).await;
         drop(turn);
-        let page = match first {
+        match first {
             Ok(page) => page,
             Err(size) => Box::pin(self.window.retry(size, false, self.deadline, attempt))
                 .await
-                .unwrap_or_else(|_| Err(Failure::before(Reason::Overloaded))),
-        }?;
-        Caller::note_read(page.entries.iter().map(|(_, it)| it.encoded_len_max()).sum());
-        Ok(page)
+                .map_err(|_| overloaded())?,
+        }
     }
 
-    /// Starts reads together, and returns their future replies in order.
-    pub async fn begin_reads(
+    /// Starts requests together, and returns their future replies in order.
+    pub async fn begin(
         self,
         ops: Vec<Op>,
         trace: Trace,
     ) -> Vec<impl Future<Output = Reply> + use<'a>> {
         self.count(&ops);
-        let turn = self.window.enter_reads(ops.len());
+        let Some(turn) = self.enter(&ops).await else {
+            return ops.iter().map(|_| Either::Right(ready(overloaded()))).collect();
+        };
         let begun =
             self.host.begin_all(ops.clone(), turn.allowance, micros(self.left()), trace).await;
-        self.finish_each(ops, begun, turn, trace)
+        self.finish_each(ops, begun, turn, trace).map(Either::Left).collect()
+    }
+
+    /// Runs scripts without a key. They change nothing, so an output that finds no room is dropped, and they
+    /// run again once there is some.
+    pub async fn keyless(self, program: Program, time: Time) -> Option<Bytes> {
+        let mut room = None;
+        loop {
+            let output = self.host.run_keyless(program.clone(), time, micros(self.left())).await?;
+            let bytes = output.len();
+            if bytes <= room.as_ref().map_or(SMALL_BYTES, Charge::bytes) {
+                tab::keep(bytes);
+                return Some(output);
+            } else if tab::try_grow(bytes, Need::Ordinary) {
+                return Some(output);
+            }
+            drop((output, room));
+            room = Some(tab::wait(self.window.pool(), 2 * bytes, self.left() / 2).await?);
+        }
     }
 
     /// Chains each retry to its own first attempt. The turn ends with the last of those attempts.
@@ -101,17 +123,17 @@ impl<'a> Requests<'a> {
         begun: Vec<F>,
         turn: Turn<'a>,
         trace: Trace,
-    ) -> Vec<impl Future<Output = Reply> + use<'a, F>> {
+    ) -> impl Iterator<Item = impl Future<Output = Reply> + use<'a, F>> + use<'a, F> {
         let turn = Arc::new(turn);
-        let replies = ops.into_iter().zip(begun).map(|(op, first)| {
+        ops.into_iter().zip(begun).map(move |(op, first)| {
             let turn = turn.clone();
             async move {
                 let first = first.await;
+                keep_read(&first);
                 drop(turn);
                 self.finish(op, first, trace).await
             }
-        });
-        replies.collect()
+        })
     }
 
     /// Returns the results in order. It repeats only the first few oversized requests, because the caller
@@ -124,6 +146,7 @@ impl<'a> Requests<'a> {
             let turn = turn.clone();
             chained.push(async move {
                 let result = first.await;
+                keep_answer(&result);
                 drop(turn);
                 match oversized(&result) {
                     Some(size) if bytes.fetch_add(size.bytes(), Relaxed) < CALL_BYTES_MAX => {
@@ -134,9 +157,7 @@ impl<'a> Requests<'a> {
             });
         }
         drop(turn);
-        let results = join_all(chained).await;
-        Caller::note_read(results.iter().flatten().map(|answer| answer.value.len()).sum());
-        results
+        join_all(chained).await
     }
 
     async fn enter(self, ops: &[Op]) -> Option<Turn<'a>> {
@@ -150,44 +171,44 @@ impl<'a> Requests<'a> {
     }
 
     async fn finish(self, op: Op, first: Attempt, trace: Trace) -> Reply {
-        let reply = match first {
-            Ok(reply) => reply,
-            Err(size) => {
-                let attempt =
-                    |allowance, left| self.host.attempt(op.clone(), allowance, micros(left), trace);
-                Box::pin(self.window.retry(size, op.action.is_write(), self.deadline, attempt))
-                    .await
-                    .unwrap_or_else(|_| overloaded())
-            }
+        let size = match first {
+            Ok(reply) => return reply,
+            Err(size) => size,
         };
-        if let Outcome::Read(read) = &reply.outcome {
-            Caller::note_read(read.visible.iter().map(|it| it.value.len()).sum());
-        }
-        reply
+        let op = &op;
+        let attempt = |allowance, left| async move {
+            let attempt = self.host.attempt(op.clone(), allowance, micros(left), trace).await;
+            keep_read(&attempt);
+            attempt
+        };
+        Box::pin(self.window.retry(size, op.action.is_write(), self.deadline, attempt))
+            .await
+            .unwrap_or_else(|_| overloaded())
     }
 
     /// If the writes get no room, the reads still run.
     async fn begin_registers(
         self,
         requests: &[(Request, Trace)],
-    ) -> (Turn<'a>, SmallVec<impl Future<Output = RegisterResult> + use<>, 1>) {
+    ) -> (Option<Turn<'a>>, SmallVec<impl Future<Output = RegisterResult> + use<>, 1>) {
         let count = requests.iter().filter(|it| !it.0.operation.is_watch()).count();
         let writes = total(
             (requests.iter().filter(|it| it.0.operation.is_write()))
                 .map(|(it, _)| it.key.stored().bytes().len() + it.operation.value_bytes()),
         );
-        let turn = self.window.enter(count, writes, self.left()).await;
+        let mut turn = self.window.enter(count, writes, self.left()).await;
         let may_write = turn.is_some();
-        let turn = turn.unwrap_or_else(|| self.window.enter_reads(count));
-        let runs = |request: &Request| may_write || !request.operation.is_write();
+        if !may_write && (1..count).contains(&writes.0) {
+            turn = Box::pin(self.window.enter(count - writes.0, NO_WRITES, self.left())).await;
+        }
+        let allowance = turn.as_ref().map(|it| it.allowance);
+        let runs =
+            |request: &Request| may_write || allowance.is_some() && !request.operation.is_write();
         let admitted = (requests.iter().filter(|it| runs(&it.0)))
             .map(|(it, trace)| {
                 // Watches hold no room while they wait, and one write can wake all of them.
-                let allowance = if it.operation.is_watch() {
-                    Allowance::of(REPEATED_BYTES_MAX)
-                } else {
-                    turn.allowance
-                };
+                let allowance = allowance.filter(|_| !it.operation.is_watch());
+                let allowance = allowance.unwrap_or(Allowance::of(REPEATED_BYTES_MAX));
                 (Request { allowance, ..it.clone() }, *trace)
             })
             .collect();
@@ -217,6 +238,7 @@ impl<'a> Requests<'a> {
             let result = self.host.begin_registers(requests, micros(left)).remove(0);
             async move {
                 let result = result.await;
+                keep_answer(&result);
                 oversized(&result).map_or(Ok(result), Err)
             }
         };
@@ -239,6 +261,18 @@ impl<'a> Requests<'a> {
 
 pub(super) fn micros(timeout: Duration) -> u64 {
     u64::try_from(timeout.as_micros()).unwrap_or(u64::MAX)
+}
+
+fn keep_read(attempt: &Attempt) {
+    if let Ok(Reply { outcome: Outcome::Read(read), .. }) = attempt {
+        tab::keep(read.visible.iter().map(|it| it.value.len()).sum());
+    }
+}
+
+fn keep_answer(result: &RegisterResult) {
+    if let Ok(answer) = result {
+        tab::keep(answer.value.len());
+    }
 }
 
 /// The number and the sum of the sizes.

@@ -8,15 +8,19 @@
 //! [allowance](crate::protocol::wire::allowance) is the large lane's free room divided by the number of such
 //! requests. If it exceeds that, it waits in the large lane with its real size.
 //!
+//! The window paces the work. The [pool](crate::ports::Pool) bounds its memory: allowances and the copies of
+//! writes are charged to it while a request runs. A request waits for the pool before it enters a lane.
+//!
 //! A request leaves with its reply, which needs only a quorum. A slow replica therefore holds no room.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::base::metrics::Limit;
-use crate::ports::admission::caller::{Caller, SMALL_BYTES};
+use crate::ports::admission::memory::{Charge, Loan, Need, Pool, SMALL_BYTES, tab};
 use crate::protocol::model::register::Transaction;
 use crate::protocol::wire::allowance::{Allowance, Oversized};
 
@@ -28,13 +32,18 @@ const CALL_BYTES: usize = 6 << 10;
 /// The most that the writes of one call count, so that large batches still overlap. Every lane is larger.
 /// A single write cannot be split, and counts up to the size of the largest transaction.
 pub(crate) const CALL_BYTES_MAX: usize = 2 << 20;
-/// The smallest allowance. `limits.in_flight` bounds the sum of these.
+/// The smallest allowance.
 const ALLOWANCE_MIN: usize = 4 << 10;
 /// This part of the large lane always counts as free, so that medium values pass a queue of large ones.
 const FREE_DIVISOR: usize = 8;
+/// Allowances share this part of the pool's room. Most go unused, and must not keep other requests out.
+const ROOM_DIVISOR: usize = 4;
+/// A running write is also held as a stored record, and as a message to the replicas.
+const COPIES: usize = 2;
 
 /// The requests that a node's clients have in progress.
 pub(crate) struct Window {
+    pool: Arc<Pool>,
     lane_bytes: usize,
     small: Semaphore,
     large: Semaphore,
@@ -47,48 +56,59 @@ pub(crate) struct Turn<'a> {
     window: &'a Window,
     requests: usize,
     _share: Option<SemaphorePermit<'a>>,
+    _memory: (Option<Charge>, Loan<'a>),
     /// For each of its requests.
     pub allowance: Allowance,
 }
 
 impl Window {
-    pub fn new(lane_bytes: u64) -> Self {
+    pub fn new(lane_bytes: u64, pool: Arc<Pool>) -> Self {
         let lane_bytes = usize::try_from(lane_bytes).unwrap_or(Semaphore::MAX_PERMITS);
         let (small, large) = (Semaphore::new(lane_bytes), Semaphore::new(lane_bytes));
-        Self { lane_bytes, small, large, unsized_requests: AtomicUsize::new(0) }
+        Self { pool, lane_bytes, small, large, unsized_requests: AtomicUsize::new(0) }
     }
 
-    /// Admits reads.
-    pub fn enter_reads(&self, requests: usize) -> Turn<'_> {
-        self.turn(requests, 0, None)
+    pub fn pool(&self) -> &Arc<Pool> {
+        &self.pool
     }
 
     /// Whether a call would be admitted at once.
     pub fn has_room(&self) -> bool {
-        self.small.available_permits() > 0 && self.large.available_permits() > 0
+        self.small.available_permits() > 0
+            && self.large.available_permits() > 0
+            && !self.pool.has_waiters()
     }
 
-    /// Admits requests, among which are `writes` that carry `bytes` in all. It waits for at most half of
-    /// `timeout`, and leaves the other half to the writes.
+    /// Admits requests, among which are `writes` that carry `bytes` in all. With writes, it waits for at most
+    /// half of `timeout`, and leaves the other half to them.
     pub async fn enter(
         &self,
         requests: usize,
         (writes, bytes): (usize, usize),
         timeout: Duration,
     ) -> Option<Turn<'_>> {
-        let Some(mean) = bytes.checked_div(writes) else { return Some(self.enter_reads(requests)) };
+        let mut patience = patience(timeout, writes > 0);
+        let (read_bytes, mut room) = (requests.saturating_sub(writes) * ALLOWANCE_MIN, None);
+        if read_bytes > 0 && !tab::stays_small(read_bytes) {
+            let began = Instant::now();
+            room = Some(Box::pin(tab::wait(&self.pool, read_bytes, patience)).await?);
+            patience = patience.saturating_sub(began.elapsed());
+        }
+        let Some(mean) = bytes.checked_div(writes) else {
+            return Some(self.turn(requests, 0, None, room));
+        };
         let lane = if mean > SMALL_BYTES { &self.large } else { &self.small };
         let most = mean.clamp(CALL_BYTES_MAX, Transaction::BYTES_MAX);
         let cost = self.permits((CALL_BYTES + writes * OVERHEAD_BYTES + bytes).min(most));
         let share = match lane.try_acquire_many(cost) {
             Ok(share) => share,
-            Err(_) => wait(timeout / 2, lane.acquire_many(cost)).await?.ok()?,
+            Err(_) => wait(patience, lane.acquire_many(cost)).await?.ok()?,
         };
-        Some(self.turn(requests, bytes / requests, Some(share)))
+        Some(self.turn(requests, bytes, Some(share), room))
     }
 
     /// Repeats an oversized request once there is room for it. `attempt` gets the allowance and the
-    /// time that is left. Fails if no room comes in time.
+    /// time that is left, and must charge its result to the tab. Fails if no room comes in time.
     ///
     /// A request that `needs_time` gets half of it: a write would risk an unknown outcome, and a snapshot would hold
     /// writers back in vain.
@@ -101,11 +121,18 @@ impl Window {
     ) -> Result<T, Oversized> {
         let left = || deadline.saturating_duration_since(Instant::now());
         loop {
-            let cost = self.permits(size.bytes());
-            let room = async { (Caller::turn(cost).await, self.large.acquire_many(cost).await) };
-            let patience = if needs_time { left() / 2 } else { left() * 9 / 10 };
-            let _room = wait(patience, room).await.filter(|_| !left().is_zero()).ok_or(size)?;
-            match attempt(size.next_allowance(), left()).await {
+            let (cost, allowance) = (self.permits(size.bytes()), size.next_allowance());
+            let until = Instant::now() + patience(left(), needs_time);
+            let patience = || until.saturating_duration_since(Instant::now());
+            let mut _turn = None;
+            if size.bytes() > SMALL_BYTES {
+                _turn = wait(patience(), tab::turn(cost)).await.ok_or(size)?;
+            }
+            let bytes = allowance.bytes().min(self.pool.size() / 2);
+            let _memory = tab::wait(&self.pool, bytes, patience()).await.ok_or(size)?;
+            let share = wait(patience(), self.large.acquire_many(cost)).await;
+            let _share = share.filter(|_| !left().is_zero()).ok_or(size)?;
+            match attempt(allowance, left()).await {
                 Ok(reply) => return Ok(reply),
                 Err(larger) => size = larger,
             }
@@ -117,12 +144,18 @@ impl Window {
         requests: usize,
         carried: usize,
         share: Option<SemaphorePermit<'a>>,
+        room: Option<Charge>,
     ) -> Turn<'a> {
-        let running = self.unsized_requests.fetch_add(requests, Relaxed) + requests;
-        let free = self.large.available_permits().max(self.lane_bytes / FREE_DIVISOR);
-        let most = if Caller::is_behind() { SMALL_BYTES } else { usize::MAX };
-        let allowance = Allowance::of(carried + (free / running.max(1)).clamp(ALLOWANCE_MIN, most));
-        Turn { window: self, requests, _share: share, allowance }
+        let running = (self.unsized_requests.fetch_add(requests, Relaxed) + requests).max(1);
+        let free = self.large.available_permits().max(self.lane_bytes / FREE_DIVISOR) / running;
+        let spare =
+            if tab::is_behind() { 0 } else { self.pool.room(Need::Ordinary) / ROOM_DIVISOR };
+        let extra = free.min(spare / running);
+        // A lone small value passes a full pool in one attempt.
+        let least = if requests == 1 { free.min(SMALL_BYTES) } else { 0 }.max(ALLOWANCE_MIN);
+        let allowance = Allowance::of(carried / requests.max(1) + extra.max(least));
+        let loan = self.pool.lend(requests * extra + COPIES * carried);
+        Turn { window: self, requests, _share: share, _memory: (room, loan), allowance }
     }
 
     fn permits(&self, bytes: usize) -> u32 {
@@ -134,6 +167,11 @@ impl Drop for Turn<'_> {
     fn drop(&mut self) {
         self.window.unsized_requests.fetch_sub(self.requests, Relaxed);
     }
+}
+
+/// How long a request may wait for room.
+fn patience(left: Duration, needs_time: bool) -> Duration {
+    if needs_time { left / 2 } else { left.saturating_sub(left / 10) }
 }
 
 async fn wait<T>(patience: Duration, room: impl Future<Output = T>) -> Option<T> {
@@ -148,9 +186,13 @@ mod tests {
 
     const LONG: Duration = Duration::from_secs(60);
 
+    fn window(lane_bytes: u64) -> Window {
+        Window::new(lane_bytes, Pool::new(1 << 30))
+    }
+
     #[tokio::test]
     async fn writes_beyond_the_window_wait_and_are_refused_after_half_their_timeout() {
-        let (window, large) = (Window::new(8 << 20), (4, 4 << 20));
+        let (window, large) = (window(8 << 20), (4, 4 << 20));
         let mut running = Vec::new();
         for _ in 0..4 {
             running.push(window.enter(1, large, Duration::ZERO).await.expect("there is room"));
@@ -166,16 +208,16 @@ mod tests {
 
     #[tokio::test]
     async fn the_largest_transaction_has_the_smallest_lane_to_itself() {
-        let (window, largest) = (Window::new(4 << 20), (1, Transaction::BYTES_MAX));
+        let (window, largest) = (window(4 << 20), (1, Transaction::BYTES_MAX));
         let first = window.enter(1, largest, Duration::ZERO).await;
         assert!(first.is_some() && window.enter(1, largest, Duration::ZERO).await.is_none());
     }
 
     #[tokio::test]
     async fn a_burst_of_large_reads_runs_a_lane_at_a_time() {
-        let (window, running) = (Window::new(8 << 20), &AtomicUsize::new(0));
-        let turns: Vec<_> = (0..100).map(|_| window.enter_reads(1)).collect();
-        let refused = turns.iter().filter_map(|turn| turn.allowance.check(1 << 20).err());
+        let (window, running) = (window(8 << 20), &AtomicUsize::new(0));
+        let turns = join_all((0..100).map(|_| window.enter(1, (0, 0), LONG))).await;
+        let refused = turns.iter().flatten().filter_map(|turn| turn.allowance.check(1 << 20).err());
         let attempt = |allowance: Allowance, _| async move {
             running.fetch_add(1, Relaxed);
             tokio::task::yield_now().await;

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::caller::Caller;
+use super::memory::{Account, Pool};
 use super::remote::Remote;
 use crate::base::metrics::Limit;
 
@@ -22,19 +22,19 @@ pub(crate) struct Usage {
     own_watch: Arc<Semaphore>,
     /// The other end of the connection.
     remote: Arc<Remote>,
-    pub(crate) caller: Arc<Caller>,
+    pub(crate) account: Arc<Account>,
 }
 
 /// A call that is waiting for its response, and so occupies a stream.
 pub(crate) struct WaitingCall(Arc<Usage>);
 
 impl Usage {
-    pub(crate) fn new(remote: Arc<Remote>) -> Arc<Self> {
+    pub(crate) fn new(remote: Arc<Remote>, pool: &Arc<Pool>) -> Arc<Self> {
         Arc::new(Self {
             waiting_calls: AtomicUsize::new(0),
             own_watch: Arc::new(Semaphore::new(1)),
+            account: Account::of_client(pool, &remote),
             remote,
-            caller: Caller::new(),
         })
     }
 

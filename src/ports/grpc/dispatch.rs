@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::request::Parts;
-use axum::http::{Request, Response};
+use axum::http::{HeaderValue, Request, Response};
 use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 use tonic::codegen::Service as _;
@@ -14,7 +14,7 @@ use tonic::service::Routes;
 use tonic::{Code, Status};
 
 use super::data::groups::GroupService;
-use super::data::kv::{self, KvService};
+use super::data::kv::KvService;
 use super::data::lookups::LookupService;
 use super::data::register_groups::RegisterGroupService;
 use super::data::registers::RegisterService;
@@ -28,16 +28,16 @@ use super::operator::register_admin::RegisterAdminService;
 use super::operator::upgrade::UpgradeService;
 use crate::base::metrics::Limit;
 use crate::health::top::origin::Origin;
-use crate::ports::admission::arriving::{Arriving, Room};
-use crate::ports::admission::caller::SMALL_BYTES;
-use crate::ports::admission::gate::{Gate, Place};
 use crate::ports::admission::guard;
 use crate::ports::admission::identity;
+use crate::ports::admission::memory::{Need, Pool, tab};
 use crate::ports::admission::usage::Usage;
 use crate::ports::calls::Calls;
+use crate::ports::grpc::arriving::{self, Limits, Received};
 use crate::ports::grpc::gzip::{self, Decompressed};
 use crate::ports::grpc::request_body::RequestBody;
 use crate::ports::grpc::unary;
+use crate::ports::grpc::unsent::{self, CALL_BYTES};
 use crate::ports::node::NodeApi;
 use crate::ports::settings::Settings;
 use crate::ports::transport::stalls::Stalls;
@@ -75,9 +75,7 @@ pub(crate) struct Dispatch<B: NodeApi> {
     routes: Routes,
     security: Option<Security>,
     calls: Arc<Calls>,
-    room: Arc<Room>,
-    /// The bytes of large transactions.
-    transactions: Gate,
+    pool: Arc<Pool>,
     /// Whether a call may get a span, which names its connection.
     is_tracing: bool,
     pub(super) stalls: Stalls,
@@ -88,7 +86,6 @@ type Pending = Pin<Box<dyn Future<Output = Response<Body>> + Send>>;
 impl<B: NodeApi> Dispatch<B> {
     pub(crate) fn new(backend: B, settings: Settings) -> Self {
         let bytes_max = settings.request_bytes_max();
-        let room = Arc::new(Room::new(kv::bytes_max(&settings), settings.request_timeout));
         let admin = AdminServer::new(AdminService(backend.clone()));
         let health = HealthService::server(backend.clone(), settings.connections_max);
         let keys = Arc::new(KvService::new(backend.clone(), settings));
@@ -126,12 +123,7 @@ impl<B: NodeApi> Dispatch<B> {
             routes: with_reflection(routes).prepare(),
             security: backend.security(),
             calls: backend.calls(),
-            room,
-            transactions: Gate::new(
-                Limit::RequestBuffer,
-                "bytes of transactions",
-                backend.transaction_pool(),
-            ),
+            pool: backend.pool().clone(),
             is_tracing: backend.traces().are_on(),
             stalls: Stalls::default(),
         }
@@ -162,18 +154,34 @@ impl<B: NodeApi> Dispatch<B> {
         if self.is_tracing || !is_for_keys {
             head.extensions.insert(usage.clone());
         }
-        let (caller, origin) = (usage.caller.clone(), Origin::new(usage.address()));
+        let (account, origin) = (usage.account.clone(), Origin::new(usage.address()));
         let (_stream, limit) = (usage.wait(), request::client_timeout(&head.headers));
         let answer = pin!(async {
             let routed = pin!(async {
+                if let Err(status) = self.charge_call(&head) {
+                    return status.into_http();
+                }
                 if let Some(hold) = hold {
                     hold.cancelled().await;
                 }
+                if head.uri.path().starts_with("/grpc.reflection.") {
+                    return self.reflect(head, body).await;
+                }
+                let is_known =
+                    self.calls.is_ours(method) || head.uri.path().starts_with("/grpc.health.");
+                if !is_known || gzip::is_unsupported(&head.headers) {
+                    // tonic words the refusal, which must not wait for the request.
+                    return self.call_service(head, Body::empty(), false).await;
+                }
+                let request = match arriving::receive(body, self.limits(&head, is_for_keys)).await {
+                    Ok(request) => request,
+                    Err(status) => return status.into_http(),
+                };
                 let is_write = is_write(head.uri.path());
-                let call = pin!(self.route(head, body));
+                let call = pin!(self.route(head, request));
                 if is_write { self.stalls.guard(call).await } else { call.await }
             });
-            let routed = pin!(caller.serve(origin.scope(routed)));
+            let routed = pin!(tab::of_call(account, origin.scope(routed)));
             let response = match limit {
                 Some(limit) => within(limit, routed).await,
                 None => routed.await,
@@ -187,21 +195,23 @@ impl<B: NodeApi> Dispatch<B> {
         audit.end(response)
     }
 
-    async fn route(&self, head: Parts, body: RequestBody) -> Response<Body> {
-        let mut body = Arriving::new(body, self.room_for(head.uri.path()));
+    /// Watches, and probes without credentials, must leave room for other calls.
+    fn charge_call(&self, head: &Parts) -> Result<(), Status> {
+        let path = head.uri.path();
+        let is_lasting = path.ends_with("/Watch") || self.is_open_probe(path);
+        let need = if is_lasting { Need::Lasting } else { Need::Urgent };
+        let bytes = CALL_BYTES + head.headers.values().map(HeaderValue::len).sum::<usize>();
+        if tab::try_resize(bytes, need) { Ok(()) } else { Err(error::no_memory(&self.pool)) }
+    }
+
+    async fn route(&self, head: Parts, request: Received) -> Response<Body> {
         if is_for_keys(head.uri.path()) && !head.headers.contains_key(&gzip::ENCODING) {
-            let message = match unary::whole_message(&mut body).await {
-                Ok(message) => message,
-                Err(status) => return status.into_http(),
-            };
+            let message = request.only_message();
             macro_rules! unary_methods {
                 ($($path:literal => $service:ident.$method:ident,)+) => {
                     match head.uri.path() {
                         $($path => if let Some(message) = unary::decode(message) {
-                            if let Err(status) = unary::skip_rest(&mut body).await {
-                                return status.into_http();
-                            }
-                            drop(body);
+                            drop(request);
                             let answer = self.$service.$method(unary::request(head, message));
                             return unary::response(answer.await);
                         })+
@@ -227,53 +237,33 @@ impl<B: NodeApi> Dispatch<B> {
                 "/coterie.v1.RegisterGroups/Query" => register_groups.query,
             }
         }
-        let _place = match self.admit_transaction(&head, &mut body).await {
-            Ok(place) => place,
-            Err(status) => return status.into_http(),
-        };
-        self.route_through_tonic(head, body).await
+        self.route_through_tonic(head, request).await
     }
 
-    /// Admits a large transaction by its announced size, so that one that is refused takes no memory.
-    async fn admit_transaction(
-        &self,
-        head: &Parts,
-        body: &mut Arriving<RequestBody>,
-    ) -> Result<Option<Place<&Gate>>, Status> {
-        if !head.uri.path().starts_with("/coterie.v1.RegisterGroups/") {
-            return Ok(None);
+    fn route_through_tonic(&self, mut head: Parts, request: Received) -> Pending {
+        let mut body = Body::new(request);
+        if gzip::take_header(&mut head.headers) {
+            let bytes_max = self.limits(&head, is_for_keys(head.uri.path())).bytes_max;
+            body = Body::new(Decompressed::new(body, bytes_max, Some(self.pool.clone())));
         }
-        let bytes = unary::announced_bytes(body).await?;
-        // A larger one is refused for its size, which is no reason to retry it.
-        let is_large = (SMALL_BYTES..=self.request_bytes_max()).contains(&bytes);
-        is_large.then(|| Gate::enter(&self.transactions, bytes)).transpose()
+        let goes_on = head.uri.path().ends_with("/Scan");
+        self.call_service(head, body, goes_on)
     }
 
-    fn route_through_tonic(&self, mut head: Parts, body: Arriving<RequestBody>) -> Pending {
-        let is_gzip = gzip::take_header(&mut head.headers);
-        let path = head.uri.path();
-        // The decompressed request stays in memory until the call ends.
-        let mut reservation = None;
-        let body = if path.starts_with("/grpc.reflection.") {
-            // Its client may take any time between two questions.
-            let body = guard::renewing(Body::new(body.into_inner()), &head);
-            if is_gzip {
-                Body::new(Decompressed::new(body, REFLECTION_BYTES_MAX, None))
-            } else {
-                body
-            }
-        } else if is_gzip {
-            let body = body.shared();
-            reservation = Some(body.reservation());
-            let limit = if is_for_keys(path) { self.request_bytes_max() } else { ADMIN_BYTES_MAX };
-            Body::new(Decompressed::new(Body::new(body), limit, reservation.clone()))
-        } else {
-            Body::new(body)
-        };
+    /// The client of a reflection call may take any time between two questions.
+    fn reflect(&self, mut head: Parts, body: RequestBody) -> Pending {
+        let mut body = guard::renewing(Body::new(body), &head);
+        if gzip::take_header(&mut head.headers) {
+            body = Body::new(Decompressed::new(body, REFLECTION_BYTES_MAX, None));
+        }
+        self.call_service(head, body, true)
+    }
+
+    fn call_service(&self, head: Parts, body: Body, goes_on: bool) -> Pending {
         let answer = self.routes.clone().call(Request::from_parts(head, body));
         Box::pin(async move {
-            let (Ok(response), _held) = (answer.await, reservation);
-            response
+            let Ok(response) = answer.await;
+            unsent::response(response, goes_on)
         })
     }
 
@@ -301,13 +291,20 @@ impl<B: NodeApi> Dispatch<B> {
         self.keys.settings.request_bytes_max()
     }
 
-    /// Probes need no credentials, so they must not use up the room of authenticated calls.
-    fn room_for(&self, path: &str) -> Arc<Room> {
-        if self.security.is_some() && path.starts_with("/grpc.health.") {
-            Arc::new(Room::new(HEALTH_BYTES_MAX, self.keys.settings.request_timeout))
+    fn limits(&self, head: &Parts, is_for_keys: bool) -> Limits<'_> {
+        let bytes_max = if is_for_keys {
+            self.request_bytes_max()
+        } else if self.is_open_probe(head.uri.path()) {
+            HEALTH_BYTES_MAX
         } else {
-            self.room.clone()
-        }
+            ADMIN_BYTES_MAX
+        };
+        Limits { pool: &self.pool, bytes_max, within: self.keys.settings.request_timeout }
+    }
+
+    /// Whether a call needs no credentials, although others do.
+    fn is_open_probe(&self, path: &str) -> bool {
+        self.security.is_some() && path.starts_with("/grpc.health.")
     }
 }
 
@@ -352,7 +349,9 @@ fn with_reflection(routes: Routes) -> Routes {
             .register_encoded_file_descriptor_set(tonic_types::pb::FILE_DESCRIPTOR_SET)
     };
     match (builder().build_v1(), builder().build_v1alpha()) {
-        (Ok(v1), Ok(v1alpha)) => routes.add_service(v1).add_service(v1alpha),
+        (Ok(v1), Ok(v1alpha)) => routes
+            .add_service(v1.max_decoding_message_size(REFLECTION_BYTES_MAX))
+            .add_service(v1alpha.max_decoding_message_size(REFLECTION_BYTES_MAX)),
         (Err(error), _) | (_, Err(error)) => {
             // The descriptors are compiled in: only a defect of the build leads here.
             tracing::error!(%error, "reflection is not available");

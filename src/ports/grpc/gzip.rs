@@ -16,8 +16,8 @@ use tonic::body::Body;
 use tonic::codec::{CompressionEncoding, DecodeBuf, Decoder};
 use tonic::{Code, Status, Streaming};
 
-use super::unary::PREFIX_BYTES;
-use crate::ports::admission::arriving::Reservation;
+use super::arriving::PREFIX_BYTES;
+use crate::ports::admission::memory::{Need, Pool, tab};
 use crate::ports::error;
 
 pub(crate) static ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
@@ -27,9 +27,7 @@ const ACCEPT_ENCODING: &str = "grpc-accept-encoding";
 pub(crate) struct Decompressed {
     messages: Streaming<Bytes>,
     bytes_max: usize,
-    /// The decompressed size of all messages so far.
-    bytes: usize,
-    reservation: Option<Arc<Reservation>>,
+    pool: Option<Arc<Pool>>,
 }
 
 /// Turns a decompressed message back into its uncompressed wire format.
@@ -44,6 +42,11 @@ pub(crate) fn take_header(request: &mut HeaderMap) -> bool {
     is_gzip
 }
 
+/// Whether a request declares an encoding that the services refuse.
+pub(crate) fn is_unsupported(request: &HeaderMap) -> bool {
+    request.get(&ENCODING).is_some_and(|encoding| encoding != "gzip" && encoding != "identity")
+}
+
 /// A service that rejects an encoding lists the ones it supports, and does not know about gzip.
 pub(crate) fn advertise(response: &mut HeaderMap) {
     if let Some(accepted) = response.get_mut(ACCEPT_ENCODING) {
@@ -52,19 +55,19 @@ pub(crate) fn advertise(response: &mut HeaderMap) {
 }
 
 impl Decompressed {
-    /// Decompression of a message stops at `bytes_max`. `reservation` grows to the
-    /// decompressed size.
-    pub(crate) fn new(body: Body, bytes_max: usize, reservation: Option<Arc<Reservation>>) -> Self {
+    /// Decompression of a message stops at `bytes_max`. With a `pool`, the running call is charged for it.
+    pub(crate) fn new(body: Body, bytes_max: usize, pool: Option<Arc<Pool>>) -> Self {
         let gzip = Some(CompressionEncoding::Gzip);
         let messages = Streaming::new_request(Reframe, body, gzip, Some(bytes_max));
-        Self { messages, bytes_max, bytes: 0, reservation }
+        Self { messages, bytes_max, pool }
     }
 
     fn admit(&mut self, message: Result<Bytes, Status>) -> Result<Frame<Bytes>, Status> {
         let message = message.map_err(|status| self.explain(status))?;
-        if let Some(reservation) = &self.reservation {
-            self.bytes += message.len();
-            reservation.grow_to(self.bytes)?;
+        if let Some(pool) = &self.pool
+            && !tab::try_grow(message.len(), Need::Urgent)
+        {
+            return Err(error::no_memory(pool));
         }
         Ok(Frame::data(message))
     }

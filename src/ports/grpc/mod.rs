@@ -11,6 +11,7 @@
 //! - Connections, requests, scans and the time to stop are all bounded.
 //! - A request builds no tracing span unless it is sampled.
 
+mod arriving;
 mod data;
 mod dispatch;
 mod gzip;
@@ -20,6 +21,7 @@ pub mod operator;
 mod request_body;
 mod server;
 mod unary;
+mod unsent;
 
 use std::time::Duration;
 
@@ -45,8 +47,8 @@ pub async fn serve<B: NodeApi>(
 ) {
     let patience = Patience::FirstWord(FIRST_WORD_WITHIN);
     let capacity = backend.calls().ports().open(ClientPort::Grpc, settings.connections_max);
-    let incoming =
-        Incoming::new(listener, capacity, patience).secured(backend.security(), Port::Client);
+    let incoming = Incoming::new(listener, capacity, backend.pool().clone(), patience)
+        .secured(backend.security(), Port::Client);
     let (grace, disconnect) = (settings.grace, backend.disconnect_signal());
     server::serve(incoming, Dispatch::new(backend, settings), disconnect, shutdown, grace).await;
 }

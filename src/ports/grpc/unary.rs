@@ -3,24 +3,20 @@
 //! The request is decoded from the connection's buffer, and the response is encoded into one of its
 //! exact size. Any other request goes through tonic's codec, which also words all protocol errors.
 
-use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, Response, header};
 use bytes::{BufMut as _, Bytes};
-use http_body::{Body as _, Frame};
+use http_body::Frame;
 use prost::Message;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::metadata::{GRPC_CONTENT_TYPE, MetadataMap};
 
-use super::request_body::RequestBody;
-use crate::ports::admission::arriving::Arriving;
-
-/// A gRPC message starts with a compression flag and a 32-bit length.
-pub(crate) const PREFIX_BYTES: usize = 5;
+use super::arriving::PREFIX_BYTES;
+use super::unsent;
 
 /// The body of a successful response.
 enum Reply {
@@ -29,32 +25,8 @@ enum Reply {
     Ended,
 }
 
-/// The request's message, if its first frame holds exactly that. The frame stays in the body. Its size
-/// needs no check, because HTTP/2 limits it to 16 KiB, and every limit on requests is higher.
-pub(crate) async fn whole_message(
-    body: &mut Arriving<RequestBody>,
-) -> Result<Option<Bytes>, Status> {
-    let is_whole = |frame: &&Bytes| match frame.split_first_chunk::<PREFIX_BYTES>() {
-        Some((&[0, length @ ..], message)) => u32::from_be_bytes(length) as usize == message.len(),
-        Some(_) | None => false,
-    };
-    Ok(body.peek().await?.filter(is_whole).map(|frame| frame.slice(PREFIX_BYTES..)))
-}
-
-/// The length that the request announces for its message.
-pub(crate) async fn announced_bytes(body: &mut Arriving<RequestBody>) -> Result<usize, Status> {
-    let prefix = body.peek_chunk::<PREFIX_BYTES>().await?;
-    Ok(prefix.map_or(0, |[_, length @ ..]| u32::from_be_bytes(length) as usize))
-}
-
 pub(crate) fn decode<M: Message + Default>(message: Option<Bytes>) -> Option<M> {
     M::decode(message?).ok()
-}
-
-/// Waits for the end of the request.
-pub(crate) async fn skip_rest(body: &mut Arriving<RequestBody>) -> Result<(), Status> {
-    while poll_fn(|cx| Pin::new(&mut *body).poll_frame(cx)).await.transpose()?.is_some() {}
-    Ok(())
 }
 
 pub(crate) fn request<M>(head: Parts, message: M) -> tonic::Request<M> {
@@ -72,7 +44,7 @@ pub(crate) fn response(answer: Result<tonic::Response<impl Message>, Status>) ->
     framed.put_u8(0);
     framed.put_u32(u32::try_from(length).expect("a response is limited to far less"));
     message.encode_raw(&mut framed);
-    let mut response = Response::new(Body::new(Reply::Message(framed.into())));
+    let mut response = Response::new(Body::new(Reply::Message(unsent::message(framed))));
     *response.headers_mut() = metadata.into_headers();
     response.headers_mut().insert(header::CONTENT_TYPE, GRPC_CONTENT_TYPE);
     response

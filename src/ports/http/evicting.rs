@@ -12,10 +12,12 @@ use axum::serve::Listener;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep_until};
+use tonic::transport::server::Connected as _;
 
 use crate::base::metrics::Limit;
 use crate::base::sync::lock;
-use crate::ports::admission::remote::Remote;
+use crate::ports::admission::memory::Pool;
+use crate::ports::admission::usage::Usage;
 use crate::ports::transport::capacity::Capacity;
 use crate::ports::transport::connection::{Connection, Incoming, Patience};
 use crate::security::{Port, Security};
@@ -23,6 +25,8 @@ use crate::security::{Port, Security};
 /// A new connection is safe from eviction for this long, so that a probe can send its request. With
 /// 256 connections, a full listen backlog still drains within a second.
 const PROTECTED_FOR: Duration = Duration::from_millis(50);
+/// What a client may send before it gets a response. hyper would buffer 400 KB of headers.
+const REQUEST_BYTES_MAX: usize = 32 << 10;
 
 pub(super) struct Evicting {
     incoming: Incoming,
@@ -40,6 +44,8 @@ struct Slot {
     /// When it was accepted or last written to. Reads do not count: a client that sends its request
     /// a byte at a time is idle.
     served: Instant,
+    /// What has been read since.
+    unanswered_bytes: usize,
     waker: Option<Waker>,
 }
 
@@ -47,12 +53,14 @@ impl Evicting {
     pub(super) fn new(
         listener: TcpListener,
         connections_max: usize,
+        pool: Arc<Pool>,
         patience: Patience,
         security: Option<Security>,
     ) -> Self {
         // Eviction enforces the limit, so the inner one must never apply.
-        let incoming = Incoming::new(listener, Capacity::new(2 * connections_max + 1), patience)
-            .secured(security, Port::Admin);
+        let incoming =
+            Incoming::new(listener, Capacity::new(2 * connections_max + 1), pool, patience)
+                .secured(security, Port::Admin);
         Self { incoming, connections_max, open: Vec::new() }
     }
 
@@ -88,7 +96,13 @@ impl Listener for Evicting {
         let (connection, from) = self.incoming.accept().await;
         self.make_room().await;
         let now = Instant::now();
-        let slot = Slot { connection: Some(connection), accepted: now, served: now, waker: None };
+        let slot = Slot {
+            connection: Some(connection),
+            accepted: now,
+            served: now,
+            unanswered_bytes: 0,
+            waker: None,
+        };
         let slot = Arc::new(Mutex::new(slot));
         self.open.push(Arc::downgrade(&slot));
         (Evictable(slot), from)
@@ -100,9 +114,9 @@ impl Listener for Evicting {
 }
 
 impl Evictable {
-    /// `None` unless the port is secured.
-    pub(super) fn remote(&self) -> Option<Arc<Remote>> {
-        lock(&self.0).connection.as_ref()?.remote()
+    /// `None` after eviction.
+    pub(super) fn usage(&self) -> Option<Arc<Usage>> {
+        lock(&self.0).connection.as_ref().map(Connection::connect_info)
     }
 }
 
@@ -136,7 +150,14 @@ impl AsyncRead for Evictable {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        lock(&self.0).poll(cx, |connection, cx| connection.poll_read(cx, buf))
+        let (mut slot, before) = (lock(&self.0), buf.filled().len());
+        if slot.unanswered_bytes > REQUEST_BYTES_MAX {
+            Limit::RequestSize.reached(REQUEST_BYTES_MAX);
+            return Poll::Ready(Err(io::ErrorKind::InvalidData.into()));
+        }
+        let read = slot.poll(cx, |connection, cx| connection.poll_read(cx, buf));
+        slot.unanswered_bytes += buf.filled().len() - before;
+        read
     }
 }
 
@@ -149,7 +170,7 @@ impl AsyncWrite for Evictable {
         let mut slot = lock(&self.0);
         let written = slot.poll(cx, |connection, cx| connection.poll_write(cx, buf));
         if written.is_ready() {
-            slot.served = Instant::now();
+            (slot.served, slot.unanswered_bytes) = (Instant::now(), 0);
         }
         written
     }

@@ -12,6 +12,7 @@ use super::console;
 use super::evicting::Evicting;
 use crate::ports::admission::access::{self, Denial, Route, Rule, UNKNOWN_ROUTE};
 use crate::ports::admission::remote::Remote;
+use crate::ports::admission::usage::Usage;
 use crate::security::Security;
 
 const RULES: &[Route] = &[
@@ -26,13 +27,13 @@ const RULES: &[Route] = &[
     ("/debug/hints", Rule::Monitor),
 ];
 
-/// The connection that a request arrived on, if the port is secured.
+/// The connection that a request arrived on.
 #[derive(Clone)]
-pub(super) struct Origin(Option<Arc<Remote>>);
+pub(super) struct Origin(Option<Arc<Usage>>);
 
 impl Connected<IncomingStream<'_, Evicting>> for Origin {
     fn connect_info(stream: IncomingStream<'_, Evicting>) -> Self {
-        Self(stream.io().remote())
+        Self(stream.io().usage())
     }
 }
 
@@ -40,8 +41,7 @@ impl Connected<IncomingStream<'_, Evicting>> for Origin {
 pub(super) fn admit(security: &Security, request: &mut Request) -> Result<bool, Denial> {
     let route =
         RULES.iter().copied().chain(console::rules()).find(|route| route.0 == request.uri().path());
-    let origin = request.extensions().get::<ConnectInfo<Origin>>();
-    let remote = origin.and_then(|origin| origin.0.0.clone()).unwrap_or_else(Remote::unknown);
+    let remote = usage(request).map_or_else(Remote::unknown, Usage::remote);
     let grant =
         access::admit(security, remote, request.headers_mut(), route.unwrap_or(UNKNOWN_ROUTE))?;
     request.extensions_mut().insert(grant);
@@ -53,8 +53,12 @@ pub(super) fn is_probe(request: &Request) -> bool {
 }
 
 pub(super) fn uses_tls(request: &Request) -> bool {
-    let origin = request.extensions().get::<ConnectInfo<Origin>>();
-    origin.and_then(|origin| origin.0.0.as_ref()).is_some_and(|remote| remote.caller().is_some())
+    usage(request).is_some_and(|usage| usage.remote().caller().is_some())
+}
+
+/// `None` for a request that did not arrive through our listener.
+pub(super) fn usage(request: &Request) -> Option<&Usage> {
+    request.extensions().get::<ConnectInfo<Origin>>()?.0.0.as_deref()
 }
 
 impl IntoResponse for Denial {

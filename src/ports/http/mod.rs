@@ -24,6 +24,7 @@ mod hosts;
 mod index;
 mod table;
 mod unavailable;
+mod unsent;
 
 use std::time::Duration;
 
@@ -69,14 +70,17 @@ pub async fn serve<B: NodeApi>(
     backend: B,
     shutdown: impl Future<Output = ()> + Send + 'static,
 ) -> std::io::Result<()> {
-    let patience = Patience::EveryWord(SILENCE_MAX);
-    let incoming = Evicting::new(listener, Files::admin_here(), patience, backend.security());
+    let (patience, pool) = (Patience::EveryWord(SILENCE_MAX), backend.pool().clone());
+    let incoming =
+        Evicting::new(listener, Files::admin_here(), pool.clone(), patience, backend.security());
     let (stopping, stopped) = tokio::sync::oneshot::channel::<()>();
     let signal = async move {
         shutdown.await;
         drop(stopping);
     };
-    let checked = routes(backend).layer(middleware::from_fn_with_state(hosts, hosts::check));
+    let checked = routes(backend)
+        .layer(middleware::from_fn_with_state(hosts, hosts::check))
+        .layer(middleware::from_fn_with_state(pool, unsent::charge));
     let service = checked.into_make_service_with_connect_info::<Origin>();
     let server = axum::serve(incoming, service).with_graceful_shutdown(signal);
     let give_up = async {

@@ -84,6 +84,16 @@ impl Parser {
         self.size.saturating_sub(self.awaited + self.missing * ARGUMENT_BYTES)
     }
 
+    /// The size of the current request, as far as its headers have announced it.
+    pub(crate) fn announced_bytes(&self) -> usize {
+        self.size
+    }
+
+    /// The size of the argument that it waits for, with its line end. Zero if it skips that.
+    pub(crate) fn awaited_bytes(&self) -> usize {
+        if self.arguments.is_some() { self.awaited } else { 0 }
+    }
+
     /// Consumes one header, argument or line. Returns false if it is incomplete.
     fn advance(&mut self, input: &mut BytesMut) -> Result<bool, ProtocolError> {
         if self.awaited > 0 {

@@ -20,8 +20,8 @@ use std::time::Duration;
 
 use bytes::{BufMut as _, Bytes};
 
-use super::error_wire;
 use super::reply::{Error, Protocol};
+use super::{error_wire, parser};
 use crate::base::types::Wall;
 use crate::protocol::broadcast::publish::{Content, Position};
 use crate::protocol::model::register::Value;
@@ -261,6 +261,8 @@ pub(super) fn undump(dumped: Bytes) -> Result<Value, DecodeError> {
 fn encode_block(block: &Block, code: &mut Vec<u8>) {
     match block {
         Block::Commands { protocol, watched, commands, channels } => {
+            // Growing by doubling would copy large arguments several times.
+            code.reserve(commands.iter().map(|args| parser::size(args)).sum());
             if let [_, further @ ..] = &watched[..]
                 && !further.is_empty()
             {

@@ -8,11 +8,11 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use crate::base::types::Key;
+use crate::ports::admission::memory::Charge;
 use crate::ports::error;
 use crate::protocol::model::op::Failure;
 use crate::protocol::model::register::{Mark, RegisterKey};
@@ -70,18 +70,18 @@ pub(super) struct Fetched {
     pub(super) slowest: Duration,
     /// Whether no page of the partition follows.
     pub(super) is_last: bool,
-    reserved: Option<OwnedSemaphorePermit>,
+    reserved: Option<Charge>,
 }
 
 /// Returns at least one page, starting with that of `query`. Cancel `due` to make the fetch due.
 pub(super) async fn fetch<R: Future<Output = Read>>(
     mut query: ScanQuery,
-    reserved: Option<OwnedSemaphorePermit>,
+    reserved: Option<Charge>,
     due: CancellationToken,
     read: impl Fn(ScanQuery) -> R,
 ) -> Fetched {
     let mut fetched = Fetched { reserved, ..Fetched::default() };
-    let room = fetched.reserved.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
+    let room = fetched.reserved.as_ref().map_or(0, Charge::bytes);
     let room = u32::try_from(room).unwrap_or(u32::MAX);
     loop {
         let left = room.saturating_sub(fetched.bytes).min(PAGE_BYTES_MAX);
@@ -132,13 +132,11 @@ fn size(page: &MergedPage, limit: u32) -> u32 {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use futures_util::FutureExt as _;
-    use tokio::sync::Semaphore;
 
     use super::*;
     use crate::base::types::Partition;
+    use crate::ports::admission::memory::{Need, Pool};
     use crate::protocol::model::op::Reason;
     use crate::protocol::model::quorum::Consistency;
     use crate::protocol::model::scan::{ScanFilter, bound_of};
@@ -154,8 +152,8 @@ mod tests {
         let (partition, after, filter) = (Partition(0), Bytes::new(), ScanFilter::default());
         let (consistency, partial) = (Consistency::Quorum, false);
         let query = ScanQuery { partition, after, bytes_max: 0, consistency, partial, filter };
-        let (pool, due) = (Arc::new(Semaphore::new(100)), CancellationToken::new());
-        let reserved = pool.try_acquire_many_owned(100).ok();
+        let (pool, due) = (Pool::new(1 << 20), CancellationToken::new());
+        let reserved = Charge::try_new(&pool, 16 << 10, Need::Optional);
         let mut running = Box::pin(fetch(query, reserved, due.clone(), read));
         assert!(running.as_mut().now_or_never().is_none());
         due.cancel();

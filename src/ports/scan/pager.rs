@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
@@ -20,6 +19,7 @@ use super::journals::{self, Journals, NotReplayed};
 use super::plan::Plan;
 use crate::base::register_item;
 use crate::base::types::{Key, Partition};
+use crate::ports::admission::memory::{Charge, Need};
 use crate::ports::error;
 use crate::ports::node::DataPath;
 use crate::protocol::model::op::{Action, Failure, Reason};
@@ -32,8 +32,10 @@ use crate::protocol::model::scan::{
 use crate::protocol::step::MergedPage;
 use crate::protocol::window::Window;
 
-/// Fetches that are due at a time. It bounds the pages that a scan holds outside the node's pool.
+/// Fetches that are due at a time.
 const AHEAD: usize = 8;
+/// What each of them is charged, except the first: a page that ends with a value of the default limit.
+const DUE_BYTES: usize = PAGE_BYTES as usize + (1 << 20);
 /// All fetches of a scan with distant replicas.
 const AHEAD_MAX: usize = 256;
 /// A fetch reserves twice the recent peak, within these bounds.
@@ -134,6 +136,8 @@ pub(crate) struct Pager<B> {
 struct Fetch {
     at: Position,
     due: CancellationToken,
+    /// For the page that it may read beyond its reservation.
+    room: Option<Charge>,
     task: AbortOnDropHandle<Result<Fetched, Status>>,
 }
 
@@ -261,11 +265,17 @@ impl<B: DataPath> Pager<B> {
             let empty = self.probe(window.clone(), self.selection.prefix.clone()).await;
             self.plan.note_probe(window.end, empty);
         }
-        self.ahead.iter().take(AHEAD).for_each(|it| it.due.cancel());
+        for (place, fetch) in self.ahead.iter_mut().enumerate().take(AHEAD) {
+            if !fetch.due.is_cancelled() {
+                let Some(room) = room_when_due(&self.backend, place) else { break };
+                fetch.room = Some(room);
+                fetch.due.cancel();
+            }
+        }
         self.probe_journals().await;
         while self.ahead.len() < self.width() && self.plan.position() < self.end {
-            let (reserved, is_due) = (self.reserve(), self.ahead.len() < AHEAD);
-            if reserved.is_none() && !is_due {
+            let (reserved, room) = (self.reserve(), room_when_due(&self.backend, self.ahead.len()));
+            if reserved.is_none() && room.is_none() {
                 break;
             }
             let Some(partition) = self.plan.next_read() else { break };
@@ -277,7 +287,8 @@ impl<B: DataPath> Pager<B> {
                 Some(false) => Before::Known(Mark::ABSENT),
             };
             let at = Position { partition, after };
-            self.ahead.push_back(self.request(at, reserved, is_due, before));
+            let fetch = self.request(at, reserved, room.is_some(), before);
+            self.ahead.push_back(Fetch { room, ..fetch });
         }
     }
 
@@ -291,9 +302,13 @@ impl<B: DataPath> Pager<B> {
     }
 
     /// Memory for one fetch, if distance limits the scan and the pool has room.
-    fn reserve(&self) -> Option<OwnedSemaphorePermit> {
-        let pool = (self.window.extra() > 0).then(|| self.backend.scan_pool())?;
-        pool.try_acquire_many_owned((2 * self.peak_bytes).max(RESERVED_BYTES_MIN)).ok()
+    fn reserve(&self) -> Option<Charge> {
+        let pool = (self.window.extra() > 0).then(|| self.backend.pool())?;
+        Charge::try_new(
+            pool,
+            (2 * self.peak_bytes).max(RESERVED_BYTES_MIN) as usize,
+            Need::Optional,
+        )
     }
 
     fn move_to_next_page(&mut self) {
@@ -334,7 +349,9 @@ impl<B: DataPath> Pager<B> {
                 Some(mark) => Before::Known(mark),
                 None => Before::Ignore,
             };
-            self.ahead.insert(place, self.request(next, self.reserve(), place < AHEAD, before));
+            let room = room_when_due(&self.backend, place);
+            let fetch = self.request(next, self.reserve(), room.is_some(), before);
+            self.ahead.insert(place, Fetch { room, ..fetch });
         }
         self.move_to_next_page();
         Ok(Page { partition: at.partition, entries, gap, facts })
@@ -353,7 +370,7 @@ impl<B: DataPath> Pager<B> {
     fn request(
         &self,
         at: Position,
-        reserved: Option<OwnedSemaphorePermit>,
+        reserved: Option<Charge>,
         is_due: bool,
         before: Before,
     ) -> Fetch {
@@ -376,7 +393,7 @@ impl<B: DataPath> Pager<B> {
             due.cancel();
         }
         let pages = read_pages(backend, query, reserved, due.clone(), timeout, before);
-        Fetch { at, due, task: AbortOnDropHandle::new(tokio::spawn(pages)) }
+        Fetch { at, due, room: None, task: AbortOnDropHandle::new(tokio::spawn(pages)) }
     }
 
     fn stored(&self, partition: Partition) -> Partition {
@@ -384,11 +401,17 @@ impl<B: DataPath> Pager<B> {
     }
 }
 
+/// `None` if the fetch at this place cannot be due yet. The scan's caller is charged for the first.
+fn room_when_due(backend: &impl DataPath, place: usize) -> Option<Charge> {
+    let bytes = if place == 0 { 0 } else { DUE_BYTES };
+    (place < AHEAD).then(|| Charge::try_new(backend.pool(), bytes, Need::Optional))?
+}
+
 /// In a partial scan, a partition whose journal could not be replayed is incomplete.
 async fn read_pages<B: DataPath>(
     backend: B,
     query: ScanQuery,
-    reserved: Option<OwnedSemaphorePermit>,
+    reserved: Option<Charge>,
     due: CancellationToken,
     timeout: Duration,
     before: Before,

@@ -23,10 +23,11 @@ use super::vanished::{Lookout, Watched};
 use crate::base::keepalive;
 use crate::base::metrics::Limit;
 use crate::base::metrics::quiet::Quiet;
+use crate::ports::admission::memory::Pool;
 use crate::ports::admission::remote::Remote;
 use crate::ports::admission::strangers::Strangers;
 use crate::ports::admission::usage::Usage;
-use crate::security::{Port, Security};
+use crate::security::{self, Port, Security};
 
 /// The pause after a failed accept: it fails while file descriptors are used up.
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(100);
@@ -48,6 +49,7 @@ const BYTES_PER_BUDGET_UNIT: usize = 1 << 10;
 pub(crate) struct Incoming {
     listener: TcpListener,
     capacity: Arc<Capacity>,
+    pool: Arc<Pool>,
     patience: Patience,
     /// Only with [`Patience::Endless`].
     lookout: Option<Arc<Lookout>>,
@@ -88,10 +90,16 @@ pub(crate) struct Connection {
 
 impl Incoming {
     /// Must be called within a tokio runtime.
-    pub(crate) fn new(listener: TcpListener, capacity: Arc<Capacity>, patience: Patience) -> Self {
+    pub(crate) fn new(
+        listener: TcpListener,
+        capacity: Arc<Capacity>,
+        pool: Arc<Pool>,
+        patience: Patience,
+    ) -> Self {
         Self {
             listener,
             capacity,
+            pool,
             patience,
             lookout: matches!(patience, Patience::Endless).then(Lookout::start),
             pause: None,
@@ -132,7 +140,7 @@ impl Incoming {
         }
         let transport = match self.security.clone() {
             Some((security, port)) => Transport::secured(stream, security, port, remote.clone()),
-            None => Transport::plain(stream, watched.is_some().then(|| remote.clone())),
+            None => Transport::plain(stream, remote.clone()),
         };
         let silence = match self.patience {
             Patience::FirstWord(within) | Patience::EveryWord(within) => {
@@ -145,7 +153,7 @@ impl Incoming {
             patience: self.patience,
             said: 0,
             silence,
-            usage: Usage::new(remote),
+            usage: Usage::new(remote, &self.pool),
             _room: room,
             _watched: watched,
         }
@@ -220,9 +228,14 @@ impl axum::serve::Listener for Incoming {
 }
 
 impl Connection {
-    /// `None` unless the listener may close it, as on a secured port.
-    pub(crate) fn remote(&self) -> Option<Arc<Remote>> {
-        self.transport.remote()
+    fn poll_send(
+        &mut self,
+        cx: &mut Context<'_>,
+        write: impl Fn(Pin<&mut security::Stream>, &mut Context<'_>) -> Poll<io::Result<usize>>,
+    ) -> Poll<io::Result<usize>> {
+        let bytes = ready!(outside_budget(cx, |cx| self.transport.poll(cx, &write)))?;
+        self.usage.account.note_traffic(bytes);
+        Poll::Ready(Ok(bytes))
     }
 }
 
@@ -251,7 +264,10 @@ impl AsyncRead for Connection {
         let this = self.get_mut();
         let before = buf.filled().len();
         let read = this.transport.poll(cx, |stream, cx| stream.poll_read(cx, buf));
-        charge_budget(cx, buf.filled().len() - before);
+        if let bytes @ 1.. = buf.filled().len() - before {
+            charge_budget(cx, bytes);
+            this.usage.account.note_traffic(bytes);
+        }
         let Some(silence) = &mut this.silence else { return read };
         match (&read, this.patience) {
             (Poll::Ready(_), Patience::FirstWord(_)) => {
@@ -279,7 +295,7 @@ impl AsyncWrite for Connection {
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
-        outside_budget(cx, |cx| self.transport.poll(cx, |stream, cx| stream.poll_write(cx, buf)))
+        self.poll_send(cx, |stream, cx| stream.poll_write(cx, buf))
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -301,9 +317,7 @@ impl AsyncWrite for Connection {
         cx: &mut Context<'_>,
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        outside_budget(cx, |cx| {
-            self.transport.poll(cx, |stream, cx| stream.poll_write_vectored(cx, bufs))
-        })
+        self.poll_send(cx, |stream, cx| stream.poll_write_vectored(cx, bufs))
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -327,7 +341,7 @@ mod tests {
     async fn pair(patience: Patience) -> (TcpStream, Connection) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let mut incoming = Incoming::new(listener, Capacity::new(1), patience);
+        let mut incoming = Incoming::new(listener, Capacity::new(1), Pool::new(0), patience);
         let ours = TcpStream::connect(address).await.unwrap();
         (ours, axum::serve::Listener::accept(&mut incoming).await.0)
     }

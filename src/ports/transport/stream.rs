@@ -24,7 +24,7 @@ const HANDSHAKE_WITHIN: Duration = Duration::from_secs(10);
 
 pub(super) struct Transport {
     state: StreamState,
-    remote: Option<Arc<Remote>>,
+    remote: Arc<Remote>,
 }
 
 enum StreamState {
@@ -35,7 +35,7 @@ enum StreamState {
 
 impl Transport {
     /// It fails once `remote` is closed.
-    pub(super) fn plain(tcp: TcpStream, remote: Option<Arc<Remote>>) -> Self {
+    pub(super) fn plain(tcp: TcpStream, remote: Arc<Remote>) -> Self {
         Self { state: StreamState::Open(Stream::Plain(tcp)), remote }
     }
 
@@ -46,11 +46,7 @@ impl Transport {
         remote: Arc<Remote>,
     ) -> Self {
         let handshake = Box::pin(handshake(tcp, security, port, remote.clone()));
-        Self { state: StreamState::Handshake(handshake), remote: Some(remote) }
-    }
-
-    pub(super) fn remote(&self) -> Option<Arc<Remote>> {
-        self.remote.clone()
+        Self { state: StreamState::Handshake(handshake), remote }
     }
 
     /// Whether anything can have been written.
@@ -64,7 +60,7 @@ impl Transport {
         cx: &mut Context<'_>,
         operation: impl FnOnce(Pin<&mut Stream>, &mut Context<'_>) -> Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
-        if self.remote.as_ref().is_some_and(|remote| remote.poll_closed(cx)) {
+        if self.remote.poll_closed(cx) {
             self.state = StreamState::Failed;
         }
         if let StreamState::Handshake(handshake) = &mut self.state {

@@ -6,6 +6,8 @@ mod cluster_mode;
 mod connections;
 mod error_codes;
 mod faults;
+#[cfg(target_os = "linux")]
+mod memory;
 mod multi_reads;
 mod order;
 mod pipelines;

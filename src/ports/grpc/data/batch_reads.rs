@@ -72,6 +72,19 @@ impl EndedReads {
         self.succeeded += usize::from(matches!(outcome, Outcome::Read(_)));
         self.value_bytes += value_bytes(&outcome);
         self.outcomes[at] = Some(outcome);
+        if self.is_full() {
+            self.discard_surplus();
+        }
+    }
+
+    /// Drops the values that follow a full response.
+    fn discard_surplus(&mut self) {
+        let mut before = 0;
+        for outcome in &mut self.outcomes {
+            let bytes = outcome.as_ref().map_or(0, value_bytes);
+            outcome.take_if(|_| before >= ANSWER_BYTES_MAX && bytes > 0);
+            before += bytes;
+        }
     }
 
     fn is_full(&self) -> bool {

@@ -17,6 +17,7 @@ use crate::base::metrics::Limit;
 use crate::base::types::ClusterId;
 use crate::ports::admission::access::Grant;
 use crate::ports::admission::gate::{Gate, Place};
+use crate::ports::admission::memory::{Need, tab};
 use crate::ports::admission::usage::Usage;
 use crate::ports::conflict::{IN_RESPONSE_BYTES_MAX, IN_STATUS_BYTES_MAX};
 use crate::ports::error;
@@ -33,14 +34,10 @@ use crate::protocol::model::op::{Action, Failure, Outcome, Reason};
 
 /// Walks over all keys that a node carries out at a time: each reads several partitions ahead.
 const SCANS_MAX: usize = 32;
-/// A write takes a place for so many bytes begun: with the default of `limits.in_flight`, 64 MiB are under way at the most. The
-/// nodes that a write passes hold several copies of it each, and a pod may have 1 GiB.
+/// What a scan holds besides its unsent message: the page that it reads, and the message that it gathers.
+const SCAN_BYTES: usize = 2 << 20;
+/// A write counts toward `limits.in_flight` once for so many bytes.
 const PLACE_BYTES: usize = 4 << 10;
-
-/// The bytes of requests that are held at a time before they are whole: as much as may be under way then, and one at least.
-pub(crate) fn bytes_max(settings: &Settings) -> usize {
-    settings.in_flight_max.saturating_mul(PLACE_BYTES).max(settings.request_bytes_max())
-}
 
 pub(crate) struct KvService<B> {
     pub(crate) backend: B,
@@ -270,6 +267,9 @@ impl<B: NodeApi> KvService<B> {
         let (cluster, partitions) = self.cluster()?;
         let settings = &self.settings;
         let walk = Walk::new(message, scope, &call.metadata, cluster, partitions, settings)?;
+        if !tab::try_grow(SCAN_BYTES, Need::Lasting) {
+            return Err(error::no_memory(self.backend.pool()));
+        }
         Ok((walk, place))
     }
 

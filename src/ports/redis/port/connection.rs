@@ -3,26 +3,27 @@
 //! Many clients write a whole pipeline before they read. The loop therefore goes on while replies are
 //! unread, up to a limit. At the limit it buffers further requests, and gives up on a client that
 //! neither sends nor reads. Every command that was read runs, even if its reply cannot be delivered.
+//!
+//! Its input and its commands are on the task's [`tab`]. A large read, plan or message first needs room in
+//! the pool. Without that, the connection runs the commands that it has, and then waits.
 
-use std::collections::VecDeque;
-use std::io;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use bytes::{Buf as _, BytesMut};
 use futures_util::FutureExt as _;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, ReadHalf, WriteHalf};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 use tonic::transport::server::Connected as _;
 
-use super::memory::{OWN_BYTES, Share};
-use super::node::Node;
-use super::session::Session;
-use crate::base::metrics::{CommandMeters, Limit, Reason};
+use super::input::{Input, READ_BYTES};
+use super::node::{Node, out_of_memory};
+use super::output::{KEPT_BYTES_MAX, Output};
+use super::session::{SMALL_REQUEST_BYTES, Session};
+use crate::base::metrics::{Limit, Reason};
+use crate::ports::admission::memory::{Charge, Need, Pool, SMALL_BYTES, Stage, tab};
 use crate::ports::node::NodeApi;
-use crate::ports::redis::parser::{Parsed, Parser};
+use crate::ports::redis::parser::{self, Parsed};
 use crate::ports::redis::reply::{Error, ErrorKind};
 use crate::ports::transport::connection::Connection as Stream;
 
@@ -32,43 +33,40 @@ const UNREAD_BYTES_MAX: usize = 32 << 20;
 const STALL_MAX: Duration = Duration::from_secs(10);
 /// Closing a socket with unread input resets it, which can discard the last replies.
 const LINGER: Duration = Duration::from_millis(500);
-const READ_BYTES: usize = 8 << 10;
 /// Between rounds, a connection reads on while it holds less than this, so that the rounds are full.
 const TOP_UP_BYTES: usize = 512 << 10;
-const BACKLOG_CHUNK_BYTES: usize = 64 << 10;
-/// An idle connection keeps no larger buffer.
-const KEPT_BYTES_MAX: usize = 64 << 10;
 /// A request of a client that has not authenticated.
 const STRANGER_BYTES_MAX: usize = 16 << 10;
+/// A large request is read in steps of what has arrived of it, within these bounds.
+const STEP_BYTES: (usize, usize) = (48 << 10, 256 << 10);
+/// An upload that has kept the node waiting for this long loses its turn for memory.
+const PROMPT_WITHIN: Duration = Duration::from_millis(250);
+/// Messages go to the output in batches of this size.
+const BATCH_BYTES: usize = 64 << 10;
+/// A connection that is not in the pool's queue looks for room this often.
+const ASK_AGAIN_AFTER: Duration = Duration::from_millis(100);
 
 struct Connection<'a, B> {
     node: &'a Node<B>,
     session: Session<'a, B>,
     input: Input<'a>,
     output: Output<'a>,
+    room: Room,
 }
 
-struct Input<'a> {
-    reader: ReadHalf<Stream>,
-    buffer: BytesMut,
-    parser: Parser,
-    share: Share<'a>,
-    meters: &'a CommandMeters,
-    /// Input that follows `buffer`. It was read while unread replies blocked the connection.
-    backlog: VecDeque<Vec<u8>>,
-    /// Whether the last read was large, or a round has run since.
-    may_have_more: bool,
-    has_ended: bool,
-}
-
-struct Output<'a> {
-    writer: WriteHalf<Stream>,
-    buffer: BytesMut,
-    share: Share<'a>,
-    meters: &'a CommandMeters,
-    needs_flush: bool,
-    /// Whether replies are discarded, because the client has left or is being disconnected.
-    is_abandoned: bool,
+/// The connection's wait for memory.
+#[derive(Default)]
+struct Room {
+    /// What this pass of the loop has lacked for its input, and for a message.
+    for_input: usize,
+    for_message: usize,
+    waits_since: Option<Instant>,
+    /// What the last wait has gained. It lasts for one pass.
+    granted: Option<Charge>,
+    /// Whether the next command is refused, unless it is small.
+    is_refused: bool,
+    /// How long the client has kept the current upload waiting.
+    upload_delay: Duration,
 }
 
 /// `running` is dropped once every command that was read has its reply.
@@ -78,30 +76,23 @@ pub(super) async fn serve<B: NodeApi>(
     stop: CancellationToken,
     running: TaskTrackerToken,
 ) {
-    let _counted = node.meters.connection();
-    let session = Session::new(&node, stream.connect_info());
-    let (reader, writer) = tokio::io::split(stream);
-    let meters = &*node.meters;
-    let input = Input {
-        reader,
-        buffer: BytesMut::new(),
-        parser: Parser::default(),
-        share: node.requests.share(),
-        meters,
-        backlog: VecDeque::new(),
-        may_have_more: false,
-        has_ended: false,
+    let (_counted, usage) = (node.meters.connection(), stream.connect_info());
+    let (account, (reader, writer)) = (usage.account.clone(), tokio::io::split(stream));
+    let mut connection = Connection {
+        node: &node,
+        session: Session::new(&node, usage),
+        input: Input::new(reader, &node.meters),
+        output: Output::new(writer, account.clone(), &node.meters),
+        room: Room::default(),
     };
-    let (buffer, share) = (BytesMut::new(), node.replies.share());
-    let output = Output { writer, buffer, share, meters, needs_flush: false, is_abandoned: false };
-    let mut connection = Connection { node: &node, session, input, output };
-    connection.run(&stop).await;
+    tab::of_connection(account, std::pin::pin!(connection.run(&stop))).await;
     drop(running);
-    if !connection.output.is_abandoned {
-        let Connection { input, output, .. } = &mut connection;
+    let Connection { input, output, .. } = &mut connection;
+    if !output.is_abandoned() {
         let linger = async {
-            output.writer.shutdown().await?;
-            tokio::io::copy(&mut input.reader, &mut tokio::io::sink()).await
+            if output.shut_down().await.is_ok() {
+                input.discard_rest().await;
+            }
         };
         let _ = timeout(LINGER, linger).await;
     }
@@ -111,196 +102,236 @@ impl<B: NodeApi> Connection<'_, B> {
     async fn run(&mut self, stop: &CancellationToken) {
         let mut stopped = std::pin::pin!(stop.cancelled());
         loop {
+            (self.room.for_input, self.room.for_message) = (0, 0);
             let is_starved = !self.is_blocked() && self.admit();
             self.collect_output();
             let is_blocked = self.is_blocked();
             if !is_blocked && !self.session.is_idle() {
                 if !(is_starved && self.top_up(stop)) {
+                    self.settle(Stage::Running);
+                    self.room.waits_since = None;
                     self.output.write_during(self.session.advance()).await;
                     self.input.may_have_more = true;
                 }
                 continue;
             }
-            let Self { node, session, input, output } = self;
             if !is_blocked && !is_starved {
                 // Its commands have needed no other node, and it has more.
-                output.write_during(tokio::task::yield_now()).await;
+                self.settle(Stage::Running);
+                self.output.write_during(tokio::task::yield_now()).await;
                 continue;
             }
+            let Some(reads) = self.prepare_read(is_blocked) else { continue };
+            let wanted = self.room.for_input.max(self.room.for_message);
+            self.settle(if self.room.for_input > 0 { Stage::Running } else { Stage::Arriving });
+            let Self { node, session, input, output, room } = self;
             let (is_open, writes) = (!input.has_ended, output.is_pending());
-            if !is_open && !writes {
+            if !is_open && !writes && wanted == 0 {
                 return;
             }
             if !writes && input.held_bytes() == 0 {
-                session.unpin_if_idle();
+                session.rest_if_idle();
             }
-            let has_room = !is_blocked || session.is_known() && node.requests.is_half_free();
+            let upload_waits_since = room.begin_wait(wanted, input.announced_bytes());
             let can_stall = writes && (is_blocked || !is_open);
             tokio::select! {
                 biased;
                 () = output.write_some(), if writes => {}
                 () = &mut stopped, if is_open => input.has_ended = true,
-                () = input.read(is_blocked), if is_open && has_room => {}
+                () = input.read(READ_BYTES), if reads => {}
+                () = async { Box::pin(room.wait(node, wanted)).await }, if wanted > 0 => {}
                 () = session.pushed(), if is_open => {}
-                () = async { sleep(STALL_MAX).await }, if writes => if can_stall {
+                has_stalled = stall(&node.pool), if writes => if has_stalled && can_stall {
                     Limit::RedisReplies.reached(UNREAD_BYTES_MAX);
-                    (input.has_ended, output.is_abandoned) = (true, true);
+                    input.has_ended = true;
+                    output.abandon();
                 },
             }
+            room.upload_delay += upload_waits_since.map_or_default(|it| it.elapsed());
         }
     }
 
-    /// Updates its shares of the pools. Returns whether commands must wait until the client reads.
-    fn is_blocked(&mut self) -> bool {
-        let Self { node, session, input, output } = self;
-        input.share.hold(input.held_bytes() + session.held_bytes());
-        if !output.share.hold(output.buffer.len()) {
-            return true;
-        }
-        // Once the backlog cannot grow, only running its commands lets the client finish sending.
-        let makes_room = !input.backlog.is_empty()
-            && !node.requests.is_half_free()
-            && node.replies.is_half_free();
-        output.buffer.len() > UNREAD_BYTES_MAX && !makes_room
+    fn held_bytes(&self) -> usize {
+        self.input.held_bytes() + self.session.held_bytes()
+    }
+
+    /// Charges what it holds, and no more.
+    fn settle(&mut self, stage: Stage) {
+        tab::resize(self.held_bytes());
+        tab::set_stage(stage);
+        self.room.granted = None;
+    }
+
+    /// Whether it may take so many bytes more in this pass.
+    fn has_room(&self, bytes: usize, need: Need) -> bool {
+        self.room.is_granted(bytes) || tab::try_resize(self.held_bytes() + bytes, need)
+    }
+
+    /// Whether commands must wait until the client reads.
+    fn is_blocked(&self) -> bool {
+        let bytes = self.output.held_bytes();
+        bytes > UNREAD_BYTES_MAX || bytes > SMALL_BYTES && self.node.pool.room(Need::Ordinary) == 0
     }
 
     /// Takes the replies and pushed messages that are ready.
     fn collect_output(&mut self) {
-        let Self { session, input, output, .. } = self;
-        session.take_replies(&mut output.buffer);
+        let Self { session, input, output, room, .. } = self;
+        let before = output.held_bytes();
+        output.append(|out| session.take_replies(out));
         input.has_ended |= session.is_closing();
-        if !input.has_ended && !session.take_pushes(&mut output.buffer) {
-            (input.has_ended, output.is_abandoned) = (true, true);
+        while !input.has_ended {
+            let next = session.next_push_bytes().filter(|_| output.held_bytes() < BATCH_BYTES);
+            let mut sizes = next.into_iter().flat_map(|next| [next.max(BATCH_BYTES), next]);
+            let bytes = sizes.find(|it| room.is_granted(*it) || output.try_reserve(*it));
+            if !output.append(|out| session.take_pushes(out, bytes.unwrap_or(0))) {
+                input.has_ended = true;
+                output.abandon();
+            } else if bytes.is_none() {
+                room.for_message = next.unwrap_or(0);
+                break;
+            }
         }
-        if output.is_abandoned {
-            output.buffer = BytesMut::new();
+        if output.held_bytes() > before {
+            tab::leave_seat();
+            room.upload_delay = Duration::ZERO;
         }
     }
 
     /// Reads input that has already arrived, without waiting. Returns whether it has read.
     fn top_up(&mut self, stop: &CancellationToken) -> bool {
-        let Self { node, session, input, .. } = self;
-        input.may_have_more
-            && !input.has_ended
-            && input.held_bytes() + session.held_bytes() < TOP_UP_BYTES
-            && node.requests.is_half_free()
+        let held = self.held_bytes();
+        let bytes = held.clamp(READ_BYTES, KEPT_BYTES_MAX);
+        self.input.may_have_more
+            && !self.input.has_ended
+            && !self.input.has_postponed()
+            && held < TOP_UP_BYTES
             && !stop.is_cancelled()
-            && input.read(false).now_or_never().is_some()
+            && (held <= SMALL_REQUEST_BYTES || self.has_room(bytes, Need::Optional))
+            && self.input.read(bytes).now_or_never().is_some()
     }
 
-    /// Passes buffered commands to the session while it has room. Returns true if none is left.
+    /// Returns whether to wait for input, or `None` if it has just taken a large step. It gives that room back if
+    /// nothing has arrived, so that a slow client holds only what it has sent.
+    fn prepare_read(&mut self, is_blocked: bool) -> Option<bool> {
+        let Self { session, input, room, .. } = self;
+        if input.has_ended || input.has_postponed() || is_blocked && !session.is_known() {
+            return Some(false);
+        }
+        let size = input.announced_bytes().max(input.held_bytes() + session.held_bytes());
+        if !is_blocked && (size <= SMALL_REQUEST_BYTES || room.is_refused) {
+            return Some(true);
+        }
+        let bytes = input.held_bytes().clamp(STEP_BYTES.0, STEP_BYTES.1);
+        if !self.has_room(bytes, Need::Ordinary) {
+            // A blocked connection needs its client to read, and not more memory.
+            self.room.for_input = if is_blocked { 0 } else { bytes };
+            return Some(false);
+        }
+        let has_read = self.input.read(bytes).now_or_never().is_some();
+        self.settle(Stage::Running);
+        (!has_read).then_some(true)
+    }
+
+    /// Passes buffered commands to the session while it has room. Returns true if it needs input or memory.
     fn admit(&mut self) -> bool {
-        let Self { node, session, input, .. } = self;
-        while session.has_room() {
-            if session.replay_next() {
+        self.room.is_refused &= self.node.pool.room(Need::Ordinary) < STEP_BYTES.1;
+        // Queued commands must leave the pool room for their replies.
+        while self.session.has_room()
+            && (self.session.is_idle() || self.has_room(0, Need::Optional))
+        {
+            if self.session.replay_next() {
                 continue;
             }
-            if session.is_closing() {
+            if self.session.is_closing() {
                 return true;
             }
-            let held = input.held_bytes() + session.held_bytes();
-            let (has_memory, is_known) = (input.share.hold(held), session.is_known());
+            let (has_memory, is_known) = (!self.room.is_refused, self.session.is_known());
             let size_max = match (is_known, has_memory) {
                 (false, _) => STRANGER_BYTES_MAX,
-                (true, false) => OWN_BYTES,
-                (true, true) => node.limits.message_bytes(),
+                (true, false) => SMALL_REQUEST_BYTES,
+                (true, true) => self.node.limits.message_bytes(),
             };
-            match input.parser.next(&mut input.buffer, size_max) {
-                Ok(None) => {
-                    let Some(chunk) = input.backlog.pop_front() else { return true };
-                    input.buffer.extend_from_slice(&chunk);
-                }
+            match self.input.next(size_max) {
+                Ok(None) => return true,
                 Ok(Some(Parsed::Command(args))) => {
-                    session.admit(args, has_memory, input.held_bytes() == 0);
+                    let bytes = self.session.plan_bytes(&args);
+                    if bytes > 0
+                        && has_memory
+                        && !self.room.is_granted(bytes)
+                        && !self.has_room(parser::size(&args) + bytes, Need::Ordinary)
+                    {
+                        self.input.postpone(args);
+                        self.room.for_input = bytes;
+                        return true;
+                    }
+                    self.session.admit(args, has_memory, self.input.held_bytes() == 0);
                 }
                 Ok(Some(Parsed::TooLarge)) if !is_known => {
-                    session.refuse(Error::of(ErrorKind::NoAuth, "Authentication required."));
+                    self.session.refuse(Error::of(ErrorKind::NoAuth, "Authentication required."));
                 }
-                Ok(Some(Parsed::TooLarge)) if !has_memory => session.refuse(node.out_of_memory()),
+                Ok(Some(Parsed::TooLarge)) if !has_memory => self.session.refuse(out_of_memory()),
                 Ok(Some(Parsed::TooLarge)) => {
-                    Limit::RequestSize.reached(size_max);
-                    let (limits, size) = (node.limits, size_max);
-                    session.refuse(
-                        Error::refusal(format!(
-                            "a request is limited to {size} bytes, and a value to {} \
-                         (limits.value_bytes); nothing was changed",
-                            limits.value_bytes
-                        ))
-                        .because(Reason::ValueSize),
-                    );
+                    self.session.refuse(too_large(size_max, self.node.limits.value_bytes));
                 }
-                Err(error) => session.close_with(format!("Protocol error: {error}").into()),
+                Err(error) => self.session.close_with(format!("Protocol error: {error}").into()),
+            }
+            self.room.is_refused = false;
+            if self.room.granted.is_some() {
+                self.settle(Stage::Running);
             }
         }
         false
     }
 }
 
-impl Input<'_> {
-    fn held_bytes(&self) -> usize {
-        self.buffer.len() + self.parser.held_bytes() + self.backlog.len() * BACKLOG_CHUNK_BYTES
+impl Room {
+    fn is_granted(&self, bytes: usize) -> bool {
+        self.granted.as_ref().is_some_and(|it| it.bytes() >= bytes)
     }
 
-    /// Without `to_backlog`, the backlog must be empty. An error ends the input. It is cancel-safe.
-    async fn read(&mut self, to_backlog: bool) {
-        if to_backlog && self.backlog.back().is_none_or(|it| it.len() == it.capacity()) {
-            self.backlog.push_back(Vec::with_capacity(BACKLOG_CHUNK_BYTES));
+    /// Returns the time, if the connection is about to wait for the rest of a large request.
+    fn begin_wait(&mut self, wanted: usize, announced: usize) -> Option<Instant> {
+        if wanted > 0 {
+            return None;
+        } else if self.upload_delay > PROMPT_WITHIN {
+            tab::leave_seat();
         }
-        let read = if let Some(chunk) = self.backlog.back_mut() {
-            self.reader.read_buf(chunk).await
-        } else {
-            release_if_idle(&mut self.buffer);
-            self.buffer.reserve(READ_BYTES);
-            self.reader.read_buf(&mut self.buffer).await
-        };
-        let bytes = read.unwrap_or(0);
-        self.meters.received(bytes);
-        (self.has_ended, self.may_have_more) = (bytes == 0, bytes >= READ_BYTES);
-    }
-}
-
-impl Output<'_> {
-    fn is_pending(&self) -> bool {
-        !self.is_abandoned && (self.needs_flush || !self.buffer.is_empty())
+        self.waits_since = None;
+        (announced > SMALL_REQUEST_BYTES).then(Instant::now)
     }
 
-    async fn write_some(&mut self) {
-        self.is_abandoned = self.try_write().await.is_err();
-    }
-
-    async fn try_write(&mut self) -> io::Result<()> {
-        if !self.buffer.is_empty() {
-            // `write_buf` would call `writev`, which takes a longer path through the kernel.
-            let written = self.writer.write(&self.buffer).await?;
-            if written == 0 {
-                return Err(io::ErrorKind::WriteZero.into());
-            }
-            self.meters.sent(written);
-            self.buffer.advance(written);
-            self.needs_flush = true;
-        }
-        if self.buffer.is_empty() {
-            release_if_idle(&mut self.buffer);
-            self.writer.flush().await?;
-            self.needs_flush = false;
-        }
-        Ok(())
-    }
-
-    async fn write_during(&mut self, work: impl Future<Output = ()>) {
-        let mut work = std::pin::pin!(work);
-        loop {
-            tokio::select! {
-                biased;
-                () = self.write_some(), if self.is_pending() => {}
-                () = &mut work => return,
-            }
+    /// It is cancel-safe.
+    async fn wait<B>(&mut self, node: &Node<B>, bytes: usize) {
+        let waited = self.waits_since.get_or_insert_with(Instant::now).elapsed();
+        self.granted = tab::wait(&node.pool, bytes, node.timeout.saturating_sub(waited)).await;
+        self.waits_since = None;
+        if self.granted.is_none() && self.for_input > 0 {
+            self.is_refused = true;
+        } else if self.granted.is_none() {
+            sleep(ASK_AGAIN_AFTER).await;
         }
     }
 }
 
-fn release_if_idle(buffer: &mut BytesMut) {
-    if buffer.is_empty() && buffer.try_reclaim(KEPT_BYTES_MAX) {
-        *buffer = BytesMut::new();
-    }
+/// Returns true after [`STALL_MAX`], or false once a full pool has room again, which may unblock the connection.
+async fn stall(pool: &Pool) -> bool {
+    let is_full = || pool.room(Need::Ordinary) < STEP_BYTES.1;
+    let relief = async {
+        if !is_full() {
+            return std::future::pending().await;
+        }
+        while is_full() {
+            sleep(ASK_AGAIN_AFTER).await;
+        }
+    };
+    timeout(STALL_MAX, relief).await.is_err()
+}
+
+fn too_large(size_max: usize, value_bytes: usize) -> Error {
+    Limit::RequestSize.reached(size_max);
+    let why = format!(
+        "a request is limited to {size_max} bytes, and a value to {value_bytes} \
+         (limits.value_bytes); nothing was changed"
+    );
+    Error::refusal(why).because(Reason::ValueSize)
 }

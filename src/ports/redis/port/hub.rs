@@ -13,6 +13,7 @@ use super::awaited::HOSTS_MAX;
 use crate::base::collections::SmallSet;
 use crate::base::metrics::Limit;
 use crate::base::sync::lock;
+use crate::ports::admission::memory::{Account, Charge, Pool, Stage};
 use crate::ports::redis::glob::Glob;
 use crate::ports::redis::reply::Error;
 use crate::protocol::broadcast::publish::{self, Content, LastPositions};
@@ -38,7 +39,6 @@ pub(super) enum Kind {
     Shard,
 }
 
-#[derive(Default)]
 pub(super) struct Registry {
     /// By kind.
     topics: [BTreeMap<Bytes, Topic>; 3],
@@ -49,6 +49,8 @@ pub(super) struct Registry {
     subscription_bytes: usize,
     /// The text of a message counts once, however many wait for it.
     queued_bytes: usize,
+    /// For both. A message cannot wait for the pool, so their own limits bound it.
+    charge: Charge,
     positions: LastPositions,
 }
 
@@ -86,8 +88,8 @@ impl Kind {
 }
 
 impl Hub {
-    pub(super) fn new(bytes_max: usize) -> Self {
-        let state = Mutex::new(Registry { bytes_max, ..Registry::default() });
+    pub(super) fn new(pool: &Arc<Pool>) -> Self {
+        let state = Mutex::new(Registry::new(pool));
         Self { state, subscribed: Notify::new(), connected_at: Mutex::default() }
     }
 
@@ -103,6 +105,19 @@ impl Hub {
 }
 
 impl Registry {
+    fn new(pool: &Arc<Pool>) -> Self {
+        Self {
+            topics: Default::default(),
+            subscribers: BTreeMap::new(),
+            last_id: 0,
+            bytes_max: pool.size() / 4,
+            subscription_bytes: 0,
+            queued_bytes: 0,
+            charge: Charge::new(Account::of_node(pool), Stage::Running),
+            positions: LastPositions::default(),
+        }
+    }
+
     /// Adds a subscriber. It is woken when its queue stops being empty, and when it is removed.
     pub(super) fn join(&mut self) -> (u64, Arc<Notify>) {
         self.last_id += 1;
@@ -176,6 +191,7 @@ impl Registry {
                 subscribers: BTreeSet::new(),
             });
             topic.subscribers.insert(id);
+            self.update_charge();
         }
     }
 
@@ -189,6 +205,7 @@ impl Registry {
             if topic.subscribers.is_empty() {
                 topics.remove(name);
             }
+            self.update_charge();
         }
     }
 
@@ -260,26 +277,37 @@ impl Registry {
             Limit::RedisReplies.reached(BEHIND_BYTES_MAX.min(self.bytes_max));
             self.remove(id);
         }
+        self.update_charge();
         count
     }
 
-    /// Takes messages until they reach `bytes`. `None` if the subscriber has been removed.
+    /// The size of a subscriber's next message.
+    pub(super) fn next_bytes(&self, id: u64) -> Option<usize> {
+        self.subscribers.get(&id)?.queue.front().map(|it| delivery_bytes(&it.1))
+    }
+
+    /// Takes the messages that fit into `bytes`. `None` if the subscriber has been removed.
     pub(super) fn take(&mut self, id: u64, mut bytes: usize) -> Option<Vec<Delivery>> {
         let (subscriber, mut taken) = (self.subscribers.get_mut(&id)?, Vec::new());
-        while bytes > 0
-            && let Some((via, message)) = subscriber.queue.pop_front()
+        while let Some((via, message)) =
+            subscriber.queue.pop_front_if(|it| delivery_bytes(&it.1) <= bytes)
         {
             let size = message[0].len() + message[1].len();
             let freed = if Arc::strong_count(&message) == 1 { size } else { 0 };
             self.queued_bytes -= DELIVERY_BYTES + freed;
             subscriber.behind_bytes -= DELIVERY_BYTES + size;
-            bytes = bytes.saturating_sub(DELIVERY_BYTES + size);
+            bytes -= DELIVERY_BYTES + size;
             taken.push((via, Arc::unwrap_or_clone(message)));
         }
         if subscriber.queue.is_empty() {
             subscriber.queue = VecDeque::new();
         }
+        self.update_charge();
         Some(taken)
+    }
+
+    fn update_charge(&mut self) {
+        self.charge.resize(self.subscription_bytes + self.queued_bytes);
     }
 
     fn slowest_if_full(&self) -> Option<u64> {
@@ -300,6 +328,10 @@ fn matching<'a>(
     channels.get_key_value(channel).into_iter().chain(patterns)
 }
 
+fn delivery_bytes([channel, payload]: &Message) -> usize {
+    DELIVERY_BYTES + channel.len() + payload.len()
+}
+
 /// The memory of a subscription, if its name is compiled as a pattern.
 fn cost(name: &Bytes) -> usize {
     let token = |byte: &u8| if matches!(byte, b'?' | b'[') { 272 } else { 16 };
@@ -317,7 +349,7 @@ mod tests {
 
     #[test]
     fn a_message_that_was_overtaken_removes_only_its_subscribers() {
-        let mut hub = Registry { bytes_max: 9000, ..Registry::default() };
+        let mut hub = Registry::new(&Pool::new(4 * 9000));
         let (affected, other) = (hub.join().0, hub.join().0);
         hub.subscribe(affected, Kind::Pattern, b"n*");
         hub.subscribe(other, Kind::Channel, b"sport");
@@ -336,7 +368,7 @@ mod tests {
 
     #[test]
     fn a_full_hub_drops_only_its_slowest_subscriber_and_gets_all_memory_back() {
-        let mut hub = Registry { bytes_max: 3000, ..Registry::default() };
+        let mut hub = Registry::new(&Pool::new(4 * 3000));
         let (fast, slow) = (hub.join().0, hub.join().0);
         hub.subscribe(fast, Kind::Channel, b"news");
         hub.subscribe(slow, Kind::Pattern, b"n*");

@@ -14,11 +14,12 @@ use tokio::sync::SemaphorePermit;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::node::{Cause, Failure, Node};
-use super::pipeline::{REPLY_BYTES_MAX, too_large};
+use super::pipeline::too_large;
 use super::routing::Shard;
 use crate::base::metrics::Reason;
 use crate::base::types::Partition;
 use crate::ports::admission::access::Grant;
+use crate::ports::admission::memory::tab;
 use crate::ports::node::NodeApi;
 use crate::ports::redis::glob::Glob;
 use crate::ports::redis::reply::{Error, Reply, SYNTAX, integer, is, quoted};
@@ -30,6 +31,8 @@ use crate::protocol::model::register::{Kind, Refusal, RegisterError, RegisterKey
 
 /// A batch takes no further page once it has this many keys.
 const BATCH_KEYS: usize = 4096;
+/// What a walk holds besides the keys that it has gathered: a page, and the keys that it finds there.
+const WALK_BYTES: usize = 1 << 20;
 /// A SCAN returns at most this many keys, and ends after this time even with fewer than COUNT.
 const SCAN_KEYS_MAX: usize = 10_000;
 const SCAN_TIME: Duration = Duration::from_millis(100);
@@ -58,6 +61,8 @@ pub(super) struct Walk<'a, B> {
     pages: Groups<B>,
     partitions: u16,
     counted: Instant,
+    /// The memory of the keys that its caller keeps.
+    gathered: usize,
     _place: Option<SemaphorePermit<'a>>,
 }
 
@@ -91,13 +96,13 @@ pub(super) async fn keys<B: NodeApi>(
     while let Some(found) = walk.next().await? {
         for name in found.iter().map(|found| found.key.name()) {
             if grant.may_read(&name) && glob.matches(&name) {
-                // A copy, because the name shares the memory of its whole page.
-                keys.push(Reply::Bulk(Bytes::copy_from_slice(&name)));
+                keys.push(walk.gather(&name));
                 size += keys.last().map_or(0, Reply::size);
             }
         }
-        if size > REPLY_BYTES_MAX {
-            return Err(too_large());
+        // With a small pool, the memory of short names reaches its limit first.
+        if size > node.reply_bytes_max || walk.gathered > node.pool.size() / 4 * 3 {
+            return Err(too_large(size.min(node.reply_bytes_max)));
         }
     }
     Ok(Reply::Array(keys))
@@ -131,10 +136,12 @@ pub(super) async fn scan<B: NodeApi>(
                 && grant.may_read(&name)
                 && glob.matches(&name)
             {
-                keys.entry(at).or_default().push(Reply::Bulk(Bytes::copy_from_slice(&name)));
+                keys.entry(at).or_default().push(walk.gather(&name));
             }
             if keys.len() > SCAN_KEYS_MAX {
-                end = keys.pop_last().map_or(end, |(at, _)| at);
+                let (at, dropped) = keys.pop_last().unwrap_or_default();
+                walk.gathered -= dropped.iter().map(memory_of).sum::<usize>();
+                end = at;
             }
         }
         if keys.len() >= count || began.elapsed() > time {
@@ -211,7 +218,7 @@ impl<'a, B: NodeApi> Walk<'a, B> {
         };
         let pages =
             Groups::new(node.backend.clone(), selection, Position::start_of(Partition(first)));
-        Ok(Self { node, pages, partitions, counted: Instant::now(), _place: place })
+        Ok(Self { node, pages, partitions, counted: Instant::now(), gathered: 0, _place: place })
     }
 
     /// Some more keys, which may be none. `None` at the end.
@@ -219,6 +226,10 @@ impl<'a, B: NodeApi> Walk<'a, B> {
         if self.counted.elapsed() >= COUNT_EVERY {
             self.counted = Instant::now();
             self.node.count(self.counted, std::iter::empty());
+        }
+        let Node { pool, timeout, .. } = self.node;
+        if !tab::gather(pool, WALK_BYTES + self.gathered, *timeout).await {
+            return Err(Failure::new(Cause::Overloaded, "the node is overloaded"));
         }
         let page = self.pages.next().await.map_err(|it| unavailable(self.node, &it))?;
         let Some(Page { partition, entries, .. }) = page else { return Ok(None) };
@@ -232,6 +243,13 @@ impl<'a, B: NodeApi> Walk<'a, B> {
             })
         });
         Ok(Some(found.collect()))
+    }
+
+    /// Copies a name, which shares the memory of its whole page.
+    fn gather(&mut self, name: &[u8]) -> Reply {
+        let reply = Reply::Bulk(Bytes::copy_from_slice(name));
+        self.gathered += memory_of(&reply);
+        reply
     }
 
     /// How many keys of a batch to work on at a time. It rises with distance.
@@ -250,6 +268,10 @@ impl<'a, B: NodeApi> Walk<'a, B> {
         }
         Ok(Some(batch))
     }
+}
+
+fn memory_of(name: &Reply) -> usize {
+    size_of::<Reply>() + name.size()
 }
 
 fn unavailable<B: NodeApi>(node: &Node<B>, status: &tonic::Status) -> Failure {

@@ -1,7 +1,7 @@
 //! Serves Redis connections on any node.
 //!
 //! ```text
-//!   connection   reads, writes, and applies backpressure
+//!   connection   moves bytes through its input and output, and applies backpressure
 //!   session      checks each command, and keeps the connection's state
 //!   plan         turns a command or a transaction into tasks: one for each key, or one for a slot
 //!   queue        holds the plans that have no reply yet, each in a typed state
@@ -21,13 +21,14 @@ mod exclusive;
 mod hello;
 mod hub;
 mod info;
+mod input;
 mod keyspace;
 mod login;
-mod memory;
 mod messages;
 mod multi_reads;
 mod node;
 mod order;
+mod output;
 mod pipeline;
 mod plan;
 mod pubsub;
@@ -103,7 +104,7 @@ impl Server {
         let capacity = backend.calls().ports().open(ClientPort::Redis, connections_max);
         // Pools keep connections open without a word.
         let incoming = |listener| {
-            Incoming::new(listener, capacity.clone(), Patience::Endless)
+            Incoming::new(listener, capacity.clone(), backend.pool().clone(), Patience::Endless)
                 .secured(backend.security(), Port::Redis)
                 .refusing_with(TOO_MANY)
         };

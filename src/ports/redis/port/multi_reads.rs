@@ -11,11 +11,12 @@ use futures_util::future::join_all;
 use tokio::sync::SemaphorePermit;
 
 use super::node::{Cause, Failure, Node, unreadable};
-use super::pipeline::{Pipeline, REPLY_BYTES_MAX, too_large};
+use super::pipeline::{Pipeline, too_large};
 use super::queue::{Queue, TaskId};
 use super::target::Target;
 use super::width::{WIDTH_MAX, Width};
 use crate::base::metrics::Reason;
+use crate::ports::admission::memory::tab;
 use crate::ports::admission::usage::Usage;
 use crate::ports::node::NodeApi;
 use crate::ports::redis::program::{self, Block};
@@ -201,9 +202,12 @@ impl<'a, B: NodeApi> Reader<'a, B> {
         *result = replies.map(|replies| Ok(Some(replies)));
     }
 
+    /// Charges the replies that it holds, in place of all that it has read.
     fn check_size(&self) -> Result<(), Failure> {
-        let is_too_large = self.queue[self.tasks[0].command].reply_bytes > REPLY_BYTES_MAX;
-        if is_too_large { Err(too_large()) } else { Ok(()) }
+        let (first, last) = (self.tasks[0].command, self.tasks[self.tasks.len() - 1].command);
+        tab::set_results(self.queue.range(first..=last).map(|it| it.reply_bytes).sum());
+        let bytes_max = self.node.reply_bytes_max;
+        if self.queue[first].reply_bytes > bytes_max { Err(too_large(bytes_max)) } else { Ok(()) }
     }
 
     /// Only the commands whose entries all show the instant keep their replies.

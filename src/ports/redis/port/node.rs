@@ -10,15 +10,15 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use super::census::Census;
 use super::durability::Reach;
 use super::hub::Hub;
-use super::memory::Pool;
 use super::routing::Routes;
 use super::scripts::Scripts;
 use super::target::Obstacle;
-use crate::base::metrics::{CommandMeters, Limit, Reason, RequestResult, Tally};
+use crate::base::metrics::{CommandMeters, Reason, RequestResult, Tally};
 use crate::config::budget::Budget;
 use crate::config::{Config, Redis};
 use crate::health::refusals::RecentRefusals;
 use crate::peers::bus::Bus;
+use crate::ports::admission::memory::{Pool, tab};
 use crate::ports::admission::usage::Usage;
 use crate::ports::node::NodeApi;
 use crate::ports::redis::commands::WRONG_TYPE;
@@ -32,9 +32,11 @@ use crate::protocol::model::register::{
 };
 use crate::store::Durability;
 
-/// The port starts at most this part of `limits.in_flight`, and queues the rest. The core refuses
-/// requests at that limit, and also counts those of gRPC clients and of other nodes.
+/// The port starts at most this part of `limits.in_flight` in wide rounds, and as many lone requests. It queues
+/// the rest. The core refuses requests at that limit, and also counts those of gRPC clients and of other nodes.
 const IN_FLIGHT_DIVISOR: usize = 8;
+/// The most that the reply to one command or transaction may have, over all its keys.
+const REPLY_BYTES_MAX: usize = 64 << 20;
 /// Concurrent SCAN, KEYS, DBSIZE and flush commands. Further ones wait.
 const WALKS_MAX: usize = 8;
 
@@ -57,10 +59,12 @@ pub(super) struct Node<B> {
     pub(super) clients_max: usize,
     pub(super) meters: Arc<CommandMeters>,
     pub(super) refusals: Arc<RecentRefusals>,
-    pub(super) requests: Arc<Pool>,
-    pub(super) replies: Arc<Pool>,
+    pub(super) pool: Arc<Pool>,
+    /// With a small pool, it is lower than [`REPLY_BYTES_MAX`].
+    pub(super) reply_bytes_max: usize,
     pub(super) walks: Arc<Semaphore>,
-    in_flight: Arc<Semaphore>,
+    wide_rounds: Arc<Semaphore>,
+    lone_requests: Arc<Semaphore>,
     /// The requests that all connections together may run at a time.
     pub(super) in_flight_max: usize,
     sampling: Arc<Sampling>,
@@ -104,8 +108,7 @@ impl<B: NodeApi> Node<B> {
         let (redis, telemetry) = (settings.redis.clone(), &settings.telemetry);
         let limits =
             Limits { value_bytes: settings.limits.value_bytes, script_time: redis.script_time };
-        let pool_bytes = usize::try_from(settings.memory.redis_pool()).unwrap_or(usize::MAX);
-        let pool_bytes = pool_bytes.max(2 * limits.message_bytes());
+        let pool = backend.pool().clone();
         let address = settings
             .redis_address()
             .or_else(|| settings.redis_cluster_address())
@@ -127,15 +130,16 @@ impl<B: NodeApi> Node<B> {
             durability: settings.storage.durability,
             scripts: Arc::default(),
             bus,
-            hub: Arc::new(Hub::new(pool_bytes)),
+            hub: Arc::new(Hub::new(&pool)),
             census: Arc::default(),
             clients_max: Budget::of(settings).files.redis,
             meters,
             refusals,
-            requests: Arc::new(Pool::new(pool_bytes)),
-            replies: Arc::new(Pool::new(pool_bytes)),
+            reply_bytes_max: REPLY_BYTES_MAX.min(pool.size() / 8 * 5),
+            pool,
             walks: Arc::new(Semaphore::new(WALKS_MAX)),
-            in_flight: Arc::new(Semaphore::new(in_flight_max)),
+            wide_rounds: Arc::new(Semaphore::new(in_flight_max)),
+            lone_requests: Arc::new(Semaphore::new(in_flight_max)),
             in_flight_max,
             sampling: Arc::new(sampling),
         }
@@ -259,23 +263,18 @@ impl<B: NodeApi> Node<B> {
         Reach { replicas, is_synced: self.durability != Durability::Buffered }
     }
 
-    pub(super) fn out_of_memory(&self) -> Error {
-        Limit::RequestBuffer.reached(self.requests.limit);
-        Error::of(
-            ErrorKind::Oom,
-            "this node holds too many large requests; nothing was changed, so try again",
-        )
-        .because(Reason::Memory)
-    }
-
     /// Waits until so many requests may start, but no longer than the request timeout.
+    ///
+    /// Wide rounds keep their places while they wait for memory. They must not hold up small commands, or the
+    /// command whose memory they wait for.
     pub(super) async fn enter(&self, requests: usize) -> Option<SemaphorePermit<'_>> {
+        let is_wide = requests > 1 && !tab::is_lead();
+        let lane = if is_wide { &self.wide_rounds } else { &self.lone_requests };
         let places = u32::try_from(requests).unwrap_or(u32::MAX);
-        if let Ok(places) = self.in_flight.try_acquire_many(places) {
+        if let Ok(places) = lane.try_acquire_many(places) {
             return Some(places);
         }
-        let wait = tokio::time::timeout(self.timeout, self.in_flight.acquire_many(places));
-        Box::pin(wait).await.ok()?.ok()
+        Box::pin(tokio::time::timeout(self.timeout, lane.acquire_many(places))).await.ok()?.ok()
     }
 
     fn failure(&self, error: RegisterError, text: &str) -> Failure {
@@ -357,6 +356,12 @@ impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         Self { error, cause: Cause::Client }
     }
+}
+
+/// The error of a command that has got no room in the pool.
+pub(super) fn out_of_memory() -> Error {
+    let why = "this node holds too many large requests; nothing was changed, so try again";
+    Error::of(ErrorKind::Oom, why).because(Reason::Memory)
 }
 
 /// The failure for an answer that this build cannot decode.

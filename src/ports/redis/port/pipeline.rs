@@ -24,13 +24,19 @@ use crate::protocol::model::register::{Operation, Place, Program, Reservation};
 /// Further commands stay in the socket while so many, or so many bytes of them, wait.
 const DEPTH_MAX: usize = 1024;
 const WAITING_BYTES_MAX: usize = 4 << 20;
-/// The most that the reply to one command or transaction may have, over all its keys.
-pub(super) const REPLY_BYTES_MAX: usize = 64 << 20;
+/// What a reply has besides its parts, as a rule.
+const HEADER_BYTES: usize = 32;
+/// An idle connection keeps room for no more commands.
+const KEPT_COMMANDS_MAX: usize = 16;
 
 pub(super) struct Pipeline {
     queue: Queue,
     /// The size of the plans in the queue.
     bytes: usize,
+    /// The size of the replies that they have gathered.
+    reply_bytes: usize,
+    /// The limit of one reply.
+    reply_bytes_max: usize,
     width: Width,
     order: Order,
     reserved: Reserved,
@@ -39,10 +45,12 @@ pub(super) struct Pipeline {
 
 impl Pipeline {
     /// A round has at most `width_max` requests.
-    pub(super) fn new(width_max: usize, order: PipelineOrder) -> Self {
+    pub(super) fn new(width_max: usize, reply_bytes_max: usize, order: PipelineOrder) -> Self {
         Self {
             queue: Queue::new(),
             bytes: 0,
+            reply_bytes: 0,
+            reply_bytes_max,
             width: Width::new(width_max),
             order: Order::new(order),
             reserved: Reserved::default(),
@@ -59,7 +67,14 @@ impl Pipeline {
     }
 
     pub(super) fn held_bytes(&self) -> usize {
-        self.bytes
+        self.bytes + self.reply_bytes
+    }
+
+    /// Frees the room of a long pipeline that has ended.
+    pub(super) fn shrink(&mut self) {
+        if self.queue.is_empty() && self.queue.capacity() > KEPT_COMMANDS_MAX {
+            self.queue = Queue::new();
+        }
     }
 
     pub(super) fn push(&mut self, plan: Plan) {
@@ -86,9 +101,11 @@ impl Pipeline {
         mut count: impl FnMut(&Plan, RequestResult),
     ) {
         while self.queue.front().is_some_and(Queued::is_done)
-            && let Some(Queued { plan, bytes, .. }) = self.queue.pop_front()
+            && let Some(Queued { plan, bytes, reply_bytes, .. }) = self.queue.pop_front()
         {
             self.bytes -= bytes;
+            self.reply_bytes -= reply_bytes;
+            out.reserve(reply_bytes + HEADER_BYTES);
             count(&plan, plan.finish(out));
         }
     }
@@ -204,11 +221,12 @@ impl Pipeline {
             if let Some(failure) = cut_off {
                 // Each further round would wait for the whole timeout too.
                 queued.fail(failure);
-            } else if queued.reply_bytes > REPLY_BYTES_MAX {
-                queued.fail(&too_large());
+            } else if queued.reply_bytes > self.reply_bytes_max {
+                queued.fail(&too_large(self.reply_bytes_max));
             }
             queued.advance();
         }
+        self.reply_bytes = self.queue.iter().map(|it| it.reply_bytes).sum();
     }
 
     fn end_run_if_idle(&mut self) {
@@ -316,11 +334,9 @@ impl Pipeline {
     }
 }
 
-pub(super) fn too_large() -> Failure {
-    Error::refusal(format!(
-        "the reply would exceed {REPLY_BYTES_MAX} bytes; ask for less at a time"
-    ))
-    .into()
+pub(super) fn too_large(bytes_max: usize) -> Failure {
+    Error::refusal(format!("the reply would exceed {bytes_max} bytes; ask for less at a time"))
+        .into()
 }
 
 /// The failure of a round whose requests have all found this node cut off.

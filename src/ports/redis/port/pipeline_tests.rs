@@ -21,7 +21,7 @@ use crate::protocol::wire::codec::Write as _;
 const LIMITS: Limits = Limits { value_bytes: 100, script_time: Duration::ZERO };
 
 fn pipeline(order: PipelineOrder, commands: &[&str]) -> Pipeline {
-    let mut pipeline = Pipeline::new(WIDTH_MAX, order);
+    let mut pipeline = Pipeline::new(WIDTH_MAX, usize::MAX, order);
     for command in commands {
         let mut plan = Plan::new(Protocol::Resp2);
         plan.shape = add(&mut plan, command);

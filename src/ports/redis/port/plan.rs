@@ -16,6 +16,9 @@ use crate::ports::redis::{error_wire, parser};
 use crate::protocol::broadcast::publish::{Content, Message, Position};
 use crate::protocol::model::register::{RegisterKey, integer};
 
+/// What a task takes besides its arguments, with its key, its result and its entry in a multi-read.
+pub(super) const TASK_BYTES: usize = size_of::<Task>() + 384;
+
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(super) struct Plan {
     /// The command under which it is counted.
@@ -257,7 +260,7 @@ impl Plan {
 
     /// The memory that it holds.
     pub(super) fn size(&self) -> usize {
-        self.bytes + self.shape.size() + self.tasks.len() * size_of::<Task>()
+        self.bytes + self.shape.size() + self.tasks.len() * TASK_BYTES
     }
 
     /// Appends the reply. Every task must have its result.

@@ -27,8 +27,6 @@ use crate::ports::redis::reply::{Error, Protocol, Reply, is};
 use crate::protocol::broadcast::frame::{Counts, Verb};
 use crate::protocol::broadcast::publish::{self, Message, sum};
 
-/// Messages go to a connection's output in batches of this size.
-const BATCH_BYTES: usize = 64 << 10;
 /// The names that one node lists. They share a stream with replication.
 const LIST_BYTES_MAX: usize = 4 << 20;
 /// Asking whether the node is cut off locks the control core, so a "no" is kept for this long.
@@ -250,21 +248,27 @@ impl<'a, B: NodeApi> Subscriptions<'a, B> {
         Ok(out.freeze())
     }
 
-    /// Appends waiting messages while `out` is short. Returns false if the connection must close.
-    pub(super) fn take_pushes(&mut self, protocol: Protocol, out: &mut BytesMut) -> bool {
+    pub(super) fn next_bytes(&self) -> Option<usize> {
+        self.joined.as_ref().and_then(|(id, _)| self.node.hub.lock().next_bytes(*id))
+    }
+
+    /// Appends the waiting messages that fit into `room`. Returns false if the connection must close.
+    pub(super) fn take_pushes(
+        &mut self,
+        protocol: Protocol,
+        out: &mut BytesMut,
+        room: usize,
+    ) -> bool {
         if self.joined.is_some() && self.node.routes.is_some() {
             self.end_moved(protocol, out);
         }
         let Some((id, _)) = &self.joined else { return true };
-        loop {
-            let taken = self.node.hub.lock().take(*id, BATCH_BYTES.saturating_sub(out.len()));
-            if taken.as_ref().is_some_and(Vec::is_empty) {
-                return true;
-            } else if !taken.is_some_and(|it| self.write(it, protocol, out)) {
-                self.node.hub.lock().remove(*id);
-                return false;
-            }
+        let taken = self.node.hub.lock().take(*id, room);
+        let goes_on = taken.is_some_and(|it| it.is_empty() || self.write(it, protocol, out));
+        if !goes_on {
+            self.node.hub.lock().remove(*id);
         }
+        goes_on
     }
 
     /// Waits until `take_pushes` has news. Cancel-safe.

@@ -12,6 +12,7 @@ use std::collections::VecDeque;
 use super::node::Failure;
 use super::order::Position;
 use super::plan::{Outgoing, Plan, Task};
+use crate::ports::admission::memory::SMALL_BYTES;
 
 pub(super) type Queue = VecDeque<Queued>;
 
@@ -19,7 +20,7 @@ pub(super) type Queue = VecDeque<Queued>;
 pub(super) struct Queued {
     pub(super) plan: Plan,
     pub(super) position: Position,
-    /// The size of the plan when it was queued.
+    /// Its memory when it was queued.
     pub(super) bytes: usize,
     /// The size of the replies that it holds.
     pub(super) reply_bytes: usize,
@@ -52,7 +53,9 @@ pub(super) struct TaskId {
 
 impl Queued {
     pub(super) fn new(plan: Plan, position: Position) -> Self {
-        let bytes = plan.size();
+        // The program of a large command copies its arguments.
+        let program = if plan.bytes > SMALL_BYTES { plan.bytes } else { 0 };
+        let bytes = size_of::<Self>() + plan.size() + program;
         let mut queued = Self {
             plan,
             position,

@@ -10,9 +10,9 @@ use super::awaited::host_tag;
 use super::exclusive::{Exclusive, check_flush_mode};
 use super::hello::{self, Client};
 use super::login::Login;
-use super::node::Node;
+use super::node::{Node, out_of_memory};
 use super::pipeline::Pipeline;
-use super::plan::{Plan, Shape, array_header, names_several_keys};
+use super::plan::{Plan, Shape, TASK_BYTES, array_header, names_several_keys};
 use super::pubsub::{self, Subscriptions};
 use super::round::{self, cluster_time};
 use super::routing::Router;
@@ -23,9 +23,11 @@ use super::{cluster, info, refusals, sentinel};
 use crate::base::metrics::{Reason, RequestResult};
 use crate::health::top::subject::Subject;
 use crate::ports::admission::access::{Grant, Rule};
+use crate::ports::admission::memory::SMALL_BYTES;
 use crate::ports::admission::usage::Usage;
 use crate::ports::node::NodeApi;
 use crate::ports::redis::commands::{KeyEntry, check_size};
+use crate::ports::redis::parser;
 use crate::ports::redis::reply::{
     Error, ErrorKind, OK, Outcome, Protocol, Reply, SYNTAX, integer, is,
 };
@@ -36,6 +38,9 @@ use crate::ports::redis::table::{
 use crate::ports::redis::unsupported::unknown_command;
 use crate::protocol::broadcast::publish::Content;
 use crate::protocol::model::register::RegisterKey;
+
+/// A request with a small value. It is read and run without regard to the pool.
+pub(super) const SMALL_REQUEST_BYTES: usize = SMALL_BYTES + (4 << 10);
 
 pub(super) struct Session<'a, B> {
     node: &'a Node<B>,
@@ -50,6 +55,7 @@ pub(super) struct Session<'a, B> {
     transaction: Option<Transaction>,
     /// The rest of a transaction that runs like a pipeline. `Some` until its last reply has left.
     replay: Option<VecDeque<Vec<Bytes>>>,
+    replay_bytes: usize,
     /// Scripts to load on every node, or `None` for a flush. Commands and replies wait for them.
     unshared: Vec<Option<Bytes>>,
     pipeline: Pipeline,
@@ -74,8 +80,13 @@ impl<'a, B: NodeApi> Session<'a, B> {
             watch: Watch::Off,
             transaction: None,
             replay: None,
+            replay_bytes: 0,
             unshared: Vec::new(),
-            pipeline: Pipeline::new(node.in_flight_max, node.settings.pipeline_order()),
+            pipeline: Pipeline::new(
+                node.in_flight_max,
+                node.reply_bytes_max,
+                node.settings.pipeline_order(),
+            ),
             exclusive: None,
             is_closing: false,
         }
@@ -100,12 +111,30 @@ impl<'a, B: NodeApi> Session<'a, B> {
         self.login.is_known()
     }
 
-    /// The memory of the commands that have not run.
+    /// The memory of the commands that have no reply yet.
     pub(super) fn held_bytes(&self) -> usize {
-        self.pipeline.held_bytes() + self.transaction.as_ref().map_or(0, Transaction::held_bytes)
+        self.pipeline.held_bytes()
+            + self.replay_bytes
+            + self.transaction.as_ref().map_or(0, Transaction::held_bytes)
+            + self.exclusive.as_ref().map_or(0, |it| parser::size(&it.args))
     }
 
-    /// Without `has_memory`, a transaction takes no further command. `is_last` if no input follows.
+    /// What the plan and the program of a command will take besides its arguments, or zero if that is little.
+    pub(super) fn plan_bytes(&self, args: &[Bytes]) -> usize {
+        let bytes = match &self.transaction {
+            Some(transaction) if is(&args[0], "exec") => transaction.plan_bytes(),
+            Some(_) => 0,
+            None if args.len() * TASK_BYTES <= SMALL_BYTES => parser::size(args),
+            None => {
+                let divisible = Command::of(args).ok().filter(|it| it.is_divisible());
+                parser::size(args) + divisible.map_or(0, |it| it.keys_in(args).count() * TASK_BYTES)
+            }
+        };
+        if bytes > SMALL_REQUEST_BYTES { bytes } else { 0 }
+    }
+
+    /// Without `has_memory`, a large plan is refused, and a transaction takes no further command. `is_last` if no
+    /// input follows.
     pub(super) fn admit(&mut self, args: Vec<Bytes>, has_memory: bool, is_last: bool) {
         let mut plan = Plan::new(self.client.protocol);
         // No slot is ever being imported, so ASKING has as little effect as READONLY.
@@ -151,6 +180,7 @@ impl<'a, B: NodeApi> Session<'a, B> {
     /// Admits the next command of a transaction that runs like a pipeline, if there is one.
     pub(super) fn replay_next(&mut self) -> bool {
         let next = self.replay.as_mut().and_then(VecDeque::pop_front);
+        self.replay_bytes -= next.as_deref().map_or(0, parser::size);
         next.map(|args| self.admit(args, true, false)).is_some()
     }
 
@@ -194,8 +224,9 @@ impl<'a, B: NodeApi> Session<'a, B> {
         }
     }
 
-    /// Routes by the current map again. No input or output may be buffered.
-    pub(super) fn unpin_if_idle(&mut self) {
+    /// Routes by the current map again, and frees buffers. No input or output may be buffered.
+    pub(super) fn rest_if_idle(&mut self) {
+        self.pipeline.shrink();
         if self.is_idle()
             && let Some(router) = &mut self.router
         {
@@ -203,11 +234,19 @@ impl<'a, B: NodeApi> Session<'a, B> {
         }
     }
 
-    /// Appends published messages. Returns false if the subscriber must be disconnected.
-    pub(super) fn take_pushes(&mut self, out: &mut BytesMut) -> bool {
-        // A message must not land inside the reply to EXEC, or overtake a confirmation.
-        let must_wait = self.replay.is_some() || !self.unshared.is_empty();
-        must_wait || self.subscriptions.take_pushes(self.client.protocol, out)
+    /// The size of the published message that is next, if one may be sent.
+    pub(super) fn next_push_bytes(&self) -> Option<usize> {
+        self.subscriptions.next_bytes().filter(|_| self.may_push())
+    }
+
+    /// Appends the published messages that fit into `room`. Returns false if the subscriber must be disconnected.
+    pub(super) fn take_pushes(&mut self, out: &mut BytesMut, room: usize) -> bool {
+        !self.may_push() || self.subscriptions.take_pushes(self.client.protocol, out, room)
+    }
+
+    /// A message must not land inside the reply to EXEC, or overtake a confirmation.
+    fn may_push(&self) -> bool {
+        self.replay.is_none() && self.unshared.is_empty()
     }
 
     /// Waits until there is something new for [`Self::take_pushes`]. It is cancel-safe.
@@ -284,6 +323,9 @@ impl<'a, B: NodeApi> Session<'a, B> {
         let command = Command::called(named, &args)?;
         let grant = self.check(command, &args)?;
         self.route(command, &args, is_last)?;
+        if !has_memory && self.plan_bytes(&args) > 0 {
+            return Err(out_of_memory());
+        }
         // These two take several steps, unless they are queued in a transaction.
         let run = match command.run {
             Run::Connection(ConnectionCommand::Info) => Run::Exclusive(ExclusiveCommand::Info),
@@ -302,7 +344,7 @@ impl<'a, B: NodeApi> Session<'a, B> {
                 (self.transaction, self.watch) = (None, Watch::Off);
                 OK
             }
-            (_, Some(_)) if !has_memory => return Err(self.node.out_of_memory()),
+            (_, Some(_)) if !has_memory => return Err(out_of_memory()),
             (_, Some(transaction)) => {
                 transaction.queue(self.database, command, &args)?;
                 let allows_non_atomic = self.node.settings.allow_non_atomic;
@@ -435,6 +477,7 @@ impl<'a, B: NodeApi> Session<'a, B> {
         if is_replayed {
             let mut header = Vec::new();
             array_header(transaction.commands.len(), &mut header);
+            self.replay_bytes = transaction.commands.iter().map(|it| parser::size(&it.1)).sum();
             self.replay = Some(transaction.commands.into_iter().map(|(_, args)| args).collect());
             return Ok(Shape::Encoded(header.into()));
         }

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::plan::names_several_keys;
+use super::plan::{TASK_BYTES, names_several_keys};
 use super::target::{KeySet, Obstacle, Target};
 use crate::base::metrics::Reason;
 use crate::ports::redis::parser;
@@ -15,6 +15,8 @@ use crate::protocol::model::register::RegisterKey;
 
 /// The size of the queued commands.
 pub(super) const BYTES_MAX: usize = 32 << 20;
+/// What a command takes besides its arguments, both while it is queued and in the plan.
+const COMMAND_BYTES: usize = 128;
 /// The keys of failed WATCH commands that a connection remembers.
 const FAILED_KEYS_MAX: usize = 1024;
 
@@ -38,6 +40,8 @@ pub(super) enum Watch {
 pub(super) struct Transaction {
     pub(super) commands: Vec<(&'static Command, Vec<Bytes>)>,
     bytes: usize,
+    /// How often its commands name a key.
+    names: usize,
     /// The first key that it names.
     key: Option<Bytes>,
     /// The watched keys, and all that it names.
@@ -118,7 +122,13 @@ impl Transaction {
     }
 
     pub(super) fn held_bytes(&self) -> usize {
-        self.bytes
+        self.bytes + self.commands.len() * COMMAND_BYTES
+    }
+
+    /// What its plan and its programs will take besides the commands.
+    pub(super) fn plan_bytes(&self) -> usize {
+        let tasks = if self.keys.check().is_ok() { 0 } else { self.names };
+        self.held_bytes() + tasks * TASK_BYTES
     }
 
     pub(super) fn doom(&mut self, error: &Error) {
@@ -155,6 +165,7 @@ impl Transaction {
         }
         self.strictest = self.strictest.max(Strictness::of(command, args));
         self.keys.add_names(database, command.keys_in(args));
+        self.names += command.keys_in(args).count();
         if self.key.is_none() {
             self.key = command.keys_in(args).next().map(|key| Bytes::copy_from_slice(key));
         }

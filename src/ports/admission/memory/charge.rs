@@ -1,0 +1,194 @@
+//! Bytes of the pool, and the connection that holds them.
+//!
+//! A gRPC connection can have a thousand calls in progress. Only a few of its large reads queue at a
+//! time, so that connections take turns. None does while the client leaves large responses unread.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+
+use super::holders::{Holder, OWN_BYTES, Stage};
+use super::pool::{Need, Pool, SMALL_CHARGE_MAX};
+use super::queue::Seat;
+use crate::ports::admission::remote::Remote;
+
+/// Charges are rounded down to this, so that a small request rarely changes its charge.
+const UNIT_BYTES: usize = 2 << 10;
+/// What a gRPC connection may be reading, and again have in unsent responses.
+const CONNECTION_BYTES: u32 = 4 << 20;
+
+/// What one connection holds.
+#[derive(Debug)]
+pub(crate) struct Account {
+    pool: Arc<Pool>,
+    holder: Arc<Holder>,
+    turns: Arc<Semaphore>,
+    caught_up: Notify,
+}
+
+/// Bytes of the pool. They are released on drop.
+#[derive(Debug)]
+pub(crate) struct Charge {
+    account: Arc<Account>,
+    stage: Stage,
+    bytes: usize,
+}
+
+/// Data that keeps its charge until the last reference to it is dropped.
+struct Charged<T> {
+    data: T,
+    _charge: Charge,
+}
+
+impl Account {
+    /// For a client's connection, which the pool may close.
+    pub(crate) fn of_client(pool: &Arc<Pool>, remote: &Arc<Remote>) -> Arc<Self> {
+        let account = Self::of_node(pool);
+        pool.add_holder(&account.holder, remote);
+        account
+    }
+
+    /// For memory that belongs to no single connection.
+    pub(crate) fn of_node(pool: &Arc<Pool>) -> Arc<Self> {
+        let turns = Arc::new(Semaphore::new(CONNECTION_BYTES as usize));
+        let (holder, caught_up) = Default::default();
+        Arc::new(Self { pool: pool.clone(), holder, turns, caught_up })
+    }
+
+    /// Notes bytes that the connection's socket has carried.
+    pub(crate) fn note_traffic(&self, bytes: usize) {
+        self.holder.note_traffic(bytes);
+    }
+
+    pub(super) fn pool(&self) -> &Pool {
+        &self.pool
+    }
+
+    /// Whether the client must read before it gets more large values.
+    pub(super) fn is_behind(&self) -> bool {
+        self.holder.held(Stage::Unsent).load(SeqCst) >= CONNECTION_BYTES as usize
+    }
+
+    /// Waits until the connection may queue for so many bytes.
+    pub(super) async fn turn(&self, bytes: u32) -> Option<OwnedSemaphorePermit> {
+        let turn = self.turns.clone().acquire_many_owned(bytes.min(CONNECTION_BYTES)).await;
+        loop {
+            let caught_up = self.caught_up.notified();
+            if !self.is_behind() {
+                return turn.ok();
+            }
+            caught_up.await;
+        }
+    }
+
+    fn count(&self, stage: Stage, from: usize, to: usize) {
+        let before = self.holder.held(stage).fetch_add(to.wrapping_sub(from), SeqCst);
+        if stage == Stage::Unsent && to < from && before >= CONNECTION_BYTES as usize {
+            self.caught_up.notify_waiters();
+        }
+    }
+}
+
+impl Charge {
+    /// A charge of no bytes.
+    pub(crate) fn new(account: Arc<Account>, stage: Stage) -> Self {
+        Self { account, stage, bytes: 0 }
+    }
+
+    /// Charges the node's own account, if there is room.
+    pub(crate) fn try_new(pool: &Arc<Pool>, bytes: usize, need: Need) -> Option<Self> {
+        let mut charge = Self::new(Account::of_node(pool), Stage::Running);
+        charge.try_resize(bytes, need).then_some(charge)
+    }
+
+    pub(crate) fn account(&self) -> &Arc<Account> {
+        &self.account
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Changes its size whether there is room or not, for memory that exists or replaces other memory.
+    pub(crate) fn resize(&mut self, bytes: usize) {
+        let bytes = bytes - bytes % UNIT_BYTES;
+        if bytes != self.bytes {
+            self.account.pool.resize(self.bytes, bytes);
+            self.record(bytes);
+        }
+    }
+
+    /// Returns false, and changes nothing, if there is no room.
+    pub(crate) fn try_resize(&mut self, bytes: usize, need: Need) -> bool {
+        let (bytes, Account { pool, holder, .. }) = (bytes - bytes % UNIT_BYTES, &*self.account);
+        if bytes > self.bytes {
+            if pool.try_grow(self.bytes, bytes, need) {
+                self.record(bytes);
+                return true;
+            } else if bytes > SMALL_CHARGE_MAX
+                || holder.total() > OWN_BYTES
+                || need == Need::Optional
+            {
+                return false;
+            }
+        }
+        self.resize(bytes);
+        true
+    }
+
+    pub(crate) fn set_stage(&mut self, stage: Stage) {
+        if stage != self.stage && self.bytes > 0 {
+            self.account.count(stage, 0, self.bytes);
+            self.account.count(self.stage, self.bytes, 0);
+        }
+        self.stage = stage;
+    }
+
+    /// Stays until `data` has been sent or discarded.
+    pub(crate) fn until_sent(mut self, data: impl AsRef<[u8]> + Send + 'static) -> Bytes {
+        self.set_stage(Stage::Unsent);
+        Bytes::from_owner(Charged { data, _charge: self })
+    }
+
+    /// The bytes that count as large.
+    pub(super) fn large_bytes(&self) -> usize {
+        if self.bytes > SMALL_CHARGE_MAX { self.bytes } else { 0 }
+    }
+
+    /// Gives an empty charge at least so many large bytes. It takes a seat only if it has to wait.
+    pub(super) async fn wait(
+        mut self,
+        bytes: usize,
+        patience: Duration,
+        seat: impl FnOnce(&Pool) -> Arc<Seat>,
+    ) -> Option<Self> {
+        let bytes = bytes.max(SMALL_CHARGE_MAX + 1).next_multiple_of(UNIT_BYTES);
+        let pool = self.account.pool();
+        let is_granted = pool.try_grow(0, bytes, Need::Ordinary)
+            || Box::pin(pool.wait(seat(pool), bytes, patience)).await;
+        is_granted.then(|| {
+            self.record(bytes);
+            self
+        })
+    }
+
+    fn record(&mut self, bytes: usize) {
+        self.account.count(self.stage, self.bytes, bytes);
+        self.bytes = bytes;
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.resize(0);
+    }
+}
+
+impl<T: AsRef<[u8]>> AsRef<[u8]> for Charged<T> {
+    fn as_ref(&self) -> &[u8] {
+        self.data.as_ref()
+    }
+}

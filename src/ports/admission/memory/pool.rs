@@ -1,0 +1,290 @@
+//! Decides which requests get memory.
+//!
+//! Small and large charges are counted apart, and neither kind can take the whole pool. A charge
+//! may fill the pool as far as its [`Need`] says. Whoever is kept out makes the pool look for slow
+//! connections, and close them.
+
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+use super::holders::{Holder, Holders};
+use super::queue::{Position, Queue, Seat};
+use crate::base::metrics::{Limit, Page};
+use crate::base::sync::lock;
+use crate::ports::admission::remote::Remote;
+
+/// Values up to this size are *small*.
+pub(crate) const SMALL_BYTES: usize = 16 << 10;
+/// The largest small charge: a small value, a copy of it, and its call.
+pub(super) const SMALL_CHARGE_MAX: usize = 2 * SMALL_BYTES + (8 << 10);
+/// How often a full pool looks for slow connections.
+const SWEEP_EVERY: Duration = Duration::from_millis(250);
+
+/// The memory that a node holds for its clients.
+#[derive(Debug)]
+pub struct Pool {
+    size: usize,
+    small: AtomicUsize,
+    large: AtomicUsize,
+    /// The length of the queue, for those who do not lock it.
+    waiting: AtomicUsize,
+    queue: Mutex<Queue>,
+    /// With the time of the last sweep.
+    holders: Mutex<(Holders, Option<Instant>)>,
+    refusals: AtomicU64,
+    disconnects: AtomicU64,
+}
+
+/// Why bytes are wanted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Need {
+    /// They only make a request faster.
+    Optional,
+    /// The request could wait for them, so it does not overtake those that do.
+    Ordinary,
+    /// The request cannot wait, and may hold them for long.
+    Lasting,
+    /// The request cannot wait.
+    Urgent,
+    /// The oldest waiting request needs them.
+    Lead,
+    /// An operator wants to see the node, also while it is overloaded.
+    Monitoring,
+}
+
+/// Large bytes of no connection. They are released on drop.
+pub(crate) struct Loan<'a> {
+    pool: &'a Pool,
+    bytes: usize,
+}
+
+/// A place in the queue. If it is dropped after its grant, it returns the bytes.
+struct Waiting<'a> {
+    pool: &'a Pool,
+    position: Position,
+    bytes: usize,
+    granted: oneshot::Receiver<()>,
+}
+
+impl Need {
+    /// How many eighths of the pool the small and the large charges may fill.
+    fn eighths(self) -> (usize, usize) {
+        match self {
+            Self::Optional => (2, 2),
+            Self::Ordinary => (5, 4),
+            Self::Lasting => (4, 5),
+            Self::Urgent => (5, 6),
+            Self::Lead => (5, 7),
+            Self::Monitoring => (8, 8),
+        }
+    }
+}
+
+impl Pool {
+    /// A pool of so many bytes.
+    pub fn new(size: usize) -> Arc<Self> {
+        let (small, large, waiting, queue, holders, refusals, disconnects) = Default::default();
+        Arc::new(Self { size, small, large, waiting, queue, holders, refusals, disconnects })
+    }
+
+    /// The bytes that are charged.
+    pub fn used(&self) -> usize {
+        self.small.load(Relaxed) + self.large.load(Relaxed)
+    }
+
+    pub(crate) fn size(&self) -> usize {
+        self.size
+    }
+
+    pub(crate) fn has_waiters(&self) -> bool {
+        self.waiting.load(SeqCst) > 0
+    }
+
+    /// The largest charge that would be granted now.
+    pub(crate) fn room(&self, need: Need) -> usize {
+        self.large_max(need).saturating_sub(self.large.load(Relaxed))
+    }
+
+    /// Takes bytes that the caller has found room for, or that have a bound of their own.
+    pub(crate) fn lend(&self, bytes: usize) -> Loan<'_> {
+        self.large.fetch_add(bytes, Relaxed);
+        Loan { pool: self, bytes }
+    }
+
+    /// Counts a request that has got no memory.
+    pub(crate) fn note_refusal(&self) {
+        self.refusals.fetch_add(1, Relaxed);
+        Limit::RequestBuffer.reached(self.size);
+        self.sweep();
+    }
+
+    pub(crate) fn write_metrics(&self, page: &mut Page) {
+        let help = "Size of the memory pool for the requests and responses of clients, in bytes.";
+        page.gauge("coterie_request_pool_size_bytes", help, self.size as u64);
+        let help = "Bytes of the request pool that are in use.";
+        page.gauge("coterie_request_pool_used_bytes", help, self.used() as u64);
+        let help = "Reads and uploads that wait for room in the request pool.";
+        page.gauge("coterie_request_pool_waiting", help, self.waiting.load(Relaxed) as u64);
+        let help = "Requests that were refused because the request pool had no room.";
+        page.counter("coterie_request_pool_refusals_total", help, self.refusals.load(Relaxed));
+        let help = "Slow connections that were closed to make room in the request pool.";
+        let disconnects = self.disconnects.load(Relaxed);
+        page.counter("coterie_request_pool_disconnects_total", help, disconnects);
+    }
+
+    pub(super) fn add_holder(&self, holder: &Arc<Holder>, remote: &Arc<Remote>) {
+        lock(&self.holders).0.add(holder, remote);
+    }
+
+    /// Changes the size of a charge, whether there is room or not.
+    pub(super) fn resize(&self, from: usize, to: usize) {
+        let [from_large, to_large] = [from, to].map(|it| it > SMALL_CHARGE_MAX);
+        let lane = |is_large| if is_large { &self.large } else { &self.small };
+        if from_large == to_large {
+            lane(to_large).fetch_add(to.wrapping_sub(from), SeqCst);
+        } else {
+            lane(to_large).fetch_add(to, SeqCst);
+            lane(from_large).fetch_sub(from, SeqCst);
+        }
+        if to < from {
+            self.on_release();
+        }
+    }
+
+    /// Grows a charge if there is room.
+    pub(super) fn try_grow(&self, from: usize, to: usize, need: Need) -> bool {
+        if to <= SMALL_CHARGE_MAX {
+            // The last eighth is for small charges, even if large ones have overdrawn.
+            let left = self.size.saturating_sub(self.large.load(Relaxed)).max(self.size / 8);
+            return take(&self.small, to - from, self.part(need.eighths().0).min(left));
+        } else if from > SMALL_CHARGE_MAX {
+            return take(&self.large, to - from, self.large_max(need));
+        }
+        let is_taken = take(&self.large, to, self.large_max(need));
+        if is_taken {
+            self.small.fetch_sub(from, Relaxed);
+        }
+        is_taken
+    }
+
+    pub(super) fn seat(&self, held: usize) -> Arc<Seat> {
+        lock(&self.queue).seat(held)
+    }
+
+    pub(super) fn leave(&self, seat: &Seat) {
+        self.update_queue(|queue| queue.leave(seat));
+    }
+
+    pub(super) fn is_lead(&self, seat: &Seat) -> bool {
+        lock(&self.queue).is_lead(seat)
+    }
+
+    /// Takes a large charge once it is the seat's turn. Returns false if the request is refused.
+    pub(super) async fn wait(&self, seat: Arc<Seat>, bytes: usize, patience: Duration) -> bool {
+        let fits = seat.held.load(Relaxed) + bytes <= self.part(Need::Lead.eighths().1);
+        let is_granted = fits && timeout(patience, self.turn(seat, bytes)).await == Ok(true);
+        if !is_granted {
+            self.note_refusal();
+        }
+        is_granted
+    }
+
+    async fn turn(&self, seat: Arc<Seat>, bytes: usize) -> bool {
+        let (position, granted) = self.update_queue(|queue| queue.push(seat, bytes));
+        let mut waiting = Waiting { pool: self, position, bytes, granted };
+        self.break_deadlock();
+        loop {
+            match timeout(SWEEP_EVERY, &mut waiting.granted).await {
+                Ok(granted) => return granted.is_ok(),
+                Err(_) => self.sweep(),
+            }
+        }
+    }
+
+    fn break_deadlock(&self) {
+        self.update_queue(|queue| queue.break_deadlock(self.large_max(Need::Lead)));
+    }
+
+    /// Slow connections may keep a quarter of the pool, because they are not what fills it then.
+    fn sweep(&self) {
+        let now = Instant::now();
+        let closed = {
+            let (holders, last) = &mut *lock(&self.holders);
+            if last.is_some_and(|last| now < last + SWEEP_EVERY) {
+                return;
+            }
+            *last = Some(now);
+            holders.close_slow(now, self.size / 4)
+        };
+        self.disconnects.fetch_add(closed as u64, Relaxed);
+        (0..closed).for_each(|_| Limit::SlowClients.reached(self.size));
+        self.break_deadlock();
+    }
+
+    fn on_release(&self) {
+        if self.has_waiters() {
+            self.update_queue(|_| ());
+        }
+    }
+
+    fn update_queue<T>(&self, change: impl FnOnce(&mut Queue) -> T) -> T {
+        let mut queue = lock(&self.queue);
+        let result = change(&mut queue);
+        // Stored before room is looked for, so that a release in between serves the queue too.
+        self.waiting.store(queue.len(), SeqCst);
+        queue.serve(Instant::now(), |bytes, is_lead| {
+            let need = if is_lead { Need::Lead } else { Need::Ordinary };
+            take(&self.large, bytes, self.large_ceiling(need))
+        });
+        self.waiting.store(queue.len(), SeqCst);
+        result
+    }
+
+    /// How far a request outside the queue may raise the large charges.
+    fn large_max(&self, need: Need) -> usize {
+        let is_behind = matches!(need, Need::Optional | Need::Ordinary) && self.has_waiters();
+        if is_behind { 0 } else { self.large_ceiling(need) }
+    }
+
+    /// Small charges beyond their own eighth lower all ceilings in proportion. They can exceed their part, by what
+    /// each connection may always hold.
+    fn large_ceiling(&self, need: Need) -> usize {
+        if need == Need::Monitoring {
+            return self.size;
+        }
+        let (small_max, lead) = Need::Lead.eighths();
+        let small = self.small.load(Relaxed).clamp(self.part(1), self.part(small_max));
+        (self.part(8) - small) / lead * need.eighths().1
+    }
+
+    fn part(&self, eighths: usize) -> usize {
+        self.size / 8 * eighths
+    }
+}
+
+fn take(lane: &AtomicUsize, bytes: usize, max: usize) -> bool {
+    lane.try_update(SeqCst, SeqCst, |used| Some(used + bytes).filter(|it| *it <= max)).is_ok()
+}
+
+impl Drop for Loan<'_> {
+    fn drop(&mut self) {
+        self.pool.large.fetch_sub(self.bytes, SeqCst);
+        if self.bytes > 0 {
+            self.pool.on_release();
+        }
+    }
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.pool.update_queue(|queue| queue.remove(self.position));
+        if self.granted.try_recv().is_ok() {
+            self.pool.resize(self.bytes, 0);
+        }
+    }
+}

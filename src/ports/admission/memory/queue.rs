@@ -1,0 +1,111 @@
+//! The requests that wait for memory, oldest first.
+//!
+//! Many requests can each hold a part and wait for more. Two rules keep them from a deadlock:
+//!
+//! - One request at a time, the *lead*, may use a part of the pool that is closed to the others.
+//! - If the oldest does not fit even after all running requests have ended, the youngest ones that hold
+//!   memory are refused.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+use tokio::sync::oneshot;
+
+/// A lead that has asked for nothing for this long may be waiting for another request.
+const LEAD_FOR: Duration = Duration::from_millis(500);
+
+/// A request that has had to wait. It keeps its seat until it ends.
+#[derive(Debug)]
+pub(super) struct Seat {
+    number: u64,
+    /// The large charge that it holds meanwhile.
+    pub(super) held: AtomicUsize,
+}
+
+/// The number of a seat, and that of one of its waits.
+pub(super) type Position = (u64, u64);
+
+#[derive(Debug, Default)]
+pub(super) struct Queue {
+    waits: BTreeMap<Position, Wait>,
+    last_number: u64,
+    /// The seat of the lead, and when it last got memory.
+    lead: Option<(u64, Instant)>,
+}
+
+#[derive(Debug)]
+struct Wait {
+    seat: Arc<Seat>,
+    bytes: usize,
+    /// Dropping it refuses the request.
+    grant: oneshot::Sender<()>,
+}
+
+impl Queue {
+    pub(super) fn len(&self) -> usize {
+        self.waits.len()
+    }
+
+    pub(super) fn seat(&mut self, held: usize) -> Arc<Seat> {
+        self.last_number += 1;
+        Arc::new(Seat { number: self.last_number, held: held.into() })
+    }
+
+    pub(super) fn leave(&mut self, seat: &Seat) {
+        self.lead.take_if(|lead| lead.0 == seat.number);
+    }
+
+    pub(super) fn is_lead(&self, seat: &Seat) -> bool {
+        self.lead.is_some_and(|lead| lead.0 == seat.number)
+    }
+
+    pub(super) fn push(
+        &mut self,
+        seat: Arc<Seat>,
+        bytes: usize,
+    ) -> (Position, oneshot::Receiver<()>) {
+        self.last_number += 1;
+        let (position, (grant, granted)) = ((seat.number, self.last_number), oneshot::channel());
+        self.waits.insert(position, Wait { seat, bytes, grant });
+        (position, granted)
+    }
+
+    pub(super) fn remove(&mut self, position: Position) {
+        self.waits.remove(&position);
+    }
+
+    /// Serves the oldest requests while `take` finds room for their bytes, as the lead or not.
+    pub(super) fn serve(&mut self, now: Instant, take: impl Fn(usize, bool) -> bool) {
+        while let Some(first) = self.waits.first_entry() {
+            let (number, bytes) = (first.key().0, first.get().bytes);
+            if !take(bytes, false) {
+                let may_lead = self.lead.is_none_or(|it| number <= it.0 || now >= it.1 + LEAD_FOR);
+                if !(may_lead && take(bytes, true)) {
+                    return;
+                }
+                self.lead = Some((number, now));
+            }
+            // A receiver outlives its wait.
+            let _ = first.remove().grant.send(());
+        }
+    }
+
+    /// Refuses the youngest holders until the oldest request fits into `room` beside the others.
+    pub(super) fn break_deadlock(&mut self, room: usize) {
+        let Some((&(oldest, _), &Wait { bytes, .. })) = self.waits.first_key_value() else {
+            return;
+        };
+        let seats = self.waits.values().map(|it| (it.seat.number, it.seat.held.load(Relaxed)));
+        let mut holders: Vec<_> = seats.filter(|it| it.1 > 0).collect();
+        holders.dedup_by_key(|it| it.0);
+        let mut needed = bytes + holders.iter().map(|it| it.1).sum::<usize>();
+        while needed > room
+            && let Some((number, held)) = holders.pop().filter(|it| it.0 != oldest)
+        {
+            self.waits.extract_if((number, 0)..(number + 1, 0), |_, _| true).for_each(drop);
+            needed -= held;
+        }
+    }
+}

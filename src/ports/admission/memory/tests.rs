@@ -1,0 +1,112 @@
+use std::sync::Arc;
+use std::task::{Context, Waker};
+use std::time::{Duration, Instant};
+
+use futures_util::FutureExt as _;
+use futures_util::future::join_all;
+
+use super::holders::{Holder, Holders};
+use super::{Account, Charge, Need, Pool, SMALL_BYTES, Stage, tab};
+use crate::ports::admission::remote::Remote;
+
+const MIB: usize = 1 << 20;
+const LONG: Duration = Duration::from_secs(600);
+
+/// A request that gathers a mebibyte at a time. Returns whether it got all.
+async fn gather(pool: &Arc<Pool>, mebibytes: usize) -> bool {
+    let steps = async {
+        for step in 1..=mebibytes {
+            if !tab::gather(pool, step * MIB, LONG).await {
+                return false;
+            }
+            assert!(pool.used() <= pool.size() + MIB, "{} bytes are in use", pool.used());
+            tokio::task::yield_now().await;
+        }
+        true
+    };
+    tab::of_connection(Account::of_node(pool), steps).await
+}
+
+#[tokio::test]
+async fn requests_that_each_hold_a_part_all_finish() {
+    let pool = Pool::new(32 * MIB);
+    assert_eq!(join_all((0..60).map(|_| gather(&pool, 10))).await, [true; 60]);
+    assert_eq!(pool.used(), 0);
+}
+
+#[tokio::test]
+async fn younger_holders_give_way_to_a_request_that_needs_most_of_the_pool() {
+    let pool = Pool::new(32 * MIB);
+    let finished = join_all((0..8).map(|_| gather(&pool, 26))).await;
+    assert!(finished.contains(&true) && finished.contains(&false), "{finished:?}");
+    assert!(!gather(&pool, 29).await, "this one can never fit");
+    assert_eq!(pool.used(), 0);
+}
+
+#[tokio::test]
+async fn small_requests_pass_those_that_wait_and_a_cancelled_wait_holds_nothing() {
+    let pool = Pool::new(32 * MIB);
+    let full = Charge::try_new(&pool, 28 * MIB, Need::Lead).unwrap();
+    let mut large = Box::pin(tab::wait(&pool, MIB, LONG));
+    assert!(large.as_mut().now_or_never().is_none());
+    assert!(tab::wait(&pool, 2 * SMALL_BYTES, LONG).now_or_never().flatten().is_some());
+    drop(full);
+    assert_eq!(pool.used(), MIB);
+    drop(large);
+    assert_eq!(pool.used(), 0);
+}
+
+#[test]
+fn a_flood_of_small_requests_keeps_out_neither_large_ones_nor_another_connection() {
+    let pool = Pool::new(8 * MIB);
+    let call = |account: &Arc<Account>| {
+        let mut charge = Charge::new(account.clone(), Stage::Running);
+        charge.try_resize(SMALL_BYTES, Need::Urgent).then_some(charge)
+    };
+    let flooder = Account::of_node(&pool);
+    let flood: Vec<_> = std::iter::from_fn(|| call(&flooder)).take(1000).collect();
+    assert_eq!(flood.len() * SMALL_BYTES, 5 * MIB);
+    assert!(call(&Account::of_node(&pool)).is_some());
+    assert!(Charge::try_new(&pool, 2 * MIB, Need::Urgent).is_some());
+}
+
+#[tokio::test]
+async fn an_unsent_response_holds_back_only_its_own_connection() {
+    let pool = Pool::new(32 * MIB);
+    let read = |account: &Arc<Account>| {
+        let call = async {
+            let _turn = tab::turn(1 << 20).await;
+            tab::keep(4 * MIB);
+            tab::take().until_sent("value")
+        };
+        tab::of_call(account.clone(), call).now_or_never()
+    };
+    let slow = Account::of_node(&pool);
+    let unsent = read(&slow).unwrap();
+    assert!(read(&slow).is_none() && read(&Account::of_node(&pool)).is_some());
+    assert_eq!(pool.used(), 4 * MIB);
+    drop(unsent);
+    assert!(read(&slow).is_some());
+}
+
+#[test]
+fn stalled_connections_are_closed_first_and_only_until_the_slow_ones_hold_little() {
+    let mut holders = Holders::default();
+    // What each waits for, and the bytes that it moves between two sweeps.
+    let kinds =
+        [(Stage::Unsent, MIB), (Stage::Running, 0), (Stage::Unsent, 0), (Stage::Arriving, 1000)];
+    let connections = kinds.map(|(stage, rate)| {
+        let (holder, remote) = (Arc::<Holder>::default(), Remote::unknown());
+        holder.held(stage).store(MIB, std::sync::atomic::Ordering::Relaxed);
+        holders.add(&holder, &remote);
+        (holder, remote, rate)
+    });
+    let start = Instant::now();
+    let closed = [0, 5, 6, 7].map(|seconds| {
+        connections.iter().for_each(|(holder, _, rate)| holder.note_traffic(*rate));
+        holders.close_slow(start + Duration::from_secs(seconds), MIB)
+    });
+    assert_eq!(closed, [0, 0, 1, 0]);
+    let is_closed = connections.map(|it| it.1.poll_closed(&Context::from_waker(Waker::noop())));
+    assert_eq!(is_closed, [false, false, true, false]);
+}

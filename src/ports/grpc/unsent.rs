@@ -1,0 +1,33 @@
+//! Keeps a response charged until HTTP/2 has written or discarded it.
+
+use axum::http::Response;
+use bytes::Bytes;
+use http_body_util::BodyExt as _;
+use tonic::body::Body;
+
+use crate::ports::admission::memory::{Charge, Stage, tab};
+
+/// What a call takes besides its request and its response: its future, its headers and its stream.
+pub(super) const CALL_BYTES: usize = 8 << 10;
+
+/// The only message of the running call. It takes over the charge of the values that it was made from.
+pub(super) fn message(data: Vec<u8>) -> Bytes {
+    charged(tab::take(), data)
+}
+
+/// The same for a response that tonic encodes. If the call `goes_on`, it keeps its charge, and each
+/// message gets another.
+pub(super) fn response(response: Response<Body>, goes_on: bool) -> Response<Body> {
+    let charge = tab::take();
+    let (account, mut of_call) = (charge.account().clone(), Some(charge));
+    let mut charge = move |data| {
+        let own = of_call.take_if(|_| !goes_on);
+        charged(own.unwrap_or_else(|| Charge::new(account.clone(), Stage::Unsent)), data)
+    };
+    response.map(|body| Body::new(body.map_frame(move |frame| frame.map_data(&mut charge))))
+}
+
+fn charged(mut charge: Charge, data: impl AsRef<[u8]> + Send + 'static) -> Bytes {
+    charge.resize(CALL_BYTES + data.as_ref().len());
+    charge.until_sent(data)
+}
