@@ -68,7 +68,8 @@ where
         };
         let Some(frame) = frame else { break };
         let frame = frame.map_err(|error| Status::from_error(error.into()))?;
-        if let Ok(data) = frame.into_data() {
+        // Many clients end a request with an empty frame, which must not keep it from the short path.
+        if let Some(data) = frame.into_data().ok().filter(|it| !it.is_empty()) {
             received.add(data, limits)?;
         }
     }
