@@ -56,13 +56,13 @@ where
             Poll::Ready(frame) => frame,
             Poll::Pending => {
                 tab::set_stage(Stage::Arriving);
-                // It must not keep the connection's read buffer while it waits.
-                if received.rest.is_empty() {
+                // A part must not keep the connection's read buffer while it waits for the others.
+                if received.rest.is_empty() && received.only_message().is_none() {
                     received.first = received.first.as_deref().map(Bytes::copy_from_slice);
                 }
                 let extra = TIME_PER_BYTE * u32::try_from(received.bytes).unwrap_or(u32::MAX);
                 let due = *began.get_or_insert_with(Instant::now) + limits.within + extra;
-                let frame = Box::pin(timeout_at(due, body.frame())).await;
+                let frame = timeout_at(due, body.frame()).await;
                 frame.map_err(|_| error::not_whole(limits.within))?
             }
         };
