@@ -134,14 +134,14 @@ impl Writer {
     pub(super) fn checkpoint(&mut self, position: &[u8]) -> anyhow::Result<()> {
         self.close_file().with_context(|| self.unwritable())?;
         self.position = position.to_vec();
-        self.durable = self.manifest.totals.clone();
+        self.durable = self.manifest.totals;
         self.store_checkpoint().with_context(|| self.unwritable())
     }
 
     /// Drops the keys that were added since the last checkpoint. The source must go on from [`Self::position`].
     pub(super) fn rewind(&mut self) -> anyhow::Result<()> {
         (self.last, self.block) = (None, BlockEncoder::default());
-        self.manifest.totals = self.durable.clone();
+        self.manifest.totals = self.durable;
         if self.file.take().is_some() {
             let name = DataFile::name_at(self.manifest.files.len());
             fs::remove_file(self.dir.join(name)).with_context(|| self.unwritable())?;
@@ -176,7 +176,7 @@ impl Writer {
         let writer = Self {
             dir: dir.to_owned(),
             _lock: Lock(lock),
-            durable: manifest.totals.clone(),
+            durable: manifest.totals,
             manifest,
             position,
             last: None,

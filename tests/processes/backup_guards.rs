@@ -264,7 +264,7 @@ async fn a_resumed_scan_reports_a_hash_tag_as_torn_only_if_it_has_changed() {
                 let status = loop {
                     match stock.message().await {
                         Ok(page) => {
-                            assert!(page.unwrap().entries.iter().all(|it| it.value[0] == 7))
+                            assert!(page.unwrap().entries.iter().all(|it| it.value[0] == 7));
                         }
                         Err(status) => break status,
                     }

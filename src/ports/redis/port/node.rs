@@ -288,13 +288,14 @@ impl<B: NodeApi> Node<B> {
             }
             RegisterError::Unknown => return Failure::new(Cause::Unknown, text),
             RegisterError::NotAnInteger | RegisterError::Overflow => Cause::Client,
-            RegisterError::SnapshotLost | RegisterError::Restoring => Cause::Unavailable,
             RegisterError::NotStarted(Refusal::DiskFull) => Cause::DiskFull,
             RegisterError::NotStarted(Refusal::Overloaded) => Cause::Overloaded,
             RegisterError::NotStarted(Refusal::Oversized(size)) => Cause::Oversized(size.bytes()),
             RegisterError::NotStarted(Refusal::PlaceLost) => Cause::PlaceLost,
             RegisterError::NotStarted(_) if self.is_cut_off() => Cause::CutOff,
-            RegisterError::NotStarted(_) => Cause::Unavailable,
+            RegisterError::NotStarted(_)
+            | RegisterError::SnapshotLost
+            | RegisterError::Restoring => Cause::Unavailable,
         };
         let mut failure = Failure::unchanged(cause, text);
         if matches!(error, RegisterError::NotStarted(Refusal::UpgradeRequired)) {
