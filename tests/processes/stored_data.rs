@@ -356,6 +356,21 @@ async fn transactions_that_were_killed_before_they_were_applied_open_complete() 
     cluster.assert_running();
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_group_that_was_closed_for_a_restore_opens_closed_and_complete() {
+    let mut cluster = Fixture::named("format-12-closed").unpack(12).await;
+    cluster.start_nodes([0, 1, 2]).await;
+    cluster.wait_ready().await;
+    let address = cluster.address(0);
+    let register = async |words: &[&str]| {
+        coterie(&[&["register"], words, &["--addr", &address, "--timeout", "60s"]].concat()).await
+    };
+    assert_eq!(register(&["query", "open"]).await.exits(0).out, "a\tsaved\n");
+    assert!(register(&["query", "closed"]).await.exits(1).err.contains("has not finished"));
+    register(&["reopen", "closed", "--allow-torn"]).await.exits(0);
+    assert_eq!(register(&["query", "closed", "--count"]).await.exits(0).out, "6\n");
+}
+
 /// The numbers in the items of each register group, as a node exports them.
 async fn group_counts(cluster: &Cluster, node: usize, level: &str) -> BTreeMap<String, Vec<u64>> {
     let export = [
