@@ -12,7 +12,7 @@ pub(super) const CALL_BYTES: usize = 8 << 10;
 
 /// The only message of the running call. It takes over the charge of the values that it was made from.
 pub(super) fn message(data: Vec<u8>) -> Bytes {
-    charged(tab::take(), data)
+    charged(tab::take(), Stage::Unsent, data)
 }
 
 /// The same for a response that tonic encodes. If the call `goes_on`, it keeps its charge, and each
@@ -20,14 +20,15 @@ pub(super) fn message(data: Vec<u8>) -> Bytes {
 pub(super) fn response(response: Response<Body>, goes_on: bool) -> Response<Body> {
     let charge = tab::take();
     let (account, mut of_call) = (charge.account().clone(), Some(charge));
+    let stage = if goes_on { Stage::Streamed } else { Stage::Unsent };
     let mut charge = move |data| {
         let own = of_call.take_if(|_| !goes_on);
-        charged(own.unwrap_or_else(|| Charge::new(account.clone(), Stage::Unsent)), data)
+        charged(own.unwrap_or_else(|| Charge::new(account.clone(), stage)), stage, data)
     };
     response.map(|body| Body::new(body.map_frame(move |frame| frame.map_data(&mut charge))))
 }
 
-fn charged(mut charge: Charge, data: impl AsRef<[u8]> + Send + 'static) -> Bytes {
+fn charged(mut charge: Charge, stage: Stage, data: impl AsRef<[u8]> + Send + 'static) -> Bytes {
     charge.resize(CALL_BYTES + data.as_ref().len());
-    charge.until_sent(data)
+    charge.until_sent(stage, data)
 }

@@ -29,5 +29,5 @@ pub(super) async fn charge(
     }
     let (head, body) = response.into_parts();
     let data = body.collect().await.map_or_default(Collected::to_bytes);
-    Response::from_parts(head, Body::from(charge.until_sent(data)))
+    Response::from_parts(head, Body::from(charge.until_sent(Stage::Unsent, data)))
 }

@@ -34,6 +34,12 @@ async fn full_disks_give_oom_for_every_kind_of_write() {
 async fn a_transaction_that_does_not_fit_into_memory_gives_oom() {
     let cluster = start(1, "[memory]\nbudget = \"128MiB\"\n").await;
     let (mut redis, value) = (connect(&cluster, 0).await, "v".repeat(1 << 20));
+    // A transaction that is alone may exceed the pool.
+    let mut other = connect(&cluster, 0).await;
+    other.play("MULTI => OK").await;
+    for _ in 0..6 {
+        assert_eq!(other.set("other", &value).await, "QUEUED");
+    }
     redis.play("MULTI => OK").await;
     let mut reply = "QUEUED".to_owned();
     while reply == "QUEUED" {

@@ -7,7 +7,9 @@ use coterie::client::registers::Step;
 use futures_util::future::join_all;
 use h2::SendStream;
 use h2::client::{ResponseFuture, SendRequest};
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
+use tokio::time::timeout;
 
 use super::{LONG, Redis, address, connect, start};
 use crate::cluster::Cluster;
@@ -72,6 +74,23 @@ async fn concurrent_mgets_take_turns_and_all_get_their_values() {
 
     let reply = redis.call(&format!("{mget} {}", names.join(" "))).await;
     assert_eq!(reply.len(), 200 * 50_001 + 1);
+    until_metric(&cluster, "used_bytes", |it| it < 1e5).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_command_larger_than_the_pool_runs_or_is_refused() {
+    let cluster = start(1, SETTINGS).await;
+    let mut redis = connect(&cluster, 0).await;
+    for (count, reply) in [(60_000, ":0"), (200_000, "-OOM")] {
+        let keys: String = (0..count).map(|it| format!("$7\r\n{it:07}\r\n")).collect();
+        let request = format!("*{}\r\n$6\r\nEXISTS\r\n{keys}", count + 1);
+        let mut stream = TcpStream::connect(address(cluster.place(0))).await.unwrap();
+        stream.write_all(request.as_bytes()).await.unwrap();
+        let mut line = String::new();
+        timeout(LONG, BufReader::new(stream).read_line(&mut line)).await.unwrap().unwrap();
+        assert!(line.starts_with(reply), "{count} keys: {line}");
+    }
+    redis.play("SET small v => OK").await;
     until_metric(&cluster, "used_bytes", |it| it < 1e5).await;
 }
 

@@ -148,8 +148,12 @@ impl Charge {
     }
 
     /// Stays until `data` has been sent or discarded.
-    pub(crate) fn until_sent(mut self, data: impl AsRef<[u8]> + Send + 'static) -> Bytes {
-        self.set_stage(Stage::Unsent);
+    pub(crate) fn until_sent(
+        mut self,
+        stage: Stage,
+        data: impl AsRef<[u8]> + Send + 'static,
+    ) -> Bytes {
+        self.set_stage(stage);
         Bytes::from_owner(Charged { data, _charge: self })
     }
 

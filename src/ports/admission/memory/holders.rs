@@ -23,13 +23,15 @@ pub(crate) enum Stage {
     Running,
     /// The client, by reading.
     Unsent,
+    /// The client, by reading a stream. It may make other calls first, so these bytes hold back none of them.
+    Streamed,
 }
 
 /// The counters of one connection.
 #[derive(Debug, Default)]
 pub(super) struct Holder {
     /// By stage.
-    held: [AtomicUsize; 3],
+    held: [AtomicUsize; 4],
     /// The bytes that its socket has carried. It wraps around.
     moved: AtomicUsize,
 }
@@ -105,8 +107,9 @@ impl Holders {
 impl Entry {
     /// The bytes that it has moved while it was slow.
     fn moved_if_slow(&mut self, holder: &Holder, now: Instant) -> Option<usize> {
-        let awaited = [Stage::Arriving, Stage::Unsent].map(|it| holder.held(it).load(Relaxed));
-        let (awaited, moved) = (awaited[0] + awaited[1], holder.moved.load(Relaxed));
+        let stages = [Stage::Arriving, Stage::Unsent, Stage::Streamed];
+        let awaited: usize = stages.iter().map(|it| holder.held(*it).load(Relaxed)).sum();
+        let moved = holder.moved.load(Relaxed);
         self.lag.take_if(|lag| {
             awaited <= OWN_BYTES || moved.wrapping_sub(lag.moved_before) >= awaited / 4
         });

@@ -22,6 +22,8 @@ use crate::ports::admission::remote::Remote;
 pub(crate) const SMALL_BYTES: usize = 16 << 10;
 /// The largest small charge: a small value, a copy of it, and its call.
 pub(super) const SMALL_CHARGE_MAX: usize = 2 * SMALL_BYTES + (8 << 10);
+/// A single request may take this many times the pool, while the others hold at most an eighth of it.
+const REQUEST_POOLS_MAX: usize = 2;
 /// How often a full pool looks for slow connections.
 const SWEEP_EVERY: Duration = Duration::from_millis(250);
 
@@ -186,7 +188,7 @@ impl Pool {
 
     /// Takes a large charge once it is the seat's turn. Returns false if the request is refused.
     pub(super) async fn wait(&self, seat: Arc<Seat>, bytes: usize, patience: Duration) -> bool {
-        let fits = seat.held.load(Relaxed) + bytes <= self.part(Need::Lead.eighths().1);
+        let fits = seat.held.load(Relaxed) + bytes <= REQUEST_POOLS_MAX * self.size;
         let is_granted = fits && timeout(patience, self.turn(seat, bytes)).await == Ok(true);
         if !is_granted {
             self.note_refusal();
@@ -237,9 +239,12 @@ impl Pool {
         let result = change(&mut queue);
         // Stored before room is looked for, so that a release in between serves the queue too.
         self.waiting.store(queue.len(), SeqCst);
-        queue.serve(Instant::now(), |bytes, is_lead| {
-            let need = if is_lead { Need::Lead } else { Need::Ordinary };
-            take(&self.large, bytes, self.large_ceiling(need))
+        queue.serve(Instant::now(), |bytes, lead| {
+            let max = match lead {
+                Some(held) => self.large_ceiling(Need::Lead).max(held + bytes + self.part(1)),
+                None => self.large_ceiling(Need::Ordinary),
+            };
+            take(&self.large, bytes, max)
         });
         self.waiting.store(queue.len(), SeqCst);
         result

@@ -76,13 +76,13 @@ impl Queue {
         self.waits.remove(&position);
     }
 
-    /// Serves the oldest requests while `take` finds room for their bytes, as the lead or not.
-    pub(super) fn serve(&mut self, now: Instant, take: impl Fn(usize, bool) -> bool) {
+    /// Serves the oldest requests while `take` finds room for their bytes. For the lead, it is told what that holds.
+    pub(super) fn serve(&mut self, now: Instant, take: impl Fn(usize, Option<usize>) -> bool) {
         while let Some(first) = self.waits.first_entry() {
             let (number, bytes) = (first.key().0, first.get().bytes);
-            if !take(bytes, false) {
+            if !take(bytes, None) {
                 let may_lead = self.lead.is_none_or(|it| number <= it.0 || now >= it.1 + LEAD_FOR);
-                if !(may_lead && take(bytes, true)) {
+                if !(may_lead && take(bytes, Some(first.get().seat.held.load(Relaxed)))) {
                     return;
                 }
                 self.lead = Some((number, now));

@@ -19,7 +19,8 @@ async fn gather(pool: &Arc<Pool>, mebibytes: usize) -> bool {
             if !tab::gather(pool, step * MIB, LONG).await {
                 return false;
             }
-            assert!(pool.used() <= pool.size() + MIB, "{} bytes are in use", pool.used());
+            let max = pool.size().max(step * MIB + pool.size() / 8) + MIB;
+            assert!(pool.used() <= max, "{} bytes are in use", pool.used());
             tokio::task::yield_now().await;
         }
         true
@@ -39,8 +40,30 @@ async fn younger_holders_give_way_to_a_request_that_needs_most_of_the_pool() {
     let pool = Pool::new(32 * MIB);
     let finished = join_all((0..8).map(|_| gather(&pool, 26))).await;
     assert!(finished.contains(&true) && finished.contains(&false), "{finished:?}");
-    assert!(!gather(&pool, 29).await, "this one can never fit");
     assert_eq!(pool.used(), 0);
+}
+
+#[tokio::test]
+async fn a_request_beyond_the_pool_runs_alone_and_one_beyond_twice_the_pool_is_refused() {
+    let pool = Pool::new(32 * MIB);
+    let other = Charge::try_new(&pool, 5 * MIB, Need::Ordinary).unwrap();
+    let mut large = Box::pin(tab::wait(&pool, 64 * MIB, LONG));
+    assert!(large.as_mut().now_or_never().is_none());
+    drop(other);
+    assert!(large.await.is_some());
+    assert!(!gather(&pool, 65).await);
+    assert_eq!(pool.used(), 0);
+}
+
+#[test]
+fn only_unread_responses_hold_back_the_reads_of_their_connection() {
+    let account = Account::of_node(&Pool::new(32 * MIB));
+    for (stage, is_behind) in [(Stage::Streamed, false), (Stage::Unsent, true)] {
+        let mut charge = Charge::new(account.clone(), Stage::Running);
+        charge.resize(5 * MIB);
+        let _unread = charge.until_sent(stage, [0]);
+        assert_eq!(account.is_behind(), is_behind, "{stage:?}");
+    }
 }
 
 #[tokio::test]
@@ -77,7 +100,7 @@ async fn an_unsent_response_holds_back_only_its_own_connection() {
         let call = async {
             let _turn = tab::turn(1 << 20).await;
             tab::keep(4 * MIB);
-            tab::take().until_sent("value")
+            tab::take().until_sent(Stage::Unsent, "value")
         };
         tab::of_call(account.clone(), call).now_or_never()
     };

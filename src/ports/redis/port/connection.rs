@@ -234,7 +234,9 @@ impl<B: NodeApi> Connection<'_, B> {
 
     /// Passes buffered commands to the session while it has room. Returns true if it needs input or memory.
     fn admit(&mut self) -> bool {
-        self.room.is_refused &= self.node.pool.room(Need::Ordinary) < STEP_BYTES.1;
+        // A refusal ends once the pool has room, unless it is for a command that may never fit.
+        self.room.is_refused &=
+            self.input.has_postponed() || self.node.pool.room(Need::Ordinary) < STEP_BYTES.1;
         // Queued commands must leave the pool room for their replies.
         while self.session.has_room()
             && (self.session.is_idle() || self.has_room(0, Need::Optional))

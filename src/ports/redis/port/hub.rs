@@ -44,7 +44,7 @@ pub(super) struct Registry {
     topics: [BTreeMap<Bytes, Topic>; 3],
     subscribers: BTreeMap<u64, Subscriber>,
     last_id: u64,
-    /// The limit of each of the next two.
+    /// The limit of the queued messages. Subscriptions stay for long, and get half of it.
     bytes_max: usize,
     subscription_bytes: usize,
     /// The text of a message counts once, however many wait for it.
@@ -110,7 +110,7 @@ impl Registry {
             topics: Default::default(),
             subscribers: BTreeMap::new(),
             last_id: 0,
-            bytes_max: pool.size() / 4,
+            bytes_max: pool.size() / 2,
             subscription_bytes: 0,
             queued_bytes: 0,
             charge: Charge::new(Account::of_node(pool), Stage::Running),
@@ -174,7 +174,7 @@ impl Registry {
     }
 
     pub(super) fn check_room(&self, names: &[Bytes]) -> Result<(), Error> {
-        if self.subscription_bytes + names.iter().map(cost).sum::<usize>() > self.bytes_max {
+        if self.subscription_bytes + names.iter().map(cost).sum::<usize>() > self.bytes_max / 2 {
             return Err(Error::refusal(
                 "this node has too many subscriptions; nothing was changed",
             ));
@@ -349,7 +349,7 @@ mod tests {
 
     #[test]
     fn a_message_that_was_overtaken_removes_only_its_subscribers() {
-        let mut hub = Registry::new(&Pool::new(4 * 9000));
+        let mut hub = Registry::new(&Pool::new(2 * 9000));
         let (affected, other) = (hub.join().0, hub.join().0);
         hub.subscribe(affected, Kind::Pattern, b"n*");
         hub.subscribe(other, Kind::Channel, b"sport");
@@ -368,7 +368,7 @@ mod tests {
 
     #[test]
     fn a_full_hub_drops_only_its_slowest_subscriber_and_gets_all_memory_back() {
-        let mut hub = Registry::new(&Pool::new(4 * 3000));
+        let mut hub = Registry::new(&Pool::new(2 * 3000));
         let (fast, slow) = (hub.join().0, hub.join().0);
         hub.subscribe(fast, Kind::Channel, b"news");
         hub.subscribe(slow, Kind::Pattern, b"n*");

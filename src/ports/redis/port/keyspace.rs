@@ -100,9 +100,12 @@ pub(super) async fn keys<B: NodeApi>(
                 size += keys.last().map_or(0, Reply::size);
             }
         }
-        // With a small pool, the memory of short names reaches its limit first.
-        if size > node.reply_bytes_max || walk.gathered > node.pool.size() / 4 * 3 {
-            return Err(too_large(size.min(node.reply_bytes_max)));
+        if size > node.reply_bytes_max {
+            return Err(too_large(node.reply_bytes_max));
+        } else if walk.gathered > node.pool.size() / 4 * 3 {
+            // With a small pool, the memory of short names reaches its limit first.
+            let why = "more keys match than this node's memory.budget has room for; use SCAN";
+            return Err(Error::refusal(why).into());
         }
     }
     Ok(Reply::Array(keys))

@@ -361,7 +361,8 @@ impl From<Error> for Failure {
 
 /// The error of a command that has got no room in the pool.
 pub(super) fn out_of_memory() -> Error {
-    let why = "this node holds too many large requests; nothing was changed, so try again";
+    let why = "this node holds too many large requests; nothing was changed, so try again, or \
+               send less at a time";
     Error::of(ErrorKind::Oom, why).because(Reason::Memory)
 }
 
