@@ -1,7 +1,7 @@
 //! The scripts that this node knows by their SHA-1. Clients send a script again after NOSCRIPT, so the
 //! cache is local to the node and may forget.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Mutex;
 
 use bytes::Bytes;
@@ -10,7 +10,7 @@ use crate::base::sync::lock;
 use crate::ports::redis::reply::Error;
 use crate::ports::redis::script;
 
-/// Beyond this, the oldest scripts of SCRIPT LOAD are dropped.
+/// Beyond this, the least recently used scripts of SCRIPT LOAD are dropped.
 const LOADED_BYTES_MAX: usize = 8 << 20;
 /// The same for EVAL. Clients that put their arguments into the source send a new script each time.
 const EVALUATED_BYTES_MAX: usize = 1 << 20;
@@ -25,16 +25,17 @@ pub(super) struct Scripts {
 
 #[derive(Default)]
 struct Cache {
-    sources: HashMap<Bytes, Bytes>,
-    /// Oldest first.
-    names: VecDeque<Bytes>,
+    /// Each with its place in `names`.
+    sources: HashMap<Bytes, (Bytes, u64)>,
+    /// The least recently used first.
+    names: BTreeMap<u64, Bytes>,
     bytes: usize,
 }
 
 impl Scripts {
     pub(super) fn source(&self, name: &[u8]) -> Option<Bytes> {
         let name = name.to_ascii_lowercase();
-        let find = |cache| lock::<Cache>(cache).sources.get(&name[..]).cloned();
+        let find = |cache| lock::<Cache>(cache).get(&name);
         find(&self.loaded).or_else(|| find(&self.evaluated))
     }
 
@@ -65,14 +66,28 @@ impl Scripts {
 }
 
 impl Cache {
+    fn get(&mut self, name: &[u8]) -> Option<Bytes> {
+        let next = self.next_place();
+        let (source, place) = self.sources.get_mut(name)?;
+        let name = self.names.remove(&std::mem::replace(place, next))?;
+        self.names.insert(next, name);
+        Some(source.clone())
+    }
+
+    fn next_place(&self) -> u64 {
+        self.names.last_key_value().map_or(0, |it| it.0 + 1)
+    }
+
     fn insert(&mut self, name: Bytes, source: &[u8], bytes_max: usize) {
-        let Self { sources, names, bytes } = self;
-        if sources.insert(name.clone(), Bytes::copy_from_slice(source)).is_none() {
-            names.push_back(name);
-            *bytes += ENTRY_BYTES + source.len();
+        if self.get(&name).is_some() {
+            return;
         }
+        let (place, Self { sources, names, bytes }) = (self.next_place(), self);
+        sources.insert(name.clone(), (Bytes::copy_from_slice(source), place));
+        names.insert(place, name);
+        *bytes += ENTRY_BYTES + source.len();
         while *bytes > bytes_max
-            && let Some(oldest) = names.pop_front().and_then(|name| sources.remove(&name))
+            && let Some((oldest, _)) = names.pop_first().and_then(|it| sources.remove(&it.1))
         {
             *bytes -= ENTRY_BYTES + oldest.len();
         }
@@ -84,13 +99,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stream_of_new_scripts_displaces_only_those_that_were_not_loaded() {
+    fn a_stream_of_new_scripts_displaces_only_those_that_are_neither_loaded_nor_used() {
         script::TEST_WAIT.set(Some(std::time::Duration::from_secs(600)));
         let scripts = Scripts::default();
         let source = |number| Bytes::from(format!("return {number} --{}", "x".repeat(64 << 10)));
         scripts.note(&source(0)).unwrap();
         scripts.load(&source(0)).unwrap();
-        (1..=20).for_each(|number| scripts.note(&source(number)).unwrap());
+        for number in 1..=20 {
+            [2, number].into_iter().for_each(|it| scripts.note(&source(it)).unwrap());
+            assert!(scripts.source(script::sha1_hex(&source(2)).as_bytes()).is_some());
+        }
         let is_known =
             |number| scripts.source(script::sha1_hex(&source(number)).as_bytes()).is_some();
         assert_eq!([0, 1, 20].map(is_known), [true, false, true]);
