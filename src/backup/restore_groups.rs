@@ -61,7 +61,7 @@ fn is_closed(error: &Error) -> bool {
 /// The result for a unit that only another restore can complete.
 fn left_closed(unit: &Unit) -> Batch {
     let mut restored = Restored::default();
-    restored.kept_groups.push(format!("{}, which an unfinished restore has closed", unit.label()));
+    restored.closed_groups.push(unit.label());
     (restored, Vec::new())
 }
 
@@ -147,10 +147,11 @@ async fn in_steps(restore: &Restore, unit: &Unit, prefixes: &[Bytes]) -> anyhow:
     }
     let closing = Closing::of(restore, unit);
     if !has_live || restore.mode == Mode::Merge {
-        if closing.is_closed().await {
+        if !closing.is_closed().await {
+            return write_entries(restore, unit, restored).await;
+        } else if restore.mode == Mode::Merge {
             return Ok(left_closed(unit));
         }
-        return write_entries(restore, unit, restored).await;
     }
     // Applications do not wait for a unit that needs no write.
     if keeps_changes(restore, unit) && !closing.is_closed().await {

@@ -77,6 +77,8 @@ pub struct Restored {
     pub deleted_items: u64,
     /// Groups and hash tags that lack saved data, and were left alone because they have changed.
     pub kept_groups: Named,
+    /// Those that another restore has closed and not finished.
+    pub closed_groups: Named,
     /// Those that took more than one transaction.
     pub stepwise_groups: Named,
     /// Those of them to which an application wrote meanwhile.
@@ -142,7 +144,7 @@ impl Restore {
 impl Restored {
     /// Whether all selected data was restored as the mode says, and nothing needs a decision.
     pub fn is_complete(&self) -> bool {
-        let groups = self.kept_groups.count + self.mixed_groups.count;
+        let groups = self.kept_groups.count + self.closed_groups.count + self.mixed_groups.count;
         self.oversized_keys + groups + self.conflicting_keys == 0
     }
 
@@ -160,6 +162,7 @@ impl Restored {
         self.existing_registers += other.existing_registers;
         self.deleted_items += other.deleted_items;
         self.kept_groups.add(other.kept_groups);
+        self.closed_groups.add(other.closed_groups);
         self.stepwise_groups.add(other.stepwise_groups);
         self.mixed_groups.add(other.mixed_groups);
         self.conflicting_keys += other.conflicting_keys;

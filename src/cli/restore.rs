@@ -156,6 +156,7 @@ struct Document<'a> {
     existing_registers: u64,
     deleted_items: u64,
     kept_groups: &'a Named,
+    closed_groups: &'a Named,
     stepwise_groups: &'a Named,
     mixed_groups: &'a Named,
     conflicting_keys: u64,
@@ -203,6 +204,7 @@ pub async fn restore(args: RestoreArgs) -> anyhow::Result<ExitCode> {
             existing_registers: restored.existing_registers,
             deleted_items: restored.deleted_items,
             kept_groups: &restored.kept_groups,
+            closed_groups: &restored.closed_groups,
             stepwise_groups: &restored.stepwise_groups,
             mixed_groups: &restored.mixed_groups,
             conflicting_keys: restored.conflicting_keys,
@@ -427,7 +429,10 @@ fn print(restored: &Restored, dry_run: bool, took: Duration) -> anyhow::Result<(
     Ok(())
 }
 
-fn print_groups(Restored { kept_groups, mixed_groups, .. }: &Restored, args: &RestoreArgs) {
+fn print_groups(
+    Restored { kept_groups, closed_groups, mixed_groups, .. }: &Restored,
+    args: &RestoreArgs,
+) {
     let kept = if args.dry_run { "would be left out" } else { "were left out" };
     let replace = if args.missing_only { "use --overwrite" } else { "delete them first" };
     let kept = format!(
@@ -436,7 +441,10 @@ fn print_groups(Restored { kept_groups, mixed_groups, .. }: &Restored, args: &Re
     );
     let mixed = "were written to while they were restored in several steps, and may mix saved and \
                  newer items. Keep applications away from them, and restore them with --overwrite";
-    for (groups, what) in [(kept_groups, &kept[..]), (mixed_groups, mixed)] {
+    let closed = "that an unfinished restore has closed were left out. Run that restore again, or \
+                  replace them with --overwrite";
+    for (groups, what) in [(kept_groups, &kept[..]), (closed_groups, closed), (mixed_groups, mixed)]
+    {
         if groups.count > 0 {
             let count = term::grouped(groups.count);
             term::note(format_args!("warning: register groups or hash tags ({count}) {what}:"));
