@@ -215,7 +215,14 @@ impl Evaluation {
         interpreter: Interpreter,
         effort: Effort,
     ) -> Result<Option<Answer>, RegisterError> {
-        let (keys, is_on_unit) = (transaction.keys(), self.workspace().pass_closed(transaction)?);
+        let (keys, is_on_unit) = (
+            transaction.keys(),
+            self.workspace().pass_closed(
+                transaction.key(),
+                transaction.keys(),
+                transaction.ranges(),
+            )?,
+        );
         let mut states = self.workspace().states(keys);
         let mut ranges = transaction.evaluate_ranges(self.workspace());
         if !is_on_unit && self.is_time_unknown && self.meets_ttl(transaction, &states) {

@@ -7,7 +7,6 @@ use super::key::RegisterKey;
 use super::range::{RangeAction, Ranges};
 use super::result::{Refusal, RegisterError};
 use super::state::RegisterState;
-use super::transaction::Transaction;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Workspace {
@@ -45,12 +44,17 @@ impl Workspace {
     }
 
     /// Refuses a transaction on a closed unit, unless it closes or reopens that for its owner. Returns whether it does.
-    pub(super) fn pass_closed(&mut self, transaction: &Transaction) -> Result<bool, RegisterError> {
-        let action = transaction.ranges().and_then(Ranges::on_unit);
+    pub(super) fn pass_closed(
+        &mut self,
+        first: &RegisterKey,
+        keys: &[RegisterKey],
+        ranges: Option<&Ranges>,
+    ) -> Result<bool, RegisterError> {
+        let action = ranges.and_then(Ranges::on_unit);
         let (Some(RangeAction::Close(owner) | RangeAction::Reopen(owner)), Some(unit)) =
-            (action, action.and_then(|_| transaction.key().unit()))
+            (action, action.and_then(|_| first.unit()))
         else {
-            let mut keys = transaction.keys().iter().chain([transaction.key()]);
+            let mut keys = keys.iter().chain([first]);
             let is_closed = keys.any(|key| ClosedUnit::any_has(&self.closed, key));
             return if is_closed { Err(RegisterError::Restoring) } else { Ok(false) };
         };
