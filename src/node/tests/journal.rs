@@ -1,7 +1,7 @@
 //! Scans, backups and ballots on real nodes whose proposer died with a transaction half applied.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tempfile::TempDir;
@@ -104,6 +104,18 @@ async fn stop_nodes(nodes: Vec<Node>) {
     futures_util::future::try_join_all(stopping).await.unwrap();
 }
 
+/// The last tasks of a stopped node hold the lock of its engine until they are dropped.
+async fn commit_to_stopped(Config { node, .. }: &Config, changes: &[Change]) {
+    let (options, began) = (StoreOptions { cache_bytes: 1 << 20, min_free: 0 }, Instant::now());
+    loop {
+        match store::open(&node.data, &node.name, &options) {
+            Ok(opened) => return opened.store.commit(changes, Durability::Fsync).unwrap(),
+            Err(error) => assert!(began.elapsed() < PATIENCE, "{error:?}"),
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
 impl Cluster {
     /// Each replica has a half-applied transaction in each of the [`GROUPS`], and no partition has a proposer.
     async fn start() -> Self {
@@ -114,10 +126,8 @@ impl Cluster {
         }
         stop_nodes(start_nodes(&settings).await).await;
         let changes = GROUPS.map(half_applied).concat();
-        for Config { node, .. } in &settings {
-            let options = StoreOptions { cache_bytes: 1 << 20, min_free: 0 };
-            let store = store::open(&node.data, &node.name, &options).unwrap().store;
-            store.commit(&changes, Durability::Fsync).unwrap();
+        for node in &settings {
+            commit_to_stopped(node, &changes).await;
         }
         let nodes = start_nodes(&settings).await;
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
