@@ -82,8 +82,8 @@ async fn a_command_larger_than_the_pool_runs_or_is_refused() {
     let cluster = start(1, SETTINGS).await;
     let mut redis = connect(&cluster, 0).await;
     for (count, reply) in [(60_000, ":0"), (200_000, "-OOM")] {
-        let keys: String = (0..count).map(|it| format!("$7\r\n{it:07}\r\n")).collect();
-        let request = format!("*{}\r\n$6\r\nEXISTS\r\n{keys}", count + 1);
+        let keys: Vec<_> = (0..count).map(|it| format!("$7\r\n{it:07}\r\n")).collect();
+        let request = format!("*{}\r\n$6\r\nEXISTS\r\n{}", count + 1, keys.concat());
         let mut stream = TcpStream::connect(address(cluster.place(0))).await.unwrap();
         stream.write_all(request.as_bytes()).await.unwrap();
         let mut line = String::new();
