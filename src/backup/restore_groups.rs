@@ -146,15 +146,16 @@ async fn in_steps(restore: &Restore, unit: &Unit, prefixes: &[Bytes]) -> anyhow:
         return Ok((restored, Vec::new()));
     }
     let closing = Closing::of(restore, unit);
-    if !has_live || restore.mode == Mode::Merge {
-        if !closing.is_closed().await {
-            return write_entries(restore, unit, restored).await;
-        } else if restore.mode == Mode::Merge {
+    let is_merge = restore.mode == Mode::Merge;
+    // An interrupted restore has left it closed.
+    if closing.is_closed().await {
+        if is_merge {
             return Ok(left_closed(unit));
         }
-    }
-    // Applications do not wait for a unit that needs no write.
-    if keeps_changes(restore, unit) && !closing.is_closed().await {
+    } else if is_merge || !has_live {
+        return write_entries(restore, unit, restored).await;
+    } else if keeps_changes(restore, unit) {
+        // Applications do not wait for a unit that needs no write.
         let found = restore_difference::find(restore, unit, prefixes).await?;
         if found.has_changes() || found.missing == 0 {
             return Ok((left_alone(restore, unit, &found), Vec::new()));
