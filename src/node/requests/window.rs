@@ -123,14 +123,14 @@ impl Window {
         loop {
             let (cost, allowance) = (self.permits(size.bytes()), size.next_allowance());
             let until = Instant::now() + patience(left(), needs_time);
-            let patience = || until.saturating_duration_since(Instant::now());
+            let wait_left = || until.saturating_duration_since(Instant::now());
             let mut _turn = None;
             if size.bytes() > SMALL_BYTES {
-                _turn = wait(patience(), tab::turn(cost)).await.ok_or(size)?;
+                _turn = wait(wait_left(), tab::turn(cost)).await.ok_or(size)?;
             }
             let bytes = allowance.bytes().min(self.pool.size() / 2);
-            let _memory = tab::wait(&self.pool, bytes, patience()).await.ok_or(size)?;
-            let share = wait(patience(), self.large.acquire_many(cost)).await;
+            let _memory = tab::wait(&self.pool, bytes, wait_left()).await.ok_or(size)?;
+            let share = wait(wait_left(), self.large.acquire_many(cost)).await;
             let _share = share.filter(|_| !left().is_zero()).ok_or(size)?;
             match attempt(allowance, left()).await {
                 Ok(reply) => return Ok(reply),
