@@ -209,7 +209,13 @@ impl Pool {
     }
 
     fn break_deadlock(&self) {
-        self.update_queue(|queue| queue.break_deadlock(self.large_max(Need::Lead)));
+        self.update_queue(|queue| queue.break_deadlock(|needed| self.lead_ceiling(needed)));
+    }
+
+    /// How far the lead may raise the large charges, if it needs so many bytes in all. One that needs more than
+    /// the pool runs beside an eighth of it.
+    fn lead_ceiling(&self, needed: usize) -> usize {
+        self.large_ceiling(Need::Lead).max(needed + self.part(1))
     }
 
     /// Slow connections may keep a quarter of the pool, because they are not what fills it then.
@@ -241,7 +247,7 @@ impl Pool {
         self.waiting.store(queue.len(), SeqCst);
         queue.serve(Instant::now(), |bytes, lead| {
             let max = match lead {
-                Some(held) => self.large_ceiling(Need::Lead).max(held + bytes + self.part(1)),
+                Some(held) => self.lead_ceiling(held + bytes),
                 None => self.large_ceiling(Need::Ordinary),
             };
             take(&self.large, bytes, max)

@@ -92,11 +92,13 @@ impl Queue {
         }
     }
 
-    /// Refuses the youngest holders until the oldest request fits into `room` beside the others.
-    pub(super) fn break_deadlock(&mut self, room: usize) {
-        let Some((&(oldest, _), &Wait { bytes, .. })) = self.waits.first_key_value() else {
+    /// Refuses the youngest holders until the oldest request fits beside the others. `room` is told what it needs in all.
+    pub(super) fn break_deadlock(&mut self, room: impl FnOnce(usize) -> usize) {
+        let Some((&(oldest, _), &Wait { ref seat, bytes, .. })) = self.waits.first_key_value()
+        else {
             return;
         };
+        let room = room(seat.held.load(Relaxed) + bytes);
         let seats = self.waits.values().map(|it| (it.seat.number, it.seat.held.load(Relaxed)));
         let mut holders: Vec<_> = seats.filter(|it| it.1 > 0).collect();
         holders.dedup_by_key(|it| it.0);

@@ -55,6 +55,18 @@ async fn a_request_beyond_the_pool_runs_alone_and_one_beyond_twice_the_pool_is_r
     assert_eq!(pool.used(), 0);
 }
 
+#[tokio::test]
+async fn a_small_holder_is_not_refused_for_a_request_beyond_the_pool() {
+    let pool = Pool::new(32 * MIB);
+    let other = Charge::try_new(&pool, 5 * MIB, Need::Ordinary).unwrap();
+    let mut small = Box::pin(gather(&pool, 2));
+    let mut large = Box::pin(tab::wait(&pool, 40 * MIB, LONG).map(|it| it.is_some()));
+    assert_eq!(small.as_mut().now_or_never(), None);
+    assert_eq!((large.as_mut().now_or_never(), small.as_mut().now_or_never()), (None, None));
+    drop(other);
+    assert_eq!(tokio::join!(small, large), (true, true));
+}
+
 #[test]
 fn only_unread_responses_hold_back_the_reads_of_their_connection() {
     let account = Account::of_node(&Pool::new(32 * MIB));
