@@ -94,7 +94,7 @@ impl World {
     pub(super) fn begin_job(&mut self, node: usize, id: JobId, mut job: Box<Job>) {
         let longest = JOB_DELAYS[self.rng.random_range(0..JOB_DELAYS.len())];
         let (longest, mut delay) = (self.paced(longest), 0);
-        job.run(program::INTERPRETER, Effort::Full, || {
+        job.run(program::INTERPRETER, Effort::FULL, || {
             delay += self.rng.random_range(0..=longest);
             self.nodes[node].clock.now(self.time).mono.after_micros(delay * self.config.pace)
         });

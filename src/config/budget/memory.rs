@@ -66,6 +66,11 @@ impl Memory {
         self.bytes_within(Available::here())
     }
 
+    /// What the Redis scripts that need much memory may allocate together.
+    pub(crate) fn script_bytes(&self) -> usize {
+        usize::try_from(self.bytes() / 8).unwrap_or(usize::MAX)
+    }
+
     /// The shares when the caches are `"auto"`.
     pub(in crate::config) fn shares(&self) -> Shares {
         Shares::of(self.bytes())

@@ -84,7 +84,12 @@ impl<C: HostedWorker> Host<C> {
     ///
     /// # Panics
     /// Unless their number is a power of two.
-    pub(super) fn new(around: Surroundings, cores: Vec<C>, readers: usize) -> Self {
+    pub(super) fn new(
+        around: Surroundings,
+        cores: Vec<C>,
+        readers: usize,
+        script_bytes: usize,
+    ) -> Self {
         assert!(cores.len().is_power_of_two(), "{} workers: not a power of two", cores.len());
         let (traces, workers) = (around.traces.clone(), cores.len());
         let slot = |core: C| Slot {
@@ -96,6 +101,7 @@ impl<C: HostedWorker> Host<C> {
             scripts: ScriptPool::new(
                 redis::INTERPRETER,
                 workers,
+                script_bytes,
                 around.clock,
                 around.ending.clone(),
             ),

@@ -4,6 +4,9 @@
 //! more, it starts over in the *slow* lane, whose threads have a lower priority. Later jobs of its key
 //! go straight there, until one of them is quick again. Slow scripts therefore wait for each other, and
 //! little else waits for them.
+//!
+//! Memory works the same way. A quick script gets little, and the slow lane runs only as many scripts at a
+//! time as fit into its share of the budget.
 
 use std::collections::HashSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -31,6 +34,7 @@ pub(crate) struct ScriptPool {
     ending: Ending,
     quick: ThreadPool,
     slow: ThreadPool,
+    slow_effort: Effort,
     /// The hashes of the keys whose last job was slow.
     slow_keys: Mutex<HashSet<u64>>,
 }
@@ -41,12 +45,16 @@ impl ScriptPool {
     pub fn new(
         interpreter: Interpreter,
         threads: usize,
+        memory_bytes: usize,
         clock: SystemClock,
         ending: Ending,
     ) -> Arc<Self> {
         let quick = ThreadPool::unbounded("quick-scripts", threads, 0);
-        let slow = ThreadPool::unbounded("slow-scripts", threads, SLOW_NICE);
-        Arc::new(Self { interpreter, clock, ending, quick, slow, slow_keys: Mutex::default() })
+        let script_bytes = memory_bytes.min(Effort::FULL_BYTES_MAX);
+        let slow_threads = threads.min(memory_bytes / script_bytes);
+        let slow = ThreadPool::unbounded("slow-scripts", slow_threads, SLOW_NICE);
+        let (slow_effort, slow_keys) = (Effort::Full { script_bytes }, Mutex::default());
+        Arc::new(Self { interpreter, clock, ending, quick, slow, slow_effort, slow_keys })
     }
 
     /// Runs the jobs, and passes each to `deliver` with its tag, in any order.
@@ -93,7 +101,7 @@ impl ScriptPool {
 
     fn run_slowly(&self, mut job: Box<Job>) -> Box<Job> {
         let since = cpu_time();
-        self.run(&mut job, Effort::Full);
+        self.run(&mut job, self.slow_effort);
         let is_quick = cpu_time().saturating_sub(since) < slices(&job);
         if let Some(key) = key_hash(&job).filter(|_| is_quick) {
             lock(&self.slow_keys).remove(&key);
@@ -134,13 +142,14 @@ mod tests {
         let interpreter = Interpreter {
             on_key: |code, _, _, effort| {
                 if code == "slow" {
-                    (effort == Effort::Full).then(|| drop(lock(&GATE)))?;
+                    (effort == Effort::FULL).then(|| drop(lock(&GATE)))?;
                 }
                 Some(Output::new(Step::Keep, code.clone()))
             },
             ..Interpreter::default()
         };
-        let pool = ScriptPool::new(interpreter, 1, SystemClock::start(), Ending::default());
+        let pool =
+            ScriptPool::new(interpreter, 1, 1 << 30, SystemClock::start(), Ending::default());
         let job = |code: &'static str| {
             let time = Time { earliest: Wall(0), latest: Wall(0) };
             (

@@ -151,7 +151,12 @@ impl Node {
         let (news, news_of_control) = mpsc::unbounded_channel();
         let switchboard = Arc::new(Switchboard {
             me,
-            host: Host::new(around, workers, budget.threads.readers),
+            host: Host::new(
+                around,
+                workers,
+                budget.threads.readers,
+                settings.memory.script_bytes(),
+            ),
             core: core.clone(),
             peers: peers.clone(),
             bus: Bus::new(),

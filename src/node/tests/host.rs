@@ -178,7 +178,12 @@ fn rig_on(store: Arc<dyn Store>, workers: usize) -> (Host<Toy>, Arc<Queue>, Endi
         traces: Traces::default(),
     };
     (
-        Host::new(around, (0..workers).map(|_| Toy::default()).collect(), Threads::READERS_MAX),
+        Host::new(
+            around,
+            (0..workers).map(|_| Toy::default()).collect(),
+            Threads::READERS_MAX,
+            1 << 30,
+        ),
         commits,
         ending,
     )

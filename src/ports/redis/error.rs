@@ -28,7 +28,7 @@ pub(super) enum ErrorKind {
     /// An error that Redis would not give. It has its own code, because phpredis returns `ERR` as
     /// `false`, which is also a result.
     Refused,
-    /// The refusal of a script that has run out of time.
+    /// The refusal of a script that has run out of time or memory.
     Stopped,
     /// The refusal of a script that has published where its messages could lose their order. The port
     /// sends it again, so no client sees this.
@@ -118,6 +118,11 @@ impl Error {
     pub(super) fn stopped(after: Duration) -> Self {
         let why = format!("the script was stopped after {after:?} (see redis.script_time)");
         Self::new(ErrorKind::Stopped, why).unchanged()
+    }
+
+    pub(super) fn out_of_memory(bytes: usize) -> Self {
+        let why = format!("the script needs more than {bytes} bytes of memory");
+        Self::new(ErrorKind::Stopped, why).because(Reason::Memory).unchanged()
     }
 
     pub(super) fn verbatim(text: String) -> Self {

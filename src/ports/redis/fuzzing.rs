@@ -78,7 +78,7 @@ fn run(state: &mut RegisterState, args: Vec<Bytes>) -> Option<Bytes> {
     let block = Block::Commands { protocol, watched: Vec::new(), commands: vec![args], channels };
     let code = program::encode_plain(LIMITS, &[block]);
     let Output { step, bytes: output, .. } =
-        (INTERPRETER.on_key)(&code, state, TIME, Effort::Full).unwrap();
+        (INTERPRETER.on_key)(&code, state, TIME, Effort::FULL).unwrap();
     let replies = program::decode_output(output).unwrap().remove(0);
     let reply = replies.ok().map(|it| it.unwrap().remove(0));
     if let Step::Store(value) | Step::StoreUntil(value) = step {

@@ -230,9 +230,10 @@ impl<'a> Machine<'a> {
         may_write: bool,
         permissions: &Permissions,
     ) -> Result<(Reply, Vec<Content>), Error> {
-        let time = match self.effort {
-            Some(Effort::Full) => self.limits.script_time,
-            Some(Effort::Quick) => Effort::SLICE.min(self.limits.script_time),
+        let script_time = self.limits.script_time;
+        let (time, memory_bytes) = match self.effort {
+            Some(Effort::Full { script_bytes }) => (script_time, script_bytes),
+            Some(Effort::Quick) => (Effort::SLICE.min(script_time), Effort::QUICK_BYTES),
             Some(Effort::Inline) | None => {
                 self.effort = None;
                 return Ok((Reply::Null, Vec::new()));
@@ -241,6 +242,7 @@ impl<'a> Machine<'a> {
         let allowance = Allowance {
             may_write,
             time,
+            memory_bytes,
             room: self.limits.message_bytes(),
             payload_bytes: self.limits.value_bytes,
             permissions: permissions.clone(),

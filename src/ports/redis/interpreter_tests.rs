@@ -30,7 +30,7 @@ impl Key {
         let time = Time { earliest: Wall(NOW), latest: Wall(NOW) };
         let code = encode_plain(self.limits, blocks);
         let Output { step, bytes: output, .. } =
-            (INTERPRETER.on_key)(&code, &self.state, time, Effort::Full).unwrap();
+            (INTERPRETER.on_key)(&code, &self.state, time, Effort::FULL).unwrap();
         if let Step::Store(value) | Step::StoreUntil(value) = step {
             let stamp = Stamp(self.state.stamp.0 + 1);
             self.state = RegisterState { stamp, changed: stamp, value };
@@ -58,7 +58,14 @@ impl Key {
         let args = ["EVAL", source, "1", "k"].map(|it| Bytes::from(it.to_owned())).into();
         let (time, room) = (limits.script_time, limits.message_bytes());
         let permissions = Permissions { channels: Vec::new(), needs_order: false };
-        let allowance = Allowance { may_write: true, time, room, payload_bytes: 0, permissions };
+        let allowance = Allowance {
+            may_write: true,
+            time,
+            memory_bytes: 64 << 20,
+            room,
+            payload_bytes: 0,
+            permissions,
+        };
         script::run(&mut keyspace, args, allowance).1
     }
 
@@ -379,7 +386,20 @@ fn a_program_has_no_result_until_its_scripts_get_enough_effort() {
     assert!(
         ends(&["GET", "k"], Effort::Inline) && !ends(&["EVAL", "return 1", "0"], Effort::Inline)
     );
-    assert!(!ends(&endless, Effort::Quick) && ends(&endless, Effort::Full));
+    assert!(!ends(&endless, Effort::Quick) && ends(&endless, Effort::FULL));
+}
+
+#[test]
+fn a_script_gets_the_memory_of_its_effort() {
+    let (key, time) = (Key::new(), Time { earliest: Wall(NOW), latest: Wall(NOW) });
+    let limits = Limits { script_time: Duration::from_secs(60), ..key.limits };
+    let code = encode_plain(limits, &[block(None, &[&["EVAL", "return #('a'):rep(5e6)", "0"]])]);
+    let run = |effort| Some((INTERPRETER.on_key)(&code, &key.state, time, effort)?.bytes);
+    let text =
+        |script_bytes| run(Effort::Full { script_bytes }).unwrap().escape_ascii().to_string();
+    assert_eq!(run(Effort::Quick), None);
+    assert!(text(4 << 20).contains("more than 4194304 bytes of memory"));
+    assert!(text(16 << 20).contains(":5000000"));
 }
 
 #[test]
@@ -419,7 +439,7 @@ fn the_core_gets_the_messages_of_ordered_blocks_in_the_order_of_their_commands()
     );
     let time = Time { earliest: Wall(NOW), latest: Wall(NOW) };
     let extras =
-        (INTERPRETER.on_key)(&code, &key.state, time, Effort::Full).unwrap().extras.unwrap();
+        (INTERPRETER.on_key)(&code, &key.state, time, Effort::FULL).unwrap().extras.unwrap();
     assert_eq!(
         extras.messages.iter().map(|it| &it.payload).collect::<Vec<_>>(),
         ["before", "script", "after"]
@@ -434,7 +454,7 @@ fn an_uncertain_time_affects_only_positive_ttls() {
     let step = |command: &[&str]| {
         let code = encode_plain(key.limits, &[block(None, &[command])]);
         let time = Time { earliest: Wall(NOW), latest: Wall(NOW + 5_000) };
-        (INTERPRETER.on_key)(&code, &key.state, time, Effort::Full).unwrap().step
+        (INTERPRETER.on_key)(&code, &key.state, time, Effort::FULL).unwrap().step
     };
     let until = |ms| key.state.value.clone().map(|it| Value { expiry: Some(Wall(NOW + ms)), ..it });
     assert_eq!(step(&["EXPIRE", "k", "0"]), Step::Store(None));

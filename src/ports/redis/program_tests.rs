@@ -23,7 +23,7 @@ fn output(blocks: &[Block]) -> Bytes {
 fn run(code: &Bytes) -> Bytes {
     TEST_WAIT.set(Some(LIMITS.script_time));
     let time = Time { earliest: Wall(1), latest: Wall(1) };
-    (INTERPRETER.on_key)(code, &RegisterState::default(), time, Effort::Full).unwrap().bytes
+    (INTERPRETER.on_key)(code, &RegisterState::default(), time, Effort::FULL).unwrap().bytes
 }
 
 #[test]

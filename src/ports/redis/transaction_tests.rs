@@ -22,7 +22,7 @@ impl Keys {
     fn evaluate(&self, code: &Bytes) -> Output<Vec<Step>> {
         TEST_WAIT.set(Some(LIMITS.script_time));
         let keys = [b"a", b"b", b"c"].map(|name| RegisterKey::new(name).unwrap());
-        (INTERPRETER.on_keys)(code, &keys, &self.states, TIME, Effort::Full).unwrap()
+        (INTERPRETER.on_keys)(code, &keys, &self.states, TIME, Effort::FULL).unwrap()
     }
 
     fn steps(&self, commands: &str) -> Vec<Step> {
@@ -175,7 +175,7 @@ fn a_program_on_one_key_refuses_a_command_on_two() {
     let runs = |commands| {
         let code = program::encode_plain(LIMITS, &[block(&[], commands)]);
         let output =
-            (INTERPRETER.on_key)(&code, &RegisterState::default(), TIME, Effort::Full).unwrap();
+            (INTERPRETER.on_key)(&code, &RegisterState::default(), TIME, Effort::FULL).unwrap();
         program::decode_output(output.bytes).unwrap()[0].is_ok()
     };
     assert!(runs("MSETNX a 1 a 2; RENAME a a; EVAL return 2 a a"));

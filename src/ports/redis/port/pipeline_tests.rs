@@ -286,7 +286,7 @@ fn interpret(it: &mut Pipeline) -> Vec<Publisher> {
     let run = |request| {
         let Operation::Run(program) = it.operation(request, limits) else { panic!("no program") };
         let output =
-            (INTERPRETER.on_key)(&program.code, &RegisterState::default(), time, Effort::Full);
+            (INTERPRETER.on_key)(&program.code, &RegisterState::default(), time, Effort::FULL);
         Returned::Output(output.unwrap().bytes)
     };
     let returned = round.iter().map(run).collect();

@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use crate::base::sync::lock;
 use crate::ports::redis::reply::Error;
-use crate::ports::redis::script;
+use crate::ports::redis::script::{self, Held};
 
 /// Beyond this, the least recently used scripts of SCRIPT LOAD are dropped.
 const LOADED_BYTES_MAX: usize = 8 << 20;
@@ -29,7 +29,7 @@ struct Cache {
     sources: HashMap<Bytes, (Bytes, u64)>,
     /// The least recently used first.
     names: BTreeMap<u64, Bytes>,
-    bytes: usize,
+    held: Held,
 }
 
 impl Scripts {
@@ -41,22 +41,27 @@ impl Scripts {
 
     /// Keeps a script of SCRIPT LOAD if it compiles, and returns its name.
     pub(super) fn load(&self, source: &Bytes) -> Result<Bytes, Error> {
-        let name = Bytes::from(script::sha1_hex(source));
-        if self.source(&name).is_none() {
-            script::check(source.clone())?;
-        }
+        let (name, _) = self.check(source)?;
         lock(&self.loaded).insert(name.clone(), source, LOADED_BYTES_MAX);
         Ok(name)
     }
 
     /// Keeps a script of EVAL if it compiles.
     pub(super) fn note(&self, source: &Bytes) -> Result<(), Error> {
-        let name = Bytes::from(script::sha1_hex(source));
-        if self.source(&name).is_none() {
-            script::check(source.clone())?;
+        if let (name, true) = self.check(source)? {
             lock(&self.evaluated).insert(name, source, EVALUATED_BYTES_MAX);
         }
         Ok(())
+    }
+
+    /// Returns the name of a script, and whether it is new. A new one must compile.
+    fn check(&self, source: &Bytes) -> Result<(Bytes, bool), Error> {
+        let name = Bytes::from(script::sha1_hex(source));
+        let is_new = self.source(&name).is_none();
+        if is_new {
+            script::check(source.clone())?;
+        }
+        Ok((name, is_new))
     }
 
     pub(super) fn flush(&self) {
@@ -82,14 +87,14 @@ impl Cache {
         if self.get(&name).is_some() {
             return;
         }
-        let (place, Self { sources, names, bytes }) = (self.next_place(), self);
+        let (place, Self { sources, names, held }) = (self.next_place(), self);
         sources.insert(name.clone(), (Bytes::copy_from_slice(source), place));
         names.insert(place, name);
-        *bytes += ENTRY_BYTES + source.len();
-        while *bytes > bytes_max
+        held.set(held.bytes() + ENTRY_BYTES + source.len());
+        while held.bytes() > bytes_max
             && let Some((oldest, _)) = names.pop_first().and_then(|it| sources.remove(&it.1))
         {
-            *bytes -= ENTRY_BYTES + oldest.len();
+            held.set(held.bytes() - ENTRY_BYTES - oldest.len());
         }
     }
 }

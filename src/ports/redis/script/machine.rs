@@ -8,6 +8,7 @@ use mlua::chunk::{ChunkMode, Compiler};
 use mlua::{Function, Lua, LuaOptions, LuaString, MultiValue, StdLib, Table, Value, VmState};
 
 use super::convert::{shortened, to_lua, to_reply};
+use super::held::Held;
 use super::json;
 use super::running::{Allowance, Running, check_limits};
 use super::source::translated;
@@ -20,10 +21,8 @@ use crate::ports::redis::table::script_keys;
 
 /// Compiling cannot be interrupted. This much takes about ten milliseconds.
 const SOURCE_BYTES_MAX: usize = 128 << 10;
-/// The memory of a virtual machine.
-const MEMORY_BYTES_MAX: usize = 64 << 20;
-/// A machine that holds more after a run is replaced, so that the next script has the rest.
-const KEPT_BYTES_MAX: usize = 8 << 20;
+/// A machine that holds more after a run is replaced. Its compiled scripts take less.
+const KEPT_BYTES_MAX: usize = 4 << 20;
 /// The weight of one generation of compiled scripts: about 200 short ones.
 const GENERATION_BYTES_MAX: usize = 512 << 10;
 /// What a short script takes once it is compiled.
@@ -44,6 +43,7 @@ pub(super) struct Machine {
     start: Function,
     /// A script that is used moves to the first generation. When that is full, it replaces the second.
     compiled: [Generation; 2],
+    held: Held,
 }
 
 #[derive(Default)]
@@ -79,7 +79,9 @@ impl Machine {
                     .because(Reason::Unsupported)
             };
             if let Some(mut running) = lua.app_data_mut::<Running>() {
-                running.refusal.get_or_insert_with(|| what.map_or_else(out_of_memory, lacks));
+                let bytes = running.allowance.memory_bytes;
+                let refusal = || what.map_or_else(|| Error::out_of_memory(bytes), lacks);
+                running.refusal.get_or_insert_with(refusal);
             }
             check_limits(lua)
         })?;
@@ -91,14 +93,14 @@ impl Machine {
             load(include_str!("libraries.lua")).call((encode, decode, Value::NULL, &refuse))?;
         let (globals, start) =
             load(include_str!("sandbox.lua")).call((command, sha1hex, clock, refuse, added))?;
-        lua.set_memory_limit(MEMORY_BYTES_MAX)?;
         lua.set_interrupt(|lua| check_limits(lua).map(|()| VmState::Continue));
-        Ok(Self { lua, globals, start, compiled: Default::default() })
+        Ok(Self { lua, globals, start, compiled: Default::default(), held: Held::default() })
     }
 
-    /// Whether it is worth keeping for the next script.
-    pub(super) fn is_small(&self) -> bool {
-        self.lua.used_memory() <= KEPT_BYTES_MAX
+    /// Returns it if it is worth keeping for the next script.
+    pub(super) fn kept(mut self) -> Option<Self> {
+        self.held.set(self.lua.used_memory());
+        (self.held.bytes() <= KEPT_BYTES_MAX).then_some(self)
     }
 
     /// Compiles a script, unless it has run recently.
@@ -127,23 +129,30 @@ impl Machine {
         let text = translated(&[PROLOGUE, comment, source].concat());
         let chunk = self.lua.load(&text[..]).set_name("@user_script").set_mode(ChunkMode::Text);
         let function = chunk.set_environment(self.globals.clone()).into_function();
-        function.map_err(|error| match error {
-            mlua::Error::SyntaxError { message, .. } => {
-                format!("Error compiling script (new function): {message}").into()
-            }
-            _ => out_of_memory(),
+        function.map_err(|error| {
+            let why = match error {
+                mlua::Error::SyntaxError { message, .. } => message,
+                other => other.to_string(),
+            };
+            format!("Error compiling script (new function): {why}").into()
         })
     }
 
     /// Returns the reply with the effects of the script, and the CPU time that it took.
     pub(super) fn run(&mut self, call: Call) -> (Result<(Reply, Running), Error>, Duration) {
         let started = cpu_time();
-        (self.call(call), cpu_time().saturating_sub(started))
+        let result = self.call(call);
+        // Compiling needs no limit, because that of the source bounds it.
+        let _ = self.lua.set_memory_limit(0);
+        (result, cpu_time().saturating_sub(started))
     }
 
     fn call(&mut self, mut call: Call) -> Result<(Reply, Running), Error> {
         let (source, keys) = (&call.args[1], script_keys(&call.args)?);
         let (function, arguments) = (self.function(source)?, &call.args[3 + keys.len()..]);
+        let bytes = call.allowance.memory_bytes;
+        let out_of_memory = || Error::out_of_memory(bytes);
+        self.lua.set_memory_limit(self.lua.used_memory() + bytes).map_err(|_| out_of_memory())?;
         let list = |all| to_lua(&self.lua, Reply::Array(Reply::bulks(all)));
         let lists = list(keys).and_then(|keys| Ok((keys, list(arguments)?)));
         call.allowance.may_write &= !declares_no_writes(source)?;
@@ -175,10 +184,6 @@ fn uncaught(raised: &Value, source: &[u8]) -> Option<Error> {
     let text = shortened(&table.raw_get::<LuaString>(1).ok()?.as_bytes());
     let line: i64 = table.raw_get(2).ok()?;
     Some(Error::verbatim(format!("{text} script: {}, on @user_script:{line}.", sha1_hex(source))))
-}
-
-fn out_of_memory() -> Error {
-    Error::refusal(format!("the script needs more than {MEMORY_BYTES_MAX} bytes of memory"))
 }
 
 /// Checks a first line like `#!lua flags=no-writes`, and returns whether it has that flag.

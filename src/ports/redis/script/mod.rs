@@ -4,6 +4,7 @@
 //! or needs something that only Redis has, is refused and changes nothing.
 
 mod convert;
+mod held;
 mod json;
 mod machine;
 mod runner;
@@ -16,6 +17,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+pub(super) use self::held::Held;
+pub(crate) use self::held::script_bytes;
 use self::machine::Call;
 pub(super) use self::machine::sha1_hex;
 #[cfg(test)]

@@ -49,7 +49,7 @@ pub(super) fn with_machine<T: Send + 'static>(
         let machine = kept.take().map_or_else(Machine::new, Ok).map_err(cannot_start);
         let _ = sender.send(machine.map(|mut machine| {
             let result = work(&mut machine);
-            *kept = Some(machine).filter(Machine::is_small);
+            *kept = machine.kept();
             result
         }));
     }));

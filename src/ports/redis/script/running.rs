@@ -31,6 +31,8 @@ const MESSAGE_BYTES: usize = 64;
 pub(in crate::ports::redis) struct Allowance {
     pub(in crate::ports::redis) may_write: bool,
     pub(in crate::ports::redis) time: Duration,
+    /// What it may allocate in its virtual machine.
+    pub(in crate::ports::redis) memory_bytes: usize,
     /// Bounds the bytes of its reply and messages together, and of each command that it runs.
     pub(in crate::ports::redis) room: usize,
     pub(in crate::ports::redis) payload_bytes: usize,

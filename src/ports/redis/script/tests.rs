@@ -12,8 +12,14 @@ fn eval(source: &str) -> Result<(Reply, running::Running), Error> {
     let channels = vec!["a".into(), "+".into()];
     let permissions = Permissions { channels, needs_order: false };
     let time = Duration::from_secs(60);
-    let allowance =
-        Allowance { may_write: true, time, room: 8 << 20, payload_bytes: 4, permissions };
+    let allowance = Allowance {
+        may_write: true,
+        time,
+        memory_bytes: 64 << 20,
+        room: 8 << 20,
+        payload_bytes: 4,
+        permissions,
+    };
     Machine::new().unwrap().run(Call { keyspace: Keyspace::of_one(entry), args, allowance }).0
 }
 

@@ -51,15 +51,18 @@ pub struct Extras {
     pub(crate) receivers: Vec<usize>,
 }
 
-/// How much CPU time a program may take.
+/// How much CPU time and memory a program may take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effort {
     /// It runs under the worker's lock, and must not start a script.
     Inline,
-    /// Each script gets [`Self::SLICE`].
+    /// Each script gets [`Self::SLICE`] and [`Self::QUICK_BYTES`].
     Quick,
-    /// Scripts run up to their own limit. Every program has a result.
-    Full,
+    /// Scripts run up to their own time limit. Every program has a result.
+    Full {
+        /// The memory that each may allocate.
+        script_bytes: usize,
+    },
 }
 
 /// The proposer's time. The two differ only while the members' clocks disagree.
@@ -88,6 +91,11 @@ impl<S> Output<S> {
 }
 
 impl Effort {
+    /// The most that any node allows.
+    pub const FULL: Self = Self::Full { script_bytes: Self::FULL_BYTES_MAX };
+    pub(crate) const FULL_BYTES_MAX: usize = 64 << 20;
+    /// Enough for a script that reads or writes a value of the default size limit.
+    pub(crate) const QUICK_BYTES: usize = 2 << 20;
     /// A script for a lock or a rate limit takes a few percent of this.
     pub(crate) const SLICE: Duration = Duration::from_millis(1);
 }

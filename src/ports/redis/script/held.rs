@@ -1,0 +1,31 @@
+//! The memory that the process keeps for scripts between runs, for the metric.
+
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+static TOTAL: AtomicUsize = AtomicUsize::new(0);
+
+/// The bytes of one cache or virtual machine. They count until it is dropped.
+#[derive(Default)]
+pub(in crate::ports::redis) struct Held(usize);
+
+/// The bytes of all caches of sources and all virtual machines.
+pub(crate) fn script_bytes() -> usize {
+    TOTAL.load(Relaxed)
+}
+
+impl Held {
+    pub(in crate::ports::redis) fn bytes(&self) -> usize {
+        self.0
+    }
+
+    pub(in crate::ports::redis) fn set(&mut self, bytes: usize) {
+        TOTAL.fetch_add(bytes.wrapping_sub(self.0), Relaxed);
+        self.0 = bytes;
+    }
+}
+
+impl Drop for Held {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}
