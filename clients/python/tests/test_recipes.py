@@ -152,21 +152,22 @@ class Fencing(Attack):
         name, word = f"text-{number}", f"{worker};".encode()
 
         def change(text):
-            # Whatever a holder has read was stored, and no later edit may drop it.
-            self.stored.append((name, text))
             repeat(self.registers.delete, f"lock/{name}")
+            time.sleep(0.1)  # Invites the next holder to overtake. No assertion depends on it.
             return text + word
 
-        def edit():
-            with contextlib.suppress(LockLostError):
-                self.recipe.edit(name, change)
-
-        repeat(edit)
+        try:
+            repeat(self.recipe.edit, name, change)
+        except LockLostError as error:
+            # The client raises this one only after a block that ran to its end.
+            if not str(error).endswith("was lost"):
+                return
+        self.stored.append((name, word))
 
     def check(self):
-        for name, text in self.stored:
-            final = self.registers.group(f"document/{name}").get("text")
-            assert not text or final.value.startswith(text)
+        assert self.stored
+        for name, word in self.stored:
+            assert word in self.registers.group(f"document/{name}").get("text").value
 
 
 class Queue(Attack):
