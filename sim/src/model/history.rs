@@ -83,6 +83,8 @@ pub(crate) struct GroupScan {
     pub(crate) begin: Time,
     pub(crate) end: Time,
     pub(crate) states: Vec<(RegisterKey, RegisterState)>,
+    /// Whether a record had a freed value, whose state shows no expiry.
+    pub(crate) has_freed: bool,
     pub(crate) stage: GroupScanStage,
     /// In a snapshot, the last key that `states` covers.
     pub(crate) after: Bytes,

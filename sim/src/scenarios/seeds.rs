@@ -256,6 +256,12 @@ fn a_full_replica_defers_again_for_a_sender_that_reads_an_older_version() {
     assert_mixed_passes(5_002_490);
 }
 
+/// Several clocks were ahead at once, so one replica freed a value that the proposer still served.
+#[test]
+fn a_scan_that_meets_a_freed_value_is_judged_like_one_that_meets_an_expiry() {
+    assert_mixed_passes(9_000_126);
+}
+
 #[test]
 #[ignore = "soak: 48 simulation runs"]
 fn rings_change_under_all_other_faults_and_nothing_is_lost() {

@@ -24,7 +24,7 @@ impl World {
     pub(crate) fn scan_group(&mut self, node: usize, prefix: RegisterKey, delay: Time) {
         let (begin, end, states) = (self.time + delay, Time::MAX, Vec::new());
         let (stage, after) = (GroupScanStage::FirstJournal, Bytes::new());
-        let scan = GroupScan { prefix, begin, end, states, stage, after };
+        let scan = GroupScan { prefix, begin, end, states, has_freed: false, stage, after };
         self.read_for(node, scan, delay);
     }
 
@@ -40,7 +40,7 @@ impl World {
         scan.stage = match scan.stage {
             GroupScanStage::FirstJournal => GroupScanStage::Page(mark),
             GroupScanStage::Page(before) => {
-                scan.states = states_of(page.entries).collect();
+                scan.add(page.entries);
                 GroupScanStage::SecondJournal(before, agreement)
             }
             GroupScanStage::SecondJournal(before, agreement) => {
@@ -49,7 +49,11 @@ impl World {
                 if is_shown || is_trusting {
                     self.finish_group_scan(GroupScan { end: self.time, ..scan });
                 } else {
-                    self.ask_for_kept(node, GroupScan { states: Vec::new(), ..scan }, None);
+                    self.ask_for_kept(
+                        node,
+                        GroupScan { states: Vec::new(), has_freed: false, ..scan },
+                        None,
+                    );
                 }
                 return;
             }
@@ -76,7 +80,7 @@ impl World {
             if !doubtful.is_empty() {
                 return;
             }
-            scan.states.extend(states_of(entries));
+            scan.add(entries);
             let Some(next) = next else { return self.finish_group_scan(scan) };
             scan.after = next.bytes().clone();
         } else {
@@ -87,8 +91,8 @@ impl World {
     }
 
     fn finish_group_scan(&mut self, scan: GroupScan) {
-        // Only the proposer can tell whether a value has expired.
-        if scan.states.iter().all(|it| it.1.expiry().is_none()) {
+        // Only the proposer can tell whether a value has expired. That includes one that a replica has freed.
+        if !scan.has_freed && scan.states.iter().all(|it| it.1.expiry().is_none()) {
             self.history.group_scans.push(scan);
         }
     }
@@ -133,7 +137,10 @@ impl World {
     }
 }
 
-fn states_of(entries: Vec<(Key, Record)>) -> impl Iterator<Item = (RegisterKey, RegisterState)> {
-    let state = |(key, it)| Some((RegisterKey::from_stored(key)?, RegisterState::of(&it)));
-    entries.into_iter().filter_map(state)
+impl GroupScan {
+    fn add(&mut self, entries: Vec<(Key, Record)>) {
+        self.has_freed |= entries.iter().any(|it| it.1.has_freed());
+        let state = |(key, it)| Some((RegisterKey::from_stored(key)?, RegisterState::of(&it)));
+        self.states.extend(entries.into_iter().filter_map(state));
+    }
 }
