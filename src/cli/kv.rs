@@ -118,7 +118,7 @@ unknown. If it is unknown, retry with the same --request-id.
 Examples:
   coterie set greeting hello
   coterie set cart/7 --sort milk 2
-  coterie set session/7 - --ttl 30m < session.bin
+  coterie set thumbnail/7 - --ttl 30m < thumbnail.png
   context=$(coterie get cart --all-siblings -o json | jq -r .context)
   coterie set cart \"$MERGED\" --causal-context \"$context\"")]
 pub struct SetArgs {
