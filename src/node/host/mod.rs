@@ -121,14 +121,14 @@ impl<C: HostedWorker> Host<C> {
         }))
     }
 
-    /// Runs one request to its end.
-    pub(super) async fn attempt(
+    /// Starts one request, and returns its future reply.
+    pub(super) fn attempt(
         &self,
         op: Op,
         allowance: Allowance,
         timeout_micros: u64,
         trace: Option<TraceContext>,
-    ) -> Attempt {
+    ) -> impl Future<Output = Attempt> + use<C> {
         let is_put = op.action.is_write();
         let (answer, answered) = oneshot::channel();
         let mut request = Some((op, answer));
@@ -151,7 +151,7 @@ impl<C: HostedWorker> Host<C> {
         }
         // If the worker has failed, nobody will answer.
         drop(request);
-        answered.await.unwrap_or_else(|_| Ok(Outcome::Failed(cut_off(is_put)).into()))
+        answered.unwrap_or_else(move |_| -> Attempt { Ok(Outcome::Failed(cut_off(is_put)).into()) })
     }
 
     /// Starts requests together, and returns their future replies in order. Those of one worker share
@@ -329,14 +329,18 @@ impl<C: HostedWorker> Host<C> {
         answered.await.unwrap_or_else(|_| Err(cut_off(false)))
     }
 
-    pub(super) async fn range(&self, query: RangeQuery, timeout_micros: u64) -> turn::RangeAttempt {
+    pub(super) fn range(
+        &self,
+        query: RangeQuery,
+        timeout_micros: u64,
+    ) -> impl Future<Output = turn::RangeAttempt> + use<C> {
         let (answer, answered) = oneshot::channel();
         self.0.turn(self.index(query.partition), |turn| {
             let deadline = turn.now.mono.after_micros(timeout_micros);
             let ticket = turn.state.expect(Waiter::Range(answer));
             turn.input(WorkerInput::RangePage { ticket, query: Box::new(query), deadline });
         });
-        answered.await.unwrap_or_else(|_| Ok(Err(cut_off(false))))
+        answered.unwrap_or_else(|_| -> turn::RangeAttempt { Ok(Err(cut_off(false))) })
     }
 
     /// Gives every worker a prefix probe, and returns the partitions that they find empty.

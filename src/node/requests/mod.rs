@@ -3,6 +3,7 @@
 pub(super) mod admin_commands;
 pub(super) mod inspect;
 pub(super) mod inspect_register;
+mod pending;
 pub(super) mod window;
 
 use std::sync::Arc;
@@ -13,6 +14,7 @@ use bytes::Bytes;
 use futures_util::future::{Either, join_all, ready};
 use smallvec::SmallVec;
 
+use self::pending::Pending;
 use self::window::{CALL_BYTES_MAX, Turn, Window};
 use super::host::{Attempt, Host, overloaded};
 use crate::base::types::{Partition, TraceContext};
@@ -44,7 +46,8 @@ impl<'a> Requests<'a> {
     pub async fn one(self, op: Op, trace: Trace) -> Reply {
         self.count(std::slice::from_ref(&op));
         let Some(turn) = self.enter(std::slice::from_ref(&op)).await else { return overloaded() };
-        let first = self.host.attempt(op.clone(), turn.allowance, micros(self.left()), trace).await;
+        let first = self.host.attempt(op.clone(), turn.allowance, micros(self.left()), trace);
+        let first = self.pending(first, turn.allowance).await;
         keep_read(&first);
         drop(turn);
         self.finish(op, first, trace).await
@@ -66,7 +69,7 @@ impl<'a> Requests<'a> {
         let attempt = |allowance: Allowance, left| async move {
             let scan = RangeScan { bytes_max: scan.bytes_max.min(allowance.0), ..scan.clone() };
             let query = RangeQuery { partition, scan, consistency, allowance };
-            let page = self.host.range(query, micros(left)).await?;
+            let page = self.pending(self.host.range(query, micros(left)), allowance).await?;
             let entries = page.iter().flat_map(|it| &it.entries);
             tab::keep(entries.map(|(key, it)| key.bytes().len() + it.encoded_len_max()).sum());
             Ok(page)
@@ -117,7 +120,7 @@ impl<'a> Requests<'a> {
     }
 
     /// Chains each retry to its own first attempt. The turn ends with the last of those attempts.
-    fn finish_each<F: Future<Output = Attempt>>(
+    fn finish_each<F: Future<Output = Attempt> + Send + Unpin + 'static>(
         self,
         ops: Vec<Op>,
         begun: Vec<F>,
@@ -126,7 +129,7 @@ impl<'a> Requests<'a> {
     ) -> impl Iterator<Item = impl Future<Output = Reply> + use<'a, F>> + use<'a, F> {
         let turn = Arc::new(turn);
         ops.into_iter().zip(begun).map(move |(op, first)| {
-            let turn = turn.clone();
+            let (first, turn) = (self.pending(first, turn.allowance), turn.clone());
             async move {
                 let first = first.await;
                 keep_read(&first);
@@ -177,7 +180,8 @@ impl<'a> Requests<'a> {
         };
         let op = &op;
         let attempt = |allowance, left| async move {
-            let attempt = self.host.attempt(op.clone(), allowance, micros(left), trace).await;
+            let attempt = self.host.attempt(op.clone(), allowance, micros(left), trace);
+            let attempt = self.pending(attempt, allowance).await;
             keep_read(&attempt);
             attempt
         };
@@ -190,7 +194,7 @@ impl<'a> Requests<'a> {
     async fn begin_registers(
         self,
         requests: &[(Request, Trace)],
-    ) -> (Option<Turn<'a>>, SmallVec<impl Future<Output = RegisterResult> + use<>, 1>) {
+    ) -> (Option<Turn<'a>>, SmallVec<impl Future<Output = RegisterResult> + use<'a>, 1>) {
         let count = requests.iter().filter(|it| !it.0.operation.is_watch()).count();
         let writes = total(
             (requests.iter().filter(|it| it.0.operation.is_write()))
@@ -204,19 +208,19 @@ impl<'a> Requests<'a> {
         let allowance = turn.as_ref().map(|it| it.allowance);
         let runs =
             |request: &Request| may_write || allowance.is_some() && !request.operation.is_write();
+        // Watches hold no room while they wait, and one write can wake all of them.
+        let allowance_of = |request: &Request| {
+            let allowance = allowance.filter(|_| !request.operation.is_watch());
+            allowance.unwrap_or(Allowance::of(REPEATED_BYTES_MAX))
+        };
         let admitted = (requests.iter().filter(|it| runs(&it.0)))
-            .map(|(it, trace)| {
-                // Watches hold no room while they wait, and one write can wake all of them.
-                let allowance = allowance.filter(|_| !it.operation.is_watch());
-                let allowance = allowance.unwrap_or(Allowance::of(REPEATED_BYTES_MAX));
-                (Request { allowance, ..it.clone() }, *trace)
-            })
+            .map(|(it, trace)| (Request { allowance: allowance_of(it), ..it.clone() }, *trace))
             .collect();
         let mut begun = self.host.begin_registers(admitted, micros(self.left())).into_iter();
         let mut results = SmallVec::<_, 1>::with_capacity(requests.len());
         for (request, _) in requests {
             results.push(match runs(request).then(|| begun.next()).flatten() {
-                Some(result) => Either::Left(result),
+                Some(result) => Either::Left(self.pending(result, allowance_of(request))),
                 None => Either::Right(ready::<RegisterResult>(Err(RegisterError::NotStarted(
                     Refusal::Overloaded,
                 )))),
@@ -236,6 +240,7 @@ impl<'a> Requests<'a> {
         let attempt = |allowance, left| {
             let requests = SmallVec::from([(Request { allowance, ..request.clone() }, trace)]);
             let result = self.host.begin_registers(requests, micros(left)).remove(0);
+            let result = self.pending(result, allowance);
             async move {
                 let result = result.await;
                 keep_answer(&result);
@@ -248,6 +253,10 @@ impl<'a> Requests<'a> {
             Err(size) if request.operation.is_watch() => Err(size.into()),
             Err(_) => Err(RegisterError::NotStarted(Refusal::Overloaded)),
         }
+    }
+
+    fn pending<F: Future + Send + Unpin>(self, answer: F, allowance: Allowance) -> Pending<'a, F> {
+        Pending::new(answer, self.window.pool(), allowance)
     }
 
     fn count(self, ops: &[Op]) {

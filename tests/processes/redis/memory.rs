@@ -2,6 +2,7 @@
 
 use axum::http::Request;
 use bytes::Bytes;
+use coterie::cli::harness::cluster::Signal;
 use coterie::client::Options;
 use coterie::client::registers::Step;
 use futures_util::future::join_all;
@@ -19,7 +20,7 @@ const SETTINGS: &str = "[memory]\nbudget = \"128MiB\"\n[timeouts]\nrequest = \"5
 /// Three times the pool, which leaves room for freed memory. Each load here would take several times more.
 const GROWTH_MIB_MAX: u64 = 96;
 
-/// The highest resident memory of the only node so far.
+/// The highest resident memory of the first node so far.
 fn peak_mib(cluster: &Cluster) -> u64 {
     let process = cluster.places().find_map(|it| it.1).unwrap();
     let status = std::fs::read_to_string(format!("/proc/{process}/status")).unwrap();
@@ -91,6 +92,28 @@ async fn a_command_larger_than_the_pool_runs_or_is_refused() {
         assert!(line.starts_with(reply), "{count} keys: {line}");
     }
     redis.play("SET small v => OK").await;
+    until_metric(&cluster, "used_bytes", |it| it < 1e5).await;
+}
+
+/// The other replicas are paused, so every read that has begun keeps its local copy of the value.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cancelled_reads_do_not_make_room_for_more_while_they_still_run() {
+    let mut cluster = start(3, SETTINGS).await;
+    let client = cluster.client(Options { timeout: LONG, ..Options::default() });
+    let keys: Vec<_> = (0..32).map(|it| format!("\x0a\x06page{it:02}")).collect();
+    for key in &keys {
+        client.set(key[2..].to_owned(), vec![7; 1_000_000]).await.unwrap();
+    }
+    let (before, channel) = (peak_mib(&cluster), channel(&cluster).await);
+    (1..3).for_each(|node| cluster.signal(node, Signal::STOP));
+    for key in keys.iter().cycle().take(300) {
+        let cancelled = begin_call(&channel, "Kv/Get", key.len(), key.as_bytes()).await;
+        // The node takes the calls of a connection in order, and refuses this one at once.
+        begin_call(&channel, "Kv/Get", 0, b"").await.0.await.unwrap();
+        drop(cancelled);
+    }
+    assert_bounded(&cluster, before);
+    (1..3).for_each(|node| cluster.signal(node, Signal::CONT));
     until_metric(&cluster, "used_bytes", |it| it < 1e5).await;
 }
 
