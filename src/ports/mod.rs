@@ -25,3 +25,4 @@ pub(crate) mod transport;
 pub use self::admission::memory::Pool;
 pub(crate) use self::request::TTL_MS_MAX;
 pub use self::settings::Settings;
+pub(crate) use self::settings::request_bytes_max;

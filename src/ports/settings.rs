@@ -20,6 +20,11 @@ pub(super) fn batch_bytes_max(value_bytes_max: usize) -> usize {
     BATCH_BYTES.max(2 * value_bytes_max)
 }
 
+/// The largest request on keys or registers.
+pub(crate) fn request_bytes_max(value_bytes_max: usize) -> usize {
+    batch_bytes_max(value_bytes_max) + REQUEST_BYTES_BESIDE
+}
+
 /// What the services need of the configuration.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Settings {
@@ -61,6 +66,6 @@ impl Settings {
     /// The largest request that is read whole, so that a value or a batch that is somewhat too
     /// large is told what is wrong with it; what is larger still is refused unread.
     pub(super) fn request_bytes_max(&self) -> usize {
-        batch_bytes_max(self.value_bytes_max) + REQUEST_BYTES_BESIDE
+        request_bytes_max(self.value_bytes_max)
     }
 }

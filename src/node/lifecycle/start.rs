@@ -27,7 +27,7 @@ use crate::node::requests::admin_commands::PendingCommands;
 use crate::node::requests::window::Window;
 use crate::peers::bus::Bus;
 use crate::peers::{Limits, Peers};
-use crate::ports::Pool;
+use crate::ports::{Pool, request_bytes_max};
 use crate::protocol::control::{ControlInput, Identity};
 use crate::security::Security;
 use crate::store::{self, Committer, DataDirectory, FjallStore, Flag, Opened};
@@ -350,7 +350,8 @@ fn spawn(
 }
 
 fn window(budget: &Budget, settings: &Config) -> Window {
-    let pool = Pool::new(budget.memory.request_pool(settings.limits.record_bytes));
+    let pool_bytes = budget.memory.request_pool(settings.limits.record_bytes);
+    let pool = Pool::for_uploads(pool_bytes, request_bytes_max(settings.limits.value_bytes));
     Window::new(budget.memory.write_window(), pool)
 }
 

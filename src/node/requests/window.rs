@@ -151,8 +151,9 @@ impl Window {
         let spare =
             if tab::is_behind() { 0 } else { self.pool.room(Need::Ordinary) / ROOM_DIVISOR };
         let extra = free.min(spare / running);
-        // A lone small value passes a full pool in one attempt.
-        let least = if requests == 1 { free.min(SMALL_BYTES) } else { 0 }.max(ALLOWANCE_MIN);
+        // A lone small value passes a flood of large ones in one attempt.
+        let is_lone = requests == 1 && self.pool.has_few_small_charges();
+        let least = if is_lone { free.min(SMALL_BYTES) } else { 0 }.max(ALLOWANCE_MIN);
         let allowance = Allowance::of(carried / requests.max(1) + extra.max(least));
         let loan = self.pool.lend(requests * extra + COPIES * carried);
         Turn { window: self, requests, _share: share, _memory: (room, loan), allowance }

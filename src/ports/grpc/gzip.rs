@@ -17,6 +17,7 @@ use tonic::codec::{CompressionEncoding, DecodeBuf, Decoder};
 use tonic::{Code, Status, Streaming};
 
 use super::arriving::PREFIX_BYTES;
+use super::unsent::CALL_BYTES;
 use crate::ports::admission::memory::{Need, Pool, tab};
 use crate::ports::error;
 
@@ -64,8 +65,9 @@ impl Decompressed {
 
     fn admit(&mut self, message: Result<Bytes, Status>) -> Result<Frame<Bytes>, Status> {
         let message = message.map_err(|status| self.explain(status))?;
+        // The message takes the place of its compressed frames.
         if let Some(pool) = &self.pool
-            && !tab::try_grow(message.len(), Need::Urgent)
+            && !tab::try_resize(CALL_BYTES + message.len(), Need::Urgent)
         {
             return Err(error::no_memory(pool));
         }
@@ -112,5 +114,25 @@ impl Decoder for Reframe {
         framed.put_u32(length);
         framed.put(message);
         Ok(Some(framed.freeze()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use http_body_util::BodyExt as _;
+
+    use super::*;
+    use crate::ports::admission::memory::Account;
+
+    #[tokio::test]
+    async fn a_message_is_not_charged_on_top_of_the_frames_that_brought_it() {
+        let (pool, bytes) = (Pool::new(8 << 20), 4_u32 << 20);
+        let wire = [&[0], &bytes.to_be_bytes()[..], &vec![7; bytes as usize]].concat();
+        let call = async {
+            assert!(tab::try_resize(wire.len(), Need::Urgent));
+            let body = Body::new(http_body_util::Full::new(Bytes::from(wire.clone())));
+            Decompressed::new(body, 5 << 20, Some(pool.clone())).collect().await
+        };
+        assert!(tab::of_call(Account::of_node(&pool), call).await.unwrap().to_bytes() == wire);
     }
 }

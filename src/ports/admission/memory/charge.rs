@@ -27,6 +27,7 @@ pub(crate) struct Account {
     holder: Arc<Holder>,
     turns: Arc<Semaphore>,
     caught_up: Notify,
+    is_connection: bool,
 }
 
 /// Bytes of the pool. They are released on drop.
@@ -46,16 +47,20 @@ struct Charged<T> {
 impl Account {
     /// For a client's connection, which the pool may close.
     pub(crate) fn of_client(pool: &Arc<Pool>, remote: &Arc<Remote>) -> Arc<Self> {
-        let account = Self::of_node(pool);
+        let account = Self::new(pool, true);
         pool.add_holder(&account.holder, remote);
         account
     }
 
     /// For memory that belongs to no single connection.
     pub(crate) fn of_node(pool: &Arc<Pool>) -> Arc<Self> {
+        Self::new(pool, false)
+    }
+
+    fn new(pool: &Arc<Pool>, is_connection: bool) -> Arc<Self> {
         let turns = Arc::new(Semaphore::new(CONNECTION_BYTES as usize));
         let (holder, caught_up) = Default::default();
-        Arc::new(Self { pool: pool.clone(), holder, turns, caught_up })
+        Arc::new(Self { pool: pool.clone(), holder, turns, caught_up, is_connection })
     }
 
     /// Notes bytes that the connection's socket has carried.
@@ -182,6 +187,14 @@ impl Charge {
     fn record(&mut self, bytes: usize) {
         self.account.count(self.stage, self.bytes, bytes);
         self.bytes = bytes;
+    }
+}
+
+impl Drop for Account {
+    fn drop(&mut self) {
+        if self.is_connection {
+            self.pool.remove_holder();
+        }
     }
 }
 

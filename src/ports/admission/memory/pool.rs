@@ -3,6 +3,8 @@
 //! Small and large charges are counted apart, and neither kind can take the whole pool. A charge
 //! may fill the pool as far as its [`Need`] says. Whoever is kept out makes the pool look for slow
 //! connections, and close them.
+//!
+//! Connections have buffers even while they are idle. Those make the pool smaller for all requests alike.
 
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicU64, AtomicUsize};
@@ -24,6 +26,10 @@ pub(crate) const SMALL_BYTES: usize = 16 << 10;
 pub(super) const SMALL_CHARGE_MAX: usize = 2 * SMALL_BYTES + (8 << 10);
 /// A single request may take this many times the pool, while the others hold at most an eighth of it.
 const REQUEST_POOLS_MAX: usize = 2;
+/// The resident buffers and tables of an open connection.
+const CONNECTION_BYTES: usize = 28 << 10;
+/// Connections always leave this part of the pool to requests.
+const REQUESTS_DIVISOR: usize = 4;
 /// How often a full pool looks for slow connections.
 const SWEEP_EVERY: Duration = Duration::from_millis(250);
 
@@ -31,6 +37,9 @@ const SWEEP_EVERY: Duration = Duration::from_millis(250);
 #[derive(Debug)]
 pub struct Pool {
     size: usize,
+    /// The largest gRPC request. It cannot wait for room, so its ceiling never falls below this.
+    upload_bytes: usize,
+    connections: AtomicUsize,
     small: AtomicUsize,
     large: AtomicUsize,
     /// The length of the queue, for those who do not lock it.
@@ -90,8 +99,25 @@ impl Need {
 impl Pool {
     /// A pool of so many bytes.
     pub fn new(size: usize) -> Arc<Self> {
+        Self::for_uploads(size, 0)
+    }
+
+    /// The same, for a node whose largest gRPC request has `upload_bytes`.
+    pub(crate) fn for_uploads(size: usize, upload_bytes: usize) -> Arc<Self> {
         let (small, large, waiting, queue, holders, refusals, disconnects) = Default::default();
-        Arc::new(Self { size, small, large, waiting, queue, holders, refusals, disconnects })
+        let connections = AtomicUsize::new(0);
+        Arc::new(Self {
+            size,
+            upload_bytes,
+            connections,
+            small,
+            large,
+            waiting,
+            queue,
+            holders,
+            refusals,
+            disconnects,
+        })
     }
 
     /// The bytes that are charged.
@@ -105,6 +131,11 @@ impl Pool {
 
     pub(crate) fn has_waiters(&self) -> bool {
         self.waiting.load(SeqCst) > 0
+    }
+
+    /// Whether the small charges are within the eighth that is kept for them.
+    pub(crate) fn has_few_small_charges(&self) -> bool {
+        self.small.load(Relaxed) <= self.part(1)
     }
 
     /// The largest charge that would be granted now.
@@ -130,6 +161,9 @@ impl Pool {
         page.gauge("coterie_request_pool_size_bytes", help, self.size as u64);
         let help = "Bytes of the request pool that are in use.";
         page.gauge("coterie_request_pool_used_bytes", help, self.used() as u64);
+        let help = "Bytes of the request pool that the buffers of open connections take.";
+        let buffers = self.size - self.for_requests();
+        page.gauge("coterie_request_pool_connection_bytes", help, buffers as u64);
         let help = "Reads and uploads that wait for room in the request pool.";
         page.gauge("coterie_request_pool_waiting", help, self.waiting.load(Relaxed) as u64);
         let help = "Requests that were refused because the request pool had no room.";
@@ -140,7 +174,13 @@ impl Pool {
     }
 
     pub(super) fn add_holder(&self, holder: &Arc<Holder>, remote: &Arc<Remote>) {
+        self.connections.fetch_add(1, Relaxed);
         lock(&self.holders).0.add(holder, remote);
+    }
+
+    pub(super) fn remove_holder(&self) {
+        self.connections.fetch_sub(1, Relaxed);
+        self.on_release();
     }
 
     /// Changes the size of a charge, whether there is room or not.
@@ -162,7 +202,7 @@ impl Pool {
     pub(super) fn try_grow(&self, from: usize, to: usize, need: Need) -> bool {
         if to <= SMALL_CHARGE_MAX {
             // The last eighth is for small charges, even if large ones have overdrawn.
-            let left = self.size.saturating_sub(self.large.load(Relaxed)).max(self.size / 8);
+            let left = self.part(8).saturating_sub(self.large.load(Relaxed)).max(self.part(1));
             return take(&self.small, to - from, self.part(need.eighths().0).min(left));
         } else if from > SMALL_CHARGE_MAX {
             return take(&self.large, to - from, self.large_max(need));
@@ -215,7 +255,7 @@ impl Pool {
     /// How far the lead may raise the large charges, if it needs so many bytes in all. One that needs more than
     /// the pool runs beside an eighth of it.
     fn lead_ceiling(&self, needed: usize) -> usize {
-        self.large_ceiling(Need::Lead).max(needed + self.part(1))
+        self.large_ceiling(Need::Lead).max(needed + self.size / 8)
     }
 
     /// Slow connections may keep a quarter of the pool, because they are not what fills it then.
@@ -227,7 +267,7 @@ impl Pool {
                 return;
             }
             *last = Some(now);
-            holders.close_slow(now, self.size / 4)
+            holders.close_slow(now, self.part(2))
         };
         self.disconnects.fetch_add(closed as u64, Relaxed);
         (0..closed).for_each(|_| Limit::SlowClients.reached(self.size));
@@ -269,12 +309,19 @@ impl Pool {
             return self.size;
         }
         let (small_max, lead) = Need::Lead.eighths();
-        let small = self.small.load(Relaxed).clamp(self.part(1), self.part(small_max));
-        (self.part(8) - small) / lead * need.eighths().1
+        let eighth = self.part(1);
+        let small = self.small.load(Relaxed).clamp(eighth, small_max * eighth);
+        let least = self.upload_bytes.div_ceil(Need::Lasting.eighths().1);
+        ((8 * eighth - small) / lead).max(least) * need.eighths().1
     }
 
     fn part(&self, eighths: usize) -> usize {
-        self.size / 8 * eighths
+        self.for_requests() / 8 * eighths
+    }
+
+    fn for_requests(&self) -> usize {
+        let buffers = self.connections.load(Relaxed) * CONNECTION_BYTES;
+        self.size.saturating_sub(buffers).max(self.size / REQUESTS_DIVISOR)
     }
 }
 

@@ -67,6 +67,28 @@ async fn a_small_holder_is_not_refused_for_a_request_beyond_the_pool() {
     assert_eq!(tokio::join!(small, large), (true, true));
 }
 
+#[tokio::test]
+async fn open_connections_shrink_the_pool_but_leave_room_for_requests_of_any_size() {
+    let (pool, remote) = (Pool::new(32 * MIB), Remote::unknown());
+    let connections: Vec<_> = (0..5_000).map(|_| Account::of_client(&pool, &remote)).collect();
+    assert_eq!(pool.room(Need::Ordinary), 4 * MIB);
+    assert!(gather(&pool, 40).await);
+    drop(connections);
+    assert_eq!(pool.room(Need::Ordinary), 16 * MIB);
+}
+
+#[test]
+fn the_largest_upload_fits_beside_any_number_of_connections_and_small_requests() {
+    let (pool, remote) = (Pool::for_uploads(32 * MIB, 5 * MIB), Remote::unknown());
+    let call = |_| {
+        let mut charge = Charge::new(Account::of_client(&pool, &remote), Stage::Running);
+        charge.resize(SMALL_BYTES);
+        charge
+    };
+    let _calls: Vec<_> = (0..5_000).map(call).collect();
+    assert!(Charge::try_new(&pool, 5 * MIB, Need::Lasting).is_some());
+}
+
 #[test]
 fn only_unread_responses_hold_back_the_reads_of_their_connection() {
     let account = Account::of_node(&Pool::new(32 * MIB));
