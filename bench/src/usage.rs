@@ -141,6 +141,11 @@ pub fn peak_memory_bytes(processes: &[u32]) -> Option<u64> {
         .map(|kib| kib << 10)
 }
 
+/// Makes [`peak_memory_bytes`] count from now.
+pub fn reset_peak_memory(processes: &[u32]) -> io::Result<()> {
+    processes.iter().try_for_each(|id| std::fs::write(proc(*id).join("clear_refs"), "5"))
+}
+
 /// The bytes that the processes, and their children that have exited, have written to storage.
 pub fn written_bytes(processes: &[u32]) -> u64 {
     processes.iter().filter_map(|id| field(&proc(*id), "io", "write_bytes:")).sum()

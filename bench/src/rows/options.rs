@@ -87,6 +87,8 @@ pub enum Row {
     Snapshots,
     /// Backups of very large busy register groups, and reads behind deleted items (1M)
     Instants,
+    /// Peak memory under each kind of request from prompt, slow and stalled clients, on a connection for each 100 records (1k,100k)
+    Memory,
     /// Small requests among values of 1 MB and without them, and the bytes that a backup and a scan read (300k)
     Large,
     /// What each node costs, and how soon the cluster is healthy, for each of --nodes (1k)
@@ -120,6 +122,7 @@ impl Options {
             _ if !self.sizes.is_empty() => return self.sizes.clone(),
             Row::Pipelines | Row::Transactions | Row::Nodes | Row::Burst => "1k",
             Row::Snapshots => "10k",
+            Row::Memory => "1k,100k",
             Row::Large => "300k",
             Row::Hints | Row::Resize => "100k",
             Row::Backup | Row::Groups | Row::Instants => "1M",

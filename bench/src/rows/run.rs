@@ -142,6 +142,7 @@ async fn own_row(lab: &mut Lab<'_>, row: Row) -> anyhow::Result<Vec<Outcome>> {
         Row::Transactions => ops::transactions::measure(lab).await,
         Row::Snapshots => ops::snapshots::measure(lab).await,
         Row::Instants => ops::instants::measure(lab).await,
+        Row::Memory => ops::memory::measure(lab).await,
         Row::Large => ops::large_values::measure(lab).await,
         Row::Nodes => ops::nodes::measure(lab).await,
         Row::Burst => ops::nodes::burst(lab).await,

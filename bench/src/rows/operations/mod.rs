@@ -7,6 +7,7 @@ pub mod groups;
 pub mod instants;
 pub mod lab;
 pub mod large_values;
+pub mod memory;
 pub mod nodes;
 pub mod pipelines;
 pub mod repair;
