@@ -2,7 +2,6 @@
 
 use axum::http::Request;
 use bytes::Bytes;
-use coterie::cli::harness::cluster::Signal;
 use coterie::client::Options;
 use coterie::client::registers::Step;
 use futures_util::future::join_all;
@@ -15,6 +14,7 @@ use tokio::time::timeout;
 use super::{LONG, Redis, address, connect, start};
 use crate::cluster::Cluster;
 use crate::common::wait_until;
+use crate::process::Signal;
 
 const SETTINGS: &str = "[memory]\nbudget = \"128MiB\"\n[timeouts]\nrequest = \"50s\"\n";
 /// Three times the pool, which leaves room for freed memory. Each load here would take several times more.
