@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use coterie::cli::harness::load::{Done, concurrently};
 use coterie::client::registers::{Group, Query, Step};
 use futures_util::TryStreamExt as _;
@@ -46,18 +46,30 @@ async fn busy_group(
     let title = format!("instants: writers of {items} {name}");
     time_writers(lab, &title, (&running, &target), transfer.clone(), 3.0).await?;
 
-    let backup = running.dir().join("backup").display().to_string();
+    let dir = tempfile::tempdir_in(&lab.rows.options.dir)?;
+    let backup = dir.path().join("backup").display().to_string();
     let (shape, words) = (open_loop(lab), ["backup", &backup]);
     let backing_up = lab::command(running.nodes(), &words);
     let (writers, taken) = target.call_while(&shape, transfer, backing_up).await?;
     lab.report(&format!("backup of {items} {name}"), format!("{:.1} s", taken?.0))?;
     lab.judge(&format!("failed writes of {name}"), writers.errors as f64, AtMost(0.0))?;
-    lab::command(running.nodes(), &["restore", &backup, "--overwrite"]).await?;
-    let (mut restored, mut total) = (group.query(Query::all()), 0_i64);
+    drop(running);
+    let total = restored_total(lab, &backup, 2 * pairs).await?;
+    lab.judge(&format!("error in the restored total of {name}"), total.abs() as f64, AtMost(0.0))
+}
+
+/// Restores the group into an empty cluster, and adds up its accounts.
+async fn restored_total(lab: &Lab<'_>, backup: &str, accounts: usize) -> anyhow::Result<i64> {
+    let (running, _target, registers) = start(lab, &lab.system()).await?;
+    lab::command(running.nodes(), &["restore", backup]).await?;
+    let mut restored = registers.with_timeout(PATIENCE).group("bank").query(Query::all());
+    let (mut count, mut total) = (0, 0);
     while let Some(item) = restored.next().await? {
+        count += 1;
         total += str::from_utf8(&item.value)?.trim().parse::<i64>()?;
     }
-    lab.judge(&format!("error in the restored total of {name}"), total.abs() as f64, AtMost(0.0))
+    ensure!(count == accounts, "{count} of {accounts} accounts were restored");
+    Ok(total)
 }
 
 async fn behind_deleted_items(lab: &mut Lab<'_>, deleted: usize) -> anyhow::Result<()> {
