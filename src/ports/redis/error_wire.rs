@@ -21,7 +21,7 @@ const KIND_CODES: [ErrorKind; 5] = [
     ErrorKind::NeedsOrder,
     ErrorKind::Busy,
 ];
-const REASON_CODES: [Option<Reason>; 7] = [
+const REASON_CODES: [Option<Reason>; 8] = [
     Some(Reason::Other),
     None,
     Some(Reason::SeveralKeys),
@@ -29,6 +29,7 @@ const REASON_CODES: [Option<Reason>; 7] = [
     Some(Reason::ValueSize),
     Some(Reason::ScriptTime),
     Some(Reason::Upgrade),
+    Some(Reason::Memory),
 ];
 
 /// Encodes the error of a failed block.
@@ -88,6 +89,7 @@ mod tests {
     #[test]
     fn the_text_of_an_error_decides_nothing() {
         for error in [
+            Error::out_of_memory(1 << 20),
             Error::stopped(Duration::from_millis(20)),
             unknown_command(b"xadd").unchanged(),
             Error::of(ErrorKind::NeedsOrder, "later"),

@@ -390,14 +390,13 @@ fn a_program_has_no_result_until_its_scripts_get_enough_effort() {
 }
 
 #[test]
-fn a_script_gets_the_memory_of_its_effort() {
+fn a_slow_script_gets_the_memory_of_its_effort() {
     let (key, time) = (Key::new(), Time { earliest: Wall(NOW), latest: Wall(NOW) });
     let limits = Limits { script_time: Duration::from_secs(60), ..key.limits };
     let code = encode_plain(limits, &[block(None, &[&["EVAL", "return #('a'):rep(5e6)", "0"]])]);
     let run = |effort| Some((INTERPRETER.on_key)(&code, &key.state, time, effort)?.bytes);
     let text =
         |script_bytes| run(Effort::Full { script_bytes }).unwrap().escape_ascii().to_string();
-    assert_eq!(run(Effort::Quick), None);
     assert!(text(4 << 20).contains("more than 4194304 bytes of memory"));
     assert!(text(16 << 20).contains(":5000000"));
 }

@@ -257,7 +257,12 @@ local globals = {
     end,
     xpcall = function(body, handler, ...)
         return check_caught(xpcall(body, function(raised)
-            return if is_limit(raised) then raised else handler(raised)
+            if is_limit(raised) then
+                return raised
+            end
+            -- Luau would hide a limit that the handler reaches behind "error in error handling".
+            local succeeded, result = check_caught(pcall(handler, raised))
+            return if succeeded then result else error(result, 0)
         end, ...))
     end,
     unpack = function(list, ...)

@@ -62,6 +62,7 @@ fn a_failed_allocation_discards_the_writes() {
         "return ('a'):rep(1e9)",
         "local _, why = pcall(string.rep, 'a', 1e9) error(why, 0)",
         "local _, why = xpcall(string.rep, tostring, 'a', 1e9) error(why, 0)",
+        "xpcall(error, function() return ('a'):rep(1e9) end)",
         "local s, t = ('a'):rep(6e7) while true do t = {t} end",
         "local s, t = ('a'):rep(6e7), {} for i = 1, 1e5 do t[i] = 0 end \
          for i = 1, 1e5 do t[i] = redis.sha1hex(i) end",
