@@ -447,7 +447,7 @@ impl DataPath for NodeHandle {
     }
 
     async fn scan(&self, query: ScanQuery, timeout: Duration) -> Scanned {
-        self.0.node.host.page(query, micros(timeout)).await
+        self.requests(timeout).page(query).await
     }
 
     async fn range(

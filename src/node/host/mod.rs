@@ -49,18 +49,17 @@ use crate::base::sync::pool::ThreadPool;
 use crate::base::types::{Mono, NodeId, NodeName, Partition, TraceContext};
 use crate::peers::bus::Bus;
 use crate::peers::quiet::Quiet;
-use crate::ports::node::Reply;
+use crate::ports::node::{Reply, Scanned};
 use crate::ports::redis;
 use crate::protocol::model::op::{Failure, Op, Outcome, Reason};
 use crate::protocol::model::query::RangeQuery;
 use crate::protocol::model::register::{
     Claim, Job, Place, Program, Refusal, RegisterError, RegisterResult, Request, Reservation, Time,
 };
-use crate::protocol::model::scan::Agreement;
 use crate::protocol::model::scan::{ProbeQuery, ScanQuery};
 use crate::protocol::ring::placement::View;
 use crate::protocol::ring::progress::Progresses;
-use crate::protocol::step::{Conditions, MergedPage, Reach, RepairReport, Stats};
+use crate::protocol::step::{Conditions, Reach, RepairReport, Stats};
 use crate::protocol::wire::allowance::Allowance;
 use crate::protocol::wire::message::Packet;
 use crate::protocol::worker::{GcPause, RegisterStats, ReplicaLag, Worker, WorkerInput};
@@ -315,18 +314,18 @@ impl<C: HostedWorker> Host<C> {
     }
 
     /// Returns a page, and how the replicas have served it.
-    pub(super) async fn page(
+    pub(super) fn page(
         &self,
         query: ScanQuery,
         timeout_micros: u64,
-    ) -> Result<(MergedPage, Agreement), Failure> {
+    ) -> impl Future<Output = Scanned> + use<C> {
         let (answer, answered) = oneshot::channel();
         self.0.turn(self.index(query.partition), |turn| {
             let deadline = turn.now.mono.after_micros(timeout_micros);
             let ticket = turn.state.expect(Waiter::Scan(answer));
             turn.input(WorkerInput::ScanPage { ticket, query, deadline });
         });
-        answered.await.unwrap_or_else(|_| Err(cut_off(false)))
+        answered.unwrap_or_else(|_| -> Scanned { Err(cut_off(false)) })
     }
 
     pub(super) fn range(

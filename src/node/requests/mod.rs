@@ -19,14 +19,14 @@ use self::window::{CALL_BYTES_MAX, Turn, Window};
 use super::host::{Attempt, Host, overloaded};
 use crate::base::types::{Partition, TraceContext};
 use crate::ports::admission::memory::{Charge, Need, SMALL_BYTES, tab};
-use crate::ports::node::Reply;
+use crate::ports::node::{Reply, Scanned};
 use crate::protocol::model::op::{Action, Failure, Op, Outcome, Reason};
 use crate::protocol::model::query::RangeQuery;
 use crate::protocol::model::quorum::Consistency;
 use crate::protocol::model::register::{
     Operation, Program, REPEATED_BYTES_MAX, Refusal, RegisterError, RegisterResult, Request, Time,
 };
-use crate::protocol::model::scan::RangeScan;
+use crate::protocol::model::scan::{BOUNDED, RangeScan, ScanQuery};
 use crate::protocol::step::MergedPage;
 use crate::protocol::wire::allowance::{Allowance, Oversized};
 
@@ -84,6 +84,12 @@ impl<'a> Requests<'a> {
                 .await
                 .map_err(|_| overloaded())?,
         }
+    }
+
+    /// Reads a page of a scan, which has charged its pages itself.
+    pub async fn page(self, query: ScanQuery) -> Scanned {
+        let allowance = Allowance(query.bytes_max % BOUNDED);
+        self.pending(self.host.page(query, micros(self.left())), allowance).await
     }
 
     /// Starts requests together, and returns their future replies in order.
