@@ -11,12 +11,14 @@ use bytes::Bytes;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
 use super::holders::{Holder, OWN_BYTES, Stage};
-use super::pool::{Need, Pool, SMALL_CHARGE_MAX};
+use super::pool::{Need, Pool, SMALL_CHARGE_MAX, Standing};
 use super::queue::Seat;
 use crate::ports::admission::remote::Remote;
 
 /// Charges are rounded down to this, so that a small request rarely changes its charge.
 const UNIT_BYTES: usize = 2 << 10;
+/// The resident buffers and tables of an open connection.
+const BUFFER_BYTES: usize = 28 << 10;
 /// What a gRPC connection may be reading, and again have in unsent responses.
 const CONNECTION_BYTES: u32 = 4 << 20;
 
@@ -27,7 +29,7 @@ pub(crate) struct Account {
     holder: Arc<Holder>,
     turns: Arc<Semaphore>,
     caught_up: Notify,
-    is_connection: bool,
+    _buffers: Option<Standing>,
 }
 
 /// Bytes of the pool. They are released on drop.
@@ -47,20 +49,20 @@ struct Charged<T> {
 impl Account {
     /// For a client's connection, which the pool may close.
     pub(crate) fn of_client(pool: &Arc<Pool>, remote: &Arc<Remote>) -> Arc<Self> {
-        let account = Self::new(pool, true);
+        let account = Self::new(pool, Some(Standing::new(pool, BUFFER_BYTES)));
         pool.add_holder(&account.holder, remote);
         account
     }
 
     /// For memory that belongs to no single connection.
     pub(crate) fn of_node(pool: &Arc<Pool>) -> Arc<Self> {
-        Self::new(pool, false)
+        Self::new(pool, None)
     }
 
-    fn new(pool: &Arc<Pool>, is_connection: bool) -> Arc<Self> {
+    fn new(pool: &Arc<Pool>, buffers: Option<Standing>) -> Arc<Self> {
         let turns = Arc::new(Semaphore::new(CONNECTION_BYTES as usize));
         let (holder, caught_up) = Default::default();
-        Arc::new(Self { pool: pool.clone(), holder, turns, caught_up, is_connection })
+        Arc::new(Self { pool: pool.clone(), holder, turns, caught_up, _buffers: buffers })
     }
 
     /// Notes bytes that the connection's socket has carried.
@@ -187,14 +189,6 @@ impl Charge {
     fn record(&mut self, bytes: usize) {
         self.account.count(self.stage, self.bytes, bytes);
         self.bytes = bytes;
-    }
-}
-
-impl Drop for Account {
-    fn drop(&mut self) {
-        if self.is_connection {
-            self.pool.remove_holder();
-        }
     }
 }
 

@@ -19,4 +19,4 @@ mod tests;
 pub(crate) use self::charge::{Account, Charge};
 pub(crate) use self::holders::Stage;
 pub use self::pool::Pool;
-pub(crate) use self::pool::{Loan, Need, SMALL_BYTES};
+pub(crate) use self::pool::{Loan, Need, SMALL_BYTES, Standing};

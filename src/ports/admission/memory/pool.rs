@@ -4,7 +4,8 @@
 //! may fill the pool as far as its [`Need`] says. Whoever is kept out makes the pool look for slow
 //! connections, and close them.
 //!
-//! Connections have buffers even while they are idle. Those make the pool smaller for all requests alike.
+//! Connections hold buffers and subscriptions for as long as they like. As charges, those could keep all large
+//! requests out, so they make the pool smaller instead.
 
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicU64, AtomicUsize};
@@ -26,8 +27,6 @@ pub(crate) const SMALL_BYTES: usize = 16 << 10;
 pub(super) const SMALL_CHARGE_MAX: usize = 2 * SMALL_BYTES + (8 << 10);
 /// A single request may take this many times the pool, while the others hold at most an eighth of it.
 const REQUEST_POOLS_MAX: usize = 2;
-/// The resident buffers and tables of an open connection.
-const CONNECTION_BYTES: usize = 28 << 10;
 /// Connections always leave this part of the pool to requests.
 const REQUESTS_DIVISOR: usize = 4;
 /// How often a full pool looks for slow connections.
@@ -39,7 +38,8 @@ pub struct Pool {
     size: usize,
     /// The largest gRPC request. It cannot wait for room, so its ceiling never falls below this.
     upload_bytes: usize,
-    connections: AtomicUsize,
+    /// The sum of all [`Standing`] bytes.
+    standing: AtomicUsize,
     small: AtomicUsize,
     large: AtomicUsize,
     /// The length of the queue, for those who do not lock it.
@@ -74,6 +74,13 @@ pub(crate) struct Loan<'a> {
     bytes: usize,
 }
 
+/// Bytes that make the pool smaller until they are dropped.
+#[derive(Debug)]
+pub(crate) struct Standing {
+    pool: Arc<Pool>,
+    bytes: usize,
+}
+
 /// A place in the queue. If it is dropped after its grant, it returns the bytes.
 struct Waiting<'a> {
     pool: &'a Pool,
@@ -105,11 +112,11 @@ impl Pool {
     /// The same, for a node whose largest gRPC request has `upload_bytes`.
     pub(crate) fn for_uploads(size: usize, upload_bytes: usize) -> Arc<Self> {
         let (small, large, waiting, queue, holders, refusals, disconnects) = Default::default();
-        let connections = AtomicUsize::new(0);
+        let standing = AtomicUsize::new(0);
         Arc::new(Self {
             size,
             upload_bytes,
-            connections,
+            standing,
             small,
             large,
             waiting,
@@ -161,9 +168,10 @@ impl Pool {
         page.gauge("coterie_request_pool_size_bytes", help, self.size as u64);
         let help = "Bytes of the request pool that are in use.";
         page.gauge("coterie_request_pool_used_bytes", help, self.used() as u64);
-        let help = "Bytes of the request pool that the buffers of open connections take.";
-        let buffers = self.size - self.for_requests();
-        page.gauge("coterie_request_pool_connection_bytes", help, buffers as u64);
+        let help =
+            "Bytes of the request pool that the buffers and subscriptions of connections take.";
+        let standing = self.size - self.for_requests();
+        page.gauge("coterie_request_pool_connection_bytes", help, standing as u64);
         let help = "Reads and uploads that wait for room in the request pool.";
         page.gauge("coterie_request_pool_waiting", help, self.waiting.load(Relaxed) as u64);
         let help = "Requests that were refused because the request pool had no room.";
@@ -174,13 +182,7 @@ impl Pool {
     }
 
     pub(super) fn add_holder(&self, holder: &Arc<Holder>, remote: &Arc<Remote>) {
-        self.connections.fetch_add(1, Relaxed);
         lock(&self.holders).0.add(holder, remote);
-    }
-
-    pub(super) fn remove_holder(&self) {
-        self.connections.fetch_sub(1, Relaxed);
-        self.on_release();
     }
 
     /// Changes the size of a charge, whether there is room or not.
@@ -320,13 +322,33 @@ impl Pool {
     }
 
     fn for_requests(&self) -> usize {
-        let buffers = self.connections.load(Relaxed) * CONNECTION_BYTES;
-        self.size.saturating_sub(buffers).max(self.size / REQUESTS_DIVISOR)
+        self.size.saturating_sub(self.standing.load(Relaxed)).max(self.size / REQUESTS_DIVISOR)
     }
 }
 
 fn take(lane: &AtomicUsize, bytes: usize, max: usize) -> bool {
     lane.try_update(SeqCst, SeqCst, |used| Some(used + bytes).filter(|it| *it <= max)).is_ok()
+}
+
+impl Standing {
+    pub(crate) fn new(pool: &Arc<Pool>, bytes: usize) -> Self {
+        pool.standing.fetch_add(bytes, SeqCst);
+        Self { pool: pool.clone(), bytes }
+    }
+
+    pub(crate) fn resize(&mut self, bytes: usize) {
+        let before = std::mem::replace(&mut self.bytes, bytes);
+        self.pool.standing.fetch_add(bytes.wrapping_sub(before), SeqCst);
+        if bytes < before {
+            self.pool.on_release();
+        }
+    }
+}
+
+impl Drop for Standing {
+    fn drop(&mut self) {
+        self.resize(0);
+    }
 }
 
 impl Drop for Loan<'_> {

@@ -13,7 +13,7 @@ use super::awaited::HOSTS_MAX;
 use crate::base::collections::SmallSet;
 use crate::base::metrics::Limit;
 use crate::base::sync::lock;
-use crate::ports::admission::memory::{Account, Charge, Pool, Stage};
+use crate::ports::admission::memory::{Pool, Standing};
 use crate::ports::redis::glob::Glob;
 use crate::ports::redis::reply::Error;
 use crate::protocol::broadcast::publish::{self, Content, LastPositions};
@@ -50,7 +50,7 @@ pub(super) struct Registry {
     /// The text of a message counts once, however many wait for it.
     queued_bytes: usize,
     /// For both. A message cannot wait for the pool, so their own limits bound it.
-    charge: Charge,
+    charge: Standing,
     positions: LastPositions,
 }
 
@@ -113,7 +113,7 @@ impl Registry {
             bytes_max: pool.size() / 2,
             subscription_bytes: 0,
             queued_bytes: 0,
-            charge: Charge::new(Account::of_node(pool), Stage::Running),
+            charge: Standing::new(pool, 0),
             positions: LastPositions::default(),
         }
     }
@@ -364,6 +364,19 @@ mod tests {
         });
         assert_eq!(receivers, [1, 1, 0]);
         assert!(hub.take(affected, 0).is_none() && hub.take(other, 0).is_some());
+    }
+
+    #[test]
+    fn subscriptions_and_unread_messages_never_keep_out_large_requests() {
+        use crate::ports::admission::memory::Need;
+        let pool = Pool::new(32 << 20);
+        let (mut hub, _connections) = (Registry::new(&pool), Standing::new(&pool, 16 << 20));
+        let stalled = hub.join().0;
+        hub.subscribe(stalled, Kind::Channel, b"news");
+        (0..7).for_each(|_| assert_eq!(hub.publish(&news(1 << 20)), 1));
+        assert_eq!(pool.room(Need::Ordinary) >> 20, 4);
+        hub.remove(stalled);
+        assert_eq!(pool.room(Need::Ordinary) >> 20, 8);
     }
 
     #[test]
