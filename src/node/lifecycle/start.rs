@@ -29,6 +29,7 @@ use crate::peers::bus::Bus;
 use crate::peers::{Limits, Peers};
 use crate::ports::{Pool, request_bytes_max};
 use crate::protocol::control::{ControlInput, Identity};
+use crate::protocol::worker::Worker;
 use crate::security::Security;
 use crate::store::{self, Committer, DataDirectory, FjallStore, Flag, Opened};
 use crate::telemetry::Traces;
@@ -151,12 +152,7 @@ impl Node {
         let (news, news_of_control) = mpsc::unbounded_channel();
         let switchboard = Arc::new(Switchboard {
             me,
-            host: Host::new(
-                around,
-                workers,
-                budget.threads.readers,
-                settings.memory.script_bytes(),
-            ),
+            host: host(around, workers, &budget, settings),
             core: core.clone(),
             peers: peers.clone(),
             bus: Bus::new(),
@@ -347,6 +343,10 @@ fn spawn(
         }
     };
     tokio::spawn(task.boxed());
+}
+
+fn host(around: Surroundings, workers: Vec<Worker>, budget: &Budget, settings: &Config) -> Host {
+    Host::new(around, workers, budget.threads.readers, settings.memory.script_bytes())
 }
 
 fn window(budget: &Budget, settings: &Config) -> Window {

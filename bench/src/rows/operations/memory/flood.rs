@@ -48,7 +48,7 @@ impl Pace {
         match self {
             Self::Prompt => {}
             Self::Slow => {
-                sleep(Duration::from_secs_f64(bytes as f64 / SLOW_BYTES_PER_SECOND)).await
+                sleep(Duration::from_secs_f64(bytes as f64 / SLOW_BYTES_PER_SECOND)).await;
             }
             Self::Stalled => pending().await,
         }
