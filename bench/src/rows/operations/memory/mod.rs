@@ -1,6 +1,7 @@
 //! The peak memory of nodes whose clients all send one kind of request, promptly, slowly or not to its end.
 //!
 //! One cluster serves all kinds in turn, so its caches are full and earlier floods have fragmented its heap.
+//! It is replaced only if a flood has left work behind.
 
 mod flood;
 mod kinds;
@@ -14,16 +15,26 @@ use futures_util::future::try_join_all;
 
 use self::flood::{Flood, Pace};
 use self::kinds::Kind;
-use super::lab::{Lab, SMALLEST_BUDGET};
+use super::lab::{self, Lab, SMALLEST_BUDGET};
 use crate::report::outcome::Bound::AtMost;
 use crate::stores::resp::Pool;
-use crate::stores::system::Running;
+use crate::stores::system::{Running, System};
 use crate::usage;
 
 /// The second is that of the Helm chart.
 const BUDGETS: [(&str, &str); 2] = [SMALLEST_BUDGET, (SMALLEST_BUDGET.0, "768MiB")];
 const PROBE_EVERY: Duration = Duration::from_millis(100);
 const SUCCESS_WITHIN: Duration = Duration::from_secs(30);
+const IDLE_WITHIN: Duration = Duration::from_secs(5);
+/// The buffers of the benchmark's own connections take less.
+const IDLE_BYTES: u64 = 2 << 20;
+
+/// A cluster that holds the data of all kinds.
+struct Nodes {
+    running: Running,
+    redis: String,
+    budget: f64,
+}
 
 /// What one flood has done to a cluster.
 struct Peak {
@@ -41,16 +52,17 @@ pub async fn measure(lab: &mut Lab<'_>) -> anyhow::Result<()> {
     let (connections, duration) = (lab.rows.size.records / 100, lab.rows.shape().measure);
     for budget in BUDGETS {
         let system = lab.system().with(&[budget]).over_redis();
-        let (running, target) = lab.start(&system, &lab.rows.shape()).await?;
-        let bytes = target.nodes.memory_budget_bytes.context("the nodes state no budget")? as f64;
-        let redis = running.nodes().layout().redis_address(0).context("no Redis port")?.to_string();
-        kinds::fill(&running.addresses, &Pool::new(&redis)).await?;
+        let mut nodes = Nodes::start(lab, &system).await?;
         let (mut failed_probes, mut starved) = (0, 0);
         for kind in kinds::all()? {
             let mut worst = 0;
             for pace in [Pace::Prompt, Pace::Slow, Pace::Stalled] {
-                let peak = peak(&running, &redis, &kind, pace, connections, duration).await?;
-                let (name, ratio) = (kind.name, peak.bytes as f64 / bytes);
+                if !nodes.become_idle().await? {
+                    drop(nodes);
+                    nodes = Nodes::start(lab, &system).await?;
+                }
+                let peak = peak(&nodes, &kind, pace, connections, duration).await?;
+                let (name, ratio) = (kind.name, peak.bytes as f64 / nodes.budget);
                 term::note(format_args!(
                     "{name}, {pace:?}: {ratio:.2} of {}, {} calls served, {} small ones failed",
                     budget.1, peak.served, peak.failed_probes
@@ -60,7 +72,7 @@ pub async fn measure(lab: &mut Lab<'_>) -> anyhow::Result<()> {
                 starved += u32::from(peak.is_starved);
             }
             let title = format!("peak ÷ {}, {}, {connections} connections", budget.1, kind.name);
-            lab.judge(&title, worst as f64 / bytes, AtMost(1.15))?;
+            lab.judge(&title, worst as f64 / nodes.budget, AtMost(1.15))?;
         }
         lab.report(&format!("failed small requests at {}", budget.1), failed_probes.to_string())?;
         lab.judge(
@@ -72,17 +84,31 @@ pub async fn measure(lab: &mut Lab<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
+impl Nodes {
+    async fn start(lab: &Lab<'_>, system: &System) -> anyhow::Result<Self> {
+        let (running, target) = lab.start(system, &lab.rows.shape()).await?;
+        let budget = target.nodes.memory_budget_bytes.context("the nodes state no budget")? as f64;
+        let redis = running.nodes().layout().redis_address(0).context("no Redis port")?.to_string();
+        kinds::fill(&running.addresses, &Pool::new(&redis)).await?;
+        Ok(Self { running, redis, budget })
+    }
+
+    /// A node still runs the Redis commands that it has received from a closed connection, which can take minutes.
+    async fn become_idle(&self) -> anyhow::Result<bool> {
+        usage::settle(&self.running.processes(), Duration::from_millis(200), IDLE_WITHIN).await;
+        Ok(lab::total(&self.running, "coterie_request_pool_connection_bytes").await? < IDLE_BYTES)
+    }
+}
+
 /// All clients call the first node. A prompt flood lasts until a call has succeeded, so that it proves something.
 async fn peak(
-    running: &Running,
-    redis: &str,
+    Nodes { running, redis, .. }: &Nodes,
     kind: &Kind,
     pace: Pace,
     connections: usize,
     duration: Duration,
 ) -> anyhow::Result<Peak> {
     let (processes, served) = (running.processes(), Cell::new(0));
-    usage::settle(&processes, Duration::from_millis(200), Duration::from_secs(10)).await;
     usage::reset_peak_memory(&processes)?;
     let flood = Flood { grpc: &running.addresses[0], redis, kind, pace, served: &served };
     let clients = try_join_all((0..connections).map(|number| flood.client(number)));
