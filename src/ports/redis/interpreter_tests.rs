@@ -402,6 +402,17 @@ fn a_slow_script_gets_the_memory_of_its_effort() {
 }
 
 #[test]
+fn a_script_that_needs_megabytes_leaves_the_quick_lane() {
+    let (key, time) = (Key::new(), Time { earliest: Wall(NOW), latest: Wall(NOW) });
+    let limits = Limits { script_time: Duration::from_secs(60), ..key.limits };
+    // It copies few, long pieces, so that its time does not decide.
+    let script = ["EVAL", "return #('a'):rep(1500):rep(1500)", "0"];
+    let code = encode_plain(limits, &[block(None, &[&script])]);
+    let ends = |effort| (INTERPRETER.on_key)(&code, &key.state, time, effort).is_some();
+    assert!(!ends(Effort::Quick) && ends(Effort::FULL));
+}
+
+#[test]
 fn a_refusal_undoes_its_transaction_and_only_a_commit_has_messages() {
     let mut key = Key::new();
     key.limits = Limits { value_bytes: 4, script_time: Duration::from_secs(60) };
