@@ -26,7 +26,6 @@ use super::telemetry::metrics::{self, Meters, OldestHint};
 use super::top::collect;
 use super::top::recorder::Recorder;
 use crate::base::collections::InsertAll as _;
-use crate::base::memory_part::MemoryPart;
 use crate::base::metrics::{Page, process};
 use crate::base::sync::lock;
 use crate::base::types::{ClusterId, Key, Mono, NodeId, Now, Partition, Wall};
@@ -46,7 +45,6 @@ use crate::ports::node::{
     Administration, ClusterState, DataPath, NodeApi, PolicyFailure, Readiness, Reply, Scanned,
     Trace,
 };
-use crate::ports::redis;
 use crate::proto::{
     AcceptedRollback, ClusterView, CollectRequest, InspectRegisterResponse, MemberStatus,
     NodeReport, StatusResponse,
@@ -634,9 +632,7 @@ impl NodeApi for NodeHandle {
         page.counter("coterie_store_reads_deferred_total", help, node.host.deferred_reads());
         let help = "The memory budget in effect (memory.budget), in bytes.";
         page.gauge("coterie_memory_budget_bytes", help, self.0.settings.memory.bytes());
-        let scripts = redis::script_bytes();
-        let scripts = MemoryPart::new("scripts", scripts, self.0.settings.memory.script_bytes());
-        let parts = [self.0.store.memory(), node.host.memory(), vec![node.peers.memory(), scripts]];
+        let parts = [self.0.store.memory(), node.host.memory(), vec![node.peers.memory()]];
         metrics::memory(parts.concat(), &mut page);
         self.pool().write_metrics(&mut page);
         metrics::streams(&node.peers.report(), &mut page);

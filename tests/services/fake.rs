@@ -388,7 +388,7 @@ impl DataPath for Fake {
     }
 
     fn pool(&self) -> &Arc<Pool> {
-        self.pool.get_or_init(|| Pool::new(1 << 30))
+        self.pool.get_or_init(|| Pool::new(1 << 30, 0))
     }
 
     fn traffic(&self) -> &Traffic {

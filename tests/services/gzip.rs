@@ -68,7 +68,7 @@ async fn decompressed_bytes_count_toward_the_request_buffer_until_the_call_ends(
     let node = Fake::default();
     node.state().delay = FOREVER;
     // Requests may fill three quarters of it, which is 5.25 MiB.
-    node.pool.get_or_init(|| Pool::new(7 << 20));
+    node.pool.get_or_init(|| Pool::new(7 << 20, 0));
     let server = node.serve_with(Settings { value_bytes_max: 2 << 20, ..settings() }).await;
     let mut kv = kv(&server).await.send_compressed(Gzip);
     let mut first = kv.clone();

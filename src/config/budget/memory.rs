@@ -58,17 +58,15 @@ pub(crate) struct Shares {
     pub(crate) peers: u64,
     /// The stacks and allocator pages of the threads that [`super::Threads`] counts.
     pub(super) threads: u64,
+    /// What the Redis scripts that need much memory may allocate together. Few nodes run any, so nothing is set
+    /// aside for them.
+    pub(crate) scripts: usize,
 }
 
 impl Memory {
     /// The budget in effect.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes_within(Available::here())
-    }
-
-    /// What the Redis scripts that need much memory may allocate together.
-    pub(crate) fn script_bytes(&self) -> usize {
-        usize::try_from(self.bytes() / 8).unwrap_or(usize::MAX)
     }
 
     /// The shares when the caches are `"auto"`.
@@ -102,6 +100,7 @@ impl Shares {
             // One stalled peer can take two thirds of it.
             peers: (3 * sixteenth).min(QUEUE_MAX / 2 * 3).max(sixteenth).min(PEERS_MAX),
             threads: sixteenth.min(THREADS_MAX),
+            scripts: usize::try_from(budget / 8).unwrap_or(usize::MAX),
         };
         let spare = (budget / 64).max(SPARE_MIN);
         Self { record_cache: budget - others.total() - spare, ..others }

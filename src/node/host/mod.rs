@@ -563,7 +563,7 @@ impl Host {
     /// [`Worker::memory`] of every worker.
     pub(super) fn memory(&self) -> Vec<MemoryPart> {
         let states = self.0.workers.iter().filter_map(|slot| slot.state.lock().ok());
-        states.flat_map(|state| state.core.memory()).collect()
+        states.flat_map(|state| state.core.memory()).chain([self.0.scripts.memory()]).collect()
     }
 
     /// [`Worker::gc_pauses`].

@@ -13,10 +13,12 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use crate::base::memory_part::MemoryPart;
 use crate::base::sync::lock;
 use crate::base::sync::pool::{ThreadPool, cpu_time};
 use crate::gossip::SystemClock;
 use crate::node::lifecycle::ending::Ending;
+use crate::ports::redis;
 use crate::protocol::model::register::{Effort, Interpreter, Job};
 
 /// The jobs that share one hand-off to the quick lane and back.
@@ -35,6 +37,7 @@ pub(crate) struct ScriptPool {
     quick: ThreadPool,
     slow: ThreadPool,
     slow_effort: Effort,
+    memory_bytes: usize,
     /// The hashes of the keys whose last job was slow.
     slow_keys: Mutex<HashSet<u64>>,
 }
@@ -54,7 +57,20 @@ impl ScriptPool {
         let slow_threads = threads.min(memory_bytes / script_bytes);
         let slow = ThreadPool::unbounded("slow-scripts", slow_threads, SLOW_NICE);
         let (slow_effort, slow_keys) = (Effort::Full { script_bytes }, Mutex::default());
-        Arc::new(Self { interpreter, clock, ending, quick, slow, slow_effort, slow_keys })
+        Arc::new(Self {
+            interpreter,
+            clock,
+            ending,
+            quick,
+            slow,
+            slow_effort,
+            memory_bytes,
+            slow_keys,
+        })
+    }
+
+    pub fn memory(&self) -> MemoryPart {
+        MemoryPart::new("scripts", redis::script_bytes_held(), self.memory_bytes)
     }
 
     /// Runs the jobs, and passes each to `deliver` with its tag, in any order.

@@ -29,7 +29,6 @@ use crate::peers::bus::Bus;
 use crate::peers::{Limits, Peers};
 use crate::ports::{Pool, request_bytes_max};
 use crate::protocol::control::{ControlInput, Identity};
-use crate::protocol::worker::Worker;
 use crate::security::Security;
 use crate::store::{self, Committer, DataDirectory, FjallStore, Flag, Opened};
 use crate::telemetry::Traces;
@@ -152,7 +151,7 @@ impl Node {
         let (news, news_of_control) = mpsc::unbounded_channel();
         let switchboard = Arc::new(Switchboard {
             me,
-            host: host(around, workers, &budget, settings),
+            host: Host::new(around, workers, budget.threads.readers, budget.memory.scripts),
             core: core.clone(),
             peers: peers.clone(),
             bus: Bus::new(),
@@ -345,13 +344,9 @@ fn spawn(
     tokio::spawn(task.boxed());
 }
 
-fn host(around: Surroundings, workers: Vec<Worker>, budget: &Budget, settings: &Config) -> Host {
-    Host::new(around, workers, budget.threads.readers, settings.memory.script_bytes())
-}
-
 fn window(budget: &Budget, settings: &Config) -> Window {
     let pool_bytes = budget.memory.request_pool(settings.limits.record_bytes);
-    let pool = Pool::for_uploads(pool_bytes, request_bytes_max(settings.limits.value_bytes));
+    let pool = Pool::new(pool_bytes, request_bytes_max(settings.limits.value_bytes));
     Window::new(budget.memory.write_window(), pool)
 }
 

@@ -26,7 +26,7 @@ use crate::protocol::model::quorum::Consistency;
 use crate::protocol::model::register::{
     Operation, Program, REPEATED_BYTES_MAX, Refusal, RegisterError, RegisterResult, Request, Time,
 };
-use crate::protocol::model::scan::{BOUNDED, RangeScan, ScanQuery};
+use crate::protocol::model::scan::{RangeScan, ScanQuery, bound_of};
 use crate::protocol::step::MergedPage;
 use crate::protocol::wire::allowance::{Allowance, Oversized};
 
@@ -88,7 +88,7 @@ impl<'a> Requests<'a> {
 
     /// Reads a page of a scan, which has charged its pages itself.
     pub async fn page(self, query: ScanQuery) -> Scanned {
-        let allowance = Allowance(query.bytes_max % BOUNDED);
+        let allowance = Allowance(bound_of(query.bytes_max).unwrap_or(query.bytes_max));
         self.pending(self.host.page(query, micros(self.left())), allowance).await
     }
 

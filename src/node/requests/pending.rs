@@ -57,21 +57,26 @@ fn charge_until(answer: BoxFuture<'static, ()>, pool: &Arc<Pool>, allowance: All
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use tokio::sync::oneshot;
 
     use super::*;
 
     #[tokio::test]
     async fn an_abandoned_request_is_charged_until_its_worker_answers() {
-        let (pool, allowance) = (Pool::new(32 << 20), Allowance(1 << 20));
+        let (pool, allowance) = (Pool::new(32 << 20, 0), Allowance(1 << 20));
         let (worker, answer) = oneshot::channel();
         drop(Pending::new(answer, &pool, allowance));
         tokio::task::yield_now().await;
         assert_eq!(pool.used(), REQUEST_BYTES + allowance.bytes());
         worker.send(()).unwrap();
-        while pool.used() > 0 {
-            tokio::task::yield_now().await;
-        }
+        let released = async {
+            while pool.used() > 0 {
+                tokio::task::yield_now().await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(30), released).await.unwrap();
 
         assert_eq!(Pending::new(std::future::ready(7), &pool, allowance).await, 7);
         assert_eq!(pool.used(), 0);

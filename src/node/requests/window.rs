@@ -188,7 +188,7 @@ mod tests {
     const LONG: Duration = Duration::from_secs(60);
 
     fn window(lane_bytes: u64) -> Window {
-        Window::new(lane_bytes, Pool::new(1 << 30))
+        Window::new(lane_bytes, Pool::new(1 << 30, 0))
     }
 
     #[tokio::test]

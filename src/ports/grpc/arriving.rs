@@ -158,7 +158,7 @@ mod tests {
 
     #[tokio::test]
     async fn an_upload_holds_what_it_has_sent_and_is_refused_once_its_rest_cannot_fit() {
-        let (pool, long) = (Pool::new(8 * MIB), Duration::from_secs(600));
+        let (pool, long) = (Pool::new(8 * MIB, 0), Duration::from_secs(600));
         let mut slow = Box::pin(upload(&pool, (3 * MIB, 4 * MIB), long));
         assert_eq!((slow.as_mut().now_or_never(), pool.used()), (None, 3 * MIB));
         assert_eq!(upload(&pool, (1, 4 * MIB), long).await, Code::ResourceExhausted);

@@ -126,7 +126,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_message_is_not_charged_on_top_of_the_frames_that_brought_it() {
-        let (pool, bytes) = (Pool::new(8 << 20), 4_u32 << 20);
+        let (pool, bytes) = (Pool::new(8 << 20, 0), 4_u32 << 20);
         let wire = [&[0], &bytes.to_be_bytes()[..], &vec![7; bytes as usize]].concat();
         let call = async {
             assert!(tab::try_resize(wire.len(), Need::Urgent));

@@ -152,7 +152,7 @@ mod tests {
         let (partition, after, filter) = (Partition(0), Bytes::new(), ScanFilter::default());
         let (consistency, partial) = (Consistency::Quorum, false);
         let query = ScanQuery { partition, after, bytes_max: 0, consistency, partial, filter };
-        let (pool, due) = (Pool::new(1 << 20), CancellationToken::new());
+        let (pool, due) = (Pool::new(1 << 20, 0), CancellationToken::new());
         let reserved = Charge::try_new(&pool, 16 << 10, Need::Optional);
         let mut running = Box::pin(fetch(query, reserved, due.clone(), read));
         assert!(running.as_mut().now_or_never().is_none());

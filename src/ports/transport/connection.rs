@@ -341,7 +341,7 @@ mod tests {
     async fn pair(patience: Patience) -> (TcpStream, Connection) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let mut incoming = Incoming::new(listener, Capacity::new(1), Pool::new(0), patience);
+        let mut incoming = Incoming::new(listener, Capacity::new(1), Pool::new(0, 0), patience);
         let ours = TcpStream::connect(address).await.unwrap();
         (ours, axum::serve::Listener::accept(&mut incoming).await.0)
     }

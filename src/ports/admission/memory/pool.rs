@@ -104,13 +104,8 @@ impl Need {
 }
 
 impl Pool {
-    /// A pool of so many bytes.
-    pub fn new(size: usize) -> Arc<Self> {
-        Self::for_uploads(size, 0)
-    }
-
-    /// The same, for a node whose largest gRPC request has `upload_bytes`.
-    pub(crate) fn for_uploads(size: usize, upload_bytes: usize) -> Arc<Self> {
+    /// A pool of `size` bytes, for a node whose largest gRPC request has `upload_bytes`.
+    pub fn new(size: usize, upload_bytes: usize) -> Arc<Self> {
         let (small, large, waiting, queue, holders, refusals, disconnects) = Default::default();
         let standing = AtomicUsize::new(0);
         Arc::new(Self {
@@ -204,8 +199,9 @@ impl Pool {
     pub(super) fn try_grow(&self, from: usize, to: usize, need: Need) -> bool {
         if to <= SMALL_CHARGE_MAX {
             // The last eighth is for small charges, even if large ones have overdrawn.
-            let left = self.part(8).saturating_sub(self.large.load(Relaxed)).max(self.part(1));
-            return take(&self.small, to - from, self.part(need.eighths().0).min(left));
+            let eighth = self.part(1);
+            let left = (8 * eighth).saturating_sub(self.large.load(Relaxed)).max(eighth);
+            return take(&self.small, to - from, (need.eighths().0 * eighth).min(left));
         } else if from > SMALL_CHARGE_MAX {
             return take(&self.large, to - from, self.large_max(need));
         }

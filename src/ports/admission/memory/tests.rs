@@ -30,14 +30,14 @@ async fn gather(pool: &Arc<Pool>, mebibytes: usize) -> bool {
 
 #[tokio::test]
 async fn requests_that_each_hold_a_part_all_finish() {
-    let pool = Pool::new(32 * MIB);
+    let pool = Pool::new(32 * MIB, 0);
     assert_eq!(join_all((0..60).map(|_| gather(&pool, 10))).await, [true; 60]);
     assert_eq!(pool.used(), 0);
 }
 
 #[tokio::test]
 async fn younger_holders_give_way_to_a_request_that_needs_most_of_the_pool() {
-    let pool = Pool::new(32 * MIB);
+    let pool = Pool::new(32 * MIB, 0);
     let finished = join_all((0..8).map(|_| gather(&pool, 26))).await;
     assert!(finished.contains(&true) && finished.contains(&false), "{finished:?}");
     assert_eq!(pool.used(), 0);
@@ -45,7 +45,7 @@ async fn younger_holders_give_way_to_a_request_that_needs_most_of_the_pool() {
 
 #[tokio::test]
 async fn a_request_beyond_the_pool_runs_alone_and_one_beyond_twice_the_pool_is_refused() {
-    let pool = Pool::new(32 * MIB);
+    let pool = Pool::new(32 * MIB, 0);
     let other = Charge::try_new(&pool, 5 * MIB, Need::Ordinary).unwrap();
     let mut large = Box::pin(tab::wait(&pool, 64 * MIB, LONG));
     assert!(large.as_mut().now_or_never().is_none());
@@ -57,7 +57,7 @@ async fn a_request_beyond_the_pool_runs_alone_and_one_beyond_twice_the_pool_is_r
 
 #[tokio::test]
 async fn a_small_holder_is_not_refused_for_a_request_beyond_the_pool() {
-    let pool = Pool::new(32 * MIB);
+    let pool = Pool::new(32 * MIB, 0);
     let other = Charge::try_new(&pool, 5 * MIB, Need::Ordinary).unwrap();
     let mut small = Box::pin(gather(&pool, 2));
     let mut large = Box::pin(tab::wait(&pool, 40 * MIB, LONG).map(|it| it.is_some()));
@@ -69,7 +69,7 @@ async fn a_small_holder_is_not_refused_for_a_request_beyond_the_pool() {
 
 #[tokio::test]
 async fn open_connections_shrink_the_pool_but_leave_room_for_requests_of_any_size() {
-    let (pool, remote) = (Pool::new(32 * MIB), Remote::unknown());
+    let (pool, remote) = (Pool::new(32 * MIB, 0), Remote::unknown());
     let connections: Vec<_> = (0..5_000).map(|_| Account::of_client(&pool, &remote)).collect();
     assert_eq!(pool.room(Need::Ordinary), 4 * MIB);
     assert!(gather(&pool, 40).await);
@@ -79,7 +79,7 @@ async fn open_connections_shrink_the_pool_but_leave_room_for_requests_of_any_siz
 
 #[test]
 fn the_largest_upload_fits_beside_any_number_of_connections_and_small_requests() {
-    let (pool, remote) = (Pool::for_uploads(32 * MIB, 5 * MIB), Remote::unknown());
+    let (pool, remote) = (Pool::new(32 * MIB, 5 * MIB), Remote::unknown());
     let call = |_| {
         let mut charge = Charge::new(Account::of_client(&pool, &remote), Stage::Running);
         charge.resize(SMALL_BYTES);
@@ -91,7 +91,7 @@ fn the_largest_upload_fits_beside_any_number_of_connections_and_small_requests()
 
 #[test]
 fn only_unread_responses_hold_back_the_reads_of_their_connection() {
-    let account = Account::of_node(&Pool::new(32 * MIB));
+    let account = Account::of_node(&Pool::new(32 * MIB, 0));
     for (stage, is_behind) in [(Stage::Streamed, false), (Stage::Unsent, true)] {
         let mut charge = Charge::new(account.clone(), Stage::Running);
         charge.resize(5 * MIB);
@@ -102,7 +102,7 @@ fn only_unread_responses_hold_back_the_reads_of_their_connection() {
 
 #[tokio::test]
 async fn small_requests_pass_those_that_wait_and_a_cancelled_wait_holds_nothing() {
-    let pool = Pool::new(32 * MIB);
+    let pool = Pool::new(32 * MIB, 0);
     let full = Charge::try_new(&pool, 28 * MIB, Need::Lead).unwrap();
     let mut large = Box::pin(tab::wait(&pool, MIB, LONG));
     assert!(large.as_mut().now_or_never().is_none());
@@ -115,7 +115,7 @@ async fn small_requests_pass_those_that_wait_and_a_cancelled_wait_holds_nothing(
 
 #[test]
 fn a_flood_of_small_requests_keeps_out_neither_large_ones_nor_another_connection() {
-    let pool = Pool::new(8 * MIB);
+    let pool = Pool::new(8 * MIB, 0);
     let call = |account: &Arc<Account>| {
         let mut charge = Charge::new(account.clone(), Stage::Running);
         charge.try_resize(SMALL_BYTES, Need::Urgent).then_some(charge)
@@ -129,7 +129,7 @@ fn a_flood_of_small_requests_keeps_out_neither_large_ones_nor_another_connection
 
 #[tokio::test]
 async fn an_unsent_response_holds_back_only_its_own_connection() {
-    let pool = Pool::new(32 * MIB);
+    let pool = Pool::new(32 * MIB, 0);
     let read = |account: &Arc<Account>| {
         let call = async {
             let _turn = tab::turn(1 << 20).await;

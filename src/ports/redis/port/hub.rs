@@ -349,7 +349,7 @@ mod tests {
 
     #[test]
     fn a_message_that_was_overtaken_removes_only_its_subscribers() {
-        let mut hub = Registry::new(&Pool::new(2 * 9000));
+        let mut hub = Registry::new(&Pool::new(2 * 9000, 0));
         let (affected, other) = (hub.join().0, hub.join().0);
         hub.subscribe(affected, Kind::Pattern, b"n*");
         hub.subscribe(other, Kind::Channel, b"sport");
@@ -369,7 +369,7 @@ mod tests {
     #[test]
     fn subscriptions_and_unread_messages_never_keep_out_large_requests() {
         use crate::ports::admission::memory::Need;
-        let pool = Pool::new(32 << 20);
+        let pool = Pool::new(32 << 20, 0);
         let (mut hub, _connections) = (Registry::new(&pool), Standing::new(&pool, 16 << 20));
         let stalled = hub.join().0;
         hub.subscribe(stalled, Kind::Channel, b"news");
@@ -381,7 +381,7 @@ mod tests {
 
     #[test]
     fn a_full_hub_drops_only_its_slowest_subscriber_and_gets_all_memory_back() {
-        let mut hub = Registry::new(&Pool::new(2 * 3000));
+        let mut hub = Registry::new(&Pool::new(2 * 3000, 0));
         let (fast, slow) = (hub.join().0, hub.join().0);
         hub.subscribe(fast, Kind::Channel, b"news");
         hub.subscribe(slow, Kind::Pattern, b"n*");

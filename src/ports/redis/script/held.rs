@@ -9,7 +9,7 @@ static TOTAL: AtomicUsize = AtomicUsize::new(0);
 pub(in crate::ports::redis) struct Held(usize);
 
 /// The bytes of all caches of sources and all virtual machines.
-pub(crate) fn script_bytes() -> usize {
+pub(crate) fn script_bytes_held() -> usize {
     TOTAL.load(Relaxed)
 }
 

@@ -18,7 +18,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 pub(super) use self::held::Held;
-pub(crate) use self::held::script_bytes;
+pub(crate) use self::held::script_bytes_held;
 use self::machine::Call;
 pub(super) use self::machine::sha1_hex;
 #[cfg(test)]
