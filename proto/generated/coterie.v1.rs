@@ -322,6 +322,39 @@ pub struct ScanRequest {
     /// back as siblings, which takes a context, they would be in conflict.
     #[prost(bool, tag = "8")]
     pub skip_overruled: bool,
+    /// Return keys in order, also without a prefix.
+    #[prost(message, optional, tag = "9")]
+    pub key_order: ::core::option::Option<KeyOrder>,
+    /// End the stream after this many entries. The last page_token then continues the scan. 0 means no limit.
+    #[prost(uint32, tag = "10")]
+    pub limit: u32,
+    /// Return the keys partition by partition, which is several times faster for very many. It excludes key_order
+    /// and limit.
+    #[prost(bool, tag = "11")]
+    pub unsorted: bool,
+}
+/// Selects among the keys with a scan's prefix, and orders them byte by byte. A page_token works only with the
+/// same KeyOrder.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyOrder {
+    /// At least this.
+    #[prost(bytes = "bytes", optional, tag = "1")]
+    pub gte: ::core::option::Option<::prost::bytes::Bytes>,
+    /// Greater than this.
+    #[prost(bytes = "bytes", optional, tag = "2")]
+    pub gt: ::core::option::Option<::prost::bytes::Bytes>,
+    /// At most this.
+    #[prost(bytes = "bytes", optional, tag = "3")]
+    pub lte: ::core::option::Option<::prost::bytes::Bytes>,
+    /// Less than this.
+    #[prost(bytes = "bytes", optional, tag = "4")]
+    pub lt: ::core::option::Option<::prost::bytes::Bytes>,
+    /// Start at the greatest key.
+    #[prost(bool, tag = "5")]
+    pub reverse: bool,
+    /// Return only the first item of each group, and no other keys. The bounds are then names of groups.
+    #[prost(bool, tag = "6")]
+    pub groups: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ScanResponse {
@@ -330,11 +363,14 @@ pub struct ScanResponse {
     /// Resumes the scan after this page. Empty on the last page.
     #[prost(bytes = "bytes", tag = "2")]
     pub page_token: ::prost::bytes::Bytes,
-    /// Progress, out of partitions_total.
+    /// Progress, out of partitions_total. In key order, it stays 0 until the end.
     #[prost(uint32, tag = "3")]
     pub partitions_done: u32,
     #[prost(uint32, tag = "4")]
     pub partitions_total: u32,
+    /// A node of release 0.1.5 ignores key_order and limit, and never sets this.
+    #[prost(bool, tag = "5")]
+    pub in_key_order: bool,
 }
 /// With the request metadata `coterie-allow-partial: true`, a scan settles for the replicas that
 /// answer. A node that supports this echoes the metadata, and the page_token of each ScanResponse
@@ -571,9 +607,10 @@ pub mod kv_client {
                 )
                 .await
         }
-        /// Streams all keys, ordered by partition and then by key. If the client reads nothing for a
-        /// minute, the stream ends with DEADLINE_EXCEEDED. Resume it with the last page_token. A key in
-        /// conflict has an entry with the Conflict, and does not end the stream.
+        /// Streams keys. With a prefix, a limit or key_order, they come in key order, and the cost follows the result.
+        /// Otherwise they come partition by partition. If the client reads nothing for a minute, the stream ends with
+        /// DEADLINE_EXCEEDED. Resume it with the last page_token. A key in conflict has an entry with the Conflict, and
+        /// does not end the stream.
         pub async fn scan(
             &mut self,
             request: impl tonic::IntoRequest<super::ScanRequest>,
@@ -651,9 +688,10 @@ pub mod kv_server {
             >
             + std::marker::Send
             + 'static;
-        /// Streams all keys, ordered by partition and then by key. If the client reads nothing for a
-        /// minute, the stream ends with DEADLINE_EXCEEDED. Resume it with the last page_token. A key in
-        /// conflict has an entry with the Conflict, and does not end the stream.
+        /// Streams keys. With a prefix, a limit or key_order, they come in key order, and the cost follows the result.
+        /// Otherwise they come partition by partition. If the client reads nothing for a minute, the stream ends with
+        /// DEADLINE_EXCEEDED. Resume it with the last page_token. A key in conflict has an entry with the Conflict, and
+        /// does not end the stream.
         async fn scan(
             &self,
             request: tonic::Request<super::ScanRequest>,
@@ -4201,6 +4239,14 @@ pub struct RegisterScanRequest {
     /// Go on instead of failing with GROUP_CHANGED or GROUP_RESTORING.
     #[prost(bool, tag = "7")]
     pub allow_torn: bool,
+    /// As in ScanRequest. With key_order or a limit, all registers come in key order. Each is then read by itself, so
+    /// the scan can show half of a transaction.
+    #[prost(message, optional, tag = "8")]
+    pub key_order: ::core::option::Option<KeyOrder>,
+    #[prost(uint32, tag = "9")]
+    pub limit: u32,
+    #[prost(bool, tag = "10")]
+    pub unsorted: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RegisterScanResponse {
@@ -4214,6 +4260,9 @@ pub struct RegisterScanResponse {
     pub partitions_done: u32,
     #[prost(uint32, tag = "4")]
     pub partitions_total: u32,
+    /// As in ScanResponse.
+    #[prost(bool, tag = "5")]
+    pub in_key_order: bool,
 }
 /// With the request metadata `coterie-group-reports: true`, a scan reports what it cannot show as of one instant,
 /// instead of failing, and a message can have 8 MiB. A node that supports this at the scan's consistency level
@@ -4471,8 +4520,9 @@ pub mod registers_client {
                 )
                 .await
         }
-        /// Streams registers, ordered by partition, database and key. It reads a majority of replicas, but
-        /// is not linearizable: it can show a write whose outcome is unknown, and that never takes effect.
+        /// Streams registers. With a prefix, those without a hash tag come first, in key order. The others come partition
+        /// by partition, as all do without a prefix. It reads a majority of replicas, but is not linearizable: it can show
+        /// a write whose outcome is unknown, and that never takes effect.
         /// It accepts the metadata coterie-allow-partial, as Kv.Scan does. The metadata coterie-consistency,
         /// with the number of a Consistency, makes it read one replica or all instead. Unless it reads one, it
         /// shows each register group and each hash tag as of one instant, or fails with GROUP_CHANGED.
@@ -4592,8 +4642,9 @@ pub mod registers_server {
             >
             + std::marker::Send
             + 'static;
-        /// Streams registers, ordered by partition, database and key. It reads a majority of replicas, but
-        /// is not linearizable: it can show a write whose outcome is unknown, and that never takes effect.
+        /// Streams registers. With a prefix, those without a hash tag come first, in key order. The others come partition
+        /// by partition, as all do without a prefix. It reads a majority of replicas, but is not linearizable: it can show
+        /// a write whose outcome is unknown, and that never takes effect.
         /// It accepts the metadata coterie-allow-partial, as Kv.Scan does. The metadata coterie-consistency,
         /// with the number of a Consistency, makes it read one replica or all instead. Unless it reads one, it
         /// shows each register group and each hash tag as of one instant, or fails with GROUP_CHANGED.

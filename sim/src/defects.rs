@@ -45,6 +45,7 @@ fn meant_for(defect: SeededDefect) -> &'static [Check] {
         SeededDefect::ClockBelowLast => &[D3],
         SeededDefect::LoseContext | SeededDefect::DeleteOnePage => &[C3],
         SeededDefect::ScanFirstReplica
+        | SeededDefect::RecreatedKeyNotIndexed
         | SeededDefect::ShortReadForward
         | SeededDefect::ShortReadBackward => &[S],
         SeededDefect::SkipLeaf => &[C6],
@@ -237,5 +238,12 @@ fn a_range_delete_that_deletes_too_much_or_too_little_is_caught() {
         (SeededDefect::DeleteOnePage, 0, "has survived a successful range delete"),
     ] {
         assert_caught(0..100, recorded, Preset::Keys, defect, text);
+    }
+}
+
+#[test]
+fn a_missing_name_is_caught_on_the_disk_and_in_a_listing() {
+    for (recorded, text) in [(0, "is missing from the name index"), (0, "in a listing, a scan")] {
+        assert_caught(0..2_000, recorded, Preset::Keys, SeededDefect::RecreatedKeyNotIndexed, text);
     }
 }

@@ -110,7 +110,8 @@ pub(super) async fn visit(
     let mut saved = Saved::of(restore, unit)?;
     for prefix in prefixes {
         let prefix = register_item::encode(&unit.tag, prefix)?;
-        let mut scan = restore.client.registers().scan(prefix).stored_values().allow_torn();
+        let mut scan =
+            restore.client.registers().scan(prefix).unsorted().stored_values().allow_torn();
         while let Some(page) = scan.next().await? {
             for item in page {
                 let mut is_saved = false;

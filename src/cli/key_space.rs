@@ -40,12 +40,13 @@ impl KeySpace {
                 prefix: prefix.clone(),
                 keys_only: true,
                 contexts: true,
+                unsorted: true,
                 // Otherwise the context of a key with siblings could not delete them.
                 all_siblings: true,
                 ..ScanOptions::default()
             }))),
             Self::Registers { database } => {
-                let scan = client.registers().scan(prefix.clone()).allow_torn();
+                let scan = client.registers().scan(prefix.clone()).unsorted().allow_torn();
                 Listing::Registers(Box::new(scan.keys_only().in_database(database)))
             }
         }

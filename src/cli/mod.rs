@@ -44,6 +44,7 @@ mod heal;
 mod hints;
 mod import;
 mod init;
+mod key_order;
 mod key_space;
 mod kv;
 mod local;

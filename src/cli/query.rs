@@ -12,8 +12,8 @@ use super::args::{self, Consistency, Target};
 use super::exit::{Coded, Exit};
 use super::name::{bytes_of, item_key, shown};
 use super::namesakes::{Holder, Intent, Sought, not_found};
-use super::range::{Bound, Paging, SortRange, note_page_token, print_count};
-use super::scan::{Printer, ScanOutput, Shown};
+use super::range::{Bound, Paging, SortRange, print_count};
+use super::scan::{Printer, ScanOutput, Shown, note_page_token};
 use crate::cli::term::{self, Output};
 use crate::client::{Client, Entry, Item, Options, Query};
 
@@ -132,7 +132,7 @@ pub async fn query(args: QueryArgs) -> anyhow::Result<Exit> {
         return Err(not_found("no items found", sought.notes(&client).await));
     }
     let exit = listed.report(printer, "item");
-    note_page_token(items.page_token(), args.output);
+    note_page_token(items.page_token(), "item", args.output);
     Ok(exit)
 }
 

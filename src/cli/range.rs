@@ -93,14 +93,3 @@ pub(super) fn print_count(count: u64, output: ScanOutput) -> std::io::Result<()>
         ScanOutput::Json => term::line(json!({ "count": count })),
     }
 }
-
-/// Tells on standard error how to continue a query that `--limit` has ended.
-pub(super) fn note_page_token(token: Option<Bytes>, output: ScanOutput) {
-    let Some(token) = token.map(|token| args::to_base64(&token)) else { return };
-    match output {
-        ScanOutput::Tsv => term::note(format_args!(
-            "note: more items may follow; continue with --page-token {token}"
-        )),
-        ScanOutput::Json => term::note(json!({ "page_token": token })),
-    }
-}

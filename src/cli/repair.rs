@@ -121,7 +121,8 @@ pub async fn repair(args: RepairArgs) -> anyhow::Result<Exit> {
 /// Reads every key, so many at a time.
 async fn walk(client: &Client, args: &RepairArgs, summary: &mut Summary) -> anyhow::Result<()> {
     let prefix = Bytes::from(args.prefix.clone().into_bytes());
-    let mut scan = client.scan(ScanOptions { prefix, latest: true, ..ScanOptions::default() });
+    let mut scan =
+        client.scan(ScanOptions { prefix, latest: true, unsorted: true, ..ScanOptions::default() });
     let mut reading = JoinSet::new();
     let mut progress = None;
     while let Some(page) = scan.next().await.context("cannot scan the keys")? {

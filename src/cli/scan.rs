@@ -12,6 +12,7 @@ use serde::Serialize;
 use super::args::{self, Consistency, Target};
 use super::conflict::{self, ConflictDocument, Conflicts, SiblingDocument};
 use super::exit::{Coded, Exit};
+use super::key_order::OrderArgs;
 use super::key_space::KeySpace;
 use super::namesakes::{not_found, note_on_prefix};
 use crate::base::item::item_of;
@@ -34,9 +35,9 @@ pub(super) enum ScanOutput {
 /// List the keys that start with a prefix, and their values
 #[derive(Args, Debug)]
 #[command(after_help = "\
-Keys are ordered by partition, and bytewise within each partition. Each key is read with the same
-consistency as a get; the scan is not a snapshot. To write the records to a file, use `coterie
-export`. Registers are not listed: see `coterie register scan`.
+Keys are sorted byte by byte. Without a prefix, --limit or --sorted, they are listed partition by
+partition instead. Each key is read with the same consistency as a get; the scan is not a snapshot.
+To write the records to a file, use `coterie export`. For registers, see `coterie register scan`.
 
 A scan also lists the items of every group whose name starts with the prefix, so give groups a
 prefix of their own. An item's line has its group, a tab and its sort key in place of the key, and
@@ -49,7 +50,8 @@ Exit codes: 0 found, 3 no keys match, 4 too few replicas responded, 9 some keys 
 
 Examples:
   coterie scan users/
-  coterie scan users/ --keys | LC_ALL=C sort | head
+  coterie scan orders/ --gte orders/2027 --reverse --limit 10
+  coterie scan inbox/ --groups
   coterie scan cart/ -o json --contexts | jq -r .key")]
 #[expect(clippy::struct_excessive_bools, reason = "command-line flags")]
 pub struct ScanArgs {
@@ -82,6 +84,8 @@ pub struct ScanArgs {
     timeout: Duration,
     #[command(flatten)]
     target: Target,
+    #[command(flatten)]
+    order: OrderArgs,
 }
 
 /// What is printed of an entry.
@@ -89,6 +93,15 @@ pub struct ScanArgs {
 pub(super) struct Printer {
     pub(super) output: ScanOutput,
     pub(super) keys: bool,
+}
+
+/// What is printed of a scan.
+#[derive(Clone, Copy)]
+struct Listing {
+    printer: Printer,
+    /// Whether an entry stands for its group.
+    groups: bool,
+    limit: u64,
 }
 
 /// What was printed.
@@ -128,52 +141,92 @@ pub async fn scan(args: ScanArgs) -> anyhow::Result<Exit> {
     }
     let client = args.target.client(Options { timeout: args.timeout, ..Options::default() })?;
     let prefix = Bytes::from(args.prefix.into_encoded_bytes());
-    let scan = client.clone().throttled(args.timeout).scan(ScanOptions {
+    let OrderArgs { groups, unsorted, .. } = args.order;
+    let limit = args.limit.unwrap_or(u64::MAX);
+    let mut scan = client.clone().throttled(args.timeout).scan(ScanOptions {
         prefix: prefix.clone(),
+        key_order: args.order.key_order(),
+        limit: u32::try_from(limit).ok().filter(|_| !unsorted).unwrap_or(0),
+        unsorted,
+        page_token: args.order.page_token.clone().unwrap_or_default(),
         consistency: Some(args.consistency.into()),
         contexts: args.contexts,
-        keys_only: args.keys,
+        keys_only: args.keys || groups,
         all_siblings: args.all_siblings,
         latest: args.latest,
         ..ScanOptions::default()
     });
-    let printer = Printer { output: args.output, keys: args.keys };
+    let printer = Printer { output: args.output, keys: args.keys || groups };
     let out = io::stdout();
     // Lines on a terminal are progress enough, and would run through the bar; without a terminal
     // nobody watches.
     let bar = !out.is_terminal() && io::stderr().is_terminal();
     let mut out = BufWriter::with_capacity(1 << 16, term::Escaping::new(out.lock()));
-    let shown = run(scan, printer, args.limit.unwrap_or(u64::MAX), &mut out, bar).await?;
-    if shown.keys == 0 {
+    let listing = Listing { printer, groups, limit };
+    let (shown, page_token) = run(&mut scan, listing, &mut out, bar).await?;
+    if shown.keys == 0 && args.order.key_order().is_some() {
+        return Err(not_found(if groups { "no groups found" } else { "no keys found" }, None));
+    } else if shown.keys == 0 {
         let note = note_on_prefix(KeySpace::Keys, &prefix, &client, &args.target).await;
         return Err(not_found("no keys found", note));
     }
+    note_page_token(page_token, if groups { "group" } else { "key" }, args.output);
     Ok(shown.report(printer, "key"))
 }
 
-/// Prints entries as they come; tells how many.
+/// Tells on standard error how to continue a listing that `--limit` has ended.
+pub(super) fn note_page_token(token: Option<Bytes>, noun: &str, output: ScanOutput) {
+    let Some(token) = token.map(|token| args::to_base64(&token)) else { return };
+    match output {
+        ScanOutput::Tsv => term::note(format_args!(
+            "note: more {noun}s may follow; continue with --page-token {token}"
+        )),
+        ScanOutput::Json => term::note(serde_json::json!({ "page_token": token })),
+    }
+}
+
+/// Prints the name of a group.
+pub(super) fn print_group(
+    name: &[u8],
+    output: ScanOutput,
+    out: &mut Vec<u8>,
+) -> serde_json::Result<()> {
+    match output {
+        ScanOutput::Tsv => tsv::row(&[name], out),
+        ScanOutput::Json => {
+            serde_json::to_writer(&mut *out, &Line::of_group(name))?;
+            out.push(b'\n');
+        }
+    }
+    Ok(())
+}
+
+/// Prints entries as they come. Also returns a page token, if the node has ended the scan at the limit.
 async fn run(
-    mut scan: Scan,
-    printer: Printer,
-    limit: u64,
+    scan: &mut Scan,
+    Listing { printer, groups, limit }: Listing,
     out: &mut impl io::Write,
     bar: bool,
-) -> anyhow::Result<Shown> {
+) -> anyhow::Result<(Shown, Option<Bytes>)> {
     let (mut shown, mut line) = (Shown::default(), Vec::new());
-    let mut progress = None;
-    'pages: while let Some(page) = scan.next().await.context("the scan failed")? {
-        for entry in &page.entries {
+    let (mut progress, mut page_token) = (None, None);
+    while shown.keys < limit
+        && let Some(page) = scan.next().await.context("the scan failed")?
+    {
+        for (entry, _) in page.entries.iter().zip(shown.keys..limit) {
             line.clear();
-            printer.print(entry, &mut line)?;
+            match groups.then(|| entry.item()).flatten() {
+                Some((group, _)) => print_group(&group, printer.output, &mut line)?,
+                None => printer.print(entry, &mut line)?,
+            }
             out.write_all(&line)?;
             shown.add(entry, printer);
-            if shown.keys == limit {
-                break 'pages;
-            }
         }
         // Whoever watches sees each page when it has come.
         out.flush()?;
-        if bar {
+        if page.in_key_order {
+            page_token = Some(page.page_token).filter(|it| !it.is_empty());
+        } else if bar {
             let total = page.partitions_total.into();
             let progress =
                 progress.get_or_insert_with(|| ProgressMeter::start("scan", Some(total), ""));
@@ -181,11 +234,10 @@ async fn run(
             progress.show(page.partitions_done.into(), &format!("partitions, {keys}"));
         }
     }
-    out.flush()?;
     if let Some(progress) = progress {
         progress.finish();
     }
-    Ok(shown)
+    Ok((shown, page_token))
 }
 
 impl Printer {
@@ -275,9 +327,9 @@ mod tests {
     ) -> (u64, String) {
         let client = Client::connect(fake.addresses(), Options::default()).unwrap();
         let prefix = Bytes::from(prefix.to_owned());
-        let scan = client.scan(ScanOptions { prefix, ..ScanOptions::default() });
-        let mut out = Vec::new();
-        let shown = run(scan, printer, limit, &mut out, false).await.unwrap();
+        let mut scan = client.scan(ScanOptions { prefix, ..ScanOptions::default() });
+        let (listing, mut out) = (Listing { printer, groups: false, limit }, Vec::new());
+        let (shown, _) = run(&mut scan, listing, &mut out, false).await.unwrap();
         (shown.keys, String::from_utf8(out).unwrap())
     }
 

@@ -53,13 +53,13 @@ impl FullScan {
         databases: u8,
     ) -> Self {
         let registers = prefix.map(|prefix| {
-            let mut scan = client.registers().scan(prefix);
+            let mut scan = client.registers().scan(prefix).unsorted();
             scan.request.stored_values = true;
             scan.request.all_databases = scan.request.prefix.is_empty();
             scan.consistency = client.consistency(options.consistency);
             scan
         });
-        let keys = Some(client.scan(options));
+        let keys = Some(client.scan(ScanOptions { unsorted: true, ..options }));
         Self { keys, registers, databases }
     }
 

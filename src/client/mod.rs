@@ -104,7 +104,7 @@ pub use self::options::{BatchOptions, Options, ReadOptions, WriteOptions};
 pub(crate) use self::partial::Gaps;
 pub use self::query::{Item, Items, Query};
 pub use self::results::{Conflict, Got, Reading, WriteReply, Written};
-pub use self::scan::{Entry, Scan, ScanOptions, ScanPage};
+pub use self::scan::{Entry, KeyOrder, Scan, ScanOptions, ScanPage};
 pub use self::sort_key::numeric_sort_key;
 pub(crate) use self::throttle::{Overload, Throttle};
 pub(crate) use self::tls::{

@@ -28,6 +28,13 @@ use crate::proto::kv_client::KvClient;
 pub struct ScanOptions {
     /// Only keys that start with this.
     pub prefix: Bytes,
+    /// Return keys in order also without a prefix, within bounds or in reverse.
+    pub key_order: Option<KeyOrder>,
+    /// End after this many entries, in key order; 0 means no limit. [`Scan::page_token`] then continues the scan.
+    /// A node of release 0.1.5 ignores it. With `key_order`, such a scan fails instead.
+    pub limit: u32,
+    /// Return the keys partition by partition, which is several times faster for very many.
+    pub unsorted: bool,
     /// R of each key; unset: as the client's options say.
     pub consistency: Option<Consistency>,
     /// Go on behind an earlier page of a walk with the same prefix.
@@ -45,6 +52,9 @@ pub struct ScanOptions {
     /// A page must come within this; unset: as the client's options say.
     pub timeout: Option<Duration>,
 }
+
+/// The bounds and the direction of a scan in key order.
+pub type KeyOrder = proto::KeyOrder;
 
 /// A key or an [item](Entry::item) that was found.
 ///
@@ -71,8 +81,8 @@ pub struct Scan {
 }
 
 impl Client {
-    /// Walks all keys, ordered by partition, then key. A walk that loses its node goes on with
-    /// another where it was.
+    /// Lists keys. With a prefix, a limit or a [`KeyOrder`], they come in key order, and otherwise partition by
+    /// partition. A scan that loses its node continues on another.
     #[must_use]
     pub fn scan(&self, options: ScanOptions) -> Scan {
         Scan {
@@ -181,7 +191,8 @@ impl Scan {
     }
 
     fn advance(&mut self, page: &ScanPage) {
-        self.ended = page.page_token.is_empty();
+        self.ended =
+            page.page_token.is_empty() || spend(&mut self.options.limit, page.entries.len());
         if page.page_token != self.options.page_token {
             self.options.page_token = page.page_token.clone();
             (self.failures, self.stalled) = (0, None);
@@ -209,6 +220,9 @@ impl Scan {
                         skip_overruled: self.options.skip_overruled,
                         contexts: self.options.contexts,
                         keys_only: self.options.keys_only,
+                        key_order: self.options.key_order.clone(),
+                        limit: self.options.limit,
+                        unsorted: self.options.unsorted,
                     };
                     let mut request = Request::new(message);
                     node.expect(request.metadata_mut());
@@ -232,6 +246,7 @@ impl Scan {
                 .message()
                 .await?
                 .ok_or_else(|| Status::unavailable("the scan ended before its last page"))?;
+            check_order(self.options.key_order.as_ref(), page.in_key_order)?;
             if let Some(partial) = &self.partial {
                 partial.on_page(&mut page.page_token, page.partitions_total)?;
             }
@@ -243,4 +258,21 @@ impl Scan {
         }
         page.map_err(|status| Error::from_status(status, &node.address, false))
     }
+}
+
+/// Takes the entries of a page off a scan's limit, if it has one. Returns whether that ends the scan.
+pub(super) fn spend(limit: &mut u32, entries: usize) -> bool {
+    let has_limit = *limit > 0;
+    *limit = limit.saturating_sub(u32::try_from(entries).unwrap_or(u32::MAX));
+    has_limit && *limit == 0
+}
+
+/// A node that does not know `key_order` would return keys outside its bounds.
+pub(super) fn check_order(asked: Option<&KeyOrder>, is_in_key_order: bool) -> Result<(), Status> {
+    if asked.is_some() && !is_in_key_order {
+        return Err(Status::unimplemented(
+            "the node cannot scan in key order; upgrade the cluster",
+        ));
+    }
+    Ok(())
 }

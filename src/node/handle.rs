@@ -52,6 +52,7 @@ use crate::proto::{
 use crate::protocol::control::{
     AdminCommand, Agreed, Control, ControlInput, FeatureReport, NotReady, PolicyChange, Refusal,
 };
+use crate::protocol::model::names::{Listing, NameQuery};
 use crate::protocol::model::op::{Failure, Op, Outcome};
 use crate::protocol::model::quorum::Consistency;
 use crate::protocol::model::register::{self, RegisterError, RegisterResult};
@@ -460,6 +461,10 @@ impl DataPath for NodeHandle {
 
     async fn empty_partitions(&self, query: ProbeQuery, timeout: Duration) -> Vec<Partition> {
         self.0.node.host.probe(query, micros(timeout)).await
+    }
+
+    async fn names(&self, query: NameQuery, timeout: Duration) -> Listing {
+        self.0.node.host.list(query, micros(timeout)).await
     }
 
     fn traffic(&self) -> &Traffic {

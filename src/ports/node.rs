@@ -22,6 +22,7 @@ use crate::proto::{
 };
 use crate::protocol::control::PolicyRefused;
 use crate::protocol::control::{AdminCommand, Agreed, FeatureReport, PolicyChange, Refusal};
+use crate::protocol::model::names::{Listing, NameQuery};
 use crate::protocol::model::op::{Failure, Op, Outcome};
 use crate::protocol::model::quorum::Consistency;
 use crate::protocol::model::register::{self, RegisterError, RegisterResult};
@@ -138,6 +139,8 @@ pub trait DataPath: ClusterState {
         query: ProbeQuery,
         timeout: Duration,
     ) -> impl Future<Output = Vec<Partition>> + Send;
+    /// The first names of a range, in the partitions for which R replicas have a complete index.
+    fn names(&self, query: NameQuery, timeout: Duration) -> impl Future<Output = Listing> + Send;
     /// The memory for clients. The methods above wait for it, and charge their results to the calling task.
     fn pool(&self) -> &Arc<Pool>;
     /// Where requests are counted by key. The methods above count the reads and writes of ordinary keys.

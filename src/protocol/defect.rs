@@ -46,6 +46,8 @@ seeded_defects! {
     KeepLateRead,
     /// Answer a scan with what the first replica holds.
     ScanFirstReplica,
+    /// Give a key no entry in the name index if it is written over a tombstone.
+    RecreatedKeyNotIndexed,
     /// Skip the first leaf that differs when two trees are compared.
     SkipLeaf,
     /// Change a leaf of the tree when a commit is queued, not when it is done.

@@ -74,6 +74,7 @@ mod registers;
 mod restarts;
 mod reused_addresses;
 mod ring;
+mod scans;
 mod selective_restore;
 mod sessions;
 mod shared_channel;

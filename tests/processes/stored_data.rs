@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use coterie::client::WriteOptions;
+use bytes::Bytes;
+use coterie::client::{Client, KeyOrder, ScanOptions, WriteOptions};
 use coterie::proto::StoredSibling;
 use coterie::proto::stored_sibling::Kind;
 use serde_json::Value;
@@ -91,6 +92,12 @@ impl Fixture {
         let lines = export.split_inclusive('\n');
         let export: String = lines.filter(|it| !it.starts_with(r#"{"key":"filler/"#)).collect();
         assert_eq!(export, self.complete_export());
+        let client = cluster.client_of(node);
+        let unsorted = ScanOptions { keys_only: true, ..ScanOptions::default() };
+        let sorted = ScanOptions { key_order: Some(KeyOrder::default()), ..unsorted.clone() };
+        let mut expected = scanned_keys(&client, unsorted).await;
+        expected.sort();
+        assert_eq!(scanned_keys(&client, sorted).await, expected);
     }
 
     /// Every register has its recorded value and version, and the counters count on.
@@ -190,6 +197,14 @@ impl Fixture {
 
 async fn export(cluster: &Cluster, node: usize) -> String {
     coterie(&["export", "--addr", &cluster.address(node), "--pinned"]).await.exits(0).out
+}
+
+async fn scanned_keys(client: &Client, options: ScanOptions) -> Vec<Bytes> {
+    let (mut scan, mut keys) = (client.scan(options), Vec::new());
+    while let Some(page) = scan.next().await.unwrap() {
+        keys.extend(page.entries.into_iter().map(|entry| entry.key));
+    }
+    keys
 }
 
 /// Whether `actual` has everything in `expected`. Later builds may add JSON fields.

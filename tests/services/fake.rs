@@ -28,6 +28,7 @@ use coterie::proto::{MemberStatus, NodeReport, StatusResponse};
 use coterie::protocol::control::{
     AdminCommand, Agreed, FeatureReport, PolicyChange, PolicyRefused, Refusal,
 };
+use coterie::protocol::model::names::{Listing, NameQuery};
 use coterie::protocol::model::op::{
     Action, Failure, Op, Outcome, ReadOutcome, Reason, Receipt, VisibleSibling,
 };
@@ -372,15 +373,27 @@ impl DataPath for Fake {
         Ok((MergedPage { entries, next }, Agreement::Divergent))
     }
 
-    /// It has no groups.
     async fn range(
         &self,
-        _: Partition,
-        _: RangeScan,
+        partition: Partition,
+        scan: RangeScan,
         _: Consistency,
         _: Duration,
     ) -> Result<MergedPage, Failure> {
-        Ok(MergedPage::default())
+        let state = self.state();
+        let key = |bytes: &Bytes| Key::new(bytes.clone()).unwrap();
+        let keys = state.records.keys().filter(|it| key(it).partition(PARTITIONS) == partition);
+        let inside = keys.filter(|it| scan.keys.contains(*it)).map(|it| (it.clone(), Bytes::new()));
+        let page = scan.page_of(inside);
+        let entries: Vec<_> =
+            page.entries.iter().map(|it| (key(&it.0), state.records[&it.0].clone())).collect();
+        let next = entries.last().filter(|_| !page.done).map(|(key, _)| key.clone());
+        Ok(MergedPage { entries, next })
+    }
+
+    /// It has no index.
+    async fn names(&self, _: NameQuery, _: Duration) -> Listing {
+        Listing::default()
     }
 
     async fn empty_partitions(&self, _: ProbeQuery, _: Duration) -> Vec<Partition> {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use coterie::base::types::Key;
 use coterie::client::{Client, Options, ReadOptions, ScanOptions, WriteOptions};
-use coterie::proto::ScanRequest;
+use coterie::proto::{KeyOrder, ScanRequest};
 use coterie::protocol::model::op::{Failure, Reason};
 use tonic::Code;
 
@@ -224,4 +224,56 @@ async fn a_page_token_never_names_a_key_outside_the_prefix() {
         request.page_token = page.page_token;
     }
     assert_eq!(keys, 24);
+}
+
+#[tokio::test]
+async fn a_scan_is_sorted_and_paged_while_no_partition_has_an_index() {
+    let node = filled();
+    let (_server, client) = node.serve_client().await;
+    let mut expected: Vec<String> =
+        (10..190).filter(|i| i % 4 != 0).map(|i| format!("b-{i:03}")).collect();
+    for key in expected.drain(20..120) {
+        client.delete(key).await.unwrap();
+    }
+    for (reverse, limit) in [(false, 0), (false, 7), (true, 0), (true, 30)] {
+        let (gte, lt) = (Some("b-010".into()), Some("b-190".into()));
+        let key_order = Some(KeyOrder { gte, lt, reverse, ..KeyOrder::default() });
+        let (mut options, mut found) = (ScanOptions { key_order, limit, ..<_>::default() }, vec![]);
+        loop {
+            let mut scan = client.scan(options.clone());
+            while let Some(page) = scan.next().await.unwrap() {
+                found.extend(page.entries.into_iter().map(|entry| entry.key));
+            }
+            options.page_token = scan.page_token().clone();
+            if options.page_token.is_empty() {
+                break;
+            }
+        }
+        if reverse {
+            found.reverse();
+        }
+        assert_eq!(found, expected, "{options:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_scan_in_key_order_refuses_what_contradicts_it() {
+    let node = filled();
+    let (_server, mut kv) = node.serve_kv().await;
+    let first = ScanRequest { prefix: "b-".into(), limit: 1, ..ScanRequest::default() };
+    let mut pages = kv.scan(first.clone()).await.unwrap().into_inner();
+    let page_token = pages.message().await.unwrap().unwrap().page_token;
+    assert_eq!(pages.message().await.unwrap(), None);
+    let next = ScanRequest { page_token, ..first };
+    let ordered = |order| ScanRequest { key_order: Some(order), ..next.clone() };
+    for (request, why) in [
+        (ordered(KeyOrder { reverse: true, ..<_>::default() }), "another prefix, range or order"),
+        (ordered(KeyOrder { lt: Some("b-1".into()), ..<_>::default() }), "another prefix, range"),
+        (ordered(KeyOrder { lt: Some(vec![7; 5000].into()), ..<_>::default() }), "4096 bytes"),
+        (ScanRequest { unsorted: true, ..next.clone() }, "excludes key_order and limit"),
+    ] {
+        let status = kv.scan(request).await.unwrap_err();
+        assert_eq!(status.code(), Code::InvalidArgument);
+        assert!(status.message().contains(why), "{}", status.message());
+    }
 }

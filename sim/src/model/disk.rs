@@ -437,15 +437,15 @@ impl Disk {
         self.note_served(space, page)
     }
 
-    /// The same for a range of records.
-    pub(crate) fn serve_range(&mut self, scan: &RangeScan) -> Page {
+    /// The same for a range.
+    pub(crate) fn serve_range(&mut self, space: Space, scan: &RangeScan) -> Page {
         #[cfg(test)]
         {
             self.ranges_served += 1;
         }
-        let entries = self.spaces[index(Space::Records)].range(scan.keys.clone());
+        let entries = self.spaces[index(space)].range(scan.keys.clone());
         let page = scan.page_of(entries.map(|(key, value)| (key.clone(), value.clone())));
-        self.note_served(Space::Records, page)
+        self.note_served(space, page)
     }
 
     fn note_served(&mut self, space: Space, page: Page) -> Page {

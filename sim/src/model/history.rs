@@ -11,7 +11,7 @@ use coterie::protocol::model::quorum::Consistency;
 use coterie::protocol::model::register::{
     Mark, RegisterKey, RegisterResult, RegisterState, Request, SnapshotId,
 };
-use coterie::protocol::model::scan::{Agreement, Direction, ScanFilter};
+use coterie::protocol::model::scan::{Agreement, Direction, RangeScan, ScanFilter};
 use coterie::protocol::step::MergedPage;
 
 use super::clock::Time;
@@ -65,6 +65,8 @@ pub(crate) struct ScanRecord {
     pub(crate) filter: ScanFilter,
     /// Whether it is a probe of all partitions of the worker that owns `partition`.
     pub(crate) is_probe: bool,
+    /// If set, it lists this range in the same partitions.
+    pub(crate) listing: Option<RangeScan>,
     /// If set, it is the next page of this query, which decides what is read.
     pub(crate) query: Option<QueryRecord>,
     /// If set, a workload awaits the page in this turn, and asks for the next one itself.

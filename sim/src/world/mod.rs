@@ -7,6 +7,7 @@ mod disks;
 mod dispatch;
 mod group_scans;
 mod lifecycle;
+mod listings;
 mod multi_reads;
 mod pipelines;
 mod process;

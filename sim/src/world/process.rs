@@ -332,8 +332,8 @@ impl World {
                 let page = self.nodes[at].disk.serve_page(space, &prefix, &after, bytes_max);
                 self.answer_scan(at, worker, token, page);
             }
-            WorkerEffect::ScanRange(token, scan) => {
-                let page = self.nodes[at].disk.serve_range(&scan);
+            WorkerEffect::ScanRange(token, space, scan) => {
+                let page = self.nodes[at].disk.serve_range(space, &scan);
                 self.answer_scan(at, worker, token, page);
             }
             WorkerEffect::Seek { token, mut prefixes } => {
@@ -358,6 +358,7 @@ impl World {
                 self.page_leaves(at, ticket, page, Agreement::Unanimous);
             }
             WorkerEffect::ProbeReply(ticket, empty) => self.probe_leaves(at, ticket, &empty),
+            WorkerEffect::ListReply(ticket, listing) => self.listing_leaves(at, ticket, &listing),
             WorkerEffect::Reachable(peer, up) => {
                 if let Some(process) = &mut self.nodes[at].process {
                     process.todo.push_back(Todo::Reachable(peer, up));

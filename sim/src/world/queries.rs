@@ -159,6 +159,7 @@ pub(super) fn page_request(node: usize, partition: Partition) -> ScanRecord {
         bytes_max: u32::MAX,
         filter: ScanFilter::default(),
         is_probe: false,
+        listing: None,
         query: None,
         turn: None,
         group: None,

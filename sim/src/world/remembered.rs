@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use coterie::base::types::{Key, Partition};
 use coterie::protocol::model::record::Sealed;
+use coterie::protocol::model::register::RegisterKey;
 use coterie::protocol::model::tree::Tree;
 use coterie::protocol::step::Space;
 use coterie::protocol::stored::meta::partition_of;
@@ -18,6 +19,7 @@ use coterie::protocol::stored::meta::partition_of;
 use super::state::World;
 use crate::model::describe;
 use crate::model::disk::Applied;
+use crate::model::disk::Disk;
 use crate::model::place::Place;
 use crate::observer::violation::Check;
 
@@ -93,7 +95,22 @@ impl World {
                 format!("the Merkle tree of {partition} on node-{at} does not match its data");
             self.observer.violate(Check::D4, self.time, what);
         }
+        let mut records = node.disk.partition(partition).filter(|_| worker.has_names(partition));
+        if let Some(key) = records.find_map(|(key, stored)| unlisted(&node.disk, key, stored)) {
+            let what = format!("{key:?} is missing from the name index of node-{at}");
+            self.observer.violate(Check::S, self.time, what);
+        }
     }
+}
+
+/// The key of a stored record, if it has a value and no entry in the name index.
+fn unlisted(disk: &Disk, stored_key: &Bytes, stored: &Bytes) -> Option<Key> {
+    let place = Place::of(Space::Records, stored_key)?;
+    let registers = place.partition.holds_registers();
+    let entry = [b"name/", &[u8::from(registers)][..], place.key.bytes()].concat();
+    let is_name = !registers || RegisterKey::from_stored(place.key.clone()).is_some();
+    let is_missing = is_name && disk.read(Space::Meta, &entry).is_none();
+    (is_missing && place.open(stored)?.has_value()).then_some(place.key)
 }
 
 /// The tree of what is stored, as far as it is whole.

@@ -15,6 +15,7 @@
 use bytes::Bytes;
 use coterie::base::item;
 use coterie::base::types::{Key, Partition};
+use coterie::protocol::model::names::NameQuery;
 use coterie::protocol::model::op::{Action, Failure, Put};
 use coterie::protocol::model::query::RangeQuery;
 use coterie::protocol::model::quorum::Consistency;
@@ -41,8 +42,8 @@ const TIMEOUT: Time = 1_000_000;
 const PAGE_BYTES: [u32; 3] = [1, 300, 1 << 20];
 
 impl World {
-    /// The client asks some node for the first page of a key's partition, probes for its prefix, or
-    /// begins a query.
+    /// The client asks some node for the first page of a key's partition, probes for its prefix, lists
+    /// that, or begins a query.
     pub(crate) fn scan_some(&mut self, key: &Key) {
         let consistency = match self.rng.random_range(0..4) {
             0 => Consistency::One,
@@ -60,6 +61,7 @@ impl World {
                 prefix,
                 omit_values_above: self.rng.random_ratio(1, 3).then_some(0),
             },
+            listing: None,
             query: None,
             turn: None,
             group: None,
@@ -73,11 +75,12 @@ impl World {
             let (query, filter) = (Some(self.draw_query(key)), ScanFilter::default());
             return self.ask_page(ScanRecord { query, filter, is_probe: false, ..scan });
         }
-        self.ask_page(scan);
+        let listing = (scan.is_probe && self.rng.random()).then(|| self.draw_listing(&scan));
+        self.ask_page(ScanRecord { listing, ..scan });
     }
 
     /// Sends a request to a random node.
-    fn ask_page(&mut self, scan: ScanRecord) {
+    pub(super) fn ask_page(&mut self, scan: ScanRecord) {
         let node = self.rng.random_range(0..self.config.nodes);
         self.send_page_request(ScanRecord { node, ..scan }, 0);
     }
@@ -95,6 +98,7 @@ impl World {
             bytes_max,
             filter,
             is_probe,
+            listing,
             query,
             turn,
             consistency,
@@ -110,7 +114,11 @@ impl World {
         self.trace.event(self.time, node, b'p', &partition.0.to_le_bytes());
         let deadline = self.nodes[node].clock.now(self.time).mono.after_micros(TIMEOUT);
         let ticket = Ticket(scan as u64);
-        let input = if is_probe {
+        let input = if let Some(scan) = listing {
+            let query = Box::new(NameQuery { registers: false, scan, consistency });
+            self.trace.say(self.time, Some(node), || format!("← scanner: {query:?}"));
+            WorkerInput::List { ticket, query, deadline }
+        } else if is_probe {
             let (partitions, prefix) = (0..self.config.partitions, filter.prefix);
             let query = ProbeQuery { partitions, prefix, consistency };
             self.trace.say(self.time, Some(node), || format!("← scanner: {query:?}"));
@@ -186,7 +194,7 @@ impl World {
     }
 
     /// The request that an answer belongs to, unless it has been answered or is another node's.
-    fn mark_answered(&mut self, node: usize, ticket: Ticket) -> Option<ScanRecord> {
+    pub(super) fn mark_answered(&mut self, node: usize, ticket: Ticket) -> Option<ScanRecord> {
         let scan = usize::try_from(ticket.0).ok();
         let asked = scan.and_then(|scan| self.history.scans.get_mut(scan));
         let Some(asked) = asked.filter(|asked| asked.node == node && !asked.answered) else {
@@ -242,7 +250,12 @@ impl World {
     }
 
     /// An acknowledged write that a page should know and does not.
-    fn missed(&self, scan: &ScanRecord, page: &MergedPage, op: &OpRecord) -> Option<String> {
+    pub(super) fn missed(
+        &self,
+        scan: &ScanRecord,
+        page: &MergedPage,
+        op: &OpRecord,
+    ) -> Option<String> {
         let receipt = op.receipt().filter(|_| op.key().bytes().starts_with(&scan.filter.prefix))?;
         let asked = |n| scan.consistency.of(n);
         let overlap = self.observer.is_among(&receipt.homes, op.key(), asked);

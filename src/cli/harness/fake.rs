@@ -238,6 +238,7 @@ impl Kv for Server {
                 page_token: if at + 1 == total { Bytes::new() } else { last },
                 partitions_done: u32::try_from(at + 1).unwrap(),
                 partitions_total: u32::try_from(total).unwrap(),
+                in_key_order: true,
             })
         });
         Ok(Response::new(tokio_stream::iter(pages.collect::<Vec<_>>())))

@@ -8,6 +8,7 @@ use clap::{Args, Subcommand};
 
 use crate::cli::args::{self, Target};
 use crate::cli::delete_prefix::PrefixArgs;
+use crate::cli::key_order::OrderArgs;
 use crate::cli::name;
 use crate::cli::namesakes::{Holder, Intent, Sought};
 use crate::cli::range::{Paging, SortRange};
@@ -257,17 +258,21 @@ Examples:
     Reopen(ReopenArgs),
     /// List the registers that start with a prefix, and their values
     #[command(after_help = "\
-Registers are ordered by partition, and bytewise within each partition. A scan is not a snapshot
-and is not linearizable: it can show a write with an unknown outcome that never takes effect.
+Registers without a hash tag come first, sorted byte by byte. Those with one, and the items of
+groups, follow partition by partition, as all registers do without a prefix. Each group and hash tag
+is shown as of one instant, or the scan fails. With --sorted, --limit also gives a page token. To
+sort groups and hash tags too, add --allow-torn, because that can show half of a transaction.
 
-It shows each register group as of one instant, or fails. Only its JSON names an item by group and
-sort key. To list one group, use `register query`.
+A scan is not linearizable: it can show a write with an unknown outcome that never takes effect.
+Only its JSON names an item by group and sort key. To list one group, use `register query`.
 
 Exit codes: 0 found, 3 no registers match, 8 the output may show half of a transaction.
 `coterie register --help` lists the others.
 
 Examples:
   coterie register scan order/
+  coterie register scan order/ --reverse --limit 10
+  coterie register scan inbox/ --groups
   coterie register scan -o json | jq -r .version")]
     Scan(ScanArgs),
     /// Filter a register's value through a command, atomically
@@ -450,6 +455,8 @@ pub(super) struct ScanArgs {
     pub(super) timeout: Duration,
     #[command(flatten)]
     pub(super) target: Target,
+    #[command(flatten)]
+    pub(super) order: OrderArgs,
 }
 
 #[derive(Args, Debug)]

@@ -12,9 +12,9 @@ use super::listing::Listed;
 use crate::cli::args::to_base64;
 use crate::cli::exit::{self, Coded, Exit};
 use crate::cli::namesakes::not_found;
-use crate::cli::range::{Bound, note_page_token, print_count};
+use crate::cli::range::{Bound, print_count};
 use crate::cli::register_name::item_key;
-use crate::cli::scan::ScanOutput;
+use crate::cli::scan::{ScanOutput, note_page_token};
 use crate::cli::term::{self, Output};
 use crate::cli::transfer::syntax::tsv;
 use crate::client::registers::{Item, Query};
@@ -55,7 +55,7 @@ pub(super) async fn query(args: &QueryArgs) -> anyhow::Result<ExitCode> {
     if is_empty {
         return Err(not_found("no items found", args.group.sought().notes(client).await));
     }
-    note_page_token(items.page_token(), args.output);
+    note_page_token(items.page_token(), "item", args.output);
     Ok(Exit::Ok.into())
 }
 

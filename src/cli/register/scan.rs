@@ -11,7 +11,7 @@ use crate::cli::exit::Exit;
 use crate::cli::key_space::KeySpace;
 use crate::cli::name::bytes_of;
 use crate::cli::namesakes::{not_found, note_on_prefix};
-use crate::cli::scan::ScanOutput;
+use crate::cli::scan::{ScanOutput, note_page_token, print_group};
 use crate::cli::term;
 use crate::cli::torn::Torn;
 use crate::cli::transfer::syntax::tsv;
@@ -21,10 +21,22 @@ use crate::client::registers::Entry;
 pub(super) async fn scan(args: ScanArgs) -> anyhow::Result<ExitCode> {
     let client = args.target.client(Options { timeout: args.timeout, ..Options::default() })?;
     let prefix = bytes_of(&args.prefix);
-    let scan = client.registers().scan(prefix.clone()).allow_torn();
-    let mut scan = if args.keys { scan.keys_only() } else { scan };
+    let limit = args.limit.unwrap_or(u64::MAX);
+    let mut scan = client.registers().scan(prefix.clone());
+    let key_order = args.order.key_order();
+    // Only a scan in partition order reports what is torn.
+    if args.allow_torn || key_order.is_none() {
+        scan = scan.allow_torn();
+    }
+    if let Some(order) = key_order.clone() {
+        scan = scan.in_key_order(order).limit(u32::try_from(limit).unwrap_or(0));
+        scan = scan.resume(args.order.page_token.clone().unwrap_or_default());
+    } else if args.order.unsorted {
+        scan = scan.unsorted();
+    }
+    let mut scan = if args.keys || args.order.groups { scan.keys_only() } else { scan };
     let mut out = BufWriter::with_capacity(1 << 16, term::Escaping::new(io::stdout().lock()));
-    let (mut shown, limit) = (0, args.limit.unwrap_or(u64::MAX));
+    let mut shown = 0;
     while shown < limit
         && let Some(page) = scan.next().await.context("the scan failed")?
         && (args.allow_torn || !scan.report.is_torn())
@@ -40,14 +52,24 @@ pub(super) async fn scan(args: ScanArgs) -> anyhow::Result<ExitCode> {
     if torn.exit() != Exit::Ok {
         return Ok(torn.exit().into());
     }
+    let noun = if args.order.groups { "register group" } else { "register" };
     if shown == 0 {
-        let note = note_on_prefix(KeySpace::REGISTERS, &prefix, &client, &args.target).await;
-        return Err(not_found("no registers found", note));
+        let note = match key_order {
+            Some(_) => None,
+            None => note_on_prefix(KeySpace::REGISTERS, &prefix, &client, &args.target).await,
+        };
+        return Err(not_found(&format!("no {noun}s found"), note));
     }
+    let page_token = key_order.map(|_| scan.page_token().clone()).filter(|it| !it.is_empty());
+    note_page_token(page_token, noun, args.output);
     Ok(Exit::Ok.into())
 }
 
 fn line(entry: &Entry, args: &ScanArgs) -> serde_json::Result<Vec<u8>> {
+    let mut line = Vec::new();
+    if let Some((group, _)) = args.order.groups.then(|| entry.item()).flatten() {
+        return print_group(&group, args.output, &mut line).map(|()| line);
+    }
     let listed = Listed {
         value: (!args.keys).then_some(&entry.value[..]),
         type_name: entry.type_name,
@@ -55,7 +77,6 @@ fn line(entry: &Entry, args: &ScanArgs) -> serde_json::Result<Vec<u8>> {
         expires_ms: entry.expires_ms,
         ttl: None,
     };
-    let mut line = Vec::new();
     match args.output {
         ScanOutput::Tsv => {
             let mut columns = vec![&entry.key[..]];

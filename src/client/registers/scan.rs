@@ -11,6 +11,7 @@ use crate::base::register_item;
 use crate::client::error::Error;
 use crate::client::link::Stub;
 use crate::client::partial::Partial;
+use crate::client::scan::{KeyOrder, check_order, spend};
 use crate::proto::{
     GROUP_REPORTS, RegisterEntry, RegisterScanRequest, RegisterScanResponse, RegisterType,
     SCAN_CONSISTENCY,
@@ -30,7 +31,6 @@ pub struct Scan {
     pub(crate) report: GroupReport,
     /// Whether the node of `stream` reports on groups.
     gets_reports: bool,
-    allows_torn: bool,
 }
 
 /// A register that a scan found.
@@ -51,7 +51,8 @@ pub struct Entry {
 }
 
 impl Registers {
-    /// Lists the registers of database 0 with a prefix, ordered by partition and then by key.
+    /// Lists the registers of database 0 with a prefix. Those without a hash tag come first, in key order. The others
+    /// come partition by partition, as all do with an empty prefix.
     ///
     /// A scan is not a snapshot, and is not linearizable. It can show a write whose outcome is
     /// unknown, and that never takes effect. It shows each group and each hash tag as of one instant, or
@@ -68,7 +69,6 @@ impl Registers {
             has_ended: false,
             report: GroupReport::default(),
             gets_reports: false,
-            allows_torn: false,
         }
     }
 }
@@ -90,11 +90,49 @@ impl Scan {
         self
     }
 
+    /// Returns all registers in key order, within the bounds of `order`. Each is then read by itself, so an item of a
+    /// group or a register with a hash tag fails the scan, unless it [may be torn](Self::allow_torn). Call it before
+    /// the first page.
+    #[must_use]
+    pub fn in_key_order(mut self, order: KeyOrder) -> Self {
+        self.request.key_order = Some(order);
+        self
+    }
+
+    /// Ends after this many registers, in [key order](Self::in_key_order). Call it before the first page.
+    #[must_use]
+    pub fn limit(mut self, limit: u32) -> Self {
+        self.request.limit = limit;
+        self.request.key_order.get_or_insert_default();
+        self
+    }
+
+    /// Returns the registers partition by partition, which is several times faster for very many. Call it before the
+    /// first page.
+    #[must_use]
+    pub fn unsorted(mut self) -> Self {
+        self.request.unsorted = true;
+        self
+    }
+
+    /// Continues a scan with the same prefix and order from its [`Scan::page_token`]. Call it before the first page.
+    #[must_use]
+    pub fn resume(mut self, page_token: Bytes) -> Self {
+        self.request.page_token = page_token;
+        self
+    }
+
+    /// The position after the last page. It is empty at the start, and once no register is left.
+    #[must_use]
+    pub fn page_token(&self) -> &Bytes {
+        &self.request.page_token
+    }
+
     /// Goes on if it cannot show a group or hash tag as of one instant, so the result may show half of a
     /// transaction. [`Scan::changed_groups`] names such groups.
     #[must_use]
     pub fn allow_torn(mut self) -> Self {
-        self.allows_torn = true;
+        self.request.allow_torn = true;
         self
     }
 
@@ -131,7 +169,7 @@ impl Scan {
             expires_ms: (expires_ms != 0).then_some(expires_ms),
         };
         let page = self.next_response().await?;
-        if self.report.is_torn() && !self.allows_torn {
+        if self.report.is_torn() && !self.request.allow_torn {
             let (reason, why) = if self.report.has_closed {
                 ("GROUP_RESTORING", "its restore has not finished")
             } else {
@@ -156,14 +194,16 @@ impl Scan {
             Some(page) => page,
             None => self.open_stream().await?,
         };
-        let reported = self.report.on_page(&mut page, self.gets_reports);
+        let reported = check_order(self.request.key_order.as_ref(), page.in_key_order)
+            .and_then(|()| self.report.on_page(&mut page, self.gets_reports));
         reported.map_err(|status| Error::from_status(status, "", false))?;
         if let Some(partial) = &self.partial {
             partial
                 .on_page(&mut page.page_token, page.partitions_total)
                 .map_err(|status| Error::from_status(status, "", false))?;
         }
-        self.has_ended = page.page_token.is_empty();
+        self.has_ended =
+            page.page_token.is_empty() || spend(&mut self.request.limit, page.entries.len());
         self.request.page_token = page.page_token.clone();
         Ok(Some(page))
     }

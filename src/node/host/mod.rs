@@ -51,6 +51,7 @@ use crate::peers::bus::Bus;
 use crate::peers::quiet::Quiet;
 use crate::ports::node::{Reply, Scanned};
 use crate::ports::redis;
+use crate::protocol::model::names::{Listing, NameQuery};
 use crate::protocol::model::op::{Failure, Op, Outcome, Reason};
 use crate::protocol::model::query::RangeQuery;
 use crate::protocol::model::register::{
@@ -59,7 +60,7 @@ use crate::protocol::model::register::{
 use crate::protocol::model::scan::{ProbeQuery, ScanQuery};
 use crate::protocol::ring::placement::View;
 use crate::protocol::ring::progress::Progresses;
-use crate::protocol::step::{Conditions, Reach, RepairReport, Stats};
+use crate::protocol::step::{Conditions, Reach, RepairReport, Stats, Ticket};
 use crate::protocol::wire::allowance::Allowance;
 use crate::protocol::wire::message::Packet;
 use crate::protocol::worker::{GcPause, RegisterStats, ReplicaLag, Worker, WorkerInput};
@@ -344,21 +345,47 @@ impl<C: HostedWorker> Host<C> {
 
     /// Gives every worker a prefix probe, and returns the partitions that they find empty.
     pub(super) async fn probe(&self, query: ProbeQuery, timeout_micros: u64) -> Vec<Partition> {
+        let input =
+            |ticket, deadline| WorkerInput::PrefixProbe { ticket, query: query.clone(), deadline };
+        self.ask_all(Waiter::Probe, input, timeout_micros).await.concat()
+    }
+
+    /// Has every worker list its partitions.
+    pub(super) async fn list(&self, query: NameQuery, timeout_micros: u64) -> Listing {
+        let input = |ticket, deadline| WorkerInput::List {
+            ticket,
+            query: Box::new(query.clone()),
+            deadline,
+        };
+        let mut all = Listing::default();
+        for listing in self.ask_all(Waiter::List, input, timeout_micros).await {
+            all.absorb(&listing, &query.scan);
+        }
+        all
+    }
+
+    /// The answers of the workers that give one.
+    async fn ask_all<T>(
+        &self,
+        waiter: fn(oneshot::Sender<T>) -> Waiter,
+        input: impl Fn(Ticket, Mono) -> WorkerInput,
+        timeout_micros: u64,
+    ) -> Vec<T> {
         let start = |index| {
             let (answer, answered) = oneshot::channel();
             self.0.turn(index, |turn| {
                 let deadline = turn.now.mono.after_micros(timeout_micros);
-                let ticket = turn.state.expect(Waiter::Probe(answer));
-                turn.input(WorkerInput::PrefixProbe { ticket, query: query.clone(), deadline });
+                let ticket = turn.state.expect(waiter(answer));
+                turn.input(input(ticket, deadline));
             });
             answered
         };
-        let answers: Vec<_> = (0..self.0.workers.len()).map(start).collect();
-        let mut empty = Vec::new();
-        for answered in answers {
-            empty.extend(answered.await.unwrap_or_default());
+        let asked: Vec<_> = (0..self.0.workers.len()).map(start).collect();
+        let mut answers = Vec::new();
+        for answered in asked {
+            answers.extend(answered.await);
         }
-        empty
+        answers
     }
 
     /// Hands over the data messages of one peer; others are left in `batch`.

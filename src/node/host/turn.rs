@@ -27,6 +27,7 @@ use crate::peers::Wake;
 use crate::peers::quiet::Quiet;
 use crate::ports::node::Reply;
 use crate::protocol::control::ControlInput;
+use crate::protocol::model::names::Listing;
 use crate::protocol::model::op::{Failure, Outcome, Reason};
 use crate::protocol::model::register::{Job, Refusal, RegisterError, RegisterResult, Reservation};
 use crate::protocol::model::scan::Agreement;
@@ -190,6 +191,8 @@ pub(super) struct HostedState<C> {
     /// Point reads that have not begun. The worker gets each answer before the next read, so that it holds only the
     /// records that it wants.
     reads: VecDeque<(Token, Space, Bytes)>,
+    /// The same for ranges of one key. As point reads, they can use the filters and often need no other thread.
+    key_pages: VecDeque<(Token, Space, Bytes)>,
     pub waiting: FxHashMap<Ticket, Waiter>,
     next_ticket: u64,
     /// The placement that the worker knows.
@@ -207,6 +210,7 @@ pub(super) enum Waiter {
     Scan(oneshot::Sender<Result<(MergedPage, Agreement), Failure>>),
     Range(oneshot::Sender<RangeAttempt>),
     Probe(oneshot::Sender<Vec<Partition>>),
+    List(oneshot::Sender<Box<Listing>>),
     Register(oneshot::Sender<RegisterResult>),
     Reserve(oneshot::Sender<Vec<Reservation>>),
     Late(oneshot::Sender<LateOutcome>),
@@ -218,6 +222,7 @@ impl<C> HostedState<C> {
             core,
             effects: Vec::new(),
             reads: VecDeque::new(),
+            key_pages: VecDeque::new(),
             waiting: FxHashMap::default(),
             next_ticket: 0,
             placement: PlacementTag::default(),
@@ -294,9 +299,15 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
         self.state.core.handle(self.now, input, &mut effects);
         loop {
             effects.drain(..).for_each(|effect| self.carry_out(effect));
-            let Some((token, space, key)) = self.state.reads.pop_front() else { break };
-            if let Some(found) = self.read(token, space, key) {
-                self.state.core.handle(self.now, WorkerInput::ReadDone(token, found), &mut effects);
+            let answer = if let Some((token, space, key)) = self.state.reads.pop_front() {
+                self.read(token, space, key).map(|found| WorkerInput::ReadDone(token, found))
+            } else if let Some((token, space, key)) = self.state.key_pages.pop_front() {
+                self.key_page(token, space, key).map(|page| WorkerInput::Scanned(token, Ok(page)))
+            } else {
+                break;
+            };
+            if let Some(answer) = answer {
+                self.state.core.handle(self.now, answer, &mut effects);
             }
         }
         self.state.spans.after();
@@ -350,9 +361,10 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
             WorkerEffect::Scan { token, space, prefix, after, bytes_max } => {
                 self.scan(token, space, move |store| store.scan(space, &prefix, &after, bytes_max));
             }
-            WorkerEffect::ScanRange(token, scan) => {
-                self.scan(token, Space::Records, move |it| it.scan_range(Space::Records, &scan));
-            }
+            WorkerEffect::ScanRange(token, space, scan) => match scan.only_key() {
+                Some(key) => self.state.key_pages.push_back((token, space, key.clone())),
+                None => self.scan(token, space, move |store| store.scan_range(space, &scan)),
+            },
             WorkerEffect::Seek { token, prefixes } => self.scan(token, Space::Records, move |it| {
                 it.occupied(Space::Records, &prefixes).map(Page::of_prefixes)
             }),
@@ -378,11 +390,8 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
                 }
                 self.reply_page(ticket, page.map(|page| (page, Agreement::Unanimous)));
             }
-            WorkerEffect::ProbeReply(ticket, empty) => {
-                if let Some(Waiter::Probe(answer)) = self.state.waiting.remove(&ticket) {
-                    let _ = answer.send(empty);
-                }
-            }
+            WorkerEffect::ProbeReply(ticket, empty) => self.reply_probe(ticket, empty),
+            WorkerEffect::ListReply(ticket, listing) => self.reply_listing(ticket, listing),
             WorkerEffect::Reachable(peer, reachable) => {
                 around.control.input(ControlInput::Answering(peer, reachable));
             }
@@ -394,6 +403,18 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
             }
             WorkerEffect::RegistersInUse => self.post_to_all(&WorkerInput::RegistersInUse),
             WorkerEffect::Event(event) => events::log(&event, |id| self.host.name(id)),
+        }
+    }
+
+    fn reply_probe(&mut self, ticket: Ticket, empty: Vec<Partition>) {
+        if let Some(Waiter::Probe(answer)) = self.state.waiting.remove(&ticket) {
+            let _ = answer.send(empty);
+        }
+    }
+
+    fn reply_listing(&mut self, ticket: Ticket, listing: Box<Listing>) {
+        if let Some(Waiter::List(answer)) = self.state.waiting.remove(&ticket) {
+            let _ = answer.send(listing);
         }
     }
 
@@ -471,6 +492,20 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
             }
         };
         Some(found.map_err(|error| self.host.read_failed(&error)))
+    }
+
+    /// `None` if another thread will answer.
+    fn key_page(&self, token: Token, space: Space, key: Bytes) -> Option<Page> {
+        let page = |key, stored: Option<Bytes>| Page {
+            entries: stored.map(|stored| (key, stored)).into_iter().collect(),
+            done: true,
+        };
+        if let Some(Ok(stored)) = self.host.around.store.try_get(space, &key) {
+            self.host.recorder.sizes.note(space, &key, stored.as_ref());
+            return Some(page(key, stored));
+        }
+        self.scan(token, space, move |store| store.get(space, &key).map(|it| page(key, it)));
+        None
     }
 
     /// A scan may take long: it is carried out elsewhere, and its answer comes as an input.

@@ -1,4 +1,4 @@
-//! Reads the pages of a scan, for gRPC and Redis clients alike.
+//! Reads a scan partition by partition, for gRPC and Redis clients alike.
 //!
 //! The next few partitions are requested ahead, and many more if the replicas are distant. A scan with
 //! a prefix skips the partitions that its [`Plan`] finds empty.
@@ -22,12 +22,14 @@ use crate::base::types::{Key, Partition};
 use crate::ports::admission::memory::{Charge, Need};
 use crate::ports::error;
 use crate::ports::node::DataPath;
+use crate::protocol::model::names::{Listing, NameQuery, PartitionSet};
 use crate::protocol::model::op::{Action, Failure, Reason};
 use crate::protocol::model::quorum::Consistency;
 use crate::protocol::model::record::Record;
 use crate::protocol::model::register::{Mark, RegisterKey, is_one_instant};
 use crate::protocol::model::scan::{
-    Agreement, ProbeQuery, ScanFilter, ScanQuery, bound_of, just_before,
+    Agreement, Direction, ProbeQuery, RangeScan, ScanFilter, ScanQuery, bound_of, just_before,
+    with_prefix,
 };
 use crate::protocol::step::MergedPage;
 use crate::protocol::window::Window;
@@ -43,6 +45,8 @@ const RESERVED_BYTES_MIN: u32 = 16 << 10;
 const RESERVED_BYTES_MAX: u32 = 4 << 20;
 /// The peak loses this part with each fetch, so that one huge record narrows a scan only briefly.
 const PEAK_DECAY: u32 = 32;
+/// With more names than this, a listing would cost more than probes.
+const LISTED_MAX: u32 = 8192;
 /// A keys-only scan gets smaller records whole: encoding them again would cost more than sending them.
 const SMALL_RECORD_BYTES: u32 = 512;
 
@@ -150,8 +154,13 @@ impl Selection {
         ScanQuery { partition, after, bytes_max: PAGE_BYTES, consistency, partial, filter }
     }
 
+    /// The partition of its key space.
+    pub(super) fn stored(&self, partition: Partition) -> Partition {
+        if self.registers { partition.registers() } else { partition }
+    }
+
     /// Registers with the same hash tag share a partition.
-    fn only_partition(&self) -> Option<Partition> {
+    pub(super) fn only_partition(&self) -> Option<Partition> {
         let name = self.prefix.get(1..).filter(|_| self.registers)?;
         RegisterKey::only_partition(name, self.partitions).map(Partition::ordinary)
     }
@@ -262,8 +271,14 @@ impl<B: DataPath> Pager<B> {
 
     async fn read_ahead(&mut self) {
         if let Some(window) = self.plan.due_probe().filter(|_| self.ahead.is_empty()) {
-            let empty = self.probe(window.clone(), self.selection.prefix.clone()).await;
-            self.plan.note_probe(window.end, empty);
+            let listed = if self.plan.has_probed() { None } else { Box::pin(self.list()).await };
+            match listed {
+                Some(empty) => self.plan.note_probe(self.selection.partitions, empty),
+                None => {
+                    let empty = self.probe(window.clone(), self.selection.prefix.clone()).await;
+                    self.plan.note_probe(window.end, empty);
+                }
+            }
         }
         for (place, fetch) in self.ahead.iter_mut().enumerate().take(AHEAD) {
             if !fetch.due.is_cancelled() {
@@ -357,10 +372,24 @@ impl<B: DataPath> Pager<B> {
         Ok(Page { partition: at.partition, entries, gap, facts })
     }
 
+    /// All partitions that have no key with the prefix, if one listing can tell.
+    async fn list(&self) -> Option<Vec<Partition>> {
+        let Selection { registers, consistency, timeout, partitions, .. } = self.selection;
+        let (keys, direction) = (with_prefix(&self.selection.prefix), Direction::Forward);
+        let scan = RangeScan { keys, direction, count_max: LISTED_MAX, bytes_max: PAGE_BYTES };
+        let query = NameQuery { registers, scan, consistency };
+        let Listing { page, covered } = self.backend.names(query, timeout / 4).await;
+        let occupied: PartitionSet = page.names.iter().map(|name| name.partition).collect();
+        let all = (0..partitions).map(Partition);
+        let is_complete = page.end.is_none() && all.clone().all(|it| covered.contains(it));
+        is_complete.then(|| all.filter(|&it| !occupied.contains(it)).collect())
+    }
+
     /// The partitions of a window that have no key with the prefix.
     async fn probe(&self, window: Range<u16>, prefix: Bytes) -> Vec<Partition> {
         let Selection { consistency, timeout, .. } = self.selection;
-        let [start, end] = [window.start, window.end].map(|it| self.stored(Partition(it)).0);
+        let [start, end] =
+            [window.start, window.end].map(|it| self.selection.stored(Partition(it)).0);
         let query = ProbeQuery { partitions: start..end, prefix, consistency };
         // Most of the time is left for reading the partitions that the probe could not decide.
         let empty = self.backend.empty_partitions(query, timeout / 4).await;
@@ -377,7 +406,7 @@ impl<B: DataPath> Pager<B> {
         let Selection { prefix, values, consistency, partial, timeout, .. } =
             self.selection.clone();
         let query = ScanQuery {
-            partition: self.stored(at.partition),
+            partition: self.selection.stored(at.partition),
             // For replicas that do not apply the filter.
             after: just_before(&prefix, 8).max(at.after.clone()),
             bytes_max: PAGE_BYTES,
@@ -394,10 +423,6 @@ impl<B: DataPath> Pager<B> {
         }
         let pages = read_pages(backend, query, reserved, due.clone(), timeout, before);
         Fetch { at, due, room: None, task: AbortOnDropHandle::new(tokio::spawn(pages)) }
-    }
-
-    fn stored(&self, partition: Partition) -> Partition {
-        if self.selection.registers { partition.registers() } else { partition }
     }
 }
 
@@ -521,7 +546,7 @@ pub(super) fn group_name(prefix: &Bytes) -> Bytes {
 
 /// Why there is no page. A walk begins only where the cluster is known: a worker that then speaks of none does not serve yet, or
 /// no longer.
-fn refused(backend: &impl DataPath, failure: &Failure) -> Status {
+pub(super) fn refused(backend: &impl DataPath, failure: &Failure) -> Status {
     if failure.reason != Reason::NotBootstrapped {
         return error::failed(failure, &Action::Get);
     }

@@ -1,8 +1,8 @@
 //! Which partitions a scan reads.
 //!
-//! A scan starts by reading every partition. Once a prefix turns out to be rare, the scan probes a
-//! window of partitions at a time, and skips those that have no key with the prefix. A prefix that
-//! every partition has is never probed.
+//! A scan starts by reading every partition. Once a prefix turns out to be rare, the scan skips those that have no key
+//! with it. One listing of names finds them, or else a probe of each window of partitions. A prefix that every partition
+//! has needs neither.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -84,6 +84,10 @@ impl Plan {
         let Range { start, end } = self.rest;
         let is_due = self.is_sparse() && (self.probed_until..end).contains(&start);
         is_due.then(|| start..end.min(start.saturating_add(WINDOW)))
+    }
+
+    pub(super) fn has_probed(&self) -> bool {
+        self.probed_until > 0
     }
 
     pub(super) fn note_probe(&mut self, until: u16, empty: Vec<Partition>) {

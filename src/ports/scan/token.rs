@@ -35,7 +35,7 @@ pub(crate) enum TokenError {
     #[error("the token is from another cluster ({0}); restart the scan")]
     ForeignCluster(ClusterId),
     #[error(
-        "the token is from a scan with another prefix; use the same prefix, or restart the scan"
+        "the token is from a scan with another prefix, range or order; use the same ones, or restart the scan"
     )]
     ForeignPrefix,
 }

@@ -15,9 +15,11 @@ use tonic::Status;
 use tonic::metadata::MetadataMap;
 
 use super::groups::Groups;
+use super::order::{KeyOrder, Stage};
 use super::pager::{Gap, Order, Page, Position, Selection};
 use super::show::{Scope, Show};
-use super::token::{self, PageToken};
+use super::sorted::{Sorted, has_tag};
+use super::token::{PageToken, TokenError};
 use crate::base::types::{ClusterId, Key, Partition, Wall};
 use crate::ports::admission::gate::{Gate, Place};
 use crate::ports::error;
@@ -28,7 +30,6 @@ use crate::ports::timer::Timer;
 use crate::ports::trace::Traced;
 use crate::proto;
 use crate::protocol::model::quorum::Consistency;
-use crate::protocol::model::record::Record;
 use crate::protocol::model::register::SnapshotId;
 
 /// A message is sent once it has this many bytes, or after this time so that progress can be shown.
@@ -44,7 +45,12 @@ pub(crate) struct Walk {
     selection: Selection,
     show: Show,
     cluster: ClusterId,
-    /// The position after the entries that were gathered.
+    order: KeyOrder,
+    stage: Stage,
+    /// How many more entries it may return, if it has a limit.
+    left: Option<u32>,
+    /// The position after the entries that were gathered. In key order, its partition counts the reads since
+    /// the last key instead, because clients give up on a scan whose token does not change.
     position: Position,
     /// The snapshot that the position lies in.
     snapshot: Option<SnapshotId>,
@@ -76,36 +82,51 @@ enum End {
 }
 
 impl Walk {
+    /// `has_index` says whether the cluster's nodes index names.
     pub(crate) fn new(
         message: proto::ScanRequest,
         scope: Scope,
         metadata: &MetadataMap,
-        cluster: ClusterId,
-        partitions: u16,
+        (cluster, partitions): (ClusterId, u16),
+        has_index: bool,
         settings: &Settings,
     ) -> Result<Self, Status> {
         let mut fields = Fields::default();
         let prefix = match scope {
-            Scope::Keys => fields.prefix(message.prefix),
+            Scope::Keys => fields.prefix(message.prefix.clone()),
             Scope::Registers { database: Some(database), .. } => {
                 let key = fields.register_key(database, &message.prefix);
                 key.map(|key| key.stored().bytes().clone())
             }
             Scope::Registers { database: None, .. } => Some(Bytes::new()),
         };
-        let prefix_hash = token::prefix_hash(prefix.as_deref().unwrap_or_default());
-        let consistency = fields.consistency(message.consistency);
-        let start = match message.page_token {
-            token if token.is_empty() => Some((Partition(0), Bytes::new(), None)),
-            token => match PageToken::decode(token, cluster, prefix_hash, partitions) {
-                Ok(token) => Some((token.partition, token.after, token.snapshot)),
-                Err(error) => fields.refuse("page_token", error.to_string()),
-            },
-        };
-        let (Some(prefix), Some(consistency), Some((at, after, snapshot))) =
-            (prefix, consistency, start)
+        let (Some(prefix), Some(consistency)) = (prefix, fields.consistency(message.consistency))
         else {
             return Err(fields.into_status());
+        };
+        let is_partial = metadata.get(proto::ALLOW_PARTIAL).is_some_and(|value| value == "true");
+        let selection = Selection {
+            registers: scope != Scope::Keys,
+            prefix,
+            values: !message.keys_only,
+            consistency,
+            partial: is_partial,
+            order: Order::Sorted,
+            timeout: settings.request_timeout,
+            partitions,
+            within: None,
+        };
+        let Some(order) = KeyOrder::of(&message, &selection, &mut fields) else {
+            return Err(fields.into_status());
+        };
+        let (stage, position, snapshot) = if message.page_token.is_empty() {
+            let stage = order.first_stage(&selection, message.unsorted, has_index);
+            (stage, Position::start_of(Partition(0)), None)
+        } else {
+            resume(&message.page_token, cluster, &order, &selection).map_err(|error| {
+                fields.refuse::<()>("page_token", error.to_string());
+                fields.into_status()
+            })?
         };
         let asked = metadata.contains_key("grpc-timeout");
         let whole = || Instant::now() + request::timeout(metadata, Duration::from_hours(24));
@@ -115,26 +136,16 @@ impl Walk {
         } = message;
         let show =
             Show { scope, cluster, keys_only, all_siblings, latest, skip_overruled, contexts };
-        let is_partial = metadata.get(proto::ALLOW_PARTIAL).is_some_and(|value| value == "true");
         let reports_groups = scope != Scope::Keys
             && consistency != Consistency::One
             && metadata.get(proto::GROUP_REPORTS).is_some_and(|value| value == "true");
-        let selection = Selection {
-            registers: scope != Scope::Keys,
-            prefix,
-            values: !keys_only,
-            consistency,
-            partial: is_partial,
-            order: Order::Sorted,
-            timeout: settings.request_timeout,
-            partitions,
-            within: None,
-        };
-        let position = Position { partition: at, after };
         Ok(Self {
             selection,
             show,
             cluster,
+            order,
+            stage,
+            left: Some(message.limit).filter(|limit| *limit > 0),
             sent: position.clone(),
             position,
             snapshot,
@@ -192,6 +203,66 @@ impl Walk {
 
     async fn walk<B: DataPath>(&mut self, backend: &B, sender: &Sender) -> Result<(), End> {
         let mut gathered = Gathered::new();
+        if self.is_in_key_order() {
+            self.walk_keys(backend, sender, &mut gathered).boxed().await?;
+        }
+        if self.is_in_key_order() {
+            Ok(())
+        } else {
+            self.walk_partitions(backend, sender, gathered).await
+        }
+    }
+
+    /// It leaves what it has gathered if [`Stage::Tags`] follows.
+    async fn walk_keys<B: DataPath>(
+        &mut self,
+        backend: &B,
+        sender: &Sender,
+        gathered: &mut Gathered,
+    ) -> Result<(), End> {
+        let request = (self.selection.clone(), self.order.clone(), self.show);
+        let mut keys =
+            Sorted::new(backend.clone(), request, Key::new(self.position.after.clone()).ok());
+        let ended = loop {
+            let entries = match keys.next(self.left.unwrap_or(u32::MAX)).await {
+                Ok(_) if self.is_late() => break Err(error::out_of_time("scan")),
+                Ok(entries) => entries,
+                Err(status) => break Err(status),
+            };
+            let taken = u32::try_from(entries.len()).unwrap_or(u32::MAX);
+            self.left = self.left.map(|left| left - taken);
+            gathered.extend(entries);
+            let after = keys.position().map_or_default(|key| key.bytes().clone());
+            let reads = keys.preparing().min(usize::from(self.selection.partitions) - 1);
+            let partition = Partition(u16::try_from(reads).unwrap_or_default());
+            if after != self.position.after || partition > self.position.partition {
+                self.position = Position { partition, after };
+            }
+            if keys.has_skipped_tags {
+                self.stage = Stage::KeysBeforeTags;
+            }
+            if keys.has_ended() && self.stage == Stage::KeysBeforeTags {
+                (self.stage, self.position) = (Stage::Tags, Position::start_of(Partition(0)));
+                return Ok(());
+            } else if keys.has_ended() {
+                self.position = Position::start_of(Partition(self.selection.partitions));
+                break Ok(());
+            } else if self.left == Some(0) {
+                break Ok(());
+            } else if self.is_due(gathered) {
+                self.send(gathered, <_>::default(), sender).await?;
+                count(backend);
+            }
+        };
+        self.finish(ended, gathered, <_>::default(), sender).await
+    }
+
+    async fn walk_partitions<B: DataPath>(
+        &mut self,
+        backend: &B,
+        sender: &Sender,
+        mut gathered: Gathered,
+    ) -> Result<(), End> {
         let (selection, position) = (self.selection.clone(), self.position.clone());
         let goes_on = self.reports_groups
             || matches!(self.show.scope, Scope::Registers { allows_torn: true, .. });
@@ -202,7 +273,7 @@ impl Walk {
                 Ok(Some(page)) => page,
                 ended => break ended.map(drop),
             };
-            if self.until.is_some_and(|until| Instant::now() >= until) {
+            if self.is_late() {
                 break Err(error::out_of_time("scan"));
             }
             let was_inside = self.snapshot.is_some();
@@ -215,9 +286,19 @@ impl Walk {
                 count(backend);
             }
         };
+        self.finish(ended, &mut gathered, pager.take_report(), sender).await
+    }
+
+    async fn finish(
+        &mut self,
+        ended: Result<(), Status>,
+        gathered: &mut Gathered,
+        report: proto::RegisterScanPage,
+        sender: &Sender,
+    ) -> Result<(), End> {
         // Before an error, a message that says nothing new would pass for progress.
-        if ended.is_ok() || self.sent != self.position {
-            self.send(&mut gathered, pager.take_report(), sender).await?;
+        if ended.is_ok() || self.sent != self.position || !gathered.entries.is_empty() {
+            self.send(gathered, report, sender).await?;
         }
         ended.map_err(End::Failed)
     }
@@ -233,7 +314,16 @@ impl Walk {
         }
         // The pager has already judged the expiry of registers.
         let now = if self.selection.registers { Wall(0) } else { backend.expiry_time() };
-        gathered.add(page.entries, self.show, now);
+        let wanted = page.entries.iter().filter(|it| self.stage != Stage::Tags || has_tag(&it.0));
+        gathered.extend(wanted.filter_map(|(key, record)| self.show.entry(key, record, now)));
+    }
+
+    fn is_in_key_order(&self) -> bool {
+        matches!(self.stage, Stage::Keys | Stage::KeysBeforeTags)
+    }
+
+    fn is_late(&self) -> bool {
+        self.until.is_some_and(|until| Instant::now() >= until)
     }
 
     fn has_ended(&self) -> bool {
@@ -256,7 +346,7 @@ impl Walk {
         let Position { partition, after } = self.position.clone();
         let token = PageToken {
             cluster: self.cluster,
-            prefix: token::prefix_hash(&self.selection.prefix),
+            prefix: self.order.fingerprint(self.stage, &self.selection),
             partition,
             // The caller may have no right to see a key outside the prefix.
             after: if after < self.selection.prefix { Bytes::new() } else { after },
@@ -273,8 +363,13 @@ impl Walk {
         let message = proto::ScanResponse {
             entries: std::mem::take(&mut gathered.entries),
             page_token,
-            partitions_done: u32::from(partition.0),
+            partitions_done: if self.is_in_key_order() && !self.has_ended() {
+                0
+            } else {
+                partition.0.into()
+            },
             partitions_total: u32::from(self.selection.partitions),
+            in_key_order: self.is_in_key_order(),
         };
         *gathered = Gathered::new();
         self.sent = self.position.clone();
@@ -288,6 +383,26 @@ impl Walk {
     }
 }
 
+/// The stage, the position and the snapshot of a page token.
+fn resume(
+    token: &Bytes,
+    cluster: ClusterId,
+    order: &KeyOrder,
+    selection: &Selection,
+) -> Result<(Stage, Position, Option<SnapshotId>), TokenError> {
+    for &stage in order.stages() {
+        let fingerprint = order.fingerprint(stage, selection);
+        match PageToken::decode(token.clone(), cluster, fingerprint, selection.partitions) {
+            Ok(PageToken { partition, after, snapshot, .. }) => {
+                return Ok((stage, Position { partition, after }, snapshot));
+            }
+            Err(TokenError::ForeignPrefix) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Err(TokenError::ForeignPrefix)
+}
+
 /// Counts the start of a message for `coterie top`, so that a long scan shows while it runs.
 fn count(backend: &impl DataPath) {
     backend.traffic().count_keyless(std::time::Instant::now());
@@ -298,12 +413,10 @@ impl Gathered {
         Self { entries: vec![], bytes: 0, since: Instant::now() }
     }
 
-    fn add(&mut self, entries: Vec<(Key, Record)>, show: Show, now: Wall) {
-        for (key, record) in entries {
-            if let Some(entry) = show.entry(&key, &record, now) {
-                self.bytes += entry.encoded_len();
-                self.entries.push(entry);
-            }
+    fn extend(&mut self, entries: impl IntoIterator<Item = proto::ScanEntry>) {
+        for entry in entries {
+            self.bytes += entry.encoded_len();
+            self.entries.push(entry);
         }
     }
 }

@@ -113,6 +113,12 @@ impl Record {
         self.seen.entries.is_empty()
     }
 
+    /// Whether some sibling is not a tombstone. Its value may have expired.
+    #[must_use]
+    pub fn has_value(&self) -> bool {
+        self.siblings().iter().any(|sibling| sibling.value().is_some())
+    }
+
     /// The siblings that a reader sees at `wall`, the last writer's last: tombstones, expired
     /// and replaced ones are hidden, and of several with one request id only the last is shown.
     #[must_use]

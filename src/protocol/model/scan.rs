@@ -127,11 +127,17 @@ impl RangeScan {
     }
 
     /// Drops those and `key` itself.
-    pub(crate) fn skip_through(&mut self, key: &Key) {
+    pub fn skip_through(&mut self, key: &Key) {
         match self.direction {
             Direction::Forward => self.keys.start = just_after(key.bytes()),
             Direction::Backward => self.keys.end = key.bytes().clone(),
         }
+    }
+
+    /// The key, if the range has room for only one.
+    pub(crate) fn only_key(&self) -> Option<&Bytes> {
+        let Range { start, end } = &self.keys;
+        (end.split_last() == Some((&0, start))).then_some(start)
     }
 
     /// What all keys of the range start with.
@@ -149,6 +155,15 @@ pub(crate) fn just_before(prefix: &[u8], margin: usize) -> Bytes {
         position.resize((position.len() + margin).min(KEY_BYTES_MAX), 0xff);
     }
     position.into()
+}
+
+/// All keys that start with `prefix`.
+pub(crate) fn with_prefix(prefix: &Bytes) -> Range<Bytes> {
+    let end = match prefix.iter().rposition(|byte| *byte != u8::MAX) {
+        Some(last) => [&prefix[..last], &[prefix[last] + 1]].concat(),
+        None => vec![u8::MAX; KEY_BYTES_MAX + 1],
+    };
+    prefix.clone()..end.into()
 }
 
 pub fn just_after(key: &[u8]) -> Bytes {

@@ -18,6 +18,7 @@ use bytes::Bytes;
 use super::continuation::OpId;
 use crate::base::types::{Key, Mono, NodeId, NodeName, Partition, RequestId, Stamp, TraceContext};
 use crate::protocol::broadcast::publish::Message;
+use crate::protocol::model::names::{Listing, NameQuery};
 use crate::protocol::model::op::{Failure, Op, Outcome, Receipt};
 use crate::protocol::model::query::RangeQuery;
 use crate::protocol::model::register::{
@@ -93,6 +94,8 @@ pub enum WorkerInput {
     RangePage { ticket: Ticket, query: Box<RangeQuery>, deadline: Mono },
     /// A scan asks which of this worker's partitions it can skip.
     PrefixProbe { ticket: Ticket, query: ProbeQuery, deadline: Mono },
+    /// A scan asks for the first names of a range, in this worker's partitions.
+    List { ticket: Ticket, query: Box<NameQuery>, deadline: Mono },
     /// A write from this node's engine of before its removal. It has no deadline, but is soon answered.
     Late(Ticket, Box<LateWrite>),
 
@@ -167,6 +170,8 @@ pub enum WorkerEffect {
     DivergentPage(Ticket, MergedPage),
     /// Answer a prefix probe with the partitions in which R replicas hold no record with the prefix.
     ProbeReply(Ticket, Vec<Partition>),
+    /// Answer [`WorkerInput::List`]. It covers the partitions for which R replicas have answered.
+    ListReply(Ticket, Box<Listing>),
 
     // Peers.
     /// Send a message about a partition.
@@ -179,8 +184,8 @@ pub enum WorkerEffect {
     Read { token: Token, space: Space, key: Bytes },
     /// Read about `bytes_max` of the entries under a prefix. An empty `after` starts at the first.
     Scan { token: Token, space: Space, prefix: Bytes, after: Bytes, bytes_max: usize },
-    /// Read a page of a range of [`Space::Records`]. It is answered like [`WorkerEffect::Scan`].
-    ScanRange(Token, Box<RangeScan>),
+    /// Read a page of a range. It is answered like [`WorkerEffect::Scan`].
+    ScanRange(Token, Space, Box<RangeScan>),
     /// Find which of these non-empty prefixes may have a record. They are the keys of the answer's page.
     Seek { token: Token, prefixes: Vec<Bytes> },
     /// Make changes durable atomically, together with the worker's clock.

@@ -11,6 +11,7 @@ mod gc;
 mod hints;
 mod hung_reads;
 mod large_reads;
+mod listings;
 mod lost;
 mod newcomers;
 mod partial_scans;
@@ -42,6 +43,7 @@ use crate::base::types::{
     RoundNumber, Stamp, Wall,
 };
 use crate::protocol::defect::SeededDefect;
+use crate::protocol::model::names::Listing;
 use crate::protocol::model::op::{Action, Failure, Op as ClientOp, Outcome, Put, Reason, Receipt};
 use crate::protocol::model::quorum::Consistency;
 use crate::protocol::model::record::{Content, Record, Sealed, Seen, Sibling, VersionVector};
@@ -113,6 +115,7 @@ struct Cluster {
     pages: Vec<Result<MergedPage, Failure>>,
     /// The empty partitions of each prefix probe.
     probes: Vec<Vec<Partition>>,
+    listings: Vec<Listing>,
     events: Vec<(usize, WorkerEvent)>,
     /// The nodes that have acknowledged an unchecked write.
     unchecked: Vec<usize>,
@@ -151,6 +154,7 @@ impl Cluster {
             replies: BTreeMap::new(),
             pages: vec![],
             probes: vec![],
+            listings: vec![],
             events: vec![],
             unchecked: vec![],
             zone_failures: vec![],
@@ -328,8 +332,8 @@ impl Cluster {
                 self.nodes[node].record_bytes_read += records.map(|it| it.1.len()).sum::<usize>();
                 return self.answer_scan(node, token, page);
             }
-            WorkerEffect::ScanRange(token, scan) => {
-                let page = ranges::read(&self.nodes[node].disk, &scan);
+            WorkerEffect::ScanRange(token, space, scan) => {
+                let page = ranges::read(&self.nodes[node].disk, space, &scan);
                 return self.answer_scan(node, token, page);
             }
             WorkerEffect::Seek { token, mut prefixes } => {
@@ -380,6 +384,7 @@ impl Cluster {
             WorkerEffect::ScanReply(_, page) => self.pages.push(page),
             WorkerEffect::DivergentPage(_, page) => self.pages.push(Ok(page)),
             WorkerEffect::ProbeReply(_, empty) => self.probes.push(empty),
+            WorkerEffect::ListReply(_, listing) => self.listings.push(*listing),
             WorkerEffect::Progress(progress) => self.progress[node] = progress,
             WorkerEffect::Reachable(peer, answers) => self.found.push((node, peer, answers)),
         }

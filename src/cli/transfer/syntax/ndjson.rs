@@ -116,6 +116,12 @@ impl Line {
         line
     }
 
+    /// Only the name of a group.
+    pub fn of_group(name: &[u8]) -> Self {
+        let (group, group_b64) = text_or_base64(name);
+        Self { group, group_b64, ..Self::default() }
+    }
+
     pub(in crate::cli::transfer) fn of_record(record: &Record) -> Self {
         let kind = record.register.map(|it| it.kind).filter(|kind| *kind != Kind::String);
         let text = (kind.is_none() && !record.is_deletion).then_some(&record.value[..]);

@@ -412,6 +412,8 @@ fn part(message: &PeerMessage) -> Part {
         | PeerMessage::Range(_)
         | PeerMessage::Probe(..)
         | PeerMessage::ProbeReply(..)
+        | PeerMessage::List(..)
+        | PeerMessage::ListReply(..)
         | PeerMessage::Sync(..)
         | PeerMessage::SyncReply(..)
         | PeerMessage::Deferred(_)

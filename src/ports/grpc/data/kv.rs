@@ -31,6 +31,7 @@ use crate::ports::trace::{Sampling, Traced};
 use crate::proto::kv_server::Kv;
 use crate::proto::{self, ALLOW_PARTIAL, UNCHECKED};
 use crate::protocol::model::op::{Action, Failure, Outcome, Reason};
+use crate::protocol::wire::feature::FeatureLevel;
 
 /// Walks over all keys that a node carries out at a time: each reads several partitions ahead.
 const SCANS_MAX: usize = 32;
@@ -264,9 +265,10 @@ impl<B: NodeApi> KvService<B> {
     ) -> Result<(Walk, Place<Arc<Gate>>), Status> {
         call.grant.scan(&message.prefix)?;
         let place = Gate::enter(self.scans.clone(), 1)?;
-        let (cluster, partitions) = self.cluster()?;
-        let settings = &self.settings;
-        let walk = Walk::new(message, scope, &call.metadata, cluster, partitions, settings)?;
+        let (cluster, settings) = (self.cluster()?, &self.settings);
+        let level = self.backend.view().map(|view| view.feature_level());
+        let has_index = level == Some(FeatureLevel::NEWEST);
+        let walk = Walk::new(message, scope, &call.metadata, cluster, has_index, settings)?;
         if !tab::try_grow(SCAN_BYTES, Need::Lasting) {
             return Err(error::no_memory(self.backend.pool()));
         }

@@ -265,13 +265,29 @@ impl<B: NodeApi> Registers for RegisterService<B> {
             Ok(scope) => scope,
             Err(status) => return call.end(Err(status)),
         };
-        let proto::RegisterScanRequest { prefix, page_token, keys_only, stored_values, .. } =
-            message;
+        let proto::RegisterScanRequest {
+            prefix,
+            page_token,
+            keys_only,
+            stored_values,
+            key_order,
+            limit,
+            unsorted,
+            ..
+        } = message;
         let level = call.metadata.get(proto::SCAN_CONSISTENCY);
         let consistency =
             level.map_or(0, |it| it.to_str().ok().and_then(|it| it.parse().ok()).unwrap_or(-1));
-        let message =
-            proto::ScanRequest { prefix, page_token, keys_only, consistency, ..Default::default() };
+        let message = proto::ScanRequest {
+            prefix,
+            page_token,
+            keys_only,
+            consistency,
+            key_order,
+            limit,
+            unsorted,
+            ..Default::default()
+        };
         let pages = self.keys.scan_pages(call, message, scope)?;
         let convert = move |page: Result<_, _>| page.map(|page| scan_response(page, stored_values));
         Ok(pages.map(|pages| Box::pin(pages.map(convert)) as Self::ScanStream))
@@ -340,7 +356,13 @@ pub(super) fn state(answer: Answer) -> RegisterState {
 }
 
 fn scan_response(page: proto::ScanResponse, stored_values: bool) -> proto::RegisterScanResponse {
-    let proto::ScanResponse { entries, page_token, partitions_done, partitions_total } = page;
+    let proto::ScanResponse {
+        entries,
+        page_token,
+        partitions_done,
+        partitions_total,
+        in_key_order,
+    } = page;
     let entry = |entry| {
         let mut entry = register_entry(entry);
         if !stored_values && entry.r#type != i32::from(Value::PLAIN) {
@@ -349,5 +371,11 @@ fn scan_response(page: proto::ScanResponse, stored_values: bool) -> proto::Regis
         entry
     };
     let entries = entries.into_iter().map(entry).collect();
-    proto::RegisterScanResponse { entries, page_token, partitions_done, partitions_total }
+    proto::RegisterScanResponse {
+        entries,
+        page_token,
+        partitions_done,
+        partitions_total,
+        in_key_order,
+    }
 }

@@ -161,3 +161,22 @@ fn forwarded_writes_of_feature_level_8_are_decoded_as_they_were_sent() {
         assert_eq!(Packet::decode(encoded(&sample)).unwrap(), sample);
     }
 }
+
+#[test]
+fn listings_are_decoded_as_they_were_sent() {
+    use crate::protocol::model::names::{Listing, Name, NamePage};
+    use crate::protocol::model::scan::{Direction, RangeScan};
+    use crate::protocol::wire::message::ListAnswer;
+
+    let (call, partition) = (first_messages::CALL, first_messages::PARTITION);
+    let keys = Bytes::from("a")..Bytes::from("b");
+    let scan = RangeScan { keys, direction: Direction::Backward, count_max: 7, bytes_max: 8 };
+    let key = first_messages::key();
+    let page = NamePage { end: Some(key.clone()), names: vec![Name { key, partition }] };
+    let listing = Listing { page, covered: [partition].into_iter().collect() };
+    let answers = [ListAnswer { listing, workers: 4 }, ListAnswer::default()];
+    let answers = answers.map(|it| PeerMessage::ListReply(call, it.into()));
+    for sample in packets([&[PeerMessage::List(call, scan.into())][..], &answers].concat()) {
+        assert_eq!(Packet::decode(encoded(&sample)).unwrap(), sample);
+    }
+}

@@ -26,6 +26,7 @@
 
 mod fields;
 mod heartbeat;
+mod list;
 mod operations;
 mod packet;
 mod peer;
@@ -44,6 +45,7 @@ use std::fmt;
 use bytes::Bytes;
 
 pub(crate) use self::heartbeat::{Gossip, Heartbeat, Pong, Report};
+pub use self::list::ListAnswer;
 pub use self::packet::{Body, Header, Packet};
 pub(crate) use self::peer::Offer;
 pub use self::peer::{OfferAnswer, PeerMessage};

@@ -6,15 +6,15 @@ use super::relay::GcBatch;
 use super::scan::RangeRequest;
 use super::sessions::{OpenSessions, Sessions};
 use super::{
-    CallId, ForwardAnswer, ForwardRequest, OpenSession, ProbeAnswer, ProbeRequest, ReadAnswer,
-    ReadRequest, RoundMessage, ScanAnswer, ScanRequest, SearchAnswer, SearchAsk, Session,
-    SyncAnswer, SyncAsk, WriteAnswer, WriteRequest,
+    CallId, ForwardAnswer, ForwardRequest, ListAnswer, OpenSession, ProbeAnswer, ProbeRequest,
+    ReadAnswer, ReadRequest, RoundMessage, ScanAnswer, ScanRequest, SearchAnswer, SearchAsk,
+    Session, SyncAnswer, SyncAsk, WriteAnswer, WriteRequest,
 };
 use crate::base::types::{RoundNumber, Wall};
 use crate::protocol::model::expiry::TimeRange;
 use crate::protocol::model::op::Failure;
 use crate::protocol::model::record::Sealed;
-use crate::protocol::model::scan::ScanFilter;
+use crate::protocol::model::scan::{RangeScan, ScanFilter};
 use crate::protocol::ring::zones::ZoneShortage;
 use crate::protocol::wire::allowance::{Allowance, Oversized};
 
@@ -63,6 +63,8 @@ pub enum PeerMessage {
     ScanReply(CallId, ScanAnswer),
     Probe(CallId, ProbeRequest),
     ProbeReply(CallId, ProbeAnswer),
+    List(CallId, Box<RangeScan>),
+    ListReply(CallId, Box<ListAnswer>),
 
     // Anti-entropy and tombstone GC.
     Sync(CallId, SyncAsk),

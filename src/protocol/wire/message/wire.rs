@@ -5,9 +5,12 @@ use super::fields::{
     tag_with_time, time_if,
 };
 use super::heartbeat::Heartbeat;
+use super::list::ListAnswer;
 use super::register::{FIRST_TAG, RegisterMessage};
 use super::relay::GcBatch;
-use super::scan::{ProbeAnswer, ProbeRequest, decode_filter, encode_filter};
+use super::scan::{
+    ProbeAnswer, ProbeRequest, decode_filter, decode_range, encode_filter, encode_range,
+};
 use super::sessions::{OpenSessions, Sessions};
 use super::{
     CallId, ForwardAnswer, ForwardRequest, Known, Offer, OfferAnswer, OpenSession, PartialRecord,
@@ -100,6 +103,8 @@ pub(super) fn encode_data(message: &PeerMessage, out: &mut impl Write) {
         PeerMessage::Range(request) => request.encode(out),
         PeerMessage::Probe(call, request) => encode_probe(*call, request, out),
         PeerMessage::ProbeReply(call, answer) => encode_probe_reply(*call, answer, out),
+        PeerMessage::List(call, scan) => encode_range(scan, begin_call(56, *call, out)),
+        PeerMessage::ListReply(call, answer) => answer.encode(begin_call(57, *call, out)),
         PeerMessage::Heartbeat(message) => message.encode(out),
         PeerMessage::Register(message) => message.encode(out),
     }
@@ -155,6 +160,8 @@ pub(super) fn decode_data(tag: u8, r: &mut Reader) -> Result<PeerMessage, Decode
         51 => PeerMessage::Search(CallId(r.u64()?), SearchAsk::decode(r)?),
         52 => PeerMessage::SearchReply(CallId(r.u64()?), SearchAnswer::decode(r)?),
         55 => PeerMessage::Deferred(CallId(r.u64()?)),
+        56 => PeerMessage::List(CallId(r.u64()?), Box::new(decode_range(r)?)),
+        57 => PeerMessage::ListReply(CallId(r.u64()?), Box::new(ListAnswer::decode(r)?)),
         FIRST_TAG.. => PeerMessage::Register(RegisterMessage::decode(tag, r)?),
         _ => return Err(DecodeError::Malformed("message")),
     })

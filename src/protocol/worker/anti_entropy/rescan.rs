@@ -1,5 +1,5 @@
-//! Reads whole partitions: to compute a Merkle tree that was not saved, to build the due index, and to
-//! scrub. Every rescan does the first two.
+//! Reads whole partitions: to compute a Merkle tree that was not saved, to build the due index and the name
+//! index, and to scrub. Every rescan does the first two.
 //!
 //! A partition is read in pages while it is being written. A page may show a key before or after
 //! an outstanding commit, but a tree counts only reported commits. Each key that is written between
@@ -14,12 +14,14 @@ use bytes::Bytes;
 
 use super::page::LocalPage;
 use super::rate_limit::duration;
-use super::saved_tree::Summary;
+use super::saved_tree::{Indexed, Summary};
 use crate::base::types::{Key, Mono, Partition, RecordHash, Wall};
+use crate::protocol::model::names::is_listed;
+use crate::protocol::model::record::Sealed;
 use crate::protocol::model::tree::Tree;
 use crate::protocol::step::{Page, ReadFailed};
 use crate::protocol::worker::continuation::{Reading, RecordId, Signal, Timer, TreeChange, Waiter};
-use crate::protocol::worker::services::{Context, Env, RETRY_MS, due_index};
+use crate::protocol::worker::services::{Context, Env, RETRY_MS, due_index, name_index};
 
 /// Bytes that are read at a time: a few milliseconds of disk time.
 const PAGE_BYTES: u32 = 256 << 10;
@@ -31,7 +33,7 @@ const INDEX_RETRY_MS: u64 = 10_000;
 pub enum RescanReason {
     /// Its tree is not known, or cannot be trusted.
     Unknown,
-    /// It has records from before the due index.
+    /// It has records from before an index.
     Index,
     Scrub,
 }
@@ -45,12 +47,19 @@ pub struct Rescans {
     active: Option<Scan>,
     /// Partitions whose last rescan failed.
     unreadable: BTreeSet<Partition>,
-    /// Whether a commit to the due index is pending, and whether the next page waits for it.
-    is_committing: bool,
-    is_held: bool,
+    commit: Option<IndexCommit>,
     is_index_armed: bool,
     /// The earliest entry that a full disk did not get since the index was last retried.
     skipped: Option<Wall>,
+}
+
+/// A pending commit to the indexes.
+#[derive(Debug, Default)]
+pub struct IndexCommit {
+    /// Whether the next page waits for it.
+    pub is_awaited: bool,
+    /// Whether it has the last names of a partition whose rescan has completed.
+    pub completes_names: bool,
 }
 
 /// A rescan that has reached the end of its partition.
@@ -72,8 +81,8 @@ struct Scan {
     cursor: Bytes,
     /// The reported hash of each key that was written since the page was requested.
     written: BTreeMap<Key, Option<RecordHash>>,
-    /// Whether the due index has got the entries of all keys up to `cursor`.
-    is_indexed: bool,
+    /// The indexes that have got the entries of all keys up to `cursor`.
+    indexed: Indexed,
 }
 
 impl Rescans {
@@ -123,14 +132,18 @@ impl Rescans {
         // From now on the partition can be queued again.
         self.queued.remove(&partition);
         let (tree, cursor, written) = (Tree::default(), Bytes::new(), BTreeMap::new());
-        self.active = Some(Scan { partition, reason, tree, cursor, written, is_indexed: true });
+        let indexed = Indexed::All;
+        self.active = Some(Scan { partition, reason, tree, cursor, written, indexed });
         true
     }
 
     /// Requests the next page. `has_commits` tells whether the partition has outstanding commits.
     pub fn read_page(&mut self, has_commits: bool, cx: &mut Context) {
-        self.is_held = self.is_committing;
-        let Some(scan) = self.active.as_mut().filter(|_| !self.is_held) else { return };
+        if let Some(commit) = &mut self.commit {
+            commit.is_awaited = true;
+            return;
+        }
+        let Some(scan) = &mut self.active else { return };
         scan.written.clear();
         if has_commits {
             for (key, before) in cx.store.pending_bases(scan.partition) {
@@ -162,7 +175,7 @@ impl Rescans {
         let bytes: usize = page.entries.iter().map(|(key, value)| key.len() + value.len()).sum();
         let page = LocalPage::verify(partition, page, cx);
         let scan = self.active.as_mut()?;
-        self.is_committing = scan.index(&page, &mut self.skipped, cx);
+        self.commit = scan.index(&page, &mut self.skipped, cx).then(IndexCommit::default);
         let rate = match scan.reason {
             // Catch-up waits for this tree.
             RescanReason::Unknown if partition.holds_registers() => {
@@ -181,24 +194,28 @@ impl Rescans {
             cx.env.arm(cx.env.now.mono.after_micros(pause), Timer::Rescan);
             return None;
         }
-        let Scan { partition, reason, tree, is_indexed, .. } = self.active.take()?;
+        let Scan { partition, reason, tree, mut indexed, .. } = self.active.take()?;
+        if let Some(commit) = self.commit.as_mut().filter(|_| indexed == Indexed::All) {
+            (indexed, commit.completes_names) = (Indexed::Due, true);
+        }
         self.unreadable.remove(&partition);
         let mut scrubbed = Wall(0);
         if reason == RescanReason::Scrub {
             scrubbed = cx.env.now.wall;
             cx.env.signal(Signal::Scrubbed(partition));
         }
-        Some(Completed { partition, summary: Summary { tree, scrubbed, is_indexed }, pause })
+        Some(Completed { partition, summary: Summary { tree, scrubbed, indexed }, pause })
     }
 
-    /// The commit to the due index has ended. Returns whether the next page has waited for that.
-    pub fn on_indexed(&mut self, partition: Partition, durable: bool) -> bool {
-        self.is_committing = false;
-        self.scan_of(partition).into_iter().for_each(|scan| scan.is_indexed &= durable);
-        std::mem::take(&mut self.is_held)
+    /// The commit to the indexes has ended.
+    pub fn on_indexed(&mut self, partition: Partition, durable: bool) -> IndexCommit {
+        if !durable && let Some(scan) = self.scan_of(partition) {
+            scan.indexed = Indexed::Nothing;
+        }
+        self.commit.take().unwrap_or_default()
     }
 
-    /// A partition is left without its entries of the due index.
+    /// A partition is left without its entries of an index.
     pub fn retry_index(&mut self, env: &mut Env) {
         if !std::mem::replace(&mut self.is_index_armed, true) {
             env.arm(env.now.mono.after_millis(INDEX_RETRY_MS), Timer::Index);
@@ -238,20 +255,26 @@ impl Rescans {
 }
 
 impl Scan {
-    /// Adds the records of a page to the due index. Returns whether that takes a commit.
+    /// Adds the records of a page to the indexes. Returns whether that takes a commit.
     fn index(&mut self, page: &LocalPage, skipped: &mut Option<Wall>, cx: &mut Context) -> bool {
-        let (mut changes, mut first) = (Vec::new(), Wall(u64::MAX));
+        let (mut changes, mut first) = (Vec::new(), None);
+        let wanted = Indexed::wanted(cx);
+        self.indexed = self.indexed.min(wanted);
         for (key, sealed) in &page.entries {
-            let Some(sealed) = sealed else { continue };
-            let times = due_index::due_times(&sealed.unverified(), &cx.env);
+            // A damaged record gets its entries when it is rebuilt.
+            let Some(record) = sealed.as_ref().map(Sealed::unverified) else { continue };
+            if wanted == Indexed::All && is_listed(self.partition, key, &record) {
+                changes.push(name_index::entry(self.partition, key));
+            }
+            let times = due_index::due_times(&record, &cx.env);
             let Some(&time) = times.iter().min() else { continue };
             // A full disk gets only the entries that lead to free space.
             if cx.store.is_full && time > cx.env.now.wall {
-                self.is_indexed = false;
+                self.indexed = Indexed::Nothing;
                 *skipped = Some(skipped.map_or(time, |it| it.min(time)));
                 continue;
             }
-            first = first.min(time);
+            first = Some(first.map_or(time, |it: Wall| it.min(time)));
             changes.extend(due_index::file(&RecordId::own(self.partition, key), &times));
         }
         let has_changes = !changes.is_empty();

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   format 1    1 ‖ scrub time (8) ‖ tree ‖ CRC32                                      only read
-//!   format 2    2 ‖ scrub time (8) ‖ tree ‖ position (16) ‖ is indexed (1) ‖ CRC32
+//!   format 2    2 ‖ scrub time (8) ‖ tree ‖ position (16) ‖ indexed (1) ‖ CRC32
 //! ```
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -12,7 +12,11 @@ use crate::protocol::model::tree::Tree;
 use crate::protocol::step::{Change, Space};
 use crate::protocol::stored::change_log::Position;
 use crate::protocol::stored::meta::partition_key;
-use crate::protocol::wire::codec::{Checked, DecodeError, Reader, Write, checked};
+use crate::protocol::wire::codec::{
+    Checked, DecodeError, Reader, checked, decode_listed, encode_listed,
+};
+use crate::protocol::wire::feature::FeatureLevel;
+use crate::protocol::worker::services::{Context, Env};
 
 /// Keys in [`Space::Meta`] are `prefix ‖ partition (2 bytes, big-endian)`.
 pub const TREE_PREFIX: &[u8] = b"tree/";
@@ -24,8 +28,32 @@ pub struct Summary {
     pub tree: Tree,
     /// When every record was last verified. Zero means never.
     pub scrubbed: Wall,
-    /// Whether the due index covers all records, including those that were stored before it existed.
-    pub is_indexed: bool,
+    pub indexed: Indexed,
+}
+
+/// Which indexes cover all records of a partition, including those that were stored before the index existed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Indexed {
+    #[default]
+    Nothing,
+    Due,
+    /// The due index and the name index.
+    All,
+}
+
+impl Indexed {
+    const STORED: [Self; 3] = [Self::Nothing, Self::Due, Self::All];
+
+    /// The most that can be claimed. The previous release does not maintain the name index, and the cluster can
+    /// return to it until the feature level rises.
+    pub fn possible(env: &Env) -> Self {
+        if env.has_level(FeatureLevel::NEWEST) { Self::All } else { Self::Due }
+    }
+
+    /// What a rescan should build now. The name index must not fill a disk.
+    pub fn wanted(cx: &Context) -> Self {
+        if cx.store.is_low || cx.store.is_full { Self::Due } else { Self::possible(&cx.env) }
+    }
 }
 
 impl Summary {
@@ -37,7 +65,7 @@ impl Summary {
         self.tree.encode(&mut out);
         out.put_u64_le(position.generation);
         out.put_u64_le(position.sequence);
-        out.bool(self.is_indexed);
+        encode_listed(&Indexed::STORED, self.indexed, &mut out);
         out.put_crc();
         Change { value: Some(out.freeze()), ..delete_saved(partition) }
     }
@@ -47,13 +75,16 @@ impl Summary {
         let mut r = Reader::new(checked(bytes)?);
         let format = r.u8()?;
         let (scrubbed, tree) = (Wall(r.u64()?), Tree::decode(&mut r)?);
-        let (position, is_indexed) = match format {
-            1 => (Position::default(), false),
-            2 => (Position { generation: r.u64()?, sequence: r.u64()? }, r.bool()?),
+        let (position, indexed) = match format {
+            1 => (Position::default(), Indexed::Nothing),
+            2 => (
+                Position { generation: r.u64()?, sequence: r.u64()? },
+                decode_listed(&Indexed::STORED, &mut r)?,
+            ),
             other => return Err(DecodeError::Version(other)),
         };
         r.end()?;
-        Ok((Self { tree, scrubbed, is_indexed }, position))
+        Ok((Self { tree, scrubbed, indexed }, position))
     }
 }
 

@@ -26,7 +26,7 @@ use super::checkpoint::{ChangeLog, Save};
 use super::recent::RecentKeys;
 use super::recovery::Recovery;
 use super::rescan::{Completed, RescanReason, Rescans};
-use super::saved_tree::{DIRTY_PREFIX, Summary, delete_saved, dirty_marker};
+use super::saved_tree::{DIRTY_PREFIX, Indexed, Summary, delete_saved, dirty_marker};
 use crate::base::collections::ColdSort as _;
 use crate::base::memory_part::MemoryPart;
 use crate::base::types::{Key, NodeId, Partition, RecordHash, Wall};
@@ -91,6 +91,18 @@ impl MerkleTrees {
 
     pub fn known(&self, partition: Partition) -> Option<&Tree> {
         self.entries.get(&partition).filter(|entry| entry.is_known).map(|it| &it.summary.tree)
+    }
+
+    /// Whether the name index has all keys of a partition.
+    pub fn has_names(&self, partition: Partition) -> bool {
+        self.entries.get(&partition).is_some_and(|entry| entry.summary.indexed == Indexed::All)
+    }
+
+    /// The partitions in the key space of `lane` for which that is so.
+    pub fn with_names(&self, lane: Partition) -> impl Iterator<Item = Partition> {
+        let partitions = self.partitions.iter().copied();
+        partitions
+            .filter(move |it| it.holds_registers() == lane.holds_registers() && self.has_names(*it))
     }
 
     pub fn recent(&self) -> &RecentKeys {
@@ -254,6 +266,7 @@ impl MerkleTrees {
     pub fn forget(&mut self, partition: Partition, env: &mut Env) {
         let entry = self.entry(partition);
         (entry.summary.tree, entry.is_known) = (Tree::default(), false);
+        entry.summary.indexed = entry.summary.indexed.min(Indexed::Due);
         self.distrust_saved(partition, env);
     }
 
@@ -316,7 +329,8 @@ impl MerkleTrees {
                 || cx.losses.is_lost(partition)
                 || cx.gc.is_late(partition);
             if !may_have_data {
-                self.install(partition, Summary { is_indexed: true, ..Summary::default() }, cx);
+                let indexed = Indexed::possible(&cx.env);
+                self.install(partition, Summary { indexed, ..Summary::default() }, cx);
             }
         }
         self.rescan_incomplete(cx);
@@ -418,14 +432,21 @@ impl MerkleTrees {
         }
     }
 
-    /// A rescan's entries of the due index are durable, or were refused.
+    /// A rescan's entries of the indexes are durable, or were refused.
     pub fn on_indexed(&mut self, partition: Partition, durable: bool, cx: &mut Context) {
-        if !durable && let Some(entry) = self.entries.get_mut(&partition) {
-            entry.summary.is_indexed = false;
-            self.log.note_unsaved(partition, &mut cx.env);
-            self.rescans.retry_index(&mut cx.env);
+        let commit = self.rescans.on_indexed(partition, durable);
+        let has_names = commit.completes_names && !self.rescans.is_due(partition);
+        if let Some(entry) = self.entries.get_mut(&partition) {
+            if !durable {
+                entry.summary.indexed = Indexed::Nothing;
+                self.log.note_unsaved(partition, &mut cx.env);
+                self.rescans.retry_index(&mut cx.env);
+            } else if has_names && entry.is_known {
+                entry.summary.indexed = Indexed::All;
+                self.log.note_unsaved(partition, &mut cx.env);
+            }
         }
-        if self.rescans.on_indexed(partition, durable) {
+        if commit.is_awaited {
             self.on_rescan_timer(cx);
         }
     }
@@ -436,18 +457,21 @@ impl MerkleTrees {
         }
     }
 
-    /// Reads the known partitions that the due index does not cover. The others are read anyway.
-    fn complete_index(&mut self, cx: &mut Context) {
+    /// Reads the known partitions that an index does not cover. The others are read anyway.
+    pub fn complete_index(&mut self, cx: &mut Context) {
+        let (possible, wanted) = (Indexed::possible(&cx.env), Indexed::wanted(cx));
         for &partition in &self.partitions {
             let is_empty = self.is_empty(partition);
             let entry = self.entries.get_mut(&partition);
-            match entry.filter(|it| it.is_known && !it.summary.is_indexed) {
+            match entry.filter(|it| it.is_known && it.summary.indexed < possible) {
                 Some(entry) if is_empty => {
-                    entry.summary.is_indexed = true;
+                    entry.summary.indexed = possible;
                     self.log.note_unsaved(partition, &mut cx.env);
                 }
-                Some(_) => self.rescans.request(partition, RescanReason::Index, cx),
-                None => {}
+                Some(entry) if entry.summary.indexed < wanted => {
+                    self.rescans.request(partition, RescanReason::Index, cx);
+                }
+                _ => {}
             }
         }
     }
@@ -507,8 +531,8 @@ impl MerkleTrees {
         if summary.scrubbed == Wall(0) {
             summary.scrubbed = entry.summary.scrubbed;
         }
-        summary.is_indexed |= entry.summary.is_indexed;
-        let lacks_index = !summary.is_indexed;
+        summary.indexed = summary.indexed.max(entry.summary.indexed);
+        let lacks_index = summary.indexed < Indexed::wanted(cx);
         (entry.summary, entry.is_known) = (summary, true);
         if lacks_index {
             self.rescans.retry_index(&mut cx.env);

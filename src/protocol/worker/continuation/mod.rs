@@ -39,6 +39,8 @@ pub enum Timer {
     PrefixProbe(OpId),
     /// The local part of a prefix probe is late.
     LocalProbe(OpId, usize),
+    /// The deadline of a listing.
+    List(OpId),
     Call(CallId),
     Replay(NodeName),
     Probe(NodeId),
@@ -94,6 +96,7 @@ pub enum Purpose {
     Forward { op: OpId },
     Scan { op: OpId },
     PrefixProbe { op: OpId, ask: usize },
+    List { op: OpId, lane: Partition },
     Rebuild(RebuildId),
     LossNotice(Partition, RebuildId),
     RecordLossNotice(Partition),
@@ -128,6 +131,7 @@ pub enum Reading {
         ask: usize,
     },
     ReplicaProbe(Box<ReplicaProbe>),
+    Names(Box<NameRead>),
     /// The range of a proposer's List.
     Listing(Box<Asked>),
     CountHints,
@@ -172,6 +176,7 @@ impl Reading {
                 | Self::ReplicaScan(_)
                 | Self::LocalProbe { .. }
                 | Self::ReplicaProbe(_)
+                | Self::Names(_)
                 | Self::Listing(_)
         )
     }
@@ -240,8 +245,8 @@ pub enum Waiter {
     Freed,
     /// The same sweep, about the due index.
     Refiled(Partition),
-    /// A rescan has added entries to the due index, from this time on.
-    Indexed(Partition, Wall),
+    /// A rescan has added entries to the indexes. The time is the first in the due index.
+    Indexed(Partition, Option<Wall>),
     Checkpoint,
     Cleanup(Partition),
     /// The delivery of a hint to all replicas, of which this node is one.

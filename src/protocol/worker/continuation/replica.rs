@@ -1,7 +1,8 @@
 //! Requests from peers that wait for the local store.
 
-use super::ids::{CacheVersion, RecordId};
+use super::ids::{CacheVersion, OpId, RecordId};
 use crate::base::types::{Partition, RoundNumber};
+use crate::protocol::model::names::PartitionSet;
 use crate::protocol::model::record::Record;
 use crate::protocol::model::record::digest::Digest;
 use crate::protocol::wire::allowance::Allowance;
@@ -58,4 +59,21 @@ pub struct ReplicaProbe {
     pub partition: Partition,
     /// The partitions that are being read.
     pub partitions: Vec<Partition>,
+}
+
+/// A listing that waits for the name index.
+#[derive(Debug)]
+pub struct NameRead {
+    pub sender: Sender,
+    pub asker: NameAsker,
+    /// The key space, and the lane of the asker's worker.
+    pub lane: Partition,
+    /// The partitions for which the index was complete when the read began.
+    pub covered: PartitionSet,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub enum NameAsker {
+    Local(OpId),
+    Peer(CallId),
 }

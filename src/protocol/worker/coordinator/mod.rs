@@ -5,6 +5,7 @@
 //!                        └─▶ Coordinator ─┬─ Get:  QuorumRead, then ReadRepair
 //!                                         ├─ Put:  QuorumRead or an offer if needed, then Replication
 //!                                         ├─ Scan: one page from each of R replicas
+//!                                         ├─ List: the first names of a range, from every node
 //!                                         └─ Probe: the partitions that a prefix scan can skip
 //! ```
 
@@ -13,6 +14,7 @@ mod candidates;
 mod findings;
 mod forwarding;
 mod get;
+mod listing;
 mod majority_check;
 mod offer;
 mod origin;

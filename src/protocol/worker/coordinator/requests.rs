@@ -7,6 +7,7 @@ use bytes::Bytes;
 use rustc_hash::FxHashMap;
 
 use super::get::GetRequest;
+use super::listing::Listings;
 use super::origin::Origin;
 use super::probe::Probes;
 use super::put::PutRequest;
@@ -49,6 +50,7 @@ pub struct Coordinator {
     declined: Vec<(Origin, ClientWrite)>,
     read_repair: ReadRepair,
     pub probes: Probes,
+    pub listings: Listings,
 }
 
 #[derive(Debug)]
@@ -69,6 +71,7 @@ impl Coordinator {
             declined: vec![],
             read_repair: ReadRepair::default(),
             probes: Probes::default(),
+            listings: Listings::default(),
         }
     }
 
@@ -514,7 +517,8 @@ impl Coordinator {
             Request::Put(put) => !put.is_applied(),
             Request::Scan(_) => true,
         });
-        reads.map(|request| request.route().view.reads().tag()).chain(self.probes.placements())
+        let others = self.probes.placements().chain(self.listings.placements());
+        reads.map(|request| request.route().view.reads().tag()).chain(others)
     }
 }
 

@@ -2,7 +2,6 @@
 
 use super::Worker;
 use crate::base::types::{NodeId, Partition};
-use crate::protocol::model::scan::ScanFilter;
 use crate::protocol::ring::zones::MinZones;
 use crate::protocol::step::Reach;
 use crate::protocol::wire::allowance::Allowance;
@@ -11,7 +10,6 @@ use crate::protocol::wire::message::{
 };
 use crate::protocol::worker::anti_entropy::Request;
 use crate::protocol::worker::continuation::{Purpose, Sender};
-use crate::protocol::worker::replica;
 use crate::protocol::worker::replica::Replica;
 use crate::protocol::worker::tombstone_gc::QuarantineOutcome;
 
@@ -78,16 +76,13 @@ impl Worker {
             PeerMessage::Offer(offer) => {
                 self.replica.on_offer(sender, partition, *offer, self.rebalance.acked(), cx);
             }
-            PeerMessage::Scan(scan) => {
-                replica::scan::on_scan(sender, partition, scan, ScanFilter::default(), cx);
-            }
-            PeerMessage::FilteredScan(scan, filter) => {
-                replica::scan::on_scan(sender, partition, scan, filter, cx);
-            }
-            PeerMessage::Range(request) => replica::scan::on_range(sender, partition, &request, cx),
-            PeerMessage::Probe(call, request) => {
-                replica::scan::on_probe(sender, partition, call, request, cx);
-            }
+            PeerMessage::Scan(_)
+            | PeerMessage::FilteredScan(..)
+            | PeerMessage::Range(_)
+            | PeerMessage::Probe(..)
+            | PeerMessage::ProbeReply(..)
+            | PeerMessage::List(..)
+            | PeerMessage::ListReply(..) => self.route_scan(sender, partition, message),
             PeerMessage::OpenSession(open) => self.on_open_session(from, partition, open),
             PeerMessage::Session(session) => self.on_session(from, partition, session),
             PeerMessage::Register(RegisterMessage::SessionClosed)
@@ -133,7 +128,6 @@ impl Worker {
             | PeerMessage::ForwardReply(..)
             | PeerMessage::ZoneFailure(..)
             | PeerMessage::ScanReply(..)
-            | PeerMessage::ProbeReply(..)
             | PeerMessage::SearchReply(..)
             | PeerMessage::Deferred(_)
             | PeerMessage::SyncReply(..) => self.route_reply(sender, message),
@@ -196,13 +190,6 @@ impl Worker {
                 }
                 _ => {}
             },
-            PeerMessage::ProbeReply(call, answer) => {
-                if let Some(Purpose::PrefixProbe { op, ask }) = answered(call) {
-                    // An unconfirmed replica may be an old copy, which lacks newer keys.
-                    let answer = if sender.confirmed { answer } else { ProbeAnswer::default() };
-                    coordinator.probes.on_answer(op, ask, &answer, cx);
-                }
-            }
             PeerMessage::SyncReply(call, answer) => {
                 if let Some(purpose) = answered(call) {
                     self.on_sync_reply(from, purpose, answer);
@@ -378,6 +365,7 @@ impl Worker {
             Purpose::PrefixProbe { op, ask } => {
                 coordinator.probes.on_answer(op, ask, &ProbeAnswer::default(), cx);
             }
+            Purpose::List { op, lane } => coordinator.listings.on_answer((op, lane), None, cx),
             Purpose::Rebuild(id) => self.rebuild.records.on_call_failed(id, cx),
             Purpose::LossNotice(partition, id) => {
                 let sync = &mut self.anti_entropy;

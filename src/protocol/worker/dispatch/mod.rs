@@ -4,6 +4,7 @@ mod clock_gate;
 mod messages;
 mod queries;
 mod records;
+mod scans;
 mod sessions;
 mod startup;
 mod views;
@@ -199,6 +200,7 @@ impl Worker {
             WorkerInput::PrefixProbe { ticket, query, deadline } => {
                 coordinator.probes.start(ticket, query, deadline, cx);
             }
+            WorkerInput::List { ticket, query, deadline } => self.list(ticket, &query, deadline),
             WorkerInput::Message(sender, partition, message) => {
                 self.on_message(sender, partition, message);
             }
@@ -221,7 +223,11 @@ impl Worker {
                 self.on_refused(id);
             }
             WorkerInput::DiskFull(is_full) => cx.store.is_full = is_full,
-            WorkerInput::DiskLow(is_low) => cx.store.is_low = is_low,
+            WorkerInput::DiskLow(is_low) => {
+                if std::mem::replace(&mut cx.store.is_low, is_low) && !is_low {
+                    self.trees.complete_index(cx);
+                }
+            }
             WorkerInput::ShrinkCache(bytes) => cx.store.cache.shrink_toward(bytes),
             WorkerInput::Late(ticket, write) => self.late.start(ticket, *write, cx),
             WorkerInput::Reachability(node, reach) => self.on_reachability(node, reach),
@@ -296,6 +302,7 @@ impl Worker {
                 self.coordinator.probes.on_local_read(op, ask, result, cx);
             }
             Reading::ReplicaProbe(probe) => replica::scan::on_probe_read(*probe, result, cx),
+            Reading::Names(read) => self.on_names_read(&read, result),
             Reading::Listing(asked) => self.registers.on_listed(&asked, result, cx),
             Reading::CountHints => self.on_hint_count_page(result),
             Reading::Replay(target) => self.hints.on_replay_page(&target, result, cx),
@@ -334,6 +341,7 @@ impl Worker {
             Timer::Request(op) => coordinator.on_timer(op, cx),
             Timer::PrefixProbe(op) => coordinator.probes.finish(op, &mut cx.env),
             Timer::LocalProbe(op, ask) => coordinator.probes.on_late(op, ask, cx),
+            Timer::List(op) => coordinator.listings.finish(op, &mut cx.env),
             Timer::StaleView(op, ask) => coordinator.on_replicate_late(op, ask, cx),
             Timer::RetryReplica(op, ask) => coordinator.retry_replica(op, ask, cx),
             Timer::Overdue(op, ask) => coordinator.on_replicate_overdue(op, ask, cx),

@@ -129,6 +129,11 @@ impl Worker {
         self.trees.known(partition)
     }
 
+    /// Whether the name index counts as complete for a partition.
+    pub fn has_names(&self, partition: Partition) -> bool {
+        self.trees.has_names(partition)
+    }
+
     /// Whether the saved Merkle trees have been loaded.
     pub fn has_loaded_trees(&self) -> bool {
         self.trees.is_loaded()

@@ -17,7 +17,7 @@ use crate::protocol::worker::continuation::{
 use crate::protocol::worker::interface::WorkerEvent;
 use crate::protocol::worker::replica::merge::{self, Staged};
 use crate::protocol::worker::replica::{offer, reply};
-use crate::protocol::worker::services::{Commit, Opened, due_index, mark_record_lost};
+use crate::protocol::worker::services::{Commit, Opened, due_index, mark_record_lost, name_index};
 use crate::protocol::worker::tombstone_gc::{self, QuarantineOutcome};
 
 impl Worker {
@@ -236,9 +236,11 @@ impl Worker {
             self.registers.on_record_changed(id, &record, cx);
         }
         let value = update.stored.clone();
-        let mut changes = Vec::with_capacity(2 + 2 * old_due.len());
+        let mut changes = Vec::with_capacity(3 + 2 * old_due.len());
         changes.push(Change { space: id.space(), key: id.store_key(), value });
-        due_index::on_write(id, &old_due, &new_due, cx.store.is_durable(id), &mut changes);
+        let is_durable = cx.store.is_durable(id);
+        due_index::on_write(id, &old_due, &new_due, is_durable, &mut changes);
+        changes.extend(name_index::on_write(id, (&update.old, &record), is_durable, &cx.env));
         let tree = id.hint_for.is_none().then(|| {
             cx.epochs.offers.on_stored(id.partition, &id.key, record.seen());
             self.gc.on_record_changed(id.partition, &record, &cx.env);
@@ -321,7 +323,7 @@ impl Worker {
                 self.gc.expired.on_task_ended((partition, None), durable, &mut cx.env);
             }
             (Waiter::Indexed(partition, first), _) => {
-                self.gc.on_indexed(partition, first, &mut cx.env);
+                first.into_iter().for_each(|it| self.gc.on_indexed(partition, it, &mut cx.env));
                 self.trees.on_indexed(partition, durable, cx);
             }
             (Waiter::Restamps, _) => self.undo_restamps(),

@@ -4,6 +4,7 @@
 //! this node stores for another replica.
 
 pub mod merge;
+pub mod names;
 pub mod offer;
 pub mod scan;
 

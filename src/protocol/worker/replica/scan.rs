@@ -92,7 +92,7 @@ pub fn on_probe_read(probe: ReplicaProbe, result: Result<Page, ReadFailed>, cx: 
 }
 
 /// Whether the local copy of a whole partition counts toward the sender's R.
-fn can_answer(sender: Sender, partition: Partition, cx: &Context) -> bool {
+pub(super) fn can_answer(sender: Sender, partition: Partition, cx: &Context) -> bool {
     !is_retired(sender.placement, &cx.env)
         && answers_reads(sender.from, partition, &cx.env)
         && !cx.is_any_rebuilding(partition)

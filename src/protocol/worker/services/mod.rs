@@ -12,6 +12,7 @@ mod hashing;
 mod key_reads;
 mod loss_rules;
 mod losses;
+pub mod name_index;
 mod offer_epochs;
 mod peers;
 mod prefetch;

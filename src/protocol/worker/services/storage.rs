@@ -25,6 +25,7 @@ use super::commit_watch::CommitWatch;
 use super::env::Env;
 use super::hashing::Seeded;
 use super::key_reads::KeyReads;
+use super::name_index;
 use super::prefetch::{Prefetch, Prefetched};
 use super::read_watch::ReadWatch;
 use super::record_cache::RecordCache;
@@ -111,6 +112,7 @@ pub enum Opened {
 
 /// A change of a loaded record that is about to be committed.
 pub struct Update {
+    pub old: Arc<Record>,
     /// The new encoding, or `None` to delete the record.
     pub stored: Option<Bytes>,
     pub hint: HintChange,
@@ -271,9 +273,24 @@ impl Storage {
         env: &mut Env,
     ) {
         let keys = position(partition, &scan.keys.start)..position(partition, &scan.keys.end);
+        self.read_range(Space::Records, RangeScan { keys, ..*scan }, reading, env);
+    }
+
+    /// Reads a page of a range of the name index.
+    pub fn scan_names(
+        &mut self,
+        registers: bool,
+        scan: &RangeScan,
+        reading: Reading,
+        env: &mut Env,
+    ) {
+        self.read_range(Space::Meta, name_index::range(registers, scan), reading, env);
+    }
+
+    fn read_range(&mut self, space: Space, scan: RangeScan, reading: Reading, env: &mut Env) {
         let bytes_max = scan.bytes_max.min(u32::try_from(PAGE_BYTES_MAX).unwrap_or(u32::MAX));
-        let scan = Box::new(RangeScan { keys, bytes_max, ..*scan });
-        self.issue(reading, |token| WorkerEffect::ScanRange(token, scan), env);
+        let scan = Box::new(RangeScan { bytes_max, ..scan });
+        self.issue(reading, |token| WorkerEffect::ScanRange(token, space, scan), env);
     }
 
     /// Reads the records of at least one key, as a page with an entry for each of the first keys. The
@@ -548,6 +565,7 @@ impl Storage {
             stored: sealed.map(|sealed| sealed.stored().clone()),
             hash_before: std::mem::replace(&mut loaded.hash, hash_after),
             hash_after,
+            old,
         })
     }
 
@@ -572,8 +590,10 @@ impl Storage {
 
 // Commits.
 impl Storage {
-    /// Commits changes atomically, bypassing the loaded records.
-    pub fn commit(&mut self, changes: Vec<Change>, waiter: Waiter, env: &mut Env) {
+    /// Commits changes atomically, bypassing the loaded records. They must not create a record.
+    pub fn commit(&mut self, mut changes: Vec<Change>, waiter: Waiter, env: &mut Env) {
+        let unlisted: Vec<Change> = changes.iter().filter_map(name_index::on_removal).collect();
+        changes.extend(unlisted);
         self.commit_record(
             Commit { waiters: SmallVec::from([waiter]), ..Commit::default() },
             changes,

@@ -6,8 +6,8 @@ use crate::protocol::model::query::RangeQuery;
 use crate::protocol::model::scan::{Direction, RangeScan};
 
 /// What a store would answer.
-pub(super) fn read(disk: &Disk, scan: &RangeScan) -> Page {
-    let all = super::page(disk, Space::Records, &scan.prefix(), Bytes::new(), usize::MAX);
+pub(super) fn read(disk: &Disk, space: Space, scan: &RangeScan) -> Page {
+    let all = super::page(disk, space, &scan.prefix(), Bytes::new(), usize::MAX);
     scan.page_of(all.entries.into_iter().filter(|it| scan.keys.contains(&it.0)))
 }
 
