@@ -25,6 +25,8 @@ from ._types import (
     QueryOptions,
     RangeOptions,
     Record,
+    ScanOptions,
+    ScanPage,
     Writes,
     Written,
 )
@@ -123,13 +125,33 @@ class AsyncClient(AsyncDriver, AsyncKeys):
         """The group of sorted items with this name. A group exists while it has items."""
         return AsyncGroup(self, name)
 
-    def scan(self, prefix: Data = b"", **options: Unpack[Options]) -> AsyncIterator[Entry]:
-        """Yields the entries with this prefix, unsorted. `timeout` applies to each page."""
-        return self._scan(prefix, options, keys_only=False)
+    def scan(
+        self, prefix: Data = b"", *, limit: int | None = None, **options: Unpack[ScanOptions]
+    ) -> AsyncIterator[Entry]:
+        """Yields the entries with this prefix in key order. `timeout` applies to each page."""
+        return self._pages(self._scan(prefix, limit, options).advance)
 
-    def keys(self, prefix: Data = b"", **options: Unpack[Options]) -> AsyncIterator[bytes]:
+    def keys(
+        self, prefix: Data = b"", *, limit: int | None = None, **options: Unpack[ScanOptions]
+    ) -> AsyncIterator[bytes]:
         """Yields the keys that `scan` would, without transferring their values."""
-        return (entry.key async for entry in self._scan(prefix, options, keys_only=True))
+        cursor = self._scan(prefix, limit, options, keys_only=True)
+        return (entry.key async for entry in self._pages(cursor.advance))
+
+    def groups(
+        self, prefix: Data = b"", *, limit: int | None = None, **options: Unpack[ScanOptions]
+    ) -> AsyncIterator[bytes]:
+        """Yields the names of the groups with this prefix, in order."""
+        cursor = self._scan(prefix, limit, options, keys_only=True, groups=True)
+        return (name async for entry in self._pages(cursor.advance) if (name := entry.group))
+
+    async def page(
+        self, prefix: Data = b"", *, limit: int, **options: Unpack[ScanOptions]
+    ) -> ScanPage[Entry]:
+        """Returns the first `limit` entries of `scan`, and a token for the next page."""
+        cursor = self._scan(prefix, limit, options)
+        entries = [it async for it in self._pages(cursor.advance)]
+        return ScanPage(entries, cursor.page_token)
 
     async def close(self) -> None:
         """Closes the connections, and ends the client's tasks and calls.
@@ -145,13 +167,6 @@ class AsyncClient(AsyncDriver, AsyncKeys):
 
     async def __aexit__(self, *exception: object) -> None:
         await self.close()
-
-    def _scan(self, prefix: Data, options: Options, *, keys_only: bool) -> AsyncIterator[Entry]:
-        return self._pages(
-            lambda stream, token: self._scan_page(
-                stream, prefix, token, options, keys_only=keys_only
-            )
-        )
 
 
 class AsyncGroup(GroupOperations, AsyncKeys):

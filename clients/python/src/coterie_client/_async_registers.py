@@ -25,6 +25,8 @@ from ._types import (
     RegisterPage,
     RegisterQueryOptions,
     RegisterRangeOptions,
+    RegisterScanOptions,
+    ScanPage,
     TransactionOutcome,
 )
 from .transaction import Step
@@ -161,17 +163,30 @@ class AsyncRegisters(AsyncRegisterCalls):
         self,
         prefix: Data = b"",
         *,
-        keys_only: bool = False,
-        snapshot: bool = True,
-        timeout: Duration | None = None,
+        limit: int | None = None,
+        **options: Unpack[RegisterScanOptions],
     ) -> AsyncIterator[RegisterEntry]:
-        """Yields the registers with this prefix, unsorted. A scan is not linearizable."""
-        page = self._operations.scan_page
-        return self._client._pages(
-            lambda stream, token: page(
-                stream, prefix, token, timeout, keys_only=keys_only, snapshot=snapshot
-            )
-        )
+        """Yields the registers with this prefix. A scan is not linearizable."""
+        return self._client._pages(self._operations.scan(prefix, limit, options).advance)
+
+    def groups(
+        self,
+        prefix: Data = b"",
+        *,
+        limit: int | None = None,
+        **options: Unpack[RegisterScanOptions],
+    ) -> AsyncIterator[bytes]:
+        """Yields the names of the register groups with this prefix, in the order of their keys."""
+        cursor = self._operations.scan(prefix, limit, options, groups=True)
+        return (name async for it in self._client._pages(cursor.advance) if (name := it.group))
+
+    async def page(
+        self, prefix: Data = b"", *, limit: int, **options: Unpack[RegisterScanOptions]
+    ) -> ScanPage[RegisterEntry]:
+        """Returns the first `limit` registers in key order, and a token for the next page."""
+        cursor = self._operations.scan(prefix, limit, options)
+        entries = [it async for it in self._client._pages(cursor.advance)]
+        return ScanPage(entries, cursor.page_token)
 
 
 class AsyncRegisterQuery(AsyncGenerator[RegisterItem, None]):

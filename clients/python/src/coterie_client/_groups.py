@@ -12,12 +12,11 @@ from ._errors import BatchError, CoterieError, OutcomeUnknownError
 from ._keys import KeyOperations
 from ._operations import Operations
 from ._retry import Call
+from ._scans import REQUEST_LIMIT_MAX
 from ._steps import Steps
 from ._types import CountOptions, Data, Delete, Item, Options, Page, QueryOptions, RangeOptions
 
 BOUNDS = ("prefix", "gte", "gt", "lte", "lt")
-# The limit in a request has 32 bits.
-REQUEST_LIMIT_MAX = 2**32 - 1
 # A range delete's pages shrink by this factor if nodes refuse them. `limits.in_flight` may be too
 # low for a full batch beside other requests.
 OVERLOAD_DIVISOR = 16

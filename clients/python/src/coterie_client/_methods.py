@@ -9,7 +9,7 @@ from google.protobuf.message import Message
 
 from . import _proto as proto
 from ._arguments import Settings, Write
-from ._failure import Failure
+from ._failure import UNORDERED, Failure
 from ._retry import Method
 from ._sibling import Sibling
 from ._steps import Send, Stream
@@ -130,7 +130,9 @@ def _pages(
     def advanced(response: proto.ScanResponse | proto.RegisterScanResponse) -> bool:
         return not response.page_token or response.page_token != start.page_token
 
-    def results(send: Send) -> list[Page[R]]:
+    def results(send: Send) -> list[Page[R] | Failure]:
+        if start.HasField("key_order") and not send.responses[-1].in_key_order:
+            return [UNORDERED]
         if not advanced(send.responses[-1]):
             return []
         entries = [entry(it) for response in send.responses for it in response.entries]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 import grpc
 
@@ -16,8 +16,9 @@ from ._credentials import Credentials
 from ._pool import ChannelOptions, ChannelT, Pool
 from ._retry import Call
 from ._routing import Router
+from ._scans import ScanCursor, take_order
 from ._steps import Slots, Steps, Stream
-from ._types import Data, Duration, Entry, Options
+from ._types import Data, Duration, Entry, Options, ScanOptions
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -82,20 +83,35 @@ class Operations(Generic[ChannelT, SlotsT, OwnerT]):
             self._pool, self._router, self._slots, settings.timeout, self._attempt_timeout
         )
 
-    def _scan_page(
-        self, stream: Stream, prefix: Data, token: bytes, options: Options, *, keys_only: bool
-    ) -> Steps[methods.Page[Entry]]:
-        if options.get("strict"):
+    def _scan(
+        self,
+        prefix: Data,
+        limit: int | None,
+        options: ScanOptions,
+        *,
+        keys_only: bool = False,
+        groups: bool = False,
+    ) -> ScanCursor[proto.ScanRequest, Entry]:
+        given: dict[str, Any] = dict(options)
+        order, rest = take_order(given, groups=groups), cast(Options, given)
+        if rest.get("strict"):
             raise ValueError("a scan cannot be strict")
-        settings, call = self._begin(options)
+        settings = self._defaults.override(rest)
+
+        def read(
+            request: proto.ScanRequest, stream: Stream
+        ) -> Steps[tuple[int, methods.Page[Entry]]]:
+            _, call = self._begin(rest)
+            found, token = yield from call.page(methods.scan(request, stream), request, stream)
+            begin = partial(self._begin, {**rest, "strict": False})
+            return len(found), ((yield from conflicts.entries(found, begin)), token)
+
         request = proto.ScanRequest(
             prefix=arguments.data("prefix", prefix),
             consistency=settings.consistency,
-            page_token=token,
             keys_only=keys_only,
             # A list of names has no place for a conflict, and includes a key in conflict.
             latest=keys_only or settings.latest,
+            **order,
         )
-        found, token = yield from call.page(methods.scan(request, stream), request, stream)
-        begin = partial(self._begin, {**options, "strict": False})
-        return (yield from conflicts.entries(found, begin)), token
+        return ScanCursor(request, limit, read)

@@ -243,7 +243,7 @@ class KeyError(_message.Message):
     def __init__(self, code: _Optional[int] = ..., reason: _Optional[str] = ..., message: _Optional[str] = ..., outcome_known: _Optional[bool] = ..., retry_safe: _Optional[bool] = ..., reached: _Optional[_Iterable[str]] = ..., missing: _Optional[_Iterable[str]] = ..., needed: _Optional[int] = ..., retry_after_ms: _Optional[int] = ..., conflict: _Optional[_Union[Conflict, _Mapping]] = ..., sloppy_would_help: _Optional[bool] = ...) -> None: ...
 
 class ScanRequest(_message.Message):
-    __slots__ = ("prefix", "consistency", "page_token", "all_siblings", "contexts", "keys_only", "latest", "skip_overruled")
+    __slots__ = ("prefix", "consistency", "page_token", "all_siblings", "contexts", "keys_only", "latest", "skip_overruled", "key_order", "limit", "unsorted")
     PREFIX_FIELD_NUMBER: _ClassVar[int]
     CONSISTENCY_FIELD_NUMBER: _ClassVar[int]
     PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
@@ -252,6 +252,9 @@ class ScanRequest(_message.Message):
     KEYS_ONLY_FIELD_NUMBER: _ClassVar[int]
     LATEST_FIELD_NUMBER: _ClassVar[int]
     SKIP_OVERRULED_FIELD_NUMBER: _ClassVar[int]
+    KEY_ORDER_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
+    UNSORTED_FIELD_NUMBER: _ClassVar[int]
     prefix: bytes
     consistency: Consistency
     page_token: bytes
@@ -260,19 +263,40 @@ class ScanRequest(_message.Message):
     keys_only: bool
     latest: bool
     skip_overruled: bool
-    def __init__(self, prefix: _Optional[bytes] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., page_token: _Optional[bytes] = ..., all_siblings: _Optional[bool] = ..., contexts: _Optional[bool] = ..., keys_only: _Optional[bool] = ..., latest: _Optional[bool] = ..., skip_overruled: _Optional[bool] = ...) -> None: ...
+    key_order: KeyOrder
+    limit: int
+    unsorted: bool
+    def __init__(self, prefix: _Optional[bytes] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., page_token: _Optional[bytes] = ..., all_siblings: _Optional[bool] = ..., contexts: _Optional[bool] = ..., keys_only: _Optional[bool] = ..., latest: _Optional[bool] = ..., skip_overruled: _Optional[bool] = ..., key_order: _Optional[_Union[KeyOrder, _Mapping]] = ..., limit: _Optional[int] = ..., unsorted: _Optional[bool] = ...) -> None: ...
+
+class KeyOrder(_message.Message):
+    __slots__ = ("gte", "gt", "lte", "lt", "reverse", "groups")
+    GTE_FIELD_NUMBER: _ClassVar[int]
+    GT_FIELD_NUMBER: _ClassVar[int]
+    LTE_FIELD_NUMBER: _ClassVar[int]
+    LT_FIELD_NUMBER: _ClassVar[int]
+    REVERSE_FIELD_NUMBER: _ClassVar[int]
+    GROUPS_FIELD_NUMBER: _ClassVar[int]
+    gte: bytes
+    gt: bytes
+    lte: bytes
+    lt: bytes
+    reverse: bool
+    groups: bool
+    def __init__(self, gte: _Optional[bytes] = ..., gt: _Optional[bytes] = ..., lte: _Optional[bytes] = ..., lt: _Optional[bytes] = ..., reverse: _Optional[bool] = ..., groups: _Optional[bool] = ...) -> None: ...
 
 class ScanResponse(_message.Message):
-    __slots__ = ("entries", "page_token", "partitions_done", "partitions_total")
+    __slots__ = ("entries", "page_token", "partitions_done", "partitions_total", "in_key_order")
     ENTRIES_FIELD_NUMBER: _ClassVar[int]
     PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     PARTITIONS_DONE_FIELD_NUMBER: _ClassVar[int]
     PARTITIONS_TOTAL_FIELD_NUMBER: _ClassVar[int]
+    IN_KEY_ORDER_FIELD_NUMBER: _ClassVar[int]
     entries: _containers.RepeatedCompositeFieldContainer[ScanEntry]
     page_token: bytes
     partitions_done: int
     partitions_total: int
-    def __init__(self, entries: _Optional[_Iterable[_Union[ScanEntry, _Mapping]]] = ..., page_token: _Optional[bytes] = ..., partitions_done: _Optional[int] = ..., partitions_total: _Optional[int] = ...) -> None: ...
+    in_key_order: bool
+    def __init__(self, entries: _Optional[_Iterable[_Union[ScanEntry, _Mapping]]] = ..., page_token: _Optional[bytes] = ..., partitions_done: _Optional[int] = ..., partitions_total: _Optional[int] = ..., in_key_order: _Optional[bool] = ...) -> None: ...
 
 class PartialScanPage(_message.Message):
     __slots__ = ("page_token", "incomplete", "missing")
@@ -445,7 +469,7 @@ class RegisterWatchRequest(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., version: _Optional[int] = ..., timeout_ms: _Optional[int] = ...) -> None: ...
 
 class RegisterScanRequest(_message.Message):
-    __slots__ = ("prefix", "page_token", "keys_only", "stored_values", "database", "all_databases", "allow_torn")
+    __slots__ = ("prefix", "page_token", "keys_only", "stored_values", "database", "all_databases", "allow_torn", "key_order", "limit", "unsorted")
     PREFIX_FIELD_NUMBER: _ClassVar[int]
     PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     KEYS_ONLY_FIELD_NUMBER: _ClassVar[int]
@@ -453,6 +477,9 @@ class RegisterScanRequest(_message.Message):
     DATABASE_FIELD_NUMBER: _ClassVar[int]
     ALL_DATABASES_FIELD_NUMBER: _ClassVar[int]
     ALLOW_TORN_FIELD_NUMBER: _ClassVar[int]
+    KEY_ORDER_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
+    UNSORTED_FIELD_NUMBER: _ClassVar[int]
     prefix: bytes
     page_token: bytes
     keys_only: bool
@@ -460,19 +487,24 @@ class RegisterScanRequest(_message.Message):
     database: int
     all_databases: bool
     allow_torn: bool
-    def __init__(self, prefix: _Optional[bytes] = ..., page_token: _Optional[bytes] = ..., keys_only: _Optional[bool] = ..., stored_values: _Optional[bool] = ..., database: _Optional[int] = ..., all_databases: _Optional[bool] = ..., allow_torn: _Optional[bool] = ...) -> None: ...
+    key_order: KeyOrder
+    limit: int
+    unsorted: bool
+    def __init__(self, prefix: _Optional[bytes] = ..., page_token: _Optional[bytes] = ..., keys_only: _Optional[bool] = ..., stored_values: _Optional[bool] = ..., database: _Optional[int] = ..., all_databases: _Optional[bool] = ..., allow_torn: _Optional[bool] = ..., key_order: _Optional[_Union[KeyOrder, _Mapping]] = ..., limit: _Optional[int] = ..., unsorted: _Optional[bool] = ...) -> None: ...
 
 class RegisterScanResponse(_message.Message):
-    __slots__ = ("entries", "page_token", "partitions_done", "partitions_total")
+    __slots__ = ("entries", "page_token", "partitions_done", "partitions_total", "in_key_order")
     ENTRIES_FIELD_NUMBER: _ClassVar[int]
     PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     PARTITIONS_DONE_FIELD_NUMBER: _ClassVar[int]
     PARTITIONS_TOTAL_FIELD_NUMBER: _ClassVar[int]
+    IN_KEY_ORDER_FIELD_NUMBER: _ClassVar[int]
     entries: _containers.RepeatedCompositeFieldContainer[RegisterEntry]
     page_token: bytes
     partitions_done: int
     partitions_total: int
-    def __init__(self, entries: _Optional[_Iterable[_Union[RegisterEntry, _Mapping]]] = ..., page_token: _Optional[bytes] = ..., partitions_done: _Optional[int] = ..., partitions_total: _Optional[int] = ...) -> None: ...
+    in_key_order: bool
+    def __init__(self, entries: _Optional[_Iterable[_Union[RegisterEntry, _Mapping]]] = ..., page_token: _Optional[bytes] = ..., partitions_done: _Optional[int] = ..., partitions_total: _Optional[int] = ..., in_key_order: _Optional[bool] = ...) -> None: ...
 
 class RegisterScanPage(_message.Message):
     __slots__ = ("page_token", "changed_groups", "split_partitions", "is_inside_snapshot", "has_closed")

@@ -11,11 +11,12 @@ from . import _arguments as arguments
 from . import _methods as methods
 from . import _proto as proto
 from ._errors import GroupChangedWarning, RefusedError
-from ._groups import BOUNDS, REQUEST_LIMIT_MAX
+from ._groups import BOUNDS
 from ._operations import Operations
 from ._register_names import check_group, item_name
 from ._registers import RegisterOperations, next_pause, register_of, time_left, ttl_ms
 from ._retry import Method, Resend, conflict_pauses
+from ._scans import REQUEST_LIMIT_MAX
 from ._steps import Steps
 from ._types import (
     DELETE,

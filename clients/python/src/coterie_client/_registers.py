@@ -16,6 +16,7 @@ from ._errors import RefusedError, UnavailableError
 from ._operations import Operations
 from ._register_names import KEY_BYTES_MAX
 from ._retry import Call, Method, Resend, conflict_pauses
+from ._scans import ScanCursor, take_order
 from ._steps import Pause, R, Steps, Stream
 from ._types import (
     DELETE,
@@ -28,6 +29,7 @@ from ._types import (
     Register,
     RegisterEntry,
     RegisterOptions,
+    RegisterScanOptions,
 )
 from ._wait import retry_until
 
@@ -168,24 +170,25 @@ class RegisterOperations:
                 return outcome.register
             yield next_pause(pauses, "the register")
 
-    def scan_page(
-        self,
-        stream: Stream,
-        prefix: Data,
-        token: bytes,
-        timeout: Duration | None,
-        *,
-        keys_only: bool,
-        snapshot: bool,
-    ) -> Steps[methods.Page[RegisterEntry]]:
+    def scan(
+        self, prefix: Data, limit: int | None, options: RegisterScanOptions, *, groups: bool = False
+    ) -> ScanCursor[proto.RegisterScanRequest, RegisterEntry]:
+        arguments.refuse_unknown(options, RegisterScanOptions.__optional_keys__)
+
+        def read(
+            request: proto.RegisterScanRequest, stream: Stream
+        ) -> Steps[tuple[int, methods.Page[RegisterEntry]]]:
+            call = self.call(self.timeout(options.get("timeout")))
+            page = yield from call.page(methods.scan_registers(request, stream), request, stream)
+            return len(page[0]), page
+
         request = proto.RegisterScanRequest(
             prefix=arguments.data("prefix", prefix),
-            page_token=token,
-            keys_only=keys_only,
-            allow_torn=not snapshot,
+            keys_only=groups or options.get("keys_only", False),
+            allow_torn=not options.get("snapshot", True),
+            **take_order(dict(options), groups=groups),
         )
-        call = self.call(self.timeout(timeout))
-        return call.page(methods.scan_registers(request, stream), request, stream)
+        return ScanCursor(request, limit, read)
 
     def _write(self, name: str, request: WriteRequest, options: RegisterOptions) -> Steps[Outcome]:
         call = self.call(self.timeout(options.get("timeout")))

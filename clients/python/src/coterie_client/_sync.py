@@ -25,6 +25,8 @@ from ._types import (
     QueryOptions,
     RangeOptions,
     Record,
+    ScanOptions,
+    ScanPage,
     Writes,
     Written,
 )
@@ -149,17 +151,41 @@ class Client(Driver, Keys):
         """The group of sorted items with this name. A group exists while it has items."""
         return Group(self, name)
 
-    def scan(self, prefix: Data = b"", **options: Unpack[Options]) -> Iterator[Entry]:
-        """Yields the entries with this prefix, unsorted. `timeout` applies to each page.
+    def scan(
+        self, prefix: Data = b"", *, limit: int | None = None, **options: Unpack[ScanOptions]
+    ) -> Iterator[Entry]:
+        """Yields the entries with this prefix in key order. `timeout` applies to each page.
 
-        It includes the items of every group whose name has the prefix: see `Entry.group`.
-        A key in conflict does not end the scan: see `Entry.conflict`.
+        Without a prefix, a limit or an option of `ScanOrder`, they are unsorted. It includes the
+        items of every group whose name has the prefix: see `Entry.group`. A key in conflict does
+        not end the scan: see `Entry.conflict`.
         """
-        return self._scan(prefix, options, keys_only=False)
+        return self._pages(self._scan(prefix, limit, options).advance)
 
-    def keys(self, prefix: Data = b"", **options: Unpack[Options]) -> Iterator[bytes]:
+    def keys(
+        self, prefix: Data = b"", *, limit: int | None = None, **options: Unpack[ScanOptions]
+    ) -> Iterator[bytes]:
         """Yields the keys that `scan` would, without transferring their values."""
-        return (entry.key for entry in self._scan(prefix, options, keys_only=True))
+        cursor = self._scan(prefix, limit, options, keys_only=True)
+        return (entry.key for entry in self._pages(cursor.advance))
+
+    def groups(
+        self, prefix: Data = b"", *, limit: int | None = None, **options: Unpack[ScanOptions]
+    ) -> Iterator[bytes]:
+        """Yields the names of the groups with this prefix, in order."""
+        cursor = self._scan(prefix, limit, options, keys_only=True, groups=True)
+        return (name for entry in self._pages(cursor.advance) if (name := entry.group))
+
+    def page(
+        self, prefix: Data = b"", *, limit: int, **options: Unpack[ScanOptions]
+    ) -> ScanPage[Entry]:
+        """Returns the first `limit` entries of `scan`, and a token for the next page.
+
+        The token works on any client, for the same prefix, bounds and direction.
+        """
+        cursor = self._scan(prefix, limit, options)
+        entries = list(self._pages(cursor.advance))
+        return ScanPage(entries, cursor.page_token)
 
     def close(self) -> None:
         """Closes the connections, and ends the client's threads and calls.
@@ -175,13 +201,6 @@ class Client(Driver, Keys):
 
     def __exit__(self, *exception: object) -> None:
         self.close()
-
-    def _scan(self, prefix: Data, options: Options, *, keys_only: bool) -> Iterator[Entry]:
-        return self._pages(
-            lambda stream, token: self._scan_page(
-                stream, prefix, token, options, keys_only=keys_only
-            )
-        )
 
 
 class Group(GroupOperations, Keys):

@@ -25,6 +25,8 @@ from ._types import (
     RegisterPage,
     RegisterQueryOptions,
     RegisterRangeOptions,
+    RegisterScanOptions,
+    ScanPage,
     TransactionOutcome,
 )
 from .transaction import Step
@@ -174,21 +176,37 @@ class Registers(RegisterCalls):
         self,
         prefix: Data = b"",
         *,
-        keys_only: bool = False,
-        snapshot: bool = True,
-        timeout: Duration | None = None,
+        limit: int | None = None,
+        **options: Unpack[RegisterScanOptions],
     ) -> Iterator[RegisterEntry]:
-        """Yields the registers with this prefix, unsorted. A scan is not linearizable.
+        """Yields the registers with this prefix. A scan is not linearizable.
 
-        It shows each group and hash tag at one instant, or raises RefusedError. With
-        `snapshot=False`, it goes on instead.
+        Those without a hash tag come first, in key order. The others are unsorted, as all are
+        without a prefix. It shows each group and hash tag at one instant, or raises RefusedError.
+        With `snapshot=False`, it goes on instead. A limit or an option of `ScanOrder` sorts all
+        registers. That can show half of a transaction, so groups and hash tags then raise
+        InvalidRequestError unless `snapshot=False`.
         """
-        page = self._operations.scan_page
-        return self._client._pages(
-            lambda stream, token: page(
-                stream, prefix, token, timeout, keys_only=keys_only, snapshot=snapshot
-            )
-        )
+        return self._client._pages(self._operations.scan(prefix, limit, options).advance)
+
+    def groups(
+        self,
+        prefix: Data = b"",
+        *,
+        limit: int | None = None,
+        **options: Unpack[RegisterScanOptions],
+    ) -> Iterator[bytes]:
+        """Yields the names of the register groups with this prefix, in the order of their keys."""
+        cursor = self._operations.scan(prefix, limit, options, groups=True)
+        return (name for it in self._client._pages(cursor.advance) if (name := it.group))
+
+    def page(
+        self, prefix: Data = b"", *, limit: int, **options: Unpack[RegisterScanOptions]
+    ) -> ScanPage[RegisterEntry]:
+        """Returns the first `limit` registers in key order, and a token for the next page."""
+        cursor = self._operations.scan(prefix, limit, options)
+        entries = list(self._client._pages(cursor.advance))
+        return ScanPage(entries, cursor.page_token)
 
 
 class RegisterQuery(Generator[RegisterItem, None, None]):

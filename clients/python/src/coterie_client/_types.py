@@ -5,7 +5,7 @@ import enum
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass, field
 from datetime import datetime, timedelta
-from typing import Any, Final, Literal, TypeAlias, TypedDict
+from typing import Any, Final, Generic, Literal, TypeAlias, TypedDict, TypeVar
 
 from ._errors import ConflictError
 from ._item_names import split_item_key
@@ -136,6 +136,43 @@ class Entry:
     def sort(self) -> bytes | None:
         """Its sort key, or None if it is not an item of a group."""
         return item[1] if (item := split_item_key(self.key)) else None
+
+
+class ScanOrder(TypedDict, total=False):
+    """The keys of a scan, and their order. Any of these, or a limit, sorts a scan."""
+
+    gte: Data | None
+    gt: Data | None
+    lte: Data | None
+    lt: Data | None
+    reverse: bool
+    page_token: bytes | None
+    sorted: bool
+    """False lists partition by partition, which is several times faster for very many keys."""
+
+
+class ScanOptions(Options, ScanOrder, total=False):
+    """Keyword arguments of a scan. See `Client.scan`."""
+
+
+class RegisterScanOptions(ScanOrder, total=False):
+    """Keyword arguments of a scan of registers. See `Registers.scan`."""
+
+    keys_only: bool
+    snapshot: bool
+    timeout: Duration
+
+
+EntryT = TypeVar("EntryT")
+
+
+@dataclass(frozen=True)
+class ScanPage(Generic[EntryT]):
+    """Some entries of a scan in key order."""
+
+    entries: list[EntryT]
+    page_token: bytes | None
+    """Continues after these entries. It is None only if no entry follows."""
 
 
 class RangeOptions(Options, total=False):
