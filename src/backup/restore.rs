@@ -20,7 +20,7 @@ use tokio::task::JoinSet;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 
 use super::entry::{BackupEntry, KeySpace, Value};
-use super::online::{RETRY_PAUSE, is_transient, unfinished};
+use super::online::unfinished;
 use super::reader::Backup;
 use super::restore_groups::{Batch, restore_unit};
 use super::restore_target::{EXPIRY_DELAY_MAX, Restore, Restored, is_oversized};
@@ -28,16 +28,13 @@ use super::units::{self, Work};
 use super::{restore_missing, restore_registers};
 use crate::base::text::{count, grouped};
 use crate::base::types::ClusterId;
-use crate::client::{BatchOptions, Error, ReadOptions, SetEntry};
+use crate::client::{BatchOptions, Error, SetEntry};
 use crate::protocol::model::context::Context;
 use crate::protocol::model::record::Seen;
-use crate::protocol::window::Window;
 
-/// Batches in flight, as in an import, and the most that distant replicas add.
-const BATCHES_IN_FLIGHT: usize = 8;
-const EXTRA_BATCHES_MAX: usize = 56;
-/// The round trips that count as distance, in microseconds.
-const DISTANT: std::ops::Range<u64> = 10_000..1_000_000;
+/// The batches that are under way. Between these bounds, there are enough to fill the client's window.
+const BATCHES_MIN: usize = 2;
+const BATCHES_MAX: usize = 64;
 
 /// The entries that come closest to each of a cluster's limits.
 #[derive(Debug, Default)]
@@ -99,8 +96,6 @@ impl Restore {
             check(total)?;
             anyhow::Ok(progress(total.processed, &planned)?)
         };
-        let (distance, mut window) =
-            (this.distance(extremes).await.unwrap_or(0), Window::default());
         let (mut done, selection) = (Vec::new(), this.selection.clone());
         for (_, entry) in extremes.largest.iter().flatten() {
             // A tagged key must be written together with the others of its tag.
@@ -111,34 +106,22 @@ impl Restore {
         }
         let is_left = move |entry: &BackupEntry| selection.contains(entry) && !done.contains(entry);
         let (mut batches, mut tasks) = (units::read(backup, is_left), JoinSet::new());
+        let (mut keys, mut bytes) = (0, 0);
         loop {
-            while tasks.len() < BATCHES_IN_FLIGHT + window.extra()
+            while (tasks.len() < BATCHES_MIN
+                || (tasks.len() < BATCHES_MAX && this.client.window_holds(keys, bytes)))
                 && let Some(batch) = batches.recv().await
             {
                 let (this, batch) = (this.clone(), batch?);
-                let (trips, began) = (round_trips(&batch), Instant::now());
-                tasks.spawn(
-                    async move { (this.run_work(batch, seed).await, micros(began) / trips) },
-                );
+                let size = batch.size();
+                (keys, bytes) = (keys + size.0, bytes + size.1);
+                tasks.spawn(async move { (this.run_work(batch, seed).await, size) });
             }
             let Some(done) = tasks.join_next().await else { return Ok(total) };
-            let (restored, trip) = done?;
-            window.on_response(trip, distance, EXTRA_BATCHES_MAX);
+            let (restored, size) = done?;
+            (keys, bytes) = (keys - size.0, bytes - size.1);
             add(&mut total, restored)?;
         }
-    }
-
-    /// The least time of a few reads, if that is long. A repeated read does not wait for a disk.
-    async fn distance(&self, extremes: &Extremes) -> Option<u64> {
-        let ((_, entry), mut least) = (extremes.largest[1].as_ref()?, u64::MAX);
-        let latest = ReadOptions { latest: true, ..ReadOptions::default() };
-        for _ in 0..4 {
-            let (began, key) = (Instant::now(), Bytes::copy_from_slice(entry.name()));
-            let read = self.client.get_with(key, &latest);
-            tokio::time::timeout(Duration::from_micros(DISTANT.end), read).await.ok()?.ok()?;
-            least = Some(least.min(micros(began))).filter(|it| DISTANT.contains(it))?;
-        }
-        Some(least)
     }
 
     async fn run_work(&self, work: Work, seed: u64) -> anyhow::Result<Batch> {
@@ -234,39 +217,23 @@ impl Restore {
     ) -> Result<(), Error> {
         let strict = Some(round > 0 || self.mode.keeps_values());
         let options = BatchOptions { strict, ..BatchOptions::default() };
-        let mut progressed = Instant::now();
-        loop {
-            let (sent, now_ms) = (Instant::now(), self.now_ms());
-            open.retain(|job| job.value(round).is_live(now_ms) || job.deletes(round, now_ms));
-            let sets = open.iter().map(|job| job.set(round, seed, self.cluster, now_ms));
-            let sets: Vec<SetEntry> = sets.collect();
-            let results = self.client.set_many_with(sets, &options).await;
-            let was_slow = sent.elapsed() > EXPIRY_DELAY_MAX;
-            let (mut failed, mut failure) = (Vec::new(), None);
-            for (job, result) in open.into_iter().zip(results) {
-                job.in_doubt |= was_slow && job.value(round).expires_ms.is_some();
-                match result {
-                    Ok(written) => {
-                        job.acknowledge(written.context, self.cluster);
-                        progressed = Instant::now();
-                    }
-                    Err(error) if is_oversized(&error) => {
-                        job.oversized = Some(error.message().to_owned());
-                    }
-                    Err(error) if is_transient(&error) => {
-                        failure = Some(error);
-                        failed.push(job);
-                    }
-                    Err(error) => return Err(error),
+        let (sent, now_ms) = (Instant::now(), self.now_ms());
+        open.retain(|job| job.value(round).is_live(now_ms) || job.deletes(round, now_ms));
+        let sets = open.iter().map(|job| job.set(round, seed, self.cluster, now_ms));
+        let sets: Vec<SetEntry> = sets.collect();
+        let results = self.client.set_many_with(sets, &options).await;
+        let was_slow = sent.elapsed() > EXPIRY_DELAY_MAX;
+        for (job, result) in open.into_iter().zip(results) {
+            job.in_doubt |= was_slow && job.value(round).expires_ms.is_some();
+            match result {
+                Ok(written) => job.acknowledge(written.context, self.cluster),
+                Err(error) if is_oversized(&error) => {
+                    job.oversized = Some(error.message().to_owned());
                 }
+                Err(error) => return Err(error),
             }
-            match failure {
-                None => return Ok(()),
-                Some(error) if progressed.elapsed() >= self.patience => return Err(error),
-                Some(_) => tokio::time::sleep(RETRY_PAUSE).await,
-            }
-            open = failed;
         }
+        Ok(())
     }
 
     /// Reads back the keys with siblings, and doubts those that differ.
@@ -358,17 +325,4 @@ impl Extremes {
             grouped(record),
         ))
     }
-}
-
-/// The round trips of a batch that waits for nothing else: two for each write in a row.
-fn round_trips(work: &Work) -> u64 {
-    // A transaction takes two rounds among the replicas.
-    let Work::Single(batch) = work else { return 3 };
-    let registers = batch.iter().filter(|it| it.space == KeySpace::Registers).count();
-    let values = batch.iter().map(|it| it.values.len()).fold(1, usize::max);
-    2 * values.max(registers.div_ceil(restore_registers::WRITES_IN_FLIGHT)) as u64
-}
-
-fn micros(since: Instant) -> u64 {
-    u64::try_from(since.elapsed().as_micros()).unwrap_or(u64::MAX)
 }

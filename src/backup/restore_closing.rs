@@ -57,7 +57,7 @@ impl<'a> Closing<'a> {
     }
 
     async fn set(&self, is_closed: bool) -> Result<(), Error> {
-        let (registers, patience) = (self.restore.client.registers(), self.restore.patience);
-        Box::pin(registers.set_closed(&self.name, is_closed, self.owner, patience)).await
+        let registers = self.restore.client.registers();
+        Box::pin(registers.set_closed(&self.name, is_closed, self.owner)).await
     }
 }

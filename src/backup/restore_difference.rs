@@ -168,7 +168,7 @@ async fn read(
     entry: &BackupEntry,
 ) -> anyhow::Result<Option<(&'static str, Bytes)>> {
     let (registers, name) = (restore.client.registers(), Bytes::copy_from_slice(entry.name()));
-    let dump = Box::pin(registers.dump(entry.database(), &name, restore.patience)).await?;
+    let dump = Box::pin(registers.dump(entry.database(), &name)).await?;
     let kind = Kind::from_wire(dump.r#type).map_or("unknown", Kind::name);
     Ok(dump.state.filter(|state| state.version != 0).map(|state| (kind, state.value)))
 }

@@ -100,7 +100,7 @@ async fn at_once(
         let is_closed = Closing::of(restore, unit).is_closed().await;
         return Ok(if is_closed { Loaded::NeedsSteps } else { done(0, 0) });
     }
-    match restore.client.registers().load_group(&load, restore.patience).await {
+    match restore.client.registers().load_group(&load).await {
         Ok(response) if response.succeeded => Ok(done(response.written, response.deleted)),
         Ok(_) => Ok(Loaded::Refused),
         Err(error)

@@ -4,12 +4,9 @@
 //! context, so a write that the read did not see survives as a sibling. The key is then in
 //! conflict. Such keys are found by reading back, and by any later run.
 
-use std::time::Instant;
-
 use bytes::Bytes;
 
 use super::entry::{BackupEntry, Value};
-use super::online::{RETRY_PAUSE, is_transient};
 use super::restore_target::{Conflict, Restore, Restored};
 use crate::client::{BatchOptions, Error, Reading};
 use crate::proto::Sibling;
@@ -53,29 +50,11 @@ pub(super) async fn read_back(
     Ok(())
 }
 
-/// Reads every key strictly, and fails after the restore's patience without progress.
 async fn read(restore: &Restore, entries: &[BackupEntry]) -> Result<Vec<Reading>, Error> {
     let options =
         BatchOptions { strict: Some(true), all_siblings: true, ..BatchOptions::default() };
-    let (mut readings, mut progressed) = (vec![None; entries.len()], Instant::now());
-    loop {
-        let open: Vec<usize> = (0..entries.len()).filter(|&at| readings[at].is_none()).collect();
-        let keys: Vec<Bytes> = open.iter().map(|&at| entries[at].key.bytes().clone()).collect();
-        let mut failure = None;
-        for (at, result) in open.into_iter().zip(restore.client.get_many_with(keys, &options).await)
-        {
-            match result {
-                Ok(reading) => (readings[at], progressed) = (Some(reading), Instant::now()),
-                Err(error) if is_transient(&error) => failure = Some(error),
-                Err(error) => return Err(error),
-            }
-        }
-        match failure {
-            None => return Ok(readings.into_iter().flatten().collect()),
-            Some(error) if progressed.elapsed() >= restore.patience => return Err(error),
-            Some(_) => tokio::time::sleep(RETRY_PAUSE).await,
-        }
-    }
+    let keys: Vec<Bytes> = entries.iter().map(|entry| entry.key.bytes().clone()).collect();
+    restore.client.get_many_with(keys, &options).await.into_iter().collect()
 }
 
 /// Compares a key's siblings, latest first, with its entry. A sibling counts as restored if the entry

@@ -75,7 +75,7 @@ async fn write(restore: &Restore, entry: &BackupEntry) -> Result<Outcome, Error>
             version: (conflicts < CONFLICTS_MAX).then_some(version),
             ..load_of(entry, now_ms)
         };
-        let Some(response) = registers.load(&load, restore.patience).await? else {
+        let Some(response) = registers.load(&load).await? else {
             return Ok(if is_repeated { Outcome::Written } else { Outcome::Expired });
         };
         version = response.state.map_or(0, |state| state.version);
@@ -119,7 +119,7 @@ async fn predict(restore: &Restore, entry: &BackupEntry) -> Result<Outcome, Erro
         ttl: None,
         version: Some(NO_SUCH_VERSION),
     };
-    let response = restore.client.registers().load(&probe, restore.patience).await?;
+    let response = restore.client.registers().load(&probe).await?;
     let exists = response.and_then(|it| it.state).is_some_and(|state| state.version != 0);
     Ok(if exists { Outcome::Exists } else { Outcome::Written })
 }

@@ -181,7 +181,7 @@ impl Restored {
     }
 }
 
-/// Whether a node refused a write for its size. Everything else about a restored write is valid.
+/// Whether a node or a proxy refused a write for its size. Everything else about a restored write is valid.
 pub(super) fn is_oversized(error: &Error) -> bool {
     (error.kind() == ErrorKind::Invalid && !error.node().is_empty())
         || ["TOO_MANY_SIBLINGS", "RECORD_TOO_LARGE"].contains(&error.reason())

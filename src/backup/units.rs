@@ -83,6 +83,18 @@ struct TaggedKeys {
     bytes: usize,
 }
 
+impl Work {
+    /// The number of its entries that are in memory, and their bytes.
+    pub(super) fn size(&self) -> (usize, usize) {
+        match self {
+            Self::Single(entries) => (entries.len(), entries.iter().map(BackupEntry::bytes).sum()),
+            Self::Units(units) => units
+                .iter()
+                .fold((0, 0), |(keys, bytes), it| (keys + it.head.len(), bytes + it.bytes)),
+        }
+    }
+}
+
 impl Unit {
     fn new(tag: Bytes, is_group: bool) -> Self {
         Self { tag, is_group, is_partial: false, head: Vec::new(), bytes: 0, rest: None }

@@ -292,7 +292,7 @@ async fn write(
     let sent_ms = term::now_ms();
     let view = first_view(&client, CollectRequest::default()).await?;
     let clock_offset_ms = clock_offset_ms(&view, sent_ms, term::now_ms());
-    let limit = client.registers().value_bytes_max(args.timeout).await;
+    let limit = client.registers().value_bytes_max().await;
     let value_bytes_max = limit.context("cannot read limits.value_bytes; nothing was written")?;
     let marker = Marker::new(&client, backup.manifest(), args.timeout);
     let restore = Restore {

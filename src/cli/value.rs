@@ -34,7 +34,7 @@ pub(super) async fn value_of(text: OsString, target: &Target) -> anyhow::Result<
 pub(super) async fn limit(target: &Target) -> anyhow::Result<u64> {
     // The write gets another client, because this connection goes unserved while the input is read.
     let client = target.client(Options { timeout: LIMIT_TIMEOUT, ..Options::default() })?;
-    let told = client.registers().value_bytes_max(Duration::ZERO).await;
+    let told = client.registers().value_bytes_max().await;
     Ok(told.map_or(VALUE_BYTES_MAX, |bytes| VALUE_BYTES_MAX.min(bytes as u64)))
 }
 

@@ -7,10 +7,12 @@
 //! ```
 //!
 //! What is sent again is only what has failed and is safe to send again: each write has a request
-//! id of its own, which it keeps. Everything ends within one time.
+//! id of its own, which it keeps. Everything ends within one time. A batch that is refused for its size
+//! is sent in halves.
 
 use std::collections::HashSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -35,8 +37,8 @@ use crate::proto;
 
 /// Keys of a batch. More save little, and fewer spread over more nodes.
 pub(super) const KEYS: usize = 256;
-/// Bytes of a batch: half of what a node takes at least. An entry that is larger goes alone.
-const BYTES: usize = 2 << 20;
+/// Bytes of a batch: within nginx's default limit of 1 MiB. An entry that is larger goes alone.
+pub(super) const BYTES: usize = 1_000_000;
 /// Batches of one call that are under way at a time.
 const AT_A_TIME: usize = 8;
 /// Bounds how soon a slow batch makes way for another, so that a busy cluster is not flooded.
@@ -212,7 +214,7 @@ impl Client {
             }
             Box::pin(self.send_batches(kind.clone(), entries, options))
         };
-        Box::pin(throttle.many(entries, send)).await
+        Box::pin(throttle.many(entries, K::bytes, send)).await
     }
 
     async fn send_batches<K: Kind>(
@@ -282,20 +284,22 @@ fn plan<K: Kind>(shared: &Shared, kind: &K, entries: Vec<K::Entry>) -> Vec<Batch
     let nodes = routes.map_or(0, Routes::node_count);
     let routes = routes.filter(|_| nodes > 0);
     let (turn, now) = (rand::random(), shared.nodes.now());
+    let bytes_max = shared.batch_bytes.load(Relaxed);
     // The items of a group have one routing key.
     let mut previous = None;
     let keys = entries.iter().map(|entry| kind.routing_key(entry));
     let keys = keys.filter(|key| previous.replace(*key) != Some(*key));
     if let Some(replica) = routes.and_then(|it| it.common_replica(keys, turn, now)) {
-        return split::<K>(entries, |_| Some(replica.clone()));
+        return split::<K>(entries, bytes_max, |_| Some(replica.clone()));
     }
     let routes = routes.filter(|_| hops >= KEYS_PER_REPLICA_MIN * nodes);
-    split::<K>(entries, |entry| routes?.replica(kind.routing_key(entry), turn, now))
+    split::<K>(entries, bytes_max, |entry| routes?.replica(kind.routing_key(entry), turn, now))
 }
 
 /// Batches within the limits, each for one replica, in the order of their first entries.
 fn split<K: Kind>(
     entries: Vec<K::Entry>,
+    bytes_max: usize,
     replica_of: impl Fn(&K::Entry) -> Option<Arc<Node>>,
 ) -> Vec<Batch<K::Entry>> {
     let mut batches: Vec<Batch<K::Entry>> = Vec::new();
@@ -304,7 +308,7 @@ fn split<K: Kind>(
     for (place, entry) in entries.into_iter().enumerate() {
         let (replica, bytes) = (replica_of(&entry), K::bytes(&entry));
         let at = last.entry(replica.as_ref().map(Arc::as_ptr)).or_insert(batches.len());
-        let fits = |it: &Batch<K::Entry>| it.entries.len() < KEYS && it.bytes + bytes <= BYTES;
+        let fits = |it: &Batch<K::Entry>| it.entries.len() < KEYS && it.bytes + bytes <= bytes_max;
         if !batches.get(*at).is_some_and(fits) {
             *at = batches.len();
             batches.push(Batch { replica, places: vec![], entries: vec![], bytes: 0 });
@@ -338,12 +342,21 @@ async fn run<K: Kind>(
     let mut results: Vec<Option<Result<K::Answer, Error>>> = entries.iter().map(|_| None).collect();
     let open = |(at, entry)| Open { at, entry, attempts: 0, outcome_unknown: false, told: None };
     let mut open: Vec<Open<K::Entry>> = entries.into_iter().enumerate().map(open).collect();
-    let (mut rounds, mut asked) = (0, Vec::new());
+    let (mut rounds, mut asked, mut halves) = (0, Vec::new(), Vec::new());
     while !open.is_empty() {
         let request = kind.request(open.iter().map(|open| open.entry.clone()).collect());
         let preference = Preference { replica: replica.as_ref(), asked: &asked };
         let tried =
             call::run(client, preference, K::METHOD, request, K::EFFECT, until, &K::send).await;
+        if open.len() > 1
+            && tried.answer.as_ref().is_err_and(|it| it.reason() == proto::REQUEST_TOO_LARGE)
+        {
+            let bytes: usize = open.iter().map(|it| K::bytes(&it.entry)).sum();
+            client.shared.batch_bytes.fetch_min(bytes / 2, Relaxed);
+            open.iter_mut().for_each(|it| it.outcome_unknown |= tried.outcome_unknown);
+            halves.push(open.split_off(open.len() / 2));
+            continue;
+        }
         rounds += 1;
         let (options, pause) = (&client.shared.options, PAUSE * (1 << (rounds - 1).min(5)));
         let has_attempts = rounds < options.attempts;
@@ -364,6 +377,9 @@ async fn run<K: Kind>(
         } else if !open.is_empty() {
             replica = None;
             tokio::time::sleep(pause).await;
+        }
+        if open.is_empty() {
+            (open, rounds) = (halves.pop().unwrap_or_default(), 0);
         }
     }
     let none = || Err(Error::invalid("the entry was not sent".to_owned()));
@@ -457,14 +473,17 @@ mod tests {
                 SetEntry::set(at.to_string(), vec![0; *size]).into_proto().unwrap()
             };
             let entries = sizes.iter().enumerate().map(entry).collect();
-            split::<Sets>(entries, |_| None).iter().map(|it| it.entries.len()).collect::<Vec<_>>()
+            split::<Sets>(entries, BYTES, |_| None)
+                .iter()
+                .map(|it| it.entries.len())
+                .collect::<Vec<_>>()
         };
         assert_eq!(sizes(&[]), [0; 0]);
         assert_eq!(sizes(&[1; 600]), [KEYS, KEYS, 88]);
         assert_eq!(sizes(&[BYTES / 2, BYTES / 3, BYTES / 3, 1]), [2, 2]);
         assert_eq!(sizes(&[1, 3 * BYTES, 1, 1]), [1, 1, 2], "what is too large goes alone");
         let keys = (0..600).map(|i| Bytes::from(i.to_string()));
-        let batches = split::<Gets>(keys.clone().collect(), |_| None);
+        let batches = split::<Gets>(keys.clone().collect(), BYTES, |_| None);
         assert!(batches.into_iter().flat_map(|batch| batch.entries).eq(keys));
     }
 }

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use rustls::pki_types::ServerName;
 use tokio::runtime::Handle;
 
+use super::batch;
 use super::connection::{Connection, Dialer};
 use super::credentials::{Credentials, Source, Sources};
 use super::error::Error;
@@ -220,7 +221,8 @@ impl ClientBuilder {
         let router = (!self.routing.ignores_ring && !options.pinned).then(Router::default);
         let zone = (!self.routing.zone.is_empty()).then(|| Zone::new(self.routing.zone.clone()));
         let batching = self.auto_batch.then(Handle::current);
-        let shared = Shared { nodes, options, follow: Follow::default(), router, zone, batching };
+        let (follow, batch_bytes) = (Follow::default(), batch::BYTES.into());
+        let shared = Shared { nodes, options, follow, router, zone, batching, batch_bytes };
         let shared = Arc::new(shared);
         let owner = Arc::new(Owner(shared.clone()));
         Ok(Client { shared, _owner: owner, throttle: None, waits_for_quorum: true })

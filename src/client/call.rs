@@ -13,8 +13,10 @@ use super::handle::Client;
 use super::nodes::{Node, pause_before_attempt};
 use super::options::Options;
 use super::stub::RpcClient;
+use super::throttle::Overload as _;
 use super::trace::Attempt;
 use super::transport::{Effect, is_cut_off, silent};
+use super::window::Setback;
 use crate::proto::UNCHECKED;
 
 /// A further attempt gets this much time, or it is not begun: a node keeps a part of it for its
@@ -103,9 +105,10 @@ where
     let whole = until.saturating_duration_since(Instant::now());
     let further_min = FURTHER_MIN.min(whole / FURTHER_MIN_PART);
     let sending = SENDING_PER_BYTE * u32::try_from(bytes).unwrap_or(u32::MAX);
+    let expected = client.throttle.as_ref().map_or(Duration::ZERO, |it| it.attempt_timeout());
+    let wanted = options.attempt_timeout.saturating_add(sending).max(expected);
     // Half of the time is left for another node.
-    let patience =
-        options.attempt_timeout.max(options.attempt_timeout.saturating_add(sending).min(whole / 2));
+    let patience = options.attempt_timeout.max(wanted.min(whole / 2));
     let mut first = replica.and_then(place).filter(|&at| all[at].may_be_asked(nodes.now()));
     let end = loop {
         let at = first.take().unwrap_or_else(|| shared.pick(&all, &tried));
@@ -133,6 +136,8 @@ where
         }
         outcome_unknown |= !error.outcome_is_known();
         let turned_away = error.was_turned_away();
+        // The same bytes again would only lengthen the queue, so the throttle shrinks its window first.
+        let is_congested = client.throttle.is_some() && error.setback() == Some(Setback::Timeout);
         let settled =
             !error.worth_another_node() && !nodes.dialer.was_outdated(credentials, &error);
         // What settles a call is its answer, whatever attempts before it have told.
@@ -145,7 +150,7 @@ where
         let counts = so_far >= all.len() || !turned_away;
         unsent += usize::from(!counts);
         let given_up = (last && counts && !waits) || client.leaves_to_throttle(&error, so_far);
-        if given_up || settled || Instant::now() + pause + further_min >= until {
+        if given_up || settled || is_congested || Instant::now() + pause + further_min >= until {
             break Tried { answer: Err(error), node, attempts, outcome_unknown };
         }
         told = Some(error);

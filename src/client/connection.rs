@@ -9,7 +9,8 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-use futures_util::future::{BoxFuture, Either};
+use futures_util::future::{BoxFuture, Either, MapOk};
+use futures_util::{FutureExt as _, TryFutureExt as _};
 use http_body_util::{BodyExt as _, Full};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
@@ -23,6 +24,7 @@ use tonic::{Code, Status};
 
 use super::connector::{Check, Connector};
 use super::error::Error;
+use super::proxy;
 use super::tls::{TLS_NOT_OFFERED, Tls, TlsError};
 use crate::base::sync::lock;
 use crate::proto::MemberStatus;
@@ -191,7 +193,10 @@ impl Fallback {
 impl Service<Request<Body>> for Connection {
     type Response = Response<Body>;
     type Error = tonic::transport::Error;
-    type Future = Either<ResponseFuture, BoxFuture<'static, Answer>>;
+    type Future = MapOk<
+        Either<ResponseFuture, BoxFuture<'static, Answer>>,
+        fn(Response<Body>) -> Response<Body>,
+    >;
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
         match &mut self.0 {
@@ -201,10 +206,11 @@ impl Service<Request<Body>> for Connection {
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        match &mut self.0 {
+        let response = match &mut self.0 {
             Kind::Plain(channel) => Either::Left(channel.call(request)),
-            Kind::Secured(secured) => Either::Right(Box::pin(secured.clone().send(request))),
-        }
+            Kind::Secured(secured) => Either::Right(secured.clone().send(request).boxed()),
+        };
+        response.map_ok(proxy::translate)
     }
 }
 

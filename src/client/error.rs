@@ -9,6 +9,7 @@ use tonic_types::StatusExt;
 use super::results::Conflict;
 use super::throttle::Overload;
 use super::tls::{TLS_UNTRUSTED_CERTIFICATE, TLS_WRONG_NAME, TlsError};
+use super::window::Setback;
 use crate::base::register_item::InvalidName;
 use crate::proto::identity::{WRONG_CLUSTER, WRONG_NODE};
 
@@ -345,6 +346,12 @@ impl Error {
         self
     }
 
+    /// For a write that is harmless to repeat, whatever became of it.
+    pub(super) fn repeatable(mut self) -> Self {
+        self.inner.retry_safe = true;
+        self
+    }
+
     /// Of two failed attempts at one call, `earlier` before this one, the one that tells more.
     #[must_use]
     pub fn or_more_telling(self, earlier: Option<Self>) -> Self {
@@ -394,8 +401,27 @@ impl Error {
 }
 
 impl Overload for Error {
-    fn is_overload(&self) -> bool {
-        self.reason() == "OVERLOADED" && self.inner.retry_safe
+    fn setback(&self) -> Option<Setback> {
+        let setback = match self.inner.kind {
+            ErrorKind::Invalid | ErrorKind::Refused | ErrorKind::Conflict => return None,
+            _ if self.is_denial() || self.code() == Code::Unimplemented => return None,
+            _ if self.reason() == "OVERLOADED" => Setback::Overload,
+            _ if self.reason() == "REQUEST_NOT_WHOLE" => Setback::Timeout,
+            ErrorKind::Timeout if self.reason().is_empty() => Setback::Timeout,
+            // A load balancer can report a lost node with any code that maps to `Internal`.
+            ErrorKind::Timeout
+            | ErrorKind::Unreachable
+            | ErrorKind::Unavailable
+            | ErrorKind::Internal => Setback::Outage,
+        };
+        self.inner.retry_safe.then_some(setback)
+    }
+
+    fn after(mut self, earlier: Option<Self>) -> Self {
+        if let Some(earlier) = earlier {
+            self.inner.outcome_known &= earlier.inner.outcome_known;
+        }
+        self
     }
 
     fn with_prefix(mut self, context: &str) -> Self {

@@ -10,7 +10,7 @@
 //! What a node says of others is never trusted without asking them: their addresses may be of
 //! another network, or of another cluster by now. Nor is a node that has failed, before it has said again whose it is.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
@@ -47,6 +47,8 @@ pub(super) struct Shared {
     pub(super) zone: Option<Zone>,
     /// The runtime that sends automatic batches. `None` if they are off.
     pub(super) batching: Option<Handle>,
+    /// The size of a batch. It falls if a proxy refuses one.
+    pub(super) batch_bytes: AtomicUsize,
 }
 
 impl Shared {

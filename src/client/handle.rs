@@ -39,11 +39,16 @@ impl Client {
         self.shared.nodes.all().iter().map(|node| node.address.clone()).collect()
     }
 
-    /// A client for a bulk command. Its reads, writes and scans slow down while the cluster is
-    /// overloaded, and fail for overload only after `patience` without any progress. Time spent
-    /// waiting does not count against their timeouts.
+    /// A client for a bulk command. Its calls slow down for an overloaded cluster or a slow link, and
+    /// fail for those only after `patience` without any progress. Its batches and register loads also
+    /// outlast an outage. Time spent waiting does not count against their timeouts.
     pub(crate) fn throttled(self, patience: Duration) -> Self {
         Self { throttle: Some(Arc::new(Throttle::new(patience))), ..self }
+    }
+
+    /// Whether the window of a bulk command has room for so many keys, of `bytes` in all.
+    pub(crate) fn window_holds(&self, keys: usize, bytes: usize) -> bool {
+        self.throttle.as_ref().is_some_and(|throttle| throttle.holds(keys, bytes))
     }
 
     /// Whether the throttle takes over after `asked` attempts. Each node gets its chance first,

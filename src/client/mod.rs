@@ -75,6 +75,7 @@ mod node_clock;
 mod nodes;
 mod options;
 mod partial;
+mod proxy;
 mod query;
 pub mod registers;
 mod results;
@@ -89,6 +90,7 @@ mod tls_tests;
 mod trace;
 pub(crate) mod transport;
 mod update;
+mod window;
 mod zone;
 
 pub use self::batch::SetEntry;

@@ -1,9 +1,9 @@
-//! Congestion control for bulk commands.
+//! Sends the requests of a bulk command through its [`Window`].
 //!
-//! A [`Throttle`] limits the keys in flight to a window. The window is unlimited until the cluster
-//! answers `OVERLOADED`. It then halves, and grows again with each success. Refused keys are sent
-//! again after a pause. They fail only if nothing at all has succeeded for the throttle's patience.
+//! Requests wait for room, and batches are cut to fit. Keys that meet a [`Setback`] are sent again
+//! after a pause. They fail only if nothing at all has succeeded for the throttle's patience.
 
+use std::collections::VecDeque;
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -11,27 +11,34 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
-use crate::base::collections::ColdSort as _;
+use super::window::{KEY_BYTES, Setback, Share, Window};
 use crate::base::sync::lock;
 
-/// The window grows by one key after this many successes, which is 6% per round trip.
-const SUCCESSES_PER_STEP: usize = 16;
-/// The pause after a refusal grows with the time without progress, between these bounds.
+/// The pause after a setback grows with the time without progress, between these bounds.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// An error that may be a refusal for overload.
-pub(crate) trait Overload: Clone {
-    /// Whether the cluster is overloaded, and the request can be sent again.
-    fn is_overload(&self) -> bool;
+/// An error after which a request may be sent again.
+pub(crate) trait Overload: Sized {
+    /// `None` if sending the request again is unsafe or useless.
+    fn setback(&self) -> Option<Setback>;
 
     /// Puts `context` before the error's message.
     fn with_prefix(self, context: &str) -> Self;
+
+    /// Takes in that an earlier request for the same key may have been applied.
+    fn after(self, _earlier: Option<Self>) -> Self {
+        self
+    }
+
+    fn is_overload(&self) -> bool {
+        self.setback() == Some(Setback::Overload)
+    }
 }
 
 impl Overload for Status {
-    fn is_overload(&self) -> bool {
-        self.code() == Code::ResourceExhausted
+    fn setback(&self) -> Option<Setback> {
+        (self.code() == Code::ResourceExhausted).then_some(Setback::Overload)
     }
 
     fn with_prefix(self, context: &str) -> Self {
@@ -43,155 +50,189 @@ impl Overload for Status {
 #[derive(Debug)]
 pub(crate) struct Throttle {
     patience: Duration,
-    state: Mutex<ThrottleState>,
+    window: Mutex<Window>,
     /// Admits requests in order, so that small ones cannot starve a large one.
     queue: tokio::sync::Mutex<()>,
     released: Notify,
 }
 
-#[derive(Debug, Default)]
-struct ThrottleState {
-    /// At least 1.
-    window: usize,
-    in_flight: usize,
-    /// Successes that have not grown the window yet.
-    successes: usize,
-    /// How often the window has shrunk. Requests that are refused together shrink it once.
-    reductions: u64,
-    /// The first refusal since the last success.
-    stalled_since: Option<Instant>,
-}
-
 /// A share of the window, which is released on drop.
 pub(super) struct Permit<'a> {
     throttle: &'a Throttle,
-    keys: usize,
-    reductions: u64,
+    share: Share,
 }
 
 impl Throttle {
     pub(crate) fn new(patience: Duration) -> Self {
-        let state = Mutex::new(ThrottleState { window: usize::MAX, ..ThrottleState::default() });
-        Self { patience, state, queue: tokio::sync::Mutex::default(), released: Notify::new() }
+        let window = Mutex::new(Window::new(patience));
+        Self { patience, window, queue: tokio::sync::Mutex::default(), released: Notify::new() }
     }
 
-    /// Sends the request for one key until it is not refused.
+    /// Whether so many keys, of `bytes` in all, fit into the window.
+    pub(crate) fn holds(&self, keys: usize, bytes: usize) -> bool {
+        keys * KEY_BYTES + bytes <= lock(&self.window).bytes()
+    }
+
+    /// The least time that an attempt should get.
+    pub(super) fn attempt_timeout(&self) -> Duration {
+        lock(&self.window).attempt_timeout()
+    }
+
+    /// Sends a small request until it gets through. An outage is left to the caller.
     pub(crate) async fn one<R, E: Overload, Sent>(&self, send: impl Fn() -> Sent) -> Result<R, E>
     where
         Sent: Future<Output = Result<R, E>>,
     {
-        loop {
-            let permit = self.admit(1).await;
-            match send().await {
-                Err(error) if error.is_overload() => permit.back_off(error).await?,
-                result => {
-                    permit.count_successes(usize::from(result.is_ok()));
-                    return result;
-                }
-            }
-        }
+        self.repeat(KEY_BYTES, |setback| setback != Setback::Outage, send).await
+    }
+
+    /// Sends a request for so many keys, of `bytes` in all, until it gets through. It outlasts outages.
+    pub(super) async fn persist<R, E: Overload, Sent>(
+        &self,
+        (keys, bytes): (usize, usize),
+        send: impl Fn() -> Sent,
+    ) -> Result<R, E>
+    where
+        Sent: Future<Output = Result<R, E>>,
+    {
+        self.repeat(keys * KEY_BYTES + bytes, |_| true, send).await
     }
 
     /// Sends `keys` in requests that fit the window, and returns their results in order. `send`
-    /// returns a result for each key that it is given. If the patience runs out, all remaining keys
-    /// fail with the last refusal.
+    /// returns a result for each key that it is given. It outlasts outages.
     pub(crate) async fn many<K: Clone, R, E: Overload, Sent>(
         &self,
         keys: Vec<K>,
+        bytes: impl Fn(&K) -> usize,
         send: impl Fn(Vec<K>) -> Sent,
     ) -> Vec<Result<R, E>>
     where
         Sent: Future<Output = Vec<Result<R, E>>>,
     {
-        let mut done = Vec::with_capacity(keys.len());
-        let mut pending: Vec<usize> = (0..keys.len()).collect();
+        let sizes: Vec<usize> = keys.iter().map(|key| KEY_BYTES + bytes(key)).collect();
+        let mut results: Vec<Option<Result<R, E>>> = keys.iter().map(|_| None).collect();
+        let mut pending: VecDeque<usize> = (0..keys.len()).collect();
         while !pending.is_empty() {
-            let permit = self.admit(pending.len()).await;
-            let sent: Vec<usize> = pending.drain(..permit.keys).collect();
+            let wanted: Vec<usize> = pending.iter().map(|&at| sizes[at]).collect();
+            let permit = self.admit_some(&wanted).await;
+            let sent: Vec<usize> = pending.drain(..permit.share.keys).collect();
             let request: Vec<K> = sent.iter().map(|&at| keys[at].clone()).collect();
-            let results = send(request).await;
-            permit.count_successes(results.iter().filter(|result| result.is_ok()).count());
-            let mut refusal = None;
-            for (at, result) in sent.into_iter().zip(results) {
-                match result {
-                    Err(error) if error.is_overload() => {
-                        pending.push(at);
-                        refusal.get_or_insert(error);
-                    }
-                    result => done.push((at, result)),
+            let answers = send(request).await;
+            permit.on_response(answers.iter().any(Result::is_ok));
+            let (mut failed, mut setback) = (Vec::new(), None);
+            for (at, answer) in sent.into_iter().zip(answers) {
+                let earlier = results[at].take().and_then(Result::err);
+                if let Some(met) = answer.as_ref().err().and_then(E::setback) {
+                    failed.push(at);
+                    setback = setback.filter(|it| *it != Setback::Outage).or(Some(met));
                 }
+                results[at] = Some(answer.map_err(|error| error.after(earlier)));
             }
-            if let Some(refusal) = refusal
-                && let Err(error) = permit.back_off(refusal).await
-            {
-                done.extend(pending.drain(..).map(|at| (at, Err(error.clone()))));
+            let Some(setback) = setback else { continue };
+            if permit.pause(setback).await {
+                pending.extend(failed);
+                continue;
+            }
+            for at in failed {
+                results[at] = results[at].take().map(|it| it.map_err(|error| self.give_up(error)));
             }
         }
-        done.cold_sort_by_key(|(at, _)| *at);
-        done.into_iter().map(|(_, result)| result).collect()
+        results.into_iter().flatten().collect()
     }
 
-    /// Waits until `wanted` keys fit into the window, or as many as the window holds.
-    pub(super) async fn admit(&self, wanted: usize) -> Permit<'_> {
+    async fn repeat<R, E: Overload, Sent>(
+        &self,
+        size: usize,
+        outlasts: fn(Setback) -> bool,
+        send: impl Fn() -> Sent,
+    ) -> Result<R, E>
+    where
+        Sent: Future<Output = Result<R, E>>,
+    {
+        let mut earlier = None;
+        loop {
+            let permit = self.admit(size).await;
+            let result = send().await;
+            permit.on_response(result.is_ok());
+            let error = match result {
+                Ok(answer) => return Ok(answer),
+                Err(error) => error.after(earlier),
+            };
+            let Some(setback) = error.setback().filter(|it| outlasts(*it)) else {
+                return Err(error);
+            };
+            if !permit.pause(setback).await {
+                return Err(self.give_up(error));
+            }
+            earlier = Some(error);
+        }
+    }
+
+    /// Waits until a request of this size fits into the window.
+    pub(super) async fn admit(&self, size: usize) -> Permit<'_> {
+        self.admit_some(&[size]).await
+    }
+
+    /// Waits until the first of some keys fit into the window.
+    async fn admit_some(&self, sizes: &[usize]) -> Permit<'_> {
         let _first_in_line = self.queue.lock().await;
         loop {
-            if let Some(permit) = self.try_admit(wanted) {
-                return permit;
+            let share = lock(&self.window).take(sizes.iter().copied(), Instant::now());
+            if let Some(share) = share {
+                return Permit { throttle: self, share };
             }
             self.released.notified().await;
         }
     }
 
-    fn try_admit(&self, wanted: usize) -> Option<Permit<'_>> {
-        let mut state = lock(&self.state);
-        let keys = wanted.min(state.window);
-        if state.in_flight + keys > state.window {
-            return None;
-        }
-        state.in_flight += keys;
-        Some(Permit { throttle: self, keys, reductions: state.reductions })
+    fn give_up<E: Overload>(&self, error: E) -> E {
+        let what = match error.setback() {
+            Some(Setback::Overload) => "the cluster stayed overloaded",
+            Some(Setback::Timeout) => "no request got through",
+            Some(Setback::Outage) | None => return error,
+        };
+        error.with_prefix(&format!("{what} for {:?}", self.patience))
     }
 }
 
 impl Permit<'_> {
-    pub(super) fn count_successes(&self, keys: usize) {
-        let mut state = lock(&self.throttle.state);
-        let successes = state.successes + keys;
-        state.window = state.window.saturating_add(successes / SUCCESSES_PER_STEP);
-        state.successes = successes % SUCCESSES_PER_STEP;
-        state.stalled_since.take_if(|_| keys > 0);
+    /// For a stream, whose pace the node sets.
+    pub(super) fn count_successes(&self, pages: usize) {
+        if pages > 0 {
+            lock(&self.throttle.window).on_progress(Instant::now());
+        }
     }
 
-    /// Shrinks the window and pauses. The permit is held meanwhile, so no other request takes the
-    /// place of the refused one.
+    /// Pauses after a refusal for overload.
     ///
     /// # Errors
     /// The refusal, if the throttle's patience has run out.
     pub(super) async fn back_off<E: Overload>(self, refusal: E) -> Result<(), E> {
-        let (stalled, patience) = (self.shrink_window(), self.throttle.patience);
-        if stalled >= patience {
-            let context = format!("the cluster stayed overloaded for {patience:?}");
-            return Err(refusal.with_prefix(&context));
+        if self.pause(Setback::Overload).await {
+            Ok(())
+        } else {
+            Err(self.throttle.give_up(refusal))
         }
-        let pause = stalled.clamp(PAUSE_MIN, PAUSE_MAX).mul_f64(rand::random_range(0.5..1.0));
-        tokio::time::sleep(pause.min(patience.saturating_sub(stalled))).await;
-        Ok(())
     }
 
-    /// Returns how long nothing has succeeded.
-    fn shrink_window(&self) -> Duration {
-        let mut state = lock(&self.throttle.state);
-        if state.reductions == self.reductions {
-            state.window = (state.window.min(state.in_flight) / 2).max(1);
-            state.reductions += 1;
-        }
-        state.stalled_since.get_or_insert_with(Instant::now).elapsed()
+    fn on_response(&self, has_succeeded: bool) {
+        lock(&self.throttle.window).on_response(&self.share, has_succeeded, Instant::now());
+    }
+
+    /// Returns whether to try again. The permit is held meanwhile, so no other request takes the place
+    /// of the failed one.
+    async fn pause(&self, setback: Setback) -> bool {
+        let stalled = lock(&self.throttle.window).on_setback(&self.share, setback, Instant::now());
+        let Some(stalled) = stalled else { return false };
+        let pause = stalled.clamp(PAUSE_MIN, PAUSE_MAX).mul_f64(rand::random_range(0.5..1.0));
+        tokio::time::sleep(pause.min(self.throttle.patience.saturating_sub(stalled))).await;
+        true
     }
 }
 
 impl Drop for Permit<'_> {
     fn drop(&mut self) {
-        lock(&self.throttle.state).in_flight -= self.keys;
+        lock(&self.throttle.window).release(&self.share);
         self.throttle.released.notify_one();
     }
 }
@@ -223,10 +264,11 @@ mod tests {
             in_flight.set(in_flight.get() - keys.len());
             keys.into_iter().map(Ok).collect()
         };
-        for results in join_all((0..8).map(|_| throttle.many((0..256).collect(), send))).await {
+        let batch = |_| throttle.many((0..256).collect(), |_| 0, send);
+        for results in join_all((0..8).map(batch)).await {
             assert!(results.into_iter().map(Result::unwrap).eq(0..256));
         }
-        assert!((8..40).contains(&refused.get()), "{} refusals", refused.get());
+        assert!((1..40).contains(&refused.get()), "{} refusals", refused.get());
     }
 
     #[tokio::test]
@@ -240,7 +282,7 @@ mod tests {
             };
             keys.into_iter().map(result).collect::<Vec<_>>()
         };
-        let results = Throttle::new(LONG).many(vec![0, 1, 2], send).await;
+        let results = Throttle::new(LONG).many(vec![0, 1, 2], |_| 0, send).await;
         let results: Vec<_> = results.into_iter().map(Result::ok).collect();
         assert_eq!((results, sent.get()), (vec![Some(0), None, Some(2)], 4));
     }
@@ -249,7 +291,7 @@ mod tests {
     async fn a_cluster_that_stays_overloaded_fails_every_key_with_the_cause() {
         let (patience, began) = (Duration::from_millis(100), Instant::now());
         let send = |keys: Vec<u8>| async move { vec![overloaded::<()>(); keys.len()] };
-        let results = Throttle::new(patience).many(vec![0; 100], send).await;
+        let results = Throttle::new(patience).many(vec![0; 100], |_| 0, send).await;
         assert!(began.elapsed() >= patience);
         assert_eq!(results.len(), 100);
         for result in results {

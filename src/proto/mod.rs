@@ -19,6 +19,8 @@ pub const ADMIN_PORT_SPEAKS_HTTP: &str =
 
 /// The error reason of a read that has found a [`Conflict`].
 pub(crate) const CONFLICT: &str = "CONFLICT";
+/// The error reason of a request that a node or a proxy has refused for its size.
+pub(crate) const REQUEST_TOO_LARGE: &str = "REQUEST_TOO_LARGE";
 /// The key, in an error's `ErrorInfo`, that is `true` if enough nodes were up for a sloppy quorum.
 pub(crate) const SLOPPY_WOULD_HELP: &str = "sloppy_would_help";
 

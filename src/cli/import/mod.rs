@@ -94,7 +94,7 @@ pub struct ImportArgs {
     #[arg(long, value_name = "SIZE", default_value = "1MiB", requires = "dry_run")]
     #[arg(value_parser = args::size_within::<1, { 16 << 20 }>)]
     value_bytes: u32,
-    /// Number of concurrent writes, sent in up to 8 batches
+    /// Maximum number of concurrent writes; a slow link or cluster gets fewer
     #[arg(long, default_value_t = 2048, value_parser = clap::value_parser!(u16).range(1..=8192))]
     in_flight: u16,
     /// Stop once this many records have failed
@@ -103,7 +103,7 @@ pub struct ImportArgs {
     /// Consistency level: how many replicas must respond
     #[arg(long, value_enum, default_value = "quorum")]
     consistency: Consistency,
-    /// Timeout for each record, and for an overload during which nothing is written
+    /// Give up after this long without progress
     #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = args::duration)]
     timeout: Duration,
     /// Output format of the summary
@@ -154,7 +154,7 @@ pub async fn import(args: ImportArgs) -> anyhow::Result<Exit> {
             Box::new(file.reader(&args.input)?)
         }
         (None, Some(server)) => {
-            let value_bytes_max = value_bytes_max(&client, args.timeout).await?;
+            let value_bytes_max = value_bytes_max(&client).await?;
             Box::new(redis::Keys::open(&server, &args.input, value_bytes_max, args.timeout)?)
         }
         (None, None) => unreachable!("clap requires a file or a server"),
@@ -204,8 +204,8 @@ fn dry_run_redis(server: &redis::Server, args: &ImportArgs) -> anyhow::Result<Ex
     Ok(if report.is_clean() { Exit::Ok } else { Exit::Error })
 }
 
-async fn value_bytes_max(client: &Client, patience: Duration) -> anyhow::Result<usize> {
-    client.registers().value_bytes_max(patience).await.map_err(|error| {
+async fn value_bytes_max(client: &Client) -> anyhow::Result<usize> {
+    client.registers().value_bytes_max().await.map_err(|error| {
         let message = "cannot write registers to the cluster; nothing was imported".to_owned();
         Coded { exit: Exit::Error, message, source: Some(error.into()) }.into()
     })

@@ -23,10 +23,11 @@ pub(super) async fn reopen(args: &ReopenArgs) -> anyhow::Result<ExitCode> {
         return Err(Coded::error(Exit::Usage, "a hash tag must not be empty or contain `}`"));
     }
     let client = args.target.client(Options { timeout: args.timeout, ..Options::default() })?;
+    let client = client.throttled(args.timeout);
     let (registers, unit) = (client.registers(), register_item::unit_name(&tag, !args.tag));
     let label = format!("{noun} {}", name::shown(&args.group));
     let was_closed = registers.is_closed(&unit).await;
-    let reopened = registers.set_closed(&unit, false, ClosedUnit::ANY_OWNER, args.timeout).await;
+    let reopened = registers.set_closed(&unit, false, ClosedUnit::ANY_OWNER).await;
     reopened.with_context(|| format!("cannot reopen {label}"))?;
     exit::told(match args.output {
         Output::Json => term::json(&json!({ "reopened": was_closed })),

@@ -19,8 +19,8 @@ mod verify;
 mod write;
 
 use std::ops::ControlFlow;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
@@ -34,16 +34,11 @@ pub use self::tally::{Mode, Summary};
 use super::batches::Batches;
 use super::record::Place;
 use super::source::{Remarks, Source};
-use crate::base::sync::lock;
 use crate::cli::term::ProgressMeter;
 use crate::client::Client;
 
-/// Batches under way at a time: enough that nodes have one to work at while others travel.
+/// Batches under way at a time. The client's window decides how much of them is in flight.
 const BATCHES_MAX: usize = 8;
-/// The size of the first batches, and the least that a slow cluster gets.
-const BATCH_RECORDS_MIN: usize = 16;
-/// A batch that takes longer is too large: it comes close to the timeout of an attempt.
-const BATCH_SLOW: Duration = Duration::from_millis(500);
 /// The reader pauses while this many bytes of records are unwritten, however few records that is.
 const PENDING_BYTES_MAX: u64 = 16 << 20;
 
@@ -60,28 +55,6 @@ struct Shared {
     /// Bytes that were read and have no result yet.
     pending: AtomicU64,
     failures_max: u64,
-}
-
-/// The number of records in the next batch. It follows the cluster's speed, so that a slow cluster
-/// is not sent more than it can write before the timeout.
-struct BatchSize {
-    records: usize,
-    most: usize,
-}
-
-impl BatchSize {
-    fn new(most: usize) -> Self {
-        Self { records: BATCH_RECORDS_MIN.min(most), most }
-    }
-
-    fn observe(&mut self, records: usize, took: Duration) {
-        let next = if took < BATCH_SLOW {
-            self.records.max(2 * records)
-        } else {
-            self.records.min(records / 2)
-        };
-        self.records = next.max(BATCH_RECORDS_MIN).min(self.most);
-    }
 }
 
 /// Writes or verifies every record of `input`.
@@ -178,12 +151,11 @@ impl Sender<'_> {
     /// was queued but not sent.
     async fn run(&self, mut queue: mpsc::UnboundedReceiver<Numbered>) -> Option<Place> {
         let mut window = Vec::new();
-        let size = Mutex::new(BatchSize::new(self.in_flight.div_ceil(BATCHES_MAX)));
         while queue.recv_many(&mut window, usize::MAX).await > 0 {
             let mut rounds = rounds(std::mem::take(&mut window)).into_iter();
             while let Some(round) = rounds.next() {
-                let mut batches = Batches::new(round);
-                if self.send_round(&mut batches, &size).await.is_break() {
+                let mut batches = Batches::new(round, self.in_flight.div_ceil(BATCHES_MAX));
+                if self.send_round(&mut batches).await.is_break() {
                     queue.close();
                     let unsent =
                         batches.into_rest().chain(rounds.flatten()).chain(queue.recv().await);
@@ -195,28 +167,18 @@ impl Sender<'_> {
     }
 
     /// Sends records with distinct keys. Every batch that it starts has ended when it returns.
-    async fn send_round(
-        &self,
-        batches: &mut Batches<Numbered>,
-        size: &Mutex<BatchSize>,
-    ) -> ControlFlow<()> {
+    async fn send_round(&self, batches: &mut Batches<Numbered>) -> ControlFlow<()> {
         let Shared { tally, failures_max, .. } = self.shared;
         let batches_max = self.in_flight.min(BATCHES_MAX);
         let turn = rand::random();
         let describe = |it: &Numbered| (self.client.replica_id(it.hash, turn), it.bytes());
-        let records = || lock(size).records;
         let (mut running, mut flow) = (FuturesUnordered::new(), ControlFlow::Continue(()));
         loop {
             while flow.is_continue()
                 && running.len() < batches_max
-                && let Some(batch) = batches.next(records(), describe)
+                && let Some(batch) = batches.next(describe)
             {
-                let (count, began) = (batch.len(), Instant::now());
-                let send = async move {
-                    self.send_batch(batch).await;
-                    lock(size).observe(count, began.elapsed());
-                };
-                running.push(send.boxed());
+                running.push(self.send_batch(batch).boxed());
             }
             let Some(()) = running.next().await else { return flow };
             // Invalid lines alone stop only the reader, so the lines before them are still written.

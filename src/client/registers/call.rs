@@ -100,7 +100,12 @@ impl<'a> Call<'a, Stub> {
         F: Fn(Stub, Request<()>) -> Sent,
         Sent: Future<Output = Result<Response<R>, Status>>,
     {
-        throttled(registers, || Self::new(registers, method, kind).run(&send)).await
+        let call = || Self::new(registers, method, kind).run(&send);
+        let answered = match &registers.client.throttle {
+            Some(throttle) => throttle.one(call).await,
+            None => call().await,
+        };
+        Ok(answered?.response)
     }
 }
 
@@ -307,21 +312,6 @@ impl Failed {
         let is_starting = ["NOT_FOUNDED", "NOT_SERVING"].contains(&error.reason());
         Self { is_turned_away: is_refused || is_starting || error.was_turned_away(), error }
     }
-}
-
-/// Makes calls until the client's throttle, if it has one, no longer asks for another.
-pub(super) async fn throttled<R, Called>(
-    registers: &Registers,
-    call: impl Fn() -> Called,
-) -> Result<R, Error>
-where
-    Called: Future<Output = Result<Answered<R>, Error>>,
-{
-    let answered = match &registers.client.throttle {
-        Some(throttle) => throttle.one(call).await,
-        None => call().await,
-    };
-    Ok(answered?.response)
 }
 
 fn is_transient(error: &Error) -> bool {

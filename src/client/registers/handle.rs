@@ -29,8 +29,4 @@ impl Registers {
     pub(crate) fn client(&self) -> &Client {
         &self.client
     }
-
-    pub(crate) fn timeout(&self) -> Duration {
-        self.timeout
-    }
 }

@@ -1,25 +1,23 @@
-//! The calls of the tools that copy registers: restore and import.
+//! The calls of the tools that copy registers: restore and import. The client's throttle repeats them,
+//! even after an unknown outcome.
 
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::time::{Instant, sleep};
+use futures_util::TryFutureExt as _;
+use tokio::time::Instant;
 use tonic::Request;
 
-use super::call::{Call, Kind, throttled};
+use super::call::{Call, Kind};
 use super::{Condition, Registers};
-use crate::client::error::{Error, ErrorKind};
+use crate::client::error::Error;
 use crate::client::link::{GroupStub, Stub};
 use crate::client::options::millis;
-use crate::client::throttle::Overload as _;
 use crate::proto::{
     RegisterDeleteRequest, RegisterDumpRequest, RegisterDumpResponse, RegisterGroupLoadRequest,
     RegisterGroupLoadResponse, RegisterLimitsRequest, RegisterLoadRequest, RegisterWriteResponse,
 };
 use crate::protocol::model::register;
-
-/// The pause after a call has failed at every node.
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// A value to store in a register.
 pub(crate) struct Load {
@@ -43,6 +41,10 @@ pub(crate) struct GroupLoad {
 }
 
 impl Load {
+    fn bytes(&self) -> usize {
+        self.name.len() + self.value.len()
+    }
+
     /// The message of an attempt that starts so long after the call.
     fn to_proto(&self, elapsed: Duration) -> RegisterLoadRequest {
         RegisterLoadRequest {
@@ -57,11 +59,9 @@ impl Load {
 }
 
 impl Registers {
-    /// Retries for `patience`, even after an unknown outcome.
     pub(crate) async fn load_group(
         &self,
         load: &GroupLoad,
-        patience: Duration,
     ) -> Result<RegisterGroupLoadResponse, Error> {
         let began = Instant::now();
         let message = || RegisterGroupLoadRequest {
@@ -71,16 +71,16 @@ impl Registers {
             missing_only: load.missing_only,
             ..RegisterGroupLoadRequest::default()
         };
-        self.load_many(&message, patience).await
+        let bytes = load.registers.iter().map(Load::bytes).sum();
+        self.load_many(&message, (load.registers.len(), bytes)).await
     }
 
-    /// Closes or reopens the group or hash tag of a register, for a restore. It retries for `patience`.
+    /// Closes or reopens the group or hash tag of a register, for a restore.
     pub(crate) async fn set_closed(
         &self,
         name: &Bytes,
         is_closed: bool,
         owner: u64,
-        patience: Duration,
     ) -> Result<(), Error> {
         let message = || RegisterGroupLoadRequest {
             close: is_closed.then(|| name.clone()),
@@ -88,7 +88,7 @@ impl Registers {
             owner,
             ..RegisterGroupLoadRequest::default()
         };
-        self.load_many(&message, patience).await.map(drop)
+        self.load_many(&message, (1, 0)).await.map(drop)
     }
 
     /// Whether a read of this register is refused because of a restore.
@@ -110,7 +110,7 @@ impl Registers {
     async fn load_many(
         &self,
         message: &(dyn Fn() -> RegisterGroupLoadRequest + Sync),
-        patience: Duration,
+        size: (usize, usize),
     ) -> Result<RegisterGroupLoadResponse, Error> {
         let send = |mut stub: GroupStub, request: Request<()>| {
             let request = request.map(|()| message());
@@ -118,16 +118,12 @@ impl Registers {
         };
         let call =
             || Call::on_group(self, "coterie.v1.RegisterGroups/LoadMany", Kind::Load).run(&send);
-        persist(patience, || throttled(self, &call)).await
+        Ok(self.persist(size, call).await?.response)
     }
 
-    /// Stores a value, and retries for `patience`, even after an unknown outcome. Returns `None` if
-    /// the value has expired. A failed condition does not prove that no attempt took effect.
-    pub(crate) async fn load(
-        &self,
-        load: &Load,
-        patience: Duration,
-    ) -> Result<Option<RegisterWriteResponse>, Error> {
+    /// Stores a value. Returns `None` if it has expired. A failed condition does not prove that no
+    /// attempt took effect.
+    pub(crate) async fn load(&self, load: &Load) -> Result<Option<RegisterWriteResponse>, Error> {
         let began = Instant::now();
         let ttl = || load.ttl.map(|ttl| ttl.saturating_sub(began.elapsed()));
         let send = |mut stub: Stub, request: Request<()>| {
@@ -138,53 +134,46 @@ impl Registers {
             if ttl() == Some(Duration::ZERO) {
                 return Ok(None);
             }
-            Call::throttled(self, "coterie.v1.Registers/Load", Kind::Load, &send).await.map(Some)
+            let call = Call::new(self, "coterie.v1.Registers/Load", Kind::Load);
+            Ok(Some(call.run(&send).await?.response))
         };
-        persist(patience, call).await
+        self.persist((1, load.bytes()), call).await
     }
 
-    /// Reads a register of any database and type, and retries for `patience`.
+    /// Reads a register of any database and type.
     pub(crate) async fn dump(
         &self,
         database: u8,
         name: &Bytes,
-        patience: Duration,
     ) -> Result<RegisterDumpResponse, Error> {
         let send = |mut stub: GroupStub, request: Request<()>| {
             let message = RegisterDumpRequest { key: name.clone(), database: database.into() };
             async move { stub.dump(request.map(|()| message)).await }
         };
         let call = || Call::on_group(self, "coterie.v1.RegisterGroups/Dump", Kind::Read).run(&send);
-        persist(patience, || throttled(self, &call)).await
+        Ok(self.persist((1, name.len()), call).await?.response)
     }
 
-    /// A node's `limits.value_bytes`. It retries for `patience`.
-    pub(crate) async fn value_bytes_max(&self, patience: Duration) -> Result<usize, Error> {
+    /// A node's `limits.value_bytes`.
+    pub(crate) async fn value_bytes_max(&self) -> Result<usize, Error> {
         let send = |mut stub: Stub, request: Request<()>| async move {
             stub.limits(request.map(|()| RegisterLimitsRequest {})).await
         };
-        let call = || Call::throttled(self, "coterie.v1.Registers/Limits", Kind::Read, send);
-        let limits = persist(patience, call).await?;
+        let call = || Call::new(self, "coterie.v1.Registers/Limits", Kind::Read).run(&send);
+        let limits = self.persist((0, 0), call).await?.response;
         Ok(limits.value_bytes.try_into().unwrap_or(usize::MAX))
     }
-}
 
-/// Repeats a call through an outage. The throttle has already waited out an overload.
-async fn persist<R, Called>(patience: Duration, call: impl Fn() -> Called) -> Result<R, Error>
-where
-    Called: Future<Output = Result<R, Error>>,
-{
-    let began = Instant::now();
-    loop {
-        let error = match call().await {
-            Ok(response) => return Ok(response),
-            Err(error) => error,
-        };
-        // A load balancer can report a lost node with any code that maps to `Internal`.
-        let is_final = matches!(error.kind(), ErrorKind::Invalid | ErrorKind::Refused);
-        if is_final || error.is_overload() || error.is_denial() || began.elapsed() >= patience {
-            return Err(error);
-        }
-        sleep(RETRY_PAUSE).await;
+    /// Makes a call for so many keys and bytes, and repeats it if the client has a throttle.
+    async fn persist<R, Called>(
+        &self,
+        size: (usize, usize),
+        call: impl Fn() -> Called,
+    ) -> Result<R, Error>
+    where
+        Called: Future<Output = Result<R, Error>>,
+    {
+        let Some(throttle) = &self.client.throttle else { return call().await };
+        throttle.persist(size, || call().map_err(Error::repeatable)).await
     }
 }

@@ -354,8 +354,8 @@ async fn a_load_outlasts_unknown_outcomes_refusals_and_an_overload() {
     let (registers, script) = scripted(steps.chain([Step::Succeed(1)])).await;
     let registers = registers.client.throttled(LONG).registers();
     let expired = Load { ttl: Some(Duration::ZERO), ..load() };
-    assert_eq!(registers.load(&expired, LONG).await.unwrap(), None);
-    assert!(registers.load(&load(), LONG).await.unwrap().unwrap().succeeded);
+    assert_eq!(registers.load(&expired).await.unwrap(), None);
+    assert!(registers.load(&load()).await.unwrap().unwrap().succeeded);
     assert_eq!(script.left(), 0);
 }
 

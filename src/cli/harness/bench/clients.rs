@@ -236,7 +236,11 @@ impl<L: Link> Clients<L> {
                 vec![send(self.link(first_link + first / batch), keys).await; count]
             };
             let keys = (first..self.data.key_count()).take(batch).collect();
-            throttle.many(keys, part).await.into_iter().find_map(Result::err)
+            throttle
+                .many(keys, |_| self.data.record_bytes(), part)
+                .await
+                .into_iter()
+                .find_map(Result::err)
         };
         let batches =
             concurrently(LOAD_CLIENTS, (0..self.data.key_count()).step_by(batch).map(one));

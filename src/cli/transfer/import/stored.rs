@@ -153,7 +153,7 @@ pub async fn read_keys(client: &Client, keys: Vec<Bytes>, strict: bool) -> Vec<F
 
 pub async fn read_register(client: &Client, record: &Record, register: Register) -> Found {
     let (registers, name) = (client.registers(), Bytes::copy_from_slice(&record.key));
-    let dump = Box::pin(registers.dump(register.database, &name, registers.timeout())).await?;
+    let dump = Box::pin(registers.dump(register.database, &name)).await?;
     Ok(dump.state.map_or_default(|state| Stored::of_register(&state, dump.r#type)))
 }
 

@@ -135,18 +135,6 @@ fn a_window_is_written_in_ring_order_and_a_repeated_key_in_later_rounds() {
     }
 }
 
-#[test]
-fn batches_grow_while_they_are_fast_and_shrink_when_they_are_slow() {
-    let (mut size, fast, slow) = (BatchSize::new(100), Duration::ZERO, BATCH_SLOW);
-    let batches =
-        [(16, fast), (16, fast), (32, fast), (64, fast), (1, fast), (100, slow), (20, slow)];
-    let sizes = batches.map(|(records, took)| {
-        size.observe(records, took);
-        size.records
-    });
-    assert_eq!(sizes, [32, 32, 64, 100, 100, 50, 16]);
-}
-
 #[tokio::test]
 async fn refused_writes_stop_the_import_although_it_has_read_further() {
     let fake = FakeCluster::start(1).await;

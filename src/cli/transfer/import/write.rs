@@ -73,7 +73,7 @@ pub async fn register(client: &Client, tally: &Tally, it: Numbered, register: Re
             ttl: time_left(it.record.expires_ms),
             version,
         };
-        let found = match registers.load(&load, registers.timeout()).await {
+        let found = match registers.load(&load).await {
             Ok(Some(response)) if version.is_some() && !response.succeeded => {
                 // The response has the value only of a string.
                 match response.state.filter(|state| !state.value.is_empty()) {
