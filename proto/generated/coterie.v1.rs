@@ -21,6 +21,9 @@ pub struct GetRequest {
     /// and any concurrent delete.
     #[prost(bool, tag = "6")]
     pub latest: bool,
+    /// With all_siblings, leave `value` empty, because the first of `all` has it. A node of 0.1.5 sends both.
+    #[prost(bool, tag = "7")]
+    pub omit_value: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GetResponse {
@@ -73,7 +76,7 @@ pub struct Conflict {
     #[prost(bytes = "bytes", tag = "3")]
     pub context: ::prost::bytes::Bytes,
     /// If set, `siblings` is empty and a write with `context` is refused: read the key with all_siblings.
-    /// Siblings are omitted with keys_only, and if the message would exceed 4 KiB in the status of a Get,
+    /// Siblings are omitted with keys_only, and if the message would exceed 2 KiB in the status of a Get,
     /// or 1 MiB in a response. A client's default limits therefore always suffice to learn of a conflict.
     #[prost(bool, tag = "4")]
     pub omitted: bool,
@@ -182,6 +185,9 @@ pub struct BatchGetRequest {
     /// Applies to each key.
     #[prost(bool, tag = "6")]
     pub latest: bool,
+    /// As in GetRequest.
+    #[prost(bool, tag = "7")]
+    pub omit_value: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BatchGetResponse {
@@ -332,6 +338,9 @@ pub struct ScanRequest {
     /// and limit.
     #[prost(bool, tag = "11")]
     pub unsorted: bool,
+    /// As in GetRequest.
+    #[prost(bool, tag = "12")]
+    pub omit_value: bool,
 }
 /// Selects among the keys with a scan's prefix, and orders them byte by byte. A page_token works only with the
 /// same KeyOrder.
@@ -608,9 +617,9 @@ pub mod kv_client {
                 .await
         }
         /// Streams keys. With a prefix, a limit or key_order, they come in key order, and the cost follows the result.
-        /// Otherwise they come partition by partition. If the client reads nothing for a minute, the stream ends with
-        /// DEADLINE_EXCEEDED. Resume it with the last page_token. A key in conflict has an entry with the Conflict, and
-        /// does not end the stream.
+        /// Otherwise they come partition by partition, as they do for a mere prefix below feature level 8.
+        /// If the client reads nothing for a minute, the stream ends with DEADLINE_EXCEEDED. Resume it with the last
+        /// page_token. A key in conflict has an entry with the Conflict, and does not end the stream.
         pub async fn scan(
             &mut self,
             request: impl tonic::IntoRequest<super::ScanRequest>,
@@ -689,9 +698,9 @@ pub mod kv_server {
             + std::marker::Send
             + 'static;
         /// Streams keys. With a prefix, a limit or key_order, they come in key order, and the cost follows the result.
-        /// Otherwise they come partition by partition. If the client reads nothing for a minute, the stream ends with
-        /// DEADLINE_EXCEEDED. Resume it with the last page_token. A key in conflict has an entry with the Conflict, and
-        /// does not end the stream.
+        /// Otherwise they come partition by partition, as they do for a mere prefix below feature level 8.
+        /// If the client reads nothing for a minute, the stream ends with DEADLINE_EXCEEDED. Resume it with the last
+        /// page_token. A key in conflict has an entry with the Conflict, and does not end the stream.
         async fn scan(
             &self,
             request: tonic::Request<super::ScanRequest>,
@@ -4240,7 +4249,7 @@ pub struct RegisterScanRequest {
     #[prost(bool, tag = "7")]
     pub allow_torn: bool,
     /// As in ScanRequest. With key_order or a limit, all registers come in key order. Each is then read by itself, so
-    /// the scan can show half of a transaction.
+    /// an item of a group or a register with a hash tag fails the scan, unless allow_torn or key_order.groups is set.
     #[prost(message, optional, tag = "8")]
     pub key_order: ::core::option::Option<KeyOrder>,
     #[prost(uint32, tag = "9")]
@@ -5642,6 +5651,8 @@ pub struct GetItemRequest {
     pub sloppy: bool,
     #[prost(bool, tag = "7")]
     pub latest: bool,
+    #[prost(bool, tag = "8")]
+    pub omit_value: bool,
 }
 /// The other fields are those of SetRequest.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5700,6 +5711,8 @@ pub struct BatchGetItemsRequest {
     pub sloppy: bool,
     #[prost(bool, tag = "7")]
     pub latest: bool,
+    #[prost(bool, tag = "8")]
+    pub omit_value: bool,
 }
 /// The limits and the other fields are those of BatchSetRequest. An invalid name refuses the whole batch.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -5780,6 +5793,9 @@ pub struct QueryRequest {
     /// As in GetRequest.
     #[prost(bool, tag = "10")]
     pub latest: bool,
+    /// As in GetRequest.
+    #[prost(bool, tag = "11")]
+    pub omit_value: bool,
 }
 /// A page ends after about 1 MiB of records, including those of deleted and expired items. It can
 /// therefore have fewer items than the limit, or none, although more follow. A larger item comes

@@ -216,7 +216,8 @@ impl Batchable for proto::GetRequest {
     }
 
     fn to_entry(&self) -> (Gets, bytes::Bytes) {
-        let Self { key, consistency, strict, sloppy, all_siblings, latest } = self.clone();
+        let Self { key, consistency, strict, sloppy, all_siblings, latest, omit_value: _ } =
+            self.clone();
         (Gets { consistency, strict, sloppy, all_siblings, latest }, key)
     }
 }

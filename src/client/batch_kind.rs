@@ -99,7 +99,16 @@ impl Kind for Gets {
 
     fn request(&self, keys: Vec<Bytes>) -> proto::BatchGetRequest {
         let Self { consistency, strict, sloppy, all_siblings, latest } = *self;
-        proto::BatchGetRequest { keys, consistency, strict, sloppy, all_siblings, latest }
+        let omit_value = all_siblings;
+        proto::BatchGetRequest {
+            keys,
+            consistency,
+            strict,
+            sloppy,
+            all_siblings,
+            omit_value,
+            latest,
+        }
     }
 
     async fn send(
@@ -177,6 +186,7 @@ impl Kind for InGroup<Gets> {
             strict,
             sloppy,
             all_siblings,
+            omit_value: all_siblings,
             latest,
         }
     }

@@ -104,6 +104,7 @@ impl Group {
             strict,
             sloppy,
             all_siblings: options.all_siblings,
+            omit_value: options.all_siblings,
             latest: options.latest,
         };
         let send = |mut stub: GroupsClient<Connection>, request| async move {

@@ -59,6 +59,7 @@ impl Client {
             strict,
             sloppy,
             all_siblings: options.all_siblings,
+            omit_value: options.all_siblings,
             latest: options.latest,
         };
         self.call(replica, message, options.timeout, |mut kv, request| async move {

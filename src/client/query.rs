@@ -10,6 +10,7 @@ use super::connection::Connection;
 use super::error::Error;
 use super::group::Group;
 use super::options::BatchOptions;
+use super::results::fill_value;
 use super::throttle::Overload as _;
 use super::transport::Effect;
 use crate::base::consistency::Consistency;
@@ -121,7 +122,7 @@ impl Query {
 
     /// Fills `all` of each item, and reports no conflict.
     pub fn all_siblings(mut self) -> Self {
-        self.request.all_siblings = true;
+        (self.request.all_siblings, self.request.omit_value) = (true, true);
         self
     }
 
@@ -234,10 +235,11 @@ impl Items {
         let send =
             |mut stub: GroupsClient<Connection>, request| async move { stub.query(request).await };
         let method = "coterie.v1.Groups/Query";
-        let page = self.group.call(method, message, Effect::Reads, query.timeout, send).await?;
+        let mut page = self.group.call(method, message, Effect::Reads, query.timeout, send).await?;
         query.limit = query.limit.map(|it| it.saturating_sub(page.items.len() as u64));
         query.request.page_token = page.page_token;
         self.rest.take_if(|it| it.request.page_token.is_empty());
+        page.items.iter_mut().for_each(|it| fill_value(&mut it.value, &it.all));
         self.read.extend(page.items);
         Ok(true)
     }

@@ -69,7 +69,8 @@ impl Reading {
 }
 
 impl From<proto::GetResponse> for Reading {
-    fn from(answer: proto::GetResponse) -> Self {
+    fn from(mut answer: proto::GetResponse) -> Self {
+        fill_value(&mut answer.value, &answer.all);
         Self {
             value: answer.found.then_some(answer.value),
             context: answer.context,
@@ -79,6 +80,13 @@ impl From<proto::GetResponse> for Reading {
             in_conflict: answer.in_conflict,
             concurrent_delete: answer.concurrent_delete,
         }
+    }
+}
+
+/// Puts back the value that a node has left out for `omit_value`. It shares the bytes of the sibling.
+pub(super) fn fill_value(value: &mut Bytes, all: &[proto::Sibling]) {
+    if let Some(latest) = all.first() {
+        value.clone_from(&latest.value);
     }
 }
 

@@ -13,6 +13,7 @@ use super::follow;
 use super::handle::Client;
 use super::nodes::{Node, pause_before_attempt};
 use super::partial::{Gaps, Partial};
+use super::results::fill_value;
 use super::stub::RpcClient as _;
 use super::throttle::Overload as _;
 use super::trace::Attempt;
@@ -216,6 +217,7 @@ impl Scan {
                         consistency: self.client.consistency(self.options.consistency),
                         page_token: self.options.page_token.clone(),
                         all_siblings: self.options.all_siblings,
+                        omit_value: self.options.all_siblings,
                         latest: self.options.latest,
                         skip_overruled: self.options.skip_overruled,
                         contexts: self.options.contexts,
@@ -250,6 +252,7 @@ impl Scan {
             if let Some(partial) = &self.partial {
                 partial.on_page(&mut page.page_token, page.partitions_total)?;
             }
+            page.entries.iter_mut().for_each(|it| fill_value(&mut it.value, &it.all));
             Ok(page)
         };
         let page = timeout_at(until, page).await.unwrap_or_else(|_| Err(silent(limit)));

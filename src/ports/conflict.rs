@@ -8,8 +8,8 @@ use crate::proto;
 use crate::protocol::model::context::Context;
 use crate::protocol::model::record::{Conflict, Seen};
 
-/// Clients accept 8 KiB of trailers. Those also hold the error message twice, and base64 adds a third.
-pub(crate) const IN_STATUS_BYTES_MAX: usize = 4 << 10;
+/// nginx accepts 4 KiB of headers. Those also hold the error message twice, and base64 adds a third.
+pub(crate) const IN_STATUS_BYTES_MAX: usize = 2 << 10;
 /// The default limit of one value, for which every response leaves room.
 pub(crate) const IN_RESPONSE_BYTES_MAX: usize = 1 << 20;
 

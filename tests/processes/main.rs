@@ -57,6 +57,7 @@ mod lost_disks;
 mod lost_majority;
 mod membership_log;
 mod metrics;
+mod network_paths;
 mod notice;
 #[cfg(target_os = "linux")]
 mod open_files;
@@ -71,6 +72,7 @@ mod register_group_copies;
 mod register_groups;
 mod register_tools;
 mod registers;
+mod relays;
 mod restarts;
 mod reused_addresses;
 mod ring;

@@ -83,7 +83,7 @@ async fn a_concurrent_delete_is_a_conflict_that_all_siblings_shows() {
 async fn the_status_fits_a_stock_clients_trailers_and_omitted_siblings_cannot_be_overwritten() {
     let node = Fake::default();
     let (_server, mut kv) = node.serve_kv().await;
-    for (bytes, omitted) in [(1_990, false), (2_100, true), (1 << 20, true)] {
+    for (bytes, omitted) in [(960, false), (1_050, true), (1 << 20, true)] {
         let key = bytes.to_string();
         put_conflict(&node, &key, bytes);
         let status = kv.get(get(key.clone())).await.unwrap_err();

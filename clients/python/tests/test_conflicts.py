@@ -11,7 +11,7 @@ from coterie_client import DELETE, BatchError, ConflictError, Delete, Put
 from coterie_client import _proto as proto
 
 CONFLICT = fail(StatusCode.FAILED_PRECONDITION, "CONFLICT")
-# A node omits siblings of 4 KiB from a status, and of 1 MiB from a response.
+# A node omits siblings of 2 KiB from a status, and of 1 MiB from a response.
 SIZES = [8, 5 << 10, 600 << 10]
 
 

@@ -173,8 +173,9 @@ impl Kv for Server {
     ) -> Result<Response<proto::BatchGetResponse>, Status> {
         use proto::batch_get_result::Result as Is;
         let mut results = Vec::new();
-        for key in request.into_inner().keys {
-            let request = proto::GetRequest { key, ..proto::GetRequest::default() };
+        let proto::BatchGetRequest { keys, all_siblings, .. } = request.into_inner();
+        for key in keys {
+            let request = proto::GetRequest { key, all_siblings, ..proto::GetRequest::default() };
             let answer = self.get(Request::new(request)).await?.into_inner();
             results.push(proto::BatchGetResult { result: Some(Is::Ok(answer)) });
         }

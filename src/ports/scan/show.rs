@@ -27,6 +27,7 @@ pub(crate) struct Show {
     pub(crate) cluster: ClusterId,
     pub(crate) keys_only: bool,
     pub(crate) all_siblings: bool,
+    pub(crate) omit_value: bool,
     pub(crate) latest: bool,
     pub(crate) skip_overruled: bool,
     pub(crate) contexts: bool,
@@ -69,6 +70,9 @@ impl Show {
         }
         if self.all_siblings {
             entry.all = all();
+            if self.omit_value {
+                entry.value.clear();
+            }
         }
         if self.contexts {
             let has_others = entry.siblings > 0 || entry.in_conflict;

@@ -132,10 +132,24 @@ impl Walk {
         let whole = || Instant::now() + request::timeout(metadata, Duration::from_hours(24));
         let until = asked.then(whole);
         let proto::ScanRequest {
-            keys_only, all_siblings, latest, skip_overruled, contexts, ..
+            keys_only,
+            all_siblings,
+            omit_value,
+            latest,
+            skip_overruled,
+            contexts,
+            ..
         } = message;
-        let show =
-            Show { scope, cluster, keys_only, all_siblings, latest, skip_overruled, contexts };
+        let show = Show {
+            scope,
+            cluster,
+            keys_only,
+            all_siblings,
+            omit_value,
+            latest,
+            skip_overruled,
+            contexts,
+        };
         let reports_groups = scope != Scope::Keys
             && consistency != Consistency::One
             && metadata.get(proto::GROUP_REPORTS).is_some_and(|value| value == "true");

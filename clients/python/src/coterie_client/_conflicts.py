@@ -24,7 +24,7 @@ def is_reported(result: object) -> bool:
 
 
 def value(read: proto.GetResponse) -> bytes | None:
-    return read.value if read.found else None
+    return _latest(read) if read.found else None
 
 
 def decide(name: bytes, read: proto.GetResponse) -> proto.GetResponse | ConflictError:
@@ -60,7 +60,7 @@ def items(found: Iterable[proto.Item], group: bytes, begin: Begin) -> Steps[list
         conflict = _error(it.sort, it.conflict) if it.HasField("conflict") else None
         kind = ItemInConflict if conflict else Item
         expiry, record = methods.expiry(it.expires_ms), methods.record(it) if it.all else None
-        results.append(kind(it.sort, it.value, _has_siblings(it), expiry, record, conflict))
+        results.append(kind(it.sort, _latest(it), _has_siblings(it), expiry, record, conflict))
     return results
 
 
@@ -74,8 +74,13 @@ def _complete(it: Listed, group: bytes | None, name: bytes, begin: Begin) -> Ste
         it.conflict.CopyFrom(_conflict(read))
     else:
         it.ClearField("conflict")
-        it.value = read.value
+        it.value = _latest(read)
     return read.found
+
+
+def _latest(it: proto.GetResponse | proto.Item) -> bytes:
+    """A read of all siblings sends the latest value only among them."""
+    return it.all[0].value if it.all else it.value
 
 
 def _has_siblings(it: Listed) -> bool:

@@ -57,6 +57,7 @@ class GroupOperations(KeyOperations):
             reverse=reverse,
             page_token=token,
             all_siblings=records,
+            omit_value=records,
             contexts=records,
             keys_only=keys_only,
             latest=self._begin(rest)[0].latest,

@@ -50,7 +50,7 @@ class KeyOperations:
         except RefusedError as error:
             if not conflicts.is_reported(error):
                 raise
-        # A status has room for only 4 KiB of siblings.
+        # A status has room for only 2 KiB of siblings.
         read = yield from self._get(key, options, siblings=True)
         result = conflicts.decide(arguments.key(key, self._group), read)
         if isinstance(result, ConflictError):

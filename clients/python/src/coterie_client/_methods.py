@@ -28,7 +28,7 @@ def get(
     settings: Settings, group: bytes | None, *, siblings: bool
 ) -> Method[bytes, proto.GetResponse]:
     def request(keys: list[bytes]) -> Message:
-        common = {"all_siblings": siblings, "latest": settings.latest, **_level(settings)}
+        common = _reading(settings, siblings=siblings)
         if group is None:
             return proto.GetRequest(key=keys[0], **common)
         return proto.GetItemRequest(group=group, sort=keys[0], **common)
@@ -42,7 +42,7 @@ def batch_get(
     settings: Settings, group: bytes | None, *, siblings: bool
 ) -> Method[bytes, proto.GetResponse]:
     def request(keys: list[bytes]) -> Message:
-        common = {"all_siblings": siblings, "latest": settings.latest, **_level(settings)}
+        common = _reading(settings, siblings=siblings)
         if group is None:
             return proto.BatchGetRequest(keys=keys, **common)
         return proto.BatchGetItemsRequest(group=group, sorts=keys, **common)
@@ -172,6 +172,11 @@ def _level(settings: Settings) -> dict[str, Any]:
         "strict": settings.strict,
         "sloppy": settings.sloppy,
     }
+
+
+def _reading(settings: Settings, *, siblings: bool) -> dict[str, Any]:
+    shown = {"all_siblings": siblings, "omit_value": siblings, "latest": settings.latest}
+    return {**shown, **_level(settings)}
 
 
 def _each(send: Send, convert: Callable[[Any], R]) -> list[R | Failure]:

@@ -21,20 +21,22 @@ QUORUM: Consistency
 ALL: Consistency
 
 class GetRequest(_message.Message):
-    __slots__ = ("key", "consistency", "strict", "all_siblings", "sloppy", "latest")
+    __slots__ = ("key", "consistency", "strict", "all_siblings", "sloppy", "latest", "omit_value")
     KEY_FIELD_NUMBER: _ClassVar[int]
     CONSISTENCY_FIELD_NUMBER: _ClassVar[int]
     STRICT_FIELD_NUMBER: _ClassVar[int]
     ALL_SIBLINGS_FIELD_NUMBER: _ClassVar[int]
     SLOPPY_FIELD_NUMBER: _ClassVar[int]
     LATEST_FIELD_NUMBER: _ClassVar[int]
+    OMIT_VALUE_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     consistency: Consistency
     strict: bool
     all_siblings: bool
     sloppy: bool
     latest: bool
-    def __init__(self, key: _Optional[bytes] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., strict: _Optional[bool] = ..., all_siblings: _Optional[bool] = ..., sloppy: _Optional[bool] = ..., latest: _Optional[bool] = ...) -> None: ...
+    omit_value: bool
+    def __init__(self, key: _Optional[bytes] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., strict: _Optional[bool] = ..., all_siblings: _Optional[bool] = ..., sloppy: _Optional[bool] = ..., latest: _Optional[bool] = ..., omit_value: _Optional[bool] = ...) -> None: ...
 
 class GetResponse(_message.Message):
     __slots__ = ("found", "value", "context", "siblings", "all", "expires_ms", "in_conflict", "concurrent_delete")
@@ -145,20 +147,22 @@ class Receipt(_message.Message):
     def __init__(self, dot: _Optional[str] = ..., homes: _Optional[_Iterable[str]] = ..., hints: _Optional[_Iterable[str]] = ..., placement: _Optional[int] = ..., unchecked: _Optional[bool] = ...) -> None: ...
 
 class BatchGetRequest(_message.Message):
-    __slots__ = ("keys", "consistency", "strict", "all_siblings", "sloppy", "latest")
+    __slots__ = ("keys", "consistency", "strict", "all_siblings", "sloppy", "latest", "omit_value")
     KEYS_FIELD_NUMBER: _ClassVar[int]
     CONSISTENCY_FIELD_NUMBER: _ClassVar[int]
     STRICT_FIELD_NUMBER: _ClassVar[int]
     ALL_SIBLINGS_FIELD_NUMBER: _ClassVar[int]
     SLOPPY_FIELD_NUMBER: _ClassVar[int]
     LATEST_FIELD_NUMBER: _ClassVar[int]
+    OMIT_VALUE_FIELD_NUMBER: _ClassVar[int]
     keys: _containers.RepeatedScalarFieldContainer[bytes]
     consistency: Consistency
     strict: bool
     all_siblings: bool
     sloppy: bool
     latest: bool
-    def __init__(self, keys: _Optional[_Iterable[bytes]] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., strict: _Optional[bool] = ..., all_siblings: _Optional[bool] = ..., sloppy: _Optional[bool] = ..., latest: _Optional[bool] = ...) -> None: ...
+    omit_value: bool
+    def __init__(self, keys: _Optional[_Iterable[bytes]] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., strict: _Optional[bool] = ..., all_siblings: _Optional[bool] = ..., sloppy: _Optional[bool] = ..., latest: _Optional[bool] = ..., omit_value: _Optional[bool] = ...) -> None: ...
 
 class BatchGetResponse(_message.Message):
     __slots__ = ("results",)
@@ -243,7 +247,7 @@ class KeyError(_message.Message):
     def __init__(self, code: _Optional[int] = ..., reason: _Optional[str] = ..., message: _Optional[str] = ..., outcome_known: _Optional[bool] = ..., retry_safe: _Optional[bool] = ..., reached: _Optional[_Iterable[str]] = ..., missing: _Optional[_Iterable[str]] = ..., needed: _Optional[int] = ..., retry_after_ms: _Optional[int] = ..., conflict: _Optional[_Union[Conflict, _Mapping]] = ..., sloppy_would_help: _Optional[bool] = ...) -> None: ...
 
 class ScanRequest(_message.Message):
-    __slots__ = ("prefix", "consistency", "page_token", "all_siblings", "contexts", "keys_only", "latest", "skip_overruled", "key_order", "limit", "unsorted")
+    __slots__ = ("prefix", "consistency", "page_token", "all_siblings", "contexts", "keys_only", "latest", "skip_overruled", "key_order", "limit", "unsorted", "omit_value")
     PREFIX_FIELD_NUMBER: _ClassVar[int]
     CONSISTENCY_FIELD_NUMBER: _ClassVar[int]
     PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
@@ -255,6 +259,7 @@ class ScanRequest(_message.Message):
     KEY_ORDER_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
     UNSORTED_FIELD_NUMBER: _ClassVar[int]
+    OMIT_VALUE_FIELD_NUMBER: _ClassVar[int]
     prefix: bytes
     consistency: Consistency
     page_token: bytes
@@ -266,7 +271,8 @@ class ScanRequest(_message.Message):
     key_order: KeyOrder
     limit: int
     unsorted: bool
-    def __init__(self, prefix: _Optional[bytes] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., page_token: _Optional[bytes] = ..., all_siblings: _Optional[bool] = ..., contexts: _Optional[bool] = ..., keys_only: _Optional[bool] = ..., latest: _Optional[bool] = ..., skip_overruled: _Optional[bool] = ..., key_order: _Optional[_Union[KeyOrder, _Mapping]] = ..., limit: _Optional[int] = ..., unsorted: _Optional[bool] = ...) -> None: ...
+    omit_value: bool
+    def __init__(self, prefix: _Optional[bytes] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., page_token: _Optional[bytes] = ..., all_siblings: _Optional[bool] = ..., contexts: _Optional[bool] = ..., keys_only: _Optional[bool] = ..., latest: _Optional[bool] = ..., skip_overruled: _Optional[bool] = ..., key_order: _Optional[_Union[KeyOrder, _Mapping]] = ..., limit: _Optional[int] = ..., unsorted: _Optional[bool] = ..., omit_value: _Optional[bool] = ...) -> None: ...
 
 class KeyOrder(_message.Message):
     __slots__ = ("gte", "gt", "lte", "lt", "reverse", "groups")
@@ -545,7 +551,7 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class GetItemRequest(_message.Message):
-    __slots__ = ("group", "sort", "consistency", "strict", "all_siblings", "sloppy", "latest")
+    __slots__ = ("group", "sort", "consistency", "strict", "all_siblings", "sloppy", "latest", "omit_value")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     SORT_FIELD_NUMBER: _ClassVar[int]
     CONSISTENCY_FIELD_NUMBER: _ClassVar[int]
@@ -553,6 +559,7 @@ class GetItemRequest(_message.Message):
     ALL_SIBLINGS_FIELD_NUMBER: _ClassVar[int]
     SLOPPY_FIELD_NUMBER: _ClassVar[int]
     LATEST_FIELD_NUMBER: _ClassVar[int]
+    OMIT_VALUE_FIELD_NUMBER: _ClassVar[int]
     group: bytes
     sort: bytes
     consistency: Consistency
@@ -560,7 +567,8 @@ class GetItemRequest(_message.Message):
     all_siblings: bool
     sloppy: bool
     latest: bool
-    def __init__(self, group: _Optional[bytes] = ..., sort: _Optional[bytes] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., strict: _Optional[bool] = ..., all_siblings: _Optional[bool] = ..., sloppy: _Optional[bool] = ..., latest: _Optional[bool] = ...) -> None: ...
+    omit_value: bool
+    def __init__(self, group: _Optional[bytes] = ..., sort: _Optional[bytes] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., strict: _Optional[bool] = ..., all_siblings: _Optional[bool] = ..., sloppy: _Optional[bool] = ..., latest: _Optional[bool] = ..., omit_value: _Optional[bool] = ...) -> None: ...
 
 class SetItemRequest(_message.Message):
     __slots__ = ("group", "sort", "value", "context", "consistency", "strict", "ttl_ms", "request_id", "sloppy")
@@ -603,7 +611,7 @@ class DeleteItemRequest(_message.Message):
     def __init__(self, group: _Optional[bytes] = ..., sort: _Optional[bytes] = ..., context: _Optional[bytes] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., strict: _Optional[bool] = ..., request_id: _Optional[bytes] = ..., sloppy: _Optional[bool] = ...) -> None: ...
 
 class BatchGetItemsRequest(_message.Message):
-    __slots__ = ("group", "sorts", "consistency", "strict", "all_siblings", "sloppy", "latest")
+    __slots__ = ("group", "sorts", "consistency", "strict", "all_siblings", "sloppy", "latest", "omit_value")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     SORTS_FIELD_NUMBER: _ClassVar[int]
     CONSISTENCY_FIELD_NUMBER: _ClassVar[int]
@@ -611,6 +619,7 @@ class BatchGetItemsRequest(_message.Message):
     ALL_SIBLINGS_FIELD_NUMBER: _ClassVar[int]
     SLOPPY_FIELD_NUMBER: _ClassVar[int]
     LATEST_FIELD_NUMBER: _ClassVar[int]
+    OMIT_VALUE_FIELD_NUMBER: _ClassVar[int]
     group: bytes
     sorts: _containers.RepeatedScalarFieldContainer[bytes]
     consistency: Consistency
@@ -618,7 +627,8 @@ class BatchGetItemsRequest(_message.Message):
     all_siblings: bool
     sloppy: bool
     latest: bool
-    def __init__(self, group: _Optional[bytes] = ..., sorts: _Optional[_Iterable[bytes]] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., strict: _Optional[bool] = ..., all_siblings: _Optional[bool] = ..., sloppy: _Optional[bool] = ..., latest: _Optional[bool] = ...) -> None: ...
+    omit_value: bool
+    def __init__(self, group: _Optional[bytes] = ..., sorts: _Optional[_Iterable[bytes]] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., strict: _Optional[bool] = ..., all_siblings: _Optional[bool] = ..., sloppy: _Optional[bool] = ..., latest: _Optional[bool] = ..., omit_value: _Optional[bool] = ...) -> None: ...
 
 class BatchSetItemsRequest(_message.Message):
     __slots__ = ("group", "entries", "consistency", "strict", "sloppy")
@@ -665,7 +675,7 @@ class SortRange(_message.Message):
     def __init__(self, prefix: _Optional[bytes] = ..., gte: _Optional[bytes] = ..., gt: _Optional[bytes] = ..., lte: _Optional[bytes] = ..., lt: _Optional[bytes] = ...) -> None: ...
 
 class QueryRequest(_message.Message):
-    __slots__ = ("group", "range", "reverse", "limit", "page_token", "consistency", "all_siblings", "contexts", "keys_only", "latest")
+    __slots__ = ("group", "range", "reverse", "limit", "page_token", "consistency", "all_siblings", "contexts", "keys_only", "latest", "omit_value")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     RANGE_FIELD_NUMBER: _ClassVar[int]
     REVERSE_FIELD_NUMBER: _ClassVar[int]
@@ -676,6 +686,7 @@ class QueryRequest(_message.Message):
     CONTEXTS_FIELD_NUMBER: _ClassVar[int]
     KEYS_ONLY_FIELD_NUMBER: _ClassVar[int]
     LATEST_FIELD_NUMBER: _ClassVar[int]
+    OMIT_VALUE_FIELD_NUMBER: _ClassVar[int]
     group: bytes
     range: SortRange
     reverse: bool
@@ -686,7 +697,8 @@ class QueryRequest(_message.Message):
     contexts: bool
     keys_only: bool
     latest: bool
-    def __init__(self, group: _Optional[bytes] = ..., range: _Optional[_Union[SortRange, _Mapping]] = ..., reverse: _Optional[bool] = ..., limit: _Optional[int] = ..., page_token: _Optional[bytes] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., all_siblings: _Optional[bool] = ..., contexts: _Optional[bool] = ..., keys_only: _Optional[bool] = ..., latest: _Optional[bool] = ...) -> None: ...
+    omit_value: bool
+    def __init__(self, group: _Optional[bytes] = ..., range: _Optional[_Union[SortRange, _Mapping]] = ..., reverse: _Optional[bool] = ..., limit: _Optional[int] = ..., page_token: _Optional[bytes] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., all_siblings: _Optional[bool] = ..., contexts: _Optional[bool] = ..., keys_only: _Optional[bool] = ..., latest: _Optional[bool] = ..., omit_value: _Optional[bool] = ...) -> None: ...
 
 class QueryResponse(_message.Message):
     __slots__ = ("items", "page_token")

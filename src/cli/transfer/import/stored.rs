@@ -9,7 +9,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::cli::term;
 use crate::cli::transfer::record::{Record, Register};
 use crate::client::{BatchOptions, Client, Error, Reading};
-use crate::proto::RegisterState;
+use crate::proto::{self, RegisterState};
 
 /// Import sends the time that a value has left, so its delays and the clocks' offsets move the expiry.
 pub const EXPIRY_SLACK_MS: u64 = 20_000;
@@ -67,17 +67,10 @@ impl Stored {
     }
 
     fn of_key(reading: Reading) -> Self {
-        let values = match &reading.value {
-            None => SmallVec::new(),
-            Some(value) if reading.all.is_empty() => {
-                SmallVec::from([Value::new(value, reading.expires_ms)])
-            }
-            Some(_) => (reading.all.iter())
-                .map(|it| Value::new(&it.value, Some(it.expires_ms).filter(|at| *at != 0)))
-                .collect(),
-        };
+        let value =
+            |it: &proto::Sibling| Value::new(&it.value, Some(it.expires_ms).filter(|at| *at != 0));
         Self {
-            values,
+            values: reading.all.iter().map(value).collect(),
             is_resolved: !reading.in_conflict,
             has_concurrent_delete: reading.concurrent_delete,
             context: reading.context,
@@ -137,17 +130,9 @@ impl Stored {
 
 /// Reads ordinary keys. The results are in their order.
 pub async fn read_keys(client: &Client, keys: Vec<Bytes>, strict: bool) -> Vec<Found> {
-    let options = BatchOptions { strict: Some(strict), latest: true, ..BatchOptions::default() };
-    let mut readings = client.get_many_with(keys.clone(), &options).await;
-    // A read of all siblings returns the latest value twice, so only these keys get one.
-    let has_siblings =
-        |at: &usize| readings[*at].as_ref().is_ok_and(|it| it.siblings > 0 || it.in_conflict);
-    let again: Vec<usize> = (0..keys.len()).filter(has_siblings).collect();
-    let names: Vec<Bytes> = again.iter().map(|at| keys[*at].clone()).collect();
-    let options = BatchOptions { all_siblings: true, ..options };
-    for (at, reading) in again.into_iter().zip(client.get_many_with(names, &options).await) {
-        readings[at] = reading;
-    }
+    let options =
+        BatchOptions { strict: Some(strict), all_siblings: true, ..BatchOptions::default() };
+    let readings = client.get_many_with(keys, &options).await;
     readings.into_iter().map(|reading| reading.map(Stored::of_key)).collect()
 }
 

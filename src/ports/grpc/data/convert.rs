@@ -39,6 +39,7 @@ pub(super) struct Level {
 #[derive(Clone, Copy)]
 pub(super) struct Resolution {
     pub(super) all_siblings: bool,
+    pub(super) omit_value: bool,
     pub(super) latest: bool,
     /// The room for the conflict that it reports without either.
     pub(super) conflict_bytes_max: usize,
@@ -124,7 +125,7 @@ pub(super) fn shown(
     outcome: Outcome,
     cluster: ClusterId,
     asked: &Answering,
-    Resolution { all_siblings, latest, conflict_bytes_max }: Resolution,
+    Resolution { all_siblings, omit_value, latest, conflict_bytes_max }: Resolution,
 ) -> Result<proto::GetResponse, Status> {
     let read = match outcome {
         Outcome::Read(read) => read,
@@ -146,7 +147,9 @@ pub(super) fn shown(
     let others = read.visible.len().saturating_sub(1);
     Ok(proto::GetResponse {
         found: last.is_some(),
-        value: last.map_or_default(|last| last.value.clone()),
+        value: last
+            .filter(|_| !(all_siblings && omit_value))
+            .map_or_default(|last| last.value.clone()),
         context: read.context(cluster, &asked.key, all_siblings).encode(),
         siblings: u32::try_from(others).unwrap_or(u32::MAX),
         expires_ms: last.and_then(|last| last.expiry).map_or(0, |expiry| expiry.0),

@@ -28,13 +28,22 @@ impl<B: NodeApi> GroupService<B> {
             strict,
             sloppy,
             all_siblings,
+            omit_value,
             latest,
         } = message;
         let key = key(&group, &sort)?;
         self.0
             .read(
                 call,
-                proto::GetRequest { key, consistency, strict, sloppy, all_siblings, latest },
+                proto::GetRequest {
+                    key,
+                    consistency,
+                    strict,
+                    sloppy,
+                    all_siblings,
+                    omit_value,
+                    latest,
+                },
             )
             .await
     }
@@ -62,11 +71,19 @@ impl<B: NodeApi> GroupService<B> {
             strict,
             sloppy,
             all_siblings,
+            omit_value,
             latest,
         } = message;
         let keys = keys(&group, "sorts", sorts.iter())?;
-        let message =
-            proto::BatchGetRequest { keys, consistency, strict, sloppy, all_siblings, latest };
+        let message = proto::BatchGetRequest {
+            keys,
+            consistency,
+            strict,
+            sloppy,
+            all_siblings,
+            omit_value,
+            latest,
+        };
         self.0.read_many(call, message).await
     }
 

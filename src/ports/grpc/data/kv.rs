@@ -142,14 +142,27 @@ impl<B: NodeApi> KvService<B> {
     ) -> Result<proto::GetResponse, Status> {
         call.grant.read(&message.key)?;
         let _place = Gate::enter(&self.requests, 1)?;
-        let proto::GetRequest { key, consistency, strict, sloppy, all_siblings, latest } = message;
+        let proto::GetRequest {
+            key,
+            consistency,
+            strict,
+            sloppy,
+            all_siblings,
+            omit_value,
+            latest,
+        } = message;
         let op = get(key, Level { consistency, strict, sloppy })?;
         let (cluster, _) = self.cluster()?;
         let asked = Answering::of(&op);
         let outcome = self.backend.get(op, call.timeout, call.traced.context()).await;
         call.traced.note_outcomes([&outcome]);
         let conflict_bytes_max = IN_STATUS_BYTES_MAX;
-        shown(outcome, cluster, &asked, Resolution { all_siblings, latest, conflict_bytes_max })
+        shown(
+            outcome,
+            cluster,
+            &asked,
+            Resolution { all_siblings, omit_value, latest, conflict_bytes_max },
+        )
     }
 
     pub(super) async fn write(
@@ -179,8 +192,15 @@ impl<B: NodeApi> KvService<B> {
         call: &mut Call,
         message: proto::BatchGetRequest,
     ) -> Result<proto::BatchGetResponse, Status> {
-        let proto::BatchGetRequest { keys, consistency, strict, sloppy, all_siblings, latest } =
-            message;
+        let proto::BatchGetRequest {
+            keys,
+            consistency,
+            strict,
+            sloppy,
+            all_siblings,
+            omit_value,
+            latest,
+        } = message;
         let (level, mut fields) = (Level { consistency, strict, sloppy }, Fields::default());
         let fits = batch::check_count(&mut fields, "keys", keys.len());
         let (Some(()), Some(_)) = (fits, level.parse(&mut fields)) else {
@@ -194,7 +214,7 @@ impl<B: NodeApi> KvService<B> {
             read_until_full(&self.backend, ops, call.timeout, call.traced.context()).await;
         call.note_batch(outcomes.iter().flatten());
         let conflict_bytes_max = IN_RESPONSE_BYTES_MAX;
-        let resolution = Resolution { all_siblings, latest, conflict_bytes_max };
+        let resolution = Resolution { all_siblings, omit_value, latest, conflict_bytes_max };
         let results = batch.got(outcomes, common.cluster, resolution);
         Ok(proto::BatchGetResponse { results })
     }

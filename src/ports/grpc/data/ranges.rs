@@ -58,6 +58,7 @@ pub(super) async fn query<B: NodeApi>(
         cluster: selection.cluster,
         keys_only: message.keys_only,
         all_siblings: message.all_siblings,
+        omit_value: message.omit_value,
         latest: message.latest,
         skip_overruled: false,
         contexts: message.contexts,
