@@ -101,8 +101,11 @@ class Balancer:
                 back = socket.create_connection(tuple(backend.split(":")))
                 self.connections += 1
                 self._sockets += [front, back]
-                for ends in [(front, back), (back, front)]:
-                    threading.Thread(target=self._copy, args=ends, daemon=True).start()
+                self._relay(front, back)
+
+    def _relay(self, front, back):
+        for ends in [(front, back), (back, front)]:
+            threading.Thread(target=self._copy, args=ends, daemon=True).start()
 
     @staticmethod
     def _copy(source, target):

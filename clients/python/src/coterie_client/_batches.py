@@ -9,10 +9,10 @@ from ._routing import Router
 
 T = TypeVar("T")
 
-# A node takes 1,000 keys and 4 MiB in a request. Smaller requests finish within an attempt's time
-# on a busy node. A larger entry is sent alone, so that it cannot make others fail.
+# A node takes 1,000 keys and 4 MiB in a request, and nginx 1 MiB by default. Smaller requests
+# finish within an attempt's time on a busy node. A larger entry is sent alone.
 BATCH_KEYS = 256
-BATCH_BYTES = 2 << 20
+BATCH_BYTES = 1_000_000
 # A batch is split by replica if that leaves each node this many keys on average. With fewer, the
 # additional requests cost more than the hops that they save.
 KEYS_PER_REPLICA_MIN = 16

@@ -29,6 +29,8 @@ _TRANSIENT_FROM_TRANSPORT = _TRANSIENT | {StatusCode.INTERNAL, StatusCode.UNKNOW
 # Only its message tells that gRPC had no connection to send on. If a release changes these words,
 # the outcome is reported as unknown, which is the safe mistake.
 _NEVER_SENT = ("failed to connect to all addresses", "DNS resolution failed", "errors resolving")
+# Likewise for a proxy that has refused a request before forwarding all of it.
+_HTTP_TOO_LARGE = "Received http2 header with status: 413"
 
 # These reasons describe the node that answered, so other requests should avoid it too.
 _NODE_FAULTS = {
@@ -58,6 +60,8 @@ class Failure:
         message = message or code.name
         info, delay = _details(trailers.get("grpc-status-details-bin"))
         if info.domain != "coterie.v1":
+            if _HTTP_TOO_LARGE in message:
+                return TOO_LARGE
             never_sent = code is StatusCode.UNAVAILABLE and message.startswith(_NEVER_SENT)
             return cls(code, message, outcome_known=never_sent)
         known = info.metadata.get("outcome") == "known"
@@ -106,6 +110,13 @@ UNORDERED = Failure(
 STALLED = Failure(StatusCode.DEADLINE_EXCEEDED, "the scan made no progress in time")
 CLOSED = Failure(StatusCode.UNAVAILABLE, "not sent, as the client is closed", outcome_known=True)
 ABORTED = Failure(StatusCode.CANCELLED, "the client was closed during the attempt")
+TOO_LARGE = Failure(
+    StatusCode.OUT_OF_RANGE,
+    "a proxy refused the request as too large (HTTP 413); raise its limit, such as nginx's "
+    "client_max_body_size",
+    "REQUEST_TOO_LARGE",
+    outcome_known=True,
+)
 CUT_OFF = Failure(StatusCode.UNAVAILABLE, "the node reaches no other zone", outcome_known=True)
 
 

@@ -35,8 +35,10 @@ CHANNEL_OPTIONS: dict[str, int | str] = {
     "grpc.max_receive_message_length": 128 << 20,
     # A proxy variable that is meant for the web must not divert database traffic.
     "grpc.enable_http_proxy": 0,
-    # Hidden retries would make the outcome of an attempt uncertain.
-    "grpc.enable_retries": 0,
+    # Without a retry policy, gRPC resends only what no server has processed, such as the calls
+    # after the last one that a GOAWAY names. Its errors do not tell those from the others.
+    "grpc.enable_retries": 1,
+    "grpc.per_rpc_retry_buffer_size": 128 << 20,
     "grpc.service_config_disable_resolution": 1,
     # If a name has several addresses, a new channel must not always start with the one that failed.
     "grpc.service_config": '{"loadBalancingConfig":[{"pick_first":{"shuffleAddressList":true}}]}',
@@ -82,6 +84,9 @@ class Pool(Generic[ChannelT]):
         self.has_contact = False
         self._credentials = credentials
         self._options = {**CHANNEL_OPTIONS, **options}
+        if "grpc.service_config" in options:
+            # A retry policy in it could apply a write twice.
+            self._options["grpc.enable_retries"] = options.get("grpc.enable_retries", 0)
         if credentials and credentials.server_name:
             self._options["grpc.ssl_target_name_override"] = credentials.server_name
         self._dial = dial

@@ -18,7 +18,7 @@ from grpc import StatusCode
 from . import _proto as proto
 from ._arguments import Write
 from ._errors import ClientClosedError, CoterieError, OutcomeUnknownError, UnavailableError
-from ._failure import CUT_OFF, Failure
+from ._failure import CUT_OFF, TOO_LARGE, Failure
 from ._node_clock import NodeClock
 from ._pool import LOCATE_SECONDS, Link, Pool
 from ._routing import Router, discovery
@@ -214,7 +214,7 @@ class Call:
         pending = {at: Progress(entry, writes_register=writes) for at, entry in enumerate(entries)}
         done: dict[int, R | CoterieError] = {}
         tried: Counter[str] = Counter()
-        self._timeouts = 0
+        self._timeouts, most = 0, len(entries)
         self._start_clock()
         while pending and self._remaining() > 0:
             try:
@@ -223,10 +223,13 @@ class Call:
                 self._closed = True
                 break
             try:
-                unsettled = [progress.entry for progress in pending.values()]
+                unsettled = [progress.entry for progress in pending.values()][:most]
                 results = yield from self._attempt(method, unsettled, link)
             finally:
                 self._pool.release(link)
+            if len(results) > 1 and results[0] is TOO_LARGE:
+                most = len(results) // 2
+                continue
             retried = self._settle(method, results, link, pending, done)
             if retried:
                 tried[link.address] += 1
@@ -342,7 +345,7 @@ class Call:
         rotated = rejected and self._pool.has_outdated_secrets(link)
         has_progress = any(not isinstance(it, Failure) or it.is_conflict for it in results)
         retried = []
-        for at, result in zip(list(pending), results, strict=True):
+        for at, result in zip(list(pending)[: len(results)], results, strict=True):
             if not isinstance(result, Failure):
                 done[at] = result
                 self.doubt = pending.pop(at).doubt()
