@@ -106,6 +106,20 @@ pub(super) fn is_cut_off(status: &Status) -> bool {
         && status.message() == "Timeout expired"
 }
 
+/// Whether HTTP/2 guarantees that the server has not processed the request (RFC 9113, section 8.7),
+/// or the request never left hyper's queue. Both happen when a node or a proxy closes a connection gracefully.
+pub(crate) fn was_refused_by_transport(status: &Status) -> bool {
+    anyhow::Chain::new(status).any(|cause| {
+        let is_unprocessed = |error: &h2::Error| match error.reason() {
+            Some(h2::Reason::NO_ERROR) => error.is_remote() && error.is_go_away(),
+            Some(h2::Reason::REFUSED_STREAM) => error.is_remote() && error.is_reset(),
+            _ => false,
+        };
+        cause.downcast_ref::<hyper::Error>().is_some_and(hyper::Error::is_canceled)
+            || cause.downcast_ref::<h2::Error>().is_some_and(is_unprocessed)
+    })
+}
+
 /// The status of an attempt that brought nothing in time. Its source tells it from a status that
 /// a node has sent.
 pub(super) fn silent(limit: Duration) -> Status {

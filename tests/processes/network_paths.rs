@@ -125,3 +125,13 @@ async fn a_read_of_all_siblings_downloads_each_value_once() {
     }
     check("Scan", &entries[0].value);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_benchmark_resends_what_a_proxy_has_not_processed() {
+    let cluster = Cluster::start(1).await;
+    let address = proxy(cluster.address(0), BODY_BYTES_MAX).await;
+    let brief = ["--keys", "1000", "--clients", "2", "--duration", "100ms", "--warm-up", "1ms"];
+    run(&address, &[&["bench", "--workload", "get", "--verify"], &brief[..]].concat())
+        .await
+        .exits(0);
+}

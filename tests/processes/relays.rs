@@ -17,6 +17,8 @@ use tonic::codegen::http::{Request, Response};
 /// nginx's `client_max_body_size` and `grpc_buffer_size`.
 pub const BODY_BYTES_MAX: usize = 1 << 20;
 const HEADER_BYTES_MAX: usize = 4 << 10;
+/// A stream in so many IDs is not processed, as happens when nginx ends a connection.
+const REFUSED_EVERY: u32 = 100;
 
 /// A link to a node. All connections share its bandwidth.
 pub struct Link {
@@ -85,7 +87,11 @@ pub async fn proxy(node: String, body_bytes_max: usize) -> String {
                 let (upstream, connection) = h2::client::handshake(far).await.ok()?;
                 tokio::spawn(connection);
                 let mut near = h2::server::handshake(near).await.ok()?;
-                while let Some(Ok((request, respond))) = near.accept().await {
+                while let Some(Ok((request, mut respond))) = near.accept().await {
+                    if respond.stream_id().as_u32() % REFUSED_EVERY == REFUSED_EVERY - 1 {
+                        respond.send_reset(h2::Reason::REFUSED_STREAM);
+                        continue;
+                    }
                     tokio::spawn(forward(request, respond, upstream.clone(), body_bytes_max));
                 }
                 Some(())

@@ -16,7 +16,7 @@ use crate::client::link::{GroupStub, Link, Stub};
 use crate::client::node_clock::NodeClock;
 use crate::client::nodes::{Node, pause_before_attempt};
 use crate::client::trace::Attempt;
-use crate::client::transport::{is_cut_off, silent};
+use crate::client::transport::{is_cut_off, silent, was_refused_by_transport};
 use crate::proto::DEADLINE;
 
 /// What a call does, which decides whether it may be resent and how long an attempt may take.
@@ -321,18 +321,4 @@ fn is_transient(error: &Error) -> bool {
             false
         }
     }
-}
-
-/// Whether HTTP/2 guarantees that the server has not processed the request (RFC 9113, section 8.7),
-/// or the request never left hyper's queue. Both happen when a node closes a connection gracefully.
-fn was_refused_by_transport(status: &Status) -> bool {
-    anyhow::Chain::new(status).any(|cause| {
-        let is_unprocessed = |error: &h2::Error| match error.reason() {
-            Some(h2::Reason::NO_ERROR) => error.is_remote() && error.is_go_away(),
-            Some(h2::Reason::REFUSED_STREAM) => error.is_remote() && error.is_reset(),
-            _ => false,
-        };
-        cause.downcast_ref::<hyper::Error>().is_some_and(hyper::Error::is_canceled)
-            || cause.downcast_ref::<h2::Error>().is_some_and(is_unprocessed)
-    })
 }

@@ -9,6 +9,7 @@ use tonic::Status;
 use tonic::transport::Endpoint;
 
 use crate::cli::harness::cluster::Cluster;
+use crate::client::transport::was_refused_by_transport;
 use crate::client::{Client, Connection, Dialer, Options};
 use crate::proto::kv_client::KvClient;
 use crate::proto::{self, Consistency, StatusResponse, batch_get_result, batch_set_result};
@@ -17,6 +18,8 @@ use crate::proto::{self, Consistency, StatusResponse, batch_get_result, batch_se
 const WINDOW_BYTES: u32 = 2 << 20;
 /// For each connection.
 const CONNECT_WITHIN: Duration = Duration::from_secs(3);
+/// A proxy refuses the requests that are on their way when it ends a connection.
+const RESENDS_MAX: usize = 3;
 
 /// One client's way to a store, in that store's protocol.
 pub trait Link: Clone + Send + Sync + 'static {
@@ -69,7 +72,7 @@ pub trait Link: Clone + Send + Sync + 'static {
     }
 }
 
-/// The generated client, which does not retry.
+/// The generated client. It resends only what no server has processed, as most gRPC libraries do.
 #[derive(Clone)]
 pub struct Grpc(pub KvClient<Connection>);
 
@@ -140,6 +143,21 @@ impl Grpc {
     }
 }
 
+/// Calls a method of the generated client, and returns the message of its response.
+macro_rules! send {
+    ($link:ident.$method:ident($request:ident)) => {{
+        let mut resends = 0;
+        loop {
+            match $link.0.$method($request.clone()).await {
+                Err(status) if resends < RESENDS_MAX && was_refused_by_transport(&status) => {
+                    resends += 1;
+                }
+                response => break response.map(tonic::Response::into_inner),
+            }
+        }
+    }};
+}
+
 impl Link for Grpc {
     async fn get(&mut self, key: Bytes, level: Consistency) -> Result<Option<Bytes>, Status> {
         let request = proto::GetRequest {
@@ -148,14 +166,14 @@ impl Link for Grpc {
             latest: true,
             ..Default::default()
         };
-        let answer = self.0.get(request).await?.into_inner();
+        let answer = send!(self.get(request))?;
         Ok(answer.found.then_some(answer.value))
     }
 
     async fn set(&mut self, key: Bytes, value: Bytes, level: Consistency) -> Result<(), Status> {
         let consistency = level.into();
         let request = proto::SetRequest { key, value, consistency, ..Default::default() };
-        self.0.set(request).await.map(drop)
+        send!(self.set(request)).map(drop)
     }
 
     async fn count_found(&mut self, keys: Vec<Bytes>, level: Consistency) -> Result<usize, Status> {
@@ -163,7 +181,7 @@ impl Link for Grpc {
         let request =
             proto::BatchGetRequest { keys, consistency, latest: true, ..Default::default() };
         let mut found = 0;
-        for result in self.0.batch_get(request).await?.into_inner().results {
+        for result in send!(self.batch_get(request))?.results {
             match result.result {
                 Some(batch_get_result::Result::Ok(got)) => found += usize::from(got.found),
                 Some(batch_get_result::Result::Error(error)) => {
@@ -184,7 +202,7 @@ impl Link for Grpc {
         let entries: Vec<_> = records.into_iter().map(entry).collect();
         let (asked, consistency) = (entries.len(), level.into());
         let request = proto::BatchSetRequest { entries, consistency, ..Default::default() };
-        let results = self.0.batch_set(request).await?.into_inner().results;
+        let results = send!(self.batch_set(request))?.results;
         let failed = results.iter().find_map(|result| match &result.result {
             Some(batch_set_result::Result::Ok(_)) => None,
             Some(batch_set_result::Result::Error(error)) => {
@@ -205,7 +223,7 @@ impl Link for Grpc {
 
     async fn siblings(&mut self, key: Bytes) -> Result<Vec<Bytes>, Status> {
         let request = proto::GetRequest { key, all_siblings: true, ..Default::default() };
-        let answer = self.0.get(request).await?.into_inner();
+        let answer = send!(self.get(request))?;
         Ok(answer.all.into_iter().map(|sibling| sibling.value).collect())
     }
 }
