@@ -45,9 +45,9 @@ fn meant_for(defect: SeededDefect) -> &'static [Check] {
         SeededDefect::ClockBelowLast => &[D3],
         SeededDefect::LoseContext | SeededDefect::DeleteOnePage => &[C3],
         SeededDefect::ScanFirstReplica
-        | SeededDefect::RecreatedKeyNotIndexed
         | SeededDefect::ShortReadForward
         | SeededDefect::ShortReadBackward => &[S],
+        SeededDefect::RecreatedKeyNotIndexed => &[D4, S],
         SeededDefect::SkipLeaf => &[C6],
         SeededDefect::KeepLateRead
         | SeededDefect::TreeBeforeCommit

@@ -98,7 +98,7 @@ impl World {
         let mut records = node.disk.partition(partition).filter(|_| worker.has_names(partition));
         if let Some(key) = records.find_map(|(key, stored)| unlisted(&node.disk, key, stored)) {
             let what = format!("{key:?} is missing from the name index of node-{at}");
-            self.observer.violate(Check::S, self.time, what);
+            self.observer.violate(Check::D4, self.time, what);
         }
     }
 }
