@@ -243,7 +243,7 @@ fn a_range_delete_that_deletes_too_much_or_too_little_is_caught() {
 
 #[test]
 fn a_missing_name_is_caught_on_the_disk_and_in_a_listing() {
-    for (recorded, text) in [(0, "is missing from the name index"), (0, "in a listing, a scan")] {
+    for (recorded, text) in [(0, "is missing from the name index"), (200, "in a listing, a scan")] {
         assert_caught(0..2_000, recorded, Preset::Keys, SeededDefect::RecreatedKeyNotIndexed, text);
     }
 }

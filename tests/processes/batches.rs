@@ -157,12 +157,6 @@ async fn a_scan_goes_on_from_its_token_after_the_node_that_served_it_has_started
     let more = "x".repeat(500);
     assert!(client.set_many(entries("a", &more)).await.iter().all(Result::is_ok));
     assert!(client.set_many([SetEntry::set("b/1", "else")]).await[0].is_ok());
-    let partitions = u16::try_from(cluster.answer(0).await.partitions).unwrap();
-    let in_order = |keys: &[String]| {
-        let place =
-            |key: &String| (Key::new(key.clone()).unwrap().partition(partitions), key.clone());
-        keys.is_sorted_by_key(place)
-    };
 
     let mut scan = client.scan(under("a/"));
     let mut keys = Vec::new();
@@ -181,7 +175,7 @@ async fn a_scan_goes_on_from_its_token_after_the_node_that_served_it_has_started
         let rest =
             scan_keys(&client, ScanOptions { page_token: token.clone(), ..under("a/") }).await;
         let all = [&keys[..], &rest[..]].concat();
-        assert!(in_order(&all) && !rest.is_empty(), "through node {node}");
+        assert!(all.is_sorted() && !rest.is_empty(), "through node {node}");
         assert_eq!(all.len(), ENTRIES, "through node {node}");
     }
     for (prefix, node) in [("b/", 0), ("", 1)] {

@@ -26,13 +26,13 @@ async fn both_scans_page_through_keys_and_groups_in_order() {
         let token = first.err.split_whitespace().last().unwrap();
         let second = scan(&[&page[..], &["--page-token", token]].concat()).await.exits(0);
         assert_eq!((&*second.out, &*second.err), ("k/10\n", ""));
-        let other = scan(&["k/", "--page-token", token]).await.exits(2);
+        let other = scan(&["k/", "--page-token", token]).await.exits(1);
         assert!(other.err.contains("another prefix, range or order"), "{}", other.err);
         assert_eq!(scan(&["--groups"]).await.exits(0).out, "g/a\ng/b\n");
         scan(&["k/", "--gte", "k/4"]).await.exits(3);
     }
     let sorted = ["register", "scan", "g/", "--sorted", "--keys", "--addr", &address];
-    assert!(coterie(&sorted).await.exits(2).err.contains("--allow-torn"));
+    assert!(coterie(&sorted).await.exits(1).err.contains("--allow-torn"));
     let torn = coterie(&[&sorted[..], &["--allow-torn"]].concat()).await.exits(0);
     assert_eq!(torn.out, "g/a{g/a}1\ng/a{g/a}2\ng/b{g/b}1\n");
 }
