@@ -130,17 +130,22 @@ impl Window {
         if has_succeeded {
             self.fastest = self.fastest.min(took);
         }
+        let divisor = if self.bytes < self.cautious_from { 1 } else { CAUTION };
+        if self.bytes < START {
+            // The response time may be all distance, so only another setback stops its recovery.
+            self.bytes += if has_succeeded { share.bytes / divisor } else { 0 };
+            return;
+        }
         let (aim, floor) = if self.bytes > NEAR {
             (self.fastest.saturating_mul(DISTANCE_FACTOR).min(AIM), NEAR)
         } else {
-            (AIM, START.min(self.bytes))
+            (AIM, START)
         };
         let fitting = share.bytes as u128 * aim.min(2 * took).as_micros() / took.as_micros();
         let fitting = usize::try_from(fitting).unwrap_or(MAX);
         if fitting < share.bytes {
             self.bytes = self.bytes.saturating_sub(share.bytes - fitting).max(floor);
         } else if has_succeeded {
-            let divisor = if self.bytes < self.cautious_from { 1 } else { CAUTION };
             self.bytes = MAX.min(self.bytes + (fitting - share.bytes) / divisor);
         }
     }
@@ -236,6 +241,21 @@ mod tests {
             (share.keys, goes_on)
         });
         assert_eq!(rounds, [(32, true), (1, false), (128, false)]);
+    }
+
+    #[test]
+    fn the_window_recovers_from_a_timeout_although_every_response_is_slow() {
+        let (mut window, mut now) = (Window::new(PATIENCE), Instant::now());
+        let share = take(&mut window, now).unwrap();
+        window.on_setback(&share, Setback::Timeout, now + AIM).unwrap();
+        window.release(&share);
+        for _ in 0..20 {
+            let share = take(&mut window, now).unwrap();
+            now += 2 * AIM;
+            window.on_response(&share, true, now);
+            window.release(&share);
+        }
+        assert_eq!(window.bytes, START);
     }
 
     #[test]
