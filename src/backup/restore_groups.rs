@@ -164,6 +164,10 @@ async fn in_steps(restore: &Restore, unit: &Unit, prefixes: &[Bytes]) -> anyhow:
     let is_closed = closing.close().await?;
     let batch = write_unit(restore, unit, prefixes, restored, is_closed).await?;
     if is_closed {
+        // The sizes were checked against the nodes' limits, but a proxy has its own.
+        if let Some((item, why)) = batch.0.oversized.first() {
+            anyhow::bail!("{} stays closed, because {item} was refused: {why}", unit.label());
+        }
         closing.reopen().await?;
     }
     Ok(batch)

@@ -79,6 +79,25 @@ async fn only_the_value_that_a_proxy_cannot_take_fails_and_its_outcome_is_known(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_group_stays_closed_if_a_proxy_refuses_one_of_its_items() {
+    let cluster = Cluster::start(1).await;
+    let (direct, backup) = (cluster.address(0), path(&cluster, "b"));
+    let group = cluster.client_of(0).registers().group("g");
+    for (sort, bytes) in [("a", 1), ("b", BODY_BYTES_MAX)] {
+        group.set(sort, vec![1; bytes]).await.unwrap();
+    }
+    run(&direct, &["backup", &backup]).await.exits(0);
+    for sort in ["a", "b"] {
+        group.set(sort, "changed").await.unwrap();
+    }
+    let restore = ["restore", &backup, "--overwrite"];
+    let said = run(&proxy(direct.clone(), BODY_BYTES_MAX).await, &restore).await.exits(1);
+    assert_eq!(group.get("a").await.unwrap_err().reason(), "GROUP_RESTORING", "{}", said.err);
+    run(&direct, &restore).await.exits(0);
+    assert_eq!(group.get("b").await.unwrap().unwrap().value.len(), BODY_BYTES_MAX);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_conflict_of_any_size_passes_a_proxy() {
     let cluster = Cluster::start(1).await;
     let client = pinned(&proxy(cluster.address(0), BODY_BYTES_MAX).await);
