@@ -192,7 +192,7 @@ fn data_message(partition: Partition, message: &PeerMessage) -> String {
         }
         PeerMessage::Range(it) => format!("Range {partition} {:?}, call {}", it.scan, it.call.0),
         PeerMessage::Probe(call, request) => format!("{request:?}, call {}", call.0),
-        PeerMessage::List(..) | PeerMessage::ListReply(..) => format!("{message:?}"),
+        PeerMessage::List(..) | PeerMessage::ListReply(..) => format!("{message:?} {partition}"),
         PeerMessage::ProbeReply(call, answer) => format!("{answer:?}, call {}", call.0),
         PeerMessage::ScanReply(call, ScanAnswer::Page { entries, .. }) => {
             format!("ScanReply {} entries, call {}", entries.len(), call.0)
