@@ -45,7 +45,7 @@ pub(super) fn admit(
     }
 }
 
-/// Starts a flush of each memtable that is full. The records' memtables share `memtable_bytes`.
+/// Starts a flush of each memtable that is full. The memtables of records and separated values share `memtable_bytes`.
 pub(super) fn flush_if_full(
     trees: &Trees,
     compactor: &Background,
@@ -53,7 +53,7 @@ pub(super) fn flush_if_full(
     memtable_bytes: u64,
 ) -> Result<(), fjall::Error> {
     trees.views.refresh();
-    for (space, keyspace) in layout::SPACES.into_iter().zip(&trees.keyspaces) {
+    for (space, keyspace) in layout::SPACES.into_iter().chain([Space::Records]).zip(trees.all()) {
         let active = keyspace.tree.active_memtable().size();
         // Left to the engine, every commit would queue a request until its thread is free.
         let is_full = active >= layout::memtable_bytes(space).min(reserve.memtable_bytes())

@@ -10,16 +10,16 @@ use super::trees::Trees;
 
 /// For each keyspace, the last seen sequence numbers: the highest in its tables, and of all.
 #[derive(Default)]
-pub(super) struct Checkpoints([(Option<u64>, Option<u64>); 3]);
+pub(super) struct Checkpoints([(Option<u64>, Option<u64>); 4]);
 
 impl Checkpoints {
     /// Starts a checkpoint of each keyspace whose sequence numbers have fallen since the last call.
     pub fn maintain(&mut self, trees: &Trees) {
-        for (keyspace, seen) in trees.keyspaces.iter().zip(&mut self.0) {
+        for (keyspace, seen) in trees.all().zip(&mut self.0) {
             let tree = &keyspace.tree;
             let now = (tree.get_highest_persisted_seqno(), tree.get_highest_seqno());
             if now.0 < seen.0 || now.1 < seen.1 {
-                let touched = trees.touch(std::slice::from_ref(keyspace));
+                let touched = trees.touch(std::iter::once(keyspace));
                 if let Err(reason) = touched.and_then(|()| trees.start_flush(keyspace)) {
                     tracing::debug!(%reason, "postponed a checkpoint");
                     continue;

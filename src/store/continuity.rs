@@ -14,15 +14,19 @@
 //! power cut. A journal counts as left over only on proof, because it is then deleted.
 
 use bytes::Bytes;
+use lsm_tree::InternalValue;
 
 use super::engine::Space;
-use super::flush_note::{FLUSH_NOTE_KEY, FlushNote, NOTED_SPACES};
+use super::flush_note::{FLUSH_NOTE_KEY, FlushNote};
 use super::journal::{self, Journal, JournalError, Scan};
 use super::layout::index;
 use super::loss::Loss;
 use super::manifest;
 use super::point::{BatchPoint, COMMIT_KEY, Secret};
 use super::tables::{TableError, Tables};
+use super::trees::ABSENT;
+use super::values::{self, Stub};
+use crate::base::collections::SmallSet;
 use crate::base::types::CommitNumber;
 
 /// What the check has found in an engine without a gap.
@@ -49,6 +53,7 @@ struct Engine<'a> {
     tables: &'a Tables,
     /// The IDs of records, hints and metadata.
     ids: [u64; 3],
+    values_id: Option<u64>,
     secret: Secret,
     /// The newest commit in the tables of the metadata.
     commit: CommitNumber,
@@ -60,7 +65,8 @@ struct Tail {
     scan: Scan,
     /// The newest note in them, or else in the tables.
     note: Option<FlushNote>,
-    has_hints: bool,
+    /// The keyspaces in which they store a value.
+    written: SmallSet<u64>,
 }
 
 /// Examines `journals`, oldest first, against the tables of the keyspaces `ids`. Changes nothing.
@@ -74,11 +80,11 @@ pub(super) fn check(
     let point = tables.get(meta, COMMIT_KEY)?.and_then(|it| BatchPoint::decode(&it, secret).ok());
     let commit = point.map_or_default(|it| it.point.number);
     let note = tables.get(meta, FLUSH_NOTE_KEY)?.and_then(FlushNote::decode);
-    let engine = Engine { tables, ids, secret, commit, note };
+    let engine = Engine { tables, ids, values_id: tables.values_id()?, secret, commit, note };
 
     let mut all = engine.read(journals)?;
     let Some(loss) = engine.find_gap(&mut all)? else {
-        return engine.without_gap(all, &[]).map(Ok);
+        return engine.without_gap(all, &[]);
     };
     for at in 1..journals.len() {
         // A journal of another history can have a lower number and newer commits.
@@ -86,9 +92,9 @@ pub(super) fn check(
             break;
         }
         let mut tail = engine.read(&journals[at..])?;
-        tail.has_hints |= all.has_hints;
+        tail.written.extend(all.written.iter().copied());
         if engine.find_gap(&mut tail)?.is_none() && engine.has_all_before(&tail)? {
-            return engine.without_gap(tail, &journals[..at]).map(Ok);
+            return engine.without_gap(tail, &journals[..at]);
         }
     }
     Ok(Err(loss))
@@ -97,21 +103,35 @@ pub(super) fn check(
 impl Engine<'_> {
     fn read(&self, journals: &[Journal]) -> Result<Tail, JournalError> {
         let mut note = self.note;
-        let mut has_hints = false;
+        let mut written = SmallSet::new();
         let scan = journal::scan(journals, self.secret, |item| {
-            has_hints |= item.keyspace == self.id(Space::Hints) && item.value.is_some();
+            if item.value.is_some() {
+                written.insert(item.keyspace);
+            }
             if item.keyspace == self.id(Space::Meta) && item.key == FLUSH_NOTE_KEY {
                 note = item.value.and_then(|it| FlushNote::decode(Bytes::copy_from_slice(it)));
             }
         })?;
-        Ok(Tail { scan, note, has_hints })
+        Ok(Tail { scan, note, written })
     }
 
-    fn without_gap(&self, tail: Tail, left_over: &[Journal]) -> Result<Findings, Unreadable> {
+    fn without_gap(
+        &self,
+        tail: Tail,
+        left_over: &[Journal],
+    ) -> Result<Result<Findings, Loss>, Unreadable> {
+        let is_noted = [self.note, tail.note].into_iter().flatten().any(FlushNote::has_values);
+        if let Some(loss) = values::find_loss(self.tables, is_noted)? {
+            return Ok(Err(loss));
+        }
+        if let Some(loss) = self.find_half_write(&tail)? {
+            return Ok(Err(loss));
+        }
         let has_deleted_journal = tail.scan.start.is_some_and(|start| start.journal > 0);
-        let is_unproven =
-            tail.note.is_none() && has_deleted_journal && !self.reaches(Space::Records, &tail)?;
-        Ok(Findings { left_over: left_over.to_vec(), scan: tail.scan, is_unproven })
+        let is_unproven = tail.note.is_none()
+            && has_deleted_journal
+            && !self.reaches(self.id(Space::Records), &tail)?;
+        Ok(Ok(Findings { left_over: left_over.to_vec(), scan: tail.scan, is_unproven }))
     }
 
     /// Proof that writes are neither in the tables nor in these journals.
@@ -121,53 +141,84 @@ impl Engine<'_> {
             return Ok(loss.take());
         }
         if journal::lost_before(*first_commit, Some(self.commit)) {
-            return Ok(Some(self.gap(Space::Meta, "lacks writes that precede the journals")));
+            return Ok(Some(
+                self.gap(self.id(Space::Meta), "lacks writes that precede the journals"),
+            ));
         }
         // The engine syncs the journal before it writes a table.
         if last_commit.is_some_and(|last| last < self.commit) {
-            return Ok(Some(self.gap(Space::Meta, "is newer than the journals")));
+            return Ok(Some(self.gap(self.id(Space::Meta), "is newer than the journals")));
         }
         let Some(note) = tail.note else { return Ok(None) };
         let oldest_journal = start.map_or(u64::MAX, |start| start.journal);
-        for (space, flushed) in NOTED_SPACES.into_iter().zip(note.keyspaces) {
-            let is_current = self.has_version(space, flushed.version_needed(oldest_journal));
+        for (id, flushed) in self.noted_ids().into_iter().zip(note.keyspaces) {
+            let Some((id, flushed)) = id.zip(flushed) else { continue };
+            let is_current = self.has_version(id, flushed.version_needed(oldest_journal));
             // An older list does no harm while the journals have everything that it lacks.
-            if oldest_journal > 0 && !is_current && !self.reaches(space, tail)? {
-                return Ok(Some(self.gap(space, "lacks writes that precede the journals")));
+            if oldest_journal > 0 && !is_current && !self.reaches(id, tail)? {
+                return Ok(Some(self.gap(id, "lacks writes that precede the journals")));
             }
         }
         Ok(None)
+    }
+
+    /// A stub and its separated value are flushed at different times. If the journals end before their
+    /// batch, the tables can have only one of the two.
+    fn find_half_write(&self, tail: &Tail) -> Result<Option<Loss>, TableError> {
+        let Some(values) = self.values_id else { return Ok(None) };
+        // Every commit writes to the metadata.
+        let end = match tail.scan.last_sequence {
+            Some(last) => last,
+            None => self.tables.highest_sequence(self.id(Space::Meta))?.unwrap_or(0),
+        };
+        let records = self.id(Space::Records);
+        let is_stub = |it: &InternalValue| Stub::decode(Space::Records, &it.value).is_some();
+        let ahead = if self.tables.has_after(values, end, |it| it.key.user_key != ABSENT)? {
+            Some(values)
+        } else {
+            self.tables.has_after(records, end, is_stub)?.then_some(records)
+        };
+        Ok(ahead.map(|id| self.gap(id, "is newer than the journals")))
     }
 
     /// Proof that the tables have every write that precedes these journals.
     fn has_all_before(&self, tail: &Tail) -> Result<bool, TableError> {
         let Some(start) = tail.scan.start else { return Ok(false) };
         let note = tail.note.filter(|note| note.oldest_journal >= start.journal);
-        for (at, space) in NOTED_SPACES.into_iter().enumerate() {
-            let is_noted = note.is_some_and(|it| self.has_version(space, it.keyspaces[at].version));
-            let is_unused = space == Space::Hints
-                && !tail.has_hints
-                && self.tables.listed(self.id(space)).is_empty();
-            if !is_noted && !is_unused && !self.reaches(space, tail)? {
+        for (at, id) in self.noted_ids().into_iter().enumerate() {
+            let Some(id) = id else { continue };
+            // A note without the values is from before the first one.
+            let is_noted = note.is_some_and(|note| {
+                note.keyspaces[at].is_none_or(|flushed| self.has_version(id, flushed.version))
+            });
+            let is_unused = id != self.id(Space::Records)
+                && !tail.written.contains(&id)
+                && self.tables.listed(id).is_empty();
+            if !is_noted && !is_unused && !self.reaches(id, tail)? {
                 return Ok(false);
             }
         }
         match tail.scan.first_commit {
             Some(first) => Ok(first.point.number.0 <= self.commit.0 + 1),
-            None => self.reaches(Space::Meta, tail),
+            None => self.reaches(self.id(Space::Meta), tail),
         }
     }
 
-    fn reaches(&self, space: Space, tail: &Tail) -> Result<bool, TableError> {
-        tail.scan.start.map_or(Ok(false), |start| self.tables.reach(self.id(space), start.sequence))
+    fn reaches(&self, id: u64, tail: &Tail) -> Result<bool, TableError> {
+        tail.scan.start.map_or(Ok(false), |start| self.tables.reach(id, start.sequence))
     }
 
-    fn has_version(&self, space: Space, version: u64) -> bool {
-        manifest::version(&self.tables.directory(self.id(space))).is_some_and(|it| it >= version)
+    fn has_version(&self, id: u64, version: u64) -> bool {
+        manifest::version(&self.tables.directory(id)).is_some_and(|it| it >= version)
     }
 
-    fn gap(&self, space: Space, how: &'static str) -> Loss {
-        Loss::DamagedManifest { path: self.tables.directory(self.id(space)), how }
+    fn gap(&self, id: u64, how: &'static str) -> Loss {
+        Loss::DamagedManifest { path: self.tables.directory(id), how }
+    }
+
+    /// The keyspaces of a flush note, in its order.
+    fn noted_ids(&self) -> [Option<u64>; 3] {
+        [Some(self.id(Space::Records)), Some(self.id(Space::Hints)), self.values_id]
     }
 
     fn id(&self, space: Space) -> u64 {

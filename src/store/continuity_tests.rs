@@ -16,10 +16,12 @@ use super::open::{OpenError, Opened, open, open_or_rebuild};
 use super::point::{BatchPoint, COMMIT_KEY, CommitPoint};
 use super::quarantine::quarantined_engines;
 use super::recover::Recovery;
+use super::tables::Tables;
 use crate::base::types::{CommitNumber, NodeId, NodeName, Stamp};
 
 const OPTIONS: StoreOptions = StoreOptions { cache_bytes: 1 << 20, min_free: 0 };
 const RECORDS: &str = "engine/keyspaces/1";
+const VALUES: &str = "engine/keyspaces/4";
 
 struct Node {
     directory: TempDir,
@@ -33,6 +35,14 @@ impl Node {
         let directory = tempfile::tempdir().unwrap();
         let opened = reopen(directory.path()).unwrap();
         Self { directory, opened, writes_notes }
+    }
+
+    /// A node that separates the value of every record.
+    fn separating() -> Self {
+        let mut node = Self::new(true);
+        node.set(Space::Meta, "first");
+        node.opened.store.separate_all();
+        node
     }
 
     fn commit(&mut self, space: Space, key: &str, value: Option<Bytes>) {
@@ -60,6 +70,12 @@ impl Node {
 
     fn flush(&self, space: Space) {
         self.opened.store.trees().flush(self.opened.store.keyspace(space)).unwrap();
+        self.note();
+    }
+
+    fn flush_values(&self) {
+        let trees = self.opened.store.trees();
+        trees.values().inspect(|values| trees.flush(values).unwrap());
         self.note();
     }
 
@@ -137,9 +153,13 @@ fn loss(directory: &TempDir) -> Loss {
 
 /// An early copy, and the node after it has written more, flushed everything and deleted that journal.
 fn two_moments(writes_notes: bool) -> (TempDir, Node) {
-    let mut node = Node::new(writes_notes);
+    two_moments_of(Node::new(writes_notes))
+}
+
+fn two_moments_of(mut node: Node) -> (TempDir, Node) {
     node.set(Space::Records, "early");
     node.flush(Space::Records);
+    node.flush_values();
     let early = node.copy();
     node.set(Space::Records, "middle");
     node.set(Space::Hints, "middle");
@@ -152,8 +172,8 @@ fn two_moments(writes_notes: bool) -> (TempDir, Node) {
 
 #[test]
 fn a_journal_that_is_left_over_is_deleted_with_or_without_notes() {
-    for writes_notes in [false, true] {
-        let (early, mut node) = two_moments(writes_notes);
+    for node in [Node::new(false), Node::new(true), Node::separating()] {
+        let (early, mut node) = two_moments_of(node);
         let moved = node.copy();
         fs::copy(early.path().join("engine/0.jnl"), moved.path().join("engine/0.jnl")).unwrap();
         let offline = OfflineStore::open_all(moved.path()).unwrap().remove(0);
@@ -232,11 +252,21 @@ fn an_emptied_or_deleted_journal_is_a_loss_although_the_tables_have_the_last_com
 
 /// Merges may drop a keyspace's newest entries, or all of them, and a note may be out of date.
 #[test]
-#[ignore = "soak: copies and reopens a store 40 times"]
+#[ignore = "soak: copies and reopens a store 80 times"]
 fn no_sequence_of_flushes_and_merges_looks_like_a_loss() {
     let mut rng = rand::rngs::ChaCha8Rng::seed_from_u64(1);
     let (_, mut node) = two_moments(true);
-    for step in 0..40 {
+    for step in 0..80 {
+        if step == 40 {
+            (_, node) = two_moments_of(Node::separating());
+        }
+        if let Some(values) = node.opened.store.trees().values() {
+            match rng.random_range(0..4) {
+                0 => node.flush_values(),
+                1 => values.major_compact().unwrap(),
+                _ => {}
+            }
+        }
         node.writes_notes = rng.random_ratio(2, 3);
         let space = [Space::Records, Space::Hints, Space::Meta][rng.random_range(0..3)];
         match rng.random_range(0..4) {
@@ -286,11 +316,15 @@ fn a_recovery_shares_intact_tables_instead_of_copying_them() {
 
 #[test]
 fn an_old_copy_put_back_over_a_directory_is_noticed_and_both_are_recovered() {
-    let (early, mut node) = two_moments(true);
-    let copy = node.copy();
-    copy_over(early.path(), copy.path());
-    recover(&copy, true);
-    assert_eq!(keys(&reopen(copy.path()).unwrap(), Space::Records), ["early", "middle", "newest"]);
+    for (early, mut node) in [Node::new(true), Node::separating()].map(two_moments_of) {
+        let copy = node.copy();
+        copy_over(early.path(), copy.path());
+        recover(&copy, true);
+        assert_eq!(
+            keys(&reopen(copy.path()).unwrap(), Space::Records),
+            ["early", "middle", "newest"]
+        );
+    }
 }
 
 #[test]
@@ -300,4 +334,152 @@ fn a_directory_without_its_engine_and_its_mark_is_not_a_new_one() {
     fs::remove_file(copy.path().join("MARK")).unwrap();
     fs::remove_dir_all(copy.path().join("engine")).unwrap();
     assert!(loss(&copy).to_string().contains("is missing"));
+}
+
+#[test]
+fn missing_or_older_files_of_separated_values_are_a_loss_and_the_rest_is_recovered() {
+    let before_any_value = Node::new(true).copy();
+    let (early, mut node) = two_moments_of(Node::separating());
+    let all = ["early", "middle", "newest"];
+    let remove = |copy: &TempDir, part: &str| {
+        let path = copy.path().join("engine/keyspaces").join(part);
+        fs::remove_file(&path).or_else(|_| fs::remove_dir_all(&path)).unwrap();
+    };
+    let mut check = |name: &str, harm: &dyn Fn(&TempDir), left: &[&str]| {
+        let copy = node.copy();
+        harm(&copy);
+        assert!(matches!(reopen(copy.path()), Err(OpenError::RolledBack(_))), "{name}");
+        assert!(!OfflineStore::open_all(copy.path()).unwrap()[0].problems.is_empty(), "{name}");
+        recover(&copy, true);
+        assert_eq!(keys(&reopen(copy.path()).unwrap(), Space::Records), left, "{name}");
+    };
+    for part in ["4/current", "4/tables", "2"] {
+        check(part, &|copy| remove(copy, part), &all);
+    }
+    for part in ["4", "4/blobs"] {
+        check(part, &|copy| remove(copy, part), &["newest"]);
+    }
+    check("one blob file", &|copy| remove(copy, "4/blobs/0"), &all[1..]);
+    check("older values", &|copy| replace(VALUES, &early, copy), &["early", "newest"]);
+    check("older names", &|copy| replace("engine/keyspaces/0", &before_any_value, copy), &all);
+    let truncate = |copy: &TempDir| {
+        let path = copy.path().join(VALUES).join("blobs/0");
+        let bytes = fs::read(&path).unwrap();
+        fs::write(path, &bytes[..bytes.len() - 1]).unwrap();
+    };
+    check("a truncated blob file", &truncate, &all);
+    let break_links = |copy: &TempDir| {
+        let tables = Tables::new(&copy.path().join("engine"));
+        let mut listed = tables.listed(4).into_iter().map(|id| tables.open(4, id).unwrap());
+        let table = listed.find(|it| it.regions.linked_blob_files.is_some()).unwrap();
+        let mut bytes = fs::read(&*table.path).unwrap();
+        let at = usize::try_from(*table.regions.linked_blob_files.unwrap().offset()).unwrap();
+        bytes[at + 5] ^= 1;
+        fs::write(&*table.path, bytes).unwrap();
+    };
+    check("links to blob files", &break_links, &all);
+}
+
+#[test]
+fn the_keyspace_of_the_first_separated_value_is_missed_at_once() {
+    let mut node = Node::separating();
+    node.writes_notes = false;
+    node.set(Space::Records, "only in the journal");
+    let copy = node.copy();
+    fs::remove_dir_all(copy.path().join(VALUES)).unwrap();
+    assert!(loss(&copy).to_string().contains(VALUES));
+}
+
+#[test]
+fn a_crash_while_the_keyspace_of_values_is_created_is_no_loss() {
+    let mut node = Node::new(true);
+    node.set(Space::Records, "before");
+    let before = node.copy();
+    node.opened.store.separate_all();
+    for (is_named, missing) in [
+        (false, "4/current"),
+        (false, "4/blobs"),
+        (true, "4"),
+        (true, "4/blobs"),
+        (true, "4/current"),
+    ] {
+        let copy = node.copy();
+        if !is_named {
+            replace("engine/keyspaces/0", &before, &copy);
+        }
+        let path = copy.path().join("engine/keyspaces").join(missing);
+        fs::remove_file(&path).or_else(|_| fs::remove_dir_all(&path)).unwrap();
+        assert_eq!(OfflineStore::open_all(copy.path()).unwrap()[0].problems, Vec::<String>::new());
+        let opened = reopen(copy.path()).unwrap();
+        let mut restarted = Node { directory: copy, opened, writes_notes: true };
+        restarted.opened.store.separate_all();
+        restarted.set(Space::Records, "after");
+        restarted.flush_values();
+        let copy = restarted.copy();
+        let offline = OfflineStore::open_all(copy.path()).unwrap().remove(0);
+        assert_eq!((offline.scan(Space::Records, b"").count(), offline.problems.len()), (2, 0));
+        drop(offline);
+        assert_eq!(keys(&reopen(copy.path()).unwrap(), Space::Records), ["after", "before"]);
+    }
+}
+
+#[test]
+fn a_recovery_shares_blob_files_whichever_keyspace_was_flushed_last() {
+    use std::os::unix::fs::MetadataExt as _;
+
+    for (are_values_ahead, has_journal) in
+        [(false, true), (true, true), (false, false), (true, false)]
+    {
+        let mut node = Node::separating();
+        ["kept", "overwritten", "removed"]
+            .into_iter()
+            .for_each(|key| node.set(Space::Records, key));
+        node.flush(Space::Records);
+        node.flush_values();
+        node.set(Space::Records, "added");
+        node.commit(Space::Records, "overwritten", Some("again".into()));
+        node.commit(Space::Records, "removed", None);
+        if are_values_ahead {
+            node.flush_values();
+        } else {
+            node.flush(Space::Records);
+        }
+        let copy = node.copy();
+        let lost = if has_journal { "engine/version" } else { "engine/0.jnl" };
+        fs::remove_file(copy.path().join(lost)).unwrap();
+        let shared = recover(&copy, true).join("keyspaces/4/blobs/0");
+        assert_eq!(fs::metadata(shared).unwrap().nlink(), 2);
+
+        let expected: &[(&str, &str)] = match (has_journal, are_values_ahead) {
+            (true, _) => &[("added", "value"), ("kept", "value"), ("overwritten", "again")],
+            (false, false) => &[("kept", "value"), ("overwritten", "value")],
+            (false, true) => &[("kept", "value"), ("overwritten", "value"), ("removed", "value")],
+        };
+        let expected: Vec<(Bytes, Bytes)> =
+            expected.iter().map(|it| (it.0.into(), it.1.into())).collect();
+        let opened = reopen(copy.path()).unwrap();
+        let found = opened.store.scan(Space::Records, b"", b"", usize::MAX).unwrap().entries;
+        assert_eq!(found, expected, "{are_values_ahead} {has_journal}");
+        assert_eq!(opened.store.trees().values().unwrap().len().unwrap(), expected.len());
+    }
+}
+
+#[test]
+fn a_journal_that_ends_between_the_flushes_of_a_stub_and_of_its_value_is_a_loss() {
+    for are_values_ahead in [false, true] {
+        let mut node = Node::separating();
+        node.set(Space::Records, "key");
+        let early = node.copy();
+        node.commit(Space::Records, "key", Some("again".into()));
+        if are_values_ahead {
+            node.flush_values();
+        } else {
+            node.flush(Space::Records);
+        }
+        // As in a copy of a running node, whose journal and mark were copied first.
+        replace("engine/keyspaces", &node.copy(), &early);
+        assert!(loss(&early).to_string().contains("is newer than the journals"));
+        recover(&early, true);
+        assert_eq!(keys(&reopen(early.path()).unwrap(), Space::Records), ["key"]);
+    }
 }

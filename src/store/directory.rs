@@ -349,9 +349,14 @@ impl DataDirectory {
     }
 }
 
-/// The directory format that goes with a feature level.
+/// The directory format that goes with a feature level. Level 8 has two: 12, and 13 with separated values.
 const fn format_of(level: FeatureLevel) -> u32 {
-    FORMAT_VERSION + level.0 as u32
+    FORMAT_VERSION + level.0 as u32 + (level.0 >= 8) as u32
+}
+
+/// Whether builds without `level` refuse the directory at `path`.
+pub(super) fn has_prepared(path: &Path, level: FeatureLevel) -> bool {
+    stored_format(path).is_some_and(|format| format > format_of(FeatureLevel(level.0 - 1)))
 }
 
 fn stored_format(path: &Path) -> Option<u32> {

@@ -26,7 +26,7 @@ use std::time::Duration;
 
 use ::fjall::{
     AbstractTree as _, CompressionType, Database, Error as EngineError, Guard, Keyspace,
-    OwnedWriteBatch, PersistMode, Readable, Slice,
+    OwnedWriteBatch, PersistMode, Slice,
 };
 use bytes::Bytes;
 use rustc_hash::{FxBuildHasher, FxHashSet};
@@ -43,11 +43,13 @@ use super::engine::{
 };
 use super::flush_note::FlushNotes;
 use super::layout::{KEYSPACES, index};
-use super::paths::KEYSPACES_DIRECTORY;
-use super::range::{self, Bounds, Gaps, Live, RangeEntry};
+use super::paths::{KEYSPACES_DIRECTORY, sync_keyspace_names};
+use super::range::{Bounds, Gaps};
+use super::reads::{self, PageRead};
 use super::reclaim::Reclaimer;
 use super::tables::is_system_error;
 use super::trees::{ABSENT, Trees};
+use super::values::{Separation, Stub};
 use super::{admission, layout};
 use crate::base::files::private;
 use crate::base::memory_part::MemoryPart;
@@ -117,6 +119,7 @@ pub struct FjallStore {
     journals_pile_up: AtomicBool,
     checkpoints: Mutex<Checkpoints>,
     flush_notes: Mutex<FlushNotes>,
+    separation: Mutex<Separation>,
     memtable_bytes: u64,
     /// See [`FjallStore::delay_reads`].
     read_delay: OnceLock<Duration>,
@@ -195,7 +198,7 @@ impl FjallStore {
     }
 
     pub(super) fn keyspace(&self, space: Space) -> &Keyspace {
-        &self.trees.keyspaces[index(space)]
+        self.trees.keyspace(space)
     }
 
     /// Makes a page from the entries of a range, on a snapshot. `limits` are its entries and its bytes.
@@ -206,25 +209,41 @@ impl FjallStore {
         direction: Direction,
         limits: (usize, usize),
     ) -> Result<Page, StoreError> {
-        let Trees { views, gaps, database, .. } = &*self.trees;
-        let visible = || database.supervisor.snapshot_tracker.get();
-        let begin = || gaps[index(space)].begin_read(&bounds, visible);
-        let page = if let Some((view, reading)) = views.covering(index(space), begin) {
-            Live::new(view.sources(), bounds, direction, reading)
-                .and_then(|live| {
-                    Page::fill_lazily(live, RangeEntry::bytes, RangeEntry::load, limits)
-                })
-                .map_err(EngineError::from)
-        } else {
-            let snapshot = database.snapshot();
-            let entry = |it: Guard| it.into_inner().map(|it| (to_bytes(it.0), to_bytes(it.1)));
-            let entries = snapshot.range(self.keyspace(space), bounds).map(entry);
-            match direction {
-                Direction::Forward => Page::fill(entries, limits.0, limits.1),
-                Direction::Backward => Page::fill(entries.rev(), limits.0, limits.1),
-            }
+        let read = PageRead { space, bounds, direction, limits };
+        read.run(&self.trees).map_err(|error| self.read_failed(error))
+    }
+
+    /// Writes one batch to the journal and the memtables.
+    fn write(&self, changes: &[Change], durability: Durability) -> Result<(), EngineError> {
+        let trees = &*self.trees;
+        let (_only_commit, mut separation) = (trees.exclude_commits(), lock(&self.separation));
+        separation.prepare(trees, &self.flush_notes, changes)?;
+        let mode = match durability {
+            Durability::Fsync => PersistMode::SyncData,
+            Durability::Buffered => PersistMode::Buffer,
         };
-        page.map_err(|error| self.read_failed(error))
+        let mut batch = OwnedWriteBatch::with_capacity(trees.database.clone(), changes.len())
+            .durability(Some(mode));
+        let keyed = last_of_each(changes);
+        let _writing = layout::SPACES.map(|space| {
+            let values = keyed.iter().filter(|(_, it)| it.space == space && it.value.is_some());
+            trees.gaps[index(space)].begin_write(values.map(|(key, _)| key))
+        });
+        // Keys and values are copied. What came over the network is a slice of a larger buffer, which
+        // a memtable would keep alive without counting it.
+        for (key, change) in keyed {
+            match (change.space, &change.value) {
+                (Space::Records, _) => separation.write(trees, &mut batch, key, change),
+                (space, Some(value)) => batch.insert(self.keyspace(space), key, Slice::new(value)),
+                (space, None) => batch.remove(self.keyspace(space), key),
+            }
+        }
+        if self.journals_pile_up.load(Ordering::Relaxed) {
+            let spaces = [Space::Records, Space::Hints].map(|space| self.keyspace(space));
+            spaces.into_iter().chain(trees.values()).for_each(|it| batch.remove(it, ABSENT));
+        }
+        let _writing = trees.disk.writing();
+        batch.commit()
     }
 
     /// The engine refuses everything once its background thread has failed.
@@ -261,15 +280,21 @@ impl FjallStore {
         }
     }
 
-    #[cfg(test)]
     pub(super) fn trees(&self) -> &Arc<Trees> {
         &self.trees
+    }
+
+    /// Separates every record that is not empty, until the store is closed.
+    #[cfg(test)]
+    pub(super) fn separate_all(&self) {
+        super::values::create_keyspace(&self.trees).unwrap();
+        *lock(&self.separation) = Separation::above(0);
     }
 
     /// Writes all that is in memory to tables.
     #[cfg(test)]
     pub(super) fn write_tables(&self) {
-        self.trees.keyspaces.iter().for_each(|it| it.rotate_memtable_and_wait().unwrap());
+        self.trees.all().for_each(|it| it.rotate_memtable_and_wait().unwrap());
         self.trees.views.refresh();
     }
 
@@ -278,16 +303,19 @@ impl FjallStore {
     /// # Errors
     /// [`StoreError::Read`] if the disk did not return it: that says nothing of what is there.
     pub(super) fn find_damage(&self) -> Result<Option<String>, StoreError> {
-        for keyspace in &self.trees.keyspaces {
-            for entry in keyspace.iter() {
-                match entry.into_inner() {
-                    Ok(_) => {}
-                    Err(error) if is_system_error(&error) => return Err(read_failed(error)),
-                    Err(error) => return Ok(Some(error.to_string())),
-                }
-            }
+        let trees = &*self.trees;
+        let read = |space, entry: Guard| {
+            let (key, stored) = entry.into_inner()?;
+            let is_stub = Stub::decode(space, &stored).is_some();
+            if is_stub { reads::get(trees, space, &key, Reach::DISK).map(drop) } else { Ok(()) }
+        };
+        let entries = |space| trees.keyspace(space).iter().map(move |entry| read(space, entry));
+        let pointers =
+            trees.values().into_iter().flat_map(Keyspace::iter).map(|it| it.key().map(drop));
+        match layout::SPACES.into_iter().flat_map(entries).chain(pointers).find_map(Result::err) {
+            Some(error) if is_system_error(&error) => Err(read_failed(error)),
+            damage => Ok(damage.map(|error| error.to_string())),
         }
-        Ok(None)
     }
 }
 
@@ -348,6 +376,9 @@ fn open_or_make(
     }
     let cache = CacheSize { initial: options.cache_bytes, growth_max: resources.cache_growth_max };
     let trees = Arc::new(Trees::new(database, keyspaces, directory, options.min_free, cache)?);
+    if trees.database.keyspace_exists(layout::VALUES) {
+        trees.add_values(trees.database.keyspace(layout::VALUES, layout::values_options)?);
+    }
     trees.disk.fit_ballast(trees.usage());
     Ok(FjallStore {
         reclaimer: Reclaimer::start(&trees)?,
@@ -356,6 +387,7 @@ fn open_or_make(
         journals_pile_up: AtomicBool::default(),
         checkpoints: Mutex::default(),
         flush_notes: Mutex::default(),
+        separation: Mutex::default(),
         memtable_bytes: resources.memtable_bytes,
         read_delay: OnceLock::new(),
     })
@@ -380,29 +412,19 @@ fn open_engine(
     let keyspace = |space| database.keyspace(KEYSPACES[index(space)], || layout::options(space));
     let [records, hints, meta] = layout::SPACES;
     let keyspaces = [keyspace(records)?, keyspace(hints)?, keyspace(meta)?];
-    // The engine syncs what is in a keyspace's directory, but not that the directory is there: a power
-    // cut could take the name of it, and all that was ever stored in it.
-    for names in [directory.join(KEYSPACES_DIRECTORY), directory.to_path_buf()] {
-        std::fs::File::open(names)?.sync_all()?;
-    }
+    sync_keyspace_names(directory)?;
     Ok((database, keyspaces))
 }
 
 impl Store for FjallStore {
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         let reach = Reach::Disk(self.read_delay.get().copied().unwrap_or_default());
-        let found = match self.trees.views.get(index(space), key, reach) {
-            Some(found) => found.map_err(EngineError::from),
-            None => self.keyspace(space).get(key),
-        };
-        Ok(found.map_err(|error| self.read_failed(error))?.map(to_bytes))
+        reads::get(&self.trees, space, key, reach).map_err(|error| self.read_failed(error))
     }
 
     fn try_get(&self, space: Space, key: &[u8]) -> Option<Result<Option<Bytes>, StoreError>> {
         let reach = self.read_delay.get().map_or(Reach::PageCache, |_| Reach::BlockCache);
-        // If it is a real error, `get` meets it again and reports it.
-        let value = self.trees.views.get(index(space), key, reach)?.ok()?;
-        Some(Ok(value.map(to_bytes)))
+        reads::try_get(&self.trees, space, key, reach).map(Ok)
     }
 
     fn scan(
@@ -450,36 +472,7 @@ impl Store for FjallStore {
                 self.suspect_tables();
             }
         })?;
-        let mode = match durability {
-            Durability::Fsync => PersistMode::SyncData,
-            Durability::Buffered => PersistMode::Buffer,
-        };
-        let mut batch = OwnedWriteBatch::with_capacity(self.trees.database.clone(), changes.len())
-            .durability(Some(mode));
-        let keyed = last_of_each(changes);
-        let _writing = layout::SPACES.map(|space| {
-            let values = keyed.iter().filter(|(_, it)| it.space == space && it.value.is_some());
-            trees.gaps[index(space)].begin_write(values.map(|(key, _)| key))
-        });
-        // Keys and values are copied. What came over the network is a slice of a larger buffer, which
-        // a memtable would keep alive without counting it.
-        for (key, change) in keyed {
-            let keyspace = self.keyspace(change.space);
-            match &change.value {
-                Some(value) => batch.insert(keyspace, key, Slice::new(value)),
-                None => batch.remove(keyspace, key),
-            }
-        }
-        if self.journals_pile_up.load(Ordering::Relaxed) {
-            for space in [Space::Records, Space::Hints] {
-                batch.remove(self.keyspace(space), ABSENT);
-            }
-        }
-        let written = {
-            let _writing = trees.disk.writing();
-            batch.commit()
-        };
-        written
+        self.write(changes, durability)
             .and_then(|()| admission::flush_if_full(trees, compactor, reserve, self.memtable_bytes))
             .map_err(|error| self.write_failed(error))
     }
@@ -495,8 +488,7 @@ impl Store for FjallStore {
         self.journals_pile_up.store(pile_up, Ordering::Relaxed);
         lock(&self.checkpoints).maintain(&self.trees);
         self.note_flushes();
-        let is_flushing =
-            || self.trees.keyspaces.iter().any(|it| it.tree.sealed_memtable_count() > 0);
+        let is_flushing = || self.trees.all().any(|it| it.tree.sealed_memtable_count() > 0);
         self.trees.disk.retest_quota(self.trees.usage(), is_flushing);
         self.reclaimer.wake();
     }
@@ -530,11 +522,6 @@ fn last_of_each(changes: &[Change]) -> Vec<(Slice, &Change)> {
     last
 }
 
-pub(super) fn to_bytes(slice: Slice) -> Bytes {
-    let all = 0..slice.len();
-    range::to_bytes(slice, all)
-}
-
 fn read_failed(error: EngineError) -> StoreError {
     StoreError::Read(Box::new(error))
 }
@@ -548,132 +535,5 @@ pub(super) fn behind_prefix(prefix: &[u8]) -> Option<Vec<u8>> {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-
-    use super::*;
-
-    #[test]
-    fn a_memtable_is_freed_by_tidying_and_not_under_the_lock_that_reads_take() {
-        let directory = tempfile::tempdir().unwrap();
-        let options = StoreOptions { cache_bytes: 1 << 20, min_free: 0 };
-        let store = FjallStore::open(&directory.path().join("engine"), &options).unwrap();
-        let records = store.keyspace(Space::Records);
-        let write_a_table = || {
-            let memtable = Arc::downgrade(&records.tree.active_memtable());
-            records.insert("k", "v").unwrap();
-            records.rotate_memtable_and_wait().unwrap();
-            memtable
-        };
-        // A compaction would refresh the view.
-        let no_compaction = store.trees.take_turn();
-        let (seen, unseen) = (write_a_table(), write_a_table());
-        // The view and the store each have a handle.
-        let is_done = || unseen.strong_count() == 0 && seen.strong_count() <= 2;
-        (0..100).take_while(|_| !is_done()).for_each(|_| drop(write_a_table()));
-        assert_eq!((seen.strong_count(), unseen.strong_count()), (2, 0));
-        drop(no_compaction);
-        for _ in (0..3000).take_while(|_| seen.strong_count() > 0) {
-            store.tidy();
-            std::thread::sleep(Duration::from_millis(10));
-        }
-        assert_eq!(seen.strong_count(), 0);
-    }
-
-    #[test]
-    fn the_commit_that_fills_a_small_memtable_seals_it() {
-        let directory = tempfile::tempdir().unwrap();
-        let options = StoreOptions { cache_bytes: 1 << 20, min_free: 0 };
-        let store = FjallStore::open(&directory.path().join("engine"), &options).unwrap();
-        for space in [Space::Hints, Space::Meta] {
-            let change = Change { space, key: "k".into(), value: Some(vec![7; 5 << 20].into()) };
-            store.commit(&[change], Durability::Buffered).unwrap();
-            assert_eq!(store.keyspace(space).tree.active_memtable().size(), 0);
-        }
-    }
-
-    #[test]
-    fn occupied_prefixes_are_those_that_the_engine_finds_and_perhaps_removed_ones() {
-        use rand::{RngExt, SeedableRng};
-
-        let directory = tempfile::tempdir().unwrap();
-        let options = StoreOptions { cache_bytes: 1 << 20, min_free: 0 };
-        let open = || FjallStore::open(&directory.path().join("engine"), &options).unwrap();
-        let (mut store, mut rng) = (open(), rand::rngs::ChaCha8Rng::seed_from_u64(1));
-        let prefixes: Vec<Bytes> = (0..1_000).map(|it| format!("{it:03}").into()).collect();
-        let mut touched = FxHashSet::default();
-        for step in 0..40 {
-            let value = Bytes::from(vec![7; [10, 1_000, 5_000][step / 4 % 3]]);
-            let mut change = || {
-                let key = Bytes::from(format!("{:03}/", rng.random_range(0..1_000)));
-                touched.insert(key.slice(..3));
-                let value = (step < 12 || rng.random_ratio(3, 4)).then(|| value.clone());
-                Change { space: Space::Records, key, value }
-            };
-            let changes: Vec<Change> = (0..25).map(|_| change()).collect();
-            store.commit(&changes, Durability::Buffered).unwrap();
-            match step % 10 {
-                1 | 3 => store.write_tables(),
-                // The flush runs beside the next probe.
-                5 => _ = store.keyspace(Space::Records).rotate_memtable().unwrap(),
-                7 => store.keyspace(Space::Records).major_compact().unwrap(),
-                9 => {
-                    drop(store);
-                    store = open();
-                }
-                _ => {}
-            }
-            let found = store.occupied(Space::Records, &prefixes).unwrap();
-            let live = scan_each(&store, Space::Records, &prefixes).unwrap();
-            assert!(live.iter().all(|it| found.binary_search(it).is_ok()), "step {step}");
-            assert!(found.iter().all(|it| touched.contains(it)), "step {step}");
-        }
-    }
-
-    #[test]
-    fn a_restart_does_not_load_what_was_deleted_and_compacted() {
-        let directory = tempfile::tempdir().unwrap();
-        let options = StoreOptions { cache_bytes: 1 << 20, min_free: 0 };
-        let open = || FjallStore::open(&directory.path().join("engine"), &options).unwrap();
-        let store = open();
-        for value in [Some("of a write".into()), None] {
-            let change = Change { space: Space::Hints, key: "hint".into(), value };
-            store.commit(&[change], Durability::Buffered).unwrap();
-        }
-        store.tidy();
-        store.write_tables();
-        store.keyspace(Space::Hints).major_compact().unwrap();
-        store.tidy();
-        store.trees.flush(store.keyspace(Space::Hints)).unwrap();
-        drop(store);
-        assert_eq!(open().trees.usage().unflushed, 0);
-    }
-
-    /// The engine kept every journal from then on, until the disk was full.
-    #[test]
-    fn journals_go_though_every_hint_was_deleted() {
-        let directory = tempfile::tempdir().unwrap();
-        let options = StoreOptions { cache_bytes: 1 << 20, min_free: 0 };
-        let store = FjallStore::open(&directory.path().join("engine"), &options).unwrap();
-        let commit = |space, key: String, value: Option<Bytes>| {
-            let change = Change { space, key: key.into(), value };
-            store.commit(&[change], Durability::Buffered).unwrap();
-        };
-        commit(Space::Hints, "hint".into(), Some("of a write".into()));
-        commit(Space::Hints, "hint".into(), None);
-        store.write_tables();
-        let hints = store.keyspace(Space::Hints);
-        hints.major_compact().unwrap();
-        assert_eq!(hints.tree.get_highest_persisted_seqno(), None, "there is a table of hints");
-        let value = Bytes::from(vec![7; 1 << 20]);
-        let mut least = usize::MAX;
-        for number in 0..700 {
-            commit(Space::Records, format!("{number:03}"), Some(value.clone()));
-            store.tidy();
-            if number >= 500 {
-                least = least.min(store.trees.database.journal_count());
-            }
-        }
-        assert!(least <= JOURNALS_MAX, "{least} journals are kept");
-    }
-}
+#[path = "upkeep_tests.rs"]
+mod tests;

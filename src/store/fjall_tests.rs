@@ -280,10 +280,10 @@ fn an_interrupted_upgrade_is_repeated() {
     assert_ne!(std::fs::read(&current).unwrap(), before);
     // The last step is undone.
     std::fs::write(&current, before).unwrap();
-    assert!(super::manifest::check(directory.path(), true).unwrap().is_none());
+    assert!(super::manifest::check(directory.path(), &[0, 1, 2, 3]).unwrap().is_none());
     let store = open(directory.path());
     assert!(layout::is_current(&layout::SPACES.map(|space| store.keyspace(space).clone())));
     assert_holds(&store, &model);
     drop(store);
-    assert!(super::manifest::check(directory.path(), true).unwrap().is_none());
+    assert!(super::manifest::check(directory.path(), &[0, 1, 2, 3]).unwrap().is_none());
 }

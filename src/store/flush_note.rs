@@ -9,7 +9,7 @@
 //! ignore it, and it stays true while they run.
 //!
 //! ```text
-//!  format (1) ‖ oldest journal (8) ‖ records ‖ hints          little-endian
+//!  format (1) ‖ oldest journal (8) ‖ records ‖ hints ‖ values, if they have a keyspace       little-endian
 //!  each keyspace: version (8) ‖ journal with unflushed writes (8; all ones if there is none)
 //! ```
 
@@ -24,8 +24,6 @@ use crate::protocol::wire::codec::Reader;
 
 /// Where the note is stored in the metadata.
 pub(super) const FLUSH_NOTE_KEY: &[u8] = b"flushed";
-/// The keyspaces that a note describes.
-pub(super) const NOTED_SPACES: [Space; 2] = [Space::Records, Space::Hints];
 const FORMAT: u8 = 1;
 const NO_JOURNAL: u64 = u64::MAX;
 
@@ -34,8 +32,8 @@ const NO_JOURNAL: u64 = u64::MAX;
 pub(super) struct FlushNote {
     /// Every write of an earlier journal was in the tables.
     pub oldest_journal: u64,
-    /// In the order of [`NOTED_SPACES`].
-    pub keyspaces: [Flushed; 2],
+    /// Records, hints and separated values. No value is separated before a note has all three.
+    pub keyspaces: [Option<Flushed>; 3],
 }
 
 /// The state of one keyspace.
@@ -52,7 +50,7 @@ pub(super) struct Flushed {
 pub(super) struct FlushNotes {
     written: Option<FlushNote>,
     /// For each keyspace, the ID of its oldest memtable when that note was made.
-    oldest_memtables: [u64; 2],
+    oldest_memtables: [Option<u64>; 3],
 }
 
 impl Flushed {
@@ -73,13 +71,17 @@ impl FlushNote {
             let unflushed_in = Some(reader.u64().ok()?).filter(|it| *it != NO_JOURNAL);
             Some(Flushed { version, unflushed_in })
         };
-        Some(Self { oldest_journal, keyspaces: [keyspace()?, keyspace()?] })
+        Some(Self { oldest_journal, keyspaces: [Some(keyspace()?), Some(keyspace()?), keyspace()] })
+    }
+
+    pub fn has_values(self) -> bool {
+        self.keyspaces[2].is_some()
     }
 
     fn encode(self) -> Vec<u8> {
         let mut out = vec![FORMAT];
         out.put_u64_le(self.oldest_journal);
-        for keyspace in self.keyspaces {
+        for keyspace in self.keyspaces.into_iter().flatten() {
             out.put_u64_le(keyspace.version);
             out.put_u64_le(keyspace.unflushed_in.unwrap_or(NO_JOURNAL));
         }
@@ -95,7 +97,7 @@ impl FlushNotes {
         if meta.tree.get_highest_seqno().is_none() {
             return Ok(());
         }
-        let Some((note, oldest_memtables)) = self.observe(trees) else { return Ok(()) };
+        let (note, oldest_memtables) = self.observe(trees).ok_or(Halt::Behind)?;
         if self.written != Some(note) {
             trees.insert_own(Space::Meta, FLUSH_NOTE_KEY, &note.encode())?;
         }
@@ -104,11 +106,13 @@ impl FlushNotes {
     }
 
     /// `None` if a table list has changed meanwhile.
-    fn observe(&self, trees: &Trees) -> Option<(FlushNote, [u64; 2])> {
-        let keyspaces = NOTED_SPACES.map(|space| &trees.keyspaces[index(space)]);
-        let versions = keyspaces.map(version);
-        let is_unflushed = keyspaces.map(has_unflushed_writes);
-        let oldest_memtables = keyspaces.map(oldest_memtable);
+    fn observe(&self, trees: &Trees) -> Option<(FlushNote, [Option<u64>; 3])> {
+        let [records, hints, _] = &trees.keyspaces;
+        let keyspaces = [Some(records), Some(hints), trees.values()];
+        let versions_now = || keyspaces.map(|it| it.map(version));
+        let versions = versions_now();
+        let is_unflushed = keyspaces.map(|it| it.is_some_and(has_unflushed_writes));
+        let oldest_memtables = keyspaces.map(|it| it.map(oldest_memtable));
         // Listed afterwards, so that the newest journal is no older than any of those writes.
         let journals = journal::journals(trees.disk.directory()).ok()?;
         let oldest_journal = journals.first()?.id;
@@ -116,12 +120,12 @@ impl FlushNotes {
         let flushed = |at: usize| {
             // A merge raises the version too, but flushes nothing.
             let before = self.written.filter(|_| self.oldest_memtables[at] == oldest_memtables[at]);
-            let since = before.and_then(|note| note.keyspaces[at].unflushed_in);
+            let since = before.and_then(|note| note.keyspaces[at]?.unflushed_in);
             let unflushed_in = since.or(is_unflushed[at].then_some(newest_journal));
-            Flushed { version: versions[at], unflushed_in }
+            Some(Flushed { version: versions[at]?, unflushed_in })
         };
         let note = FlushNote { oldest_journal, keyspaces: std::array::from_fn(flushed) };
-        (keyspaces.map(version) == versions).then_some((note, oldest_memtables))
+        (versions_now() == versions).then_some((note, oldest_memtables))
     }
 }
 

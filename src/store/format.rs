@@ -116,6 +116,16 @@ mod tests {
     }
 
     #[test]
+    fn feature_level_8_has_format_13_which_this_build_opens() {
+        let (directory, name) = (tempfile::tempdir().unwrap(), NodeName::new("node-0").unwrap());
+        drop(DataDirectory::open(directory.path(), &name).unwrap());
+        let store = FormatGuard::new(Arc::new(MemoryStore::default()), directory.path());
+        store.commit(&put("control/feature", &[8, 0, 0, 0, 0, 0]), Durability::Fsync).unwrap();
+        drop(DataDirectory::open(directory.path(), &name).unwrap());
+        assert_eq!(format(directory.path()), "coterie data folder, format 13\n");
+    }
+
+    #[test]
     fn the_level_is_not_stored_if_the_format_cannot_be_raised() {
         let parent = tempfile::tempdir().unwrap();
         let missing = parent.path().join("missing");

@@ -101,7 +101,7 @@ pub(super) struct Scan {
     pub start: Option<Start>,
     pub first_commit: Option<BatchPoint>,
     pub last_commit: Option<CommitNumber>,
-    last_sequence: Option<u64>,
+    pub last_sequence: Option<u64>,
     /// Unacknowledged writes at the end of a journal that would keep the engine from opening.
     torn_tails: Vec<(PathBuf, Range<u64>)>,
 }

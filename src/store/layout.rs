@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use fjall::compaction::Leveled;
 use fjall::config::{CompressionPolicy, PartitioningPolicy};
-use fjall::{CompressionType, Keyspace, KeyspaceCreateOptions};
+use fjall::{CompressionType, Keyspace, KeyspaceCreateOptions, KvSeparationOptions};
 use lsm_tree::coding::Encode as _;
 use lsm_tree::{AbstractTree as _, Config, Guard as _, SeqNo, SequenceNumberCounter};
 
@@ -29,11 +29,17 @@ const MEMTABLE_BYTES_MAX: u64 = 64 << 20;
 /// Hints and metadata are few, but each batch writes its commit point.
 const SMALL_MEMTABLE_BYTES: u64 = 4 << 20;
 const SMALL_TABLE_BYTES: u64 = 8 << 20;
+/// A flush adds only a few KiB to the value index, so its top level must be smaller still.
+const VALUE_INDEX_TABLE_BYTES: u64 = 1 << 20;
+/// Like the largest table. Reclaiming needs room for the live values of one file.
+const BLOB_FILE_BYTES: u64 = 32 << 20;
 
 /// In the order of the store's keyspaces.
 pub(super) const SPACES: [Space; 3] = [Space::Records, Space::Hints, Space::Meta];
 /// The name of each space's keyspace.
 pub(super) const KEYSPACES: [&str; 3] = ["records", "hints", "meta"];
+/// The name of the keyspace of [separated values](super::values). It exists only once there was one.
+pub(super) const VALUES: &str = "values";
 
 /// The position of a space in [`SPACES`] and [`KEYSPACES`].
 pub(super) fn index(space: Space) -> usize {
@@ -71,6 +77,20 @@ pub(super) fn options(space: Space) -> KeyspaceCreateOptions {
             options.data_block_compression_policy(CompressionPolicy::all(CompressionType::Lz4))
         }
     }
+}
+
+/// The options of the values' keyspace. The engine separates all of its values, and never moves one by itself.
+pub(super) fn values_options() -> KeyspaceCreateOptions {
+    let separation = KvSeparationOptions::default()
+        .compression(CompressionType::Lz4)
+        .file_target_size(BLOB_FILE_BYTES)
+        .separation_threshold(1)
+        .age_cutoff(0.0);
+    options(Space::Records).with_kv_separation(Some(separation))
+}
+
+pub(super) fn is_values(keyspace: &Keyspace) -> bool {
+    &**keyspace.name() == VALUES
 }
 
 /// Whether the keyspaces have the current options.
@@ -120,6 +140,8 @@ pub(super) fn upgrade(engine: &Path) -> lsm_tree::Result<()> {
 pub(super) fn table_bytes_max(keyspace: &Keyspace) -> u64 {
     if &**keyspace.name() == KEYSPACES[index(Space::Records)] {
         u64::MAX
+    } else if is_values(keyspace) {
+        VALUE_INDEX_TABLE_BYTES
     } else {
         SMALL_TABLE_BYTES
     }

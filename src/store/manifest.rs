@@ -8,11 +8,12 @@
 //!
 //! ```text
 //!  keyspaces/N/current    version (8) ‖ xxh3-128 of vVERSION (16) ‖ 0      (little-endian)
-//!  keyspaces/N/vVERSION   the tables
+//!  keyspaces/N/vVERSION   the tables and the blob files
 //! ```
 //!
 //! The mark is made after the engine has been opened for the first time; where it is, every
-//! keyspace was whole on disk once. Their numbers say nothing: the engine begins at 1, or behind what it finds.
+//! keyspace but that of the [values](super::values) was whole on disk once.
+//! Their numbers say nothing: the engine begins at 1, or behind what it finds.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -22,33 +23,34 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::journal::{JournalError, entries};
 use super::loss::Loss;
-use super::paths::KEYSPACES_DIRECTORY;
+use super::paths::{KEYSPACES_DIRECTORY, keyspace_directory};
+use super::values::blob_file;
 use crate::base::collections::ColdSort as _;
 use crate::protocol::wire::codec::Reader;
 
-/// How many there are: the engine's own and ours.
-const KEYSPACES: usize = 4;
 const CURRENT: &str = "current";
 /// The version, the checksum, and how that was made.
 const CURRENT_BYTES: usize = 8 + 16 + 1;
 
-/// Looks at the manifests of an engine's directory, which may not exist yet. `is_marked` says that the
-/// engine was open once.
+/// Looks at the manifests of an engine's directory, which may not exist yet. The keyspaces `required`
+/// must have one.
 ///
 /// # Errors
 /// If a file cannot be read.
-pub(super) fn check(engine: &Path, is_marked: bool) -> Result<Option<Loss>, JournalError> {
+pub(super) fn check(engine: &Path, required: &[u64]) -> Result<Option<Loss>, JournalError> {
     let damaged = |path: &Path, how| Loss::DamagedManifest { path: path.into(), how };
     let keyspaces = engine.join(KEYSPACES_DIRECTORY);
     let mut directories = entries(&keyspaces).map_err(|source| unreadable(&keyspaces, source))?;
     directories.cold_sort();
-    if is_marked && directories.len() < KEYSPACES {
+    let required: Vec<PathBuf> =
+        required.iter().map(|id| keyspace_directory(engine, *id)).collect();
+    if !required.iter().all(|directory| directories.contains(directory)) {
         return Ok(Some(damaged(&keyspaces, "is missing or incomplete")));
     }
     for directory in directories {
         let path = directory.join(CURRENT);
         let Some(current) = content(&path)? else {
-            if is_marked {
+            if required.contains(&directory) {
                 return Ok(Some(damaged(&path, "is missing")));
             }
             continue;
@@ -72,12 +74,7 @@ pub(super) fn check(engine: &Path, is_marked: bool) -> Result<Option<Loss>, Jour
 /// The list has a byte for the number of levels. A level has a byte for its number of runs, and a run
 /// four bytes for its number of tables.
 pub(super) fn tables(keyspace: &Path) -> Option<Vec<u64>> {
-    let (version, checksum) = decode(&std::fs::read(keyspace.join(CURRENT)).ok()?)?;
-    let file = std::fs::read(keyspace.join(format!("v{version}"))).ok();
-    let file = Bytes::from(file.filter(|file| xxh3_128(file) == checksum)?);
-    let sections = sfa::Reader::from_reader(&mut io::Cursor::new(&file)).ok()?;
-    let start = usize::try_from(sections.toc().section(b"tables")?.pos()).ok()?;
-    let mut list = Reader::new(file.slice_ref(file.get(start..)?));
+    let mut list = section(keyspace, b"tables")?;
     let mut ids = Vec::new();
     for _level in 0..list.u8().ok()? {
         for _run in 0..list.u8().ok()? {
@@ -90,11 +87,34 @@ pub(super) fn tables(keyspace: &Path) -> Option<Vec<u64>> {
     Some(ids)
 }
 
+/// The IDs of a keyspace's blob files, or `None` if its list is missing or damaged.
+pub(super) fn blob_files(keyspace: &Path) -> Option<Vec<u64>> {
+    let mut list = section(keyspace, b"blob_files")?;
+    let count = list.u32().ok()?;
+    let next = |_| {
+        let id = list.u64().ok()?;
+        let _checksum = (list.u8().ok()?, list.u128().ok()?);
+        Some(id)
+    };
+    (0..count).map(next).collect()
+}
+
+/// A keyspace's verified list, from the start of one of its sections.
+fn section(keyspace: &Path, name: &[u8]) -> Option<Reader> {
+    let (version, checksum) = decode(&std::fs::read(keyspace.join(CURRENT)).ok()?)?;
+    let file = std::fs::read(keyspace.join(format!("v{version}"))).ok();
+    let file = Bytes::from(file.filter(|file| xxh3_128(file) == checksum)?);
+    let sections = sfa::Reader::from_reader(&mut io::Cursor::new(&file)).ok()?;
+    let start = usize::try_from(sections.toc().section(name)?.pos()).ok()?;
+    Some(Reader::new(file.slice_ref(file.get(start..)?)))
+}
+
 /// The files that make up a keyspace, relative to its directory. The engine never changes one in place.
 pub(super) fn files(keyspace: &Path) -> Option<Vec<PathBuf>> {
     let list = [CURRENT.to_owned(), format!("v{}", version(keyspace)?)];
     let tables = tables(keyspace)?.into_iter().map(|table| format!("tables/{table}"));
-    Some(list.into_iter().chain(tables).map(PathBuf::from).collect())
+    let blob_files = blob_files(keyspace)?.into_iter().map(|id| blob_file::path(Path::new(""), id));
+    Some(list.into_iter().chain(tables).map(PathBuf::from).chain(blob_files).collect())
 }
 
 /// The version of a keyspace's list of tables. It rises with each flush and each merge.

@@ -56,6 +56,7 @@ pub(crate) mod point;
 mod quarantine;
 mod queue;
 mod range;
+mod reads;
 mod reclaim;
 mod recover;
 pub(crate) mod removed;
@@ -67,6 +68,7 @@ mod tables;
 #[cfg(test)]
 mod testing;
 mod trees;
+mod values;
 mod verify;
 mod view;
 pub(crate) mod window;

@@ -1,8 +1,8 @@
 //! Makes a working engine from what is readable in a quarantined one, which stays as it is.
 //!
 //! The new engine is built beside the current one, and takes its place once it is durable. If the
-//! tables of the records are intact, it shares them through hard links, so a damaged journal can be
-//! recovered on a volume that is mostly full. Otherwise the readable records are copied.
+//! tables of the records are intact, it shares them and the separated values through hard links, so a
+//! damaged journal can be recovered on a volume that is mostly full. Otherwise the readable records are copied.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -22,6 +22,7 @@ use super::point::{BatchPoint, COMMIT_KEY, CommitPoint};
 use super::quarantine::has_met_corruption;
 use super::space::change_bytes;
 use super::tables::USUAL_IDS;
+use super::values::{blob_file, create_keyspace};
 use crate::base::types::CommitNumber;
 use crate::protocol::control::META_PREFIX;
 
@@ -90,15 +91,21 @@ impl Recovery<'_> {
         let mut point = opened.recovered;
         if let Some(source) = self.source {
             let is_intact = self.has_intact_blocks && !has_met_corruption(&source.path);
-            let intact = source.intact_records().filter(|_| is_intact);
-            let mut is_shared = false;
-            if let Some(tables) = intact {
+            let values = source.has_separated_values().then(|| create_keyspace(store.trees()));
+            let values = values.transpose().map_err(|error| StoreError::Write(error.into()))?;
+            let values = values.map(|keyspace| keyspace.path().to_owned());
+            let (mut has_records, mut has_values) = (false, false);
+            if let Some(tables) = source.intact_records().filter(|_| is_intact) {
                 drop(store);
-                is_shared = share_records(tables, new)?;
+                let records = keyspace_directory(new, USUAL_IDS[index(Space::Records)]);
+                has_records = share(tables, new, &records)?;
+                if has_records && let Some((to, from)) = values.zip(source.intact_values()) {
+                    has_values = share(from, new, &to)?;
+                }
                 store = open()?;
             }
-            if is_shared {
-                copy(&store, Space::Records, source.unflushed_records())?;
+            if has_records {
+                copy(&store, Space::Records, source.missing_from_shared(has_values))?;
             } else {
                 copy(&store, Space::Records, entries(source, Space::Records))?;
             }
@@ -115,6 +122,7 @@ impl Recovery<'_> {
         let mut last = self.control;
         last.push(Change { space: Space::Meta, key: COMMIT_KEY.into(), value: Some(point) });
         store.commit(&last, Durability::Fsync)?;
+        store.note_flushes();
         Ok(store.sync()?)
     }
 }
@@ -157,21 +165,22 @@ fn copy(
     Ok(())
 }
 
-/// Gives a new, closed engine the tables of the keyspace directory `from` as its records. Returns
+/// Replaces the keyspace directory `to` of a new, closed engine with the files of `from`. Returns
 /// false, and changes nothing, if the file system cannot link them.
-fn share_records(from: &Path, engine: &Path) -> io::Result<bool> {
+fn share(from: &Path, engine: &Path, to: &Path) -> io::Result<bool> {
     let linked = engine.join("linked");
-    std::fs::create_dir_all(linked.join("tables"))?;
+    let names = ["tables", blob_file::DIRECTORY].into_iter().filter(|name| to.join(name).is_dir());
+    let directories: Vec<PathBuf> = names.map(|name| linked.join(name)).collect();
+    directories.iter().try_for_each(std::fs::create_dir_all)?;
     let files: Vec<PathBuf> = manifest::files(from).unwrap_or_default();
     let link = |file: &PathBuf| std::fs::hard_link(from.join(file), linked.join(file));
     if files.is_empty() || files.iter().try_for_each(link).is_err() {
         return std::fs::remove_dir_all(&linked).map(|()| false);
     }
-    for directory in [linked.join("tables"), linked.clone()] {
+    for directory in directories.iter().chain([&linked]) {
         std::fs::File::open(directory)?.sync_all()?;
     }
-    let records = keyspace_directory(engine, USUAL_IDS[index(Space::Records)]);
-    std::fs::remove_dir_all(&records)?;
-    std::fs::rename(&linked, &records)?;
+    std::fs::remove_dir_all(to)?;
+    std::fs::rename(&linked, to)?;
     Ok(true)
 }

@@ -61,6 +61,29 @@ impl Engine for Fjall {
     }
 }
 
+/// The engine on disk, with every record separated that is not empty. Every other reopening finds them in blob files.
+struct Separated(Fjall, bool);
+
+impl Engine for Separated {
+    const CASES: u32 = Fjall::CASES;
+    fn new() -> Self {
+        let engine = Fjall::new();
+        engine.store.as_ref().unwrap().separate_all();
+        Self(engine, true)
+    }
+    fn store(&self) -> &dyn Store {
+        self.0.store()
+    }
+    fn reopen(&mut self) {
+        if self.1 {
+            self.0.store.as_ref().unwrap().write_tables();
+        }
+        self.1 = !self.1;
+        self.0.reopen();
+        self.0.store.as_ref().unwrap().separate_all();
+    }
+}
+
 fn bytes(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }
@@ -401,6 +424,9 @@ macro_rules! suite {
         }
         mod fjall {
             $(#[test] fn $claim() { super::$claim::<super::Fjall>(); })*
+        }
+        mod separated {
+            $(#[test] fn $claim() { super::$claim::<super::Separated>(); })*
         }
     };
 }

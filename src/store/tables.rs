@@ -11,9 +11,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use lsm_tree::{Cache, Checksum, DescriptorTable, InternalValue, SeqNo, Slice, Table};
 
-use super::layout::KEYSPACES;
+use super::journal::entries;
+use super::layout::{KEYSPACES, VALUES};
 use super::manifest;
-use super::paths::{NAMES_ID, keyspace_directory};
+use super::paths::{KEYSPACES_DIRECTORY, NAMES_ID, keyspace_directory};
+use super::values::blob_file;
 use crate::base::collections::ColdSort as _;
 
 /// Scans read each data block once, so the cache only has to hold the indexes in use.
@@ -22,6 +24,8 @@ const CACHE_BYTES: u64 = 4 << 20;
 const OPEN_FILES_MAX: usize = 64;
 /// The IDs that a new engine gives to records, hints and metadata.
 pub(super) const USUAL_IDS: [u64; 3] = [1, 2, 3];
+/// The ID of the values' keyspace, unless a crash has interrupted its creation.
+pub(super) const USUAL_VALUES_ID: u64 = 4;
 
 /// The table files of one engine.
 pub(super) struct Tables {
@@ -88,6 +92,26 @@ impl Tables {
         })
     }
 
+    /// The ID of the values' keyspace. An interrupted creation can have left the name with a lower one.
+    pub fn values_id(&self) -> Result<Option<u64>, TableError> {
+        let names = self.versions(NAMES_ID, b"n", b"o")?;
+        let ids = names.iter().filter(|entry| entry.value == VALUES.as_bytes());
+        Ok(ids.filter_map(|it| it.key.user_key[1..].try_into().ok()).map(u64::from_be_bytes).max())
+    }
+
+    /// The keyspaces that have blob files, whether the engine names them or not.
+    pub fn with_blob_files(&self) -> io::Result<Vec<u64>> {
+        let mut found = Vec::new();
+        for path in entries(&self.engine.join(KEYSPACES_DIRECTORY))? {
+            if let Some(id) = path.file_name().and_then(|name| name.to_str()?.parse().ok())
+                && !blob_file::ids(&path)?.is_empty()
+            {
+                found.push(id);
+            }
+        }
+        Ok(found)
+    }
+
     /// The newest value of a key in the listed tables.
     pub fn get(&self, keyspace: u64, key: &[u8]) -> Result<Option<Bytes>, TableError> {
         let versions = self.versions(keyspace, key, &[key, &[0]].concat())?;
@@ -101,6 +125,35 @@ impl Tables {
         for table in self.listed(keyspace) {
             if self.open(keyspace, table)?.get_highest_seqno() >= sequence.saturating_sub(1) {
                 return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// The highest sequence number in the listed tables.
+    pub fn highest_sequence(&self, keyspace: u64) -> Result<Option<SeqNo>, TableError> {
+        let mut tables = self.listed(keyspace).into_iter().map(|table| self.open(keyspace, table));
+        tables.try_fold(None, |highest, table| Ok(highest.max(Some(table?.get_highest_seqno()))))
+    }
+
+    /// Whether the listed tables have a write after `sequence` that `is_wanted` accepts.
+    pub fn has_after(
+        &self,
+        keyspace: u64,
+        sequence: SeqNo,
+        is_wanted: impl Fn(&InternalValue) -> bool,
+    ) -> Result<bool, TableError> {
+        for table in self.listed(keyspace) {
+            let table = self.open(keyspace, table)?;
+            if table.get_highest_seqno() <= sequence {
+                continue;
+            }
+            for entry in table.iter() {
+                let entry = entry
+                    .map_err(|source| TableError { path: table.path.to_path_buf(), source })?;
+                if entry.key.seqno > sequence && is_wanted(&entry) {
+                    return Ok(true);
+                }
             }
         }
         Ok(false)

@@ -35,6 +35,13 @@ impl Volume {
         Self { store: open(directory.path()), model: Mutex::default(), directory }
     }
 
+    /// Like [`Self::new`], with large values separated.
+    pub fn separating(capacity: u64) -> Self {
+        let volume = Self::new(capacity);
+        super::values::create_keyspace(volume.store.trees()).unwrap();
+        volume
+    }
+
     pub fn reopen(self) -> Self {
         let Self { store, model, directory } = self;
         drop(store);
@@ -59,6 +66,11 @@ impl Volume {
     /// The bytes of the records' files, listed or not.
     pub fn table_files(&self) -> u64 {
         allocated(&self.records().path().join("tables"))
+    }
+
+    /// The bytes of the blob files, listed or not.
+    pub fn blob_bytes(&self) -> u64 {
+        allocated(&self.store.trees().values().unwrap().path().join("blobs"))
     }
 
     /// Writes values that do not compress, in one batch.
@@ -159,7 +171,7 @@ fn open(directory: &Path) -> FjallStore {
 }
 
 /// Consecutive numbers are far apart, like the keys of a hash ring.
-fn key(number: u32) -> Bytes {
+pub fn key(number: u32) -> Bytes {
     format!("{:08x}", number.wrapping_mul(0x9e37_79b1)).into()
 }
 

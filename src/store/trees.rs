@@ -51,7 +51,11 @@ pub(super) struct Trees {
     pub database: Database,
     /// Records, hints and metadata.
     pub keyspaces: [Keyspace; 3],
-    /// Those of each keyspace. Every write of a value must tell them.
+    /// Separated values, once there was one.
+    values: OnceLock<Keyspace>,
+    /// Held while a commit is written.
+    commit: Mutex<()>,
+    /// Those of each space. Every write of a value must tell them.
     pub gaps: [Gaps; 3],
     pub disk: Disk,
     /// Why compaction has stopped for good. No commit succeeds afterwards.
@@ -73,12 +77,38 @@ impl Trees {
             views: Views::new(&keyspaces, cache)?,
             database,
             keyspaces,
+            values: OnceLock::new(),
+            commit: Mutex::default(),
             gaps: Default::default(),
             disk: Disk::new(directory, min_free),
             failure: OnceLock::new(),
             turn: Default::default(),
             is_stopped: AtomicBool::new(false),
         })
+    }
+
+    pub fn keyspace(&self, space: Space) -> &Keyspace {
+        &self.keyspaces[index(space)]
+    }
+
+    pub fn values(&self) -> Option<&Keyspace> {
+        self.values.get()
+    }
+
+    /// The keyspace must be durable, because the next flush note names it.
+    pub fn add_values(&self, values: Keyspace) -> &Keyspace {
+        self.views.add_values(&values);
+        self.values.get_or_init(|| values)
+    }
+
+    /// The keyspace of each space, and then that of the separated values.
+    pub fn all(&self) -> impl Iterator<Item = &Keyspace> {
+        self.keyspaces.iter().chain(self.values())
+    }
+
+    /// Waits for the running commit, and holds the next one back.
+    pub fn exclude_commits(&self) -> MutexGuard<'_, ()> {
+        lock(&self.commit)
     }
 
     pub fn stop(&self) {
@@ -90,7 +120,11 @@ impl Trees {
     }
 
     pub fn usage(&self) -> Usage {
-        Usage { tables: self.views.table_bytes(), unflushed: self.database.write_buffer_size() }
+        Usage {
+            tables: self.views.table_bytes(),
+            value_index: self.views.value_index_bytes(),
+            unflushed: self.database.write_buffer_size(),
+        }
     }
 
     /// The exclusive right to merge or move tables.
@@ -134,13 +168,13 @@ impl Trees {
         if self.database.journal_count() == 1 {
             return Ok(());
         }
-        self.touch(&self.keyspaces)?;
-        self.keyspaces.iter().try_for_each(|keyspace| self.flush(keyspace))
+        self.touch(self.all())?;
+        self.all().try_for_each(|keyspace| self.flush(keyspace))
     }
 
     /// Writes an entry that changes nothing, so that the next flush of each keyspace makes a table.
-    pub fn touch(&self, keyspaces: &[Keyspace]) -> Result<(), Halt> {
-        self.remove_own(keyspaces.iter().map(|keyspace| (keyspace, ABSENT)))
+    pub fn touch<'a>(&self, keyspaces: impl Iterator<Item = &'a Keyspace>) -> Result<(), Halt> {
+        self.remove_own(keyspaces.map(|keyspace| (keyspace, ABSENT)))
     }
 
     /// Stores a value outside any commit.
@@ -179,11 +213,11 @@ impl Trees {
     /// Forgets the table lists that no snapshot reads. Until then they keep the input files of a
     /// merge on disk, and flushed memtables in memory.
     pub fn release_old_versions(&self) -> Result<(), Halt> {
-        if self.keyspaces.iter().any(|it| it.tree.version_free_list_len() > 0) {
+        if self.all().any(|it| it.tree.version_free_list_len() > 0) {
             // The engine has no other call that advances the watermark.
             (0..SNAPSHOTS_PER_WATERMARK).for_each(|_| drop(self.database.snapshot()));
             let oldest_snapshot = self.watermark() + 1;
-            for keyspace in &self.keyspaces {
+            for keyspace in self.all() {
                 let mut versions = keyspace.tree.get_version_history_lock();
                 versions.maintenance(keyspace.path(), oldest_snapshot)?;
             }

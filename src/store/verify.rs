@@ -10,6 +10,7 @@ use super::manifest;
 use super::paths::NAMES_ID;
 use super::point::Secret;
 use super::tables::{TableError, Tables, USUAL_IDS, is_system_error};
+use super::values;
 
 /// The engine's own files. It takes a directory without the first for a new one.
 const VERSION: &str = "version";
@@ -31,7 +32,13 @@ pub(super) fn verify(
     secret: Secret,
     was_open: bool,
 ) -> Result<EngineVerdict, JournalError> {
-    if let Some(loss) = manifest::check(engine, was_open)? {
+    let named = match Tables::new(engine).keyspace_ids() {
+        Ok(named) => named,
+        Err(error) => return damage(error).map(EngineVerdict::Lost),
+    };
+    let required = [NAMES_ID].into_iter().chain(named.into_iter().flatten());
+    let required: Vec<u64> = required.filter(|_| was_open).collect();
+    if let Some(loss) = manifest::check(engine, &required)? {
         return Ok(EngineVerdict::Lost(loss));
     }
     let findings = match examine(engine, secret, was_open) {
@@ -71,7 +78,7 @@ fn examine(
     continuity::check(&journals, &tables, ids.unwrap_or(USUAL_IDS), secret)
 }
 
-/// Looks for the table that has kept an engine from opening.
+/// Looks for the table or blob file that has kept an engine from opening.
 pub(super) fn find_unreadable_table(engine: &Path) -> Result<Option<Loss>, JournalError> {
     let tables = Tables::new(engine);
     let open_all = || {
@@ -79,6 +86,9 @@ pub(super) fn find_unreadable_table(engine: &Path) -> Result<Option<Loss>, Journ
             for table in tables.listed(keyspace) {
                 tables.open(keyspace, table)?;
             }
+        }
+        if let Some(values) = tables.values_id()? {
+            values::find_damaged_blob_file(&tables, values)?;
         }
         Ok(None)
     };

@@ -13,12 +13,15 @@
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Sender, channel};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::JoinHandle;
 
 use bytes::Bytes;
 use fjall::Keyspace;
-use lsm_tree::{AbstractTree as _, AnyTree, Cache, Memtable, SeqNo, Slice, Table, Tree};
+use lsm_tree::{
+    AbstractTree as _, AnyTree, BlobFile, Cache, InternalValue, Memtable, SeqNo, Slice, Table, Tree,
+};
+use rustc_hash::FxHashMap;
 
 use super::block_cache::{self, BlockCache, CacheSize};
 use super::blocks::{Files, Reach};
@@ -32,9 +35,13 @@ use crate::base::sync::lock;
 /// Drops values on another thread: freeing a memtable is slow, and a table may delete its file.
 type Disposal = Sender<Box<dyn Send>>;
 
+type Latest = (Tree, Mutex<Arc<View>>);
+
 /// The latest view of each keyspace.
 pub(super) struct Views {
-    keyspaces: Vec<(Tree, Mutex<Arc<View>>)>,
+    keyspaces: Vec<Latest>,
+    /// Separated values, once there was one.
+    values: OnceLock<Latest>,
     /// Locked for the whole of a refresh.
     memtables: Mutex<Memtables>,
     /// Their size at the last refresh, for those who must not wait.
@@ -55,8 +62,11 @@ pub(super) struct View {
     version: u64,
     /// From newest to oldest.
     runs: Vec<Vec<Table>>,
+    /// The tables point into these, and a handle keeps its file on disk.
+    blob_files: FxHashMap<u64, BlobFile>,
     files: Files,
     table_bytes: u64,
+    blob_bytes: u64,
     /// The size of the tables' filters and indexes.
     index_bytes: u64,
     disposal: Disposal,
@@ -72,16 +82,24 @@ impl Views {
         let thread = std::thread::Builder::new().name("disposal".into());
         let thread = thread.spawn(move || disposed.into_iter().for_each(drop))?;
         let (mut memtables, cache) = (Memtables::default(), BlockCache::new(cache));
-        let mut first_view = |keyspace: &Keyspace| {
-            let tree = tree_of(keyspace);
-            let view = View::of(tree, &[], cache.current().clone(), &disposal);
-            memtables.hold(&view.memtables[0]);
-            (tree.clone(), Mutex::new(Arc::new(view)))
-        };
-        let keyspaces = keyspaces.iter().map(&mut first_view).collect();
+        let first = |keyspace| first_view(keyspace, &mut memtables, &cache, &disposal);
+        let (keyspaces, values) = (keyspaces.iter().map(first).collect(), OnceLock::new());
         let (memtables, cache) = (Mutex::new(memtables), Mutex::new(cache));
         let (memtable_bytes, disposer) = (AtomicU64::new(0), Disposer(Some(thread)));
-        Ok(Self { keyspaces, memtables, memtable_bytes, cache, disposal, _disposer: disposer })
+        Ok(Self {
+            keyspaces,
+            values,
+            memtables,
+            memtable_bytes,
+            cache,
+            disposal,
+            _disposer: disposer,
+        })
+    }
+
+    pub fn add_values(&self, values: &Keyspace) {
+        let (mut memtables, cache) = (lock(&self.memtables), lock(&self.cache));
+        self.values.get_or_init(|| first_view(values, &mut memtables, &cache, &self.disposal));
     }
 
     /// The value of a key, or `None` if the keyspace's view is stale.
@@ -121,6 +139,14 @@ impl Views {
         view.is_valid(tree).then_some((view, begun))
     }
 
+    /// Like [`Self::covering`], for the separated values. There is no view if they have no keyspace.
+    pub fn covering_values<T>(&self, begin: impl FnOnce() -> T) -> Option<(Option<Arc<View>>, T)> {
+        let Some((tree, view)) = self.values.get() else { return Some((None, begin())) };
+        let view = lock(view).clone();
+        let begun = begin();
+        view.is_valid(tree).then_some((Some(view), begun))
+    }
+
     /// For reads of a keyspace's tables outside a view.
     pub fn files(&self, keyspace: &Keyspace) -> Files {
         Files { tree: tree_of(keyspace).clone(), cache: lock(&self.cache).current().clone() }
@@ -131,9 +157,14 @@ impl Views {
         lock(&self.cache).growth()
     }
 
-    /// The size of all tables at the last refresh.
+    /// The size of all tables and blob files at the last refresh.
     pub fn table_bytes(&self) -> u64 {
-        self.keyspaces.iter().map(|(_, view)| lock(view).table_bytes).sum()
+        self.all().map(|(_, view)| lock(view)).map(|view| view.table_bytes + view.blob_bytes).sum()
+    }
+
+    /// The size of the tables that point to separated values.
+    pub fn value_index_bytes(&self) -> u64 {
+        self.values.get().map_or(0, |(_, view)| lock(view).table_bytes)
     }
 
     /// The size of all memtables that had not been freed at the last refresh.
@@ -152,7 +183,7 @@ impl Views {
     pub fn refresh(&self) {
         let mut memtables = lock(&self.memtables);
         let cache = self.fitted_cache();
-        for (tree, latest) in &self.keyspaces {
+        for (tree, latest) in self.all() {
             let old = lock(latest).clone();
             let is_current = old.is_valid(tree)
                 && old.version == tree.current_version().id()
@@ -170,8 +201,12 @@ impl Views {
         }
     }
 
+    fn all(&self) -> impl Iterator<Item = &Latest> {
+        self.keyspaces.iter().chain(self.values.get())
+    }
+
     fn fitted_cache(&self) -> Arc<Cache> {
-        let needed = self.keyspaces.iter().map(|(_, view)| lock(view).index_bytes).sum();
+        let needed = self.all().map(|(_, view)| lock(view).index_bytes).sum();
         let mut cache = lock(&self.cache);
         cache.fit(needed);
         cache.current().clone()
@@ -195,6 +230,8 @@ impl View {
             memtables,
             version: version.id(),
             runs: runs.map(|run| run.to_vec()).collect(),
+            blob_files: version.blob_files.iter().map(|file| (file.id(), file.clone())).collect(),
+            blob_bytes: version.blob_files.on_disk_size(),
             files: Files { tree: tree.clone(), cache },
             index_bytes: version.iter_tables().map(block_cache::index_bytes).sum(),
             table_bytes: version.iter_tables().map(|table| table.metadata.file_size).sum(),
@@ -207,16 +244,35 @@ impl View {
         memtables.chain(self.runs.iter().map(|it| Source::Run(&self.files, it))).collect()
     }
 
+    pub fn files(&self) -> &Files {
+        &self.files
+    }
+
+    pub fn blob_file(&self, id: u64) -> Option<&BlobFile> {
+        self.blob_files.get(&id)
+    }
+
+    /// The newest entry of a key before a sequence number, unless it is a removal. That number must
+    /// have been chosen after the view was made.
+    pub fn entry(
+        &self,
+        key: &[u8],
+        seqno: SeqNo,
+        reach: Reach,
+    ) -> lsm_tree::Result<Option<InternalValue>> {
+        let mut newest = self.memtables.iter().find_map(|memtable| memtable.get(key, seqno));
+        if newest.is_none() {
+            newest = Lookup::new(&self.files, key, reach).in_runs(&self.runs)?;
+        }
+        Ok(newest.filter(|entry| !entry.is_tombstone()))
+    }
+
     fn is_valid(&self, tree: &Tree) -> bool {
         self.valid_until == Some(tree.memtable_id_counter.get())
     }
 
     fn get(&self, key: &[u8], reach: Reach) -> lsm_tree::Result<Option<Slice>> {
-        let mut newest = self.memtables.iter().find_map(|memtable| memtable.get(key, SeqNo::MAX));
-        if newest.is_none() {
-            newest = Lookup::new(&self.files, key, reach).in_runs(&self.runs)?;
-        }
-        Ok(newest.filter(|entry| !entry.is_tombstone()).map(|entry| entry.value))
+        Ok(self.entry(key, SeqNo::MAX, reach)?.map(|entry| entry.value))
     }
 }
 
@@ -224,9 +280,10 @@ impl Drop for View {
     /// A request thread may hold the last reference.
     fn drop(&mut self) {
         let contents = (std::mem::take(&mut self.memtables), std::mem::take(&mut self.runs));
+        let blob_files = std::mem::take(&mut self.blob_files);
         let Files { tree, cache } = &mut self.files;
         let cache = std::mem::replace(cache, tree.config.cache.clone());
-        let _ = self.disposal.send(Box::new((contents, cache)));
+        let _ = self.disposal.send(Box::new((contents, blob_files, cache)));
     }
 }
 
@@ -238,9 +295,21 @@ impl Drop for Disposer {
     }
 }
 
+fn first_view(
+    keyspace: &Keyspace,
+    memtables: &mut Memtables,
+    cache: &BlockCache,
+    disposal: &Disposal,
+) -> Latest {
+    let tree = tree_of(keyspace);
+    let view = View::of(tree, &[], cache.current().clone(), disposal);
+    memtables.hold(&view.memtables[0]);
+    (tree.clone(), Mutex::new(Arc::new(view)))
+}
+
 fn tree_of(keyspace: &Keyspace) -> &Tree {
-    let AnyTree::Standard(tree) = &keyspace.tree else {
-        unreachable!("no keyspace separates keys and values");
-    };
-    tree
+    match &keyspace.tree {
+        AnyTree::Standard(tree) => tree,
+        AnyTree::Blob(tree) => &tree.index,
+    }
 }

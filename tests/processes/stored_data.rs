@@ -329,6 +329,16 @@ async fn data_directories_of_format_12_open_without_loss_and_keep_their_cutoffs(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn data_directories_of_format_13_open_without_loss_and_keep_their_separated_values() {
+    let mut cluster = open_with_registers(13).await;
+    let blob_files = cluster.place(0).data.join("engine/keyspaces/4/blobs");
+    assert!(std::fs::read_dir(blob_files).unwrap().next().is_some());
+    let export = export(&cluster, 0).await;
+    assert_eq!(export.lines().filter(|line| line.len() > 16 << 10).count(), 3 * PREFIXES.len());
+    cluster.assert_running();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn data_directories_with_a_change_log_open_without_loss() {
     open_fixture_with_registers(&Fixture::named("format-9-log"), 9).await.assert_running();
 }

@@ -32,7 +32,7 @@ pub enum Pace {
 /// How fast a commit may go. If compaction waits for disk space, waiting for it would not help, so
 /// the commit is accepted or refused at once.
 pub fn pace(trees: &Trees, disk: Reading, changes: &[Change]) -> Result<Pace, StoreError> {
-    let mut backlogs = trees.keyspaces.iter().map(|keyspace| Backlog::of(keyspace, disk.reserve));
+    let mut backlogs = trees.all().map(|keyspace| Backlog::of(keyspace, disk.reserve));
     if !disk.is_blocked {
         return Ok(backlogs.map(Backlog::pace).fold(Pace::Full, Pace::max));
     }

@@ -1,5 +1,5 @@
 //! The compaction filter. It drops entries that a table outside the merge has overwritten or removed,
-//! and it ends the merge when the store closes.
+//! moves separated values to new blob files, and ends the merge when the store closes.
 
 use std::cell::Cell;
 use std::io;
@@ -9,10 +9,11 @@ use fjall::Keyspace;
 use fjall::compaction::filter::{
     CompactionFilter, CompactionFilterResult, Context, Factory, ItemAccessor, Verdict,
 };
-use lsm_tree::{InternalValue, Table};
+use lsm_tree::{InternalValue, Table, UserKey};
 
 use crate::store::blocks::{Files, Reach};
 use crate::store::lookup::Lookup;
+use crate::store::tables::is_system_error;
 use crate::store::trees::Trees;
 
 thread_local! {
@@ -32,6 +33,14 @@ pub struct Filter {
     pub keyspace: Keyspace,
     /// Sorted runs that are all above the merge's input.
     pub newer: Vec<Vec<Table>>,
+    /// In key order.
+    pub moved: Vec<Moved>,
+}
+
+/// A separated value that is to be written again.
+pub struct Moved {
+    pub key: UserKey,
+    pub len: usize,
 }
 
 impl Filter {
@@ -70,11 +79,26 @@ struct Installed(Option<Filter>);
 
 impl CompactionFilter for Installed {
     fn filter_item(&mut self, item: ItemAccessor<'_>, _: &Context) -> CompactionFilterResult {
-        let Some(Filter { trees, keyspace, newer }) = &self.0 else { return Ok(Verdict::Keep) };
+        let Some(Filter { trees, keyspace, newer, moved }) = &self.0 else {
+            return Ok(Verdict::Keep);
+        };
         trees.check_open().map_err(io::Error::other)?;
+        if let Ok(at) = moved.binary_search_by(|it| it.key.cmp(item.key())) {
+            return write_again(&item, moved[at].len);
+        }
         // Holding on to the files would keep a replaced block cache alive for the whole merge.
         let is_garbage =
             !newer.is_empty() && newest(&trees.views.files(keyspace), newer, item.key())?.is_some();
         Ok(if is_garbage { Verdict::Destroy } else { Verdict::Keep })
+    }
+}
+
+/// A corrupt value stays in its file, so that it does not keep the others from moving.
+fn write_again(item: &ItemAccessor<'_>, len: usize) -> CompactionFilterResult {
+    match item.value() {
+        // The engine takes the length from a header that has no checksum.
+        Ok(value) if value.len() == len => Ok(Verdict::ReplaceValue(value)),
+        Err(error) if is_system_error(&error) => Err(error),
+        Ok(_) | Err(_) => Ok(Verdict::Keep),
     }
 }

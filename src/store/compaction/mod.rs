@@ -18,6 +18,7 @@
 mod backlog;
 mod filter;
 mod levels;
+mod relocate;
 mod rewrite;
 mod strategies;
 #[cfg(test)]
@@ -31,7 +32,7 @@ use std::time::Duration;
 use fjall::{AbstractTree as _, Keyspace};
 
 pub(super) use self::backlog::{Backlog, Pace, pace};
-pub(super) use self::filter::{filters, newest};
+pub(super) use self::filter::{Moved, filters, newest};
 pub(super) use self::levels::{BOTTOM, Levels, bytes_of};
 pub(super) use self::rewrite::Window;
 use self::strategies::LEVEL_0_TABLES;
@@ -45,9 +46,9 @@ const IDLE_POLL: Duration = Duration::from_secs(1);
 /// The body of the `compact` thread. It ends early only if the engine has failed.
 pub(super) fn run(trees: &Arc<Trees>, woken: &Receiver<()>) {
     loop {
-        let is_flushing = trees.keyspaces.iter().any(|it| it.tree.sealed_memtable_count() > 0);
+        let is_flushing = trees.all().any(|it| it.tree.sealed_memtable_count() > 0);
         let (mut has_worked, mut wanted) = (false, 0);
-        for keyspace in &trees.keyspaces {
+        for keyspace in trees.all() {
             match step(trees, keyspace) {
                 Ok(worked) => has_worked |= worked,
                 Err(Halt::NoRoom(bytes)) => wanted = wanted.max(bytes),

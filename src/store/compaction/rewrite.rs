@@ -27,6 +27,7 @@ use super::filter::newest;
 use super::levels::{BOTTOM, TOP_LEVEL_MIN};
 use super::strategies::{self, LEVEL_0_TABLES};
 use super::turn::{Plan, Turn};
+use crate::store::layout;
 use crate::store::trees::Halt;
 
 /// The strategy may first move a new flush out of level 0.
@@ -55,6 +56,7 @@ impl Turn<'_> {
     ///
     /// Flushes wait while level 0 is merged, so it should be small.
     pub fn rewrite(&self, window: &Window) -> Result<u64, Halt> {
+        assert!(!layout::is_values(self.keyspace), "a marker must not copy a pointer to a value");
         let marker_bytes =
             self.marker(window)?.iter().map(|entry| entry.value.len() as u64).sum::<u64>();
         self.check_room(window.bytes - window.garbage + 2 * marker_bytes)?;

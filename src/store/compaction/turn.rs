@@ -8,14 +8,15 @@ use std::time::Duration;
 
 use fjall::{AbstractTree as _, Keyspace};
 use lsm_tree::compaction::{Choice, MoveDown, PullDown};
-use lsm_tree::{InternalValue, Table};
+use lsm_tree::{BlobFile, InternalValue, Table};
 
-use super::filter::Filter;
+use super::filter::{Filter, Moved};
 use super::levels::{BOTTOM, Levels, TOP_LEVEL_MIN, bytes_of};
 use super::strategies::{self, LEVEL_0_TABLES, Strategy};
 use crate::base::collections::InsertAll as _;
 use crate::store::space::{Reading, Reserve, is_full};
 use crate::store::trees::{ABSENT, Halt, Trees};
+use crate::store::values::blob_file;
 use crate::store::{journal, layout, manifest};
 
 /// How long a merge waits for its input files to go, in steps that double. A scan may still read them.
@@ -41,6 +42,14 @@ pub(super) struct Plan {
     pub garbage: u64,
     /// Entries are dropped if one of these runs has their key.
     pub newer: Vec<Vec<Table>>,
+    /// Separated values that it writes to new blob files.
+    pub moved: Vec<Moved>,
+}
+
+impl Plan {
+    pub fn new(strategy: Strategy, input: Vec<Table>, bytes: u64) -> Self {
+        Self { strategy, input, bytes, garbage: 0, newer: Vec::new(), moved: Vec::new() }
+    }
 }
 
 impl<'a> Turn<'a> {
@@ -144,22 +153,18 @@ impl<'a> Turn<'a> {
         let input: Vec<Table> =
             version.iter_tables().filter(|it| ids.contains(&it.id())).cloned().collect();
         let bytes = if is_merge { bytes_of(&input) } else { 0 };
-        (!input.is_empty()).then_some(Plan {
-            strategy,
-            input,
-            bytes,
-            garbage: 0,
-            newer: Vec::new(),
-        })
+        (!input.is_empty()).then_some(Plan::new(strategy, input, bytes))
     }
 
     /// Runs a compaction and deletes its input. Returns the bytes that it freed.
     pub(super) fn run(&self, plan: Plan) -> Result<u64, Halt> {
-        let Plan { strategy, input, bytes, garbage, newer } = plan;
+        let Plan { strategy, input, bytes, garbage, newer, moved } = plan;
         let least = bytes.saturating_sub(garbage);
         let (trees, tree) = (self.trees, &self.keyspace.tree);
         let first_output = tree.next_table_id();
-        let filter = Filter { trees: Arc::clone(trees), keyspace: self.keyspace.clone(), newer };
+        let filter =
+            Filter { trees: Arc::clone(trees), keyspace: self.keyspace.clone(), newer, moved };
+        let mut blob_files: Vec<_> = tree.current_version().blob_files.iter().cloned().collect();
         let _claim = trees.disk.claim(least..=bytes, trees.usage()).ok_or(Halt::NoRoom(least))?;
         self.write(bytes, || filter.during(|| tree.compact(strategy, trees.watermark())))?;
 
@@ -172,16 +177,22 @@ impl<'a> Turn<'a> {
             input.into_iter().filter(|it| !listed.contains(&it.id())).collect();
         let freed = bytes_of(&replaced).saturating_sub(bytes_of(output));
         drop(levels);
-        self.release(replaced)?;
+        let version = tree.current_version();
+        blob_files.retain(|file| !version.blob_files.contains_key(file.id()));
+        drop(version);
+        let sizes = blob_files.iter().filter_map(|file| Some(file.path().metadata().ok()?.len()));
+        let freed = freed + sizes.sum::<u64>();
+        self.release(replaced, blob_files)?;
         Ok(freed)
     }
 
     /// Whoever drops a table last deletes its file. That should not be a commit, or happen under a
     /// lock that commits take, so the tables are held until the engine has let go of them.
-    fn release(&self, replaced: Vec<Table>) -> Result<(), Halt> {
-        let paths: Vec<_> = replaced.iter().map(|table| Arc::clone(&table.path)).collect();
+    fn release(&self, tables: Vec<Table>, blob_files: Vec<BlobFile>) -> Result<(), Halt> {
+        let paths = tables.iter().map(|table| table.path.to_path_buf());
+        let paths: Vec<_> = paths.chain(blob_files.iter().map(|it| it.path().into())).collect();
         self.trees.release_old_versions()?;
-        drop(replaced);
+        drop((tables, blob_files));
         for wait in RELEASE_WAITS {
             if !paths.iter().any(|path| path.exists()) {
                 break;
@@ -234,38 +245,50 @@ impl<'a> Turn<'a> {
     ) -> Result<(), Halt> {
         let tree = &self.keyspace.tree;
         let first_output = tree.next_table_id();
+        let last_blob_file = blob_file::ids(self.keyspace.path())?.into_iter().max();
         let Err(error) = operation() else { return Ok(()) };
         self.trees.check_open()?;
         let has_no_room = matches!(&error, lsm_tree::Error::Io(error) if is_full(error));
         if has_no_room {
             self.trees.disk.on_write_refused();
         }
-        if let Err(error) = self.delete_output(first_output) {
+        if let Err(error) = self.delete_output(first_output, last_blob_file) {
             self.trees.failure.get_or_init(|| error.to_string());
             return Err(error.into());
         }
         Err(if has_no_room { Halt::NoRoom(bytes.max(1)) } else { error.into() })
     }
 
-    /// Deletes the files from this table ID on that are not listed. The others come from flushes, which
-    /// hold the flush lock from before they take an ID until their tables are listed.
-    fn delete_output(&self, first_output: u64) -> io::Result<()> {
+    /// Deletes the unlisted tables from this ID on, and the unlisted blob files after that one. The others
+    /// come from flushes, which hold the flush lock from before they take an ID until their files are listed.
+    fn delete_output(&self, first_output: u64, last_blob_file: Option<u64>) -> io::Result<()> {
         let (tree, directory) = (&self.keyspace.tree, self.keyspace.path());
         self.no_flush.set(None);
         let _no_flush = tree.get_flush_lock();
         let listed: BTreeSet<u64> =
             tree.current_version().iter_tables().map(Table::id).insert_all();
+        let blob_files: BTreeSet<u64> =
+            tree.current_version().blob_files.list_ids().copied().insert_all();
         let stored = {
             let _no_change = tree.get_version_history_lock();
-            manifest::tables(directory).map(BTreeSet::from_iter)
+            [manifest::tables, manifest::blob_files]
+                .map(|ids| ids(directory).map(BTreeSet::from_iter))
         };
-        if stored.as_ref() != Some(&listed) {
+        if stored.each_ref().map(Option::as_ref) != [Some(&listed), Some(&blob_files)] {
             return Err(io::Error::other("a failed compaction has changed the stored table list"));
         }
         for path in journal::entries(&directory.join("tables"))? {
             let id = path.file_name().and_then(|name| name.to_str()?.parse::<u64>().ok());
             if id.is_some_and(|id| id >= first_output && !listed.contains(&id)) {
                 std::fs::remove_file(path)?;
+            }
+        }
+        for id in blob_file::ids(directory)? {
+            if Some(id) > last_blob_file && !blob_files.contains(&id) {
+                std::fs::remove_file(blob_file::path(directory, id))?;
+                // An open file would keep its space.
+                let open = tree.tree_config().descriptor_table.as_ref();
+                open.inspect(|it| it.remove_for_blob_file(&(tree.id(), id).into()));
             }
         }
         Ok(())

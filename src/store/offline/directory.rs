@@ -7,8 +7,10 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
-use super::keyspace::{Entries, Keyspace};
+use super::entries::Entries;
+use super::keyspace::Keyspace;
 use super::replay::Replay;
+use super::values::{Found, Values};
 use crate::base::collections::ColdSort as _;
 use crate::base::types::{CommitNumber, NodeId, NodeName, Stamp};
 use crate::store::directory::{self, DirectoryError};
@@ -18,7 +20,9 @@ use crate::store::layout::index;
 use crate::store::paths::KEYSPACES_DIRECTORY;
 use crate::store::point::{BatchPoint, COMMIT_KEY, Secret};
 use crate::store::quarantine::is_quarantined_engine;
+use crate::store::reads::to_bytes;
 use crate::store::tables::{Tables, USUAL_IDS};
+use crate::store::values::Stub;
 use crate::store::{continuity, mark};
 
 /// Why a directory cannot be read.
@@ -60,6 +64,7 @@ pub(crate) struct OfflineStore {
     pub(crate) problems: Vec<String>,
     has_lost_writes: bool,
     keyspaces: [Keyspace; 3],
+    values: Values,
     _lock: Rc<Option<File>>,
 }
 
@@ -140,7 +145,8 @@ impl OfflineStore {
 
     /// The readable entries under `prefix`, in key order.
     pub(crate) fn scan(&self, space: Space, prefix: &[u8]) -> Entries<'_> {
-        self.keyspaces[index(space)].scan(prefix, self.has_lost_writes)
+        let stored = self.keyspaces[index(space)].scan(prefix, self.has_lost_writes);
+        Entries::new(space, stored, &self.values)
     }
 
     /// The directory of the records' tables, if its list is right and all of them open.
@@ -148,11 +154,48 @@ impl OfflineStore {
         self.keyspaces[index(Space::Records)].as_listed()
     }
 
-    /// The writes that those tables lack.
-    pub(in crate::store) fn unflushed_records(
+    /// The directory of the separated values, if an engine can use it as it is.
+    pub(in crate::store) fn intact_values(&self) -> Option<&Path> {
+        self.values.intact()
+    }
+
+    pub(in crate::store) fn has_separated_values(&self) -> bool {
+        let mut stored = self.keyspaces[index(Space::Records)].scan(b"", false);
+        stored.any(|(_, stored)| Stub::decode(Space::Records, &stored).is_some())
+    }
+
+    /// The writes that give an engine with the [intact records](Self::intact_records) all that is
+    /// readable here. `has_values` says that it also has the [intact values](Self::intact_values).
+    ///
+    /// The two keyspaces are flushed at different times. If the journal is damaged, either can
+    /// therefore have a write that the other lacks.
+    pub(in crate::store) fn missing_from_shared(
         &self,
+        has_values: bool,
     ) -> impl Iterator<Item = (Bytes, Option<Bytes>)> {
-        self.keyspaces[index(Space::Records)].unflushed()
+        let records = &self.keyspaces[index(Space::Records)];
+        let stub = |stored: &[u8]| Stub::decode(Space::Records, stored);
+        let inline =
+            records.unflushed().filter(move |(_, it)| it.as_deref().and_then(stub).is_none());
+        let separated = records.scan(b"", false).filter_map(move |(key, stored)| {
+            match self.values.find(&key, stub(&stored)?) {
+                Found::Exact { is_newest: true, .. }
+                    if has_values && !records.is_unflushed(&key) =>
+                {
+                    None
+                }
+                Found::Exact { value, .. } => Some((key, Some(value))),
+                Found::Lost { other, .. } => Some((key, other)),
+            }
+        });
+        // Writing a record again removes a value that no stub stands for.
+        let indexed = self.values.index.flushed_keys().take_while(move |_| has_values);
+        let without_stub = indexed.filter_map(move |key| {
+            let newest = records.versions_of(&key).into_iter().next();
+            let stored = newest.filter(|it| !it.is_tombstone()).map(|it| to_bytes(it.value));
+            stored.as_deref().and_then(stub).is_none().then_some((key, stored))
+        });
+        inline.chain(separated).chain(without_stub)
     }
 
     /// Opens an engine that was named instead of a data directory.
@@ -174,6 +217,7 @@ impl OfflineStore {
         let ids = keyspace_ids(&tables);
         let (journals, gap) = needed_journals(engine, &tables, ids, secret);
         let mut keyspaces = ids.map(|id| Keyspace::open(&tables, id, gap.is_some()));
+        let mut values = Values::open(&tables, gap.is_some());
         let last_commit = |keyspaces: &[Keyspace; 3]| {
             let stored = keyspaces[index(Space::Meta)].scan(COMMIT_KEY, false).next();
             let point = stored.and_then(|(_, value)| BatchPoint::decode(&value, secret).ok());
@@ -181,15 +225,17 @@ impl OfflineStore {
         };
         let flushed = last_commit(&keyspaces).number;
         let replay = Replay::run(&journals, secret, flushed, |sequence, item| {
-            if let Some(keyspace) = keyspaces.iter_mut().find(|it| it.id == item.keyspace) {
-                keyspace.apply(sequence, item.key, item.value);
-            }
+            // The ID of the values' keyspace may be lost with its files.
+            let keyspace = keyspaces.iter_mut().find(|it| it.id == item.keyspace);
+            keyspace.unwrap_or(&mut values.index).apply(sequence, item.key, item.value);
         });
         let mut problems = replay.problems;
         // The replay describes a damaged journal more exactly.
         problems.extend(gap.filter(|_| problems.is_empty()));
         let has_lost_writes = !problems.is_empty();
         problems.extend(keyspaces.iter().flat_map(|keyspace| keyspace.problems.clone()));
+        let is_new = |problem: &&String| !problems.contains(problem);
+        problems.extend(values.index.problems.iter().filter(is_new).cloned().collect::<Vec<_>>());
         let last = last_commit(&keyspaces);
         Self {
             path: engine.into(),
@@ -202,6 +248,7 @@ impl OfflineStore {
             problems,
             has_lost_writes,
             keyspaces,
+            values,
             _lock: Rc::default(),
         }
     }

@@ -10,9 +10,10 @@ use bytes::Bytes;
 use lsm_tree::merge::Merger;
 use lsm_tree::{InternalValue, SeqNo, Slice, Table, ValueType};
 
-use crate::base::collections::InsertAll as _;
-use crate::store::fjall::{behind_prefix, to_bytes};
+use crate::base::collections::{ColdSort as _, InsertAll as _};
+use crate::store::fjall::behind_prefix;
 use crate::store::manifest;
+use crate::store::reads::to_bytes;
 use crate::store::tables::Tables;
 
 /// Consecutive unreadable blocks after which a scan leaves a table. A failing disk can take seconds
@@ -35,12 +36,12 @@ pub(super) struct Keyspace {
     unflushed: BTreeMap<Slice, (SeqNo, Option<Slice>)>,
 }
 
-/// The readable entries under a prefix, in key order.
-pub(crate) struct Entries<'a> {
+/// The readable entries under a prefix, in key order. Stubs are returned as they are.
+pub(super) struct Stored<'a> {
     versions: Merger<Run<'a>>,
     last: Option<Slice>,
     /// Entries were known to be missing before the scan began.
-    was_damaged: bool,
+    pub(super) was_damaged: bool,
     has_skipped_blocks: Rc<Cell<bool>>,
 }
 
@@ -77,6 +78,12 @@ impl Keyspace {
         Self { id, problems, directory, tables, is_as_listed, flushed, unflushed: BTreeMap::new() }
     }
 
+    /// Notes that the tables lack some of their writes, which the journals may still hold.
+    pub(super) fn distrust(&mut self, problem: String) {
+        self.problems.push(problem);
+        (self.flushed, self.is_as_listed) = (None, false);
+    }
+
     /// Applies a write of the journal. Writes must come in the journal's order.
     pub(super) fn apply(&mut self, sequence: SeqNo, key: &[u8], value: Option<&[u8]>) {
         if self.flushed.is_none_or(|flushed| sequence > flushed) {
@@ -95,8 +102,33 @@ impl Keyspace {
         writes.map(|(key, (_, value))| (to_bytes(key.clone()), value.clone().map(to_bytes)))
     }
 
+    /// Whether only a journal has the newest write of a key.
+    pub(super) fn is_unflushed(&self, key: &[u8]) -> bool {
+        self.unflushed.contains_key(key)
+    }
+
+    /// The readable versions of a key, newest first.
+    pub(super) fn versions_of(&self, key: &[u8]) -> Vec<InternalValue> {
+        let tables = self.tables.iter().filter(|it| it.metadata.key_range.contains_key(key));
+        let only = Slice::new(key)..=Slice::new(key);
+        let flushed = tables.flat_map(|it| it.range(only.clone()).take(FAILURES_MAX as usize));
+        let unflushed = self.unflushed.get_key_value(key).map(version);
+        let mut versions: Vec<_> = flushed.flatten().chain(unflushed).collect();
+        versions.cold_sort_by_key(|version| std::cmp::Reverse(version.key.seqno));
+        versions
+    }
+
+    /// The keys that the tables have a value for, whatever the journals say.
+    pub(super) fn flushed_keys(&self) -> impl Iterator<Item = Bytes> {
+        self.entries(b"", false, false).map(|(key, _)| key)
+    }
+
     /// The entries under `prefix`. `is_damaged` says that some are known to be missing.
-    pub(super) fn scan(&self, prefix: &[u8], is_damaged: bool) -> Entries<'_> {
+    pub(super) fn scan(&self, prefix: &[u8], is_damaged: bool) -> Stored<'_> {
+        self.entries(prefix, is_damaged, true)
+    }
+
+    fn entries(&self, prefix: &[u8], is_damaged: bool, with_unflushed: bool) -> Stored<'_> {
         let was_damaged = is_damaged || !self.problems.is_empty();
         let has_skipped_blocks = Rc::new(Cell::new(false));
         let end = behind_prefix(prefix);
@@ -104,12 +136,8 @@ impl Keyspace {
             if prefix.is_empty() { Bound::Unbounded } else { Bound::Included(Slice::new(prefix)) },
             end.as_deref().map_or(Bound::Unbounded, |end| Bound::Excluded(Slice::new(end))),
         );
-        let unflushed = self.unflushed.range::<Slice, _>(range.clone()).map(|(key, write)| {
-            let (sequence, value) = write;
-            let kind = if value.is_some() { ValueType::Value } else { ValueType::Tombstone };
-            let value = value.clone().unwrap_or_else(Slice::empty);
-            Ok(InternalValue::from_components(key.clone(), value, *sequence, kind))
-        });
+        let unflushed = self.unflushed.range::<Slice, _>(range.clone());
+        let unflushed = unflushed.take_while(move |_| with_unflushed).map(version).map(Ok);
         let mut runs: Vec<Run> = vec![Box::new(unflushed)];
         for table in &self.tables {
             let keys = &table.metadata.key_range;
@@ -127,23 +155,19 @@ impl Keyspace {
             });
             runs.push(Box::new(versions.flatten().map(Ok)));
         }
-        Entries { versions: Merger::new(runs), last: None, was_damaged, has_skipped_blocks }
+        let versions = Merger::new(runs);
+        Stored { versions, last: None, was_damaged, has_skipped_blocks }
     }
 }
 
-impl Entries<'_> {
-    /// Whether an entry so far may be missing, or older than what was last stored under its key.
-    pub(crate) fn is_damaged(&self) -> bool {
-        self.was_damaged || self.has_skipped_blocks()
-    }
-
+impl Stored<'_> {
     /// Whether the scan has met an unreadable block so far.
-    pub(crate) fn has_skipped_blocks(&self) -> bool {
+    pub(super) fn has_skipped_blocks(&self) -> bool {
         self.has_skipped_blocks.get()
     }
 }
 
-impl Iterator for Entries<'_> {
+impl Iterator for Stored<'_> {
     type Item = (Bytes, Bytes);
 
     fn next(&mut self) -> Option<Self::Item> {
@@ -157,6 +181,12 @@ impl Iterator for Entries<'_> {
             }
         }
     }
+}
+
+fn version((key, (sequence, value)): (&Slice, &(SeqNo, Option<Slice>))) -> InternalValue {
+    let kind = if value.is_some() { ValueType::Value } else { ValueType::Tombstone };
+    let value = value.clone().unwrap_or_else(Slice::empty);
+    InternalValue::from_components(key.clone(), value, *sequence, kind)
 }
 
 /// The table files in a keyspace's directory that are not `listed`.

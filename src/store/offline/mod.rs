@@ -10,13 +10,16 @@
 //! ```
 //!
 //! Invariants: every file is opened read-only; data that fails a checksum is skipped, and every scan
-//! that may have missed an entry says so; memory holds only the unflushed writes and a block cache.
+//! that may have missed an entry says so; memory holds only the unflushed writes and a block cache,
+//! and 40 bytes for each separated value if one of them is not where the index says.
 
 mod directory;
+mod entries;
 mod keyspace;
 mod replay;
 #[cfg(test)]
 mod tests;
+mod values;
 
 pub(crate) use self::directory::OfflineStore;
-pub(crate) use self::keyspace::Entries;
+pub(crate) use self::entries::Entries;

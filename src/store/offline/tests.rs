@@ -88,7 +88,14 @@ fn table(directory: &Path) -> PathBuf {
 
 #[test]
 fn the_newest_version_of_each_key_is_read_from_tables_and_the_journal() {
+    [false, true].into_iter().for_each(read_newest_versions);
+}
+
+fn read_newest_versions(are_separated: bool) {
     let mut node = Node::new();
+    if are_separated {
+        node.opened.store.separate_all();
+    }
     node.write(0..60, Some("first"));
     node.opened.store.write_tables();
     node.write(10..20, Some("second"));
@@ -170,4 +177,25 @@ fn running_newer_and_foreign_directories_are_refused() {
     assert!(matches!(refusal(&directory.path().join("absent")), OfflineError::Io { .. }));
     std::fs::write(directory.path().join("FORMAT"), "coterie data folder, format 99\n").unwrap();
     assert!(matches!(refusal(directory.path()), OfflineError::Newer(_)));
+}
+
+#[test]
+fn a_corrupt_separated_value_loses_only_itself_and_a_corrupt_index_loses_nothing() {
+    let mut node = Node::new();
+    node.opened.store.separate_all();
+    node.write(0..100, Some("flushed"));
+    node.opened.store.write_tables();
+    let (directory, mut expected) = node.stop();
+    let values = directory.path().join("engine/keyspaces/4");
+    let index = values.join("tables/0");
+    edit(&index, |bytes| bytes[100] ^= 1);
+    assert_eq!(read(directory.path()), (expected.clone(), false));
+    assert!(OfflineStore::open_all(directory.path()).unwrap()[0].intact_values().is_none());
+    edit(&index, |bytes| bytes[100] ^= 1);
+    edit(&values.join("blobs/0"), |bytes| {
+        let at = position(bytes, "key-055");
+        bytes[at] ^= 1;
+    });
+    expected.remove("key-055".as_bytes());
+    assert_eq!(read(directory.path()), (expected, true));
 }

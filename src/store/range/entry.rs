@@ -40,6 +40,14 @@ impl RangeEntry<'_> {
         }
     }
 
+    /// Its value, if that is in memory.
+    pub fn loaded(&self) -> Option<&[u8]> {
+        match &self.value {
+            Value::Within(bytes, range) => Some(&bytes[range.clone()]),
+            Value::Removed | Value::LastOf(..) => None,
+        }
+    }
+
     pub fn load(self) -> Result<(Bytes, Bytes)> {
         let value = match self.value {
             Value::Removed => Bytes::new(),

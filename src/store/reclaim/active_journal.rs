@@ -35,8 +35,7 @@ pub fn seal_if_it_pays(trees: &Trees, disk: Reading) -> Result<(), Halt> {
     let _claim = trees.disk.claim(room..=room, trees.usage()).ok_or(Halt::NoRoom(room))?;
     // The engine keeps a sealed journal until these have flushed what it holds.
     let [records, hints, metadata] = &trees.keyspaces;
-    trees.flush(records)?;
-    trees.flush(hints)?;
+    [records, hints].into_iter().chain(trees.values()).try_for_each(|it| trees.flush(it))?;
     for _ in 0..=missing / STEP_BYTES + 1 {
         // More tables would delay commits. The next call continues after a merge.
         if Backlog::of(metadata, disk.reserve).pace() != Pace::Full {

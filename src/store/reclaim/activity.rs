@@ -19,7 +19,7 @@ pub enum Load {
 
 pub struct Activity {
     /// The ID and size of each active memtable at `seen`.
-    memtables: [(u64, u64); 3],
+    memtables: Vec<(u64, u64)>,
     seen: Instant,
     /// Time for which writes were measured below the rate, without a break.
     quiet_for: Duration,
@@ -33,7 +33,7 @@ impl Activity {
     pub fn load(&mut self, trees: &Trees) -> Load {
         let elapsed = self.seen.elapsed();
         let allowed = QUIET_RATE * elapsed.as_millis() / 1_000;
-        let is_busy = memtables(trees).into_iter().zip(self.memtables).any(|(now, before)| {
+        let is_busy = memtables(trees).into_iter().zip(&self.memtables).any(|(now, before)| {
             now.0 != before.0 || u128::from(now.1.saturating_sub(before.1)) > allowed
         });
         self.quiet_for = if is_busy { Duration::ZERO } else { self.quiet_for + elapsed };
@@ -46,9 +46,7 @@ impl Activity {
     }
 }
 
-fn memtables(trees: &Trees) -> [(u64, u64); 3] {
-    trees.keyspaces.each_ref().map(|keyspace| {
-        let memtable = keyspace.tree.active_memtable();
-        (memtable.id(), memtable.size())
-    })
+fn memtables(trees: &Trees) -> Vec<(u64, u64)> {
+    let memtables = trees.all().map(|keyspace| keyspace.tree.active_memtable());
+    memtables.map(|memtable| (memtable.id(), memtable.size())).collect()
 }

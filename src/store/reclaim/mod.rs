@@ -17,6 +17,7 @@ mod pass;
 mod schedule;
 #[cfg(test)]
 mod tests;
+mod values;
 
 use std::io;
 use std::sync::Arc;

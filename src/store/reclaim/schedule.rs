@@ -9,7 +9,9 @@ use super::active_journal;
 use super::activity::Load;
 use super::garbage::{self, Scope};
 use super::pass::Pass;
+use super::values::{self, ValuesPass};
 use crate::store::compaction::{BOTTOM, Levels};
+use crate::store::layout;
 use crate::store::trees::{Halt, Trees};
 
 /// Under load, ordinary compaction removes most garbage. A pass then rewrites about two bytes for each
@@ -43,7 +45,7 @@ struct Policy {
 #[derive(Default)]
 pub struct Schedule {
     policy: Option<Policy>,
-    keyspaces: [ReclaimProgress; 3],
+    keyspaces: [ReclaimProgress; 4],
 }
 
 #[derive(Default)]
@@ -86,7 +88,7 @@ impl Schedule {
         if policy != BUSY {
             trees.disk.fit_ballast(trees.usage());
         }
-        for (keyspace, progress) in trees.keyspaces.iter().zip(&mut self.keyspaces) {
+        for (keyspace, progress) in trees.all().zip(&mut self.keyspaces) {
             if progress.rest_until.is_none_or(|until| Instant::now() >= until)
                 && let Err(halt) = progress.reclaim_if_it_pays(trees, keyspace, policy, headroom)
             {
@@ -135,8 +137,12 @@ impl ReclaimProgress {
         }
         let estimate = |scope| garbage::estimate(trees, keyspace, scope, one_in, |_, _| true);
         let start = Instant::now();
-        let garbage =
-            if total < threshold { 0 } else { estimate(Scope::TablesAndMemtable)?.total() };
+        let is_values = layout::is_values(keyspace);
+        let garbage = match total {
+            total if total < threshold => 0,
+            _ if is_values => values::garbage(trees, keyspace)?,
+            _ => estimate(Scope::TablesAndMemtable)?.total(),
+        };
         let rest_factor = if headroom < total { FULL.rest_factor } else { policy.rest_factor };
         self.rest_until = Some(Instant::now() + REST_MIN + start.elapsed() * rest_factor);
         if garbage < threshold {
@@ -144,19 +150,28 @@ impl ReclaimProgress {
             return Ok(());
         }
         // A lower bar for single steps keeps the remainder well below the threshold.
-        let mut pass = Pass::new(trees, keyspace, 2 * one_in.max(QUIET.one_in / 2));
-        let result = match pass.drop_overwritten() {
-            Err(Halt::NoLevel) => pass.drop_removals(),
-            Ok(()) if policy != BUSY => {
-                let pays = estimate(Scope::Tables)?.removals
-                    >= policy.threshold(keyspace.disk_space(), 0, headroom);
-                if pays { pass.drop_removals() } else { Ok(()) }
-            }
-            result => result,
+        let step_one_in = 2 * one_in.max(QUIET.one_in / 2);
+        let (result, freed) = if is_values {
+            // Under load, the other files gain more garbage by waiting.
+            let goal = if policy == BUSY { garbage - threshold / 3 * 2 } else { u64::MAX };
+            let mut pass = ValuesPass { trees, keyspace, one_in: step_one_in, goal, freed: 0 };
+            (pass.run(), pass.freed)
+        } else {
+            let mut pass = Pass::new(trees, keyspace, step_one_in);
+            let result = match pass.drop_overwritten() {
+                Err(Halt::NoLevel) => pass.drop_removals(),
+                Ok(()) if policy != BUSY => {
+                    let pays = estimate(Scope::Tables)?.removals
+                        >= policy.threshold(keyspace.disk_space(), 0, headroom);
+                    if pays { pass.drop_removals() } else { Ok(()) }
+                }
+                result => result,
+            };
+            (result, pass.freed)
         };
-        let has_paid = pass.freed >= garbage / 4;
+        let has_paid = freed >= garbage / 4;
         self.unreclaimable =
-            if result.is_ok() && has_paid { 0 } else { garbage.saturating_sub(pass.freed) };
+            if result.is_ok() && has_paid { 0 } else { garbage.saturating_sub(freed) };
         if has_paid {
             (self.rest_until, self.backoff) = (None, Duration::ZERO);
         } else if result.is_ok() {

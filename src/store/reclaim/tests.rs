@@ -186,3 +186,21 @@ fn passes_finish_under_steady_writes_within_the_reserve_and_change_no_entry() {
     volume.assert_intact(KEYS);
     volume.reopen().assert_intact(KEYS);
 }
+
+#[test]
+fn a_busy_store_rewrites_only_the_blob_files_with_the_most_garbage() {
+    let volume = Volume::separating(1 << 40);
+    for first in (0..1_600).step_by(100) {
+        volume.put(first..first + 100, 100_000, 0).unwrap();
+        volume.store.write_tables();
+    }
+    // Half of the files keep a tenth of their values, and the others seven tenths.
+    volume.remove((0..1_600).filter(|at| at % 10 >= if at / 100 % 2 == 0 { 1 } else { 7 }));
+    step(&volume, Load::Busy);
+    let mebibytes = || volume.blob_bytes() / MIB;
+    volume.until("the emptiest files are gone", || mebibytes() < 105);
+    assert!(mebibytes() > 80, "{} MiB", mebibytes());
+    step(&volume, Load::Quiet);
+    volume.until("all garbage is gone", || mebibytes() < 63);
+    volume.assert_intact(1_600);
+}

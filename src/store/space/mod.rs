@@ -410,7 +410,7 @@ mod tests {
     fn deletes_leave_room_for_the_flush_and_removals_are_always_accepted() {
         let directory = tempfile::tempdir().unwrap();
         let disk = Disk::new(directory.path(), 0);
-        let usage = Usage { tables: 0, unflushed: 1 << 60 };
+        let usage = Usage { unflushed: 1 << 60, ..Usage::default() };
         assert!(disk.admit(&[stores(Space::Records, &[Content::Tombstone])], usage).is_err());
         let moved = Change { space: Space::Meta, key: "aside/k".into(), value: Some("v".into()) };
         assert!(disk.admit(&[moved], usage).is_err());

@@ -19,7 +19,10 @@ const RESERVE_MAX: u64 = 2 * TABLES * TABLE_BYTES_MAX;
 /// The size of the stored data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
+    /// Tables and blob files.
     pub tables: u64,
+    /// The tables that point to separated values. Each step that reclaims some of those rewrites all of them.
+    pub value_index: u64,
     /// Memtables, which a flush turns into at most as many bytes of tables.
     pub unflushed: u64,
 }
@@ -30,12 +33,13 @@ impl Usage {
     pub fn min_free(self, configured: u64) -> u64 {
         let data = self.tables + self.unflushed;
         let smallest_tables = (2 * data).min(TABLES * TABLE_BYTES_MIN);
-        configured.max(smallest_tables).max((data / 16).min(TABLES * TABLE_BYTES_MAX))
+        let needed = smallest_tables.max((data / 16).min(TABLES * TABLE_BYTES_MAX));
+        configured.max(needed + 2 * self.value_index)
     }
 
     /// The space that deletes leave, so that the garbage they make can be reclaimed.
     pub fn reclaim_bytes(self) -> u64 {
-        self.unflushed + (self.tables / 16).min(2 * TABLE_BYTES_MAX)
+        self.unflushed + (self.tables / 16).min(2 * TABLE_BYTES_MAX) + 2 * self.value_index
     }
 }
 
@@ -98,7 +102,7 @@ mod tests {
     #[test]
     fn the_minimum_is_the_setting_until_the_data_needs_more() {
         let min_free = |tables: u64, configured: u64| {
-            Usage { tables: tables * MIB, unflushed: 0 }.min_free(configured * MIB) / MIB
+            Usage { tables: tables * MIB, ..Usage::default() }.min_free(configured * MIB) / MIB
         };
         assert_eq!(
             [0, 4_096, 8_192, 1 << 20].map(|data| min_free(data, 256)),

@@ -19,6 +19,8 @@ pub const SETTINGS: &str = "partitions = 8\n[memory]\nbudget = \"232MiB\"\n";
 const KEYS: usize = 4;
 /// The engine begins a new journal after 64 MB.
 const FILLER_BYTES: usize = 1_000_000;
+/// Just too few to be separated from the records.
+const INLINE_BYTES: usize = 16_000;
 
 /// When a key was last written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,6 +49,10 @@ pub struct History {
 }
 
 impl Key {
+    pub fn is_large(&self) -> bool {
+        self.present.as_ref().is_some_and(|value| value.len() > INLINE_BYTES)
+    }
+
     /// A quorum read. `None` is an error.
     pub async fn read(&self, client: &Client) -> Option<Option<Bytes>> {
         let name = self.name.clone();
@@ -78,13 +84,17 @@ impl History {
         for key in history.keys.iter().filter(|key| key.old.is_some()) {
             key.write(&client, key.old.clone()).await;
         }
-        history.fill_until(|data| files(&data.join("engine/keyspaces/1")).len() > 3).await;
+        for (bytes, keyspace) in
+            [(INLINE_BYTES, "engine/keyspaces/1"), (FILLER_BYTES, "engine/keyspaces/4")]
+        {
+            history.fill_until(bytes, |data| files(&data.join(keyspace)).len() > 3).await;
+        }
         history.stop_and_copy("old").await;
 
         history.cluster.start_nodes(0..nodes.into()).await;
         history.wait_until_healthy().await;
         history.write(Age::Flushed).await;
-        history.fill_until(|data| data.join("engine/1.jnl").exists()).await;
+        history.fill_until(FILLER_BYTES, |data| data.join("engine/1.jnl").exists()).await;
         // A quiet node flushes everything, and deletes the sealed journal.
         let is_gone = |node| !history.cluster.place(node).data.join("engine/0.jnl").exists();
         wait_until(PATIENCE, "the first journal stays", async || (0..nodes.into()).all(is_gone))
@@ -140,9 +150,9 @@ impl History {
         }
     }
 
-    async fn fill_until(&self, is_full: impl Fn(&std::path::Path) -> bool) {
+    async fn fill_until(&self, bytes: usize, is_full: impl Fn(&std::path::Path) -> bool) {
         let client = self.client();
-        let filler = Bytes::from(vec![7; FILLER_BYTES]);
+        let filler = Bytes::from(vec![7; bytes]);
         while !self.cluster.places().all(|(place, _)| is_full(&place.data)) {
             client.set_with("filler", filler.clone(), &all()).await.unwrap();
         }

@@ -26,9 +26,11 @@ use crate::process::coterie;
 /// The cases of each cluster size that are drawn, besides [`ALWAYS`].
 const SAMPLE: usize = 3;
 /// What operators have done.
-const ALWAYS: [&str; 5] = [
+const ALWAYS: [&str; 7] = [
     "1/1 Corrupt engine/*.jnl",
     "1/1 Deleted engine/keyspaces/3/*",
+    "1/1 Deleted engine/keyspaces/4/blobs/*",
+    "1/1 Older engine/keyspaces/4/*",
     "3/3 LeftOver *",
     "3/3 Overwritten *",
     "1/3 Older engine/keyspaces/1/*",
@@ -70,6 +72,7 @@ impl Case {
             Survivors::All => true,
             Survivors::Flushed => key.age != Age::Unflushed,
             Survivors::Unflushed => key.age == Age::Unflushed,
+            Survivors::UnflushedOrSmall => key.age == Age::Unflushed || !key.is_large(),
             Survivors::None => false,
         };
         is_on_an_intact_node

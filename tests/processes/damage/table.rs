@@ -15,6 +15,8 @@ pub enum Survivors {
     Flushed,
     /// Those in the journal.
     Unflushed,
+    /// Those in the journal, and those whose value is not separated.
+    UnflushedOrSmall,
     None,
 }
 
@@ -30,8 +32,8 @@ const fn kind(pattern: &'static str, survivors: Survivors) -> Kind {
     Kind { pattern, survivors }
 }
 
-/// The keyspaces are the engine's own (0), records (1), hints (2) and metadata (3).
-pub const KINDS: [Kind; 23] = [
+/// The keyspaces are the engine's own (0), records (1), hints (2), metadata (3) and separated values (4).
+pub const KINDS: [Kind; 28] = [
     kind("CLUSTER", Survivors::All),
     kind("FORMAT", Survivors::All),
     kind("GENERATION", Survivors::All),
@@ -52,6 +54,11 @@ pub const KINDS: [Kind; 23] = [
     kind("engine/keyspaces/3/v*", Survivors::All),
     kind("engine/keyspaces/3/tables/*", Survivors::All),
     kind("engine/keyspaces/3/*", Survivors::All),
+    kind("engine/keyspaces/4/current", Survivors::All),
+    kind("engine/keyspaces/4/v*", Survivors::All),
+    kind("engine/keyspaces/4/tables/*", Survivors::All),
+    kind("engine/keyspaces/4/blobs/*", Survivors::UnflushedOrSmall),
+    kind("engine/keyspaces/4/*", Survivors::UnflushedOrSmall),
     kind("engine/keyspaces/*", Survivors::Unflushed),
     kind("engine/*", Survivors::None),
     kind(EVERYTHING, Survivors::None),

@@ -3,10 +3,15 @@
 //! That this could fail is shown beside it: a disk that lies about its syncs, a cluster that is told not to wait for them, and
 //! a build that does not by mistake all lose acknowledged writes to the same power cut.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+
+use rand::rngs::StdRng;
+use rand::{Rng as _, RngExt as _, SeedableRng as _};
 
 use super::power::{Cut, Disk, disks_of};
 use crate::cluster::{Cluster, Threads};
+use crate::common::{PATIENCE, wait_until};
 use crate::load::{History, Load, WITH_LARGE_VALUES, patient};
 use crate::turn;
 
@@ -57,6 +62,52 @@ async fn a_power_cut_of_all_nodes_takes_no_acknowledged_write() {
     // How many writes share a sync depends on the speed of the machine.
     assert!(disks.iter().all(|disk| disk.syncs() > 10), "the layer was not there");
     history.assert_converged(&mut cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "soak: cuts the power while blob files are written and rewritten"]
+async fn a_power_cut_takes_no_separated_value() {
+    const KEYS: u64 = 64;
+    let mut cluster = Cluster::plan(Some(turn::shared().await), 1);
+    let disk = disks_of(&mut cluster).remove(0);
+    cluster.tell_all("[memory]\nbudget = \"128MiB\"\n");
+    let mut cluster = cluster.run().await;
+    let data = cluster.place(0).data.clone();
+    let identity = std::fs::read(data.join("IDENTITY")).unwrap();
+    let (mut rng, mut expected) = (StdRng::seed_from_u64(1), BTreeMap::new());
+    let blob_files = || {
+        let files = std::fs::read_dir(data.join("engine/keyspaces/4/blobs")).unwrap();
+        files.map(|file| file.unwrap().path()).collect::<BTreeSet<_>>()
+    };
+    for round in 0..8 {
+        let client = cluster.client(patient());
+        // The first cut follows the creation of the keyspace.
+        for _ in 0..if round == 0 { 1 } else { 2 * KEYS } {
+            let mut value =
+                vec![0; if round > 0 && rng.random_ratio(1, 8) { 100 } else { 100_000 }];
+            rng.fill_bytes(&mut value);
+            let key = format!("key/{}", rng.random_range(0..KEYS));
+            client.set(key.clone(), value.clone()).await.unwrap();
+            expected.insert(key, value);
+        }
+        // A quiet node reclaims space. These cuts come when it has begun to write or to delete.
+        if round % 2 == 1 {
+            let before = blob_files();
+            let has_begun = |now: BTreeSet<_>| {
+                if round % 4 == 1 { now != before } else { !now.is_superset(&before) }
+            };
+            wait_until(PATIENCE, "no space is reclaimed", async || has_begun(blob_files())).await;
+        }
+        cluster.kill(0);
+        disk.cut(if round < 2 { Cut::All } else { Cut::BySeed(round) });
+        cluster.start_nodes([0]).await;
+        assert_eq!(std::fs::read(data.join("IDENTITY")).unwrap(), identity, "round {round}");
+        let client = cluster.client(patient());
+        for (key, value) in &expected {
+            let read = client.get(key.clone()).await.unwrap();
+            assert!(read.is_some_and(|read| read.value == *value), "{key} in round {round}");
+        }
+    }
 }
 
 /// Cuts the power of all nodes until acknowledged writes are gone: how many of how many.

@@ -21,10 +21,12 @@ use crate::common::{assert_says, eventually, wait_until};
 use crate::process::{copy_directory, coterie, files_of};
 use crate::turn;
 
-/// Values of which some tens make the engine write tables.
+/// Values of which some tens make the engine write a blob file.
 const LARGE: usize = 256 << 10;
-/// More of them than the records' memtable holds.
+/// More of them than a memtable holds.
 const LARGE_KEYS: usize = 72;
+/// Just too few bytes to be separated from the records.
+const INLINE: usize = 16_000;
 const SMALL_KEYS: usize = 60;
 /// Configurations that are damaged, one after the other.
 const CONFIGURATIONS: usize = 60;
@@ -32,7 +34,7 @@ const CONFIGURATIONS: usize = 60;
 const DECIDES_WITHIN: Duration = Duration::from_secs(60);
 
 /// The kinds of files that every node has that was written to. Others come and go: see [`kind`].
-const KINDS: [&str; 12] = [
+const KINDS: [&str; 13] = [
     "CLUSTER",
     "FORMAT",
     "GENERATION",
@@ -40,6 +42,7 @@ const KINDS: [&str; 12] = [
     "MARK",
     "engine/N.jnl",
     "engine/ballast",
+    "engine/keyspaces/N/blobs/N",
     "engine/keyspaces/N/current",
     "engine/keyspaces/N/tables/N",
     "engine/keyspaces/N/vN",
@@ -92,6 +95,9 @@ fn kind(inside: &Path) -> Option<(&'static str, Expected)> {
         _ if name == "current" => ("engine/keyspaces/N/current", Serves),
         _ if text.contains("/tables/") && is_number(name) => {
             ("engine/keyspaces/N/tables/N", Either("engine"))
+        }
+        _ if text.contains("/blobs/") && is_number(name) => {
+            ("engine/keyspaces/N/blobs/N", Either("engine"))
         }
         _ if is_number(name.strip_prefix('v')?) => ("engine/keyspaces/N/vN", Serves),
         _ => return None,
@@ -190,8 +196,13 @@ async fn a_damaged_file_of_any_kind_is_refused_or_left_to_the_other_replicas_and
     let client = cluster.client_of(1);
     let mut keys: Vec<String> = (0..LARGE_KEYS).map(|number| format!("large/{number}")).collect();
     keys.extend((0..SMALL_KEYS).map(|number| format!("small/{number}")));
-    write(&client, &keys).await;
     let data = cluster.place(0).data.clone();
+    let (flushed, unflushed) = keys.split_at(LARGE_KEYS + SMALL_KEYS / 2);
+    write(&client, flushed).await;
+    while std::fs::read_dir(data.join("engine/keyspaces/1/tables")).unwrap().next().is_none() {
+        client.set("filler", vec![7; INLINE]).await.unwrap();
+    }
+    write(&client, unflushed).await;
     // The node writes this file up to a second after the bootstrap, and no request waits for that.
     wait_until(DECIDES_WITHIN, "no CLUSTER file", async || data.join("CLUSTER").exists()).await;
     cluster.kill(0);
@@ -234,7 +245,8 @@ async fn a_damaged_file_of_any_kind_is_refused_or_left_to_the_other_replicas_and
                 assert_right(&cluster, 0, &keys, &after).await;
                 cluster.kill(0);
                 // A table that was unfinished at the kill has been written anew under the same name.
-                if kind.contains("tables") && std::fs::read(&path).is_ok_and(|now| now == harmed) {
+                let is_immutable = kind.contains("tables") || kind.contains("blobs");
+                if is_immutable && std::fs::read(&path).is_ok_and(|now| now == harmed) {
                     // A table never changes: what comes next is to meet one fault at a time.
                     std::fs::write(&path, sound).unwrap();
                 }

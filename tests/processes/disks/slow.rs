@@ -61,6 +61,8 @@ async fn below_the_least_free_space_a_node_refuses_values_and_serves_reads_and_d
     let mut cluster = Cluster::start(1).await;
     let client = cluster.client_of(0);
     client.set("before", "there").await.unwrap();
+    let large = vec![7; 100_000];
+    client.set("large", large.clone()).await.unwrap();
     cluster.kill(0);
     cluster.place_mut(0).more = "[storage]\nmin_free = \"1000TiB\"\n".to_owned();
     cluster.start_nodes([0]).await;
@@ -75,8 +77,11 @@ async fn below_the_least_free_space_a_node_refuses_values_and_serves_reads_and_d
     assert_says(&why, &["storage is rejecting writes: the disk is too full"]);
     let (code, why) = http_get(cluster.place(0).admin, "/servingz").await.unwrap();
     assert_eq!(code, 200, "a load balancer must keep sending reads and deletes: {why}");
-    client.delete("before").await.unwrap();
-    assert!(client.get("before").await.unwrap().is_none());
+    assert_eq!(client.get("large").await.unwrap().unwrap().value, large);
+    for key in ["before", "large"] {
+        client.delete(key).await.unwrap();
+        assert!(client.get(key).await.unwrap().is_none());
+    }
     until_logged(cluster.place(0), &["the disk is full", "directory="]).await;
     cluster.assert_running();
 }

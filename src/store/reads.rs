@@ -1,0 +1,137 @@
+//! Point reads and range reads of the open engine, with separated values in place of their stubs.
+//!
+//! They use a [view](super::view), and the engine itself only while that is stale.
+
+use bytes::Bytes;
+use fjall::{Guard, Readable as _, Slice};
+use lsm_tree::SeqNo;
+
+use super::blocks::{Keep, Reach};
+use super::engine::{Page, Space};
+use super::layout::index;
+use super::range::{self, Bounds, Live, RangeEntry};
+use super::trees::Trees;
+use super::values::{ReadFault, Stub, Values};
+use crate::protocol::model::scan::Direction;
+
+/// One page of a range.
+pub(super) struct PageRead {
+    pub space: Space,
+    pub bounds: Bounds,
+    pub direction: Direction,
+    /// Its entries and its bytes.
+    pub limits: (usize, usize),
+}
+
+pub(super) fn get(
+    trees: &Trees,
+    space: Space,
+    key: &[u8],
+    reach: Reach,
+) -> fjall::Result<Option<Bytes>> {
+    between_commits_if_needed(trees, || {
+        let found = match trees.views.get(index(space), key, reach) {
+            Some(found) => found?,
+            None => trees.keyspace(space).get(key)?,
+        };
+        let Some(stored) = found else { return Ok(None) };
+        let Some(stub) = Stub::decode(space, &stored) else { return Ok(Some(to_bytes(stored))) };
+        let load = |values: Values<'_>| values.load(key, stub, reach, Keep::All).map(Some);
+        match (trees.views.covering_values(|| ()), trees.values()) {
+            (Some((Some(view), ())), _) => load(Values::View(&view, SeqNo::MAX)),
+            (_, Some(values)) => load(Values::Engine(values, &trees.database.snapshot())),
+            (_, None) => load(Values::None),
+        }
+    })
+}
+
+/// `None` if the read would have to wait, or has failed. If it is a real error, [`get`] reports it.
+#[expect(clippy::option_option, reason = "the inner one is the result of a read")]
+pub(super) fn try_get(
+    trees: &Trees,
+    space: Space,
+    key: &[u8],
+    reach: Reach,
+) -> Option<Option<Bytes>> {
+    let Some(stored) = trees.views.get(index(space), key, reach)?.ok()? else { return Some(None) };
+    let Some(stub) = Stub::decode(space, &stored) else { return Some(Some(to_bytes(stored))) };
+    let view = trees.views.covering_values(|| ())?.0?;
+    Values::View(&view, SeqNo::MAX).load(key, stub, reach, Keep::All).ok().map(Some)
+}
+
+impl PageRead {
+    /// Makes the page on a snapshot.
+    pub fn run(&self, trees: &Trees) -> fjall::Result<Page> {
+        between_commits_if_needed(trees, || {
+            self.of_views(trees).unwrap_or_else(|| self.of_engine(trees))
+        })
+    }
+
+    fn of_views(&self, trees: &Trees) -> Option<Result<Page, ReadFault>> {
+        let (Trees { views, gaps, database, .. }, at) = (trees, index(self.space));
+        let visible = || database.supervisor.snapshot_tracker.get();
+        let begin = || gaps[at].begin_read(&self.bounds, visible);
+        let (view, begun) = views.covering(at, || match self.space {
+            Space::Records => views.covering_values(begin),
+            Space::Hints | Space::Meta => Some((None, begin())),
+        })?;
+        let (values, reading) = begun?;
+        let values = values.as_deref().map_or(Values::None, |it| Values::View(it, reading.seqno()));
+        let size = |entry: &RangeEntry<'_>| {
+            let stub = entry.loaded().and_then(|stored| Stub::decode(self.space, stored));
+            stub.map_or_else(|| entry.bytes(), |stub| entry.key.len() + stub.value_bytes())
+        };
+        let load = |entry: RangeEntry<'_>| self.resolve(values, entry.load()?);
+        Some(match Live::new(view.sources(), self.bounds.clone(), self.direction, reading) {
+            Ok(live) => Page::fill_lazily(live.map(|it| Ok(it?)), size, load, self.limits),
+            Err(error) => Err(error.into()),
+        })
+    }
+
+    fn of_engine(&self, trees: &Trees) -> Result<Page, ReadFault> {
+        let snapshot = trees.database.snapshot();
+        let values = trees.values().map_or(Values::None, |it| Values::Engine(it, &snapshot));
+        let entry = |it: Guard| Ok(it.into_inner().map(|it| (to_bytes(it.0), to_bytes(it.1)))?);
+        let entries = snapshot.range(trees.keyspace(self.space), self.bounds.clone()).map(entry);
+        let size = |(key, stored): &(Bytes, Bytes)| {
+            key.len() + Stub::decode(self.space, stored).map_or(stored.len(), Stub::value_bytes)
+        };
+        let load = |entry| self.resolve(values, entry);
+        match self.direction {
+            Direction::Forward => Page::fill_lazily(entries, size, load, self.limits),
+            Direction::Backward => Page::fill_lazily(entries.rev(), size, load, self.limits),
+        }
+    }
+
+    fn resolve(
+        &self,
+        values: Values<'_>,
+        (key, stored): (Bytes, Bytes),
+    ) -> Result<(Bytes, Bytes), ReadFault> {
+        let value = match Stub::decode(self.space, &stored) {
+            Some(stub) => values.load(&key, stub, Reach::DISK, Keep::Nothing)?,
+            None => stored,
+        };
+        Ok((key, value))
+    }
+}
+
+pub(super) fn to_bytes(slice: Slice) -> Bytes {
+    let all = 0..slice.len();
+    range::to_bytes(slice, all)
+}
+
+/// A read can see the stub of one commit and the value of another. It is then repeated while no commit runs.
+fn between_commits_if_needed<T>(
+    trees: &Trees,
+    read: impl Fn() -> Result<T, ReadFault>,
+) -> fjall::Result<T> {
+    let result = match read() {
+        Err(ReadFault::Unmatched) => {
+            let _no_commit = trees.exclude_commits();
+            read()
+        }
+        result => result,
+    };
+    Ok(result?)
+}

@@ -1,0 +1,63 @@
+//! What stands for a separated value among the records.
+//!
+//! ```text
+//!  stub    "stub" ‖ 255 ‖ length of the value (4, little-endian) ‖ tag (8)
+//!  entry   value ‖ tag                                            in the values' keyspace
+//! ```
+//!
+//! The fifth byte of a record is its format, which is never 255. The tag is random, and tells the
+//! writes of one key apart.
+
+use std::io::Read as _;
+
+use lsm_tree::Slice;
+
+use crate::store::engine::Space;
+
+const MAGIC: &[u8] = b"stub\xff";
+const TAG_BYTES: usize = 8;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Stub {
+    len: u32,
+    tag: [u8; TAG_BYTES],
+}
+
+impl Stub {
+    /// A new stub for a value, and the entry that goes with it.
+    pub fn separate(value: &[u8]) -> (Self, Slice) {
+        let len = u32::try_from(value.len()).expect("the engine takes no longer value");
+        let stub = Self { len, tag: rand::random() };
+        let entry = Slice::from_reader(&mut value.chain(&stub.tag[..]), stub.entry_bytes());
+        (stub, entry.expect("both parts are in memory"))
+    }
+
+    /// The stub that an entry of a space is, if it is one.
+    pub fn decode(space: Space, stored: &[u8]) -> Option<Self> {
+        let fields = stored.strip_prefix(MAGIC).filter(|_| space == Space::Records)?;
+        let (len, tag) = fields.split_first_chunk()?;
+        Some(Self { len: u32::from_le_bytes(*len), tag: tag.try_into().ok()? })
+    }
+
+    pub fn encode(self) -> Slice {
+        Slice::new(&[MAGIC, &self.len.to_le_bytes(), &self.tag].concat())
+    }
+
+    pub fn value_bytes(self) -> usize {
+        self.len as usize
+    }
+
+    pub fn entry_bytes(self) -> usize {
+        self.value_bytes() + TAG_BYTES
+    }
+
+    /// Whether an entry of the values' keyspace was written with this stub.
+    pub fn matches(self, entry: &[u8]) -> bool {
+        entry.len() == self.entry_bytes() && entry.ends_with(&self.tag)
+    }
+
+    /// The length of the value that an entry starts with.
+    pub fn value_bytes_of(entry: &[u8]) -> usize {
+        entry.len().saturating_sub(TAG_BYTES)
+    }
+}
