@@ -460,7 +460,8 @@ fn a_recovery_shares_blob_files_whichever_keyspace_was_flushed_last() {
         let opened = reopen(copy.path()).unwrap();
         let found = opened.store.scan(Space::Records, b"", b"", usize::MAX).unwrap().entries;
         assert_eq!(found, expected, "{are_values_ahead} {has_journal}");
-        assert_eq!(opened.store.trees().values().unwrap().len().unwrap(), expected.len());
+        // The others were written again, and are small.
+        assert_eq!(opened.store.trees().values().unwrap().len().unwrap(), 1, "a value has no stub");
     }
 }
 

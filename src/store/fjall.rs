@@ -288,7 +288,14 @@ impl FjallStore {
     #[cfg(test)]
     pub(super) fn separate_all(&self) {
         super::values::create_keyspace(&self.trees).unwrap();
-        *lock(&self.separation) = Separation::above(0);
+        *lock(&self.separation) = Separation::of_all(false);
+    }
+
+    /// Like [`Self::separate_all`], but adds no flush note to the metadata.
+    #[cfg(test)]
+    pub(super) fn separate_all_without_note(&self) {
+        self.separate_all();
+        *lock(&self.separation) = Separation::of_all(true);
     }
 
     /// Writes all that is in memory to tables.

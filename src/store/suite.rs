@@ -68,7 +68,7 @@ impl Engine for Separated {
     const CASES: u32 = Fjall::CASES;
     fn new() -> Self {
         let engine = Fjall::new();
-        engine.store.as_ref().unwrap().separate_all();
+        engine.store.as_ref().unwrap().separate_all_without_note();
         Self(engine, true)
     }
     fn store(&self) -> &dyn Store {
@@ -80,7 +80,7 @@ impl Engine for Separated {
         }
         self.1 = !self.1;
         self.0.reopen();
-        self.0.store.as_ref().unwrap().separate_all();
+        self.0.store.as_ref().unwrap().separate_all_without_note();
     }
 }
 

@@ -37,8 +37,8 @@ impl Default for Separation {
 
 impl Separation {
     #[cfg(test)]
-    pub fn above(inline_bytes_max: usize) -> Self {
-        Self { is_on: false, inline_bytes_max }
+    pub fn of_all(is_on: bool) -> Self {
+        Self { is_on, inline_bytes_max: 0 }
     }
 
     /// Turns separation on if the changes have a large record, and the node can no longer be rolled back.
