@@ -216,6 +216,9 @@ impl FjallStore {
     /// Writes one batch to the journal and the memtables.
     fn write(&self, changes: &[Change], durability: Durability) -> Result<(), EngineError> {
         let trees = &*self.trees;
+        if durability == Durability::Buffered {
+            trees.has_buffered.store(true, Ordering::Relaxed);
+        }
         let (_only_commit, mut separation) = (trees.exclude_commits(), lock(&self.separation));
         separation.prepare(trees, &self.flush_notes, changes)?;
         let mode = match durability {

@@ -55,6 +55,8 @@ pub(super) struct Trees {
     values: OnceLock<Keyspace>,
     /// Held while a commit is written.
     commit: Mutex<()>,
+    /// Whether any commit was not synced.
+    pub has_buffered: AtomicBool,
     /// Those of each space. Every write of a value must tell them.
     pub gaps: [Gaps; 3],
     pub disk: Disk,
@@ -79,6 +81,7 @@ impl Trees {
             keyspaces,
             values: OnceLock::new(),
             commit: Mutex::default(),
+            has_buffered: AtomicBool::new(false),
             gaps: Default::default(),
             disk: Disk::new(directory, min_free),
             failure: OnceLock::new(),
@@ -143,7 +146,14 @@ impl Trees {
         if !self.disk.prepare_flush(usage) {
             return Err(Halt::NoRoom(usage.unflushed));
         }
+        // A flush that has already synced the journal takes this memtable too. After a power cut, a table that is
+        // newer than the journal would look like a loss.
+        let no_commit = self.has_buffered.load(Ordering::Relaxed).then(|| self.exclude_commits());
+        if no_commit.is_some() {
+            self.database.persist(PersistMode::SyncData)?;
+        }
         keyspace.rotate_memtable()?;
+        drop(no_commit);
         self.views.refresh();
         Ok(())
     }
