@@ -29,8 +29,9 @@ const MEMTABLE_BYTES_MAX: u64 = 64 << 20;
 /// Hints and metadata are few, but each batch writes its commit point.
 const SMALL_MEMTABLE_BYTES: u64 = 4 << 20;
 const SMALL_TABLE_BYTES: u64 = 8 << 20;
-/// A flush adds only a few KiB to the value index, so its top level must be smaller still.
-const VALUE_INDEX_TABLE_BYTES: u64 = 1 << 20;
+/// A flush adds only a few KiB to the value index, so its top level must be smaller still. With less than this,
+/// the engine would not merge into the tables of 64 MB that a relocation writes.
+const VALUE_INDEX_TABLE_BYTES: u64 = 2 << 20;
 /// Like the largest table. Reclaiming needs room for the live values of one file.
 const BLOB_FILE_BYTES: u64 = 32 << 20;
 

@@ -1,16 +1,19 @@
 //! Slows commits down while compaction is behind, so that level 0 stays within the reserve.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use fjall::{AbstractTree as _, Keyspace};
 
 use super::strategies::LEVEL_0_TABLES;
 use crate::store::engine::{Change, StoreError};
 use crate::store::space::{Demand, Reading, Reserve};
-use crate::store::trees::{LEVEL_0_TABLES_MAX, Trees};
+use crate::store::trees::{Halt, LEVEL_0_TABLES_MAX, Trees};
 
 /// The delay for each KiB just before commits stop. It allows 8 MB/s.
 const DELAY_PER_KIB_MAX: Duration = Duration::from_micros(120);
+/// Under constant writes some level 0 is nearly always due, and garbage must still be reclaimed.
+const GIVE_WAY_MAX: Duration = Duration::from_secs(2);
+const GIVE_WAY_POLL: Duration = Duration::from_millis(10);
 
 /// The size of level 0.
 #[derive(Clone, Copy, Debug)]
@@ -41,6 +44,20 @@ pub fn pace(trees: &Trees, disk: Reading, changes: &[Change]) -> Result<Pace, St
         Err(disk.refusal())
     } else {
         Ok(Pace::Full)
+    }
+}
+
+/// Waits until no level 0 is due for compaction, unless that lacks disk space or takes too long.
+pub fn give_way(trees: &Trees) -> Result<(), Halt> {
+    let began = Instant::now();
+    loop {
+        trees.check_open()?;
+        let disk = trees.disk.read(trees.usage());
+        let is_due = |it| Backlog::of(it, disk.reserve).tables() >= u64::from(LEVEL_0_TABLES);
+        if disk.is_blocked || began.elapsed() > GIVE_WAY_MAX || !trees.all().any(is_due) {
+            return Ok(());
+        }
+        std::thread::sleep(GIVE_WAY_POLL);
     }
 }
 

@@ -31,7 +31,7 @@ use std::time::Duration;
 
 use fjall::{AbstractTree as _, Keyspace};
 
-pub(super) use self::backlog::{Backlog, Pace, pace};
+pub(super) use self::backlog::{Backlog, Pace, give_way, pace};
 pub(super) use self::filter::{Moved, filters, newest};
 pub(super) use self::levels::{BOTTOM, Levels, bytes_of};
 pub(super) use self::rewrite::Window;

@@ -12,7 +12,7 @@ use lsm_tree::{InternalValue, SeqNo, Table, UserKey};
 
 use super::garbage::Scope;
 use crate::base::collections::{ColdSort as _, InsertAll as _};
-use crate::store::compaction::{BOTTOM, Levels, Moved, Turn};
+use crate::store::compaction::{BOTTOM, Levels, Moved, Turn, give_way};
 use crate::store::trees::{Halt, Trees};
 use crate::store::values::blob_file::Pointer;
 
@@ -54,6 +54,8 @@ impl ValuesPass<'_> {
         let mut left: BTreeSet<u64> =
             self.keyspace.tree.current_version().blob_files.list_ids().copied().insert_all();
         while self.freed < self.goal {
+            // The compactor takes a turn for each keyspace, so alternating with it would starve the records.
+            give_way(self.trees)?;
             let turn = Turn::take(self.trees, self.keyspace)?;
             let mut files = survey(self.trees, self.keyspace, Scope::Tables)?;
             files.retain(|it| left.contains(&it.id) && it.garbage() > it.total / self.one_in);
