@@ -92,11 +92,12 @@ impl Tables {
         })
     }
 
-    /// The ID of the values' keyspace. An interrupted creation can have left the name with a lower one.
+    /// The ID of the values' keyspace. An interrupted creation can have left the name with another one too.
     pub fn values_id(&self) -> Result<Option<u64>, TableError> {
         let names = self.versions(NAMES_ID, b"n", b"o")?;
         let ids = names.iter().filter(|entry| entry.value == VALUES.as_bytes());
-        Ok(ids.filter_map(|it| it.key.user_key[1..].try_into().ok()).map(u64::from_be_bytes).max())
+        let ids = ids.filter_map(|it| it.key.user_key[1..].try_into().ok()).map(u64::from_be_bytes);
+        Ok(ids.max_by_key(|&id| (self.directory(id).join("current").exists(), id)))
     }
 
     /// The keyspaces that have blob files, whether the engine names them or not.
