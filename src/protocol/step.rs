@@ -5,7 +5,7 @@ use std::fmt;
 
 use bytes::Bytes;
 
-use super::model::record::Record;
+use super::model::record::{Outline, Record};
 use crate::base::types::{Key, NodeName, Wall};
 
 /// One of the ordered maps of a store.
@@ -17,6 +17,27 @@ pub enum Space {
     Hints,
     /// Everything else that must survive a restart, by name.
     Meta,
+    /// A view of the records, only for reading. A store may show a record's [outline](Outline) in its place.
+    Outlines,
+}
+
+impl Space {
+    /// The map that it shows.
+    #[must_use]
+    pub fn stored(self) -> Self {
+        if self == Self::Outlines { Self::Records } else { self }
+    }
+
+    /// The records, with their values or without.
+    pub(crate) fn of_records(needs_values: bool) -> Self {
+        if needs_values { Self::Records } else { Self::Outlines }
+    }
+
+    /// What a value that was read counts toward a page. An outline counts as its record.
+    pub(crate) fn weight(self, value: &[u8]) -> usize {
+        let outlined = (self == Self::Outlines).then(|| Outline::record_bytes(value));
+        outlined.flatten().unwrap_or(value.len())
+    }
 }
 
 /// A put, or the removal of what is there.
@@ -46,11 +67,12 @@ impl Page {
         count_max: usize,
         bytes_max: usize,
     ) -> Result<Self, E> {
-        Self::fill_lazily(entries, |_| 0, Ok, (count_max, bytes_max))
+        Self::fill_lazily(Space::Records, entries, |_| 0, Ok, (count_max, bytes_max))
     }
 
     /// Like [`Self::fill`], but does not `load` an entry whose estimated `size` shows that it does not fit.
     pub(crate) fn fill_lazily<T, E>(
+        space: Space,
         entries: impl Iterator<Item = Result<T, E>>,
         size: impl Fn(&T) -> usize,
         load: impl Fn(T) -> Result<(Bytes, Bytes), E>,
@@ -64,7 +86,7 @@ impl Page {
                 return Ok(page);
             }
             let (key, value) = load(entry)?;
-            bytes += key.len() + value.len();
+            bytes += key.len() + space.weight(&value);
             if !fits(bytes) {
                 return Ok(page);
             }

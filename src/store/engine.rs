@@ -168,6 +168,7 @@ pub(super) fn scan_each(
 /// If a key is empty or too long: a programmer's mistake.
 pub(super) fn assert_keys(changes: &[Change]) {
     for change in changes {
+        assert_ne!(change.space, Space::Outlines, "outlines are only read");
         let len = change.key.len();
         assert!(
             (1..=STORE_KEY_BYTES_MAX).contains(&len),

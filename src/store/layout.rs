@@ -45,7 +45,7 @@ pub(super) const VALUES: &str = "values";
 /// The position of a space in [`SPACES`] and [`KEYSPACES`].
 pub(super) fn index(space: Space) -> usize {
     match space {
-        Space::Records => 0,
+        Space::Records | Space::Outlines => 0,
         Space::Hints => 1,
         Space::Meta => 2,
     }
@@ -69,7 +69,7 @@ pub(super) fn options(space: Space) -> KeyspaceCreateOptions {
         .data_block_compression_policy(compression)
         .compaction_strategy(Arc::new(strategy));
     match space {
-        Space::Records => options
+        Space::Records | Space::Outlines => options
             .index_block_partitioning_policy(PartitioningPolicy::all(true))
             .filter_block_partitioning_policy(PartitioningPolicy::new([false, true])),
         Space::Hints => options,

@@ -102,7 +102,7 @@ impl Disk {
 
 impl Store for MemoryStore {
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        Ok(self.disk().maps[space as usize].get(key).cloned())
+        Ok(self.disk().maps[space.stored() as usize].get(key).cloned())
     }
 
     fn scan(
@@ -114,7 +114,8 @@ impl Store for MemoryStore {
     ) -> Result<Page, StoreError> {
         let disk = self.disk();
         let start = if after < prefix { Bound::Included(prefix) } else { Bound::Excluded(after) };
-        let entries = disk.maps[space as usize].range::<[u8], _>((start, Bound::Unbounded));
+        let entries =
+            disk.maps[space.stored() as usize].range::<[u8], _>((start, Bound::Unbounded));
         let mut page = Page::default();
         let mut bytes = 0;
         for (key, value) in entries.take_while(|(key, _)| key.starts_with(prefix)) {

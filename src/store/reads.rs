@@ -1,4 +1,4 @@
-//! Point reads and range reads of the open engine, with separated values in place of their stubs.
+//! Point reads and range reads of the open engine, with separated values or their outlines in place of stubs.
 //!
 //! They use a [view](super::view), and the engine itself only while that is stale.
 
@@ -36,6 +36,9 @@ pub(super) fn get(
         };
         let Some(stored) = found else { return Ok(None) };
         let Some(stub) = Stub::decode(space, &stored) else { return Ok(Some(to_bytes(stored))) };
+        if let Some(outline) = Stub::outline(space, &stored) {
+            return Ok(Some(outline));
+        }
         let load = |values: Values<'_>| values.load(key, stub, reach, Keep::All).map(Some);
         match (trees.views.covering_values(|| ()), trees.values()) {
             (Some((Some(view), ())), _) => load(Values::View(&view, SeqNo::MAX)),
@@ -55,6 +58,9 @@ pub(super) fn try_get(
 ) -> Option<Option<Bytes>> {
     let Some(stored) = trees.views.get(index(space), key, reach)?.ok()? else { return Some(None) };
     let Some(stub) = Stub::decode(space, &stored) else { return Some(Some(to_bytes(stored))) };
+    if let Some(outline) = Stub::outline(space, &stored) {
+        return Some(Some(outline));
+    }
     let view = trees.views.covering_values(|| ())?.0?;
     Values::View(&view, SeqNo::MAX).load(key, stub, reach, Keep::All).ok().map(Some)
 }
@@ -72,7 +78,7 @@ impl PageRead {
         let visible = || database.supervisor.snapshot_tracker.get();
         let begin = || gaps[at].begin_read(&self.bounds, visible);
         let (view, begun) = views.covering(at, || match self.space {
-            Space::Records => views.covering_values(begin),
+            Space::Records | Space::Outlines => views.covering_values(begin),
             Space::Hints | Space::Meta => Some((None, begin())),
         })?;
         let (values, reading) = begun?;
@@ -83,7 +89,9 @@ impl PageRead {
         };
         let load = |entry: RangeEntry<'_>| self.resolve(values, entry.load()?);
         Some(match Live::new(view.sources(), self.bounds.clone(), self.direction, reading) {
-            Ok(live) => Page::fill_lazily(live.map(|it| Ok(it?)), size, load, self.limits),
+            Ok(live) => {
+                Page::fill_lazily(self.space, live.map(|it| Ok(it?)), size, load, self.limits)
+            }
             Err(error) => Err(error.into()),
         })
     }
@@ -98,8 +106,10 @@ impl PageRead {
         };
         let load = |entry| self.resolve(values, entry);
         match self.direction {
-            Direction::Forward => Page::fill_lazily(entries, size, load, self.limits),
-            Direction::Backward => Page::fill_lazily(entries.rev(), size, load, self.limits),
+            Direction::Forward => Page::fill_lazily(self.space, entries, size, load, self.limits),
+            Direction::Backward => {
+                Page::fill_lazily(self.space, entries.rev(), size, load, self.limits)
+            }
         }
     }
 
@@ -109,7 +119,10 @@ impl PageRead {
         (key, stored): (Bytes, Bytes),
     ) -> Result<(Bytes, Bytes), ReadFault> {
         let value = match Stub::decode(self.space, &stored) {
-            Some(stub) => values.load(&key, stub, Reach::DISK, Keep::Nothing)?,
+            Some(stub) => match Stub::outline(self.space, &stored) {
+                Some(outline) => outline,
+                None => values.load(&key, stub, Reach::DISK, Keep::Nothing)?,
+            },
             None => stored,
         };
         Ok((key, value))

@@ -145,7 +145,7 @@ pub(crate) struct Applied {
 
 fn index(space: Space) -> usize {
     match space {
-        Space::Records => 0,
+        Space::Records | Space::Outlines => 0,
         Space::Hints => 1,
         Space::Meta => 2,
     }

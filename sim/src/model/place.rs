@@ -18,7 +18,7 @@ impl Place {
     pub(crate) fn of(space: Space, stored: &Bytes) -> Option<Self> {
         let (hint_for, rest) = match space {
             Space::Meta => return None,
-            Space::Records => (None, stored.clone()),
+            Space::Records | Space::Outlines => (None, stored.clone()),
             Space::Hints => {
                 let end = 1 + usize::from(*stored.first()?);
                 let name = std::str::from_utf8(stored.get(1..end)?).ok()?;

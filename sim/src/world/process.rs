@@ -10,6 +10,7 @@ use bytes::Bytes;
 use coterie::base::types::{Boot, NodeId, Stamp, TraceContext};
 use coterie::protocol::control::ControlInput;
 use coterie::protocol::model::op::Outcome;
+use coterie::protocol::model::record::Outline;
 use coterie::protocol::model::scan::Agreement;
 use coterie::protocol::ring::progress::Progresses;
 use coterie::protocol::step::{Change, CommitId, Page, ReadFailed, Space, Token};
@@ -329,7 +330,11 @@ impl World {
                 self.begin_read(at, worker, token, space, key);
             }
             WorkerEffect::Scan { token, space, prefix, after, bytes_max } => {
-                let page = self.nodes[at].disk.serve_page(space, &prefix, &after, bytes_max);
+                let mut page =
+                    self.nodes[at].disk.serve_page(space.stored(), &prefix, &after, bytes_max);
+                for (key, stored) in &mut page.entries {
+                    *stored = self.shown(space, key, stored.clone());
+                }
                 self.answer_scan(at, worker, token, page);
             }
             WorkerEffect::ScanRange(token, space, scan) => {
@@ -566,7 +571,7 @@ impl World {
         let answer = if self.read_fails(at) {
             Some(Err(ReadFailed))
         } else if after == 0 || self.rng.random_ratio(1, 2) {
-            Some(Ok(self.nodes[at].disk.serve(space, &key)))
+            Some(Ok(self.nodes[at].disk.serve(space.stored(), &key)))
         } else {
             None
         };
@@ -592,17 +597,25 @@ impl World {
         if node.process.as_ref().is_none_or(|process| process.number != at.boot) {
             return;
         }
-        let answer = answer.unwrap_or_else(|| Ok(node.disk.serve(space, key)));
+        let answer = answer.unwrap_or_else(|| Ok(node.disk.serve(space.stored(), key)));
         if let (Space::Records, Ok(Some(stored)), Some(process)) =
-            (space, &answer, &mut node.process)
+            (space.stored(), &answer, &mut node.process)
         {
             process.reports.shown(key, stored);
         }
+        let answer = answer.map(|found| found.map(|stored| self.shown(space, key, stored)));
         self.feed(at.node, at.worker, WorkerInput::ReadDone(at.token, answer));
         self.settle(at.node);
-        if space == Space::Records {
+        if space.stored() == Space::Records {
             self.check_copy(at.node, key);
         }
+    }
+
+    /// What a read returns of a stored value. Where there are outlines, half of the records count as large.
+    fn shown(&self, space: Space, key: &[u8], stored: Bytes) -> Bytes {
+        let is_large = self.has_outlines && stored.first().is_some_and(|it| it % 2 == 0);
+        let outline = (space == Space::Outlines && is_large).then(|| Outline::encode(key, &stored));
+        outline.flatten().unwrap_or(stored)
     }
 
     pub(crate) fn scanned(&mut self, at: Asked, page: Result<Page, ReadFailed>) {

@@ -181,6 +181,8 @@ pub(crate) struct World {
     pub(crate) upgraded: SmallSet<usize>,
     /// Why writes have failed because of that setting.
     pub(crate) zone_failures: Vec<ZoneShortage>,
+    /// Whether disks show outlines in place of some records.
+    pub(crate) has_outlines: bool,
     /// From a process of a node, to a node.
     pub(crate) parked: Vec<(usize, u64, usize, Bytes)>,
     pub(crate) streams: Streams,
@@ -304,6 +306,7 @@ impl World {
             min_zones: Vec::new(),
             upgraded: SmallSet::new(),
             zone_failures: Vec::new(),
+            has_outlines: false,
             parked: Vec::new(),
             streams: Streams::default(),
             scratch: Default::default(),

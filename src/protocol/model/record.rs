@@ -20,6 +20,7 @@ mod cutoff;
 pub(crate) mod digest;
 mod freed;
 mod history;
+mod outline;
 mod seen;
 mod sibling;
 mod stand_in;
@@ -34,6 +35,7 @@ pub use self::freed::FREED_BYTES_MIN;
 pub(crate) use self::history::Heritage;
 pub use self::history::{Fingerprint, REPLACES_MAX};
 use self::history::{Histories, History, Lineage};
+pub use self::outline::Outline;
 pub use self::seen::Seen;
 pub use self::sibling::{Content, Sibling};
 pub use self::vector::VersionVector;
@@ -117,6 +119,12 @@ impl Record {
     #[must_use]
     pub fn has_value(&self) -> bool {
         self.siblings().iter().any(|sibling| sibling.value().is_some())
+    }
+
+    /// Whether both records have the value of some write.
+    pub(crate) fn shares_value_with(&self, other: &Self) -> bool {
+        let has = |dot| other.siblings.iter().any(|it| it.dot == dot && it.value().is_some());
+        self.siblings.iter().any(|it| it.value().is_some() && has(it.dot))
     }
 
     /// The siblings that a reader sees at `wall`, the last writer's last: tombstones, expired

@@ -92,7 +92,7 @@ pub(crate) fn is_newer_entry(space: Space, key: &[u8], stored: &Bytes) -> bool {
     let cell = match space {
         Space::Records => RecordId::from_record_key(&key),
         Space::Hints => RecordId::from_hint_key(&key),
-        Space::Meta => None,
+        Space::Meta | Space::Outlines => None,
     };
     cell.is_some_and(|cell| cell.holds_newer_format(stored))
 }

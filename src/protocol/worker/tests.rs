@@ -14,6 +14,7 @@ mod large_reads;
 mod listings;
 mod lost;
 mod newcomers;
+mod outlines;
 mod partial_scans;
 mod prefix_scans;
 mod quorums;
@@ -46,7 +47,9 @@ use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::names::Listing;
 use crate::protocol::model::op::{Action, Failure, Op as ClientOp, Outcome, Put, Reason, Receipt};
 use crate::protocol::model::quorum::Consistency;
-use crate::protocol::model::record::{Content, Record, Sealed, Seen, Sibling, VersionVector};
+use crate::protocol::model::record::{
+    Content, Outline, Record, Sealed, Seen, Sibling, VersionVector,
+};
 use crate::protocol::model::scan::{ScanFilter, ScanQuery};
 use crate::protocol::ring::placement::{Member, Placement, View};
 use crate::protocol::ring::progress::RingProgress;
@@ -301,12 +304,14 @@ impl Cluster {
         key: Bytes,
     ) -> Vec<WorkerInput> {
         let node = &mut self.nodes[node];
+        let (shows_outline, space) = (space == Space::Outlines, space.stored());
         node.reads += usize::from(space == Space::Records);
         if let Some(late) = &mut node.late_reads {
             late.push((token, space, key));
             return vec![];
         }
-        let value = node.disk.get(&(space, key)).cloned();
+        let value = node.disk.get(&(space, key.clone())).cloned();
+        let value = value.map(|it| if shows_outline { outlined(&key, it) } else { it });
         if space == Space::Records {
             node.record_bytes_read += value.as_ref().map_or(0, Bytes::len);
         }
@@ -319,7 +324,7 @@ impl Cluster {
                 return self.answer_read(node, token, space, key);
             }
             WorkerEffect::Scan { token, space, prefix, .. }
-                if space == Space::Records
+                if space.stored() == Space::Records
                     && self.nodes[node]
                         .unreadable
                         .is_some_and(|p| prefix == p.0.to_be_bytes()[..]) =>
@@ -328,7 +333,7 @@ impl Cluster {
             }
             WorkerEffect::Scan { token, space, prefix, after, bytes_max } => {
                 let page = page(&self.nodes[node].disk, space, &prefix, after, bytes_max);
-                let records = page.entries.iter().filter(|_| space == Space::Records);
+                let records = page.entries.iter().filter(|_| space.stored() == Space::Records);
                 self.nodes[node].record_bytes_read += records.map(|it| it.1.len()).sum::<usize>();
                 return self.answer_scan(node, token, page);
             }
@@ -708,7 +713,17 @@ fn put(key: &Key, value: &'static str, context: Option<Seen>, request: Option<u8
 }
 
 /// A page of a disk, as a store gives it.
+/// What the store on disk shows of a record in [`Space::Outlines`].
+fn outlined(key: &[u8], stored: Bytes) -> Bytes {
+    Outline::encode(key, &stored).filter(|_| stored.len() > 16 << 10).unwrap_or(stored)
+}
+
 fn page(disk: &Disk, space: Space, prefix: &Bytes, after: Bytes, bytes_max: usize) -> Page {
+    if space == Space::Outlines {
+        let mut page = page(disk, Space::Records, prefix, after, bytes_max);
+        page.entries.iter_mut().for_each(|(key, it)| *it = outlined(key, it.clone()));
+        return page;
+    }
     let mut page = Page { entries: vec![], done: true };
     let first = (space, after.clone().max(prefix.clone()));
     let mut bytes = 0;

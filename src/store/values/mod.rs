@@ -4,7 +4,7 @@
 //! own. A flush moves the record to a *blob file*, so that merges rewrite only stubs and pointers.
 //!
 //! ```text
-//!  records   key ─▶ stub: length, tag
+//!  records   key ─▶ stub: length, tag, outline
 //!  values    key ─▶ pointer (the value index) ─▶ blob file: record ‖ tag
 //! ```
 //!

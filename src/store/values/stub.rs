@@ -1,21 +1,24 @@
 //! What stands for a separated value among the records.
 //!
 //! ```text
-//!  stub    "stub" ‖ 255 ‖ length of the value (4, little-endian) ‖ tag (8)
+//!  stub    "stub" ‖ 255 ‖ length of the value (4, little-endian) ‖ tag (8) ‖ outline
 //!  entry   value ‖ tag                                            in the values' keyspace
 //! ```
 //!
 //! The fifth byte of a record is its format, which is never 255. The tag is random, and tells the
-//! writes of one key apart.
+//! writes of one key apart. A value that is no intact record has no [outline](Outline).
 
 use std::io::Read as _;
 
+use bytes::Bytes;
 use lsm_tree::Slice;
 
+use crate::protocol::model::record::Outline;
 use crate::store::engine::Space;
 
 const MAGIC: &[u8] = b"stub\xff";
 const TAG_BYTES: usize = 8;
+const HEAD_BYTES: usize = MAGIC.len() + size_of::<u32>() + TAG_BYTES;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stub {
@@ -24,23 +27,29 @@ pub struct Stub {
 }
 
 impl Stub {
-    /// A new stub for a value, and the entry that goes with it.
-    pub fn separate(value: &[u8]) -> (Self, Slice) {
+    /// A new stub for a key's value, as it is stored, and the entry that goes with it.
+    pub fn separate(key: &[u8], value: &Bytes) -> (Slice, Slice) {
         let len = u32::try_from(value.len()).expect("the engine takes no longer value");
         let stub = Self { len, tag: rand::random() };
-        let entry = Slice::from_reader(&mut value.chain(&stub.tag[..]), stub.entry_bytes());
-        (stub, entry.expect("both parts are in memory"))
+        let entry = Slice::from_reader(&mut value[..].chain(&stub.tag[..]), stub.entry_bytes());
+        let outline = Outline::encode(key, value).unwrap_or_default();
+        (
+            Slice::new(&[MAGIC, &len.to_le_bytes(), &stub.tag, &outline].concat()),
+            entry.expect("both parts are in memory"),
+        )
     }
 
     /// The stub that an entry of a space is, if it is one.
     pub fn decode(space: Space, stored: &[u8]) -> Option<Self> {
-        let fields = stored.strip_prefix(MAGIC).filter(|_| space == Space::Records)?;
+        let fields = stored.strip_prefix(MAGIC).filter(|_| space.stored() == Space::Records)?;
         let (len, tag) = fields.split_first_chunk()?;
-        Some(Self { len: u32::from_le_bytes(*len), tag: tag.try_into().ok()? })
+        Some(Self { len: u32::from_le_bytes(*len), tag: *tag.first_chunk()? })
     }
 
-    pub fn encode(self) -> Slice {
-        Slice::new(&[MAGIC, &self.len.to_le_bytes(), &self.tag].concat())
+    /// The outline in a stored stub, if it has one and the space shows it.
+    pub fn outline(space: Space, stored: &[u8]) -> Option<Bytes> {
+        let outline = &stored[HEAD_BYTES..];
+        (space == Space::Outlines && !outline.is_empty()).then(|| Bytes::copy_from_slice(outline))
     }
 
     pub fn value_bytes(self) -> usize {

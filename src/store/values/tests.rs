@@ -7,7 +7,8 @@ use fjall::{AbstractTree as _, Keyspace};
 
 use super::blob_file;
 use crate::base::collections::ColdSort as _;
-use crate::base::types::NodeName;
+use crate::base::types::{Actor, Dot, Key, NodeName, Partition, Stamp};
+use crate::protocol::model::record::{Content, Outline, Record, Sibling, VersionVector};
 use crate::store::compaction::{Moved, Turn};
 use crate::store::fjall::corrupt;
 use crate::store::testing::{MIB, MIN_FREE, Volume, allocated, key, noise, peak};
@@ -215,4 +216,31 @@ fn a_relocation_that_fails_leaves_the_files_as_they_were() {
     fs::remove_dir(&files[1]).unwrap();
     fs::rename(aside, &files[1]).unwrap();
     volume.reopen().assert_intact(2);
+}
+
+#[test]
+fn an_outline_is_read_without_its_blob_file_and_counts_as_its_record() {
+    let volume = Volume::separating(128 * MIB);
+    let (partition, names) = (Partition(0), ["a", "b", "c"].map(|it| Key::new(it).unwrap()));
+    let position = |name: &Key| Bytes::from([&[0, 0], &name.bytes()[..]].concat());
+    let (dot, content) = (Dot::new(Actor(1), Stamp(1)), Content::Value(noise(1, LARGE).into()));
+    let sibling = Sibling { dot, content, expiry: None, request: None };
+    let record = Record::default().write(&VersionVector::default(), sibling);
+    let changes = names.each_ref().map(|name| Change {
+        space: Space::Records,
+        key: position(name),
+        value: Some(record.seal(partition, name).stored().clone()),
+    });
+    volume.store.commit(&changes, Durability::Fsync).unwrap();
+    volume.store.write_tables();
+    overwrite(&blob_files(&volume)[0], 1_000);
+
+    let store = &volume.store;
+    assert!(store.get(Space::Records, &changes[0].key).is_err());
+    let stored = store.get(Space::Outlines, &changes[0].key).unwrap().unwrap();
+    let outline = Outline::open(partition, &names[0], &stored).unwrap();
+    assert_eq!(outline.hash, record.seal(partition, &names[0]).hash());
+    assert_eq!(store.try_get(Space::Outlines, &changes[0].key).unwrap().unwrap().unwrap(), stored);
+    let page = store.scan(Space::Outlines, &[0, 0], b"", 5 * LARGE / 2).unwrap();
+    assert_eq!((page.entries.len(), page.done, &page.entries[0].1), (2, false, &stored));
 }

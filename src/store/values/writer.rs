@@ -68,9 +68,9 @@ impl Separation {
         let records = trees.keyspace(Space::Records);
         match (trees.values(), &change.value) {
             (Some(values), Some(value)) if self.is_on && self.is_large(change) => {
-                let (stub, entry) = Stub::separate(value);
+                let (stub, entry) = Stub::separate(&key, value);
                 batch.insert(values, key.clone(), entry);
-                batch.insert(records, key, stub.encode());
+                batch.insert(records, key, stub);
             }
             (values, value) => {
                 if let Some(values) = values.filter(|values| may_have(trees, values, &key)) {

@@ -18,9 +18,14 @@ pub struct Digest(Record);
 
 impl Digest {
     pub fn of(record: &Record) -> Self {
+        Self::with(record, Fingerprint::of)
+    }
+
+    /// `identify` returns the fingerprint of a sibling that has a request ID.
+    pub(super) fn with(record: &Record, identify: fn(&Sibling) -> Option<Fingerprint>) -> Self {
         let without_value = |sibling: &Sibling| {
             // The history of a freed sibling already has its fingerprint.
-            let fingerprint = Fingerprint::of(sibling).filter(|_| !record.is_freed(sibling.dot));
+            let fingerprint = identify(sibling).filter(|_| !record.is_freed(sibling.dot));
             let fingerprint = fingerprint.map(|it| it.0.to_le_bytes());
             let value = fingerprint.map(|bytes| Bytes::copy_from_slice(&bytes));
             Sibling { content: value.map_or(Content::Tombstone, Content::Value), ..*sibling }

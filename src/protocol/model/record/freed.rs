@@ -37,11 +37,15 @@ impl Record {
 
     /// The record without the bytes of the values that expired at or before `cutoff`.
     pub(crate) fn free_expired(&self, cutoff: Wall) -> Self {
+        self.free_with(cutoff, Fingerprint::of_content)
+    }
+
+    pub(super) fn free_with(&self, cutoff: Wall, identify: fn(&Sibling) -> Fingerprint) -> Self {
         let mut record = Self::only_seen(self.seen.clone());
         for mut sibling in self.siblings.iter().cloned() {
             let mut history = self.lineage().history(sibling.dot).clone();
             if freeable_expiry(&sibling).is_some_and(|expiry| expiry <= cutoff) {
-                history.freed = Some(self.fingerprint(&sibling));
+                history.freed = Some(identify(&sibling));
                 sibling.content = Content::Tombstone;
             }
             record.histories.extend((history != *History::NONE).then_some((sibling.dot, history)));

@@ -70,7 +70,7 @@ use super::continuation::{
 use super::services::Context;
 use crate::base::collections::{SmallMap, SmallSet};
 use crate::base::types::{NodeId, Partition};
-use crate::protocol::step::{Page, ReadFailed};
+use crate::protocol::step::{Page, ReadFailed, Space};
 use crate::protocol::wire::message::{
     CallId, PeerMessage, SearchAnswer, SearchAsk, SyncAnswer, SyncAsk,
 };
@@ -339,7 +339,7 @@ impl AntiEntropy {
 
     pub fn on_served_page(
         &mut self,
-        asked: &ServedPage,
+        asked: Box<ServedPage>,
         result: Result<Page, ReadFailed>,
         trees: &MerkleTrees,
         cx: &mut Context,
@@ -374,13 +374,19 @@ impl AntiEntropy {
         match step {
             Step::Wait => {}
             Step::Pause(until) => cx.env.arm(until, Timer::Sync(id)),
-            Step::Read(partition, after) => {
+            Step::Read(source, after) => {
                 let reading = Reading::SyncLocal(id);
-                cx.store.scan_records(partition, &after, PAGE_BYTES, reading, &mut cx.env);
+                cx.store.scan_records(source, &after, PAGE_BYTES, reading, &mut cx.env);
             }
             Step::ReadKeys(partition, keys) => {
                 let reading = Reading::SyncLocal(id);
-                cx.store.read_keys(partition, &keys, PAGE_BYTES, reading, &mut cx.env);
+                cx.store.read_keys(
+                    (Space::Records, partition),
+                    &keys,
+                    PAGE_BYTES,
+                    reading,
+                    &mut cx.env,
+                );
             }
             Step::Ask(partition, ask) => {
                 self.call(id, partition, |it| PeerMessage::Sync(it, ask), cx);

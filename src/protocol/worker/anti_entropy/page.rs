@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
+
 use crate::base::types::{Key, NodeId, Partition, RecordHash, RoundNumber};
-use crate::protocol::model::record::{Record, Sealed};
+use crate::protocol::model::record::{Outline, Record, Sealed};
 use crate::protocol::model::tree::leaf_of;
 use crate::protocol::step::Page;
 use crate::protocol::wire::message::{SyncDifference, SyncRange};
@@ -18,10 +20,21 @@ pub const PAGE_BYTES: u32 = 64 << 10;
 #[derive(Debug)]
 pub struct LocalPage {
     /// The keys in order, each with its record unless that is damaged.
-    pub entries: Vec<(Key, Option<Sealed>)>,
+    pub entries: Vec<(Key, Option<Held>)>,
     /// The last key, or `None` if the page reaches the end of the partition.
     pub end: Option<Key>,
 }
+
+/// What has been read of a local record.
+#[derive(Clone, Debug)]
+pub enum Held {
+    Whole(Sealed),
+    Outline(Box<Outline>),
+}
+
+/// A page must be read again with its values, because one of them has to be sent.
+#[derive(Debug, PartialEq, Eq)]
+pub struct NeedsValues;
 
 /// A verified record from a peer.
 #[derive(Debug)]
@@ -32,6 +45,46 @@ pub struct Received {
     pub sealed: Sealed,
 }
 
+impl Held {
+    fn verify(partition: Partition, key: &Key, stored: Bytes) -> Option<Self> {
+        if let Some(outline) = Outline::open(partition, key, &stored) {
+            return Some(Self::Outline(Box::new(outline)));
+        }
+        let sealed = Sealed::from_stored(stored).ok()?;
+        sealed.verify(partition, key).is_ok().then_some(Self::Whole(sealed))
+    }
+
+    pub fn hash(&self) -> RecordHash {
+        match self {
+            Self::Whole(sealed) => sealed.hash(),
+            Self::Outline(outline) => outline.hash,
+        }
+    }
+
+    /// The length of the whole record.
+    pub fn bytes(&self) -> usize {
+        match self {
+            Self::Whole(sealed) => sealed.stored().len(),
+            Self::Outline(outline) => outline.bytes,
+        }
+    }
+
+    /// A record that has the same entries in the indexes.
+    pub fn shape(&self) -> Record {
+        match self {
+            Self::Whole(sealed) => sealed.unverified(),
+            Self::Outline(outline) => outline.shape.clone(),
+        }
+    }
+
+    pub fn whole(&self) -> Result<&Sealed, NeedsValues> {
+        match self {
+            Self::Whole(sealed) => Ok(sealed),
+            Self::Outline(_) => Err(NeedsValues),
+        }
+    }
+}
+
 impl LocalPage {
     /// Checks every record of a page, and reports the damaged ones as lost.
     pub fn verify(partition: Partition, page: Page, cx: &mut Context) -> Self {
@@ -39,8 +92,7 @@ impl LocalPage {
         for (stored_key, stored) in page.entries {
             // This node cannot have written an invalid key, so there is nothing to rebuild.
             let Some(key) = stored_name(&stored_key) else { continue };
-            let sealed = Sealed::from_stored(stored).ok();
-            let intact = sealed.filter(|sealed| sealed.verify(partition, &key).is_ok());
+            let intact = Held::verify(partition, &key, stored);
             if intact.is_none() {
                 cx.record_lost(&RecordId::own(partition, &key));
             }
@@ -61,14 +113,18 @@ impl LocalPage {
         let Self { entries, .. } = Self::verify(partition, page, cx);
         let hash = |key: Key| {
             let at = entries.binary_search_by(|(held, _)| held.cmp(&key)).ok();
-            (key, at.and_then(|at| entries[at].1.as_ref()).map(Sealed::hash))
+            (key, at.and_then(|at| entries[at].1.as_ref()).map(Held::hash))
         };
         let held = keys.into_iter().map(hash).collect();
         (Self { entries, end }, held)
     }
 
     /// How this page differs from what a peer holds of a range.
-    pub fn difference(&self, round: RoundNumber, range: &SyncRange) -> SyncDifference {
+    pub fn difference(
+        &self,
+        round: RoundNumber,
+        range: &SyncRange,
+    ) -> Result<SyncDifference, NeedsValues> {
         // The page may end before the range does.
         let end = self.end.clone().filter(|last| range.end.as_ref().is_none_or(|end| last < end));
         let inside = |key: &Key| {
@@ -79,20 +135,20 @@ impl LocalPage {
         let mut theirs: BTreeMap<&Key, RecordHash> =
             theirs.map(|(key, hash)| (key, *hash)).collect();
         let (mut records, mut wanted) = (Vec::new(), Vec::new());
-        for (key, sealed) in self.entries.iter().filter(|(key, _)| inside(key)) {
-            let Some(sealed) = sealed else { continue };
+        for (key, held) in self.entries.iter().filter(|(key, _)| inside(key)) {
+            let Some(held) = held else { continue };
             let hash = theirs.remove(key);
-            if hash.is_none_or(|hash| hash != sealed.hash()) {
-                records.push((key.clone(), sealed.clone()));
+            if hash.is_none_or(|hash| hash != held.hash()) {
+                records.push((key.clone(), held.whole()?.clone()));
                 wanted.extend(hash.map(|_| key.clone()));
             }
         }
         wanted.extend(theirs.into_keys().cloned());
         wanted.sort_unstable();
-        SyncDifference { round, end, records, wanted }
+        Ok(SyncDifference { round, end, records, wanted })
     }
 
-    fn new(entries: Vec<(Key, Option<Sealed>)>, is_last: bool) -> Self {
+    fn new(entries: Vec<(Key, Option<Held>)>, is_last: bool) -> Self {
         let end = entries.last().filter(|_| !is_last).map(|(key, _)| key.clone());
         Self { entries, end }
     }
@@ -130,11 +186,11 @@ mod tests {
     }
 
     /// A distinct encoding for each version. These tests never decode it.
-    fn sealed(version: u8) -> Sealed {
-        Sealed::from_stored(vec![0, 0, 0, 0, version].into()).unwrap()
+    fn sealed(version: u8) -> Held {
+        Held::Whole(Sealed::from_stored(vec![0, 0, 0, 0, version].into()).unwrap())
     }
 
-    fn stored(held: &BTreeMap<u8, u8>) -> Vec<(Key, Option<Sealed>)> {
+    fn stored(held: &BTreeMap<u8, u8>) -> Vec<(Key, Option<Held>)> {
         held.iter().map(|(&number, &version)| (key(number), Some(sealed(version)))).collect()
     }
 
@@ -149,7 +205,7 @@ mod tests {
         ) {
             let leaves = LeafSet(leaves);
             let (own, other) = (stored(&ours), stored(&theirs));
-            let behind = |all: &[(Key, Option<Sealed>)], after: &Option<Key>, most: usize| {
+            let behind = |all: &[(Key, Option<Held>)], after: &Option<Key>, most: usize| {
                 let left: Vec<_> =
                     all.iter().filter(|(key, _)| after.as_ref().is_none_or(|a| key > a)).cloned().collect();
                 let page: Vec<_> = left.iter().take(most).cloned().collect();
@@ -165,7 +221,7 @@ mod tests {
                 let round = RoundNumber(1);
                 let range = SyncRange { round, leaves, after: from, end: end.clone(), held };
                 let (page, done) = behind(&other, &after, their_page);
-                let found = LocalPage::new(page, done).difference(round, &range);
+                let found = LocalPage::new(page, done).difference(round, &range).unwrap();
                 fetched.extend(found.records.into_iter().map(|(key, _)| key));
                 wanted.extend(found.wanted);
                 match found.end.or(end) {

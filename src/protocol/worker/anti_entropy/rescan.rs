@@ -1,5 +1,5 @@
 //! Reads whole partitions: to compute a Merkle tree that was not saved, to build the due index and the name
-//! index, and to scrub. Every rescan does the first two.
+//! index, and to scrub. Every rescan does the first two. Only the scrub loads large values.
 //!
 //! A partition is read in pages while it is being written. A page may show a key before or after
 //! an outstanding commit, but a tree counts only reported commits. Each key that is written between
@@ -12,14 +12,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 
-use super::page::LocalPage;
+use super::page::{Held, LocalPage};
 use super::rate_limit::duration;
 use super::saved_tree::{Indexed, Summary};
 use crate::base::types::{Key, Mono, Partition, RecordHash, Wall};
 use crate::protocol::model::names::is_listed;
-use crate::protocol::model::record::Sealed;
 use crate::protocol::model::tree::Tree;
-use crate::protocol::step::{Page, ReadFailed};
+use crate::protocol::step::{Page, ReadFailed, Space};
 use crate::protocol::worker::continuation::{Reading, RecordId, Signal, Timer, TreeChange, Waiter};
 use crate::protocol::worker::services::{Context, Env, RETRY_MS, due_index, name_index};
 
@@ -151,7 +150,8 @@ impl Rescans {
             }
         }
         let reading = Reading::Rescan(scan.partition);
-        cx.store.scan_records(scan.partition, &scan.cursor, PAGE_BYTES, reading, &mut cx.env);
+        let source = (Space::of_records(scan.reason == RescanReason::Scrub), scan.partition);
+        cx.store.scan_records(source, &scan.cursor, PAGE_BYTES, reading, &mut cx.env);
     }
 
     /// Takes in a page. After the last one, the caller must start the next rescan.
@@ -260,9 +260,9 @@ impl Scan {
         let (mut changes, mut first) = (Vec::new(), None);
         let wanted = Indexed::wanted(cx);
         self.indexed = self.indexed.min(wanted);
-        for (key, sealed) in &page.entries {
+        for (key, held) in &page.entries {
             // A damaged record gets its entries when it is rebuilt.
-            let Some(record) = sealed.as_ref().map(Sealed::unverified) else { continue };
+            let Some(record) = held.as_ref().map(Held::shape) else { continue };
             if wanted == Indexed::All && is_listed(self.partition, key, &record) {
                 changes.push(name_index::entry(self.partition, key));
             }
@@ -287,7 +287,7 @@ impl Scan {
     /// Adds a page to the tree, and moves the cursor. Returns whether another page follows.
     fn absorb(&mut self, page: LocalPage) -> bool {
         let LocalPage { entries, end } = page;
-        let hashes = entries.into_iter().map(|(key, sealed)| (key, sealed.map(|it| it.hash())));
+        let hashes = entries.into_iter().map(|(key, held)| (key, held.map(|it| it.hash())));
         let mut hashes: BTreeMap<Key, Option<RecordHash>> = hashes.collect();
         for (key, hash) in std::mem::take(&mut self.written) {
             if key.bytes() > &self.cursor && end.as_ref().is_none_or(|end| key <= *end) {

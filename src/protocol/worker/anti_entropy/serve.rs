@@ -4,14 +4,14 @@ use bytes::Bytes;
 
 use super::batch::{Batch, Batches, Owner};
 use super::overlap::Overlap;
-use super::page::{LocalPage, PAGE_BYTES, open_records, reject};
+use super::page::{LocalPage, NeedsValues, PAGE_BYTES, open_records, reject};
 use super::room::{Intake, intake};
 use super::trees::MerkleTrees;
 use crate::base::types::{LANES, NodeId, Partition, RoundNumber};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::record::Sealed;
 use crate::protocol::model::tree::{LeafSet, fold};
-use crate::protocol::step::{Page, ReadFailed};
+use crate::protocol::step::{Page, ReadFailed, Space};
 use crate::protocol::wire::message::{
     CallId, Cursor, KeyList, PeerMessage, SearchAnswer, SearchAsk, SyncAnswer, SyncAsk, SyncRange,
 };
@@ -66,9 +66,9 @@ impl Responder {
             }
             SyncAsk::Page(_) | SyncAsk::Push(..) if is_busy => SyncAnswer::NotNow,
             SyncAsk::Page(range) => {
-                let after = range.after.clone();
-                let reading = self.begin_page(request, range, None, cx);
-                return cx.store.scan_records(partition, &after, PAGE_BYTES, reading, &mut cx.env);
+                let lacks_all = range.held.is_empty() && range.leaves == LeafSet::ALL;
+                let asked = begin_page(request, range, None, cx);
+                return self.read_page(asked, lacks_all, cx);
             }
             SyncAsk::Push(..)
                 if !ask.is_loss_notice() && intake(partition, cx) == Intake::Defer =>
@@ -132,8 +132,15 @@ impl Responder {
                 let held = held.into_iter().filter_map(|(key, hash)| Some((key, hash?))).collect();
                 let (leaves, after) = (LeafSet::ALL, Bytes::new());
                 let range = SyncRange { round, leaves, after, end: None, held };
-                let reading = self.begin_page(request, range, Some(snapshot), cx);
-                return cx.store.read_keys(partition, &keys, PAGE_BYTES, reading, &mut cx.env);
+                let reading = Reading::SyncPage(begin_page(request, range, Some(snapshot), cx));
+                self.pages_in_flight += 1;
+                return cx.store.read_keys(
+                    (Space::Records, partition),
+                    &keys,
+                    PAGE_BYTES,
+                    reading,
+                    &mut cx.env,
+                );
             }
         };
         match answer {
@@ -145,38 +152,33 @@ impl Responder {
     /// Tells the peer how a local page differs from its own.
     pub fn on_page_read(
         &mut self,
-        asked: &ServedPage,
+        asked: Box<ServedPage>,
         result: Result<Page, ReadFailed>,
         trees: &MerkleTrees,
         cx: &mut Context,
     ) {
         self.pages_in_flight -= 1;
-        let &ServedPage { sender, call, partition, ref range, snapshot, round } = asked;
+        let ServedPage { sender, call, partition, ref range, snapshot, round } = *asked;
         let request = Request { sender, partition, call };
         let Ok(page) = result else { return request.reply(SyncAnswer::NotNow, cx) };
         let round = cx.gc.own_round(partition).min(round);
         let Some(snapshot) = snapshot else {
-            let page = LocalPage::verify(partition, page, cx);
-            return request.reply(SyncAnswer::Page(page.difference(round, range)), cx);
+            return match LocalPage::verify(partition, page, cx).difference(round, range) {
+                Ok(difference) => request.reply(SyncAnswer::Page(difference), cx),
+                Err(NeedsValues) => self.read_page(asked, true, cx),
+            };
         };
         let (page, held) = LocalPage::verify_listed(partition, page, cx);
         let counted = trees.counted((partition, snapshot), held, cx);
-        let difference = Box::new(page.difference(round, range));
-        request.reply_to_search(SearchAnswer::Records(counted, difference), cx);
+        let difference = page.difference(round, range).expect("a list is read with its values");
+        request.reply_to_search(SearchAnswer::Records(counted, Box::new(difference)), cx);
     }
 
-    /// Counts a page that is about to be read.
-    fn begin_page(
-        &mut self,
-        Request { sender, partition, call }: Request,
-        range: SyncRange,
-        snapshot: Option<Cursor>,
-        cx: &mut Context,
-    ) -> Reading {
-        cx.notify_if_behind(sender.from, partition, range.round);
+    fn read_page(&mut self, asked: Box<ServedPage>, needs_values: bool, cx: &mut Context) {
         self.pages_in_flight += 1;
-        let round = cx.gc.own_round(partition);
-        Reading::SyncPage(Box::new(ServedPage { sender, call, partition, range, snapshot, round }))
+        let source = (Space::of_records(needs_values), asked.partition);
+        let after = asked.range.after.clone();
+        cx.store.scan_records(source, &after, PAGE_BYTES, Reading::SyncPage(asked), &mut cx.env);
     }
 
     fn is_busy(&self, batches: &Batches) -> bool {
@@ -198,6 +200,17 @@ impl Request {
         let message = PeerMessage::SyncReply(self.call, answer);
         cx.env.send(self.sender.from, self.partition, self.sender.trace, message);
     }
+}
+
+fn begin_page(
+    Request { sender, partition, call }: Request,
+    range: SyncRange,
+    snapshot: Option<Cursor>,
+    cx: &mut Context,
+) -> Box<ServedPage> {
+    cx.notify_if_behind(sender.from, partition, range.round);
+    let round = cx.gc.own_round(partition);
+    Box::new(ServedPage { sender, call, partition, range, snapshot, round })
 }
 
 /// Sends the local copy of a key to a peer that has lost its own.

@@ -8,6 +8,8 @@
 //!
 //! In a search, the stage `Listing` comes before `Reading` whenever the candidates are used up.
 //!
+//! Large records are compared by their outlines. If one must be pushed, the page starts over with its values.
+//!
 //! A page is done when the fetched records are durable here, and the pushed ones are durable on
 //! the peer. A rebuild may leave the push to a later comparison. After a timeout or a refused
 //! commit the page starts over, which is safe because every step is idempotent.
@@ -29,7 +31,7 @@ use crate::base::collections::InsertAll as _;
 use crate::base::types::{Key, Mono, NodeId, Partition};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::tree::{LeafSet, Tree, fold};
-use crate::protocol::step::{Page, ReadFailed};
+use crate::protocol::step::{Page, ReadFailed, Space};
 use crate::protocol::wire::message::{
     Cursor, SearchAnswer, SearchAsk, SyncAnswer, SyncAsk, SyncDifference,
 };
@@ -72,7 +74,7 @@ pub enum Step {
     Wait,
     Pause(Mono),
     /// Read a local page, starting after this key.
-    Read(Partition, Bytes),
+    Read((Space, Partition), Bytes),
     /// Read the local records of these keys.
     ReadKeys(Partition, Vec<Key>),
     Ask(Partition, SyncAsk),
@@ -404,7 +406,7 @@ impl Session {
         walk.search.take_if(|search| search.is_exhausted());
         self.stage = Stage::Reading;
         match &walk.search {
-            None => Step::Read(partition, after),
+            None => Step::Read((Space::of_records(walk.needs_values), partition), after),
             Some(search) if search.candidates().is_empty() => {
                 self.stage = Stage::Listing;
                 Step::Search(partition, search.ask_keys(walk.leaves()))
@@ -424,7 +426,11 @@ impl Session {
         let Some(walk) = &mut self.walk else { return Ok(Step::Wait) };
         let (partition, round) = (walk.partition(), page.round);
         let received = open_records(partition, &page.records, cx)?;
-        let (push_round, push) = walk.records_to_push(&page, &received);
+        let Ok((push_round, push)) = walk.records_to_push(&page, &received) else {
+            walk.needs_values = true;
+            return Ok(self.proceed(cx));
+        };
+        walk.needs_values = !push.is_empty();
         // A transfer only sends. The other replica is responsible for what it holds.
         let records = if matches!(self.goal, Goal::Transfer(_)) { vec![] } else { received };
         self.stage = Stage::Storing;

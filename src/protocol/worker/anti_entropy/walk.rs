@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 
-use super::page::{LocalPage, PAGE_BYTES, Received};
+use super::page::{Held, LocalPage, NeedsValues, PAGE_BYTES, Received};
 use super::search::Search;
 use crate::base::types::{Key, Partition, RoundNumber};
 use crate::protocol::model::record::Sealed;
@@ -23,6 +23,8 @@ const SHORT_PAGES_SLACK: u64 = 256;
 pub struct Walk {
     /// While there is one, the pages are its candidates.
     pub search: Option<Search>,
+    /// Whether the next page is read with its values, because the last one had records to push.
+    pub needs_values: bool,
     partition: Partition,
     leaves: LeafSet,
     /// Every key up to this one is done. Empty at the start.
@@ -30,7 +32,7 @@ pub struct Walk {
     /// The last key of the page, or `None` if it reaches the end of the partition.
     end: Option<Key>,
     /// The local records of the page, in all leaves, in order.
-    local: Vec<(Key, Sealed)>,
+    local: Vec<(Key, Held)>,
     /// The lowest GC round of the local copy while the page was read.
     round: RoundNumber,
     /// Answers that ended before the requested range did.
@@ -44,6 +46,7 @@ impl Walk {
         let (after, round) = (Bytes::new(), RoundNumber::default());
         Self {
             search: None,
+            needs_values: false,
             partition,
             leaves,
             after,
@@ -69,7 +72,7 @@ impl Walk {
 
     /// The bytes of the local side of the page.
     pub fn local_bytes(&self) -> usize {
-        bytes_of(&self.local)
+        self.local.iter().map(held_bytes).sum()
     }
 
     /// Starts or restarts a page. Returns the key after which to read.
@@ -94,8 +97,9 @@ impl Walk {
 
     /// Counts an answer's progress, and checks that it advances within the requested range.
     pub fn check(&mut self, page: &SyncDifference) -> Result<(), &'static str> {
-        let inside = |(key, _): &&(Key, Sealed)| page.end.as_ref().is_none_or(|end| key <= end);
-        self.covered += bytes_of(self.local.iter().take_while(inside).chain(&page.records)) as u64;
+        let inside = |(key, _): &&(Key, Held)| page.end.as_ref().is_none_or(|end| key <= end);
+        let local: usize = self.local.iter().take_while(inside).map(held_bytes).sum();
+        self.covered += (local + bytes_of(&page.records)) as u64;
         self.short_pages += u64::from(page.end.is_some());
         if self.short_pages > SHORT_PAGES_SLACK + self.covered / BYTES_PER_SHORT_PAGE {
             return Err("its pages do not end");
@@ -115,11 +119,11 @@ impl Walk {
         &self,
         page: &SyncDifference,
         theirs: &[Received],
-    ) -> (RoundNumber, Vec<(Key, Sealed)>) {
+    ) -> Result<(RoundNumber, Vec<(Key, Sealed)>), NeedsValues> {
         let (mut round, mut push) = (self.round, Vec::new());
         for key in page.wanted.iter().filter(|key| self.leaves.contains(leaf_of(key))) {
             let Ok(at) = self.local.binary_search_by(|(local, _)| local.cmp(key)) else { continue };
-            let local = &self.local[at].1;
+            let local = self.local[at].1.whole()?;
             let Ok(sent) = page.records.binary_search_by(|(sent, _)| sent.cmp(key)) else {
                 push.push((key.clone(), local.clone()));
                 continue;
@@ -133,7 +137,7 @@ impl Walk {
                 push.push((key.clone(), merged));
             }
         }
-        (round, push)
+        Ok((round, push))
     }
 
     /// Drops the local records, and shortens the page to `peer_end` if the peer stopped early.
@@ -152,6 +156,10 @@ impl Walk {
         self.after = end.bytes().clone();
         true
     }
+}
+
+fn held_bytes((key, held): &(Key, Held)) -> usize {
+    key.bytes().len() + held.bytes()
 }
 
 pub fn bytes_of<'a>(records: impl IntoIterator<Item = &'a (Key, Sealed)>) -> usize {
@@ -198,14 +206,15 @@ mod tests {
             (of(1), None, Some(of(1))),
         ] {
             let mut walk = Walk::new(partition, LeafSet::ALL);
-            (walk.local, walk.round) = (vec![seal(&own)], RoundNumber(1));
+            (walk.local, walk.round) =
+                (vec![(key("k"), Held::Whole(seal(&own).1))], RoundNumber(1));
             let records: Vec<_> = theirs.iter().map(seal).collect();
             let (round, wanted) = (RoundNumber::default(), vec![key("k"), key("z")]);
             let page = SyncDifference { round, end: None, records, wanted };
             let received = |record| Received { key: key("k"), sealed: seal(&record).1, record };
             let opened: Vec<_> = theirs.into_iter().map(received).collect();
-            let (round, push) = walk.records_to_push(&page, &opened);
-            let is_local = push.iter().all(|(_, sealed)| *sealed == walk.local[0].1);
+            let (round, push) = walk.records_to_push(&page, &opened).unwrap();
+            let is_local = push.iter().all(|(_, sealed)| *sealed == seal(&own).1);
             assert_eq!(round, if is_local { walk.round } else { page.round });
             assert_eq!(push, pushed.iter().map(seal).collect::<Vec<_>>());
         }

@@ -4,7 +4,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::base::types::{Key, NodeName, Partition};
 pub(crate) use crate::protocol::model::record::stored_hash;
-use crate::protocol::model::record::{Record, Sealed, is_newer_format};
+use crate::protocol::model::record::{Outline, Record, Sealed, is_newer_format};
 use crate::protocol::step::Space;
 use crate::protocol::wire::codec::DecodeError;
 
@@ -64,6 +64,11 @@ impl RecordId {
         if self.hint_for.is_some() { Space::Hints } else { Space::Records }
     }
 
+    /// Where to read it. Hints have no outlines.
+    pub fn source(&self, needs_values: bool) -> Space {
+        if self.hint_for.is_some() { Space::Hints } else { Space::of_records(needs_values) }
+    }
+
     pub fn store_key(&self) -> Bytes {
         // With the exact capacity, `freeze` needs no second allocation.
         let prefix = self.hint_for.as_ref().map_or(0, |target| 1 + target.as_str().len());
@@ -79,6 +84,11 @@ impl RecordId {
     /// Decodes the stored bytes. An error means that the record is damaged.
     pub fn open(&self, stored: Bytes) -> Result<Record, DecodeError> {
         Sealed::from_stored(stored)?.open(self.partition, &self.key)
+    }
+
+    /// The outline that a read has returned in place of the record, if it has.
+    pub fn outline(&self, stored: &Bytes) -> Option<Outline> {
+        Outline::open(self.partition, &self.key, stored)
     }
 
     /// Whether `stored` is an intact record that only a later release can read.

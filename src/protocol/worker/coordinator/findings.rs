@@ -8,8 +8,8 @@ use super::offer::SentOffer;
 use super::write::{Applied, ClientWrite, DotKind};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::op::Reason;
-use crate::protocol::model::record::Record;
 use crate::protocol::model::record::digest::Digest;
+use crate::protocol::model::record::{Record, VersionVector};
 use crate::protocol::worker::interface::WorkerEvent;
 use crate::protocol::worker::services::{Context, Route};
 
@@ -35,14 +35,27 @@ impl Known {
 #[derive(Debug, Default)]
 pub struct Findings {
     pub known: Known,
-    /// What the peers that answered with a digest store.
+    /// What the replicas store of which only a digest is known.
     pub digest: Option<Box<Digest>>,
+    /// What the local copy has seen, if only its outline was loaded. It then counts as an empty record.
+    pub outlined: Option<VersionVector>,
     pub check: MajorityCheck,
     /// Whether the write has passed its [time check](super::time_check).
     pub is_time_checked: bool,
 }
 
 impl Findings {
+    /// Whether the write supersedes every sibling, and does so by their digests.
+    pub fn takes_outline(&self) -> bool {
+        self.digest.is_some() && self.known.offer.is_none()
+    }
+
+    /// Adds the digest of a local copy of which only the outline was loaded.
+    pub fn add_outline(&mut self, local: &Digest) {
+        self.outlined = Some(local.seen().clone());
+        self.digest.iter_mut().for_each(|digest| **digest = digest.merge(local));
+    }
+
     /// Returns `None` if the write is a retry whose values only the peers have.
     pub fn apply(
         &self,
@@ -67,6 +80,7 @@ impl Findings {
         let kind = offer
             .filter(|_| supersedes)
             .map_or(DotKind::Plain, |it| DotKind::After(it.applied.dot));
+        let local = self.outlined.as_ref().unwrap_or(local.seen());
         let applied = write.apply(local, &base, digest.as_ref(), kind, route, self.check, cx)?;
         if offer.is_some_and(SentOffer::may_be_stored)
             && !applied.replaced

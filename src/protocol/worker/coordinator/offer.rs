@@ -86,7 +86,8 @@ impl OpenOffer {
     ) -> Option<Self> {
         let base = Some(Digest::of(local)).filter(|base| !write.is_retry(base))?;
         let check = MajorityCheck::Passed;
-        let applied = write.apply(local, local, None, DotKind::Offer, route, check, cx).ok()?;
+        let applied =
+            write.apply(local.seen(), local, None, DotKind::Offer, route, check, cx).ok()?;
         let (partition, key) = (route.partition, &write.key);
         let (sealed, digest) = (applied.record.seal(partition, key), base.seal(partition, key));
         cx.epochs.offers.open(partition, key.clone(), applied.dot);

@@ -272,9 +272,21 @@ impl PutRequest {
         (status, self.replication_mut().and_then(|replication| replication.local_write()))
     }
 
+    /// Whether it waits for the local copy, and needs none of its values.
+    pub fn takes_outline(&self) -> bool {
+        matches!(&self.stage, Stage::Loading(Next::Apply(findings)) if findings.takes_outline())
+    }
+
+    /// The outline of the local copy has been read. [`Self::on_local_record`] must follow, with an empty record.
+    pub fn on_local_outline(&mut self, local: &Digest) {
+        if let Stage::Loading(Next::Apply(findings)) = &mut self.stage {
+            findings.add_outline(local);
+        }
+    }
+
     pub fn on_time_checked(&mut self, cx: &mut Context) -> Status {
         let Stage::CheckingTime(findings) = &mut self.stage else { return Status::Running };
-        let findings = Findings { is_time_checked: true, ..mem::take(findings) };
+        let findings = Findings { is_time_checked: true, outlined: None, ..mem::take(findings) };
         self.timer.reset(self.write.deadline, &mut cx.env);
         self.load(Next::Apply(findings), None, cx)
     }
@@ -483,7 +495,8 @@ impl PutRequest {
         let is_time_checked = self.write.put.ttl_ms.is_some() && read.has_peer_time();
         let (local, (merged, digest)) = (read.take_local(), read.finish());
         merged.into_iter().for_each(|merged| known.add(merged));
-        let findings = Findings { known: mem::take(known), digest, check, is_time_checked };
+        let findings =
+            Findings { known: mem::take(known), digest, outlined: None, check, is_time_checked };
         self.load(Next::Apply(findings), local, cx)
     }
 
@@ -675,8 +688,13 @@ impl PutRequest {
         }
         self.timer.reset(self.write.deadline, &mut cx.env);
         // A peer that is ahead in time declines an offer, and sends no digest.
-        let findings =
-            Findings { known, digest, check: MajorityCheck::Passed, is_time_checked: true };
+        let findings = Findings {
+            known,
+            digest,
+            outlined: None,
+            check: MajorityCheck::Passed,
+            is_time_checked: true,
+        };
         self.load(Next::Apply(findings), None, cx)
     }
 }

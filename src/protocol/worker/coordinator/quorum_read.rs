@@ -59,7 +59,7 @@ pub struct QuorumRead {
     /// The merge of the answers that are digests. Elsewhere they count as empty records.
     digest: Option<Box<Digest>>,
     /// What peers compare their records with: this node's durable copy, or a large record that a peer has sent.
-    /// It is set only once, because answers refer to it.
+    /// It is set only once, because answers refer to it. The record of an outline is empty, as that of a digest.
     known: Option<Decoded>,
     rechecks: Rechecks,
 }
@@ -193,8 +193,9 @@ impl QuorumRead {
         self.merged.clone().unwrap_or_default()
     }
 
+    /// The local copy, unless only its outline was read.
     pub fn take_local(&mut self) -> Option<Decoded> {
-        self.known.take()
+        self.known.take().filter(|known| !known.record.is_empty())
     }
 
     /// Ends the read. Returns the merge of the records that it received, and that of the digests.
@@ -588,8 +589,9 @@ impl QuorumRead {
             return self.accept_local(ask, &id, Ok(Some(stored)), cx);
         }
         let version = cx.store.cache.version();
+        let space = id.source(!self.as_digest);
         let reading = Reading::QuorumRead { op: self.op, ask, id, version };
-        cx.store.read_for_request(reading, self.precedes_write, &mut cx.env);
+        cx.store.read_for_request(space, reading, self.precedes_write, &mut cx.env);
     }
 
     fn accept_local(
@@ -608,6 +610,11 @@ impl QuorumRead {
             }
             Ok(None) | Err(ReadFailed) => return self.on_failed(ask),
         };
+        if let Some(outline) = id.outline(&stored) {
+            self.add_digest(outline.digest());
+            self.known.get_or_insert(Decoded { record: Arc::default(), hash: outline.hash });
+            return self.accept(ask, Arc::default(), is_confirmed, &mut cx.env);
+        }
         // A read that ends with this copy has no use for its hash.
         let is_compared = is_replica && (self.needed > 1 || self.precedes_write);
         let hash = is_compared.then(|| stored_hash(&stored)).flatten();
@@ -624,12 +631,14 @@ impl QuorumRead {
     /// Returns false if the digest is damaged or was not requested.
     fn merge_digest(&mut self, sealed: &Sealed) -> bool {
         let opened = Digest::open(sealed, self.route.partition, &self.key).ok();
-        let Some(new) = opened.filter(|_| self.as_digest) else { return false };
+        opened.filter(|_| self.as_digest).map(|new| self.add_digest(new)).is_some()
+    }
+
+    fn add_digest(&mut self, new: Digest) {
         self.digest = Some(Box::new(match &self.digest {
             Some(merged) => merged.merge(&new),
             None => new,
         }));
-        true
     }
 
     fn accept(&mut self, ask: usize, record: Arc<Record>, is_confirmed: bool, env: &mut Env) {

@@ -23,6 +23,7 @@ use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::op::{Failure, Op, Outcome, Reason};
 use crate::protocol::model::query::RangeQuery;
 use crate::protocol::model::record::Record;
+use crate::protocol::model::record::digest::Digest;
 use crate::protocol::model::scan::ScanQuery;
 use crate::protocol::step::{Page, ReadFailed, Ticket};
 use crate::protocol::wire::allowance::Oversized;
@@ -285,6 +286,24 @@ impl Coordinator {
         let (status, local_write) = put.on_local_record(local, cx);
         self.remove_if_ended(op, status, cx);
         local_write
+    }
+
+    /// Whether a put can [overwrite](Self::overwrite) a local copy of which it has only the digest.
+    pub fn takes_outline(&self, op: OpId) -> bool {
+        matches!(self.requests.get(&op), Some(Request::Put(put)) if put.takes_outline())
+    }
+
+    /// Like [`Self::apply_write`].
+    #[must_use]
+    pub fn overwrite(
+        &mut self,
+        op: OpId,
+        local: &Digest,
+        cx: &mut Context,
+    ) -> Option<(Incoming, Waiter)> {
+        let Request::Put(put) = self.requests.get_mut(&op)? else { return None };
+        put.on_local_outline(local);
+        self.apply_write(op, &Record::default(), cx)
     }
 
     /// The local copy that a put waits for is being read from the disk.

@@ -19,7 +19,7 @@ use crate::protocol::model::query::RangeQuery;
 use crate::protocol::model::quorum::Consistency;
 use crate::protocol::model::record::Record;
 use crate::protocol::model::scan::{Direction, ScanFilter, ScanQuery, bound_of, oversized};
-use crate::protocol::step::{MergedPage, Page, ReadFailed, Ticket};
+use crate::protocol::step::{MergedPage, Page, ReadFailed, Space, Ticket};
 use crate::protocol::wire::allowance::Oversized;
 use crate::protocol::wire::message::{PeerMessage, RangeRequest, ScanAnswer, ScanRequest};
 use crate::protocol::worker::continuation::{OpId, Purpose, Reading, RecordId, Sender};
@@ -362,7 +362,7 @@ impl PageScan {
                 return cx.store.scan_range(partition, &range.scan, reading, &mut cx.env);
             }
             cx.store.scan_prefix(
-                partition,
+                (Space::Records, partition),
                 &filter.prefix,
                 &after,
                 bound_of(bytes_max).unwrap_or(bytes_max),

@@ -130,11 +130,11 @@ impl ClientWrite {
         self.put.request.is_some_and(|id| digest.knows_request(id, self.put.value.as_deref()))
     }
 
-    /// Applies the write to `base`, which includes `local`, this node's own copy. If more is known
-    /// than `base`, `digest` has all of it; the write then has no context and is not a retry.
+    /// Applies the write to `base`. If more is known than `base`, `digest` has all of it; the write
+    /// then has no context and is not a retry. `local` is what this node's own copy has seen.
     pub fn apply(
         &self,
-        local: &Record,
+        local: &VersionVector,
         base: &Record,
         digest: Option<&Digest>,
         kind: DotKind,
@@ -159,8 +159,8 @@ impl ClientWrite {
             Some(_) => return Err(Reason::Context(ContextError::Ahead)),
         };
         if route.own_target.is_some() {
-            cx.epochs.check_own_actor(route.partition, local.seen(), context, &mut cx.env);
-            cx.epochs.check_own_actor(route.partition, local.seen(), seen, &mut cx.env);
+            cx.epochs.check_own_actor(route.partition, local, context, &mut cx.env);
+            cx.epochs.check_own_actor(route.partition, local, seen, &mut cx.env);
         }
         let dot = self.new_dot(seen, context, kind, route, cx);
         let content = self.put.value.clone().map_or(Content::Tombstone, Content::Value);

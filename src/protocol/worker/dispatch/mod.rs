@@ -2,6 +2,7 @@
 
 mod clock_gate;
 mod messages;
+mod outlines;
 mod queries;
 mod records;
 mod scans;
@@ -312,7 +313,7 @@ impl Worker {
             Reading::ChangeLog => trees.on_log_page(result, cx),
             Reading::Rescan(partition) => trees.on_rescan_page(partition, result, cx),
             Reading::SyncLocal(session) => anti_entropy.on_local_page(session, result, trees, cx),
-            Reading::SyncPage(request) => anti_entropy.on_served_page(&request, result, trees, cx),
+            Reading::SyncPage(request) => anti_entropy.on_served_page(request, result, trees, cx),
             Reading::Sweep(read) => self.gc.on_sweep_read(read, result, cx),
             Reading::GcHintTargets => {
                 self.with_gc(|gc, data, cx| gc.on_hint_target_page(result, data, cx));

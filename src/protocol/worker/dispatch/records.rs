@@ -22,8 +22,13 @@ use crate::protocol::worker::tombstone_gc::{self, QuarantineOutcome};
 
 impl Worker {
     pub(super) fn start_task(&mut self, id: &RecordId, task: Task) {
+        let needs_values = self.needs_values(&task);
+        self.open_task(id, task, needs_values);
+    }
+
+    pub(super) fn open_task(&mut self, id: &RecordId, task: Task, needs_values: bool) {
         let put = if let Task::Write(op, _) = task { Some(op) } else { None };
-        match self.cx.store.open(id, task, &mut self.cx.env) {
+        match self.cx.store.open(id, task, needs_values, &mut self.cx.env) {
             Opened::Ready(task) => self.run_task(id, task),
             Opened::Cached(stored, task) => self.load_and_run(id, stored, [task]),
             Opened::Queued => {
@@ -93,6 +98,12 @@ impl Worker {
         tasks: impl IntoIterator<Item = Task>,
     ) {
         let mut tasks = tasks.into_iter().peekable();
+        if let Some(outline) = stored.as_ref().and_then(|stored| id.outline(stored))
+            && let Some(first) = tasks.next()
+        {
+            self.run_on_outline(id, outline, first);
+            return tasks.for_each(|task| self.start_task(id, task));
+        }
         let decoded =
             if let Some(Task::Write(_, it)) = tasks.peek_mut() { it.take() } else { None };
         if !self.cx.store.load(id, stored, decoded) {
@@ -130,7 +141,7 @@ impl Worker {
         cx.store.commit_record(commit, changes, &mut cx.env);
     }
 
-    fn run_task(&mut self, id: &RecordId, task: Task) {
+    pub(super) fn run_task(&mut self, id: &RecordId, task: Task) {
         let cx = &mut self.cx;
         let Some(record) = cx.store.record(id) else { return };
         let write = match task {
@@ -154,7 +165,7 @@ impl Worker {
                 delete.then(|| (Record::default().into(), Waiter::None))
             }
             Task::Look { look, at, hash } => {
-                let ghosts = tombstone_gc::inspect(id, &record, hash, cx.store.is_durable(id), cx);
+                let ghosts = tombstone_gc::inspect(id, &record, hash, cx);
                 return self.gc.on_looked(look, at, ghosts, cx);
             }
             Task::Cut(hash) => self.gc.cut(id, &record, hash, cx),
@@ -221,7 +232,7 @@ impl Worker {
     }
 
     /// Replaces a loaded record, and notifies `waiter` when the new value is durable.
-    fn write(&mut self, id: &RecordId, new: Incoming, waiter: Waiter) {
+    pub(super) fn write(&mut self, id: &RecordId, new: Incoming, waiter: Waiter) {
         let cx = &mut self.cx;
         let (record, old_due) = (new.record.clone(), tombstone_gc::indexed_times(id, cx));
         let (update, waiter) = match merge::stage(id, new, waiter, cx) {

@@ -39,7 +39,13 @@ impl Restamps {
     /// Reads the next page. Returns false if none is left.
     pub fn read_on(&self, cx: &mut Context) -> bool {
         let Some(&partition) = self.partitions.last() else { return false };
-        cx.store.scan_records(partition, &self.after, PAGE_BYTES, Reading::Restamps, &mut cx.env);
+        cx.store.scan_records(
+            (Space::Records, partition),
+            &self.after,
+            PAGE_BYTES,
+            Reading::Restamps,
+            &mut cx.env,
+        );
         true
     }
 

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use crate::base::types::Partition;
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::model::record::Record;
+use crate::protocol::model::record::{Outline, Record};
 use crate::protocol::model::register::RegisterKey;
 use crate::protocol::step::{Change, Space};
 use crate::protocol::wire::message::{Refusal, WriteAnswer};
@@ -47,6 +47,13 @@ pub fn merged(
         cx.epochs.check_own_actor(id.partition, held.seen(), merged.record.seen(), &mut cx.env);
     }
     Some(merged)
+}
+
+/// Whether [`merged`] keeps none of the values of an outlined record.
+pub fn replaces(id: &RecordId, held: &Outline, incoming: &Incoming, cx: &Context) -> bool {
+    // Only a part of a record that the last round has cut may be merged.
+    let was_cut = cx.gc.get(id.partition).is_some_and(|rounds| rounds.gone(&id.key).is_some());
+    !was_cut && held.is_superseded_by(&incoming.record)
 }
 
 /// Whether a seeded defect discards this copy of a register partition's promise.

@@ -18,8 +18,8 @@ use super::services::{Context, Env, RecordId, Sender};
 use crate::base::types::{NodeId, NodeName, Partition, Wall};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::record::digest::Digest;
-use crate::protocol::model::record::{Record, Sealed};
-use crate::protocol::step::ReadFailed;
+use crate::protocol::model::record::{Outline, Record, Sealed};
+use crate::protocol::step::{ReadFailed, Space};
 use crate::protocol::stored::demand::Demand;
 use crate::protocol::wire::allowance::Allowance;
 use crate::protocol::wire::message::{
@@ -83,7 +83,8 @@ impl Replica {
         if cached.is_some() {
             return answer_read(read, Ok(cached), cx);
         }
-        cx.store.read_for_request(Reading::Replica(read), as_digest, &mut cx.env);
+        let space = read.id.source(!as_digest && read.known.is_none());
+        cx.store.read_for_request(space, Reading::Replica(read), as_digest, &mut cx.env);
     }
 
     /// Answers a read for which the store has returned.
@@ -282,6 +283,19 @@ pub(super) fn reply(sender: Sender, partition: Partition, message: PeerMessage, 
 }
 
 fn answer_read(read: ReplicaRead, result: Result<Option<Bytes>, ReadFailed>, cx: &mut Context) {
+    let outline = result.as_ref().ok().and_then(|stored| read.id.outline(stored.as_ref()?));
+    let is_equal = |it: &Outline| read.known.as_ref().is_some_and(|known| known.hash == it.hash);
+    let outlined = match &outline {
+        None => None,
+        Some(outline) if is_equal(outline) => Some(ReadAnswer::Equal),
+        Some(outline) if read.as_digest => {
+            Some(ReadAnswer::Digest(outline.digest().seal(read.id.partition, &read.id.key)))
+        }
+        Some(_) => {
+            let reading = Reading::Replica(read);
+            return cx.store.read_for_request(Space::Records, reading, false, &mut cx.env);
+        }
+    };
     let ReplicaRead { sender, call, id, known, as_digest, allowance, round, .. } = read;
     if let Ok(Some(stored)) = &result
         && let Err(size) = allowance.check(stored.len())
@@ -293,7 +307,8 @@ fn answer_read(read: ReplicaRead, result: Result<Option<Bytes>, ReadFailed>, cx:
         Err(ReadFailed) => ReadAnswer::Rebuilding,
         Ok(None) if id.hint_for.is_some() => ReadAnswer::NoHint,
         Ok(None) => ReadAnswer::Absent,
-        Ok(Some(stored)) => conditional_answer(&id, stored, known, as_digest, &cx.env)
+        Ok(Some(stored)) => outlined
+            .or_else(|| conditional_answer(&id, stored, known, as_digest, &cx.env))
             .unwrap_or_else(|| {
                 cx.record_lost(&id);
                 ReadAnswer::Rebuilding
@@ -374,7 +389,7 @@ mod tests {
         cx.env.config.tuning.commit_bytes_max = 1;
         write(0, &mut cx);
         let (id, task) = cx.store.next_task().unwrap();
-        cx.store.open(&id, task, &mut cx.env);
+        cx.store.open(&id, task, true, &mut cx.env);
         assert!(cx.store.is_backlogged(&cx.env));
         cx.store.take_waiting(&id).unwrap();
         assert!(!cx.store.is_backlogged(&cx.env));

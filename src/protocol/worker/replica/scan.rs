@@ -4,7 +4,7 @@ use super::{answers_reads, is_retired, reply};
 use crate::base::types::{Key, Partition};
 use crate::protocol::model::record::Sealed;
 use crate::protocol::model::scan::{ScanFilter, bound_of, oversized};
-use crate::protocol::step::{Page, ReadFailed};
+use crate::protocol::step::{Page, ReadFailed, Space};
 use crate::protocol::wire::message::{
     CallId, PeerMessage, ProbeRequest, RangeRequest, ScanAnswer, ScanRequest,
 };
@@ -28,7 +28,14 @@ pub fn on_scan(
     let bound = bound_of(bytes_max);
     let scan = ReplicaScan { sender, call, partition, round, omit_values_above, bound };
     let (reading, bytes_max) = (Reading::ReplicaScan(scan), bound.unwrap_or(bytes_max));
-    cx.store.scan_prefix(partition, &prefix, &after, bytes_max, reading, &mut cx.env);
+    cx.store.scan_prefix(
+        (Space::Records, partition),
+        &prefix,
+        &after,
+        bytes_max,
+        reading,
+        &mut cx.env,
+    );
 }
 
 /// Starts reading a page of a range.

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 
-use crate::protocol::step::{Page, ReadFailed};
+use crate::protocol::step::{Page, ReadFailed, Space};
 use crate::protocol::worker::continuation::Reading;
 
 /// Concurrent reads of one list: enough to hide a network disk's latency, and few beside requests.
@@ -13,6 +13,7 @@ const WAVE_MAX: usize = 8;
 
 #[derive(Debug)]
 pub struct KeyReads {
+    pub space: Space,
     /// Who gets the page.
     reading: Reading,
     /// Each store key, with its record once that is read. An absent record is empty.
@@ -26,8 +27,14 @@ pub struct KeyReads {
 }
 
 impl KeyReads {
-    pub fn new(keys: impl Iterator<Item = Bytes>, bytes_max: usize, reading: Reading) -> Self {
+    pub fn new(
+        space: Space,
+        keys: impl Iterator<Item = Bytes>,
+        bytes_max: usize,
+        reading: Reading,
+    ) -> Self {
         Self {
+            space,
             reading,
             entries: keys.map(|key| (key, Bytes::new())).collect(),
             issued: 0,
@@ -93,7 +100,8 @@ mod tests {
     /// Returns the sizes of the waves, and the length of the page and whether it has every key.
     fn read(sizes: &[usize]) -> (Vec<usize>, usize, bool) {
         let keys = sizes.iter().map(|_| Bytes::from_static(b"k"));
-        let (mut reads, mut waves) = (KeyReads::new(keys, 1_000, Reading::ChangeLog), Vec::new());
+        let (mut reads, mut waves) =
+            (KeyReads::new(Space::Records, keys, 1_000, Reading::ChangeLog), Vec::new());
         while let wave @ [_, ..] = &reads.next_wave()[..] {
             waves.push(wave.len());
             wave.iter()
@@ -120,7 +128,7 @@ mod tests {
             store.cache.keep_committed(id, &"old".into());
         }
         store.load(&ids[1], None, None);
-        store.read_keys(Partition(0), &keys, 1_000, Reading::ChangeLog, &mut env);
+        store.read_keys((Space::Records, Partition(0)), &keys, 1_000, Reading::ChangeLog, &mut env);
         assert!(store.on_listed_read((1, 0), Ok(Some("old".into())), &mut env).is_none());
         assert!(store.on_listed_read((1, 1), Ok(Some("new".into())), &mut env).is_some());
         assert_eq!(ids.map(|id| store.cache.get(&id)), [Some("old".into()), None]);

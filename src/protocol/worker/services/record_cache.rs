@@ -19,6 +19,7 @@ use super::cache_log::CacheLog;
 use super::hashing::Seeded;
 use crate::base::memory_part::MemoryPart;
 use crate::base::types::{Key, Partition, RecordHash};
+use crate::protocol::model::record::Outline;
 use crate::protocol::model::register::Ballot;
 use crate::protocol::worker::continuation::{CacheVersion, RecordId, stored_hash};
 
@@ -99,11 +100,12 @@ impl RecordCache {
         CacheVersion(self.changes)
     }
 
-    /// Caches the result of a read that was issued at `version`.
+    /// Caches the result of a read that was issued at `version`, unless it is an outline.
     pub fn keep_read(&mut self, id: &RecordId, stored: &Bytes, version: CacheVersion) {
         let (partition, key) = (id.partition, id.key.bytes());
-        self.note_size(id, stored.len());
-        if version == self.version() {
+        let outlined = Outline::record_bytes(stored);
+        self.note_size(id, outlined.unwrap_or(stored.len()));
+        if version == self.version() && outlined.is_none() {
             self.insert(id, stored);
         } else if self.log.peek(partition, key).is_some_and(|held| held.value() != stored) {
             // Either may be newer: the read may show a commit that is not reported yet.

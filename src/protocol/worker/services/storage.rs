@@ -13,6 +13,7 @@
 //! Invariants:
 //! - While a record is `Reading`, no commit of it is pending, so the read returns its whole past.
 //! - Between steps, a `Loaded` record has a pending commit and contains what is stored.
+//! - An [outline](Outline) is loaded for one task only, and no update keeps any of its values.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -32,7 +33,7 @@ use super::record_cache::RecordCache;
 use crate::base::memory_part::MemoryPart;
 use crate::base::types::{Key, NodeName, Partition, RecordHash};
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::model::record::{Record, Sealed};
+use crate::protocol::model::record::{Outline, Record, Sealed};
 use crate::protocol::model::register::Ballot;
 use crate::protocol::model::scan::RangeScan;
 use crate::protocol::step::{Change, CommitId, Page, ReadFailed, Space, Token};
@@ -96,6 +97,8 @@ struct Loaded {
     record: Arc<Record>,
     /// For the Merkle tree. `None` for an absent record or a hint.
     hash: Option<RecordHash>,
+    /// Whether `record` is the shape of an outline.
+    is_outline: bool,
     pending_commits: u32,
     last_commit: CommitId,
 }
@@ -198,10 +201,16 @@ impl Storage {
     }
 
     /// Reads the record that `reading` names. If a write of it follows, the result is kept for that.
-    pub fn read_for_request(&mut self, reading: Reading, write_follows: bool, env: &mut Env) {
+    pub fn read_for_request(
+        &mut self,
+        space: Space,
+        reading: Reading,
+        write_follows: bool,
+        env: &mut Env,
+    ) {
         let Some(id) = reading.record() else { unreachable!("not a record: {reading:?}") };
-        let (space, key) = (id.space(), id.store_key());
-        let prefetches = write_follows && space == Space::Records && !self.may_be_changing(id);
+        let key = id.store_key();
+        let prefetches = write_follows && id.hint_for.is_none() && !self.may_be_changing(id);
         let prefetched = prefetches.then(|| key.clone());
         let token = self.issue(reading, |token| WorkerEffect::Read { token, space, key }, env);
         if let Some(key) = prefetched {
@@ -237,22 +246,22 @@ impl Storage {
         );
     }
 
-    /// Reads a page of a partition's records, after a client's key or from the start.
+    /// Reads a page of a partition's records or outlines, after a client's key or from the start.
     pub fn scan_records(
         &mut self,
-        partition: Partition,
+        source: (Space, Partition),
         after: &Bytes,
         bytes_max: u32,
         reading: Reading,
         env: &mut Env,
     ) {
-        self.scan_prefix(partition, &[], after, bytes_max, reading, env);
+        self.scan_prefix(source, &[], after, bytes_max, reading, env);
     }
 
     /// Like [`Self::scan_records`], for the keys that start with `prefix`.
     pub fn scan_prefix(
         &mut self,
-        partition: Partition,
+        (space, partition): (Space, Partition),
         prefix: &[u8],
         after: &[u8],
         bytes_max: u32,
@@ -261,7 +270,7 @@ impl Storage {
     ) {
         let after = if after.is_empty() { Bytes::new() } else { position(partition, after) };
         let bytes_max = (bytes_max as usize).min(PAGE_BYTES_MAX);
-        self.scan(Space::Records, position(partition, prefix), after, bytes_max, reading, env);
+        self.scan(space, position(partition, prefix), after, bytes_max, reading, env);
     }
 
     /// Reads a page of a range of a partition's records.
@@ -297,14 +306,14 @@ impl Storage {
     /// entry of an absent record is empty.
     pub fn read_keys(
         &mut self,
-        partition: Partition,
+        (space, partition): (Space, Partition),
         keys: &[Key],
         bytes_max: u32,
         reading: Reading,
         env: &mut Env,
     ) {
         let keys = keys.iter().map(|key| position(partition, key.bytes()));
-        let reads = KeyReads::new(keys, bytes_max as usize, reading);
+        let reads = KeyReads::new(space, keys, bytes_max as usize, reading);
         self.read_wave(self.last_token.0 + 1, reads, env);
     }
 
@@ -333,7 +342,7 @@ impl Storage {
     /// Returns the list if nothing is left to read.
     fn read_wave(&mut self, list: u64, mut reads: KeyReads, env: &mut Env) -> Option<KeyReads> {
         for (at, key) in reads.next_wave() {
-            self.read(Space::Records, key, Reading::Listed(list, at), env);
+            self.read(reads.space, key, Reading::Listed(list, at), env);
         }
         if reads.is_waiting() { self.key_reads.insert(list, reads) } else { Some(reads) }
     }
@@ -476,7 +485,7 @@ impl Storage {
     }
 
     /// Finds the record for a task, and reads it if it is not in memory.
-    pub fn open(&mut self, id: &RecordId, task: Task, env: &mut Env) -> Opened {
+    pub fn open(&mut self, id: &RecordId, task: Task, needs_values: bool, env: &mut Env) -> Opened {
         let bytes = peer_write_bytes(&task);
         match self.records.get_mut(id) {
             Some(ActiveRecord::Loaded(_)) => return Opened::Ready(task),
@@ -487,8 +496,8 @@ impl Storage {
                 {
                     return Opened::Cached(Some(stored), task);
                 }
-                let (space, key) = (id.space(), id.store_key());
-                if space == Space::Records
+                let (space, key) = (id.source(needs_values), id.store_key());
+                if id.hint_for.is_none()
                     && let Some(Prefetched(stored)) = self.prefetch.take(&key, env.now.mono)
                 {
                     return Opened::Cached(stored, task);
@@ -522,9 +531,30 @@ impl Storage {
         };
         let is_intact = record.is_ok();
         let (record, hash) = (record.unwrap_or_default(), hash.filter(|_| is_intact));
-        let loaded = Loaded { record, hash, pending_commits: 0, last_commit: CommitId(0) };
-        self.records.insert(id.clone(), ActiveRecord::Loaded(loaded));
+        self.insert_loaded(id, record, hash, false);
         is_intact
+    }
+
+    /// Loads an outline for one task. [`Self::unload_if_durable`] must follow it.
+    pub fn load_outline(&mut self, id: &RecordId, outline: Outline) {
+        self.insert_loaded(id, Arc::new(outline.shape), Some(outline.hash), true);
+    }
+
+    fn insert_loaded(
+        &mut self,
+        id: &RecordId,
+        record: Arc<Record>,
+        hash: Option<RecordHash>,
+        is_outline: bool,
+    ) {
+        let loaded =
+            Loaded { record, hash, is_outline, pending_commits: 0, last_commit: CommitId(0) };
+        self.records.insert(id.clone(), ActiveRecord::Loaded(loaded));
+    }
+
+    /// The hash of a loaded record, unless it is absent or a hint.
+    pub fn hash(&self, id: &RecordId) -> Option<RecordHash> {
+        self.loaded(id)?.hash
     }
 
     pub fn record(&self, id: &RecordId) -> Option<Arc<Record>> {
@@ -552,6 +582,11 @@ impl Storage {
         if loaded.record == new.record {
             return None;
         }
+        let was_outline = std::mem::take(&mut loaded.is_outline);
+        assert!(
+            !(was_outline && new.record.shares_value_with(&loaded.record)),
+            "a write keeps a value that was not loaded: {id:?}"
+        );
         let is_hint = id.hint_for.is_some();
         let seal = |record: &Record| record.seal(id.partition, &id.key);
         let size = |sealed: &Sealed| sealed.stored().len() as u64;

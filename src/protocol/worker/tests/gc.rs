@@ -97,9 +97,10 @@ impl Lone {
 
     fn carry_out(&mut self, effect: WorkerEffect) -> Option<WorkerInput> {
         match effect {
-            WorkerEffect::Read { token, space, key } => {
-                Some(WorkerInput::ReadDone(token, Ok(self.disk.get(&(space, key)).cloned())))
-            }
+            WorkerEffect::Read { token, space, key } => Some(WorkerInput::ReadDone(
+                token,
+                Ok(self.disk.get(&(space.stored(), key)).cloned()),
+            )),
             WorkerEffect::Scan { token, space, prefix, after, .. } => Some(WorkerInput::Scanned(
                 token,
                 Ok(page(&self.disk, space, &prefix, after, usize::MAX)),

@@ -14,7 +14,7 @@ use crate::protocol::worker::services::{Env, due_index};
 const LIVE_MAX: usize = 16;
 /// Bytes that a replica stores for each entry of a removed record's version vector.
 const ENTRY_BYTES: usize = 16;
-/// Bytes of dead records at which a cut is full. Each replica reads them all at once.
+/// Bytes of dead records at which a cut is full. A replica without their outlines reads them all at once.
 const RECORD_BYTES_MAX: usize = 4 << 20;
 
 /// Why a record is collectable, judged at the earliest time that it can be now.
@@ -51,11 +51,18 @@ pub struct Candidates {
 }
 
 impl Candidates {
-    pub fn add(&mut self, key: Key, record: &Record, hash: RecordHash, kind: Ripe) {
+    /// `record` may be a shape, so its stored length comes with it.
+    pub fn add(
+        &mut self,
+        key: Key,
+        (record, bytes): (&Record, usize),
+        hash: RecordHash,
+        kind: Ripe,
+    ) {
         match kind {
             Ripe::Dead => {
                 self.bytes += key.bytes().len() + record.seen().entries().len() * ENTRY_BYTES;
-                self.record_bytes += record.encoded_len_max();
+                self.record_bytes += bytes;
                 self.dead.insert(key, hash);
             }
             Ripe::Bygone => {
@@ -112,14 +119,14 @@ mod tests {
     fn dead_records_come_first_and_then_the_least_recently_written_live_ones() {
         let mut found = Candidates::default();
         for at in (0..100).rev() {
-            found.add(key(at), &written(at), RecordHash(0), Ripe::Bygone);
+            found.add(key(at), (&written(at), 0), RecordHash(0), Ripe::Bygone);
         }
         let keys = |found: Candidates, prefer_live| -> BTreeSet<Key> {
             found.into_entries(prefer_live).into_iter().map(|(key, _)| key).collect()
         };
         let oldest: BTreeSet<Key> = (0..LIVE_MAX as u64).map(key).collect();
         assert_eq!(keys(found.clone(), false), oldest);
-        found.add(key(200), &written(200), RecordHash(0), Ripe::Dead);
+        found.add(key(200), (&written(200), 0), RecordHash(0), Ripe::Dead);
         assert_eq!(keys(found.clone(), false), [key(200)].into());
         assert_eq!(keys(found, true), oldest);
     }

@@ -17,7 +17,7 @@ use super::source::{self, Found, Item, PAGE_BYTES, Range, indexed_times};
 use super::sweep::{DEAD_CREDIT, rest_after};
 use crate::base::types::{Mono, Wall};
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::model::record::Record;
+use crate::protocol::model::record::{Outline, Record};
 use crate::protocol::step::{Page, ReadFailed};
 use crate::protocol::worker::continuation::{RecordId, Sweeper, Task, Timer, Waiter};
 use crate::protocol::worker::services::{Context, Env, due_index};
@@ -194,10 +194,12 @@ impl ExpirySweep {
 
     /// Starts the tasks that a record needs. Returns whether its bytes are dead.
     fn examine(&mut self, item: Item, cx: &mut Context) -> bool {
-        let (bytes, Item { id, stored, listed, .. }) = (item.bytes(), item);
-        let record = if stored.is_empty() { Ok(Record::default()) } else { id.open(stored) };
+        let record = item.open().map(|(record, _)| record);
         // Reads, hint replay and the scrub deal with corruption.
-        let Ok(record) = record else { return false };
+        let Some(record) = record.or_else(|| item.stored.is_empty().then(Record::default)) else {
+            return false;
+        };
+        let (bytes, Item { id, listed, .. }) = (item.bytes(), item);
         let mut submit = |task, cx: &mut Context| {
             self.pending += 1;
             self.window_bytes += bytes + OVERHEAD_BYTES;
@@ -267,6 +269,11 @@ impl ExpirySweep {
         self.state = FreeingState::Running;
         env.arm(env.now.mono.after_micros(micros), Timer::Expired);
     }
+}
+
+/// What [`ExpirySweep::free`] returns for an outlined record, if that keeps no value.
+pub fn freed(outline: &Outline, env: &Env) -> Option<Record> {
+    outline.freed(cutoff(0, env)?)
 }
 
 /// The latest expiry of a value that has been dead for `grace_ms`. `None` if nothing may be freed.

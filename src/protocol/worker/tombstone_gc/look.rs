@@ -74,16 +74,15 @@ impl Looks {
     }
 }
 
-/// A record's ghosts, if it has this hash, is durable and is collectable by this node's clock.
+/// A loaded record's ghosts, if it has this hash, is durable and is collectable by this node's clock.
 pub fn inspect(
     id: &RecordId,
     record: &Record,
     hash: RecordHash,
-    is_durable: bool,
     cx: &mut Context,
 ) -> Option<Ghosts> {
-    let is_held = is_durable
-        && record.seal(id.partition, &id.key).hash() == hash
+    let is_held = cx.store.is_durable(id)
+        && cx.store.hash(id) == Some(hash)
         && collectable(record, &cx.env).is_some()
         && !cx.is_rebuilding(id.partition, &id.key);
     is_held.then(|| {

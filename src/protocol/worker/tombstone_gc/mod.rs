@@ -34,6 +34,7 @@ use std::collections::BTreeMap;
 
 use self::catch_up::CatchUp;
 use self::driver::Driver;
+pub use self::expired::freed;
 use self::expired::{ExpirySweep, FIRST_EXPIRY};
 pub use self::local_data::LocalData;
 pub use self::look::inspect;
@@ -43,6 +44,7 @@ use self::participant::{MissedRound, Participant, Proposal, Request};
 use self::quarantine::Quarantine;
 pub use self::quarantine::{Outcome as QuarantineOutcome, QUARANTINE_PREFIX};
 use self::relay::Relay;
+pub use self::removal::leaves_nothing;
 use self::round::{Ack, Stage};
 pub use self::source::indexed_times;
 #[cfg(test)]

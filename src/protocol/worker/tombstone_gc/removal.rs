@@ -10,9 +10,14 @@ use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::record::Record;
 use crate::protocol::model::rounds::remainder;
 use crate::protocol::worker::continuation::RecordId;
-use crate::protocol::worker::services::Context;
+use crate::protocol::worker::services::{Context, Env};
 
-/// What to write in place of a record that a cut lists with `hash`; `None` to leave it alone.
+/// Whether a cut removes all of a record.
+pub fn leaves_nothing(record: &Record, env: &Env) -> bool {
+    remainder(record, env.config.tuning.bygone_max).is_empty()
+}
+
+/// What to write in place of a loaded record that a cut lists with `hash`; `None` to leave it alone.
 /// `record` includes the merges that are not durable yet.
 pub fn collect(
     id: &RecordId,
@@ -20,7 +25,7 @@ pub fn collect(
     hash: RecordHash,
     cx: &mut Context,
 ) -> Option<Record> {
-    let is_unchanged = record.seal(id.partition, &id.key).hash() == hash;
+    let is_unchanged = cx.store.hash(id) == Some(hash);
     if record.is_empty() || !(is_unchanged || cx.env.has(SeededDefect::CutChangedRecord)) {
         return None;
     }

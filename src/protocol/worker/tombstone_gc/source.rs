@@ -8,7 +8,8 @@
 use bytes::Bytes;
 
 use super::stored::data_prefix;
-use crate::base::types::{NodeName, Partition, Wall};
+use crate::base::types::{NodeName, Partition, RecordHash, Wall};
+use crate::protocol::model::record::{Record, stored_hash};
 use crate::protocol::step::{Page, Space};
 use crate::protocol::worker::continuation::{
     DuePage, Reading, RecordId, SweepRead, SweepStage, Sweeper,
@@ -37,7 +38,7 @@ pub struct Found {
 #[derive(Debug)]
 pub struct Item {
     pub id: RecordId,
-    /// Empty if the index lists a record that is gone.
+    /// The record or its outline. Empty if the index lists a record that is gone.
     pub stored: Bytes,
     /// The time under which the index lists it.
     pub listed: Option<Wall>,
@@ -83,7 +84,9 @@ pub fn on_page(read: SweepRead, page: Page, cx: &mut Context) -> Option<Found> {
             let keys: Vec<_> = entries.iter().map(|(_, key, _)| key.clone()).collect();
             let stage = SweepStage::Records(Box::new(DuePage { entries, next, later }));
             let reading = Reading::Sweep(SweepRead { sweeper, partition, stage });
-            cx.store.read_keys(partition, &keys, PAGE_BYTES, reading, &mut cx.env);
+            // A full disk frees a value only if the others of its record are small.
+            let space = Space::of_records(cx.store.is_full && sweeper == Sweeper::Expiry);
+            cx.store.read_keys((space, partition), &keys, PAGE_BYTES, reading, &mut cx.env);
             None
         }
         SweepStage::Records(due) => {
@@ -108,6 +111,18 @@ pub fn indexed_times(id: &RecordId, cx: &Context) -> DueTimes {
 
 impl Item {
     pub fn bytes(&self) -> u64 {
-        (self.id.key.bytes().len() + self.stored.len()) as u64
+        (self.id.key.bytes().len() + self.record_bytes()) as u64
+    }
+
+    pub fn record_bytes(&self) -> usize {
+        self.id.source(false).weight(&self.stored)
+    }
+
+    /// The record or its shape, and its hash. `None` if it is gone or damaged.
+    pub fn open(&self) -> Option<(Record, RecordHash)> {
+        match self.id.outline(&self.stored) {
+            Some(outline) => Some((outline.shape, outline.hash)),
+            None => self.id.open(self.stored.clone()).ok().zip(stored_hash(&self.stored)),
+        }
     }
 }

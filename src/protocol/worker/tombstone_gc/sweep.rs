@@ -11,9 +11,8 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 
 use super::candidates::{Candidates, after_skew, collectable, collectable_from};
-use super::source::{self, Found, Item, PAGE_BYTES};
+use super::source::{self, Found, PAGE_BYTES};
 use crate::base::types::{Mono, Partition, Wall};
-use crate::protocol::model::record::stored_hash;
 use crate::protocol::model::rounds::Ripe;
 use crate::protocol::step::ReadFailed;
 use crate::protocol::worker::continuation::{Sweeper, Timer};
@@ -128,18 +127,16 @@ impl Sweep {
             if scan.found.is_full() {
                 break;
             }
-            let (bytes, Item { id, stored, cursor, .. }) = (item.bytes(), item);
-            (read, scan.after) = (read + bytes, cursor);
+            let bytes = item.bytes();
+            (read, scan.after) = (read + bytes, item.cursor.clone());
             // A read of the key detects and repairs corruption.
-            let (Some(hash), Ok(record)) = (stored_hash(&stored), id.open(stored)) else {
-                continue;
-            };
+            let Some((record, hash)) = item.open() else { continue };
             if let Some(from) = collectable_from(&record, env) {
                 self.suspect(partition, from);
             }
             if let Some(kind) = collectable(&record, env) {
                 dead += if kind == Ripe::Dead { bytes } else { 0 };
-                scan.found.add(id.key, &record, hash, kind);
+                scan.found.add(item.id.key.clone(), (&record, item.record_bytes()), hash, kind);
             }
         }
         self.cost = page_cost(read, dead);
@@ -203,6 +200,7 @@ pub fn rest_after(cost: u64, env: &Env) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use super::source::Item;
     use super::*;
     use crate::base::types::{Actor, Dot, Key, Stamp};
     use crate::protocol::model::record::{Content, Record, Sibling, VersionVector};

@@ -163,7 +163,13 @@ impl Release {
     fn read_local_records(&mut self, entries: Vec<QuarantinedEntry>, cx: &mut Context) {
         let keys: Vec<_> = entries.iter().map(|entry| entry.id.key.clone()).collect();
         let partition = entries[0].id.partition;
-        cx.store.read_keys(partition, &keys, PAGE_BYTES, Reading::Quarantine(JOB), &mut cx.env);
+        cx.store.read_keys(
+            (Space::Records, partition),
+            &keys,
+            PAGE_BYTES,
+            Reading::Quarantine(JOB),
+            &mut cx.env,
+        );
         self.stage = Stage::Comparing(entries);
     }
 

@@ -1,0 +1,55 @@
+//! Runs the tasks that need none of a large record's values on its [`Outline`].
+
+use super::Worker;
+use crate::protocol::model::record::Outline;
+use crate::protocol::worker::continuation::{RecordId, Task, Waiter};
+use crate::protocol::worker::replica::merge;
+use crate::protocol::worker::tombstone_gc;
+
+impl Worker {
+    /// Whether a task is known to need the values, before its record is read.
+    pub(super) fn needs_values(&self, task: &Task) -> bool {
+        match task {
+            Task::Write(op, _) => !self.coordinator.takes_outline(*op),
+            Task::Merge(..) | Task::Look { .. } | Task::Cut(_) | Task::Free | Task::Refile(_) => {
+                false
+            }
+            Task::Consult(_)
+            | Task::Offer(_)
+            | Task::DropHint(_)
+            | Task::Bury(_)
+            | Task::Vote(_)
+            | Task::Serve(_) => true,
+        }
+    }
+
+    /// Runs a task, or reads the whole record for it.
+    pub(super) fn run_on_outline(&mut self, id: &RecordId, outline: Outline, task: Task) {
+        let task = match task {
+            Task::Free => match tombstone_gc::freed(&outline, &self.cx.env) {
+                Some(freed) => Task::Merge(freed.into(), Waiter::Freed),
+                None => return self.open_task(id, Task::Free, true),
+            },
+            task => task,
+        };
+        let needs_values = match &task {
+            Task::Merge(incoming, _) => !merge::replaces(id, &outline, incoming, &self.cx),
+            Task::Cut(_) => !tombstone_gc::leaves_nothing(&outline.shape, &self.cx.env),
+            task => self.needs_values(task),
+        };
+        if needs_values {
+            return self.open_task(id, task, true);
+        }
+        if let Task::Write(op, _) = task {
+            let digest = outline.digest();
+            self.cx.store.load_outline(id, outline);
+            if let Some((new, waiter)) = self.coordinator.overwrite(op, &digest, &mut self.cx) {
+                self.write(id, new, waiter);
+            }
+        } else {
+            self.cx.store.load_outline(id, outline);
+            self.run_task(id, task);
+        }
+        self.cx.store.unload_if_durable(id);
+    }
+}
