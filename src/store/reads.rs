@@ -36,7 +36,7 @@ pub(super) fn get(
         };
         let Some(stored) = found else { return Ok(None) };
         let Some(stub) = Stub::decode(space, &stored) else { return Ok(Some(to_bytes(stored))) };
-        if let Some(outline) = Stub::outline(space, &stored) {
+        if let Some(outline) = Stub::outline(space, key, &stored) {
             return Ok(Some(outline));
         }
         let load = |values: Values<'_>| values.load(key, stub, reach, Keep::All).map(Some);
@@ -58,7 +58,7 @@ pub(super) fn try_get(
 ) -> Option<Option<Bytes>> {
     let Some(stored) = trees.views.get(index(space), key, reach)?.ok()? else { return Some(None) };
     let Some(stub) = Stub::decode(space, &stored) else { return Some(Some(to_bytes(stored))) };
-    if let Some(outline) = Stub::outline(space, &stored) {
+    if let Some(outline) = Stub::outline(space, key, &stored) {
         return Some(Some(outline));
     }
     let view = trees.views.covering_values(|| ())?.0?;
@@ -119,7 +119,7 @@ impl PageRead {
         (key, stored): (Bytes, Bytes),
     ) -> Result<(Bytes, Bytes), ReadFault> {
         let value = match Stub::decode(self.space, &stored) {
-            Some(stub) => match Stub::outline(self.space, &stored) {
+            Some(stub) => match Stub::outline(self.space, &key, &stored) {
                 Some(outline) => outline,
                 None => values.load(&key, stub, Reach::DISK, Keep::Nothing)?,
             },

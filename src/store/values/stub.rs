@@ -46,10 +46,12 @@ impl Stub {
         Some(Self { len: u32::from_le_bytes(*len), tag: *tag.first_chunk()? })
     }
 
-    /// The outline in a stored stub, if it has one and the space shows it.
-    pub fn outline(space: Space, stored: &[u8]) -> Option<Bytes> {
-        let outline = &stored[HEAD_BYTES..];
-        (space == Space::Outlines && !outline.is_empty()).then(|| Bytes::copy_from_slice(outline))
+    /// The outline in a key's stored stub, if the space shows it. One that cannot be read must not pass for
+    /// a damaged record.
+    pub fn outline(space: Space, key: &[u8], stored: &[u8]) -> Option<Bytes> {
+        let outline =
+            (space == Space::Outlines).then(|| Bytes::copy_from_slice(&stored[HEAD_BYTES..]));
+        outline.filter(|outline| Outline::is_readable(key, outline))
     }
 
     pub fn value_bytes(self) -> usize {

@@ -35,9 +35,7 @@ pub struct Outline {
 impl Outline {
     /// The encoded outline of an entry of the records, unless the entry is damaged.
     pub fn encode(position: &[u8], stored: &Bytes) -> Option<Bytes> {
-        let (partition, key) = position.split_first_chunk()?;
-        let partition = Partition(u16::from_be_bytes(*partition));
-        let key = Key::new(Bytes::copy_from_slice(key)).ok()?;
+        let (partition, key) = place(position)?;
         let sealed = Sealed::from_stored(stored.clone()).ok()?;
         let mut shape = sealed.open(partition, &key).ok()?;
         shape.siblings.iter_mut().for_each(replace_value);
@@ -55,6 +53,12 @@ impl Outline {
     pub fn record_bytes(stored: &[u8]) -> Option<usize> {
         let fields = stored.get(CRC_BYTES..)?.strip_prefix(&[MARK])?;
         Some(u32::from_le_bytes(*fields.first_chunk()?) as usize)
+    }
+
+    /// Whether this release can [open](Self::open) the outline of an entry of the records.
+    pub fn is_readable(position: &[u8], stored: &Bytes) -> bool {
+        place(position)
+            .is_some_and(|(partition, key)| Self::open(partition, &key, stored).is_some())
     }
 
     /// `None` unless `stored` is an intact outline of this key.
@@ -81,8 +85,14 @@ impl Outline {
     /// Whether merging `other` into the record leaves none of the record's values.
     pub fn is_superseded_by(&self, other: &Record) -> bool {
         let mut values = self.shape.siblings.iter().filter(|it| it.value().is_some());
-        values.all(|it| other.seen.covers(it.dot)) && !other.shares_value_with(&self.shape)
+        let holds = |dot| other.siblings.iter().any(|it| it.dot == dot) && !other.is_freed(dot);
+        values.all(|it| other.seen.covers(it.dot) && !holds(it.dot))
     }
+}
+
+fn place(position: &[u8]) -> Option<(Partition, Key)> {
+    let (partition, key) = position.split_first_chunk()?;
+    Some((Partition(u16::from_be_bytes(*partition)), Key::new(Bytes::copy_from_slice(key)).ok()?))
 }
 
 /// A value that is worth freeing stays so.

@@ -70,7 +70,7 @@ use super::continuation::{
 use super::services::Context;
 use crate::base::collections::{SmallMap, SmallSet};
 use crate::base::types::{NodeId, Partition};
-use crate::protocol::step::{Page, ReadFailed, Space};
+use crate::protocol::step::{Page, ReadFailed};
 use crate::protocol::wire::message::{
     CallId, PeerMessage, SearchAnswer, SearchAsk, SyncAnswer, SyncAsk,
 };
@@ -378,7 +378,7 @@ impl AntiEntropy {
                 let reading = Reading::SyncLocal(id);
                 cx.store.scan_records(source, &after, PAGE_BYTES, reading, &mut cx.env);
             }
-            Step::ReadKeys(partition, keys) => {
+            Step::ReadKeys(source, keys) => {
                 let reading = Reading::SyncLocal(id);
                 cx.store.read_keys(
                     (Space::Records, partition),

@@ -24,6 +24,8 @@ use crate::protocol::worker::services::{Context, Env, RETRY_MS, due_index, name_
 
 /// Bytes that are read at a time: a few milliseconds of disk time.
 const PAGE_BYTES: u32 = 256 << 10;
+/// The most that one page counts toward the rate limit.
+const WEIGHT_MAX: usize = 64 << 20;
 /// The delay before a partition is read again, if the disk had no room for its index entries.
 const INDEX_RETRY_MS: u64 = 10_000;
 
@@ -172,7 +174,9 @@ impl Rescans {
             self.start_next_at(cx.env.now.mono.after_millis(RETRY_MS), cx);
             return None;
         };
-        let bytes: usize = page.entries.iter().map(|(key, value)| key.len() + value.len()).sum();
+        let weights = page.entries.iter().map(|(key, it)| key.len() + Space::Outlines.weight(it));
+        // A damaged record can claim any weight.
+        let bytes = weights.sum::<usize>().min(WEIGHT_MAX);
         let page = LocalPage::verify(partition, page, cx);
         let scan = self.active.as_mut()?;
         self.commit = scan.index(&page, &mut self.skipped, cx).then(IndexCommit::default);

@@ -7,7 +7,7 @@ use super::overlap::Overlap;
 use super::page::{LocalPage, NeedsValues, PAGE_BYTES, open_records, reject};
 use super::room::{Intake, intake};
 use super::trees::MerkleTrees;
-use crate::base::types::{LANES, NodeId, Partition, RoundNumber};
+use crate::base::types::{Key, LANES, NodeId, Partition, RoundNumber};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::record::Sealed;
 use crate::protocol::model::tree::{LeafSet, fold};
@@ -132,15 +132,8 @@ impl Responder {
                 let held = held.into_iter().filter_map(|(key, hash)| Some((key, hash?))).collect();
                 let (leaves, after) = (LeafSet::ALL, Bytes::new());
                 let range = SyncRange { round, leaves, after, end: None, held };
-                let reading = Reading::SyncPage(begin_page(request, range, Some(snapshot), cx));
-                self.pages_in_flight += 1;
-                return cx.store.read_keys(
-                    (Space::Records, partition),
-                    &keys,
-                    PAGE_BYTES,
-                    reading,
-                    &mut cx.env,
-                );
+                let asked = begin_page(request, range, Some((keys, snapshot)), cx);
+                return self.read_page(asked, false, cx);
             }
         };
         match answer {
@@ -158,27 +151,33 @@ impl Responder {
         cx: &mut Context,
     ) {
         self.pages_in_flight -= 1;
-        let ServedPage { sender, call, partition, ref range, snapshot, round } = *asked;
+        let ServedPage { sender, call, partition, ref range, ref listed, round } = *asked;
         let request = Request { sender, partition, call };
         let Ok(page) = result else { return request.reply(SyncAnswer::NotNow, cx) };
         let round = cx.gc.own_round(partition).min(round);
-        let Some(snapshot) = snapshot else {
-            return match LocalPage::verify(partition, page, cx).difference(round, range) {
-                Ok(difference) => request.reply(SyncAnswer::Page(difference), cx),
-                Err(NeedsValues) => self.read_page(asked, true, cx),
-            };
+        let (page, held) = match listed {
+            Some(_) => LocalPage::verify_listed(partition, page, cx),
+            None => (LocalPage::verify(partition, page, cx), Vec::new()),
         };
-        let (page, held) = LocalPage::verify_listed(partition, page, cx);
-        let counted = trees.counted((partition, snapshot), held, cx);
-        let difference = page.difference(round, range).expect("a list is read with its values");
-        request.reply_to_search(SearchAnswer::Records(counted, Box::new(difference)), cx);
+        match (page.difference(round, range), listed) {
+            (Err(NeedsValues), _) => self.read_page(asked, true, cx),
+            (Ok(difference), None) => request.reply(SyncAnswer::Page(difference), cx),
+            (Ok(difference), Some((_, snapshot))) => {
+                let counted = trees.counted((partition, *snapshot), held, cx);
+                request.reply_to_search(SearchAnswer::Records(counted, Box::new(difference)), cx);
+            }
+        }
     }
 
     fn read_page(&mut self, asked: Box<ServedPage>, needs_values: bool, cx: &mut Context) {
         self.pages_in_flight += 1;
         let source = (Space::of_records(needs_values), asked.partition);
-        let after = asked.range.after.clone();
-        cx.store.scan_records(source, &after, PAGE_BYTES, Reading::SyncPage(asked), &mut cx.env);
+        let (after, listed) = (asked.range.after.clone(), asked.listed.clone());
+        let (reading, env) = (Reading::SyncPage(asked), &mut cx.env);
+        match listed {
+            Some((keys, _)) => cx.store.read_keys(source, &keys, PAGE_BYTES, reading, env),
+            None => cx.store.scan_records(source, &after, PAGE_BYTES, reading, env),
+        }
     }
 
     fn is_busy(&self, batches: &Batches) -> bool {
@@ -205,12 +204,12 @@ impl Request {
 fn begin_page(
     Request { sender, partition, call }: Request,
     range: SyncRange,
-    snapshot: Option<Cursor>,
+    listed: Option<(Vec<Key>, Cursor)>,
     cx: &mut Context,
 ) -> Box<ServedPage> {
     cx.notify_if_behind(sender.from, partition, range.round);
     let round = cx.gc.own_round(partition);
-    Box::new(ServedPage { sender, call, partition, range, snapshot, round })
+    Box::new(ServedPage { sender, call, partition, range, listed, round })
 }
 
 /// Sends the local copy of a key to a peer that has lost its own.

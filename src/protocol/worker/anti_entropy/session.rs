@@ -76,7 +76,7 @@ pub enum Step {
     /// Read a local page, starting after this key.
     Read((Space, Partition), Bytes),
     /// Read the local records of these keys.
-    ReadKeys(Partition, Vec<Key>),
+    ReadKeys((Space, Partition), Vec<Key>),
     Ask(Partition, SyncAsk),
     Search(Partition, SearchAsk),
     /// Send the peer what it lacks, and merge what it sent.
@@ -354,6 +354,7 @@ impl Session {
             self.note_synced(partition);
         } else {
             let walk = self.walk.insert(Box::new(Walk::new(partition, leaves)));
+            walk.needs_values = matches!(self.goal, Goal::Transfer(_));
             walk.search = ours.zip(cursor).and_then(|(ours, at)| Search::new(ours, (theirs, at)));
         }
         self.advance(cx)
@@ -404,14 +405,15 @@ impl Session {
         let partition = walk.partition();
         let after = walk.start_page(cx.gc.own_round(partition));
         walk.search.take_if(|search| search.is_exhausted());
+        let source = (Space::of_records(walk.needs_values), partition);
         self.stage = Stage::Reading;
         match &walk.search {
-            None => Step::Read((Space::of_records(walk.needs_values), partition), after),
+            None => Step::Read(source, after),
             Some(search) if search.candidates().is_empty() => {
                 self.stage = Stage::Listing;
                 Step::Search(partition, search.ask_keys(walk.leaves()))
             }
-            Some(search) => Step::ReadKeys(partition, search.candidates().to_vec()),
+            Some(search) => Step::ReadKeys(source, search.candidates().to_vec()),
         }
     }
 

@@ -123,8 +123,14 @@ impl Walk {
         let (mut round, mut push) = (self.round, Vec::new());
         for key in page.wanted.iter().filter(|key| self.leaves.contains(leaf_of(key))) {
             let Ok(at) = self.local.binary_search_by(|(local, _)| local.cmp(key)) else { continue };
+            let sent = page.records.binary_search_by(|(sent, _)| sent.cmp(key));
+            if let (Held::Outline(local), Ok(sent)) = (&self.local[at].1, sent)
+                && theirs[sent].record.contains(&local.shape)
+            {
+                continue;
+            }
             let local = self.local[at].1.whole()?;
-            let Ok(sent) = page.records.binary_search_by(|(sent, _)| sent.cmp(key)) else {
+            let Ok(sent) = sent else {
                 push.push((key.clone(), local.clone()));
                 continue;
             };

@@ -1,7 +1,7 @@
 //! The state that anti-entropy leaves with a timer, a read, a commit or a call.
 
 use super::ids::RecordId;
-use crate::base::types::{Partition, RecordHash, RoundNumber};
+use crate::base::types::{Key, Partition, RecordHash, RoundNumber};
 use crate::protocol::wire::message::{CallId, Cursor, SyncRange};
 use crate::protocol::worker::interface::Sender;
 
@@ -33,8 +33,8 @@ pub struct ServedPage {
     pub call: CallId,
     pub partition: Partition,
     pub range: SyncRange,
-    /// For a list of keys instead of a range: the cursor of the snapshot that it is compared with.
-    pub snapshot: Option<Cursor>,
+    /// For a list of keys instead of a range: the keys, and the cursor of the snapshot that they are compared with.
+    pub listed: Option<(Vec<Key>, Cursor)>,
     /// The GC round of the local copy when the request arrived.
     pub round: RoundNumber,
 }

@@ -47,7 +47,7 @@ pub struct Findings {
 impl Findings {
     /// Whether the write supersedes every sibling, and does so by their digests.
     pub fn takes_outline(&self) -> bool {
-        self.digest.is_some() && self.known.offer.is_none()
+        self.digest.is_some() && self.known.record.is_none() && self.known.offer.is_none()
     }
 
     /// Adds the digest of a local copy of which only the outline was loaded.

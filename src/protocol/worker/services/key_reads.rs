@@ -67,8 +67,9 @@ impl KeyReads {
         self.has_failed |= result.is_err();
         let (key, stored) = &mut self.entries[at];
         *stored = result.ok().flatten().unwrap_or_default();
-        self.largest = self.largest.max(key.len() + stored.len());
-        self.bytes_left = self.bytes_left.saturating_sub(key.len() + stored.len());
+        let bytes = key.len() + self.space.weight(stored);
+        self.largest = self.largest.max(bytes);
+        self.bytes_left = self.bytes_left.saturating_sub(bytes);
     }
 
     pub fn is_waiting(&self) -> bool {
@@ -79,7 +80,7 @@ impl KeyReads {
     pub fn finish(mut self) -> (Reading, Result<Page, ReadFailed>) {
         let mut bytes = 0;
         let fitting = self.entries[..self.issued].iter().take_while(|(key, stored)| {
-            bytes += key.len() + stored.len();
+            bytes += key.len() + self.space.weight(stored);
             bytes <= self.bytes_max
         });
         let count = fitting.count().max(1);

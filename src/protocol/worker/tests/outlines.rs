@@ -2,6 +2,7 @@
 
 use super::sync::{ROUND, name_of};
 use super::*;
+use crate::protocol::wire::message::SyncAnswer;
 
 const LARGE: usize = 50_000;
 
@@ -85,6 +86,28 @@ fn repair_loads_only_the_values_that_it_sends() {
         // A leader also reads the page after a push with its values.
         let loaded: usize = cluster.values_loaded().iter().sum();
         assert!((1..=3).contains(&loaded), "{loaded}");
+    }
+}
+
+#[test]
+fn a_stale_replica_gets_each_newer_value_once() {
+    for stale in 0..2 {
+        let (mut cluster, key) = Cluster::new(2, 2).with_value(large("a"));
+        let old = cluster.stored(stale, &key).unwrap();
+        cluster.set(0, &key, large("b"));
+        cluster.store(stale, &key, &old);
+        cluster.nodes.iter_mut().for_each(|it| it.disk.retain(|at, _| at.0 == Space::Records));
+        let mut cluster = cluster.comparing();
+        cluster.sent.clear();
+        cluster.pass(2 * ROUND);
+        assert_eq!(cluster.stored(stale, &key), cluster.stored(1 - stale, &key));
+        let has_record = |it: &PeerMessage| match it {
+            PeerMessage::SyncReply(_, SyncAnswer::Page(page)) => !page.records.is_empty(),
+            PeerMessage::Sync(_, SyncAsk::Push(_, records)) => !records.is_empty(),
+            _ => false,
+        };
+        let sent = cluster.sent.iter().filter(|it| it.0 != stale && has_record(&it.2));
+        assert_eq!(sent.count(), 1);
     }
 }
 
