@@ -47,6 +47,7 @@ mod import_memory;
 mod import_redis;
 mod impostors;
 mod init;
+mod inserts;
 mod interrupted_work;
 mod kills;
 mod late_attempts;

@@ -6,6 +6,7 @@ mod clients;
 mod disks;
 mod dispatch;
 mod group_scans;
+mod inserts;
 mod lifecycle;
 mod listings;
 mod multi_reads;

@@ -21,6 +21,7 @@
 
 mod healing;
 pub(super) mod hosted;
+mod inserts;
 mod publisher;
 mod script_pool;
 mod surroundings;

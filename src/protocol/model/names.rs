@@ -81,7 +81,7 @@ impl Listing {
     /// Adds the listing of other partitions.
     pub fn absorb(&mut self, other: &Self, scan: &RangeScan) {
         self.page = NamePage::merge([&self.page, &other.page].into_iter(), scan);
-        other.covered.iter().for_each(|partition| self.covered.insert(partition));
+        self.covered.add_all(&other.covered);
     }
 }
 
@@ -97,6 +97,21 @@ impl PartitionSet {
             self.0.resize(at + 1, 0);
         }
         self.0[at] |= bit;
+    }
+
+    pub fn remove(&mut self, partition: Partition) {
+        let (at, bit) = Self::place(partition);
+        self.0.get_mut(at).into_iter().for_each(|byte| *byte &= !bit);
+    }
+
+    pub fn add_all(&mut self, other: &Self) {
+        self.0.resize(self.0.len().max(other.0.len()), 0);
+        self.0.iter_mut().zip(&other.0).for_each(|(own, other)| *own |= other);
+    }
+
+    pub fn keep_only(&mut self, other: &Self) {
+        self.0.truncate(other.0.len());
+        self.0.iter_mut().zip(&other.0).for_each(|(own, other)| *own &= other);
     }
 
     /// Its members, by their ordinary numbers.

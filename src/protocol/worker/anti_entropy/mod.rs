@@ -380,13 +380,7 @@ impl AntiEntropy {
             }
             Step::ReadKeys(source, keys) => {
                 let reading = Reading::SyncLocal(id);
-                cx.store.read_keys(
-                    (Space::Records, partition),
-                    &keys,
-                    PAGE_BYTES,
-                    reading,
-                    &mut cx.env,
-                );
+                cx.store.read_keys(source, &keys, PAGE_BYTES, reading, &mut cx.env);
             }
             Step::Ask(partition, ask) => {
                 self.call(id, partition, |it| PeerMessage::Sync(it, ask), cx);

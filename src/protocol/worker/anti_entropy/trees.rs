@@ -17,6 +17,7 @@
 //! - A tree that is not known yet holds only the changes since startup. Loading adds the recovered
 //!   tree to it, and a rescan replaces it.
 
+use std::cell::OnceCell;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
@@ -31,6 +32,7 @@ use crate::base::collections::ColdSort as _;
 use crate::base::memory_part::MemoryPart;
 use crate::base::types::{Key, NodeId, Partition, RecordHash, Wall};
 use crate::protocol::defect::SeededDefect;
+use crate::protocol::model::names::PartitionSet;
 use crate::protocol::model::tree::{Tree, delta};
 use crate::protocol::step::{Change, Page, ReadFailed};
 use crate::protocol::stored::change_log::Position;
@@ -55,6 +57,8 @@ pub struct MerkleTrees {
     /// `None` once the saved trees are loaded.
     recovery: Option<Recovery>,
     rescans: Rescans,
+    /// [`Self::with_names`] for both key spaces. Whatever may change [`Self::has_names`] clears it.
+    named: OnceCell<[PartitionSet; 2]>,
 }
 
 /// The state of one partition.
@@ -81,6 +85,7 @@ impl MerkleTrees {
             dirty_at_start: BTreeSet::new(),
             recovery: Some(Recovery::default()),
             rescans: Rescans::default(),
+            named: OnceCell::new(),
         }
     }
 
@@ -99,10 +104,16 @@ impl MerkleTrees {
     }
 
     /// The partitions in the key space of `lane` for which that is so.
-    pub fn with_names(&self, lane: Partition) -> impl Iterator<Item = Partition> {
-        let partitions = self.partitions.iter().copied();
-        partitions
-            .filter(move |it| it.holds_registers() == lane.holds_registers() && self.has_names(*it))
+    pub fn with_names(&self, lane: Partition) -> &PartitionSet {
+        let of = |registers| {
+            let partitions = self.partitions.iter().copied();
+            partitions
+                .filter(|it| it.holds_registers() == registers && self.has_names(*it))
+                .collect()
+        };
+        let named = self.named.get_or_init(|| [false, true].map(of));
+        debug_assert_eq!(*named, [false, true].map(of));
+        &named[usize::from(lane.holds_registers())]
     }
 
     pub fn recent(&self) -> &RecentKeys {
@@ -264,6 +275,7 @@ impl MerkleTrees {
 
     /// Withdraws a tree without recomputing it.
     pub fn forget(&mut self, partition: Partition, env: &mut Env) {
+        self.named.take();
         let entry = self.entry(partition);
         (entry.summary.tree, entry.is_known) = (Tree::default(), false);
         entry.summary.indexed = entry.summary.indexed.min(Indexed::Due);
@@ -288,6 +300,7 @@ impl MerkleTrees {
     /// disk. They keep a dirty marker until `is_last` says that no data remains. The caller must report
     /// their commit to [`Self::on_removed`].
     pub fn remove(&mut self, partition: Partition, is_last: bool) -> [Change; 2] {
+        self.named.take();
         self.entries.remove(&partition);
         self.log.begin_removal(partition);
         self.dirty_at_start.remove(&partition);
@@ -306,6 +319,7 @@ impl MerkleTrees {
         cx: &mut Context,
     ) {
         let Some(view) = cx.env.view() else { return };
+        self.named.take();
         let all = view.all_partitions();
         let replicated = all.filter(|&it| cx.env.owns(it) && view.is_replica(it)).collect();
         let before = std::mem::replace(&mut self.partitions, replicated);
@@ -356,6 +370,7 @@ impl MerkleTrees {
         else {
             return self.load(cx);
         };
+        self.named.take();
         for (partition, recovered) in recovery.trees {
             if !self.replicates(partition) {
                 cx.env.signal(Signal::Orphaned(partition));
@@ -434,6 +449,7 @@ impl MerkleTrees {
 
     /// A rescan's entries of the indexes are durable, or were refused.
     pub fn on_indexed(&mut self, partition: Partition, durable: bool, cx: &mut Context) {
+        self.named.take();
         let commit = self.rescans.on_indexed(partition, durable);
         let has_names = commit.completes_names && !self.rescans.is_due(partition);
         if let Some(entry) = self.entries.get_mut(&partition) {
@@ -459,6 +475,7 @@ impl MerkleTrees {
 
     /// Reads the known partitions that an index does not cover. The others are read anyway.
     pub fn complete_index(&mut self, cx: &mut Context) {
+        self.named.take();
         let (possible, wanted) = (Indexed::possible(&cx.env), Indexed::wanted(cx));
         for &partition in &self.partitions {
             let is_empty = self.is_empty(partition);
@@ -521,6 +538,7 @@ impl MerkleTrees {
 
     /// Adopts a tree that matches the store. Returns whether it contradicts a known tree.
     fn install(&mut self, partition: Partition, mut summary: Summary, cx: &mut Context) -> bool {
+        self.named.take();
         if !self.replicates(partition) {
             // The partition has moved away since the rescan was queued, and may have left data.
             cx.env.signal(Signal::Orphaned(partition));

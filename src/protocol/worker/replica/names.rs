@@ -1,5 +1,6 @@
 //! The replica's side of listings: reads the name index, and says for which partitions it is complete.
 
+use super::is_retired;
 use super::scan::can_answer;
 use crate::base::types::Partition;
 use crate::protocol::model::names::{Listing, PartitionSet};
@@ -14,10 +15,10 @@ pub fn on_list(
     (sender, asker): (Sender, NameAsker),
     lane: Partition,
     scan: &RangeScan,
-    indexed: impl Iterator<Item = Partition>,
+    indexed: &PartitionSet,
     cx: &mut Context,
 ) {
-    let covered = indexed.filter(|&it| can_answer(sender, it, cx)).collect();
+    let covered = answerable(sender, lane, indexed.clone(), cx);
     let reading = Reading::Names(Box::new(NameRead { sender, asker, lane, covered }));
     cx.store.scan_names(lane.holds_registers(), scan, reading, &mut cx.env);
 }
@@ -26,14 +27,32 @@ pub fn on_list(
 pub fn answer(
     read: &NameRead,
     result: Result<Page, ReadFailed>,
-    indexed: impl Iterator<Item = Partition>,
+    indexed: &PartitionSet,
     cx: &Context,
 ) -> ListAnswer {
     let listing = result.ok().and_then(name_index::parse).map_or_default(|mut page| {
-        let is_covered = |it: &_| read.covered.contains(*it) && can_answer(read.sender, *it, cx);
-        let covered: PartitionSet = indexed.filter(is_covered).collect();
+        let mut covered = answerable(read.sender, read.lane, indexed.clone(), cx);
+        covered.keep_only(&read.covered);
         page.names.retain(|name| covered.contains(name.partition));
         Listing { page, covered }
     });
     ListAnswer { listing, workers: u8::try_from(cx.env.config.workers).unwrap_or(u8::MAX) }
+}
+
+/// Those of a replica's partitions for which it [can answer](can_answer). In a ring at rest, that is all but a few, so
+/// it tests only those.
+fn answerable(
+    sender: Sender,
+    lane: Partition,
+    mut set: PartitionSet,
+    cx: &Context,
+) -> PartitionSet {
+    let is_at_rest = cx.env.view().is_some_and(|view| !view.is_changing());
+    let doubtful: Vec<Partition> = if is_at_rest && !is_retired(sender.placement, &cx.env) {
+        cx.rebuilding().filter(|it| it.holds_registers() == lane.holds_registers()).collect()
+    } else {
+        set.iter().map(|it| if lane.holds_registers() { it.registers() } else { it }).collect()
+    };
+    doubtful.into_iter().filter(|it| !can_answer(sender, *it, cx)).for_each(|it| set.remove(it));
+    set
 }
