@@ -265,32 +265,6 @@ pub mod batch_set_result {
         Error(super::KeyError),
     }
 }
-/// The limits are those of BatchSetRequest. Send it to a replica of the keys. Keys of one partition share their messages.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct InsertRequest {
-    #[prost(message, repeated, tag = "1")]
-    pub entries: ::prost::alloc::vec::Vec<InsertEntry>,
-    /// Write as a Set without a context does. Otherwise a concurrent write puts the key in conflict.
-    #[prost(bool, tag = "2")]
-    pub plain: bool,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct InsertEntry {
-    #[prost(bytes = "bytes", tag = "1")]
-    pub key: ::prost::bytes::Bytes,
-    #[prost(bytes = "bytes", tag = "2")]
-    pub value: ::prost::bytes::Bytes,
-    /// As in SetRequest.
-    #[prost(bytes = "bytes", tag = "3")]
-    pub request_id: ::prost::bytes::Bytes,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct InsertResponse {
-    /// For each entry, whether every replica has stored it as the key's first record. Any other entry may have been
-    /// applied: read its key, and write it with the same request ID if it is still wanted.
-    #[prost(bool, repeated, tag = "1")]
-    pub stored: ::prost::alloc::vec::Vec<bool>,
-}
 /// The error for one key of a batch. It has the same details as the status of a single-key call.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct KeyError {
@@ -642,19 +616,6 @@ pub mod kv_client {
                 )
                 .await
         }
-        /// Creates keys faster than BatchSet, for bulk loads. It writes only keys of which a majority of the replicas has
-        /// no record, not even a tombstone, and may decline any entry. It needs the read and the write role.
-        pub async fn insert(
-            &mut self,
-            request: impl tonic::IntoRequest<super::InsertRequest>,
-        ) -> std::result::Result<tonic::Response<super::InsertResponse>, tonic::Status> {
-            crate::proto::codec::unary::call(
-                    &mut self.inner,
-                    request.into_request(),
-                    "/coterie.v1.Kv/Insert",
-                )
-                .await
-        }
         /// Streams keys. With a prefix, a limit or key_order, they come in key order, and the cost follows the result.
         /// Otherwise they come partition by partition, as they do for a mere prefix below feature level 8.
         /// If the client reads nothing for a minute, the stream ends with DEADLINE_EXCEEDED. Resume it with the last
@@ -730,12 +691,6 @@ pub mod kv_server {
             tonic::Response<super::BatchSetResponse>,
             tonic::Status,
         >;
-        /// Creates keys faster than BatchSet, for bulk loads. It writes only keys of which a majority of the replicas has
-        /// no record, not even a tombstone, and may decline any entry. It needs the read and the write role.
-        async fn insert(
-            &self,
-            request: tonic::Request<super::InsertRequest>,
-        ) -> std::result::Result<tonic::Response<super::InsertResponse>, tonic::Status>;
         /// Server streaming response type for the Scan method.
         type ScanStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::ScanResponse, tonic::Status>,
@@ -894,20 +849,6 @@ pub mod kv_server {
                         req,
                         move |request| async move {
                             <T as Kv>::batch_set(&inner, request).await
-                        },
-                    )
-                }
-                "/coterie.v1.Kv/Insert" => {
-                    let inner = self.inner.clone();
-                    crate::proto::codec::unary::serve(
-                        (
-                            self.accept_compression_encodings,
-                            self.send_compression_encodings,
-                        ),
-                        (self.max_decoding_message_size, self.max_encoding_message_size),
-                        req,
-                        move |request| async move {
-                            <T as Kv>::insert(&inner, request).await
                         },
                     )
                 }

@@ -77,7 +77,6 @@ fn every_defect_is_hunted_or_has_a_schedule() {
     // The files in `scenarios/` and the worker's tests have the schedules for these.
     let scenarios = [
         SeededDefect::TakeUntold,
-        SeededDefect::InsertWithoutMajority,
         SeededDefect::SkipSecondPass,
         SeededDefect::HintStaysInZone,
         SeededDefect::MajorityInOneZone,

@@ -1,8 +1,6 @@
 //! Writes the entries of a backup to a cluster. `restore_registers` handles the registers.
 //!
-//! A key with one permanent value is inserted if the cluster has no record of it.
-//!
-//! Otherwise, a key's values are written oldest first. The first write has no context, so it replaces what the
+//! A key's values are written oldest first. The first write has no context, so it replaces what the
 //! cluster holds. The others carry an empty context, so they become siblings, and are strict, so
 //! each gets a later timestamp than the one before. A delete among the siblings is written first.
 //!
@@ -29,7 +27,7 @@ use super::restore_target::{EXPIRY_DELAY_MAX, Restore, Restored, is_oversized};
 use super::units::{self, Work};
 use super::{restore_missing, restore_registers};
 use crate::base::text::{count, grouped};
-use crate::base::types::{ClusterId, Key};
+use crate::base::types::ClusterId;
 use crate::client::{BatchOptions, Error, SetEntry};
 use crate::protocol::model::context::Context;
 use crate::protocol::model::record::Seen;
@@ -146,10 +144,6 @@ impl Restore {
         let mut planned = Vec::new();
         let registers =
             entries.split_off(entries.partition_point(|it| it.space == KeySpace::Ordinary));
-        if !self.dry_run {
-            let inserted = self.insert(&mut entries, seed).await;
-            (restored.keys, restored.values) = (inserted, inserted);
-        }
         let mut jobs: Vec<Job> = if self.mode.keeps_values() {
             let missing = restore_missing::find_missing(self, entries, &mut restored).await?;
             missing.into_iter().map(|(entry, read)| Job::new(entry, Some(read))).collect()
@@ -187,20 +181,6 @@ impl Restore {
         }
         restored.add(restore_registers::write_all(self, &registers, &mut planned).await?);
         Ok((restored, planned))
-    }
-
-    /// Creates the keys of which the cluster has no record, and removes their entries. Returns their number.
-    async fn insert(&self, entries: &mut Vec<BackupEntry>, seed: u64) -> u64 {
-        let keeps = self.mode.keeps_values();
-        let inserted = self.client.insert_new(entries, !keeps, |entry| {
-            let [value] = &entry.values[..] else { return None };
-            let read = keeps.then(|| blank_context(self.cluster, &entry.key));
-            let id = request_id(&entry.key, read.as_deref(), 0, seed);
-            let is_simple = value.expires_ms.is_none() && *value != Value::DELETE;
-            is_simple.then_some((&entry.key.bytes()[..], &value.bytes[..], id))
-        });
-        let mut inserted = inserted.await.into_iter();
-        entries.extract_if(.., |_| inserted.next() == Some(true)).count() as u64
     }
 
     /// Writes the entries over whatever their keys hold.
@@ -295,14 +275,18 @@ impl Job {
         } else if self.written == 0 {
             Bytes::new()
         } else {
-            blank_context(cluster, key)
+            // What a read of a key that was never written returns.
+            let seen = Seen::default();
+            Context { cluster, key_hash: key.hash(), partial: false, seen }.encode()
         };
+        let seed = seed ^ self.read.as_deref().map_or(0, xxh3_64);
+        let request_id = xxh3_128_with_seed(key.bytes(), seed.wrapping_add(round as u64));
         SetEntry {
             key: key.bytes().clone(),
             value: value.map(|it| it.bytes.clone()),
             context,
             ttl: value.and_then(|it| it.expires_ms).map(|at| Duration::from_millis(at - now_ms)),
-            request_id: Some(request_id(key, self.read.as_deref(), round, seed)),
+            request_id: Some(request_id.to_le_bytes()),
         }
     }
 
@@ -313,16 +297,6 @@ impl Job {
             self.in_doubt |= Context::decode(context, cluster, &self.entry.key).is_err();
         }
     }
-}
-
-/// What a read of a key that was never written returns.
-fn blank_context(cluster: ClusterId, key: &Key) -> Bytes {
-    Context { cluster, key_hash: key.hash(), partial: false, seen: Seen::default() }.encode()
-}
-
-fn request_id(key: &Key, read: Option<&[u8]>, round: usize, seed: u64) -> [u8; 16] {
-    let seed = seed ^ read.map_or(0, xxh3_64);
-    xxh3_128_with_seed(key.bytes(), seed.wrapping_add(round as u64)).to_le_bytes()
 }
 
 impl Extremes {

@@ -197,7 +197,7 @@ impl Client {
         self.run_batches(kind, entries, options).await
     }
 
-    pub(super) async fn run_batches<K: Kind>(
+    async fn run_batches<K: Kind>(
         &self,
         kind: K,
         entries: Vec<K::Entry>,

@@ -16,7 +16,7 @@ use crate::proto::groups_client::GroupsClient;
 use crate::proto::kv_client::KvClient;
 
 /// What an entry takes beside key, value and context.
-pub(super) const ENTRY_BYTES: usize = 64;
+const ENTRY_BYTES: usize = 64;
 
 /// The answer had no room for a key: it is to be asked for in another batch.
 pub(super) const ANSWER_FULL: &str = "ANSWER_FULL";

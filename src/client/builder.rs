@@ -222,17 +222,7 @@ impl ClientBuilder {
         let zone = (!self.routing.zone.is_empty()).then(|| Zone::new(self.routing.zone.clone()));
         let batching = self.auto_batch.then(Handle::current);
         let (follow, batch_bytes) = (Follow::default(), batch::BYTES.into());
-        let shared = Shared {
-            nodes,
-            options,
-            follow,
-            router,
-            zone,
-            batching,
-            batch_bytes,
-            #[cfg(feature = "server")]
-            insert_pause: <_>::default(),
-        };
+        let shared = Shared { nodes, options, follow, router, zone, batching, batch_bytes };
         let shared = Arc::new(shared);
         let owner = Arc::new(Owner(shared.clone()));
         Ok(Client { shared, _owner: owner, throttle: None, waits_for_quorum: true })

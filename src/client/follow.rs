@@ -49,8 +49,6 @@ pub(super) struct Shared {
     pub(super) batching: Option<Handle>,
     /// The size of a batch. It falls if a proxy refuses one.
     pub(super) batch_bytes: AtomicUsize,
-    #[cfg(feature = "server")]
-    pub(super) insert_pause: super::insert::InsertPause,
 }
 
 impl Shared {

@@ -67,8 +67,6 @@ mod group;
 mod handle;
 mod history;
 mod identity;
-#[cfg(feature = "server")]
-mod insert;
 mod kv;
 mod lanes;
 mod link;

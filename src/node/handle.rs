@@ -416,12 +416,6 @@ impl DataPath for NodeHandle {
         replies
     }
 
-    async fn insert(&self, ops: Vec<Op>, timeout: Duration) -> Vec<bool> {
-        let stored = self.requests(timeout).insert(ops).await;
-        self.0.meters.calls.count_keys_inserted(&stored);
-        stored
-    }
-
     async fn registers(
         &self,
         requests: Vec<(register::Request, Trace)>,

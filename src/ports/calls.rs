@@ -75,7 +75,6 @@ const WRITES: &[&str] = &[
     "Set",
     "Delete",
     "BatchSet",
-    "Insert",
     "DeleteRange",
     "Increment",
     "Expire",
@@ -171,11 +170,6 @@ impl Calls {
     /// Counts keys of a `BatchSet`, whose call succeeds even if they fail.
     pub(crate) fn count_keys_written<'a>(&self, outcomes: impl Iterator<Item = &'a Outcome>) {
         self.keys_written.add_all(outcomes.map(error::result_of_key));
-    }
-
-    /// Counts the keys that an `Insert` has stored. The others come again in a `BatchSet`.
-    pub(crate) fn count_keys_inserted(&self, stored: &[bool]) {
-        self.keys_written.add_all(stored.iter().filter(|it| **it).map(|_| RequestResult::Ok));
     }
 
     pub(crate) fn add_redis(&self, meters: Arc<CommandMeters>) {

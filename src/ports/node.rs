@@ -105,8 +105,6 @@ pub trait DataPath: ClusterState {
         timeout: Duration,
         trace: Trace,
     ) -> impl Future<Output = Vec<Reply>> + Send;
-    /// Writes keys that have no record, and returns for each whether it has.
-    fn insert(&self, ops: Vec<Op>, timeout: Duration) -> impl Future<Output = Vec<bool>> + Send;
     fn registers(
         &self,
         requests: Vec<(register::Request, Trace)>,

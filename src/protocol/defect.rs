@@ -48,8 +48,6 @@ seeded_defects! {
     ScanFirstReplica,
     /// Give a key no entry in the name index if it is written over a tombstone.
     RecreatedKeyNotIndexed,
-    /// Insert a key that only the coordinator is known to lack.
-    InsertWithoutMajority,
     /// Skip the first leaf that differs when two trees are compared.
     SkipLeaf,
     /// Change a leaf of the tree when a commit is queued, not when it is done.

@@ -47,7 +47,6 @@ mod import_memory;
 mod import_redis;
 mod impostors;
 mod init;
-mod inserts;
 mod interrupted_work;
 mod kills;
 mod late_attempts;

@@ -338,10 +338,6 @@ impl DataPath for Fake {
         self.run_many(ops, timeout, trace).await.into_iter().map(Reply::from).collect()
     }
 
-    async fn insert(&self, ops: Vec<Op>, _: Duration) -> Vec<bool> {
-        vec![false; ops.len()]
-    }
-
     async fn registers(
         &self,
         requests: Vec<(register::Request, Trace)>,

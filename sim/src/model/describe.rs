@@ -257,8 +257,6 @@ fn ask(ask: &SyncAsk) -> String {
             format!("{} keys in {:x} up to {end}", range.held.len(), range.leaves.0)
         }
         SyncAsk::Push(_, records) => format!("push {}", keys(records)),
-        SyncAsk::Vacant(keys) => format!("{} keys vacant?", keys.len()),
-        SyncAsk::Insert(_, records) => format!("insert {}", keys(records)),
         SyncAsk::Key(lost) => format!("lost {}", key(lost)),
     }
 }
@@ -269,7 +267,6 @@ fn sync_answer(answer: &SyncAnswer) -> String {
         SyncAnswer::Leaves(tree) => format!("root {:08x}", tree.root() >> 96),
         SyncAnswer::Page(page) => difference(page),
         SyncAnswer::Key(_, held) => if held.is_some() { "a record" } else { "nothing" }.into(),
-        SyncAnswer::Vacant(_, vacant) => format!("vacant: {vacant:?}"),
         SyncAnswer::Equal | SyncAnswer::Stored | SyncAnswer::NotNow | SyncAnswer::NotMine => {
             format!("{answer:?}")
         }

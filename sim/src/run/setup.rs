@@ -51,7 +51,6 @@ impl Setup {
         let (pace, preset) = (world.config.pace, options.preset);
         let begin = WARM_UP / pace;
         world.has_outlines = options.defect.is_none() && seed % 2 == 1;
-        world.has_inserts = options.defect.is_none() && seed % 4 >= 2;
         let length_max = if options.is_small(seed) { SMALL_LENGTH_MAX } else { Time::MAX };
         let drawn = draw_length(pace, &mut world.rng).min(length_max / pace);
         let length = options.story.and_then(|story| story.length(pace)).unwrap_or(drawn);

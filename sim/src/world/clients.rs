@@ -100,7 +100,6 @@ impl World {
         let line = || format!("← client-{client} {}", describe::op(op));
         self.trace.say(self.time, Some(node), line);
         let worker = record.op.partition(self.config.partitions).worker(self.config.workers);
-        let input = self.try_insert(input);
         self.feed(node, worker, input);
         self.settle(node);
     }

@@ -6,7 +6,6 @@ mod clients;
 mod disks;
 mod dispatch;
 mod group_scans;
-mod inserts;
 mod lifecycle;
 mod listings;
 mod multi_reads;

@@ -314,7 +314,6 @@ impl World {
                 self.zone_failures.push(why);
                 self.reply(at, ticket, Outcome::Failed(failure));
             }
-            WorkerEffect::InsertReply(ticket, end) => self.insert_ends(at, worker, ticket, end),
             WorkerEffect::LateReply(ticket, outcome) => self.on_late_reply(at, ticket, outcome),
             WorkerEffect::RegisterReply(ticket, result) => self.register_reply(at, ticket, result),
             WorkerEffect::Reserved(ticket, answers) => self.reserved(worker, ticket, answers),

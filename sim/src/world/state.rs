@@ -24,10 +24,10 @@ use coterie::protocol::control::{Consent, ControlEffect, Refusal};
 use coterie::protocol::defect::SeededDefect;
 use coterie::protocol::ring::placement::{Member as Named, Placement};
 use coterie::protocol::ring::zones::{MinZones, ZoneShortage};
-use coterie::protocol::step::{Ticket, Tuning};
+use coterie::protocol::step::Tuning;
 use coterie::protocol::wire::feature::FeatureLevel;
 use coterie::protocol::wire::message::{Body, Packet, PeerMessage, PlacementTag};
-use coterie::protocol::worker::{WorkerEffect, WorkerInput};
+use coterie::protocol::worker::WorkerEffect;
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
 
@@ -183,9 +183,6 @@ pub(crate) struct World {
     pub(crate) zone_failures: Vec<ZoneShortage>,
     /// Whether disks show outlines in place of some records.
     pub(crate) has_outlines: bool,
-    /// Whether writes try an insert first, and the requests that wait for theirs.
-    pub(crate) has_inserts: bool,
-    pub(super) behind_inserts: SmallMap<Ticket, WorkerInput>,
     /// From a process of a node, to a node.
     pub(crate) parked: Vec<(usize, u64, usize, Bytes)>,
     pub(crate) streams: Streams,
@@ -310,8 +307,6 @@ impl World {
             upgraded: SmallSet::new(),
             zone_failures: Vec::new(),
             has_outlines: false,
-            has_inserts: false,
-            behind_inserts: SmallMap::new(),
             parked: Vec::new(),
             streams: Streams::default(),
             scratch: Default::default(),

@@ -182,13 +182,6 @@ impl Kv for Server {
         Ok(Response::new(proto::BatchGetResponse { results }))
     }
 
-    async fn insert(
-        &self,
-        _: Request<proto::InsertRequest>,
-    ) -> Result<Response<proto::InsertResponse>, Status> {
-        Err(Status::unimplemented("Insert"))
-    }
-
     async fn batch_set(
         &self,
         request: Request<proto::BatchSetRequest>,

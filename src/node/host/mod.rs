@@ -21,7 +21,6 @@
 
 mod healing;
 pub(super) mod hosted;
-mod inserts;
 mod publisher;
 mod script_pool;
 mod surroundings;

@@ -27,7 +27,6 @@ use crate::peers::Wake;
 use crate::peers::quiet::Quiet;
 use crate::ports::node::Reply;
 use crate::protocol::control::ControlInput;
-use crate::protocol::model::insert::Inserted;
 use crate::protocol::model::names::Listing;
 use crate::protocol::model::op::{Failure, Outcome, Reason};
 use crate::protocol::model::register::{Job, Refusal, RegisterError, RegisterResult, Reservation};
@@ -210,7 +209,6 @@ pub(super) enum Waiter {
     /// A page, and whether R replicas contributed to it.
     Scan(oneshot::Sender<Result<(MergedPage, Agreement), Failure>>),
     Range(oneshot::Sender<RangeAttempt>),
-    Insert(oneshot::Sender<Inserted>),
     Probe(oneshot::Sender<Vec<Partition>>),
     List(oneshot::Sender<Box<Listing>>),
     Register(oneshot::Sender<RegisterResult>),
@@ -347,7 +345,6 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
                     let _ = answer.send(answers);
                 }
             }
-            WorkerEffect::InsertReply(ticket, inserted) => self.reply_insert(ticket, inserted),
             WorkerEffect::LateReply(ticket, outcome) => self.reply_late(ticket, outcome),
             WorkerEffect::Publish(publication) => self.host.publisher.push(*publication),
             WorkerEffect::IncompletePage(ticket, page) => {
@@ -406,12 +403,6 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
             }
             WorkerEffect::RegistersInUse => self.post_to_all(&WorkerInput::RegistersInUse),
             WorkerEffect::Event(event) => events::log(&event, |id| self.host.name(id)),
-        }
-    }
-
-    fn reply_insert(&mut self, ticket: Ticket, inserted: Inserted) {
-        if let Some(Waiter::Insert(answer)) = self.state.waiting.remove(&ticket) {
-            let _ = answer.send(inserted);
         }
     }
 

@@ -58,14 +58,6 @@ impl<'a> Requests<'a> {
         join_all(self.begin(ops, trace).await).await
     }
 
-    /// Returns for each write whether it was inserted.
-    pub async fn insert(self, ops: Vec<Op>) -> Vec<bool> {
-        self.count(&ops);
-        let Some(_turn) = self.enter(&ops).await else { return vec![false; ops.len()] };
-        let held = Allowance::of(ops.iter().filter_map(written_bytes).sum());
-        self.pending(Box::pin(self.host.insert(ops, micros(self.left()))), held).await
-    }
-
     /// Reads a page of a range, which is admitted like a Get. Its allowance bounds the page.
     pub async fn range(
         self,
@@ -178,7 +170,12 @@ impl<'a> Requests<'a> {
     }
 
     async fn enter(self, ops: &[Op]) -> Option<Turn<'a>> {
-        let writes = total(ops.iter().filter_map(written_bytes));
+        let writes = total(ops.iter().filter_map(|op| match &op.action {
+            Action::Put(put) => {
+                Some(op.key.bytes().len() + put.value.as_deref().map_or(0, <[u8]>::len))
+            }
+            Action::Get => None,
+        }));
         self.window.enter(ops.len(), writes, self.left()).await
     }
 
@@ -279,11 +276,6 @@ impl<'a> Requests<'a> {
 
 pub(super) fn micros(timeout: Duration) -> u64 {
     u64::try_from(timeout.as_micros()).unwrap_or(u64::MAX)
-}
-
-fn written_bytes(op: &Op) -> Option<usize> {
-    let Action::Put(put) = &op.action else { return None };
-    Some(op.key.bytes().len() + put.value.as_deref().map_or(0, <[u8]>::len))
 }
 
 fn keep_read(attempt: &Attempt) {

@@ -26,7 +26,6 @@ const RULES: &[Route] = &[
     ("coterie.v1.Kv/Delete", Rule::Write),
     ("coterie.v1.Kv/BatchGet", Rule::Read),
     ("coterie.v1.Kv/BatchSet", Rule::Write),
-    ("coterie.v1.Kv/Insert", Rule::Write),
     ("coterie.v1.Kv/Scan", Rule::Read),
     ("coterie.v1.Groups/Query", Rule::Read),
     ("coterie.v1.Groups/Get", Rule::Read),

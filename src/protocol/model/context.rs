@@ -99,13 +99,6 @@ impl Context {
         codec::checked(bytes.clone()).and_then(Self::decode_body).is_ok_and(|it| it.partial)
     }
 
-    /// Whether it comes from a read that found no record.
-    #[cfg(feature = "server")]
-    pub(crate) fn is_blank(bytes: &Bytes) -> bool {
-        let context = codec::checked(bytes.clone()).and_then(Self::decode_body);
-        context.is_ok_and(|it| it.seen.entries().is_empty())
-    }
-
     fn decode_body(bytes: Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
         match reader.u8()? {

@@ -3,7 +3,6 @@
 pub mod clock;
 pub mod context;
 pub mod expiry;
-pub mod insert;
 pub mod names;
 pub mod op;
 pub mod query;

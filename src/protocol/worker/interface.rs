@@ -18,7 +18,6 @@ use bytes::Bytes;
 use super::continuation::OpId;
 use crate::base::types::{Key, Mono, NodeId, NodeName, Partition, RequestId, Stamp, TraceContext};
 use crate::protocol::broadcast::publish::Message;
-use crate::protocol::model::insert::{InsertPage, Inserted};
 use crate::protocol::model::names::{Listing, NameQuery};
 use crate::protocol::model::op::{Failure, Op, Outcome, Receipt};
 use crate::protocol::model::query::RangeQuery;
@@ -83,8 +82,6 @@ pub enum WorkerInput {
         deadline: Mono,
         trace: Option<TraceContext>,
     },
-    /// Writes that are applied only to keys without a record.
-    Insert { ticket: Ticket, page: Box<InsertPage>, deadline: Mono },
     /// An operation on a register.
     Register { ticket: Ticket, request: Request, deadline: Mono, trace: Option<TraceContext> },
     /// Claims for places in the queues of this worker's registers.
@@ -159,8 +156,6 @@ pub enum WorkerEffect {
     ZoneFailure(Ticket, ZoneShortage, Failure),
     /// Refuse a [`WorkerInput::Client`] or [`WorkerInput::RangePage`] that exceeds its allowance.
     Oversized(Ticket, Oversized),
-    /// Answer [`WorkerInput::Insert`].
-    InsertReply(Ticket, Inserted),
     /// Answer [`WorkerInput::Late`].
     LateReply(Ticket, LateOutcome),
     /// Answer [`WorkerInput::Register`].

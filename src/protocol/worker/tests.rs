@@ -10,7 +10,6 @@ mod forwarding;
 mod gc;
 mod hints;
 mod hung_reads;
-mod inserts;
 mod large_reads;
 mod listings;
 mod lost;
@@ -45,7 +44,6 @@ use crate::base::types::{
     RoundNumber, Stamp, Wall,
 };
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::model::insert::Inserted;
 use crate::protocol::model::names::Listing;
 use crate::protocol::model::op::{Action, Failure, Op as ClientOp, Outcome, Put, Reason, Receipt};
 use crate::protocol::model::quorum::Consistency;
@@ -121,7 +119,6 @@ struct Cluster {
     /// The empty partitions of each prefix probe.
     probes: Vec<Vec<Partition>>,
     listings: Vec<Listing>,
-    inserted: Vec<Inserted>,
     events: Vec<(usize, WorkerEvent)>,
     /// The nodes that have acknowledged an unchecked write.
     unchecked: Vec<usize>,
@@ -161,7 +158,6 @@ impl Cluster {
             pages: vec![],
             probes: vec![],
             listings: vec![],
-            inserted: vec![],
             events: vec![],
             unchecked: vec![],
             zone_failures: vec![],
@@ -393,7 +389,6 @@ impl Cluster {
             WorkerEffect::ScanReply(_, page) => self.pages.push(page),
             WorkerEffect::DivergentPage(_, page) => self.pages.push(Ok(page)),
             WorkerEffect::ProbeReply(_, empty) => self.probes.push(empty),
-            WorkerEffect::InsertReply(_, inserted) => self.inserted.push(inserted),
             WorkerEffect::ListReply(_, listing) => self.listings.push(*listing),
             WorkerEffect::Progress(progress) => self.progress[node] = progress,
             WorkerEffect::Reachable(peer, answers) => self.found.push((node, peer, answers)),

@@ -57,9 +57,7 @@ fn allowed(route: &str) -> Option<&'static [&'static str]> {
         | "Registers/Delete" | "Registers/Load" => &["writer"],
         // The outsider's batch is answered, with an error for each key.
         "Kv/BatchGet" | "Groups/BatchGet" | "Fencing/HighestBallot" => &["reader", "outsider"],
-        "Kv/BatchSet" | "Kv/Insert" | "Groups/BatchSet" | "RegisterGroups/LoadMany" => {
-            &["writer", "outsider"]
-        }
+        "Kv/BatchSet" | "Groups/BatchSet" | "RegisterGroups/LoadMany" => &["writer", "outsider"],
         // The transaction has no steps here, and `Find` leaves out what the caller may not read.
         "RegisterGroups/Transact" | "RegisterGroups/Commit" | "Lookups/Find" => {
             &["reader", "writer", "outsider"]
@@ -145,7 +143,7 @@ fn http_routes() -> Vec<String> {
 
 /// Calls a method for [`KEY`] if it takes a key, and otherwise with an empty request.
 async fn call(channel: &Channel, path: &str, user: Option<&str>) -> Code {
-    let bytes = if path.ends_with(".Kv/BatchSet") || path.ends_with(".Kv/Insert") {
+    let bytes = if path.ends_with(".Kv/BatchSet") {
         BatchSetEntry { key: KEY.into(), ..BatchSetEntry::default() }.encode_to_vec()
     } else if [
         ".Kv/",

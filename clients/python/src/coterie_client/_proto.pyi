@@ -220,30 +220,6 @@ class BatchSetResult(_message.Message):
     error: KeyError
     def __init__(self, ok: _Optional[_Union[SetResponse, _Mapping]] = ..., error: _Optional[_Union[KeyError, _Mapping]] = ...) -> None: ...
 
-class InsertRequest(_message.Message):
-    __slots__ = ("entries", "plain")
-    ENTRIES_FIELD_NUMBER: _ClassVar[int]
-    PLAIN_FIELD_NUMBER: _ClassVar[int]
-    entries: _containers.RepeatedCompositeFieldContainer[InsertEntry]
-    plain: bool
-    def __init__(self, entries: _Optional[_Iterable[_Union[InsertEntry, _Mapping]]] = ..., plain: _Optional[bool] = ...) -> None: ...
-
-class InsertEntry(_message.Message):
-    __slots__ = ("key", "value", "request_id")
-    KEY_FIELD_NUMBER: _ClassVar[int]
-    VALUE_FIELD_NUMBER: _ClassVar[int]
-    REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
-    key: bytes
-    value: bytes
-    request_id: bytes
-    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., request_id: _Optional[bytes] = ...) -> None: ...
-
-class InsertResponse(_message.Message):
-    __slots__ = ("stored",)
-    STORED_FIELD_NUMBER: _ClassVar[int]
-    stored: _containers.RepeatedScalarFieldContainer[bool]
-    def __init__(self, stored: _Optional[_Iterable[bool]] = ...) -> None: ...
-
 class KeyError(_message.Message):
     __slots__ = ("code", "reason", "message", "outcome_known", "retry_safe", "reached", "missing", "needed", "retry_after_ms", "conflict", "sloppy_would_help")
     CODE_FIELD_NUMBER: _ClassVar[int]

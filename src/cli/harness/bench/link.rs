@@ -127,8 +127,7 @@ impl Endpoints {
             })?;
             let endpoint = Endpoint::from_shared(format!("http://{address}"))?
                 .initial_stream_window_size(WINDOW_BYTES)
-                .initial_connection_window_size(WINDOW_BYTES)
-                .max_frame_size(crate::client::transport::FRAME_BYTES_MAX);
+                .initial_connection_window_size(WINDOW_BYTES);
             endpoints.push(endpoint);
         }
         let endpoints = endpoints.into_iter().cycle().take(count.max(1));

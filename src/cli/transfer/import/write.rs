@@ -1,6 +1,6 @@
 //! Writes batches of records, and keeps or counts the values that are already there.
 //!
-//! An ordinary key is inserted if the cluster has no record of it. Otherwise it is read first. Unless the import overwrites, the write carries the context of that read,
+//! An ordinary key is read first. Unless the import overwrites, the write carries the context of that read,
 //! so a value that is written in between survives as a sibling. A register is written on the condition that
 //! it does not exist, which returns its value if it does.
 
@@ -23,7 +23,6 @@ use crate::protocol::model::context::Context;
 pub async fn keys(client: &Client, tally: &Tally, batch: Vec<Numbered>) {
     let keeps = tally.mode == Mode::Keep;
     let skips_read = !keeps && tally.unchecked.get().is_some();
-    let batch = if skips_read { batch } else { insert(client, tally, batch).await };
     let names =
         batch.iter().filter(|_| !skips_read).map(|it| Bytes::copy_from_slice(&it.record.key));
     let mut found = read_keys(client, names.collect(), keeps).await.into_iter();
@@ -60,26 +59,6 @@ pub async fn keys(client: &Client, tally: &Tally, batch: Vec<Numbered>) {
             Err(error) => tally.fail_request(&it, &error),
         }
     }
-}
-
-/// Creates the keys that are new. Returns the other records.
-async fn insert(client: &Client, tally: &Tally, batch: Vec<Numbered>) -> Vec<Numbered> {
-    let keeps = tally.mode == Mode::Keep;
-    let inserted = client.insert_new(&batch, !keeps, |Numbered { record, .. }| {
-        let is_simple = record.expires_ms.is_none()
-            && !(record.is_deletion || record.is_repeat || record.has_siblings());
-        let id = if keeps { request_id(record, 0, &[]) } else { rand::random() };
-        is_simple.then_some((&record.key[..], &record.value[..], id))
-    });
-    let (inserted, mut rest) = (inserted.await, Vec::new());
-    for (it, is_inserted) in batch.into_iter().zip(inserted) {
-        if is_inserted {
-            tally.count_write(it.bytes(), false, false);
-        } else {
-            rest.push(it);
-        }
-    }
-    rest
 }
 
 pub async fn register(client: &Client, tally: &Tally, it: Numbered, register: Register) {
@@ -199,8 +178,9 @@ async fn write_siblings(
 /// The write of one of a record's values, counted from the latest.
 fn entry(record: &Record, index: usize, context: &Bytes) -> SetEntry {
     let (value, expires_ms) = record.values().nth(index).expect("the record has this value");
-    let read = if Context::is_blank(context) { &[] } else { &context[..] };
-    let request_id = (!context.is_empty()).then(|| request_id(record, index, read));
+    // A resumed import repeats a write that its read has missed. With the same ID, it leaves no sibling.
+    let request_id = (!context.is_empty())
+        .then(|| xxh3_128_with_seed(context, record.fingerprint() ^ index as u64).to_le_bytes());
     SetEntry {
         key: Bytes::copy_from_slice(&record.key),
         value: (!record.is_deletion).then(|| Bytes::copy_from_slice(value)),
@@ -209,12 +189,6 @@ fn entry(record: &Record, index: usize, context: &Bytes) -> SetEntry {
         ttl: time_left(expires_ms).map(|ttl| ttl.max(Duration::from_millis(1))),
         request_id,
     }
-}
-
-/// A resumed import repeats a write that its read has missed. With the same ID, it leaves no sibling. `read` is
-/// the context of that read, or empty if it found no record.
-fn request_id(record: &Record, index: usize, read: &[u8]) -> [u8; 16] {
-    xxh3_128_with_seed(read, record.fingerprint() ^ index as u64).to_le_bytes()
 }
 
 fn time_left(expires_ms: Option<u64>) -> Option<Duration> {

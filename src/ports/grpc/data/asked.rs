@@ -31,7 +31,6 @@ described! { |it|
     DeleteRequest: "delete", Key(it.key.clone()), 1;
     BatchGetRequest: "get", first_key(it.keys.first()), it.keys.len();
     BatchSetRequest: "set", first_key(it.entries.first().map(|it| &it.key)), it.entries.len();
-    InsertRequest: "set", first_key(it.entries.first().map(|it| &it.key)), it.entries.len();
     ScanRequest: "scan", KeyPrefix(it.prefix.clone()), 1;
 
     GetItemRequest: "get", Group(it.group.clone()), 1;

@@ -26,8 +26,7 @@ use crate::ports::node::Reply;
 use crate::ports::request::Fields;
 use crate::ports::settings::batch_bytes_max;
 use crate::proto;
-use crate::protocol::model::op::{Action, Op, Outcome};
-use crate::protocol::model::record::Seen;
+use crate::protocol::model::op::{Op, Outcome};
 
 /// Keys of a batch: more would save no more, and keep others waiting.
 pub(crate) const KEYS_MAX: usize = 1_000;
@@ -114,26 +113,6 @@ impl Batch {
         }))
     }
 
-    /// An insert shows whether its key exists, so it needs both roles.
-    pub(super) fn of_inserts(
-        entries: Vec<proto::BatchSetEntry>,
-        plain: bool,
-        common: Common,
-        grant: &Grant,
-    ) -> Self {
-        Self::of(entries.into_iter().map(|entry| {
-            grant.write(&entry.key)?;
-            if !grant.may_read(&entry.key) {
-                return Err(Status::permission_denied("the key may not be read"));
-            }
-            let mut op = put(entry, common)?;
-            if let Action::Put(put) = &mut op.action {
-                put.context = (!plain).then(Seen::default);
-            }
-            Ok(op)
-        }))
-    }
-
     fn of(parsed: impl Iterator<Item = Result<Op, Status>>) -> Self {
         let mut ops = Vec::with_capacity(parsed.size_hint().0);
         let slots = parsed.map(|op| {
@@ -193,12 +172,6 @@ impl Batch {
             Err(status) => Is::Error(key_error(&status)),
         };
         results.map(|one| proto::BatchSetResult { result: Some(result(one)) }).collect()
-    }
-
-    /// For each key, whether it was stored, given that for each op.
-    pub(super) fn inserted(self, stored: Vec<bool>) -> Vec<bool> {
-        let mut stored = stored.into_iter();
-        self.slots.iter().map(|slot| slot.is_ok() && stored.next() == Some(true)).collect()
     }
 
     fn results<O, T>(

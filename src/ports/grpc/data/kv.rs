@@ -82,7 +82,6 @@ pub(super) use leveled;
 leveled!(|it| (it.consistency, it.strict);
     GetRequest, SetRequest, DeleteRequest, BatchGetRequest, BatchSetRequest,
     GetItemRequest, SetItemRequest, DeleteItemRequest, BatchGetItemsRequest, BatchSetItemsRequest);
-leveled!(|_| (proto::Consistency::All.into(), false); InsertRequest);
 leveled!(|it| (it.consistency, false); ScanRequest, QueryRequest, DeleteRangeRequest);
 
 impl PutParts {
@@ -228,8 +227,15 @@ impl<B: NodeApi> KvService<B> {
         key_field: &str,
     ) -> Result<proto::BatchSetResponse, Status> {
         let proto::BatchSetRequest { entries, consistency, strict, sloppy } = message;
-        let level = Level { consistency, strict, sloppy };
-        let (common, _place) = self.admit_sets(&entries, level, key_field)?;
+        let (level, mut fields) = (Level { consistency, strict, sloppy }, Fields::default());
+        let value_bytes_max = self.settings.value_bytes_max;
+        let fits = batch::check_sets(&mut fields, &entries, key_field, value_bytes_max);
+        let (Some(()), Some(_)) = (fits, level.parse(&mut fields)) else {
+            return Err(fields.into_status());
+        };
+        let each = entries.iter().map(|entry| places(batch::bytes_of(entry)));
+        let _place = Gate::enter(&self.requests, each.sum())?;
+        let common = self.common(level)?;
         let mut batch = Batch::of_sets(entries, common, &call.grant);
         unless_given_up().await;
         let ops = std::mem::take(&mut batch.ops);
@@ -239,44 +245,6 @@ impl<B: NodeApi> KvService<B> {
         call.note_batch(replies.iter().map(|reply| &reply.outcome));
         let results = batch.written(replies, common.cluster);
         Ok(proto::BatchSetResponse { results })
-    }
-
-    async fn insert_many(
-        &self,
-        call: &Call,
-        proto::InsertRequest { entries, plain }: proto::InsertRequest,
-    ) -> Result<proto::InsertResponse, Status> {
-        let entry = |proto::InsertEntry { key, value, request_id }| proto::BatchSetEntry {
-            key,
-            value,
-            request_id,
-            ..<_>::default()
-        };
-        let entries: Vec<_> = entries.into_iter().map(entry).collect();
-        let level = Level { consistency: 0, strict: false, sloppy: false };
-        let (common, _place) = self.admit_sets(&entries, level, "key")?;
-        let mut batch = Batch::of_inserts(entries, plain, common, &call.grant);
-        unless_given_up().await;
-        let ops = std::mem::take(&mut batch.ops);
-        let stored = self.backend.insert(ops, call.timeout).await;
-        Ok(proto::InsertResponse { stored: batch.inserted(stored) })
-    }
-
-    fn admit_sets(
-        &self,
-        entries: &[proto::BatchSetEntry],
-        level: Level,
-        key_field: &str,
-    ) -> Result<(batch::Common, Place<&Gate>), Status> {
-        let mut fields = Fields::default();
-        let fits =
-            batch::check_sets(&mut fields, entries, key_field, self.settings.value_bytes_max);
-        let (Some(()), Some(_)) = (fits, level.parse(&mut fields)) else {
-            return Err(fields.into_status());
-        };
-        let each = entries.iter().map(|entry| places(batch::bytes_of(entry)));
-        let place = Gate::enter(&self.requests, each.sum())?;
-        Ok((self.common(level)?, place))
     }
 
     pub(crate) fn scan_pages(
@@ -395,16 +363,6 @@ impl<B: NodeApi> Kv for KvService<B> {
         let (mut call, message) = self.begin("coterie.v1.Kv/BatchSet", request);
         call.traced.details.batch_size = Some(message.entries.len());
         let answer = self.write_many(&mut call, message, "key").await;
-        call.end(answer)
-    }
-
-    async fn insert(
-        &self,
-        request: Request<proto::InsertRequest>,
-    ) -> Result<Response<proto::InsertResponse>, Status> {
-        let (mut call, message) = self.begin("coterie.v1.Kv/Insert", request);
-        call.traced.details.batch_size = Some(message.entries.len());
-        let answer = self.insert_many(&call, message).await;
         call.end(answer)
     }
 

@@ -180,19 +180,3 @@ fn listings_are_decoded_as_they_were_sent() {
         assert_eq!(Packet::decode(encoded(&sample)).unwrap(), sample);
     }
 }
-
-#[test]
-fn the_messages_of_an_insert_come_back() {
-    use crate::base::types::RoundNumber;
-    use crate::protocol::wire::message::{SyncAnswer, SyncAsk};
-
-    let (call, round) = (first_messages::CALL, RoundNumber(3));
-    let records = vec![(key(), record().seal(PARTITION, &key()))];
-    for sample in packets(vec![
-        PeerMessage::Sync(call, SyncAsk::Vacant(vec![key()])),
-        PeerMessage::SyncReply(call, SyncAnswer::Vacant(round, vec![true, false])),
-        PeerMessage::Sync(call, SyncAsk::Insert(round, records)),
-    ]) {
-        assert_eq!(Packet::decode(encoded(&sample)).unwrap(), sample);
-    }
-}

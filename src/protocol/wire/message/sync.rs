@@ -38,10 +38,6 @@ pub enum SyncAsk {
     Push(RoundNumber, Vec<(Key, Sealed)>),
     /// What do you hold of this key, whole or not? Asked by a replica that has lost its copy.
     Key(Key),
-    /// Of which of these keys do you hold no record? The first step of an insert. It needs feature level 8.
-    Vacant(Vec<Key>),
-    /// Store each of these records, unless you hold one of its key. The second step.
-    Insert(RoundNumber, Vec<(Key, Sealed)>),
 }
 
 impl SyncAsk {
@@ -82,12 +78,10 @@ pub enum SyncAnswer {
     Leaves(Tree),
     /// How I differ in the range.
     Page(SyncDifference),
-    /// All that was pushed or inserted is durable.
+    /// All that was pushed is durable.
     Stored,
     /// What I hold of the key, and the round that my copy is of; none: nothing.
     Key(RoundNumber, Option<Sealed>),
-    /// For each of the first keys, whether I hold no record of it; and the round that my copy is of.
-    Vacant(RoundNumber, Vec<bool>),
     /// Not now: my tree is not known yet, I am busy, or my store did not take or tell it.
     NotNow,
     /// I am not a replica of this partition in the placement that you name.
@@ -135,16 +129,6 @@ pub(super) fn encode_ask(ask: &SyncAsk, out: &mut impl Write) {
             out.put_u8(5);
             out.bytes(key.bytes());
         }
-        SyncAsk::Vacant(keys) => {
-            out.put_u8(6);
-            out.varint(keys.len() as u64);
-            keys.iter().for_each(|key| out.bytes(key.bytes()));
-        }
-        SyncAsk::Insert(round, records) => {
-            out.put_u8(7);
-            out.varint(round.0);
-            encode_records(records, out);
-        }
     }
 }
 
@@ -161,8 +145,6 @@ pub(super) fn decode_ask(r: &mut Reader) -> Result<SyncAsk, DecodeError> {
         }),
         4 => SyncAsk::Push(RoundNumber(r.varint()?), decode_records(r)?),
         5 => SyncAsk::Key(decode_key(r)?),
-        6 => SyncAsk::Vacant(list(r, 2, decode_key)?),
-        7 => SyncAsk::Insert(RoundNumber(r.varint()?), decode_records(r)?),
         _ => return Err(DecodeError::Malformed("anti-entropy request")),
     })
 }
@@ -197,12 +179,6 @@ pub(super) fn encode_answer(answer: &SyncAnswer, out: &mut impl Write) {
         }
         SyncAnswer::NotNow => out.put_u8(7),
         SyncAnswer::NotMine => out.put_u8(8),
-        SyncAnswer::Vacant(round, vacant) => {
-            out.put_u8(9);
-            out.varint(round.0);
-            out.varint(vacant.len() as u64);
-            vacant.iter().for_each(|it| out.bool(*it));
-        }
     }
 }
 
@@ -216,7 +192,6 @@ pub(super) fn decode_answer(r: &mut Reader) -> Result<SyncAnswer, DecodeError> {
         6 => SyncAnswer::Key(RoundNumber(r.varint()?), option(r, decode_sealed)?),
         7 => SyncAnswer::NotNow,
         8 => SyncAnswer::NotMine,
-        9 => SyncAnswer::Vacant(RoundNumber(r.varint()?), list(r, 1, Reader::bool)?),
         _ => return Err(DecodeError::Malformed("anti-entropy reply")),
     })
 }

@@ -16,9 +16,8 @@ use crate::protocol::wire::message::{
     CallId, Cursor, KeyList, PeerMessage, SearchAnswer, SearchAsk, SyncAnswer, SyncAsk, SyncRange,
 };
 use crate::protocol::worker::continuation::{
-    Asker, Reading, RecordId, Sender, ServedKey, ServedPage, Task, Waiter,
+    Reading, RecordId, Sender, ServedKey, ServedPage, Task, Waiter,
 };
-use crate::protocol::worker::replica::insert;
 use crate::protocol::worker::services::Context;
 
 /// Page reads and pushes that are served at a time. Beyond that, peers must ask again.
@@ -90,16 +89,6 @@ impl Responder {
                     SyncAnswer::NotMine
                 }
             },
-            SyncAsk::Vacant(keys) => {
-                let asker = Asker::Peer(sender, call);
-                let Some(refusal) = insert::check(asker, partition, &keys, cx) else { return };
-                refusal
-            }
-            SyncAsk::Insert(round, records) => {
-                let (asker, page) = (Asker::Peer(sender, call), (round, records));
-                let Some(refusal) = insert::store(asker, partition, page, cx) else { return };
-                refusal
-            }
             SyncAsk::Key(key) if !cx.env.key_belongs_to(partition, &key) => SyncAnswer::NotMine,
             SyncAsk::Key(key) => {
                 let (id, round) = (RecordId::own(partition, &key), cx.gc.own_round(partition));

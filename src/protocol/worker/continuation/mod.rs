@@ -41,7 +41,6 @@ pub enum Timer {
     LocalProbe(OpId, usize),
     /// The deadline of a listing.
     List(OpId),
-    Insert(OpId),
     Call(CallId),
     Replay(NodeName),
     Probe(NodeId),
@@ -98,7 +97,6 @@ pub enum Purpose {
     Scan { op: OpId },
     PrefixProbe { op: OpId, ask: usize },
     List { op: OpId, lane: Partition },
-    Insert(OpId),
     Rebuild(RebuildId),
     LossNotice(Partition, RebuildId),
     RecordLossNotice(Partition),
@@ -134,8 +132,6 @@ pub enum Reading {
     },
     ReplicaProbe(Box<ReplicaProbe>),
     Names(Box<NameRead>),
-    /// The keys of an insert, and the GC round when their read began.
-    Vacancy(Box<(Asker, RoundNumber)>, Partition),
     /// The range of a proposer's List.
     Listing(Box<Asked>),
     CountHints,
@@ -194,8 +190,6 @@ pub enum Task {
     /// Show the record to a coordinator that is not a replica, before it writes.
     Consult(OpId),
     Merge(Incoming, Waiter),
-    /// Merge a record if its key has none.
-    Insert(Incoming, Waiter),
     /// Merge an offered record if it matches.
     Offer(Box<ReplicaOffer>),
     /// Delete the hint if it still has this hash.
@@ -236,8 +230,6 @@ pub enum Waiter {
     HintHolder(PeerWaiter),
     /// The same peer, after the fsync.
     Synced(Partition, PeerWaiter),
-    /// The coordinator of an insert. It is told once, by the last record of the page.
-    Page(Arc<PageWaiter>),
     RecordRebuilt(RebuildId),
     Batch(BatchId),
     PartitionRebuilt(Partition),
@@ -339,14 +331,6 @@ pub struct PeerWaiter {
 }
 
 impl Waiter {
-    /// Whether it takes a durable change for an acknowledgement of the record.
-    pub fn relies_on_record(&self) -> bool {
-        !matches!(
-            self,
-            Self::None | Self::Freed | Self::RecordRebuilt(_) | Self::Serve(..) | Self::Refusal(_)
-        )
-    }
-
     pub fn is_hint_delivery(&self) -> bool {
         match self {
             Self::Peer(peer) | Self::HintHolder(peer) => peer.from_hint,

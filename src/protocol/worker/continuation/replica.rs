@@ -1,7 +1,5 @@
 //! Requests from peers that wait for the local store.
 
-use std::sync::atomic::AtomicBool;
-
 use super::ids::{CacheVersion, OpId, RecordId};
 use crate::base::types::{Partition, RoundNumber};
 use crate::protocol::model::names::PartitionSet;
@@ -78,18 +76,4 @@ pub struct NameRead {
 pub enum NameAsker {
     Local(OpId),
     Peer(CallId),
-}
-
-/// The coordinator of an insert.
-#[derive(Clone, Copy, Debug)]
-pub enum Asker {
-    Local(OpId),
-    Peer(Sender, CallId),
-}
-
-/// What the records of an inserted page share.
-#[derive(Debug)]
-pub struct PageWaiter {
-    pub asker: Asker,
-    pub has_failed: AtomicBool,
 }

@@ -4,7 +4,6 @@
 //!   client ─▶ Forwarder ─┬─▶ a better coordinator (writes only)
 //!                        └─▶ Coordinator ─┬─ Get:  QuorumRead, then ReadRepair
 //!                                         ├─ Put:  QuorumRead or an offer if needed, then Replication
-//!                                         ├─ Insert: a page of new keys, on every replica
 //!                                         ├─ Scan: one page from each of R replicas
 //!                                         ├─ List: the first names of a range, from every node
 //!                                         └─ Probe: the partitions that a prefix scan can skip
@@ -15,7 +14,6 @@ mod candidates;
 mod findings;
 mod forwarding;
 mod get;
-mod insert;
 mod listing;
 mod majority_check;
 mod offer;

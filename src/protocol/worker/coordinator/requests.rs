@@ -7,7 +7,6 @@ use bytes::Bytes;
 use rustc_hash::FxHashMap;
 
 use super::get::GetRequest;
-use super::insert::Inserts;
 use super::listing::Listings;
 use super::origin::Origin;
 use super::probe::Probes;
@@ -53,7 +52,6 @@ pub struct Coordinator {
     read_repair: ReadRepair,
     pub probes: Probes,
     pub listings: Listings,
-    pub inserts: Inserts,
 }
 
 #[derive(Debug)]
@@ -75,7 +73,6 @@ impl Coordinator {
             read_repair: ReadRepair::default(),
             probes: Probes::default(),
             listings: Listings::default(),
-            inserts: Inserts::default(),
         }
     }
 
@@ -467,7 +464,6 @@ impl Coordinator {
     /// A replica has lost data of a partition. Requests that have not replied no longer rely on what
     /// it stored.
     pub fn on_replica_loss(&mut self, node: NodeId, partition: Partition, cx: &mut Context) {
-        self.inserts.distrust(partition);
         let requests = self.requests.iter().filter(|(_, it)| it.route().partition == partition);
         let mut ops: Vec<OpId> = requests.map(|(op, _)| *op).collect();
         ops.cold_sort();
@@ -489,7 +485,6 @@ impl Coordinator {
 
     /// Treats what the partition's requests hold as dating from GC round `round` at the latest.
     pub fn lower_gc_round(&mut self, partition: Partition, round: RoundNumber) {
-        self.inserts.distrust(partition);
         for request in self.requests.values_mut().filter(|it| it.route().partition == partition) {
             match request {
                 Request::Get(get) => get.lower_round(round),
@@ -517,13 +512,11 @@ impl Coordinator {
     /// Whether any request may hold a record of the partition from before a GC round.
     pub fn holds_record_before(&self, partition: Partition, round: RoundNumber) -> bool {
         let mut requests = self.requests.values().filter(|it| it.route().partition == partition);
-        let mut inserts = self.inserts.held().filter(|(route, _)| route.partition == partition);
-        inserts.any(|(_, held)| held < round)
-            || requests.any(|request| match request {
-                Request::Get(get) => get.read().round() < round,
-                Request::Put(put) => put.round() < round,
-                Request::Scan(scan) => scan.round() < round,
-            })
+        requests.any(|request| match request {
+            Request::Get(get) => get.read().round() < round,
+            Request::Put(put) => put.round() < round,
+            Request::Scan(scan) => scan.round() < round,
+        })
     }
 
     /// The view epoch of each request that may write, in no particular order.
@@ -533,8 +526,7 @@ impl Coordinator {
             Request::Put(_) => true,
             Request::Scan(_) => false,
         });
-        let inserts = self.inserts.held().map(|(route, _)| route);
-        writes.map(Request::route).chain(inserts).map(|route| route.epoch)
+        writes.map(|request| request.route().epoch)
     }
 
     /// The placement version of each request that may still read, in no particular order.

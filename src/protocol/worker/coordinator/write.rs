@@ -51,8 +51,6 @@ pub enum DotKind {
     Offer,
     /// It supersedes this offer of the same write.
     After(Dot),
-    /// It belongs to an insert, which has this actor.
-    Insert(Actor),
 }
 
 impl ClientWrite {
@@ -227,11 +225,12 @@ impl ClientWrite {
         route: &Route,
         cx: &mut Context,
     ) -> Dot {
-        let actor = match (route.own_target, kind) {
-            (_, DotKind::Insert(actor)) => actor,
-            (Some(_), DotKind::Offer) => cx.epochs.actor_for_offer(route.partition, &mut cx.env),
-            (Some(_), _) => cx.epochs.actor_for_write(route.partition, &cx.env),
-            (None, _) => cx.epochs.actor_for_fallback_write(&self.key, seen, &mut cx.env),
+        let actor = match route.own_target {
+            Some(_) if kind == DotKind::Offer => {
+                cx.epochs.actor_for_offer(route.partition, &mut cx.env)
+            }
+            Some(_) => cx.epochs.actor_for_write(route.partition, &cx.env),
+            None => cx.epochs.actor_for_fallback_write(&self.key, seen, &mut cx.env),
         };
         let last = if let DotKind::After(offer) = kind { offer.stamp } else { context.highest() };
         let dot = match cx.env.clock.stamp(cx.env.now, seen.highest().max(last)) {

@@ -46,7 +46,6 @@ impl ClockGate {
             }
             _ if self.doubt == Some(Doubt::Unverified) => return false,
             WorkerInput::Client { deadline, .. }
-            | WorkerInput::Insert { deadline, .. }
             | WorkerInput::Register { deadline, .. }
             | WorkerInput::RangePage { deadline, .. }
             | WorkerInput::ScanPage { deadline, .. } => Some(deadline),

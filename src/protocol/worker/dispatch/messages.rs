@@ -228,7 +228,6 @@ impl Worker {
         let Self { cx, coordinator, anti_entropy, trees, rebuild, .. } = self;
         match purpose {
             Purpose::Sync { session } => anti_entropy.on_reply(session, answer, trees, cx),
-            Purpose::Insert(op) => coordinator.inserts.on_answer(op, answer, cx),
             Purpose::Rebuild(id) => rebuild.records.on_reply(id, from, answer, cx),
             Purpose::LossNotice(partition, id) => {
                 rebuild.partitions.on_notice_ended(partition, id, Some(from), anti_entropy, cx);
@@ -367,7 +366,6 @@ impl Worker {
                 coordinator.probes.on_answer(op, ask, &ProbeAnswer::default(), cx);
             }
             Purpose::List { op, lane } => coordinator.listings.on_answer((op, lane), None, cx),
-            Purpose::Insert(op) => coordinator.inserts.give_up(op, cx),
             Purpose::Rebuild(id) => self.rebuild.records.on_call_failed(id, cx),
             Purpose::LossNotice(partition, id) => {
                 let sync = &mut self.anti_entropy;

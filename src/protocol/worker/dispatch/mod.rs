@@ -87,7 +87,6 @@ impl Worker {
         let is_request = matches!(
             input,
             WorkerInput::Client { .. }
-                | WorkerInput::Insert { .. }
                 | WorkerInput::Register { .. }
                 | WorkerInput::ScanPage { .. }
                 | WorkerInput::RangePage { .. }
@@ -189,9 +188,6 @@ impl Worker {
             WorkerInput::Client { ticket, op, allowance, deadline, trace } => {
                 let origin = Origin::Client(ticket, allowance);
                 forwarder.on_request(origin, op, deadline, trace, coordinator, cx);
-            }
-            WorkerInput::Insert { ticket, page, deadline } => {
-                coordinator.inserts.start(ticket, *page, deadline, cx);
             }
             WorkerInput::Register { ticket, request, deadline, trace } => {
                 self.registers.on_request(ticket, request, deadline, trace, cx);
@@ -308,10 +304,6 @@ impl Worker {
             }
             Reading::ReplicaProbe(probe) => replica::scan::on_probe_read(*probe, result, cx),
             Reading::Names(read) => self.on_names_read(&read, result),
-            Reading::Vacancy(read, partition) => {
-                let answer = replica::insert::on_checked(partition, read.1, result, cx);
-                self.answer_insert(read.0, partition, answer);
-            }
             Reading::Listing(asked) => self.registers.on_listed(&asked, result, cx),
             Reading::CountHints => self.on_hint_count_page(result),
             Reading::Replay(target) => self.hints.on_replay_page(&target, result, cx),
@@ -351,7 +343,6 @@ impl Worker {
             Timer::PrefixProbe(op) => coordinator.probes.finish(op, &mut cx.env),
             Timer::LocalProbe(op, ask) => coordinator.probes.on_late(op, ask, cx),
             Timer::List(op) => coordinator.listings.finish(op, &mut cx.env),
-            Timer::Insert(op) => coordinator.inserts.give_up(op, cx),
             Timer::StaleView(op, ask) => coordinator.on_replicate_late(op, ask, cx),
             Timer::RetryReplica(op, ask) => coordinator.retry_replica(op, ask, cx),
             Timer::Overdue(op, ask) => coordinator.on_replicate_overdue(op, ask, cx),

@@ -11,12 +11,9 @@ impl Worker {
     pub(super) fn needs_values(&self, task: &Task) -> bool {
         match task {
             Task::Write(op, _) => !self.coordinator.takes_outline(*op),
-            Task::Merge(..)
-            | Task::Insert(..)
-            | Task::Look { .. }
-            | Task::Cut(_)
-            | Task::Free
-            | Task::Refile(_) => false,
+            Task::Merge(..) | Task::Look { .. } | Task::Cut(_) | Task::Free | Task::Refile(_) => {
+                false
+            }
             Task::Consult(_)
             | Task::Offer(_)
             | Task::DropHint(_)

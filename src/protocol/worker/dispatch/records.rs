@@ -6,18 +6,17 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::Worker;
-use crate::base::types::Partition;
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::record::Record;
 use crate::protocol::step::{Change, CommitId, ReadFailed};
-use crate::protocol::wire::message::{OfferAnswer, PeerMessage, Refusal, SyncAnswer, WriteAnswer};
+use crate::protocol::wire::message::{OfferAnswer, Refusal, WriteAnswer};
 use crate::protocol::worker::anti_entropy::AntiEntropy;
 use crate::protocol::worker::continuation::{
-    Asker, CacheVersion, Durable, HintChange, Incoming, RecordId, Task, Waiter,
+    CacheVersion, Durable, HintChange, Incoming, RecordId, Task, Waiter,
 };
 use crate::protocol::worker::interface::WorkerEvent;
 use crate::protocol::worker::replica::merge::{self, Staged};
-use crate::protocol::worker::replica::{insert, offer, reply};
+use crate::protocol::worker::replica::{offer, reply};
 use crate::protocol::worker::services::{Commit, Opened, due_index, mark_record_lost, name_index};
 use crate::protocol::worker::tombstone_gc::{self, QuarantineOutcome};
 
@@ -151,12 +150,7 @@ impl Worker {
             Task::Merge(_, waiter) if merge::skips_promise(id, cx) => {
                 return self.notify(waiter, Some(id), true);
             }
-            Task::Insert(_, waiter) if !insert::is_vacant(id, &record, cx) => {
-                return self.notify(waiter, Some(id), false);
-            }
-            Task::Merge(incoming, waiter) | Task::Insert(incoming, waiter) => {
-                return self.merge(id, &record, incoming, waiter);
-            }
+            Task::Merge(incoming, waiter) => return self.merge(id, &record, incoming, waiter),
             Task::Offer(it) => {
                 let Some((new, waiter)) = offer::on_loaded(*it, id.partition, &record, cx) else {
                     return;
@@ -202,9 +196,7 @@ impl Worker {
         match task {
             Task::Write(op, _) => self.coordinator.on_record_unreadable(op, cx),
             Task::Consult(op) => self.coordinator.on_local_hint(op, &Record::default(), cx),
-            Task::Merge(_, waiter) | Task::Insert(_, waiter) => {
-                self.notify(waiter, Some(id), false);
-            }
+            Task::Merge(_, waiter) => self.notify(waiter, Some(id), false),
             Task::Offer(it) => {
                 offer::answer(it.sender, id.partition, it.write.call, OfferAnswer::Declined, cx);
             }
@@ -276,14 +268,6 @@ impl Worker {
         self.cx.store.commit_record(commit, changes, &mut self.cx.env);
     }
 
-    pub(super) fn answer_insert(&mut self, asker: Asker, partition: Partition, answer: SyncAnswer) {
-        let cx = &mut self.cx;
-        match asker {
-            Asker::Local(op) => self.coordinator.inserts.on_answer(op, answer, cx),
-            Asker::Peer(to, call) => reply(to, partition, PeerMessage::SyncReply(call, answer), cx),
-        }
-    }
-
     fn notify_all(&mut self, commit: Commit, durable: bool) {
         for waiter in commit.waiters {
             self.notify(waiter, commit.record.as_ref(), durable);
@@ -294,7 +278,14 @@ impl Worker {
     fn notify(&mut self, waiter: Waiter, id: Option<&RecordId>, durable: bool) {
         let cx = &mut self.cx;
         if durable
-            && waiter.relies_on_record()
+            && !matches!(
+                waiter,
+                Waiter::None
+                    | Waiter::Freed
+                    | Waiter::RecordRebuilt(_)
+                    | Waiter::Serve(..)
+                    | Waiter::Refusal(_)
+            )
             && let Some(id) = id.filter(|id| id.hint_for.is_none())
         {
             cx.losses.note_acknowledged(id.partition, &id.key);
@@ -312,11 +303,6 @@ impl Worker {
             (Waiter::Refusal(it), Some(id)) if durable => reply(it.0, id.partition, it.1, cx),
             (Waiter::Synced(partition, peer), _) => {
                 merge::acknowledge(peer, partition, durable, cx);
-            }
-            (Waiter::Page(page), Some(id)) => {
-                if let Some((asker, answer)) = insert::on_stored(page, durable) {
-                    self.answer_insert(asker, id.partition, answer);
-                }
             }
             (Waiter::RecordRebuilt(fetch), Some(id)) => {
                 self.rebuild.records.on_merged(fetch, id, durable, cx);
@@ -364,7 +350,6 @@ impl Worker {
             | (
                 Waiter::Peer(_)
                 | Waiter::HintHolder(_)
-                | Waiter::Page(_)
                 | Waiter::RecordRebuilt(_)
                 | Waiter::Freed
                 | Waiter::Vote(_),

@@ -3,7 +3,6 @@
 //! A write is acknowledged only after it is durable. Reads and writes may also address a hint that
 //! this node stores for another replica.
 
-pub mod insert;
 pub mod merge;
 pub mod names;
 pub mod offer;

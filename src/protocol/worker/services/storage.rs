@@ -142,9 +142,9 @@ impl Commit {
     /// those of requests count with their overhead.
     fn bytes(&self) -> usize {
         let overhead = match self.waiters.first() {
-            Some(
-                Waiter::Peer(_) | Waiter::Replicate { .. } | Waiter::Page(_) | Waiter::Vote(_),
-            ) => COMMIT_OVERHEAD_BYTES,
+            Some(Waiter::Peer(_) | Waiter::Replicate { .. } | Waiter::Vote(_)) => {
+                COMMIT_OVERHEAD_BYTES
+            }
             _ => 0,
         };
         overhead + self.stored.as_ref().map_or(0, Bytes::len)
@@ -154,8 +154,7 @@ impl Commit {
 /// Peers do not wait for a slow replica, so their writes would pile up behind its reads.
 fn peer_write_bytes(task: &Task) -> usize {
     match task {
-        Task::Merge(Incoming { sealed: Some(sealed), .. }, Waiter::Peer(_))
-        | Task::Insert(Incoming { sealed: Some(sealed), .. }, _) => {
+        Task::Merge(Incoming { sealed: Some(sealed), .. }, Waiter::Peer(_)) => {
             COMMIT_OVERHEAD_BYTES + sealed.stored().len()
         }
         Task::Offer(it) => COMMIT_OVERHEAD_BYTES + it.write.record.stored().len(),
@@ -752,8 +751,7 @@ impl Storage {
             return;
         }
         // Records from background work would evict those that clients use.
-        let is_bulk =
-            matches!(commit.waiters[..], [Waiter::Batch(_) | Waiter::Page(_) | Waiter::Freed]);
+        let is_bulk = matches!(commit.waiters[..], [Waiter::Batch(_) | Waiter::Freed]);
         match &commit.stored {
             Some(stored) if !is_bulk && !has_later => self.cache.keep_committed(id, stored),
             _ => self.cache.forget(id),
