@@ -5,8 +5,9 @@ use std::time::{Duration, Instant};
 use anyhow::Context as _;
 use bytes::Bytes;
 use clap::Args;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use serde::Serialize;
-use tokio::task::JoinSet;
 
 use super::args::{self, Show};
 use super::exit::{self, Exit};
@@ -15,9 +16,11 @@ use crate::base::collections::SmallMap;
 use crate::base::item;
 use crate::cli::term::{self, Output, ProgressMeter};
 use crate::cli::transfer::syntax::ndjson::Line;
-use crate::client::{Client, Consistency, Options, ReadOptions, ScanOptions};
+use crate::client::{BatchOptions, Client, Consistency, Error, Options, ScanOptions};
 use crate::proto::{CollectRequest, Counters, NodeView};
 
+/// The keys in flight are read in this many batches.
+const BATCHES_MAX: usize = 4;
 /// Of the keys that could not be checked, so many are named.
 const NAMED_MAX: usize = 10;
 /// What readers found missing is sent behind their answers; it has come when the counters rest for
@@ -50,7 +53,7 @@ pub struct RepairArgs {
     #[arg(long, default_value = "")]
     prefix: String,
     /// Number of concurrent reads
-    #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u16).range(1..=4096))]
+    #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u16).range(1..=4096))]
     in_flight: u16,
     /// Timeout for each key; a key that times out is counted as not checked
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = args::duration)]
@@ -121,18 +124,28 @@ pub async fn repair(args: RepairArgs) -> anyhow::Result<Exit> {
 /// Reads every key, so many at a time.
 async fn walk(client: &Client, args: &RepairArgs, summary: &mut Summary) -> anyhow::Result<()> {
     let prefix = Bytes::from(args.prefix.clone().into_bytes());
-    let mut scan =
-        client.scan(ScanOptions { prefix, latest: true, unsorted: true, ..ScanOptions::default() });
-    let mut reading = JoinSet::new();
+    let mut scan = client.scan(ScanOptions {
+        prefix,
+        keys_only: true,
+        latest: true,
+        unsorted: true,
+        ..ScanOptions::default()
+    });
+    let batches_max = usize::from(args.in_flight).min(BATCHES_MAX);
+    let (mut reading, mut batch) = (FuturesUnordered::new(), Vec::new());
     let mut progress = None;
     while let Some(page) = scan.next().await.context("cannot scan the keys")? {
         for entry in page.entries {
             summary.keys += 1;
-            if reading.len() >= usize::from(args.in_flight) {
-                summary.note(reading.join_next().await);
+            batch.push(entry.key);
+            if batch.len() >= usize::from(args.in_flight) / batches_max {
+                reading.push(tokio::spawn(read(client.clone(), std::mem::take(&mut batch))));
             }
-            let client = client.clone();
-            reading.spawn(async move { read(&client, entry.key).await });
+            if reading.len() >= batches_max
+                && let Some(read) = reading.next().await
+            {
+                summary.note(read?);
+            }
         }
         let total = page.partitions_total.into();
         let progress =
@@ -142,8 +155,9 @@ async fn walk(client: &Client, args: &RepairArgs, summary: &mut Summary) -> anyh
         let message = format!("partitions, {keys}, {not_checked} not checked");
         progress.show(page.partitions_done.into(), &message);
     }
-    while let Some(read) = reading.join_next().await {
-        summary.note(Some(read));
+    reading.push(tokio::spawn(read(client.clone(), batch)));
+    while let Some(read) = reading.next().await {
+        summary.note(read?);
     }
     if let Some(progress) = progress {
         progress.finish();
@@ -151,13 +165,16 @@ async fn walk(client: &Client, args: &RepairArgs, summary: &mut Summary) -> anyh
     Ok(())
 }
 
-/// Reads a key from all replicas: none, or why that could not be done.
-async fn read(client: &Client, key: Bytes) -> Option<(Bytes, String)> {
+/// Reads keys from all replicas. Returns each with its error, if it has one.
+async fn read(client: Client, keys: Vec<Bytes>) -> Vec<(Bytes, Option<Error>)> {
     // The value is of no interest, and a conflict is no failure of the repair.
-    let options =
-        ReadOptions { consistency: Some(Consistency::All), latest: true, ..ReadOptions::default() };
-    let read = client.get_with(key.clone(), &options).await;
-    read.err().map(|error| (key, error.message().to_owned()))
+    let options = BatchOptions {
+        consistency: Some(Consistency::All),
+        latest: true,
+        ..BatchOptions::default()
+    };
+    let readings = client.get_many_with(keys.clone(), &options).await;
+    keys.into_iter().zip(readings.into_iter().map(Result::err)).collect()
 }
 
 /// Returns the number of lagging partitions once it is zero, or has not fallen for `patience`.
@@ -204,19 +221,18 @@ async fn rested(client: &Client) -> anyhow::Result<Told> {
 }
 
 impl Summary {
-    fn note(&mut self, read: Option<Result<Option<(Bytes, String)>, tokio::task::JoinError>>) {
-        match read {
-            Some(Ok(None)) => self.checked += 1,
-            Some(Ok(Some((key, why)))) => {
-                self.not_checked += 1;
-                if self.examples.len() < NAMED_MAX {
-                    let shown = item::label(&key);
-                    let key = Line::of_key_or_item(&key, None);
-                    self.examples.push(Example { key, because: why, shown });
-                }
+    fn note(&mut self, reads: Vec<(Bytes, Option<Error>)>) {
+        for (key, error) in reads {
+            let Some(error) = error else {
+                self.checked += 1;
+                continue;
+            };
+            self.not_checked += 1;
+            if self.examples.len() < NAMED_MAX {
+                let (shown, because) = (item::label(&key), error.message().to_owned());
+                let key = Line::of_key_or_item(&key, None);
+                self.examples.push(Example { key, because, shown });
             }
-            Some(Err(_)) => self.not_checked += 1,
-            None => {}
         }
     }
 

@@ -84,3 +84,28 @@ async fn ndjson_carries_siblings_and_the_tables_refuse_to_drop_them() {
     assert_eq!(values(&client, "copy/cart").await, cart);
     cluster.assert_running();
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn new_items_of_a_register_group_are_created_together_and_existing_ones_are_kept() {
+    let mut cluster = Cluster::start(1).await;
+    let line = |number: usize| {
+        let group = ["new", "used", "expiring"][number % 3];
+        format!("{{\"register_group\":\"{group}\",\"sort\":\"{number}\",\"value\":\"v\"}}\n")
+    };
+    let file = path(&cluster, "items.ndjson");
+    std::fs::write(&file, (0..300).map(line).collect::<String>()).unwrap();
+    run(&cluster, &["register", "set", "used", "--sort", "1", "live"]).await.exits(0);
+    run(&cluster, &["register", "set", "expiring", "--sort", "2", "v", "--ttl", "1h"])
+        .await
+        .exits(0);
+
+    let said = run(&cluster, &["import", &file, "-o", "json"]).await.exits(1);
+    assert_eq!(serde_json::from_str::<serde_json::Value>(&said.out).unwrap()["kept"], 2);
+    for group in ["new", "used", "expiring"] {
+        let items = run(&cluster, &["register", "query", group]).await.exits(0).out;
+        assert_eq!((items.lines().count(), items.contains("live")), (100, group == "used"));
+    }
+    let calls = r#"coterie_register_requests_total{method="LoadMany",result="ok"}"#;
+    assert!(cluster.metric(0, calls).await.unwrap() > 0.0);
+    cluster.assert_running();
+}

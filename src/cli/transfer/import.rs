@@ -194,6 +194,7 @@ impl Sender<'_> {
         let (tally, memory) = (&self.shared.tally, batch.iter().map(Numbered::memory).sum());
         let (client, is_verify) = (&self.client, tally.mode == Mode::Verify);
         let (mut keys, mut parts) = (Vec::with_capacity(batch.len()), FuturesUnordered::new());
+        let batch = if is_verify { batch } else { write::new_tags(client, tally, batch).await };
         for it in batch {
             match it.record.register {
                 Some(register) if is_verify => {

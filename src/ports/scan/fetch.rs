@@ -65,7 +65,6 @@ impl Facts {
 #[derive(Default)]
 pub(super) struct Fetched {
     pub(super) pages: VecDeque<Read>,
-    /// Counted only with a reservation.
     pub(super) bytes: u32,
     pub(super) slowest: Duration,
     /// Whether no page of the partition follows.
@@ -97,7 +96,7 @@ pub(super) async fn fetch<R: Future<Output = Read>>(
             due.cancelled().await;
             continue;
         }
-        let page = result.as_ref().ok().filter(|_| room > 0).map(|(page, _)| page);
+        let page = result.as_ref().ok().map(|(page, _)| page);
         fetched.bytes = fetched.bytes.saturating_add(page.map_or(0, |page| size(page, limit)));
         let next = result.as_ref().ok().and_then(|it| it.0.next.clone());
         fetched.pages.push_back(result);

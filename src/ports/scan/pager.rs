@@ -1,6 +1,6 @@
 //! Reads a scan partition by partition, for gRPC and Redis clients alike.
 //!
-//! The next few partitions are requested ahead, and many more if the replicas are distant. A scan with
+//! The next few partitions are requested ahead, and many more if they are tiny, or their replicas distant. A scan with
 //! a prefix skips the partitions that its [`Plan`] finds empty.
 
 use std::collections::VecDeque;
@@ -40,6 +40,9 @@ const AHEAD: usize = 8;
 const DUE_BYTES: usize = PAGE_BYTES as usize + (1 << 20);
 /// All fetches of a scan with distant replicas.
 const AHEAD_MAX: usize = 256;
+/// Partitions below this size cost mostly messages and wake-ups, which this many more fetches share.
+const TINY_BYTES: u32 = 4 << 10;
+const TINY_EXTRA: usize = 56;
 /// A fetch reserves twice the recent peak, within these bounds.
 const RESERVED_BYTES_MIN: u32 = 16 << 10;
 const RESERVED_BYTES_MAX: u32 = 4 << 20;
@@ -224,7 +227,12 @@ impl<B: DataPath> Pager<B> {
 
     /// How many partitions it may read at a time.
     pub(crate) fn width(&self) -> usize {
-        AHEAD + self.window.extra()
+        AHEAD + self.extra()
+    }
+
+    /// The bounded fetches that it may add to those that are due.
+    fn extra(&self) -> usize {
+        self.window.extra().max(if self.peak_bytes < TINY_BYTES { TINY_EXTRA } else { 0 })
     }
 
     /// The position after the last page.
@@ -316,9 +324,9 @@ impl<B: DataPath> Pager<B> {
         }
     }
 
-    /// Memory for one fetch, if distance limits the scan and the pool has room.
+    /// Memory for one fetch, if distance or tiny partitions limit the scan, and the pool has room.
     fn reserve(&self) -> Option<Charge> {
-        let pool = (self.window.extra() > 0).then(|| self.backend.pool())?;
+        let pool = (self.extra() > 0).then(|| self.backend.pool())?;
         Charge::try_new(
             pool,
             (2 * self.peak_bytes).max(RESERVED_BYTES_MIN) as usize,

@@ -2,12 +2,14 @@
 //!
 //! An ordinary key is read first. Unless the import overwrites, the write carries the context of that read,
 //! so a value that is written in between survives as a sibling. A register is written on the condition that
-//! it does not exist, which returns its value if it does.
+//! it does not exist, which returns its value if it does. Those of one hash tag first try that in one call.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
+use futures_util::future::join_all;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 
 use super::numbered::Numbered;
@@ -16,9 +18,12 @@ use super::tally::{Mode, Tally};
 use crate::base::sync::lock;
 use crate::cli::term;
 use crate::cli::transfer::record::{Record, Register};
-use crate::client::registers::Load;
+use crate::client::registers::{GroupLoad, Load};
 use crate::client::{BatchOptions, Client, Error, ErrorKind, SetEntry, Written};
 use crate::protocol::model::context::Context;
+
+/// A transaction takes three commits, so fewer registers gain nothing from one.
+const TOGETHER_MIN: usize = 4;
 
 pub async fn keys(client: &Client, tally: &Tally, batch: Vec<Numbered>) {
     let keeps = tally.mode == Mode::Keep;
@@ -61,18 +66,39 @@ pub async fn keys(client: &Client, tally: &Tally, batch: Vec<Numbered>) {
     }
 }
 
+/// Creates the adjacent registers of each hash tag together, if all of them are new. Returns the other records.
+pub async fn new_tags(client: &Client, tally: &Tally, mut batch: Vec<Numbered>) -> Vec<Numbered> {
+    let now_ms = term::now_ms();
+    let is_plain = |it: &Numbered| !it.record.is_repeat && !it.record.has_expired(now_ms);
+    let create = async |run: &[Numbered]| {
+        let registers = run.iter().filter_map(|it| Some(load_of(&it.record, it.record.register?)));
+        let (registers, group, sort_prefixes) = (registers.collect(), Bytes::new(), Vec::new());
+        let load = GroupLoad { registers, group, sort_prefixes, missing_only: true };
+        let loaded = client.registers().load_group(&load).await;
+        // A register that had its value already may have another expiry.
+        loaded.is_ok_and(|it| it.succeeded && it.written == run.len() as u64)
+    };
+    let (mut creating, mut start) = (Vec::new(), 0);
+    for run in batch.chunk_by(|a, b| a.tag().is_some() && a.tag() == b.tag()) {
+        let places = start..start + run.len();
+        start = places.end;
+        if run.len() >= TOGETHER_MIN && run.iter().all(is_plain) && tally.unchecked.get().is_none()
+        {
+            creating.push(create(run).map(|is_created| is_created.then_some(places)).boxed());
+        }
+    }
+    let created = join_all(creating).await;
+    for places in created.into_iter().flatten().rev() {
+        batch.drain(places).for_each(|it| tally.count_write(it.bytes(), false, true));
+    }
+    batch
+}
+
 pub async fn register(client: &Client, tally: &Tally, it: Numbered, register: Register) {
     let (registers, keeps) = (client.registers(), tally.mode == Mode::Keep);
     let mut version = (keeps || tally.unchecked.get().is_none()).then_some(0);
     let error = loop {
-        let load = Load {
-            database: register.database,
-            name: Bytes::copy_from_slice(&it.record.key),
-            kind: register.kind,
-            value: Bytes::copy_from_slice(&it.record.value),
-            ttl: time_left(it.record.expires_ms),
-            version,
-        };
+        let load = Load { version, ..load_of(&it.record, register) };
         let found = match registers.load(&load).await {
             Ok(Some(response)) if version.is_some() && !response.succeeded => {
                 // The response has the value only of a string.
@@ -144,6 +170,12 @@ fn admit(tally: &Tally, it: &Numbered, found: Found, now_ms: u64) -> Option<Stor
     }
     differences.add(identity, stored.digest(), &|| (it.place, record.label()));
     (tally.mode == Mode::Overwrite).then_some(stored)
+}
+
+fn load_of(record: &Record, Register { database, kind }: Register) -> Load {
+    let (name, value) =
+        (Bytes::copy_from_slice(&record.key), Bytes::copy_from_slice(&record.value));
+    Load { database, name, kind, value, ttl: time_left(record.expires_ms), version: None }
 }
 
 /// The write of a record's oldest value.

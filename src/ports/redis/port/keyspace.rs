@@ -35,6 +35,8 @@ const BATCH_KEYS: usize = 4096;
 const WALK_BYTES: usize = 1 << 20;
 /// A SCAN returns at most this many keys, and ends after this time even with fewer than COUNT.
 const SCAN_KEYS_MAX: usize = 10_000;
+/// With a literal prefix, it aims at this many whatever COUNT says, because each call lists the prefix again.
+const PREFIXED_KEYS_MIN: usize = 500;
 const SCAN_TIME: Duration = Duration::from_millis(100);
 /// With distant replicas, it gets this many round trips more to open its window.
 const SCAN_TRIPS: u64 = 8;
@@ -190,7 +192,9 @@ fn scan_options(options: &[Bytes]) -> Result<(Glob, usize, Option<&'static str>)
             _ => return Err(SYNTAX),
         }
     }
-    Ok((Glob::new(pattern)?, count.min(SCAN_KEYS_MAX), kind))
+    let glob = Glob::new(pattern)?;
+    let least = if glob.prefix().is_empty() { 1 } else { PREFIXED_KEYS_MIN };
+    Ok((glob, count.clamp(least, SCAN_KEYS_MAX), kind))
 }
 
 impl<'a, B: NodeApi> Walk<'a, B> {

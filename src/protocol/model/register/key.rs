@@ -103,6 +103,11 @@ impl RegisterKey {
         self.0.bytes().slice(1..)
     }
 
+    /// The hash tag of a name, if it has one.
+    pub(crate) fn tag_of(name: &[u8]) -> Option<&[u8]> {
+        tag(name)
+    }
+
     /// Its hash tag, if it has one.
     pub fn tag(&self) -> Option<&[u8]> {
         tag(&self.0.bytes()[1..])
