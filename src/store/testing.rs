@@ -17,6 +17,7 @@ use crate::base::sync::lock;
 pub const MIB: u64 = 1 << 20;
 /// The smallest reserve, which makes tables of 1 MiB.
 pub const MIN_FREE: u64 = 32 * MIB;
+const PATIENCE: Duration = Duration::from_secs(120);
 
 /// The size of each simulated volume, by the engine's directory.
 static CAPACITIES: Mutex<BTreeMap<PathBuf, u64>> = Mutex::new(BTreeMap::new());
@@ -61,6 +62,17 @@ impl Volume {
         let capacity = allocated(self.path()) + bytes;
         lock(&CAPACITIES).insert(self.path().into(), capacity);
         capacity
+    }
+
+    /// Shrinks the ballast after a flush, so that it cannot free space later.
+    pub fn trim_ballast(&self) {
+        let (trees, start) = (self.store.trees(), Instant::now());
+        // The engine counts a memtable for a moment after its flush.
+        while trees.usage().unflushed > MIB {
+            assert!(start.elapsed() < PATIENCE, "the memtables were not flushed");
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        trees.disk.fit_ballast(trees.usage());
     }
 
     /// The bytes of the records' files, listed or not.
@@ -133,7 +145,7 @@ impl Volume {
     pub fn until(&self, claim: &str, holds: impl Fn() -> bool) {
         let start = Instant::now();
         while !holds() {
-            assert!(start.elapsed() < Duration::from_secs(120), "not true in time: {claim}");
+            assert!(start.elapsed() < PATIENCE, "not true in time: {claim}");
             self.store.tidy();
             std::thread::sleep(Duration::from_millis(20));
         }

@@ -140,7 +140,7 @@ fn garbage_is_reported_while_there_is_no_room_to_reclaim_it() {
     step(&volume, Load::Quiet);
     let turn = volume.store.trees().take_turn();
     volume.remove(0..200);
-    volume.store.trees().disk.fit_ballast(volume.store.trees().usage());
+    volume.trim_ballast();
     volume.leave_free(0);
     drop(turn);
     let unreclaimable = || volume.store.reserve().unwrap().unreclaimable;

@@ -119,7 +119,7 @@ fn a_full_volume_accepts_values_again_after_scattered_deletes_and_never_runs_out
 fn garbage_is_reported_while_no_blob_file_can_be_rewritten() {
     let volume = Volume::separating(1 << 40);
     volume.load(240, LARGE);
-    volume.store.trees().disk.fit_ballast(volume.store.trees().usage());
+    volume.trim_ballast();
     volume.remove(0..40);
     volume.leave_free(0);
     let unreclaimable = || volume.store.reserve().unwrap().unreclaimable;

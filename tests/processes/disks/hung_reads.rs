@@ -9,20 +9,22 @@ use rand::{Rng as _, SeedableRng as _};
 use crate::cluster::{Cluster, http_get};
 use crate::common::wait_until;
 
-/// Enough values of this size to move everything that was written before them into tables.
-const FILLER_BYTES: usize = 1_000_000;
-const FILLERS: usize = 14;
+/// Larger values would go to blob files, and leave a table so small that a start caches all of it.
+const FILLER_BYTES: usize = 14_000;
+/// Enough to move everything that was written before them into tables.
+const FILLERS: usize = 1_000;
+/// More than all hints may take, so a table of this size is one of records.
+const LARGE_TABLE_BYTES: usize = 1_000_000;
 
-/// Whether the node lists a table with a filler. A restart discards a table that is not listed yet.
+/// Whether the node lists a table with fillers. A restart discards a table that is not listed yet.
 async fn has_large_table(cluster: &Cluster, node: usize) -> bool {
     let (_, page) = http_get(cluster.place(node).admin, "/metrics").await.unwrap_or_default();
     let bytes = |line: &str| line.strip_prefix("coterie_store_table_bytes ")?.parse::<usize>().ok();
-    page.lines().find_map(bytes).is_some_and(|bytes| bytes >= FILLER_BYTES)
+    page.lines().find_map(bytes).is_some_and(|bytes| bytes >= LARGE_TABLE_BYTES)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_whose_reads_hang_forwards_writes_and_reads_from_other_replicas() {
-    // No filler fits into a hint, so a large table is always one of records.
     let settings = "[memory]\nbudget = \"128MiB\"\n[hints]\nmax_bytes = \"512KiB\"\n";
     let mut cluster = Cluster::start_with(3, settings).await;
     let keys = || (0..8).map(|number| format!("k{number}"));
