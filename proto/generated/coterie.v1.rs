@@ -21,7 +21,7 @@ pub struct GetRequest {
     /// and any concurrent delete.
     #[prost(bool, tag = "6")]
     pub latest: bool,
-    /// With all_siblings, leave `value` empty, because the first of `all` has it. A node of 0.1.5 sends both.
+    /// Leave `value` empty. With all_siblings, the first of `all` has it. A node of 0.1.5 ignores this field.
     #[prost(bool, tag = "7")]
     pub omit_value: bool,
 }

@@ -25,7 +25,7 @@ enum Loaded {
     Done(Box<Restored>),
     /// It would have replaced or deleted something that is to be kept.
     Refused,
-    /// It exceeds a limit of the cluster, or an interrupted restore has left the unit closed.
+    /// It exceeds a limit of the cluster or what the link carries in time, or an interrupted restore has left the unit closed.
     NeedsSteps,
 }
 
@@ -106,7 +106,8 @@ async fn at_once(
         Err(error)
             if error.reason() == "TRANSACTION_TOO_LARGE"
                 || is_closed(&error)
-                || is_oversized(&error) =>
+                || is_oversized(&error)
+                || load.is_too_slow(&error) =>
         {
             Ok(Loaded::NeedsSteps)
         }

@@ -16,7 +16,7 @@ use crate::base::collections::SmallMap;
 use crate::base::item;
 use crate::cli::term::{self, Output, ProgressMeter};
 use crate::cli::transfer::syntax::ndjson::Line;
-use crate::client::{BatchOptions, Client, Consistency, Error, Options, ScanOptions};
+use crate::client::{Client, Error, Options, ScanOptions};
 use crate::proto::{CollectRequest, Counters, NodeView};
 
 /// The keys in flight are read in this many batches.
@@ -55,7 +55,7 @@ pub struct RepairArgs {
     /// Number of concurrent reads
     #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u16).range(1..=4096))]
     in_flight: u16,
-    /// Timeout for each key; a key that times out is counted as not checked
+    /// Timeout for each batch of reads; a key that times out is counted as not checked
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = args::duration)]
     timeout: Duration,
     #[command(flatten)]
@@ -167,14 +167,8 @@ async fn walk(client: &Client, args: &RepairArgs, summary: &mut Summary) -> anyh
 
 /// Reads keys from all replicas. Returns each with its error, if it has one.
 async fn read(client: Client, keys: Vec<Bytes>) -> Vec<(Bytes, Option<Error>)> {
-    // The value is of no interest, and a conflict is no failure of the repair.
-    let options = BatchOptions {
-        consistency: Some(Consistency::All),
-        latest: true,
-        ..BatchOptions::default()
-    };
-    let readings = client.get_many_with(keys.clone(), &options).await;
-    keys.into_iter().zip(readings.into_iter().map(Result::err)).collect()
+    let results = client.check_many(keys.clone()).await;
+    keys.into_iter().zip(results.into_iter().map(Result::err)).collect()
 }
 
 /// Returns the number of lagging partitions once it is zero, or has not fallen for `patience`.

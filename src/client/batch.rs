@@ -146,6 +146,12 @@ impl Client {
         self.write_batches(Sets::new(self, options), entries, options).await
     }
 
+    /// Reads keys from all their replicas, which repairs them, and returns no values. A conflict is no error.
+    #[cfg(feature = "server")]
+    pub(crate) async fn check_many(&self, keys: Vec<Bytes>) -> Vec<Result<(), Error>> {
+        self.run_batches(super::batch_kind::Checks, keys, &BatchOptions::default()).await
+    }
+
     /// Identifies a replica of the key with this hash. A batch whose keys have the same ID needs no extra
     /// hop. Equal turns choose the same replica for the keys of one partition.
     #[cfg(feature = "server")]
@@ -214,7 +220,7 @@ impl Client {
             }
             Box::pin(self.send_batches(kind.clone(), entries, options))
         };
-        Box::pin(throttle.many(entries, K::bytes, send)).await
+        Box::pin(throttle.many(entries, K::bytes, K::outlasts, send)).await
     }
 
     async fn send_batches<K: Kind>(

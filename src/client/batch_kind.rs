@@ -11,6 +11,7 @@ use super::options::millis;
 use super::results::{Reading, Written};
 use super::stub::RpcClient;
 use super::transport::Effect;
+use super::window::Setback;
 use crate::proto;
 use crate::proto::groups_client::GroupsClient;
 use crate::proto::kv_client::KvClient;
@@ -43,6 +44,11 @@ pub(super) trait Kind: Clone + PartialEq + Send + Sync + 'static {
     /// Deducts the time that an entry has waited from its TTL, so that its expiry does not move.
     fn deduct_wait(_: &mut Self::Entry, _: Duration) {}
 
+    /// Whether a throttle sends the entries again.
+    fn outlasts(_: Setback) -> bool {
+        true
+    }
+
     fn request(&self, entries: Vec<Self::Entry>) -> Self::Request;
 
     /// Sends a request; there is a result for each entry.
@@ -71,6 +77,11 @@ pub(super) struct Sets {
     pub(super) strict: bool,
     pub(super) sloppy: bool,
 }
+
+/// Reads from all replicas, for the repairs that they cause.
+#[cfg(feature = "server")]
+#[derive(Clone, Copy, PartialEq)]
+pub(super) struct Checks;
 
 /// Batches of one group's items. The keys of their entries are sort keys.
 #[derive(Clone, PartialEq)]
@@ -116,6 +127,48 @@ impl Kind for Gets {
         request: Request<proto::BatchGetRequest>,
     ) -> Result<Response<Vec<Outcome<Reading>>>, Status> {
         Ok(kv.batch_get(request).await?.map(readings))
+    }
+}
+
+#[cfg(feature = "server")]
+impl Kind for Checks {
+    type Entry = Bytes;
+    type Request = proto::BatchGetRequest;
+    type Answer = ();
+    type Stub = KvClient<Connection>;
+
+    const METHOD: &'static str = Gets::METHOD;
+    const EFFECT: Effect = Effect::Reads;
+
+    fn key(entry: &Bytes) -> &Bytes {
+        entry
+    }
+
+    fn bytes(entry: &Bytes) -> usize {
+        entry.len()
+    }
+
+    /// A replica that is down is the result of a check.
+    fn outlasts(setback: Setback) -> bool {
+        setback != Setback::Outage
+    }
+
+    fn request(&self, keys: Vec<Bytes>) -> proto::BatchGetRequest {
+        proto::BatchGetRequest {
+            keys,
+            consistency: proto::Consistency::All as i32,
+            omit_value: true,
+            latest: true,
+            ..proto::BatchGetRequest::default()
+        }
+    }
+
+    async fn send(
+        kv: KvClient<Connection>,
+        request: Request<proto::BatchGetRequest>,
+    ) -> Result<Response<Vec<Outcome<()>>>, Status> {
+        let response = Gets::send(kv, request).await?;
+        Ok(response.map(|readings| readings.into_iter().map(|it| it.map(drop)).collect()))
     }
 }
 

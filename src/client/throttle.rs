@@ -18,6 +18,9 @@ use crate::base::sync::lock;
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
+/// Whether a request is sent again after a setback.
+pub(crate) type Outlasts = fn(Setback) -> bool;
+
 /// An error after which a request may be sent again.
 pub(crate) trait Overload: Sized {
     /// `None` if sending the request again is unsafe or useless.
@@ -86,24 +89,27 @@ impl Throttle {
         self.repeat(KEY_BYTES, |setback| setback != Setback::Outage, send).await
     }
 
-    /// Sends a request for so many keys, of `bytes` in all, until it gets through. It outlasts outages.
+    /// Sends a request for so many keys, of `bytes` in all, until it gets through, or meets a setback that it
+    /// does not outlast.
     pub(super) async fn persist<R, E: Overload, Sent>(
         &self,
         (keys, bytes): (usize, usize),
+        outlasts: Outlasts,
         send: impl Fn() -> Sent,
     ) -> Result<R, E>
     where
         Sent: Future<Output = Result<R, E>>,
     {
-        self.repeat(keys * KEY_BYTES + bytes, |_| true, send).await
+        self.repeat(keys * KEY_BYTES + bytes, outlasts, send).await
     }
 
     /// Sends `keys` in requests that fit the window, and returns their results in order. `send`
-    /// returns a result for each key that it is given. It outlasts outages.
+    /// returns a result for each key that it is given.
     pub(crate) async fn many<K: Clone, R, E: Overload, Sent>(
         &self,
         keys: Vec<K>,
         bytes: impl Fn(&K) -> usize,
+        outlasts: Outlasts,
         send: impl Fn(Vec<K>) -> Sent,
     ) -> Vec<Result<R, E>>
     where
@@ -122,7 +128,9 @@ impl Throttle {
             let (mut failed, mut setback) = (Vec::new(), None);
             for (at, answer) in sent.into_iter().zip(answers) {
                 let earlier = results[at].take().and_then(Result::err);
-                if let Some(met) = answer.as_ref().err().and_then(E::setback) {
+                if let Some(met) =
+                    answer.as_ref().err().and_then(E::setback).filter(|it| outlasts(*it))
+                {
                     failed.push(at);
                     setback = setback.filter(|it| *it != Setback::Outage).or(Some(met));
                 }
@@ -143,7 +151,7 @@ impl Throttle {
     async fn repeat<R, E: Overload, Sent>(
         &self,
         size: usize,
-        outlasts: fn(Setback) -> bool,
+        outlasts: Outlasts,
         send: impl Fn() -> Sent,
     ) -> Result<R, E>
     where
@@ -264,7 +272,7 @@ mod tests {
             in_flight.set(in_flight.get() - keys.len());
             keys.into_iter().map(Ok).collect()
         };
-        let batch = |_| throttle.many((0..256).collect(), |_| 0, send);
+        let batch = |_| throttle.many((0..256).collect(), |_| 0, |_| true, send);
         for results in join_all((0..8).map(batch)).await {
             assert!(results.into_iter().map(Result::unwrap).eq(0..256));
         }
@@ -282,7 +290,7 @@ mod tests {
             };
             keys.into_iter().map(result).collect::<Vec<_>>()
         };
-        let results = Throttle::new(LONG).many(vec![0, 1, 2], |_| 0, send).await;
+        let results = Throttle::new(LONG).many(vec![0, 1, 2], |_| 0, |_| true, send).await;
         let results: Vec<_> = results.into_iter().map(Result::ok).collect();
         assert_eq!((results, sent.get()), (vec![Some(0), None, Some(2)], 4));
     }
@@ -291,7 +299,7 @@ mod tests {
     async fn a_cluster_that_stays_overloaded_fails_every_key_with_the_cause() {
         let (patience, began) = (Duration::from_millis(100), Instant::now());
         let send = |keys: Vec<u8>| async move { vec![overloaded::<()>(); keys.len()] };
-        let results = Throttle::new(patience).many(vec![0; 100], |_| 0, send).await;
+        let results = Throttle::new(patience).many(vec![0; 100], |_| 0, |_| true, send).await;
         assert!(began.elapsed() >= patience);
         assert_eq!(results.len(), 100);
         for result in results {

@@ -55,6 +55,37 @@ async fn an_import_and_a_restore_slow_down_for_a_link_that_needs_twice_their_tim
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_register_group_that_a_link_cannot_carry_in_one_call_is_imported_and_restored() {
+    let cluster = Cluster::start(1).await;
+    let link = Link::to(cluster.address(0), Duration::from_micros(10)).await;
+    let (node, file, backup) =
+        (cluster.address(0), path(&cluster, "in.ndjson"), path(&cluster, "b"));
+    let (value, mut text) = ("v".repeat(3_000), String::new());
+    for sort in 0..200 {
+        writeln!(text, r#"{{"register_group":"g","sort":"{sort}","value":"{value}"}}"#).unwrap();
+    }
+    std::fs::write(&file, text).unwrap();
+    run(&link.address, &["import", &file, "--timeout", "4s"]).await.exits(0);
+    run(&node, &["import", &file, "--verify"]).await.exits(0);
+    run(&node, &["backup", &backup]).await.exits(0);
+    let empty = Cluster::start(1).await;
+    let link = Link::to(empty.address(0), Duration::from_micros(10)).await;
+    run(&link.address, &["restore", &backup, "--timeout", "4s"]).await.exits(0);
+    run(&empty.address(0), &["import", &file, "--verify"]).await.exits(0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_repair_downloads_no_values() {
+    let cluster = Cluster::start(1).await;
+    let link = Link::to(cluster.address(0), Duration::ZERO).await;
+    run(&cluster.address(0), &["import", &documents(&cluster, 50)]).await.exits(0);
+    let said = run(&link.address, &["repair"]).await.exits(0);
+    assert!(said.out.contains("checked 50 keys"), "{}", said.out);
+    let bytes = link.take_downloaded();
+    assert!(bytes < 10 * VALUE_BYTES, "{bytes} bytes");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_import_and_a_restore_split_what_a_proxy_refuses() {
     let cluster = Cluster::start(1).await;
     let address = proxy(cluster.address(0), 100_000).await;

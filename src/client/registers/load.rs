@@ -13,11 +13,16 @@ use super::{Condition, Registers};
 use crate::client::error::Error;
 use crate::client::link::{GroupStub, Stub};
 use crate::client::options::millis;
+use crate::client::throttle::{Outlasts, Overload as _};
+use crate::client::window::Setback;
 use crate::proto::{
     RegisterDeleteRequest, RegisterDumpRequest, RegisterDumpResponse, RegisterGroupLoadRequest,
     RegisterGroupLoadResponse, RegisterLimitsRequest, RegisterLoadRequest, RegisterWriteResponse,
 };
 use crate::protocol::model::register;
+
+/// A larger transaction is not repeated after a timeout, because the link may be too slow for it.
+const REPEATED_BYTES_MAX: usize = 128 << 10;
 
 /// A value to store in a register.
 pub(crate) struct Load {
@@ -58,7 +63,46 @@ impl Load {
     }
 }
 
+impl GroupLoad {
+    /// Whether the error shows that the registers need smaller calls on this link.
+    pub(crate) fn is_too_slow(&self, error: &Error) -> bool {
+        error.setback().is_some_and(|setback| !self.outlasts()(setback))
+    }
+
+    fn bytes(&self) -> usize {
+        self.registers.iter().map(Load::bytes).sum()
+    }
+
+    fn outlasts(&self) -> Outlasts {
+        let is_large = self.registers.len() > 1 && self.bytes() > REPEATED_BYTES_MAX;
+        if is_large { |setback| setback != Setback::Timeout } else { |_| true }
+    }
+}
+
 impl Registers {
+    /// Creates those registers of one slot that do not exist, in transactions that fit the window. Returns for
+    /// each whether its transaction has created all of its registers.
+    pub(crate) async fn create_many(&self, loads: &[Load]) -> Vec<bool> {
+        let began = Instant::now();
+        let create = async |places: Vec<usize>| {
+            let message = || RegisterGroupLoadRequest {
+                registers: places.iter().map(|at| loads[*at].to_proto(began.elapsed())).collect(),
+                missing_only: true,
+                ..RegisterGroupLoadRequest::default()
+            };
+            let loaded = self.load_many(&message).await.map_err(Error::repeatable);
+            vec![loaded.map(|it| it.succeeded && it.written == places.len() as u64); places.len()]
+        };
+        let places = (0..loads.len()).collect();
+        let results = match &self.client.throttle {
+            Some(throttle) => {
+                throttle.many(places, |at| loads[*at].bytes(), |_| true, create).await
+            }
+            None => create(places).await,
+        };
+        results.into_iter().map(|it| it.unwrap_or(false)).collect()
+    }
+
     pub(crate) async fn load_group(
         &self,
         load: &GroupLoad,
@@ -71,8 +115,8 @@ impl Registers {
             missing_only: load.missing_only,
             ..RegisterGroupLoadRequest::default()
         };
-        let bytes = load.registers.iter().map(Load::bytes).sum();
-        self.load_many(&message, (load.registers.len(), bytes)).await
+        let size = (load.registers.len(), load.bytes());
+        self.persist(size, load.outlasts(), || self.load_many(&message)).await
     }
 
     /// Closes or reopens the group or hash tag of a register, for a restore.
@@ -88,7 +132,7 @@ impl Registers {
             owner,
             ..RegisterGroupLoadRequest::default()
         };
-        self.load_many(&message, (1, 0)).await.map(drop)
+        self.persist((1, 0), |_| true, || self.load_many(&message)).await.map(drop)
     }
 
     /// Whether a read of this register is refused because of a restore.
@@ -110,15 +154,13 @@ impl Registers {
     async fn load_many(
         &self,
         message: &(dyn Fn() -> RegisterGroupLoadRequest + Sync),
-        size: (usize, usize),
     ) -> Result<RegisterGroupLoadResponse, Error> {
         let send = |mut stub: GroupStub, request: Request<()>| {
             let request = request.map(|()| message());
             async move { stub.load_many(request).await }
         };
-        let call =
-            || Call::on_group(self, "coterie.v1.RegisterGroups/LoadMany", Kind::Load).run(&send);
-        Ok(self.persist(size, call).await?.response)
+        let call = Call::on_group(self, "coterie.v1.RegisterGroups/LoadMany", Kind::Load);
+        Ok(call.run(&send).await?.response)
     }
 
     /// Stores a value. Returns `None` if it has expired. A failed condition does not prove that no
@@ -137,7 +179,7 @@ impl Registers {
             let call = Call::new(self, "coterie.v1.Registers/Load", Kind::Load);
             Ok(Some(call.run(&send).await?.response))
         };
-        self.persist((1, load.bytes()), call).await
+        self.persist((1, load.bytes()), |_| true, call).await
     }
 
     /// Reads a register of any database and type.
@@ -151,7 +193,7 @@ impl Registers {
             async move { stub.dump(request.map(|()| message)).await }
         };
         let call = || Call::on_group(self, "coterie.v1.RegisterGroups/Dump", Kind::Read).run(&send);
-        Ok(self.persist((1, name.len()), call).await?.response)
+        Ok(self.persist((1, name.len()), |_| true, call).await?.response)
     }
 
     /// A node's `limits.value_bytes`.
@@ -160,7 +202,7 @@ impl Registers {
             stub.limits(request.map(|()| RegisterLimitsRequest {})).await
         };
         let call = || Call::new(self, "coterie.v1.Registers/Limits", Kind::Read).run(&send);
-        let limits = self.persist((0, 0), call).await?.response;
+        let limits = self.persist((0, 0), |_| true, call).await?.response;
         Ok(limits.value_bytes.try_into().unwrap_or(usize::MAX))
     }
 
@@ -168,12 +210,13 @@ impl Registers {
     async fn persist<R, Called>(
         &self,
         size: (usize, usize),
+        outlasts: Outlasts,
         call: impl Fn() -> Called,
     ) -> Result<R, Error>
     where
         Called: Future<Output = Result<R, Error>>,
     {
         let Some(throttle) = &self.client.throttle else { return call().await };
-        throttle.persist(size, || call().map_err(Error::repeatable)).await
+        throttle.persist(size, outlasts, || call().map_err(Error::repeatable)).await
     }
 }

@@ -230,6 +230,11 @@ impl<B: DataPath> Pager<B> {
         AHEAD + self.extra()
     }
 
+    /// The part of [`Self::width`] that covers the distance to the replicas.
+    pub(crate) fn width_for_distance(&self) -> usize {
+        AHEAD + self.window.extra()
+    }
+
     /// The bounded fetches that it may add to those that are due.
     fn extra(&self) -> usize {
         self.window.extra().max(if self.peak_bytes < TINY_BYTES { TINY_EXTRA } else { 0 })

@@ -70,9 +70,9 @@ impl Show {
         }
         if self.all_siblings {
             entry.all = all();
-            if self.omit_value {
-                entry.value.clear();
-            }
+        }
+        if self.omit_value {
+            entry.value.clear();
         }
         if self.contexts {
             let has_others = entry.siblings > 0 || entry.in_conflict;

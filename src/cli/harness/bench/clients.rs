@@ -237,7 +237,7 @@ impl<L: Link> Clients<L> {
             };
             let keys = (first..self.data.key_count()).take(batch).collect();
             throttle
-                .many(keys, |_| self.data.record_bytes(), part)
+                .many(keys, |_| self.data.record_bytes(), |_| true, part)
                 .await
                 .into_iter()
                 .find_map(Result::err)

@@ -18,7 +18,7 @@ use super::tally::{Mode, Tally};
 use crate::base::sync::lock;
 use crate::cli::term;
 use crate::cli::transfer::record::{Record, Register};
-use crate::client::registers::{GroupLoad, Load};
+use crate::client::registers::Load;
 use crate::client::{BatchOptions, Client, Error, ErrorKind, SetEntry, Written};
 use crate::protocol::model::context::Context;
 
@@ -66,30 +66,28 @@ pub async fn keys(client: &Client, tally: &Tally, batch: Vec<Numbered>) {
     }
 }
 
-/// Creates the adjacent registers of each hash tag together, if all of them are new. Returns the other records.
+/// Creates the adjacent registers of each hash tag together. Returns the other records, and those that shared a
+/// transaction with an existing register, whose expiry may differ.
 pub async fn new_tags(client: &Client, tally: &Tally, mut batch: Vec<Numbered>) -> Vec<Numbered> {
+    if batch.iter().all(|it| it.tag().is_none()) || tally.unchecked.get().is_some() {
+        return batch;
+    }
     let now_ms = term::now_ms();
     let is_plain = |it: &Numbered| !it.record.is_repeat && !it.record.has_expired(now_ms);
     let create = async |run: &[Numbered]| {
-        let registers = run.iter().filter_map(|it| Some(load_of(&it.record, it.record.register?)));
-        let (registers, group, sort_prefixes) = (registers.collect(), Bytes::new(), Vec::new());
-        let load = GroupLoad { registers, group, sort_prefixes, missing_only: true };
-        let loaded = client.registers().load_group(&load).await;
-        // A register that had its value already may have another expiry.
-        loaded.is_ok_and(|it| it.succeeded && it.written == run.len() as u64)
-    };
-    let (mut creating, mut start) = (Vec::new(), 0);
-    for run in batch.chunk_by(|a, b| a.tag().is_some() && a.tag() == b.tag()) {
-        let places = start..start + run.len();
-        start = places.end;
-        if run.len() >= TOGETHER_MIN && run.iter().all(is_plain) && tally.unchecked.get().is_none()
-        {
-            creating.push(create(run).map(|is_created| is_created.then_some(places)).boxed());
+        if run.len() < TOGETHER_MIN || !run.iter().all(is_plain) {
+            return vec![false; run.len()];
         }
+        let loads = run.iter().filter_map(|it| Some(load_of(&it.record, it.record.register?)));
+        client.registers().create_many(&loads.collect::<Vec<_>>()).await
+    };
+    let mut creating = Vec::new();
+    for run in batch.chunk_by(|a, b| a.tag().is_some() && a.tag() == b.tag()) {
+        creating.push(create(run).boxed());
     }
-    let created = join_all(creating).await;
-    for places in created.into_iter().flatten().rev() {
-        batch.drain(places).for_each(|it| tally.count_write(it.bytes(), false, true));
+    let mut created = join_all(creating).await.into_iter().flatten();
+    for it in batch.extract_if(.., |_| created.next() == Some(true)) {
+        tally.count_write(it.bytes(), false, true);
     }
     batch
 }

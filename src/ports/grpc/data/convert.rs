@@ -147,9 +147,7 @@ pub(super) fn shown(
     let others = read.visible.len().saturating_sub(1);
     Ok(proto::GetResponse {
         found: last.is_some(),
-        value: last
-            .filter(|_| !(all_siblings && omit_value))
-            .map_or_default(|last| last.value.clone()),
+        value: last.filter(|_| !omit_value).map_or_default(|last| last.value.clone()),
         context: read.context(cluster, &asked.key, all_siblings).encode(),
         siblings: u32::try_from(others).unwrap_or(u32::MAX),
         expires_ms: last.and_then(|last| last.expiry).map_or(0, |expiry| expiry.0),

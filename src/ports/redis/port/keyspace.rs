@@ -261,7 +261,7 @@ impl<'a, B: NodeApi> Walk<'a, B> {
 
     /// How many keys of a batch to work on at a time. It rises with distance.
     pub(super) fn concurrency(&mut self) -> usize {
-        (32 * self.pages.pager().width()).min(BATCH_KEYS / 4)
+        (32 * self.pages.pager().width_for_distance()).min(BATCH_KEYS / 4)
     }
 
     /// The keys of several pages. One page often has only a few, which would make for small commits.
