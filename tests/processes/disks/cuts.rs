@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use coterie::client::Options;
 use rand::rngs::StdRng;
 use rand::{Rng as _, RngExt as _, SeedableRng as _};
 
@@ -79,8 +80,10 @@ async fn a_power_cut_takes_no_separated_value() {
         let files = std::fs::read_dir(data.join("engine/keyspaces/4/blobs")).unwrap();
         files.map(|file| file.unwrap().path()).collect::<BTreeSet<_>>()
     };
+    // The disk's layer copies a whole blob file under the lock that every write takes.
+    let options = Options { timeout: PATIENCE, ..patient() };
     for round in 0..8 {
-        let client = cluster.client(patient());
+        let client = cluster.client(options.clone());
         // The first cut follows the creation of the keyspace.
         for _ in 0..if round == 0 { 1 } else { 2 * KEYS } {
             let mut value =
@@ -102,7 +105,7 @@ async fn a_power_cut_takes_no_separated_value() {
         disk.cut(if round < 2 { Cut::All } else { Cut::BySeed(round) });
         cluster.start_nodes([0]).await;
         assert_eq!(std::fs::read(data.join("IDENTITY")).unwrap(), identity, "round {round}");
-        let client = cluster.client(patient());
+        let client = cluster.client(options.clone());
         for (key, value) in &expected {
             let read = client.get(key.clone()).await.unwrap();
             assert!(read.is_some_and(|read| read.value == *value), "{key} in round {round}");
