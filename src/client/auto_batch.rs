@@ -218,7 +218,7 @@ impl Batchable for proto::GetRequest {
     fn to_entry(&self) -> (Gets, bytes::Bytes) {
         let Self { key, consistency, strict, sloppy, all_siblings, latest, omit_value: _ } =
             self.clone();
-        (Gets { consistency, strict, sloppy, all_siblings, latest }, key)
+        (Gets { consistency, strict, sloppy, all_siblings, latest, is_check: false }, key)
     }
 }
 

@@ -98,7 +98,8 @@ impl Gets {
     fn new(client: &Client, options: &BatchOptions) -> Self {
         let BatchOptions { consistency, strict, sloppy, all_siblings, latest, .. } = *options;
         let (strict, sloppy) = client.mode(strict, sloppy);
-        Self { consistency: client.consistency(consistency), strict, sloppy, all_siblings, latest }
+        let consistency = client.consistency(consistency);
+        Self { consistency, strict, sloppy, all_siblings, latest, is_check: false }
     }
 }
 
@@ -148,8 +149,10 @@ impl Client {
 
     /// Reads keys from all their replicas, which repairs them, and returns no values. A conflict is no error.
     #[cfg(feature = "server")]
-    pub(crate) async fn check_many(&self, keys: Vec<Bytes>) -> Vec<Result<(), Error>> {
-        self.run_batches(super::batch_kind::Checks, keys, &BatchOptions::default()).await
+    pub(crate) async fn check_many(&self, keys: Vec<Bytes>) -> Vec<Result<Reading, Error>> {
+        let consistency = Some(super::Consistency::All);
+        let options = BatchOptions { consistency, latest: true, ..BatchOptions::default() };
+        self.run_batches(Gets { is_check: true, ..Gets::new(self, &options) }, keys, &options).await
     }
 
     /// Identifies a replica of the key with this hash. A batch whose keys have the same ID needs no extra
@@ -220,7 +223,7 @@ impl Client {
             }
             Box::pin(self.send_batches(kind.clone(), entries, options))
         };
-        Box::pin(throttle.many(entries, K::bytes, K::outlasts, send)).await
+        Box::pin(throttle.many(entries, K::bytes, kind.outlasts(), send)).await
     }
 
     async fn send_batches<K: Kind>(

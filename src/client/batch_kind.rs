@@ -10,6 +10,7 @@ use super::connection::Connection;
 use super::options::millis;
 use super::results::{Reading, Written};
 use super::stub::RpcClient;
+use super::throttle::Outlasts;
 use super::transport::Effect;
 use super::window::Setback;
 use crate::proto;
@@ -44,9 +45,9 @@ pub(super) trait Kind: Clone + PartialEq + Send + Sync + 'static {
     /// Deducts the time that an entry has waited from its TTL, so that its expiry does not move.
     fn deduct_wait(_: &mut Self::Entry, _: Duration) {}
 
-    /// Whether a throttle sends the entries again.
-    fn outlasts(_: Setback) -> bool {
-        true
+    /// The setbacks after which a throttle sends the entries again.
+    fn outlasts(&self) -> Outlasts {
+        |_| true
     }
 
     fn request(&self, entries: Vec<Self::Entry>) -> Self::Request;
@@ -69,6 +70,8 @@ pub(super) struct Gets {
     pub(super) sloppy: bool,
     pub(super) all_siblings: bool,
     pub(super) latest: bool,
+    /// The reads only check the replicas. They need no values, and an outage is their result.
+    pub(super) is_check: bool,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -77,11 +80,6 @@ pub(super) struct Sets {
     pub(super) strict: bool,
     pub(super) sloppy: bool,
 }
-
-/// Reads from all replicas, for the repairs that they cause.
-#[cfg(feature = "server")]
-#[derive(Clone, Copy, PartialEq)]
-pub(super) struct Checks;
 
 /// Batches of one group's items. The keys of their entries are sort keys.
 #[derive(Clone, PartialEq)]
@@ -108,9 +106,13 @@ impl Kind for Gets {
         entry.len()
     }
 
+    fn outlasts(&self) -> Outlasts {
+        if self.is_check { |setback| setback != Setback::Outage } else { |_| true }
+    }
+
     fn request(&self, keys: Vec<Bytes>) -> proto::BatchGetRequest {
-        let Self { consistency, strict, sloppy, all_siblings, latest } = *self;
-        let omit_value = all_siblings;
+        let Self { consistency, strict, sloppy, all_siblings, latest, is_check } = *self;
+        let omit_value = all_siblings || is_check;
         proto::BatchGetRequest {
             keys,
             consistency,
@@ -127,48 +129,6 @@ impl Kind for Gets {
         request: Request<proto::BatchGetRequest>,
     ) -> Result<Response<Vec<Outcome<Reading>>>, Status> {
         Ok(kv.batch_get(request).await?.map(readings))
-    }
-}
-
-#[cfg(feature = "server")]
-impl Kind for Checks {
-    type Entry = Bytes;
-    type Request = proto::BatchGetRequest;
-    type Answer = ();
-    type Stub = KvClient<Connection>;
-
-    const METHOD: &'static str = Gets::METHOD;
-    const EFFECT: Effect = Effect::Reads;
-
-    fn key(entry: &Bytes) -> &Bytes {
-        entry
-    }
-
-    fn bytes(entry: &Bytes) -> usize {
-        entry.len()
-    }
-
-    /// A replica that is down is the result of a check.
-    fn outlasts(setback: Setback) -> bool {
-        setback != Setback::Outage
-    }
-
-    fn request(&self, keys: Vec<Bytes>) -> proto::BatchGetRequest {
-        proto::BatchGetRequest {
-            keys,
-            consistency: proto::Consistency::All as i32,
-            omit_value: true,
-            latest: true,
-            ..proto::BatchGetRequest::default()
-        }
-    }
-
-    async fn send(
-        kv: KvClient<Connection>,
-        request: Request<proto::BatchGetRequest>,
-    ) -> Result<Response<Vec<Outcome<()>>>, Status> {
-        let response = Gets::send(kv, request).await?;
-        Ok(response.map(|readings| readings.into_iter().map(|it| it.map(drop)).collect()))
     }
 }
 
@@ -230,7 +190,7 @@ impl Kind for InGroup<Gets> {
     }
 
     fn request(&self, sorts: Vec<Bytes>) -> Self::Request {
-        let (group, Gets { consistency, strict, sloppy, all_siblings, latest }) =
+        let (group, Gets { consistency, strict, sloppy, all_siblings, latest, .. }) =
             (self.group.clone(), self.kind);
         proto::BatchGetItemsRequest {
             group,

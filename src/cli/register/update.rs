@@ -3,6 +3,7 @@
 use std::process::{ExitCode, Stdio};
 
 use anyhow::{Context as _, ensure};
+use futures_util::FutureExt as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::Command;
 
@@ -50,7 +51,7 @@ async fn filter(current: Option<&Register>, args: &UpdateArgs) -> anyhow::Result
     let (mut stdin, stdout) = child.stdin.take().zip(child.stdout.take()).context("no pipes")?;
     let input = current.map_or_default(|register| register.value.clone());
     // The command need not read its input, so a failed write is no error.
-    tokio::spawn(async move { stdin.write_all(&input).await });
+    tokio::spawn(async move { drop(stdin.write_all(&input).await) }.boxed());
     let mut output = Vec::new();
     let unreadable = || format!("cannot read the output of {name}");
     let mut stdout = stdout.take(value::SMALL_BYTES + 1);

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, RwLock};
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
 use tokio::sync::{Notify, oneshot};
@@ -157,12 +158,13 @@ impl<C: HostedWorker> Shared<C> {
         if was_empty && !inputs.is_empty() {
             drop(inputs);
             let host = self.clone();
-            self.around.runtime.spawn(async move {
+            let deliver = async move {
                 host.turn(index, |turn| {
                     let inputs = std::mem::take(&mut *lock(&host.workers[index].read));
                     inputs.into_iter().for_each(|input| turn.input(input));
                 });
-            });
+            };
+            self.around.runtime.spawn(deliver.boxed());
         }
     }
 }
@@ -516,7 +518,7 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
         read: impl FnOnce(&dyn Store) -> Result<Page, StoreError> + Send + 'static,
     ) {
         let (host, index) = (self.host.clone(), self.index);
-        self.host.around.runtime.spawn_blocking(move || {
+        let job: Box<dyn FnOnce() + Send> = Box::new(move || {
             let page = read(&*host.around.store);
             for (key, stored) in page.iter().flat_map(|page| &page.entries) {
                 host.recorder.sizes.note(space, key, Some(stored));
@@ -524,6 +526,7 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
             let page: Result<Page, ReadFailed> = page.map_err(|error| host.read_failed(&error));
             host.turn(index, |turn| turn.input(WorkerInput::Scanned(token, page)));
         });
+        self.host.around.runtime.spawn_blocking(job);
     }
 }
 

@@ -132,8 +132,10 @@ async fn live(
         admin.spawn(metrics.send(move || handle.metrics(), close.clone()).boxed())
     });
     let (handle, ending) = (node.handle.clone(), node.ending().clone());
-    let watch =
-        admin.spawn(async move { tokio::join!(tidy_store(&handle), watch_disk(&handle, &ending)) });
+    let upkeep = async move {
+        tokio::join!(tidy_store(&handle), watch_disk(&handle, &ending));
+    };
+    let watch = admin.spawn(upkeep.boxed());
     let admin = admin.spawn(serve_admin(admin_port, &node, &close));
     let grpc = tokio::spawn(serve_grpc(client_port, &node, &close_grpc));
     until_told(&node, redis, shutdown).await;
@@ -276,7 +278,8 @@ async fn tidy_store(handle: &NodeHandle) {
     loop {
         let handle = handle.clone();
         // What has panicked there is tried again.
-        let _ = tokio::task::spawn_blocking(move || handle.tidy_store()).await;
+        let tidy: Box<dyn FnOnce() + Send> = Box::new(move || handle.tidy_store());
+        let _ = tokio::task::spawn_blocking(tidy).await;
         tokio::time::sleep(disk_watch::CHECK_EVERY).await;
     }
 }

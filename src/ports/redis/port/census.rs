@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::base::collections::SmallMap;
@@ -72,12 +73,13 @@ impl Census {
                 return;
             }
             let (backend, last, wanted) = (backend.clone(), self.last.clone(), self.wanted.clone());
-            // The handle is stored before the next count can store its own.
-            lock(&self.task).replace(AbortOnDropHandle::new(tokio::spawn(async move {
+            let counting = async move {
                 let count = count(backend, wanted, timeout).await;
                 *lock(&last) = count;
                 *due = Some(from + now.elapsed() * TIME_DIVISOR);
-            })));
+            };
+            // The handle is stored before the next count can store its own.
+            lock(&self.task).replace(AbortOnDropHandle::new(tokio::spawn(counting.boxed())));
             drop(self.due.lock().await);
         };
         let _ = tokio::time::timeout(wait, refresh).await;

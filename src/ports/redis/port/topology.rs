@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures_util::FutureExt as _;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64_with_seed};
@@ -101,7 +102,7 @@ pub(super) fn start(
         exchanged: Instant::now(),
         had_shared_address: false,
     };
-    tokio::spawn(async move {
+    let updating = async move {
         while !sender.is_closed() {
             let is_withdrawn = withdrawn.is_cancelled();
             let routing = topology.update(is_withdrawn);
@@ -113,7 +114,8 @@ pub(super) fn start(
             }
             tokio::time::sleep(CHECK_EVERY).await;
         }
-    });
+    };
+    tokio::spawn(updating.boxed());
     Routes(routes)
 }
 
