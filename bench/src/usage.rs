@@ -66,10 +66,10 @@ impl Task {
 }
 
 impl Nodes {
-    /// The table files that exist now.
+    /// The table and blob files that exist now.
     pub fn table_files(&self) -> BTreeSet<PathBuf> {
         let keyspaces = self.data_dirs.iter().flat_map(|dir| list(dir.join("engine/keyspaces")));
-        keyspaces.flat_map(|keyspace| list(keyspace.join("tables"))).collect()
+        keyspaces.flat_map(|it| list(it.join("tables")).chain(list(it.join("blobs")))).collect()
     }
 }
 
@@ -215,9 +215,12 @@ mod tests {
         write(["1", "2"]);
         let (before, mut tables) = (nodes.table_files(), Tables::default());
         write(["3", "4"]);
+        let blobs = files.with_file_name("blobs");
+        std::fs::create_dir(&blobs).unwrap();
+        std::fs::write(blobs.join("1"), "").unwrap();
         std::fs::remove_file(files.join("1")).unwrap();
         tables.count(&before, &nodes.table_files());
-        assert_eq!(tables, Tables { written: 2, compacted: 1 });
+        assert_eq!(tables, Tables { written: 3, compacted: 1 });
     }
 
     #[cfg(target_os = "linux")]
