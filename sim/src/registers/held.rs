@@ -21,7 +21,11 @@ struct Reader(Query);
 impl Reader {
     /// Fills the group with `a`, `c` and `e`, and reads the first of them.
     fn begin(s: &mut Script, ttl_ms: Option<u64>) -> Self {
-        s.call(A, |s| s.each(&["a", "c", "e"], Some(store("1", ttl_ms)))).unwrap();
+        Self::of_values(s, "1", ttl_ms)
+    }
+
+    fn of_values(s: &mut Script, value: &'static str, ttl_ms: Option<u64>) -> Self {
+        s.call(A, |s| s.each(&["a", "c", "e"], Some(store(value, ttl_ms)))).unwrap();
         let mut query = Query { form: Form::Page, ..everything(Direction::Forward) };
         query.hold = Some(Hold { id: None, keys: query.keys(&s.item("")), page_items: 1 });
         let mut reader = Self(query);
@@ -91,6 +95,38 @@ fn items_that_expire_together_during_a_read_are_all_shown() {
     let reader = Reader::begin(&mut s, Some(2_000));
     s.run(5_000);
     assert_eq!(reader.rest(&mut s).unwrap(), "c1e1");
+}
+
+#[test]
+fn gc_leaves_expired_items_until_their_reader_has_passed_them() {
+    let (collect_interval, collect_rest, skew_ms_max) = (2 * SECOND, 1_000, 1_000);
+    let tuning = Tuning { collect_interval, collect_rest, skew_ms_max, ..Tuning::default() };
+    let mut s = Script::new(false, tuning, None);
+    let reader = Reader::begin(&mut s, Some(2_000));
+    s.run(20_000);
+    assert_eq!(reader.rest(&mut s).unwrap(), "c1e1");
+    await_collection(&mut s, "a");
+    assert_eq!(s.violation(), None);
+}
+
+#[test]
+fn a_read_fails_if_an_item_ahead_of_it_has_been_freed() {
+    let steps: [fn(&mut Script); 3] = [
+        |_| {},
+        |s| _ = s.call(C, |s| s.on("c", get())).unwrap(),
+        |s| s.lose_proposer(),
+    ];
+    for (index, step) in steps.into_iter().enumerate() {
+        let tuning = Tuning { collect_interval: 0, skew_ms_max: 1_000, ..Tuning::default() };
+        let mut s = Script::new(false, tuning, None);
+        let mut reader = Reader::of_values(&mut s, "long enough to be freed", Some(2_000));
+        s.key = s.item("c");
+        let is_freed = |s: &Script, node| s.stored(node).is_some_and(|it| it.value.is_none());
+        assert!(s.wait(|s| (A..=C).all(|node| is_freed(s, node))));
+        step(&mut s);
+        assert_eq!(reader.next(&mut s), Err(RegisterError::SnapshotLost), "step {index}");
+        assert_eq!(s.violation(), None);
+    }
 }
 
 /// Ways in which a proposer can come to lack a snapshot.

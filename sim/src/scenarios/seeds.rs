@@ -262,6 +262,12 @@ fn a_scan_that_meets_a_freed_value_is_judged_like_one_that_meets_an_expiry() {
     assert_mixed_passes(9_000_126);
 }
 
+/// The proposer's clock jumped ahead between two pages of a query, and its replica freed the next item.
+#[test]
+fn a_snapshot_does_not_omit_a_value_that_was_freed_after_its_instant() {
+    assert_mixed_passes(12_002_761);
+}
+
 #[test]
 #[ignore = "soak: 48 simulation runs"]
 fn rings_change_under_all_other_faults_and_nothing_is_lost() {

@@ -47,6 +47,6 @@ pub(crate) use self::score::Score;
 pub(crate) use self::snapshot::Kept;
 pub use self::snapshot::{Hold, KeptPage, Rewound, SnapshotId};
 pub use self::state::{Ballot, RegisterState, Value};
-pub(crate) use self::state::{Purpose, is_register, without_restamp};
+pub(crate) use self::state::{Purpose, expiry_of, is_register, without_restamp};
 pub use self::transaction::{StepResults, Transaction, TransactionBody, TransactionStep};
 pub(crate) use self::workspace::Workspace;

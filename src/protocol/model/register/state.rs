@@ -185,6 +185,11 @@ pub(crate) fn is_register(record: &Record) -> bool {
     matches!(record.siblings(), [only] if only.dot.actor == ACTOR)
 }
 
+/// When the value in a register's record expires, even if it has been freed.
+pub(crate) fn expiry_of(record: &Record) -> Option<Wall> {
+    record.siblings().last()?.expiry
+}
+
 /// The record as its last change left it, if a proposer has since stored it under a higher stamp. It
 /// is empty if the register never existed.
 pub(crate) fn without_restamp(record: &Record) -> Option<Record> {

@@ -165,7 +165,8 @@ impl Worker {
                 delete.then(|| (Record::default().into(), Waiter::None))
             }
             Task::Look { look, at, hash } => {
-                let ghosts = tombstone_gc::inspect(id, &record, hash, cx);
+                let ghosts = tombstone_gc::inspect(id, &record, hash, cx)
+                    .filter(|_| !self.registers.need_record(id, &record));
                 return self.gc.on_looked(look, at, ghosts, cx);
             }
             Task::Cut(hash) => self.gc.cut(id, &record, hash, cx),

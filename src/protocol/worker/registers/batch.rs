@@ -20,13 +20,13 @@ use super::disks::DiskConditions;
 use super::duty::{Conditions, Done, Duty, Load};
 use super::round::{Round, Tally};
 use super::snapshots::Snapshots;
-use crate::base::types::{Mono, NodeId, Now, RoundNumber, Stamp, TraceContext};
+use crate::base::types::{Mono, NodeId, Now, RoundNumber, Stamp, TraceContext, Wall};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::expiry::{ClockBase, TOLERANCE_MS};
 use crate::protocol::model::record::Sealed;
 use crate::protocol::model::register::{
     Ballot, Effort, Evaluation, Interpreter, Job, Refusal, RegisterError, RegisterKey,
-    RegisterResult, RegisterState, Status, Time,
+    RegisterResult, RegisterState, Status, Time, expiry_of,
 };
 pub(super) use crate::protocol::model::register::{Queued, Stamps};
 use crate::protocol::ring::zones::MinZones;
@@ -92,6 +92,8 @@ pub struct Proposing<'a> {
 #[derive(Debug, Default)]
 struct Base {
     state: RegisterState,
+    /// The expiry of its value, if a replica has freed that. The state then has none.
+    freed: Option<Wall>,
     is_final: bool,
     /// Whether a quorum has confirmed the ballot since each request arrived.
     is_confirmed: bool,
@@ -123,7 +125,7 @@ impl Proposing<'_> {
         env: &Env,
     ) {
         if state.changed != base.state.changed && !env.has(SeededDefect::WriteNotKept) {
-            self.snapshots.keep(route.partition, key, &base.state, env);
+            self.snapshots.keep(route.partition, key, (&base.state, base.freed), env);
         }
     }
 }
@@ -500,14 +502,16 @@ impl Batch {
         Ok(base)
     }
 
-    /// A freed value reads as absent, but is never final: other replicas may still hold it.
     fn base(&self, grant: &Grant, is_final: bool, is_confirmed: bool) -> Result<Base, Tally> {
         let partition = self.round.route().partition;
         let record = grant.state.as_ref().map(|it| it.open(partition, self.key.stored()));
         let record = record.transpose().map_err(|_| Tally::Lost)?.unwrap_or_default();
-        let (state, is_final) = (RegisterState::of(&record), is_final && !record.has_freed());
+        let (state, voids_places) = (RegisterState::of(&record), self.voids_places);
+        let freed = expiry_of(&record).filter(|_| record.has_freed());
+        // Other replicas may still hold a freed value.
+        let is_final = is_final && freed.is_none();
         (state.stamp == grant.stamp)
-            .then_some(Base { state, is_final, is_confirmed, voids_places: self.voids_places })
+            .then_some(Base { state, freed, is_final, is_confirmed, voids_places })
             .ok_or(Tally::Lost)
     }
 }
@@ -546,7 +550,7 @@ fn evaluate(
     let env = &cx.env;
     let mut evaluation = begin_evaluation(base.state.clone(), route, term, cx);
     let state = &mut evaluation.state;
-    if state.has_expired(term.stamps.ballot, evaluation.time.earliest) {
+    if base.freed.is_some() || state.has_expired(term.stamps.ballot, evaluation.time.earliest) {
         state.value = None;
         if !env.has(SeededDefect::ExpiryNotAgreed) {
             state.stamp = term.stamps.next();

@@ -64,7 +64,7 @@ use crate::base::types::{Mono, NodeId, Partition, RoundNumber, TraceContext};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::expiry::TimeRange;
 use crate::protocol::model::record::Record;
-use crate::protocol::model::register::{Ballot, Claim, Interpreter, Job, Place, Request};
+use crate::protocol::model::register::{Ballot, Claim, Interpreter, Job, Place, Request, expiry_of};
 use crate::protocol::step::{Page, Reach, ReadFailed, Ticket};
 use crate::protocol::wire::message::{
     Grant, OpenSession, PeerMessage, Question, RegisterMessage, Session, Vote,
@@ -322,6 +322,12 @@ impl Registers {
         if !cx.env.has(SeededDefect::DeletedRunStays) {
             self.proposer.on_stored(id, stored);
         }
+    }
+
+    /// Whether GC must leave this dead record, because a snapshot has yet to show its value.
+    pub fn need_record(&self, id: &RecordId, record: &Record) -> bool {
+        let snapshots = &self.proposer.snapshots;
+        expiry_of(record).is_some_and(|it| snapshots.need_expired(id.partition, id.key.bytes(), it))
     }
 
     /// The local copy of a partition has lost data, or has missed a GC round.

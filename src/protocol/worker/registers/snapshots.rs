@@ -2,6 +2,9 @@
 //!
 //! Forgetting a snapshot is always safe, because its reader then finds a [gap](crate::protocol::model::register::Kept).
 //! So writers never wait for a reader. At a bound, the snapshot that has been idle longest goes.
+//!
+//! A value that expires ahead of a reader can also go without a write. GC leaves it for as long as it is
+//! [needed](Snapshots::need_expired). Replicas free its bytes without asking, and the read then fails.
 
 use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};
@@ -9,8 +12,9 @@ use std::ops::{Range, RangeInclusive};
 use bytes::Bytes;
 
 use super::turn_memory::TurnMemory;
-use crate::base::types::{Key, Mono, Partition, Stamp};
+use crate::base::types::{Key, Mono, Partition, Stamp, Wall};
 use crate::protocol::defect::SeededDefect;
+use crate::protocol::model::expiry::TOLERANCE_MS;
 use crate::protocol::model::register::{
     Answer, Ballot, ClosedUnit, Form, Hold, Journal, Kept, KeptPage, Query, RegisterKey,
     RegisterResult, RegisterState, SnapshotId, Stamps, Status,
@@ -27,6 +31,9 @@ const IDLE_MICROS: u64 = 60_000_000;
 const AGE_MICROS: u64 = 3_600_000_000;
 /// About what a kept state takes in memory, besides its key and value.
 const OVERHEAD_BYTES: usize = 192;
+/// Stands for a state that cannot be kept. Like a change in a gap, it fails the page that covers it.
+const UNKNOWN: RegisterState =
+    RegisterState { stamp: Stamp(u64::MAX), changed: Stamp(u64::MAX), value: None };
 
 type Name = (Partition, Stamp);
 
@@ -160,20 +167,27 @@ impl Snapshots {
             && self.open.range(names(partition)).any(|it| it.1.keys.contains(key.stored().bytes()))
     }
 
-    /// Must be called in the step that proposes a change of the register.
+    /// Whether a reader has yet to show the value of this stored key, although it has expired since.
+    pub fn need_expired(&self, partition: Partition, key: &Bytes, expiry: Wall) -> bool {
+        let mut open = self.open.range(names(partition)).map(|it| it.1);
+        open.any(|it| it.keys.contains(key) && it.precedes(expiry))
+    }
+
+    /// Must be called in the step that proposes a change of the register. `freed` is the expiry of a value that
+    /// `before` lacks because a replica has freed it.
     #[inline]
     pub fn keep(
         &mut self,
         partition: Partition,
         key: &RegisterKey,
-        before: &RegisterState,
+        (before, freed): (&RegisterState, Option<Wall>),
         env: &Env,
     ) {
         if self.open.is_empty() {
             return;
         }
         for (_, snapshot) in self.open.range_mut(names(partition)) {
-            self.bytes += snapshot.keep(key.stored().bytes(), before);
+            self.bytes += snapshot.keep(key.stored().bytes(), before, freed);
         }
         while self.bytes > env.config.tuning.snapshot_bytes_max {
             self.evict(|it| it.bytes > 0);
@@ -252,15 +266,21 @@ impl Snapshot {
         })
     }
 
+    /// Whether a value with this expiry may have been live at its instant.
+    fn precedes(&self, expiry: Wall) -> bool {
+        self.id.time.0 < expiry.0.saturating_add(TOLERANCE_MS)
+    }
+
     /// Returns the bytes that it has added.
-    fn keep(&mut self, key: &Bytes, before: &RegisterState) -> usize {
+    fn keep(&mut self, key: &Bytes, before: &RegisterState, freed: Option<Wall>) -> usize {
         if !self.keys.contains(key)
             || before.changed > self.kept.since
             || self.kept.states.contains_key(key)
         {
             return 0;
         }
-        let mut state = before.clone();
+        let is_lost = freed.is_some_and(|expiry| self.precedes(expiry));
+        let mut state = if is_lost { UNKNOWN } else { before.clone() };
         let has_expired = state.has_expired(Ballot::of(self.kept.since), self.id.time);
         // Without a kept state, the register counts as created since.
         if state.changed <= self.id.stamp && (has_expired || state.value.is_none()) {
