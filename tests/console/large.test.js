@@ -32,6 +32,7 @@ function grown(real, second) {
       hints: at % 5 ? {} : { [`node-${DOWN}`]: { count: 100 * second, bytes: 19_000 * second } },
       hears: isCut(at, DEAF) ? [`node-${DEAF}`] : [],
       read_repairs: at * second,
+      ...(at === DEAF && { gc_rounds_open: 2, gc_round_age_ms: 30 * 3_600_000 }),
     },
     ...(at === DEAF && { grade: "impaired", warnings: ["7 nodes cannot reach it"] }),
     ...(at === DOWN && { grade: "down", downtime: { ms: 600_000, is_lower_bound: true }, report: null, vitals: null, sees: numbers.map(() => null) }),
@@ -97,6 +98,9 @@ for (const [name, options] of Object.entries({
     await sees("li", "Gossip from node-62 reaches node-0, node-1, node-2, but nothing arrives");
     assert.equal(await page.locator(".matrix .one-way").count(), 3);
     assert.deepEqual((await page.locator(".matrix tbody th").allInnerTexts()).slice(0, 3), ["node-7", "node-62", "node-0"]);
+    await go("Repair");
+    await sees("p", "node-7: down or unreachable");
+    await sees("[aria-label='Tombstone GC'] tr", /^node-62.*stuck 30 h$/);
     await go("Ring");
     await sees("[aria-label='Ownership by node'] tbody tr:nth-child(2)", "node-99 ↻ joining");
     await sees(".card", /of 1,230 transfers done · about \d+ min left/);

@@ -9,6 +9,7 @@ import { VIEWS, openPage } from "./browser.js";
 import { startCluster } from "./cluster.js";
 
 const HEALTHY = "OK 0 under-replicated and 0 unavailable partitions; all 3 nodes are healthy";
+const IN_SYNC = "Yes no replica is known to lack a write";
 const MARKUP = `<img src=x onerror="alert(1)"></code><script>alert(2)</script> &amp; #?+é`;
 
 test("a node goes down, and its hints rise and drain", async (t) => {
@@ -23,6 +24,9 @@ test("a node goes down, and its hints rise and drain", async (t) => {
   await sees(".card:has(.chart)", /^Write requests\/s0\.\d+p50\s[\d.,]+\sm?s/);
   assert.match(await explain("cart"), /all 3 replicas agree/);
   await tour("healthy");
+  await go("Repair");
+  await sees(".verdict", IN_SYNC);
+  assert.equal(await page.getByText("What to do").count(), 0, "advice about healing is no repair");
 
   cluster.signal(2, "SIGKILL");
   await go("Overview");
@@ -33,6 +37,9 @@ test("a node goes down, and its hints rise and drain", async (t) => {
   await sees("tr", /node-2✕ went downnode-0, node-1/);
 
   await go("Repair");
+  await sees(".verdict", /No 4,096 of 4,096 partitions have a replica that is unreachable.* still succeed/);
+  await sees("p", "node-2: down or unreachable");
+  await sees("li", "start node-2 on its data directory");
   await cluster.write("first/", 300);
   await sees(".figure", /^300$/);
   await cluster.write("second/", 199);
@@ -53,6 +60,7 @@ test("a node goes down, and its hints rise and drain", async (t) => {
   await go("Repair");
   cluster.serve(2);
   await sees("p", "No node that answered holds a hint");
+  await sees(".verdict", IN_SYNC);
   await go("Gossip");
   await sees("tr", /node-2✓ came back/);
   await sees("li", "Every node sees every other node as alive");
@@ -109,12 +117,14 @@ test("the ring shows which partitions survive the loss of one and of three of fi
   await expect("none-down", "OK 0 under-replicated and 0 unavailable", []);
   cluster.signal(3, "SIGKILL");
   await expect("one-down", /DEGRADED [1-9][\d,]+ under-replicated and 0 unavailable/, ["node-3"]);
-  await sees("li", "wait until healing has replaced node-3");
+  await sees("li", /wait until healing has \w+ node-3/);
   await sees("li code", "coterie remove node-3 --force");
   [2, 4].forEach((node) => cluster.signal(node, "SIGKILL"));
   await expect("three-down", /UNAVAILABLE .* down: node-2, node-3, node-4/, ["node-2", "node-3", "node-4"]);
   await sees("li", "start node-2, node-3, node-4 on their data directories");
   assert.equal(await page.getByText("coterie remove").count(), 0, "no removal passes without a majority");
+  await go("Repair");
+  await sees(".verdict", /No .* Requests can fail for [1-9][\d,]* of them/);
   finish();
 });
 

@@ -36,7 +36,7 @@ export const verdict = (state) => statement(VERDICTS[state.verdict] ?? "warn", s
 export const answer = (isYes, sentence) => statement(isYes ? "good" : "bad", sentence);
 
 /** Shows the label before the colon as a badge. @type {(tone: Tone, sentence: string) => Content} */
-function statement(tone, sentence) {
+export function statement(tone, sentence) {
   const [label = "", ...rest] = sentence.split(": ");
   return h("p", { class: "verdict" }, badge(tone, label), " ", h("span", {}, rest.join(": ")));
 }
