@@ -1,22 +1,41 @@
 // Uses Coterie from Node.js with only its proto files and stock gRPC.
-// Usage: node example.js [HOST:PORT]. The default is 127.0.0.1:7400.
+// Like the CLI, it reads COTERIE_ADDR (one HOST:PORT), COTERIE_CA_FILE and COTERIE_TOKEN_FILE.
 
 import assert from "node:assert/strict";
 import { randomBytes, randomUUID } from "node:crypto";
-import { fileURLToPath } from "node:url";
+import { readFileSync } from "node:fs";
+import { isIP } from "node:net";
+import { join } from "node:path";
+import { checkServerIdentity } from "node:tls";
 import { promisify } from "node:util";
 
 import grpc from "@grpc/grpc-js";
 import protoLoader from "@grpc/proto-loader";
 
-const definition = protoLoader.loadSync(["coterie/v1/kv.proto", "coterie/v1/groups.proto"], {
-  includeDirs: [fileURLToPath(new URL("../../proto", import.meta.url))],
+const files = ["coterie/v1/kv.proto", "coterie/v1/groups.proto", "coterie/v1/register_groups.proto"];
+const definition = protoLoader.loadSync(files, {
+  includeDirs: [join(import.meta.dirname, "../../proto")],
   defaults: true,
 });
-const { Kv, Groups } = grpc.loadPackageDefinition(definition).coterie.v1;
-const address = process.argv[2] ?? "127.0.0.1:7400";
-const kv = new Kv(address, grpc.credentials.createInsecure());
-const groups = new Groups(address, grpc.credentials.createInsecure());
+const { Kv, Groups, RegisterGroups } = grpc.loadPackageDefinition(definition).coterie.v1;
+
+const { COTERIE_ADDR = "127.0.0.1:7400", COTERIE_CA_FILE, COTERIE_TOKEN_FILE } = process.env;
+assert(COTERIE_CA_FILE && COTERIE_TOKEN_FILE, "set COTERIE_CA_FILE and COTERIE_TOKEN_FILE");
+const metadata = new grpc.Metadata();
+metadata.set("authorization", `Bearer ${readFileSync(COTERIE_TOKEN_FILE, "utf8").trim()}`);
+
+// grpc-js sends the host as the TLS server name, where Node.js refuses an IP address.
+// So this sends a placeholder, and checks the node's certificate against the real host.
+const host = COTERIE_ADDR.replaceAll(/[[\]]|:\d+$/g, "");
+const tls = grpc.credentials.createSsl(readFileSync(COTERIE_CA_FILE), null, null, {
+  checkServerIdentity: (_, certificate) => checkServerIdentity(host, certificate),
+});
+const options = {
+  "grpc.ssl_target_name_override": isIP(host) ? "coterie" : host,
+  "grpc.max_receive_message_length": 64 << 20,
+};
+const connect = (Service) => new Service(COTERIE_ADDR, tls, options);
+const [kv, groups, registerGroups] = [Kv, Groups, RegisterGroups].map(connect);
 
 /**
  * Always put a Buffer in a `bytes` field. A string there is decoded as base64, without an error:
@@ -33,7 +52,7 @@ const bytes = (text) => Buffer.from(text, "utf8");
  * @returns {Promise<any>}
  */
 function call(client, method, request) {
-  return promisify(client[method]).call(client, request, { deadline: Date.now() + 5000 });
+  return promisify(client[method]).call(client, request, metadata, { deadline: Date.now() + 5000 });
 }
 
 /**
@@ -90,5 +109,18 @@ for await (const { sort, value } of items(group, 2)) {
 assert.deepEqual(lines, ["1 apples", "1 bread", "1 eggs", "1 milk", "1 tea"]);
 console.log(`read in pages of 2: ${lines.join(", ")}`);
 
-kv.close();
-groups.close();
+// A transaction takes from the stock and records the order, or does neither.
+const commit = (...steps) => call(registerGroups, "Commit", { group: bytes("stock/tea"), steps });
+const order = (id, count) =>
+  commit(
+    { bounded: { step: { sort: bytes("left"), increment: { delta: -count } }, atLeast: count } },
+    { item: { sort: bytes(id), condition: { exists: false }, set: { value: bytes(`${count} pieces`) } } },
+  );
+await commit({ deleteRange: {} }, { item: { sort: bytes("left"), set: { value: bytes("3") } } });
+for (const id of ["order/1", "order/2"]) {
+  // A condition that fails is no error, so check `succeeded`.
+  const { succeeded, results } = await order(id, 2);
+  console.log(`${id}: ${succeeded ? "placed" : "refused"}, ${results[0].state.value} left`);
+}
+
+for (const client of [kv, groups, registerGroups]) client.close();
