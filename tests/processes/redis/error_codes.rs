@@ -62,7 +62,9 @@ async fn a_node_without_a_placement_gives_loading() {
         SUBSCRIBE news => -LOADING
         PUBSUB CHANNELS => -LOADING
         CLUSTER SLOTS => -LOADING";
-    connect_at_once(&cluster, 0).await.play(steps).await;
+    let mut redis = connect_at_once(&cluster, 0).await;
+    redis.play(steps).await;
+    assert!(redis.call("INFO persistence").await.contains("loading:1"));
 }
 
 /// After CLUSTERDOWN or NOREPLICAS, go-redis resends a whole pipeline, with its writes to other keys.

@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 
 use super::{CLOSED, LONG, address, connect, open_port, start};
 use crate::cluster::{Cluster, http_get, until_logged};
-use crate::common::{eventually, wait_until};
+use crate::common::{assert_says, eventually, wait_until};
 use crate::process::Signal;
 use crate::{slow_link, turn};
 
@@ -74,13 +74,17 @@ async fn sentinel_clients_are_sent_away_from_a_node_without_a_majority() {
     .await;
     assert!(redis.call("SENTINEL MASTER any").await.contains("s_down"));
     redis.play("INCR n => -READONLY a majority\nGET m => -READONLY a majority\nPING => PONG").await;
+    redis.play("ROLE => [slave ? 0 connect -1]").await;
+    assert_says(&redis.call("INFO").await, &["loading:0", "role:slave", "master_link_status:down"]);
+    assert_says(&redis.call("HELLO").await, &["role replica"]);
 
     cluster.start_nodes([1, 2]).await;
     wait_until(LONG, "the node does not name itself again", async || {
         redis.call("SENTINEL get-master-addr-by-name any").await == master
     })
     .await;
-    redis.play("INCR n => 2").await;
+    redis.play("INCR n => 2\nROLE => [master 0 []]").await;
+    assert_says(&redis.call("INFO replication").await, &["role:master"]);
 }
 
 #[tokio::test]

@@ -86,7 +86,7 @@ impl Client {
         command: &Command,
         args: &[Bytes],
         login: &mut Login,
-        mode: &str,
+        [mode, role]: [&str; 2],
     ) -> Outcome {
         let protocol = match args.get(1).map(|version| integer(version)) {
             None => self.protocol,
@@ -125,7 +125,7 @@ impl Client {
             ("proto", Reply::Integer(protocol as i64)),
             ("id", Reply::Integer(self.id)),
             ("mode", Reply::text(mode)),
-            ("role", Reply::text("master")),
+            ("role", Reply::text(role)),
             ("modules", Reply::Array(Vec::new())),
         ]))
     }

@@ -63,13 +63,18 @@ pub(super) fn report<B: NodeApi>(node: &Node<B>, grant: &Grant, args: &[Bytes]) 
         let (age, estimated) = (count.began.elapsed().as_secs(), u8::from(count.is_estimate));
         format!("keyspace_age_seconds:{age} keyspace_estimated:{estimated}")
     });
+    let persistence = format!(
+        "loading:{} rdb_bgsave_in_progress:0 aof_rewrite_in_progress:0",
+        u8::from(!node.is_ready())
+    );
+    let role = if node.is_master() { "master" } else { "slave master_link_status:down" };
     let sections = [
         ("Server", server),
         ("Clients", clients),
         ("Memory", format!("{memory} maxmemory:0 maxmemory_policy:noeviction")),
-        ("Persistence", "loading:0 rdb_bgsave_in_progress:0 aof_rewrite_in_progress:0".to_owned()),
+        ("Persistence", persistence),
         ("Stats", format!("{stats} {accuracy}")),
-        ("Replication", "role:master connected_slaves:0".to_owned()),
+        ("Replication", format!("role:{role} connected_slaves:0")),
         ("CPU", cpu),
         ("Commandstats", command_stats(meters)),
         ("Cluster", format!("cluster_enabled:{}", u8::from(node.routes.is_some()))),

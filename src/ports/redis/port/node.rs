@@ -238,6 +238,12 @@ impl<B: NodeApi> Node<B> {
         !self.backend.reaches_majority() || self.backend.not_serving().is_some()
     }
 
+    /// The role that it reports. A node that refuses commands with READONLY passes for a replica without a
+    /// master, so that balancers and Sentinel clients leave it. In cluster mode, the slot map gives the roles.
+    pub(super) fn is_master(&self) -> bool {
+        self.routes.is_some() || !self.is_cut_off()
+    }
+
     /// Whether the node has a placement.
     pub(super) fn is_ready(&self) -> bool {
         self.backend.view().is_some()

@@ -45,8 +45,13 @@ pub(super) fn query<B: NodeApi>(node: &Node<B>, client: &Client, args: &[Bytes])
     }
 }
 
-pub(super) fn role() -> Reply {
-    Reply::Array(vec![Reply::text("master"), Reply::Integer(0), Reply::Array(Vec::new())])
+pub(super) fn role<B: NodeApi>(node: &Node<B>) -> Reply {
+    Reply::Array(if node.is_master() {
+        vec![Reply::text("master"), Reply::Integer(0), Reply::Array(Vec::new())]
+    } else {
+        let (host, port, offset) = (Reply::text("?"), Reply::Integer(0), Reply::Integer(-1));
+        vec![Reply::text("slave"), host, port, Reply::text("connect"), offset]
+    })
 }
 
 /// The reply to PING while a RESP2 connection is subscribed.

@@ -578,7 +578,8 @@ impl<'a, B: NodeApi> Session<'a, B> {
             }
             ConnectionCommand::Command => hello::commands(args)?,
             ConnectionCommand::Hello => {
-                self.client.hello(command, args, &mut self.login, self.node.mode())?
+                let role = if self.node.is_master() { "master" } else { "replica" };
+                self.client.hello(command, args, &mut self.login, [self.node.mode(), role])?
             }
             ConnectionCommand::Info => info::report(self.node, grant, args),
             ConnectionCommand::Publish => {
@@ -587,7 +588,7 @@ impl<'a, B: NodeApi> Session<'a, B> {
                     Content { channel: args[1].clone(), payload: args[2].clone(), is_sharded };
                 return Ok(plan.publish(content));
             }
-            ConnectionCommand::Role => sentinel::role(),
+            ConnectionCommand::Role => sentinel::role(self.node),
             ConnectionCommand::Script => self.script(command, args)?,
             ConnectionCommand::Select if self.router.is_some() && integer(&args[1])? != 0 => {
                 let error = Error::fixed("SELECT is not allowed in cluster mode");
