@@ -9,6 +9,7 @@ use clap::Args;
 use serde::Serialize;
 
 use super::exit::{self, Coded, Exit};
+use super::runtime::on_one_thread;
 use super::settings::Layers;
 use super::{dev, failure, local, shutdown};
 use crate::base::types::{NodeId, NodeName};
@@ -16,6 +17,7 @@ use crate::cli::term;
 use crate::cli::term::Output;
 use crate::config::budget::{Budget, allocator};
 use crate::config::{Config, LogFormat, Redis, SecurityMode};
+use crate::gossip::SeedError;
 use crate::node::{self, Reserved};
 use crate::security::{self, Security};
 use crate::store::DataDirectory;
@@ -214,6 +216,8 @@ struct CheckDocument<'a> {
     redis_cluster: Option<SocketAddr>,
     founders: Vec<&'a str>,
     seeds: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
     /// N, if this node bootstraps.
     replicas: u8,
     /// The value of `security.mode`.
@@ -237,6 +241,7 @@ fn check(settings: &Config, output: Output) -> anyhow::Result<Exit> {
     let disk = look(settings).map_err(cannot)?;
     let redis = settings.redis.addresses();
     drop(Reserved::bind(&settings.listen, redis).map_err(|error| cannot(error.into()))?);
+    let warnings = on_one_thread(check_seeds(settings))?;
     let (node, listen) = (&settings.node, &settings.listen);
     let found = CheckDocument {
         node: node.name.as_str(),
@@ -250,6 +255,7 @@ fn check(settings: &Config, output: Output) -> anyhow::Result<Exit> {
         redis_cluster: settings.redis.cluster.listen,
         founders: settings.bootstrap.founders.iter().map(NodeName::as_str).collect(),
         seeds: settings.bootstrap.seeds.iter().map(ToString::to_string).collect(),
+        warnings,
         replicas: settings.replication.replicas,
         security: settings.security.mode.name(),
         certificate_expires: expires.map(|at| humantime::format_rfc3339_seconds(at).to_string()),
@@ -259,6 +265,21 @@ fn check(settings: &Config, output: Output) -> anyhow::Result<Exit> {
         Output::Text => print(&found)?,
     }
     Ok(Exit::Ok)
+}
+
+/// Names each seed that cannot be used now. Fails if none can ever be.
+async fn check_seeds(settings: &Config) -> anyhow::Result<Vec<String>> {
+    let (seeds, mut warnings, mut hopeless) = (node::seeds(settings), Vec::new(), 0);
+    for seed in &seeds {
+        if let Err(error) = seed.resolve(settings.listen.internal).await {
+            hopeless += usize::from(matches!(error, SeedError::OtherVersion { .. }));
+            warnings.push(format!("cannot use the seed {seed}: {error}"));
+        }
+    }
+    if hopeless > 0 && hopeless == seeds.len() {
+        return Err(Coded::error(Exit::Usage, warnings.join("\n")));
+    }
+    Ok(warnings)
 }
 
 /// The id of the disk in the data directory, if there is one and the node could run on it.
@@ -310,6 +331,7 @@ fn print(found: &CheckDocument) -> anyhow::Result<()> {
             term::line(format_args!("  {what:<10}{told}"))?;
         }
     }
+    found.warnings.iter().for_each(|warning| term::note(format_args!("warning: {warning}")));
     Ok(())
 }
 

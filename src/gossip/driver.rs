@@ -306,7 +306,9 @@ impl<C: ControlCore> Driver<C> {
         }
     }
 
-    fn receive_datagram(&mut self, from: SocketAddr, datagram: &[u8]) {
+    fn receive_datagram(&mut self, mut from: SocketAddr, datagram: &[u8]) {
+        // A socket on `[::]` shows an IPv4 peer under a mapped address.
+        from.set_ip(from.ip().to_canonical());
         let counters = &self.letters.counters;
         counters.datagrams_in.fetch_add(1, Ordering::Relaxed);
         counters.datagram_bytes_in.fetch_add(datagram.len() as u64, Ordering::Relaxed);

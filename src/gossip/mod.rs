@@ -26,4 +26,4 @@ mod tests;
 pub use clock::SystemClock;
 pub use driver::{ControlCore, Gossip, Options, Outlet};
 pub use mailbox::{Mail, Mailbox, Report};
-pub use seeds::Seed;
+pub use seeds::{Seed, SeedError};

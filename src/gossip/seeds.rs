@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::net::SocketAddr;
+use std::net::{Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use crate::peers::quiet::Quiet;
@@ -38,6 +38,49 @@ impl Seed {
     pub fn all(host: &str, port: u16) -> Self {
         Self { host: host.to_owned(), port, all: true }
     }
+
+    /// The addresses that it has now, and that a socket bound to `own` can reach.
+    ///
+    /// # Errors
+    /// If there is none.
+    pub async fn resolve(&self, own: SocketAddr) -> Result<Vec<SocketAddr>, SeedError> {
+        let looking = tokio::net::lookup_host((self.host.as_str(), self.port));
+        let found = tokio::time::timeout(RESOLVE_TIMEOUT, looking).await;
+        let mut found = reachable(found.map_err(std::io::Error::from)??.collect(), own)?;
+        found.truncate(if self.all { ADDRESSES_MAX } else { 1 });
+        Ok(found)
+    }
+}
+
+/// Why a seed cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum SeedError {
+    /// This may change, as when its node starts.
+    #[error("its name does not resolve")]
+    Unresolved(#[from] std::io::Error),
+    /// It has only addresses of the other IP version than this listener.
+    #[error(
+        "it has no IPv{} address, which a node that listens on {own} needs; to use both IP \
+         versions, set listen.internal to [::]:{}",
+        if own.is_ipv6() { 6 } else { 4 },
+        own.port()
+    )]
+    OtherVersion {
+        /// The value of `listen.internal`.
+        own: SocketAddr,
+    },
+}
+
+/// Those of the socket's own IP version. If there are none, `[::]` takes IPv4 too. Both versions would
+/// count each node of a name twice.
+fn reachable(mut found: Vec<SocketAddr>, own: SocketAddr) -> Result<Vec<SocketAddr>, SeedError> {
+    let is_own_version = |address: &SocketAddr| address.is_ipv6() == own.is_ipv6();
+    if found.iter().any(is_own_version) {
+        found.retain(is_own_version);
+    } else if own.ip() != Ipv6Addr::UNSPECIFIED {
+        return Err(SeedError::OtherVersion { own });
+    }
+    Ok(found)
 }
 
 impl fmt::Display for Seed {
@@ -52,40 +95,33 @@ impl fmt::Display for Seed {
 }
 
 /// Resolves seeds.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Resolver {
     seeds: Vec<Seed>,
-    /// Addresses of the other family cannot be reached from our socket.
-    ipv6: bool,
+    own: SocketAddr,
     quiet: Quiet,
 }
 
 impl Resolver {
     pub(super) fn new(seeds: Vec<Seed>, own: SocketAddr) -> Self {
-        Self { seeds, ipv6: own.is_ipv6(), quiet: Quiet::default() }
+        Self { seeds, own, quiet: Quiet::default() }
     }
 
     /// The addresses that the seeds have now. A seed that cannot be resolved is left out.
     pub(super) async fn resolve(&self) -> Vec<SocketAddr> {
         let mut addresses = BTreeSet::new();
         for seed in &self.seeds {
-            match self.lookup(seed).await {
+            match seed.resolve(self.own).await {
                 Ok(found) => addresses.extend(found),
                 Err(error) => {
                     if let Some(others) = self.quiet.allow() {
-                        tracing::warn!(%seed, %error, others, "cannot resolve a seed");
+                        let error = format!("{:#}", anyhow::Error::new(error));
+                        tracing::warn!(%seed, %error, others, "cannot use a seed");
                     }
                 }
             }
         }
         addresses.into_iter().collect()
-    }
-
-    async fn lookup(&self, seed: &Seed) -> std::io::Result<Vec<SocketAddr>> {
-        let looking = tokio::net::lookup_host((seed.host.as_str(), seed.port));
-        let found = tokio::time::timeout(RESOLVE_TIMEOUT, looking).await??;
-        let max = if seed.all { ADDRESSES_MAX } else { 1 };
-        Ok(found.filter(|address| address.is_ipv6() == self.ipv6).take(max).collect())
     }
 }
 
@@ -103,5 +139,15 @@ mod tests {
         ];
         let resolver = Resolver::new(seeds, "127.0.0.1:1".parse().unwrap());
         assert_eq!(resolver.resolve().await, ["127.0.0.1:7401".parse().unwrap()]);
+    }
+
+    #[test]
+    fn only_a_listener_on_all_ipv6_addresses_reaches_the_other_ip_version() {
+        let [v4, v6] = ["10.0.0.1:1", "[fd00::1]:1"].map(|it| it.parse().unwrap());
+        let from = |own: &str, found: &[_]| reachable(found.to_vec(), own.parse().unwrap()).ok();
+        assert_eq!(from("[::]:2", &[v4]), Some(vec![v4]));
+        assert_eq!(from("[::]:2", &[v4, v6]), Some(vec![v6]));
+        assert_eq!(from("0.0.0.0:2", &[v6, v4]), Some(vec![v4]));
+        assert_eq!([from("0.0.0.0:2", &[v6]), from("[fd00::2]:2", &[v4])], [None, None]);
     }
 }

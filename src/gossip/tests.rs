@@ -33,6 +33,9 @@ impl ControlCore for Toy {
                 out.push(ControlEffect::SendDatagram(from, "pong".into()));
                 self.next = Some(now.mono.after_millis(20));
             }
+            ControlInput::Datagram(from, bytes) if bytes == "who" => {
+                out.push(ControlEffect::SendDatagram(from, from.to_string().into()));
+            }
             ControlInput::Datagram(_, bytes) if bytes == "panic" => panic!("as told"),
             ControlInput::Datagram(_, bytes) => self.seen.push(format!("{bytes:?}")),
             ControlInput::Message(_, bytes) => {
@@ -98,7 +101,10 @@ struct Rig {
 }
 
 fn rig(seeds: Vec<Seed>) -> Rig {
-    let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+    rig_on(UdpSocket::bind("127.0.0.1:0").unwrap(), seeds)
+}
+
+fn rig_on(socket: UdpSocket, seeds: Vec<Seed>) -> Rig {
     let address = socket.local_addr().unwrap();
     let other = UdpSocket::bind("127.0.0.1:0").unwrap();
     other.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
@@ -136,6 +142,21 @@ fn datagrams_timers_and_seeds_reach_the_core_and_its_answers_the_wire() {
     rig.gossip.stop();
     let report = rig.mailbox.report();
     assert_eq!((report.datagrams_in, report.datagrams_out), (2, 1));
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_dual_stack_socket_uses_ipv4_seeds_and_knows_its_peers_by_their_ipv4_addresses() {
+    let Ok(socket) = UdpSocket::bind("[::]:0") else {
+        return eprintln!("NOT TESTED: this machine has no IPv6");
+    };
+    let rig = rig_on(socket, vec![Seed::one("127.0.0.1", 9)]);
+    rig.other.send_to(b"who", ("127.0.0.1", rig.address.port())).unwrap();
+    let mut buffer = [0; 100];
+    let length = rig.other.recv(&mut buffer).unwrap();
+    assert_eq!(&buffer[..length], rig.other.local_addr().unwrap().to_string().as_bytes());
+    until("the seeds", || !rig.core.lock().unwrap().seen.is_empty());
+    assert_eq!(rig.core.lock().unwrap().seen[0], "Seeds([127.0.0.1:9])");
 }
 
 #[test]

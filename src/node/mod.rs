@@ -31,3 +31,4 @@ pub(crate) use lifecycle::ending::{ComesBack, Failed};
 pub(crate) use lifecycle::enforced;
 pub(crate) use lifecycle::ports::Reserved;
 pub(crate) use lifecycle::run::run_server;
+pub(crate) use lifecycle::start::seeds;

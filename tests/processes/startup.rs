@@ -4,6 +4,7 @@ use std::net::{TcpListener, UdpSocket};
 
 use crate::cluster::{refuses, single_node};
 use crate::common::assert_says;
+use crate::process::coterie;
 
 /// What holds a port.
 #[expect(dead_code, reason = "held, not used")]
@@ -62,4 +63,24 @@ async fn a_bind_beyond_loopback_is_refused_until_the_network_is_said_to_be_trust
     place.admin.set_ip([0, 0, 0, 0].into());
     refuses(&place, 2, &["listen.admin", "listen.insecure"]).await;
     assert!(!place.data.exists());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_check_names_each_unusable_seed_and_fails_if_no_other_is_left() {
+    let (_turn, _dir, place) = single_node().await;
+    let settings = [
+        "node.name=node-0".to_owned(),
+        format!("node.data={}", place.data.display()),
+        format!("listen.client={}", place.client),
+        format!("listen.internal={}", place.internal),
+        format!("listen.admin={}", place.admin),
+    ];
+    for (seeds, code) in [("[::1]:7401,127.0.0.1:7401", 0), ("[::1]:7401", 2)] {
+        let seeds = format!("bootstrap.seeds={seeds}");
+        let flags = settings.iter().chain([&seeds]).flat_map(|it| ["--set", it]);
+        let words: Vec<&str> = ["serve", "--check"].into_iter().chain(flags).collect();
+        let said = coterie(&words).await.exits(code);
+        assert_says(&said.err, &["cannot use the seed [::1]:7401: it has no IPv4 address"]);
+        assert_eq!(said.err.matches("cannot use").count(), 1, "{said:?}");
+    }
 }

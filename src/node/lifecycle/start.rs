@@ -350,7 +350,7 @@ fn window(budget: &Budget, settings: &Config) -> Window {
     Window::new(budget.memory.write_window(), pool)
 }
 
-fn seeds(settings: &Config) -> Vec<Seed> {
+pub(crate) fn seeds(settings: &Config) -> Vec<Seed> {
     let seed = |seed: &ConfiguredSeed| match seed {
         ConfiguredSeed::Host(at) => Seed::one(at.host(), at.port()),
         ConfiguredSeed::Dns(at) => Seed::all(at.host(), at.port()),
