@@ -154,7 +154,7 @@ pub(super) async fn delete_others(
             deleted += others.len() as u64;
             for chunk in others.chunks(WRITES_IN_FLIGHT).filter(|_| !restore.dry_run) {
                 let deletes: Vec<_> =
-                    chunk.iter().map(|key| registers.delete_during_restore(key)).collect();
+                    chunk.iter().map(|key| registers.unload(key, None, true)).collect();
                 try_join_all(deletes).await?;
             }
         }

@@ -40,7 +40,8 @@ unless you give --value-column, and an incremental export also deletes items.
 A file with the fields or columns group and sort in place of key sets items of groups. If a record
 has a key as well, the key is used, unless you pass --group-column or --sort-column. An exported
 item fails if its group or sort no longer matches its key. In NDJSON, register_group and sort name an
-item of a register group. Each item is written by itself, not in a transaction.
+item of a register group. With --registers, every record sets a register or an item of a register
+group. An import is not a transaction, so readers can see a part of it.
 
 Import keeps existing keys that have another value, unless you pass --overwrite. It is safe to
 import a file again. Give each table its own --prefix. Records that have expired are skipped.
@@ -64,7 +65,9 @@ Examples:
     --allow-loss expiry --dry-run
   coterie import AWSDynamoDB --prefix orders/ --group-column PK --sort-column SK \\
     --expires-column ttl
-  coterie import kv.json --prefix consul/ --format consul
+  coterie import stock.csv --prefix stock/ --registers --group-column product --value-json \\
+    --column-type left=counter
+  coterie import kv.json --prefix consul/ --format consul --registers
   coterie scan users/ -o json --context old | coterie import - --prefix old/ --context new
   coterie import --from-redis redis://cache.example.com:6379 --prefix cache:")]
 #[expect(clippy::struct_excessive_bools, reason = "command-line switches")]

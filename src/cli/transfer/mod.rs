@@ -9,6 +9,7 @@
 //!   file ◀─ gzip ◀─ sink ◀─ Format::encode ◀─ pages ◀─ FullScan ◀─ any node
 //! ```
 
+mod as_registers;
 mod batches;
 mod doubt;
 pub mod dry_run;

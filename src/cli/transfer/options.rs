@@ -54,6 +54,7 @@ impl InputFormat {
 pub enum ColumnType {
     Text,
     Number,
+    Counter,
     Boolean,
     Json,
     Blob,
@@ -66,6 +67,7 @@ impl ColumnType {
         match self {
             Self::Text => "text",
             Self::Number => "a number such as -12.5, with an exponent below 999",
+            Self::Counter => "a whole number that fits 64 bits",
             Self::Boolean => "true or false",
             Self::Json => "valid JSON",
             Self::Blob => "hexadecimal bytes such as 0x00ff",
@@ -141,10 +143,11 @@ pub struct InputOptions {
     /// Store each whole row as a JSON object
     #[arg(long, conflicts_with = "value_column")]
     pub value_json: bool,
-    /// The type of a column: text, number, timeuuid, blob, boolean or json
+    /// The type of a column: text, number, counter, timeuuid, blob, boolean or json
     ///
     /// A number or a timeuuid keeps its order in a sort key. A blob such as 0x00ff is stored as bytes.
-    /// With --value-json, a number, a boolean or json is written without quotes.
+    /// With --value-json, a number, a boolean or json is written without quotes. With --registers, a
+    /// counter moves from its row to a register of its own, such as KEY/COLUMN, unless it is the value.
     #[arg(long, value_name = "NAME=TYPE,...", value_delimiter = ',', value_parser = column_type)]
     pub column_type: Vec<(String, ColumnType)>,
     /// Take the time of expiry, in Unix seconds, from this column or JSON field
@@ -165,6 +168,9 @@ pub struct InputOptions {
     /// Put this text before every key and every group's name, such as `users/`
     #[arg(long, value_name = "TEXT", value_parser = NonEmptyStringValueParser::new())]
     pub prefix: Option<String>,
+    /// Write registers and register groups, which have conditions, in place of keys and groups
+    #[arg(long)]
+    pub registers: bool,
     /// Accept an input that is empty, or may lack some of its source's records or deletions
     #[arg(long)]
     pub allow_incomplete: bool,
@@ -194,7 +200,9 @@ impl InputOptions {
 
     /// Whether a record is more than a choice of single columns, each stored as it is.
     pub fn needs_mapping(&self) -> bool {
-        self.joins_columns() || self.value_json || self.described_columns().next().is_some()
+        let may_lack_sort = self.registers && self.names_items() && self.sort_column.is_empty();
+        let describes = self.described_columns().next().is_some();
+        self.joins_columns() || self.value_json || describes || may_lack_sort
     }
 
     /// Whether a table is read by the names of all its columns.
@@ -210,6 +218,14 @@ impl InputOptions {
     pub fn described_columns(&self) -> impl Iterator<Item = &str> {
         let typed = self.column_type.iter().map(|(name, _)| name.as_str());
         typed.chain(self.expires_column.as_deref())
+    }
+
+    /// The columns that become registers of their own.
+    pub fn counters(&self) -> impl Iterator<Item = &str> {
+        let value = (!self.value_json).then(|| self.column_names()[1]);
+        let is_value = move |name: &str| value.is_some_and(|it| it.eq_ignore_ascii_case(name));
+        let counters = self.column_type.iter().filter(|it| it.1 == ColumnType::Counter);
+        counters.map(|(name, _)| name.as_str()).filter(move |name| !is_value(name))
     }
 
     pub fn has_type(&self, column: &str) -> bool {
@@ -266,6 +282,15 @@ impl InputOptions {
         if self.no_header && self.names_columns() && self.columns.is_empty() {
             return Some("with --no-header, columns have no names; list them with --columns");
         }
+        if !self.registers && self.column_type.iter().any(|it| it.1 == ColumnType::Counter) {
+            return Some("only a register can be a counter; add --registers");
+        }
+        let mut names = self.key_column.iter().chain(&self.group_column).chain(&self.sort_column);
+        if names.any(|name| self.counters().any(|it| it.eq_ignore_ascii_case(name))) {
+            return Some(
+                "a column that names the row cannot be a counter; give it the type number",
+            );
+        }
         (self.separator.is_some() && !self.joins_columns())
             .then_some("--separator needs --key-column, --group-column or --sort-column twice")
     }
@@ -281,7 +306,8 @@ fn column_name(text: &str) -> Result<String, &'static str> {
 }
 
 fn column_type(text: &str) -> Result<(String, ColumnType), &'static str> {
-    let form = "expected NAME=TYPE, with the type text, number, timeuuid, blob, boolean or json";
+    let form =
+        "expected NAME=TYPE, with the type text, number, counter, timeuuid, blob, boolean or json";
     let (name, kind) = text.rsplit_once('=').ok_or(form)?;
     Ok((column_name(name)?, ColumnType::from_str(kind.trim(), true).map_err(|_| form)?))
 }

@@ -5,6 +5,7 @@ use std::fmt;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::base::item::{self, ItemName};
+use crate::base::register_item;
 use crate::config::VALUE_BYTES_MAX;
 use crate::protocol::model::register::Kind;
 
@@ -31,6 +32,8 @@ pub struct Record {
     pub has_concurrent_delete: bool,
     /// `None` for an ordinary key.
     pub register: Option<Register>,
+    /// The columns of its row that become registers of their own.
+    pub counters: Vec<Counter>,
     /// Whether the key is deleted instead. Only an incremental export has such records.
     pub is_deletion: bool,
     /// Whether the value is from an incremental export, and so replaces one that was imported before.
@@ -44,6 +47,13 @@ pub struct Record {
 pub struct Sibling {
     pub value: Vec<u8>,
     pub expires_ms: Option<u64>,
+}
+
+/// A column's name, and its integer as a register stores it, unless the row has none.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Counter {
+    pub column: String,
+    pub value: Option<Vec<u8>>,
 }
 
 /// What a register has beyond an ordinary key.
@@ -63,6 +73,7 @@ impl Record {
             siblings: Vec::new(),
             has_concurrent_delete: false,
             register: None,
+            counters: Vec::new(),
             is_deletion: false,
             is_update: false,
             is_repeat: false,
@@ -77,7 +88,7 @@ impl Record {
             Sibling { value: self.value, expires_ms: self.expires_ms } = self.siblings.remove(0);
         }
         if self.is_update && self.has_expired(now_ms) {
-            return Self { is_deletion: true, ..Self::new(self.key, "") };
+            return Self { is_deletion: true, register: self.register, ..Self::new(self.key, "") };
         }
         self
     }
@@ -125,6 +136,13 @@ impl Record {
     pub fn label(&self) -> String {
         let name = item::printable(&self.key[..self.key.len().min(LABEL_BYTES_MAX)]);
         let more = if self.key.len() > LABEL_BYTES_MAX { "…" } else { "" };
+        if self.register.is_some_and(|it| it.database == 0)
+            && more.is_empty()
+            && let Some(it) = register_item::decode(&self.key.clone().into())
+        {
+            let [sort, group] = [&it.sort, &it.group].map(|it| item::printable(it));
+            return format!("item `{sort}` of register group `{group}`");
+        }
         match self.register {
             Some(_) => format!("register `{name}{more}`"),
             None => item::item_label(&self.key).unwrap_or_else(|| format!("key `{name}{more}`")),

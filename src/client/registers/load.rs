@@ -140,15 +140,21 @@ impl Registers {
         self.get(name.clone()).await.is_err_and(|error| error.reason() == "GROUP_RESTORING")
     }
 
-    /// Deletes a register even if its group is closed. It is not repeated after an unknown outcome, because
-    /// an attempt could then take effect after a later write.
-    pub(crate) async fn delete_during_restore(&self, name: &Bytes) -> Result<(), Error> {
+    /// Deletes a register, `during_restore` even if its group is closed. Returns false if it lacks the `version`.
+    /// It is not repeated after an unknown outcome, because an attempt could then take effect after a later write.
+    pub(crate) async fn unload(
+        &self,
+        name: &Bytes,
+        version: Option<u64>,
+        during_restore: bool,
+    ) -> Result<bool, Error> {
         let send = |mut stub: Stub, request: Request<()>| {
-            let (key, condition) = (name.clone(), None);
-            let message = RegisterDeleteRequest { key, condition, during_restore: true };
+            let condition = version.map(|it| Condition::Version(it).into_proto());
+            let message = RegisterDeleteRequest { key: name.clone(), condition, during_restore };
             async move { stub.delete(request.map(|()| message)).await }
         };
-        Call::throttled(self, "coterie.v1.Registers/Delete", Kind::Write, send).await.map(drop)
+        let call = Call::throttled(self, "coterie.v1.Registers/Delete", Kind::Write, send);
+        Ok(call.await?.succeeded || version.is_none())
     }
 
     async fn load_many(

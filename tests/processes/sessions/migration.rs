@@ -138,6 +138,53 @@ async fn two_tables_of_each_store_stay_apart_and_every_difference_is_named() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_table_and_its_changes_become_a_register_group() {
+    let mut cluster = Cluster::start(1).await;
+    let session = Session::of(&cluster);
+    let run = async |script: &str| session.unrecorded(&format!("{TOOLS}{script}")).await;
+    write_dynamodb_table(&cluster.dir().join("source/orders"), "orders");
+    session.until("coterie register set probe 1").await;
+    let recipe = recipe("aws").replace("--prefix", "--registers --prefix");
+    assert_says(&run(&recipe).await.exits(0).out, &["imported 7 records", "0 differences"]);
+    let items = run("coterie register query orders/7").await.exits(0).out;
+    let counts = ["new orders", "old orders"].map(|text| items.matches(text).count());
+    assert_eq!(counts, [1, 3], "{items}");
+    assert_eq!(run("coterie query orders/7 --count").await.exits(0).out, "0\n");
+
+    let verify = verification(&recipe);
+    let import = verify.trim_end_matches("--verify");
+    run(import).await.exits(0);
+    run("coterie register set orders/7 --numeric --sort 5 back").await.exits(0);
+    let difference = "05` of register group `orders/7` exists, but the input deletes it";
+    assert_says(&run(verify).await.exits(1).out, &[difference, "1 difference"]);
+    assert_says(&run(import).await.exits(1).err, &["did not replace 1 existing key"]);
+    run(&format!("{import}--overwrite; {verify}")).await.exits(0);
+    cluster.assert_running();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_imported_counter_counts_on_and_is_then_a_difference() {
+    let mut cluster = Cluster::start(1).await;
+    let session = Session::of(&cluster);
+    let run = async |line: &str| session.unrecorded(line).await;
+    write(&cluster.dir().join("stock.csv"), "product,price,left\r\nteapot,24,03\r\ncup,4,\r\n");
+    session.until("coterie register set probe 1").await;
+    let import = "coterie import stock.csv --prefix stock/ --group-column product --value-json \
+                  --column-type left=counter";
+    assert_says(&run(import).await.exits(2).err, &["add --registers"]);
+    assert_says(&run(&format!("{import} --registers")).await.exits(0).out, &["3 registers"]);
+    let verify = format!("{import} --registers --verify");
+    run(&verify).await.exits(0);
+    assert_eq!(
+        run("coterie register increment stock/teapot --sort left").await.exits(0).out,
+        "4\n"
+    );
+    let difference = "item `left` of register group `stock/teapot` has another value";
+    assert_says(&run(&verify).await.exits(1).out, &[difference, "1 difference"]);
+    cluster.assert_running();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn registers_of_every_type_are_prefixed_kept_and_verified() {
     let mut cluster = Cluster::start(1).await;
     let session = Session::of(&cluster);

@@ -73,7 +73,9 @@ pub async fn new_tags(client: &Client, tally: &Tally, mut batch: Vec<Numbered>) 
         return batch;
     }
     let now_ms = term::now_ms();
-    let is_plain = |it: &Numbered| !it.record.is_repeat && !it.record.has_expired(now_ms);
+    let is_plain = |it: &Numbered| {
+        !it.record.is_repeat && !it.record.is_deletion && !it.record.has_expired(now_ms)
+    };
     let create = async |run: &[Numbered]| {
         if run.len() < TOGETHER_MIN || !run.iter().all(is_plain) {
             return vec![false; run.len()];
@@ -92,7 +94,11 @@ pub async fn new_tags(client: &Client, tally: &Tally, mut batch: Vec<Numbered>) 
     batch
 }
 
-pub async fn register(client: &Client, tally: &Tally, it: Numbered, register: Register) {
+pub async fn register(client: &Client, tally: &Tally, mut it: Numbered, register: Register) {
+    it.record = it.record.applied_at(term::now_ms());
+    if it.record.is_deletion {
+        return Box::pin(delete_register(client, tally, it, register)).await;
+    }
     let (registers, keeps) = (client.registers(), tally.mode == Mode::Keep);
     let mut version = (keeps || tally.unchecked.get().is_none()).then_some(0);
     let error = loop {
@@ -122,6 +128,24 @@ pub async fn register(client: &Client, tally: &Tally, it: Numbered, register: Re
         version = keeps.then_some(stored.version);
     };
     tally.fail_request(&it, &error);
+}
+
+async fn delete_register(client: &Client, tally: &Tally, it: Numbered, register: Register) {
+    let (registers, name) = (client.registers(), Bytes::copy_from_slice(&it.record.key));
+    loop {
+        let found = read_register(client, &it.record, register).await;
+        let Some(stored) = admit(tally, &it, found, term::now_ms()) else { return };
+        let version = (tally.mode == Mode::Keep).then_some(stored.version);
+        let deleted = match version {
+            Some(0) => Ok(true),
+            _ => registers.unload(&name, version, false).await,
+        };
+        match deleted {
+            Ok(true) => return tally.count_write(it.bytes(), true, true),
+            Ok(false) => {}
+            Err(error) => return tally.fail_request(&it, &error),
+        }
+    }
 }
 
 /// Decides on a record, given what its key holds. Returns that if the record is to be written, and counts

@@ -8,7 +8,7 @@ use crate::cli::transfer::doubt::{Doubt, is_expiry};
 use crate::cli::transfer::findings::Findings;
 use crate::cli::transfer::options::InputOptions;
 use crate::cli::transfer::record::{
-    LineError, Parsed, Place, Record, check_value_size, excerpt, item_key, list,
+    Counter, LineError, Parsed, Place, Record, check_value_size, excerpt, item_key, list,
 };
 
 /// It sorts before all printable text, and every output format shows it as `\t`.
@@ -68,8 +68,9 @@ impl Mapping {
 
     /// The columns that name the record of a row, and that of its value.
     pub fn required<'a>(&self, names: impl Iterator<Item = &'a str> + Clone) -> Vec<&str> {
-        let mut required: Vec<&str> = if self.is_item(names) {
-            self.group.columns().chain(self.sort.columns()).collect()
+        let mut required: Vec<&str> = if self.is_item(names.clone()) {
+            let sort = self.sort.columns().filter(|_| self.has_sort_key(names.clone()));
+            self.group.columns().chain(sort).collect()
         } else {
             self.key.columns().collect()
         };
@@ -93,6 +94,7 @@ impl Mapping {
         self.unseen = Some(unseen);
         self.convert(&mut row)?;
         let key = self.key(&row, findings)?;
+        let counters = self.take_counters(&mut row);
         let value = match self.value_column() {
             Some(name) => {
                 let value = bytes(name, find(&row, name, "--value-column, or use --value-json")?)?;
@@ -119,7 +121,8 @@ impl Mapping {
             };
             row.iter().filter(is_ignored).for_each(|it| findings.count_ignored(&it.name, place));
         }
-        Ok(Record { expires_ms: self.expiry(&row, place, findings)?, ..Record::new(key, value) })
+        let expires_ms = self.expiry(&row, place, findings)?;
+        Ok(Record { expires_ms, counters, ..Record::new(key, value) })
     }
 
     /// The record that deletes a row, of which only the key is known.
@@ -128,7 +131,8 @@ impl Mapping {
     /// As for [`Self::record`].
     pub fn deletion(&mut self, mut row: Vec<Column>, findings: &mut Findings) -> Parsed {
         self.convert(&mut row)?;
-        Ok(Record { is_deletion: true, ..Record::new(self.key(&row, findings)?, "") })
+        let counters = self.take_counters(&mut row);
+        Ok(Record { is_deletion: true, counters, ..Record::new(self.key(&row, findings)?, "") })
     }
 
     pub fn finish(&self, findings: &mut Findings) {
@@ -153,6 +157,13 @@ impl Mapping {
             || (self.options.key_column.is_empty() && !has("key") && has("group"))
     }
 
+    /// A table without one can become register groups, so that a row shares transactions with its counters.
+    fn has_sort_key<'a>(&self, names: impl Iterator<Item = &'a str> + Clone) -> bool {
+        !self.options.registers
+            || !self.options.sort_column.is_empty()
+            || position(names, "sort").is_some()
+    }
+
     fn convert(&self, row: &mut [Column]) -> Result<(), LineError> {
         for (name, kind) in &self.options.column_type {
             let Some(at) = position(names(row), name) else { continue };
@@ -165,11 +176,24 @@ impl Mapping {
         Ok(())
     }
 
+    /// Removes their columns from the row, so that no stale copy of a counter is stored.
+    fn take_counters(&self, row: &mut Vec<Column>) -> Vec<Counter> {
+        let take = |name: &str| {
+            let taken = position(names(row), name).map(|at| row.remove(at).value);
+            let value = taken.and_then(|it| it.bytes().map(<[u8]>::to_vec));
+            Counter { column: name.to_owned(), value }
+        };
+        self.options.counters().map(take).collect()
+    }
+
     fn key(&mut self, row: &[Column], findings: &mut Findings) -> Result<Vec<u8>, LineError> {
         if !self.is_item(names(row)) {
             return join(&mut self.key, row, "--key-column, or --group-column and --sort-column");
         }
         let group = join(&mut self.group, row, "--group-column")?;
+        if !self.has_sort_key(names(row)) {
+            return item_key(&group, b"");
+        }
         let mut parts = Vec::new();
         for name in self.sort.columns() {
             let value = find(row, name, "--sort-column, or use --key-column if there is none")?;

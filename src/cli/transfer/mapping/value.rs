@@ -9,6 +9,7 @@ use serde::de::IgnoredAny;
 use crate::base::number::Decimal;
 use crate::cli::transfer::options::ColumnType;
 use crate::cli::transfer::sort_order::uuid_time;
+use crate::protocol::model::register::integer;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Column<'a> {
@@ -56,6 +57,10 @@ impl Value {
             ColumnType::Text => Some(Self::Text(text.to_vec())),
             _ if text.is_empty() => Some(Self::Null),
             ColumnType::Number => Self::number(text),
+            ColumnType::Counter => {
+                let whole = Decimal::parse(text)?.plain().into_bytes();
+                integer(&whole).map(|_| Self::Json(whole))
+            }
             ColumnType::Boolean => {
                 let text = text.to_ascii_lowercase();
                 (text == b"true" || text == b"false").then_some(Self::Json(text))

@@ -1,5 +1,6 @@
 //! The reader for every kind of import input. It holds one record at a time.
 
+use std::collections::VecDeque;
 use std::io::{self, Read};
 use std::path::Path;
 
@@ -14,6 +15,7 @@ use super::stores::{Consul, DynamoDb, Etcd};
 use super::table::{self, Table};
 use super::{envelope, header, layout, lines, manifest, unpack};
 use crate::cli::term;
+use crate::cli::transfer::as_registers;
 use crate::cli::transfer::doubt::Doubt;
 use crate::cli::transfer::findings::{ACCEPT_GAP, Findings};
 use crate::cli::transfer::format::Format;
@@ -21,7 +23,7 @@ use crate::cli::transfer::input::Input;
 use crate::cli::transfer::options::{InputFormat, InputOptions};
 use crate::cli::transfer::precedence::{KNOWN_MAX, Occurrence, Occurrences};
 use crate::cli::transfer::prefix::prefixed;
-use crate::cli::transfer::record::{Parsed, Place, Record, check_value_size};
+use crate::cli::transfer::record::{LineError, Parsed, Place, Record, check_value_size};
 use crate::cli::transfer::source::{Remarks, Source};
 use crate::cli::transfer::syntax::tsv;
 use crate::ports::TTL_MS_MAX;
@@ -29,6 +31,8 @@ use crate::ports::TTL_MS_MAX;
 /// The records of a file, a pipe or a directory.
 pub struct Reader {
     records: Box<dyn Records>,
+    /// The records of the last row that have not been returned.
+    row: VecDeque<Record>,
     total: Option<u64>,
     findings: Findings,
     occurrences: Occurrences,
@@ -104,36 +108,51 @@ impl Reader {
 
     fn new(records: Box<dyn Records>, findings: Findings) -> Self {
         let (occurrences, started_ms) = (Occurrences::default(), term::now_ms());
-        Self { records, total: None, findings, occurrences, started_ms, seen: Seen::default() }
+        let (row, seen) = (VecDeque::new(), Seen::default());
+        Self { records, row, total: None, findings, occurrences, started_ms, seen }
+    }
+
+    /// Queues what the flags make of a row.
+    fn take_row(&mut self, parsed: Parsed) -> Result<(), LineError> {
+        let options = self.findings.options();
+        let record = prefixed(storable(parsed?)?, options.prefix())?;
+        if record.register.is_some() {
+            self.row.push_back(record);
+        } else if options.registers {
+            let was_imported = |it: &Record| self.occurrences.has_key_of(it);
+            let records = as_registers::convert(record, options, was_imported)?;
+            records.into_iter().for_each(|it| self.queue_with_lifetime(it));
+        } else {
+            self.queue_with_lifetime(record);
+        }
+        Ok(())
     }
 
     /// Applies the rules of expiry, as of the start of the import.
-    fn with_lifetime(&mut self, mut record: Record) -> Record {
-        if record.register.is_some() {
-            return record;
-        }
+    fn queue_with_lifetime(&mut self, mut record: Record) {
         if record.expires_ms.take_if(|at| *at > self.started_ms + TTL_MS_MAX).is_some() {
             self.findings.count(Doubt::TtlBeyondLimit, self.records.place());
         }
         // The last record of a key wins even if it has expired.
         record.is_update |=
             record.has_expired(self.started_ms) && self.occurrences.has_key_of(&record);
-        record.applied_at(self.started_ms)
+        self.row.push_back(record.applied_at(self.started_ms));
     }
 }
 
 impl Source for Reader {
     fn next(&mut self) -> io::Result<Option<Parsed>> {
         loop {
-            let next = self.records.next(&mut self.findings);
-            self.seen.end = matches!(next, Ok(None));
-            let Some(parsed) = next? else { return Ok(None) };
-            let is_change = parsed.as_ref().is_ok_and(Record::is_change);
-            *(if is_change { &mut self.seen.changes } else { &mut self.seen.values }) = true;
-            let prefix = self.findings.options().prefix();
-            let mut record = match parsed.and_then(storable).and_then(|it| prefixed(it, prefix)) {
-                Ok(record) => self.with_lifetime(record),
-                Err(error) => return Ok(Some(Err(error))),
+            let Some(mut record) = self.row.pop_front() else {
+                let next = self.records.next(&mut self.findings);
+                self.seen.end = matches!(next, Ok(None));
+                let Some(parsed) = next? else { return Ok(None) };
+                let is_change = parsed.as_ref().is_ok_and(Record::is_change);
+                *(if is_change { &mut self.seen.changes } else { &mut self.seen.values }) = true;
+                match self.take_row(parsed) {
+                    Ok(()) => continue,
+                    Err(error) => return Ok(Some(Err(error))),
+                }
             };
             if !record.has_expired(self.started_ms) {
                 let occurrence = self.occurrences.observe(&record, self.records.precedence());
