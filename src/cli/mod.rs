@@ -25,7 +25,6 @@ pub mod args;
 mod backup;
 mod backup_flaws;
 mod backup_summary;
-mod balance;
 pub mod bench;
 mod can_restart;
 mod completions;
@@ -41,6 +40,7 @@ mod export;
 mod failure;
 pub mod harness;
 mod heal;
+mod help;
 mod hints;
 mod import;
 mod init;
@@ -105,8 +105,9 @@ static VERSION: LazyLock<String> = LazyLock::new(|| {
     max_term_width = 100,
     after_help = "\
 Exit codes: 0 success, 1 error, 2 usage error, 3 not found, 4 unavailable or degraded, 5 the
-outcome of a write is unknown. With -o json, a command that fails prints one JSON object on
-standard error.
+outcome of a write is unknown, 6 a condition did not hold, 7 a lock was lost, 8 a backup, export
+or scan is not whole, 9 a key is in conflict. With -o json, a command that fails prints one JSON
+object on standard error.
 
 Examples:
   coterie demo                        kill a node under load and verify that no write is lost
@@ -145,7 +146,6 @@ enum Command {
     Members(status::MembersArgs),
     Probe(probe::ProbeArgs),
     Ring(ring::RingArgs),
-    Balance(balance::BalanceArgs),
     Plan(plan::PlanArgs),
     Apply(admin_commands::ApplyArgs),
     Decommission(admin_commands::DecommissionArgs),
@@ -191,7 +191,7 @@ pub fn main() -> ExitCode {
 }
 
 fn parse(words: &[OsString]) -> Result<Cli, clap::Error> {
-    let mut command = args::ignoring_case(Cli::command());
+    let mut command = help::by_task(args::ignoring_case(Cli::command()));
     let is_bench = words.get(1).is_some_and(|word| word == "bench");
     let suggest = if is_bench { bench::suggest_tool } else { suggest_command };
     let matches = command.try_get_matches_from_mut(words).map_err(suggest)?;
@@ -261,7 +261,6 @@ fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Members(args) => on_one_thread(status::members(args)),
         Command::Probe(args) => on_one_thread(probe::probe(args)),
         Command::Ring(args) => on_one_thread(ring::ring(args)),
-        Command::Balance(args) => balance::balance(&args),
         Command::Plan(args) => on_one_thread(plan::plan(args)),
         Command::Apply(args) => on_one_thread(admin_commands::apply(args)),
         Command::Decommission(args) => on_one_thread(admin_commands::decommission(args)),

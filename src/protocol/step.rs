@@ -243,8 +243,6 @@ pub struct Stats {
     pub round_age_micros_max: u64,
     /// Partitions that this node has given up, and of which records are left to be dropped.
     pub partitions_leaving: u64,
-    /// Always 100: transfers run at their configured rate.
-    pub sync_slowing_percent: u64,
 }
 
 /// How whole a node's copies are.
@@ -283,7 +281,7 @@ impl Stats {
                 syncs syncs_equal syncs_failed syncs_refused sync_records sync_bytes
                 partitions_rebuilding partitions_rebuilt trees_unknown trees_rebuilt records_scrubbed
                 rounds_opened rounds_over rounds_refused records_collected rounds_open partitions_leaving;
-            max: round_age_micros_max sync_slowing_percent
+            max: round_age_micros_max
         }
     }
 }

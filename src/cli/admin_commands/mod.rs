@@ -42,7 +42,7 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(30);
 /// With default settings, a restarted node joins again a minute after it was decommissioned.
 const JOINS_WITHIN: Duration = Duration::from_secs(75);
 
-/// Apply a ring change: add or decommission nodes, or change weights, zones or replication
+/// Add or decommission nodes, or change weights, zones or the replication factor
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Describe the change with the flags of `coterie plan`, or pass the output of `coterie plan -o

@@ -13,7 +13,7 @@ use crate::cli::harness::demo::run::{self, Scenario};
 use crate::cli::term::{self, Output};
 use document::Document;
 
-/// Pause and kill nodes of a temporary cluster under load, and verify that no write is lost
+/// Kill nodes of a temporary cluster under load, and verify that no write is lost
 #[derive(Args, Debug)]
 #[command(after_help = "\
 The demo starts the nodes as child processes, with their data in a temporary directory, and takes

@@ -21,7 +21,7 @@ use crate::client::registers::{Condition, Group, Registers};
 /// The conditions that exclude all others.
 const CONDITION: &str = "one-condition";
 
-/// Update keys atomically: compare-and-set, counters, locks, watches and transactions
+/// Use registers: compare-and-set, counters, locks, watches and transactions
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Registers are a second key space, in which every operation is linearizable and needs a majority of

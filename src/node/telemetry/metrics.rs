@@ -196,10 +196,6 @@ fn upkeep(stats: &Stats, page: &mut Page) {
     page.counter("coterie_sync_records_total", help, stats.sync_records);
     let help = "Bytes that anti-entropy fetched from or sent to another replica.";
     page.counter("coterie_sync_bytes_total", help, stats.sync_bytes);
-    let help =
-        "Always 1: transfers run at anti_entropy.bytes_per_second. Kept for existing dashboards.";
-    let slowing = stats.sync_slowing_percent as f64 / 100.0;
-    page.gauge("coterie_sync_slowing_ratio", help, slowing);
     let help = "Lost partitions that are being rebuilt from the other replicas.";
     page.gauge("coterie_partitions_rebuilding", help, stats.partitions_rebuilding);
     let help = "Lost partitions that were rebuilt.";

@@ -15,6 +15,7 @@
 //! `replicas = min(wanted, members) ≥ 1`; `table.len() = partitions · replicas`; the replicas of a partition are distinct members;
 //! `tag.hash` is the hash of the encoding.
 
+#[cfg(test)]
 mod fair;
 mod first;
 mod member;

@@ -18,10 +18,10 @@ async fn every_command_explains_itself() {
     }
 }
 
-/// The names under `Commands:`, save that of clap's own `help`.
+/// The names in the lists of commands, except clap's own `help`.
 fn subcommands(help: &str) -> Vec<String> {
-    let listed = help.lines().skip_while(|line| *line != "Commands:").skip(1);
-    let names = listed.take_while(|line| !line.is_empty()).filter_map(|line| {
+    let listed = help.split("\n\n").filter(|it| it.starts_with("Commands")).flat_map(str::lines);
+    let names = listed.filter_map(|line| {
         let is_name = line.starts_with("  ") && !line.starts_with("   ");
         line.split_whitespace().next().filter(|name| is_name && *name != "help")
     });

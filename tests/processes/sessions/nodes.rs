@@ -92,8 +92,6 @@ async fn what_a_change_would_come_to() {
         "coterie can-restart node-1",
         "coterie can-restart node-1 -o json",
         "coterie can-restart node-9",
-        "coterie balance | grep -A 4 Weights.1.to.4,",
-        "coterie balance --nodes 3",
     ] {
         session.run(line).await;
     }

@@ -17,8 +17,7 @@ struct Help {
 
 impl Help {
     fn parse(text: &str) -> Self {
-        let section = text.split("\nCommands:\n").nth(1).unwrap_or_default();
-        let rows = section.lines().take_while(|line| !line.is_empty());
+        let rows = text.split("\n\n").filter(|it| it.starts_with("Commands")).flat_map(str::lines);
         let names = rows.filter_map(|row| row.strip_prefix("  ")?.split(' ').next());
         let subcommands = names.filter(|name| !["", "help"].contains(name)).map(str::to_owned);
         // Descriptions are indented further than the flags that they describe.

@@ -1,6 +1,6 @@
 //! What zones, weights and N allow each member, in floating point.
 //!
-//! A naive model, for tests and for `coterie balance`: it shares nothing with the code that makes
+//! A naive model, for tests: it shares nothing with the code that makes
 //! tables, and nothing is decided by it.
 
 use super::table::Placement;

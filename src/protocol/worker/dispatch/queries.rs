@@ -44,7 +44,6 @@ impl Worker {
             rounds_open: self.gc.open_rounds(),
             round_age_micros_max: self.gc.round_age_micros_max(env.now.mono),
             partitions_leaving: self.rebalance.cleanup.pending_count() as u64,
-            sync_slowing_percent: 100,
             hint_bytes_max: env.config.tuning.hint_bytes_max,
             ..env.stats
         }

@@ -64,7 +64,9 @@ use crate::base::types::{Mono, NodeId, Partition, RoundNumber, TraceContext};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::expiry::TimeRange;
 use crate::protocol::model::record::Record;
-use crate::protocol::model::register::{Ballot, Claim, Interpreter, Job, Place, Request, expiry_of};
+use crate::protocol::model::register::{
+    Ballot, Claim, Interpreter, Job, Place, Request, expiry_of,
+};
 use crate::protocol::step::{Page, Reach, ReadFailed, Ticket};
 use crate::protocol::wire::message::{
     Grant, OpenSession, PeerMessage, Question, RegisterMessage, Session, Vote,
