@@ -3102,7 +3102,7 @@ pub struct Capacity {
     /// Why the others could not absorb the loss of some member.
     #[prost(string, optional, tag = "1")]
     pub headroom_warning: ::core::option::Option<::prost::alloc::string::String>,
-    /// Why healing would not replace some member, whatever the disks hold.
+    /// Why healing would not remove some member, whatever the disks hold.
     #[prost(string, optional, tag = "2")]
     pub healing_note: ::core::option::Option<::prost::alloc::string::String>,
     /// They stall the current ring change.
@@ -3115,7 +3115,7 @@ pub struct Capacity {
     pub refused_removals: ::prost::alloc::vec::Vec<RefusedRemoval>,
     #[prost(message, optional, tag = "6")]
     pub healing: ::core::option::Option<HealingProgress>,
-    /// Whether a member is down, and healing is expected to replace it.
+    /// Whether a member is down, and healing is expected to remove it.
     #[prost(bool, tag = "7")]
     pub is_healing: bool,
     /// The most urgent first.
@@ -3231,7 +3231,7 @@ pub enum Problem {
     Hold = 7,
     /// Healing has removed a member.
     Healed = 8,
-    /// Healing could not replace some member, if it failed.
+    /// Healing could not remove some member, if it failed.
     Exposed = 9,
     /// A restarted node cannot tell whether its disk was rolled back.
     NoWitness = 10,

@@ -1,4 +1,4 @@
-//! `heal`: shows and changes when the cluster replaces a member that is down.
+//! `heal`: shows and changes when the cluster removes a member that is down.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::client::Client;
 use crate::config::{HEALING_TIME_MAX, is_heal_after};
 use crate::proto::{Advice, HealingReport, Problem, SetPolicyRequest, WayOut};
 
-/// Show or change when the cluster replaces a member that is down
+/// Show or change when the cluster removes a member that is down
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Once a member has been down for the delay, the others restore its replicas and then remove it. They
@@ -31,10 +31,10 @@ Examples:
   coterie heal --hold 4h       before maintenance
   coterie heal --resume")]
 pub struct HealArgs {
-    /// Replace a member once it has been down for this long, at least 5s
+    /// Remove a member once it has been down for this long, at least 5s
     #[arg(long, value_name = "DURATION", value_parser = delay, conflicts_with = "off")]
     after: Option<Duration>,
-    /// Never replace a member automatically
+    /// Never remove a member automatically
     #[arg(long)]
     off: bool,
     /// Suspend healing for this long
@@ -111,7 +111,7 @@ fn lines(report: &HealingReport, advice: &[Advice]) -> Vec<String> {
     let mut lines = vec![match report.after_ms {
         0 => format!("Healing is off. To turn it on, {}.", WayOut::enable_healing().text),
         after_ms => format!(
-            "Healing is on: a member is replaced once it has been down for {}.",
+            "Healing is on: a member is removed once it has been down for {}.",
             seconds(after_ms)
         ),
     }];

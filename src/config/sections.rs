@@ -123,7 +123,7 @@ pub struct Membership {
     pub auto_join: bool,
     /// They do once no node has come or gone for this long.
     pub settle: Duration,
-    /// How long a member may be down before the cluster replaces it. Zero means never.
+    /// How long a member may be down before the cluster removes it. Zero means never.
     pub heal_after: Duration,
 }
 

@@ -82,7 +82,7 @@ pub(super) struct Host(pub String);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct LevelLimit(pub Option<u16>);
 
-/// The delay before a cluster replaces a member that is down. Zero means never.
+/// The delay before a cluster removes a member that is down. Zero means never.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct HealAfter(pub Duration);
 

@@ -124,7 +124,7 @@ fn doing_without(known: &Known<'_>, names: &[NodeName]) -> Vec<WayOut> {
     ways
 }
 
-/// What lets healing replace the member, if anything does.
+/// What lets healing remove the member, if anything does.
 fn healing(known: &Known<'_>, dead: &NodeName) -> Option<WayOut> {
     let Known { situation, healing, membership, .. } = known;
     let members = known.reported().filter(|(_, node, _)| node.member().home);
@@ -148,7 +148,7 @@ fn healing(known: &Known<'_>, dead: &NodeName) -> Option<WayOut> {
         });
         !matches!(verdict, HealingVerdict::Blocked(_))
     };
-    let purpose = format!("to let healing replace {dead}");
+    let purpose = format!("to let healing remove {dead}");
     let heals_unheld = healing.hold_ms == 0 && would_heal(membership.baseline);
     match healing.after_ms {
         0 => heals_unheld.then(|| WayOut::enable_healing().followed_by(&purpose)),

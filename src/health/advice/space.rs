@@ -70,7 +70,7 @@ pub(crate) fn for_change(
     Advice::new(Problem::DiskSpace, "To make room for the change".to_owned(), ways)
 }
 
-/// What would let healing replace the member `lost`, which `guard` forbids in a stable ring.
+/// What would let healing remove the member `lost`, which `guard` forbids in a stable ring.
 pub(crate) fn for_exposure(known: &Known<'_>, lost: &NodeName, guard: &Guard) -> Option<Advice> {
     let lost = std::slice::from_ref(lost);
     let heals = |it: &Situation| {
@@ -91,7 +91,7 @@ pub(crate) fn for_exposure(known: &Known<'_>, lost: &NodeName, guard: &Guard) ->
         }
         _ => [grow(lost), None],
     };
-    let goal = "To let healing replace a failed member".to_owned();
+    let goal = "To let healing remove a failed member".to_owned();
     Advice::new(Problem::Exposed, goal, ways.into_iter().flatten().collect())
 }
 

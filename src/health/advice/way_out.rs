@@ -38,7 +38,7 @@ impl WayOut {
         Self::new(
             Act::Wait,
             std::slice::from_ref(node),
-            format!("wait until healing has replaced {node}"),
+            format!("wait until healing has removed {node}"),
         )
     }
 

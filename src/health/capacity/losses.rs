@@ -1,4 +1,4 @@
-//! Whether healing could replace each member, if it failed. It asks healing's guards about supposed losses.
+//! Whether healing could remove each member, if it failed. It asks healing's guards about supposed losses.
 
 use std::cmp::Reverse;
 use std::sync::{Arc, Mutex};
@@ -23,7 +23,7 @@ type Successor = (PlacementTag, NodeName, Arc<Placement>);
 /// Consoles and scrapes ask every few seconds, and a successor takes milliseconds to compute.
 static SUCCESSORS: Mutex<Vec<Successor>> = Mutex::new(Vec::new());
 
-/// A member of a stable ring, and the guard that would keep healing from replacing it.
+/// A member of a stable ring, and the guard that would keep healing from removing it.
 pub(super) struct Exposure {
     pub lost: NodeName,
     pub guard: Guard,
@@ -54,10 +54,10 @@ impl Exposure {
         let (lost, (_, why)) = (&self.lost, explain_guard(&self.guard, &self.lost));
         match self.guard {
             Guard::WouldFill(_) => format!(
-                "the cluster has too little disk space to replace a failed node: without {lost} and {why}"
+                "the cluster has too little disk space to recover from a failed node: without {lost} and {why}"
             ),
-            Guard::Zone(_) => format!("healing would not replace {lost}, because {why}"),
-            _ => format!("healing would not replace a failed member, because {why}"),
+            Guard::Zone(_) => format!("healing would not remove {lost}, because {why}"),
+            _ => format!("healing would not remove a failed member, because {why}"),
         }
     }
 }

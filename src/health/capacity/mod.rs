@@ -110,7 +110,7 @@ impl Capacity {
                 "add a node first, because its removal would fill a disk"
             });
         }
-        self.is_healing.then_some("the cluster replaces it automatically")
+        self.is_healing.then_some("the cluster removes it automatically")
     }
 
     fn advice_on_absence(&self) -> Option<&Advice> {

@@ -45,7 +45,7 @@ fn healing(report: &NodeReport, page: &mut Page) {
     let help = "1 for what healing is doing, and the guard that blocks it. Only the membership \
          coordinator reports a state other than idle.";
     page.family("coterie_healing_state", Kind::Gauge, help).sample(&labels, 1_u8);
-    let help = "How long a member must be down before it is replaced; 0 if healing is off.";
+    let help = "How long a member must be down before healing removes it; 0 if healing is off.";
     page.gauge("coterie_healing_delay_seconds", help, healing.after_ms as f64 / 1e3);
     let help = "Time until the hold on healing expires; 0 if there is none.";
     page.gauge("coterie_healing_hold_seconds", help, healing.hold_ms as f64 / 1e3);

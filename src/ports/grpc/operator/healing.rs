@@ -1,4 +1,4 @@
-//! The `Healing` service, which shows and changes when the cluster replaces a member that is down.
+//! The `Healing` service, which shows and changes when the cluster removes a member that is down.
 
 use std::time::Duration;
 

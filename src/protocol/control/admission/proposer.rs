@@ -571,7 +571,9 @@ impl Admissions {
             .map(|(name, _)| name.as_str())
             .collect();
         if cluster.ids.len() - 1 - absent.len() < majority {
-            let names = absent.join(", ");
+            // With two members, a majority needs the lost disk.
+            let names =
+                if absent.is_empty() { "all members".to_owned() } else { absent.join(", ") };
             let advice;
             (cause, advice) = advice_without_majority(origin);
             sentence = format!(

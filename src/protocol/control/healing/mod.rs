@@ -1,4 +1,4 @@
-//! Healing: the cluster replaces a dead member without an operator. It copies first, and fences afterwards.
+//! Healing: the cluster removes a dead member without an operator. It copies first, and fences afterwards.
 //!
 //! ```text
 //!   silent for the delay ──▶ out ──▶ version without it ──▶ early copy ──▶ removed, and fenced

@@ -65,19 +65,19 @@ impl Activity {
             HealingVerdict::Wait(ms) => Self::new(
                 HealingState::Waiting,
                 format!(
-                    "the other members replace {dead} if it stays down for another {}",
+                    "the other members remove {dead} if it stays down for another {}",
                     duration(*ms)
                 ),
             ),
             HealingVerdict::NeedsReports => Self::new(
                 HealingState::Waiting,
-                format!("checking whether {dead} can be replaced safely"),
+                format!("checking whether {dead} can be removed safely"),
             ),
             HealingVerdict::Blocked(guard) => {
                 let (guard, why) = explain(guard, dead);
                 Self {
                     guard: guard.to_owned(),
-                    ..Self::new(HealingState::Blocked, format!("{dead} is not replaced: {why}"))
+                    ..Self::new(HealingState::Blocked, format!("{dead} is not removed: {why}"))
                 }
             }
             HealingVerdict::TakeOut | HealingVerdict::Copying => Self::new(
@@ -95,7 +95,7 @@ impl Activity {
 
     pub(super) fn returning(name: &NodeName) -> Self {
         let text =
-            format!("{name} has returned while it was being replaced, and is handing off its data");
+            format!("{name} has returned while it was being removed, and is handing off its data");
         Self::new(HealingState::Returning, text)
     }
 

@@ -58,10 +58,7 @@ impl Admission {
             Some(Note::Policy(Policy { after_ms: 0, .. })) => format!("healing is off {change}"),
             Some(Note::Policy(Policy { after_ms, hold_until })) => {
                 let hold = if hold_until.0 > 0 { ", but not during the hold" } else { "" };
-                format!(
-                    "a member that is down for {} s is replaced{hold} {change}",
-                    after_ms / 1000
-                )
+                format!("a member that is down for {} s is removed{hold} {change}", after_ms / 1000)
             }
             Some(Note::Out(_)) => {
                 format!(
