@@ -167,8 +167,8 @@ async fn walk(client: &Client, args: &RepairArgs, summary: &mut Summary) -> anyh
 
 /// Reads keys from all replicas. Returns each with its error, if it has one.
 async fn read(client: Client, keys: Vec<Bytes>) -> Vec<(Bytes, Option<Error>)> {
-    let results = client.check_many(keys.clone()).await;
-    keys.into_iter().zip(results.into_iter().map(Result::err)).collect()
+    let errors = client.check_many(keys.clone()).await;
+    keys.into_iter().zip(errors).collect()
 }
 
 /// Returns the number of lagging partitions once it is zero, or has not fallen for `patience`.

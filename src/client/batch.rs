@@ -147,12 +147,13 @@ impl Client {
         self.write_batches(Sets::new(self, options), entries, options).await
     }
 
-    /// Reads keys from all their replicas, which repairs them, and returns no values. A conflict is no error.
+    /// Reads keys from all their replicas, which repairs them. Returns the error of each, if any. A conflict is none.
     #[cfg(feature = "server")]
-    pub(crate) async fn check_many(&self, keys: Vec<Bytes>) -> Vec<Result<Reading, Error>> {
+    pub(crate) async fn check_many(&self, keys: Vec<Bytes>) -> Vec<Option<Error>> {
         let consistency = Some(super::Consistency::All);
         let options = BatchOptions { consistency, latest: true, ..BatchOptions::default() };
-        self.run_batches(Gets { is_check: true, ..Gets::new(self, &options) }, keys, &options).await
+        let kind = Gets { is_check: true, ..Gets::new(self, &options) };
+        self.run_batches(kind, keys, &options).await.into_iter().map(Result::err).collect()
     }
 
     /// Identifies a replica of the key with this hash. A batch whose keys have the same ID needs no extra

@@ -10,9 +10,8 @@ use super::connection::Connection;
 use super::options::millis;
 use super::results::{Reading, Written};
 use super::stub::RpcClient;
-use super::throttle::Outlasts;
+use super::throttle::{ALL_BUT_OUTAGES, Outlasts};
 use super::transport::Effect;
-use super::window::Setback;
 use crate::proto;
 use crate::proto::groups_client::GroupsClient;
 use crate::proto::kv_client::KvClient;
@@ -107,7 +106,7 @@ impl Kind for Gets {
     }
 
     fn outlasts(&self) -> Outlasts {
-        if self.is_check { |setback| setback != Setback::Outage } else { |_| true }
+        if self.is_check { ALL_BUT_OUTAGES } else { |_| true }
     }
 
     fn request(&self, keys: Vec<Bytes>) -> proto::BatchGetRequest {

@@ -21,6 +21,9 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Whether a request is sent again after a setback.
 pub(crate) type Outlasts = fn(Setback) -> bool;
 
+/// For requests whose caller wants to know of an outage.
+pub(crate) const ALL_BUT_OUTAGES: Outlasts = |setback| setback != Setback::Outage;
+
 /// An error after which a request may be sent again.
 pub(crate) trait Overload: Sized {
     /// `None` if sending the request again is unsafe or useless.
@@ -86,7 +89,7 @@ impl Throttle {
     where
         Sent: Future<Output = Result<R, E>>,
     {
-        self.repeat(KEY_BYTES, |setback| setback != Setback::Outage, send).await
+        self.repeat(KEY_BYTES, ALL_BUT_OUTAGES, send).await
     }
 
     /// Sends a request for so many keys, of `bytes` in all, until it gets through, or meets a setback that it

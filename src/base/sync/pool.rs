@@ -21,8 +21,8 @@ const QUEUED_MAX: usize = 65_536;
 /// An idle thread keeps the allocator's pages of its past jobs, and perhaps a script's virtual machine.
 const IDLE_MAX: Duration = Duration::from_secs(10);
 
-/// Must not panic.
-type Job = Box<dyn FnOnce() + Send>;
+/// It is boxed so that the code which runs it is compiled once. In a [`ThreadPool`], it must not panic.
+pub(crate) type Job = Box<dyn FnOnce() + Send>;
 
 /// A pool of threads that end when it is dropped.
 pub(crate) struct ThreadPool(Arc<Shared>);

@@ -17,7 +17,7 @@ use super::script_pool::ScriptPool;
 use super::surroundings::Surroundings;
 use crate::base::metrics::Limit;
 use crate::base::sync::lock;
-use crate::base::sync::pool::ThreadPool;
+use crate::base::sync::pool::{self, ThreadPool};
 use crate::base::types::{CommitNumber, Mono, NodeId, Now, Partition, TraceContext};
 use crate::node::telemetry::events;
 use crate::node::telemetry::slow_nodes::SlowNodes;
@@ -518,7 +518,7 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
         read: impl FnOnce(&dyn Store) -> Result<Page, StoreError> + Send + 'static,
     ) {
         let (host, index) = (self.host.clone(), self.index);
-        let job: Box<dyn FnOnce() + Send> = Box::new(move || {
+        let job: pool::Job = Box::new(move || {
             let page = read(&*host.around.store);
             for (key, stored) in page.iter().flat_map(|page| &page.entries) {
                 host.recorder.sizes.note(space, key, Some(stored));

@@ -15,6 +15,7 @@ use super::ending::{ComesBack, Ending, Failed};
 use super::ports::{PortError, Reserved, ReservedPort};
 use super::shutdown_delay;
 use super::start::{Node, Prepared};
+use crate::base::sync::pool::Job;
 use crate::config::Config;
 use crate::config::budget::{Budget, Threads};
 use crate::node::handle::NodeHandle;
@@ -278,7 +279,7 @@ async fn tidy_store(handle: &NodeHandle) {
     loop {
         let handle = handle.clone();
         // What has panicked there is tried again.
-        let tidy: Box<dyn FnOnce() + Send> = Box::new(move || handle.tidy_store());
+        let tidy: Job = Box::new(move || handle.tidy_store());
         let _ = tokio::task::spawn_blocking(tidy).await;
         tokio::time::sleep(disk_watch::CHECK_EVERY).await;
     }

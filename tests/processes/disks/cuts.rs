@@ -80,7 +80,7 @@ async fn a_power_cut_takes_no_separated_value() {
         let files = std::fs::read_dir(data.join("engine/keyspaces/4/blobs")).unwrap();
         files.map(|file| file.unwrap().path()).collect::<BTreeSet<_>>()
     };
-    // The disk's layer copies a whole blob file under the lock that every write takes.
+    // Writes can wait for seconds while the forgetful disk copies a blob file.
     let options = Options { timeout: PATIENCE, ..patient() };
     for round in 0..8 {
         let client = cluster.client(options.clone());
