@@ -106,8 +106,8 @@ static VERSION: LazyLock<String> = LazyLock::new(|| {
     after_help = "\
 Exit codes: 0 success, 1 error, 2 usage error, 3 not found, 4 unavailable or degraded, 5 the
 outcome of a write is unknown, 6 a condition did not hold, 7 a lock was lost, 8 a backup, export
-or scan is not whole, 9 a key is in conflict. With -o json, a command that fails prints one JSON
-object on standard error.
+or scan is torn or incomplete, 9 a key is in conflict. With -o json, a command that fails prints
+one JSON object on standard error.
 
 Examples:
   coterie demo                        kill a node under load and verify that no write is lost

@@ -147,7 +147,7 @@ impl Client {
         self.write_batches(Sets::new(self, options), entries, options).await
     }
 
-    /// Reads keys from all their replicas, which repairs them. Returns the error of each, if any. A conflict is none.
+    /// Reads keys from all their replicas, which repairs them. Returns the error of each, if any. A conflict is not an error.
     #[cfg(feature = "server")]
     pub(crate) async fn check_many(&self, keys: Vec<Bytes>) -> Vec<Option<Error>> {
         let consistency = Some(super::Consistency::All);

@@ -71,8 +71,8 @@ pub enum SeedError {
     },
 }
 
-/// Those of the socket's own IP version. If there are none, `[::]` takes IPv4 too. Both versions would
-/// count each node of a name twice.
+/// The addresses of the socket's own IP version. If there are none, a socket on `[::]` uses those of IPv4.
+/// It never uses both, because a node would then appear under two addresses.
 fn reachable(mut found: Vec<SocketAddr>, own: SocketAddr) -> Result<Vec<SocketAddr>, SeedError> {
     let is_own_version = |address: &SocketAddr| address.is_ipv6() == own.is_ipv6();
     if found.iter().any(is_own_version) {

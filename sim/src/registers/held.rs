@@ -111,11 +111,8 @@ fn gc_leaves_expired_items_until_their_reader_has_passed_them() {
 
 #[test]
 fn a_read_fails_if_an_item_ahead_of_it_has_been_freed() {
-    let steps: [fn(&mut Script); 3] = [
-        |_| {},
-        |s| _ = s.call(C, |s| s.on("c", get())).unwrap(),
-        |s| s.lose_proposer(),
-    ];
+    let steps: [fn(&mut Script); 3] =
+        [|_| {}, |s| _ = s.call(C, |s| s.on("c", get())).unwrap(), |s| s.lose_proposer()];
     for (index, step) in steps.into_iter().enumerate() {
         let tuning = Tuning { collect_interval: 0, skew_ms_max: 1_000, ..Tuning::default() };
         let mut s = Script::new(false, tuning, None);

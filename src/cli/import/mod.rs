@@ -104,7 +104,7 @@ pub struct ImportArgs {
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..))]
     failures_max: u64,
     /// Consistency level: how many replicas must respond
-    #[arg(long, value_enum, default_value = "quorum")]
+    #[arg(long, value_enum, default_value = "quorum", conflicts_with = "registers")]
     consistency: Consistency,
     /// Give up after this long without progress
     #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = args::duration)]

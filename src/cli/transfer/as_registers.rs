@@ -9,7 +9,7 @@ use crate::protocol::model::register::Kind;
 const STRING: Option<Register> = Some(Register { database: 0, kind: Kind::String });
 
 /// The register of an ordinary record, and those of its counters. A counter that the row lacks is deleted if
-/// the row changes an earlier one, or if `was_imported` says that the input has had it before.
+/// the row is from an incremental export, or if `was_imported` says that the input has had it before.
 ///
 /// # Errors
 /// If it has concurrent values, or a name that no register can have.
@@ -26,6 +26,13 @@ pub fn convert(
         )));
     }
     let (key, counters) = (std::mem::take(&mut record.key), std::mem::take(&mut record.counters));
+    if let Some(Counter { column, .. }) =
+        counters.iter().find(|it| may_be_counter(&key, &it.column))
+    {
+        return Err(LineError(format!(
+            "this row's name ends like that of the counter `{column}` of another row; rename the column"
+        )));
+    }
     let Record { expires_ms, is_update, .. } = record;
     let is_change = record.is_change();
     let (siblings, has_concurrent_delete) = (Vec::new(), false);
@@ -45,6 +52,13 @@ pub fn convert(
         }
     }
     Ok(records)
+}
+
+/// Whether [`name`] could give a counter of another row the name of this row.
+fn may_be_counter(key: &[u8], column: &str) -> bool {
+    let (item, column) = (item_of(key), column.as_bytes());
+    let before = item.as_ref().map_or(key, |it| &it.sort).strip_suffix(column);
+    before.is_some_and(|it| it.ends_with(b"/") || it.is_empty() && item.is_some())
 }
 
 /// The name of the register of a row, or of one of its counters.
@@ -173,11 +187,17 @@ mod tests {
             (counter, "key,value,n\na,v,1.5\n", "a whole number"),
             (counter, "key,value,n\na,v,\"1,000\"\n", "a whole number"),
             (counter, "key,value,n\na,v,9223372036854775808\n", "a whole number"),
-            (counter, "key,value,n\na,v,1\na/n,v,1\n", "replaces an earlier record"),
+            (counter, "key,value,n\na,v,12.000\n", "a whole number"),
+            (counter, "key,value,n\na,v,1.23457E+11\n", "a whole number"),
+            (counter, "key,value,n\na/n,v,1\n", "rename the column"),
+            (counter, "group,sort,value,n\ng,n,v,1\n", "rename the column"),
         ] {
             let lines = read(flags, text);
             assert!(lines.iter().any(|line| line.contains(cause)), "{text}: {lines:?}");
         }
         assert_eq!(read("--allow-loss siblings", conflict), ["k = b"]);
+        let one_is_live =
+            conflict.replace(r#""value":"b""#, r#""value":"b","expires_ms":1700000000000"#);
+        assert_eq!(read("", &one_is_live), ["k = a"]);
     }
 }

@@ -67,7 +67,7 @@ impl ColumnType {
         match self {
             Self::Text => "text",
             Self::Number => "a number such as -12.5, with an exponent below 999",
-            Self::Counter => "a whole number that fits 64 bits",
+            Self::Counter => "a whole number of up to 64 bits, without an exponent or separators",
             Self::Boolean => "true or false",
             Self::Json => "valid JSON",
             Self::Blob => "hexadecimal bytes such as 0x00ff",
@@ -282,17 +282,24 @@ impl InputOptions {
         if self.no_header && self.names_columns() && self.columns.is_empty() {
             return Some("with --no-header, columns have no names; list them with --columns");
         }
-        if !self.registers && self.column_type.iter().any(|it| it.1 == ColumnType::Counter) {
-            return Some("only a register can be a counter; add --registers");
-        }
-        let mut names = self.key_column.iter().chain(&self.group_column).chain(&self.sort_column);
-        if names.any(|name| self.counters().any(|it| it.eq_ignore_ascii_case(name))) {
-            return Some(
-                "a column that names the row cannot be a counter; give it the type number",
-            );
+        if let Some(conflict) = self.conflict_of_counters() {
+            return Some(conflict);
         }
         (self.separator.is_some() && !self.joins_columns())
             .then_some("--separator needs --key-column, --group-column or --sort-column twice")
+    }
+
+    fn conflict_of_counters(&self) -> Option<&'static str> {
+        let typed = self.column_type.iter().map(|it| &it.0);
+        let used = self.key_column.iter().chain(&self.group_column).chain(&self.sort_column);
+        let used: Vec<_> = used.chain(&self.expires_column).chain(typed).collect();
+        let uses = |name: &str| used.iter().filter(|it| it.eq_ignore_ascii_case(name)).count();
+        if !self.registers && self.column_type.iter().any(|it| it.1 == ColumnType::Counter) {
+            Some("only a register can be a counter; add --registers")
+        } else {
+            (self.counters().any(|name| uses(name) > 1))
+                .then_some("a counter's column cannot have another type, or hold the key or expiry")
+        }
     }
 }
 

@@ -64,7 +64,8 @@ async fn a_node_without_a_placement_gives_loading() {
         CLUSTER SLOTS => -LOADING";
     let mut redis = connect_at_once(&cluster, 0).await;
     redis.play(steps).await;
-    assert!(redis.call("INFO persistence").await.contains("loading:1"));
+    let info = redis.call("INFO persistence replication").await;
+    assert!(info.contains("loading:1") && info.contains("role:master"), "{info}");
 }
 
 /// After CLUSTERDOWN or NOREPLICAS, go-redis resends a whole pipeline, with its writes to other keys.

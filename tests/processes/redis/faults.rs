@@ -74,7 +74,10 @@ async fn sentinel_clients_are_sent_away_from_a_node_without_a_majority() {
     .await;
     assert!(redis.call("SENTINEL MASTER any").await.contains("s_down"));
     redis.play("INCR n => -READONLY a majority\nGET m => -READONLY a majority\nPING => PONG").await;
-    redis.play("ROLE => [slave ? 0 connect -1]").await;
+    wait_until(LONG, "the node is still a master", async || {
+        redis.call("ROLE").await == "[slave ? 0 connect -1]"
+    })
+    .await;
     assert_says(&redis.call("INFO").await, &["loading:0", "role:slave", "master_link_status:down"]);
     assert_says(&redis.call("HELLO").await, &["role replica"]);
 

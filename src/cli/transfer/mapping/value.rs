@@ -57,10 +57,7 @@ impl Value {
             ColumnType::Text => Some(Self::Text(text.to_vec())),
             _ if text.is_empty() => Some(Self::Null),
             ColumnType::Number => Self::number(text),
-            ColumnType::Counter => {
-                let whole = Decimal::parse(text)?.plain().into_bytes();
-                integer(&whole).map(|_| Self::Json(whole))
-            }
+            ColumnType::Counter => counter(text).map(Self::Json),
             ColumnType::Boolean => {
                 let text = text.to_ascii_lowercase();
                 (text == b"true" || text == b"false").then_some(Self::Json(text))
@@ -112,6 +109,13 @@ pub fn blob(text: &[u8]) -> Option<Vec<u8>> {
     let digits = text.strip_prefix(b"0x").or_else(|| text.strip_prefix(b"\\x"))?;
     let (pairs, rest) = digits.as_chunks::<2>();
     pairs.iter().map(|&pair| hex_byte(pair)).collect::<Option<_>>().filter(|_| rest.is_empty())
+}
+
+/// An integer as a register stores it. A spreadsheet may have rounded `1.2E+11`, and `12.000` may be thousands.
+fn counter(text: &[u8]) -> Option<Vec<u8>> {
+    let is_doubtful = text.iter().any(u8::is_ascii_alphabetic) || text.ends_with(b".000");
+    let whole = Decimal::parse(text).filter(|_| !is_doubtful)?.plain().into_bytes();
+    integer(&whole).map(|_| whole)
 }
 
 pub fn hex_byte([high, low]: [u8; 2]) -> Option<u8> {

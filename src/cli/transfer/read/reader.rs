@@ -119,6 +119,9 @@ impl Reader {
         if record.register.is_some() {
             self.row.push_back(record);
         } else if options.registers {
+            // An expired value must neither hide a live sibling, nor count as a conflict.
+            let record =
+                if record.has_siblings() { record.applied_at(self.started_ms) } else { record };
             let was_imported = |it: &Record| self.occurrences.has_key_of(it);
             let records = as_registers::convert(record, options, was_imported)?;
             records.into_iter().for_each(|it| self.queue_with_lifetime(it));
@@ -179,7 +182,7 @@ impl Source for Reader {
     }
 
     fn total(&self) -> Option<u64> {
-        self.total
+        self.total.map(|rows| rows * (1 + self.findings.options().counters().count() as u64))
     }
 
     fn finish(&mut self) -> Remarks {

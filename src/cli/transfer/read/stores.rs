@@ -78,6 +78,11 @@ impl DynamoDb {
         let mut record = self.mapping.record(row, self.objects.place(), findings)?;
         record.is_update = change.is_some();
         if self.keeps_types {
+            if !record.counters.is_empty() {
+                return Err(LineError::new(
+                    "--literal would leave a stale counter in the item; omit it",
+                ));
+            }
             record.value = dynamodb::typed_json(item)?;
         }
         Ok(Some(record))

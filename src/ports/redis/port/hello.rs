@@ -86,7 +86,8 @@ impl Client {
         command: &Command,
         args: &[Bytes],
         login: &mut Login,
-        [mode, role]: [&str; 2],
+        mode: &str,
+        role: &str,
     ) -> Outcome {
         let protocol = match args.get(1).map(|version| integer(version)) {
             None => self.protocol,

@@ -67,14 +67,18 @@ pub(super) fn report<B: NodeApi>(node: &Node<B>, grant: &Grant, args: &[Bytes]) 
         "loading:{} rdb_bgsave_in_progress:0 aof_rewrite_in_progress:0",
         u8::from(!node.is_ready())
     );
-    let role = if node.is_master() { "master" } else { "slave master_link_status:down" };
+    let replication = if node.is_master() {
+        "role:master"
+    } else {
+        "role:slave master_host:? master_port:0 master_link_status:down"
+    };
     let sections = [
         ("Server", server),
         ("Clients", clients),
         ("Memory", format!("{memory} maxmemory:0 maxmemory_policy:noeviction")),
         ("Persistence", persistence),
         ("Stats", format!("{stats} {accuracy}")),
-        ("Replication", format!("role:{role} connected_slaves:0")),
+        ("Replication", format!("{replication} connected_slaves:0")),
         ("CPU", cpu),
         ("Commandstats", command_stats(meters)),
         ("Cluster", format!("cluster_enabled:{}", u8::from(node.routes.is_some()))),

@@ -39,6 +39,8 @@ const IN_FLIGHT_DIVISOR: usize = 8;
 const REPLY_BYTES_MAX: usize = 64 << 20;
 /// Concurrent SCAN, KEYS, DBSIZE and flush commands. Further ones wait.
 const WALKS_MAX: usize = 8;
+/// A node finds its peers within this time. Some clients remember the role that they saw on reconnecting for a minute.
+const STARTING: Duration = Duration::from_secs(10);
 
 /// Each listener has one, and they share their scripts, subscriptions and limits.
 #[derive(Clone)]
@@ -238,10 +240,11 @@ impl<B: NodeApi> Node<B> {
         !self.backend.reaches_majority() || self.backend.not_serving().is_some()
     }
 
-    /// The role that it reports. A node that refuses commands with READONLY passes for a replica without a
-    /// master, so that balancers and Sentinel clients leave it. In cluster mode, the slot map gives the roles.
+    /// The role that it reports. A node that has lost its majority passes for a replica without a master, so
+    /// that balancers and Sentinel clients leave it. In cluster mode, the slot map gives the roles.
     pub(super) fn is_master(&self) -> bool {
-        self.routes.is_some() || !self.is_cut_off()
+        let is_starting = !self.is_ready() || self.meters.uptime() < STARTING;
+        self.routes.is_some() || is_starting || self.backend.reaches_majority()
     }
 
     /// Whether the node has a placement.

@@ -579,7 +579,7 @@ impl<'a, B: NodeApi> Session<'a, B> {
             ConnectionCommand::Command => hello::commands(args)?,
             ConnectionCommand::Hello => {
                 let role = if self.node.is_master() { "master" } else { "replica" };
-                self.client.hello(command, args, &mut self.login, [self.node.mode(), role])?
+                self.client.hello(command, args, &mut self.login, self.node.mode(), role)?
             }
             ConnectionCommand::Info => info::report(self.node, grant, args),
             ConnectionCommand::Publish => {

@@ -125,7 +125,7 @@ impl Proposing<'_> {
         env: &Env,
     ) {
         if state.changed != base.state.changed && !env.has(SeededDefect::WriteNotKept) {
-            self.snapshots.keep(route.partition, key, (&base.state, base.freed), env);
+            self.snapshots.keep(route.partition, key, &base.state, base.freed, env);
         }
     }
 }

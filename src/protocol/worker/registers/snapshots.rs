@@ -180,7 +180,8 @@ impl Snapshots {
         &mut self,
         partition: Partition,
         key: &RegisterKey,
-        (before, freed): (&RegisterState, Option<Wall>),
+        before: &RegisterState,
+        freed: Option<Wall>,
         env: &Env,
     ) {
         if self.open.is_empty() {

@@ -345,7 +345,7 @@ impl Turn {
         memory.restoring.clone_from(&journal.closed);
         for (key, before) in workspace.replaced() {
             if !env.has(SeededDefect::TransactionNotKept) {
-                around.term.snapshots.keep(around.route.partition, key, (before, None), env);
+                around.term.snapshots.keep(around.route.partition, key, before, None, env);
             }
         }
         let record = journal.to_commit(around.term.stamps.next());
