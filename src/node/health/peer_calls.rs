@@ -198,9 +198,12 @@ impl PeerCalls {
         state.heard.retain(|id, _| keep(*id));
     }
 
-    pub(crate) fn announcements(&self) -> SmallMap<NodeId, Announcement> {
+    /// Forgets those of all other peers.
+    pub(crate) fn announcements(&self, live: &[NodeId]) -> SmallMap<NodeId, Announcement> {
         let announced = |(id, ports): (&NodeId, &RedisPorts)| Some((*id, ports.announcement()?));
-        lock(&self.state).redis.iter().filter_map(announced).collect()
+        let redis = &mut lock(&self.state).redis;
+        redis.retain(|id, ports| live.contains(id) || *ports == RedisPorts::Closed);
+        redis.iter().filter_map(announced).collect()
     }
 
     pub(crate) fn announce(&self, outlet: &impl Outlet, announcement: Option<Announcement>) {

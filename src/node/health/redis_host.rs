@@ -23,8 +23,8 @@ impl Host for NodeHandle {
         self.collector().calls.repeat_announcements(self.outlet());
     }
 
-    fn announcements(&self) -> SmallMap<NodeId, Announcement> {
-        self.collector().calls.announcements()
+    fn announcements(&self, live: &[NodeId]) -> SmallMap<NodeId, Announcement> {
+        self.collector().calls.announcements(live)
     }
 
     fn refusals(&self) -> Arc<RecentRefusals> {

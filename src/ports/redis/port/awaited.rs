@@ -16,7 +16,7 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 /// Bounds an announcement to about 1 KiB.
 pub(super) const HOSTS_MAX: usize = 256;
 
-/// The hosts that each master has announced last, and when it was last in the map.
+/// The hosts that each master has announced last, and when.
 #[derive(Default)]
 pub(super) struct Awaited(SmallMap<String, (Instant, Vec<u32>)>);
 
@@ -34,10 +34,10 @@ impl Awaited {
         present: Vec<(String, Vec<u32>)>,
         is_member: impl Fn(&str) -> bool,
     ) -> Vec<u32> {
-        self.0.retain(|name, (seen, _)| {
-            now - *seen < WAIT_MAX && is_member(name) && present.iter().all(|it| it.0 != *name)
-        });
-        let waiting = self.0.values().flat_map(|it| &it.1).copied().collect();
+        // A master that has returned keeps its hosts, because they may not have subscribed again yet.
+        self.0.retain(|name, (seen, _)| now - *seen < WAIT_MAX && is_member(name));
+        let absent = self.0.iter().filter(|(name, _)| present.iter().all(|it| it.0 != **name));
+        let waiting = absent.flat_map(|(_, (_, hosts))| hosts).copied().collect();
         for (name, hosts) in present.into_iter().filter(|it| !it.1.is_empty()) {
             self.0.insert(name, (now, hosts));
         }
@@ -60,5 +60,16 @@ mod tests {
             assert_eq!(awaited.update(now, both()[..1].to_vec(), |_| true), [2]);
             assert!(awaited.update(later, both()[..masters].to_vec(), |_| is_member).is_empty());
         }
+    }
+
+    #[test]
+    fn hosts_wait_again_if_their_master_goes_before_they_have_subscribed_anew() {
+        let (mut awaited, now) = (Awaited::default(), Instant::now());
+        let mut waiting = |hosts: Option<Vec<u32>>| {
+            awaited
+                .update(now, hosts.map(|it| ("a".to_owned(), it)).into_iter().collect(), |_| true)
+        };
+        let seen = [Some(vec![1]), None, Some(vec![]), None].map(&mut waiting);
+        assert_eq!(seen, [vec![], vec![1], vec![], vec![1]]);
     }
 }

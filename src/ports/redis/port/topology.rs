@@ -38,8 +38,9 @@ pub(crate) trait Host: NodeApi {
     fn announce(&self, announcement: Option<Announcement>);
     /// Sends this node's announcement again, and asks for those of its peers.
     fn repeat_announcements(&self);
-    /// The last one of each peer, which may be dead.
-    fn announcements(&self) -> SmallMap<NodeId, Announcement>;
+    /// The last one of each of these peers. It forgets the others', so that a dead node which restarts is
+    /// not back in the map before its new process serves.
+    fn announcements(&self, live: &[NodeId]) -> SmallMap<NodeId, Announcement>;
     fn refusals(&self) -> Arc<RecentRefusals>;
 }
 
@@ -122,7 +123,9 @@ pub(super) fn start(
 impl<B: Host> Topology<B> {
     fn update(&mut self, is_withdrawn: bool) -> Option<Routing> {
         let view = self.backend.view()?;
-        let mut announced = self.backend.announcements();
+        let live: Vec<_> = self.backend.members().into_iter().filter(is_live).collect();
+        let ids: Vec<_> = live.iter().filter_map(|it| it.node_id.parse().ok()).collect();
+        let mut announced = self.backend.announcements(&ids);
         let serves = !is_withdrawn && self.backend.not_serving().is_none();
         self.has_served |= serves;
         self.own.pinned_hosts = self.hub.lock().pinned_hosts();
@@ -132,7 +135,7 @@ impl<B: Host> Topology<B> {
         let is_leaving = self.was_member && !is_member;
         // For each server, the digest of its map if it is a reachable peer.
         let (mut servers, mut digests, mut pinned) = (Vec::new(), Vec::new(), Vec::new());
-        for member in self.backend.members().into_iter().filter(is_live) {
+        for member in live {
             let id = member.node_id.parse().ok().filter(|id| view.name_of(*id).is_some());
             let Some(Announcement { host, port, digest, pinned_hosts }) =
                 id.and_then(|id| announced.remove(&id))
