@@ -12,7 +12,13 @@ import { promisify } from "node:util";
 import grpc from "@grpc/grpc-js";
 import protoLoader from "@grpc/proto-loader";
 
-const files = ["coterie/v1/kv.proto", "coterie/v1/groups.proto", "coterie/v1/register_groups.proto"];
+const files = [
+  "coterie/v1/kv.proto",
+  "coterie/v1/groups.proto",
+  "coterie/v1/register_groups.proto",
+  "google/rpc/status.proto",
+  "google/rpc/error_details.proto",
+];
 const definition = protoLoader.loadSync(files, {
   includeDirs: [join(import.meta.dirname, "../../proto")],
   defaults: true,
@@ -53,6 +59,18 @@ const bytes = (text) => Buffer.from(text, "utf8");
  */
 function call(client, method, request) {
   return promisify(client[method]).call(client, request, metadata, { deadline: Date.now() + 5000 });
+}
+
+/**
+ * Reads an error's details. An error from elsewhere, such as a broken connection, has none.
+ * @param {grpc.ServiceError} error
+ * @returns {{reason: string, metadata: Record<string, string>} | undefined}
+ */
+function errorInfo(error) {
+  const [trailer] = error.metadata.get("grpc-status-details-bin");
+  const status = trailer && definition["google.rpc.Status"].deserialize(trailer);
+  const detail = status?.details.find((it) => it.type_url.endsWith("/google.rpc.ErrorInfo"));
+  return detail && definition["google.rpc.ErrorInfo"].deserialize(detail.value);
 }
 
 /**
@@ -121,6 +139,15 @@ for (const id of ["order/1", "order/2"]) {
   // A condition that fails is no error, so check `succeeded`.
   const { succeeded, results } = await order(id, 2);
   console.log(`${id}: ${succeeded ? "placed" : "refused"}, ${results[0].state.value} left`);
+}
+
+// Branch on an error's reason, not on its text. The outcome "known" means that nothing was written.
+try {
+  await commit({ item: { sort: bytes("order/1"), increment: { delta: 1 } } });
+} catch (error) {
+  const info = errorInfo(error);
+  if (info?.reason !== "NOT_AN_INTEGER") throw error;
+  console.log(`incrementing an order: ${info.reason}, outcome ${info.metadata.outcome}`);
 }
 
 for (const client of [kv, groups, registerGroups]) client.close();

@@ -7046,8 +7046,7 @@ pub mod register_groups_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Runs all steps at one instant, or none of them. If it writes, do not hedge it. Repeat it after an
-        /// unknown outcome only if a step that changes its item requires a version other than 0.
+        /// A Commit that takes only the basic steps on single items.
         pub async fn transact(
             &mut self,
             request: impl tonic::IntoRequest<super::TransactRequest>,
@@ -7062,7 +7061,8 @@ pub mod register_groups_client {
                 )
                 .await
         }
-        /// A Transact with more kinds of steps.
+        /// Runs all steps at one instant, or none of them. If it writes, do not hedge it. Repeat it after an
+        /// unknown outcome only if a step that changes its item requires a version other than 0.
         pub async fn commit(
             &mut self,
             request: impl tonic::IntoRequest<super::CommitRequest>,
@@ -7153,8 +7153,7 @@ pub mod register_groups_server {
     /// Generated trait containing gRPC methods that should be implemented for use with RegisterGroupsServer.
     #[async_trait]
     pub trait RegisterGroups: std::marker::Send + std::marker::Sync + 'static {
-        /// Runs all steps at one instant, or none of them. If it writes, do not hedge it. Repeat it after an
-        /// unknown outcome only if a step that changes its item requires a version other than 0.
+        /// A Commit that takes only the basic steps on single items.
         async fn transact(
             &self,
             request: tonic::Request<super::TransactRequest>,
@@ -7162,7 +7161,8 @@ pub mod register_groups_server {
             tonic::Response<super::TransactResponse>,
             tonic::Status,
         >;
-        /// A Transact with more kinds of steps.
+        /// Runs all steps at one instant, or none of them. If it writes, do not hedge it. Repeat it after an
+        /// unknown outcome only if a step that changes its item requires a version other than 0.
         async fn commit(
             &self,
             request: tonic::Request<super::CommitRequest>,
