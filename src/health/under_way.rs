@@ -127,7 +127,7 @@ impl UnderWay {
         let counts = [
             (self.operations_left, "in-flight write", "in-flight writes"),
             (self.partitions_left, "partition to transfer", "partitions to transfer"),
-            (self.hints_left, "node with pending hints", "nodes with pending hints"),
+            (self.hints_left, "queue of hints to deliver", "queues of hints to deliver"),
             (self.reads_left, "in-flight read", "in-flight reads"),
         ];
         let some = counts.into_iter().filter(|(count, _, _)| *count > 0);

@@ -530,6 +530,10 @@ impl Readiness for NodeHandle {
         }
     }
 
+    fn is_loading(&self) -> bool {
+        self.host().view().is_none() || !self.host().is_serving()
+    }
+
     fn reaches_majority(&self) -> bool {
         let reports = || self.collector().calls.last_reports();
         self.0.quorums.has_most(&self.placements(), self.members(), reports)

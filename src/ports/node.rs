@@ -154,6 +154,8 @@ pub trait DataPath: ClusterState {
 pub trait Readiness: Clone + Send + Sync + 'static {
     /// Why the node cannot serve every kind of request.
     fn not_ready(&self) -> Option<String>;
+    /// Whether it refuses data requests because it has no placement yet, or is still reading its disk.
+    fn is_loading(&self) -> bool;
     /// Says that this node or a peer waits for a witness, and how to end that.
     fn wait_for_witness(&self) -> Option<String>;
     /// Why a load balancer should avoid it. A full disk is no reason.

@@ -504,6 +504,10 @@ impl Readiness for Fake {
         None
     }
 
+    fn is_loading(&self) -> bool {
+        false
+    }
+
     fn reaches_majority(&self) -> bool {
         true
     }

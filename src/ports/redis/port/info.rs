@@ -65,7 +65,7 @@ pub(super) fn report<B: NodeApi>(node: &Node<B>, grant: &Grant, args: &[Bytes]) 
     });
     let persistence = format!(
         "loading:{} rdb_bgsave_in_progress:0 aof_rewrite_in_progress:0",
-        u8::from(!node.is_ready())
+        u8::from(node.backend.is_loading())
     );
     let replication = if node.is_master() {
         "role:master"
