@@ -131,7 +131,7 @@ console.log(`read in pages of 2: ${lines.join(", ")}`);
 const commit = (...steps) => call(registerGroups, "Commit", { group: bytes("stock/tea"), steps });
 const order = (id, count) =>
   commit(
-    { bounded: { step: { sort: bytes("left"), increment: { delta: -count } }, atLeast: count } },
+    { item: { sort: bytes("left"), condition: { counter: { atLeast: count } }, increment: { delta: -count } } },
     { item: { sort: bytes(id), condition: { exists: false }, set: { value: bytes(`${count} pieces`) } } },
   );
 await commit({ deleteRange: {} }, { item: { sort: bytes("left"), set: { value: bytes("3") } } });

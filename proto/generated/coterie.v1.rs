@@ -4104,11 +4104,20 @@ pub struct RegisterState {
 /// What must be true of a register for a write to take effect.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RegisterCondition {
-    #[prost(oneof = "register_condition::Kind", tags = "1, 2, 3")]
+    #[prost(oneof = "register_condition::Kind", tags = "1, 2, 3, 4")]
     pub kind: ::core::option::Option<register_condition::Kind>,
 }
 /// Nested message and enum types in `RegisterCondition`.
 pub mod register_condition {
+    /// Bounds on a counter before the write. Set one or both. An absent register counts as 0, and any other
+    /// value than a counter fails with NOT_AN_INTEGER.
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Counter {
+        #[prost(sint64, optional, tag = "1")]
+        pub at_least: ::core::option::Option<i64>,
+        #[prost(sint64, optional, tag = "2")]
+        pub at_most: ::core::option::Option<i64>,
+    }
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Kind {
         /// True requires that the register exists, and false that it does not.
@@ -4119,6 +4128,9 @@ pub mod register_condition {
         Version(u64),
         #[prost(bytes, tag = "3")]
         Value(::prost::bytes::Bytes),
+        /// A node of 0.1.5 refuses it.
+        #[prost(message, tag = "4")]
+        Counter(Counter),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6774,8 +6786,7 @@ pub struct CommitStep {
 }
 /// Nested message and enum types in `CommitStep`.
 pub mod commit_step {
-    /// A step that requires its item to be a counter within bounds. An absent item counts as 0, and any
-    /// other value than a counter fails with NOT_AN_INTEGER.
+    /// The same as an item's step with the condition `counter`, in the form that 0.1.5 understands.
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Bounded {
         /// It must have no other condition.

@@ -14,7 +14,7 @@ use crate::base::item;
 use crate::base::register_item::{self, InvalidName};
 use crate::base::types::{KEY_BYTES_MAX, Key, RequestId, TraceContext};
 use crate::proto;
-use crate::proto::register_condition::Kind;
+use crate::proto::register_condition::{Counter, Kind};
 use crate::protocol::model::quorum::Consistency;
 use crate::protocol::model::register::{Condition, RegisterKey};
 use crate::telemetry::Caller;
@@ -102,8 +102,16 @@ impl Fields {
                 let why = format!("a value is limited to {bytes_max} bytes (limits.value_bytes)");
                 self.refuse("condition.value", why)
             }
+            Some(Kind::Counter(Counter { at_least: None, at_most: None })) => {
+                self.refuse("condition.counter", "set at_least, at_most or both".to_owned())
+            }
+            Some(Kind::Counter(Counter { at_least, at_most })) => {
+                Some(Condition::within(at_least, at_most))
+            }
             // It may be a kind that only a later release knows, so the write must not run without it.
-            None => self.refuse("condition", "set one of exists, version and value".to_owned()),
+            None => {
+                self.refuse("condition", "set one of exists, version, value and counter".to_owned())
+            }
         }
     }
 

@@ -8,6 +8,9 @@ use std::time::Duration;
 use coterie::cli::harness::cluster::{Cluster as Launcher, Durability, Plan};
 use coterie::client::registers::{Change, Condition, Register, Registers};
 use coterie::client::{Client, Error, Options};
+use coterie::proto::register_condition::{Counter, Kind};
+use coterie::proto::registers_client::RegistersClient;
+use coterie::proto::{RegisterCondition, RegisterIncrementRequest};
 use futures_util::future::join_all;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
@@ -348,4 +351,30 @@ async fn roles_cover_prefixes_and_a_user_who_cannot_read_learns_no_state() {
     let existing = writer.delete("app/k").await.unwrap();
     assert_eq!(existing, writer.delete("app/k").await.unwrap());
     assert_eq!(reader.get("app/k").await.unwrap(), None);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stock_client_bounds_a_counter_with_a_condition() {
+    let cluster = Cluster::start(3).await;
+    let registers = ready(&cluster).await;
+    registers.set("seats", "5").await.unwrap();
+    registers.set("text", "five").await.unwrap();
+    let take = async |node: usize, key: &'static str, at_least, at_most| {
+        let url = format!("http://{}", cluster.address(node));
+        let kind = Some(Kind::Counter(Counter { at_least, at_most }));
+        let condition = Some(RegisterCondition { kind });
+        let request = RegisterIncrementRequest { key: key.into(), delta: -1, ttl_ms: 0, condition };
+        let mut request = tonic::Request::new(request);
+        request.set_timeout(LONG);
+        let answer = RegistersClient::connect(url).await.unwrap().increment(request).await;
+        answer.map(|it| it.into_inner().succeeded).map_err(|status| status.code())
+    };
+    let taken = join_all((0..12).map(|turn| take(turn % 3, "seats", Some(1), None))).await;
+    let count = |succeeded| taken.iter().filter(|it| **it == Ok(succeeded)).count();
+    assert_eq!([count(true), count(false)], [5, 7], "{taken:?}");
+    assert_eq!(text(registers.get("seats").await.unwrap().as_ref()), "0");
+    assert_eq!(take(0, "absent", None, Some(-1)).await, Ok(false));
+    assert_eq!(take(0, "absent", None, Some(0)).await, Ok(true));
+    assert_eq!(take(0, "text", Some(1), None).await, Err(tonic::Code::FailedPrecondition));
+    assert_eq!(take(0, "seats", None, None).await, Err(tonic::Code::InvalidArgument));
 }

@@ -42,7 +42,6 @@ impl Condition {
         }
     }
 
-    /// Bounds do not fit this message. Nodes refuse what it makes of them.
     pub(super) fn into_proto(self) -> proto::RegisterCondition {
         let kind = match self {
             Self::Absent => register_condition::Kind::Exists(false),
@@ -50,7 +49,8 @@ impl Condition {
             Self::Version(version) => register_condition::Kind::Version(version),
             Self::Value(value) => register_condition::Kind::Value(value),
             Self::AtLeast(_) | Self::AtMost(_) | Self::Between(..) => {
-                return proto::RegisterCondition { kind: None };
+                let (at_least, at_most) = self.bounds().unwrap_or_default();
+                register_condition::Kind::Counter(register_condition::Counter { at_least, at_most })
             }
         };
         proto::RegisterCondition { kind: Some(kind) }

@@ -132,7 +132,7 @@ impl Write {
         }
     }
 
-    /// Only a transaction can carry bounds. Without a group, its step names a whole register.
+    /// Nodes of 0.1.5 take bounds only in a transaction. Without a group, its step names a whole register.
     async fn send_bounded(self) -> Result<Outcome, Error> {
         let Self { registers, key, operation, ttl, keep_ttl, condition, .. } = self;
         let sort = key.map_err(Error::from_name)?;

@@ -367,14 +367,23 @@ class RegisterState(_message.Message):
     def __init__(self, version: _Optional[int] = ..., value: _Optional[bytes] = ..., ttl_ms: _Optional[int] = ...) -> None: ...
 
 class RegisterCondition(_message.Message):
-    __slots__ = ("exists", "version", "value")
+    __slots__ = ("exists", "version", "value", "counter")
+    class Counter(_message.Message):
+        __slots__ = ("at_least", "at_most")
+        AT_LEAST_FIELD_NUMBER: _ClassVar[int]
+        AT_MOST_FIELD_NUMBER: _ClassVar[int]
+        at_least: int
+        at_most: int
+        def __init__(self, at_least: _Optional[int] = ..., at_most: _Optional[int] = ...) -> None: ...
     EXISTS_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
+    COUNTER_FIELD_NUMBER: _ClassVar[int]
     exists: bool
     version: int
     value: bytes
-    def __init__(self, exists: _Optional[bool] = ..., version: _Optional[int] = ..., value: _Optional[bytes] = ...) -> None: ...
+    counter: RegisterCondition.Counter
+    def __init__(self, exists: _Optional[bool] = ..., version: _Optional[int] = ..., value: _Optional[bytes] = ..., counter: _Optional[_Union[RegisterCondition.Counter, _Mapping]] = ...) -> None: ...
 
 class RegisterGetRequest(_message.Message):
     __slots__ = ("key",)

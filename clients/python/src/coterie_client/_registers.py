@@ -213,7 +213,7 @@ def write(call: Call, name: str, request: WriteRequest, resend: Resend) -> Steps
 def _write_bounded(
     call: Call, name: str, request: WriteRequest, bounds: dict[str, int]
 ) -> Steps[Outcome]:
-    """Only Commit has bounds on counters. Its actions have the names and fields of the calls."""
+    """Nodes of 0.1.5 take bounds only in a Commit. Its actions are named like the calls."""
     fields = {it.name: value for it, value in request.ListFields() if it.name != "key"}
     action = {name.lower(): getattr(proto.TransactStep, name)(**fields)}
     bounded = proto.CommitStep.Bounded(

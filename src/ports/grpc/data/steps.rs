@@ -248,8 +248,7 @@ fn parse_bounded(
         return fields
             .refuse("bounded", "set at_least or at_most, and no other condition".to_owned());
     }
-    step.action.condition =
-        Some(Condition::Within(at_least.unwrap_or(i64::MIN), at_most.unwrap_or(i64::MAX)));
+    step.action.condition = Some(Condition::within(at_least, at_most));
     Some(step)
 }
 

@@ -44,6 +44,10 @@ pub enum Condition {
 }
 
 impl Condition {
+    pub(crate) fn within(least: Option<i64>, most: Option<i64>) -> Self {
+        Self::Within(least.unwrap_or(i64::MIN), most.unwrap_or(i64::MAX))
+    }
+
     pub(super) fn value_bytes(&self) -> usize {
         if let Self::Value(value) = self { value.len() } else { 0 }
     }
