@@ -1,5 +1,5 @@
 # One node. It needs no shell, no root and no writable file but those of its data folder.
-#   docker build -t coterie:0.2.0 .
+#   docker build -t coterie:0.3.0 .
 
 # The builder needs Rust, gcc, and either g++ or apt-get: Luau, which runs Redis scripts, is C++.
 # The runtime needs glibc, libgcc and libstdc++, none older than the builder's. Distroless "cc" has them.

@@ -16,7 +16,7 @@
 # That needs Docker Engine 28 or newer: older versions let other hosts of the local network reach such ports.
 
 x-node: &node
-  image: coterie:0.2.0
+  image: coterie:0.3.0
   # Only node-0 builds it: three builds of one name get in each other's way.
   pull_policy: never
   command: [serve, --set, log.format=json]

@@ -27,7 +27,7 @@ cd "$(dirname "$0")/.."
 
 readonly CLUSTER=coterie-chaos
 readonly NAMESPACE=coterie
-readonly IMAGE=coterie:0.2.0
+readonly IMAGE=coterie:0.3.0
 # What k3d takes by itself depends on how it was built, and may be years old.
 readonly K3S_IMAGE=${K3S_IMAGE:-rancher/k3s:v1.34.1-k3s1}
 # The pods' preStop hook sleeps without a shell, and `k3d image import` needs its flag --mode.

@@ -18,7 +18,7 @@ spec:
       type: RuntimeDefault
   containers:
     - name: client
-      image: registry.example.org/coterie:0.2.0
+      image: registry.example.org/coterie:0.3.0
       args: [scan, orders/, --limit=10]
       env:
         - {name: COTERIE_ADDR, value: "coterie.coterie.svc:7400"}

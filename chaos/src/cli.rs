@@ -24,7 +24,7 @@ const USAGE: u8 = 2;
 /// How many violations of a promise are printed.
 const SHOWN_MAX: usize = 20;
 /// Of the image that the repository's Dockerfile makes, and of what `k8s/` sets up.
-const IMAGE: &str = "coterie:0.2.0";
+const IMAGE: &str = "coterie:0.3.0";
 const NAMESPACE: &str = "coterie";
 const SELECTOR: &str = "app.kubernetes.io/name=coterie,app.kubernetes.io/component=node";
 /// What a store that was built to make mistakes on purpose is told by.

@@ -63,7 +63,7 @@ spec:
               app.kubernetes.io/component: node
       containers:
         - name: coterie
-          image: coterie:0.2.0
+          image: coterie:0.3.0
           imagePullPolicy: IfNotPresent
           args: [serve, --config, /etc/coterie/coterie.toml]
           terminationMessagePolicy: FallbackToLogsOnError

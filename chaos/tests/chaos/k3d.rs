@@ -21,7 +21,7 @@ case $call in
   "kubectl version"*) printf '{"clientVersion": {"gitVersion": "v1.34.0"},\n"serverVersion": {"gitVersion": "v%s"}}' "$SERVER" ;;
   "kubectl get nodes"*) echo k3d-a k3d-b ;;
   "kubectl config"*) echo "$CONTEXT" ;;
-  "kubectl kustomize"*) printf 'kind: Namespace\n---\nkind: StatefulSet\n  image: coterie:0.2.0\n' ;;
+  "kubectl kustomize"*) printf 'kind: Namespace\n---\nkind: StatefulSet\n  image: coterie:0.3.0\n' ;;
   "kubectl apply"*) cp "$3" applied ;;
   *"rollout status"*) echo "$READY_AFTER" > clock ;;
   "kubectl delete"*) cat > deleted ;;
@@ -163,7 +163,7 @@ fn too_little_memory_in_docker_stops_the_script_only_if_it_would_build_the_image
 fn an_import_that_misses_a_node_is_retried_and_then_fails_the_setup() {
     let checkout = Checkout::new();
     for fails in
-        ["docker exec k3d-b crictl inspecti docker.io/library/coterie:0.2.0", "kubectl get nodes"]
+        ["docker exec k3d-b crictl inspecti docker.io/library/coterie:0.3.0", "kubectl get nodes"]
     {
         let (code, calls) = checkout.run(&[], &[("FAILS", fails)]);
         let count = |call: &str| calls.iter().filter(|one| *one == call).count();

@@ -44,7 +44,7 @@ spec:
               type: RuntimeDefault
           containers:
             - name: backup
-              image: coterie:0.2.0
+              image: coterie:0.3.0
               imagePullPolicy: IfNotPresent
               # The image has no shell. With --keep, the command names each backup and deletes old ones.
               args: [backup, /backups, --keep=7, --addr=coterie:7400]

@@ -2,7 +2,7 @@
   path: /spec/template/spec/initContainers
   value:
     - name: zone
-      image: coterie:0.2.0
+      image: coterie:0.3.0
       imagePullPolicy: IfNotPresent
       # The variables select the lookup, so an older image only prints its version.
       args: [--version]

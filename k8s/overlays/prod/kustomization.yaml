@@ -15,7 +15,7 @@ components:
 images:
   - name: coterie
     newName: registry.example.org/coterie
-    newTag: 0.2.0
+    newTag: 0.3.0
 # Puts the namespace into the names of the zones component's cluster-wide objects.
 replacements:
   - source: {kind: StatefulSet, name: coterie, fieldPath: metadata.namespace}
