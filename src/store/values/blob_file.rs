@@ -67,7 +67,7 @@ impl Pointer {
         let is_intact = header[CHECKSUM_AT..].starts_with(&xxh3_128(body).to_le_bytes());
         let stored = body.strip_prefix(key).filter(|_| is_intact).ok_or_else(|| self.corrupt())?;
         let mut value = vec![0; self.len];
-        match lz4_flex::decompress_into(stored, &mut value) {
+        match lz4_flex::block::decompress_into(stored, &mut value) {
             Ok(len) if len == self.len => Ok(value),
             Ok(_) | Err(_) => Err(self.corrupt()),
         }

@@ -92,7 +92,7 @@ impl Acks {
         quorum: QuorumKind,
         min_zones: MinZones,
     ) -> Self {
-        let tallies = || smallvec::from_elem(Tally::default(), route.view.live().len());
+        let tallies = || SmallVec::from_elem(Tally::default(), route.view.live().len());
         Self {
             needed: route.needed(consistency, quorum.is_strict()),
             stored: tallies(),
