@@ -336,7 +336,7 @@ impl QueryPage {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::types::Stamp;
+    use crate::base::types::{RoundNumber, Stamp};
     use crate::protocol::model::register::Value;
 
     fn key(sort: char) -> RegisterKey {
@@ -380,6 +380,19 @@ mod tests {
                 QueryPage::default(),
                 QueryPage { items: vec![item], last: Some("b".into()), instant },
             ],
+            QueryPage::encode,
+            |bytes| QueryPage::decode(bytes).unwrap(),
+        );
+    }
+
+    #[test]
+    fn a_page_with_a_snapshot_is_encoded_as_in_b6b42fbb() {
+        let snapshot = Some(SnapshotId { stamp: Stamp(300), round: RoundNumber(6), time: Wall(7) });
+        let instant =
+            Some(PageInstant { group_version: 4, time: Wall(5), is_hurried: false, snapshot });
+        crate::protocol::wire::golden_tests::assert_same_bytes(
+            include_str!("../../../../tests/fixtures/b6b42fbb/wire/query-pages.hex"),
+            &[QueryPage { items: vec![], last: Some("b".into()), instant }],
             QueryPage::encode,
             |bytes| QueryPage::decode(bytes).unwrap(),
         );

@@ -216,6 +216,22 @@ mod tests {
     }
 
     #[test]
+    fn kept_pages_are_encoded_as_in_b6b42fbb() {
+        let mut closed = KeptPage { has_more: true, ..page(20, &[("{t}b", 12)]) };
+        closed.kept.closed.push(ClosedUnit { unit: key("g{g}"), owner: 7 });
+        crate::protocol::wire::golden_tests::assert_same_bytes(
+            include_str!("../../../../tests/fixtures/b6b42fbb/wire/kept-pages.hex"),
+            &[
+                KeptPage { has_collected: true, ..page(10, &[]) },
+                KeptPage { has_transactions: true, ..page(10, &[("{t}a", 2), ("{t}b", 3)]) },
+                closed,
+            ],
+            KeptPage::encode,
+            |bytes| KeptPage::decode(bytes).unwrap(),
+        );
+    }
+
+    #[test]
     fn a_page_gets_back_what_was_replaced_or_collected_and_loses_what_was_created() {
         let page = page(10, &[("{t}b", 2), ("{t}c", 3), ("{t}e", 5)]);
         let present = [("{t}a", 1), ("{t}b", 11), ("{t}d", 12), ("{t}e", 4)];

@@ -5,6 +5,7 @@
 
 mod first_messages;
 mod later_messages;
+mod level_8_messages;
 mod register_messages;
 
 use std::fmt::Debug;
@@ -13,10 +14,9 @@ use bytes::Bytes;
 
 pub(crate) use self::first_messages::{PARTITION, key};
 use self::first_messages::{name, record, record_of, siblings};
-use super::message::{Body, ForwardAnswer, Header, Packet, PeerMessage, PlacementTag};
-use crate::base::types::{ClusterId, CommitNumber, Mono, NodeId, TraceContext};
+use super::message::{Body, Header, Packet, PeerMessage, PlacementTag};
+use crate::base::types::{ClusterId, CommitNumber, NodeId, TraceContext};
 use crate::protocol::model::context::Context;
-use crate::protocol::model::quorum::QuorumKind;
 use crate::protocol::model::record::{Record, Sealed, VersionVector};
 use crate::protocol::ring::placement::{Member, Placement};
 
@@ -91,18 +91,6 @@ fn later_data_messages_are_encoded_as_in_bd75b339() {
 }
 
 #[test]
-fn forwarded_contexts_and_receipts_keep_their_cutoffs() {
-    let sibling = siblings().remove(0);
-    let (dot, mut record) =
-        (sibling.dot, Record::default().write_with_history(None, false, sibling));
-    record.set_cutoffs(dot, true, None);
-    assert!(record.context().has_heritage());
-    for packet in packets(peer_messages(&record)) {
-        assert_eq!(Packet::decode(encoded(&packet)).unwrap(), packet);
-    }
-}
-
-#[test]
 fn register_messages_are_encoded_as_in_bd75b339() {
     assert_same_packets(
         include_str!("../../../../tests/fixtures/bd75b339/wire/register-messages.hex"),
@@ -150,33 +138,21 @@ fn first_placements_are_computed_and_encoded_as_in_22ef933() {
 }
 
 #[test]
-fn forwarded_writes_of_feature_level_8_are_decoded_as_they_were_sent() {
-    let late = PeerMessage::ForwardReply(first_messages::CALL, ForwardAnswer::TooLate);
-    let forwards = peer_messages(&record()).into_iter().filter_map(|message| {
-        let PeerMessage::Forward(mut forward) = message else { return None };
-        (forward.quorum, forward.start_by) = (QuorumKind::Replicas, Some(Mono(14)));
-        Some(PeerMessage::Forward(forward))
-    });
-    for sample in packets(forwards.chain([late]).collect()) {
-        assert_eq!(Packet::decode(encoded(&sample)).unwrap(), sample);
-    }
+fn the_messages_of_level_8_are_encoded_as_in_b6b42fbb() {
+    assert_same_packets(
+        include_str!("../../../../tests/fixtures/b6b42fbb/wire/messages.hex"),
+        &packets(level_8_messages::all()),
+    );
 }
 
 #[test]
-fn listings_are_decoded_as_they_were_sent() {
-    use crate::protocol::model::names::{Listing, Name, NamePage};
-    use crate::protocol::model::scan::{Direction, RangeScan};
-    use crate::protocol::wire::message::ListAnswer;
-
-    let (call, partition) = (first_messages::CALL, first_messages::PARTITION);
-    let keys = Bytes::from("a")..Bytes::from("b");
-    let scan = RangeScan { keys, direction: Direction::Backward, count_max: 7, bytes_max: 8 };
-    let key = first_messages::key();
-    let page = NamePage { end: Some(key.clone()), names: vec![Name { key, partition }] };
-    let listing = Listing { page, covered: [partition].into_iter().collect() };
-    let answers = [ListAnswer { listing, workers: 4 }, ListAnswer::default()];
-    let answers = answers.map(|it| PeerMessage::ListReply(call, it.into()));
-    for sample in packets([&[PeerMessage::List(call, scan.into())][..], &answers].concat()) {
-        assert_eq!(Packet::decode(encoded(&sample)).unwrap(), sample);
-    }
+fn contexts_with_cutoffs_are_encoded_as_in_b6b42fbb() {
+    let (cluster, seen) =
+        (ClusterId(0x0c0d_0e0f), level_8_messages::record_with_cutoffs().context());
+    assert_same_bytes(
+        include_str!("../../../../tests/fixtures/b6b42fbb/wire/contexts.hex"),
+        &[Context { cluster, key_hash: key().hash(), partial: false, seen }],
+        Context::encode,
+        |bytes| Context::decode(bytes, cluster, &key()).unwrap(),
+    );
 }
