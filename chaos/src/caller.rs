@@ -177,7 +177,7 @@ impl Nodes {
         let Some(node) = self.all.first().filter(|_| self.is_new.load(Relaxed)) else { return };
         let client = &node.clients().probe;
         let Ok(status) = client.status(&node.address).await else { return };
-        // A failure shows in the nodes' status. The previous release needs no such call.
+        // A failure shows in the nodes' status.
         if !status.cluster_id.is_empty() || client.init(&node.address).await.is_ok() {
             self.is_new.store(false, Relaxed);
         }

@@ -21,7 +21,7 @@ pub struct GetRequest {
     /// and any concurrent delete.
     #[prost(bool, tag = "6")]
     pub latest: bool,
-    /// Leave `value` empty. With all_siblings, the first of `all` has it. A node of 0.1.5 ignores this field.
+    /// Leave `value` empty. With all_siblings, the first of `all` has it.
     #[prost(bool, tag = "7")]
     pub omit_value: bool,
 }
@@ -377,7 +377,7 @@ pub struct ScanResponse {
     pub partitions_done: u32,
     #[prost(uint32, tag = "4")]
     pub partitions_total: u32,
-    /// A node of release 0.1.5 ignores key_order and limit, and never sets this.
+    /// Whether the entries of this message are in key order.
     #[prost(bool, tag = "5")]
     pub in_key_order: bool,
 }
@@ -617,7 +617,7 @@ pub mod kv_client {
                 .await
         }
         /// Streams keys. With a prefix, a limit or key_order, they come in key order, and the cost follows the result.
-        /// Otherwise they come partition by partition, as they do for a mere prefix below feature level 8.
+        /// Otherwise they come partition by partition.
         /// If the client reads nothing for a minute, the stream ends with DEADLINE_EXCEEDED. Resume it with the last
         /// page_token. A key in conflict has an entry with the Conflict, and does not end the stream.
         pub async fn scan(
@@ -698,7 +698,7 @@ pub mod kv_server {
             + std::marker::Send
             + 'static;
         /// Streams keys. With a prefix, a limit or key_order, they come in key order, and the cost follows the result.
-        /// Otherwise they come partition by partition, as they do for a mere prefix below feature level 8.
+        /// Otherwise they come partition by partition.
         /// If the client reads nothing for a minute, the stream ends with DEADLINE_EXCEEDED. Resume it with the last
         /// page_token. A key in conflict has an entry with the Conflict, and does not end the stream.
         async fn scan(
@@ -1681,7 +1681,7 @@ pub struct TargetHints {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum NotReadyCause {
-    /// The node is ready, or runs release 0.1.5.
+    /// The node is ready.
     Unspecified = 0,
     /// It has refused a write, and still serves reads.
     DiskFull = 1,
@@ -3391,7 +3391,6 @@ pub struct ClusterHealth {
     pub nodes: ::prost::alloc::vec::Vec<NodeHealth>,
     #[prost(message, optional, tag = "6")]
     pub view: ::core::option::Option<ClusterView>,
-    /// Release 0.1.5 sets neither this field nor the later ones.
     #[prost(enumeration = "Verdict", tag = "7")]
     pub verdict: i32,
     #[prost(string, tag = "8")]
@@ -3487,7 +3486,7 @@ pub mod node_health {
 pub struct CanRestartRequest {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// Asks about all of its members together. Release 0.1.5 ignores it.
+    /// Asks about all of its members together.
     #[prost(string, tag = "2")]
     pub zone: ::prost::alloc::string::String,
 }
@@ -3775,8 +3774,7 @@ pub mod cluster_client {
                 )
                 .await
         }
-        /// Forecasts what a ring change or a removal would do to each disk. Release 0.1.5 answers
-        /// UNIMPLEMENTED.
+        /// Forecasts what a ring change or a removal would do to each disk.
         pub async fn outlook(
             &mut self,
             request: impl tonic::IntoRequest<super::OutlookRequest>,
@@ -3803,7 +3801,7 @@ pub mod cluster_client {
                 )
                 .await
         }
-        /// Returns the report of this node alone. Release 0.1.5 answers UNIMPLEMENTED.
+        /// Returns the report of this node alone.
         pub async fn report(
             &mut self,
             request: impl tonic::IntoRequest<super::CollectRequest>,
@@ -3817,7 +3815,7 @@ pub mod cluster_client {
         }
         /// Lets the connected nodes that wait for a witness serve without one, which can lose acknowledged
         /// writes, and clears their rollbacks that were found late. It has no effect on later ones, and is
-        /// safe to repeat. Release 0.1.5 answers UNIMPLEMENTED.
+        /// safe to repeat.
         pub async fn accept_rollback(
             &mut self,
             request: impl tonic::IntoRequest<super::AcceptRollbackRequest>,
@@ -3862,8 +3860,7 @@ pub mod cluster_server {
             tonic::Response<super::CanRestartResponse>,
             tonic::Status,
         >;
-        /// Forecasts what a ring change or a removal would do to each disk. Release 0.1.5 answers
-        /// UNIMPLEMENTED.
+        /// Forecasts what a ring change or a removal would do to each disk.
         async fn outlook(
             &self,
             request: tonic::Request<super::OutlookRequest>,
@@ -3873,14 +3870,14 @@ pub mod cluster_server {
             &self,
             request: tonic::Request<super::CollectRequest>,
         ) -> std::result::Result<tonic::Response<super::ClusterView>, tonic::Status>;
-        /// Returns the report of this node alone. Release 0.1.5 answers UNIMPLEMENTED.
+        /// Returns the report of this node alone.
         async fn report(
             &self,
             request: tonic::Request<super::CollectRequest>,
         ) -> std::result::Result<tonic::Response<super::NodeReport>, tonic::Status>;
         /// Lets the connected nodes that wait for a witness serve without one, which can lose acknowledged
         /// writes, and clears their rollbacks that were found late. It has no effect on later ones, and is
-        /// safe to repeat. Release 0.1.5 answers UNIMPLEMENTED.
+        /// safe to repeat.
         async fn accept_rollback(
             &self,
             request: tonic::Request<super::AcceptRollbackRequest>,
@@ -4128,7 +4125,6 @@ pub mod register_condition {
         Version(u64),
         #[prost(bytes, tag = "3")]
         Value(::prost::bytes::Bytes),
-        /// A node of 0.1.5 refuses it.
         #[prost(message, tag = "4")]
         Counter(Counter),
     }
@@ -6786,7 +6782,7 @@ pub struct CommitStep {
 }
 /// Nested message and enum types in `CommitStep`.
 pub mod commit_step {
-    /// The same as an item's step with the condition `counter`, in the form that 0.1.5 understands.
+    /// The same as an item's step with the condition `counter`. The clients of 0.2.0 send it.
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Bounded {
         /// It must have no other condition.

@@ -38,18 +38,12 @@ impl<'a> Closing<'a> {
             && Box::pin(self.restore.client.registers().is_closed(&self.name)).await
     }
 
-    /// Returns whether it is closed now. That needs the newest feature level. A node of the previous release
-    /// refuses the request as invalid.
+    /// Returns whether it is closed now.
     pub(super) async fn close(&self) -> Result<bool, Error> {
         if self.restore.dry_run {
             return Ok(false);
         }
-        match self.set(true).await {
-            Err(error) if ["UPGRADE_REQUIRED", "INVALID_REQUEST"].contains(&error.reason()) => {
-                Ok(false)
-            }
-            result => result.map(|()| true),
-        }
+        self.set(true).await.map(|()| true)
     }
 
     pub(super) async fn reopen(&self) -> Result<(), Error> {

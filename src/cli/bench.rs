@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use clap::Args;
-use clap::error::{ContextKind, ContextValue, ErrorKind};
 use serde::Serialize;
 
 use super::args::{self, Consistency, Target};
@@ -147,23 +146,6 @@ pub(super) fn bench(args: &BenchArgs) -> anyhow::Result<Exit> {
         })?;
         Ok(if report.is_sound() { Exit::Ok } else { Exit::Error })
     })
-}
-
-/// Tells whoever passes `bench` a flag of `coterie-bench` which command has it.
-pub(super) fn suggest_tool(mut error: clap::Error) -> clap::Error {
-    let Some(ContextValue::String(flag)) = error.get(ContextKind::InvalidArg) else { return error };
-    let command = match flag.split('=').next() {
-        _ if error.kind() != ErrorKind::UnknownArgument => return error,
-        Some("--data" | "--rows" | "--sizes" | "--plot") => "run",
-        Some("--compare" | "--compare-with" | "--pairs" | "--echo" | "--suite") => "compare",
-        _ => return error,
-    };
-    let tip = format!("use `coterie-bench {command}`, a separate program: see docs/performance.md");
-    // Both would show the flag with the closest spelling.
-    error.remove(ContextKind::SuggestedArg);
-    error.remove(ContextKind::Usage);
-    error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
-    error
 }
 
 async fn measure_local(args: &BenchArgs, nodes: u16) -> anyhow::Result<Report> {
@@ -310,7 +292,7 @@ mod tests {
 
     fn parse(flags: &[&str]) -> Result<BenchArgs, String> {
         let line = Line::try_parse_from([&["bench"], flags].concat());
-        let args = line.map_err(|error| suggest_tool(error).to_string())?.args;
+        let args = line.map_err(|error| error.to_string())?.args;
         args.check().map_err(|error| error.to_string())?;
         Ok(args)
     }
@@ -329,13 +311,6 @@ mod tests {
         }
         assert_eq!(parse(&["--clients", "1,50"]).unwrap().load.clients, [1, 50]);
         assert_eq!(parse(&["--rate", "1500"]).unwrap().shape().rate, Some(1500.0));
-    }
-
-    #[test]
-    fn a_flag_of_the_separate_program_names_it() {
-        assert!(parse(&["--data", "x"]).unwrap_err().contains("`coterie-bench run`"));
-        assert!(parse(&["--compare=echo"]).unwrap_err().contains("`coterie-bench compare`"));
-        assert!(!parse(&["--colour"]).unwrap_err().contains("coterie-bench"));
     }
 
     #[test]

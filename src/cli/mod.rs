@@ -192,9 +192,7 @@ pub fn main() -> ExitCode {
 
 fn parse(words: &[OsString]) -> Result<Cli, clap::Error> {
     let mut command = help::by_task(args::ignoring_case(Cli::command()));
-    let is_bench = words.get(1).is_some_and(|word| word == "bench");
-    let suggest = if is_bench { bench::suggest_tool } else { suggest_command };
-    let matches = command.try_get_matches_from_mut(words).map_err(suggest)?;
+    let matches = command.try_get_matches_from_mut(words).map_err(suggest_command)?;
     Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command))
 }
 

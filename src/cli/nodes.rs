@@ -12,7 +12,6 @@ use tokio::time::timeout;
 use super::args::Target;
 use super::exit::{Coded, Exit};
 use crate::client::{Client, Error, ErrorKind, Options};
-use crate::health::previous_release;
 use crate::proto::{
     CanRestartRequest, CanRestartResponse, ClusterHealth, ClusterView, CollectRequest,
 };
@@ -41,7 +40,7 @@ pub fn impatient() -> Options {
 /// If no node answers.
 pub(super) async fn health(client: &Client) -> anyhow::Result<ClusterHealth> {
     let ask = |client: Client, address: String| async move { client.health(&address).await };
-    ask_any(client, ask).await.map(previous_release::health)
+    ask_any(client, ask).await
 }
 
 /// Whether a node or a zone can be stopped now.

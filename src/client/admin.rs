@@ -4,7 +4,6 @@ use std::future::Future;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
 
 use super::connection::Connection;
@@ -14,7 +13,6 @@ use super::transport::{self, Effect};
 use crate::proto;
 use crate::proto::admin_client::AdminClient;
 use crate::proto::cluster_client::ClusterClient;
-use crate::proto::identity::{ANY_CLUSTER, EXPECTED_CLUSTER};
 use crate::proto::register_admin_client::RegisterAdminClient;
 use crate::proto::upgrade_client::UpgradeClient;
 
@@ -177,17 +175,14 @@ impl Client {
         self.ask(address, proto::FeatureLevelRequest {}, rpc).await
     }
 
-    /// The verdict of the node at `address` on its cluster, with the response's metadata.
-    pub(crate) async fn health(
-        &self,
-        address: &str,
-    ) -> Result<Response<proto::ClusterHealth>, Error> {
+    /// The verdict of the node at `address` on its cluster.
+    pub(crate) async fn health(&self, address: &str) -> Result<proto::ClusterHealth, Error> {
         let message = proto::ClusterHealthRequest::default();
-        self.ask_cluster(address, message, |mut it, mut request| {
-            let any = MetadataValue::from_static(ANY_CLUSTER);
-            request.metadata_mut().insert(EXPECTED_CLUSTER, any);
-            async move { it.health(request).await.map(Response::new) }
-        })
+        self.ask_cluster(
+            address,
+            message,
+            |mut it, request| async move { it.health(request).await },
+        )
         .await
     }
 

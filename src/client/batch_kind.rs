@@ -278,15 +278,7 @@ fn written(response: Response<proto::BatchSetResponse>) -> Response<Vec<Outcome<
         Some(Is::Error(error)) => Err(error),
         None => Err(no_result()),
     };
-    let has_unchecked = response.metadata().contains_key(proto::UNCHECKED);
-    response.map(|answer| {
-        let mut outcomes: Vec<Outcome<Written>> = answer.results.into_iter().map(outcome).collect();
-        // A node of the previous release does not say which entries were unchecked.
-        if has_unchecked && !outcomes.iter().flatten().any(|it| it.receipt.unchecked) {
-            outcomes.iter_mut().flatten().for_each(|it| it.receipt.unchecked = true);
-        }
-        outcomes
-    })
+    response.map(|answer| answer.results.into_iter().map(outcome).collect())
 }
 
 /// A result that this client does not understand.

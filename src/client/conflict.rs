@@ -56,10 +56,8 @@ fn lacks_siblings(error: &Error) -> bool {
 /// If the second read has failed, the conflict stays as it was reported.
 fn after_second_read(error: Error, second: Read) -> Read {
     match second {
-        // A write has ended the conflict in the meantime. A node of 0.1.5 never sets `in_conflict`.
-        Ok(read) if read.siblings == 0 && !read.concurrent_delete => {
-            Ok(Reading { all: vec![], ..read })
-        }
+        // A write has ended the conflict in the meantime.
+        Ok(read) if !read.in_conflict => Ok(Reading { all: vec![], ..read }),
         Ok(Reading { all: siblings, concurrent_delete: deleted, context, .. }) => {
             Err(error.with_conflict(Conflict { siblings, deleted, context, omitted: false }))
         }

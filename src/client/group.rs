@@ -148,7 +148,7 @@ impl Group {
             request_id: request_id(options.request_id),
         };
         let send = |mut stub: GroupsClient<Connection>, request| async move {
-            Ok(Written::of(stub.set(request).await?).map(WriteReply::from))
+            Ok(stub.set(request).await?.map(Written::from).map(WriteReply::from))
         };
         self.call("coterie.v1.Groups/Set", message, Effect::Writes, options.timeout, send).await
     }
@@ -181,7 +181,7 @@ impl Group {
             request_id: request_id(options.request_id),
         };
         let send = |mut stub: GroupsClient<Connection>, request| async move {
-            Ok(Written::of(stub.delete(request).await?).map(WriteReply::from))
+            Ok(stub.delete(request).await?.map(Written::from).map(WriteReply::from))
         };
         self.call("coterie.v1.Groups/Delete", message, Effect::Writes, options.timeout, send).await
     }

@@ -125,7 +125,7 @@ impl Client {
             request_id: request_id(options.request_id),
         };
         self.call(replica, message, options.timeout, |mut kv, request| async move {
-            Ok(Written::of(kv.set(request).await?))
+            Ok(kv.set(request).await?.map(Written::from))
         })
         .await
     }
@@ -174,7 +174,7 @@ impl Client {
             request_id: request_id(options.request_id),
         };
         self.call(replica, message, options.timeout, |mut kv, request| async move {
-            Ok(Written::of(kv.delete(request).await?))
+            Ok(kv.delete(request).await?.map(Written::from))
         })
         .await
     }

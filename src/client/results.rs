@@ -1,9 +1,8 @@
 //! What reads and writes return.
 
 use bytes::Bytes;
-use tonic::Response;
 
-use crate::proto::{self, UNCHECKED};
+use crate::proto;
 
 /// The siblings of a key that concurrent updates have left in conflict. A write with its `context`
 /// replaces them.
@@ -99,16 +98,6 @@ impl From<proto::SetResponse> for Written {
 impl From<proto::DeleteResponse> for Written {
     fn from(answer: proto::DeleteResponse) -> Self {
         Self { context: answer.context, receipt: answer.receipt.unwrap_or_default() }
-    }
-}
-
-impl Written {
-    /// A node of the previous release reports an unchecked write only in the metadata.
-    pub(super) fn of(response: Response<impl Into<Self>>) -> Response<Self> {
-        let unchecked = response.metadata().contains_key(UNCHECKED);
-        let mut response: Response<Self> = response.map(Into::into);
-        response.get_mut().receipt.unchecked |= unchecked;
-        response
     }
 }
 

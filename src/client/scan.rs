@@ -32,7 +32,6 @@ pub struct ScanOptions {
     /// Return keys in order also without a prefix, within bounds or in reverse.
     pub key_order: Option<KeyOrder>,
     /// End after this many entries, in key order; 0 means no limit. [`Scan::page_token`] then continues the scan.
-    /// A node of release 0.1.5 ignores it. With `key_order`, such a scan fails instead.
     pub limit: u32,
     /// Return the keys partition by partition, which is several times faster for very many.
     pub unsorted: bool,
@@ -248,7 +247,6 @@ impl Scan {
                 .message()
                 .await?
                 .ok_or_else(|| Status::unavailable("the scan ended before its last page"))?;
-            check_order(self.options.key_order.as_ref(), page.in_key_order)?;
             if let Some(partial) = &self.partial {
                 partial.on_page(&mut page.page_token, page.partitions_total)?;
             }
@@ -268,14 +266,4 @@ pub(super) fn spend(limit: &mut u32, entries: usize) -> bool {
     let has_limit = *limit > 0;
     *limit = limit.saturating_sub(u32::try_from(entries).unwrap_or(u32::MAX));
     has_limit && *limit == 0
-}
-
-/// A node that does not know `key_order` would return keys outside its bounds.
-pub(super) fn check_order(asked: Option<&KeyOrder>, is_in_key_order: bool) -> Result<(), Status> {
-    if asked.is_some() && !is_in_key_order {
-        return Err(Status::unimplemented(
-            "the node cannot scan in key order; upgrade the cluster",
-        ));
-    }
-    Ok(())
 }

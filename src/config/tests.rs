@@ -216,7 +216,7 @@ fn a_wrong_value_is_named_with_its_origin_and_what_is_allowed() {
         ("telemetry.sample_ratio = nan", "a number from 0 to 1"),
         ("telemetry.otlp_endpoint = \"127.0.0.1:4317\"", "an address such as"),
         ("upgrade.max_feature_level = -1", "\"newest\", or a feature level"),
-        ("upgrade.max_feature_level = 6", "remove the setting, and follow docs/upgrades.md"),
+        ("upgrade.max_feature_level = 7", "remove the setting, and follow docs/upgrades.md"),
         ("upgrade.max_feature_level = 65536", "\"newest\", or a feature level"),
         ("recovery.accept_loss = true", "node IDs of 32 hexadecimal digits"),
         ("security.admin_hosts = [\"db:80\"]", "without a port"),
@@ -494,7 +494,7 @@ fn a_written_file_reads_back_as_the_same_settings() {
         [advertise]\ninternal = \"[::1]:99\"\nclient = \"node-1.example:80\"
         [bootstrap]\nexpect = 5\nseeds = [\"127.0.0.1:7401\", \"dns:///x.y:7401\"]
         [timeouts]\nhedge = \"1500us\"
-        [upgrade]\nmax_feature_level = 7
+        [upgrade]\nmax_feature_level = 8
         [recovery]\naccept_rollback = true\naccept_loss = [\"000102030405060708090a0b0c0d0e0f\"]
         [limits]\nvalue_bytes = 1000\n[telemetry]\nsample_ratio = 1\n";
     let first = settings(text);

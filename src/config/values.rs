@@ -242,7 +242,7 @@ impl Parse for AutoZones {
 }
 
 impl Parse for LevelLimit {
-    const ALLOWED: &'static str = "\"newest\", or a feature level from 7. This build cannot hold a \
+    const ALLOWED: &'static str = "\"newest\", or a feature level from 8. This build cannot hold a \
         cluster at a lower level: remove the setting, and follow docs/upgrades.md";
     fn parse(raw: &Raw) -> Option<Self> {
         if raw.keyword().as_deref() == Some("newest") {

@@ -471,15 +471,3 @@ fn min_zones_is_reported_for_every_node_and_limits_restarts() {
     assert_eq!([0, 4].map(|enforcing| zoned("xxyx", enforcing).spared()), ["abcd", "abd"]);
     assert!(zoned("xxxx", 1).health().summary.contains("replication.min_zones"));
 }
-
-#[test]
-fn a_restart_does_not_rely_on_a_node_whose_direct_report_lacks_its_replicas() {
-    let can_restart = |cluster: Cluster| {
-        let mut view = cluster.view();
-        view.nodes[C].direct = true;
-        let layouts = [Layout::of_ring(&cluster.rings[0])];
-        judge_layouts(view, &layouts).can_stop(Scope::Node("a")).can_restart
-    };
-    assert!(!can_restart(Cluster::new()));
-    assert!(can_restart(Cluster::new().state(C, |it| it.is_confirmed = true)));
-}

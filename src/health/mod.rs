@@ -31,7 +31,6 @@ mod lag;
 pub(crate) mod lost_hints;
 mod only_copy;
 pub(crate) mod ports;
-pub(crate) mod previous_release;
 pub(crate) mod refusals;
 mod replicas;
 mod report;

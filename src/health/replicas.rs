@@ -261,15 +261,7 @@ impl Reports<'_> {
             ..Node::default()
         };
         match (member, member.and_then(|it| it.report.as_ref()).zip(own)) {
-            (Some(member), Some((report, status))) => {
-                self.add_report(&mut node, report, status);
-                // At its client address, a node of 0.1.5 does not say if it is full or unconfirmed.
-                if member.direct && report.replica.is_none() {
-                    node.is_dependable = false;
-                    let problem = "has not reported the state of its replicas";
-                    node.problem.get_or_insert_with(|| problem.to_owned());
-                }
-            }
+            (Some(_), Some((report, status))) => self.add_report(&mut node, report, status),
             (Some(member), None) => {
                 node.problem = Some(format!("is not responding: {}", member.error));
                 if self.is_running_unseen(member) {

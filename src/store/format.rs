@@ -83,8 +83,8 @@ mod tests {
 
     const LEVEL_ONE_PREPARED: &[u8] = &[1, 0, 0, 0, 0, 0];
 
-    fn put(key: &'static str, value: &'static [u8]) -> [Change; 1] {
-        [Change { space: Space::Meta, key: key.into(), value: Some(value.into()) }]
+    fn put(key: &'static str, value: &[u8]) -> [Change; 1] {
+        [Change { space: Space::Meta, key: key.into(), value: Some(value.to_vec().into()) }]
     }
 
     fn format(directory: &Path) -> String {
@@ -106,23 +106,21 @@ mod tests {
     }
 
     #[test]
-    fn feature_level_6_has_format_10_which_this_build_opens() {
-        let (directory, name) = (tempfile::tempdir().unwrap(), NodeName::new("node-0").unwrap());
-        drop(DataDirectory::open(directory.path(), &name).unwrap());
-        let store = FormatGuard::new(Arc::new(MemoryStore::default()), directory.path());
-        store.commit(&put("control/feature", &[6, 0, 0, 0, 0, 0]), Durability::Fsync).unwrap();
-        drop(DataDirectory::open(directory.path(), &name).unwrap());
-        assert_eq!(format(directory.path()), "coterie data folder, format 10\n");
-    }
-
-    #[test]
-    fn feature_level_8_has_format_13_which_this_build_opens() {
-        let (directory, name) = (tempfile::tempdir().unwrap(), NodeName::new("node-0").unwrap());
-        drop(DataDirectory::open(directory.path(), &name).unwrap());
-        let store = FormatGuard::new(Arc::new(MemoryStore::default()), directory.path());
-        store.commit(&put("control/feature", &[8, 0, 0, 0, 0, 0]), Durability::Fsync).unwrap();
-        drop(DataDirectory::open(directory.path(), &name).unwrap());
-        assert_eq!(format(directory.path()), "coterie data folder, format 13\n");
+    fn this_build_opens_the_format_that_each_level_has() {
+        for (level, expected) in [(6, 10), (8, 13), (9, 14)] {
+            let (directory, name) =
+                (tempfile::tempdir().unwrap(), NodeName::new("node-0").unwrap());
+            drop(DataDirectory::open(directory.path(), &name).unwrap());
+            let store = FormatGuard::new(Arc::new(MemoryStore::default()), directory.path());
+            store
+                .commit(&put("control/feature", &[level, 0, 0, 0, 0, 0]), Durability::Fsync)
+                .unwrap();
+            drop(DataDirectory::open(directory.path(), &name).unwrap());
+            assert_eq!(
+                format(directory.path()),
+                format!("coterie data folder, format {expected}\n")
+            );
+        }
     }
 
     #[test]

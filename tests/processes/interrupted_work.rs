@@ -18,7 +18,7 @@ const PREFIXES: [&str; 2] = ["before", "during"];
 const FIRST_FORMAT: u32 = 4;
 /// Fixtures from this feature level on have registers.
 const REGISTERS_LEVEL: u32 = 3;
-const NEWEST_LEVEL: u32 = 8;
+const NEWEST_LEVEL: u32 = 9;
 /// The values that slow a transfer down.
 const FILLER_KEYS: usize = 64;
 const FILLER_BYTES: usize = 128 << 10;

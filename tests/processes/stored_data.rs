@@ -3,14 +3,17 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Instant;
 
 use bytes::Bytes;
+use coterie::base::types::NodeName;
 use coterie::client::{Client, KeyOrder, ScanOptions, WriteOptions};
 use coterie::proto::StoredSibling;
 use coterie::proto::stored_sibling::Kind;
+use coterie::store::{self, StoreOptions};
 use serde_json::Value;
 
-use crate::cluster::{Cluster, FULL_SIZE, Threads};
+use crate::cluster::{Cluster, FULL_SIZE, Place, Threads};
 use crate::common::{PATIENCE, eventually};
 use crate::process::{coterie, run};
 use crate::turn;
@@ -330,6 +333,34 @@ async fn data_directories_of_format_10_open_without_loss() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn data_directories_of_format_11_open_without_loss() {
     open_with_registers(11).await.assert_running();
+}
+
+/// A sorted scan also works without the index, so only the disk of a stopped node shows it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_data_directory_of_format_11_gets_its_name_index() {
+    let mut cluster = Fixture::named("format-11").open(11).await;
+    let options = ScanOptions { keys_only: true, ..ScanOptions::default() };
+    let mut missing = scanned_keys(&cluster.client_of(0), options).await;
+    assert!(missing.len() > PREFIXES.len());
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        cluster.kill_at_once(&[0]);
+        let index = name_index(cluster.place(0));
+        missing.retain(|key| !index.iter().any(|entry| entry.ends_with(key)));
+        if missing.is_empty() {
+            break;
+        }
+        assert!(Instant::now() < deadline, "the index lacks {missing:?}");
+        cluster.start_nodes([0]).await;
+    }
+}
+
+/// The keys of the entries on a stopped node's disk.
+fn name_index(place: &Place) -> Vec<Bytes> {
+    let options = StoreOptions { cache_bytes: 1 << 20, min_free: 0 };
+    let opened = store::open(&place.data, &NodeName::new(&place.name).unwrap(), &options).unwrap();
+    let entries = store::scan_meta(&*opened.store, b"name/").unwrap();
+    entries.into_iter().map(|(key, _)| key).collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

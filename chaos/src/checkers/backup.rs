@@ -93,7 +93,7 @@ impl Key<'_> {
         }
         // A write that checked a majority replaces the writes that ended before it began. An update
         // replaces only what it read.
-        let is_checked = |op: &Op| op.answer().is_some() && !guarantee::is_unchecked(history, op);
+        let is_checked = |op: &Op| op.answer().is_some() && !guarantee::is_unchecked(op);
         let checked =
             self.acknowledged.iter().filter(|op| is_checked(op) && op.invoke.basis.is_none());
         let replaced_before = checked.map(|op| op.invoke.t_us).max().unwrap_or(0);

@@ -8,9 +8,6 @@
 use crate::history::carts::Edit;
 use crate::history::{History, Op, Outcome, Phase};
 
-/// Below this feature level, a node may run a release that treats every request as sloppy, and that
-/// reports no conflicts.
-const SAFE_DEFAULTS_LEVEL: u32 = 8;
 /// A retry is safe across this many writes of its key.
 const SAFE_WRITES: usize = 8;
 /// An abandoned attempt is assumed to run within this time: longer than any fault in a scenario.
@@ -41,22 +38,14 @@ impl Excuse {
     }
 }
 
-/// Whether the cluster's defaults may still have been those of release 0.1.5.
-pub fn has_old_defaults(history: &History, t_us: u64) -> bool {
-    let current = history.levels.iter().rfind(|it| it.t_us <= t_us).or(history.levels.first());
-    current.is_some_and(|it| it.level < SAFE_DEFAULTS_LEVEL)
-}
-
 /// Whether a write may lack a majority. A default write never may, whatever its response says.
-pub fn is_unchecked(history: &History, write: &Op) -> bool {
-    (write.invoke.sloppy || has_old_defaults(history, write.invoke.t_us))
-        && write.answer().is_none_or(|answer| answer.unchecked == Some(true))
+pub fn is_unchecked(write: &Op) -> bool {
+    write.invoke.sloppy && write.answer().is_none_or(|answer| answer.unchecked == Some(true))
 }
 
 /// Whether every later QUORUM query must reflect this edit.
 pub fn is_on_majority(history: &History, edit: &Edit) -> bool {
-    let is_default = !edit.sloppy && !has_old_defaults(history, edit.call.began_us);
-    edit.call.is_ok() && (is_default || edit.stored > history.header.replicas / 2)
+    edit.call.is_ok() && (!edit.sloppy || edit.stored > history.header.replicas / 2)
 }
 
 /// Whether an attempt of `write` may have been held up while tombstone GC went on.
@@ -97,7 +86,7 @@ pub fn may_have_run_twice(history: &History, write: &Op) -> bool {
 pub fn excuse(history: &History, write: &Op, ops: &[&Op]) -> Option<Excuse> {
     let ended = write.ended_us().unwrap_or(u64::MAX);
     let later = || ops.iter().filter(move |op| op.writes() && op.invoke.t_us >= ended);
-    let is_checked = |op: &Op| op.answer().is_some() && !is_unchecked(history, op);
+    let is_checked = |op: &Op| op.answer().is_some() && !is_unchecked(op);
     if !is_checked(write) || !later().any(|op| is_checked(op)) {
         return Some(Excuse::Unchecked);
     }
@@ -106,7 +95,7 @@ pub fn excuse(history: &History, write: &Op, ops: &[&Op]) -> Option<Excuse> {
         return None;
     }
     let is_dead = |op: &Op| op.invoke.value.is_none() || op.invoke.ttl_ms.is_some();
-    if later().any(|op| is_unchecked(history, op) && !matches!(op.outcome, Outcome::Fail(_))) {
+    if later().any(|op| is_unchecked(op) && !matches!(op.outcome, Outcome::Fail(_))) {
         Some(Excuse::Unchecked)
     } else if is_far_behind(write, ops, u64::MAX) {
         Some(Excuse::FarBehind)

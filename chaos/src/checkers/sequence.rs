@@ -248,8 +248,6 @@ mod tests {
     fn a_default_write_has_no_excuse_for_being_unchecked() {
         let writes = [set(1), reported_unchecked(set(2))];
         assert_eq!(outcome(&writes, &["v2", "v1"]), "hidden sibling");
-        let upgraded = |t_us| outcome(&[writes.concat(), upgraded_at(t_us)], &["v2", "v1"]);
-        assert_eq!([upgraded(5), upgraded(99)], ["hidden sibling", Excuse::Unchecked.label()]);
     }
 
     #[test]

@@ -37,8 +37,6 @@ pub enum Event {
     Fault(FaultEvent),
     /// A stage of the `fill-volumes` fault begins.
     Stage(StageEvent),
-    /// The cluster's feature level before or after an upgrade.
-    Level(Level),
     /// What the nodes did to repair replicas.
     Repairs(Repairs),
     /// What a key reads as when all is over.
@@ -287,15 +285,6 @@ pub struct StageEvent {
     pub stage: Stage,
     /// The same for people.
     pub what: String,
-}
-
-/// The feature level that every node reported.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Level {
-    /// When.
-    pub t_us: u64,
-    /// The level.
-    pub level: u32,
 }
 
 /// The sums of the nodes' counters. They lack what a node did just before it was killed.

@@ -41,7 +41,7 @@ use anyhow::Context as _;
 use self::carts::CartEvent;
 pub use self::event::{
     Action, Answer, Conflict, Copies, Copy, DAMAGED, Event, Failure, FaultEvent, Final, Header,
-    Invoke, Level, NodeState, Phase, Repairs, Settled, Stage, StageEvent,
+    Invoke, NodeState, Phase, Repairs, Settled, Stage, StageEvent,
 };
 pub use self::faults::{Fault, faults};
 pub use self::recorder::{Recorder, say};
@@ -92,8 +92,6 @@ pub struct History {
     pub faults: Vec<FaultEvent>,
     /// In order of time.
     pub stages: Vec<StageEvent>,
-    /// In order of time. Empty unless the run has an upgrade.
-    pub levels: Vec<Level>,
     /// None if the run was interrupted.
     pub repairs: Option<Repairs>,
     /// What each key reads as when all is over.
@@ -231,7 +229,6 @@ impl History {
                 }
                 Event::Fault(fault) => history.faults.push(fault),
                 Event::Stage(stage) => history.stages.push(stage),
-                Event::Level(level) => history.levels.push(level),
                 Event::Repairs(repairs) => history.repairs = Some(repairs),
                 Event::Final(read) => drop(history.finals.insert(read.key.clone(), read)),
                 Event::Restored(read) => drop(history.restored.insert(read.key.clone(), read)),

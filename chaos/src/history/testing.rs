@@ -2,7 +2,7 @@
 
 use super::{
     Action, Answer, Conflict, Copies, Copy, Event, Failure, FaultEvent, Final, Header, History,
-    Invoke, Level, Phase,
+    Invoke, Phase,
 };
 use crate::scenario::WorkloadKind;
 
@@ -178,11 +178,6 @@ pub fn sloppy(events: Vec<Event>) -> Vec<Event> {
 /// The same write, with the context of a read.
 pub fn based_on(read: u64, events: Vec<Event>) -> Vec<Event> {
     with_invoke(events, |invoke| invoke.basis = Some(read))
-}
-
-/// An upgrade from level 7 that ends at a time.
-pub fn upgraded_at(t_us: u64) -> Vec<Event> {
-    [Level { t_us: 0, level: 7 }, Level { t_us, level: 8 }].map(Event::Level).to_vec()
 }
 
 /// The same write, acknowledged after a first attempt with an unknown outcome.

@@ -15,7 +15,7 @@ use anyhow::{Context as _, bail};
 use tokio::time::{Instant, sleep};
 
 use super::{Director, Health, Strike};
-use crate::history::{Event, Level, say};
+use crate::history::say;
 use crate::scrape::scrape;
 use crate::target::{Build, Target};
 
@@ -29,7 +29,6 @@ impl<T: Target> Director<'_, T> {
     pub(super) async fn hold_upgrade(&mut self, strike: &Strike<'_>) -> anyhow::Result<String> {
         let nodes = &strike.nodes;
         let before = self.levels(nodes).await?.into_iter().max().unwrap_or(0);
-        self.record_level(before);
         for (node, build) in steps(nodes, before) {
             let levels = self.levels(nodes).await?;
             if levels.iter().any(|&level| level > before) {
@@ -44,16 +43,11 @@ impl<T: Target> Director<'_, T> {
         let (client, address) = self.nodes.client(nodes[0]);
         let supported = client.feature_level(address).await?.supported_level;
         self.expect_level(nodes, supported).await?;
-        self.record_level(supported);
         Ok(format!(
             "upgraded {} nodes at feature level {before}, rolled them back, and upgraded them to \
              level {supported}",
             nodes.len()
         ))
-    }
-
-    fn record_level(&self, level: u32) {
-        self.recorder.record(&Event::Level(Level { t_us: self.recorder.now_us(), level }));
     }
 
     async fn restart_with(

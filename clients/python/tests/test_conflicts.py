@@ -97,14 +97,6 @@ def test_scans_and_queries_continue_after_a_conflict(client, key, size):
     assert [it.value for it in group.query()] == [b"merged", b"plain"]
 
 
-def test_a_conflict_stays_if_a_node_of_the_previous_release_returns_its_siblings(connect, fake):
-    both = [{"value": b"b"}, {"value": b"a"}]
-    old = proto.GetResponse(found=True, value=b"b", siblings=1, all=both)
-    node = fake(proto.QueryResponse(items=[{"sort": b"k", "conflict": {"omitted": True}}]), old)
-    (item,) = connect(node.address).group("g").query()
-    assert item.conflict is not None
-
-
 def test_a_conflict_that_has_ended_before_its_siblings_are_read_gives_the_value(connect, fake):
     merged = proto.GetResponse(found=True, value=b"merged")
     assert connect(fake(CONFLICT, merged).address).get("k") == b"merged"

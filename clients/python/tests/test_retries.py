@@ -351,15 +351,8 @@ def test_a_scan_that_ends_early_is_an_error(connect, fake):
 
 
 def test_unchecked_writes_are_reported(connect, fake):
-    def unchecked(value, response):
-        def step(request, context):
-            context.send_initial_metadata([("coterie-unchecked", value)])
-            return response
-
-        return step
-
     flagged = proto.SetResponse(receipt={"unchecked": True})
-    client = connect(fake(unchecked("true", OK), unchecked("1", batch(OK, flagged))).address)
+    client = connect(fake(flagged, batch(OK, flagged)).address)
     assert client.set("k", "v").unchecked
     assert [it.unchecked for it in client.set_many({"a": "v", "b": "v"})] == [False, True]
 

@@ -282,8 +282,6 @@ def test_a_mistake_is_not_sent(scripted):
 
 
 NEEDS_COMMIT = [
-    lambda group: group.increment("n", if_at_least=1),
-    lambda group: group.transact(Increment("n", if_at_least=1)),
     lambda group: group.transact(RequireEmpty(), Set("a", "v")),
     lambda group: group.transact(RequireUnchanged(b"v"), Increment("n")),
     lambda group: group.transact(Get("a", if_version=7), DeleteRange(all=True)),

@@ -4,7 +4,7 @@
 //!   replaced it. A conflict must carry one of the two.
 //! - No read picks one of several siblings if one of them has a context, and plain writes never conflict.
 //! - While clocks agree, no read that has seen a plain delete shows a value that was acknowledged before
-//!   the delete began, even if the delete was sloppy. That takes feature level 8.
+//!   the delete began, even if the delete was sloppy.
 //!
 //! A write with a context replaces what that context covers. A plain write can replace any write that did
 //! not begin after its acknowledgement. The marks that nodes put on writes, such as "unchecked", are ignored.
@@ -27,8 +27,6 @@ use crate::observer::violation::Check;
 pub(crate) struct Premises {
     /// The shortest time that timestamps can tell apart. `None` if any clock is wrong.
     pub(crate) clock_resolution: Option<Time>,
-    /// A write that began by then may be stored in a format without cutoffs.
-    pub(crate) old_level_until: Time,
 }
 
 /// The answer to a Get without `all_siblings` or `latest`.
@@ -157,21 +155,20 @@ impl KeyHistory<'_> {
         let (resolution, ended) = (self.premises.clock_resolution?, op.ended?);
         let values = read.visible.iter().filter(|it| shown.values.contains(&&it.value));
         // A later attempt than the acknowledged one has a new timestamp. Only the list hides an earlier
-        // attempt of a default update, and level 7 does not mark an update as sloppy.
+        // attempt of a default update.
         let values: Vec<&Write> = values
             .filter_map(|value| {
                 let writer = self.writer_of(&value.value)?;
                 let acknowledged = writer.record.receipt()?.dot;
                 let is_beyond_cutoffs = !writer.is_plain()
-                    && (value.dot < acknowledged && self.is_unlisted(writer, ended)
-                        || writer.record.invoked <= self.premises.old_level_until);
+                    && value.dot < acknowledged
+                    && self.is_unlisted(writer, ended);
                 (value.dot <= acknowledged && !is_beyond_cutoffs).then_some(writer)
             })
             .collect();
         let mut deletes = self.writes.iter().filter(|it| it.is_plain() && it.put.value.is_none());
         let undone = deletes.find(|delete| {
             delete.record.op.consistency != Consistency::One
-                && delete.record.invoked > self.premises.old_level_until
                 && delete.acknowledged().is_some_and(|at| at < op.invoked)
                 && delete.record.receipt().is_some_and(|it| read.seen.covers(it.dot))
                 && values.iter().any(|value| value.precedes(delete, resolution))
@@ -290,11 +287,7 @@ mod tests {
         let read = OpRecord::of_the_past(0, get(), (100, 105), read);
         let ops: Vec<&OpRecord> = writes.iter().chain([&read]).collect();
         let world = World::new(WorldConfig::new(1, 3, TraceMode::Hash));
-        let found = judge(
-            &world.observer,
-            Premises { clock_resolution: Some(1), old_level_until: 0 },
-            &ops,
-        );
+        let found = judge(&world.observer, Premises { clock_resolution: Some(1) }, &ops);
         found.into_iter().map(|(check, _)| check).collect()
     }
 

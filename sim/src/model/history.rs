@@ -148,8 +148,6 @@ pub(crate) struct History {
     pub(crate) wanted: usize,
     /// The ones that a shrunk run sends.
     pub(crate) window: Option<Range<usize>>,
-    /// The last time that an op began while a node was below the newest feature level.
-    pub(crate) old_level_until: Time,
 }
 
 impl History {

@@ -137,10 +137,8 @@ impl Runner {
             }
         }
         let are_clocks_right = !plan.changes_clocks() && !plan.slews_clocks();
-        let premises = Premises {
-            clock_resolution: are_clocks_right.then(|| world.paced(CLOCK_RESOLUTION)),
-            old_level_until: world.history.old_level_until,
-        };
+        let premises =
+            Premises { clock_resolution: are_clocks_right.then(|| world.paced(CLOCK_RESOLUTION)) };
         totals.overwritten = world.judge(&self.workload.keys, &self.final_reads, premises);
         self.workload.ranges.iter().for_each(|it| it.judge(world, &self.final_reads));
         if let Some(sequential) = &clients.sequential {

@@ -256,7 +256,7 @@ impl Transactions {
         Request::new(self.prefix.clone(), Operation::Query(query))
     }
 
-    /// What a scan asks of a proposer of the previous release.
+    /// What a restore asks, to compare a group with its backup.
     fn backup(&self) -> Request {
         let keys = SortRange::default().stored(self.prefix.stored().bytes());
         let (start, end, direction) = (keys.start, Some(keys.end), Direction::Forward);

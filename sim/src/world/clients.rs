@@ -7,7 +7,6 @@
 use coterie::protocol::model::op::{Action, Failure, Op, Outcome, Put, Reason};
 use coterie::protocol::step::Ticket;
 use coterie::protocol::wire::allowance::Allowance;
-use coterie::protocol::wire::feature::FeatureLevel;
 use coterie::protocol::worker::WorkerInput;
 
 use super::state::{Notice, World};
@@ -43,9 +42,6 @@ impl World {
         timeout: Time,
         delay: Time,
     ) -> usize {
-        if self.feature_levels().any(|level| level < FeatureLevel::NEWEST) {
-            self.history.old_level_until = self.time;
-        }
         let id = self.history.ops.len();
         self.history.ops.push(OpRecord {
             client,

@@ -19,8 +19,7 @@ impl World {
     pub(crate) fn send_multi_read(&mut self, node: usize, keys: Vec<RegisterKey>) {
         let commands = keys.iter().map(|key| (key.clone(), Verb::Get)).collect();
         let (index, required) = (self.add_pipeline(node, commands), keys.len());
-        // Only expiry and GC need dated places, and pipelines neither delete nor set a TTL.
-        let mut read = MultiRead::new(keys, required, true);
+        let mut read = MultiRead::new(keys, required);
         read.defects = self.config.defect.into();
         self.history.pipelines[index].multi_read = Some(read);
         self.step_multi_read(index);

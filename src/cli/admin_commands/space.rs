@@ -75,7 +75,7 @@ impl SpaceArgs {
 
 /// What the node at `address` says about disk space and healing. It is empty without an answer.
 pub(in crate::cli) async fn capacity(client: &Client, address: &str) -> Capacity {
-    client.health(address).await.ok().and_then(|it| it.into_inner().capacity).unwrap_or_default()
+    client.health(address).await.ok().and_then(|it| it.capacity).unwrap_or_default()
 }
 
 impl Space {

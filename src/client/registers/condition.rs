@@ -32,26 +32,18 @@ impl Condition {
         matches!(self, Self::Version(1..))
     }
 
-    /// The least and the most that a counter may be.
-    pub(super) fn bounds(&self) -> Option<(Option<i64>, Option<i64>)> {
-        match *self {
-            Self::AtLeast(least) => Some((Some(least), None)),
-            Self::AtMost(most) => Some((None, Some(most))),
-            Self::Between(least, most) => Some((Some(least), Some(most))),
-            Self::Absent | Self::Present | Self::Version(_) | Self::Value(_) => None,
-        }
-    }
-
     pub(super) fn into_proto(self) -> proto::RegisterCondition {
+        let counter = |at_least, at_most| {
+            register_condition::Kind::Counter(register_condition::Counter { at_least, at_most })
+        };
         let kind = match self {
             Self::Absent => register_condition::Kind::Exists(false),
             Self::Present => register_condition::Kind::Exists(true),
             Self::Version(version) => register_condition::Kind::Version(version),
             Self::Value(value) => register_condition::Kind::Value(value),
-            Self::AtLeast(_) | Self::AtMost(_) | Self::Between(..) => {
-                let (at_least, at_most) = self.bounds().unwrap_or_default();
-                register_condition::Kind::Counter(register_condition::Counter { at_least, at_most })
-            }
+            Self::AtLeast(least) => counter(Some(least), None),
+            Self::AtMost(most) => counter(None, Some(most)),
+            Self::Between(least, most) => counter(Some(least), Some(most)),
         };
         proto::RegisterCondition { kind: Some(kind) }
     }

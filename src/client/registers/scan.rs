@@ -11,7 +11,7 @@ use crate::base::register_item;
 use crate::client::error::Error;
 use crate::client::link::Stub;
 use crate::client::partial::Partial;
-use crate::client::scan::{KeyOrder, check_order, spend};
+use crate::client::scan::{KeyOrder, spend};
 use crate::proto::{
     GROUP_REPORTS, RegisterEntry, RegisterScanRequest, RegisterScanResponse, RegisterType,
     SCAN_CONSISTENCY,
@@ -194,8 +194,7 @@ impl Scan {
             Some(page) => page,
             None => self.open_stream().await?,
         };
-        let reported = check_order(self.request.key_order.as_ref(), page.in_key_order)
-            .and_then(|()| self.report.on_page(&mut page, self.gets_reports));
+        let reported = self.report.on_page(&mut page, self.gets_reports);
         reported.map_err(|status| Error::from_status(status, "", false))?;
         if let Some(partial) = &self.partial {
             partial

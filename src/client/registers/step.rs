@@ -8,7 +8,7 @@ use super::Register;
 use super::condition::Condition;
 use crate::client::error::Error;
 use crate::client::options::ttl_ms;
-use crate::proto::commit_step::{Bounded, Kind};
+use crate::proto::commit_step::Kind;
 use crate::proto::transact_step::{self, Action};
 use crate::proto::{CommitStep, SortRange, TransactResult, TransactStep};
 
@@ -121,7 +121,7 @@ impl Step {
 
     /// Whether `Transact` can carry it.
     pub(super) fn is_basic(&self) -> bool {
-        self.on_range.is_none() && self.condition.as_ref().and_then(Condition::bounds).is_none()
+        self.on_range.is_none()
     }
 
     pub(super) fn to_commit_step(&self) -> Result<CommitStep, Error> {
@@ -132,13 +132,7 @@ impl Step {
             (Some(OnRange::RequireEmpty(range)), None) => Kind::RequireEmpty(range),
             (Some(OnRange::RequireUnchanged(version)), None) => Kind::RequireUnchanged(version),
             (Some(OnRange::Delete(range)), None) => Kind::DeleteRange(range),
-            (None, condition) => match condition.as_ref().and_then(Condition::bounds) {
-                None => Kind::Item(self.to_proto()?),
-                Some((at_least, at_most)) => {
-                    let step = Some(TransactStep { condition: None, ..self.to_proto()? });
-                    Kind::Bounded(Bounded { step, at_least, at_most })
-                }
-            },
+            (None, _) => Kind::Item(self.to_proto()?),
         };
         Ok(CommitStep { kind: Some(kind) })
     }

@@ -7,9 +7,8 @@ use bytes::Bytes;
 use tonic::{Request, Response, Status};
 
 use super::call::{Answered, Call, Kind};
-use super::commit::commit;
 use super::condition::Condition;
-use super::step::{Operation, Step, TWO_CONDITIONS};
+use super::step::{Operation, TWO_CONDITIONS};
 use super::{Register, Registers};
 use crate::base::register_item::InvalidName;
 use crate::client::error::Error;
@@ -121,30 +120,12 @@ impl Write {
         if self.has_two_conditions {
             return Err(Error::invalid(TWO_CONDITIONS.to_owned()));
         }
-        if self.condition.as_ref().and_then(Condition::bounds).is_some() {
-            return Box::pin(self.send_bounded()).await;
-        }
         let is_guarded = self.condition.as_ref().is_some_and(Condition::holds_only_once);
         match self.send_as(if is_guarded { Kind::GuardedWrite } else { Kind::Write }).await? {
             // The earlier attempt may be what has changed the version.
             Answered { response, doubt: Some(error) } if !response.succeeded => Err(error),
             Answered { response, .. } => Ok(response),
         }
-    }
-
-    /// Nodes of 0.1.5 take bounds only in a transaction. Without a group, its step names a whole register.
-    async fn send_bounded(self) -> Result<Outcome, Error> {
-        let Self { registers, key, operation, ttl, keep_ttl, condition, .. } = self;
-        let sort = key.map_err(Error::from_name)?;
-        let step = Step { ttl, keep_ttl, condition, ..Step::new(sort, Some(operation)) };
-        let mut outcome = commit(&registers, Bytes::new(), vec![step]).await?;
-        let step = outcome.steps.pop();
-        let deleted = step.as_ref().is_some_and(|it| it.deleted);
-        Ok(Outcome {
-            succeeded: outcome.succeeded,
-            register: step.and_then(|it| it.register),
-            deleted,
-        })
     }
 
     pub(super) async fn send_as(self, kind: Kind) -> Result<Answered<Outcome>, Error> {

@@ -11,12 +11,12 @@ use super::peer_calls::PeerCalls;
 use super::read_failures::ReadFailures;
 use crate::base::sync::lock;
 use crate::base::types::NodeId;
-use crate::client::{Client, Error, Options};
+use crate::client::{Client, Options};
 use crate::config::Config;
 use crate::config::budget::Files;
 use crate::gossip::Outlet;
 use crate::health::refusals::RecentRefusals;
-use crate::health::{self, ANSWER_WITHIN, Reply, previous_release};
+use crate::health::{self, ANSWER_WITHIN, Reply};
 use crate::node::returning::progress::DeliveryProgress;
 use crate::node::telemetry::membership_log::Timeline;
 use crate::node::top::recorder::Recorder;
@@ -68,7 +68,7 @@ impl Collector {
         let mode = peers.sessions().map_or(Mode::Off, |sessions| sessions.security().mode());
         let max_skew_ms = settings.control().skew_ms_max;
         Self {
-            calls: PeerCalls::new(mode == Mode::Permissive),
+            calls: PeerCalls::new(),
             timeline: Timeline::new(&settings.node.name),
             gauges: LastGauges::default(),
             read_failures: ReadFailures::default(),
@@ -170,23 +170,5 @@ async fn ask_directly(address: &str, request: CollectRequest) -> Result<NodeRepo
     let options = Options { timeout: ANSWER_WITHIN, pinned: true, ..Options::default() };
     let client = Client::connect([address.to_owned()], options);
     let client = client.map_err(|_| "its address is unknown".to_owned())?;
-    let report = match client.report(address, request.clone()).await {
-        Err(error) if error.code() == tonic::Code::Unimplemented => {
-            ask_previous_release(&client, address, &request).await
-        }
-        report => report,
-    };
-    report.map_err(|error| error.message().to_owned())
-}
-
-/// The part of a report that a node of release 0.1.5 gives at its client address.
-async fn ask_previous_release(
-    client: &Client,
-    address: &str,
-    request: &CollectRequest,
-) -> Result<NodeReport, Error> {
-    let mut status = client.status(address).await?;
-    previous_release::add_cause(&mut status);
-    let hints = if request.hints { Some(client.hints(address).await?) } else { None };
-    Ok(NodeReport { status: Some(status), hints, ..NodeReport::default() })
+    client.report(address, request).await.map_err(|error| error.message().to_owned())
 }

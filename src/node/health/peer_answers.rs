@@ -46,7 +46,7 @@ pub(crate) async fn answer_peers(node: impl LocalNode, stop: CancellationToken) 
                 };
                 // After that, the caller has given up.
                 if let Ok(report) = tokio::time::timeout(ANSWER_WITHIN, report).await {
-                    node.collector().calls.answer(node.outlet(), &call, report, || node.report());
+                    node.collector().calls.answer(node.outlet(), &call, report);
                 }
                 drop(permit);
             };

@@ -25,8 +25,8 @@ use crate::base::collections::{SmallMap, SmallSet};
 use crate::base::sync::lock;
 use crate::base::types::NodeId;
 use crate::gossip::Outlet;
+use crate::health::ANSWER_WITHIN;
 use crate::health::top::report::NodeTop;
-use crate::health::{ANSWER_WITHIN, previous_release};
 use crate::ports::redis::Announcement;
 use crate::proto::{CollectRequest, NodeReport, RegisterReplica, StatusResponse};
 use crate::protocol::control::peer_call_probe;
@@ -49,7 +49,6 @@ pub(crate) enum Answer {
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-#[expect(clippy::struct_excessive_bools, reason = "a protobuf message")]
 struct Frame {
     #[prost(fixed64, tag = "1")]
     id: u64,
@@ -59,12 +58,7 @@ struct Frame {
     report: Option<NodeReport>,
     #[prost(string, tag = "4")]
     error: String,
-    /// Whether the `security.mode` of the sender is permissive.
-    #[prost(bool, tag = "5")]
-    permissive: bool,
-    /// With each answer from or to release 0.1.5. See [`previous_release`].
-    #[prost(bytes = "bytes", tag = "6")]
-    vitals: Bytes,
+    // Tags 5 and 6 were used by earlier releases.
     /// With a request, asks for the register with this stored key.
     #[prost(bytes = "bytes", optional, tag = "7")]
     register: Option<Bytes>,
@@ -77,10 +71,10 @@ struct Frame {
     top: Option<NodeTop>,
     #[prost(bool, tag = "11")]
     is_redis_closed: bool,
-    /// With a request, says that the caller needs no `vitals`.
+    /// With a request, keeps a node of 0.2.0 from adding its report as JSON.
     #[prost(bool, tag = "12")]
     reads_whole_report: bool,
-    /// With a request, carries `coterie accept-rollback`. Release 0.1.5 ignores it.
+    /// With a request, carries `coterie accept-rollback`.
     #[prost(bool, tag = "13")]
     accepts_rollback: bool,
 }
@@ -109,13 +103,11 @@ pub(crate) struct Call {
     pub(crate) register: Option<Bytes>,
     pub(crate) wants_top: bool,
     pub(crate) accepts_rollback: bool,
-    reads_whole_report: bool,
 }
 
 /// The calls between this node and its peers.
 pub(crate) struct PeerCalls {
     probe: Bytes,
-    is_permissive: bool,
     /// It stays locked while a frame is queued, so that no frame overtakes a newer announcement.
     redis: Mutex<RedisPorts>,
     state: Mutex<PeerCallsState>,
@@ -138,11 +130,10 @@ struct PeerCallsState {
 }
 
 impl PeerCalls {
-    pub(crate) fn new(is_permissive: bool) -> Self {
+    pub(crate) fn new() -> Self {
         let (incoming, queue) = mpsc::channel(QUEUED_MAX);
         Self {
             probe: peer_call_probe(),
-            is_permissive,
             redis: Mutex::default(),
             state: Mutex::default(),
             probe_answered: Notify::new(),
@@ -256,16 +247,8 @@ impl PeerCalls {
         };
         if let Some(request) = frame.request {
             let (register, wants_top) = (frame.register, frame.top.is_some());
-            let Frame { reads_whole_report, accepts_rollback, .. } = frame;
-            let call = Call {
-                from,
-                id,
-                request,
-                register,
-                wants_top,
-                accepts_rollback,
-                reads_whole_report,
-            };
+            let accepts_rollback = frame.accepts_rollback;
+            let call = Call { from, id, request, register, wants_top, accepts_rollback };
             let _ = self.incoming.try_send(call);
         } else if let Some(caller) = state.waiting.remove(&(from, id)) {
             let _ = caller.send(frame);
@@ -282,10 +265,7 @@ impl PeerCalls {
     ) -> Result<NodeReport, String> {
         let frame = Frame { request: Some(request), ..Frame::default() };
         let answer = self.exchange(outlet, peer, frame).await?;
-        let mut report = answer.report.ok_or(answer.error)?;
-        if !answer.vitals.is_empty() {
-            previous_release::add_vitals(&mut report, &answer.vitals, answer.permissive)?;
-        }
+        let report = answer.report.ok_or(answer.error)?;
         lock(&self.state).reports.insert(peer, kept_part(&report));
         Ok(report)
     }
@@ -353,32 +333,20 @@ impl PeerCalls {
     }
 
     /// Answers a call from a peer.
-    pub(crate) fn answer(
-        &self,
-        outlet: &impl Outlet,
-        call: &Call,
-        answer: Result<Answer, String>,
-        own_report: impl FnOnce() -> NodeReport,
-    ) {
+    pub(crate) fn answer(&self, outlet: &impl Outlet, call: &Call, answer: Result<Answer, String>) {
         let frame = match answer {
             Ok(Answer::Report(report)) => Frame { report: Some(*report), ..Frame::default() },
             Ok(Answer::Register(replica)) => Frame { replica: Some(replica), ..Frame::default() },
             Ok(Answer::Top(top)) => Frame { top: Some(top), ..Frame::default() },
             Err(error) => Frame { error, ..Frame::default() },
         };
-        let vitals = match &frame.report {
-            _ if call.reads_whole_report => Bytes::new(),
-            Some(report) => previous_release::vitals(report).into(),
-            None => previous_release::vitals(&own_report()).into(),
-        };
-        self.send(outlet, call.from, Frame { id: call.id, vitals, ..frame });
+        self.send(outlet, call.from, Frame { id: call.id, ..frame });
     }
 
     fn send(&self, outlet: &impl Outlet, to: NodeId, frame: Frame) {
         let own = lock(&self.redis);
         let (announcement, is_redis_closed) = (own.announcement(), *own == RedisPorts::Closed);
-        let frame =
-            Frame { permissive: self.is_permissive, announcement, is_redis_closed, ..frame };
+        let frame = Frame { announcement, is_redis_closed, ..frame };
         outlet.send(to, [vec![TAG], frame.encode_to_vec()].concat().into());
     }
 }
@@ -400,7 +368,7 @@ mod tests {
 
     #[tokio::test]
     async fn only_idle_links_are_tested_and_those_that_do_not_answer_are_silent() {
-        let (calls, peers @ [busy, idle, cut]) = (PeerCalls::new(false), [1, 2, 3].map(NodeId));
+        let (calls, peers @ [busy, idle, cut]) = (PeerCalls::new(), [1, 2, 3].map(NodeId));
         let (now, long_ago) = (Instant::now(), Instant::now() - 2 * HEARD_WITHIN);
         lock(&calls.state).heard = [(busy, now), (idle, long_ago), (cut, long_ago)].into();
         let send = |peer, _| {

@@ -31,7 +31,7 @@ use crate::protocol::wire::codec::{DecodeError, Reader, Write as _};
 const SLACK_BYTES: usize = 8 << 20;
 /// No block has this many commands, so a message's index has room for the flag.
 const SHARDED: u64 = 1 << 32;
-/// The feature level that every program states. A 0.1.5 proposer allows only the commands of that level.
+/// The feature level that every program states: that of the newest Redis command.
 const STATED_LEVEL: u16 = 7;
 
 const COMMANDS: u8 = 0;

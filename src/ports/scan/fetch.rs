@@ -15,7 +15,7 @@ use crate::base::types::Key;
 use crate::ports::admission::memory::Charge;
 use crate::ports::error;
 use crate::protocol::model::op::Failure;
-use crate::protocol::model::register::{Mark, RegisterKey};
+use crate::protocol::model::register::Mark;
 use crate::protocol::model::scan::{Agreement, BOUNDED, ScanQuery};
 use crate::protocol::step::MergedPage;
 
@@ -33,10 +33,8 @@ pub(super) type Read = Result<(MergedPage, Facts), Failure>;
 #[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub(super) struct Facts {
     pub(super) agreement: Agreement,
-    /// Some register with a hash tag, which may be deleted.
-    pub(super) tagged: Option<RegisterKey>,
-    /// Whether one of those is not an item of a group.
-    pub(super) has_loose_tags: bool,
+    /// Whether some register has a hash tag. It may be deleted.
+    pub(super) has_tags: bool,
     /// The journal, as the page has shown it or as it was read afterwards.
     pub(super) journal: Option<Mark>,
     /// Whether a transaction may have run while it was read.
@@ -52,8 +50,7 @@ impl Facts {
     pub(super) fn of(agreement: Agreement) -> Self {
         Self {
             agreement,
-            tagged: None,
-            has_loose_tags: false,
+            has_tags: false,
             journal: None,
             had_transactions: false,
             is_unrelated: true,

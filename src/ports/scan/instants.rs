@@ -23,17 +23,17 @@ use crate::protocol::model::register::{
 };
 use crate::protocol::model::scan::{Direction, just_after};
 
-pub(super) struct Instants<B> {
+pub(crate) struct Instants<B> {
     backend: B,
     selection: Selection,
-    pub(super) pager: Pager<B>,
+    pub(crate) pager: Pager<B>,
     /// The snapshot in which the scan was when it returned the position that it has resumed from.
     resumed: Option<SnapshotId>,
     /// The partition that has been begun, if it has further pages.
     current: Option<Current>,
     /// Whether to report doubtful registers, instead of failing.
     reports: bool,
-    pub(super) report: proto::RegisterScanPage,
+    report: proto::RegisterScanPage,
 }
 
 struct Current {
@@ -48,7 +48,13 @@ struct Current {
 }
 
 impl<B: DataPath> Instants<B> {
-    pub(super) fn new(
+    /// It fails instead of showing a part of a transaction.
+    pub(crate) fn new(backend: B, selection: Selection, position: Position) -> Self {
+        Self::resume(backend, selection, position, None, false)
+    }
+
+    /// If it `reports`, it goes on where [`Self::new`] would fail.
+    pub(super) fn resume(
         backend: B,
         selection: Selection,
         position: Position,
@@ -61,6 +67,12 @@ impl<B: DataPath> Instants<B> {
         Self { backend, selection, pager, resumed, current: None, reports, report }
     }
 
+    /// What the client has not been told yet.
+    pub(super) fn take_report(&mut self) -> proto::RegisterScanPage {
+        std::mem::take(&mut self.report)
+    }
+
+    /// What a scan needs to go on after the last page.
     pub(super) fn position(&self) -> (Position, Option<SnapshotId>) {
         match &self.current {
             Some(current) => (current.position.clone(), current.snapshot),
@@ -69,7 +81,7 @@ impl<B: DataPath> Instants<B> {
     }
 
     /// The next page, or `None` at the end. After an error, nothing is valid.
-    pub(super) async fn next(&mut self) -> Result<Option<Page>, Status> {
+    pub(crate) async fn next(&mut self) -> Result<Option<Page>, Status> {
         loop {
             let start = self.pager.position().clone();
             let rest = self.current.as_mut().and_then(|it| it.rest.take());

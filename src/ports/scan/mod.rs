@@ -4,14 +4,12 @@ mod expired;
 mod fetch;
 #[cfg(test)]
 mod golden_tests;
-pub(crate) mod groups;
-mod instants;
+pub(crate) mod instants;
 mod journals;
 pub(super) mod names;
 mod order;
 pub(crate) mod pager;
 mod plan;
-mod previous_release;
 pub(super) mod show;
 pub(super) mod snapshot;
 mod sorted;

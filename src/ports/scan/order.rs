@@ -72,21 +72,12 @@ impl KeyOrder {
         Some(Self { keys, direction, groups, is_explicit })
     }
 
-    /// The stage in which a scan starts. `has_index` says whether the cluster's nodes index names.
-    pub(super) fn first_stage(
-        &self,
-        selection: &Selection,
-        is_unsorted: bool,
-        has_index: bool,
-    ) -> Stage {
+    /// The stage in which a scan starts.
+    pub(super) fn first_stage(&self, selection: &Selection, is_unsorted: bool) -> Stage {
         // A register's prefix starts with its database, and one partition is in key order anyway.
         let has_prefix = selection.prefix.len() > usize::from(selection.registers);
         let is_default = has_prefix && !selection.partial && selection.only_partition().is_none();
-        if self.is_explicit || is_default && has_index && !is_unsorted {
-            Stage::Keys
-        } else {
-            Stage::Partitions
-        }
+        if self.is_explicit || is_default && !is_unsorted { Stage::Keys } else { Stage::Partitions }
     }
 
     /// The stages from which a scan can resume.

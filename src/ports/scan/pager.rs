@@ -149,14 +149,6 @@ struct Fetch {
 }
 
 impl Selection {
-    /// The query of the first page of a register partition.
-    pub(super) fn query_of(&self, partition: Partition) -> ScanQuery {
-        let Self { consistency, partial, .. } = *self;
-        let (partition, after, filter) =
-            (partition.registers(), Bytes::new(), ScanFilter::default());
-        ScanQuery { partition, after, bytes_max: PAGE_BYTES, consistency, partial, filter }
-    }
-
     /// The partition of its key space.
     pub(super) fn stored(&self, partition: Partition) -> Partition {
         if self.registers { partition.registers() } else { partition }
@@ -474,7 +466,7 @@ async fn read_pages<B: DataPath>(
     let mut fetched = fetch(query.clone(), reserved, due, read).await;
     let Some(before) = before else { return Ok(fetched) };
     let shown = fetched.pages.back().and_then(|it| it.as_ref().ok()?.1.journal);
-    let has_tags = fetched.pages.iter().flatten().any(|it| it.1.tagged.is_some());
+    let has_tags = fetched.pages.iter().flatten().any(|it| it.1.has_tags);
     let after = match shown {
         Some(mark) => mark,
         None if has_tags || before != Mark::ABSENT => {
@@ -518,7 +510,7 @@ async fn read_page<B: DataPath>(
     }
     let mut facts = Facts::of(agreement);
     if partition.holds_registers() && !is_raw {
-        note_tags(&page, &mut facts);
+        facts.has_tags = has_tags(&page);
         // The journal follows all registers.
         facts.journal = (!has_prefix && page.next.is_none()).then(|| {
             let journal =
@@ -534,15 +526,9 @@ async fn read_page<B: DataPath>(
     Ok((page, facts))
 }
 
-fn note_tags(page: &MergedPage, facts: &mut Facts) {
+fn has_tags(page: &MergedPage) -> bool {
     let braced = page.entries.iter().filter(|it| it.0.bytes().contains(&b'{'));
-    for key in braced
-        .filter_map(|it| RegisterKey::from_stored(it.0.clone()))
-        .filter(|it| it.tag().is_some())
-    {
-        facts.has_loose_tags |= group_prefix(key.stored().bytes()).is_none();
-        facts.tagged.get_or_insert(key);
-    }
+    braced.filter_map(|it| RegisterKey::from_stored(it.0.clone())).any(|it| it.tag().is_some())
 }
 
 /// What the stored keys of a group's items start with, if this is one of them.

@@ -6,16 +6,10 @@ use crate::ports::node::{DataPath, Trace};
 use crate::protocol::model::register::{
     Operation, Query, QueryPage, RegisterError, RegisterKey, Request,
 };
-use crate::protocol::wire::feature::FeatureLevel;
 
 /// A proposer stops early if writers wait. What it has loaded is final then, so the next attempt gets further.
 /// With a snapshot, the reader goes on from the short page instead.
 const ATTEMPTS_MAX: u32 = 3;
-
-/// Whether every proposer can keep a snapshot open.
-pub(in crate::ports) fn can_hold(backend: &impl DataPath) -> bool {
-    backend.view().is_some_and(|view| view.feature_level() == FeatureLevel::NEWEST)
-}
 
 /// One page of a query. `None` if the answer is not a page.
 pub(in crate::ports) async fn read(

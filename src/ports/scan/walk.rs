@@ -14,7 +14,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
-use super::groups::Groups;
+use super::instants::Instants;
 use super::order::{KeyOrder, Stage};
 use super::pager::{Gap, Order, Page, Position, Selection};
 use super::show::{Scope, Show};
@@ -82,13 +82,11 @@ enum End {
 }
 
 impl Walk {
-    /// `has_index` says whether the cluster's nodes index names.
     pub(crate) fn new(
         message: proto::ScanRequest,
         scope: Scope,
         metadata: &MetadataMap,
         (cluster, partitions): (ClusterId, u16),
-        has_index: bool,
         settings: &Settings,
     ) -> Result<Self, Status> {
         let mut fields = Fields::default();
@@ -120,7 +118,7 @@ impl Walk {
             return Err(fields.into_status());
         };
         let (stage, position, snapshot) = if message.page_token.is_empty() {
-            let stage = order.first_stage(&selection, message.unsorted, has_index);
+            let stage = order.first_stage(&selection, message.unsorted);
             (stage, Position::start_of(Partition(0)), None)
         } else {
             resume(&message.page_token, cluster, &order, &selection).map_err(|error| {
@@ -281,7 +279,7 @@ impl Walk {
         let goes_on = self.reports_groups
             || matches!(self.show.scope, Scope::Registers { allows_torn: true, .. });
         let mut pager =
-            Groups::resume(backend.clone(), selection, position, self.snapshot, goes_on);
+            Instants::resume(backend.clone(), selection, position, self.snapshot, goes_on);
         let ended = loop {
             let page = match pager.next().await {
                 Ok(Some(page)) => page,
@@ -295,7 +293,7 @@ impl Walk {
             self.gather(backend, page, &mut gathered);
             // The end of a snapshot is where a backup can take a checkpoint.
             let is_due = self.is_due(&gathered) || was_inside && self.snapshot.is_none();
-            if is_due && !self.has_ended() && !(self.reports_groups && pager.is_inside_turn()) {
+            if is_due && !self.has_ended() {
                 self.send(&mut gathered, pager.take_report(), sender).await?;
                 count(backend);
             }

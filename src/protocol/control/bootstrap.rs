@@ -29,11 +29,8 @@ use crate::base::types::{NodeId, NodeName};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::quorum::majority;
 use crate::protocol::ring::placement::Placement;
-use crate::protocol::wire::feature::FeatureLevel;
 
 pub(crate) const PROMISE_KEY: &[u8] = b"control/promise";
-/// Builds that support this level wait for `coterie init`.
-const INIT_LEVEL: FeatureLevel = FeatureLevel(8);
 
 /// What to do about a bootstrap record from a peer.
 pub(crate) enum Adoption {
@@ -99,12 +96,10 @@ impl Bootstrap {
         matches!(self.phase, Phase::Storing(_))
     }
 
-    /// Whether another initial member has promised. The previous release does not count: it promises
-    /// without consent, and would create the cluster if all answered.
+    /// Whether another initial member has promised, and has announced a build that can work with this one.
     pub(crate) fn is_invited(&self, env: &Env, peers: &Peers) -> bool {
-        let others = self.promises.values().filter(|it| it.id != env.identity.id);
-        let mut builds = others.filter_map(|it| peers.get(it.id)?.features.announced);
-        builds.any(|build| build.supported >= INIT_LEVEL)
+        let mut others = self.promises.values().filter(|it| it.id != env.identity.id);
+        others.any(|it| peers.get(it.id).is_some_and(|peer| peer.features.announced.is_some()))
     }
 
     pub(crate) fn on_connected(&mut self, env: &Env, peer: &Descriptor) {

@@ -1,6 +1,4 @@
 //! Why a node is not ready: a [`Cause`] for decisions, and a text for people.
-//!
-//! Release 0.1.5 can take the cause from the phrases in this file, so those must not change yet.
 
 use crate::base::types::{NodeId, NodeName};
 

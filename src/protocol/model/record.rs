@@ -48,7 +48,7 @@ const FORMAT: u8 = 1;
 const FORMAT_WITH_HISTORY: u8 = 2;
 /// The same, with each history followed by a flag and, if the value was freed, its fingerprint.
 const FORMAT_WITH_FREED: u8 = 3;
-/// The same, followed by the sibling's cutoffs. It needs feature level 8.
+/// The same, followed by the sibling's cutoffs.
 const FORMAT_WITH_CUTOFF: u8 = 4;
 /// A sealed record begins with its checksum.
 const CRC_BYTES: usize = 4;

@@ -194,7 +194,7 @@ pub trait Write: BufMut {
     }
 }
 
-/// Two flags in one byte. The second needs feature level 8.
+/// Two flags in one byte.
 pub(crate) const TWO_FLAGS: [(bool, bool); 4] =
     [(false, false), (true, false), (false, true), (true, true)];
 

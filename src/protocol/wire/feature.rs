@@ -8,9 +8,9 @@ pub struct FeatureLevel(pub u16);
 
 impl FeatureLevel {
     /// The level of the previous release, and the lowest at which this build serves.
-    pub const OLDEST: Self = Self(7);
+    pub const OLDEST: Self = Self(8);
     /// The highest level that this build supports.
-    pub const NEWEST: Self = Self(8);
+    pub const NEWEST: Self = Self(9);
 }
 
 impl fmt::Display for FeatureLevel {

@@ -31,7 +31,7 @@ fn overwrite(path: &Path, at: u64) {
 }
 
 #[test]
-fn nothing_is_separated_until_the_previous_release_refuses_the_directory() {
+fn nothing_is_separated_until_release_0_1_5_refuses_the_directory() {
     for (format, is_separated) in [(4, false), (11, false), (12, true), (13, true)] {
         let directory = tempfile::tempdir().unwrap();
         let (path, name) = (directory.path(), NodeName::new("node-0").unwrap());

@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use self::key::{Key, Read};
-use super::guarantee::{self, Excuse};
+use super::guarantee::Excuse;
 use super::judgement::Judgement;
 use crate::history::{History, Op, faults};
 use crate::scenario::WorkloadKind;
@@ -38,8 +38,7 @@ pub fn judge_sloppy(history: &History) -> Judgement {
 pub fn check_restore(history: &History, backup: &Range<u64>, to: &mut Judgement) {
     for (name, ops) in &keys(history, false) {
         let read = history.restored.get(*name).and_then(|it| Read::of_restore(it, backup));
-        let is_old = guarantee::has_old_defaults(history, ops[0].invoke.t_us);
-        let Some(read) = read.filter(|_| !is_old) else { continue };
+        let Some(read) = read else { continue };
         let key = Key::new(history, ops);
         match key.invention(&read) {
             Some(what) => to.wrong(name, format!("{read}, but {what}")),
@@ -64,11 +63,9 @@ fn judge(history: &History, sloppy: bool, mut judgement: Judgement) -> Judgement
     }
     judgement.workload = Some(WorkloadKind::Mixed);
     let faults = faults(history);
-    let (mut reads, mut in_faults, mut conflicts, mut stale, mut old_keys) = (0, 0, 0, 0, 0);
+    let (mut reads, mut in_faults, mut conflicts, mut stale) = (0, 0, 0, 0);
     for (name, ops) in &keys {
         let key = Key::new(history, ops);
-        let is_old = guarantee::has_old_defaults(history, ops[0].invoke.t_us);
-        old_keys += usize::from(is_old);
         let last = history.finals.get(*name).and_then(Read::of_final);
         if last.is_none() && ops.iter().any(|op| op.writes() && op.answer().is_some()) {
             judgement.lost(name, "writes were acknowledged, but the final read failed");
@@ -76,10 +73,6 @@ fn judge(history: &History, sloppy: bool, mut judgement: Judgement) -> Judgement
         for read in ops.iter().copied().filter_map(Read::of).chain(last) {
             if let Some(what) = key.invention(&read) {
                 judgement.wrong(name, format!("{read}, but {what}"));
-                continue;
-            }
-            if is_old {
-                judgement.open += 1;
                 continue;
             }
             reads += 1;
@@ -97,9 +90,6 @@ fn judge(history: &History, sloppy: bool, mut judgement: Judgement) -> Judgement
         vec![format!("{reads} reads, {in_faults} during faults; {conflicts} reported a conflict")];
     if sloppy {
         notes.push(format!("{stale} sloppy reads missed an acknowledged write, which they may"));
-    }
-    if old_keys > 0 {
-        notes.push(format!("{old_keys} keys are undecided, because an older release served them"));
     }
     judgement.note = notes.join("\n");
     judgement.count([("reads_in_faults", in_faults), ("conflicts", conflicts), ("stale", stale)]);

@@ -150,12 +150,6 @@ fn sloppy_reads_may_be_stale_but_a_sloppy_delete_holds_in_the_end() {
 }
 
 #[test]
-fn the_rule_holds_for_the_keys_that_begin_after_an_upgrade() {
-    let upgraded = |t_us| after(&[upgraded_at(t_us), set(1), set(2)], &["v1"]);
-    assert_eq!([upgraded(5), upgraded(15)], ["stale", ""]);
-}
-
-#[test]
 fn a_restore_keeps_the_conflicts_that_began_before_the_backup() {
     let violations = |backup: Range<u64>, conflict| {
         let values = Some(vec!["v3".to_owned()]);

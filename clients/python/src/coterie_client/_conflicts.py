@@ -69,8 +69,7 @@ def _complete(it: Listed, group: bytes | None, name: bytes, begin: Begin) -> Ste
     settings, call = begin()
     read = yield from call.one(methods.get(settings, group, siblings=True), name)
     it.siblings, it.expires_ms = read.siblings, read.expires_ms
-    # A node of 0.1.5 never sets in_conflict.
-    if read.in_conflict or read.siblings:
+    if read.in_conflict:
         it.conflict.CopyFrom(_conflict(read))
     else:
         it.ClearField("conflict")

@@ -104,9 +104,6 @@ class Failure:
         return _ERRORS.get(self.code, errors.CoterieError)
 
 
-UNORDERED = Failure(
-    StatusCode.UNIMPLEMENTED, "the node cannot scan in key order; upgrade the cluster"
-)
 STALLED = Failure(StatusCode.DEADLINE_EXCEEDED, "the scan made no progress in time")
 CLOSED = Failure(StatusCode.UNAVAILABLE, "not sent, as the client is closed", outcome_known=True)
 ABORTED = Failure(StatusCode.CANCELLED, "the client was closed during the attempt")

@@ -9,7 +9,7 @@ from google.protobuf.message import Message
 
 from . import _proto as proto
 from ._arguments import Settings, Write
-from ._failure import UNORDERED, Failure
+from ._failure import Failure
 from ._retry import Method
 from ._sibling import Sibling
 from ._steps import Send, Stream
@@ -69,7 +69,7 @@ def write(settings: Settings, group: bytes | None, *, delete: bool) -> Method[Wr
         "Delete" if delete else "Set",
         proto.DeleteResponse if delete else proto.SetResponse,
         request,
-        lambda send: [Written(send.responses[0].context, "coterie-unchecked" in send.headers)],
+        lambda send: [_written(send.responses[0])],
         service=_service(group),
     )
 
@@ -86,9 +86,13 @@ def batch_set(settings: Settings, group: bytes | None) -> Method[Write, Written]
         "BatchSet",
         proto.BatchSetResponse,
         request,
-        lambda send: _each(send, lambda it: Written(it.context, it.receipt.unchecked)),
+        lambda send: _each(send, _written),
         service=_service(group),
     )
+
+
+def _written(response: proto.SetResponse | proto.DeleteResponse) -> Written:
+    return Written(response.context, response.receipt.unchecked)
 
 
 QUERY: Method[proto.QueryRequest, proto.QueryResponse] = Method(
@@ -131,8 +135,6 @@ def _pages(
         return not response.page_token or response.page_token != start.page_token
 
     def results(send: Send) -> list[Page[R] | Failure]:
-        if start.HasField("key_order") and not send.responses[-1].in_key_order:
-            return [UNORDERED]
         if not advanced(send.responses[-1]):
             return []
         entries = [entry(it) for response in send.responses for it in response.entries]

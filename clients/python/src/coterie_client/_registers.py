@@ -12,7 +12,7 @@ from google.protobuf.message import Message
 from . import _arguments as arguments
 from . import _methods as methods
 from . import _proto as proto
-from ._errors import RefusedError, UnavailableError
+from ._errors import UnavailableError
 from ._operations import Operations
 from ._register_names import KEY_BYTES_MAX
 from ._retry import Call, Method, Resend, conflict_pauses
@@ -192,8 +192,6 @@ class RegisterOperations:
 
     def _write(self, name: str, request: WriteRequest, options: RegisterOptions) -> Steps[Outcome]:
         call = self.call(self.timeout(options.get("timeout")))
-        if bounds := counter_bounds(options):
-            return (yield from _write_bounded(call, name, request, bounds))
         # A register never has a version twice, but it can be absent twice.
         resend = Resend.GUARDED if request.condition.version else Resend.IF_NOT_APPLIED
         outcome = yield from write(call, name, request, resend)
@@ -208,29 +206,6 @@ def write(call: Call, name: str, request: WriteRequest, resend: Resend) -> Steps
     if response.succeeded and isinstance(request, proto.RegisterSetRequest):
         response.state.value = request.value
     return Outcome(response.succeeded, register_of(response.state), response.deleted)
-
-
-def _write_bounded(
-    call: Call, name: str, request: WriteRequest, bounds: dict[str, int]
-) -> Steps[Outcome]:
-    """Nodes of 0.1.5 take bounds only in a Commit. Its actions are named like the calls."""
-    fields = {it.name: value for it, value in request.ListFields() if it.name != "key"}
-    action = {name.lower(): getattr(proto.TransactStep, name)(**fields)}
-    bounded = proto.CommitStep.Bounded(
-        step=proto.TransactStep(sort=request.key, **action), **bounds
-    )
-    commit = proto.CommitRequest(steps=[proto.CommitStep(bounded=bounded)])
-    try:
-        response = yield from call.one(
-            replace(methods.COMMIT, resend=Resend.IF_NOT_APPLIED), commit
-        )
-    except RefusedError as error:
-        error.step = None  # The caller has not made a transaction.
-        raise
-    (result,) = response.results
-    if response.succeeded and isinstance(request, proto.RegisterSetRequest):
-        result.state.value = request.value
-    return Outcome(response.succeeded, register_of(result.state), result.deleted)
 
 
 def next_pause(pauses: Iterator[Pause], subject: str) -> Pause:
@@ -286,13 +261,15 @@ def condition_of(options: Conditions) -> proto.RegisterCondition | None:
         given.append(proto.RegisterCondition(version=version))
     if "if_value" in options:
         given.append(proto.RegisterCondition(value=arguments.data("if_value", options["if_value"])))
-    if len(given) + bool(counter_bounds(options)) > 1:
+    if bounds := _counter_bounds(options):
+        given.append(proto.RegisterCondition(counter=proto.RegisterCondition.Counter(**bounds)))
+    if len(given) > 1:
         raise ValueError("a write takes at most one condition")
     return given[0] if given else None
 
 
-def counter_bounds(options: Mapping[str, Any]) -> dict[str, int]:
-    """The fields of a bounded step. Together, they count as one condition."""
+def _counter_bounds(options: Mapping[str, Any]) -> dict[str, int]:
+    """The bounds of a counter. Together, they count as one condition."""
     return {
         name.removeprefix("if_"): _integer(name, options[name], -(2**63), 2**63 - 1)
         for name in ("if_at_least", "if_at_most")

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 
 from . import _arguments as arguments
 from . import _proto as proto
-from ._registers import condition_of, counter_bounds, delta_of, ttl_ms
+from ._registers import condition_of, delta_of, ttl_ms
 from ._types import Bounds, Conditions, Data, Duration
 
 if TYPE_CHECKING:
@@ -43,10 +43,7 @@ class Step:
         item = proto.TransactStep(
             sort=arguments.data("sort key", sort), condition=condition_of(conditions), **action
         )
-        if bounds := counter_bounds(conditions):
-            self._message = proto.CommitStep(bounded=proto.CommitStep.Bounded(step=item, **bounds))
-        else:
-            self._message = proto.CommitStep(item=item)
+        self._message = proto.CommitStep(item=item)
 
     def __repr__(self) -> str:
         item = self._item
@@ -55,8 +52,6 @@ class Step:
     @property
     def _item(self) -> proto.TransactStep | None:
         """What the step does to its item, or None if it covers a range."""
-        if self._message.HasField("bounded"):
-            return self._message.bounded.step
         return self._message.item if self._message.HasField("item") else None
 
 

@@ -169,7 +169,7 @@ impl Cluster {
                 return;
             }
         }
-        // A failure shows in the nodes' status. The previous release needs no such call.
+        // A failure shows in the nodes' status.
         _ = self.client.init(&self.address(first)).await;
     }
 

@@ -31,7 +31,6 @@ use crate::ports::trace::{Sampling, Traced};
 use crate::proto::kv_server::Kv;
 use crate::proto::{self, ALLOW_PARTIAL, UNCHECKED};
 use crate::protocol::model::op::{Action, Failure, Outcome, Reason};
-use crate::protocol::wire::feature::FeatureLevel;
 
 /// Walks over all keys that a node carries out at a time: each reads several partitions ahead.
 const SCANS_MAX: usize = 32;
@@ -286,9 +285,7 @@ impl<B: NodeApi> KvService<B> {
         call.grant.scan(&message.prefix)?;
         let place = Gate::enter(self.scans.clone(), 1)?;
         let (cluster, settings) = (self.cluster()?, &self.settings);
-        let level = self.backend.view().map(|view| view.feature_level());
-        let has_index = level == Some(FeatureLevel::NEWEST);
-        let walk = Walk::new(message, scope, &call.metadata, cluster, has_index, settings)?;
+        let walk = Walk::new(message, scope, &call.metadata, cluster, settings)?;
         if !tab::try_grow(SCAN_BYTES, Need::Lasting) {
             return Err(error::no_memory(self.backend.pool()));
         }

@@ -30,10 +30,6 @@ pub(super) async fn read(
     let Some(mut query) = selection.query_after(token, cluster)? else {
         return Ok(proto::RegisterQueryResponse { is_same_instant: true, ..Default::default() });
     };
-    // A token with a snapshot shows that the level has risen, even if this node has yet to learn that.
-    if query.snapshot().is_none() && !snapshot::can_hold(backend) {
-        query.hold = None;
-    }
     let budget = PageBudget::start(timeout);
     let ask = async |query: &Query| {
         snapshot::read(backend, (selection.group(), query), trace, budget.left()).await

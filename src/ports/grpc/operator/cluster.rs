@@ -9,7 +9,7 @@ use super::admin::{self, AdminService};
 use super::discovery;
 use super::upgrade::UpgradeService;
 use crate::base::sync::pool::ThreadPool;
-use crate::health::{self, Judgement, Scope, capacity, previous_release};
+use crate::health::{self, Judgement, Scope, capacity};
 use crate::ports::admission::access::{Grant, Rule};
 use crate::ports::error;
 use crate::ports::node::NodeApi;
@@ -52,16 +52,14 @@ impl<B: NodeApi> Cluster for ClusterService<B> {
         request: Request<proto::ClusterHealthRequest>,
     ) -> Result<Response<proto::ClusterHealth>, Status> {
         let max_age = Duration::from_millis(request.get_ref().max_age_ms.into()).min(AGE_MAX);
-        let health = judged(&self.0, max_age).await.health;
-        Ok(previous_release::health_response(request.metadata(), health))
+        Ok(Response::new(judged(&self.0, max_age).await.health))
     }
 
     async fn can_restart(
         &self,
         request: Request<proto::CanRestartRequest>,
     ) -> Result<Response<proto::CanRestartResponse>, Status> {
-        let (metadata, _, proto::CanRestartRequest { name, zone }) = request.into_parts();
-        let zone = previous_release::zone(&metadata).unwrap_or(zone);
+        let proto::CanRestartRequest { name, zone } = request.into_inner();
         if !name.is_empty() && !zone.is_empty() {
             return Err(Status::invalid_argument("give a node's name or a zone, but not both"));
         }
@@ -74,8 +72,7 @@ impl<B: NodeApi> Cluster for ClusterService<B> {
             answer.view = judgement.health.view;
             answer
         });
-        let answer = answer.await;
-        Ok(previous_release::can_restart_response(&metadata, answer))
+        Ok(Response::new(answer.await))
     }
 
     async fn outlook(

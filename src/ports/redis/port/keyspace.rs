@@ -24,7 +24,7 @@ use crate::ports::node::NodeApi;
 use crate::ports::redis::glob::Glob;
 use crate::ports::redis::reply::{Error, Reply, SYNTAX, integer, is, quoted};
 use crate::ports::register_error::register_failed;
-use crate::ports::scan::groups::Groups;
+use crate::ports::scan::instants::Instants;
 use crate::ports::scan::pager::{Order, Page, Position, Selection};
 use crate::protocol::model::quorum::Consistency;
 use crate::protocol::model::register::{Kind, Refusal, RegisterError, RegisterKey, RegisterState};
@@ -60,7 +60,7 @@ pub(super) struct Scope<'a> {
 /// Lists the keys of a database that have a prefix.
 pub(super) struct Walk<'a, B> {
     node: &'a Node<B>,
-    pages: Groups<B>,
+    pages: Instants<B>,
     partitions: u16,
     counted: Instant,
     /// The memory of the keys that its caller keeps.
@@ -150,11 +150,10 @@ pub(super) async fn scan<B: NodeApi>(
             }
         }
         if keys.len() >= count || began.elapsed() > time {
-            walk.pages.pager().wind_down();
+            walk.pages.pager.wind_down();
         }
     }
-    let position =
-        Some(walk.pages.pager().position().partition.0).filter(|it| *it < walk.partitions);
+    let position = Some(walk.pages.pager.position().partition.0).filter(|it| *it < walk.partitions);
     let next = if end == u64::MAX { position.map_or(0, |it| u64::from(it) << 32) } else { end };
     let next = scope.shard.map_or(next, |shard| tagged(next, shard));
     let keys = keys.into_values().flatten().collect();
@@ -224,7 +223,7 @@ impl<'a, B: NodeApi> Walk<'a, B> {
             within: shard.map(|it| it.partitions.clone()),
         };
         let pages =
-            Groups::new(node.backend.clone(), selection, Position::start_of(Partition(first)));
+            Instants::new(node.backend.clone(), selection, Position::start_of(Partition(first)));
         Ok(Self { node, pages, partitions, counted: Instant::now(), gathered: 0, _place: place })
     }
 
@@ -261,13 +260,13 @@ impl<'a, B: NodeApi> Walk<'a, B> {
 
     /// How many keys of a batch to work on at a time. It rises with distance.
     pub(super) fn concurrency(&mut self) -> usize {
-        (32 * self.pages.pager().width_for_distance()).min(BATCH_KEYS / 4)
+        (32 * self.pages.pager.width_for_distance()).min(BATCH_KEYS / 4)
     }
 
     /// The keys of several pages. One page often has only a few, which would make for small commits.
     pub(super) async fn next_batch(&mut self) -> Result<Option<Vec<Found>>, Failure> {
         let Some(mut batch) = self.next().await? else { return Ok(None) };
-        for _ in 1..self.pages.pager().width() {
+        for _ in 1..self.pages.pager.width() {
             if batch.len() >= BATCH_KEYS {
                 break;
             }

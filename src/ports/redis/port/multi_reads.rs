@@ -23,7 +23,6 @@ use crate::ports::redis::program::{self, Block};
 use crate::ports::redis::reply::{Error, ErrorKind, Protocol};
 use crate::protocol::model::register::multi_read::{Action, MultiRead, Outcome, Read, Sighting};
 use crate::protocol::model::register::{Answer, Claim, Program, RegisterKey, Request, Reservation};
-use crate::protocol::wire::feature::FeatureLevel;
 
 const KEPT_CHANGING: Error = Error::of(
     ErrorKind::Unavailable,
@@ -48,9 +47,7 @@ pub(super) async fn run<B: NodeApi>(node: &Node<B>, client: &Arc<Usage>, pipelin
     let tasks = select(queue, width.get());
     let keys = tasks.iter().map(|id| key_of(*id, queue).clone()).collect();
     let required = queue[tasks[0].command].plan.tasks.len();
-    let is_upgraded =
-        node.backend.view().is_some_and(|view| view.feature_level() == FeatureLevel::NEWEST);
-    let read = MultiRead::new(keys, required, is_upgraded);
+    let read = MultiRead::new(keys, required);
     let mut reader = Reader { node, client, queue, width, tasks, read, began: Instant::now() };
     let result = loop {
         if let Some(result) = reader.pass().await.transpose() {

@@ -162,10 +162,9 @@ fn one_automatic_initial_member_needs_no_init() {
 }
 
 #[test]
-fn an_empty_node_of_the_previous_release_does_not_bootstrap_with_newer_ones() {
+fn an_initial_member_of_the_previous_release_keeps_the_new_cluster_at_its_level() {
     let mut world = unattended(6, 3);
     world.nodes[2].build = Build::Previous;
-    world.nodes[2].config.automatic_bootstrap = true;
     world.start_all();
     assert_no_cluster(&mut world);
     assert!(attempt(&mut world, 0).is_ok());

@@ -11,7 +11,7 @@ use crate::protocol::control::{
 use crate::protocol::wire::feature::FeatureLevel;
 
 const OLDEST: u16 = FeatureLevel::OLDEST.0;
-const OLDER: &str = "runs below feature level 7";
+const OLDER: &str = "runs below feature level 8";
 const UNDO: &str = "you can start the old binary on it again";
 
 fn is_raised(world: &World, index: Index) -> bool {

@@ -223,7 +223,7 @@ fn a_reused_generation_is_no_late_rollback() {
 }
 
 #[test]
-fn a_directory_of_the_previous_release_needs_no_witness() {
+fn a_directory_of_release_0_1_5_needs_no_witness() {
     let mut world = without_node_2(9);
     let outdated = world.nodes[0].disk[WITNESSES_KEY].clone();
     restart(&mut world, &[0]);

@@ -6,7 +6,7 @@ use crate::base::types::{NodeId, NodeName};
 use crate::protocol::wire::codec::{DecodeError, Reader, Write};
 use crate::protocol::wire::message::PlacementTag;
 
-/// The most entries in a message. A node of 0.1.5 sends its whole log until it has stored its level.
+/// The most entries in a message.
 pub(crate) const ADMISSIONS_MAX: usize = 4096;
 /// The entries in a page of a longer log: at most 60 KiB.
 pub(crate) const ADMISSIONS_PAGE: usize = 256;

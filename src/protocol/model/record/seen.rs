@@ -7,7 +7,7 @@ use crate::protocol::wire::codec::{DecodeError, Reader, Write};
 
 /// The dots that a write supersedes, and what it inherits from those siblings.
 ///
-/// The two parts are encoded separately. A flag announces the second, and is never set below feature level 8.
+/// The two parts are encoded separately. A flag announces the second.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Seen {
     dots: VersionVector,

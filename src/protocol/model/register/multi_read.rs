@@ -51,8 +51,6 @@ pub struct MultiRead {
     entries: Vec<Entry>,
     /// The entries after so many are dropped at their first difficulty.
     required: usize,
-    /// Whether the ID of a place can be compared with versions. A proposer of level 7 may count otherwise.
-    has_dated_places: bool,
     /// The passes that have ended.
     pass: u32,
     stage: Stage,
@@ -135,7 +133,7 @@ struct Entry {
 
 impl MultiRead {
     /// The first `required` keys must be distinct, and of one database.
-    pub fn new(keys: Vec<RegisterKey>, required: usize, has_dated_places: bool) -> Self {
+    pub fn new(keys: Vec<RegisterKey>, required: usize) -> Self {
         let entry = |key| Entry {
             key,
             seen: None,
@@ -148,7 +146,6 @@ impl MultiRead {
         Self {
             entries: keys.into_iter().map(entry).collect(),
             required,
-            has_dated_places,
             pass: 0,
             stage: Stage::Starting,
             claimed: Vec::new(),
@@ -211,9 +208,9 @@ impl MultiRead {
                 self.spare.extend(entry.take_place());
             }
             Outcome::Found(sighting, bytes) => {
-                let is_held = entry.take_place().is_some_and(|place| {
-                    sighting.exists || self.has_dated_places && sighting.version < place.id.0
-                });
+                let is_held = entry
+                    .take_place()
+                    .is_some_and(|place| sighting.exists || sighting.version < place.id.0);
                 let earlier = entry.seen.replace(sighting);
                 let is_unchanged = earlier == Some(sighting);
                 entry.is_restless |= earlier.is_some() && !is_unchanged;

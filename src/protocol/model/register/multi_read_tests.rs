@@ -144,8 +144,8 @@ impl World {
     }
 
     /// The values and the number of passes, unless the read gives up.
-    fn multi_read(&mut self, required: usize, has_dated_places: bool) -> Option<(State, u32)> {
-        let mut read = MultiRead::new(self.keys(), required, has_dated_places);
+    fn multi_read(&mut self, required: usize) -> Option<(State, u32)> {
+        let mut read = MultiRead::new(self.keys(), required);
         let mut values = vec![None; self.registers.len()];
         let count = loop {
             let action = read.next(self.rng.random_range(1..9), false);
@@ -214,7 +214,7 @@ fn a_read_shows_a_state_that_has_existed_where_reading_key_by_key_does_not() {
     for seed in 0..5_000 {
         let mut world = World::random(seed);
         let required = world.registers.len() - usize::from(seed % 4 == 0);
-        if let Some((values, _)) = world.multi_read(required, seed % 5 != 0) {
+        if let Some((values, _)) = world.multi_read(required) {
             assert!(world.has_existed(&values), "seed {seed}: {values:?}");
             answered += 1;
         } else {
@@ -232,7 +232,7 @@ fn a_read_shows_a_state_that_has_existed_where_reading_key_by_key_does_not() {
 fn with_places_one_pass_is_enough_however_many_registers_are_written() {
     for seed in 0..20 {
         let mut world = among_quiet(seed, &vec![hot(); 20], 0.0);
-        assert_eq!(world.multi_read(20, true).map(|it| it.1), Some(1));
+        assert_eq!(world.multi_read(20).map(|it| it.1), Some(1));
     }
 }
 
@@ -248,7 +248,7 @@ fn registers_without_ordinary_places_can_be_written_all_the_time() {
     ] {
         for seed in 0..50 {
             let mut world = among_quiet(seed, &others, 0.0);
-            let (values, _) = world.multi_read(20, true).expect("it succeeds");
+            let (values, _) = world.multi_read(20).expect("it succeeds");
             assert!(world.has_existed(&values), "seed {seed}");
         }
     }
@@ -259,7 +259,7 @@ fn a_large_value_that_does_not_change_is_fetched_once() {
     for seed in 0..50 {
         let mut world =
             among_quiet(seed, &[Register { is_large: true, ..quiet() }, hot(), hot()], 0.01);
-        assert!(world.multi_read(20, true).is_some_and(|(_, passes)| passes > 1));
+        assert!(world.multi_read(20).is_some_and(|(_, passes)| passes > 1));
         assert_eq!(world.registers[0].fetches, 1);
     }
 }
@@ -267,7 +267,7 @@ fn a_large_value_that_does_not_change_is_fetched_once() {
 #[test]
 fn a_long_read_holds_only_the_registers_that_change() {
     let keys = (0..=EAGER_HOLDS_MAX).map(|at| RegisterKey::new(at.to_string().as_bytes()).unwrap());
-    let mut read = MultiRead::new(keys.collect(), EAGER_HOLDS_MAX + 1, true);
+    let mut read = MultiRead::new(keys.collect(), EAGER_HOLDS_MAX + 1);
     for pass in 1..=2 {
         let Action::Read(reads) = read.next(usize::MAX, false) else { panic!("it claims") };
         for Read { entry, .. } in reads {
@@ -284,7 +284,7 @@ fn a_long_read_holds_only_the_registers_that_change() {
 fn a_read_that_cannot_succeed_gives_up_after_a_bounded_number_of_passes() {
     for (is_overdue, passes) in [(false, PASSES_MAX), (true, PASSES_MIN)] {
         let keys = ["a", "b"].map(|name| RegisterKey::new(name.as_bytes()).unwrap());
-        let (mut read, mut paused) = (MultiRead::new(keys.into(), 2, true), Duration::ZERO);
+        let (mut read, mut paused) = (MultiRead::new(keys.into(), 2), Duration::ZERO);
         for version in 1.. {
             let found = Outcome::Found(Sighting { version, exists: true }, Some(1));
             match read.next(2, is_overdue) {
@@ -304,7 +304,7 @@ fn a_read_that_cannot_succeed_gives_up_after_a_bounded_number_of_passes() {
 #[test]
 fn a_read_whose_registers_expire_in_their_places_tries_again_at_once() {
     let keys = ["a", "b"].map(|name| RegisterKey::new(name.as_bytes()).unwrap());
-    let mut read = MultiRead::new(keys.into(), 2, true);
+    let mut read = MultiRead::new(keys.into(), 2);
     for stamp in 1.. {
         let place = Place { proposer: NodeId(1), partition: Partition(0), id: PlaceId(stamp) };
         let expired = Outcome::Found(Sighting { version: stamp, exists: false }, Some(1));

@@ -7,7 +7,6 @@ use super::key::RegisterKey;
 use super::place::Place;
 use super::program::{Effort, Interpreter, Output, Program, Step, Time};
 use super::query::Query;
-use super::range::Ranges;
 use super::result::{Answer, RegisterError, Status};
 use super::state::{Ballot, RegisterState};
 use super::transaction::Transaction;
@@ -84,17 +83,6 @@ impl Operation {
     /// Whether it concerns several registers, and so runs in a turn.
     pub fn needs_turn(&self) -> bool {
         matches!(self, Self::Transact(_) | Self::Query(_))
-    }
-
-    /// Whether it needs the newest feature level.
-    pub(crate) fn is_new(&self) -> bool {
-        match self {
-            Self::Query(query) => query.hold.is_some(),
-            Self::Transact(transaction) => transaction.ranges().and_then(Ranges::on_unit).is_some(),
-            Self::Get | Self::Watch { .. } | Self::Write(..) | Self::Run(_) | Self::Fence(_) => {
-                false
-            }
-        }
     }
 
     /// The bytes of the values that it carries.

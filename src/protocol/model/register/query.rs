@@ -34,7 +34,6 @@ pub struct Query {
     pub limit: u32,
     pub keys_only: bool,
     pub form: Form,
-    /// Only the newest feature level has it.
     pub hold: Option<Hold>,
 }
 

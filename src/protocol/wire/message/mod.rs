@@ -237,11 +237,11 @@ pub struct ForwardRequest {
     pub put: Put,
     /// W.
     pub consistency: Consistency,
-    /// Who counts toward W. [`QuorumKind::Replicas`] needs feature level 8.
+    /// Who counts toward W.
     pub quorum: QuorumKind,
     /// Whether another replica may have begun it: R replicas are asked for what that has written.
     pub again: bool,
-    /// On the same clock: from when the sender may have retried it elsewhere. It needs feature level 8.
+    /// On the same clock: from when the sender may have retried it elsewhere.
     pub start_by: Option<Mono>,
 }
 

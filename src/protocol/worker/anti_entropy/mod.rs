@@ -57,6 +57,8 @@ pub use self::rate_limit::{duration, weight};
 #[cfg(test)]
 pub use self::rescan::RescanReason;
 pub use self::saved_tree::{DIRTY_PREFIX, TREE_PREFIX};
+#[cfg(test)]
+pub use self::saved_tree::{Indexed, Summary};
 use self::schedule::Schedule;
 pub use self::serve::Request;
 use self::serve::{Responder, SERVED_MAX};

@@ -44,10 +44,10 @@ pub enum Indexed {
 impl Indexed {
     const STORED: [Self; 3] = [Self::Nothing, Self::Due, Self::All];
 
-    /// The most that can be claimed. The previous release does not maintain the name index, and the cluster can
-    /// return to it until the feature level rises.
+    /// The most that can be claimed. Without a view, the directory may still return to a release from before
+    /// 0.2.0, which does not maintain the name index.
     pub fn possible(env: &Env) -> Self {
-        if env.has_level(FeatureLevel::NEWEST) { Self::All } else { Self::Due }
+        if env.has_level(FeatureLevel::OLDEST) { Self::All } else { Self::Due }
     }
 
     /// What a rescan should build now. The name index must not fill a disk.

@@ -32,7 +32,6 @@ use crate::protocol::ring::placement::Version;
 use crate::protocol::ring::zones::{MinZones, ZoneShortage};
 use crate::protocol::timers::TimerKey;
 use crate::protocol::wire::allowance::{Allowance, Oversized};
-use crate::protocol::wire::feature::FeatureLevel;
 use crate::protocol::wire::message::{
     CallId, ForwardAnswer, ForwardRequest, OpenSession, PeerMessage, RegisterMessage, Session,
 };
@@ -438,7 +437,6 @@ impl Forwarder {
                     silence_ends(SILENCE_MAX, forwarded.write.deadline, &cx.env);
                 let ClientWrite { key, put, consistency, quorum, again, trace, .. } =
                     forwarded.write.clone();
-                let quorum = quorum_for_peer(quorum, &cx.env);
                 // A refusal would hide that an earlier attempt may have run.
                 let allowance =
                     if again { Allowance::UNLIMITED } else { forwarded.origin.allowance() };
@@ -538,7 +536,7 @@ impl ForwardedWrite {
 
     /// When a receiver whose clock now reads `theirs` can no longer count on being awaited.
     fn start_by(&self, theirs: Mono, env: &Env) -> Option<Mono> {
-        (self.survives_late_attempt() && env.has_level(FeatureLevel(8)))
+        self.survives_late_attempt()
             .then(|| theirs.after_micros(SILENCE_MAX * env.config.tuning.replica_timeout))
     }
 
@@ -565,12 +563,6 @@ impl ForwardedWrite {
         };
         self.origin.reply(Outcome::Failed(failure), env);
     }
-}
-
-/// Below feature level 8, a peer counts hints for every write that is not strict.
-fn quorum_for_peer(quorum: QuorumKind, env: &Env) -> QuorumKind {
-    let is_unknown = quorum == QuorumKind::Replicas && !env.has_level(FeatureLevel(8));
-    if is_unknown { QuorumKind::Strict } else { quorum }
 }
 
 /// Whether this node should leave all writes to others.

@@ -16,7 +16,6 @@ use crate::protocol::model::scan::RangeScan;
 use crate::protocol::ring::placement::View;
 use crate::protocol::step::Ticket;
 use crate::protocol::timers::TimerKey;
-use crate::protocol::wire::feature::FeatureLevel;
 use crate::protocol::wire::message::{ListAnswer, PeerMessage, PlacementTag};
 use crate::protocol::worker::continuation::{OpId, Purpose, Sender, Timer};
 use crate::protocol::worker::interface::WorkerEffect;
@@ -60,7 +59,7 @@ impl Listings {
         deadline: Mono,
         cx: &mut Context,
     ) -> Option<(OpId, Partition)> {
-        let view = cx.env.view().filter(|_| cx.env.has_level(FeatureLevel::NEWEST)).cloned();
+        let view = cx.env.view().cloned();
         let own = view.iter().flat_map(|view| 0..view.partitions()).map(Partition);
         let own: Vec<Partition> = own.filter(|&it| cx.env.owns(it)).collect();
         let (Some(view), Some(&first)) = (view, own.first()) else {

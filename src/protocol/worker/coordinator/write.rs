@@ -13,7 +13,6 @@ use crate::protocol::model::record::digest::Digest;
 use crate::protocol::model::record::{Content, Fingerprint, Record, Sibling, VersionVector};
 use crate::protocol::ring::zones::{MinZones, ZoneShortage};
 use crate::protocol::step::Tuning;
-use crate::protocol::wire::feature::FeatureLevel;
 use crate::protocol::worker::services::{Context, Env, Route, Target, zones};
 
 /// A write as the client requested it.
@@ -173,7 +172,7 @@ impl ClientWrite {
         } else {
             base.write_with_history(self.put.context.as_deref(), checked, sibling)
         };
-        if cx.env.has_level(FeatureLevel(8)) && !cx.env.has(SeededDefect::SloppyDeleteLoses) {
+        if !cx.env.has(SeededDefect::SloppyDeleteLoses) {
             let heritage = self.put.context.as_ref().and_then(|it| it.heritage_beyond(base));
             record.set_cutoffs(dot, self.quorum == QuorumKind::Sloppy, heritage);
         }

@@ -29,8 +29,6 @@ impl Worker {
         if moved {
             Rebalance::end_moved_epochs(&before, &view, &mut self.cx);
             self.update_trees();
-        } else if before.feature_level() != view.feature_level() {
-            self.trees.complete_index(&mut self.cx);
         }
         self.registers.on_view(&mut self.cx);
         self.coordinator.on_nodes_fenced(&fenced, &mut self.cx);

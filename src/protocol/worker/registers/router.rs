@@ -29,7 +29,6 @@ use crate::protocol::model::register::{
 };
 use crate::protocol::ring::zones::{MinZones, ZoneShortage};
 use crate::protocol::step::{Reach, Ticket};
-use crate::protocol::wire::feature::FeatureLevel;
 use crate::protocol::wire::message::{CallId, Forward, RegisterMessage, Session};
 use crate::protocol::worker::continuation::{OpId, Signal};
 use crate::protocol::worker::interface::WorkerEffect;
@@ -84,20 +83,16 @@ impl Router {
     pub fn on_request(
         &mut self,
         ticket: Ticket,
-        mut request: Request,
+        request: Request,
         deadline: Mono,
         trace: Option<TraceContext>,
         acceptor: &Acceptor,
         proposer: &mut Proposer,
         cx: &mut Context,
     ) {
-        let is_newest = cx.env.has_level(FeatureLevel::NEWEST);
-        // Below that level, nothing is closed.
-        request.is_restore &= is_newest;
         let partition = match cx.env.view() {
             _ if cx.env.conditions.draining => Err(Refusal::ShuttingDown),
             None => Err(Refusal::NotBootstrapped),
-            Some(_) if !is_newest && request.operation.is_new() => Err(Refusal::UpgradeRequired),
             Some(_) if self.is_overloaded(&request, &cx.env) => Err(Refusal::Overloaded),
             Some(view) => Ok(request.key.partition(view.partitions())),
         };

@@ -3,6 +3,8 @@
 use super::*;
 use crate::protocol::model::names::NameQuery;
 use crate::protocol::model::scan::{Direction, RangeScan};
+use crate::protocol::stored::meta::partition_key;
+use crate::protocol::worker::anti_entropy::{Indexed, Summary, TREE_PREFIX};
 
 /// The names under `user/`, and the partitions that the listing does not cover.
 fn list(cluster: &mut Cluster, r: Consistency, direction: Direction) -> (Vec<Key>, Vec<Partition>) {
@@ -30,15 +32,20 @@ fn entries(cluster: &Cluster, node: usize) -> usize {
     cluster.nodes[node].disk.keys().filter(|it| is_entry(it)).count()
 }
 
-/// A node with one key, as the previous release leaves it.
+/// A node with one key from before the name index. It has started, and has no view yet.
 fn without_index() -> Cluster {
     let mut cluster = Cluster::new(1, 1);
-    cluster.level = FeatureLevel::OLDEST;
-    cluster.nodes[0].disk.clear();
-    cluster.reboot(0);
     cluster.set(0, &key("user/1"), "value");
-    cluster.pass(60 * SECOND);
-    cluster.nodes[0].disk.retain(|place, _| !is_entry(place));
+    cluster.pass(600 * SECOND);
+    cluster.kill(0);
+    let disk = &mut cluster.nodes[0].disk;
+    disk.retain(|place, _| !is_entry(place));
+    let partition = key("user/1").partition(64);
+    let saved =
+        disk.get_mut(&(Space::Meta, partition_key(TREE_PREFIX, partition))).expect("a saved tree");
+    let (summary, position) = Summary::decode(saved.clone()).unwrap();
+    *saved = Summary { indexed: Indexed::Due, ..summary }.save(partition, position).value.unwrap();
+    cluster.boot(0);
     cluster
 }
 
@@ -92,9 +99,8 @@ fn a_partition_is_covered_only_by_r_complete_replicas() {
 #[test]
 fn older_data_is_covered_only_once_its_entries_are_durable() {
     let mut cluster = without_index();
-    assert_eq!(forward(&mut cluster, Consistency::One).1.len(), 64);
     cluster.nodes[0].held = true;
-    cluster = cluster.at_level(FeatureLevel::NEWEST);
+    cluster.introduce(0);
     cluster.pass(SECOND);
     let (key, partition) = (key("user/1"), key("user/1").partition(64));
     assert_eq!(forward(&mut cluster, Consistency::One), (vec![], vec![partition]));
@@ -106,7 +112,7 @@ fn older_data_is_covered_only_once_its_entries_are_durable() {
 fn the_index_of_older_data_waits_for_room_on_the_disk() {
     let mut cluster = without_index();
     cluster.input(0, WorkerInput::DiskLow(true));
-    cluster = cluster.at_level(FeatureLevel::NEWEST);
+    cluster.introduce(0);
     cluster.pass(60 * SECOND);
     assert_eq!((entries(&cluster, 0), forward(&mut cluster, Consistency::One).1.len()), (0, 1));
     cluster.input(0, WorkerInput::DiskLow(false));
@@ -118,7 +124,7 @@ fn the_index_of_older_data_waits_for_room_on_the_disk() {
 fn refused_entries_are_written_again() {
     let mut cluster = without_index();
     cluster.nodes[0].refuses = true;
-    cluster = cluster.at_level(FeatureLevel::NEWEST);
+    cluster.introduce(0);
     cluster.pass(SECOND);
     assert_eq!(forward(&mut cluster, Consistency::One).1.len(), 1);
     cluster.nodes[0].refuses = false;

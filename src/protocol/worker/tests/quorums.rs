@@ -63,9 +63,7 @@ fn hints_for_replicas_that_fail_during_a_write_are_kept_and_do_not_count() {
             PeerMessage::Forward(forward) => Some(forward.quorum),
             _ => None,
         });
-        let is_new = level == FeatureLevel::NEWEST;
-        let quorum = if is_new { QuorumKind::Replicas } else { QuorumKind::Strict };
-        assert_eq!((sent, failure.sloppy_would_work), (Some(quorum), is_new));
+        assert_eq!((sent, failure.sloppy_would_work), (Some(QuorumKind::Replicas), true));
     }
 }
 

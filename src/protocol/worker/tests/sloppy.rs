@@ -27,12 +27,6 @@ fn an_update_that_a_sloppy_write_could_not_see_does_not_undo_it() {
     assert_eq!(after_unseen_update(Cluster::new(5, 3), Some("new")), ["new"]);
 }
 
-#[test]
-fn a_sloppy_delete_has_no_cutoff_while_the_cluster_can_be_rolled_back() {
-    let cluster = Cluster::new(5, 3).at_level(FeatureLevel::OLDEST);
-    assert_eq!(after_unseen_update(cluster, None), ["old"]);
-}
-
 /// What is read after a delete that has missed an update, because that waited in hints.
 fn after_hinted_update(is_sloppy: bool) -> Vec<String> {
     let (mut cluster, key, replicas, via) = Cluster::new(5, 3).with_roles();
