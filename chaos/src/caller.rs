@@ -309,8 +309,16 @@ impl Ask<'_> {
         };
         let (context, request_id) = (change.context.clone(), Some(change.request_id));
         let ttl = change.ttl_ms.map(Duration::from_millis);
-        let options =
-            WriteOptions { strict, sloppy, context, ttl, request_id, timeout, consistency: None };
+        let options = WriteOptions {
+            strict,
+            sloppy,
+            context,
+            ttl,
+            request_id,
+            timeout,
+            consistency: None,
+            ..Default::default()
+        };
         let reply = match change.bytes() {
             Some(value) => client.set_with_reply(key, value, &options).await,
             None => client.delete_with_reply(key, &options).await,

@@ -67,7 +67,8 @@ fn meant_for(defect: SeededDefect) -> &'static [Check] {
         SeededDefect::CountHints | SeededDefect::AbsentPeerVouches => &[Check::Missed],
         SeededDefect::SloppyDeleteLoses => &[Check::Undeleted],
         SeededDefect::IgnoreZones => &[Check::Zone],
-        SeededDefect::HideConflict => &[Check::Conflict],
+        SeededDefect::HideConflict | SeededDefect::BulkWriteCompetes => &[Check::Conflict],
+        SeededDefect::StartLate => &[Check::Late],
         _ => &[],
     }
 }
@@ -77,6 +78,7 @@ fn every_defect_is_hunted_or_has_a_schedule() {
     // The files in `scenarios/` and the worker's tests have the schedules for these.
     let scenarios = [
         SeededDefect::TakeUntold,
+        SeededDefect::AckBeforeAttemptsExpire,
         SeededDefect::SkipSecondPass,
         SeededDefect::HintStaysInZone,
         SeededDefect::MajorityInOneZone,
@@ -225,6 +227,8 @@ fn a_weaker_default_is_caught_in_what_clients_get() {
         (SeededDefect::IgnoreZones, 0, "which is lost with zone"),
         (SeededDefect::IgnoreZones, 0, "is lost from"),
         (SeededDefect::HideConflict, 0, "and hides its sibling"),
+        (SeededDefect::StartLate, 0, "after its call was over"),
+        (SeededDefect::BulkWriteCompetes, 0, "although no application sent a context"),
     ] {
         assert_caught(0..200, recorded, Preset::Keys, defect, text);
     }

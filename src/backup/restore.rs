@@ -13,7 +13,7 @@
 //! a new request. Nothing is deleted or written again.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
 use tokio::task::JoinSet;
@@ -285,7 +285,10 @@ impl Job {
             key: key.bytes().clone(),
             value: value.map(|it| it.bytes.clone()),
             context,
-            ttl: value.and_then(|it| it.expires_ms).map(|at| Duration::from_millis(at - now_ms)),
+            ttl: None,
+            expires_ms: value.and_then(|it| it.expires_ms),
+            keep_ttl: None,
+            yields: false,
             request_id: Some(request_id.to_le_bytes()),
         }
     }

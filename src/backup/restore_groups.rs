@@ -80,7 +80,7 @@ async fn at_once(
     let now_ms = restore.now_ms();
     let is_live = |entry: &&BackupEntry| entry.values[0].is_live(now_ms);
     let load = GroupLoad {
-        registers: entries.iter().filter(is_live).map(|entry| load_of(entry, now_ms)).collect(),
+        registers: entries.iter().filter(is_live).map(load_of).collect(),
         group: unit.tag.clone(),
         sort_prefixes: prefixes.to_vec(),
         missing_only: keeps_changes(restore, unit),

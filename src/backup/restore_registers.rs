@@ -4,12 +4,10 @@
 //! therefore cannot take effect after a later one has succeeded, and undo an application's update.
 //! A restore of missing registers only ever requires version 0, or the version of its own write.
 
-use std::time::{Duration, Instant};
-
 use bytes::Bytes;
 
 use super::entry::BackupEntry;
-use super::restore_target::{EXPIRY_DELAY_MAX, Restore, Restored, is_oversized};
+use super::restore_target::{Restore, Restored, is_oversized};
 use crate::client::Error;
 use crate::client::registers::Load;
 use crate::protocol::model::register::Kind;
@@ -68,37 +66,34 @@ async fn restore_one(restore: &Restore, entry: &BackupEntry) -> Result<Outcome, 
 
 async fn write(restore: &Restore, entry: &BackupEntry) -> Result<Outcome, Error> {
     let registers = restore.client.registers();
-    let (mut version, mut conflicts, mut is_repeated) = (0, 0, false);
+    let (mut version, mut conflicts) = (0, 0);
     loop {
-        let (sent, now_ms) = (Instant::now(), restore.now_ms());
-        let load = Load {
-            version: (conflicts < CONFLICTS_MAX).then_some(version),
-            ..load_of(entry, now_ms)
-        };
-        let Some(response) = registers.load(&load).await? else {
-            return Ok(if is_repeated { Outcome::Written } else { Outcome::Expired });
-        };
+        if !entry.values[0].is_live(restore.now_ms()) {
+            return Ok(Outcome::Expired);
+        }
+        let load =
+            Load { version: (conflicts < CONFLICTS_MAX).then_some(version), ..load_of(entry) };
+        let response = registers.load(&load).await?;
         version = response.state.map_or(0, |state| state.version);
-        let is_late = load.ttl.is_some() && sent.elapsed() > EXPIRY_DELAY_MAX;
         if !response.succeeded && restore.mode.keeps_values() {
-            return Ok(if is_repeated { Outcome::Written } else { Outcome::Exists });
+            return Ok(Outcome::Exists);
         } else if !response.succeeded {
             conflicts += 1;
-        } else if !is_late || std::mem::replace(&mut is_repeated, true) {
+        } else {
             return Ok(Outcome::Written);
         }
     }
 }
 
-/// The write of an entry at `now_ms`, without a condition.
-pub(super) fn load_of(entry: &BackupEntry, now_ms: u64) -> Load {
+/// The write of an entry, without a condition.
+pub(super) fn load_of(entry: &BackupEntry) -> Load {
     let value = &entry.values[0];
     Load {
         database: entry.database(),
         name: Bytes::copy_from_slice(entry.name()),
         kind: entry.kind,
         value: value.bytes.clone(),
-        ttl: value.expires_ms.map(|at| Duration::from_millis(at.saturating_sub(now_ms))),
+        expires_ms: value.expires_ms,
         version: None,
     }
 }
@@ -116,10 +111,10 @@ async fn predict(restore: &Restore, entry: &BackupEntry) -> Result<Outcome, Erro
         name: Bytes::copy_from_slice(entry.name()),
         kind: Kind::String,
         value: Bytes::new(),
-        ttl: None,
+        expires_ms: None,
         version: Some(NO_SUCH_VERSION),
     };
     let response = restore.client.registers().load(&probe).await?;
-    let exists = response.and_then(|it| it.state).is_some_and(|state| state.version != 0);
+    let exists = response.state.is_some_and(|state| state.version != 0);
     Ok(if exists { Outcome::Exists } else { Outcome::Written })
 }

@@ -21,7 +21,7 @@ const _: () = assert!(
 );
 
 /// The least that any other clock counts while this one counts `elapsed`.
-pub(crate) fn least_elapsed(elapsed: u64) -> u64 {
+pub fn least_elapsed(elapsed: u64) -> u64 {
     elapsed.saturating_mul(SLOW) / FAST
 }
 

@@ -110,6 +110,7 @@ succeed, but it is then reported as unchecked, with a warning, and an earlier va
 
 With the context of a read, the write replaces only the values that the read returned. A
 concurrent write is kept as a sibling, and reads report a conflict until a write merges the two.
+A write that ends a conflict, or has --context-from-get, keeps the expiry unless it names another.
 For a compare-and-set, a counter or a lock, use `coterie register`.
 
 Exit codes: 0 written, 4 too few replicas responded and nothing was written, 5 the outcome is
@@ -130,6 +131,12 @@ pub struct SetArgs {
     /// Time to live: the value expires after this duration
     #[arg(long, value_name = "DURATION", value_parser = args::some_time)]
     ttl: Option<Duration>,
+    /// Expire the value at this time by the cluster's clock, such as 2030-01-31T12:00:00Z
+    #[arg(long, value_name = "TIME", value_parser = unix_ms, conflicts_with = "ttl")]
+    expires_at: Option<u64>,
+    /// Keep the key's expiry; --ttl or --expires-at then applies only if the key is absent
+    #[arg(long)]
+    keep_ttl: bool,
     #[command(flatten)]
     write: Write,
 }
@@ -269,7 +276,10 @@ pub async fn set(args: SetArgs) -> anyhow::Result<Exit> {
     let value = value_of(args.value, &args.write.common.target).await?;
     let client = args.write.common.client()?;
     let (mut options, id) = args.write.options(&client, &name, false).await?;
-    options.ttl = args.ttl;
+    if args.ttl.is_some() || args.expires_at.is_some() {
+        (options.ttl, options.expires_ms) = (args.ttl, args.expires_at);
+    }
+    options.keep_ttl = args.keep_ttl.then_some(true);
     let written = name.target().write(&client, Some(value.into()), &options).await;
     args.write.report(written, &format!("cannot write {}", name.label), id)
 }
@@ -291,6 +301,14 @@ pub async fn delete(args: DeleteArgs) -> anyhow::Result<Exit> {
     let exit = args.write.report(written, &format!("cannot delete {}", name.label), id)?;
     common.sought(&name, Intent::Delete).print_notes(&client).await;
     Ok(exit)
+}
+
+/// Parses a time in UTC, as RFC 3339 writes it.
+fn unix_ms(text: &str) -> Result<u64, String> {
+    let time = humantime::parse_rfc3339(text)
+        .map_err(|error| format!("{error}; give a time in UTC, such as 2030-01-31T12:00:00Z"))?;
+    let since = time.duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
+    Ok(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
 }
 
 impl Common {
@@ -327,6 +345,7 @@ impl Write {
         is_delete: bool,
     ) -> anyhow::Result<(WriteOptions, u128)> {
         let options = UpdateOptions { allow_stale: self.allow_stale, ..Default::default() };
+        let mut expires_ms = None;
         let context = match &self.causal_context {
             Some(context) => context.clone(),
             None if self.context_from_get => match name.target().read(client, &options).await {
@@ -336,13 +355,20 @@ impl Write {
                     );
                     Bytes::from_static(EMPTY_CONTEXT)
                 }
-                read => read.context("cannot read the key's context")?.context,
+                read => {
+                    let read = read.context("cannot read the key's context")?;
+                    expires_ms = read.expires_ms;
+                    read.context
+                }
             },
             None => Bytes::new(),
         };
         let id = self.request_id.unwrap_or_else(rand::random);
         let (request_id, sloppy) = (Some(id.to_be_bytes()), options.sloppy(client));
-        Ok((WriteOptions { sloppy, context, request_id, ..WriteOptions::default() }, id))
+        Ok((
+            WriteOptions { sloppy, context, expires_ms, request_id, ..WriteOptions::default() },
+            id,
+        ))
     }
 
     fn report(

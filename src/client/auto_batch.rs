@@ -23,8 +23,10 @@ use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt as _};
 
 use super::batch_kind::{ANSWER_FULL, Gets, Kind, Sets};
+use super::call::Limits;
 use super::error::Error;
 use super::lanes::{Entered, Flight, Lane, Lanes, Reply, Started, Waiting, send_alone};
+use super::node_clock::{Reading, Timed};
 use super::nodes::Node;
 use super::transport::{Effect, silent};
 use super::{call, trace};
@@ -42,7 +44,7 @@ const SPREAD_DIVISOR: u32 = 32;
 const SPREAD_MAX: Duration = Duration::from_millis(30);
 
 /// A request for one key that a batch can carry.
-pub(super) trait Batchable: Clone + prost::Message {
+pub(super) trait Batchable: Timed {
     type Kind: Kind;
 
     const METHOD: &'static str;
@@ -65,6 +67,8 @@ struct Batch<K: Kind> {
     options: K,
     earliest: Instant,
     latest: Instant,
+    /// That of the write which must start first.
+    start_by: Option<(Instant, Reading)>,
     entries: Vec<K::Entry>,
     replies: Vec<Reply<K>>,
 }
@@ -74,14 +78,15 @@ pub(super) async fn join<'a, M: Batchable + 'static>(
     runtime: &Handle,
     node: &'a Arc<Node>,
     message: &M,
-    deadline: Instant,
+    limits: Limits,
 ) -> Joined<'a, M::Kind> {
+    let deadline = limits.end;
     let limit = deadline.saturating_duration_since(Instant::now());
     // An RPC has only one trace context.
     if limit < TIME_MIN || message.encoded_len() > CALL_BYTES_MAX || trace::is_active() {
         return Joined::Alone(None);
     }
-    let (answer, started) = match M::lane(&node.lanes).enter(deadline, || message.to_entry()) {
+    let (answer, started) = match M::lane(&node.lanes).enter(limits, || message.to_entry()) {
         Entered::Idle(flight) => return Joined::Alone(Some(flight)),
         Entered::Queued(answer, started) => (answer, started),
     };
@@ -109,23 +114,25 @@ impl<K: Kind> Batch<K> {
     fn group(calls: Vec<Waiting<K>>) -> Vec<Self> {
         let (now, mut room, mut batches) = (Instant::now(), calls.len(), Vec::<Self>::new());
         for call in calls {
-            if call.reply.is_closed() || call.deadline <= now {
+            if call.reply.is_closed() || call.limits.end <= now {
                 send_alone::<K>([call.reply]);
                 continue;
             }
             let at = batches.iter().position(|batch| batch.admits(&call, now));
-            let Waiting { options, entry, deadline, reply } = call;
+            let Waiting { options, entry, limits: Limits { end: deadline, start_by }, reply } =
+                call;
             let at = at.unwrap_or_else(|| {
                 let (entries, replies) = (Vec::with_capacity(room), Vec::with_capacity(room));
                 // Most calls fit the first batch.
                 room = 1;
                 let (earliest, latest) = (deadline, deadline);
-                batches.push(Self { options, earliest, latest, entries, replies });
+                batches.push(Self { options, earliest, latest, start_by, entries, replies });
                 batches.len() - 1
             });
             let batch = &mut batches[at];
             batch.earliest = batch.earliest.min(deadline);
             batch.latest = batch.latest.max(deadline);
+            batch.start_by = batch.start_by.into_iter().chain(start_by).min_by_key(|it| it.0);
             batch.entries.push(entry);
             batch.replies.push(reply);
         }
@@ -133,7 +140,8 @@ impl<K: Kind> Batch<K> {
     }
 
     fn admits(&self, call: &Waiting<K>, now: Instant) -> bool {
-        let (earliest, latest) = (self.earliest.min(call.deadline), self.latest.max(call.deadline));
+        let (earliest, latest) =
+            (self.earliest.min(call.limits.end), self.latest.max(call.limits.end));
         let has_key = || self.entries.iter().any(|entry| K::key(entry) == K::key(&call.entry));
         self.options == call.options
             && latest - earliest <= SPREAD_MAX.min((earliest - now) / SPREAD_DIVISOR)
@@ -141,7 +149,7 @@ impl<K: Kind> Batch<K> {
     }
 
     async fn send(self, node: &Node) {
-        let Self { options, latest, entries, mut replies, .. } = self;
+        let Self { options, latest, start_by, entries, mut replies, .. } = self;
         if replies.len() == 1 {
             return send_alone::<K>(replies);
         }
@@ -150,11 +158,11 @@ impl<K: Kind> Batch<K> {
                 reply.closed().await;
             }
         };
-        let request = options.request(entries);
+        let (request, limits) = (options.request(entries), Limits { end: latest, start_by });
         let answer = tokio::select! {
             biased;
             () = all_cancelled => return,
-            answer = call::attempt(node, K::METHOD, request, latest, &K::send) => answer,
+            answer = call::attempt(node, K::METHOD, request, limits, &K::send) => answer.map(K::outcomes),
         };
         let status = match answer {
             Ok(outcomes) if outcomes.len() == replies.len() => {
@@ -232,9 +240,29 @@ impl Batchable for proto::SetRequest {
     }
 
     fn to_entry(&self) -> (Sets, proto::BatchSetEntry) {
-        let Self { key, value, context, consistency, strict, sloppy, ttl_ms, request_id } =
-            self.clone();
-        let entry = proto::BatchSetEntry { key, value, context, ttl_ms, request_id, delete: false };
+        let Self {
+            key,
+            value,
+            context,
+            consistency,
+            strict,
+            sloppy,
+            ttl_ms,
+            expires_ms,
+            keep_ttl,
+            request_id,
+            deadline: _,
+        } = self.clone();
+        let entry = proto::BatchSetEntry {
+            key,
+            value,
+            context,
+            ttl_ms,
+            expires_ms,
+            keep_ttl,
+            request_id,
+            ..Default::default()
+        };
         (Sets { consistency, strict, sloppy }, entry)
     }
 }
@@ -249,7 +277,8 @@ impl Batchable for proto::DeleteRequest {
     }
 
     fn to_entry(&self) -> (Sets, proto::BatchSetEntry) {
-        let Self { key, context, consistency, strict, sloppy, request_id } = self.clone();
+        let Self { key, context, consistency, strict, sloppy, request_id, deadline: _ } =
+            self.clone();
         let entry =
             proto::BatchSetEntry { key, context, request_id, delete: true, ..Default::default() };
         (Sets { consistency, strict, sloppy }, entry)

@@ -25,11 +25,11 @@ use tonic::Status;
 use super::batch_kind::{ANSWER_FULL, Gets, Kind, Outcome, Sets};
 use super::call::{self, Preference, Tried};
 use super::conflict;
-use super::error::Error;
+use super::error::{Error, OUT_OF_TIME};
 use super::follow::Shared;
 use super::handle::Client;
 use super::nodes::Node;
-use super::options::{BatchOptions, request_id, ttl_ms};
+use super::options::{BatchOptions, expires_ms, request_id, ttl_ms};
 use super::results::{Got, Reading, Written};
 use super::ring::{Router, Routes};
 use super::transport::Effect;
@@ -62,6 +62,12 @@ pub struct SetEntry {
     pub context: Bytes,
     /// How long the value lives; none: for ever. Ignored by deletes.
     pub ttl: Option<Duration>,
+    /// As in [`WriteOptions`](super::WriteOptions). Ignored by deletes.
+    pub expires_ms: Option<u64>,
+    /// As in [`WriteOptions`](super::WriteOptions). Ignored by deletes.
+    pub keep_ttl: Option<bool>,
+    /// Whether a concurrent plain write wins over this one, instead of causing a conflict. It needs a context.
+    pub yields: bool,
     /// Names the write of this entry; none: a random one.
     pub request_id: Option<[u8; 16]>,
 }
@@ -77,18 +83,28 @@ impl SetEntry {
         Self::of(key.into(), None)
     }
 
+    /// Makes it replace only what the read with this context saw, and yield to any plain write since.
+    #[must_use]
+    pub fn yielding(self, context: Bytes) -> Self {
+        Self { context, yields: true, ..self }
+    }
+
     fn of(key: Bytes, value: Option<Bytes>) -> Self {
-        Self { key, value, context: Bytes::new(), ttl: None, request_id: None }
+        let (context, ttl, expires_ms, keep_ttl, yields, request_id) = Default::default();
+        Self { key, value, context, ttl, expires_ms, keep_ttl, yields, request_id }
     }
 
     fn into_proto(self) -> Result<proto::BatchSetEntry, Error> {
-        let ttl = self.ttl.filter(|_| self.value.is_some());
+        let is_set = self.value.is_some();
         Ok(proto::BatchSetEntry {
             key: self.key,
-            delete: self.value.is_none(),
+            delete: !is_set,
             value: self.value.unwrap_or_default(),
             context: self.context,
-            ttl_ms: ttl_ms(ttl)?,
+            ttl_ms: ttl_ms(self.ttl.filter(|_| is_set))?,
+            expires_ms: expires_ms(self.expires_ms.filter(|_| is_set)),
+            keep_ttl: self.keep_ttl.filter(|_| is_set),
+            yields: self.yields,
             request_id: request_id(self.request_id),
         })
     }
@@ -353,11 +369,15 @@ async fn run<K: Kind>(
     let open = |(at, entry)| Open { at, entry, attempts: 0, outcome_unknown: false, told: None };
     let mut open: Vec<Open<K::Entry>> = entries.into_iter().enumerate().map(open).collect();
     let (mut rounds, mut asked, mut halves) = (0, Vec::new(), Vec::new());
+    let (mut starts_until, mut start_time_min) = (None, Duration::ZERO);
     while !open.is_empty() {
+        let began = Instant::now();
         let request = kind.request(open.iter().map(|open| open.entry.clone()).collect());
-        let preference = Preference { replica: replica.as_ref(), asked: &asked };
+        let preference = Preference { replica: replica.as_ref(), asked: &asked, start_time_min };
         let tried =
             call::run(client, preference, K::METHOD, request, K::EFFECT, until, &K::send).await;
+        let tried = tried.map(K::outcomes);
+        starts_until = starts_until.max(tried.starts_until);
         if open.len() > 1
             && tried.answer.as_ref().is_err_and(|it| it.reason() == proto::REQUEST_TOO_LARGE)
         {
@@ -380,7 +400,16 @@ async fn run<K: Kind>(
         let before = open.len();
         let retries =
             |error: &Error| again(error) && !client.leaves_to_throttle(error, asked.len());
+        if has_key_error(&tried, |it| it.reason == OUT_OF_TIME) {
+            start_time_min = start_time_min.max(call::start_time_after(began.elapsed()));
+        }
+        let is_in_doubt = has_key_error(&tried, |it| !it.outcome_known);
+        let in_doubt = tried.last_start_by.filter(|_| is_in_doubt);
         open = settle::<K>(open, tried, retries, &mut results);
+        // A key that is left in doubt may yet succeed, in the next round or through the throttle.
+        if !open.is_empty() || client.throttle.is_some() {
+            starts_until = starts_until.max(in_doubt);
+        }
         if open.iter().all(|open| open.attempts == 0) && open.len() < before {
             // Only the answer had no room: that is progress.
             rounds -= 1;
@@ -392,8 +421,14 @@ async fn run<K: Kind>(
             (open, rounds) = (halves.pop().unwrap_or_default(), 0);
         }
     }
+    let has_succeeded = results.iter().flatten().any(Result::is_ok);
+    client.outlive_attempts(starts_until, has_succeeded).await;
     let none = || Err(Error::invalid("the entry was not sent".to_owned()));
     results.into_iter().map(|result| result.unwrap_or_else(none)).collect()
+}
+
+fn has_key_error<A>(tried: &Tried<Vec<Outcome<A>>>, is_it: fn(&proto::KeyError) -> bool) -> bool {
+    tried.answer.iter().flatten().filter_map(|it| it.as_ref().err()).any(is_it)
 }
 
 /// Gives entries their results; returns those that are to be tried again.
@@ -403,7 +438,7 @@ fn settle<K: Kind>(
     retries: impl Fn(&Error) -> bool,
     results: &mut [Option<Result<K::Answer, Error>>],
 ) -> Vec<Open<K::Entry>> {
-    let Tried { answer, node, attempts, outcome_unknown } = tried;
+    let Tried { answer, node, attempts, outcome_unknown, .. } = tried;
     let outcomes = match answer {
         Ok(outcomes) if outcomes.len() == open.len() => outcomes,
         Ok(outcomes) => {

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use tonic::{Request, Response, Status};
 
 use super::connection::Connection;
+use super::node_clock::{Clocked, Timed};
 use super::options::millis;
 use super::results::{Reading, Written};
 use super::stub::RpcClient;
@@ -25,7 +26,8 @@ pub(super) const ANSWER_FULL: &str = "ANSWER_FULL";
 /// A kind of batches.
 pub(super) trait Kind: Clone + PartialEq + Send + Sync + 'static {
     type Entry: Clone + Send + Sync + 'static;
-    type Request: Clone + Send + prost::Message;
+    type Request: Timed;
+    type Response: Clocked + Send;
     type Answer: Send + 'static;
     type Stub: RpcClient;
 
@@ -51,11 +53,13 @@ pub(super) trait Kind: Clone + PartialEq + Send + Sync + 'static {
 
     fn request(&self, entries: Vec<Self::Entry>) -> Self::Request;
 
-    /// Sends a request; there is a result for each entry.
     fn send(
         stub: Self::Stub,
         request: Request<Self::Request>,
-    ) -> impl Future<Output = Result<Response<Vec<Outcome<Self::Answer>>>, Status>> + Send;
+    ) -> impl Future<Output = Result<Response<Self::Response>, Status>> + Send;
+
+    /// The result for each entry.
+    fn outcomes(response: Self::Response) -> Vec<Outcome<Self::Answer>>;
 }
 
 /// What a node says of one entry.
@@ -91,6 +95,7 @@ pub(super) struct InGroup<K> {
 impl Kind for Gets {
     type Entry = Bytes;
     type Request = proto::BatchGetRequest;
+    type Response = proto::BatchGetResponse;
     type Answer = Reading;
     type Stub = KvClient<Connection>;
 
@@ -126,14 +131,19 @@ impl Kind for Gets {
     async fn send(
         mut kv: KvClient<Connection>,
         request: Request<proto::BatchGetRequest>,
-    ) -> Result<Response<Vec<Outcome<Reading>>>, Status> {
-        Ok(kv.batch_get(request).await?.map(readings))
+    ) -> Result<Response<Self::Response>, Status> {
+        kv.batch_get(request).await
+    }
+
+    fn outcomes(response: Self::Response) -> Vec<Outcome<Reading>> {
+        readings(response)
     }
 }
 
 impl Kind for Sets {
     type Entry = proto::BatchSetEntry;
     type Request = proto::BatchSetRequest;
+    type Response = proto::BatchSetResponse;
     type Answer = Written;
     type Stub = KvClient<Connection>;
 
@@ -156,20 +166,25 @@ impl Kind for Sets {
 
     fn request(&self, entries: Vec<proto::BatchSetEntry>) -> proto::BatchSetRequest {
         let Self { consistency, strict, sloppy } = *self;
-        proto::BatchSetRequest { entries, consistency, strict, sloppy }
+        proto::BatchSetRequest { entries, consistency, strict, sloppy, deadline: None }
     }
 
     async fn send(
         mut kv: KvClient<Connection>,
         request: Request<proto::BatchSetRequest>,
-    ) -> Result<Response<Vec<Outcome<Written>>>, Status> {
-        Ok(written(kv.batch_set(request).await?))
+    ) -> Result<Response<Self::Response>, Status> {
+        kv.batch_set(request).await
+    }
+
+    fn outcomes(response: Self::Response) -> Vec<Outcome<Written>> {
+        written(response)
     }
 }
 
 impl Kind for InGroup<Gets> {
     type Entry = Bytes;
     type Request = proto::BatchGetItemsRequest;
+    type Response = proto::BatchGetResponse;
     type Answer = Reading;
     type Stub = GroupsClient<Connection>;
 
@@ -206,14 +221,19 @@ impl Kind for InGroup<Gets> {
     async fn send(
         mut stub: Self::Stub,
         request: Request<Self::Request>,
-    ) -> Result<Response<Vec<Outcome<Reading>>>, Status> {
-        Ok(stub.batch_get(request).await?.map(readings))
+    ) -> Result<Response<Self::Response>, Status> {
+        stub.batch_get(request).await
+    }
+
+    fn outcomes(response: Self::Response) -> Vec<Outcome<Reading>> {
+        readings(response)
     }
 }
 
 impl Kind for InGroup<Sets> {
     type Entry = proto::BatchSetEntry;
     type Request = proto::BatchSetItemsRequest;
+    type Response = proto::BatchSetResponse;
     type Answer = Written;
     type Stub = GroupsClient<Connection>;
 
@@ -238,8 +258,28 @@ impl Kind for InGroup<Sets> {
 
     fn request(&self, entries: Vec<Self::Entry>) -> Self::Request {
         let entries = entries.into_iter().map(|entry| {
-            let proto::BatchSetEntry { key, value, context, ttl_ms, request_id, delete } = entry;
-            proto::ItemWrite { sort: key, value, context, ttl_ms, request_id, delete }
+            let proto::BatchSetEntry {
+                key,
+                value,
+                context,
+                ttl_ms,
+                expires_ms,
+                keep_ttl,
+                request_id,
+                delete,
+                yields,
+            } = entry;
+            proto::ItemWrite {
+                sort: key,
+                value,
+                context,
+                ttl_ms,
+                expires_ms,
+                keep_ttl,
+                request_id,
+                delete,
+                yields,
+            }
         });
         let (group, Sets { consistency, strict, sloppy }) = (self.group.clone(), self.kind);
         proto::BatchSetItemsRequest {
@@ -248,14 +288,19 @@ impl Kind for InGroup<Sets> {
             consistency,
             strict,
             sloppy,
+            deadline: None,
         }
     }
 
     async fn send(
         mut stub: Self::Stub,
         request: Request<Self::Request>,
-    ) -> Result<Response<Vec<Outcome<Written>>>, Status> {
-        Ok(written(stub.batch_set(request).await?))
+    ) -> Result<Response<Self::Response>, Status> {
+        stub.batch_set(request).await
+    }
+
+    fn outcomes(response: Self::Response) -> Vec<Outcome<Written>> {
+        written(response)
     }
 }
 
@@ -271,14 +316,14 @@ fn readings(answer: proto::BatchGetResponse) -> Vec<Outcome<Reading>> {
 }
 
 #[expect(clippy::result_large_err, reason = "the response holds the errors unboxed too")]
-fn written(response: Response<proto::BatchSetResponse>) -> Response<Vec<Outcome<Written>>> {
+fn written(answer: proto::BatchSetResponse) -> Vec<Outcome<Written>> {
     use proto::batch_set_result::Result as Is;
     let outcome = |result: proto::BatchSetResult| match result.result {
         Some(Is::Ok(answer)) => Ok(answer.into()),
         Some(Is::Error(error)) => Err(error),
         None => Err(no_result()),
     };
-    response.map(|answer| answer.results.into_iter().map(outcome).collect())
+    answer.results.into_iter().map(outcome).collect()
 }
 
 /// A result that this client does not understand.

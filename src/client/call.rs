@@ -1,15 +1,19 @@
 //! One call: attempts at one node after the other, within one time.
+//!
+//! Each attempt of a write has a short deadline on the node's clock. A retry starts at once, but the call returns
+//! only when its unanswered attempts have passed their deadlines. None can then undo the caller's next write.
 
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout_at};
 use tonic::{Request, Response, Status};
 
 use super::error::Error;
 use super::follow::{self, Shared};
 use super::handle::Client;
+use super::node_clock::{Clocked, Reading, Timed};
 use super::nodes::{Node, pause_before_attempt};
 use super::options::Options;
 use super::stub::RpcClient;
@@ -38,6 +42,19 @@ pub(super) struct Tried<R> {
     pub(super) attempts: u32,
     /// Whether an attempt that failed may have been carried out.
     pub(super) outcome_unknown: bool,
+    /// Until when such an attempt can still start.
+    pub(super) starts_until: Option<Instant>,
+    /// When the last attempt could start no longer, for the keys of a batch that it left in doubt.
+    pub(super) last_start_by: Option<Instant>,
+}
+
+/// The times of one attempt.
+#[derive(Clone, Copy)]
+pub(super) struct Limits {
+    /// When the client stops waiting for it.
+    pub(super) end: Instant,
+    /// For a write, when it must have started, and the reading that puts this on the node's clock.
+    pub(super) start_by: Option<(Instant, Reading)>,
 }
 
 /// Which nodes a call asks first, and which last.
@@ -47,9 +64,44 @@ pub(super) struct Preference<'a> {
     pub(super) replica: Option<&'a Arc<Node>>,
     /// Nodes that an earlier call for the same keys has asked.
     pub(super) asked: &'a [Arc<Node>],
+    /// The least time that a write gets to start, because an earlier call for its keys was too late.
+    pub(super) start_time_min: Duration,
+}
+
+impl<'a> Preference<'a> {
+    /// For the first call of its keys.
+    pub(super) fn first(replica: Option<&'a Arc<Node>>) -> Self {
+        Self { replica, asked: &[], start_time_min: Duration::ZERO }
+    }
+}
+
+impl<R> Tried<R> {
+    pub(super) fn map<T>(self, convert: impl FnOnce(R) -> T) -> Tried<T> {
+        let Self { answer, node, attempts, outcome_unknown, starts_until, last_start_by } = self;
+        let answer = answer.map(convert);
+        Tried { answer, node, attempts, outcome_unknown, starts_until, last_start_by }
+    }
+
+    /// The answer, once the caller may act on it.
+    pub(super) async fn finish(self, client: &Client) -> Result<R, Error> {
+        client.outlive_attempts(self.starts_until, self.answer.is_ok()).await;
+        self.answer
+    }
 }
 
 impl Client {
+    /// Waits until no attempt can start any more. After an unknown outcome, the caller was promised only that
+    /// none starts after the call's deadline. A throttle, however, may turn that outcome into a success.
+    pub(super) async fn outlive_attempts(
+        &self,
+        starts_until: Option<Instant>,
+        has_succeeded: bool,
+    ) {
+        if let Some(until) = starts_until.filter(|_| has_succeeded || self.throttle.is_some()) {
+            sleep_until(until).await;
+        }
+    }
+
     /// When a call with this timeout must have ended.
     pub(super) fn deadline(&self, timeout: Option<Duration>) -> Instant {
         within(timeout.unwrap_or(self.shared.options.timeout))
@@ -67,26 +119,100 @@ pub(super) async fn run<S: RpcClient, M, R, F, Called>(
     send: &F,
 ) -> Tried<R>
 where
-    M: Clone + prost::Message,
+    M: Timed,
+    R: Clocked,
     F: Fn(S, Request<M>) -> Called,
     Called: Future<Output = Result<Response<R>, Status>>,
 {
-    let bytes = message.encoded_len();
-    let attempt = move |node: Arc<Node>, end| {
+    let shape = Shape::of(&message, effect);
+    let attempt = move |node: Arc<Node>, limits| {
         let message = message.clone();
-        async move { attempt(&node, method, message, end, send).await }
+        async move { attempt(&node, method, message, limits, send).await }
     };
-    Box::pin(retry(client, preference, bytes, effect, until, attempt)).await
+    Box::pin(retry(client, preference, shape, until, attempt)).await
 }
 
-/// Like [`run`], for a request of `bytes`. `attempt` asks one node, and ends by the time it is given.
-pub(super) async fn retry<R, Attempted>(
-    client: &Client,
-    Preference { replica, asked }: Preference<'_>,
+/// What the retry loop needs to know of a request.
+#[derive(Clone, Copy)]
+pub(super) struct Shape {
     bytes: usize,
     effect: Effect,
+    names_expiry: bool,
+}
+
+impl Shape {
+    pub(super) fn of(message: &impl Timed, effect: Effect) -> Self {
+        Self { bytes: message.encoded_len(), effect, names_expiry: message.names_expiry() }
+    }
+}
+
+/// How long the attempts of one call may take.
+struct Pace {
     until: Instant,
-    attempt: impl Fn(Arc<Node>, Instant) -> Attempted,
+    /// For an attempt, if there is another node to ask.
+    patience: Duration,
+    is_only_node: bool,
+    /// For a write to start. It is short even with one address, because an unanswered attempt delays the call's
+    /// return by as much.
+    start_time: Duration,
+}
+
+impl Pace {
+    fn new(client: &Client, bytes: usize, until: Instant, nodes: usize) -> Self {
+        let first = client.shared.options.attempt_timeout;
+        let sending = SENDING_PER_BYTE * u32::try_from(bytes).unwrap_or(u32::MAX);
+        let expected = client.throttle.as_ref().map_or(Duration::ZERO, |it| it.attempt_timeout());
+        // Half of the time is left for another node.
+        let half = time_until(until) / 2;
+        let bounded = |wanted: Duration| first.max(wanted.max(expected).min(half));
+        let patience = bounded(first.saturating_add(sending));
+        Self { until, patience, is_only_node: nodes == 1, start_time: bounded(sending) }
+    }
+
+    /// When an attempt that begins now gives up: early if there is another node to ask.
+    fn end(&self, is_last: bool) -> Instant {
+        if self.is_only_node || is_last {
+            self.until
+        } else {
+            self.until.min(within(self.patience))
+        }
+    }
+
+    /// The limits of the next attempt. For a write, that may take a reading of the node's clock.
+    async fn limits(&self, node: &Node, shape: Shape, is_last: bool) -> Result<Limits, Status> {
+        if shape.effect == Effect::Reads {
+            return Ok(Limits { end: self.end(is_last), start_by: None });
+        }
+        // The allowance for clock rates takes a fifth of the reading's age from the time to start.
+        let age_max = self.start_time.min(time_until(self.until));
+        let reading = node.clock.read(node, || node.channel(), age_max, self.end(is_last)).await?;
+        reading.check_support(shape.names_expiry)?;
+        let end = self.end(is_last);
+        // No retry follows the last attempt, so it may start as long as it is awaited.
+        let start_by = if is_last { end } else { end.min(within(self.start_time)) };
+        Ok(Limits { end, start_by: Some((start_by, reading)) })
+    }
+}
+
+impl Limits {
+    /// Until when the attempt can start, unless it has no deadline to wait for.
+    fn starts_until(self) -> Option<Instant> {
+        self.start_by.filter(|(end, reading)| reading.deadline(*end).is_some()).map(|it| it.0)
+    }
+}
+
+/// The time to start that follows a refusal for lateness. The link or the cluster is slow, and has taken this long.
+pub(super) fn start_time_after(refused_after: Duration) -> Duration {
+    refused_after.saturating_mul(2)
+}
+
+/// Like [`run`]. `attempt` asks one node, within the limits that it is given.
+pub(super) async fn retry<R, Attempted>(
+    client: &Client,
+    Preference { replica, asked, start_time_min }: Preference<'_>,
+    shape: Shape,
+    until: Instant,
+    attempt: impl Fn(Arc<Node>, Limits) -> Attempted,
 ) -> Tried<R>
 where
     Attempted: Future<Output = Result<R, Status>>,
@@ -95,20 +221,23 @@ where
     let Shared { nodes, options, .. } = &**shared;
     let all = nodes.all();
     if let Err(error) = nodes.choose_cluster(&all, options, until).await {
-        let node = all[0].clone();
-        return Tried { answer: Err(error), node, attempts: 0, outcome_unknown: false };
+        let (answer, node, starts_until, last_start_by) = (Err(error), all[0].clone(), None, None);
+        return Tried {
+            answer,
+            node,
+            attempts: 0,
+            outcome_unknown: false,
+            starts_until,
+            last_start_by,
+        };
     }
     let place = |node: &Arc<Node>| all.iter().position(|known| Arc::ptr_eq(known, node));
     let mut tried: Vec<usize> = asked.iter().filter_map(place).collect();
     let before = tried.len();
     let (mut outcome_unknown, mut told, mut unsent) = (false, None, 0);
-    let whole = until.saturating_duration_since(Instant::now());
-    let further_min = FURTHER_MIN.min(whole / FURTHER_MIN_PART);
-    let sending = SENDING_PER_BYTE * u32::try_from(bytes).unwrap_or(u32::MAX);
-    let expected = client.throttle.as_ref().map_or(Duration::ZERO, |it| it.attempt_timeout());
-    let wanted = options.attempt_timeout.saturating_add(sending).max(expected);
-    // Half of the time is left for another node.
-    let patience = options.attempt_timeout.max(wanted.min(whole / 2));
+    let further_min = FURTHER_MIN.min(time_until(until) / FURTHER_MIN_PART);
+    let (mut pace, mut starts_until) = (Pace::new(client, shape.bytes, until, all.len()), None);
+    pace.start_time = pace.start_time.max(start_time_min);
     let mut first = replica.and_then(place).filter(|&at| all[at].may_be_asked(nodes.now()));
     let end = loop {
         let at = first.take().unwrap_or_else(|| shared.pick(&all, &tried));
@@ -117,18 +246,37 @@ where
         let so_far = tried.len() - before;
         let attempts = u32::try_from(so_far - unsent).unwrap_or(u32::MAX);
         let last = attempts >= options.attempts;
-        let end = attempt_end(until, all.len(), patience, last);
-        let credentials = nodes.dialer.version();
-        let error = match attempt(node.clone(), end).await {
+        let (credentials, began) = (nodes.dialer.version(), Instant::now());
+        let limits = pace.limits(&node, shape, last).await;
+        let last_start_by = limits.as_ref().ok().and_then(|it| it.starts_until());
+        let writes = limits.is_ok() && shape.effect == Effect::Writes;
+        let answer = match limits {
+            Ok(limits) => attempt(node.clone(), limits).await,
+            Err(unsent) => Err(unsent),
+        };
+        let error = match answer {
             Ok(answer) => {
                 if node.broke() {
                     // By now its address may be another's.
                     shared.follow.hurry(nodes.now());
                 }
-                break Tried { answer: Ok(answer), node, attempts, outcome_unknown };
+                let answer = Ok(answer);
+                break Tried {
+                    answer,
+                    node,
+                    attempts,
+                    outcome_unknown,
+                    starts_until,
+                    last_start_by,
+                };
             }
-            Err(status) => Error::from_status(status, &node.address, effect == Effect::Writes),
+            Err(status) => Error::from_status(status, &node.address, writes),
         };
+        if !error.outcome_is_known() {
+            starts_until = starts_until.max(last_start_by);
+        } else if error.is_late() {
+            pace.start_time = pace.start_time.max(start_time_after(began.elapsed()));
+        }
         node.note_error(&error);
         if error.blames_the_node() {
             nodes.failed(&node, &error);
@@ -151,7 +299,8 @@ where
         unsent += usize::from(!counts);
         let given_up = (last && counts && !waits) || client.leaves_to_throttle(&error, so_far);
         if given_up || settled || is_congested || Instant::now() + pause + further_min >= until {
-            break Tried { answer: Err(error), node, attempts, outcome_unknown };
+            let answer = Err(error);
+            break Tried { answer, node, attempts, outcome_unknown, starts_until, last_start_by };
         }
         told = Some(error);
         tokio::time::sleep(pause).await;
@@ -164,15 +313,18 @@ where
 pub(super) async fn attempt<S: RpcClient, M, R, F, Called>(
     node: &Node,
     method: &'static str,
-    message: M,
-    end: Instant,
+    mut message: M,
+    Limits { end, start_by }: Limits,
     send: &F,
 ) -> Result<R, Status>
 where
+    M: Timed,
+    R: Clocked,
     F: Fn(S, Request<M>) -> Called,
     Called: Future<Output = Result<Response<R>, Status>>,
 {
     let limit = end.saturating_duration_since(Instant::now());
+    message.set_deadline(start_by.and_then(|(start_by, reading)| reading.deadline(start_by)));
     let mut request = Request::new(message);
     request.set_timeout(limit);
     node.expect(request.metadata_mut());
@@ -185,6 +337,7 @@ where
                 node.set_suspect(true);
             }
             node.cluster.learn(answer.metadata());
+            node.clock.on_response(answer.get_ref());
             Ok(answer.into_inner())
         }
         Ok(Err(status)) if is_cut_off(&status) => Err(silent(limit)),
@@ -199,11 +352,6 @@ where
 /// quorum refuses at once, so the client does the waiting.
 pub(super) fn waits_out(error: &Error, options: &Options) -> bool {
     error.lacks_quorum() && options.attempts > 1
-}
-
-/// When an attempt gives up: early if there is another node to ask.
-fn attempt_end(until: Instant, nodes: usize, patience: Duration, last: bool) -> Instant {
-    if nodes == 1 || last { until } else { until.min(within(patience)) }
 }
 
 /// So long from now; `Duration::MAX` is a year.

@@ -13,6 +13,9 @@ use super::window::Setback;
 use crate::base::register_item::InvalidName;
 use crate::proto::identity::{WRONG_CLUSTER, WRONG_NODE};
 
+/// The reason of a write that has missed its deadline.
+pub(super) const OUT_OF_TIME: &str = "OUT_OF_TIME";
+
 /// A failed call.
 ///
 /// The details are those of the attempt that tells most: what a node has answered comes before a
@@ -212,6 +215,11 @@ impl Error {
     pub(super) fn lacks_quorum(&self) -> bool {
         ["QUORUM_NOT_REACHED", "ZONES_NOT_REACHED"].contains(&self.reason())
             && self.inner.own_outcome_known
+    }
+
+    /// Whether a node refused a write, without any effect, because its deadline had passed.
+    pub(super) fn is_late(&self) -> bool {
+        self.reason() == OUT_OF_TIME
     }
 
     /// A mistake that was found before anything was sent.

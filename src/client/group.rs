@@ -12,7 +12,8 @@ use super::conflict;
 use super::connection::Connection;
 use super::error::Error;
 use super::handle::Client;
-use super::options::{BatchOptions, ReadOptions, WriteOptions, request_id, ttl_ms};
+use super::node_clock::{Clocked, Timed};
+use super::options::{BatchOptions, ReadOptions, WriteOptions, expires_ms, request_id, ttl_ms};
 use super::results::{Got, Reading, WriteReply, Written};
 use super::stub::RpcClient;
 use super::transport::Effect;
@@ -107,10 +108,10 @@ impl Group {
             omit_value: options.all_siblings,
             latest: options.latest,
         };
-        let send = |mut stub: GroupsClient<Connection>, request| async move {
-            Ok(stub.get(request).await?.map(Reading::from))
-        };
-        self.call("coterie.v1.Groups/Get", message, Effect::Reads, options.timeout, send).await
+        let send =
+            |mut stub: GroupsClient<Connection>, request| async move { stub.get(request).await };
+        let method = "coterie.v1.Groups/Get";
+        Ok(self.call(method, message, Effect::Reads, options.timeout, send).await?.into())
     }
 
     /// Writes an item.
@@ -145,12 +146,16 @@ impl Group {
             strict,
             sloppy,
             ttl_ms: ttl_ms(options.ttl)?,
+            expires_ms: expires_ms(options.expires_ms),
+            keep_ttl: options.keep_ttl,
             request_id: request_id(options.request_id),
+            deadline: None,
         };
-        let send = |mut stub: GroupsClient<Connection>, request| async move {
-            Ok(stub.set(request).await?.map(Written::from).map(WriteReply::from))
-        };
-        self.call("coterie.v1.Groups/Set", message, Effect::Writes, options.timeout, send).await
+        let send =
+            |mut stub: GroupsClient<Connection>, request| async move { stub.set(request).await };
+        let response =
+            self.call("coterie.v1.Groups/Set", message, Effect::Writes, options.timeout, send);
+        Ok(Written::from(response.await?).into())
     }
 
     /// Deletes an item. Deleting an absent one succeeds.
@@ -179,11 +184,13 @@ impl Group {
             strict,
             sloppy,
             request_id: request_id(options.request_id),
+            deadline: None,
         };
-        let send = |mut stub: GroupsClient<Connection>, request| async move {
-            Ok(stub.delete(request).await?.map(Written::from).map(WriteReply::from))
-        };
-        self.call("coterie.v1.Groups/Delete", message, Effect::Writes, options.timeout, send).await
+        let send =
+            |mut stub: GroupsClient<Connection>, request| async move { stub.delete(request).await };
+        let response =
+            self.call("coterie.v1.Groups/Delete", message, Effect::Writes, options.timeout, send);
+        Ok(Written::from(response.await?).into())
     }
 
     /// Reads many items, and returns a result for each in their order.
@@ -221,13 +228,17 @@ impl Group {
         send: impl Fn(S, Request<M>) -> Called,
     ) -> Result<R, Error>
     where
-        M: Clone + prost::Message,
+        M: Timed,
+        R: Clocked,
         Called: Future<Output = Result<Response<R>, Status>>,
     {
         let Self { client, routing_key, .. } = self;
         let until = client.deadline(timeout);
         let replica = client.shared.replica(routing_key);
-        let preference = Preference { replica: replica.as_ref(), asked: &[] };
-        call::run(client, preference, method, message, effect, until, &send).await.answer
+        let preference = Preference::first(replica.as_ref());
+        call::run(client, preference, method, message, effect, until, &send)
+            .await
+            .finish(client)
+            .await
     }
 }

@@ -8,13 +8,14 @@ use tonic::{Request, Response, Status};
 
 use super::auto_batch::{self, Batchable, Joined};
 use super::batch_kind::Kind;
-use super::call::{self, Preference};
+use super::call::{self, Preference, Shape};
 use super::conflict;
 use super::connection::Connection;
 use super::error::Error;
 use super::handle::Client;
+use super::node_clock::Clocked;
 use super::nodes::Node;
-use super::options::{ReadOptions, WriteOptions, request_id, ttl_ms};
+use super::options::{ReadOptions, WriteOptions, expires_ms, request_id, ttl_ms};
 use super::results::{Got, Reading, WriteReply, Written};
 use crate::proto;
 use crate::proto::kv_client::KvClient;
@@ -62,10 +63,8 @@ impl Client {
             omit_value: options.all_siblings,
             latest: options.latest,
         };
-        self.call(replica, message, options.timeout, |mut kv, request| async move {
-            Ok(kv.get(request).await?.map(Reading::from))
-        })
-        .await
+        self.call(replica, message, options.timeout, |mut kv, it| async move { kv.get(it).await })
+            .await
     }
 
     /// Writes a value, over whatever is there.
@@ -122,12 +121,13 @@ impl Client {
             strict,
             sloppy,
             ttl_ms: ttl_ms(options.ttl)?,
+            expires_ms: expires_ms(options.expires_ms),
+            keep_ttl: options.keep_ttl,
             request_id: request_id(options.request_id),
+            deadline: None,
         };
-        self.call(replica, message, options.timeout, |mut kv, request| async move {
-            Ok(kv.set(request).await?.map(Written::from))
-        })
-        .await
+        self.call(replica, message, options.timeout, |mut kv, it| async move { kv.set(it).await })
+            .await
     }
 
     /// Deletes a key, whatever is there; deleting an absent key succeeds.
@@ -172,15 +172,19 @@ impl Client {
             strict,
             sloppy,
             request_id: request_id(options.request_id),
+            deadline: None,
         };
-        self.call(replica, message, options.timeout, |mut kv, request| async move {
-            Ok(kv.delete(request).await?.map(Written::from))
-        })
+        self.call(
+            replica,
+            message,
+            options.timeout,
+            |mut kv, it| async move { kv.delete(it).await },
+        )
         .await
     }
 
     /// Runs a call against one node after the other until one answers it.
-    async fn call<M, K, F, Called>(
+    async fn call<M, K, R, F, Called>(
         &self,
         replica: Option<Arc<Node>>,
         message: M,
@@ -190,25 +194,26 @@ impl Client {
     where
         M: Batchable<Kind = K> + 'static,
         K: Kind,
+        R: Clocked + Into<K::Answer>,
         F: Fn(KvClient<Connection>, Request<M>) -> Called,
-        Called: Future<Output = Result<Response<K::Answer>, Status>>,
+        Called: Future<Output = Result<Response<R>, Status>>,
     {
         let (replica, message, send) = (replica.as_ref(), &message, &send);
         let batching = self.shared.batching.as_ref();
-        let attempt = move |node: Arc<Node>, end| async move {
+        let attempt = move |node: Arc<Node>, limits| async move {
             let _flight = match batching {
-                Some(runtime) => match auto_batch::join(runtime, &node, message, end).await {
+                Some(runtime) => match auto_batch::join(runtime, &node, message, limits).await {
                     Joined::Answered(answer) => return answer,
                     Joined::Alone(flight) => flight,
                 },
                 None => None,
             };
-            call::attempt(&node, M::METHOD, message.clone(), end, send).await
+            call::attempt(&node, M::METHOD, message.clone(), limits, send).await.map(Into::into)
         };
         let run = move || async move {
             let until = self.deadline(limit);
-            let (preference, bytes) = (Preference { replica, asked: &[] }, message.encoded_len());
-            Box::pin(call::retry(self, preference, bytes, K::EFFECT, until, attempt)).await.answer
+            let (preference, shape) = (Preference::first(replica), Shape::of(message, K::EFFECT));
+            Box::pin(call::retry(self, preference, shape, until, attempt)).await.finish(self).await
         };
         match &self.throttle {
             // The box keeps the future of an ordinary call small.

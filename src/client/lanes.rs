@@ -5,10 +5,11 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 use tonic::Status;
 
 use super::batch_kind::{Gets, Kind, Sets};
+use super::call::Limits;
 use crate::base::sync::lock;
 
 /// A queue of this many calls is sent at once, beside the RPCs in flight. A node starts this many
@@ -43,7 +44,7 @@ struct Queue<K: Kind> {
 pub(super) struct Waiting<K: Kind> {
     pub(super) options: K,
     pub(super) entry: K::Entry,
-    pub(super) deadline: Instant,
+    pub(super) limits: Limits,
     pub(super) reply: Reply<K>,
 }
 
@@ -70,7 +71,7 @@ pub(super) enum Entered<'a, K: Kind> {
 impl<K: Kind> Lane<K> {
     pub(super) fn enter(
         &self,
-        deadline: Instant,
+        limits: Limits,
         to_entry: impl FnOnce() -> (K, K::Entry),
     ) -> Entered<'_, K> {
         let mut state = lock(&self.0);
@@ -79,7 +80,7 @@ impl<K: Kind> Lane<K> {
             return Entered::Idle(Flight { lane: self, epoch: state.epoch });
         }
         let ((options, entry), (reply, answer)) = (to_entry(), oneshot::channel());
-        Entered::Queued(answer, state.push(Waiting { options, entry, deadline, reply }))
+        Entered::Queued(answer, state.push(Waiting { options, entry, limits, reply }))
     }
 
     /// Waits for a queue's turn, and returns its calls.

@@ -1,33 +1,28 @@
 //! The connections that register calls use.
 //!
 //! A node that is stopping or frozen, or a load balancer in front of a dead one, still accepts TCP
-//! connections. A write that is sent on one has an unknown outcome. Writes therefore wait until a
-//! server has answered on their connection. An ordinary channel reconnects unnoticed, so a [`Link`]
+//! connections. A write that is sent on one has an unknown outcome. Writes therefore wait for a
+//! reading of the node's clock on their connection. An ordinary channel reconnects unnoticed, so a [`Link`]
 //! connects only once, and is then replaced.
 
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use futures_util::FutureExt as _;
-use tonic::Status;
 use tonic::transport::Endpoint;
-use tonic_health::pb::HealthCheckRequest;
-use tonic_health::pb::health_client::HealthClient;
 
 use super::connection::{Connection, Dialer};
 use super::connector::{BoxError, Check};
 use super::node_clock::NodeClock;
 use super::options::Options;
-use super::transport::{ANSWER_BYTES_MAX, silent};
+use super::transport::ANSWER_BYTES_MAX;
 use crate::base::sync::lock;
 use crate::proto::register_groups_client::RegisterGroupsClient;
 use crate::proto::registers_client::RegistersClient;
 
 /// See [`Link::is_new`].
 const NEW_FOR: Duration = Duration::from_millis(50);
-/// The allowance for clock rates takes a fifth of a reading's age from a request's time.
-const READING_AGE_MAX: Duration = Duration::from_millis(250);
 
 pub(super) type Stub = RegistersClient<Connection>;
 pub(super) type GroupStub = RegisterGroupsClient<Connection>;
@@ -50,16 +45,8 @@ pub(super) struct Link {
     connection: Connection,
     /// How often the channel has connected. Only the first connection is used.
     connects: Arc<AtomicUsize>,
-    has_answered: AtomicBool,
-    last_check: Mutex<Option<HealthCheck>>,
+    pub(super) clock: NodeClock,
     opened: Instant,
-}
-
-/// A health check that a server has answered.
-#[derive(Clone, Debug)]
-struct HealthCheck {
-    at: Instant,
-    clock: Option<NodeClock>,
 }
 
 impl Links {
@@ -102,13 +89,7 @@ impl Links {
         });
         let (endpoint, timeout) = (self.endpoint.clone(), self.connect_timeout);
         let connection = self.dialer.checked_connection(endpoint, timeout, Some(only_once));
-        Link {
-            connection,
-            connects,
-            has_answered: AtomicBool::new(false),
-            last_check: Mutex::default(),
-            opened: Instant::now(),
-        }
+        Link { connection, connects, clock: NodeClock::default(), opened: Instant::now() }
     }
 }
 
@@ -131,39 +112,7 @@ impl Link {
         self.opened.elapsed() < NEW_FOR
     }
 
-    pub(super) fn answered(&self) {
-        self.has_answered.store(true, Relaxed);
-    }
-
-    /// Makes sure that a server has answered on this link. Any answer will do.
-    pub(super) async fn confirm(&self, limit: Duration) -> Result<(), Status> {
-        if !self.has_answered.load(Relaxed) {
-            Box::pin(self.check(limit)).await?;
-        }
-        Ok(())
-    }
-
-    /// A recent reading of the server's clock, unless a proxy answers the health check.
-    pub(super) async fn clock(&self, limit: Duration) -> Result<Option<NodeClock>, Status> {
-        let last = lock(&self.last_check).clone();
-        match last.filter(|it| it.at.elapsed() < READING_AGE_MAX.min(limit / 4)) {
-            Some(recent) => Ok(recent.clock),
-            None => Box::pin(self.check(limit)).await,
-        }
-    }
-
-    async fn check(&self, limit: Duration) -> Result<Option<NodeClock>, Status> {
-        let mut health = HealthClient::new(self.connection.clone());
-        let answer = tokio::time::timeout(limit, health.check(HealthCheckRequest::default())).await;
-        let at = Instant::now();
-        let clock = match answer {
-            Err(_) => return Err(silent(limit)),
-            Ok(Err(status)) if std::error::Error::source(&status).is_some() => return Err(status),
-            Ok(Err(_)) => None,
-            Ok(Ok(response)) => NodeClock::of(response.metadata(), at.into()),
-        };
-        self.answered();
-        *lock(&self.last_check) = Some(HealthCheck { at, clock: clock.clone() });
-        Ok(clock)
+    pub(super) fn connection(&self) -> Connection {
+        self.connection.clone()
     }
 }

@@ -61,7 +61,7 @@ impl Client {
         let send = |mut stub: Stub, request: Request<proto::FindRequest>| async move {
             stub.find(request).await
         };
-        let preference = Preference { replica: None, asked: &[] };
+        let preference = Preference::first(None);
         let message = proto::FindRequest { name, sort };
         let method = "coterie.v1.Lookups/Find";
         call::run(self, preference, method, message, Effect::Reads, within(timeout), &send)

@@ -19,6 +19,7 @@ use super::error::{Error, ErrorKind};
 use super::identity::ClusterIdentity;
 use super::lanes::Lanes;
 use super::link::Links;
+use super::node_clock::NodeClock;
 use super::options::Options;
 use super::transport::endpoint;
 use crate::proto::identity::{EXPECTED_NODE, WRONG_NODE};
@@ -53,6 +54,8 @@ pub(super) struct Node {
     channels: RwLock<Vec<Connection>>,
     pub(super) links: Links,
     pub(super) lanes: Lanes,
+    /// For the writes on `channels`.
+    pub(super) clock: NodeClock,
     turn: AtomicUsize,
     /// Milliseconds since `Nodes::started` until which the node is left out; 0: it is well.
     out_until: AtomicU64,
@@ -178,6 +181,7 @@ impl Node {
             channels: RwLock::new(channels),
             links,
             lanes,
+            clock: NodeClock::default(),
             turn,
             out_until,
             broke,
@@ -256,8 +260,9 @@ impl Node {
         self.is_local() && self.is_suspect()
     }
 
-    /// Suspects the node if a cut between zones could explain the error.
+    /// Drops a doubtful reading of the node's clock, and suspects the node if a cut between zones could explain the error.
     pub(super) fn note_error(&self, error: &Error) {
+        self.clock.on_error(error);
         let kinds = [ErrorKind::Unreachable, ErrorKind::Unavailable, ErrorKind::Timeout];
         if kinds.contains(&error.kind()) && error.reason() != "OVERLOADED" {
             self.set_suspect(true);

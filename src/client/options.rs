@@ -15,7 +15,8 @@ pub(super) const DURATION_MIN: Duration = Duration::from_millis(1);
 pub struct Options {
     /// A call ends after this, attempts and pauses included.
     pub timeout: Duration,
-    /// One attempt ends after this, if there is another node to ask.
+    /// One attempt ends after this, if there is another node to ask. A write must also start within it, and a
+    /// write whose attempt got no answer returns no sooner.
     pub attempt_timeout: Duration,
     /// A connection must be made within this.
     pub connect_timeout: Duration,
@@ -66,6 +67,11 @@ pub struct WriteOptions {
     pub context: Bytes,
     /// How long the value lives; none: for ever. Ignored by deletes.
     pub ttl: Option<Duration>,
+    /// When the value expires, in Unix milliseconds of the cluster time. It excludes `ttl`.
+    pub expires_ms: Option<u64>,
+    /// Whether the value keeps the key's present expiry. `ttl` or `expires_ms` then applies only to an absent key.
+    /// If this is unset, only a write that ends a conflict with its context, and names no expiry, keeps it.
+    pub keep_ttl: Option<bool>,
     /// Names the request; none: a random one.
     pub request_id: Option<[u8; 16]>,
     /// The call ends after this.
@@ -126,4 +132,9 @@ pub(super) fn ttl_ms(ttl: Option<Duration>) -> Result<u64, Error> {
 /// A duration in milliseconds, rounded up: a lifetime of less than one is not "for ever".
 pub(super) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros().div_ceil(1000)).unwrap_or(u64::MAX).max(1)
+}
+
+/// A caller's time of expiry as a request has it, where 0 means none. Nodes refuse a time in 1970.
+pub(super) fn expires_ms(expires_ms: Option<u64>) -> u64 {
+    expires_ms.map_or(0, |it| it.max(1))
 }

@@ -179,7 +179,7 @@ impl Group {
         Ok(deleted)
     }
 
-    /// Does not use the `DeleteRange` RPC, which cannot be retried: a delayed attempt would read the range
+    /// Does not use the `DeleteRange` RPC, because after an unknown outcome that can still read the range
     /// again, and delete later writes. A delayed delete with a context removes only what was read here.
     async fn delete_pages(&self, query: Query, deleted: &mut u64) -> Result<(), Error> {
         let Query { consistency, timeout, .. } = query;
@@ -192,8 +192,7 @@ impl Group {
             let mut page = self.query(query.clone().limit(limit));
             page.read_page().await?;
             let next = page.page_token();
-            let delete =
-                |item: Item| SetEntry { context: item.context, ..SetEntry::delete(item.sort) };
+            let delete = |item: Item| SetEntry::delete(item.sort).yielding(item.context);
             let results = self.set_many(page.read.into_iter().map(delete), &options).await;
             *deleted += results.iter().flatten().count() as u64;
             // An unknown outcome matters most, and `false` sorts first.

@@ -130,7 +130,8 @@ async fn a_token_or_a_certificate_names_the_user() {
     assert_eq!(node.user_of(&node.client(&with_certificate(&fixture))).await, "app");
     let channel = with_token(&fixture).channel(&format!("https://{}", node.address)).unwrap();
     KvClient::new(channel).get(GetRequest::default()).await.unwrap();
-    assert_eq!(*lock(&node.callers), ["admin", "app", "admin"]);
+    // Each client reads the clock before its write.
+    assert_eq!(*lock(&node.callers), ["admin", "admin", "app", "app", "admin"]);
 }
 
 #[tokio::test]

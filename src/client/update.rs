@@ -1,13 +1,13 @@
 //! Read, merge and write, for keys and items.
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::error::{Error, ErrorKind};
 use super::group::Group;
 use super::handle::Client;
-use super::options::{DURATION_MIN, ReadOptions, WriteOptions, ttl_ms};
+use super::options::{ReadOptions, WriteOptions, ttl_ms};
 use super::results::{Reading, Written};
 use crate::base::consistency::Consistency;
 use crate::proto::EMPTY_CONTEXT;
@@ -26,7 +26,7 @@ pub struct UpdateOptions {
     pub consistency: Option<Consistency>,
     /// How long the new value lives, unless it keeps the old one's expiry.
     pub ttl: Option<Duration>,
-    /// Whether the new value expires when the latest one would have, by this host's clock. `ttl` then
+    /// Whether the new value expires when the latest one would have. `ttl` then
     /// applies only to an absent key. If this is unset, it is true unless there is a `ttl`.
     pub keep_ttl: Option<bool>,
     /// For each read and write.
@@ -65,13 +65,15 @@ impl UpdateOptions {
         self.sloppy.or((self.allow_stale && !client.shared.options.strict).then_some(true))
     }
 
-    /// The TTL of the value that replaces `read`. If that has expired meanwhile, it is the shortest.
-    fn ttl_after(&self, read: &Reading) -> Option<Duration> {
-        if read.value.is_none() || !self.keep_ttl.unwrap_or(self.ttl.is_none()) {
-            return self.ttl;
+    /// The options that give the value which replaces `read` its expiry. The read names the time, because the
+    /// write may find that the value has expired meanwhile.
+    fn expiry_after(&self, read: &Reading) -> WriteOptions {
+        let (ttl, keep_ttl) = (self.ttl, self.keep_ttl.filter(|keeps| !keeps));
+        if read.value.is_some() && self.keep_ttl.unwrap_or(ttl.is_none()) {
+            WriteOptions { expires_ms: read.expires_ms, ..WriteOptions::default() }
+        } else {
+            WriteOptions { ttl, keep_ttl, ..WriteOptions::default() }
         }
-        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-        Some(Duration::from_millis(read.expires_ms?).saturating_sub(now).max(DURATION_MIN))
     }
 }
 
@@ -123,18 +125,18 @@ impl Target {
         let sloppy = options.sloppy(client);
         let mut patience = timeout.unwrap_or(client.shared.options.timeout);
         loop {
-            let (merged, ttl, context) = match self.read(client, options).await {
+            let (merged, expiry, context) = match self.read(client, options).await {
                 Ok(read) => {
                     let values: Vec<Bytes> = read.all.iter().map(|it| it.value.clone()).collect();
-                    (merge(&values), options.ttl_after(&read), read.context)
+                    (merge(&values), options.expiry_after(&read), read.context)
                 }
                 Err(error) if options.may_go_on(&error) => {
-                    (Some(merge(&[]).ok_or(error)?), ttl, Bytes::from_static(EMPTY_CONTEXT))
+                    let expiry = WriteOptions { ttl, ..WriteOptions::default() };
+                    (Some(merge(&[]).ok_or(error)?), expiry, Bytes::from_static(EMPTY_CONTEXT))
                 }
                 Err(error) => return Err(error),
             };
-            let write =
-                WriteOptions { consistency, sloppy, context, ttl, timeout, ..Default::default() };
+            let write = WriteOptions { consistency, sloppy, context, timeout, ..expiry };
             match self.write(client, merged.clone(), &write).await {
                 Err(error) if NO_ROOM.contains(&error.reason()) && error.outcome_is_known() => {
                     let pause = PAUSE_MAX.mul_f64(rand::random());

@@ -52,6 +52,7 @@ use crate::proto::{
 use crate::protocol::control::{
     AdminCommand, Agreed, Control, ControlInput, FeatureReport, NotReady, PolicyChange, Refusal,
 };
+use crate::protocol::model::deadline::Clocks;
 use crate::protocol::model::names::{Listing, NameQuery};
 use crate::protocol::model::op::{Failure, Op, Outcome};
 use crate::protocol::model::quorum::Consistency;
@@ -310,9 +311,8 @@ impl ClusterState for NodeHandle {
         self.view().map_or(Wall(0), |view| view.expiry_clock().earliest(now))
     }
 
-    fn latest_time(&self) -> Option<Wall> {
-        let view = self.view().filter(|view| view.expiry_clock().is_confirmed())?;
-        Some(view.expiry_clock().latest(self.0.node.clock.now()))
+    fn clocks(&self) -> Clocks {
+        Clocks::of(self.view().as_deref(), self.0.node.clock.now())
     }
 
     fn cluster_time(&self) -> Wall {

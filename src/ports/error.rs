@@ -343,6 +343,7 @@ fn told(reason: Reason) -> Told {
         Reason::NotMember => ("NOT_MEMBER", Code::Unavailable, at_once),
         Reason::NotConfirmed => ("NOT_CONFIRMED", Code::Unavailable, soon),
         Reason::RoundsUnknown => ("ROUNDS_UNKNOWN", Code::Unavailable, soon),
+        Reason::OutOfTime => ("OUT_OF_TIME", Code::DeadlineExceeded, at_once),
         Reason::Overloaded => ("OVERLOADED", Code::ResourceExhausted, soon),
         Reason::RequestIdReused => ("REQUEST_ID_REUSED", Code::FailedPrecondition, None),
         Reason::TooManySiblings => ("TOO_MANY_SIBLINGS", Code::FailedPrecondition, None),

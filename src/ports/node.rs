@@ -22,6 +22,7 @@ use crate::proto::{
 };
 use crate::protocol::control::PolicyRefused;
 use crate::protocol::control::{AdminCommand, Agreed, FeatureReport, PolicyChange, Refusal};
+use crate::protocol::model::deadline::Clocks;
 use crate::protocol::model::names::{Listing, NameQuery};
 use crate::protocol::model::op::{Failure, Op, Outcome};
 use crate::protocol::model::quorum::Consistency;
@@ -74,8 +75,8 @@ pub trait ClusterState: Clone + Send + Sync + 'static {
     fn placements(&self) -> Vec<Arc<Placement>>;
     /// The time by which values count as expired.
     fn expiry_time(&self) -> Wall;
-    /// The latest that the cluster time can be. `None` until a majority has confirmed a time.
-    fn latest_time(&self) -> Option<Wall>;
+    /// The clocks that judge a client's deadline.
+    fn clocks(&self) -> Clocks;
     /// The best estimate of the cluster time.
     fn cluster_time(&self) -> Wall;
     /// The round trip to the farthest reachable member, or zero if all are near.

@@ -12,7 +12,7 @@ use tonic_types::FieldViolation;
 use super::error;
 use crate::base::item;
 use crate::base::register_item::{self, InvalidName};
-use crate::base::types::{KEY_BYTES_MAX, Key, RequestId, TraceContext};
+use crate::base::types::{KEY_BYTES_MAX, Key, RequestId, TraceContext, Wall};
 use crate::proto;
 use crate::proto::register_condition::{Counter, Kind};
 use crate::protocol::model::quorum::Consistency;
@@ -24,6 +24,8 @@ static GRPC_TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 static TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
 /// The longest life of a value: 100 years. Beyond it, clocks and sums would have to be doubted.
 pub(crate) const TTL_MS_MAX: u64 = 100 * 365 * 24 * 3600 * 1000;
+/// An earlier expiry, in the first months of 1970, is a time in seconds or a duration. It would erase the value.
+const EXPIRES_MS_MIN: u64 = 10_000_000_000;
 /// How many fields are told of, and how much of each.
 const VIOLATIONS_MAX: usize = 8;
 const TOLD_CHARS_MAX: usize = 300;
@@ -188,6 +190,20 @@ impl Fields {
                 self.refuse("ttl_ms", told)
             }
         }
+    }
+
+    /// None within for a write that names no time of expiry.
+    #[expect(clippy::option_option, reason = "the outer one tells whether it is valid")]
+    pub(super) fn expiry(&mut self, expires_ms: u64, ttl_ms: u64) -> Option<Option<Wall>> {
+        let why = match expires_ms {
+            0 => return Some(None),
+            _ if ttl_ms != 0 => "it excludes ttl_ms".to_owned(),
+            EXPIRES_MS_MIN.. => return Some(Some(Wall(expires_ms))),
+            _ => {
+                format!("{expires_ms} is in 1970; give Unix milliseconds, or a duration as ttl_ms")
+            }
+        };
+        self.refuse("expires_ms", why)
     }
 
     /// Says what is wrong with a field. What is said travels in headers, which have little room: it may repeat what the client has

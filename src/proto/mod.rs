@@ -30,11 +30,6 @@ pub(crate) const EMPTY_CONTEXT: &[u8] = &[0];
 /// The response metadata that reports unchecked writes: `true` for one, a count for a batch.
 pub(crate) const UNCHECKED: &str = "coterie-unchecked";
 
-/// The response metadata of a health check with a reading of the node's monotonic clock.
-pub(crate) const CLOCK: &str = "coterie-clock";
-/// The request metadata of a register write with its deadline on that clock.
-pub(crate) const DEADLINE: &str = "coterie-deadline";
-
 /// The key, in an error's `ErrorInfo`, of the index of a transaction's step that cannot run.
 pub(crate) const FAILED_STEP: &str = "step";
 

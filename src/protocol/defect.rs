@@ -36,6 +36,12 @@ seeded_defects! {
     RunForwardedTwice,
     /// Start the clock at the wall clock, below its last value.
     ClockBelowLast,
+    /// Start a write after its client's deadline.
+    StartLate,
+    /// Acknowledge a write that was forwarded twice while its first attempt can still start.
+    AckBeforeAttemptsExpire,
+    /// Let a range delete or an import conflict with a plain write.
+    BulkWriteCompetes,
     /// Drop the context that a client supplied from what the record has seen.
     LoseContext,
     /// Refuse a record whose stamps lie far ahead.
@@ -329,7 +335,13 @@ impl SeededDefect {
 
     /// Whether it is a mistake of the simulator's clients that delete ranges.
     pub fn is_of_range_deletes(self) -> bool {
-        matches!(self, Self::RepeatDeleteRange | Self::DeleteOnePage | Self::DeletePastRange)
+        matches!(
+            self,
+            Self::RepeatDeleteRange
+                | Self::DeleteOnePage
+                | Self::DeletePastRange
+                | Self::BulkWriteCompetes
+        )
     }
 
     /// Whether loss notices, which are a second defence, would hide it.

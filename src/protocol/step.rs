@@ -175,6 +175,10 @@ pub struct Stats {
     pub gets: u64,
     /// Writes acknowledged.
     pub puts: u64,
+    /// Gets that found their key in conflict.
+    pub conflict_reads: u64,
+    /// Acknowledged writes that left another value or a conflict beside their own.
+    pub sibling_writes: u64,
     /// Ops that failed.
     pub failures: u64,
     /// Hints written or grown on this node.
@@ -275,7 +279,7 @@ impl Stats {
     /// Adds what another worker has done and holds.
     pub fn add(&mut self, of: &Self) {
         add_up! { self, of;
-            sum: gets puts failures
+            sum: gets puts conflict_reads sibling_writes failures
                 hints_written hints_replayed hints_held hint_bytes hint_bytes_max hints_refused hints_unknown
                 repairs_sent hedges passed records_lost store_reads_failed messages_refused records_refused in_flight
                 syncs syncs_equal syncs_failed syncs_refused sync_records sync_bytes

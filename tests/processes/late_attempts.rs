@@ -5,11 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use coterie::client::registers::Step;
 use coterie::client::{BatchOptions, Client, Group, Options, Query, SetEntry, WriteOptions};
 use tokio::io::{self, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Mutex, mpsc};
+use tokio::time::{Instant, sleep_until};
 
 use crate::cluster::Cluster;
 use crate::process::coterie;
@@ -34,6 +36,8 @@ struct State {
     /// How many requests pass before the one that is held. `None` after that.
     passing: Option<usize>,
     held: Option<Held>,
+    /// Whether it closes the client's connection when it holds the request, as a proxy may.
+    hangs_up: bool,
 }
 
 struct Held {
@@ -47,7 +51,8 @@ struct Held {
 impl Relay {
     async fn holding_after(passing: usize, cluster: &Cluster) -> Self {
         let node: SocketAddr = cluster.address(0).parse().unwrap();
-        let state = Arc::new(Mutex::new(State { passing: Some(passing), held: None }));
+        let state =
+            Arc::new(Mutex::new(State { passing: Some(passing), held: None, hangs_up: false }));
         let mut addresses = Vec::new();
         for _ in 0..2 {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -89,7 +94,8 @@ async fn relay_requests(
     let (mut requests, client) = client.into_split();
     let (responses, mut node) = TcpStream::connect(node).await?.into_split();
     let (ended, answered) = mpsc::unbounded_channel();
-    tokio::spawn(relay_responses(responses, client, ended));
+    let client = Arc::new(Mutex::new(client));
+    tokio::spawn(relay_responses(responses, client.clone(), ended));
     let mut frames = vec![0; PREFACE_BYTES];
     requests.read_exact(&mut frames).await?;
     let mut awaits_data = false;
@@ -108,6 +114,9 @@ async fn relay_requests(
                     frames.extend(&last.bytes);
                 }
                 state.held = Some(Held { frames, stream: last.stream, node, answered });
+                if state.hangs_up {
+                    client.lock().await.shutdown().await?;
+                }
                 break;
             }
         }
@@ -120,7 +129,7 @@ async fn relay_requests(
 
 async fn relay_responses(
     mut node: OwnedReadHalf,
-    mut client: OwnedWriteHalf,
+    client: Arc<Mutex<OwnedWriteHalf>>,
     ended: mpsc::UnboundedSender<u32>,
 ) {
     while let Ok(frame) = Frame::read(&mut node).await {
@@ -128,7 +137,7 @@ async fn relay_responses(
             let _ = ended.send(frame.stream);
         }
         // The client may have closed the connection of the held request.
-        let _ = client.write_all(&frame.bytes).await;
+        let _ = client.lock().await.write_all(&frame.bytes).await;
     }
 }
 
@@ -171,7 +180,10 @@ async fn assert_later_write_survives(
     let changed = cart.get("milk").await.unwrap();
     assert!(changed.is_none_or(|it| it.value != "old"), "{case} had no effect");
 
-    cart.set("milk", "new").await.unwrap();
+    // More writes than a key remembers request IDs.
+    for _ in 0..12 {
+        cart.set("milk", "new").await.unwrap();
+    }
     relay.deliver().await;
     let found = cart.get("milk").await.unwrap().map(|it| (it.value, it.siblings));
     assert_eq!(found, Some(("new".into(), 0)), "after {case}");
@@ -213,7 +225,46 @@ async fn a_late_attempt_of_a_set_or_delete_undoes_no_later_write() {
             let entries = [SetEntry::set("milk", "late")];
             cart.set_many(entries, &BatchOptions::default()).await.remove(0).unwrap();
         }),
+        assert_later_write_survives(&cluster, "cli", 0, async |relay, _, _| {
+            relay.run(&["set", &format!("{NAME}cli"), "--sort", "milk", "late"]).await;
+        }),
     );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_attempt_whose_connection_broke_cannot_start_once_the_write_has_returned() {
+    let cluster = Cluster::start(1).await;
+    let client = direct(&cluster);
+    client.get(NAME).await.unwrap();
+    let relay = Relay::holding_after(0, &cluster).await;
+    relay.state.lock().await.hangs_up = true;
+    relay.client().set(NAME, "late").await.unwrap();
+    for _ in 0..12 {
+        client.set(NAME, "new").await.unwrap();
+    }
+    relay.deliver().await;
+    assert_eq!(client.get(NAME).await.unwrap().unwrap().value, "new");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_register_write_does_not_start_after_its_calls_deadline() {
+    let cluster = Cluster::start(1).await;
+    let registers = direct(&cluster).registers();
+    registers.get(NAME).await.unwrap();
+    for is_transaction in [false, true] {
+        let relay = Relay::holding_after(0, &cluster).await;
+        let timeout = Duration::from_secs(4);
+        let (delayed, began) = (relay.client().registers().with_timeout(timeout), Instant::now());
+        let error = if is_transaction {
+            delayed.group(NAME).transact([Step::set("item", "late")]).await.unwrap_err()
+        } else {
+            delayed.group(NAME).set("item", "late").await.unwrap_err()
+        };
+        assert!(!error.outcome_is_known(), "{error}");
+        sleep_until(began + timeout).await;
+        relay.deliver().await;
+        assert_eq!(registers.group(NAME).get("item").await.unwrap(), None);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -363,7 +363,13 @@ async fn a_stock_client_bounds_a_counter_with_a_condition() {
         let url = format!("http://{}", cluster.address(node));
         let kind = Some(Kind::Counter(Counter { at_least, at_most }));
         let condition = Some(RegisterCondition { kind });
-        let request = RegisterIncrementRequest { key: key.into(), delta: -1, ttl_ms: 0, condition };
+        let request = RegisterIncrementRequest {
+            key: key.into(),
+            delta: -1,
+            ttl_ms: 0,
+            condition,
+            ..Default::default()
+        };
         let mut request = tonic::Request::new(request);
         request.set_timeout(LONG);
         let answer = RegistersClient::connect(url).await.unwrap().increment(request).await;

@@ -11,6 +11,7 @@ use coterie::base::types::{
     Actor, Boot, ClusterId, Dot, Key, NodeId, NodeName, Partition, RequestId, Stamp, TraceContext,
     Wall,
 };
+use coterie::base::types::{Mono, Now};
 use coterie::client::{Client, Options};
 use coterie::health::top::merge::Reports;
 use coterie::health::top::slow_log::SlowLog;
@@ -28,6 +29,7 @@ use coterie::proto::{MemberStatus, NodeReport, StatusResponse};
 use coterie::protocol::control::{
     AdminCommand, Agreed, FeatureReport, PolicyChange, PolicyRefused, Refusal,
 };
+use coterie::protocol::model::deadline::Clocks;
 use coterie::protocol::model::names::{Listing, NameQuery};
 use coterie::protocol::model::op::{
     Action, Failure, Op, Outcome, ReadOutcome, Reason, Receipt, VisibleSibling,
@@ -458,8 +460,9 @@ impl ClusterState for Fake {
         Wall(wall())
     }
 
-    fn latest_time(&self) -> Option<Wall> {
-        Some(Wall(wall()))
+    fn clocks(&self) -> Clocks {
+        let wall = wall();
+        Clocks::of(self.view().as_deref(), Now { mono: Mono(wall * 1000), wall: Wall(wall) })
     }
 
     fn cluster_time(&self) -> Wall {

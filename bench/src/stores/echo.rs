@@ -133,6 +133,13 @@ impl Echo {
 
 #[tonic::async_trait]
 impl Kv for Echo {
+    async fn clock(
+        &self,
+        _: Request<proto::ClockRequest>,
+    ) -> Result<Response<proto::NodeTime>, Status> {
+        Err(Status::unimplemented("this server has no clock"))
+    }
+
     async fn get(
         &self,
         _: Request<proto::GetRequest>,
@@ -145,7 +152,7 @@ impl Kv for Echo {
         _: Request<proto::SetRequest>,
     ) -> Result<Response<proto::SetResponse>, Status> {
         let (context, receipt) = (Bytes::from_static(CONTEXT), Some(Self::receipt()));
-        Ok(Response::new(proto::SetResponse { context, receipt }))
+        Ok(Response::new(proto::SetResponse { context, receipt, clock: None }))
     }
 
     async fn delete(
@@ -153,7 +160,7 @@ impl Kv for Echo {
         _: Request<proto::DeleteRequest>,
     ) -> Result<Response<proto::DeleteResponse>, Status> {
         let (context, receipt) = (Bytes::from_static(CONTEXT), Some(Self::receipt()));
-        Ok(Response::new(proto::DeleteResponse { context, receipt }))
+        Ok(Response::new(proto::DeleteResponse { context, receipt, clock: None }))
     }
 
     async fn batch_get(
@@ -172,10 +179,10 @@ impl Kv for Echo {
     ) -> Result<Response<proto::BatchSetResponse>, Status> {
         use proto::batch_set_result::Result as Is;
         let (context, receipt) = (Bytes::from_static(CONTEXT), Some(Self::receipt()));
-        let ok = Is::Ok(proto::SetResponse { context, receipt });
+        let ok = Is::Ok(proto::SetResponse { context, receipt, clock: None });
         let result = proto::BatchSetResult { result: Some(ok) };
         let results = vec![result; request.into_inner().entries.len()];
-        Ok(Response::new(proto::BatchSetResponse { results }))
+        Ok(Response::new(proto::BatchSetResponse { results, clock: None }))
     }
 
     type ScanStream = futures_util::stream::Empty<Result<proto::ScanResponse, Status>>;

@@ -105,7 +105,14 @@ async fn rpc(stock: &Stock, key: Bytes, request: Request) -> Result<(bool, Regis
         Request::Set { value, ttl_ms, condition } => {
             let (value, ttl_ms) = (value.into(), ttl_ms.unwrap_or(0));
             let condition = condition.map(encode);
-            let set = RegisterSetRequest { key, value, ttl_ms, keep_ttl: false, condition };
+            let set = RegisterSetRequest {
+                key,
+                value,
+                ttl_ms,
+                keep_ttl: false,
+                condition,
+                ..Default::default()
+            };
             stub.set(stock.request(set, deadline)?).await?
         }
         Request::Delete { condition } => {
@@ -113,16 +120,24 @@ async fn rpc(stock: &Stock, key: Bytes, request: Request) -> Result<(bool, Regis
                 key,
                 condition: condition.map(encode),
                 during_restore: false,
+                ..Default::default()
             };
             stub.delete(stock.request(delete, deadline)?).await?
         }
         Request::Increment => {
-            let increment = RegisterIncrementRequest { key, delta: 1, ttl_ms: 0, condition: None };
+            let increment = RegisterIncrementRequest {
+                key,
+                delta: 1,
+                ttl_ms: 0,
+                condition: None,
+                ..Default::default()
+            };
             stub.increment(stock.request(increment, deadline)?).await?
         }
         Request::Expire { ttl_ms } => {
             let ttl_ms = ttl_ms.unwrap_or(0);
-            let expire = RegisterExpireRequest { key, ttl_ms, condition: None };
+            let expire =
+                RegisterExpireRequest { key, ttl_ms, condition: None, ..Default::default() };
             stub.expire(stock.request(expire, deadline)?).await?
         }
     };

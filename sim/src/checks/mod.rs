@@ -5,6 +5,7 @@ mod atomicity;
 mod bounds;
 mod catch_up;
 pub(super) mod healing;
+mod late_starts;
 mod observed;
 mod pipelines;
 mod ranges;

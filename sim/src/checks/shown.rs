@@ -2,7 +2,8 @@
 //!
 //! - A default read shows every default write that was acknowledged before it began, or a write that
 //!   replaced it. A conflict must carry one of the two.
-//! - No read picks one of several siblings if one of them has a context, and plain writes never conflict.
+//! - No read picks one of several siblings if one of them has a context, and plain writes never conflict,
+//!   not even with a range delete.
 //! - While clocks agree, no read that has seen a plain delete shows a value that was acknowledged before
 //!   the delete began, even if the delete was sloppy.
 //!
@@ -27,6 +28,8 @@ use crate::observer::violation::Check;
 pub(crate) struct Premises {
     /// The shortest time that timestamps can tell apart. `None` if any clock is wrong.
     pub(crate) clock_resolution: Option<Time>,
+    /// A write that began by then may have met a feature level at which no write yields.
+    pub(crate) old_level_until: Time,
 }
 
 /// The answer to a Get without `all_siblings` or `latest`.
@@ -101,6 +104,9 @@ impl KeyHistory<'_> {
         if shown.is_plain() && !shown.precedes(owed, 0) || self.may_be_late(shown, owed, by) {
             return true;
         }
+        if owed.put.yields && shown.is_plain() && !owed.covers(shown) {
+            return true;
+        }
         let is_older = owed.covers(shown) || owed.is_plain() && shown.precedes(owed, 0);
         let mut between = self.writes.iter().filter(|it| it.is_plain() && shown.covers(it));
         !is_older && self.is_collected(owed, by)
@@ -109,12 +115,10 @@ impl KeyHistory<'_> {
 
     /// Whether no node can know that `early` came before `later`.
     fn may_be_late(&self, early: &Write, later: &Write, by: Time) -> bool {
-        // A majority may not have it, and then only timestamps order the two.
+        // A majority may not have it, or one of its attempts. Only timestamps then order the two.
         let is_ordered = self.premises.clock_resolution.is_some_and(|it| early.precedes(later, it));
-        if early.is_plain() && !self.observer.is_default(&early.record.op) && !is_ordered {
-            return true;
-        }
-        self.is_unlisted(early, by)
+        let is_sloppy = early.is_plain() && !self.observer.is_default(&early.record.op);
+        !is_ordered && (is_sloppy || self.is_unlisted(early, by))
     }
 
     /// Whether a write was stored twice, and the record may no longer list its request ID.
@@ -141,8 +145,10 @@ impl KeyHistory<'_> {
 
     fn wrong_conflict(&self, read: &ReadOutcome, shown: &Shown) -> Option<String> {
         if shown.is_conflict() {
-            let are_plain = self.writes.iter().all(Write::is_plain);
-            return are_plain.then(|| "although no write had a context".to_owned());
+            let yields =
+                |it: &Write| it.put.yields && it.record.invoked > self.premises.old_level_until;
+            let are_plain = self.writes.iter().all(|it| it.is_plain() || yields(it));
+            return are_plain.then(|| "although no application sent a context".to_owned());
         }
         let hidden = read.visible.iter().find(|it| !shown.values.contains(&&it.value))?;
         let mut writers = read.visible.iter().filter_map(|it| self.writer_of(&it.value));
@@ -271,7 +277,7 @@ mod tests {
     /// The writes run one after the other, by number. Each stores its number, unless it deletes.
     fn write(number: u64, deletes: bool, context: Option<&[u64]>) -> OpRecord {
         let value = (!deletes).then(|| number.to_string().into());
-        let put = Put { value, ttl_ms: None, context: context.map(covering), request: None };
+        let put = Put { value, context: context.map(covering), ..Put::default() };
         let (dot, seen, homes, hints) = (dot(number), covering(&[number]), vec![], vec![]);
         let receipt = Receipt { dot, seen, partial: false, homes, hints, placement: 1 };
         let op = Op { action: Action::Put(put), ..get() };
@@ -287,7 +293,11 @@ mod tests {
         let read = OpRecord::of_the_past(0, get(), (100, 105), read);
         let ops: Vec<&OpRecord> = writes.iter().chain([&read]).collect();
         let world = World::new(WorldConfig::new(1, 3, TraceMode::Hash));
-        let found = judge(&world.observer, Premises { clock_resolution: Some(1) }, &ops);
+        let found = judge(
+            &world.observer,
+            Premises { clock_resolution: Some(1), old_level_until: 0 },
+            &ops,
+        );
         found.into_iter().map(|(check, _)| check).collect()
     }
 

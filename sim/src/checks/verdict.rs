@@ -90,6 +90,11 @@ impl World {
             let reads = super::reads::judge(&self.observer, &ops);
             found.list.extend(reads.into_iter().map(|what| (Check::R, what)));
             found.list.extend(super::shown::judge(&self.observer, premises, &ops));
+            if let Some(resolution) = premises.clock_resolution {
+                let late =
+                    ops.iter().filter_map(|op| super::late_starts::judge(self, op, resolution));
+                found.list.extend(late.map(|what| (Check::Late, what)));
+            }
             if let Some(&read) = final_reads.get(key) {
                 self.final_read(&mut found, key, &merged, read);
             }
@@ -423,7 +428,7 @@ mod tests {
     fn only_a_later_attempt_with_the_same_value_replaces_an_offer() {
         let request = Some(RequestId([1; 16]));
         let replaces = |context, sibling: &Sibling| {
-            let put = Put { value: Some("v".into()), ttl_ms: None, context, request };
+            let put = Put { value: Some("v".into()), context, request, ..Put::default() };
             let set = Op::set(Key::new("u0".to_owned()).unwrap(), "v".into(), Consistency::Quorum);
             let (seen, replicas, hints) = (Seen::default(), vec![], vec![]);
             let receipt =

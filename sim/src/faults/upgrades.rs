@@ -65,8 +65,12 @@ impl World {
 
     /// The highest level in the view of a running process.
     pub(crate) fn feature_level(&self) -> Option<FeatureLevel> {
+        self.feature_levels().max()
+    }
+
+    pub(crate) fn feature_levels(&self) -> impl Iterator<Item = FeatureLevel> {
         let views = self.nodes.iter().flat_map(|it| &it.process).flat_map(|it| &it.view);
-        views.map(|it| it.feature_level()).max()
+        views.map(|it| it.feature_level())
     }
 }
 

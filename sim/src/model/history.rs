@@ -5,6 +5,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use coterie::base::collections::SmallMap;
 use coterie::base::types::{Key, Partition};
+use coterie::protocol::model::deadline::NodeTime;
 use coterie::protocol::model::op::{Failure, Op, ReadOutcome, Receipt};
 use coterie::protocol::model::query::Query;
 use coterie::protocol::model::quorum::Consistency;
@@ -33,6 +34,8 @@ pub(crate) struct OpRecord {
     pub(crate) untried: Vec<usize>,
     pub(crate) timeout: Time,
     pub(crate) last_failure: Option<Failure>,
+    /// The last deadline of the attempts that may have been applied.
+    pub(crate) starts_until: Time,
 }
 
 /// How an op ended for its client.
@@ -51,6 +54,9 @@ pub(crate) struct Attempt {
     pub(crate) node: usize,
     /// The process that has it; none while it is on its way.
     pub(crate) boot: Option<u64>,
+    /// For a write, when the client counts on it to have started, and that time on the node's clock.
+    pub(crate) start_by: Time,
+    pub(crate) deadline: Option<NodeTime>,
     pub(crate) open: bool,
     pub(crate) unchecked: bool,
 }
@@ -148,6 +154,8 @@ pub(crate) struct History {
     pub(crate) wanted: usize,
     /// The ones that a shrunk run sends.
     pub(crate) window: Option<Range<usize>>,
+    /// The last time that an op began while a node was below the newest feature level.
+    pub(crate) old_level_until: Time,
 }
 
 impl History {
@@ -177,6 +185,7 @@ impl OpRecord {
             untried: Vec::new(),
             timeout: 0,
             last_failure: None,
+            starts_until: 0,
         }
     }
 

@@ -37,6 +37,8 @@ pub enum Check {
     Conflict,
     /// While clocks agree, a plain delete is not undone by a value that was acknowledged before it.
     Undeleted,
+    /// No attempt of a write starts after its call is over.
+    Late,
     /// Where every partition spans three zones, an acknowledged write survives the loss of one.
     Zone,
     /// The cluster is bootstrapped only once.

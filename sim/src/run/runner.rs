@@ -137,12 +137,14 @@ impl Runner {
             }
         }
         let are_clocks_right = !plan.changes_clocks() && !plan.slews_clocks();
-        let premises =
-            Premises { clock_resolution: are_clocks_right.then(|| world.paced(CLOCK_RESOLUTION)) };
+        let premises = Premises {
+            clock_resolution: are_clocks_right.then(|| world.paced(CLOCK_RESOLUTION)),
+            old_level_until: world.history.old_level_until,
+        };
         totals.overwritten = world.judge(&self.workload.keys, &self.final_reads, premises);
         self.workload.ranges.iter().for_each(|it| it.judge(world, &self.final_reads));
         if let Some(sequential) = &clients.sequential {
-            totals.sequential = sequential.judge(world, &self.final_reads);
+            totals.sequential = sequential.judge(world, &self.final_reads, are_clocks_right);
         }
         let guarantees = Guarantees { ttls: are_clocks_right, settling: !plan.has(Kind::Damage) };
         let histories = world.judge_registers(guarantees);

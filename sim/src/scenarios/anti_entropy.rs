@@ -76,7 +76,7 @@ fn damage_that_nobody_reads_is_found_by_a_scrub_and_mended() {
 #[test]
 fn a_value_that_has_expired_by_one_clock_is_the_same_record_to_all() {
     let mut s = Scenario::with_tuning(3, Tuning { collect_interval: 0, ..tuning() });
-    let put = Put { value: Some("v".into()), ttl_ms: Some(600_000), context: None, request: None };
+    let put = Put { value: Some("v".into()), ttl_ms: Some(600_000), ..Put::default() };
     let op = write("k", put, Consistency::All);
     assert!(matches!(s.ask(0, op), Outcome::Written(_)));
     s.run(2 * ROUND);

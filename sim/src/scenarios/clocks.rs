@@ -21,7 +21,7 @@ const SKEW_MS: i64 = 7_200_000;
 const NOTICE_MS: u64 = 5_000;
 
 fn try_set(s: &mut Scenario, via: usize, name: &str, ttl_ms: u64, level: Consistency) -> Outcome {
-    let put = Put { value: Some("v".into()), ttl_ms: Some(ttl_ms), context: None, request: None };
+    let put = Put { value: Some("v".into()), ttl_ms: Some(ttl_ms), ..Put::default() };
     s.ask(via, write(name, put, level))
 }
 
@@ -234,7 +234,7 @@ fn lock(s: &mut Scenario, via: usize, name: &str, ttl_ms: u64) -> Option<bool> {
 
 fn put_long(ttl_ms: u64) -> Put {
     let (value, request) = (Some(LONG.into()), Some(RequestId([7; 16])));
-    Put { value, ttl_ms: Some(ttl_ms), context: None, request }
+    Put { value, ttl_ms: Some(ttl_ms), request, ..Put::default() }
 }
 
 fn pause_machine(s: &mut Scenario, node: usize, millis: u64) {

@@ -15,7 +15,7 @@ const FREED_MS: u64 = 66_000;
 /// Sets a value with a TTL of a second, always under the same request ID.
 fn set(s: &mut Scenario, key: &str, value: &'static str) -> Result<Dot, Reason> {
     let (value, request) = (Some(value.into()), Some(RequestId([1; 16])));
-    let put = Put { value, ttl_ms: Some(1_000), context: None, request };
+    let put = Put { value, ttl_ms: Some(1_000), request, ..Put::default() };
     match s.ask(0, write(key, put, Consistency::Quorum)) {
         Outcome::Written(receipt) => Ok(receipt.dot),
         Outcome::Failed(failure) => Err(failure.reason),
@@ -55,7 +55,7 @@ fn repair_frees_the_copy_of_a_replica_that_returns_with_a_slow_clock() {
         let mut s = Scenario::new(3);
         // With a context, the record has no history, so replicas omit the values that a reader knows.
         let (value, context) = (Some(VALUE.into()), Some(Record::default().context()));
-        let put = Put { value, ttl_ms: Some(1_000), context, request: None };
+        let put = Put { value, ttl_ms: Some(1_000), context, ..Put::default() };
         s.ask(0, write("k", put, Consistency::All));
         s.kill(2);
         s.run(FREED_MS);
@@ -111,7 +111,7 @@ fn a_healthy_cluster_frees_only_what_gc_leaves() {
     set(&mut s, "alone", VALUE).unwrap();
     set(&mut s, "k", VALUE).unwrap();
     let (value, context) = (Some("live".into()), Some(Record::default().context()));
-    s.ask(0, write("k", Put { value, ttl_ms: None, context, request: None }, Consistency::All));
+    s.ask(0, write("k", Put { value, context, ..Put::default() }, Consistency::All));
     s.run(250_000);
     assert_eq!(copies(&s, "alone"), (3, 0));
     s.run(1_000_000);

@@ -65,8 +65,7 @@ fn a_deleted_key_is_collected_and_can_be_made_anew() {
 #[test]
 fn what_has_expired_is_collected_after_the_skew_that_clocks_may_have() {
     let (mut s, k) = scenario(None);
-    let put =
-        Put { value: Some("brief".into()), ttl_ms: Some(3_000), context: None, request: None };
+    let put = Put { value: Some("brief".into()), ttl_ms: Some(3_000), ..Put::default() };
     let op = write(&k, put, Consistency::All);
     assert!(matches!(s.ask(0, op), Outcome::Written(_)));
     s.run(3_500);
@@ -102,7 +101,7 @@ fn dead_records_are_collected_without_pauses() {
     let keys: Vec<String> = (0..160).map(|number| format!("key-{number}")).collect();
     for key in &keys {
         let value = Some(vec![7; 8 << 10].into());
-        let put = Put { value, ttl_ms: Some(1_000), context: None, request: None };
+        let put = Put { value, ttl_ms: Some(1_000), ..Put::default() };
         assert!(matches!(s.ask(0, write(key, put, Consistency::All)), Outcome::Written(_)));
     }
     let left = |s: &Scenario| keys.iter().filter(|key| s.stored(0, key).is_some()).count();

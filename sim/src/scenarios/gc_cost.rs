@@ -22,7 +22,7 @@ fn cluster(nodes: usize, trace: TraceMode) -> Scenario {
 }
 
 fn put_expiring(s: &mut Scenario, key: &str, ttl_ms: u64) {
-    let put = Put { value: Some("v".into()), ttl_ms: Some(ttl_ms), context: None, request: None };
+    let put = Put { value: Some("v".into()), ttl_ms: Some(ttl_ms), ..Put::default() };
     assert!(matches!(s.ask(0, write(key, put, Consistency::All)), Outcome::Written(_)));
 }
 

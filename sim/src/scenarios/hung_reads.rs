@@ -25,7 +25,7 @@ fn assert_written_once(s: &mut Scenario, via: usize, k: &str, op: Op) {
 }
 
 fn each_kind_of_write(k: &str) -> [Op; 4] {
-    let delete = Put { value: None, ttl_ms: None, context: None, request: None };
+    let delete = Put::default();
     [
         set(k, "new", Consistency::One),
         set(k, "new", Consistency::Quorum),

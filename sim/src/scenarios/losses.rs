@@ -77,7 +77,7 @@ fn a_delete_outranks_what_it_deletes_whatever_the_clocks() {
     let far = s.put(0, "k", "far").unwrap();
     s.wall_clock(0, 0);
     s.run(1_000);
-    let put = Put { value: None, ttl_ms: None, context: None, request: None };
+    let put = Put::default();
     let op = write("k", put, Consistency::Quorum);
     let Outcome::Written(gone) = s.ask(1, op) else { panic!("no fault was made") };
     assert!(gone.dot > far, "the tombstone lies below what it deletes");
@@ -143,7 +143,7 @@ fn a_recognised_request_is_answered_only_once_its_record_has_reached_w_anew() {
     s.partition(&[&[0], &[1, 2]]);
     s.run(100);
     let request = Some(RequestId([9; 16]));
-    let put = Put { value: Some("v".into()), ttl_ms: None, context: None, request };
+    let put = Put { value: Some("v".into()), request, ..Put::default() };
     let ask = |consistency| write("k", put.clone(), consistency);
     let Outcome::Written(first) = s.ask(0, ask(Consistency::One)) else { panic!("one is enough") };
     let again = s.ask(0, ask(Consistency::Quorum));

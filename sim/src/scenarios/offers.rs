@@ -45,7 +45,7 @@ fn catches(defect: SeededDefect, schedule: fn(Option<SeededDefect>)) {
 
 fn put(id: u8) -> Put {
     let (value, request) = (Some(id.to_string().into()), Some(RequestId([id; 16])));
-    Put { value, ttl_ms: None, context: None, request }
+    Put { value, request, ..Put::default() }
 }
 
 fn set(id: u8) -> Op {

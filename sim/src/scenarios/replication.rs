@@ -116,12 +116,7 @@ fn forgets_its_write(world: u64) -> bool {
     s.run(500);
     // The coordinator's own copy is never synced; the two others acknowledge.
     s.stall_disk(0);
-    let put = Put {
-        value: Some("kept".into()),
-        ttl_ms: None,
-        context: Some(Seen::default()),
-        request: None,
-    };
+    let put = Put { value: Some("kept".into()), context: Some(Seen::default()), ..Put::default() };
     let op = write("k", put, Consistency::Quorum);
     let Outcome::Written(kept) = s.ask(0, op) else { panic!("two of three is a quorum") };
     s.partition(&[&[0], &[1, 2]]);
@@ -131,8 +126,7 @@ fn forgets_its_write(world: u64) -> bool {
     s.resume_disk(0);
     s.run(500);
     let context = s.stored(0, "k").unwrap().context();
-    let put =
-        Put { value: Some("new".into()), ttl_ms: None, context: Some(context), request: None };
+    let put = Put { value: Some("new".into()), context: Some(context), ..Put::default() };
     let op = write("k", put, Consistency::One);
     let held = s.stored(0, "k").unwrap().seen().covers(kept.dot);
     assert!(matches!(s.ask(0, op), Outcome::Written(_)));
@@ -348,7 +342,7 @@ fn concurrent_writes_on_two_sides_of_a_partition_both_live() {
 fn a_retry_with_the_same_request_id_writes_once() {
     let (mut s, k) = cluster_with_key(4);
     let request = Some(RequestId([7; 16]));
-    let put = Put { value: Some("v".into()), ttl_ms: None, context: None, request };
+    let put = Put { value: Some("v".into()), request, ..Put::default() };
     let op = write(&k, put, Consistency::Quorum);
     let Outcome::Written(first) = s.ask(0, op.clone()) else { panic!("no fault was made") };
     s.run(500);

@@ -243,7 +243,7 @@ fn read_after_slow_write(defect: Option<SeededDefect>) -> (Vec<String>, Vec<Chec
     assert!(matches!(s.world.history.ops[write].end, Some(End::Written(_))));
     s.run(1_000);
     let read = s.get(3, "w", Consistency::All).unwrap();
-    let premises = Premises { clock_resolution: None };
+    let premises = Premises { clock_resolution: None, old_level_until: 0 };
     s.world.judge(&BTreeSet::from([key("w")]), &SmallMap::new(), premises);
     (read, s.violations().iter().map(|it| it.check).collect())
 }

@@ -408,7 +408,7 @@ impl Scenario {
 
     /// Deletes a key at QUORUM, without a context; the tombstone's dot if it was acknowledged.
     pub fn delete(&mut self, via: usize, key: &str) -> Option<Dot> {
-        let put = Put { value: None, ttl_ms: None, context: None, request: None };
+        let put = Put::default();
         let (key, action) = (self.place(key).key, Action::Put(put));
         let op = Op { key, consistency: Consistency::Quorum, strict: false, sloppy: false, action };
         match self.ask(via, op) {

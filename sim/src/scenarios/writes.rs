@@ -15,7 +15,7 @@ const ABSENT: [&str; 0] = [];
 /// A write at QUORUM without a context, with request id `id`.
 fn request(key: &str, id: u8, value: Option<&str>, ttl_ms: Option<u64>) -> Op {
     let value = value.map(|value| value.to_owned().into());
-    let put = Put { value, ttl_ms, context: None, request: Some(RequestId([id; 16])) };
+    let put = Put { value, ttl_ms, request: Some(RequestId([id; 16])), ..Put::default() };
     write(key, put, Consistency::Quorum)
 }
 

@@ -464,7 +464,13 @@ impl Workload {
         self.written += 1;
         let width = if ttl_ms.is_some() { FREED_BYTES_MIN } else { 0 };
         let request = Some(RequestId(world.rng.random()));
-        Put { value: Some(format!("{:0width$}", self.written).into()), ttl_ms, context, request }
+        Put {
+            value: Some(format!("{:0width$}", self.written).into()),
+            ttl_ms,
+            context,
+            request,
+            ..Put::default()
+        }
     }
 
     fn shared_key(&mut self, class: Class, world: &mut World) -> Key {

@@ -151,7 +151,7 @@ impl Ranges {
         for item in items {
             let value = Some(world.history.ops.len().to_string().into());
             let request = Some(RequestId(self.rng.random()));
-            let action = Action::Put(Put { value, ttl_ms: None, context: None, request });
+            let action = Action::Put(Put { value, request, ..Put::default() });
             let key = self.rounds[round].key(item);
             let op =
                 Op { key, consistency: Consistency::Quorum, strict: false, sloppy: false, action };
@@ -204,7 +204,7 @@ impl Ranges {
         let consistency = self.rounds[*round].consistency;
         query.on_page(page, |key, record| {
             let request = RequestId(self.rng.random());
-            let delete = range_delete::delete_of(key, &record, now, consistency, request);
+            let delete = range_delete::delete_of(key, &record, now, consistency, request, None);
             delete.map(|it| deletes.push(it)).is_some()
         });
         if query.next_page().is_some() {

@@ -58,8 +58,7 @@ pub(crate) struct Judged {
     writes: u64,
     unchecked_writes: u64,
     excused_unchecked: u64,
-    excused_over_eight_writes_late: u64,
-    excused_after_gc: u64,
+    excused_wrong_clock: u64,
 }
 
 /// What the client knows of one of its writes.
@@ -80,8 +79,8 @@ struct Write {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Excuse {
     Unchecked,
-    OverEightWritesLate,
-    AfterGc,
+    /// An attempt was stored in time, under a wrong clock, and surfaced when the key no longer listed its request.
+    WrongClock,
 }
 
 impl Sequential {
@@ -112,7 +111,8 @@ impl Sequential {
             2 => (Some(value), Some(TTLS_MS[self.rng.random_range(0..TTLS_MS.len())])),
             _ => (Some(value), None),
         };
-        let put = Put { value, ttl_ms, context: None, request: Some(RequestId(self.rng.random())) };
+        let put =
+            Put { value, ttl_ms, request: Some(RequestId(self.rng.random())), ..Put::default() };
         let (consistency, action) = (Consistency::Quorum, Action::Put(put));
         let op = Op { key: key.clone(), consistency, strict: false, sloppy: false, action };
         let nodes = (0..ATTEMPTS).map(|_| self.rng.random_range(0..world.config.nodes)).collect();
@@ -139,7 +139,12 @@ impl Sequential {
     }
 
     /// C5: the final read of each key shows its last write, and nothing beside it.
-    pub(crate) fn judge(&self, world: &mut World, final_reads: &SmallMap<Key, usize>) -> Judged {
+    pub(crate) fn judge(
+        &self,
+        world: &mut World,
+        final_reads: &SmallMap<Key, usize>,
+        are_clocks_right: bool,
+    ) -> Judged {
         let mut judged = Judged::default();
         for (key, ops) in &self.writes {
             let read = final_reads.get(key).and_then(|&read| world.history.ops[read].end.as_ref());
@@ -149,11 +154,10 @@ impl Sequential {
             judged.keys += 1;
             judged.writes += writes.len() as u64;
             judged.unchecked_writes += writes.iter().filter(|it| it.unchecked).count() as u64;
-            match verdict(&writes, &shown, world.observer.collected.has(key)) {
+            match verdict(&writes, &shown, are_clocks_right) {
                 Ok(None) => {}
                 Ok(Some(Excuse::Unchecked)) => judged.excused_unchecked += 1,
-                Ok(Some(Excuse::OverEightWritesLate)) => judged.excused_over_eight_writes_late += 1,
-                Ok(Some(Excuse::AfterGc)) => judged.excused_after_gc += 1,
+                Ok(Some(Excuse::WrongClock)) => judged.excused_wrong_clock += 1,
                 Err(wrong) => {
                     let values: Vec<_> = writes.iter().map(|write| &write.value).collect();
                     let key = describe::key(key);
@@ -192,7 +196,7 @@ impl Write {
 fn verdict(
     writes: &[Write],
     shown: &[Bytes],
-    collected: bool,
+    are_clocks_right: bool,
 ) -> Result<Option<Excuse>, &'static str> {
     // Only the last write can be unacknowledged. It may or may not have been applied.
     let Some(last) = writes.iter().rposition(|write| write.acknowledged) else { return Ok(None) };
@@ -206,8 +210,8 @@ fn verdict(
         let excuse = |at: usize| match &writes[at] {
             _ if writes[at..].iter().any(|write| write.unchecked) => Some(Excuse::Unchecked),
             Write { repeated: false, .. } => None,
-            _ if writes.len() - 1 - at > REPLACES_MAX => Some(Excuse::OverEightWritesLate),
-            _ => collected.then_some(Excuse::AfterGc),
+            _ if are_clocks_right || writes.len() - 1 - at <= REPLACES_MAX => None,
+            _ => Some(Excuse::WrongClock),
         };
         let excuse = (0..last).filter(|&at| writes[at].explains(value)).find_map(excuse);
         excused = Some(excuse.ok_or(match (value, &writes[last].value) {
@@ -225,8 +229,7 @@ impl Judged {
         self.writes += other.writes;
         self.unchecked_writes += other.unchecked_writes;
         self.excused_unchecked += other.excused_unchecked;
-        self.excused_over_eight_writes_late += other.excused_over_eight_writes_late;
-        self.excused_after_gc += other.excused_after_gc;
+        self.excused_wrong_clock += other.excused_wrong_clock;
     }
 }
 
@@ -235,14 +238,12 @@ impl fmt::Display for Judged {
         write!(
             f,
             "sequential clients: {} writes ({} sloppy and unchecked) to {} keys; keys excused: {} after \
-             such a write, {} after a retry more than eight writes late, {} after a retry that \
-             met tombstone GC",
+             such a write, {} after an attempt that was stored under a wrong clock",
             self.writes,
             self.unchecked_writes,
             self.keys,
             self.excused_unchecked,
-            self.excused_over_eight_writes_late,
-            self.excused_after_gc,
+            self.excused_wrong_clock,
         )
     }
 }
@@ -273,15 +274,15 @@ mod tests {
     }
 
     #[test]
-    fn a_retry_is_excused_only_beyond_eight_writes_or_after_gc() {
-        let after = |later: usize, collected| {
+    fn a_retry_is_excused_only_beyond_eight_writes_and_with_wrong_clocks() {
+        let after = |later: usize, are_clocks_right| {
             let mut all = writes(&[vec!["old"], vec![""; later]].concat());
             all[0].repeated = true;
-            verdict(&all, &["old".into()], collected)
+            verdict(&all, &["old".into()], are_clocks_right)
         };
         assert_eq!(after(8, false), Err("revived key"));
-        assert_eq!(after(9, false), Ok(Some(Excuse::OverEightWritesLate)));
-        assert_eq!(after(1, true), Ok(Some(Excuse::AfterGc)));
+        assert_eq!(after(9, false), Ok(Some(Excuse::WrongClock)));
+        assert_eq!(after(9, true), Err("revived key"));
     }
 
     #[test]

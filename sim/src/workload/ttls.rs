@@ -95,7 +95,8 @@ impl Ttls {
         if ttl_ms.is_some() {
             let context = rng.random_ratio(1, 3).then(Seen::default);
             let request = Some(RequestId(rng.random()));
-            op.action = Action::Put(Put { value: Some(value), ttl_ms, context, request });
+            op.action =
+                Action::Put(Put { value: Some(value), ttl_ms, context, request, ..Put::default() });
         } else if rng.random_ratio(1, 3) {
             op.consistency = Consistency::One;
         }

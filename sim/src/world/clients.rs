@@ -3,10 +3,16 @@
 //! A client behaves as the real one: it sends its request to any node; on a failure whose retry
 //! is safe, or on silence, it sends the same request, with the same request id, to another. An op
 //! is acknowledged only if an acknowledgement reached the client while it waited.
+//!
+//! Each attempt of a write has a deadline on its node's clock. After an attempt that may have been applied, the
+//! client reports success only once that deadline has passed.
 
+use coterie::base::clock_rate::least_elapsed;
+use coterie::protocol::model::deadline::{Clocks, NodeTime};
 use coterie::protocol::model::op::{Action, Failure, Op, Outcome, Put, Reason};
 use coterie::protocol::step::Ticket;
 use coterie::protocol::wire::allowance::Allowance;
+use coterie::protocol::wire::feature::FeatureLevel;
 use coterie::protocol::worker::WorkerInput;
 
 use super::state::{Notice, World};
@@ -14,6 +20,7 @@ use crate::model::clock::Time;
 use crate::model::describe;
 use crate::model::event::Event;
 use crate::model::history::{Attempt, End, OpRecord};
+use crate::model::node::SimNode;
 use crate::model::tally::FaultKind;
 
 /// How far a client is from a node, in microseconds.
@@ -42,6 +49,9 @@ impl World {
         timeout: Time,
         delay: Time,
     ) -> usize {
+        if self.feature_levels().any(|level| level < FeatureLevel::NEWEST) {
+            self.history.old_level_until = self.time;
+        }
         let id = self.history.ops.len();
         self.history.ops.push(OpRecord {
             client,
@@ -54,6 +64,7 @@ impl World {
             untried: nodes,
             timeout,
             last_failure: None,
+            starts_until: 0,
         });
         self.attempt(id, delay);
         id
@@ -69,14 +80,28 @@ impl World {
         let Some(node) = record.untried.pop() else { return };
         let timeout = record.timeout;
         let attempt = self.history.attempts.len();
-        self.history.attempts.push(Attempt { op, node, boot: None, open: true, unchecked: false });
+        let start_by = self.time + timeout;
+        let deadline = self.clocks(node).map(|clocks| {
+            let (reading, left_ms) = (clocks.reading(), timeout * self.config.pace / 1000);
+            NodeTime { elapsed_ms: reading.elapsed_ms + least_elapsed(left_ms), ..reading }
+        });
+        let (boot, open, unchecked) = (None, true, false);
+        self.history.attempts.push(Attempt { op, node, boot, start_by, deadline, open, unchecked });
         self.schedule(WAY + delay, Event::Request { attempt });
         self.schedule(timeout + self.paced(GRACE), Event::Patience { attempt });
     }
 
+    /// The clocks of a node's process, if it runs.
+    fn clocks(&self, node: usize) -> Option<Clocks> {
+        let SimNode { process, clock, .. } = &self.nodes[node];
+        Some(Clocks::of(process.as_ref()?.view.as_deref(), clock.now(self.time)))
+    }
+
     pub(crate) fn request_arrives(&mut self, attempt: usize) {
-        let Attempt { op, node, .. } = self.history.attempts[attempt];
-        let Some(process) = &self.nodes[node].process else {
+        let Attempt { op, node, deadline, .. } = self.history.attempts[attempt];
+        let (Some(process), Some(clocks), Some(deadline)) =
+            (&self.nodes[node].process, self.clocks(node), deadline)
+        else {
             // Connection refused: nothing was begun.
             let outcome = Some(Outcome::Failed(Failure::before(Reason::ShuttingDown)));
             return self.schedule(WAY, Event::Answer { attempt, outcome });
@@ -84,10 +109,14 @@ impl World {
         self.history.attempts[attempt].boot = Some(process.number);
         let record = &self.history.ops[op];
         let now = self.nodes[node].clock.now(self.time);
+        let mut sent = record.op.clone();
+        if let Action::Put(put) = &mut sent.action {
+            put.start_by = Some(clocks.translate(deadline));
+        }
         let input = WorkerInput::Client {
             allowance: Allowance::UNLIMITED,
             ticket: Ticket(attempt as u64),
-            op: record.op.clone(),
+            op: sent,
             deadline: now.mono.after_micros(record.timeout * self.config.pace),
             trace: None,
         };
@@ -140,8 +169,15 @@ impl World {
     }
 
     pub(crate) fn answer_arrives(&mut self, attempt: usize, outcome: Option<Outcome>) -> Notice {
-        let Attempt { op, node, open, unchecked, .. } = self.history.attempts[attempt];
+        let Attempt { op, node, open, unchecked, start_by, .. } = self.history.attempts[attempt];
         if !open {
+            return Notice::None;
+        }
+        let wait = self.history.ops[op].starts_until.saturating_sub(self.time);
+        if wait > 0 && matches!(outcome, Some(Outcome::Written(_))) {
+            // The client has the answer, so a connection that breaks now changes nothing.
+            self.history.attempts[attempt].boot = None;
+            self.schedule(wait, Event::Answer { attempt, outcome });
             return Notice::None;
         }
         self.history.attempts[attempt].open = false;
@@ -155,27 +191,29 @@ impl World {
                     self.count(FaultKind::Overload);
                 }
                 let record = &mut self.history.ops[op];
-                record.maybe |= failure.maybe_applied;
+                if failure.maybe_applied {
+                    (record.maybe, record.starts_until) = (true, start_by);
+                }
                 let again = is_worth_a_retry(&failure, &record.op.action);
                 record.last_failure = Some(failure);
                 self.retry_or_end(op, again)
             }
-            None => self.without_answer(op),
+            None => self.without_answer(op, start_by),
         }
     }
 
     pub(crate) fn patience_ends(&mut self, attempt: usize) -> Notice {
-        let Attempt { op, open, .. } = self.history.attempts[attempt];
+        let Attempt { op, open, start_by, .. } = self.history.attempts[attempt];
         if !open {
             return Notice::None;
         }
         self.history.attempts[attempt].open = false;
-        self.without_answer(op)
+        self.without_answer(op, start_by)
     }
 
-    fn without_answer(&mut self, op: usize) -> Notice {
+    fn without_answer(&mut self, op: usize, start_by: Time) -> Notice {
         let record = &mut self.history.ops[op];
-        record.maybe = true;
+        (record.maybe, record.starts_until) = (true, start_by);
         record.last_failure = None;
         let again = match &record.op.action {
             Action::Get => true,
@@ -227,6 +265,7 @@ fn is_worth_a_retry(failure: &Failure, action: &Action) -> bool {
         | Reason::ShuttingDown
         | Reason::NotConfirmed
         | Reason::RoundsUnknown
+        | Reason::OutOfTime
         | Reason::NotMember => true,
         Reason::Context(_)
         | Reason::RequestIdReused

@@ -20,7 +20,7 @@ pub(super) async fn delete(
 ) -> Result<(), Error> {
     match space {
         KeySpace::Keys => {
-            let delete = |it: Seen| SetEntry { context: it.context, ..SetEntry::delete(it.key) };
+            let delete = |it: Seen| SetEntry::delete(it.key).yielding(it.context);
             let results = client.set_many(entries.into_iter().map(delete)).await;
             *done += results.iter().flatten().count() as u64;
             worst(results)

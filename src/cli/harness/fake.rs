@@ -130,6 +130,13 @@ impl Server {
 
 #[tonic::async_trait]
 impl Kv for Server {
+    async fn clock(
+        &self,
+        _: Request<proto::ClockRequest>,
+    ) -> Result<Response<proto::NodeTime>, Status> {
+        Err(Status::unimplemented("this server has no clock"))
+    }
+
     async fn get(
         &self,
         request: Request<proto::GetRequest>,
@@ -155,7 +162,11 @@ impl Kv for Server {
         let request = request.into_inner();
         self.map().insert(request.key, request.value);
         let context = Bytes::from_static(b"context");
-        Ok(Response::new(proto::SetResponse { context, receipt: Some(self.receipt()) }))
+        Ok(Response::new(proto::SetResponse {
+            context,
+            receipt: Some(self.receipt()),
+            clock: None,
+        }))
     }
 
     async fn delete(
@@ -164,7 +175,11 @@ impl Kv for Server {
     ) -> Result<Response<proto::DeleteResponse>, Status> {
         self.map().remove(&request.into_inner().key);
         let context = Bytes::from_static(b"context");
-        Ok(Response::new(proto::DeleteResponse { context, receipt: Some(self.receipt()) }))
+        Ok(Response::new(proto::DeleteResponse {
+            context,
+            receipt: Some(self.receipt()),
+            clock: None,
+        }))
     }
 
     async fn batch_get(
@@ -202,11 +217,11 @@ impl Kv for Server {
                     self.map().insert(entry.key, entry.value);
                 }
                 let context = Bytes::from_static(b"context");
-                Is::Ok(proto::SetResponse { context, receipt: Some(self.receipt()) })
+                Is::Ok(proto::SetResponse { context, receipt: Some(self.receipt()), clock: None })
             };
             results.push(proto::BatchSetResult { result: Some(result) });
         }
-        Ok(Response::new(proto::BatchSetResponse { results }))
+        Ok(Response::new(proto::BatchSetResponse { results, clock: None }))
     }
 
     type ScanStream = tokio_stream::Iter<std::vec::IntoIter<Result<proto::ScanResponse, Status>>>;

@@ -13,11 +13,14 @@ use crate::client::error::{Error, ErrorKind};
 use crate::client::follow::{self, Shared};
 use crate::client::handle::Client;
 use crate::client::link::{GroupStub, Link, Stub};
-use crate::client::node_clock::NodeClock;
+use crate::client::node_clock::{Clocked, Reading};
 use crate::client::nodes::{Node, pause_before_attempt};
 use crate::client::trace::Attempt;
 use crate::client::transport::{is_cut_off, silent, was_refused_by_transport};
-use crate::proto::DEADLINE;
+use crate::proto::NodeTime;
+
+/// An attempt that lacks its message. For a write, it has the deadline that the message must carry.
+pub(super) type Sending = Request<Option<NodeTime>>;
 
 /// What a call does, which decides whether it may be resent and how long an attempt may take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,6 +49,7 @@ pub(super) struct Call<'a, S> {
     kind: Kind,
     timeout: Duration,
     until: Instant,
+    names_expiry: bool,
 }
 
 pub(super) struct Answered<R> {
@@ -72,8 +76,8 @@ impl Kind {
         }
     }
 
-    /// Whether each attempt carries a deadline on the node's clock, and is not resent before it. The
-    /// attempt that succeeds then settles the earlier ones.
+    /// Whether each attempt has its own deadline, and is not resent before it. The attempt that succeeds then
+    /// settles the earlier ones. Other writes have the deadline of the call.
     fn expires(self) -> bool {
         matches!(self, Self::Acquire | Self::Load)
     }
@@ -97,7 +101,8 @@ impl<'a> Call<'a, Stub> {
         send: F,
     ) -> Result<R, Error>
     where
-        F: Fn(Stub, Request<()>) -> Sent,
+        R: Clocked,
+        F: Fn(Stub, Sending) -> Sent,
         Sent: Future<Output = Result<Response<R>, Status>>,
     {
         let call = || Self::new(registers, method, kind).run(&send);
@@ -124,13 +129,19 @@ impl<'a, S> Call<'a, S> {
     ) -> Self {
         let timeout = registers.timeout;
         let until = within(timeout.saturating_add(kind.hold()));
-        Self { client: &registers.client, stub, method, kind, timeout, until }
+        Self { client: &registers.client, stub, method, kind, timeout, until, names_expiry: false }
+    }
+
+    /// Says whether the write names a time of expiry.
+    pub(super) fn naming_expiry(self, names_expiry: bool) -> Self {
+        Self { names_expiry, ..self }
     }
 
     /// `send` adds the message to a request, and sends it.
     pub(super) async fn run<R, F, Sent>(self, send: F) -> Result<Answered<R>, Error>
     where
-        F: Fn(S, Request<()>) -> Sent,
+        R: Clocked,
+        F: Fn(S, Sending) -> Sent,
         Sent: Future<Output = Result<Response<R>, Status>>,
     {
         let Shared { nodes, options, .. } = &*self.client.shared;
@@ -224,7 +235,8 @@ impl<'a, S> Call<'a, S> {
         send: &F,
     ) -> Result<R, Failed>
     where
-        F: Fn(S, Request<()>) -> Sent,
+        R: Clocked,
+        F: Fn(S, Sending) -> Sent,
         Sent: Future<Output = Result<Response<R>, Status>>,
     {
         let Shared { nodes, follow, .. } = &*self.client.shared;
@@ -256,18 +268,18 @@ impl<'a, S> Call<'a, S> {
         send: &F,
     ) -> Result<R, Failed>
     where
-        F: Fn(S, Request<()>) -> Sent,
+        R: Clocked,
+        F: Fn(S, Sending) -> Sent,
         Sent: Future<Output = Result<Response<R>, Status>>,
     {
-        let clock = self.prepare(link, patience).await;
-        let clock = clock.map_err(|status| Failed::of(status, node, false))?;
+        let reading = self.read_clock(node, link, patience).await;
+        let reading = reading.map_err(|status| Failed::of(status, node, false))?;
         let end = self.until.min(within(patience.saturating_add(self.kind.hold())));
-        let (mut request, limit) = (Request::new(()), time_until(end));
+        let start_by = if self.kind.expires() { end } else { self.until };
+        let deadline = reading.and_then(|it| it.deadline(start_by));
+        let (mut request, limit) = (Request::new(deadline), time_until(end));
         if self.kind != Kind::Scan {
             request.set_timeout(limit);
-        }
-        if let Some(clock) = clock {
-            request.metadata_mut().insert(DEADLINE, clock.deadline(end));
         }
         node.expect(request.metadata_mut());
         let span = Attempt::begin(self.method, &node.address);
@@ -287,20 +299,30 @@ impl<'a, S> Call<'a, S> {
             // A proxy may have given up. The node can start the write until its deadline.
             sleep_until(end).await;
         }
-        let answer = answer?;
-        link.answered();
+        let answer = answer.inspect_err(|failed| link.clock.on_error(&failed.error))?;
+        link.clock.on_response(answer.get_ref());
         node.answered();
         node.cluster.learn(answer.metadata());
         Ok(answer.into_inner())
     }
 
-    /// Confirms the link before a write, and reads the node's clock if the write expires.
-    async fn prepare(&self, link: &Link, patience: Duration) -> Result<Option<NodeClock>, Status> {
-        let limit = |wanted: Duration| wanted.min(time_until(self.until) / 2);
-        if self.kind.writes() {
-            link.confirm(limit(self.client.shared.options.attempt_timeout)).await?;
+    /// The reading of the node's clock for a write. The first one also shows that the link leads to a server.
+    async fn read_clock(
+        &self,
+        node: &Node,
+        link: &Link,
+        patience: Duration,
+    ) -> Result<Option<Reading>, Status> {
+        if !self.kind.writes() {
+            return Ok(None);
         }
-        if self.kind.expires() { link.clock(limit(patience)).await } else { Ok(None) }
+        let left = time_until(self.until);
+        let end = within(self.client.shared.options.attempt_timeout.min(left / 2));
+        // The allowance for clock rates takes a fifth of the reading's age from the time of the whole write.
+        let age_max = if self.kind.expires() { patience.min(left) } else { left } / 3;
+        let reading = link.clock.read(node, || link.connection(), age_max, end).await?;
+        reading.check_support(self.names_expiry)?;
+        Ok(Some(reading))
     }
 }
 

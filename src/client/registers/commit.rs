@@ -18,33 +18,39 @@ pub(super) async fn commit(
     if let Some(why) = steps.iter().find_map(|step| step.mistake) {
         return Err(Error::invalid(why.to_owned()));
     }
+    let names_expiry = steps.iter().any(|step| step.expires_ms.is_some());
     let answered = if steps.iter().all(Step::is_basic) {
         let message = TransactRequest {
             group,
             steps: steps.iter().map(Step::to_proto).collect::<Result<_, _>>()?,
+            deadline: None,
         };
         let call = Call::on_group(registers, "coterie.v1.RegisterGroups/Transact", kind(&steps));
-        call.run(|mut stub, request| {
-            let request = request.map(|()| message.clone());
-            async move { stub.transact(request).await }
-        })
-        .await
+        call.naming_expiry(names_expiry)
+            .run(|mut stub, request| {
+                let request =
+                    request.map(|deadline| TransactRequest { deadline, ..message.clone() });
+                async move { stub.transact(request).await }
+            })
+            .await
     } else {
         let message = CommitRequest {
             group,
             steps: steps.iter().map(Step::to_commit_step).collect::<Result<_, _>>()?,
+            deadline: None,
         };
         let call = Call::on_group(registers, "coterie.v1.RegisterGroups/Commit", kind(&steps));
-        call.run(|mut stub, request| {
-            let request = request.map(|()| message.clone());
-            async move { stub.commit(request).await }
-        })
-        .await
+        call.naming_expiry(names_expiry)
+            .run(|mut stub, request| {
+                let request = request.map(|deadline| CommitRequest { deadline, ..message.clone() });
+                async move { stub.commit(request).await }
+            })
+            .await
     };
     match answered? {
         // The earlier attempt may be what has made the condition fail.
         Answered { response, doubt: Some(error) } if !response.succeeded => Err(error),
-        Answered { response: TransactResponse { succeeded, results }, .. } => {
+        Answered { response: TransactResponse { succeeded, results, .. }, .. } => {
             let outcome = |(step, result): (Step, _)| step.outcome(result, succeeded);
             let steps = steps.into_iter().zip(results).map(outcome).collect();
             Ok(TransactionOutcome { succeeded, steps })

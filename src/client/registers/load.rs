@@ -1,18 +1,14 @@
 //! The calls of the tools that copy registers: restore and import. The client's throttle repeats them,
 //! even after an unknown outcome.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use futures_util::TryFutureExt as _;
-use tokio::time::Instant;
-use tonic::Request;
 
-use super::call::{Call, Kind};
+use super::call::{Call, Kind, Sending};
 use super::{Condition, Registers};
 use crate::client::error::Error;
 use crate::client::link::{GroupStub, Stub};
-use crate::client::options::millis;
+use crate::client::options::expires_ms;
 use crate::client::throttle::{Outlasts, Overload as _};
 use crate::client::window::Setback;
 use crate::proto::{
@@ -31,8 +27,8 @@ pub(crate) struct Load {
     pub(crate) kind: register::Kind,
     /// In its stored form.
     pub(crate) value: Bytes,
-    /// The time left when the call starts. Each attempt sends what remains of it.
-    pub(crate) ttl: Option<Duration>,
+    /// In Unix milliseconds. The node judges it, and stores a value that has expired as such.
+    pub(crate) expires_ms: Option<u64>,
     /// The version that the register must have.
     pub(crate) version: Option<u64>,
 }
@@ -50,12 +46,13 @@ impl Load {
         self.name.len() + self.value.len()
     }
 
-    /// The message of an attempt that starts so long after the call.
-    fn to_proto(&self, elapsed: Duration) -> RegisterLoadRequest {
+    fn to_proto(&self) -> RegisterLoadRequest {
         RegisterLoadRequest {
             key: self.name.clone(),
             value: self.value.clone(),
-            ttl_ms: self.ttl.map_or(0, |ttl| millis(ttl.saturating_sub(elapsed)).max(1)),
+            ttl_ms: 0,
+            expires_ms: expires_ms(self.expires_ms),
+            deadline: None,
             condition: self.version.map(|it| Condition::Version(it).into_proto()),
             database: self.database.into(),
             r#type: self.kind as i32,
@@ -83,10 +80,9 @@ impl Registers {
     /// Creates those registers of one slot that do not exist, in transactions that fit the window. Returns for
     /// each whether its transaction has created all of its registers.
     pub(crate) async fn create_many(&self, loads: &[Load]) -> Vec<bool> {
-        let began = Instant::now();
         let create = async |places: Vec<usize>| {
             let message = || RegisterGroupLoadRequest {
-                registers: places.iter().map(|at| loads[*at].to_proto(began.elapsed())).collect(),
+                registers: places.iter().map(|at| loads[*at].to_proto()).collect(),
                 missing_only: true,
                 ..RegisterGroupLoadRequest::default()
             };
@@ -107,9 +103,8 @@ impl Registers {
         &self,
         load: &GroupLoad,
     ) -> Result<RegisterGroupLoadResponse, Error> {
-        let began = Instant::now();
         let message = || RegisterGroupLoadRequest {
-            registers: load.registers.iter().map(|it| it.to_proto(began.elapsed())).collect(),
+            registers: load.registers.iter().map(Load::to_proto).collect(),
             group: load.group.clone(),
             sort_prefixes: load.sort_prefixes.clone(),
             missing_only: load.missing_only,
@@ -148,10 +143,16 @@ impl Registers {
         version: Option<u64>,
         during_restore: bool,
     ) -> Result<bool, Error> {
-        let send = |mut stub: Stub, request: Request<()>| {
+        let send = |mut stub: Stub, request: Sending| {
             let condition = version.map(|it| Condition::Version(it).into_proto());
-            let message = RegisterDeleteRequest { key: name.clone(), condition, during_restore };
-            async move { stub.delete(request.map(|()| message)).await }
+            let message = |deadline| RegisterDeleteRequest {
+                key: name.clone(),
+                condition,
+                during_restore,
+                deadline,
+            };
+            let request = request.map(message);
+            async move { stub.delete(request).await }
         };
         let call = Call::throttled(self, "coterie.v1.Registers/Delete", Kind::Write, send);
         Ok(call.await?.succeeded || version.is_none())
@@ -161,29 +162,26 @@ impl Registers {
         &self,
         message: &(dyn Fn() -> RegisterGroupLoadRequest + Sync),
     ) -> Result<RegisterGroupLoadResponse, Error> {
-        let send = |mut stub: GroupStub, request: Request<()>| {
-            let request = request.map(|()| message());
+        let send = |mut stub: GroupStub, request: Sending| {
+            let request =
+                request.map(|deadline| RegisterGroupLoadRequest { deadline, ..message() });
             async move { stub.load_many(request).await }
         };
         let call = Call::on_group(self, "coterie.v1.RegisterGroups/LoadMany", Kind::Load);
-        Ok(call.run(&send).await?.response)
+        let names_expiry = message().registers.iter().any(|it| it.expires_ms != 0);
+        Ok(call.naming_expiry(names_expiry).run(&send).await?.response)
     }
 
-    /// Stores a value. Returns `None` if it has expired. A failed condition does not prove that no
-    /// attempt took effect.
-    pub(crate) async fn load(&self, load: &Load) -> Result<Option<RegisterWriteResponse>, Error> {
-        let began = Instant::now();
-        let ttl = || load.ttl.map(|ttl| ttl.saturating_sub(began.elapsed()));
-        let send = |mut stub: Stub, request: Request<()>| {
-            let request = request.map(|()| load.to_proto(began.elapsed()));
+    /// Stores a value. A failed condition does not prove that no attempt took effect.
+    pub(crate) async fn load(&self, load: &Load) -> Result<RegisterWriteResponse, Error> {
+        let send = |mut stub: Stub, request: Sending| {
+            let request =
+                request.map(|deadline| RegisterLoadRequest { deadline, ..load.to_proto() });
             async move { stub.load(request).await }
         };
         let call = || async {
-            if ttl() == Some(Duration::ZERO) {
-                return Ok(None);
-            }
             let call = Call::new(self, "coterie.v1.Registers/Load", Kind::Load);
-            Ok(Some(call.run(&send).await?.response))
+            Ok(call.naming_expiry(load.expires_ms.is_some()).run(&send).await?.response)
         };
         self.persist((1, load.bytes()), |_| true, call).await
     }
@@ -194,9 +192,9 @@ impl Registers {
         database: u8,
         name: &Bytes,
     ) -> Result<RegisterDumpResponse, Error> {
-        let send = |mut stub: GroupStub, request: Request<()>| {
+        let send = |mut stub: GroupStub, request: Sending| {
             let message = RegisterDumpRequest { key: name.clone(), database: database.into() };
-            async move { stub.dump(request.map(|()| message)).await }
+            async move { stub.dump(request.map(|_| message)).await }
         };
         let call = || Call::on_group(self, "coterie.v1.RegisterGroups/Dump", Kind::Read).run(&send);
         Ok(self.persist((1, name.len()), |_| true, call).await?.response)
@@ -204,8 +202,8 @@ impl Registers {
 
     /// A node's `limits.value_bytes`.
     pub(crate) async fn value_bytes_max(&self) -> Result<usize, Error> {
-        let send = |mut stub: Stub, request: Request<()>| async move {
-            stub.limits(request.map(|()| RegisterLimitsRequest {})).await
+        let send = |mut stub: Stub, request: Sending| async move {
+            stub.limits(request.map(|_| RegisterLimitsRequest {})).await
         };
         let call = || Call::new(self, "coterie.v1.Registers/Limits", Kind::Read).run(&send);
         let limits = self.persist((0, 0), |_| true, call).await?.response;

@@ -112,7 +112,7 @@ impl Registers {
         let message = RegisterGetRequest { key: key.into() };
         let call = Call::new(self, "coterie.v1.Registers/Get", Kind::Read);
         let answered = call.run(|mut stub, request| {
-            let request = request.map(|()| message.clone());
+            let request = request.map(|_| message.clone());
             async move { stub.get(request).await }
         });
         Ok(Register::of(answered.await?.response))
@@ -164,7 +164,7 @@ impl Registers {
                 call.run(move |mut stub, request| {
                     let (key, timeout_ms) = (key.clone(), millis(time_until(step_end)));
                     let request =
-                        request.map(|()| RegisterWatchRequest { key, version, timeout_ms });
+                        request.map(|_| RegisterWatchRequest { key, version, timeout_ms });
                     async move { stub.watch(request).await }
                 })
             });

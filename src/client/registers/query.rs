@@ -217,7 +217,7 @@ impl Group {
             let call =
                 Call::on_group(&self.registers, "coterie.v1.RegisterGroups/Count", Kind::Read);
             let answered = call.run(|mut stub, request| {
-                let request = request.map(|()| message.clone());
+                let request = request.map(|_| message.clone());
                 async move { stub.count(request).await }
             });
             let page = answered.await?.response;
@@ -298,7 +298,7 @@ impl Items {
         let method = "coterie.v1.RegisterGroups/Query";
         let call = Call::on_group(&self.group.registers, method, Kind::Read);
         let answered = call.run(|mut stub, request| {
-            let request = request.map(|()| message.clone());
+            let request = request.map(|_| message.clone());
             async move { stub.query(request).await }
         });
         let page = answered.await?.response;

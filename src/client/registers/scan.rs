@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 use tonic::metadata::MetadataValue;
-use tonic::{Code, Request, Response, Status, Streaming};
+use tonic::{Code, Response, Status, Streaming};
 
 use super::Registers;
-use super::call::{Call, Kind};
+use super::call::{Call, Kind, Sending};
 use super::report::GroupReport;
 use crate::base::register_item;
 use crate::client::error::Error;
@@ -225,14 +225,14 @@ impl Scan {
     async fn open_stream(&mut self) -> Result<RegisterScanResponse, Error> {
         let (message, consistency, is_partial) =
             (&self.request, self.consistency, self.partial.is_some());
-        let send = |mut stub: Stub, mut request: Request<()>| async move {
+        let send = |mut stub: Stub, mut request: Sending| async move {
             request.metadata_mut().insert(SCAN_CONSISTENCY, consistency.into());
             request.metadata_mut().insert(GROUP_REPORTS, MetadataValue::from_static("true"));
             if is_partial {
                 Partial::request(request.metadata_mut());
             }
             let (metadata, mut stream, extensions) =
-                stub.scan(request.map(|()| message.clone())).await?.into_parts();
+                stub.scan(request.map(|_| message.clone())).await?.into_parts();
             if is_partial {
                 Partial::check_response(&metadata)?;
             }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::Register;
 use super::condition::Condition;
 use crate::client::error::Error;
-use crate::client::options::ttl_ms;
+use crate::client::options::{expires_ms, ttl_ms};
 use crate::proto::commit_step::Kind;
 use crate::proto::transact_step::{self, Action};
 use crate::proto::{CommitStep, SortRange, TransactResult, TransactStep};
@@ -24,6 +24,7 @@ pub struct Step {
     /// `None` for a get, and for a step on a range.
     pub(super) operation: Option<Operation>,
     pub(super) ttl: Option<Duration>,
+    pub(super) expires_ms: Option<u64>,
     pub(super) keep_ttl: bool,
     pub(super) condition: Option<Condition>,
     pub(super) on_range: Option<Box<OnRange>>,
@@ -71,6 +72,18 @@ pub struct StepOutcome {
     pub deleted_items: u64,
 }
 
+impl Operation {
+    /// Refuses a time of expiry for an increment, which has no field for one.
+    pub(super) fn check_expiry(&self, expires_ms: Option<u64>) -> Result<(), Error> {
+        if expires_ms.is_some() && matches!(self, Self::Increment(_)) {
+            return Err(Error::invalid(
+                "an increment takes a TTL, not a time of expiry".to_owned(),
+            ));
+        }
+        Ok(())
+    }
+}
+
 impl Step {
     /// Reads an item. With a condition, it checks an item without changing it.
     pub fn get(sort: impl Into<Bytes>) -> Self {
@@ -110,6 +123,11 @@ impl Step {
         Self { ttl: Some(ttl), ..self }
     }
 
+    /// Makes a set or an expire name the time of expiry instead, in Unix milliseconds of the cluster time.
+    pub fn expires_ms(self, expires_ms: u64) -> Self {
+        Self { expires_ms: Some(expires_ms), ..self }
+    }
+
     /// Makes a set keep the expiry of an existing item.
     pub fn keep_ttl(self) -> Self {
         Self { keep_ttl: true, ..self }
@@ -142,6 +160,7 @@ impl Step {
             sort,
             operation,
             ttl: None,
+            expires_ms: None,
             keep_ttl: false,
             condition: None,
             on_range: None,
@@ -150,17 +169,21 @@ impl Step {
     }
 
     pub(super) fn to_proto(&self) -> Result<TransactStep, Error> {
-        let ttl_ms = ttl_ms(self.ttl)?;
+        let (ttl_ms, expires_ms) = (ttl_ms(self.ttl)?, expires_ms(self.expires_ms));
+        self.operation.iter().try_for_each(|it| it.check_expiry(self.expires_ms))?;
         let action = match self.operation.clone() {
             None => Action::Get(transact_step::Get {}),
-            Some(Operation::Set(value)) => {
-                Action::Set(transact_step::Set { value, ttl_ms, keep_ttl: self.keep_ttl })
-            }
+            Some(Operation::Set(value)) => Action::Set(transact_step::Set {
+                value,
+                ttl_ms,
+                expires_ms,
+                keep_ttl: self.keep_ttl,
+            }),
             Some(Operation::Delete) => Action::Delete(transact_step::Delete {}),
             Some(Operation::Increment(delta)) => {
                 Action::Increment(transact_step::Increment { delta, ttl_ms })
             }
-            Some(Operation::Expire) => Action::Expire(transact_step::Expire { ttl_ms }),
+            Some(Operation::Expire) => Action::Expire(transact_step::Expire { ttl_ms, expires_ms }),
         };
         let condition = self.condition.clone().map(Condition::into_proto);
         Ok(TransactStep { sort: self.sort.clone(), condition, action: Some(action) })

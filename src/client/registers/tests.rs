@@ -62,7 +62,7 @@ impl Script {
             Step::Hang => std::future::pending().await,
         };
         let state = Some(RegisterState { version, value, ttl_ms: 0 });
-        Ok(Response::new(RegisterWriteResponse { succeeded, state, deleted: false }))
+        Ok(Response::new(RegisterWriteResponse { succeeded, state, deleted: false, clock: None }))
     }
 
     fn left(&self) -> usize {
@@ -144,7 +144,11 @@ impl RegisterGroups for Script {
         _: Request<proto::TransactRequest>,
     ) -> Answer<proto::TransactResponse> {
         let answer = self.play().await?;
-        Ok(answer.map(|it| proto::TransactResponse { succeeded: it.succeeded, results: vec![] }))
+        Ok(answer.map(|it| proto::TransactResponse {
+            succeeded: it.succeeded,
+            results: vec![],
+            clock: None,
+        }))
     }
 
     async fn commit(&self, _: Request<proto::CommitRequest>) -> Answer<proto::TransactResponse> {
@@ -344,7 +348,7 @@ async fn a_wait_ends_at_a_denial_at_its_limit_and_at_a_wrong_address() {
 fn load() -> Load {
     let (name, value, kind) =
         ("k".into(), "v".into(), crate::protocol::model::register::Kind::String);
-    Load { database: 0, name, kind, value, ttl: None, version: None }
+    Load { database: 0, name, kind, value, expires_ms: None, version: None }
 }
 
 #[tokio::test]
@@ -353,9 +357,7 @@ async fn a_load_outlasts_unknown_outcomes_refusals_and_an_overload() {
     let steps = [Step::Overloaded, Step::Unknown].into_iter().chain(outage);
     let (registers, script) = scripted(steps.chain([Step::Succeed(1)])).await;
     let registers = registers.client.throttled(LONG).registers();
-    let expired = Load { ttl: Some(Duration::ZERO), ..load() };
-    assert_eq!(registers.load(&expired).await.unwrap(), None);
-    assert!(registers.load(&load()).await.unwrap().unwrap().succeeded);
+    assert!(registers.load(&load()).await.unwrap().succeeded);
     assert_eq!(script.left(), 0);
 }
 
@@ -368,7 +370,7 @@ async fn a_load_whose_connection_broke_is_not_resent_before_its_deadline() {
         sent.lock().unwrap().push(Instant::now());
         let mut broken = Status::unavailable("the connection broke");
         broken.set_source(Arc::new(std::io::Error::from(std::io::ErrorKind::ConnectionReset)));
-        std::future::ready(Err::<Response<()>, _>(broken))
+        std::future::ready(Err::<Response<RegisterWriteResponse>, _>(broken))
     };
     assert!(tokio::time::timeout(Duration::from_secs(1), call.run(send)).await.is_err());
     assert_eq!(sent.lock().unwrap().len(), 1);

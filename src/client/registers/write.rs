@@ -4,16 +4,16 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tonic::{Request, Response, Status};
+use tonic::{Response, Status};
 
-use super::call::{Answered, Call, Kind};
+use super::call::{Answered, Call, Kind, Sending};
 use super::condition::Condition;
 use super::step::{Operation, TWO_CONDITIONS};
 use super::{Register, Registers};
 use crate::base::register_item::InvalidName;
 use crate::client::error::Error;
 use crate::client::link::Stub;
-use crate::client::options::ttl_ms;
+use crate::client::options::{expires_ms, ttl_ms};
 use crate::proto::{self, RegisterWriteResponse};
 
 /// A write to a register, which is sent when it is awaited.
@@ -29,6 +29,7 @@ pub struct Write {
     key: Result<Bytes, InvalidName>,
     operation: Operation,
     ttl: Option<Duration>,
+    expires_ms: Option<u64>,
     keep_ttl: bool,
     condition: Option<Condition>,
     has_two_conditions: bool,
@@ -86,6 +87,11 @@ impl Write {
         self.with_ttl(Some(ttl))
     }
 
+    /// Makes a set or an expire name the time of expiry instead, in Unix milliseconds of the cluster time.
+    pub fn expires_ms(self, expires_ms: u64) -> Self {
+        Self { expires_ms: Some(expires_ms), ..self }
+    }
+
     /// Makes a set keep the expiry of an existing register.
     pub fn keep_ttl(self) -> Self {
         Self { keep_ttl: true, ..self }
@@ -102,6 +108,7 @@ impl Write {
             key,
             operation,
             ttl: None,
+            expires_ms: None,
             keep_ttl: false,
             condition: None,
             has_two_conditions: false,
@@ -137,10 +144,12 @@ impl Write {
         };
         let key = self.key.as_ref().map_err(|invalid| Error::from_name(*invalid))?;
         let ttl_ms = ttl_ms(self.ttl)?;
-        let call = Call::new(&self.registers, method, kind);
+        self.operation.check_expiry(self.expires_ms)?;
+        let call =
+            Call::new(&self.registers, method, kind).naming_expiry(self.expires_ms.is_some());
         let Answered { response, doubt } =
             call.run(|stub, request| self.attempt(key.clone(), ttl_ms, stub, request)).await?;
-        let RegisterWriteResponse { succeeded, state, deleted } = response;
+        let RegisterWriteResponse { succeeded, state, deleted, .. } = response;
         let mut register = state.and_then(Register::of);
         if let (true, Some(register), Operation::Set(value)) =
             (succeeded, &mut register, self.operation)
@@ -155,27 +164,42 @@ impl Write {
         key: Bytes,
         ttl_ms: u64,
         mut stub: Stub,
-        request: Request<()>,
+        request: Sending,
     ) -> Result<Response<RegisterWriteResponse>, Status> {
         let condition = self.condition.clone().map(Condition::into_proto);
+        let (deadline, expires_ms) = (*request.get_ref(), expires_ms(self.expires_ms));
         match self.operation.clone() {
             Operation::Set(value) => {
                 let keep_ttl = self.keep_ttl;
-                let message = proto::RegisterSetRequest { key, value, ttl_ms, keep_ttl, condition };
-                stub.set(request.map(|()| message)).await
+                let message = proto::RegisterSetRequest {
+                    key,
+                    value,
+                    ttl_ms,
+                    expires_ms,
+                    keep_ttl,
+                    condition,
+                    deadline,
+                };
+                stub.set(request.map(|_| message)).await
             }
             Operation::Delete => {
-                let message =
-                    proto::RegisterDeleteRequest { key, condition, during_restore: false };
-                stub.delete(request.map(|()| message)).await
+                let message = proto::RegisterDeleteRequest {
+                    key,
+                    condition,
+                    during_restore: false,
+                    deadline,
+                };
+                stub.delete(request.map(|_| message)).await
             }
             Operation::Increment(delta) => {
-                let message = proto::RegisterIncrementRequest { key, delta, ttl_ms, condition };
-                stub.increment(request.map(|()| message)).await
+                let message =
+                    proto::RegisterIncrementRequest { key, delta, ttl_ms, condition, deadline };
+                stub.increment(request.map(|_| message)).await
             }
             Operation::Expire => {
-                let message = proto::RegisterExpireRequest { key, ttl_ms, condition };
-                stub.expire(request.map(|()| message)).await
+                let message =
+                    proto::RegisterExpireRequest { key, ttl_ms, expires_ms, condition, deadline };
+                stub.expire(request.map(|_| message)).await
             }
         }
     }

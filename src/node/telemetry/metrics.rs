@@ -166,6 +166,10 @@ pub(crate) fn workers(stats: &Stats, page: &mut Page) {
     family.sample(&[("reason", "unknown_target")], stats.hints_unknown);
     let help = "Records sent to stale replicas by read repair.";
     page.counter("coterie_read_repairs_total", help, stats.repairs_sent);
+    let help = "Reads of a key or an item that found it in conflict.";
+    page.counter("coterie_read_conflicts_total", help, stats.conflict_reads);
+    let help = "Acknowledged writes that left their key with siblings.";
+    page.counter("coterie_writes_with_siblings_total", help, stats.sibling_writes);
     let help = "Reads that were hedged to another replica because one was slow.";
     page.counter("coterie_hedges_total", help, stats.hedges);
     let help = "Writes forwarded because this node is not a replica of the key.";

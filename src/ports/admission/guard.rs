@@ -27,6 +27,7 @@ const RULES: &[Route] = &[
     ("coterie.v1.Kv/BatchGet", Rule::Read),
     ("coterie.v1.Kv/BatchSet", Rule::Write),
     ("coterie.v1.Kv/Scan", Rule::Read),
+    ("coterie.v1.Kv/Clock", Rule::User),
     ("coterie.v1.Groups/Query", Rule::Read),
     ("coterie.v1.Groups/Get", Rule::Read),
     ("coterie.v1.Groups/Set", Rule::Write),

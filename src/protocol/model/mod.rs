@@ -2,6 +2,7 @@
 
 pub mod clock;
 pub mod context;
+pub mod deadline;
 pub mod expiry;
 pub mod names;
 pub mod op;

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::context::{Context, ContextError};
 use super::quorum::{Consistency, QuorumKind};
 use super::record::{Conflict, Seen};
-use crate::base::types::{ClusterId, Dot, Key, NodeName, Partition, RequestId, Wall};
+use crate::base::types::{ClusterId, Dot, Key, Mono, NodeName, Partition, RequestId, Wall};
 
 /// One request for one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,16 +33,25 @@ pub enum Action {
 }
 
 /// A write.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Put {
     /// The value; none deletes.
     pub value: Option<Bytes>,
     /// How long the value lives, in milliseconds.
     pub ttl_ms: Option<u64>,
+    /// When the value expires, in the cluster time. It excludes `ttl_ms`.
+    pub expiry: Option<Wall>,
+    /// Whether a present expiry stays, in place of the two above. If this is unset, it stays only
+    /// when the write ends a conflict and names no other.
+    pub keep_ttl: Option<bool>,
     /// What the client has read. None overwrites what the coordinator holds.
     pub context: Option<Seen>,
     /// The client's name for the request.
     pub request: Option<RequestId>,
+    /// Whether a concurrent plain write wins over this one, which has a context.
+    pub yields: bool,
+    /// The client's deadline, on this node's clock. From then on, the write must not get a dot.
+    pub start_by: Option<Mono>,
 }
 
 /// How an op ended.
@@ -181,6 +190,16 @@ pub enum Reason {
          another node"
     )]
     NotMember,
+    /// The write has missed [`Put::start_by`].
+    #[error("the write could not start before its deadline")]
+    OutOfTime,
+}
+
+impl Put {
+    /// Whether only a node at feature level 9 can decode it.
+    pub fn needs_level_9(&self) -> bool {
+        self.expiry.is_some() || self.keep_ttl.is_some() || self.yields
+    }
 }
 
 impl Action {
@@ -203,7 +222,7 @@ impl Op {
     /// A write of `value`, without a context.
     #[must_use]
     pub fn set(key: Key, value: Bytes, consistency: Consistency) -> Self {
-        let put = Put { value: Some(value), ttl_ms: None, context: None, request: None };
+        let put = Put { value: Some(value), ..Put::default() };
         Self { key, consistency, strict: false, sloppy: false, action: Action::Put(put) }
     }
 

@@ -2,13 +2,13 @@
 //! into one result.
 //!
 //! Each delete carries the context of that read. However late it is forwarded, retried or handed off,
-//! it therefore removes no write that started after the read. The read itself has no such protection:
-//! a client must not leave one behind that goes on to delete.
+//! it therefore removes no write that started after the read. It yields, so such a write causes no conflict.
+//! The client's deadline keeps a delayed read from deleting anything.
 
 use super::op::{Action, Failure, Op, Outcome, Put};
 use super::quorum::Consistency;
 use super::record::Record;
-use crate::base::types::{Key, RequestId, Wall};
+use crate::base::types::{Key, Mono, RequestId, Wall};
 
 /// The delete for a record, unless readers see no value in it.
 pub fn delete_of(
@@ -17,12 +17,19 @@ pub fn delete_of(
     now: Wall,
     consistency: Consistency,
     request: RequestId,
+    start_by: Option<Mono>,
 ) -> Option<Op> {
     if record.shown(now).is_empty() {
         return None;
     }
     let context = Some(record.context());
-    let action = Action::Put(Put { value: None, ttl_ms: None, context, request: Some(request) });
+    let action = Action::Put(Put {
+        context,
+        request: Some(request),
+        yields: true,
+        start_by,
+        ..Put::default()
+    });
     Some(Op { key, consistency, strict: false, sloppy: false, action })
 }
 

@@ -244,13 +244,19 @@ impl Record {
     }
 
     /// Sets the cutoffs of the sibling that was just written. It also inherits what its context hands on.
-    pub(crate) fn set_cutoffs(&mut self, dot: Dot, is_sloppy: bool, heritage: Option<&Heritage>) {
+    pub(crate) fn set_cutoffs(
+        &mut self,
+        dot: Dot,
+        is_sloppy: bool,
+        yields: bool,
+        heritage: Option<&Heritage>,
+    ) {
         let is_delete = self.siblings.iter().any(|it| it.dot == dot && it.value().is_none());
         let history = self.lineage().history(dot);
-        let own = match (history.is_plain(), is_sloppy) {
-            (true, _) => Cutoffs::of_plain(dot.stamp, is_sloppy && history.is_blind(), is_delete),
-            (false, true) => Cutoffs::SLOPPY_UPDATE,
-            (false, false) => Cutoffs::NONE,
+        let own = if history.is_plain() {
+            Cutoffs::of_plain(dot.stamp, is_sloppy && history.is_blind(), is_delete)
+        } else {
+            Cutoffs::of_update(is_sloppy, yields)
         };
         if own == Cutoffs::NONE && heritage.is_none() {
             return;
@@ -554,7 +560,7 @@ pub(crate) mod tests {
                     ),
                 };
                 if id > 1 {
-                    replicas[at].set_cutoffs(dot, id == 2, None);
+                    replicas[at].set_cutoffs(dot, id == 2, false, None);
                 }
             }
             replicas

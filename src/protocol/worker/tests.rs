@@ -5,6 +5,8 @@ mod allowances;
 mod background;
 mod bulk;
 mod cost;
+mod deadlines;
+mod expiry;
 mod formats;
 mod forwarding;
 mod gc;
@@ -699,9 +701,9 @@ fn key(text: &'static str) -> Key {
 fn put(key: &Key, value: &'static str, context: Option<Seen>, request: Option<u8>) -> ClientOp {
     let put = Put {
         value: Some(Bytes::from_static(value.as_bytes())),
-        ttl_ms: None,
         context,
         request: request.map(|byte| RequestId([byte; 16])),
+        ..Put::default()
     };
     ClientOp {
         key: key.clone(),

@@ -5,7 +5,6 @@
 //! it does not exist, which returns its value if it does. Those of one hash tag first try that in one call.
 
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
@@ -101,21 +100,21 @@ pub async fn register(client: &Client, tally: &Tally, mut it: Numbered, register
     }
     let (registers, keeps) = (client.registers(), tally.mode == Mode::Keep);
     let mut version = (keeps || tally.unchecked.get().is_none()).then_some(0);
+    if it.record.has_expired(term::now_ms()) {
+        tally.expired.fetch_add(1, Relaxed);
+        return;
+    }
     let error = loop {
         let load = Load { version, ..load_of(&it.record, register) };
         let found = match registers.load(&load).await {
-            Ok(Some(response)) if version.is_some() && !response.succeeded => {
+            Ok(response) if version.is_some() && !response.succeeded => {
                 // The response has the value only of a string.
                 match response.state.filter(|state| !state.value.is_empty()) {
                     Some(state) => Ok(Stored::of_register(&state, 0)),
                     None => read_register(client, &it.record, register).await,
                 }
             }
-            Ok(Some(_)) => return tally.count_write(it.bytes(), false, true),
-            Ok(None) => {
-                tally.expired.fetch_add(1, Relaxed);
-                return;
-            }
+            Ok(_) => return tally.count_write(it.bytes(), false, true),
             // The condition needs the read role.
             Err(error) if version.is_some() && error.is_denial() => Err(error),
             Err(error) => break error,
@@ -197,7 +196,7 @@ fn admit(tally: &Tally, it: &Numbered, found: Found, now_ms: u64) -> Option<Stor
 fn load_of(record: &Record, Register { database, kind }: Register) -> Load {
     let (name, value) =
         (Bytes::copy_from_slice(&record.key), Bytes::copy_from_slice(&record.value));
-    Load { database, name, kind, value, ttl: time_left(record.expires_ms), version: None }
+    Load { database, name, kind, value, expires_ms: record.expires_ms, version: None }
 }
 
 /// The write of a record's oldest value.
@@ -239,14 +238,12 @@ fn entry(record: &Record, index: usize, context: &Bytes) -> SetEntry {
         key: Bytes::copy_from_slice(&record.key),
         value: (!record.is_deletion).then(|| Bytes::copy_from_slice(value)),
         context: context.clone(),
-        // The client refuses a whole batch for a TTL of zero.
-        ttl: time_left(expires_ms).map(|ttl| ttl.max(Duration::from_millis(1))),
+        ttl: None,
+        expires_ms,
+        keep_ttl: None,
+        yields: false,
         request_id,
     }
-}
-
-fn time_left(expires_ms: Option<u64>) -> Option<Duration> {
-    expires_ms.map(|at| Duration::from_millis(at.saturating_sub(term::now_ms())))
 }
 
 fn written_meanwhile(record: &Record) -> String {

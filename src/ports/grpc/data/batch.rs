@@ -19,7 +19,7 @@ use tonic::{Code, Status};
 use tonic_types::StatusExt;
 
 use super::convert::{self, Answering, Level, Resolution};
-use crate::base::types::ClusterId;
+use crate::base::types::{ClusterId, Mono};
 use crate::ports::admission::access::Grant;
 use crate::ports::error;
 use crate::ports::node::Reply;
@@ -105,11 +105,12 @@ impl Batch {
     pub(crate) fn of_sets(
         entries: Vec<proto::BatchSetEntry>,
         common: Common,
+        start_by: Option<Mono>,
         grant: &Grant,
     ) -> Self {
         Self::of(entries.into_iter().map(|entry| {
             grant.write(&entry.key)?;
-            put(entry, common)
+            put(entry, common, start_by)
         }))
     }
 
@@ -167,7 +168,7 @@ impl Batch {
         let results = self.results(replies.into_iter().map(Some), unanswered, written);
         let result = |result| match result {
             Ok((context, receipt)) => {
-                Is::Ok(proto::SetResponse { context, receipt: Some(receipt) })
+                Is::Ok(proto::SetResponse { context, receipt: Some(receipt), clock: None })
             }
             Err(status) => Is::Error(key_error(&status)),
         };
@@ -187,11 +188,26 @@ impl Batch {
     }
 }
 
-fn put(entry: proto::BatchSetEntry, common: Common) -> Result<Op, Status> {
-    let proto::BatchSetEntry { key, value, context, ttl_ms, request_id, delete } = entry;
+fn put(entry: proto::BatchSetEntry, common: Common, start_by: Option<Mono>) -> Result<Op, Status> {
+    let proto::BatchSetEntry {
+        key,
+        value,
+        context,
+        ttl_ms,
+        expires_ms,
+        keep_ttl,
+        request_id,
+        delete,
+        yields,
+    } = entry;
     let mut fields = Fields::default();
     let value = if delete {
-        let of_a_set = [("value", !value.is_empty()), ("ttl_ms", ttl_ms != 0)];
+        let of_a_set = [
+            ("value", !value.is_empty()),
+            ("ttl_ms", ttl_ms != 0),
+            ("expires_ms", expires_ms != 0),
+            ("keep_ttl", keep_ttl == Some(true)),
+        ];
         for (field, _) in of_a_set.iter().filter(|field| field.1) {
             fields.refuse::<()>(field, "must be unset for a delete".to_owned());
         }
@@ -199,7 +215,17 @@ fn put(entry: proto::BatchSetEntry, common: Common) -> Result<Op, Status> {
     } else {
         Some(value)
     };
-    let parts = convert::PutParts { key, value, ttl_ms, request_id, context };
+    let parts = convert::PutParts {
+        key,
+        value,
+        ttl_ms,
+        expires_ms,
+        keep_ttl,
+        request_id,
+        context,
+        yields,
+        start_by,
+    };
     let Common { level, cluster, value_bytes_max } = common;
     convert::put(fields, parts, level, value_bytes_max, || Ok(cluster))
 }

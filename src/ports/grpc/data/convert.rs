@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use bytes::Bytes;
 use tonic::Status;
 
-use crate::base::types::{ClusterId, Key};
+use crate::base::types::{ClusterId, Key, Mono};
 use crate::ports::node::Reply;
 use crate::ports::request::Fields;
 use crate::ports::{conflict, error};
@@ -46,21 +46,24 @@ pub(super) struct Resolution {
 }
 
 /// A write as a client sent it; no value: a delete.
+#[derive(Default)]
 pub(super) struct PutParts {
     pub(super) key: Bytes,
     pub(super) value: Option<Bytes>,
     pub(super) ttl_ms: u64,
+    pub(super) expires_ms: u64,
+    pub(super) keep_ttl: Option<bool>,
     pub(super) request_id: Bytes,
     pub(super) context: Bytes,
+    pub(super) yields: bool,
+    pub(super) start_by: Option<Mono>,
 }
 
 impl Answering {
     pub(super) fn of(op: &Op) -> Self {
         let action = match &op.action {
             Action::Get => Action::Get,
-            Action::Put(put) => {
-                Action::Put(Put { value: None, ttl_ms: None, context: None, request: put.request })
-            }
+            Action::Put(put) => Action::Put(Put { request: put.request, ..Put::default() }),
         };
         Self { key: op.key.clone(), action }
     }
@@ -98,13 +101,19 @@ pub(super) fn put(
     };
     let consistency = level.parse(&mut fields);
     let (ttl_ms, request) = (fields.ttl(parts.ttl_ms), fields.request_id(&parts.request_id));
+    let expiry = fields.expiry(parts.expires_ms, parts.ttl_ms).flatten();
+    if parts.yields && parts.context.is_empty() {
+        fields.refuse::<()>("yields", "it needs a context".to_owned());
+    }
     let (Some(key), Some(value), Some(consistency), Some(ttl_ms), Some(request), false) =
         (key, value, consistency, ttl_ms, request, fields.any_refused())
     else {
         return Err(fields.into_status());
     };
     let context = context(parts.context, cluster()?, &key)?;
-    let action = Action::Put(Put { value, ttl_ms, context, request });
+    let PutParts { keep_ttl, yields, start_by, .. } = parts;
+    let put = Put { value, ttl_ms, expiry, keep_ttl, context, request, yields, start_by };
+    let action = Action::Put(put);
     Ok(Op { key, consistency, strict: level.strict, sloppy: level.sloppy, action })
 }
 
@@ -173,6 +182,12 @@ pub(super) fn written(
         }),
         Outcome::Read(_) => Err(error::defect("a write produced the result of a read")),
     }
+}
+
+/// The response to a delete, which is a write like any other.
+pub(super) fn deleted(written: proto::SetResponse) -> proto::DeleteResponse {
+    let proto::SetResponse { context, receipt, clock } = written;
+    proto::DeleteResponse { context, receipt, clock }
 }
 
 fn receipt(receipt: Receipt, unchecked: bool) -> proto::Receipt {

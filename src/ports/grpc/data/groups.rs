@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tonic::{Request, Response, Status};
 
-use super::convert::{Level, PutParts};
+use super::convert::{Level, PutParts, deleted};
 use super::kv::{Call, KvService};
 use super::{batch, ranges};
 use crate::ports::node::NodeApi;
@@ -55,8 +55,11 @@ impl<B: NodeApi> GroupService<B> {
         group: &[u8],
         parts: PutParts,
         level: Level,
-    ) -> Result<(Bytes, Option<proto::Receipt>), Status> {
-        self.0.write(call, PutParts { key: key(group, &parts.key)?, ..parts }, level).await
+        deadline: Option<proto::NodeTime>,
+    ) -> Result<proto::SetResponse, Status> {
+        self.0
+            .write(call, PutParts { key: key(group, &parts.key)?, ..parts }, level, deadline)
+            .await
     }
 
     async fn read_many(
@@ -92,14 +95,40 @@ impl<B: NodeApi> GroupService<B> {
         call: &mut Call,
         message: proto::BatchSetItemsRequest,
     ) -> Result<proto::BatchSetResponse, Status> {
-        let proto::BatchSetItemsRequest { group, entries, consistency, strict, sloppy } = message;
+        let proto::BatchSetItemsRequest { group, entries, consistency, strict, sloppy, deadline } =
+            message;
         let keys = keys(&group, "entries", entries.iter().map(|entry| &entry.sort))?;
         let entries = entries.into_iter().zip(keys).map(|(entry, key)| {
-            let proto::ItemWrite { value, context, ttl_ms, request_id, delete, .. } = entry;
-            proto::BatchSetEntry { key, value, context, ttl_ms, request_id, delete }
+            let proto::ItemWrite {
+                value,
+                context,
+                ttl_ms,
+                expires_ms,
+                keep_ttl,
+                request_id,
+                delete,
+                yields,
+                ..
+            } = entry;
+            proto::BatchSetEntry {
+                key,
+                value,
+                context,
+                ttl_ms,
+                expires_ms,
+                keep_ttl,
+                request_id,
+                delete,
+                yields,
+            }
         });
-        let message =
-            proto::BatchSetRequest { entries: entries.collect(), consistency, strict, sloppy };
+        let message = proto::BatchSetRequest {
+            entries: entries.collect(),
+            consistency,
+            strict,
+            sloppy,
+            deadline,
+        };
         self.0.write_many(call, message, "sort").await
     }
 }
@@ -125,10 +154,30 @@ impl<B: NodeApi> Groups for GroupService<B> {
             strict: message.strict,
             sloppy: message.sloppy,
         };
-        let proto::SetItemRequest { group, sort, value, context, ttl_ms, request_id, .. } = message;
-        let parts = PutParts { key: sort, value: Some(value), ttl_ms, request_id, context };
-        let written = self.write(&mut call, &group, parts, level).await;
-        call.end(written.map(|(context, receipt)| proto::SetResponse { context, receipt }))
+        let proto::SetItemRequest {
+            group,
+            sort,
+            value,
+            context,
+            ttl_ms,
+            expires_ms,
+            keep_ttl,
+            request_id,
+            deadline,
+            ..
+        } = message;
+        let parts = PutParts {
+            key: sort,
+            value: Some(value),
+            ttl_ms,
+            expires_ms,
+            keep_ttl,
+            request_id,
+            context,
+            ..PutParts::default()
+        };
+        let written = self.write(&mut call, &group, parts, level, deadline).await;
+        call.end(written)
     }
 
     async fn delete(
@@ -141,10 +190,10 @@ impl<B: NodeApi> Groups for GroupService<B> {
             strict: message.strict,
             sloppy: message.sloppy,
         };
-        let proto::DeleteItemRequest { group, sort, context, request_id, .. } = message;
-        let parts = PutParts { key: sort, value: None, ttl_ms: 0, request_id, context };
-        let written = self.write(&mut call, &group, parts, level).await;
-        call.end(written.map(|(context, receipt)| proto::DeleteResponse { context, receipt }))
+        let proto::DeleteItemRequest { group, sort, context, request_id, deadline, .. } = message;
+        let parts = PutParts { key: sort, request_id, context, ..PutParts::default() };
+        let written = self.write(&mut call, &group, parts, level, deadline).await;
+        call.end(written.map(deleted))
     }
 
     async fn batch_get(

@@ -12,7 +12,7 @@ use tonic::{Request, Response, Status};
 use super::asked::Described;
 use super::batch::{self, Batch};
 use super::batch_reads::read_until_full;
-use super::convert::{Answering, Level, PutParts, Resolution, get, put, shown, written};
+use super::convert::{Answering, Level, PutParts, Resolution, deleted, get, put, shown, written};
 use crate::base::metrics::Limit;
 use crate::base::types::ClusterId;
 use crate::ports::admission::access::Grant;
@@ -21,6 +21,7 @@ use crate::ports::admission::memory::{Need, tab};
 use crate::ports::admission::usage::Usage;
 use crate::ports::conflict::{IN_RESPONSE_BYTES_MAX, IN_STATUS_BYTES_MAX};
 use crate::ports::error;
+use crate::ports::grpc::node_clock;
 use crate::ports::node::NodeApi;
 use crate::ports::request::{self, Fields};
 use crate::ports::scan::show::Scope;
@@ -113,6 +114,11 @@ impl<B: NodeApi> KvService<B> {
         self.backend.cluster().ok_or_else(not_bootstrapped)
     }
 
+    /// The node's clock, for the deadline of the client's next write.
+    pub(super) fn reading(&self) -> proto::NodeTime {
+        node_clock::reading(&self.backend)
+    }
+
     /// Begins a call: before anything can refuse it.
     pub(crate) fn begin<M: Leveled + Described>(
         &self,
@@ -169,8 +175,10 @@ impl<B: NodeApi> KvService<B> {
         call: &mut Call,
         parts: PutParts,
         level: Level,
-    ) -> Result<(Bytes, Option<proto::Receipt>), Status> {
+        deadline: Option<proto::NodeTime>,
+    ) -> Result<proto::SetResponse, Status> {
         call.grant.write(&parts.key)?;
+        let parts = PutParts { start_by: node_clock::start_by(deadline, &self.backend), ..parts };
         let _place = Gate::enter(&self.requests, parts.places())?;
         let mut cluster = ClusterId(0);
         let op = put(Fields::default(), parts, level, self.settings.value_bytes_max, || {
@@ -183,7 +191,7 @@ impl<B: NodeApi> KvService<B> {
         call.traced.note_outcomes([&reply.outcome]);
         call.unchecked = reply.unchecked.then(|| MetadataValue::from_static("true"));
         let (context, receipt) = written(reply, cluster, &asked)?;
-        Ok((context, Some(receipt)))
+        Ok(proto::SetResponse { context, receipt: Some(receipt), clock: Some(self.reading()) })
     }
 
     pub(super) async fn read_many(
@@ -225,7 +233,7 @@ impl<B: NodeApi> KvService<B> {
         message: proto::BatchSetRequest,
         key_field: &str,
     ) -> Result<proto::BatchSetResponse, Status> {
-        let proto::BatchSetRequest { entries, consistency, strict, sloppy } = message;
+        let proto::BatchSetRequest { entries, consistency, strict, sloppy, deadline } = message;
         let (level, mut fields) = (Level { consistency, strict, sloppy }, Fields::default());
         let value_bytes_max = self.settings.value_bytes_max;
         let fits = batch::check_sets(&mut fields, &entries, key_field, value_bytes_max);
@@ -235,7 +243,8 @@ impl<B: NodeApi> KvService<B> {
         let each = entries.iter().map(|entry| places(batch::bytes_of(entry)));
         let _place = Gate::enter(&self.requests, each.sum())?;
         let common = self.common(level)?;
-        let mut batch = Batch::of_sets(entries, common, &call.grant);
+        let start_by = node_clock::start_by(deadline, &self.backend);
+        let mut batch = Batch::of_sets(entries, common, start_by, &call.grant);
         unless_given_up().await;
         let ops = std::mem::take(&mut batch.ops);
         let replies = self.backend.put_many(ops, call.timeout, call.traced.context()).await;
@@ -243,7 +252,7 @@ impl<B: NodeApi> KvService<B> {
         call.unchecked = (unchecked > 0).then(|| unchecked.into());
         call.note_batch(replies.iter().map(|reply| &reply.outcome));
         let results = batch.written(replies, common.cluster);
-        Ok(proto::BatchSetResponse { results })
+        Ok(proto::BatchSetResponse { results, clock: Some(self.reading()) })
     }
 
     pub(crate) fn scan_pages(
@@ -321,10 +330,29 @@ impl<B: NodeApi> Kv for KvService<B> {
             strict: message.strict,
             sloppy: message.sloppy,
         };
-        let proto::SetRequest { key, value, context, ttl_ms, request_id, .. } = message;
-        let parts = PutParts { key, value: Some(value), ttl_ms, request_id, context };
-        let written = self.write(&mut call, parts, level).await;
-        call.end(written.map(|(context, receipt)| proto::SetResponse { context, receipt }))
+        let proto::SetRequest {
+            key,
+            value,
+            context,
+            ttl_ms,
+            expires_ms,
+            keep_ttl,
+            request_id,
+            deadline,
+            ..
+        } = message;
+        let parts = PutParts {
+            key,
+            value: Some(value),
+            ttl_ms,
+            expires_ms,
+            keep_ttl,
+            request_id,
+            context,
+            ..PutParts::default()
+        };
+        let written = self.write(&mut call, parts, level, deadline).await;
+        call.end(written)
     }
 
     async fn delete(
@@ -337,10 +365,10 @@ impl<B: NodeApi> Kv for KvService<B> {
             strict: message.strict,
             sloppy: message.sloppy,
         };
-        let proto::DeleteRequest { key, context, request_id, .. } = message;
-        let parts = PutParts { key, value: None, ttl_ms: 0, request_id, context };
-        let written = self.write(&mut call, parts, level).await;
-        call.end(written.map(|(context, receipt)| proto::DeleteResponse { context, receipt }))
+        let proto::DeleteRequest { key, context, request_id, deadline, .. } = message;
+        let parts = PutParts { key, request_id, context, ..PutParts::default() };
+        let written = self.write(&mut call, parts, level, deadline).await;
+        call.end(written.map(deleted))
     }
 
     async fn batch_get(
@@ -371,6 +399,13 @@ impl<B: NodeApi> Kv for KvService<B> {
     ) -> Result<Response<Self::ScanStream>, Status> {
         let (call, message) = self.begin("coterie.v1.Kv/Scan", request);
         self.scan_pages(call, message, Scope::Keys)
+    }
+
+    async fn clock(
+        &self,
+        _: Request<proto::ClockRequest>,
+    ) -> Result<Response<proto::NodeTime>, Status> {
+        Ok(Response::new(self.reading()))
     }
 }
 

@@ -14,6 +14,7 @@ use crate::base::item;
 use crate::base::types::{ClusterId, KEY_BYTES_MAX, Key, Partition, RequestId, Wall};
 use crate::ports::admission::gate::Gate;
 use crate::ports::error;
+use crate::ports::grpc::node_clock;
 use crate::ports::node::NodeApi;
 use crate::ports::request::Fields;
 use crate::ports::scan::names::Names;
@@ -115,7 +116,9 @@ pub(super) async fn delete<B: NodeApi>(
     call: &mut Call,
     message: proto::DeleteRangeRequest,
 ) -> Result<proto::DeleteRangeResponse, Status> {
-    let proto::DeleteRangeRequest { group, range, page_token, consistency, sloppy } = message;
+    let proto::DeleteRangeRequest { group, range, page_token, consistency, sloppy, deadline } =
+        message;
+    let start_by = node_clock::start_by(deadline, &service.backend);
     call.grant.write(&item::group_prefix(&group))?;
     let query = proto::QueryRequest { group, range, page_token, consistency, ..Default::default() };
     let selection = Selection::new(service, call, &query)?;
@@ -123,7 +126,8 @@ pub(super) async fn delete<B: NodeApi>(
     let (reading, mut ops) = (Gate::enter(&service.requests, 1)?, Vec::new());
     let take = |_, key, record: Record, now| {
         let request = RequestId(rand::random());
-        let delete = range_delete::delete_of(key, &record, now, selection.consistency, request);
+        let delete =
+            range_delete::delete_of(key, &record, now, selection.consistency, request, start_by);
         delete.map(|it| ops.push(Op { sloppy, ..it })).is_some()
     };
     // The deletes must leave room for other requests.
@@ -143,7 +147,7 @@ pub(super) async fn delete<B: NodeApi>(
         return Err(error::failed(&failure, &action));
     }
     let deleted = u32::try_from(replies.len()).unwrap_or(u32::MAX);
-    Ok(proto::DeleteRangeResponse { deleted, page_token })
+    Ok(proto::DeleteRangeResponse { deleted, page_token, clock: Some(service.reading()) })
 }
 
 impl Selection {

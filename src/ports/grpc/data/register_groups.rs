@@ -22,7 +22,9 @@ use crate::ports::node::NodeApi;
 use crate::ports::register_error::register_failed;
 use crate::ports::request::Fields;
 use crate::proto;
+use crate::proto::commit_step::{Bounded, Kind};
 use crate::proto::register_groups_server::RegisterGroups;
+use crate::proto::transact_step::Action;
 use crate::protocol::model::register::{
     self, Answer, Form, RangeAction, RegisterKey, StepResults, Write, integer,
 };
@@ -35,7 +37,12 @@ leveled!(|_| (proto::Consistency::Quorum.into(), true);
 
 impl<B: NodeApi> RegisterGroupService<B> {
     /// Returns an answer for each item, and then for each range.
-    async fn run_steps(&self, call: &Call, steps: &Steps) -> Result<Vec<Answer>, Status> {
+    async fn run_steps(
+        &self,
+        call: &Call,
+        steps: &Steps,
+        deadline: Option<proto::NodeTime>,
+    ) -> Result<Vec<Answer>, Status> {
         check_roles(&call.grant, steps)?;
         let transaction = steps
             .transaction()
@@ -46,7 +53,7 @@ impl<B: NodeApi> RegisterGroupService<B> {
         let request = register::Request::transact(transaction);
         let _places = Gate::enter(&self.0.requests, count)?;
         unless_given_up().await;
-        let timeout = node_clock::limit(call.timeout, &call.metadata, &self.0.backend)?;
+        let timeout = node_clock::limit(call.timeout, deadline, &self.0.backend)?;
         for (_, step) in &steps.items {
             self.count_traffic(&step.key, step.action.write.is_some());
         }
@@ -76,19 +83,52 @@ impl<B: NodeApi> RegisterGroupService<B> {
     async fn respond(
         &self,
         call: &Call,
-        parse: impl FnOnce(usize) -> Result<Steps, Status>,
+        steps: Result<Steps, Status>,
+        deadline: Option<proto::NodeTime>,
     ) -> Result<proto::TransactResponse, Status> {
-        let steps = parse(self.0.settings.value_bytes_max)?;
-        Ok(transact_response(&call.grant, &steps, self.run_steps(call, &steps).await?))
+        let steps = steps?;
+        let answers = self.run_steps(call, &steps, deadline).await?;
+        Ok(transact_response(&call.grant, &steps, answers, self.0.reading()))
+    }
+
+    /// Turns the time at which a step's item is to expire into its TTL.
+    fn resolve_expiry(&self, step: &mut proto::TransactStep) -> Result<(), Status> {
+        let (ttl_ms, expires_ms) = match &mut step.action {
+            Some(Action::Set(it)) => (&mut it.ttl_ms, it.expires_ms),
+            Some(Action::Expire(it)) => (&mut it.ttl_ms, it.expires_ms),
+            Some(Action::Get(_) | Action::Delete(_) | Action::Increment(_)) | None => return Ok(()),
+        };
+        *ttl_ms = node_clock::ttl_ms(*ttl_ms, expires_ms, &self.0.backend)?;
+        Ok(())
+    }
+
+    fn parse_transact(&self, mut message: proto::TransactRequest) -> Result<Steps, Status> {
+        message.steps.iter_mut().try_for_each(|step| self.resolve_expiry(step))?;
+        steps::parse(message, self.0.settings.value_bytes_max)
+    }
+
+    fn parse_commit(&self, mut message: proto::CommitRequest) -> Result<Steps, Status> {
+        for step in &mut message.steps {
+            if let Some(Kind::Item(step) | Kind::Bounded(Bounded { step: Some(step), .. })) =
+                &mut step.kind
+            {
+                self.resolve_expiry(step)?;
+            }
+        }
+        steps::parse_commit(message, self.0.settings.value_bytes_max)
     }
 
     async fn load_registers(
         &self,
         call: &Call,
-        message: proto::RegisterGroupLoadRequest,
+        mut message: proto::RegisterGroupLoadRequest,
     ) -> Result<proto::RegisterGroupLoadResponse, Status> {
+        for it in &mut message.registers {
+            it.ttl_ms = node_clock::ttl_ms(it.ttl_ms, it.expires_ms, &self.0.backend)?;
+        }
+        let deadline = message.deadline;
         let steps = steps::parse_load(message, self.0.settings.value_bytes_max)?;
-        let answers = self.run_steps(call, &steps).await?;
+        let answers = self.run_steps(call, &steps, deadline).await?;
         let (of_items, of_ranges) = answers.split_at(steps.items.len());
         let written = of_items.iter().filter(|it| it.status == register::Status::Changed);
         let ranges = steps.ranges.iter().zip(of_ranges);
@@ -96,6 +136,7 @@ impl<B: NodeApi> RegisterGroupService<B> {
             succeeded: has_succeeded(&answers),
             written: written.count() as u64,
             deleted: ranges.map(|((_, range), it)| deleted_items(&call.grant, range, it)).sum(),
+            clock: Some(self.0.reading()),
         })
     }
 
@@ -182,7 +223,8 @@ impl<B: NodeApi> RegisterGroups for RegisterGroupService<B> {
     ) -> Result<Response<proto::TransactResponse>, Status> {
         let (mut call, message) = self.0.begin("coterie.v1.RegisterGroups/Transact", request);
         call.traced.details.batch_size = Some(message.steps.len());
-        let answer = self.respond(&call, |limit| steps::parse(message, limit)).await;
+        let deadline = message.deadline;
+        let answer = self.respond(&call, self.parse_transact(message), deadline).await;
         call.end(answer)
     }
 
@@ -192,7 +234,8 @@ impl<B: NodeApi> RegisterGroups for RegisterGroupService<B> {
     ) -> Result<Response<proto::TransactResponse>, Status> {
         let (mut call, message) = self.0.begin("coterie.v1.RegisterGroups/Commit", request);
         call.traced.details.batch_size = Some(message.steps.len());
-        let answer = self.respond(&call, |limit| steps::parse_commit(message, limit)).await;
+        let deadline = message.deadline;
+        let answer = self.respond(&call, self.parse_commit(message), deadline).await;
         call.end(answer)
     }
 
@@ -272,6 +315,7 @@ fn transact_response(
     grant: &Grant,
     steps: &Steps,
     answers: Vec<Answer>,
+    clock: proto::NodeTime,
 ) -> proto::TransactResponse {
     let succeeded = has_succeeded(&answers);
     let (mut answers, mut results) = (answers.into_iter(), Vec::new());
@@ -298,5 +342,6 @@ fn transact_response(
     if !steps.ranges.is_empty() {
         results.cold_sort_by_key(|it| it.0);
     }
-    proto::TransactResponse { succeeded, results: results.into_iter().map(|it| it.1).collect() }
+    let results = results.into_iter().map(|it| it.1).collect();
+    proto::TransactResponse { succeeded, results, clock: Some(clock) }
 }

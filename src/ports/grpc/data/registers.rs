@@ -38,17 +38,18 @@ pub(crate) struct RegisterService<B> {
     watches: Gate,
 }
 
-/// The register of a write.
+/// The register of a write, and the client's deadline for reaching it.
 struct Target<'a> {
     database: u32,
     name: &'a Bytes,
     /// Whether to write it even if a restore has closed it.
     is_restore: bool,
+    deadline: Option<proto::NodeTime>,
 }
 
 impl<'a> Target<'a> {
-    fn plain(name: &'a Bytes) -> Self {
-        Self { database: 0, name, is_restore: false }
+    fn plain(name: &'a Bytes, deadline: Option<proto::NodeTime>) -> Self {
+        Self { database: 0, name, is_restore: false, deadline }
     }
 }
 
@@ -73,7 +74,7 @@ impl<B: NodeApi> RegisterService<B> {
     async fn write(
         &self,
         call: &Call,
-        Target { database, name, is_restore }: Target<'_>,
+        Target { database, name, is_restore, deadline }: Target<'_>,
         condition: Option<proto::RegisterCondition>,
         parse: impl FnOnce(&mut Fields) -> Option<Write>,
     ) -> Result<RegisterWriteResponse, Status> {
@@ -93,7 +94,7 @@ impl<B: NodeApi> RegisterService<B> {
         let _place =
             Gate::enter(&self.keys.requests, places(name.len() + operation.value_bytes()))?;
         unless_given_up().await;
-        let timeout = node_clock::limit(call.timeout, &call.metadata, &self.keys.backend)?;
+        let timeout = node_clock::limit(call.timeout, deadline, &self.keys.backend)?;
         let request = register::Request { is_restore, ..register::Request::new(key, operation) };
         let answer = self.run(call, request, timeout).await?;
         let is_changed = answer.status == register::Status::Changed;
@@ -101,6 +102,7 @@ impl<B: NodeApi> RegisterService<B> {
             succeeded: answer.status != register::Status::ConditionFailed,
             deleted: is_delete && is_changed && call.grant.may_read(name),
             state: Some(state(answer)),
+            clock: Some(self.keys.reading()),
         })
     }
 
@@ -197,7 +199,19 @@ impl<B: NodeApi> Registers for RegisterService<B> {
         request: Request<proto::RegisterSetRequest>,
     ) -> Result<Response<RegisterWriteResponse>, Status> {
         let (call, message) = self.keys.begin("coterie.v1.Registers/Set", request);
-        let proto::RegisterSetRequest { key, value, ttl_ms, keep_ttl, condition } = message;
+        let proto::RegisterSetRequest {
+            key,
+            value,
+            ttl_ms,
+            expires_ms,
+            keep_ttl,
+            condition,
+            deadline,
+        } = message;
+        let ttl_ms = match node_clock::ttl_ms(ttl_ms, expires_ms, &self.keys.backend) {
+            Ok(ttl_ms) => ttl_ms,
+            Err(status) => return call.end(Err(status)),
+        };
         let parse = |fields: &mut Fields| {
             let value = fields.value(value, self.keys.settings.value_bytes_max);
             Some(Write::Set {
@@ -207,7 +221,7 @@ impl<B: NodeApi> Registers for RegisterService<B> {
                 keep_ttl,
             })
         };
-        let answer = self.write(&call, Target::plain(&key), condition, parse).await;
+        let answer = self.write(&call, Target::plain(&key, deadline), condition, parse).await;
         call.end(answer)
     }
 
@@ -216,7 +230,10 @@ impl<B: NodeApi> Registers for RegisterService<B> {
         request: Request<proto::RegisterDeleteRequest>,
     ) -> Result<Response<RegisterWriteResponse>, Status> {
         let (call, message) = self.keys.begin("coterie.v1.Registers/Delete", request);
-        let target = Target { is_restore: message.during_restore, ..Target::plain(&message.key) };
+        let target = Target {
+            is_restore: message.during_restore,
+            ..Target::plain(&message.key, message.deadline)
+        };
         let answer = self.write(&call, target, message.condition, |_| Some(Write::Delete)).await;
         call.end(answer)
     }
@@ -226,10 +243,10 @@ impl<B: NodeApi> Registers for RegisterService<B> {
         request: Request<proto::RegisterIncrementRequest>,
     ) -> Result<Response<RegisterWriteResponse>, Status> {
         let (call, message) = self.keys.begin("coterie.v1.Registers/Increment", request);
-        let proto::RegisterIncrementRequest { key, delta, ttl_ms, condition } = message;
+        let proto::RegisterIncrementRequest { key, delta, ttl_ms, condition, deadline } = message;
         let parse =
             |fields: &mut Fields| Some(Write::Increment { delta, ttl_ms: fields.ttl(ttl_ms)? });
-        let answer = self.write(&call, Target::plain(&key), condition, parse).await;
+        let answer = self.write(&call, Target::plain(&key, deadline), condition, parse).await;
         call.end(answer)
     }
 
@@ -238,9 +255,13 @@ impl<B: NodeApi> Registers for RegisterService<B> {
         request: Request<proto::RegisterExpireRequest>,
     ) -> Result<Response<RegisterWriteResponse>, Status> {
         let (call, message) = self.keys.begin("coterie.v1.Registers/Expire", request);
-        let proto::RegisterExpireRequest { key, ttl_ms, condition } = message;
+        let proto::RegisterExpireRequest { key, ttl_ms, expires_ms, condition, deadline } = message;
+        let ttl_ms = match node_clock::ttl_ms(ttl_ms, expires_ms, &self.keys.backend) {
+            Ok(ttl_ms) => ttl_ms,
+            Err(status) => return call.end(Err(status)),
+        };
         let parse = |fields: &mut Fields| Some(Write::Expire { ttl_ms: fields.ttl(ttl_ms)? });
-        let answer = self.write(&call, Target::plain(&key), condition, parse).await;
+        let answer = self.write(&call, Target::plain(&key, deadline), condition, parse).await;
         call.end(answer)
     }
 
@@ -298,8 +319,20 @@ impl<B: NodeApi> Registers for RegisterService<B> {
         request: Request<proto::RegisterLoadRequest>,
     ) -> Result<Response<RegisterWriteResponse>, Status> {
         let (call, message) = self.keys.begin("coterie.v1.Registers/Load", request);
-        let proto::RegisterLoadRequest { key, value, ttl_ms, condition, database, r#type } =
-            message;
+        let proto::RegisterLoadRequest {
+            key,
+            value,
+            ttl_ms,
+            expires_ms,
+            condition,
+            database,
+            r#type,
+            deadline,
+        } = message;
+        let ttl_ms = match node_clock::ttl_ms(ttl_ms, expires_ms, &self.keys.backend) {
+            Ok(ttl_ms) => ttl_ms,
+            Err(status) => return call.end(Err(status)),
+        };
         let parse = |fields: &mut Fields| {
             let value = fields.value(value, self.keys.settings.value_bytes_max)?;
             let kind = checked_kind(fields, r#type, &value)? as u8;
@@ -310,7 +343,7 @@ impl<B: NodeApi> Registers for RegisterService<B> {
                 keep_ttl: false,
             })
         };
-        let target = Target { database, name: &key, is_restore: true };
+        let target = Target { database, name: &key, is_restore: true, deadline };
         let answer = self.write(&call, target, condition, parse).await;
         call.end(answer)
     }

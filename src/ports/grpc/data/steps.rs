@@ -85,7 +85,8 @@ pub(super) fn parse(
     }
     let steps =
         message.steps.into_iter().map(|it| proto::CommitStep { kind: Some(Kind::Item(it)) });
-    let message = proto::CommitRequest { group: message.group, steps: steps.collect() };
+    let message =
+        proto::CommitRequest { group: message.group, steps: steps.collect(), deadline: None };
     Ok(Steps { group: None, ..parse_commit(message, value_bytes_max)? })
 }
 
@@ -93,7 +94,7 @@ pub(super) fn parse_commit(
     message: proto::CommitRequest,
     value_bytes_max: usize,
 ) -> Result<Steps, Status> {
-    let proto::CommitRequest { group: name, steps } = message;
+    let proto::CommitRequest { group: name, steps, .. } = message;
     let mut fields = Fields::default();
     let is_on_item =
         |it: &proto::CommitStep| matches!(it.kind, Some(Kind::Item(_) | Kind::Bounded(_)));
@@ -155,6 +156,7 @@ pub(super) fn parse_load(
         close,
         reopen,
         owner,
+        ..
     } = message;
     let (mut fields, mut parsed) = (Fields::default(), Steps::default());
     let is_alone = registers.is_empty() && sort_prefixes.is_empty();
@@ -267,7 +269,7 @@ fn parse_step(
     let condition = step.condition.and_then(|it| fields.condition(it, value_bytes_max));
     let write = match step.action {
         Some(Action::Get(_)) => None,
-        Some(Action::Set(transact_step::Set { value, ttl_ms, keep_ttl })) => {
+        Some(Action::Set(transact_step::Set { value, ttl_ms, keep_ttl, .. })) => {
             let value = fields.value(value, value_bytes_max);
             let ttl_ms = fields.ttl(ttl_ms)?;
             Some(Write::Set { kind: Value::PLAIN, value: value?, ttl_ms, keep_ttl })
@@ -276,7 +278,7 @@ fn parse_step(
         Some(Action::Increment(transact_step::Increment { delta, ttl_ms })) => {
             Some(Write::Increment { delta, ttl_ms: fields.ttl(ttl_ms)? })
         }
-        Some(Action::Expire(transact_step::Expire { ttl_ms })) => {
+        Some(Action::Expire(transact_step::Expire { ttl_ms, .. })) => {
             Some(Write::Expire { ttl_ms: fields.ttl(ttl_ms)? })
         }
         // It may be an action that only a later release knows, so the others must not run without it.
@@ -300,7 +302,9 @@ mod tests {
     }
 
     fn refusal(steps: Vec<proto::TransactStep>) -> String {
-        let refused = parse(proto::TransactRequest { group: "g".into(), steps }, 1 << 20).err();
+        let refused =
+            parse(proto::TransactRequest { group: "g".into(), steps, deadline: None }, 1 << 20)
+                .err();
         refused.map_or_default(|status| status.message().to_owned())
     }
 

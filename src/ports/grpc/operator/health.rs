@@ -13,9 +13,7 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
 use crate::base::metrics::Limit;
 use crate::ports::admission::usage::Usage;
-use crate::ports::grpc::node_clock;
-use crate::ports::node::{ClusterState, Readiness};
-use crate::proto::CLOCK;
+use crate::ports::node::Readiness;
 
 /// The services that can be asked about; the empty name is the node as a whole.
 const SERVICES: [&str; 9] = [
@@ -68,7 +66,7 @@ pub(crate) struct HealthService<B> {
     extra_watches_max: usize,
 }
 
-impl<B: Readiness + ClusterState> HealthService<B> {
+impl<B: Readiness> HealthService<B> {
     /// Must be called within a tokio runtime.
     pub(crate) fn server(backend: B, extra_watches_max: usize) -> HealthServer<Self> {
         let status = Arc::new(watch::Sender::new(Checks::default()));
@@ -99,7 +97,7 @@ fn response(status: ServingStatus) -> HealthCheckResponse {
 }
 
 #[tonic::async_trait]
-impl<B: Readiness + ClusterState> Health for HealthService<B> {
+impl<B: Readiness> Health for HealthService<B> {
     async fn check(
         &self,
         request: Request<HealthCheckRequest>,
@@ -109,9 +107,7 @@ impl<B: Readiness + ClusterState> Health for HealthService<B> {
             let told = format!("known services are {}, {SERVING}", SERVICES[1..].join(", "));
             return Err(Status::not_found(told));
         }
-        let mut response = Response::new(response(status));
-        response.metadata_mut().insert(CLOCK, node_clock::reading(self.backend.latest_time()));
-        Ok(response)
+        Ok(Response::new(response(status)))
     }
 
     type WatchStream = ReceiverStream<Result<HealthCheckResponse, Status>>;

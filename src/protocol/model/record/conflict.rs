@@ -5,12 +5,15 @@
 //! is in conflict if it has a value and the competing siblings differ. A delete differs from every
 //! value. An expired value does not compete.
 //!
+//! Bulk deletes, imports and restores send contexts for applications that never do. Their writes *yield*: one
+//! does not compete beside a plain write, and of several only one competes.
+//!
 //! Record format 1 does not say how a sibling was written. Its siblings count as writes with a context,
 //! because a needless conflict loses nothing and a hidden update does.
 
 use smallvec::SmallVec;
 
-use super::{Content, Record, Sibling};
+use super::{Content, Record, Sibling, VersionVector};
 use crate::base::types::Wall;
 
 /// Says that the latest value of a key would hide an update.
@@ -43,6 +46,12 @@ impl Record {
         self.competing(wall).into_iter().filter(|it| it.value().is_some()).collect()
     }
 
+    /// Whether a write with this context replaces siblings that are in conflict.
+    pub(crate) fn is_conflict_ended_by(&self, context: &VersionVector, wall: Wall) -> bool {
+        self.siblings.len() > 1
+            && self.retaining(|it| context.covers(it.dot)).conflict(wall).is_some()
+    }
+
     /// Whether it takes the bytes of the values to decide [`Self::conflict`].
     pub(crate) fn conflict_depends_on_values(&self, wall: Wall) -> bool {
         self.siblings.len() > 1 && self.competing_values(wall).len() > 1
@@ -65,11 +74,11 @@ impl Record {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
     use proptest::prelude::*;
 
     use super::*;
     use crate::base::types::{Actor, Dot, RequestId, Stamp};
-    use crate::protocol::model::record::VersionVector;
     use crate::protocol::model::record::tests::histories;
 
     const NOW: Wall = Wall(1_000);
@@ -119,6 +128,52 @@ mod tests {
         assert_eq!(conflict(&[plain(2, "a"), plain(3, "-"), plain(4, "b")]), None);
         assert_eq!(conflict(&[plain(2, "a"), plain(3, "b"), update(4, "b")]), None);
         assert_eq!(conflict(&[plain(2, "-"), plain(3, "a"), update(4, "b")]), VALUES);
+    }
+
+    fn yielding(stamp: u8, value: &'static str) -> Record {
+        let mut record = update(stamp, value);
+        record.set_cutoffs(record.siblings[0].dot, false, true, None);
+        Record::decode(record.encode()).unwrap()
+    }
+
+    /// What a default read returns, given that it reports no conflict.
+    fn read(records: &[Record]) -> Option<Bytes> {
+        let record = merged(records);
+        assert_eq!(record.conflict(NOW), None);
+        assert_eq!(record.free_expired(NOW).visible(NOW), record.visible(NOW));
+        record.visible(NOW).last().and_then(|it| it.value().cloned())
+    }
+
+    #[test]
+    fn a_write_that_yields_loses_to_a_plain_write_whatever_the_timestamps() {
+        for (first, second) in [(2, 3), (3, 2)] {
+            for bulk in ["imported", "-"] {
+                assert_eq!(read(&[yielding(first, bulk), plain(second, "a")]), Some("a".into()));
+                assert_eq!(read(&[yielding(first, bulk), plain(second, "-")]), None);
+                assert_eq!(read(&[yielding(first, bulk), plain(second, "expired")]), None);
+            }
+        }
+    }
+
+    #[test]
+    fn among_writes_that_yield_the_last_value_wins() {
+        assert_eq!(read(&[yielding(2, "a"), yielding(3, "b")]), Some("b".into()));
+        assert_eq!(read(&[yielding(2, "a"), yielding(3, "-")]), Some("a".into()));
+        assert_eq!(read(&[yielding(2, "a"), yielding(3, "expired and long enough to free")]), None);
+    }
+
+    #[test]
+    fn a_write_that_yields_still_conflicts_with_an_update() {
+        assert_eq!(conflict(&[yielding(2, "-"), update(3, "a")]), WITH_DELETE);
+        assert_eq!(conflict(&[yielding(3, "b"), update(2, "a")]), VALUES);
+    }
+
+    #[test]
+    fn the_write_after_one_that_yields_does_not_yield() {
+        let imported = yielding(2, "imported");
+        let mut next = imported.write_with_history(Some(imported.seen()), true, sibling(3, "a"));
+        next.set_cutoffs(next.siblings[0].dot, false, false, None);
+        assert_eq!(conflict(&[next, plain(4, "b")]), VALUES);
     }
 
     #[test]

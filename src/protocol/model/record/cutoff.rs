@@ -22,6 +22,8 @@ use crate::protocol::wire::codec::{DecodeError, Reader, Write};
 const HAS_SLOPPY_WRITE: u8 = 1;
 const HAS_DELETE: u8 = 2;
 const IS_SLOPPY_UPDATE: u8 = 4;
+/// It needs feature level 9.
+const YIELDS: u8 = 8;
 
 /// How timestamps order a sibling against the writes that it did not see. A stamp of zero hides nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -32,13 +34,18 @@ pub(super) struct Cutoffs {
     delete: Stamp,
     /// Whether the sibling is a sloppy write with a context.
     is_sloppy_update: bool,
+    /// Whether the sibling is a write with a context that yields to every concurrent plain write.
+    pub(super) yields: bool,
 }
 
 impl Cutoffs {
     pub(super) const NONE: Self =
-        Self { sloppy_write: Stamp(0), delete: Stamp(0), is_sloppy_update: false };
+        Self { sloppy_write: Stamp(0), delete: Stamp(0), is_sloppy_update: false, yields: false };
 
-    pub(super) const SLOPPY_UPDATE: Self = Self { is_sloppy_update: true, ..Self::NONE };
+    /// The cutoffs of a write with a context.
+    pub(super) fn of_update(is_sloppy_update: bool, yields: bool) -> Self {
+        Self { is_sloppy_update, yields, ..Self::NONE }
+    }
 
     /// The cutoffs of a write without a context.
     pub(super) fn of_plain(stamp: Stamp, may_have_missed: bool, is_delete: bool) -> Self {
@@ -89,6 +96,7 @@ impl Cutoffs {
             sloppy_write: Stamp(stamp(HAS_SLOPPY_WRITE)?),
             delete: Stamp(stamp(HAS_DELETE)?),
             is_sloppy_update: flags & IS_SLOPPY_UPDATE != 0,
+            yields: flags & YIELDS != 0,
         };
         if cutoffs.flags() == flags { Ok(cutoffs) } else { Err(DecodeError::Malformed("cutoffs")) }
     }
@@ -97,6 +105,7 @@ impl Cutoffs {
         u8::from(self.sloppy_write.0 != 0) * HAS_SLOPPY_WRITE
             + u8::from(self.delete.0 != 0) * HAS_DELETE
             + u8::from(self.is_sloppy_update) * IS_SLOPPY_UPDATE
+            + u8::from(self.yields) * YIELDS
     }
 }
 
@@ -120,7 +129,7 @@ mod tests {
     }
 
     fn with_cutoffs(mut record: Record, is_sloppy: bool) -> Record {
-        record.set_cutoffs(record.siblings()[0].dot, is_sloppy, None);
+        record.set_cutoffs(record.siblings()[0].dot, is_sloppy, false, None);
         record
     }
 
@@ -182,7 +191,7 @@ mod tests {
         let sibling = attempt(9, 20, "again");
         let (dot, mut record) =
             (sibling.dot, base.write_with_history(Some(context), true, sibling));
-        record.set_cutoffs(dot, false, context.heritage_beyond(base));
+        record.set_cutoffs(dot, false, false, context.heritage_beyond(base));
         record
     }
 

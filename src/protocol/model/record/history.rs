@@ -289,7 +289,22 @@ impl<'a> Lineage<'a> {
         }
         let holders = left.clone();
         left.retain(|it| !holders.iter().any(|holder| self.cuts_off(holder, it)));
+        let winner = self.yielding_winner(&left);
+        left.retain(|it| !self.history(it.dot).cutoffs.yields || Some(it.dot) == winner);
         left
+    }
+
+    /// The one sibling that reads consider among those that yield. Beside a plain write, there is none.
+    ///
+    /// A bulk delete removes only what it has read, so a value wins over a delete. A freed value still has its
+    /// expiry, so freeing it does not change the winner.
+    fn yielding_winner(self, current: &[&Sibling]) -> Option<Dot> {
+        if current.iter().any(|it| self.is_plain(it)) {
+            return None;
+        }
+        let yielding = current.iter().filter(|it| self.history(it.dot).cutoffs.yields);
+        let rank = |it: &&&Sibling| (it.value().is_some() || it.expiry.is_some(), it.dot);
+        yielding.max_by_key(rank).map(|it| it.dot)
     }
 
     fn cuts_off(self, holder: &Sibling, sibling: &Sibling) -> bool {

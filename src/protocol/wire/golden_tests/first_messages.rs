@@ -112,8 +112,9 @@ fn forwarding(record: &Record) -> Vec<PeerMessage> {
         ttl_ms: Some(60_000),
         context: Some(record.context()),
         request: Some(RequestId(*b"0123456789abcdef")),
+        ..Put::default()
     };
-    let delete = Put { value: None, ttl_ms: None, context: None, request: None };
+    let delete = Put::default();
     let forward = |put, consistency, quorum, again| {
         let (call, session, sequence, deadline, key) = (CALL, 11, 12, Mono(13), key());
         let forward = ForwardRequest {

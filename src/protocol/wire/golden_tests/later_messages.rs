@@ -58,7 +58,7 @@ fn forwarding(record: &Record) -> Vec<PeerMessage> {
         sequence: 12,
         deadline: Mono(13),
         key: key(),
-        put: Put { value: Some("value".into()), ttl_ms: None, context: None, request: None },
+        put: Put { value: Some("value".into()), ..Put::default() },
         consistency: Consistency::Quorum,
         quorum: QuorumKind::Strict,
         again: false,

@@ -459,10 +459,7 @@ fn encode_forward(tag: u8, forward: &ForwardRequest, out: &mut impl Write) {
     if let Some(value) = &put.value {
         out.bytes(value);
     }
-    out.bool(put.ttl_ms.is_some());
-    if let Some(ttl) = put.ttl_ms {
-        out.put_u64_le(ttl);
-    }
+    encode_put_options(put, out);
     let has_heritage = put.context.as_ref().is_some_and(Seen::has_heritage);
     encode_listed(&TWO_FLAGS, (put.context.is_some(), has_heritage), out);
     if let Some(context) = &put.context {
@@ -496,13 +493,44 @@ fn decode_forward(r: &mut Reader) -> Result<ForwardRequest, DecodeError> {
         quorum,
         again,
         start_by: if has_start_by { Some(Mono(r.u64()?)) } else { None },
-        put: Put {
-            value: option(r, Reader::bytes)?,
-            ttl_ms: option(r, Reader::u64)?,
-            context: decode_context(r)?,
-            request: option(r, |r| Ok(RequestId(r.u128()?.to_le_bytes())))?,
-        },
+        put: decode_put(r)?,
     })
+}
+
+/// The bits of a write's options. Each of the first two announces a number. All but the first need feature level 9.
+const HAS_TTL: u8 = 1;
+const HAS_EXPIRY: u8 = 2;
+const KEEPS_TTL: u8 = 4;
+const DROPS_TTL: u8 = 8;
+const YIELDS: u8 = 16;
+
+fn put_flags(put: &Put) -> u8 {
+    u8::from(put.ttl_ms.is_some()) * HAS_TTL
+        + u8::from(put.expiry.is_some()) * HAS_EXPIRY
+        + put.keep_ttl.map_or(0, |keeps| if keeps { KEEPS_TTL } else { DROPS_TTL })
+        + u8::from(put.yields) * YIELDS
+}
+
+fn encode_put_options(put: &Put, out: &mut impl Write) {
+    out.put_u8(put_flags(put));
+    put.ttl_ms.into_iter().chain(put.expiry.map(|it| it.0)).for_each(|it| out.put_u64_le(it));
+}
+
+fn decode_put(r: &mut Reader) -> Result<Put, DecodeError> {
+    let (value, flags) = (option(r, Reader::bytes)?, r.u8()?);
+    let has = |flag: u8| flags & flag != 0;
+    let put = Put {
+        value,
+        ttl_ms: has(HAS_TTL).then(|| r.u64()).transpose()?,
+        expiry: has(HAS_EXPIRY).then(|| r.u64().map(Wall)).transpose()?,
+        keep_ttl: has(KEEPS_TTL | DROPS_TTL).then_some(has(KEEPS_TTL)),
+        yields: has(YIELDS),
+        context: decode_context(r)?,
+        request: option(r, |r| Ok(RequestId(r.u128()?.to_le_bytes())))?,
+        // The request has it, on the receiver's clock.
+        start_by: None,
+    };
+    if put_flags(&put) == flags { Ok(put) } else { Err(DecodeError::Malformed("write options")) }
 }
 
 fn decode_context(r: &mut Reader) -> Result<Option<Seen>, DecodeError> {

@@ -1,7 +1,6 @@
 //! Whom a read of one key asks.
 //!
-//! In a sloppy read, a fallback that stores a hint answers for an unreachable replica. A default read that
-//! lacks replicas asks a few fallbacks too, but only to tell whether a sloppy one would have worked.
+//! In a sloppy read, a fallback that stores a hint answers for an unreachable replica.
 
 use smallvec::SmallVec;
 
@@ -25,8 +24,7 @@ impl From<Candidate> for NodeId {
 
 pub type Candidates = SmallVec<Candidate, 3>;
 
-/// Whom to ask, in order: this node, reachable replicas, slow replicas, and unreachable replicas.
-/// Fallbacks precede the unreachable replicas if they count, and otherwise follow them.
+/// Whom to ask, in order: this node, reachable replicas, slow replicas, fallbacks, and unreachable replicas.
 pub fn candidates(route: &Route, key: &Key, quorum: QuorumKind, cx: &Context) -> Candidates {
     let peers = &cx.rpc.peers;
     let replica = |slot, node| Candidate { slot, node, hint: false };
@@ -40,19 +38,14 @@ pub fn candidates(route: &Route, key: &Key, quorum: QuorumKind, cx: &Context) ->
     }
     let down: Candidates = others.filter(|who| !peers.should_ask(who.node)).collect();
     let mut hints = Candidates::new();
-    if !quorum.is_strict() && !down.is_empty() {
+    if quorum == QuorumKind::Sloppy && !down.is_empty() {
         let fallbacks = peers.live_fallbacks(route, route.view.reads_place());
         for &Candidate { slot, .. } in &down {
             let first = hints.len();
             hints.extend(fallbacks.iter().map(|&node| Candidate { slot, node, hint: true }));
             hints[first..].sort_by_key(|who| peers.fallback_rank(who.node, slot, route));
-            if quorum == QuorumKind::Replicas {
-                // A write leaves its hints with the first of them.
-                hints.truncate(first + down.len());
-            }
         }
     }
-    let rest = if quorum == QuorumKind::Sloppy { [hints, down] } else { [down, hints] };
-    all.extend(rest.into_iter().flatten());
+    all.extend(hints.into_iter().chain(down));
     all
 }

@@ -16,7 +16,9 @@
 //! node that is answering now: without other traffic to show that, it requests its session again.
 //!
 //! Write history covers only a few writes, so a receiver that is still not ready when the sender may move on
-//! returns the write. If the sender has not moved on, it forwards the write again, and then awaits it.
+//! returns the write. If the sender has not moved on, it forwards the write again, and then awaits it. If it has
+//! moved on earlier, because the connection broke, it withholds the acknowledgement until that time. No attempt
+//! therefore starts after the client has its answer, or after the client's own deadline.
 
 use rustc_hash::FxHashMap;
 
@@ -24,6 +26,7 @@ use super::origin::Origin;
 use super::requests::Coordinator;
 use super::timing::{SILENCE_MAX, forwarded_deadline, silence_ends};
 use super::write::ClientWrite;
+use crate::base::clock_rate::least_elapsed;
 use crate::base::types::{Key, Mono, NodeId, Partition, TraceContext};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::op::{Action, Failure, Op, Outcome, Reason};
@@ -32,6 +35,7 @@ use crate::protocol::ring::placement::Version;
 use crate::protocol::ring::zones::{MinZones, ZoneShortage};
 use crate::protocol::timers::TimerKey;
 use crate::protocol::wire::allowance::{Allowance, Oversized};
+use crate::protocol::wire::feature::FeatureLevel;
 use crate::protocol::wire::message::{
     CallId, ForwardAnswer, ForwardRequest, OpenSession, PeerMessage, RegisterMessage, Session,
 };
@@ -64,6 +68,12 @@ struct ForwardedWrite {
     sent: Option<(NodeId, CallId)>,
     /// From when that attempt may be given up.
     moves_on_at: Mono,
+    /// Until when any attempt that was sent and not answered can start.
+    starts_until: Mono,
+    /// The same for the attempt in flight.
+    sent_starts_until: Mono,
+    /// An acknowledgement that waits for `starts_until`, and whether the write is unchecked.
+    withheld: Option<(Outcome, bool)>,
     /// Whether a receiver was too late. The next one has until the deadline, and is not replaced.
     was_late: bool,
     /// Nodes that were sent the write and never answered. They may have started it.
@@ -97,10 +107,13 @@ impl Forwarder {
         if let Some(reason) = self.refusal(quorum, coordinator, &cx.env) {
             return origin.reject(reason, &mut cx.env);
         }
-        let Action::Put(put) = request.action else {
+        let Action::Put(mut put) = request.action else {
             return coordinator.get(origin, route, request, deadline, trace, cx);
         };
         let is_quorum = quorum.is_strict() || request.consistency != Consistency::One;
+        // The previous release cannot read a record that yields.
+        put.yields = put.yields && cx.env.has_level(FeatureLevel(9));
+        let start_by = put.start_by.take();
         let write = ClientWrite {
             key: request.key,
             put,
@@ -113,10 +126,13 @@ impl Forwarder {
             },
             again: false,
             is_last_resort: false,
-            start_by: None,
+            start_by,
             deadline,
             trace,
         };
+        if write.is_late(&cx.env) {
+            return origin.return_late(&mut cx.env);
+        }
         let candidates = better_coordinators(partition, &write.key, coordinator, cx);
         let must_wait = coordinator.is_backlogged(cx) || is_connecting(partition, &write, cx);
         if candidates.is_empty() && !must_wait {
@@ -155,6 +171,7 @@ impl Forwarder {
         let op = OpId(self.last_op);
         let timer = cx.env.timers.set(deadline, Timer::Forward(op));
         let now = cx.env.now.mono;
+        let start_by = write.start_by.map_or(deadline, |it| it.min(deadline));
         let forwarded = ForwardedWrite {
             origin,
             write,
@@ -163,9 +180,12 @@ impl Forwarder {
             answered: None,
             sent: None,
             moves_on_at: deadline,
+            starts_until: now,
+            sent_starts_until: now,
+            withheld: None,
             was_late: false,
             silent: vec![],
-            waits_until: now.after_micros(deadline.micros_since(now) / 2),
+            waits_until: now.after_micros(start_by.micros_since(now) / 2),
             timer,
         };
         self.writes.insert(op, forwarded);
@@ -334,7 +354,15 @@ impl Forwarder {
                 return self.forward(op, coordinator, cx);
             }
         };
-        if let Some(forwarded) = self.remove(op, &mut cx.env) {
+        // The client may go on to write the key once it has this answer, and a silent receiver may be alive.
+        if matches!(outcome, Outcome::Written(_))
+            && cx.env.now.mono < forwarded.starts_until
+            && !cx.env.has(SeededDefect::AckBeforeAttemptsExpire)
+        {
+            cx.env.timers.cancel(forwarded.timer);
+            forwarded.timer = cx.env.timers.set(forwarded.starts_until, Timer::Forward(op));
+            forwarded.withheld = Some((outcome, unchecked));
+        } else if let Some(forwarded) = self.remove(op, &mut cx.env) {
             forwarded.relay(outcome, unchecked, &mut cx.env);
         }
     }
@@ -379,6 +407,18 @@ impl Forwarder {
         self.on_no_reply(op, coordinator, cx);
     }
 
+    /// The deadline has passed, or the time for which an acknowledgement was withheld.
+    pub fn on_timer(&mut self, op: OpId, coordinator: &mut Coordinator, cx: &mut Context) {
+        match self.writes.get_mut(&op).and_then(|it| it.withheld.take()) {
+            Some((outcome, unchecked)) => {
+                if let Some(forwarded) = self.remove(op, &mut cx.env) {
+                    forwarded.relay(outcome, unchecked, &mut cx.env);
+                }
+            }
+            None => self.on_no_reply(op, coordinator, cx),
+        }
+    }
+
     /// The receiver did not answer in time, or is gone. It may have run the write.
     pub fn on_no_reply(&mut self, op: OpId, coordinator: &mut Coordinator, cx: &mut Context) {
         let Some(forwarded) = self.writes.get_mut(&op) else { return };
@@ -386,6 +426,7 @@ impl Forwarder {
             cx.rpc.cancel(call, &mut cx.env);
             forwarded.candidates.retain(|&candidate| candidate != node);
             forwarded.silent.push(node);
+            forwarded.starts_until = forwarded.starts_until.max(forwarded.sent_starts_until);
         }
         let all_gone = forwarded.silent.iter().all(|&node| !cx.rpc.peers.should_send(node));
         let may_retry = !forwarded.silent.is_empty()
@@ -418,7 +459,10 @@ impl Forwarder {
     fn forward(&mut self, op: OpId, coordinator: &mut Coordinator, cx: &mut Context) {
         let is_busy = self.writes.len() > 1;
         let Some(forwarded) = self.writes.get_mut(&op) else { return };
-        let Some(to) = cx.rpc.peers.best(&forwarded.candidates) else {
+        // This node itself refuses a late write, and coordinates one that the previous release cannot decode.
+        let may_forward = !forwarded.write.is_late(&cx.env)
+            && (!forwarded.write.put.needs_level_9() || cx.env.has_level(FeatureLevel(9)));
+        let Some(to) = cx.rpc.peers.best(&forwarded.candidates).filter(|_| may_forward) else {
             return self.coordinate_here(op, coordinator, cx);
         };
         let (partition, now) = (forwarded.partition, cx.env.now.mono);
@@ -432,9 +476,14 @@ impl Forwarder {
         let left = deadline.micros_since(now);
         match self.outbound.acquire((to, partition.lane()), op, deadline, now) {
             Permit::Granted { session, sequence, deadline, .. } => {
-                let start_by = forwarded.start_by(Mono(deadline.0.saturating_sub(left)), &cx.env);
                 forwarded.moves_on_at =
                     silence_ends(SILENCE_MAX, forwarded.write.deadline, &cx.env);
+                // The receiver's clock shows at least this, so the limit passes there before it does here,
+                // even if that clock runs slower meanwhile.
+                let theirs = Mono(deadline.0.saturating_sub(left));
+                let start_within = forwarded.start_by().map(|it| it.micros_since(now).min(left));
+                let start_by = start_within.map(|it| theirs.after_micros(least_elapsed(it)));
+                forwarded.sent_starts_until = now.after_micros(start_within.unwrap_or(left));
                 let ClientWrite { key, put, consistency, quorum, again, trace, .. } =
                     forwarded.write.clone();
                 // A refusal would hide that an earlier attempt may have run.
@@ -499,6 +548,8 @@ impl Forwarder {
             it.fail(&mut cx.env);
         } else if is_backlogged {
             it.origin.reject(Reason::Overloaded, &mut cx.env);
+        } else if it.write.is_late(&cx.env) {
+            it.origin.return_late(&mut cx.env);
         } else if let Some(reason) = strict_refusal(&cx.env).filter(|_| it.write.quorum.is_strict())
         {
             it.origin.reject(reason, &mut cx.env);
@@ -534,10 +585,11 @@ impl ForwardedWrite {
             && !self.was_late
     }
 
-    /// When a receiver whose clock now reads `theirs` can no longer count on being awaited.
-    fn start_by(&self, theirs: Mono, env: &Env) -> Option<Mono> {
-        self.survives_late_attempt()
-            .then(|| theirs.after_micros(SILENCE_MAX * env.config.tuning.replica_timeout))
+    /// When the next receiver must have started the write: before the client's deadline, and before this
+    /// node may give it to another one.
+    fn start_by(&self) -> Option<Mono> {
+        let may_move_on = self.write.put.request.is_some() && !self.was_late;
+        self.write.start_by.into_iter().chain(may_move_on.then_some(self.moves_on_at)).min()
     }
 
     /// Relays the coordinator's outcome to the client.

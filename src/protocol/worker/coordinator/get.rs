@@ -2,6 +2,8 @@
 //!
 //! A strict read first writes its result back to a majority of the replicas in every live placement
 //! version, so that no later strict read can miss it.
+//!
+//! A sloppy read waits for R answers as long as a sloppy write waits for a majority. It then takes what it has.
 
 use std::sync::Arc;
 
@@ -9,7 +11,7 @@ use super::acks::WriteProgress;
 use super::origin::Origin;
 use super::quorum_read::{QuorumRead, ReadProgress};
 use super::replication::{Replication, ReplicationPlan};
-use super::timing::{RequestTimer, Status};
+use super::timing::{RequestTimer, SILENCE_MAX, Status, silence_ends};
 use crate::base::types::{Key, Mono, NodeId, RoundNumber, TraceContext};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::op::{Failure, Op, Outcome, ReadOutcome, Reason, VisibleSibling};
@@ -29,7 +31,10 @@ pub struct GetRequest {
     /// Whom to reply to; none once it has replied.
     origin: Option<Origin>,
     timer: RequestTimer,
-    strict: bool,
+    consistency: Consistency,
+    quorum: QuorumKind,
+    /// When a sloppy read stops waiting for R answers.
+    settles_at: Option<Mono>,
     read: QuorumRead,
     /// When the local copy is late, as a peer's would be.
     local_due: Mono,
@@ -57,13 +62,18 @@ impl GetRequest {
         let mut read = QuorumRead::new(op, route, key, needed, quorum, trace, cx);
         read.limit(origin.allowance());
         read.ask_enough(cx);
-        let timer = RequestTimer::start(op, read.hedge_delay(cx), deadline, &mut cx.env);
+        let settles_at =
+            (quorum == QuorumKind::Sloppy).then(|| silence_ends(SILENCE_MAX, deadline, &cx.env));
+        let delay = next_delay(&read, settles_at, cx);
+        let timer = RequestTimer::start(op, delay, deadline, &mut cx.env);
         let local_due = cx.env.now.mono.after_micros(cx.env.config.tuning.replica_timeout);
         Self {
             op,
             origin: Some(origin),
             timer,
-            strict,
+            consistency,
+            quorum,
+            settles_at,
             read,
             local_due,
             has_lost_answer: false,
@@ -85,7 +95,9 @@ impl GetRequest {
             op,
             origin,
             timer,
-            strict: false,
+            consistency: Consistency::All,
+            quorum: QuorumKind::Sloppy,
+            settles_at: None,
             read,
             local_due: deadline,
             has_lost_answer: false,
@@ -98,7 +110,7 @@ impl GetRequest {
     }
 
     pub fn is_strict(&self) -> bool {
-        self.strict
+        self.quorum.is_strict()
     }
 
     pub fn has_replied(&self) -> bool {
@@ -153,11 +165,22 @@ impl GetRequest {
                 ReadProgress::Quorum => {
                     self.reply(read_outcome(&self.read.merged(), &cx.env), &mut cx.env);
                 }
-                ReadProgress::Waiting => {}
-                ReadProgress::Exhausted => self.fail(&mut cx.env),
+                ReadProgress::Waiting if self.settles_at.is_none_or(|at| cx.env.now.mono < at) => {}
+                ReadProgress::Waiting if !self.read.is_enough_if_sloppy(self.consistency, cx) => {}
+                ReadProgress::Waiting | ReadProgress::Exhausted => self.end_without_quorum(cx),
             }
         }
         self.finish_if_idle(&mut cx.env)
+    }
+
+    /// Replies with the answers so far if the read is sloppy and they suffice, and fails otherwise.
+    fn end_without_quorum(&mut self, cx: &mut Context) {
+        let is_enough = !self.is_strict() && self.read.is_enough_if_sloppy(self.consistency, cx);
+        if is_enough && self.quorum == QuorumKind::Sloppy {
+            self.reply(read_outcome(&self.read.merged(), &cx.env), &mut cx.env);
+        } else {
+            self.fail(is_enough, &mut cx.env);
+        }
     }
 
     pub fn on_write_progress(&mut self, env: &mut Env) -> Status {
@@ -165,7 +188,7 @@ impl GetRequest {
             match write_back.acks().progress(env) {
                 WriteProgress::Quorum => self.reply(read_outcome(write_back.record(), env), env),
                 WriteProgress::Waiting => {}
-                WriteProgress::Exhausted => self.fail(env),
+                WriteProgress::Exhausted => self.fail(false, env),
             }
         }
         self.finish_if_idle(env)
@@ -183,7 +206,7 @@ impl GetRequest {
     pub fn on_timer(&mut self, cx: &mut Context) -> Status {
         match (self.timer.has_expired(&cx.env), self.has_replied()) {
             (true, true) => return Status::Done,
-            (true, false) => self.fail(&mut cx.env),
+            (true, false) => self.end_without_quorum(cx),
             (false, true) => self.timer.reset(self.timer.deadline(), &mut cx.env),
             (false, false) => {
                 // Hedges are rationed, so they cannot replace a local disk that has stalled.
@@ -194,11 +217,12 @@ impl GetRequest {
                     let hedged = self.read.ask_next(cx);
                     cx.env.stats.hedges += u64::from(hedged);
                 }
-                let due = cx.env.now.mono.after_micros(self.read.hedge_delay(cx));
+                let due = cx.env.now.mono.after_micros(next_delay(&self.read, self.settles_at, cx));
                 self.timer.reset(due, &mut cx.env);
                 if self.read.progress() != ReadProgress::Waiting {
                     return self.on_read_progress(cx);
                 }
+                return self.check_quorum(cx);
             }
         }
         self.finish_if_idle(&mut cx.env)
@@ -208,7 +232,7 @@ impl GetRequest {
     /// live: other coordinators may read that version's replicas.
     fn needs_write_back(&self) -> bool {
         let is_stored = self.read.is_unanimous() && !self.has_lost_answer;
-        self.strict && (!is_stored || self.read.route().view.is_changing())
+        self.is_strict() && (!is_stored || self.read.route().view.is_changing())
     }
 
     fn start_write_back(&mut self, cx: &mut Context) -> Status {
@@ -236,8 +260,8 @@ impl GetRequest {
         self.on_write_progress(&mut cx.env)
     }
 
-    fn fail(&mut self, env: &mut Env) {
-        let mut failure = self.read.failure();
+    fn fail(&mut self, sloppy_would_work: bool, env: &mut Env) {
+        let mut failure = Failure { sloppy_would_work, ..self.read.failure() };
         for names in [&mut failure.reached, &mut failure.missing] {
             names.sort();
             names.dedup();
@@ -260,6 +284,12 @@ impl GetRequest {
         self.timer.cancel(env);
         Status::Done
     }
+}
+
+/// Microseconds until it is time to hedge, or for a sloppy read to settle.
+fn next_delay(read: &QuorumRead, settles_at: Option<Mono>, cx: &Context) -> u64 {
+    let settles_in = settles_at.map(|at| at.micros_since(cx.env.now.mono)).filter(|it| *it > 0);
+    read.hedge_delay(cx).min(settles_in.unwrap_or(u64::MAX))
 }
 
 /// What the client sees of a record. The read fails if it is unknown whether a value has expired.

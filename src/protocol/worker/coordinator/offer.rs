@@ -60,7 +60,7 @@ pub fn offer_due(write: &ClientWrite, route: &Route, cx: &Context) -> Option<Mon
     let is_plain = write.consistency == Consistency::Quorum
         && !(write.quorum.is_strict() || write.again || write.is_last_resort)
         && put.request.is_some()
-        && put.context.is_none()
+        && write.takes_digests()
         && put.value.as_ref().is_none_or(|it| it.len() <= VALUE_BYTES_MAX);
     let may_offer = is_plain
         && route.view.live().len() == 1

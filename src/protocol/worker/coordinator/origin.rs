@@ -45,7 +45,10 @@ impl Origin {
 
     pub fn reply(self, outcome: Outcome, env: &mut Env) {
         match &outcome {
-            Outcome::Read(_) => env.stats.gets += 1,
+            Outcome::Read(read) => {
+                env.stats.gets += 1;
+                env.stats.conflict_reads += u64::from(read.conflict.is_some());
+            }
             Outcome::Written(_) => env.stats.puts += 1,
             Outcome::Failed(_) => env.stats.failures += 1,
         }
@@ -63,10 +66,10 @@ impl Origin {
         self.reply(Outcome::Failed(Failure::before(reason)), env);
     }
 
-    /// Returns a forwarded write that has missed its `start_by`, and has changed nothing.
+    /// Returns a write that has missed its `start_by`, and has changed nothing.
     pub fn return_late(self, env: &mut Env) {
         match self {
-            Self::Client(..) => self.reject(Reason::QuorumNotReached, env),
+            Self::Client(..) => self.reject(Reason::OutOfTime, env),
             Self::Peer { from, call, partition, .. } => {
                 let message = PeerMessage::ForwardReply(call, ForwardAnswer::TooLate);
                 env.send(from, partition, None, message);

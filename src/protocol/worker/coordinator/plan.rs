@@ -54,7 +54,7 @@ impl Plan {
         let (context, key) = (write.put.context.as_deref(), &write.key);
         let is_far = |it: &VersionVector| cx.env.clock.is_far(cx.env.now.wall, it.highest());
         let in_sync = route.own.is_some() && !cx.is_rebuilding(route.partition, key);
-        let as_digest = attempt != Attempt::WithValues && context.is_none();
+        let as_digest = attempt != Attempt::WithValues && write.takes_digests();
         if write.quorum == QuorumKind::Replicas && (context.is_none() || !in_sync) {
             return Self::Read(ReadPolicy::required(as_digest));
         }

@@ -470,7 +470,7 @@ impl PutRequest {
         let route = self.route.clone();
         let mut read = QuorumRead::new(self.op, route, key.clone(), needed, quorum, trace, cx);
         read.precede_write(policy.as_digest);
-        if policy.majority_due.is_some() || quorum == QuorumKind::Replicas {
+        if policy.majority_due.is_some() {
             read.skip_hints();
         }
         if !policy.required {
@@ -516,12 +516,13 @@ impl PutRequest {
         if self.timer.has_expired(&cx.env) {
             return self.reject(Reason::QuorumNotReached, &mut cx.env);
         }
-        // So may the peer that forwarded it, and more writes may have followed than the history lists.
-        if self.write.start_by.is_some_and(|due| cx.env.now.mono >= due)
-            && !self.may_be_stored()
-            && let Some(origin) = self.origin.take()
-        {
-            origin.return_late(&mut cx.env);
+        // A retry may have been acknowledged, and more writes may have followed than the history lists. This
+        // check and the new dot share one reading of the clock, so a stall between them changes nothing.
+        if self.write.is_late(&cx.env) {
+            if self.may_be_stored() {
+                return self.reject(Reason::QuorumNotReached, &mut cx.env);
+            }
+            self.origin.take().into_iter().for_each(|it| it.return_late(&mut cx.env));
             self.timer.cancel(&mut cx.env);
             return Status::Done;
         }
@@ -599,6 +600,7 @@ impl PutRequest {
         let now = env.expiry_clock().earliest(env.now);
         let has_others = record.shown(now).iter().any(|sibling| sibling.dot != written.dot)
             || record.conflict(now).is_some();
+        env.stats.sibling_writes += u64::from(has_others);
         let receipt = Receipt {
             dot: written.dot,
             seen: record.context(),

@@ -20,7 +20,7 @@ use super::candidates::{Candidate, Candidates, candidates};
 use super::timing::SILENCE_MAX;
 use crate::base::types::{Key, Mono, NodeId, NodeName, RoundNumber, TraceContext};
 use crate::protocol::model::op::{Failure, Reason};
-use crate::protocol::model::quorum::{QuorumKind, Tally, majority};
+use crate::protocol::model::quorum::{Consistency, QuorumKind, Tally, majority};
 use crate::protocol::model::record::digest::Digest;
 use crate::protocol::model::record::{Record, Sealed};
 use crate::protocol::step::ReadFailed;
@@ -29,7 +29,7 @@ use crate::protocol::wire::message::{Known, PeerMessage, ReadAnswer, ReadRequest
 use crate::protocol::worker::continuation::{
     Decoded, OpId, Purpose, Reading, RecordId, Sender, Timer,
 };
-use crate::protocol::worker::services::{Context, Env, Route, stored_hash};
+use crate::protocol::worker::services::{Context, Env, Route, Target, stored_hash};
 
 /// A second copy of a record up to this size costs less than a second request.
 const SECOND_COPY: Allowance = Allowance(32 << 10);
@@ -87,7 +87,7 @@ enum Counting {
     Any,
     /// An unconfirmed answer is merged, because it may have the newest write, but another is sought.
     Confirmed,
-    /// The same, and no hint counts. Once every replica has answered, no node can know more.
+    /// The same, and no fallback is asked. Once every replica has answered, no node can know more.
     Replicas,
     /// An unconfirmed answer is ignored.
     Strict,
@@ -241,6 +241,22 @@ impl QuorumRead {
         self.counting == Counting::Replicas && self.meets_every_majority()
     }
 
+    /// Whether a sloppy read can end with the answers that it has: one node has the key or is its replica, and a
+    /// sloppy write would succeed without the replicas that have not answered. As in Dynamo, a fallback then
+    /// stands in for a replica although it has no hint.
+    pub fn is_enough_if_sloppy(&self, consistency: Consistency, cx: &Context) -> bool {
+        let peers = &cx.rpc.peers;
+        let mut unasked = self.candidates.iter().skip(self.answers.len());
+        let is_missing = |node| {
+            self.asked().any(|(who, it)| who.node == node && !matches!(it, Answer::Received { .. }))
+        };
+        let is_up =
+            |it: &Target| peers.can_count_on(it, &cx.env) && !it.node.is_some_and(is_missing);
+        self.received().next().is_some()
+            && unasked.all(|who| who.hint || !peers.should_ask(who.node))
+            && peers.can_reach_quorum(&self.route, consistency, QuorumKind::Sloppy, is_up)
+    }
+
     /// Whether `node` was asked, and has not answered yet.
     pub fn awaits(&self, node: NodeId) -> bool {
         self.asked().any(|(who, answer)| {
@@ -285,11 +301,8 @@ impl QuorumRead {
         } else {
             Reason::QuorumNotReached
         });
-        let mut sloppy = Tally::default();
-        self.received().for_each(|(who, _)| sloppy.ack(who.slot, who.node));
-        failure.sloppy_would_work = is_default && sloppy.count(|_| None) >= self.needed;
         failure.needed = u32::try_from(self.needed).unwrap_or(u32::MAX);
-        for (who, answer) in self.asked().filter(|(who, _)| !(is_default && who.hint)) {
+        for (who, answer) in self.asked() {
             let name = self.route.view.name_of(who.node).cloned();
             match answer {
                 Answer::Received { is_confirmed: false, .. } if is_default => {
@@ -468,8 +481,7 @@ impl QuorumRead {
     pub fn on_late(&mut self, ask: usize) -> bool {
         let outstanding = matches!(self.answers[ask], Answer::Outstanding);
         if outstanding {
-            let can_count = self.counting != Counting::Replicas || !self.candidates[ask].hint;
-            self.answers[ask] = if can_count { Answer::Late } else { Answer::Failed };
+            self.answers[ask] = Answer::Late;
         }
         outstanding
     }
@@ -649,7 +661,6 @@ impl QuorumRead {
         });
         let who = self.candidates[ask];
         match (self.counting, is_confirmed) {
-            (Counting::Replicas, _) if who.hint => {}
             (Counting::Replicas, false) => self.schedule_recheck(ask, env),
             (Counting::Confirmed, false) => {}
             _ => self.tally.ack(who.slot, who.node),

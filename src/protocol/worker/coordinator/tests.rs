@@ -64,7 +64,7 @@ fn key() -> Key {
 }
 
 fn put() -> Action {
-    Action::Put(Put { value: Some(Bytes::new()), ttl_ms: None, context: None, request: None })
+    Action::Put(Put { value: Some(Bytes::new()), ..Put::default() })
 }
 
 #[test]

@@ -27,7 +27,7 @@ pub struct ClientWrite {
     pub again: bool,
     /// Whether no other node took it, so that this one must wait for its own disk.
     pub is_last_resort: bool,
-    /// From when the peer that forwarded it may have retried it elsewhere.
+    /// From when the client, or the peer that forwarded it, counts on it not to start any more.
     pub start_by: Option<Mono>,
     pub deadline: Mono,
     pub trace: Option<TraceContext>,
@@ -147,11 +147,7 @@ impl ClientWrite {
             return Ok(Applied { record: base.clone(), dot, replaced, check });
         }
         let seen = digest.map_or(base.seen(), Digest::seen);
-        let expiry = self.put.ttl_ms.map(|ttl| Wall(cx.env.ttl_start().0.saturating_add(ttl)));
-        let waives_quorum = self.consistency == Consistency::One && route.slots.len() > 1;
-        if expiry.is_some() && !waives_quorum && cx.env.refuses_ttls(route) {
-            return Err(Reason::NotConfirmed);
-        }
+        let expiry = self.expiry(base, route, &cx.env)?;
         let context = match self.put.context.as_deref() {
             None => seen,
             Some(context) if is_plausible(context, base, &cx.env) => context,
@@ -174,7 +170,8 @@ impl ClientWrite {
         };
         if !cx.env.has(SeededDefect::SloppyDeleteLoses) {
             let heritage = self.put.context.as_ref().and_then(|it| it.heritage_beyond(base));
-            record.set_cutoffs(dot, self.quorum == QuorumKind::Sloppy, heritage);
+            let yields = self.put.yields && !cx.env.has(SeededDefect::BulkWriteCompetes);
+            record.set_cutoffs(dot, self.quorum == QuorumKind::Sloppy, yields, heritage);
         }
         if let DotKind::After(offer) = kind {
             let mut covered = VersionVector::default();
@@ -183,6 +180,39 @@ impl ClientWrite {
         }
         check_limits(base, &record, &cx.env.config.tuning)?;
         Ok(Applied { record, dot, replaced: false, check })
+    }
+
+    /// When the new value expires.
+    fn expiry(&self, base: &Record, route: &Route, env: &Env) -> Result<Option<Wall>, Reason> {
+        let Put { ref value, ttl_ms, expiry, keep_ttl, ref context, .. } = self.put;
+        let now = || env.expiry_clock().earliest(env.now);
+        let ends_conflict =
+            || context.as_ref().is_some_and(|it| base.is_conflict_ended_by(it, now()));
+        let keeps =
+            keep_ttl.unwrap_or_else(|| ttl_ms.is_none() && expiry.is_none() && ends_conflict());
+        if keeps && value.is_some() {
+            // Of several values, the longest-lived decides, so that merging them loses none early.
+            let values = base.competing_values(now());
+            if let Some(last) = values.iter().max_by_key(|it| it.expiry.unwrap_or(Wall(u64::MAX))) {
+                return Ok(last.expiry);
+            }
+        }
+        let Some(ttl_ms) = ttl_ms else { return Ok(expiry) };
+        let waives_quorum = self.consistency == Consistency::One && route.slots.len() > 1;
+        if !waives_quorum && env.refuses_ttls(route) {
+            return Err(Reason::NotConfirmed);
+        }
+        Ok(Some(Wall(env.ttl_start().0.saturating_add(ttl_ms))))
+    }
+
+    /// Whether the write has missed its [`Self::start_by`].
+    pub fn is_late(&self, env: &Env) -> bool {
+        self.start_by.is_some_and(|due| env.now.mono >= due) && !env.has(SeededDefect::StartLate)
+    }
+
+    /// Whether digests tell the write all that it needs of the siblings. They do not show which ones are values.
+    pub fn takes_digests(&self) -> bool {
+        self.put.context.is_none() && self.put.keep_ttl != Some(true)
     }
 
     /// If `base` shows that the request was written before: the dot for its receipt, and whether a

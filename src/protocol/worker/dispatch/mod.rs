@@ -348,7 +348,7 @@ impl Worker {
             Timer::Overdue(op, ask) => coordinator.on_replicate_overdue(op, ask, cx),
             Timer::Recheck(op, ask) => coordinator.recheck_replica(op, ask, cx),
             Timer::ResendRead(op, ask) => coordinator.resend_read(op, ask, cx),
-            Timer::Forward(op) => self.forwarder.on_no_reply(op, coordinator, cx),
+            Timer::Forward(op) => self.forwarder.on_timer(op, coordinator, cx),
             Timer::Backlog(op) => self.forwarder.on_backlog_timer(op, coordinator, cx),
             Timer::ForwardSession(node, lane) => self.on_session_timeout(node, lane),
             Timer::Call(call) => self.on_call_timeout(call),

@@ -74,7 +74,7 @@ impl Cluster {
     }
 
     fn write_expiring(&mut self, key: &Key, value: Option<&'static str>, ttl_ms: Option<u64>) {
-        let put = Put { value: value.map(Bytes::from), ttl_ms, context: None, request: None };
+        let put = Put { value: value.map(Bytes::from), ttl_ms, ..Put::default() };
         let op =
             ClientOp { action: Action::Put(put), ..ClientOp::get(key.clone(), Consistency::All) };
         assert!(matches!(self.run(0, op), Outcome::Written(_)));

@@ -4,7 +4,7 @@ use super::*;
 use crate::protocol::ring::zones::MinZones;
 
 /// The first forwarded write, with its sender and its receiver.
-fn first_forward(cluster: &Cluster) -> (usize, NodeId, Box<ForwardRequest>) {
+pub(super) fn first_forward(cluster: &Cluster) -> (usize, NodeId, Box<ForwardRequest>) {
     let forwarded = cluster.sent.iter().find_map(|(from, to, message)| match message {
         PeerMessage::Forward(forward) => Some((*from, *to, forward.clone())),
         _ => None,
@@ -164,6 +164,7 @@ fn what_was_forwarded_to_a_replica_that_is_gone_is_forwarded_to_another_if_it_be
         cluster.kill(replica);
         assert!(!cluster.replies.contains_key(&ticket), "another home has it");
         (0..5).for_each(|node| cluster.release(node));
+        cluster.pass(750_000);
         cluster.assert_written(ticket);
         cluster.restart(replica);
         cluster.pass(5 * SECOND);

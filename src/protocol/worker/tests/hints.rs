@@ -163,7 +163,7 @@ fn hints_of_one_key_are_one_hint_however_often_it_is_written() {
 }
 
 #[test]
-fn a_hint_answers_for_its_replica_and_the_absence_of_one_is_no_answer() {
+fn a_hint_answers_for_its_replica_and_a_missing_one_hides_no_value() {
     let mut cluster = Cluster::new(5, 3).sloppy();
     let (old, new) = (key("old"), key("k"));
     cluster.set(0, &old, "old");
@@ -177,9 +177,7 @@ fn a_hint_answers_for_its_replica_and_the_absence_of_one_is_no_answer() {
             assert_eq!(cluster.get(reader, key, Consistency::Quorum), ["new"]);
         } else {
             // Nobody keeps a hint of what was written before: "not found" would be a lie.
-            let read = ClientOp::get(key.clone(), Consistency::Quorum);
-            let failure = failed(cluster.run(reader, read));
-            assert_eq!(failure.reason, Reason::QuorumNotReached, "one home of three is no quorum");
+            assert_eq!(cluster.get(reader, key, Consistency::Quorum), ["old"]);
         }
         replicas[1..].iter().for_each(|&replica| cluster.restart(replica));
         cluster.pass(5 * SECOND);

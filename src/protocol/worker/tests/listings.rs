@@ -56,7 +56,7 @@ fn a_listing_is_sorted_has_no_deleted_key_and_takes_one_message_for_each_peer() 
     for name in ["user/3", "user", "user/10", "user/2", "user/1", "user0"] {
         cluster.set(0, &key(name), "value");
     }
-    let delete = Action::Put(Put { value: None, ttl_ms: None, context: None, request: None });
+    let delete = Action::Put(Put::default());
     cluster.run(0, ClientOp { action: delete, ..put(&key("user/2"), "", None, None) });
     cluster.sent.clear();
     let mut expected = ["user/1", "user/10", "user/3"].map(key).to_vec();

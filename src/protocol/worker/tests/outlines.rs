@@ -30,7 +30,7 @@ fn an_overwrite_and_a_delete_load_no_value_and_a_get_loads_one() {
     assert_eq!(cluster.values_loaded(), [0, 0, 0]);
     assert_eq!(cluster.get(0, &key, Consistency::All), [large("b")]);
     assert_eq!(cluster.values_loaded(), [1, 0, 0]);
-    let delete = Put { value: None, context: None, ttl_ms: None, request: None };
+    let delete = Put::default();
     cluster.run(2, ClientOp { action: Action::Put(delete), ..put(&key, "", None, None) });
     assert_eq!(cluster.values_loaded(), [0, 0, 0]);
     assert!((0..3).all(|node| !cluster.stored(node, &key).unwrap().has_value()));
@@ -117,7 +117,7 @@ fn expired_values_are_collected_or_freed_without_being_loaded() {
         let tuning = Tuning { collect_interval, skew_ms_max: 100, ..Tuning::default() };
         let (mut cluster, key) = (Cluster::new(3, 3).tuned(&tuning), key("k"));
         let value = Some(large("a").into());
-        let set = Put { value, context: None, ttl_ms: Some(1_000), request: None };
+        let set = Put { value, ttl_ms: Some(1_000), ..Put::default() };
         cluster.run(0, ClientOp { action: Action::Put(set), ..put(&key, "", None, None) });
         let freed = cluster.stored(0, &key).unwrap().free_expired(Wall(u64::MAX));
         cluster.pass(20 * SECOND);

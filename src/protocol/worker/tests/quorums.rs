@@ -40,7 +40,8 @@ fn a_refusal_recommends_sloppy_only_if_that_works() {
         cluster.kill_all([replicas[1], replicas[2]]);
         cluster.pass(SECOND);
         let write = put(&key, "v", None, None);
-        for (op, works) in [(read(&key), false), (write, nodes > 3), (read(&key), nodes > 3)] {
+        let works = nodes > 3;
+        for op in [read(&key), write, read(&key)] {
             let failure = refused_at_once(&mut cluster, replicas[0], op.clone());
             let has_failed = matches!(cluster.run(replicas[0], sloppy(op)), Outcome::Failed(_));
             assert_eq!((failure.sloppy_would_work, !has_failed), (works, works), "{nodes} nodes");

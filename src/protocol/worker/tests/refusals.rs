@@ -139,7 +139,7 @@ fn a_digest_does_not_count_as_the_answer_to_a_get() {
 fn a_scan_of_a_value_with_a_ttl_fails_whatever_an_unverified_clock_says() {
     let mut cluster = Cluster::new(3, 3);
     let key = key("k");
-    let put = Put { value: Some("v".into()), ttl_ms: Some(3_000), context: None, request: None };
+    let put = Put { value: Some("v".into()), ttl_ms: Some(3_000), ..Put::default() };
     let action = Action::Put(put);
     cluster.run(0, ClientOp { action, ..ClientOp::get(key.clone(), Consistency::All) });
     let view = View::clone(cluster.workers[0].cx.env.view().unwrap());

@@ -3,7 +3,7 @@
 use super::*;
 
 fn plain(key: &Key, value: Option<&'static str>) -> ClientOp {
-    let put = Put { value: value.map(Bytes::from), ttl_ms: None, context: None, request: None };
+    let put = Put { value: value.map(Bytes::from), ..Put::default() };
     sloppy(ClientOp { action: Action::Put(put), ..ClientOp::get(key.clone(), Consistency::Quorum) })
 }
 
@@ -58,4 +58,41 @@ fn the_setting_does_not_weaken_a_strict_request() {
     cluster.set(replicas[0], &key, "v");
     let failure = failed(cluster.run(replicas[0], strict(put(&key, "w", None, None))));
     assert!(!failure.sloppy_would_work);
+}
+
+#[test]
+fn a_sloppy_read_returns_what_the_only_live_replica_has() {
+    for is_detected in [true, false] {
+        let (mut cluster, key, replicas, via) = Cluster::new(5, 3).with_roles();
+        cluster.set(via, &key, "stored before");
+        for &node in &replicas[1..] {
+            if is_detected { cluster.kill(node) } else { cluster.nodes[node].down = true }
+        }
+        let get = ClientOp::get(key.clone(), Consistency::Quorum);
+        for via in [via, replicas[0]] {
+            let ticket = cluster.start(via, sloppy(get.clone()));
+            cluster.pass(800_000);
+            let Outcome::Read(read) = &cluster.replies[&ticket] else { panic!("it has failed") };
+            assert_eq!(read.visible[0].value, "stored before");
+            assert!(failed(cluster.run(via, get.clone())).sloppy_would_work);
+        }
+    }
+}
+
+#[test]
+fn a_sloppy_read_never_reports_a_key_as_absent_without_a_replica() {
+    let (mut cluster, key, replicas, via) = Cluster::new(5, 3).with_roles();
+    cluster.set(via, &key, "stored before");
+    cluster.kill_all(replicas);
+    let failure = failed(cluster.run(via, sloppy(ClientOp::get(key, Consistency::Quorum))));
+    assert_eq!(failure.reason, Reason::QuorumNotReached);
+}
+
+#[test]
+fn a_sloppy_read_fails_where_a_sloppy_write_would() {
+    let mut cluster = Cluster::new(3, 3);
+    cluster.set(0, &key("k"), "stored before");
+    cluster.kill_all([1, 2]);
+    failed(cluster.run(0, plain(&key("k"), Some("v"))));
+    failed(cluster.run(0, sloppy(ClientOp::get(key("k"), Consistency::Quorum))));
 }

@@ -90,7 +90,7 @@ fn grpc_kinds(large: &Bytes) -> anyhow::Result<Vec<Kind>> {
         let action = Some(action);
         let step =
             |at| TransactStep { sort: name("", at), condition: None, action: action.clone() };
-        TransactRequest { group, steps: (0..ITEMS).map(step).collect() }
+        TransactRequest { group, steps: (0..ITEMS).map(step).collect(), ..Default::default() }
     };
     let write = transact_step::Set { value: large.clone(), ..Default::default() };
     let mut zeros = GzEncoder::new(Vec::new(), Compression::default());
