@@ -19,7 +19,7 @@ class FakeNode(grpc.GenericRpcHandler):
 
     def __init__(self, *script):
         self.requests = []
-        self.admin = {}  # The response of each admin method.
+        self.admin = {}  # The response of each admin method, and of Clock.
         self._script = script
         self._server = grpc.server(ThreadPoolExecutor(128), [self])
         self.address = f"127.0.0.1:{self._server.add_insecure_port('127.0.0.1:0')}"
@@ -35,7 +35,7 @@ class FakeNode(grpc.GenericRpcHandler):
         if name in self.admin:
             response = self.admin[name].SerializeToString()
             return grpc.unary_unary_rpc_method_handler(lambda *_: response)
-        if service.endswith("Admin"):
+        if service.endswith("Admin") or name == "Clock":
             return None
         prefix = "Register" if service.endswith("Registers") else ""
         handler = grpc.unary_unary_rpc_method_handler

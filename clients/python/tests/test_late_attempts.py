@@ -4,9 +4,16 @@ import contextlib
 import queue
 import socket
 import threading
+import time
+from datetime import datetime, timezone
 
+import grpc
 import pytest
 from cluster import PATIENCE
+
+from coterie_client import OutcomeUnknownError, UnavailableError
+from coterie_client import _proto as proto
+from coterie_client.transaction import Set
 
 PREFACE_BYTES = 24
 DATA, HEADERS = 0, 1
@@ -108,3 +115,60 @@ def test_a_late_attempt_does_not_take_a_released_lock(connect, client, relay, ke
         pass
     slow.deliver()
     assert client.registers.get(key) is None
+
+
+WRITES = {
+    "set": lambda to, key: to.set(key, "first"),
+    "delete": lambda to, key: to.delete(key),
+    "batch": lambda to, key: to.set_many({key: "first"}),
+}
+
+
+@pytest.mark.parametrize("is_item", [False, True])
+@pytest.mark.parametrize("write", WRITES)
+def test_a_late_attempt_undoes_no_later_write(connect, client, relay, key, write, is_item):
+    slow = relay(0)
+    delayed, direct = (it.group(key) if is_item else it for it in (connect(slow.address), client))
+    WRITES[write](delayed, key)
+    # More writes than a key remembers request IDs.
+    for step in range(12):
+        direct.set(key, f"step {step}")
+    slow.deliver()
+    assert direct.get(key, consistency="all") == b"step 11"
+
+
+def test_a_register_write_does_not_start_after_its_call(connect, client, relay, key):
+    client.registers.get(key)
+    slow = relay(0)
+    with pytest.raises(OutcomeUnknownError):
+        connect(slow.address).registers.set(key, "late", timeout=2)
+    client.registers.set(key, "acknowledged")
+    slow.deliver()
+    assert client.registers.get(key).value == b"acknowledged"
+
+
+def test_a_write_whose_connection_broke_returns_after_that_attempts_deadline(connect, fake):
+    arrivals = []
+
+    def broken(request, context):
+        arrivals.append(time.monotonic())
+        context.abort(grpc.StatusCode.UNAVAILABLE, "the proxy has lost its connection")
+
+    node = fake(broken, proto.SetResponse())
+    node.admin["Clock"] = proto.NodeTime(process=1, elapsed_ms=7000)
+    began = time.monotonic()
+    connect(node.address, attempt_timeout=1, timeout=60).set("k", "v")
+    assert time.monotonic() - began >= 1
+    assert 7800 <= node.requests[0].deadline.elapsed_ms <= 7800 + 800 * (arrivals[0] - began)
+
+
+def test_an_expiry_is_not_sent_to_a_node_that_would_ignore_it(connect, fake):
+    node = fake(proto.SetResponse())
+    client, later = connect(node.address, timeout=1), datetime(2100, 1, 1, tzinfo=timezone.utc)
+    for write in [
+        lambda: client.set("k", "v", keep_ttl=True),
+        lambda: client.registers.group("g").transact([Set("k", "v", expires_at=later)]),
+    ]:
+        with pytest.raises(UnavailableError, match="UPGRADE_REQUIRED"):
+            write()
+    assert node.requests == []

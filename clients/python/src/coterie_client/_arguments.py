@@ -4,7 +4,7 @@ import os
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
-from datetime import timedelta
+from datetime import datetime, timedelta, timezone
 
 from . import _proto as proto
 from ._types import Consistency, Data, Delete, Duration, Options, Put, Writes
@@ -16,6 +16,7 @@ REQUEST_ID_BYTES = 16
 # Nodes accept a TTL from one millisecond to 100 years.
 SECONDS_MIN = 0.001
 SECONDS_MAX = 100 * 365 * 86_400
+EPOCH = datetime.fromtimestamp(0, timezone.utc)
 
 _ADDRESS = re.compile(r"(?P<host>[\w.-]+|\[[0-9A-Fa-f:.]+\])(:(?P<port>[0-9]{1,5}))?")
 
@@ -77,6 +78,19 @@ def seconds(name: str, duration: Duration) -> float:
     if not SECONDS_MIN <= duration <= SECONDS_MAX:
         raise ValueError(f"{name} must be between 1 ms and 100 years, not {duration} s")
     return duration
+
+
+def expires_ms(given: datetime | None, ttl: Duration | None) -> int:
+    """A time of expiry in Unix milliseconds, or 0 for none."""
+    if given is None:
+        return 0
+    if not isinstance(given, datetime):
+        raise TypeError(f"expires_at must be a datetime, not {type(given).__name__}")
+    if given.utcoffset() is None:
+        raise ValueError("expires_at must have a time zone")
+    if ttl is not None:
+        raise ValueError("give either ttl or expires_at")
+    return max((given - EPOCH) // timedelta(milliseconds=1), 1)
 
 
 def count(name: str, given: int) -> int:
@@ -163,10 +177,13 @@ def entry(write: Put | Delete | tuple[Data, Data], group: bytes | None) -> Write
     name = key(write.key, group)
     encoded = proto.BatchSetEntry(key=name, context=write.context, request_id=request_id)
     if isinstance(write, Delete):
-        encoded.delete = True
+        encoded.delete, encoded.yields = True, write.yields
     else:
         encoded.value = data("value", write.value)
         encoded.ttl_ms = 0 if write.ttl is None else round(seconds("ttl", write.ttl) * 1000)
+        encoded.expires_ms = expires_ms(write.expires_at, write.ttl)
+        if write.keep_ttl is not None:
+            encoded.keep_ttl = write.keep_ttl
     return Write(encoded, repeated=write.request_id is not None)
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterable
+from datetime import datetime
 from typing import TYPE_CHECKING
 
 from . import _methods as methods
@@ -54,12 +55,22 @@ class AsyncKeys(KeyOperations):
         value: Data,
         *,
         ttl: Duration | None = None,
+        expires_at: datetime | None = None,
+        keep_ttl: bool | None = None,
         context: bytes | None = None,
         request_id: bytes | None = None,
         **options: Unpack[Options],
     ) -> Written:
         """Writes a value, which expires after `ttl`. See `Client.set`."""
-        write = Put(key, value, ttl=ttl, context=context, request_id=request_id)
+        write = Put(
+            key,
+            value,
+            ttl=ttl,
+            expires_at=expires_at,
+            keep_ttl=keep_ttl,
+            context=context,
+            request_id=request_id,
+        )
         return await self._run(self._write(write, options))
 
     async def delete(

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Iterable
 from contextlib import asynccontextmanager
+from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
 from ._async_driver import AsyncDriver
@@ -72,12 +73,13 @@ class AsyncRegisterCalls:
         value: Data,
         *,
         ttl: Duration | None = None,
+        expires_at: datetime | None = None,
         keep_ttl: bool = False,
         **options: Unpack[RegisterOptions],
     ) -> Outcome:
         """Replaces the value and the TTL. With `keep_ttl`, `ttl` applies only to a new register."""
         return await self._client._run(
-            self._operations.set(key, value, ttl, options, keep_ttl=keep_ttl)
+            self._operations.set(key, value, ttl, options, expires_at=expires_at, keep_ttl=keep_ttl)
         )
 
     async def delete(self, key: Data, **options: Unpack[RegisterOptions]) -> Outcome:

@@ -88,6 +88,15 @@ class Failure:
         return self.reason == errors.ConflictError.reason
 
     @property
+    def may_still_arrive(self) -> bool:
+        return self.transient and not self.outcome_known and not self.reason
+
+    @property
+    def is_late(self) -> bool:
+        """Whether the write missed its deadline, and so changed nothing."""
+        return self.reason == "OUT_OF_TIME"
+
+    @property
     def lacks_quorum(self) -> bool:
         return self.reason in ("QUORUM_NOT_REACHED", "ZONES_NOT_REACHED")
 
@@ -112,6 +121,12 @@ TOO_LARGE = Failure(
     "a proxy refused the request as too large (HTTP 413); raise its limit, such as nginx's "
     "client_max_body_size",
     "REQUEST_TOO_LARGE",
+    outcome_known=True,
+)
+IGNORES_EXPIRY = Failure(
+    StatusCode.UNAVAILABLE,
+    "the node cannot set or keep a time of expiry; upgrade the cluster to 0.3.0",
+    "UPGRADE_REQUIRED",
     outcome_known=True,
 )
 CUT_OFF = Failure(StatusCode.UNAVAILABLE, "the node reaches no other zone", outcome_known=True)

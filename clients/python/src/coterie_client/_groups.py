@@ -92,8 +92,8 @@ class GroupOperations(KeyOperations):
     def _delete_range(self, options: RangeOptions) -> Steps[int]:
         """Reads each page, and deletes its items with their contexts.
 
-        The DeleteRange RPC cannot be retried: a delayed attempt would read the range again, and
-        delete later writes. A delayed delete with a context removes only what was read here.
+        After an unknown outcome, the DeleteRange RPC could still read the range again, and delete
+        later writes. A delayed delete with a context removes only what was read here.
         """
         given: dict[str, Any] = dict(options)
         bounds = arguments.bounds({name: given.pop(name) for name in BOUNDS if name in given})
@@ -112,7 +112,7 @@ class GroupOperations(KeyOperations):
             _, call = self._begin(rest)
             try:
                 page = yield from call.one(methods.QUERY, request)
-                deletes = [Delete(it.sort, context=it.context) for it in page.items]
+                deletes = [Delete(it.sort, context=it.context, yields=True) for it in page.items]
                 yield from self._set_many(deletes, {**rest, "strict": False})
             except BatchError as batch:
                 deleted += len(batch.results) - len(batch.errors)

@@ -1,6 +1,5 @@
 """Reads and writes by name, shared by keys and items, and by both clients."""
 
-import time
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 from typing import TypeVar
@@ -75,8 +74,7 @@ class KeyOperations:
     ) -> Steps[bytes | None]:
         if ttl is not None:
             arguments.seconds("ttl", ttl)
-        if keep_ttl is None:
-            keep_ttl = ttl is None
+        keeps = ttl is None if keep_ttl is None else keep_ttl
         settings, _ = self._begin(options)
         if allow_stale and not settings.strict:
             options = {"sloppy": True, **options}
@@ -93,8 +91,12 @@ class KeyOperations:
                 value, write = None, self._write(Delete(key, context=read.context), options)
             else:
                 value = arguments.data("the result of an update function", merged)
-                lifetime = _time_left(read.expires_ms) if keep_ttl and read.found else ttl
-                write = self._write(Put(key, value, ttl=lifetime, context=read.context), options)
+                if keeps and read.found:
+                    # The read names the time, because the value may expire before the write.
+                    put = Put(key, value, expires_at=methods.expiry(read.expires_ms))
+                else:
+                    put = Put(key, value, ttl=ttl, keep_ttl=False if keep_ttl is False else None)
+                write = self._write(replace(put, context=read.context), options)
             try:
                 yield from write
             except RefusedError as error:
@@ -202,10 +204,3 @@ def _complete(answers: list[T | CoterieError], convert: Callable[[T], R]) -> lis
     if len(succeeded) < len(results):
         raise BatchError(results)
     return succeeded
-
-
-def _time_left(expires_ms: int) -> float | None:
-    """The TTL that keeps an expiry. A value that has expired since the read gets the shortest."""
-    if not expires_ms:
-        return None
-    return min(max(expires_ms / 1000 - time.time(), arguments.SECONDS_MIN), arguments.SECONDS_MAX)

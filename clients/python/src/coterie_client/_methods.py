@@ -1,14 +1,14 @@
 """The requests and responses of each gRPC method."""
 
 from collections.abc import Callable, Iterable
-from datetime import datetime, timedelta, timezone
+from datetime import datetime, timedelta
 from operator import attrgetter, itemgetter
 from typing import Any, TypeVar
 
 from google.protobuf.message import Message
 
 from . import _proto as proto
-from ._arguments import Settings, Write
+from ._arguments import EPOCH, Settings, Write
 from ._failure import Failure
 from ._retry import Method
 from ._sibling import Sibling
@@ -21,7 +21,6 @@ Page = tuple[list[R], bytes]  # The token is empty after the last page.
 _REGISTER_TYPES: dict[int, str] = {0: "string", 1: "hash", 2: "set", 3: "list", 4: "zset"}
 # The end of the year 9999. A Redis client can set a later expiry than datetime can hold.
 _TIME_MS_MAX = 253_402_300_799_999
-_EPOCH = datetime.fromtimestamp(0, timezone.utc)
 
 
 def get(
@@ -79,7 +78,10 @@ def batch_set(settings: Settings, group: bytes | None) -> Method[Write, Written]
         entries = [it.message for it in writes]
         if group is None:
             return proto.BatchSetRequest(entries=entries, **_level(settings))
-        items = [proto.ItemWrite(sort=it.key, delete=it.delete, **_payload(it)) for it in entries]
+        items = [
+            proto.ItemWrite(sort=it.key, delete=it.delete, yields=it.yields, **_payload(it))
+            for it in entries
+        ]
         return proto.BatchSetItemsRequest(group=group, entries=items, **_level(settings))
 
     return Method(
@@ -165,7 +167,11 @@ def _service(group: bytes | None) -> str:
 
 def _payload(it: proto.BatchSetEntry) -> dict[str, Any]:
     common = {"context": it.context, "request_id": it.request_id}
-    return common if it.delete else {"value": it.value, "ttl_ms": it.ttl_ms, **common}
+    if it.delete:
+        return common
+    expiry = {"ttl_ms": it.ttl_ms, "expires_ms": it.expires_ms}
+    keep_ttl = it.keep_ttl if it.HasField("keep_ttl") else None
+    return {"value": it.value, "keep_ttl": keep_ttl, **expiry, **common}
 
 
 def _level(settings: Settings) -> dict[str, Any]:
@@ -187,4 +193,4 @@ def _each(send: Send, convert: Callable[[Any], R]) -> list[R | Failure]:
 
 
 def _time(unix_ms: int) -> datetime:
-    return _EPOCH + timedelta(milliseconds=min(unix_ms, _TIME_MS_MAX))
+    return EPOCH + timedelta(milliseconds=min(unix_ms, _TIME_MS_MAX))

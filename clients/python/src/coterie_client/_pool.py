@@ -55,7 +55,6 @@ class Link(Generic[ChannelT]):
     channel: ChannelT
     secrets: Secrets | None
     users: int = 0
-    has_answered: bool = False
     clock: NodeClock | None = None
     locate_at: float = 0.0
     streams: WeakSet[Any] = field(default_factory=WeakSet)
@@ -167,7 +166,7 @@ class Pool(Generic[ChannelT]):
 
     def answered(self, link: Link[ChannelT], cluster: str | bytes | None) -> None:
         with self._lock:
-            self.has_contact = link.has_answered = True
+            self.has_contact = True
             self._avoid_seconds.pop(link.address, None)
             self._avoid_until.pop(link.address, None)
             if self._cluster == "any" and isinstance(cluster, str):

@@ -20,6 +20,20 @@ ONE: Consistency
 QUORUM: Consistency
 ALL: Consistency
 
+class ClockRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class NodeTime(_message.Message):
+    __slots__ = ("process", "origin_ms", "elapsed_ms")
+    PROCESS_FIELD_NUMBER: _ClassVar[int]
+    ORIGIN_MS_FIELD_NUMBER: _ClassVar[int]
+    ELAPSED_MS_FIELD_NUMBER: _ClassVar[int]
+    process: int
+    origin_ms: int
+    elapsed_ms: int
+    def __init__(self, process: _Optional[int] = ..., origin_ms: _Optional[int] = ..., elapsed_ms: _Optional[int] = ...) -> None: ...
+
 class GetRequest(_message.Message):
     __slots__ = ("key", "consistency", "strict", "all_siblings", "sloppy", "latest", "omit_value")
     KEY_FIELD_NUMBER: _ClassVar[int]
@@ -81,7 +95,7 @@ class Conflict(_message.Message):
     def __init__(self, siblings: _Optional[_Iterable[_Union[Sibling, _Mapping]]] = ..., deleted: _Optional[bool] = ..., context: _Optional[bytes] = ..., omitted: _Optional[bool] = ...) -> None: ...
 
 class SetRequest(_message.Message):
-    __slots__ = ("key", "value", "context", "consistency", "strict", "ttl_ms", "request_id", "sloppy")
+    __slots__ = ("key", "value", "context", "consistency", "strict", "ttl_ms", "request_id", "sloppy", "deadline", "expires_ms", "keep_ttl")
     KEY_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
     CONTEXT_FIELD_NUMBER: _ClassVar[int]
@@ -90,6 +104,9 @@ class SetRequest(_message.Message):
     TTL_MS_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
     SLOPPY_FIELD_NUMBER: _ClassVar[int]
+    DEADLINE_FIELD_NUMBER: _ClassVar[int]
+    EXPIRES_MS_FIELD_NUMBER: _ClassVar[int]
+    KEEP_TTL_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     value: bytes
     context: bytes
@@ -98,39 +115,48 @@ class SetRequest(_message.Message):
     ttl_ms: int
     request_id: bytes
     sloppy: bool
-    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., context: _Optional[bytes] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., strict: _Optional[bool] = ..., ttl_ms: _Optional[int] = ..., request_id: _Optional[bytes] = ..., sloppy: _Optional[bool] = ...) -> None: ...
+    deadline: NodeTime
+    expires_ms: int
+    keep_ttl: bool
+    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., context: _Optional[bytes] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., strict: _Optional[bool] = ..., ttl_ms: _Optional[int] = ..., request_id: _Optional[bytes] = ..., sloppy: _Optional[bool] = ..., deadline: _Optional[_Union[NodeTime, _Mapping]] = ..., expires_ms: _Optional[int] = ..., keep_ttl: _Optional[bool] = ...) -> None: ...
 
 class SetResponse(_message.Message):
-    __slots__ = ("context", "receipt")
+    __slots__ = ("context", "receipt", "clock")
     CONTEXT_FIELD_NUMBER: _ClassVar[int]
     RECEIPT_FIELD_NUMBER: _ClassVar[int]
+    CLOCK_FIELD_NUMBER: _ClassVar[int]
     context: bytes
     receipt: Receipt
-    def __init__(self, context: _Optional[bytes] = ..., receipt: _Optional[_Union[Receipt, _Mapping]] = ...) -> None: ...
+    clock: NodeTime
+    def __init__(self, context: _Optional[bytes] = ..., receipt: _Optional[_Union[Receipt, _Mapping]] = ..., clock: _Optional[_Union[NodeTime, _Mapping]] = ...) -> None: ...
 
 class DeleteRequest(_message.Message):
-    __slots__ = ("key", "context", "consistency", "strict", "request_id", "sloppy")
+    __slots__ = ("key", "context", "consistency", "strict", "request_id", "sloppy", "deadline")
     KEY_FIELD_NUMBER: _ClassVar[int]
     CONTEXT_FIELD_NUMBER: _ClassVar[int]
     CONSISTENCY_FIELD_NUMBER: _ClassVar[int]
     STRICT_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
     SLOPPY_FIELD_NUMBER: _ClassVar[int]
+    DEADLINE_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     context: bytes
     consistency: Consistency
     strict: bool
     request_id: bytes
     sloppy: bool
-    def __init__(self, key: _Optional[bytes] = ..., context: _Optional[bytes] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., strict: _Optional[bool] = ..., request_id: _Optional[bytes] = ..., sloppy: _Optional[bool] = ...) -> None: ...
+    deadline: NodeTime
+    def __init__(self, key: _Optional[bytes] = ..., context: _Optional[bytes] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., strict: _Optional[bool] = ..., request_id: _Optional[bytes] = ..., sloppy: _Optional[bool] = ..., deadline: _Optional[_Union[NodeTime, _Mapping]] = ...) -> None: ...
 
 class DeleteResponse(_message.Message):
-    __slots__ = ("context", "receipt")
+    __slots__ = ("context", "receipt", "clock")
     CONTEXT_FIELD_NUMBER: _ClassVar[int]
     RECEIPT_FIELD_NUMBER: _ClassVar[int]
+    CLOCK_FIELD_NUMBER: _ClassVar[int]
     context: bytes
     receipt: Receipt
-    def __init__(self, context: _Optional[bytes] = ..., receipt: _Optional[_Union[Receipt, _Mapping]] = ...) -> None: ...
+    clock: NodeTime
+    def __init__(self, context: _Optional[bytes] = ..., receipt: _Optional[_Union[Receipt, _Mapping]] = ..., clock: _Optional[_Union[NodeTime, _Mapping]] = ...) -> None: ...
 
 class Receipt(_message.Message):
     __slots__ = ("dot", "homes", "hints", "placement", "unchecked")
@@ -179,38 +205,48 @@ class BatchGetResult(_message.Message):
     def __init__(self, ok: _Optional[_Union[GetResponse, _Mapping]] = ..., error: _Optional[_Union[KeyError, _Mapping]] = ...) -> None: ...
 
 class BatchSetRequest(_message.Message):
-    __slots__ = ("entries", "consistency", "strict", "sloppy")
+    __slots__ = ("entries", "consistency", "strict", "sloppy", "deadline")
     ENTRIES_FIELD_NUMBER: _ClassVar[int]
     CONSISTENCY_FIELD_NUMBER: _ClassVar[int]
     STRICT_FIELD_NUMBER: _ClassVar[int]
     SLOPPY_FIELD_NUMBER: _ClassVar[int]
+    DEADLINE_FIELD_NUMBER: _ClassVar[int]
     entries: _containers.RepeatedCompositeFieldContainer[BatchSetEntry]
     consistency: Consistency
     strict: bool
     sloppy: bool
-    def __init__(self, entries: _Optional[_Iterable[_Union[BatchSetEntry, _Mapping]]] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., strict: _Optional[bool] = ..., sloppy: _Optional[bool] = ...) -> None: ...
+    deadline: NodeTime
+    def __init__(self, entries: _Optional[_Iterable[_Union[BatchSetEntry, _Mapping]]] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., strict: _Optional[bool] = ..., sloppy: _Optional[bool] = ..., deadline: _Optional[_Union[NodeTime, _Mapping]] = ...) -> None: ...
 
 class BatchSetEntry(_message.Message):
-    __slots__ = ("key", "value", "context", "ttl_ms", "request_id", "delete")
+    __slots__ = ("key", "value", "context", "ttl_ms", "request_id", "delete", "expires_ms", "keep_ttl", "yields")
     KEY_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
     CONTEXT_FIELD_NUMBER: _ClassVar[int]
     TTL_MS_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
     DELETE_FIELD_NUMBER: _ClassVar[int]
+    EXPIRES_MS_FIELD_NUMBER: _ClassVar[int]
+    KEEP_TTL_FIELD_NUMBER: _ClassVar[int]
+    YIELDS_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     value: bytes
     context: bytes
     ttl_ms: int
     request_id: bytes
     delete: bool
-    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., context: _Optional[bytes] = ..., ttl_ms: _Optional[int] = ..., request_id: _Optional[bytes] = ..., delete: _Optional[bool] = ...) -> None: ...
+    expires_ms: int
+    keep_ttl: bool
+    yields: bool
+    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., context: _Optional[bytes] = ..., ttl_ms: _Optional[int] = ..., request_id: _Optional[bytes] = ..., delete: _Optional[bool] = ..., expires_ms: _Optional[int] = ..., keep_ttl: _Optional[bool] = ..., yields: _Optional[bool] = ...) -> None: ...
 
 class BatchSetResponse(_message.Message):
-    __slots__ = ("results",)
+    __slots__ = ("results", "clock")
     RESULTS_FIELD_NUMBER: _ClassVar[int]
+    CLOCK_FIELD_NUMBER: _ClassVar[int]
     results: _containers.RepeatedCompositeFieldContainer[BatchSetResult]
-    def __init__(self, results: _Optional[_Iterable[_Union[BatchSetResult, _Mapping]]] = ...) -> None: ...
+    clock: NodeTime
+    def __init__(self, results: _Optional[_Iterable[_Union[BatchSetResult, _Mapping]]] = ..., clock: _Optional[_Union[NodeTime, _Mapping]] = ...) -> None: ...
 
 class BatchSetResult(_message.Message):
     __slots__ = ("ok", "error")
@@ -392,34 +428,42 @@ class RegisterGetRequest(_message.Message):
     def __init__(self, key: _Optional[bytes] = ...) -> None: ...
 
 class RegisterSetRequest(_message.Message):
-    __slots__ = ("key", "value", "ttl_ms", "keep_ttl", "condition")
+    __slots__ = ("key", "value", "ttl_ms", "keep_ttl", "condition", "deadline", "expires_ms")
     KEY_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
     TTL_MS_FIELD_NUMBER: _ClassVar[int]
     KEEP_TTL_FIELD_NUMBER: _ClassVar[int]
     CONDITION_FIELD_NUMBER: _ClassVar[int]
+    DEADLINE_FIELD_NUMBER: _ClassVar[int]
+    EXPIRES_MS_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     value: bytes
     ttl_ms: int
     keep_ttl: bool
     condition: RegisterCondition
-    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., ttl_ms: _Optional[int] = ..., keep_ttl: _Optional[bool] = ..., condition: _Optional[_Union[RegisterCondition, _Mapping]] = ...) -> None: ...
+    deadline: NodeTime
+    expires_ms: int
+    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., ttl_ms: _Optional[int] = ..., keep_ttl: _Optional[bool] = ..., condition: _Optional[_Union[RegisterCondition, _Mapping]] = ..., deadline: _Optional[_Union[NodeTime, _Mapping]] = ..., expires_ms: _Optional[int] = ...) -> None: ...
 
 class RegisterLoadRequest(_message.Message):
-    __slots__ = ("key", "value", "ttl_ms", "condition", "database", "type")
+    __slots__ = ("key", "value", "ttl_ms", "condition", "database", "type", "deadline", "expires_ms")
     KEY_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
     TTL_MS_FIELD_NUMBER: _ClassVar[int]
     CONDITION_FIELD_NUMBER: _ClassVar[int]
     DATABASE_FIELD_NUMBER: _ClassVar[int]
     TYPE_FIELD_NUMBER: _ClassVar[int]
+    DEADLINE_FIELD_NUMBER: _ClassVar[int]
+    EXPIRES_MS_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     value: bytes
     ttl_ms: int
     condition: RegisterCondition
     database: int
     type: RegisterType
-    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., ttl_ms: _Optional[int] = ..., condition: _Optional[_Union[RegisterCondition, _Mapping]] = ..., database: _Optional[int] = ..., type: _Optional[_Union[RegisterType, str]] = ...) -> None: ...
+    deadline: NodeTime
+    expires_ms: int
+    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., ttl_ms: _Optional[int] = ..., condition: _Optional[_Union[RegisterCondition, _Mapping]] = ..., database: _Optional[int] = ..., type: _Optional[_Union[RegisterType, str]] = ..., deadline: _Optional[_Union[NodeTime, _Mapping]] = ..., expires_ms: _Optional[int] = ...) -> None: ...
 
 class RegisterLimitsRequest(_message.Message):
     __slots__ = ()
@@ -432,46 +476,56 @@ class RegisterLimits(_message.Message):
     def __init__(self, value_bytes: _Optional[int] = ...) -> None: ...
 
 class RegisterDeleteRequest(_message.Message):
-    __slots__ = ("key", "condition", "during_restore")
+    __slots__ = ("key", "condition", "during_restore", "deadline")
     KEY_FIELD_NUMBER: _ClassVar[int]
     CONDITION_FIELD_NUMBER: _ClassVar[int]
     DURING_RESTORE_FIELD_NUMBER: _ClassVar[int]
+    DEADLINE_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     condition: RegisterCondition
     during_restore: bool
-    def __init__(self, key: _Optional[bytes] = ..., condition: _Optional[_Union[RegisterCondition, _Mapping]] = ..., during_restore: _Optional[bool] = ...) -> None: ...
+    deadline: NodeTime
+    def __init__(self, key: _Optional[bytes] = ..., condition: _Optional[_Union[RegisterCondition, _Mapping]] = ..., during_restore: _Optional[bool] = ..., deadline: _Optional[_Union[NodeTime, _Mapping]] = ...) -> None: ...
 
 class RegisterIncrementRequest(_message.Message):
-    __slots__ = ("key", "delta", "ttl_ms", "condition")
+    __slots__ = ("key", "delta", "ttl_ms", "condition", "deadline")
     KEY_FIELD_NUMBER: _ClassVar[int]
     DELTA_FIELD_NUMBER: _ClassVar[int]
     TTL_MS_FIELD_NUMBER: _ClassVar[int]
     CONDITION_FIELD_NUMBER: _ClassVar[int]
+    DEADLINE_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     delta: int
     ttl_ms: int
     condition: RegisterCondition
-    def __init__(self, key: _Optional[bytes] = ..., delta: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., condition: _Optional[_Union[RegisterCondition, _Mapping]] = ...) -> None: ...
+    deadline: NodeTime
+    def __init__(self, key: _Optional[bytes] = ..., delta: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., condition: _Optional[_Union[RegisterCondition, _Mapping]] = ..., deadline: _Optional[_Union[NodeTime, _Mapping]] = ...) -> None: ...
 
 class RegisterExpireRequest(_message.Message):
-    __slots__ = ("key", "ttl_ms", "condition")
+    __slots__ = ("key", "ttl_ms", "condition", "deadline", "expires_ms")
     KEY_FIELD_NUMBER: _ClassVar[int]
     TTL_MS_FIELD_NUMBER: _ClassVar[int]
     CONDITION_FIELD_NUMBER: _ClassVar[int]
+    DEADLINE_FIELD_NUMBER: _ClassVar[int]
+    EXPIRES_MS_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     ttl_ms: int
     condition: RegisterCondition
-    def __init__(self, key: _Optional[bytes] = ..., ttl_ms: _Optional[int] = ..., condition: _Optional[_Union[RegisterCondition, _Mapping]] = ...) -> None: ...
+    deadline: NodeTime
+    expires_ms: int
+    def __init__(self, key: _Optional[bytes] = ..., ttl_ms: _Optional[int] = ..., condition: _Optional[_Union[RegisterCondition, _Mapping]] = ..., deadline: _Optional[_Union[NodeTime, _Mapping]] = ..., expires_ms: _Optional[int] = ...) -> None: ...
 
 class RegisterWriteResponse(_message.Message):
-    __slots__ = ("succeeded", "state", "deleted")
+    __slots__ = ("succeeded", "state", "deleted", "clock")
     SUCCEEDED_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
     DELETED_FIELD_NUMBER: _ClassVar[int]
+    CLOCK_FIELD_NUMBER: _ClassVar[int]
     succeeded: bool
     state: RegisterState
     deleted: bool
-    def __init__(self, succeeded: _Optional[bool] = ..., state: _Optional[_Union[RegisterState, _Mapping]] = ..., deleted: _Optional[bool] = ...) -> None: ...
+    clock: NodeTime
+    def __init__(self, succeeded: _Optional[bool] = ..., state: _Optional[_Union[RegisterState, _Mapping]] = ..., deleted: _Optional[bool] = ..., clock: _Optional[_Union[NodeTime, _Mapping]] = ...) -> None: ...
 
 class RegisterWatchRequest(_message.Message):
     __slots__ = ("key", "version", "timeout_ms")
@@ -580,7 +634,7 @@ class GetItemRequest(_message.Message):
     def __init__(self, group: _Optional[bytes] = ..., sort: _Optional[bytes] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., strict: _Optional[bool] = ..., all_siblings: _Optional[bool] = ..., sloppy: _Optional[bool] = ..., latest: _Optional[bool] = ..., omit_value: _Optional[bool] = ...) -> None: ...
 
 class SetItemRequest(_message.Message):
-    __slots__ = ("group", "sort", "value", "context", "consistency", "strict", "ttl_ms", "request_id", "sloppy")
+    __slots__ = ("group", "sort", "value", "context", "consistency", "strict", "ttl_ms", "request_id", "sloppy", "deadline", "expires_ms", "keep_ttl")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     SORT_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
@@ -590,6 +644,9 @@ class SetItemRequest(_message.Message):
     TTL_MS_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
     SLOPPY_FIELD_NUMBER: _ClassVar[int]
+    DEADLINE_FIELD_NUMBER: _ClassVar[int]
+    EXPIRES_MS_FIELD_NUMBER: _ClassVar[int]
+    KEEP_TTL_FIELD_NUMBER: _ClassVar[int]
     group: bytes
     sort: bytes
     value: bytes
@@ -599,10 +656,13 @@ class SetItemRequest(_message.Message):
     ttl_ms: int
     request_id: bytes
     sloppy: bool
-    def __init__(self, group: _Optional[bytes] = ..., sort: _Optional[bytes] = ..., value: _Optional[bytes] = ..., context: _Optional[bytes] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., strict: _Optional[bool] = ..., ttl_ms: _Optional[int] = ..., request_id: _Optional[bytes] = ..., sloppy: _Optional[bool] = ...) -> None: ...
+    deadline: NodeTime
+    expires_ms: int
+    keep_ttl: bool
+    def __init__(self, group: _Optional[bytes] = ..., sort: _Optional[bytes] = ..., value: _Optional[bytes] = ..., context: _Optional[bytes] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., strict: _Optional[bool] = ..., ttl_ms: _Optional[int] = ..., request_id: _Optional[bytes] = ..., sloppy: _Optional[bool] = ..., deadline: _Optional[_Union[NodeTime, _Mapping]] = ..., expires_ms: _Optional[int] = ..., keep_ttl: _Optional[bool] = ...) -> None: ...
 
 class DeleteItemRequest(_message.Message):
-    __slots__ = ("group", "sort", "context", "consistency", "strict", "request_id", "sloppy")
+    __slots__ = ("group", "sort", "context", "consistency", "strict", "request_id", "sloppy", "deadline")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     SORT_FIELD_NUMBER: _ClassVar[int]
     CONTEXT_FIELD_NUMBER: _ClassVar[int]
@@ -610,6 +670,7 @@ class DeleteItemRequest(_message.Message):
     STRICT_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
     SLOPPY_FIELD_NUMBER: _ClassVar[int]
+    DEADLINE_FIELD_NUMBER: _ClassVar[int]
     group: bytes
     sort: bytes
     context: bytes
@@ -617,7 +678,8 @@ class DeleteItemRequest(_message.Message):
     strict: bool
     request_id: bytes
     sloppy: bool
-    def __init__(self, group: _Optional[bytes] = ..., sort: _Optional[bytes] = ..., context: _Optional[bytes] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., strict: _Optional[bool] = ..., request_id: _Optional[bytes] = ..., sloppy: _Optional[bool] = ...) -> None: ...
+    deadline: NodeTime
+    def __init__(self, group: _Optional[bytes] = ..., sort: _Optional[bytes] = ..., context: _Optional[bytes] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., strict: _Optional[bool] = ..., request_id: _Optional[bytes] = ..., sloppy: _Optional[bool] = ..., deadline: _Optional[_Union[NodeTime, _Mapping]] = ...) -> None: ...
 
 class BatchGetItemsRequest(_message.Message):
     __slots__ = ("group", "sorts", "consistency", "strict", "all_siblings", "sloppy", "latest", "omit_value")
@@ -640,34 +702,42 @@ class BatchGetItemsRequest(_message.Message):
     def __init__(self, group: _Optional[bytes] = ..., sorts: _Optional[_Iterable[bytes]] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., strict: _Optional[bool] = ..., all_siblings: _Optional[bool] = ..., sloppy: _Optional[bool] = ..., latest: _Optional[bool] = ..., omit_value: _Optional[bool] = ...) -> None: ...
 
 class BatchSetItemsRequest(_message.Message):
-    __slots__ = ("group", "entries", "consistency", "strict", "sloppy")
+    __slots__ = ("group", "entries", "consistency", "strict", "sloppy", "deadline")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     ENTRIES_FIELD_NUMBER: _ClassVar[int]
     CONSISTENCY_FIELD_NUMBER: _ClassVar[int]
     STRICT_FIELD_NUMBER: _ClassVar[int]
     SLOPPY_FIELD_NUMBER: _ClassVar[int]
+    DEADLINE_FIELD_NUMBER: _ClassVar[int]
     group: bytes
     entries: _containers.RepeatedCompositeFieldContainer[ItemWrite]
     consistency: Consistency
     strict: bool
     sloppy: bool
-    def __init__(self, group: _Optional[bytes] = ..., entries: _Optional[_Iterable[_Union[ItemWrite, _Mapping]]] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., strict: _Optional[bool] = ..., sloppy: _Optional[bool] = ...) -> None: ...
+    deadline: NodeTime
+    def __init__(self, group: _Optional[bytes] = ..., entries: _Optional[_Iterable[_Union[ItemWrite, _Mapping]]] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., strict: _Optional[bool] = ..., sloppy: _Optional[bool] = ..., deadline: _Optional[_Union[NodeTime, _Mapping]] = ...) -> None: ...
 
 class ItemWrite(_message.Message):
-    __slots__ = ("sort", "value", "context", "ttl_ms", "request_id", "delete")
+    __slots__ = ("sort", "value", "context", "ttl_ms", "request_id", "delete", "expires_ms", "keep_ttl", "yields")
     SORT_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
     CONTEXT_FIELD_NUMBER: _ClassVar[int]
     TTL_MS_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
     DELETE_FIELD_NUMBER: _ClassVar[int]
+    EXPIRES_MS_FIELD_NUMBER: _ClassVar[int]
+    KEEP_TTL_FIELD_NUMBER: _ClassVar[int]
+    YIELDS_FIELD_NUMBER: _ClassVar[int]
     sort: bytes
     value: bytes
     context: bytes
     ttl_ms: int
     request_id: bytes
     delete: bool
-    def __init__(self, sort: _Optional[bytes] = ..., value: _Optional[bytes] = ..., context: _Optional[bytes] = ..., ttl_ms: _Optional[int] = ..., request_id: _Optional[bytes] = ..., delete: _Optional[bool] = ...) -> None: ...
+    expires_ms: int
+    keep_ttl: bool
+    yields: bool
+    def __init__(self, sort: _Optional[bytes] = ..., value: _Optional[bytes] = ..., context: _Optional[bytes] = ..., ttl_ms: _Optional[int] = ..., request_id: _Optional[bytes] = ..., delete: _Optional[bool] = ..., expires_ms: _Optional[int] = ..., keep_ttl: _Optional[bool] = ..., yields: _Optional[bool] = ...) -> None: ...
 
 class SortRange(_message.Message):
     __slots__ = ("prefix", "gte", "gt", "lte", "lt")
@@ -740,26 +810,30 @@ class Item(_message.Message):
     def __init__(self, sort: _Optional[bytes] = ..., value: _Optional[bytes] = ..., siblings: _Optional[int] = ..., context: _Optional[bytes] = ..., expires_ms: _Optional[int] = ..., all: _Optional[_Iterable[_Union[Sibling, _Mapping]]] = ..., in_conflict: _Optional[bool] = ..., concurrent_delete: _Optional[bool] = ..., conflict: _Optional[_Union[Conflict, _Mapping]] = ...) -> None: ...
 
 class DeleteRangeRequest(_message.Message):
-    __slots__ = ("group", "range", "page_token", "consistency", "sloppy")
+    __slots__ = ("group", "range", "page_token", "consistency", "sloppy", "deadline")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     RANGE_FIELD_NUMBER: _ClassVar[int]
     PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     CONSISTENCY_FIELD_NUMBER: _ClassVar[int]
     SLOPPY_FIELD_NUMBER: _ClassVar[int]
+    DEADLINE_FIELD_NUMBER: _ClassVar[int]
     group: bytes
     range: SortRange
     page_token: bytes
     consistency: Consistency
     sloppy: bool
-    def __init__(self, group: _Optional[bytes] = ..., range: _Optional[_Union[SortRange, _Mapping]] = ..., page_token: _Optional[bytes] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., sloppy: _Optional[bool] = ...) -> None: ...
+    deadline: NodeTime
+    def __init__(self, group: _Optional[bytes] = ..., range: _Optional[_Union[SortRange, _Mapping]] = ..., page_token: _Optional[bytes] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., sloppy: _Optional[bool] = ..., deadline: _Optional[_Union[NodeTime, _Mapping]] = ...) -> None: ...
 
 class DeleteRangeResponse(_message.Message):
-    __slots__ = ("deleted", "page_token")
+    __slots__ = ("deleted", "page_token", "clock")
     DELETED_FIELD_NUMBER: _ClassVar[int]
     PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    CLOCK_FIELD_NUMBER: _ClassVar[int]
     deleted: int
     page_token: bytes
-    def __init__(self, deleted: _Optional[int] = ..., page_token: _Optional[bytes] = ...) -> None: ...
+    clock: NodeTime
+    def __init__(self, deleted: _Optional[int] = ..., page_token: _Optional[bytes] = ..., clock: _Optional[_Union[NodeTime, _Mapping]] = ...) -> None: ...
 
 from google.protobuf.internal import containers as _containers
 from google.protobuf import descriptor as _descriptor
@@ -829,12 +903,14 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class TransactRequest(_message.Message):
-    __slots__ = ("group", "steps")
+    __slots__ = ("group", "steps", "deadline")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     STEPS_FIELD_NUMBER: _ClassVar[int]
+    DEADLINE_FIELD_NUMBER: _ClassVar[int]
     group: bytes
     steps: _containers.RepeatedCompositeFieldContainer[TransactStep]
-    def __init__(self, group: _Optional[bytes] = ..., steps: _Optional[_Iterable[_Union[TransactStep, _Mapping]]] = ...) -> None: ...
+    deadline: NodeTime
+    def __init__(self, group: _Optional[bytes] = ..., steps: _Optional[_Iterable[_Union[TransactStep, _Mapping]]] = ..., deadline: _Optional[_Union[NodeTime, _Mapping]] = ...) -> None: ...
 
 class TransactStep(_message.Message):
     __slots__ = ("sort", "condition", "get", "set", "delete", "increment", "expire")
@@ -842,14 +918,16 @@ class TransactStep(_message.Message):
         __slots__ = ()
         def __init__(self) -> None: ...
     class Set(_message.Message):
-        __slots__ = ("value", "ttl_ms", "keep_ttl")
+        __slots__ = ("value", "ttl_ms", "keep_ttl", "expires_ms")
         VALUE_FIELD_NUMBER: _ClassVar[int]
         TTL_MS_FIELD_NUMBER: _ClassVar[int]
         KEEP_TTL_FIELD_NUMBER: _ClassVar[int]
+        EXPIRES_MS_FIELD_NUMBER: _ClassVar[int]
         value: bytes
         ttl_ms: int
         keep_ttl: bool
-        def __init__(self, value: _Optional[bytes] = ..., ttl_ms: _Optional[int] = ..., keep_ttl: _Optional[bool] = ...) -> None: ...
+        expires_ms: int
+        def __init__(self, value: _Optional[bytes] = ..., ttl_ms: _Optional[int] = ..., keep_ttl: _Optional[bool] = ..., expires_ms: _Optional[int] = ...) -> None: ...
     class Delete(_message.Message):
         __slots__ = ()
         def __init__(self) -> None: ...
@@ -861,10 +939,12 @@ class TransactStep(_message.Message):
         ttl_ms: int
         def __init__(self, delta: _Optional[int] = ..., ttl_ms: _Optional[int] = ...) -> None: ...
     class Expire(_message.Message):
-        __slots__ = ("ttl_ms",)
+        __slots__ = ("ttl_ms", "expires_ms")
         TTL_MS_FIELD_NUMBER: _ClassVar[int]
+        EXPIRES_MS_FIELD_NUMBER: _ClassVar[int]
         ttl_ms: int
-        def __init__(self, ttl_ms: _Optional[int] = ...) -> None: ...
+        expires_ms: int
+        def __init__(self, ttl_ms: _Optional[int] = ..., expires_ms: _Optional[int] = ...) -> None: ...
     SORT_FIELD_NUMBER: _ClassVar[int]
     CONDITION_FIELD_NUMBER: _ClassVar[int]
     GET_FIELD_NUMBER: _ClassVar[int]
@@ -882,12 +962,14 @@ class TransactStep(_message.Message):
     def __init__(self, sort: _Optional[bytes] = ..., condition: _Optional[_Union[RegisterCondition, _Mapping]] = ..., get: _Optional[_Union[TransactStep.Get, _Mapping]] = ..., set: _Optional[_Union[TransactStep.Set, _Mapping]] = ..., delete: _Optional[_Union[TransactStep.Delete, _Mapping]] = ..., increment: _Optional[_Union[TransactStep.Increment, _Mapping]] = ..., expire: _Optional[_Union[TransactStep.Expire, _Mapping]] = ...) -> None: ...
 
 class CommitRequest(_message.Message):
-    __slots__ = ("group", "steps")
+    __slots__ = ("group", "steps", "deadline")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     STEPS_FIELD_NUMBER: _ClassVar[int]
+    DEADLINE_FIELD_NUMBER: _ClassVar[int]
     group: bytes
     steps: _containers.RepeatedCompositeFieldContainer[CommitStep]
-    def __init__(self, group: _Optional[bytes] = ..., steps: _Optional[_Iterable[_Union[CommitStep, _Mapping]]] = ...) -> None: ...
+    deadline: NodeTime
+    def __init__(self, group: _Optional[bytes] = ..., steps: _Optional[_Iterable[_Union[CommitStep, _Mapping]]] = ..., deadline: _Optional[_Union[NodeTime, _Mapping]] = ...) -> None: ...
 
 class CommitStep(_message.Message):
     __slots__ = ("item", "bounded", "require_empty", "require_unchanged", "delete_range")
@@ -913,12 +995,14 @@ class CommitStep(_message.Message):
     def __init__(self, item: _Optional[_Union[TransactStep, _Mapping]] = ..., bounded: _Optional[_Union[CommitStep.Bounded, _Mapping]] = ..., require_empty: _Optional[_Union[SortRange, _Mapping]] = ..., require_unchanged: _Optional[bytes] = ..., delete_range: _Optional[_Union[SortRange, _Mapping]] = ...) -> None: ...
 
 class TransactResponse(_message.Message):
-    __slots__ = ("succeeded", "results")
+    __slots__ = ("succeeded", "results", "clock")
     SUCCEEDED_FIELD_NUMBER: _ClassVar[int]
     RESULTS_FIELD_NUMBER: _ClassVar[int]
+    CLOCK_FIELD_NUMBER: _ClassVar[int]
     succeeded: bool
     results: _containers.RepeatedCompositeFieldContainer[TransactResult]
-    def __init__(self, succeeded: _Optional[bool] = ..., results: _Optional[_Iterable[_Union[TransactResult, _Mapping]]] = ...) -> None: ...
+    clock: NodeTime
+    def __init__(self, succeeded: _Optional[bool] = ..., results: _Optional[_Iterable[_Union[TransactResult, _Mapping]]] = ..., clock: _Optional[_Union[NodeTime, _Mapping]] = ...) -> None: ...
 
 class TransactResult(_message.Message):
     __slots__ = ("state", "condition_failed", "deleted", "deleted_items")
@@ -933,7 +1017,7 @@ class TransactResult(_message.Message):
     def __init__(self, state: _Optional[_Union[RegisterState, _Mapping]] = ..., condition_failed: _Optional[bool] = ..., deleted: _Optional[bool] = ..., deleted_items: _Optional[int] = ...) -> None: ...
 
 class RegisterGroupLoadRequest(_message.Message):
-    __slots__ = ("registers", "group", "sort_prefixes", "missing_only", "close", "reopen", "owner")
+    __slots__ = ("registers", "group", "sort_prefixes", "missing_only", "close", "reopen", "owner", "deadline")
     REGISTERS_FIELD_NUMBER: _ClassVar[int]
     GROUP_FIELD_NUMBER: _ClassVar[int]
     SORT_PREFIXES_FIELD_NUMBER: _ClassVar[int]
@@ -941,6 +1025,7 @@ class RegisterGroupLoadRequest(_message.Message):
     CLOSE_FIELD_NUMBER: _ClassVar[int]
     REOPEN_FIELD_NUMBER: _ClassVar[int]
     OWNER_FIELD_NUMBER: _ClassVar[int]
+    DEADLINE_FIELD_NUMBER: _ClassVar[int]
     registers: _containers.RepeatedCompositeFieldContainer[RegisterLoadRequest]
     group: bytes
     sort_prefixes: _containers.RepeatedScalarFieldContainer[bytes]
@@ -948,17 +1033,20 @@ class RegisterGroupLoadRequest(_message.Message):
     close: bytes
     reopen: bytes
     owner: int
-    def __init__(self, registers: _Optional[_Iterable[_Union[RegisterLoadRequest, _Mapping]]] = ..., group: _Optional[bytes] = ..., sort_prefixes: _Optional[_Iterable[bytes]] = ..., missing_only: _Optional[bool] = ..., close: _Optional[bytes] = ..., reopen: _Optional[bytes] = ..., owner: _Optional[int] = ...) -> None: ...
+    deadline: NodeTime
+    def __init__(self, registers: _Optional[_Iterable[_Union[RegisterLoadRequest, _Mapping]]] = ..., group: _Optional[bytes] = ..., sort_prefixes: _Optional[_Iterable[bytes]] = ..., missing_only: _Optional[bool] = ..., close: _Optional[bytes] = ..., reopen: _Optional[bytes] = ..., owner: _Optional[int] = ..., deadline: _Optional[_Union[NodeTime, _Mapping]] = ...) -> None: ...
 
 class RegisterGroupLoadResponse(_message.Message):
-    __slots__ = ("succeeded", "written", "deleted")
+    __slots__ = ("succeeded", "written", "deleted", "clock")
     SUCCEEDED_FIELD_NUMBER: _ClassVar[int]
     WRITTEN_FIELD_NUMBER: _ClassVar[int]
     DELETED_FIELD_NUMBER: _ClassVar[int]
+    CLOCK_FIELD_NUMBER: _ClassVar[int]
     succeeded: bool
     written: int
     deleted: int
-    def __init__(self, succeeded: _Optional[bool] = ..., written: _Optional[int] = ..., deleted: _Optional[int] = ...) -> None: ...
+    clock: NodeTime
+    def __init__(self, succeeded: _Optional[bool] = ..., written: _Optional[int] = ..., deleted: _Optional[int] = ..., clock: _Optional[_Union[NodeTime, _Mapping]] = ...) -> None: ...
 
 class RegisterDumpRequest(_message.Message):
     __slots__ = ("key", "database")

@@ -4,7 +4,7 @@ import math
 import time
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Any
 
 from google.protobuf.message import Message
@@ -85,12 +85,14 @@ class RegisterOperations:
         ttl: Duration | None,
         options: RegisterOptions,
         *,
+        expires_at: datetime | None,
         keep_ttl: bool,
     ) -> Steps[Outcome]:
         request = proto.RegisterSetRequest(
             key=self.encode_key(key),
             value=arguments.data("value", value),
             ttl_ms=ttl_ms(ttl),
+            expires_ms=arguments.expires_ms(expires_at, ttl),
             keep_ttl=keep_ttl,
             condition=condition_of(options),
         )
@@ -165,7 +167,9 @@ class RegisterOperations:
                 outcome = yield from self.delete(key, guard)
             else:
                 value = arguments.data("the result of an update function", changed)
-                outcome = yield from self.set(key, value, ttl, guard, keep_ttl=True)
+                outcome = yield from self.set(
+                    key, value, ttl, guard, expires_at=None, keep_ttl=True
+                )
             if outcome:
                 return outcome.register
             yield next_pause(pauses, "the register")

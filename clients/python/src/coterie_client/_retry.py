@@ -1,6 +1,10 @@
 """The retry loop, without I/O. It yields steps, and a client carries them out.
 
 A single-key call is a batch of one entry here, so all calls follow the same rules.
+
+Each attempt of a write has a deadline on the node's clock. A write of ordinary keys is retried at
+once, but returns only when its unanswered attempts have passed their deadlines. None of them can
+then undo the caller's next write.
 """
 
 import copy
@@ -10,7 +14,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, TypeVar, cast
 
 from google.protobuf.message import Message
 from grpc import StatusCode
@@ -18,14 +22,15 @@ from grpc import StatusCode
 from . import _proto as proto
 from ._arguments import Write
 from ._errors import ClientClosedError, CoterieError, OutcomeUnknownError, UnavailableError
-from ._failure import CUT_OFF, TOO_LARGE, Failure
-from ._node_clock import NodeClock
+from ._failure import CUT_OFF, IGNORES_EXPIRY, TOO_LARGE, Failure
+from ._node_clock import NodeClock, names_expiry
 from ._pool import LOCATE_SECONDS, Link, Pool
 from ._routing import Router, discovery
 from ._steps import Gather, Pause, R, Send, Slots, Spawn, Steps, Stream, TakeSlot
 
 T = TypeVar("T")
 
+CLOCK = "/coterie.v1.Kv/Clock"
 # The pause between rounds over all addresses. It doubles with each round.
 PAUSE_SECONDS_MIN = 0.025
 PAUSE_SECONDS_MAX = 0.5
@@ -56,8 +61,8 @@ class Resend(enum.Enum):
     IF_NOT_APPLIED = enum.auto()
     GUARDED = enum.auto()  # Its condition lets it take effect at most once.
     IDEMPOTENT = enum.auto()  # It does no harm if it takes effect twice, however late.
-    # Each attempt carries a deadline on the node's clock, and is not resent before it. The attempt
-    # that succeeds then settles the earlier ones.
+    # Each attempt has its own deadline, and is not resent before it. The attempt that succeeds then
+    # settles the earlier ones. Other register writes have the deadline of the call.
     EXPIRING = enum.auto()
 
 
@@ -153,6 +158,7 @@ class Call:
         self._attempt_timeout = attempt_timeout
         self._deadline = 0.0
         self._timeouts = 0
+        self._start_by = 0.0  # Until when the last attempt at ordinary keys can start.
         self._exhausted = False
         self._closed = False
 
@@ -214,7 +220,7 @@ class Call:
         pending = {at: Progress(entry, writes_register=writes) for at, entry in enumerate(entries)}
         done: dict[int, R | CoterieError] = {}
         tried: Counter[str] = Counter()
-        self._timeouts, most = 0, len(entries)
+        self._timeouts, most, starts_until = 0, len(entries), 0.0
         self._start_clock()
         while pending and self._remaining() > 0:
             try:
@@ -233,6 +239,8 @@ class Call:
             retried = self._settle(method, results, link, pending, done)
             if retried:
                 tried[link.address] += 1
+                if not all(it.outcome_known for it in retried):
+                    starts_until = max(starts_until, self._start_by)
                 self.quorum_failures += any(it.lacks_quorum for it in retried)
                 self.timed_out |= any(it.timed_out for it in retried)
                 if not method.waits_for_quorum and self._found_no_quorum(tried):
@@ -247,6 +255,8 @@ class Call:
         # If an entry succeeded, the others may only lack a quorum, so later requests are sent.
         all_failed = all(isinstance(it, CoterieError) for it in done.values())
         self._exhausted = bool(pending) and all_failed
+        if not all_failed and (left := starts_until - time.monotonic()) > 0:
+            yield Pause(left, ends_on_close=False)
         if self._pool.has_contact and (refresh := self.router.due_refresh()):
             yield Spawn(refresh)
         done.update({at: progress.error(closed=self._closed) for at, progress in pending.items()})
@@ -257,22 +267,26 @@ class Call:
     ) -> Steps[Sequence[R | Failure]]:
         if self._pool.zone and (failure := (yield from self._locate(link))):
             return [failure] * len(entries)
-        expires = method.resend is Resend.EXPIRING
-        probes = expires or (method.resend and not link.has_answered)
-        if probes and (failure := (yield from self._probe(link))):
-            return [failure] * len(entries)
-        request = method.request(entries).SerializeToString()
-        # Half of the time is kept for another node. The limit doubles after each timeout.
-        limit = min(self._attempt_timeout + len(request) * SECONDS_PER_BYTE, self._timeout / 2)
-        if method.resend in (Resend.IF_NOT_APPLIED, Resend.GUARDED):
-            # Giving up loses the outcome, so time is kept only if there is another address.
-            limit = max(self._attempt_timeout, self._timeout / min(len(self._pool.addresses), 2))
+        message, self._start_by = method.request(entries), 0.0
+        writes = method.resend is not None or isinstance(entries[0], Write)
+        limit = self._limit(method, message.ByteSize())
+        clock = (yield from self._read_clock(method, message, link, limit)) if writes else None
+        if isinstance(clock, Failure):
+            return [clock] * len(entries)
+        started, timeout = time.monotonic(), min(limit + method.hold, self._remaining())
+        is_short = method.resend in (None, Resend.EXPIRING)
+        start_by = started + timeout if is_short else self._deadline
+        if clock and (deadline := clock.deadline(start_by)):
+            cast(Any, message).deadline.CopyFrom(deadline)
+            self._start_by = start_by if method.resend is None else 0.0
+        elif clock:
+            message.ClearField("deadline")  # An earlier attempt may have set it.
         send = Send(
             link=link,
             path=f"/coterie.v1.{method.service}/{method.name}",
-            request=request,
+            request=message.SerializeToString(),
             metadata=self._pool.metadata(link),
-            timeout=min(limit * 2**self._timeouts + method.hold, self._remaining()),
+            timeout=timeout,
             decode=method.response_type.FromString,
             stream=method.stream,
             enough=method.enough,
@@ -281,17 +295,35 @@ class Call:
         if method.stream:
             method.stream.close()
             method.stream.opened_by = send
-        started = time.monotonic()
-        yield from _send_expiring(send) if expires else [send]
-        self._timeouts += time.monotonic() - started >= send.timeout * TIMED_OUT_SHARE
+        yield send
         results = method.results(send) if send.responses else []
-        if len(results) != len(entries):
+        if not (is_answered := len(results) == len(entries)):
             incomplete = Failure(StatusCode.INTERNAL, "the response is incomplete")
-            return [send.failure or incomplete] * len(entries)
+            results = [send.failure or incomplete] * len(entries)
+        is_late = writes and any(isinstance(it, Failure) and it.is_late for it in results)
+        self._timeouts += is_late or time.monotonic() - started >= timeout * TIMED_OUT_SHARE
+        if is_late:
+            link.clock = None  # The reading may be at fault.
+        elif writes and is_answered and send.responses[0].HasField("clock"):
+            link.clock = NodeClock(send.responses[0].clock, time.monotonic())
+        if method.resend is Resend.EXPIRING and (it := send.failure) and it.may_still_arrive:
+            # A proxy may have given up. The node can start the write until its deadline.
+            yield Pause(max(start_by - time.monotonic(), 0))
+        if not is_answered:
+            return results
         self._pool.answered(link, send.headers.get("coterie-cluster"))
         if "coterie-unchecked" in send.headers:
             self._pool.leave(link)
         return results
+
+    def _limit(self, method: Method[T, R], request_bytes: int) -> float:
+        """How long the next attempt may take. It doubles after each timeout."""
+        # Half of the time is kept for another node.
+        limit = min(self._attempt_timeout + request_bytes * SECONDS_PER_BYTE, self._timeout / 2)
+        if method.resend in (Resend.IF_NOT_APPLIED, Resend.GUARDED):
+            # Giving up loses the outcome, so time is kept only if there is another address.
+            limit = max(self._attempt_timeout, self._timeout / min(len(self._pool.addresses), 2))
+        return limit * 2.0**self._timeouts
 
     def _locate(self, link: Link[Any]) -> Steps[Failure | None]:
         """Learns a node's zone. Fails if the node does not answer, or is local and cut off."""
@@ -318,16 +350,29 @@ class Call:
         yield send
         return send
 
-    def _probe(self, link: Link[Any]) -> Steps[Failure | None]:
-        """Reads a node's clock. A write to a node that is frozen would have an unknown outcome."""
-        timeout = min(self._attempt_timeout, self._remaining() / 2)
-        send = Send(link, "/grpc.health.v1.Health/Check", b"", (), timeout, bytes, None, bool)
-        yield send
-        if send.failure and send.failure.blames_node:
-            return replace(send.failure, outcome_known=True)
-        link.has_answered = True
-        link.clock = NodeClock.parse(send.headers.get("coterie-clock"), time.monotonic())
-        return None
+    def _read_clock(
+        self, method: Method[T, R], request: Message, link: Link[Any], limit: float
+    ) -> Steps[NodeClock | Failure]:
+        """A recent reading of the node's clock, for a write whose attempt may take `limit`.
+
+        The first one also proves the link. A write to a frozen node would have an unknown outcome.
+        """
+        # The allowance for clock rates takes a fifth of the reading's age from the attempt's time.
+        # A register write must end within that time, and any other only start.
+        age_max = min(limit, self._remaining()) / (3 if method.resend else 1)
+        clock = link.clock
+        if clock is None or time.monotonic() - clock.received > age_max:
+            timeout = min(self._attempt_timeout * 2.0**self._timeouts, self._remaining() / 2)
+            metadata, decode = self._pool.metadata(link), proto.NodeTime.FromString
+            send = Send(link, CLOCK, b"", metadata, timeout, decode, None, lambda _: True)
+            yield send
+            if send.failure and send.failure.code is not StatusCode.UNIMPLEMENTED:
+                self._timeouts += send.failure.timed_out
+                return replace(send.failure, outcome_known=True)
+            clock = link.clock = NodeClock(next(iter(send.responses), None), time.monotonic())
+        if clock.time is None and names_expiry(request):
+            return IGNORES_EXPIRY
+        return clock
 
     def _settle(
         self,
@@ -386,14 +431,3 @@ class Call:
 
     def _remaining(self) -> float:
         return self._deadline - time.monotonic()
-
-
-def _send_expiring(send: Send) -> Steps[None]:
-    """Makes an attempt that can no longer start once this has returned."""
-    end = time.monotonic() + send.timeout
-    if clock := send.link.clock:
-        send.metadata += (("coterie-deadline", clock.deadline(end)),)
-    yield send
-    if (it := send.failure) and it.transient and not it.outcome_known and not it.reason:
-        # A proxy may have given up. The node can start the write until its deadline.
-        yield Pause(max(end - time.monotonic(), 0))

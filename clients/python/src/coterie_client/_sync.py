@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from datetime import datetime
 from typing import TYPE_CHECKING
 
 from . import _methods as methods
@@ -59,16 +60,29 @@ class Keys(KeyOperations):
         value: Data,
         *,
         ttl: Duration | None = None,
+        expires_at: datetime | None = None,
+        keep_ttl: bool | None = None,
         context: bytes | None = None,
         request_id: bytes | None = None,
         **options: Unpack[Options],
     ) -> Written:
-        """Writes a value, which expires after `ttl`.
+        """Writes a value, which expires after `ttl`, or when the cluster's time is `expires_at`.
+
+        `keep_ttl=True` keeps the key's present expiry instead, unless the key is absent. So does a
+        write that ends a conflict and names no expiry, unless `keep_ttl` is False.
 
         With the `context` of a read, it replaces only what that read saw. Pass `request_id` only
         to repeat a write that raised OutcomeUnknownError.
         """
-        write = Put(key, value, ttl=ttl, context=context, request_id=request_id)
+        write = Put(
+            key,
+            value,
+            ttl=ttl,
+            expires_at=expires_at,
+            keep_ttl=keep_ttl,
+            context=context,
+            request_id=request_id,
+        )
         return self._run(self._write(write, options))
 
     def delete(

@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Generator, Iterable, Iterator
 from contextlib import contextmanager
+from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
 from ._lock import Holder
@@ -72,11 +73,14 @@ class RegisterCalls:
         value: Data,
         *,
         ttl: Duration | None = None,
+        expires_at: datetime | None = None,
         keep_ttl: bool = False,
         **options: Unpack[RegisterOptions],
     ) -> Outcome:
         """Replaces the value and the TTL. With `keep_ttl`, `ttl` applies only to a new register."""
-        return self._client._run(self._operations.set(key, value, ttl, options, keep_ttl=keep_ttl))
+        return self._client._run(
+            self._operations.set(key, value, ttl, options, expires_at=expires_at, keep_ttl=keep_ttl)
+        )
 
     def delete(self, key: Data, **options: Unpack[RegisterOptions]) -> Outcome:
         """Deletes a register. Deleting one that does not exist succeeds."""

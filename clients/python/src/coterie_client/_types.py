@@ -60,18 +60,22 @@ class Put:
     value: Data
     _: KW_ONLY
     ttl: Duration | None = None
+    expires_at: datetime | None = None
+    keep_ttl: bool | None = None
     context: bytes | None = None
     request_id: bytes | None = None
 
 
 @dataclass(frozen=True)
 class Delete:
-    """A delete in a batch. The fields are the arguments of `Client.delete`."""
+    """A delete in a batch. The other fields are the arguments of `Client.delete`."""
 
     key: Data
     _: KW_ONLY
     context: bytes | None = None
     request_id: bytes | None = None
+    yields: bool = False
+    """Whether a concurrent plain write wins, instead of causing a conflict. It needs `context`."""
 
 
 # The key type of a Mapping is invariant, so each one is listed.

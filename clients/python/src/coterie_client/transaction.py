@@ -12,6 +12,7 @@ All conditions apply to the state before the transaction. A step can be used in 
 
 from __future__ import annotations
 
+from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
 from . import _arguments as arguments
@@ -72,11 +73,17 @@ class Set(Step):
         value: Data,
         *,
         ttl: Duration | None = None,
+        expires_at: datetime | None = None,
         keep_ttl: bool = False,
         **conditions: Unpack[Conditions],
     ) -> None:
         encoded = arguments.data("value", value)
-        action = proto.TransactStep.Set(value=encoded, ttl_ms=ttl_ms(ttl), keep_ttl=keep_ttl)
+        action = proto.TransactStep.Set(
+            value=encoded,
+            ttl_ms=ttl_ms(ttl),
+            expires_ms=arguments.expires_ms(expires_at, ttl),
+            keep_ttl=keep_ttl,
+        )
         super().__init__(sort, conditions, set=action)
 
 
