@@ -6,6 +6,7 @@ import { randomBytes, randomUUID } from "node:crypto";
 import { readFileSync } from "node:fs";
 import { isIP } from "node:net";
 import { join } from "node:path";
+import { setTimeout as sleep } from "node:timers/promises";
 import { checkServerIdentity } from "node:tls";
 import { promisify } from "node:util";
 
@@ -55,10 +56,60 @@ const bytes = (text) => Buffer.from(text, "utf8");
  * @param {grpc.Client} client
  * @param {string} method
  * @param {object} request
+ * @param {number} [timeoutMs]
  * @returns {Promise<any>}
  */
-function call(client, method, request) {
-  return promisify(client[method]).call(client, request, metadata, { deadline: Date.now() + 5000 });
+function call(client, method, request, timeoutMs = 5000) {
+  return promisify(client[method]).call(client, request, metadata, { deadline: Date.now() + timeoutMs });
+}
+
+const ATTEMPT_MS = 1500;
+const ATTEMPTS = 3;
+/** The latest reading of the node's clock, and when it arrived. */
+let reading;
+const noteClock = (time) => (reading = { time, received: performance.now() });
+
+/**
+ * A time on the node's clock that has passed when `performance.now()` reaches `end`.
+ * The factor 0.8 allows for clocks that run at different rates.
+ * @param {number} end
+ * @returns {object}
+ */
+function deadlineAt(end) {
+  const { time, received } = reading;
+  return { ...time, elapsedMs: Number(time.elapsedMs) + Math.floor(0.8 * (end - received)) };
+}
+
+/**
+ * Sets or deletes a key or an item, with retries. The network can deliver an attempt long after its retry, when
+ * it would undo later writes. So each attempt has a deadline, and the write returns only after the deadlines of
+ * its unanswered attempts.
+ * @param {grpc.Client} client
+ * @param {"Set" | "Delete"} method
+ * @param {object} request
+ * @returns {Promise<any>}
+ */
+async function write(client, method, request) {
+  const requestId = randomBytes(16);
+  let startsUntil = 0;
+  for (let attempt = 1; ; attempt++) {
+    let end = 0;
+    try {
+      if (!reading || performance.now() - reading.received > ATTEMPT_MS) {
+        noteClock(await call(kv, "Clock", {}, ATTEMPT_MS));
+      }
+      end = performance.now() + ATTEMPT_MS;
+      const response = await call(client, method, { ...request, requestId, deadline: deadlineAt(end) }, ATTEMPT_MS);
+      noteClock(response.clock);
+      if (startsUntil > performance.now()) await sleep(startsUntil - performance.now());
+      return response;
+    } catch (error) {
+      const { UNAVAILABLE, DEADLINE_EXCEEDED, RESOURCE_EXHAUSTED } = grpc.status;
+      if (attempt === ATTEMPTS || ![UNAVAILABLE, DEADLINE_EXCEEDED, RESOURCE_EXHAUSTED].includes(error.code)) throw error;
+      if (errorInfo(error)?.metadata.outcome !== "known") startsUntil = Math.max(startsUntil, end);
+      reading = undefined;
+    }
+  }
 }
 
 /**
@@ -94,7 +145,7 @@ async function* items(group, pageSize) {
 
 const carts = { "cart/10": "bread", "cart/11": "crème fraîche" };
 for (const [key, value] of Object.entries(carts)) {
-  await call(kv, "Set", { key: bytes(key), value: bytes(value), requestId: randomBytes(16) });
+  await write(kv, "Set", { key: bytes(key), value: bytes(value) });
 }
 for (const [key, value] of Object.entries(carts)) {
   const found = await call(kv, "Get", { key: bytes(key) });
@@ -102,10 +153,18 @@ for (const [key, value] of Object.entries(carts)) {
   console.log(`${key}: ${found.value}`);
 }
 
+// An attempt that the network has held back past its deadline changes nothing.
+const held = { key: bytes("cart/10"), value: bytes("stale"), deadline: deadlineAt(performance.now() + 100) };
+await sleep(100);
+await assert.rejects(call(kv, "Set", held), (error) => {
+  console.log(`a late attempt: ${errorInfo(error).reason}, outcome ${errorInfo(error).metadata.outcome}`);
+  return true;
+});
+
 // Two writes with one context are concurrent. Get refuses to hide either, so the client merges them.
 // With `sloppy`, hints count in place of replicas that are down, and the cart stays writable.
 const cart = { key: bytes(`cart/${randomUUID()}`), sloppy: true };
-const save = (value, context) => call(kv, "Set", { ...cart, value: bytes(value), context, requestId: randomBytes(16) });
+const save = (value, context) => write(kv, "Set", { ...cart, value: bytes(value), context });
 const seen = await call(kv, "Get", cart);
 await save("milk", seen.context);
 await save("tea", seen.context);
@@ -118,7 +177,7 @@ console.log(`merged a conflict: ${merged.value}`);
 
 const group = bytes(`order/${randomUUID()}`);
 for (const name of ["tea", "apples", "milk", "eggs", "bread"]) {
-  await call(groups, "Set", { group, sort: bytes(name), value: bytes("1"), requestId: randomBytes(16) });
+  await write(groups, "Set", { group, sort: bytes(name), value: bytes("1") });
 }
 const lines = [];
 for await (const { sort, value } of items(group, 2)) {
