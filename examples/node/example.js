@@ -92,6 +92,7 @@ function deadlineAt(end) {
 async function write(client, method, request) {
   const requestId = randomBytes(16);
   let startsUntil = 0;
+  let unknown;
   for (let attempt = 1; ; attempt++) {
     let end = 0;
     try {
@@ -105,8 +106,10 @@ async function write(client, method, request) {
       return response;
     } catch (error) {
       const { UNAVAILABLE, DEADLINE_EXCEEDED, RESOURCE_EXHAUSTED } = grpc.status;
-      if (attempt === ATTEMPTS || ![UNAVAILABLE, DEADLINE_EXCEEDED, RESOURCE_EXHAUSTED].includes(error.code)) throw error;
-      if (errorInfo(error)?.metadata.outcome !== "known") startsUntil = Math.max(startsUntil, end);
+      const mayRetry = [UNAVAILABLE, DEADLINE_EXCEEDED, RESOURCE_EXHAUSTED].includes(error.code);
+      // A later refusal does not show that an earlier attempt had no effect.
+      if (attempt === ATTEMPTS || !mayRetry) throw unknown ?? error;
+      if (end > 0 && errorInfo(error)?.metadata.outcome !== "known") [startsUntil, unknown] = [end, error];
       reading = undefined;
     }
   }

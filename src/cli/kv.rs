@@ -277,9 +277,9 @@ pub async fn set(args: SetArgs) -> anyhow::Result<Exit> {
     let client = args.write.common.client()?;
     let (mut options, id) = args.write.options(&client, &name, false).await?;
     if args.ttl.is_some() || args.expires_at.is_some() {
-        (options.ttl, options.expires_ms) = (args.ttl, args.expires_at);
+        (options.ttl, options.expires_ms, options.keep_ttl) = (args.ttl, args.expires_at, None);
     }
-    options.keep_ttl = args.keep_ttl.then_some(true);
+    options.keep_ttl = args.keep_ttl.then_some(true).or(options.keep_ttl);
     let written = name.target().write(&client, Some(value.into()), &options).await;
     args.write.report(written, &format!("cannot write {}", name.label), id)
 }
@@ -345,7 +345,7 @@ impl Write {
         is_delete: bool,
     ) -> anyhow::Result<(WriteOptions, u128)> {
         let options = UpdateOptions { allow_stale: self.allow_stale, ..Default::default() };
-        let mut expires_ms = None;
+        let mut expiry = WriteOptions::default();
         let context = match &self.causal_context {
             Some(context) => context.clone(),
             None if self.context_from_get => match name.target().read(client, &options).await {
@@ -357,7 +357,9 @@ impl Write {
                 }
                 read => {
                     let read = read.context("cannot read the key's context")?;
-                    expires_ms = read.expires_ms;
+                    if !is_delete {
+                        expiry = read.keeping_expiry();
+                    }
                     read.context
                 }
             },
@@ -365,10 +367,7 @@ impl Write {
         };
         let id = self.request_id.unwrap_or_else(rand::random);
         let (request_id, sloppy) = (Some(id.to_be_bytes()), options.sloppy(client));
-        Ok((
-            WriteOptions { sloppy, context, expires_ms, request_id, ..WriteOptions::default() },
-            id,
-        ))
+        Ok((WriteOptions { sloppy, context, request_id, ..expiry }, id))
     }
 
     fn report(

@@ -16,6 +16,7 @@ use super::handle::Client;
 use super::node_clock::{Clocked, Reading, Timed};
 use super::nodes::{Node, pause_before_attempt};
 use super::options::Options;
+use super::sending::sending_max;
 use super::stub::RpcClient;
 use super::throttle::Overload as _;
 use super::trace::Attempt;
@@ -29,8 +30,6 @@ use crate::proto::UNCHECKED;
 pub(super) const FURTHER_MIN: Duration = Duration::from_millis(250);
 pub(super) const FURTHER_MIN_PART: u32 = 4;
 
-/// The time that an attempt gets for each byte of its message: nodes give up nobody who sends as fast.
-const SENDING_PER_BYTE: Duration = Duration::from_micros(16);
 /// The longest pause between two rounds over nodes that have no quorum.
 pub(super) const QUORUM_PAUSE_MAX: Duration = Duration::from_millis(200);
 
@@ -152,21 +151,26 @@ struct Pace {
     /// For an attempt, if there is another node to ask.
     patience: Duration,
     is_only_node: bool,
-    /// For a write to start. It is short even with one address, because an unanswered attempt delays the call's
-    /// return by as much.
+    /// For a small write to start. It is short even with one address, because an unanswered attempt delays the
+    /// call's return by as much.
     start_time: Duration,
 }
 
 impl Pace {
     fn new(client: &Client, bytes: usize, until: Instant, nodes: usize) -> Self {
         let first = client.shared.options.attempt_timeout;
-        let sending = SENDING_PER_BYTE * u32::try_from(bytes).unwrap_or(u32::MAX);
         let expected = client.throttle.as_ref().map_or(Duration::ZERO, |it| it.attempt_timeout());
         // Half of the time is left for another node.
         let half = time_until(until) / 2;
         let bounded = |wanted: Duration| first.max(wanted.max(expected).min(half));
-        let patience = bounded(first.saturating_add(sending));
-        Self { until, patience, is_only_node: nodes == 1, start_time: bounded(sending) }
+        let patience = bounded(first.saturating_add(sending_max(bytes)));
+        Self { until, patience, is_only_node: nodes == 1, start_time: bounded(Duration::ZERO) }
+    }
+
+    /// Gives further attempts at least this long, to start and to answer.
+    fn allow(&mut self, time: Duration) {
+        self.start_time = self.start_time.max(time);
+        self.patience = self.patience.max(time);
     }
 
     /// When an attempt that begins now gives up: early if there is another node to ask.
@@ -179,7 +183,13 @@ impl Pace {
     }
 
     /// The limits of the next attempt. For a write, that may take a reading of the node's clock.
-    async fn limits(&self, node: &Node, shape: Shape, is_last: bool) -> Result<Limits, Status> {
+    async fn limits(
+        &self,
+        node: &Node,
+        shape: Shape,
+        is_last: bool,
+        waits_for_quorum: bool,
+    ) -> Result<Limits, Status> {
         if shape.effect == Effect::Reads {
             return Ok(Limits { end: self.end(is_last), start_by: None });
         }
@@ -188,8 +198,9 @@ impl Pace {
         let reading = node.clock.read(node, || node.channel(), age_max, self.end(is_last)).await?;
         reading.check_support(shape.names_expiry)?;
         let end = self.end(is_last);
-        // No retry follows the last attempt, so it may start as long as it is awaited.
-        let start_by = if is_last { end } else { end.min(within(self.start_time)) };
+        let start_time = self.start_time.max(node.sending.allowance(shape.bytes));
+        // If no retry can follow, the attempt may start as long as it is awaited.
+        let start_by = if is_last && !waits_for_quorum { end } else { end.min(within(start_time)) };
         Ok(Limits { end, start_by: Some((start_by, reading)) })
     }
 }
@@ -237,7 +248,7 @@ where
     let (mut outcome_unknown, mut told, mut unsent) = (false, None, 0);
     let further_min = FURTHER_MIN.min(time_until(until) / FURTHER_MIN_PART);
     let (mut pace, mut starts_until) = (Pace::new(client, shape.bytes, until, all.len()), None);
-    pace.start_time = pace.start_time.max(start_time_min);
+    pace.allow(start_time_min);
     let mut first = replica.and_then(place).filter(|&at| all[at].may_be_asked(nodes.now()));
     let end = loop {
         let at = first.take().unwrap_or_else(|| shared.pick(&all, &tried));
@@ -247,7 +258,7 @@ where
         let attempts = u32::try_from(so_far - unsent).unwrap_or(u32::MAX);
         let last = attempts >= options.attempts;
         let (credentials, began) = (nodes.dialer.version(), Instant::now());
-        let limits = pace.limits(&node, shape, last).await;
+        let limits = pace.limits(&node, shape, last, client.waits_for_quorum).await;
         let last_start_by = limits.as_ref().ok().and_then(|it| it.starts_until());
         let writes = limits.is_ok() && shape.effect == Effect::Writes;
         let answer = match limits {
@@ -256,6 +267,7 @@ where
         };
         let error = match answer {
             Ok(answer) => {
+                node.sending.note(shape.bytes, began.elapsed());
                 if node.broke() {
                     // By now its address may be another's.
                     shared.follow.hurry(nodes.now());
@@ -275,7 +287,8 @@ where
         if !error.outcome_is_known() {
             starts_until = starts_until.max(last_start_by);
         } else if error.is_late() {
-            pace.start_time = pace.start_time.max(start_time_after(began.elapsed()));
+            node.sending.note(shape.bytes, began.elapsed());
+            pace.allow(start_time_after(began.elapsed()));
         }
         node.note_error(&error);
         if error.blames_the_node() {

@@ -414,7 +414,7 @@ impl Overload for Error {
             ErrorKind::Invalid | ErrorKind::Refused | ErrorKind::Conflict => return None,
             _ if self.is_denial() || self.code() == Code::Unimplemented => return None,
             _ if self.reason() == "OVERLOADED" => Setback::Overload,
-            _ if self.reason() == "REQUEST_NOT_WHOLE" => Setback::Timeout,
+            _ if self.reason() == "REQUEST_NOT_WHOLE" || self.is_late() => Setback::Timeout,
             ErrorKind::Timeout if self.reason().is_empty() => Setback::Timeout,
             // A load balancer can report a lost node with any code that maps to `Internal`.
             ErrorKind::Timeout

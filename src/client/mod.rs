@@ -81,6 +81,7 @@ pub mod registers;
 mod results;
 mod ring;
 mod scan;
+mod sending;
 mod sort_key;
 mod stub;
 mod throttle;

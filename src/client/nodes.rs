@@ -21,6 +21,7 @@ use super::lanes::Lanes;
 use super::link::Links;
 use super::node_clock::NodeClock;
 use super::options::Options;
+use super::sending::Sending;
 use super::transport::endpoint;
 use crate::proto::identity::{EXPECTED_NODE, WRONG_NODE};
 
@@ -56,6 +57,7 @@ pub(super) struct Node {
     pub(super) lanes: Lanes,
     /// For the writes on `channels`.
     pub(super) clock: NodeClock,
+    pub(super) sending: Sending,
     turn: AtomicUsize,
     /// Milliseconds since `Nodes::started` until which the node is left out; 0: it is well.
     out_until: AtomicU64,
@@ -182,6 +184,7 @@ impl Node {
             links,
             lanes,
             clock: NodeClock::default(),
+            sending: Sending::default(),
             turn,
             out_until,
             broke,

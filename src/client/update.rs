@@ -70,10 +70,19 @@ impl UpdateOptions {
     fn expiry_after(&self, read: &Reading) -> WriteOptions {
         let (ttl, keep_ttl) = (self.ttl, self.keep_ttl.filter(|keeps| !keeps));
         if read.value.is_some() && self.keep_ttl.unwrap_or(ttl.is_none()) {
-            WriteOptions { expires_ms: read.expires_ms, ..WriteOptions::default() }
+            read.keeping_expiry()
         } else {
             WriteOptions { ttl, keep_ttl, ..WriteOptions::default() }
         }
+    }
+}
+
+impl Reading {
+    /// Options that give a write the expiry of what was read. Of a conflict, the node keeps the longest one.
+    pub(crate) fn keeping_expiry(&self) -> WriteOptions {
+        let has_expiry = self.expires_ms.is_some() || self.all.iter().any(|it| it.expires_ms != 0);
+        let keep_ttl = (self.in_conflict && has_expiry).then_some(true);
+        WriteOptions { expires_ms: self.expires_ms, keep_ttl, ..WriteOptions::default() }
     }
 }
 

@@ -39,7 +39,7 @@ pub use self::outline::Outline;
 pub use self::seen::Seen;
 pub use self::sibling::{Content, Sibling};
 pub use self::vector::VersionVector;
-use crate::base::types::{Actor, Dot, Key, Partition, RecordHash, RequestId, Wall};
+use crate::base::types::{Actor, Dot, Key, Partition, RecordHash, RequestId, Stamp, Wall};
 use crate::protocol::wire::codec::{DecodeError, Reader, Write};
 
 /// The version of the canonical encoding, for a record without write history.
@@ -248,7 +248,7 @@ impl Record {
         &mut self,
         dot: Dot,
         is_sloppy: bool,
-        yields: bool,
+        yields_from: Option<Stamp>,
         heritage: Option<&Heritage>,
     ) {
         let is_delete = self.siblings.iter().any(|it| it.dot == dot && it.value().is_none());
@@ -256,7 +256,7 @@ impl Record {
         let own = if history.is_plain() {
             Cutoffs::of_plain(dot.stamp, is_sloppy && history.is_blind(), is_delete)
         } else {
-            Cutoffs::of_update(is_sloppy, yields)
+            Cutoffs::of_update(is_sloppy, yields_from)
         };
         if own == Cutoffs::NONE && heritage.is_none() {
             return;
@@ -520,7 +520,6 @@ pub(crate) fn checksum(partition: Partition, key: &Key, canonical: &[u8]) -> u32
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use crate::base::types::Stamp;
     use proptest::prelude::*;
 
     /// Records as the protocol makes them: a history of writes by a few actors over a few
@@ -560,7 +559,7 @@ pub(crate) mod tests {
                     ),
                 };
                 if id > 1 {
-                    replicas[at].set_cutoffs(dot, id == 2, false, None);
+                    replicas[at].set_cutoffs(dot, id == 2, None, None);
                 }
             }
             replicas

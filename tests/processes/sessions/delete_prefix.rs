@@ -74,13 +74,8 @@ async fn only_a_yes_deletes_and_what_is_written_before_it_survives() {
         let deleted = if family.is_empty() { "deleted the counted values" } else { "deleted 1 of" };
         let said = answer(&writes, "y").await.exits(0);
         assert_says(&said.out, &["the prefix still matches 2", deleted]);
-        // The delete had not seen the later value of the key, so the two are in conflict.
-        let left = if family.is_empty() {
-            format!("{old}\t\t(conflict: deleted)\n{old}\tlater\t(conflict)\n")
-        } else {
-            format!("{old}\tlater\n")
-        };
-        assert_eq!(session.unrecorded(&scan).await.out, format!("{left}u/z\tlater\n"));
+        // The delete had not seen the later value of the key, and yields to it.
+        assert_eq!(session.unrecorded(&scan).await.out, format!("{old}\tlater\nu/z\tlater\n"));
     }
 }
 

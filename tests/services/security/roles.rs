@@ -38,6 +38,7 @@ fn allowed(route: &str) -> Option<&'static [&'static str]> {
         | "/servingz" => return None,
         "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo"
         | "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo"
+        | "Kv/Clock"
         | "Registers/Limits" => ANY_USER,
         "Kv/Get"
         | "Kv/Scan"

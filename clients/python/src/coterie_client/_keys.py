@@ -94,6 +94,8 @@ class KeyOperations:
                 if keeps and read.found:
                     # The read names the time, because the value may expire before the write.
                     put = Put(key, value, expires_at=methods.expiry(read.expires_ms))
+                    if read.in_conflict and any(it.expires_ms for it in read.all):
+                        put = replace(put, keep_ttl=True)  # The node keeps the longest expiry.
                 else:
                     put = Put(key, value, ttl=ttl, keep_ttl=False if keep_ttl is False else None)
                 write = self._write(replace(put, context=read.context), options)

@@ -14,7 +14,7 @@
 use smallvec::SmallVec;
 
 use super::{Content, Record, Sibling, VersionVector};
-use crate::base::types::Wall;
+use crate::base::types::{Stamp, Wall};
 
 /// Says that the latest value of a key would hide an update.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,6 +52,11 @@ impl Record {
             && self.retaining(|it| context.covers(it.dot)).conflict(wall).is_some()
     }
 
+    /// The stamp from which plain writes win over a write with this context that yields.
+    pub(crate) fn yields_from(&self, context: &VersionVector) -> Stamp {
+        self.lineage().last_plain_in(context)
+    }
+
     /// Whether it takes the bytes of the values to decide [`Self::conflict`].
     pub(crate) fn conflict_depends_on_values(&self, wall: Wall) -> bool {
         self.siblings.len() > 1 && self.competing_values(wall).len() > 1
@@ -78,7 +83,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::base::types::{Actor, Dot, RequestId, Stamp};
+    use crate::base::types::{Actor, Dot, RequestId};
     use crate::protocol::model::record::tests::histories;
 
     const NOW: Wall = Wall(1_000);
@@ -131,8 +136,17 @@ mod tests {
     }
 
     fn yielding(stamp: u8, value: &'static str) -> Record {
-        let mut record = update(stamp, value);
-        record.set_cutoffs(record.siblings[0].dot, false, true, None);
+        yielding_over(&plain(1, "read"), stamp, value)
+    }
+
+    fn yielding_over(read: &Record, stamp: u8, value: &'static str) -> Record {
+        let mut record = read.write_with_history(Some(read.seen()), true, sibling(stamp, value));
+        record.set_cutoffs(
+            record.siblings[0].dot,
+            false,
+            Some(read.yields_from(read.seen())),
+            None,
+        );
         Record::decode(record.encode()).unwrap()
     }
 
@@ -156,6 +170,15 @@ mod tests {
     }
 
     #[test]
+    fn a_write_that_yields_does_not_bring_back_an_overwritten_value() {
+        let deleted = yielding_over(&plain(3, "newer"), 5, "-");
+        let imported = yielding_over(&deleted, 6, "imported");
+        assert_eq!(read(&[deleted.clone(), plain(2, "hinted")]), None);
+        assert_eq!(read(&[imported, plain(2, "hinted")]), Some("imported".into()));
+        assert_eq!(read(&[deleted, plain(4, "concurrent")]), Some("concurrent".into()));
+    }
+
+    #[test]
     fn among_writes_that_yield_the_last_value_wins() {
         assert_eq!(read(&[yielding(2, "a"), yielding(3, "b")]), Some("b".into()));
         assert_eq!(read(&[yielding(2, "a"), yielding(3, "-")]), Some("a".into()));
@@ -172,7 +195,7 @@ mod tests {
     fn the_write_after_one_that_yields_does_not_yield() {
         let imported = yielding(2, "imported");
         let mut next = imported.write_with_history(Some(imported.seen()), true, sibling(3, "a"));
-        next.set_cutoffs(next.siblings[0].dot, false, false, None);
+        next.set_cutoffs(next.siblings[0].dot, false, None, None);
         assert_eq!(conflict(&[next, plain(4, "b")]), VALUES);
     }
 

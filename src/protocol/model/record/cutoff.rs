@@ -7,6 +7,7 @@
 //! |---|---|
 //! | a sloppy write without a context that has read no majority | write with a context |
 //! | any delete without a context | write without a context, or sloppy write with one |
+//! | the last write without a context that a yielding write has replaced | write without a context |
 //!
 //! A read of a majority finds every earlier default write, so no clock decides after one. A write
 //! inherits the cutoffs of what it supersedes, because the earlier one may arrive later still. Its
@@ -18,7 +19,7 @@
 use crate::base::types::Stamp;
 use crate::protocol::wire::codec::{DecodeError, Reader, Write};
 
-/// The bits of the first byte. Each of the first two announces a stamp.
+/// The bits of the first byte. Each but the third announces a stamp.
 const HAS_SLOPPY_WRITE: u8 = 1;
 const HAS_DELETE: u8 = 2;
 const IS_SLOPPY_UPDATE: u8 = 4;
@@ -34,17 +35,22 @@ pub(super) struct Cutoffs {
     delete: Stamp,
     /// Whether the sibling is a sloppy write with a context.
     is_sloppy_update: bool,
-    /// Whether the sibling is a write with a context that yields to every concurrent plain write.
-    pub(super) yields: bool,
+    /// Set if the sibling is a write with a context that yields to concurrent plain writes. An earlier plain write
+    /// had already lost to the one that the sibling replaced, so it must not return.
+    pub(super) yields_from: Option<Stamp>,
 }
 
 impl Cutoffs {
-    pub(super) const NONE: Self =
-        Self { sloppy_write: Stamp(0), delete: Stamp(0), is_sloppy_update: false, yields: false };
+    pub(super) const NONE: Self = Self {
+        sloppy_write: Stamp(0),
+        delete: Stamp(0),
+        is_sloppy_update: false,
+        yields_from: None,
+    };
 
     /// The cutoffs of a write with a context.
-    pub(super) fn of_update(is_sloppy_update: bool, yields: bool) -> Self {
-        Self { is_sloppy_update, yields, ..Self::NONE }
+    pub(super) fn of_update(is_sloppy_update: bool, yields_from: Option<Stamp>) -> Self {
+        Self { is_sloppy_update, yields_from, ..Self::NONE }
     }
 
     /// The cutoffs of a write without a context.
@@ -56,7 +62,9 @@ impl Cutoffs {
     /// Whether they hide a write without a context. Beside another, a sloppy one needs no cutoff, because
     /// their timestamps already decide which one is read.
     pub(super) fn hide_plain(self, stamp: Stamp, is_holder_plain: bool) -> bool {
-        stamp < self.delete || stamp < self.sloppy_write && !is_holder_plain
+        stamp < self.delete
+            || stamp < self.sloppy_write && !is_holder_plain
+            || self.yields_from.is_some_and(|from| stamp < from)
     }
 
     /// Whether they hide a write with a context, which has the cutoffs `theirs`.
@@ -79,12 +87,13 @@ impl Cutoffs {
 
     /// At least the bytes that they add to a record of format 2.
     pub(super) fn encoded_len(self) -> usize {
-        if self == Self::NONE { 0 } else { 18 }
+        if self == Self::NONE { 0 } else { 18 + self.yields_from.map_or(0, |_| 8) }
     }
 
     pub(super) fn encode(self, out: &mut impl Write) {
         out.put_u8(self.flags());
-        for stamp in [self.sloppy_write, self.delete].into_iter().filter(|it| it.0 != 0) {
+        let stamps = [self.sloppy_write, self.delete].into_iter().filter(|it| it.0 != 0);
+        for stamp in stamps.chain(self.yields_from) {
             out.put_u64_le(stamp.0);
         }
     }
@@ -96,7 +105,7 @@ impl Cutoffs {
             sloppy_write: Stamp(stamp(HAS_SLOPPY_WRITE)?),
             delete: Stamp(stamp(HAS_DELETE)?),
             is_sloppy_update: flags & IS_SLOPPY_UPDATE != 0,
-            yields: flags & YIELDS != 0,
+            yields_from: Some(Stamp(stamp(YIELDS)?)).filter(|_| flags & YIELDS != 0),
         };
         if cutoffs.flags() == flags { Ok(cutoffs) } else { Err(DecodeError::Malformed("cutoffs")) }
     }
@@ -105,7 +114,7 @@ impl Cutoffs {
         u8::from(self.sloppy_write.0 != 0) * HAS_SLOPPY_WRITE
             + u8::from(self.delete.0 != 0) * HAS_DELETE
             + u8::from(self.is_sloppy_update) * IS_SLOPPY_UPDATE
-            + u8::from(self.yields) * YIELDS
+            + u8::from(self.yields_from.is_some()) * YIELDS
     }
 }
 
@@ -129,7 +138,7 @@ mod tests {
     }
 
     fn with_cutoffs(mut record: Record, is_sloppy: bool) -> Record {
-        record.set_cutoffs(record.siblings()[0].dot, is_sloppy, false, None);
+        record.set_cutoffs(record.siblings()[0].dot, is_sloppy, None, None);
         record
     }
 
@@ -191,7 +200,7 @@ mod tests {
         let sibling = attempt(9, 20, "again");
         let (dot, mut record) =
             (sibling.dot, base.write_with_history(Some(context), true, sibling));
-        record.set_cutoffs(dot, false, false, context.heritage_beyond(base));
+        record.set_cutoffs(dot, false, None, context.heritage_beyond(base));
         record
     }
 

@@ -290,7 +290,7 @@ impl<'a> Lineage<'a> {
         let holders = left.clone();
         left.retain(|it| !holders.iter().any(|holder| self.cuts_off(holder, it)));
         let winner = self.yielding_winner(&left);
-        left.retain(|it| !self.history(it.dot).cutoffs.yields || Some(it.dot) == winner);
+        left.retain(|it| !self.yields(it) || Some(it.dot) == winner);
         left
     }
 
@@ -302,9 +302,22 @@ impl<'a> Lineage<'a> {
         if current.iter().any(|it| self.is_plain(it)) {
             return None;
         }
-        let yielding = current.iter().filter(|it| self.history(it.dot).cutoffs.yields);
+        let yielding = current.iter().filter(|it| self.yields(it));
         let rank = |it: &&&Sibling| (it.value().is_some() || it.expiry.is_some(), it.dot);
         yielding.max_by_key(rank).map(|it| it.dot)
+    }
+
+    fn yields(self, sibling: &Sibling) -> bool {
+        self.history(sibling.dot).cutoffs.yields_from.is_some()
+    }
+
+    /// The stamp of the last plain write that `context` supersedes, directly or through writes that yield.
+    pub(super) fn last_plain_in(self, context: &VersionVector) -> Stamp {
+        let superseded = self.unreplaced().into_iter().filter(|it| context.covers(it.dot));
+        let stamp = |it: &Sibling| {
+            self.is_plain(it).then_some(it.dot.stamp).or(self.history(it.dot).cutoffs.yields_from)
+        };
+        superseded.filter_map(stamp).max().unwrap_or(Stamp(0))
     }
 
     fn cuts_off(self, holder: &Sibling, sibling: &Sibling) -> bool {

@@ -26,7 +26,7 @@ pub(super) fn record_with_cutoffs() -> Record {
     let sibling = siblings().remove(0);
     let dot = sibling.dot;
     let mut record = Record::default().write_with_history(None, false, sibling);
-    record.set_cutoffs(dot, true, false, None);
+    record.set_cutoffs(dot, true, None, None);
     assert!(record.context().has_heritage());
     record
 }

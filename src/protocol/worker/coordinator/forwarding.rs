@@ -478,8 +478,8 @@ impl Forwarder {
             Permit::Granted { session, sequence, deadline, .. } => {
                 forwarded.moves_on_at =
                     silence_ends(SILENCE_MAX, forwarded.write.deadline, &cx.env);
-                // The receiver's clock shows at least this, so the limit passes there before it does here,
-                // even if that clock runs slower meanwhile.
+                // The session's estimate of the receiver's clock. The limit passes there before it does here,
+                // even if that clock runs slower from now on.
                 let theirs = Mono(deadline.0.saturating_sub(left));
                 let start_within = forwarded.start_by().map(|it| it.micros_since(now).min(left));
                 let start_by = start_within.map(|it| theirs.after_micros(least_elapsed(it)));

@@ -171,7 +171,8 @@ impl ClientWrite {
         if !cx.env.has(SeededDefect::SloppyDeleteLoses) {
             let heritage = self.put.context.as_ref().and_then(|it| it.heritage_beyond(base));
             let yields = self.put.yields && !cx.env.has(SeededDefect::BulkWriteCompetes);
-            record.set_cutoffs(dot, self.quorum == QuorumKind::Sloppy, yields, heritage);
+            let yields_from = yields.then(|| base.yields_from(context));
+            record.set_cutoffs(dot, self.quorum == QuorumKind::Sloppy, yields_from, heritage);
         }
         if let DotKind::After(offer) = kind {
             let mut covered = VersionVector::default();
@@ -191,6 +192,10 @@ impl ClientWrite {
         let keeps =
             keep_ttl.unwrap_or_else(|| ttl_ms.is_none() && expiry.is_none() && ends_conflict());
         if keeps && value.is_some() {
+            // Keeping a time that has passed would acknowledge a value that no read returns.
+            if env.expiry_clock().cannot_judge(env.now, base) {
+                return Err(Reason::NotConfirmed);
+            }
             // Of several values, the longest-lived decides, so that merging them loses none early.
             let values = base.competing_values(now());
             if let Some(last) = values.iter().max_by_key(|it| it.expiry.unwrap_or(Wall(u64::MAX))) {
