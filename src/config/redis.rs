@@ -33,7 +33,7 @@ pub(crate) struct RedisListener {
 /// Which pipelined commands for different keys may run concurrently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PipelineOrder {
-    /// None.
+    /// None, unless reservations keep their order. This is the default.
     Strict,
     /// Consecutive commands of one kind.
     Runs,

@@ -485,6 +485,20 @@ fn the_redis_port_is_closed_by_default_and_checked_like_the_others() {
 }
 
 #[test]
+fn only_ordered_pipelines_turns_the_order_of_redis_commands_off() {
+    use super::PipelineOrder::{Concurrent, Runs, Strict};
+    for (lines, expected) in [
+        ("", Strict),
+        ("concurrent_pipelines = true", Strict),
+        ("ordered_pipelines = false", Runs),
+        ("ordered_pipelines = false\nconcurrent_pipelines = true", Concurrent),
+    ] {
+        let order = settings(&format!("{NAMED}[redis]\n{lines}\n")).redis.pipeline_order();
+        assert_eq!(order, expected, "{lines}");
+    }
+}
+
+#[test]
 fn a_written_file_reads_back_as_the_same_settings() {
     let text = "
         [node]\nname = \"node-1\"\ndata = \"/x \\\"y\\\"/ü\\\\z\"\nweight = 7

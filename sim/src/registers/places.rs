@@ -62,6 +62,24 @@ fn a_later_write_is_not_seen_before_an_earlier_one() {
     }
 }
 
+/// The last read arrives first. A writer then sets its key, and afterwards the key of an earlier read.
+#[test]
+fn a_pipeline_of_only_reads_does_not_show_a_flag_without_its_data() {
+    for defect in [None, Some(SeededDefect::PlaceIgnored)] {
+        let (mut s, [data, flag]) = start(defect);
+        let other = RegisterKey::new(&[&flag.name()[..], b"2"].concat()).unwrap();
+        hold_fills(&mut s);
+        let reads = send(&mut s, B, &[(&other, Get), (&flag, Get), (&data, Get)]);
+        send(&mut s, C, &[(&data, Set)]);
+        let last_write = send(&mut s, C, &[(&flag, Set)]);
+        s.release();
+        assert!(s.wait(|s| replies(s, last_write) == [Some(5)]));
+        let shown_flag = if defect.is_some() { 5 } else { 0 };
+        assert_eq!(replies(&s, reads), [0, shown_flag, 0].map(Some));
+        assert_eq!(s.violation().is_some(), defect.is_some());
+    }
+}
+
 #[test]
 fn a_stalled_coordinator_blocks_a_key_for_less_than_three_replica_timeouts() {
     for (last, expected) in [(Set, [None, Some(2)]), (Get, [Some(1), Some(0)])] {

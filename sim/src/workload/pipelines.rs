@@ -49,6 +49,7 @@ impl Pipelines {
             self.turns_left -= 1;
             (0..self.rng.random_range(1..=3)).for_each(|_| self.send(world));
             self.read_all(world);
+            self.send_uniform(world);
         }
     }
 
@@ -59,6 +60,16 @@ impl Pipelines {
             let mut keys = self.keys.clone();
             keys.shuffle(&mut self.rng);
             world.send_multi_read(self.rng.random_range(0..world.config.nodes), keys);
+        }
+    }
+
+    /// Sends a pipeline that only gets, or only sets, every key. It would slow down the search for seeded defects.
+    fn send_uniform(&mut self, world: &mut World) {
+        if world.config.defect.is_none() && self.rng.random_ratio(1, 2) && world.history.admit() {
+            let verb = if self.rng.random() { Verb::Get } else { Verb::Set };
+            let mut commands: Vec<_> = self.keys.iter().map(|key| (key.clone(), verb)).collect();
+            commands.shuffle(&mut self.rng);
+            world.send_pipeline(self.rng.random_range(0..world.config.nodes), commands);
         }
     }
 

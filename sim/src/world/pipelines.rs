@@ -1,4 +1,4 @@
-//! Runs pipelines in rounds with reservations, as the Redis port does. Each is a new connection.
+//! Runs pipelines in rounds with reservations, as the Redis port does by default. Each is a new connection.
 
 use coterie::base::collections::SmallMap;
 use coterie::protocol::model::register::window::{Assignment, Fate, Step, Window, repeat_from};

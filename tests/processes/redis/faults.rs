@@ -13,7 +13,7 @@ use crate::{slow_link, turn};
 
 #[tokio::test]
 async fn a_node_that_shuts_down_answers_every_command_that_it_has_run() {
-    let mut cluster = start(3, "[redis]\nordered_pipelines = true\n").await;
+    let mut cluster = start(3, "").await;
     let mut redis = connect(&cluster, 0).await;
     // Each change of key takes a commit, so most of these are waiting when the signal arrives.
     redis.send("INCR a\r\nINCR b\r\n".repeat(50)).await;

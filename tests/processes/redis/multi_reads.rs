@@ -95,7 +95,7 @@ async fn exists_counts_the_keys_of_one_instant() {
 
 #[tokio::test]
 async fn reads_of_several_slots_keep_their_positions_in_a_pipeline() {
-    for settings in ["", "[redis]\nconcurrent_pipelines = true\n"] {
+    for settings in ["", "[redis]\nordered_pipelines = false\nconcurrent_pipelines = true\n"] {
         let cluster = start(1, settings).await;
         let steps = "SET a 1 => OK
             MGET a b a => [1 nil 1]

@@ -32,6 +32,33 @@ async fn pipeline(redis: &mut Redis, commands: impl IntoIterator<Item = String>)
     replies
 }
 
+/// A writer sets the keys from first to last, and a reader gets them from last to first.
+#[tokio::test]
+async fn pipelines_of_only_sets_and_only_gets_take_effect_in_order() {
+    let cluster = start_patient().await;
+    let (mut writer, mut reader) = (connect(&cluster, 0).await, connect(&cluster, 1).await);
+    let is_over = &Cell::new(false);
+    let write = async {
+        for turn in 1..=60 {
+            pipeline(&mut writer, (0..KEYS).map(|key| format!("SET k{key} {turn}"))).await;
+        }
+        is_over.set(true);
+    };
+    let read = async {
+        while !is_over.get() {
+            let gets = (0..KEYS).rev().map(|key| format!("GET k{key}"));
+            assert_rising(&pipeline(&mut reader, gets).await);
+        }
+    };
+    tokio::join!(write, read);
+}
+
+/// Each key that was read later is at least as new.
+fn assert_rising(replies: &[String]) {
+    let values: Vec<u64> = replies.iter().map(|it| it.parse().unwrap_or(0)).collect();
+    assert!(values.is_sorted(), "a later key was set first: {values:?}");
+}
+
 /// A writer sets the keys from first to last, and readers read them from last to first.
 #[tokio::test]
 #[ignore = "soak: 450 rounds of pipelines, and a restart"]
@@ -40,7 +67,6 @@ async fn a_pipeline_takes_effect_in_order_and_survives_the_restart_of_a_proposer
     let (mut writer, mut mixed, mut single) =
         (connect(&cluster, 0).await, connect(&cluster, 1).await, connect(&cluster, 1).await);
     let (turn, is_over) = (&Cell::new(0), &Cell::new(false));
-    // Unlike commands form no run.
     let set = |key: usize, value: u64| format!("{} k{key} {value}", ["SET", "GETSET"][key % 2]);
     let read = |key: usize| format!("{} k{key} 0", ["INCRBY", "DECRBY"][key % 2]);
     let write = async {
@@ -49,13 +75,9 @@ async fn a_pipeline_takes_effect_in_order_and_survives_the_restart_of_a_proposer
             pipeline(&mut writer, (0..KEYS).map(|key| set(key, turn.get()))).await;
         }
     };
-    let check = |values: Vec<String>| {
-        let values: Vec<u64> = values.iter().map(|it| it.parse().unwrap_or(0)).collect();
-        assert!(values.is_sorted(), "a later key was set first: {values:?}");
-    };
     let read_mixed = async {
         while !is_over.get() {
-            check(pipeline(&mut mixed, (0..KEYS).rev().map(read)).await);
+            assert_rising(&pipeline(&mut mixed, (0..KEYS).rev().map(read)).await);
         }
     };
     let read_singly = async {
@@ -64,7 +86,7 @@ async fn a_pipeline_takes_effect_in_order_and_survives_the_restart_of_a_proposer
             for key in (0..KEYS).rev() {
                 values.extend(pipeline(&mut single, [format!("GET k{key}")]).await);
             }
-            check(values);
+            assert_rising(&values);
         }
     };
     let restart = async {

@@ -29,7 +29,12 @@ type Goal = Option<(&'static str, Bound)>;
 
 pub async fn measure(lab: &mut Lab<'_>) -> anyhow::Result<()> {
     let own = lab.system().over_redis();
-    let unordered = own.with(&[("COTERIE__REDIS__CONCURRENT_PIPELINES", "true")]).twin();
+    let unordered = own
+        .with(&[
+            ("COTERIE__REDIS__ORDERED_PIPELINES", "false"),
+            ("COTERIE__REDIS__CONCURRENT_PIPELINES", "true"),
+        ])
+        .twin();
     let others = lab.systems[1..].iter().filter_map(|it| match it.kind {
         Kind::Valkey => Some(System { servers: 1, ..it.clone() }),
         Kind::Coterie | Kind::RedisPort => Some(it.with(&own.environment).over_redis()),

@@ -1,6 +1,8 @@
 //! Decides which commands of a pipeline may share a round without reservations.
 //!
-//! Such a round has one command or transaction, consecutive commands on one key, or part of a *run*:
+//! By default, such a round has one command or transaction, or consecutive commands on one key.
+//!
+//! With `redis.ordered_pipelines = false`, it can also have part of a *run*:
 //! consecutive commands of one [`Class`]. A run's first key is read before the others, and its last key
 //! is written after them. A flag that is read first or set last therefore keeps its place.
 //!

@@ -93,6 +93,8 @@ fn only_the_commands_of_one_key_or_one_run_share_a_round() {
         (Runs, "DEL a b, DEL c | DEL d e"),
         (Runs, "INCR a | PUBLISH c 1, PUBLISH c 2 | INCR a"),
         (Strict, "MGET a b | GET c | GET d"),
+        (Strict, "GET other | GET version | GET data"),
+        (Strict, "SET data 1 | SET version 1 | SET other 1"),
     ] {
         let commands: Vec<&str> = rounds.split([',', '|']).map(str::trim).collect();
         let mut it = pipeline(order, &commands);
