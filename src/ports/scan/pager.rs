@@ -532,7 +532,7 @@ fn has_tags(page: &MergedPage) -> bool {
 }
 
 /// What the stored keys of a group's items start with, if this is one of them.
-pub(super) fn group_prefix(stored: &Bytes) -> Option<Bytes> {
+pub(in crate::ports) fn group_prefix(stored: &Bytes) -> Option<Bytes> {
     let (0, name) = stored.split_first()? else { return None };
     let group = name.iter().position(|&byte| byte == b'{')?;
     register_item::is_item(name).then(|| stored.slice(..2 * group + 3))

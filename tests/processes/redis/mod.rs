@@ -260,6 +260,39 @@ async fn scans_and_flushes_keep_their_place_and_a_cursor_works_on_any_node() {
 }
 
 #[tokio::test]
+async fn flushes_and_listings_leave_out_register_groups_unless_a_pattern_names_one() {
+    let cluster = start(1, "").await;
+    let mut redis = connect(&cluster, 0).await;
+    let stock = cluster.client_of(0).registers().group("stock");
+    stock.set("left", "7").await.unwrap();
+    redis
+        .play(
+            "SET page cached => OK
+             KEYS * => [page]
+             KEYS stock* => []
+             DBSIZE => 1
+             KEYS stock{stock}* => [stock{stock}left]",
+        )
+        .await;
+    assert_eq!(scan_all(std::slice::from_mut(&mut redis), "").await, ["page"]);
+    assert!(redis.call("INFO keyspace").await.contains("db0:keys=1,"));
+    redis
+        .play(
+            "FLUSHDB => OK
+             EXISTS page => 0
+             SELECT 1 => OK
+             SET stock{stock}left 1 => OK
+             DBSIZE => 1
+             FLUSHALL => OK
+             EXISTS stock{stock}left => 0
+             SELECT 0 => OK
+             GET stock{stock}left => 7",
+        )
+        .await;
+    assert_eq!(stock.get("left").await.unwrap().unwrap().value, "7");
+}
+
+#[tokio::test]
 async fn bad_requests_and_clients_that_do_not_read_harm_nobody() {
     let cluster = start(1, "").await;
     let (mut redis, mut deaf) = (connect(&cluster, 0).await, connect(&cluster, 0).await);

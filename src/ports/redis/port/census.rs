@@ -11,7 +11,7 @@ use crate::base::collections::SmallMap;
 use crate::base::sync::lock;
 use crate::base::types::Partition;
 use crate::ports::node::DataPath;
-use crate::ports::scan::pager::{Order, Pager, Position, Selection};
+use crate::ports::scan::pager::{Order, Pager, Position, Selection, group_prefix};
 use crate::protocol::model::quorum::Consistency;
 use crate::protocol::model::register::{RegisterKey, RegisterState};
 
@@ -107,8 +107,12 @@ async fn count(
     let mut pager = Pager::new(backend, selection, Position::start_of(Partition(0)));
     let mut databases = SmallMap::<u8, Database>::new();
     while let Some(page) = pager.next().await.ok()? {
-        for (key, record) in page.entries {
-            let Some(key) = RegisterKey::from_stored(key) else { continue };
+        // Like DBSIZE, it leaves out the items of register groups.
+        let entries = page.entries.into_iter().filter(|it| group_prefix(it.0.bytes()).is_none());
+        for (key, record) in entries {
+            let Some(key) = RegisterKey::from_stored(key) else {
+                continue;
+            };
             let Some(value) = RegisterState::of(&record).value else { continue };
             let database = databases.entry(key.database()).or_default();
             database.keys += 1;

@@ -1,5 +1,8 @@
 //! SCAN, KEYS and DBSIZE. They merge a majority's records. KEYS shows each hash tag as a backup does.
 //!
+//! They and the flushes leave out the items of register groups, which belong to other applications. Otherwise a
+//! cache that clears itself, or deletes what it has listed, would erase those. A pattern can still ask for one group.
+//!
 //! A SCAN cursor is a partition and a hash of the name. It needs no state on any node, reveals no key,
 //! and stays below 2^53, so that a client may parse it as a floating-point number.
 //!
@@ -17,6 +20,7 @@ use super::node::{Cause, Failure, Node};
 use super::pipeline::too_large;
 use super::routing::Shard;
 use crate::base::metrics::Reason;
+use crate::base::register_item;
 use crate::base::types::Partition;
 use crate::ports::admission::access::Grant;
 use crate::ports::admission::memory::tab;
@@ -25,7 +29,7 @@ use crate::ports::redis::glob::Glob;
 use crate::ports::redis::reply::{Error, Reply, SYNTAX, integer, is, quoted};
 use crate::ports::register_error::register_failed;
 use crate::ports::scan::instants::Instants;
-use crate::ports::scan::pager::{Order, Page, Position, Selection};
+use crate::ports::scan::pager::{Order, Page, Position, Selection, group_prefix};
 use crate::protocol::model::quorum::Consistency;
 use crate::protocol::model::register::{Kind, Refusal, RegisterError, RegisterKey, RegisterState};
 
@@ -62,6 +66,8 @@ pub(super) struct Walk<'a, B> {
     node: &'a Node<B>,
     pages: Instants<B>,
     partitions: u16,
+    /// Whether the prefix starts with `GROUP{GROUP}`.
+    names_group: bool,
     counted: Instant,
     /// The memory of the keys that its caller keeps.
     gathered: usize,
@@ -209,6 +215,7 @@ impl<'a, B: NodeApi> Walk<'a, B> {
             |it| unavailable(node, &register_failed(RegisterError::NotStarted(it), &node.backend));
         let view = node.backend.view().ok_or_else(|| refused(Refusal::NotBootstrapped))?;
         let (partitions, place) = (view.partitions(), node.walks.acquire().await.ok());
+        let names_group = register_item::is_item(prefix);
         let prefix =
             [&[database], &prefix[..prefix.len().min(RegisterKey::NAME_BYTES_MAX)]].concat();
         let selection = Selection {
@@ -224,7 +231,15 @@ impl<'a, B: NodeApi> Walk<'a, B> {
         };
         let pages =
             Instants::new(node.backend.clone(), selection, Position::start_of(Partition(first)));
-        Ok(Self { node, pages, partitions, counted: Instant::now(), gathered: 0, _place: place })
+        Ok(Self {
+            node,
+            pages,
+            partitions,
+            names_group,
+            counted: Instant::now(),
+            gathered: 0,
+            _place: place,
+        })
     }
 
     /// Some more keys, which may be none. `None` at the end.
@@ -242,11 +257,9 @@ impl<'a, B: NodeApi> Walk<'a, B> {
         let found = entries.into_iter().filter_map(|(key, record)| {
             let value = RegisterState::of(&record).value?;
             let cursor = u64::from(partition.0) << 32 | xxh3_64(key.bytes()) >> 32;
-            Some(Found {
-                key: RegisterKey::from_stored(key)?,
-                kind: Kind::from_number(value.kind),
-                cursor,
-            })
+            let is_shown = self.names_group || group_prefix(key.bytes()).is_none();
+            let key = RegisterKey::from_stored(key).filter(|_| is_shown)?;
+            Some(Found { key, kind: Kind::from_number(value.kind), cursor })
         });
         Ok(Some(found.collect()))
     }
