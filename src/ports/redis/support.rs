@@ -27,11 +27,10 @@ impl Support {
     pub(crate) fn of(name: &str) -> Self {
         let has = |list: &str, name: &str| list.split(' ').any(|it| it == name);
         match name {
-            "mset" | "exec" => {
+            "mset" | "exec" | "rename" => {
                 Self::Conditional("several keys need one hash tag, or redis.allow_non_atomic")
             }
             "watch" => Self::Conditional("several keys, with its transaction's, need one hash tag"),
-            "rename" => Self::Conditional("atomic only if both keys have one hash tag"),
             "lmove" | "msetnx" | "renamenx" | "rpoplpush" | "smove" => {
                 Self::Conditional("several keys need one hash tag")
             }

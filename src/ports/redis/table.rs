@@ -114,7 +114,7 @@ pub(super) enum ExclusiveCommand {
     Info,
     Keys,
     Pubsub,
-    /// RENAME of keys that cannot share a program.
+    /// RENAME with `redis.allow_non_atomic`, whose keys need not share a program.
     Rename,
     Scan,
     Subscription,

@@ -143,8 +143,10 @@ async fn any_node_serves_any_key_and_refuses_what_cannot_be_atomic() {
              EXEC now => -EXECABORT Transaction discarded because of: wrong number
              EVAL 'return 1' 2 a b => -CROSSSLOT EVAL over several keys
              XADD s * f v => -REFUSED unknown command 'XADD'
-             RENAME h g => OK
-             RENAME h g => -ERR no such key
+             RENAME h g => -CROSSSLOT RENAME over several keys cannot be atomic
+             RENAME h h => OK
+             RENAME h {h}g => OK
+             RENAME h {h}g => -ERR no such key
              SELECT 1 => OK
              SET a other => OK
              SELECT 16 => -ERR DB index is out of range
@@ -154,10 +156,10 @@ async fn any_node_serves_any_key_and_refuses_what_cannot_be_atomic() {
         .await;
     second
         .play(
-            "HGETALL g => [f v]
-             EXISTS a b g h a => 3
+            "HGETALL {h}g => [f v]
+             EXISTS a b {h}g h a => 3
              SET absent 1 => OK
-             DEL absent g nothing => 2
+             DEL absent {h}g nothing => 2
              EVALSHA e0e1f9fabfc9d4800c877a703b823ac0578ff8db 0 => -NOSCRIPT
              EVALSHA e0e1f9fabfc9d4800c877a703b823ac0578ff8db 2 => -ERR Number of keys
              SCRIPT LOAD 'return 1' => e0e1f9fabfc9d4800c877a703b823ac0578ff8db

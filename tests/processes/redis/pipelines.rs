@@ -5,7 +5,7 @@ use crate::common::wait_until;
 
 #[tokio::test]
 async fn of_two_renames_of_one_key_one_succeeds_and_the_other_changes_nothing() {
-    let cluster = start(1, "").await;
+    let cluster = start(1, "[redis]\nallow_non_atomic = true\n").await;
     let (mut first, mut second) = (connect(&cluster, 0).await, connect(&cluster, 0).await);
     for _ in 0..20 {
         first.play("SET job new => OK\nSET a old EX 1000 => OK").await;

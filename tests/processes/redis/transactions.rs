@@ -168,6 +168,7 @@ async fn beyond_one_slot_or_the_limits_only_commands_that_may_be_split_run() {
     for command in [
         "MSET a 1 b 1",
         "MSETNX a 1 b 1",
+        "RENAME a b",
         "RENAMENX a b",
         "RPOPLPUSH a b",
         "SMOVE a b m",

@@ -326,10 +326,12 @@ impl<'a, B: NodeApi> Session<'a, B> {
         if !has_memory && self.plan_bytes(&args) > 0 {
             return Err(out_of_memory());
         }
-        // These two take several steps, unless they are queued in a transaction.
+        // These two can take several steps, unless they are queued in a transaction.
         let run = match command.run {
             Run::Connection(ConnectionCommand::Info) => Run::Exclusive(ExclusiveCommand::Info),
-            Run::Keys(_) if command.name == "rename" => Run::Exclusive(ExclusiveCommand::Rename),
+            Run::Keys(_) if command.name == "rename" && self.node.settings.allow_non_atomic => {
+                Run::Exclusive(ExclusiveCommand::Rename)
+            }
             run => run,
         };
         let reply = match (run, &mut self.transaction) {
@@ -416,10 +418,15 @@ impl<'a, B: NodeApi> Session<'a, B> {
             // It fails when it runs, as in Redis. Its last argument is no key.
             return Ok(grant);
         }
-        if !command.is_divisible() && name != "rename" && names_several_keys(command, args) {
-            self.home_of(command, args).map_err(|it| it.several_keys(&name.to_uppercase()))?;
+        if command.is_divisible() || !names_several_keys(command, args) {
+            return Ok(grant);
         }
-        Ok(grant)
+        match self.home_of(command, args) {
+            Ok(_) => Ok(grant),
+            Err(_) if name == "rename" && self.node.settings.allow_non_atomic => Ok(grant),
+            Err(obstacle) if name == "rename" => Err(obstacle.not_atomic("RENAME")),
+            Err(obstacle) => Err(obstacle.several_keys(&name.to_uppercase())),
+        }
     }
 
     /// Where a command runs atomically.
