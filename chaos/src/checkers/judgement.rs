@@ -35,6 +35,9 @@ pub struct Judgement {
     /// Why too little was checked for the run to pass.
     #[serde(skip)]
     pub inconclusive: Vec<String>,
+    /// What limits the meaning of a pass.
+    #[serde(skip)]
+    pub warnings: Vec<String>,
 }
 
 /// A promise broken.
@@ -63,6 +66,7 @@ impl Judgement {
             excused: BTreeMap::new(),
             figures: BTreeMap::new(),
             inconclusive: Vec::new(),
+            warnings: Vec::new(),
         }
     }
 

@@ -101,11 +101,12 @@ impl Judged {
         let struck: BTreeSet<&String> = history.faults.iter().map(|event| &event.kind).collect();
         let never_struck = history.header.nemeses.iter().filter(|kind| !struck.contains(kind));
         let never_struck: Vec<String> = never_struck.cloned().collect();
+        let warnings = warnings(history, &never_struck, &judgements);
         Self {
             verdict,
             judgements,
             invalid,
-            warnings: warnings(history, &never_struck),
+            warnings,
             never_struck,
             availability: availability(history),
             writes,
@@ -166,8 +167,11 @@ fn invalid(history: &History) -> Vec<String> {
     why
 }
 
-fn warnings(history: &History, never_struck: &[String]) -> Vec<String> {
+fn warnings(history: &History, never_struck: &[String], judgements: &[Judgement]) -> Vec<String> {
     let mut warnings = Vec::new();
+    for Judgement { id, warnings: own, .. } in judgements {
+        warnings.extend(own.iter().map(|warning| format!("{id}: {warning}")));
+    }
     if !never_struck.is_empty() {
         warnings.push(format!("these faults were never injected: {}", never_struck.join(", ")));
     }

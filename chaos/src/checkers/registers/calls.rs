@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::history::History;
 use crate::history::registers::{Answer, Op, Purpose, Response};
+use crate::history::{History, faults};
 
 /// The calls of each key, in the order of their beginnings.
 pub(super) type Keys<'a> = BTreeMap<&'a str, Vec<&'a Op>>;
@@ -19,6 +19,13 @@ pub(super) fn by_key(history: &History) -> Keys<'_> {
 /// The register's state after the last fault. R5 reports a key that has none.
 pub(super) fn final_read<'a>(ops: &[&'a Op]) -> Option<&'a Answer> {
     ops.iter().filter(|op| op.call.purpose == Purpose::Final).find_map(|op| op.answer())
+}
+
+/// Tells whether a call overlaps a rolling restart.
+pub fn restart_filter(history: &History) -> impl Fn(&Op) -> bool {
+    let mut restarts = faults(history);
+    restarts.retain(|fault| fault.begin.kind == "rolling-restart");
+    move |op| restarts.iter().any(|restart| restart.overlaps(op.call.t_us, op.ended_us()))
 }
 
 /// A call and its result, for a violation.

@@ -4,7 +4,7 @@
 //! then resend it, which is safe only if it had no effect. This checker asserts that: it turns such
 //! commands into refusals, and the history must still pass every register checker.
 
-use super::restarts::restart_filter;
+use super::calls::restart_filter;
 use crate::checkers::Judgement;
 use crate::history::History;
 use crate::history::registers::{Group, Outcome, Reply, Response};
@@ -27,6 +27,7 @@ pub fn judge(history: &History, checkers: impl Fn(&History) -> Vec<Judgement>) -
     for part in checkers(&assumed) {
         judgement.violations.extend(part.violations);
         judgement.inconclusive.extend(part.inconclusive);
+        judgement.warnings.extend(part.warnings);
     }
     judgement.note = format!("{crossed} commands met a closed connection, and must have no effect");
     judgement.count([("crossed_close", crossed)]);

@@ -9,6 +9,7 @@ mod counters;
 mod failover;
 mod held;
 mod linearizable;
+mod noise;
 mod progress;
 mod refusals;
 mod restarts;
@@ -16,6 +17,7 @@ mod sentinel;
 #[cfg(test)]
 mod tests;
 
+use self::noise::Noise;
 pub use self::sentinel::tally;
 use super::judgement::Judgement;
 use crate::history::History;
@@ -39,8 +41,9 @@ const FOR_REDIS_KEYS: [(&str, &str, &str); 7] = [
 /// Runs the checkers that apply to the history. None does if it has no register clients.
 pub fn judge(history: &History) -> Vec<Judgement> {
     let main = history.header.registers.clone().map(|setup| (Group::Main, setup));
+    let noise = Noise::of(history);
     let judge_group = |(group, setup): &(Group, Setup)| {
-        let checkers = |history: &History| judge_clients(history, setup);
+        let checkers = |history: &History| judge_clients(history, setup, &noise);
         match group {
             Group::Main => checkers(&history.of_group(*group)),
             Group::Redis => {
@@ -64,7 +67,7 @@ fn for_redis(mut judgement: Judgement) -> Judgement {
     judgement
 }
 
-fn judge_clients(history: &History, setup: &Setup) -> Vec<Judgement> {
+fn judge_clients(history: &History, setup: &Setup, noise: &Noise) -> Vec<Judgement> {
     let keys = calls::by_key(history);
     let mut judgements = vec![
         linearizable::judge(history, setup, &keys),
@@ -77,7 +80,7 @@ fn judge_clients(history: &History, setup: &Setup) -> Vec<Judgement> {
         judgements.push(failover::judge(history, setup));
     }
     if history.header.nemeses.contains("rolling-restart") {
-        judgements.push(restarts::judge(history));
+        judgements.push(restarts::judge(history, noise));
     }
     if setup.protocol == Protocol::Sentinel {
         judgements.push(sentinel::judge(history));

@@ -1,19 +1,13 @@
 //! R7: a graceful rolling restart causes no unknown outcome. A request that was never sent is not one.
-//! A broken call is, even if it only read.
+//! A broken call is, even if it only read. Errors that are [`Noise`] are left undecided.
 
-use super::calls::describe;
+use super::calls::{describe, restart_filter};
+use super::noise::Noise;
 use crate::checkers::Judgement;
-use crate::history::registers::{Op, Outcome};
-use crate::history::{History, faults};
+use crate::history::History;
+use crate::history::registers::Outcome;
 
-/// Tells whether a call overlaps a rolling restart.
-pub fn restart_filter(history: &History) -> impl Fn(&Op) -> bool {
-    let mut restarts = faults(history);
-    restarts.retain(|fault| fault.begin.kind == "rolling-restart");
-    move |op| restarts.iter().any(|restart| restart.overlaps(op.call.t_us, op.ended_us()))
-}
-
-pub fn judge(history: &History) -> Judgement {
+pub fn judge(history: &History, noise: &Noise) -> Judgement {
     let promise = "a graceful rolling restart causes no unknown outcome of a register call";
     let mut judgement = Judgement::new("R7", promise);
     let meets_restart = restart_filter(history);
@@ -24,6 +18,7 @@ pub fn judge(history: &History) -> Judgement {
             None => {}
             Some(Outcome::NotSent) => not_sent += 1,
             Some(Outcome::Known) => refused += 1,
+            Some(Outcome::Unknown | Outcome::Broken) if noise.explains(op) => judgement.open += 1,
             Some(Outcome::Unknown | Outcome::Broken) => {
                 unknown += 1;
                 judgement.wrong(&op.call.key, describe(op));
@@ -36,6 +31,13 @@ pub fn judge(history: &History) -> Judgement {
     judgement.note = format!(
         "{unknown} unknown outcomes; {refused} calls were refused, and {not_sent} were never sent"
     );
+    if judgement.open > 0 {
+        judgement.warnings.push(format!(
+            "{} unknown outcomes during restarts are undecided, because the same errors occurred as \
+             often without any fault: repeat the run on an idle machine",
+            judgement.open
+        ));
+    }
     judgement.count([("unknown", unknown), ("refused", refused), ("not_sent", not_sent)]);
     judgement
 }

@@ -353,3 +353,38 @@ fn a_rolling_restart_may_refuse_calls_but_not_break_them() {
     let outcomes = [Outcome::Known, Outcome::NotSent, Outcome::Unknown, Outcome::Broken];
     assert_eq!(outcomes.map(during), ["", "", "R7", "R7"]);
 }
+
+#[test]
+fn a_restart_is_blamed_only_for_errors_that_the_machine_does_not_explain() {
+    use Outcome::{Broken, Unknown};
+    for (group, id) in [(Group::Main, "R7"), (Group::Redis, "K7"), (Group::HeldRedis, "K8")] {
+        // A read in each of 80 seconds, of which the last 40 have a restart. Some writes fail.
+        let run = |quiet: u64, restarting: u64, outcome| {
+            let mut script = Script { group, ..script() };
+            for second in 0..80 {
+                let t_us = second * SECOND + 100;
+                script = script.call("counter", t_us, Request::Get, saw(0, ""));
+                let outcome = if second < 40 { Unknown } else { outcome };
+                if second < quiet || (40..40 + restarting).contains(&second) {
+                    let error = Error { timed_out: true, ..Error::new(outcome, "", "") };
+                    script = script.call(
+                        "counter",
+                        t_us + 10,
+                        Request::Increment,
+                        Response::Error(error),
+                    );
+                }
+            }
+            let script = script.fault("rolling-restart", &["n0"], 40 * SECOND, 80 * SECOND);
+            let script = script.ends("counter", 0, "");
+            let warnings = Judged::of(&script.history()).warnings;
+            let found = script.judgement(id).violations.into_iter();
+            let blamed = found.filter(|it| it.key == "counter").count();
+            (blamed, warnings.iter().any(|it| it.starts_with(id)))
+        };
+        assert_eq!(run(0, 1, Unknown), (1, false), "{id}: the machine is idle");
+        assert_eq!(run(3, 5, Unknown), (0, true), "{id}: the machine is busy");
+        assert_eq!(run(3, 20, Unknown), (20, false), "{id}: far more than without a fault");
+        assert_eq!(run(3, 1, Broken), (1, false), "{id}: another error");
+    }
+}
