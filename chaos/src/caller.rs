@@ -76,6 +76,8 @@ pub struct Caller {
     avoids_failed: bool,
     /// Whether its requests are sloppy, unless their workload is strict.
     sloppy: bool,
+    /// Makes the `sequence` writes, with its own timeouts and retries, in place of this caller's attempts.
+    retrying: Option<Client>,
 }
 
 /// What an operation is about.
@@ -295,8 +297,16 @@ impl Ask<'_> {
             }
             _ => {}
         }
-        let (key, strict) = ((*key).to_owned(), Some(workload.is_strict()));
-        let (sloppy, timeout) = (Some(sloppy), Some(timeout));
+        self.through(client, Some(timeout)).await
+    }
+
+    async fn through(
+        &self,
+        client: &Client,
+        timeout: Option<Duration>,
+    ) -> Result<Told, AttemptError> {
+        let (key, strict) = (self.subject.key.to_owned(), Some(self.subject.workload.is_strict()));
+        let sloppy = Some(self.sloppy);
         let Some(change) = self.change else {
             let options = ReadOptions {
                 strict,
@@ -331,7 +341,27 @@ impl Ask<'_> {
 impl Caller {
     /// A client with a number.
     pub fn new(nodes: Arc<Nodes>, recorder: Arc<Recorder>, client: u32) -> Self {
-        Self { nodes, recorder, client, turn: client as usize, avoids_failed: true, sloppy: false }
+        Self {
+            nodes,
+            recorder,
+            client,
+            turn: client as usize,
+            avoids_failed: true,
+            sloppy: false,
+            retrying: None,
+        }
+    }
+
+    /// This client, whose `sequence` writes go through a Rust client of these addresses, if there are any.
+    ///
+    /// # Errors
+    /// If an address is invalid.
+    pub fn retrying_through(self, addresses: &[String]) -> anyhow::Result<Self> {
+        if addresses.is_empty() {
+            return Ok(self);
+        }
+        let builder = Client::builder().options(Options { pinned: true, ..Options::default() });
+        Ok(Self { retrying: Some(builder.connect(addresses.iter().cloned())?), ..self })
     }
 
     /// This client, with or without sloppy requests.
@@ -401,6 +431,15 @@ impl Caller {
     }
 
     async fn attempts(&mut self, ask: &Ask<'_>) -> Tried {
+        let is_sequence = ask.subject.workload == WorkloadKind::Sequence;
+        if let Some(client) = self.retrying.as_ref().filter(|_| is_sequence) {
+            // The client answers for its own attempts, so the checkers excuse none of them. It does not
+            // say which node has answered.
+            let answer = ask.through(client, None).await;
+            let unknown = answer.as_ref().is_err_and(|error| !error.no_effect);
+            let (node, errors) = (self.nodes.members()[0], Vec::new());
+            return Tried { answer, node, attempts: 1, second_failed_us: None, unknown, errors };
+        }
         let until = Instant::now() + REQUEST_WITHIN;
         self.turn = self.turn.wrapping_add(1);
         let (mut asked, mut unknown, mut second_failed_us) = (Vec::new(), false, None);

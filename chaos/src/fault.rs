@@ -18,6 +18,9 @@ pub enum Fault {
     Partition,
     /// Packets between all nodes are delayed and lost.
     Network,
+    /// A proxy holds back what the `sequence` clients send to one node, and delivers it after they have
+    /// gone on, even if they have closed their connections.
+    HoldPackets,
     /// No room is left on the disk.
     FullDisk,
     /// Clients fill every node's volume, the full nodes restart, and half of the data is deleted. It
@@ -63,6 +66,7 @@ impl fmt::Display for Fault {
             Self::Pause => "pause",
             Self::Partition => "partition",
             Self::Network => "network",
+            Self::HoldPackets => "hold-packets",
             Self::FullDisk => "full-disk",
             Self::FillVolumes => "fill-volumes",
             Self::SlowDisk => "slow-disk",

@@ -42,6 +42,7 @@ mod fault;
 mod history;
 mod nemesis;
 mod partition;
+mod proxy;
 mod ranges;
 mod registers;
 mod repairs;

@@ -21,6 +21,7 @@ use crate::history::comparison::{ValkeyRun, ValkeySettings};
 use crate::history::registers::Protocol;
 use crate::history::{Event, Header, History, Recorder, say};
 use crate::nemesis::{Director, Health, Watch};
+use crate::proxy::Proxy;
 use crate::ranges::RangeClients;
 use crate::registers;
 use crate::repairs::RepairWatch;
@@ -256,12 +257,15 @@ async fn on(job: &Job, valkey: Option<ValkeyRun>, target: &mut impl Target) -> a
     let group_clients = GroupClients::of(&header, &nodes, &recorder);
     let mut group_loads = group_clients.start(scenario.rate, job.seed)?;
     let repairs = RepairWatch::start(&nodes, &watch);
-    let load = Load::start(&mix(job, header.run), &client_groups(scenario, &nodes)?, &recorder);
+    let proxies = proxies(scenario, target).await?;
+    let mix = mix(job, header.run, &proxies);
+    let load = Load::start(&mix, &client_groups(scenario, &nodes)?, &recorder)?;
     let until = tokio::time::Instant::now() + Duration::from_secs(u64::from(scenario.seconds));
     tokio::time::sleep(CALM).await;
     let replicas = scenario.replicas();
     let mut director = Director::new(target, &nodes, &watch, &recorder, (replicas, job.seed));
     director.redis = registers.first().and_then(|main| main.redis.clone());
+    director.proxies = &proxies;
     director.load_switch = Some(load.idle_switch());
     director.idle_switches = register_loads.iter().map(registers::Load::idle_switch).collect();
     director.idle_switches.extend(group_clients.banks.as_ref().map(Banks::idle_switch));
@@ -296,10 +300,22 @@ async fn on(job: &Job, valkey: Option<ValkeyRun>, target: &mut impl Target) -> a
     verify(job, target, &settle, &group_clients, repairs, crashes).await
 }
 
-fn mix(job: &Job, run: String) -> Mix {
+/// One for each node, if the scenario holds packets back.
+async fn proxies(scenario: &Scenario, target: &impl Target) -> anyhow::Result<Vec<Proxy>> {
+    let mut proxies = Vec::new();
+    if scenario.has(Fault::HoldPackets) {
+        for (_, address) in target.nodes() {
+            proxies.push(Proxy::start(address).await.context("cannot start a proxy")?);
+        }
+    }
+    Ok(proxies)
+}
+
+fn mix(job: &Job, run: String, proxies: &[Proxy]) -> Mix {
     let Scenario { clients, rate, sloppy_percent, .. } = job.scenario;
     let weights = job.scenario.workloads.clone();
-    Mix { run, clients, rate, weights, sloppy_percent, seed: job.seed }
+    let proxies = proxies.iter().map(|proxy| proxy.address.clone()).collect();
+    Mix { run, clients, rate, weights, sloppy_percent, seed: job.seed, proxies }
 }
 
 fn ensure_offered(scenario: &Scenario, target: &impl Target) -> anyhow::Result<()> {

@@ -306,6 +306,10 @@ impl Scenario {
         if self.has(Fault::FillVolumes) && (self.nemesis.len() > 1 || all > REPLICAS) {
             bail!("fill-volumes must be the only fault, with at most {REPLICAS} nodes");
         }
+        let has_sequence = self.workloads.get(&WorkloadKind::Sequence).is_some_and(|it| *it > 0);
+        if self.has(Fault::HoldPackets) && !has_sequence {
+            bail!("hold-packets requires the sequence workload");
+        }
         let can_split = self.has(Fault::Partition) && self.sloppy_percent > 0;
         if self.carts() == Carts::Split && !can_split {
             bail!("carts = \"split\" requires a partition fault and sloppy_percent above 0");
@@ -430,6 +434,9 @@ impl Scenario {
             bail!(
                 "enable-security starts from a plaintext cluster, so it cannot be combined with `secure`"
             );
+        }
+        if self.has(Fault::HoldPackets) && (self.secure || enables) {
+            bail!("hold-packets requires a plaintext cluster");
         }
         if self.has(Fault::RotateSecrets) && !self.secure && !enables {
             bail!("rotate-secrets requires `secure = true` or an enable-security fault");

@@ -38,6 +38,8 @@ const OPEN_KEYS: usize = 2;
 const SHORT: std::ops::RangeInclusive<u32> = 2..=4;
 /// Writes per key for one key in ten: around the limit of eight writes for a safe retry.
 const LONG: std::ops::RangeInclusive<u32> = 5..=12;
+/// Writes per key behind proxies: so many that a key forgets the request ID of an attempt that is held back.
+const BEHIND_PROXIES: std::ops::RangeInclusive<u32> = 20..=30;
 
 /// Keys of the `mixed` workload that are written at a time.
 const MIXED_KEYS: u64 = 16;
@@ -83,6 +85,8 @@ pub struct Mix {
     pub sloppy_percent: u32,
     /// For all choices.
     pub seed: u64,
+    /// The addresses of the proxies through which the `sequence` workload writes, if it does.
+    pub proxies: Vec<String>,
 }
 
 struct Worker {
@@ -97,11 +101,19 @@ struct Worker {
     /// A key that was written and is to be deleted, with its context.
     doomed: Option<(String, Bytes)>,
     open_keys: Vec<OpenKey>,
+    is_behind_proxies: bool,
 }
 
 impl Load {
     /// Starts the clients. Each one stays with one of the `groups` of nodes.
-    pub fn start(mix: &Mix, groups: &[Arc<Nodes>], recorder: &Arc<Recorder>) -> Self {
+    ///
+    /// # Errors
+    /// If the address of a proxy is invalid.
+    pub fn start(
+        mix: &Mix,
+        groups: &[Arc<Nodes>],
+        recorder: &Arc<Recorder>,
+    ) -> anyhow::Result<Self> {
         let shared = Arc::new(Shared::default());
         let mut clients = JoinSet::new();
         let pace = Duration::from_secs(1).mul_f64(f64::from(mix.clients) / f64::from(mix.rate));
@@ -112,7 +124,9 @@ impl Load {
             let worker = Worker {
                 run: mix.run.clone(),
                 number,
-                caller: Caller::new(nodes.clone(), recorder.clone(), number).with_sloppy(sloppy),
+                caller: Caller::new(nodes.clone(), recorder.clone(), number)
+                    .with_sloppy(sloppy)
+                    .retrying_through(&mix.proxies)?,
                 shared: shared.clone(),
                 random: ChaCha8Rng::seed_from_u64(mix.seed ^ (u64::from(number) << 32)),
                 weights: mix.weights.iter().map(|(kind, weight)| (*kind, *weight)).collect(),
@@ -120,11 +134,12 @@ impl Load {
                 written: Vec::new(),
                 doomed: None,
                 open_keys: Vec::new(),
+                is_behind_proxies: !mix.proxies.is_empty(),
             };
             let first = pace.mul_f64(f64::from(number) / f64::from(mix.clients));
             clients.spawn(worker.run(first, pace));
         }
-        Self { shared, clients }
+        Ok(Self { shared, clients })
     }
 
     /// While it is set, the clients begin no request.
@@ -297,7 +312,13 @@ impl Worker {
         while self.open_keys.len() < OPEN_KEYS {
             let count = self.count(WorkloadKind::Sequence);
             let key = self.key(WorkloadKind::Sequence, format_args!("{}/{count}", self.number));
-            let lengths = if self.percent() < 10 { LONG } else { SHORT };
+            let lengths = if self.is_behind_proxies {
+                BEHIND_PROXIES
+            } else if self.percent() < 10 {
+                LONG
+            } else {
+                SHORT
+            };
             let planned = self.random.random_range(lengths);
             self.open_keys.push(OpenKey { key, written: 0, planned });
         }

@@ -55,6 +55,7 @@ impl<T: Target> Director<'_, T> {
                 Ok(seen.join("; "))
             }
             Fault::Network => self.hold_network(strike, until).await,
+            Fault::HoldPackets => self.hold_packets(nodes[0], until).await,
             Fault::FullDisk => {
                 let seen = self.target.fill(nodes[0]).await?;
                 sleep_until(until).await;
@@ -151,6 +152,17 @@ impl<T: Target> Director<'_, T> {
         }
         let seen = self.target.shaped(network).await?;
         Ok(format!("{seen}; the round-trip time went from {before:.1?} to {during:.1?}"))
+    }
+
+    async fn hold_packets(&mut self, node: usize, until: Instant) -> anyhow::Result<String> {
+        let proxy = self.proxies.get(node).context("the node has no proxy")?;
+        proxy.hold();
+        sleep_until(until).await;
+        let (segments, name) = (proxy.release().await, self.nodes.name(node));
+        if segments == 0 {
+            bail!("no client sent anything to {name}");
+        }
+        Ok(format!("{segments} segments were held back, and then delivered to {name}"))
     }
 
     async fn hold_pause(&mut self, nodes: &[usize], until: Instant) -> anyhow::Result<String> {

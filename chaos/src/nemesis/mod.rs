@@ -31,6 +31,7 @@ use crate::caller::Nodes;
 use crate::fault::Fault;
 use crate::history::{Event, FaultEvent, Phase, Recorder, say};
 use crate::partition::{Shape, Wire};
+use crate::proxy::Proxy;
 use crate::registers::Redis;
 use crate::scenario::{Nemesis, Network, Order, Scenario};
 use crate::target::Target;
@@ -74,6 +75,7 @@ impl Fault {
             | Self::Partition
             | Self::ZoneCut
             | Self::Network
+            | Self::HoldPackets
             | Self::FullDisk
             | Self::FillVolumes
             | Self::SlowDisk
@@ -114,6 +116,8 @@ pub struct Director<'a, T> {
     pub idle_switches: Vec<Arc<AtomicBool>>,
     /// Makes the clients of ordinary keys idle.
     pub load_switch: Option<Arc<AtomicBool>>,
+    /// The proxy in front of each node, if the scenario holds packets back.
+    pub proxies: &'a [Proxy],
     /// When the nodes of the current kill, pause or partition were seen to be down or cut off.
     down_since_us: Option<u64>,
     /// The network that the nodes have when nothing is wrong with it.
@@ -177,6 +181,7 @@ impl<'a, T: Target> Director<'a, T> {
             redis: None,
             idle_switches: Vec::new(),
             load_switch: None,
+            proxies: &[],
             down_since_us: None,
             network,
             crashes,
@@ -243,6 +248,7 @@ impl<'a, T: Target> Director<'a, T> {
             | Fault::Partition
             | Fault::ZoneCut
             | Fault::Network
+            | Fault::HoldPackets
             | Fault::FullDisk
             | Fault::SlowDisk
             | Fault::ClockJump
@@ -344,6 +350,7 @@ impl<'a, T: Target> Director<'a, T> {
                 nodes = members;
                 Vec::new()
             }
+            Fault::HoldPackets => Vec::new(),
             Fault::PowerCut | Fault::FillVolumes => {
                 nodes.clone_from(&members);
                 members
@@ -419,6 +426,7 @@ impl<'a, T: Target> Director<'a, T> {
             | Fault::PowerCut
             | Fault::Wipe
             | Fault::FillVolumes
+            | Fault::HoldPackets
             | Fault::SlowDisk
             | Fault::RollingRestart
             | Fault::Upgrade

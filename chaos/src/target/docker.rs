@@ -171,6 +171,7 @@ impl Target for Docker {
         match fault {
             Fault::Kill
             | Fault::Pause
+            | Fault::HoldPackets
             | Fault::RollingRestart
             | Fault::Wipe
             | Fault::Join

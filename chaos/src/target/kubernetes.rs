@@ -7,8 +7,8 @@
 //! grace is not waited for by the next pod, which would find the directory in use.
 //!
 //! Pods come and go by the scale of their `StatefulSet`: the next number joins, and the highest leaves. A member
-//! that was told to leave ends its process; the kubelet starts it again, as a node without data that is let in again after a
-//! minute. The set is scaled before that.
+//! that was told to leave ends its process; the kubelet starts it again, as a node without data that waits for a
+//! command. The set is then scaled down, and the pod's volume deleted.
 //!
 //! Nothing is set up here, and nothing taken away but the forwards, and the volumes of pods that have left.
 
@@ -307,6 +307,7 @@ impl Target for Kubernetes {
                 Ok(())
             }
             Fault::Pause
+            | Fault::HoldPackets
             | Fault::Upgrade
             | Fault::Remove
             | Fault::Die

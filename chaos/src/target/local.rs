@@ -79,6 +79,7 @@ impl Target for Local {
         match fault {
             Fault::Kill
             | Fault::Pause
+            | Fault::HoldPackets
             | Fault::RollingRestart
             | Fault::Upgrade
             | Fault::Backup
