@@ -211,6 +211,8 @@ pub struct Stats {
     pub records_refused: u64,
     /// Ops under way now.
     pub in_flight: u64,
+    /// During a shutdown, the workers to which a peer may still forward a write.
+    pub awaiting_peers: u64,
     /// Anti-entropy comparisons with another replica, of a lane each, that came to their end.
     pub syncs: u64,
     /// Those of them that found everything equal at once.
@@ -284,7 +286,7 @@ impl Stats {
                 repairs_sent hedges passed records_lost store_reads_failed messages_refused records_refused in_flight
                 syncs syncs_equal syncs_failed syncs_refused sync_records sync_bytes
                 partitions_rebuilding partitions_rebuilt trees_unknown trees_rebuilt records_scrubbed
-                rounds_opened rounds_over rounds_refused records_collected rounds_open partitions_leaving;
+                rounds_opened rounds_over rounds_refused records_collected rounds_open awaiting_peers partitions_leaving;
             max: round_age_micros_max
         }
     }

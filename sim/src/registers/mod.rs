@@ -20,6 +20,7 @@ mod group;
 mod held;
 mod places;
 mod reads;
+mod restarts;
 mod rollbacks;
 mod scenarios;
 pub(super) mod schedules;

@@ -193,6 +193,12 @@ fn a_ballot_has_one_winner(s: &mut Script) {
     s.run(5_000);
     s.hold(|_, _, kind| kind == Kind::Prepare);
     let calls = [s.send(A, add()), s.begin(B, add())];
+    s.hold(|from, _, kind| (from, kind) == (B, Kind::Prepare) || kind == Kind::Accept);
+    // C protects A, which has prepared, only while it reaches A.
+    let a = s.world.nodes[A].id;
+    s.feed(C, &WorkerInput::Reachability(a, Reach::Away));
+    s.hold(|_, _, kind| kind == Kind::Accept);
+    s.feed(C, &WorkerInput::Reachability(a, Reach::Answers));
     s.release();
     for call in calls {
         s.result(call);

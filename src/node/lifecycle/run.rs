@@ -299,8 +299,8 @@ async fn watch_disk(handle: &NodeHandle, ending: &Ending) {
 
 /// Refuses new requests and finishes those in flight, within [`DRAIN_FOR`].
 ///
-/// Peers forward requests until they hear of the shutdown, and a forwarded write that gets no reply has
-/// an unknown outcome. The node therefore keeps answering its peers for `linger` after its last request.
+/// A forwarded write that gets no reply has an unknown outcome. The node therefore stays until its peers
+/// have stopped forwarding, and then for `linger`, in which its last refusals and votes are sent.
 async fn drain(node: &Node, close_grpc: &CancellationToken, linger: Duration) {
     let deadline = Instant::now() + DRAIN_FOR;
     node.drain();
@@ -312,6 +312,12 @@ async fn drain(node: &Node, close_grpc: &CancellationToken, linger: Duration) {
     }
     // Clients would only be refused meanwhile, so they are sent to other nodes now.
     close_grpc.cancel();
+    while node.awaits_peers() {
+        if Instant::now() > deadline {
+            return tracing::warn!("stopping although a connected peer does not respond");
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
     if node.has_peers() {
         tokio::time::sleep_until(deadline.min(Instant::now() + linger).into()).await;
     }

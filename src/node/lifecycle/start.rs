@@ -221,6 +221,11 @@ impl Node {
         self.switchboard.mailbox.input(ControlInput::Draining);
     }
 
+    /// Whether a peer may still forward a write to this node, which is draining.
+    pub(super) fn awaits_peers(&self) -> bool {
+        self.switchboard.host.stats().awaiting_peers > 0
+    }
+
     pub(super) fn has_peers(&self) -> bool {
         self.switchboard.peers.report().peers > 0
     }

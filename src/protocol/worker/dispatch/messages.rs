@@ -293,6 +293,7 @@ impl Worker {
         }
         if reach == Reach::Away {
             self.coordinator.on_peer_away(node, &mut self.cx);
+            self.registers.shutdown.on_disconnected(node);
         }
         self.forwarder.on_peer_unreachable(node, &mut self.coordinator, &mut self.cx);
         self.registers.on_unreachable(node, reach, &mut self.cx);

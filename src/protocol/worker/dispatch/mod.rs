@@ -110,6 +110,9 @@ impl Worker {
             self.on_timer(timer);
             self.settle();
         }
+        if self.registers.shutdown.is_due(&self.cx) && self.in_flight() == 0 {
+            self.registers.on_drained(&mut self.cx);
+        }
         self.slow_nodes.after_step(is_request, &mut self.cx);
         self.cx.env.swap_effects(out);
     }

@@ -31,9 +31,8 @@ impl Worker {
     pub fn stats(&self) -> Stats {
         let (env, hints) = (&self.cx.env, self.hints.held(&self.cx).total());
         Stats {
-            in_flight: (self.coordinator.in_flight()
-                + self.forwarder.in_flight()
-                + self.registers.in_flight()) as u64,
+            in_flight: self.in_flight() as u64,
+            awaiting_peers: self.registers.shutdown.awaits_peers(&self.cx).into(),
             hints_held: hints.count,
             hint_bytes: hints.bytes,
             partitions_rebuilding: rebuild::partitions_rebuilding(
@@ -47,6 +46,10 @@ impl Worker {
             hint_bytes_max: env.config.tuning.hint_bytes_max,
             ..env.stats
         }
+    }
+
+    pub(super) fn in_flight(&self) -> usize {
+        self.coordinator.in_flight() + self.forwarder.in_flight() + self.registers.in_flight()
     }
 
     /// What its caches and queues hold.

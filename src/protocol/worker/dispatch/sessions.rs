@@ -43,6 +43,7 @@ impl Worker {
     }
 
     pub(super) fn on_sessions(&mut self, from: NodeId, first: Partition, answer: Sessions) {
+        self.registers.shutdown.on_answer(from, &answer);
         let Self { cx, registers, .. } = self;
         // Another process of this node may have sent the request, on another clock.
         if answer.issued.first().is_some_and(|(_, session)| session.boot == cx.env.config.boot) {

@@ -41,8 +41,10 @@ pub struct Acceptor {
 struct Promise {
     highest: Ballot,
     durable: Ballot,
-    /// Who last used the ballot, and when.
+    /// Who last prepared or used a ballot, and when.
     proposer: Option<(NodeId, Mono)>,
+    /// The candidate of the last Handover, and the replicas that it has asked too.
+    candidate: Option<(NodeId, Vec<NodeId>)>,
 }
 
 impl Acceptor {
@@ -223,10 +225,20 @@ impl Acceptor {
         let stored = Ballot::of(held.seen().highest());
         let promise = self.promises.entry(asked.partition).or_default();
         promise.highest = promise.highest.max(stored);
+        let from = asked.sender.from;
         if let Question::Handover { reaches, .. } = &asked.question {
-            return Err(promise.answer_handover(asked, reaches, cx));
+            promise.candidate = Some((from, reaches.to_vec()));
+        }
+        // A proposer may have become active since the Handover, so a Prepare is checked again.
+        if let Some(active) = promise.protected_from(from, cx).filter(|_| !is_in_term(asked)) {
+            return Err(Vote::Deferred(active));
+        }
+        if matches!(asked.question, Question::Handover { .. }) {
+            let stamp = promise.highest.stamp(0);
+            return Err(Vote::Granted(Grant { stamp, ..asked.grant.clone() }));
         }
         self.check_ballot(asked, cx)?;
+        self.promises.entry(asked.partition).or_default().proposer = Some((from, cx.env.now.mono));
         Ok(if stored < asked.ballot { asked.ballot.promise().into() } else { unchanged(held) })
     }
 
@@ -244,23 +256,20 @@ impl Acceptor {
 }
 
 impl Promise {
-    /// Protects an active proposer that the candidate cannot ask itself. Otherwise the two ends of a
-    /// cut link would depose each other forever.
-    fn answer_handover(&self, asked: &Asked, reaches: &[NodeId], cx: &Context) -> Vote {
+    /// The active proposer that a candidate cannot ask itself. Deposing it would leave the outcome of its
+    /// writes unknown, and the two ends of a cut link would depose each other forever.
+    fn protected_from(&self, candidate: NodeId, cx: &Context) -> Option<NodeId> {
+        let (node, at) = self.proposer?;
         let active_for = ACTIVE_TIMEOUTS * cx.env.config.tuning.replica_timeout;
-        match self.proposer {
-            Some((node, at))
-                if node != asked.sender.from
-                    && !reaches.contains(&node)
-                    && cx.rpc.peers.to_ask([node]).next().is_some()
-                    && cx.env.now.mono.micros_since(at) < active_for =>
-            {
-                Vote::Deferred(node)
-            }
-            Some(_) | None => {
-                Vote::Granted(Grant { stamp: self.highest.stamp(0), ..asked.grant.clone() })
-            }
-        }
+        let was_asked = self
+            .candidate
+            .as_ref()
+            .is_some_and(|(by, asked)| *by == candidate && asked.contains(&node));
+        (node != candidate
+            && !was_asked
+            && cx.rpc.peers.to_ask([node]).next().is_some()
+            && cx.env.now.mono.micros_since(at) < active_for)
+            .then_some(node)
     }
 }
 

@@ -35,6 +35,7 @@ mod routed;
 mod router;
 mod settlement;
 mod shared;
+mod shutdown;
 mod snapshots;
 mod stats;
 mod takeover;
@@ -54,6 +55,7 @@ use self::accepts::Accepts;
 use self::claims::Claims;
 use self::proposer::Proposer;
 use self::router::Router;
+use self::shutdown::Shutdown;
 pub use self::stats::RegisterStats;
 use self::warming::Warming;
 use super::continuation::{Asked, Incoming, RegisterTimer, Signal, Waiter};
@@ -81,6 +83,7 @@ pub struct Registers {
     accepts: Accepts,
     warming: Warming,
     claims: Claims,
+    pub shutdown: Shutdown,
 }
 
 impl Registers {
@@ -377,6 +380,14 @@ impl Registers {
     /// The requests and places that a shutdown must wait for. Watches are not among them.
     pub fn in_flight(&self) -> usize {
         self.router.in_flight() + self.proposer.empty_places()
+    }
+
+    /// The node shuts down, and this worker has no request left. Its sessions may still be open for
+    /// the requests that fill places.
+    pub fn on_drained(&mut self, cx: &mut Context) {
+        if !self.router.inbound.is_closing {
+            self.shutdown.ping(&mut self.router.outbound, cx);
+        }
     }
 
     /// Whether a running batch may store a state from before this GC round.

@@ -21,6 +21,8 @@ const LOST_AFTER: u64 = 12;
 /// The replica timeouts for which a node is still awaited after it was found slow. It may be running
 /// writes that it was sent before, and a takeover would leave their outcome unknown.
 const DRAIN_TIMEOUTS: u64 = 4;
+/// The replica timeouts after which a takeover goes on without a replica that answers everything else.
+const HANDOVER_TIMEOUTS: u64 = 6;
 
 #[derive(Debug)]
 pub struct Round {
@@ -211,6 +213,14 @@ impl Round {
         }
         self.timeouts += 1;
         self.timer = arm(&self.route, self.call, cx.env.config.tuning.replica_timeout, &mut cx.env);
+        if matches!(self.question, Question::Handover { .. }) {
+            // A frozen replica must be found soon, because the takeover waits for one that is not.
+            for node in self.route.others().flatten().filter(|&node| self.vote(node).is_none()) {
+                if cx.rpc.peers.should_ask(node) {
+                    cx.rpc.peers.check_alive(node, &mut cx.env);
+                }
+            }
+        }
         if !RESEND_AFTER.contains(&self.timeouts) {
             return;
         }
@@ -232,11 +242,14 @@ impl Round {
 
     pub fn tally(&self, cx: &Context) -> Tally {
         // After a rejection the ballot is over, and waiting for stragglers would only delay the next one.
+        // But their votes on an Accept decide whether the outcome of its writes is known.
+        let is_accept = matches!(self.question, Question::Accept { .. });
+        let patience = if is_accept { DRAIN_TIMEOUTS } else { 1 };
         let is_rejected = self.votes.iter().any(|(_, vote)| matches!(vote, Vote::Rejected(_)));
         let is_awaited = |node| {
             !is_rejected
                 || node == self.route.view.me
-                || self.timeouts == 0 && cx.rpc.peers.should_ask(node)
+                || self.timeouts < patience && cx.rpc.peers.should_ask(node)
         };
         let may_grant = |node| match self.vote(node) {
             Some(Vote::Granted(_)) => true,
@@ -278,6 +291,14 @@ impl Round {
         let is_expected =
             |node| self.vote(node).is_none() && peers.should_await_handover(node, drain, &cx.env);
         self.timeouts < timeouts && self.route.others().flatten().any(is_expected)
+    }
+
+    /// Whether a replica that has not answered a Handover may be a proposer that is only late.
+    pub fn awaits_handover(&self, cx: &Context) -> bool {
+        let peers = &cx.rpc.peers;
+        let is_paused = |node| self.vote(node).is_none() && peers.may_be_paused(node, &cx.env);
+        self.expects_more(HANDOVER_TIMEOUTS, cx)
+            || self.timeouts < HANDOVER_TIMEOUTS && self.route.others().flatten().any(is_paused)
     }
 
     pub fn is_unanimous(&self) -> bool {

@@ -1,7 +1,8 @@
 //! A takeover: how a replica becomes the proposer of a partition. No keys move.
 //!
 //! 1. *Handover.* It asks the reachable replicas for their promises. A better or busy proposer makes it
-//!    stand back, so a planned change interrupts no write. Without a quorum, no promise is raised.
+//!    stand back, so a planned change interrupts no write. It therefore waits for a replica that is only
+//!    late. Without a quorum, no promise is raised.
 //! 2. *Prepare.* It syncs a higher promise, and wins once a quorum has done the same. Their grants carry
 //!    the partition's journal, if it has one.
 
@@ -13,9 +14,6 @@ use crate::base::types::{Mono, NodeId, Partition, TraceContext};
 use crate::protocol::model::register::{Ballot, Journal, RegisterKey};
 use crate::protocol::wire::message::{DiskCondition, Grant, Question, Vote};
 use crate::protocol::worker::services::{Context, Route};
-
-/// For how many replica timeouts a candidate waits for a reachable replica, which may be a busy proposer.
-const HANDOVER_TIMEOUTS: u64 = 2;
 
 #[derive(Debug)]
 pub struct Takeover {
@@ -78,9 +76,7 @@ impl Takeover {
         let is_handover = self.ballot == Ballot::default();
         match round.tally(cx) {
             Tally::Lost => TakeoverProgress::Failed(None),
-            _ if is_handover && round.expects_more(HANDOVER_TIMEOUTS, cx) => {
-                TakeoverProgress::Pending
-            }
+            _ if is_handover && round.awaits_handover(cx) => TakeoverProgress::Pending,
             Tally::Won if is_handover => self.prepare(disks, cx),
             // A later proposer has written the journal since this ballot was promised.
             Tally::Won

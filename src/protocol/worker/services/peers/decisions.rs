@@ -13,6 +13,9 @@ use crate::protocol::worker::services::route::{Route, Target};
 /// silent or has never connected. They outlast a reconnect or a short pause.
 const WAIT_AFTER_BREAK: u64 = 3;
 const WAIT_AFTER_SILENCE: u64 = 12;
+/// The replica timeouts for which a takeover waits for a peer that has fallen silent. It takes one or two
+/// to notice the silence, so this outlasts a pause of a second, and replaces a frozen proposer within two.
+const HANDOVER_AFTER_SILENCE: u64 = 3;
 
 /// A worker with register requests pings this many distant peers at a time, which stand for all of them.
 pub const DISTANT_WITNESSES: usize = 2;
@@ -107,6 +110,15 @@ impl Peers {
     pub fn should_await_handover(&self, node: NodeId, grace: u64, env: &Env) -> bool {
         self.should_ask(node)
             && self.slow_since(node).is_none_or(|at| env.now.mono.micros_since(at) < grace)
+    }
+
+    /// Whether a connected peer has only just fallen silent. A slow one does so again and again.
+    pub fn may_be_paused(&self, node: NodeId, env: &Env) -> bool {
+        let patience = HANDOVER_AFTER_SILENCE * env.config.tuning.replica_timeout;
+        let lost_at = self.by_id.get(&node).and_then(|peer| peer.lost_at);
+        let since = lost_at.map(|at| self.slow_since(node).map_or(at, |slow| slow.min(at)));
+        self.health(node) == Health::Silent
+            && since.is_some_and(|at| env.now.mono.micros_since(at) < patience)
     }
 
     /// Whether a write can count on a replica to store a copy.
