@@ -306,6 +306,17 @@ def check_upgrades(helm: str) -> None:
     corrected = render(helm, "config.log.level=warn", running(three, unready=2))
     hooks = [one["Job/coterie-scale-down"]["metadata"]["annotations"]["helm.sh/hook"] for one in (three, corrected)]
     demand(hooks == ["pre-rollback,pre-upgrade", "pre-rollback"], f"the scale-down Job runs at {hooks}")
+    retained = running(five) | running(three)
+    retained = {key: one for key, one in retained.items() if key not in ("Pod/coterie-3", "Pod/coterie-4")}
+    for values, live, rejoins in (
+        ("replicas=5", retained, ["--rejoin=coterie-3,coterie-4"]),
+        ("replicas=3", retained, []),
+        ("replicas=5", running(three), []),
+        ("replicas=5,config.membership.auto_join=false", retained, []),
+    ):
+        jobs = [one for key, one in render(helm, values, live).items() if key.startswith("Job/coterie-scale-up-")]
+        named = [job["spec"]["template"]["spec"]["containers"][0]["args"][1] for job in jobs]
+        demand(named == rejoins, f"with {values}, the scale-up Job has {named}")
     for restarts in "config.log.level=warn", "podLabels.team=db":
         refuses(helm, restarts, ["coterie-0 is unready"], running(three, unready=0))
     refuses(helm, "storage.size=30Gi", ["Enlarge the volumes"], running(three))

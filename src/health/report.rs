@@ -38,6 +38,11 @@ impl NodeReport {
         self.ports.as_ref().is_some_and(|it| it.is_redis_closed)
     }
 
+    /// Whether the node needs no command to join. `None` unless it waits to join.
+    pub(crate) fn joins_by_itself(&self) -> Option<bool> {
+        self.membership.as_ref()?.joins_by_itself
+    }
+
     /// What the control core decides joins and healing by.
     pub(crate) fn for_control(&self) -> control::NodeReport {
         // A node that is full, joining or leaving still serves its replicas.
@@ -56,6 +61,7 @@ impl NodeReport {
                 .insert_all(),
             copied: copied.map(|it| PlacementTag { number: it.number, hash: it.hash }),
             holds_join: self.returned.as_ref().is_some_and(|it| it.holds_join),
+            joins_by_itself: self.joins_by_itself() == Some(true),
         }
     }
 }

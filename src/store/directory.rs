@@ -12,6 +12,7 @@
 //!  SECURED     empty; exists if the node last ran enforced. Releases up to 0.1.5 also wrote it when permissive
 //!  RESIZED     empty; exists if a member is not an initial one, or there are more members than replicas
 //!  CONSENT     empty; exists if the node last ran with `recovery.accept_rollback`
+//!  REMOVED     empty; exists if an earlier node ID of this directory was removed from its cluster
 //!  engine/     the engine's own
 //!  forgotten-N a quarantined engine: see `quarantine`
 //!  deleting-N  what is left of one that is being deleted: see `removed`

@@ -14,6 +14,8 @@ pub(crate) enum Flag {
     Resized,
     /// The node last ran with `recovery.accept_rollback`.
     Consent,
+    /// An earlier node ID of this directory was removed from its cluster.
+    Removed,
 }
 
 impl Flag {
@@ -35,6 +37,7 @@ impl Flag {
             Self::Secured => "SECURED",
             Self::Resized => "RESIZED",
             Self::Consent => "CONSENT",
+            Self::Removed => "REMOVED",
         }
     }
 }

@@ -92,7 +92,7 @@ async fn three_nodes_become_six_and_three_again_under_load_and_kills_and_nothing
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn surplus_nodes_leave_in_one_change_and_the_command_can_be_repeated() {
+async fn surplus_nodes_leave_and_rejoin_on_commands_that_can_be_repeated() {
     let mut cluster = Cluster::start_part(5, 5, Threads::Mixed, "").await;
     let line = |name: &str| format!("decommission {name} --and-above --wait --timeout 120s");
     for (name, code) in [("node", 2), ("typo-3", 3), ("node-2", 1), ("node-3", 0), ("node-3", 0)] {
@@ -102,6 +102,19 @@ async fn surplus_nodes_leave_in_one_change_and_the_command_can_be_repeated() {
     has_left(&mut cluster, 4).await;
     changed(&mut cluster, 3).await;
     assert_eq!(cluster.answer(0).await.placement_number, 2);
+
+    // As Kubernetes restarts a container that has exited.
+    cluster.spawn(3);
+    until_logged(cluster.place(3), &["it was decommissioned"]).await;
+    type_at(&cluster, &[0], &line("node-3")).await.exits(0);
+    assert_eq!(cluster.answer(0).await.placement_number, 2);
+    cluster.spawn(4);
+    for _ in 0..2 {
+        let rejoin = "apply --rejoin node-2,node-3,node-4 --wait --timeout 120s";
+        type_at(&cluster, &[0], rejoin).await.exits(0);
+    }
+    changed(&mut cluster, 5).await;
+    assert_eq!(cluster.answer(0).await.placement_number, 3);
 }
 
 /// Whether a change of the ring waits for a member that cannot be reached.

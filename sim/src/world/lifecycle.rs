@@ -83,6 +83,8 @@ impl World {
             silent: control.silent_members(node.clock.now(self.time)),
             copied: copied.filter(|_| workers.iter().all(|it| it.copied_version() == copied)),
             holds_join,
+            // A decommissioned node that starts again stands for one whose directory was emptied.
+            joins_by_itself: true,
         })
     }
 

@@ -8,6 +8,7 @@
 //! refused there as somebody else's.
 
 mod planned;
+mod rejoin;
 pub(super) mod space;
 mod surplus;
 mod wait;
@@ -39,7 +40,7 @@ use wait::{Goal, LOOK_EVERY, WaitArgs, Watchers};
 
 /// A majority of members may have to agree: as long as that is given by the nodes, and a little more.
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);
-/// With default settings, a restarted node joins again a minute after it was decommissioned.
+/// A new node that has not begun to join by then waits for something else, such as disk space.
 const JOINS_WITHIN: Duration = Duration::from_secs(75);
 
 /// Add or decommission nodes, or change weights, zones or the replication factor
@@ -67,6 +68,15 @@ pub struct ApplyArgs {
     /// Apply only if this is the current placement version (the `parent` of a plan)
     #[arg(long, value_name = "NUMBER:HASH", conflicts_with = "plan")]
     on: Option<String>,
+    /// Wait until these nodes run, and add those that need a command to join; safe to repeat
+    #[arg(
+        long,
+        value_name = "NAME",
+        value_delimiter = ',',
+        requires = "wait",
+        conflicts_with_all = ["plan", "on", "ChangeArgs"],
+    )]
+    rejoin: Vec<String>,
     #[command(flatten)]
     space: SpaceArgs,
     #[command(flatten)]
@@ -79,7 +89,8 @@ pub struct ApplyArgs {
 #[derive(Args, Debug)]
 #[command(after_help = "\
 The node keeps serving requests while it transfers its data, and then exits with code 0. If you
-start it again, it joins as a new member. To preview the change, run `coterie plan --leave NAME`.
+start it again, it waits for `coterie apply --join`. To preview the change, run `coterie plan
+--leave NAME`.
 
 Exit codes: 0 started (with --wait: the node has exited), 1 rejected, 3 no such member, 4 no node
 is available or --wait timed out, 5 unknown whether the change started.
@@ -155,6 +166,9 @@ struct CommandDocument<'a> {
 /// # Errors
 /// If it is refused, no node takes it, it is not done in time, or standard output is closed.
 pub async fn apply(args: ApplyArgs) -> anyhow::Result<Exit> {
+    if !args.rejoin.is_empty() {
+        return Box::pin(scale_up(&args)).await;
+    }
     let mut planned = Planned::read(args.plan.as_deref(), &args.change, args.on)?;
     let (client, taker) = taker(&args.show, "").await?;
     args.change.add_configured_zones(&mut planned.change, &taker.knows.members)?;
@@ -205,8 +219,42 @@ pub async fn decommission(args: DecommissionArgs) -> anyhow::Result<Exit> {
     command.follow(None, &goal).await
 }
 
-/// Decommissions all surplus nodes in one ring change. If they left in turn, Kubernetes would restart
-/// the first, and it would rejoin before the last had left.
+/// Adds the nodes of `--rejoin` that wait for a command, in one ring change.
+async fn scale_up(args: &ApplyArgs) -> anyhow::Result<Exit> {
+    let (began, output) = (Instant::now(), args.show.output);
+    let mut told = String::new();
+    let (client, taker, change) = loop {
+        let (client, taker) = taker(&args.show, "").await?;
+        let request = CollectRequest { ring: true, ..CollectRequest::default() };
+        let view = client.collect(&taker.address, request).await?;
+        let awaited = match rejoin::change(&view, &args.rejoin) {
+            Ok(change) => break (client, taker, change),
+            Err(awaited) => awaited,
+        };
+        if args.wait.remaining(began).has_expired() {
+            let message = format!("timed out, and no node was added: {awaited}");
+            return Err(Coded::error(Exit::Degraded, message));
+        }
+        if output == Output::Text && awaited != told {
+            term::note(format_args!("waiting: {awaited}"));
+            told = awaited;
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    };
+    let mut tag = String::new();
+    if !change.joins.is_empty() {
+        let listed = change.joins.join(", ");
+        tag = taker.start_change(&client, &args.space, change).await?;
+        if output == Output::Text {
+            term::line(format_args!("adding {listed}"))?;
+        }
+        let watchers = taker.watchers(&args.show)?;
+        args.wait.remaining(began).until(&watchers, &Goal::version(&tag), output).await?;
+    }
+    taker.report_done(&tag, output)
+}
+
+/// Decommissions all surplus nodes in one ring change, so that no data moves twice.
 async fn scale_down(args: &DecommissionArgs) -> anyhow::Result<Exit> {
     let began = Instant::now();
     let (client, taker, leavers) = settled_surplus(args, began).await?;
@@ -215,12 +263,7 @@ async fn scale_down(args: &DecommissionArgs) -> anyhow::Result<Exit> {
         let names: Vec<_> = leavers.iter().map(|member| member.name.clone()).collect();
         let listed = names.join(", ");
         let change = RingChange { leaves: names, ..RingChange::default() };
-        let (proposal, change) = (change.clone().into(), Some(change));
-        let request = PlanRequest { change: change.clone(), ..PlanRequest::default() };
-        let plan = client.plan(&taker.address, request).await?;
-        args.space.check(&args.space.ask(&client, &taker.address, proposal).await?)?;
-        let request = ApplyRequest { change, parent: plan.parent, tag: plan.tag };
-        tag = client.apply(&taker.address, request).await?.tag;
+        tag = taker.start_change(&client, &args.space, change).await?;
         if args.show.output == Output::Text {
             term::line(format_args!("decommissioning {listed}"))?;
         }
@@ -230,13 +273,7 @@ async fn scale_down(args: &DecommissionArgs) -> anyhow::Result<Exit> {
         let goal = Goal::version(&tag).without(&member.name, Some(member.clone()));
         args.wait.remaining(began).until(&watchers, &goal, args.show.output).await?;
     }
-    let document =
-        CommandDocument { told_by: &taker.knows.name, tag: &tag, done: true, plan: None };
-    match args.show.output {
-        Output::Json => term::json(&document)?,
-        Output::Text => term::line("done")?,
-    }
-    Ok(Exit::Ok)
+    taker.report_done(&tag, args.show.output)
 }
 
 /// Returns the surplus members once the ring is stable and no surplus node is about to join. Such a
@@ -258,7 +295,8 @@ async fn settled_surplus(
             }
             wait.until(&taker.watchers(&args.show)?, &Goal::version(""), args.show.output).await?;
             stable_since = Instant::now();
-        } else if nodes.iter().all(|node| node.home) || stable_since.elapsed() >= JOINS_WITHIN {
+        } else if stable_since.elapsed() >= JOINS_WITHIN || !may_join(&client, &taker, &nodes).await
+        {
             nodes.retain(|node| node.home);
             return Ok((client, taker, nodes));
         } else if !is_silent {
@@ -271,6 +309,17 @@ async fn settled_surplus(
         }
         tokio::time::sleep(LOOK_EVERY).await;
     }
+}
+
+/// Whether one of `nodes` is no member, and may become one without a command.
+async fn may_join(client: &Client, taker: &Taker, nodes: &[MemberStatus]) -> bool {
+    if nodes.iter().all(|node| node.home) {
+        return false;
+    }
+    let Ok(view) = client.collect(&taker.address, CollectRequest::default()).await else {
+        return true;
+    };
+    nodes.iter().any(|node| !node.home && rejoin::awaiting_command(&view, &node.name).is_none())
 }
 
 /// Whether the current change is short of disk space, and `nodes` may leave before it ends. That
@@ -335,6 +384,30 @@ struct Taker {
 impl Taker {
     fn member(&self, name: &str) -> Option<MemberStatus> {
         self.knows.members.iter().find(|member| member.home && member.name == name).cloned()
+    }
+
+    /// Starts a change that fits the disks, and returns its placement version.
+    async fn start_change(
+        &self,
+        client: &Client,
+        space: &SpaceArgs,
+        change: RingChange,
+    ) -> anyhow::Result<String> {
+        let (proposal, change) = (change.clone().into(), Some(change));
+        let request = PlanRequest { change: change.clone(), ..PlanRequest::default() };
+        let plan = client.plan(&self.address, request).await?;
+        space.check(&space.ask(client, &self.address, proposal).await?)?;
+        let request = ApplyRequest { change, parent: plan.parent, tag: plan.tag };
+        Ok(client.apply(&self.address, request).await?.tag)
+    }
+
+    fn report_done(&self, tag: &str, output: Output) -> anyhow::Result<Exit> {
+        let document = CommandDocument { told_by: &self.knows.name, tag, done: true, plan: None };
+        match output {
+            Output::Json => term::json(&document)?,
+            Output::Text => term::line("done")?,
+        }
+        Ok(Exit::Ok)
     }
 
     /// Adds the ways out of the cluster's problems to a refusal, except the acts that it has just `refused`.

@@ -32,7 +32,7 @@ impl Waiting {
     fn of(known: &Known<'_>) -> Self {
         let (mut change, mut manual) = (Change::default(), Vec::new());
         for (name, node, own) in known.reported() {
-            let by_itself = own.membership.as_ref().and_then(|it| it.joins_by_itself);
+            let by_itself = own.joins_by_itself();
             let is_held = own.returned.as_ref().is_some_and(|it| it.holds_join);
             let is_outside = node.member().reachable && !known.ring.members().contains(&name);
             if let Some(by_itself) = by_itself.filter(|_| is_outside && !is_held) {

@@ -13,6 +13,7 @@ use crate::protocol::control::{Control, ControlEffect, ControlInput, Identity, S
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::wire::feature::FeatureLevel;
 use crate::protocol::worker::{Worker, WorkerOptions};
+use crate::store::Flag;
 
 pub(crate) fn worker(
     settings: &Config,
@@ -65,7 +66,8 @@ pub(crate) fn control(
     let directory = xxhash_rust::xxh3::xxh3_64(place.as_bytes());
     let listed: Vec<String> = settings.bootstrap.seeds.iter().map(Seed::to_string).collect();
     let seeds = xxhash_rust::xxh3::xxh3_64(listed.join(",").as_bytes());
-    control.describe_start(seed_kind(&settings.bootstrap.seeds), Site { seeds, directory });
+    let (site, was_removed) = (Site { seeds, directory }, Flag::Removed.is_set(&path));
+    control.describe_start(seed_kind(&settings.bootstrap.seeds), site, was_removed);
     Ok(control)
 }
 

@@ -39,6 +39,10 @@ impl Directory {
         let mut directory = opener.open()?;
         let id = directory.opened.directory.id();
         if control::was_removed(&directory.meta, id) {
+            // Before the engine goes, or a decommissioned directory could pass for a new one.
+            Flag::Removed.set(path, true).with_context(|| {
+                format!("cannot record this node's removal in {}", path.display())
+            })?;
             if let Err(error) = removed::note_removal(path) {
                 tracing::warn!(
                     %error,

@@ -146,6 +146,8 @@ impl Absences {
                 self.healed.remove(name);
                 self.baseline = self.baseline.max(members);
             }
+            // It died while it was leaving, or outside the ring. A seat from an earlier absence would let it return.
+            None if admission.removes() && !was_out => self.set_seat(name, None, false),
             Some(Note::HandedOff) | None => {}
         }
     }
@@ -212,10 +214,13 @@ mod tests {
 
     #[test]
     fn a_decommission_ends_the_invitation_of_a_member_that_was_once_healed() {
-        let mut absences = Absences::new(4);
-        heal(&mut absences, 1, 0, 3);
-        assert!(absences.is_invited(&name(1)) && absences.seat(&name(1)).is_some());
-        absences.apply(&Admission { note: Some(Note::HandedOff), ..removal(1) }, 3);
-        assert!(!absences.is_invited(&name(1)) && absences.seat(&name(1)).is_none());
+        // Without a note, the node died before it could ask for its own removal.
+        for note in [Some(Note::HandedOff), None] {
+            let mut absences = Absences::new(4);
+            heal(&mut absences, 1, 0, 3);
+            assert!(absences.is_invited(&name(1)) && absences.seat(&name(1)).is_some());
+            absences.apply(&Admission { note, ..removal(1) }, 3);
+            assert!(!absences.is_invited(&name(1)) && absences.seat(&name(1)).is_none());
+        }
     }
 }

@@ -11,6 +11,7 @@ use super::interface::{ControlError, Identity};
 use super::wire::admission::{ADMISSIONS_PAGE, Admission, NOBODY};
 use super::wire::encoding::{put, whole};
 use super::wire::messages::{Bootstrapped, Push};
+use super::wire::note::Note;
 use crate::base::collections::{SmallMap, SmallSet};
 use crate::base::types::{ClusterId, NodeId, NodeName};
 use crate::protocol::model::quorum::majority;
@@ -136,6 +137,12 @@ impl Cluster {
         self.ids.get(name).is_none_or(|it| *it == id) && !self.fenced.contains_key(&id)
     }
 
+    /// Whether a name is admitted, or may return because it was dead when it was removed. A
+    /// decommissioned name is neither.
+    pub(crate) fn expects(&self, name: &NodeName) -> bool {
+        self.ids.contains_key(name) || self.absences.seat(name).is_some()
+    }
+
     pub(crate) fn is_voter(&self, id: NodeId) -> bool {
         self.ids.values().any(|voter| *voter == id)
     }
@@ -224,10 +231,13 @@ impl Cluster {
 pub(crate) fn why_fenced(admission: &Admission) -> String {
     let Admission { number, name, id, predecessor, .. } = admission;
     if admission.removes() {
+        let then = match admission.note {
+            Some(Note::Forced(_) | Note::Healed { .. }) => "joins as a new member",
+            Some(Note::HandedOff | Note::Policy(_) | Note::Out(_)) | None => "restarts empty",
+        };
         return format!(
             "node ID {predecessor} of {name} was removed from the cluster (membership change \
-             {number}) and is permanently fenced: the node quarantines its data and joins as a \
-             new member"
+             {number}) and is permanently fenced: the node quarantines its data and {then}"
         );
     }
     format!(

@@ -71,6 +71,8 @@ pub(crate) struct Env {
     pub(crate) config: ControlConfig,
     /// Whether the platform supplies the zones of nodes, instead of an operator.
     pub(crate) zones_are_detected: bool,
+    /// Whether an earlier node ID of this data directory was removed from its cluster.
+    pub(crate) was_removed: bool,
     pub(crate) identity: Identity,
     /// Known once the cluster is bootstrapped. Every message carries it.
     pub(crate) cluster_id: Option<ClusterId>,
@@ -95,6 +97,7 @@ impl Env {
             config,
             identity,
             zones_are_detected: false,
+            was_removed: false,
             cluster_id: None,
             now,
             started_at: now.mono,

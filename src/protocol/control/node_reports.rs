@@ -26,6 +26,8 @@ pub struct NodeReport {
     pub copied: Option<PlacementTag>,
     /// Whether it must not join yet, because it still works on the data from before its removal.
     pub holds_join: bool,
+    /// Whether it waits to join, and needs no command for that.
+    pub joins_by_itself: bool,
 }
 
 /// The last collection.

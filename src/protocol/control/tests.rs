@@ -4,6 +4,7 @@ mod admin_commands;
 mod builds;
 mod crowd;
 mod damage;
+mod decommissions;
 mod disks;
 pub(super) mod fixtures;
 mod histories;

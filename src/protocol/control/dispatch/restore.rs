@@ -80,7 +80,9 @@ impl Control {
     }
 
     /// Describes the configured seeds and the data directory. Call it before the first step.
-    pub(crate) fn describe_start(&mut self, seeds: SeedKind, site: Site) {
+    /// `was_removed` says that an earlier node ID of that directory was removed from its cluster.
+    pub(crate) fn describe_start(&mut self, seeds: SeedKind, site: Site, was_removed: bool) {
+        self.env.was_removed = was_removed;
         self.discovery.describe_start(seeds, site);
     }
 

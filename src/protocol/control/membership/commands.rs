@@ -149,9 +149,7 @@ fn validate_change(
     }
     for name in change.joins.iter().map(|member| &member.name) {
         let id = reachable_id(cx.peers, name).ok_or_else(|| Refusal::Absent(name.clone()))?;
-        if cx.topology.has_left(cx.env, name, id)
-            || cluster.ids.get(name).is_some_and(|it| *it != id)
-        {
+        if cx.topology.has_left(name, id) || cluster.ids.get(name).is_some_and(|it| *it != id) {
             return Err(Refusal::OldNodeId(name.clone()));
         }
     }

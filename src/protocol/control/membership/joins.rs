@@ -6,12 +6,12 @@ use crate::base::types::{Mono, NodeId, NodeName};
 use crate::protocol::control::cluster::Cluster;
 use crate::protocol::control::interface::Level;
 use crate::protocol::control::topology::report::{is_welcome, joins_as};
-use crate::protocol::control::topology::state::is_too_soon_to_rejoin;
 use crate::protocol::control::wire::admission::NOBODY;
 use crate::protocol::control::wire::messages::Descriptor;
 use crate::protocol::ring::placement::{Change, Member};
 
-/// A new node that sends no report for this long after it has connected joins unchecked.
+/// A new node that sends no report for this long after it has connected joins unchecked, unless its
+/// name was decommissioned.
 const REPORT_MICROS: u64 = 30_000_000;
 
 /// Automatic joins leave the last live version to a removal, or to an operator.
@@ -19,8 +19,6 @@ pub(crate) const SPARE_VERSIONS: usize = 1;
 
 #[derive(Default)]
 pub(crate) struct Joins {
-    /// Since when each node with a removed name has been reachable again.
-    returned: SmallMap<NodeId, Mono>,
     /// Why each node waits, apart from the settle time.
     waiting: SmallMap<NodeName, String>,
     /// The waiting nodes that have been logged. Their reasons change with every byte on a disk.
@@ -46,11 +44,6 @@ impl Joins {
         cluster: &Cluster,
         settled: Option<Mono>,
     ) {
-        let returned = cx.peers.iter().filter(|(_, peer)| {
-            peer.is_reachable() && cluster.removed.contains(&peer.record.descriptor.name)
-        });
-        let since = |id| self.returned.get(&id).copied().unwrap_or(cx.env.now.mono);
-        self.returned = returned.map(|(id, _)| (id, since(id))).collect();
         self.waiting.clear();
         let mut candidates = self.candidates(cx, cluster);
         if !candidates.is_empty() {
@@ -71,9 +64,15 @@ impl Joins {
             return;
         }
         candidates.retain(|it| {
-            let is_early =
-                self.returned.get(&it.id).is_some_and(|at| is_too_soon_to_rejoin(cx.env, *at));
-            !is_early && reports.get(&it.id).is_none_or(|report| !report.holds_join)
+            let name = &it.member.name;
+            let was_decommissioned = cluster.removed.contains(name) && !cluster.expects(name);
+            match reports.get(&it.id) {
+                Some(report) => {
+                    !report.holds_join && (report.joins_by_itself || !was_decommissioned)
+                }
+                // Only the node knows whether it runs on the decommissioned directory or on a new one.
+                None => !was_decommissioned || !cx.reports.has_collector(),
+            }
         });
         let mut change = change(&candidates);
         for short in situation.drop_those_without_room(&mut change) {
@@ -110,8 +109,7 @@ impl Joins {
         let has_zones = members.into_iter().any(|member| !member.zone.is_empty());
         for (id, peer) in cx.peers.iter().filter(|(_, peer)| peer.is_reachable()) {
             let node @ Descriptor { name, .. } = &peer.record.descriptor;
-            let is_leaving =
-                cx.topology.has_left(cx.env, name, id) || cluster.absences.is_out(name);
+            let is_leaving = cx.topology.has_left(name, id) || cluster.absences.is_out(name);
             if !is_welcome(cx.env, cluster, name)
                 || is_leaving
                 || !cluster.is_current(name, id)

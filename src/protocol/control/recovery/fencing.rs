@@ -2,7 +2,7 @@
 //!
 //! - A node that has lost data stores lost-partition markers and a new ID in one batch. It restarts,
 //!   adopts the ID, and only then asks to replace the old one. So a crash at any point is safe.
-//! - A replaced node stops. A removed node quarantines its data and joins as a new member.
+//! - A replaced node stops. A removed node quarantines its data and starts again as a new node.
 //!
 //! Invariant: a member that reaches a majority gives up its ID only if a majority rejects it, on streams
 //! that it dialled. Otherwise one node from another cluster, or anyone who can reach the port, could stop

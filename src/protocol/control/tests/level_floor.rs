@@ -146,7 +146,7 @@ fn a_pause_a_shutdown_and_unresolved_seeds_do_not_count_as_silence() {
     assert_eq!(world.run_until(10_000, |w| is_raised(w, 0)), None);
 
     let mut world = alone();
-    world.nodes[0].control.as_mut().unwrap().describe_start(SeedKind::Dns, Site::default());
+    world.nodes[0].control.as_mut().unwrap().describe_start(SeedKind::Dns, Site::default(), false);
     world.step(0, ControlInput::Seeds(Vec::new()));
     assert_eq!(world.run_until(12_000, |w| is_raised(w, 0)), None);
     world.reach(2_000, |w| is_raised(w, 0));

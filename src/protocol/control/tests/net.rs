@@ -69,6 +69,8 @@ pub struct Node {
     pub seeds: Vec<SocketAddr>,
     /// What its workers do not come to.
     pub holds: Hold,
+    /// Its directory records the removal of an earlier node ID.
+    pub was_removed: bool,
     /// It was decommissioned.
     pub left: Option<String>,
     pub answers: BTreeMap<AdminCommandId, Result<Agreed, Refusal>>,
@@ -226,6 +228,7 @@ impl World {
             paused: false,
             seeds: seeds.to_vec(),
             holds: Hold::Nothing,
+            was_removed: false,
             left: None,
             answers: BTreeMap::new(),
         });
@@ -278,6 +281,7 @@ impl World {
         }
         let durable = if was_removed(&durable, node.id) {
             node.id = NodeId(self.rng.random());
+            node.was_removed = true;
             node.disk.clear();
             Vec::new()
         } else {
@@ -308,7 +312,11 @@ impl World {
                 node.build.configure(&mut control);
                 let seeds = xxhash_rust::xxh3::xxh3_64(format!("{:?}", node.seeds).as_bytes());
                 let site = crate::protocol::control::Site { seeds, directory: index as u64 };
-                control.describe_start(crate::protocol::control::SeedKind::None, site);
+                control.describe_start(
+                    crate::protocol::control::SeedKind::None,
+                    site,
+                    node.was_removed,
+                );
                 // Without workers, nothing is rebuilt and nobody reports.
                 if node.consent != Consent::default() {
                     control.configure_recovery(node.consent.clone());
@@ -364,7 +372,7 @@ impl World {
     pub fn wipe(&mut self, index: Index) {
         let id = NodeId(self.rng.random());
         let node = &mut self.nodes[index];
-        (node.id, node.generation, node.commits) = (id, 0, 0);
+        (node.id, node.generation, node.commits, node.was_removed) = (id, 0, 0, false);
         node.disk.clear();
     }
 

@@ -252,10 +252,6 @@ fn a_decommissioned_node_hands_over_leaves_and_ends() {
     let fenced = world.nodes[3].id;
     assert!(world.view(0).fenced.contains(&fenced));
     assert_eq!((&world.nodes[3].stopped, world.nodes[3].came_back.len()), (&None, 0));
-    // Started again, it is a new node.
-    world.start(3);
-    settles(&mut world, &[0, 1, 2, 3]);
-    assert_ne!(world.nodes[3].id, fenced);
 }
 
 #[test]
@@ -490,20 +486,6 @@ fn a_live_member_is_taken_out_if_the_vote_on_it_cannot_be_ruled_out() {
 fn a_live_member_stays_if_too_few_have_voted_to_take_it_out() {
     let world = a_disk_is_lost_during_a_vote_to_take_a_member_out(&[1]);
     assert!(!is_told(&world, "node-0 has been down for too long"));
-}
-
-/// Seed 42496: a removed node had come back and was a member again, but a membership coordinator that had not heard of that made the
-/// version without it. It knew nothing of having left, and was taken for one who had, for ever.
-#[test]
-fn a_node_that_does_not_know_that_it_has_left_joins_again() {
-    let mut world = bootstrapped(128, 3);
-    let d = add(&mut world, "node-3");
-    let id = world.nodes[d].id;
-    for node in &mut world.nodes[..3] {
-        let control = node.control.as_mut().unwrap();
-        control.topology.assume_left(id, control.env.now.mono);
-    }
-    settles(&mut world, &[0, 1, 2, d]);
 }
 
 #[test]

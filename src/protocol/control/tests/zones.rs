@@ -88,6 +88,7 @@ fn a_founder_that_was_alone_in_its_zone_comes_back_to_it_by_itself() {
     give(&mut world, 0, AdminCommand::Decommission(name("node-2")));
     settles(&mut world, &[0, 1, d]);
     world.reach(JOINED_MS, |w| w.nodes[2].left.is_some());
+    world.wipe(2);
     world.start(2);
     settles(&mut world, &[0, 1, 2, d]);
 }

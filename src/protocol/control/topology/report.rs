@@ -128,6 +128,12 @@ pub(crate) fn why_not_in_ring(env: &Env, peers: &Peers, topology: &Topology) -> 
         if ring.own.left {
             return Some(format!("{me} {HAS_LEFT} and is handing off its remaining data"));
         }
+        if is_decommissioned(env, topology.cluster()?) {
+            return Some(format!(
+                "{me} {NOT_A_MEMBER}: it was decommissioned, so stop it, or add it again with \
+                 `coterie apply --join {me}`"
+            ));
+        }
         let how = check_zone(env, peers, topology, me, &env.config.zone);
         let how = how.unwrap_or_else(|| {
             if env.config.auto_join {
@@ -169,7 +175,13 @@ pub(crate) fn joins_by_itself(env: &Env, peers: &Peers, topology: &Topology) -> 
     let own = Member { name: me.clone(), zone: env.config.zone.clone(), weight: env.config.weight };
     let is_zone_new = joins_as(env, peers, topology, own).is_err();
     (!is_zone_new || !env.zones_are_detected)
-        .then_some(is_welcome(env, cluster, me) && !is_zone_new)
+        .then_some(is_welcome(env, cluster, me) && !is_zone_new && !is_decommissioned(env, cluster))
+}
+
+/// Whether this node runs on a decommissioned directory. Its operator may erase it at any time, so
+/// it must get no data unless somebody asks for that.
+fn is_decommissioned(env: &Env, cluster: &Cluster) -> bool {
+    env.was_removed && !cluster.expects(&env.identity.name)
 }
 
 /// Whether a node with this name needs no command to join.

@@ -173,12 +173,12 @@ impl Ring {
     ) -> Option<Trackers> {
         let live = self.chain.live();
         let names_me = |v: &Arc<Placement>| v.member(&self.own.name).is_some();
-        let left = self.chain.place(oldest).is_some_and(|at| !live[at..].iter().any(names_me));
-        let was_replica = names_me(self.chain.oldest())
+        let (retired, kept) = live.split_at(self.chain.place(oldest)?);
+        let left = retired.iter().any(names_me)
+            && !kept.iter().any(names_me)
             && member_ids.ids.contains_key(&self.own.name)
             && self.place_of(self.own.sync_ack) > 0;
-        let (count, left) = (self.own.count + 1, left && was_replica);
-        left.then(|| Trackers { count, left, ..self.own.clone() })
+        left.then(|| Trackers { count: self.own.count + 1, left, ..self.own.clone() })
     }
 
     /// The place of the newest version that this node has said to have acknowledged.
@@ -192,8 +192,19 @@ impl Ring {
         let live = self.chain.live();
         let names_me = |v: &Arc<Placement>| v.member(&self.own.name).is_some();
         // Where there was one version only, nobody asks how far anybody is.
-        if self.own.count == 0 && (live.len() == 1 || !live.iter().any(names_me)) {
+        if self.own.is_blank() && (live.len() == 1 || !live.iter().any(names_me)) {
             return None;
+        }
+        // A concurrent change has dropped this node. With trackers, it would count as having left.
+        if live.len() == 1 && !names_me(&live[0]) && !self.own.left {
+            let (count, none) = (self.own.count + 1, PlacementTag::default());
+            return Some(Trackers {
+                count,
+                ack: none,
+                sync: none,
+                sync_ack: none,
+                ..self.own.clone()
+            });
         }
         // A version that is on the chain no more counts as its parent.
         let oldest = live[0].tag.number;
@@ -302,6 +313,22 @@ mod tests {
         ring.own = trackers("a", 1, next.tag);
         assert!(ring.leaves(next.tag, member_ids(&here)).is_some_and(|own| own.left));
         assert_eq!(ring.leaves(next.tag, member_ids(&gone)), None, "its name is nobody");
+    }
+
+    /// Seed 42496: a coordinator that had not heard of a removed node's return made a version without it.
+    #[test]
+    fn a_node_that_was_dropped_without_leaving_clears_its_trackers_so_that_it_can_join_again() {
+        let (member, winner, _, ids) = ring();
+        let removed = SmallSet::new();
+        let member_ids = MemberIds { ids: &ids, removed: &removed };
+        let mut ring = Ring::new(winner.clone(), name("d"), NodeId(4));
+        ring.own = Trackers { left: true, ..trackers("d", 4, member.chain.oldest().tag) };
+        assert!(ring.advance(member_ids, usize::MAX).is_none_or(|it| it.left && !it.is_blank()));
+        ring.own.left = false;
+        ring.own = ring.advance(member_ids, usize::MAX).unwrap();
+        assert!(ring.own.is_blank() && ring.own.count == 2);
+        ring.progress.acked = winner.tag;
+        assert_eq!(ring.advance(member_ids, usize::MAX), None);
     }
 
     #[test]

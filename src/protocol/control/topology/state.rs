@@ -2,7 +2,6 @@
 //!
 //! Invariant: the log, the versions and this node's trackers change only after they are durable.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -10,7 +9,7 @@ use bytes::Bytes;
 use super::chain::{Chain, NotTaken, Taken};
 use super::ring::{MemberIds, Ring, Stage};
 use super::situation::{self, Situation};
-use crate::base::collections::{ColdSort as _, InsertAll as _, SmallMap};
+use crate::base::collections::{ColdSort as _, SmallMap};
 use crate::base::types::{Mono, NodeId, NodeName};
 use crate::protocol::control::cluster::{Cluster, Standing};
 use crate::protocol::control::command::Refusal;
@@ -33,10 +32,6 @@ pub(crate) const VERSION_PREFIX: &[u8] = b"control/placement/";
 pub(crate) const OLDEST_KEY: &[u8] = b"control/oldest";
 /// Where this node ID's trackers are stored.
 pub(crate) const TRACKERS_KEY: &[u8] = b"control/trackers";
-
-/// A node that left or was removed rejoins only after this many times `membership.settle`. A
-/// supervisor may restart it just before it is scaled down.
-const REJOIN_SETTLES: u64 = 6;
 
 /// What is stored of the ring.
 #[derive(Default)]
@@ -106,8 +101,6 @@ fn version_key(tag: PlacementTag) -> Bytes {
 pub(crate) struct Topology {
     /// None until the cluster is bootstrapped.
     state: Option<(Cluster, Ring)>,
-    /// Node IDs that were only in retired versions, and since when. They may not have said so yet.
-    leavers: SmallMap<NodeId, Mono>,
     /// The members that the current ring change waits for: at which version and stage, since when.
     stragglers: SmallMap<NodeName, (PlacementTag, Stage, Mono)>,
     defects: Defects,
@@ -131,11 +124,6 @@ impl Topology {
     pub(crate) fn seed_defect(&mut self, defect: SeededDefect) {
         self.defects.insert(defect);
         self.state.iter_mut().for_each(|(_, ring)| ring.defects.insert(defect));
-    }
-
-    #[cfg(test)]
-    pub(crate) fn assume_left(&mut self, id: NodeId, now: Mono) {
-        self.leavers.insert(id, now);
     }
 
     pub(crate) fn cluster(&self) -> Option<&Cluster> {
@@ -219,11 +207,11 @@ impl Topology {
         self.cluster().is_some_and(|cluster| self.reachable_voters(peers) >= cluster.majority())
     }
 
-    /// Whether a node has said that it left the ring, or is about to. One that stays silent for long
-    /// joined while a concurrent change dropped it, and may join again.
-    pub(crate) fn has_left(&self, env: &Env, name: &NodeName, id: NodeId) -> bool {
-        self.ring().and_then(|(ring, _)| ring.heard.of(name, id)).is_some_and(|it| it.left)
-            || self.leavers.get(&id).is_some_and(|at| is_too_soon_to_rejoin(env, *at))
+    /// Whether a node outside the ring has left it, even if it has not said so yet. Only a member
+    /// publishes trackers, and one that was dropped without leaving clears them.
+    pub(crate) fn has_left(&self, name: &NodeName, id: NodeId) -> bool {
+        let trackers = self.ring().and_then(|(ring, _)| ring.heard.of(name, id));
+        trackers.is_some_and(|it| it.left || !it.is_blank())
     }
 
     /// Whether this node has left the ring and has nothing more to hand off.
@@ -433,18 +421,9 @@ impl Topology {
 
     /// The retirement of all versions before `oldest` is durable.
     pub(crate) fn on_retired(&mut self, env: &mut Env, oldest: PlacementTag) {
-        let Some((cluster, ring)) = &mut self.state else { return };
-        let ids = |ring: &Ring| -> BTreeSet<NodeId> {
-            let members = ring.chain.live().iter().flat_map(|version| &version.members);
-            members.filter_map(|member| cluster.ids.get(&member.name).copied()).insert_all()
-        };
-        let before = ids(ring);
+        let Some((_, ring)) = &mut self.state else { return };
         ring.writing = false;
         ring.chain.retire_before(oldest);
-        self.leavers.retain(|id, _| cluster.is_voter(*id));
-        for id in before.difference(&ids(ring)) {
-            self.leavers.entry(*id).or_insert(env.now.mono);
-        }
         let members = ring.chain.oldest().members.len();
         let sentence = format!(
             "placement version {} ({:016x}) is now the oldest in use: {members} members",
@@ -452,10 +431,6 @@ impl Topology {
         );
         env.log(Level::Info, sentence);
     }
-}
-
-pub(crate) fn is_too_soon_to_rejoin(env: &Env, since: Mono) -> bool {
-    env.is_within(since, env.config.settle_ms.saturating_mul(1000 * REJOIN_SETTLES))
 }
 
 fn member_ids_of(cluster: &Cluster) -> MemberIds<'_> {

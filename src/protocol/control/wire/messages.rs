@@ -210,6 +210,13 @@ pub struct Trackers {
     pub left: bool,
 }
 
+impl Trackers {
+    /// Whether they name no version, like those of a node that has never been a member.
+    pub(crate) fn is_blank(&self) -> bool {
+        [self.ack, self.sync, self.sync_ack] == [PlacementTag::default(); 3]
+    }
+}
+
 /// How one node sees the members: for the page that shows where views differ.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct NodeView {
