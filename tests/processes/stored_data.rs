@@ -385,6 +385,17 @@ async fn data_directories_of_format_13_open_without_loss_and_keep_their_separate
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn data_directories_of_format_14_open_without_loss_and_keep_the_writes_that_yield() {
+    let mut cluster = open_with_registers(14).await;
+    let client = cluster.client_of(0);
+    let own = client.inspect(&cluster.address(0), "yielded").await.unwrap().own.unwrap();
+    let kinds: Vec<Kind> = own.siblings.iter().map(StoredSibling::kind).collect();
+    assert_eq!(kinds, [Kind::Value, Kind::Tombstone]);
+    assert_eq!(client.get("yielded").await.unwrap().unwrap().value, "kept");
+    cluster.assert_running();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn data_directories_with_a_change_log_open_without_loss() {
     open_fixture_with_registers(&Fixture::named("format-9-log"), 9).await.assert_running();
 }
