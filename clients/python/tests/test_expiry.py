@@ -68,6 +68,6 @@ def test_a_time_that_is_a_mistake_erases_nothing(client, key):
 def test_a_register_and_a_transaction_name_their_expiry(client, key):
     group, left = client.registers.group(key), LATER - datetime.now(timezone.utc)
     client.registers.set(key, "a", expires_at=LATER)
-    group.transact([transaction.Set("item", "a", expires_at=LATER)])
+    group.transact(transaction.Set("item", "a", expires_at=LATER))
     for register in (client.registers.get(key), group.get("item")):
         assert abs(register.ttl - left) < timedelta(minutes=5)

@@ -167,7 +167,7 @@ def test_an_expiry_is_not_sent_to_a_node_that_would_ignore_it(connect, fake):
     client, later = connect(node.address, timeout=1), datetime(2100, 1, 1, tzinfo=timezone.utc)
     for write in [
         lambda: client.set("k", "v", keep_ttl=True),
-        lambda: client.registers.group("g").transact([Set("k", "v", expires_at=later)]),
+        lambda: client.registers.group("g").transact(Set("k", "v", expires_at=later)),
     ]:
         with pytest.raises(UnavailableError, match="UPGRADE_REQUIRED"):
             write()

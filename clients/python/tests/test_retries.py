@@ -191,8 +191,9 @@ def test_an_update_that_may_have_been_applied_does_not_start_again(connect, fake
 
 def test_keep_ttl_does_not_revive_a_value_that_expired_after_the_read(connect, fake):
     node = fake(proto.GetResponse(found=True, expires_ms=1, context=b"seen"), OK)
+    node.admin["Clock"] = proto.NodeTime()
     connect(node.address).update("k", lambda _: "v", keep_ttl=True)
-    assert node.requests[-1].ttl_ms == 1
+    assert (node.requests[-1].expires_ms, node.requests[-1].ttl_ms) == (1, 0)
 
 
 def test_an_attempt_gets_more_time_after_one_timed_out(connect, fake):
