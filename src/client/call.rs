@@ -195,7 +195,11 @@ impl Pace {
         }
         // The allowance for clock rates takes a fifth of the reading's age from the time to start.
         let age_max = self.start_time.min(time_until(self.until));
-        let reading = node.clock.read(node, || node.channel(), age_max, self.end(is_last)).await?;
+        let address = |metadata: &mut _| {
+            node.expect(metadata);
+            node.channel()
+        };
+        let reading = node.clock.read(address, age_max, self.end(is_last)).await?;
         reading.check_support(shape.names_expiry)?;
         let end = self.end(is_last);
         let start_time = self.start_time.max(node.sending.allowance(shape.bytes));

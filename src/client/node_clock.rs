@@ -13,7 +13,6 @@ use tonic_types::{ErrorDetails, StatusExt as _};
 
 use super::connection::Connection;
 use super::error::Error;
-use super::nodes::Node;
 use super::transport::{is_cut_off, silent};
 use crate::base::clock_rate::least_elapsed;
 use crate::base::sync::lock;
@@ -55,11 +54,10 @@ pub(super) trait Clocked {
 
 impl NodeClock {
     /// A reading of at most `age_max`. Without one, it asks the node, and waits until `end`. An error therefore
-    /// means that the write was not sent.
+    /// means that the write was not sent. `address` adds the node's identity to the request, and picks a connection.
     pub(super) async fn read(
         &self,
-        node: &Node,
-        connection: impl FnOnce() -> Connection,
+        address: impl FnOnce(&mut MetadataMap) -> Connection,
         age_max: Duration,
         end: Instant,
     ) -> Result<Reading, Status> {
@@ -74,8 +72,8 @@ impl NodeClock {
                 return Ok(reading);
             }
             let mut request = Request::new(proto::ClockRequest {});
-            node.expect(request.metadata_mut());
-            match KvClient::new(connection()).clock(request).await {
+            let connection = address(request.metadata_mut());
+            match KvClient::new(connection).clock(request).await {
                 Ok(response) => Ok(self.note(Some(response.into_inner()))),
                 Err(status) if status.code() == Code::Unimplemented => Ok(self.note(None)),
                 Err(status) => Err(status),

@@ -320,7 +320,11 @@ impl<'a, S> Call<'a, S> {
         let end = within(self.client.shared.options.attempt_timeout.min(left / 2));
         // The allowance for clock rates takes a fifth of the reading's age from the time of the whole write.
         let age_max = if self.kind.expires() { patience.min(left) } else { left } / 3;
-        let reading = link.clock.read(node, || link.connection(), age_max, end).await?;
+        let address = |metadata: &mut _| {
+            node.expect(metadata);
+            link.connection()
+        };
+        let reading = link.clock.read(address, age_max, end).await?;
         reading.check_support(self.names_expiry)?;
         Ok(Some(reading))
     }
