@@ -144,8 +144,8 @@ pub(super) fn too_large(bytes_max: usize) -> Status {
 /// The status of a request that has not arrived whole in time.
 pub(super) fn not_whole(within: Duration) -> Status {
     let message = format!(
-        "the request did not arrive completely within {within:?} (timeouts.request); it was not \
-         started"
+        "the request did not arrive completely, and its connection has stalled for {within:?} \
+         (timeouts.request); it was not started"
     );
     not_begun("REQUEST_NOT_WHOLE", Code::DeadlineExceeded, message)
 }

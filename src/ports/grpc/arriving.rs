@@ -20,8 +20,8 @@ use crate::ports::error;
 
 /// A gRPC message starts with a compression flag and a 32-bit length.
 pub(crate) const PREFIX_BYTES: usize = 5;
-/// The more has arrived, the longer the rest may take. A client that sends 62 KB a second is never late.
-const TIME_PER_BYTE: Duration = Duration::from_micros(16);
+/// A connection that carries less than this in [`Limits::within`] has stalled. Pings alone stay below it.
+const PROGRESS_BYTES_MIN: usize = 1 << 10;
 /// A larger upload begins only while the pool has ample room, so that those in progress can end.
 const MEDIUM_BYTES: usize = 256 << 10;
 /// What a frame takes besides its data.
@@ -33,7 +33,7 @@ pub(crate) struct Limits<'a> {
     pub(crate) pool: &'a Pool,
     /// A message that announces more is not read.
     pub(crate) bytes_max: usize,
-    /// How long it may take to arrive, besides the time for its bytes.
+    /// How long its connection may stall. Calls share a connection, so one may wait long for its turn.
     pub(crate) within: Duration,
 }
 
@@ -45,12 +45,18 @@ pub(crate) struct Received {
     bytes: usize,
 }
 
+/// A time in which the running call's connection must make progress.
+struct Period {
+    ends: Instant,
+    traffic_before: usize,
+}
+
 /// Reads a request to its end, on the tab of the running call.
 pub(crate) async fn receive<B>(mut body: B, limits: Limits<'_>) -> Result<Received, Status>
 where
     B: Body<Data = Bytes, Error: std::error::Error + Send + Sync + 'static> + Unpin,
 {
-    let (mut received, mut began) = (Received::default(), None);
+    let (mut received, mut period) = (Received::default(), None);
     while !body.is_end_stream() {
         let frame = match poll_fn(|cx| Poll::Ready(Pin::new(&mut body).poll_frame(cx))).await {
             Poll::Ready(frame) => frame,
@@ -60,10 +66,14 @@ where
                 if received.rest.is_empty() && received.only_message().is_none() {
                     received.first = received.first.as_deref().map(Bytes::copy_from_slice);
                 }
-                let extra = TIME_PER_BYTE * u32::try_from(received.bytes).unwrap_or(u32::MAX);
-                let due = *began.get_or_insert_with(Instant::now) + limits.within + extra;
-                let frame = timeout_at(due, body.frame()).await;
-                frame.map_err(|_| error::not_whole(limits.within))?
+                let period = period.get_or_insert_with(|| Period::begin(limits.within));
+                loop {
+                    match timeout_at(period.ends, body.frame()).await {
+                        Ok(frame) => break frame,
+                        Err(_) if period.has_progress() => *period = Period::begin(limits.within),
+                        Err(_) => return Err(error::not_whole(limits.within)),
+                    }
+                }
             }
         };
         let Some(frame) = frame else { break };
@@ -75,6 +85,16 @@ where
     }
     tab::set_stage(Stage::Running);
     Ok(received)
+}
+
+impl Period {
+    fn begin(length: Duration) -> Self {
+        Self { ends: Instant::now() + length, traffic_before: tab::traffic() }
+    }
+
+    fn has_progress(&self) -> bool {
+        tab::traffic().wrapping_sub(self.traffic_before) >= PROGRESS_BYTES_MIN
+    }
 }
 
 impl Received {
@@ -166,5 +186,20 @@ mod tests {
         drop(slow);
         assert_eq!(upload(&pool, (1, 4 * MIB), Duration::ZERO).await, Code::DeadlineExceeded);
         assert_eq!(pool.used(), 0);
+    }
+
+    #[tokio::test]
+    async fn a_request_waits_for_its_turn_until_its_connection_stalls() {
+        let (pool, within) = (Pool::new(8 * MIB, 0), Duration::from_millis(50));
+        let account = Account::of_node(&pool);
+        let body = StreamBody::new(stream::pending::<Result<Frame<Bytes>, Infallible>>());
+        let limits = Limits { pool: &pool, bytes_max: MIB, within };
+        let mut call = Box::pin(tab::of_call(account.clone(), receive(body, limits)));
+        for _ in 0..4 {
+            assert!(call.as_mut().now_or_never().is_none(), "other calls' bytes are arriving");
+            account.note_traffic(PROGRESS_BYTES_MIN);
+            tokio::time::sleep(2 * within).await;
+        }
+        assert_eq!(call.await.err().unwrap().code(), Code::DeadlineExceeded);
     }
 }

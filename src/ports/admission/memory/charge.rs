@@ -70,6 +70,10 @@ impl Account {
         self.holder.note_traffic(bytes);
     }
 
+    pub(super) fn traffic(&self) -> usize {
+        self.holder.traffic()
+    }
+
     pub(super) fn pool(&self) -> &Pool {
         &self.pool
     }

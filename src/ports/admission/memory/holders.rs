@@ -64,6 +64,10 @@ impl Holder {
         self.held.iter().map(|it| it.load(Relaxed)).sum()
     }
 
+    pub(super) fn traffic(&self) -> usize {
+        self.moved.load(Relaxed)
+    }
+
     pub(super) fn note_traffic(&self, bytes: usize) {
         self.moved.fetch_add(bytes, Relaxed);
     }

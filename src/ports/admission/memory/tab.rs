@@ -105,6 +105,11 @@ pub(crate) fn set_stage(stage: Stage) {
     with(|tab| tab.charge.set_stage(stage));
 }
 
+/// The bytes that the task's connection has carried. The count wraps around.
+pub(crate) fn traffic() -> usize {
+    with(|tab| tab.charge.account().traffic()).unwrap_or(0)
+}
+
 /// Whether the task would hold little even with so many bytes more.
 pub(crate) fn stays_small(bytes: usize) -> bool {
     with(|tab| tab.charge.bytes()).unwrap_or(0) + bytes <= SMALL_CHARGE_MAX
