@@ -23,6 +23,9 @@ use crate::proto::{CollectRequest, Counters, NodeView};
 const BATCHES_MAX: usize = 4;
 /// Of the keys that could not be checked, so many are named.
 const NAMED_MAX: usize = 10;
+/// So many keys that could not be checked are read once more. The first read may have found a corrupt copy,
+/// which its replica has rebuilt since.
+const REREAD_MAX: usize = 1_000;
 /// What readers found missing is sent behind their answers; it has come when the counters rest for
 /// this long.
 const REST: Duration = Duration::from_millis(500);
@@ -35,15 +38,15 @@ const STALLED_AFTER: Duration = Duration::from_secs(30);
 #[derive(Args, Debug)]
 #[command(after_help = "\
 The command scans all keys and reads each at consistency ALL, which triggers read repair on stale
-replicas. A key with an unavailable replica cannot be checked, and is counted. Deleted keys are
-not scanned. The `repaired` count includes every read repair in the cluster during the run, even
-those caused by other clients.
+replicas, and makes a replica with a corrupt copy fetch it again. A key with an unavailable replica
+cannot be checked, and is counted. Deleted keys are not scanned. The `repaired` count includes every
+read repair and corrupt record in the cluster during the run, even those that other clients found.
 
 The nodes repair registers by themselves. The command waits until all registers are in sync,
 whatever the prefix. It gives up if a node is down, or after 30 s without progress.
 
-Exit codes: 0 every key was read from all its replicas, 4 some keys could not be checked or some
-registers are not in sync.
+Exit codes: 0 every key was read from all its replicas, 4 some keys could not be checked, some
+registers are not in sync, or a node is still rebuilding records.
 
 Examples:
   coterie repair
@@ -72,12 +75,18 @@ struct Summary {
     not_checked: u64,
     /// Some of the keys that were not checked, each with why.
     examples: Vec<Example>,
-    /// Records sent to replicas that lacked something; none if a node's counter is not known.
+    /// Keys whose first read has failed.
+    #[serde(skip)]
+    to_reread: Vec<Bytes>,
+    /// Records that were corrupt, or were sent to replicas that lacked something; none if a node's
+    /// counter is not known.
     mended: Option<u64>,
     /// Members whose counters are not known.
     unknown: Vec<String>,
     /// Partitions whose registers are not known to be in sync. `None` without a placement.
     lagging_register_partitions: Option<u32>,
+    /// Members that have yet to fetch corrupt or lost records, whatever the prefix.
+    rebuilding: Vec<String>,
     seconds: f64,
 }
 
@@ -105,16 +114,24 @@ pub async fn repair(args: RepairArgs) -> anyhow::Result<Exit> {
     let mut summary = Summary::default();
     walk(&client, &args, &mut summary).await?;
     let after = rested(&asking).await?;
+    let failed = std::mem::take(&mut summary.to_reread);
+    for keys in failed.chunks(args.in_flight.into()) {
+        read(client.clone(), keys.to_vec())
+            .await
+            .into_iter()
+            .for_each(|(key, error)| summary.count(&key, error));
+    }
     summary.count_mended(&before, &after);
     let patience = if after.values().all(Option::is_some) { STALLED_AFTER } else { Duration::ZERO };
     let lagging = await_registers(&asking, patience).await?;
     summary.lagging_register_partitions = lagging;
+    summary.rebuilding = rebuilding(&asking).await?;
     summary.seconds = started.elapsed().as_secs_f64();
     exit::told(match args.show.output {
         Output::Json => term::json(&summary),
         Output::Text => print(&summary),
     })?;
-    Ok(if summary.not_checked == 0 && lagging.unwrap_or(0) == 0 {
+    Ok(if summary.not_checked == 0 && lagging.unwrap_or(0) == 0 && summary.rebuilding.is_empty() {
         Exit::Ok
     } else {
         Exit::Degraded
@@ -151,7 +168,7 @@ async fn walk(client: &Client, args: &RepairArgs, summary: &mut Summary) -> anyh
         let progress =
             progress.get_or_insert_with(|| ProgressMeter::start("repair", Some(total), ""));
         let keys = term::count(summary.keys, "key");
-        let not_checked = summary.not_checked;
+        let not_checked = summary.not_checked + summary.to_reread.len() as u64;
         let message = format!("partitions, {keys}, {not_checked} not checked");
         progress.show(page.partitions_done.into(), &message);
     }
@@ -187,6 +204,16 @@ async fn await_registers(client: &Client, patience: Duration) -> anyhow::Result<
     Ok(None)
 }
 
+/// The members with a copy that may be incomplete.
+async fn rebuilding(client: &Client) -> anyhow::Result<Vec<String>> {
+    let view = nodes::collect(client, CollectRequest::default()).await?;
+    let is_rebuilding = |node: &&NodeView| {
+        let replica = node.report.as_ref().and_then(|it| it.replica.as_ref());
+        node.member().home && replica.is_some_and(|it| !it.rebuilding.is_empty())
+    };
+    Ok(view.nodes.iter().filter(is_rebuilding).map(|node| node.member().name.clone()).collect())
+}
+
 /// Each member's counters; none for one that does not answer.
 type Told = SmallMap<String, Option<Counters>>;
 
@@ -197,6 +224,10 @@ async fn counters(client: &Client) -> anyhow::Result<Told> {
     Ok(view.nodes.iter().filter(|node| node.member().home).map(counters).collect())
 }
 
+fn repairs(counters: Counters) -> u64 {
+    counters.repairs_sent + counters.records_lost
+}
+
 /// The counters once nothing is mended any more.
 async fn rested(client: &Client) -> anyhow::Result<Told> {
     let started = Instant::now();
@@ -204,9 +235,8 @@ async fn rested(client: &Client) -> anyhow::Result<Told> {
     loop {
         tokio::time::sleep(REST).await;
         let now = counters(client).await?;
-        let sent = |told: &Told| -> Vec<u64> {
-            told.values().map(|one| one.map_or(0, |counters| counters.repairs_sent)).collect()
-        };
+        let sent =
+            |told: &Told| -> Vec<u64> { told.values().map(|one| one.map_or(0, repairs)).collect() };
         if sent(&now) == sent(&last) || started.elapsed() > REST_WITHIN {
             return Ok(now);
         }
@@ -217,16 +247,24 @@ async fn rested(client: &Client) -> anyhow::Result<Told> {
 impl Summary {
     fn note(&mut self, reads: Vec<(Bytes, Option<Error>)>) {
         for (key, error) in reads {
-            let Some(error) = error else {
-                self.checked += 1;
-                continue;
-            };
-            self.not_checked += 1;
-            if self.examples.len() < NAMED_MAX {
-                let (shown, because) = (item::label(&key), error.message().to_owned());
-                let key = Line::of_key_or_item(&key, None);
-                self.examples.push(Example { key, because, shown });
+            if error.is_some() && self.to_reread.len() < REREAD_MAX {
+                self.to_reread.push(key);
+            } else {
+                self.count(&key, error);
             }
+        }
+    }
+
+    fn count(&mut self, key: &Bytes, error: Option<Error>) {
+        let Some(error) = error else {
+            self.checked += 1;
+            return;
+        };
+        self.not_checked += 1;
+        if self.examples.len() < NAMED_MAX {
+            let (shown, because) = (item::label(key), error.message().to_owned());
+            let key = Line::of_key_or_item(key, None);
+            self.examples.push(Example { key, because, shown });
         }
     }
 
@@ -235,9 +273,8 @@ impl Summary {
         let mut mended = Some(0);
         for (name, now) in after {
             let then = before.get(name).copied().flatten();
-            let sent = then
-                .zip(*now)
-                .and_then(|(then, now)| now.repairs_sent.checked_sub(then.repairs_sent));
+            let sent =
+                then.zip(*now).and_then(|(then, now)| repairs(now).checked_sub(repairs(then)));
             if sent.is_none() {
                 self.unknown.push(name.clone());
             }
@@ -271,6 +308,10 @@ fn print(summary: &Summary) -> anyhow::Result<()> {
             "  and {} more",
             term::grouped(summary.not_checked - summary.examples.len() as u64)
         ))?;
+    }
+    if !summary.rebuilding.is_empty() {
+        let nodes = summary.rebuilding.join(", ");
+        term::line(format_args!("still rebuilding records: {nodes}; see `coterie status`"))?;
     }
     term::line(match summary.lagging_register_partitions {
         Some(0) => "registers: in sync".to_owned(),

@@ -8,6 +8,7 @@ use super::tolerance::tolerance;
 use super::under_way::UnderWay;
 use super::{gc_pauses, refusals, rollback, security, skew, slow};
 use crate::base::text::{count, grouped, some_of};
+use crate::base::types::Partition;
 use crate::proto::node_health::Grade;
 use crate::proto::{
     ClusterHealth, ClusterView, FullPort, NodeHealth, NodeReport, NodeView, PartitionCounts,
@@ -217,9 +218,24 @@ fn reported_troubles(report: &NodeReport) -> Vec<String> {
         troubles.extend((!witnesses.is_empty()).then(|| rollback::awaits_witness(witnesses)));
         troubles.extend(replica.rollback_found_ms.map(rollback::found_late));
     }
+    troubles.extend(incomplete_copies(report));
     let namesake = &report.peers().namesake;
     troubles.extend((!namesake.is_empty()).then(|| namesake_warning(namesake)));
     troubles
+}
+
+/// Unlike the count of damaged records, this lasts until they are rebuilt, and survives a restart.
+fn incomplete_copies(report: &NodeReport) -> Option<String> {
+    let (status, partitions) = (report.status.as_ref()?, &report.replica.as_ref()?.rebuilding);
+    // The rebuild of whole partitions has its own warning.
+    let has_lost_partitions = !status.rebuilding.is_empty()
+        || status.counters.unwrap_or_default().partitions_lost > 0
+        || status.repair.as_ref().is_some_and(|it| it.rebuilding > 0);
+    (!partitions.is_empty() && !has_lost_partitions).then(|| {
+        let partitions = partitions.iter().filter_map(|&it| it.try_into().ok()).map(Partition);
+        let partitions = count(Partition::count_ordinary(&partitions.collect()) as u64, "partition");
+        format!("has corrupt or outdated records in {partitions}, which it must fetch from all other replicas")
+    })
 }
 
 fn own_troubles(asked: &StatusResponse, status: &StatusResponse) -> Vec<String> {

@@ -66,6 +66,21 @@ fn who_rebuilds_its_copies_counts_as_out() {
 }
 
 #[test]
+fn a_corrupt_record_that_was_found_before_a_restart_is_a_warning_until_it_is_rebuilt() {
+    let mut view = view(&cluster());
+    let replica = crate::proto::ReplicaState {
+        rebuilding: vec![0],
+        is_confirmed: true,
+        ..Default::default()
+    };
+    view.nodes[2].report.as_mut().unwrap().replica = Some(replica);
+    let health = verdict(view);
+    let warnings = health.nodes.iter().find(|it| it.name == "node-2").unwrap().warnings.join("; ");
+    assert!(warnings.contains("has corrupt or outdated records in 1 partition"), "{warnings}");
+    assert!(!Health::new(&health).can_lose_another);
+}
+
+#[test]
 fn a_whole_cluster_is_fine_and_can_lose_a_node() {
     let health = judge(&cluster());
     assert!(health.fine && health.can_lose_another, "{health:?}");

@@ -49,7 +49,7 @@ use super::reads::{self, PageRead};
 use super::reclaim::Reclaimer;
 use super::tables::is_system_error;
 use super::trees::{ABSENT, Trees};
-use super::values::{Separation, Stub};
+use super::values::{ReadFault, Separation, Stub};
 use super::{admission, layout};
 use crate::base::files::private;
 use crate::base::memory_part::MemoryPart;
@@ -316,8 +316,13 @@ impl FjallStore {
         let trees = &*self.trees;
         let read = |space, entry: Guard| {
             let (key, stored) = entry.into_inner()?;
-            let is_stub = Stub::decode(space, &stored).is_some();
-            if is_stub { reads::get(trees, space, &key, Reach::DISK).map(drop) } else { Ok(()) }
+            let is_stub = |stored: &[u8]| Stub::decode(space, stored).is_some();
+            if is_stub(&stored)
+                && reads::get(trees, space, &key, Reach::DISK)?.is_some_and(|it| is_stub(&it))
+            {
+                return Err(EngineError::from(ReadFault::Corrupt));
+            }
+            Ok(())
         };
         let entries = |space| trees.keyspace(space).iter().map(move |entry| read(space, entry));
         let pointers =

@@ -1,6 +1,9 @@
 //! Point reads and range reads of the open engine, with separated values or their outlines in place of stubs.
 //!
 //! They use a [view](super::view), and the engine itself only while that is stale.
+//!
+//! A corrupt value is read as its stub. That fails a record's checksum, so the reader treats it like any other
+//! corrupt record, and knows its key. An I/O error fails the read instead: it may pass, and may hit all replicas at once.
 
 use bytes::Bytes;
 use fjall::{Guard, Readable as _, Slice};
@@ -39,7 +42,9 @@ pub(super) fn get(
         if let Some(outline) = Stub::outline(space, key, &stored) {
             return Ok(Some(outline));
         }
-        let load = |values: Values<'_>| values.load(key, stub, reach, Keep::All).map(Some);
+        let load = |values: Values<'_>| {
+            or_stub(values.load(key, stub, reach, Keep::All), &stored).map(Some)
+        };
         match (trees.views.covering_values(|| ()), trees.values()) {
             (Some((Some(view), ())), _) => load(Values::View(&view, SeqNo::MAX)),
             (_, Some(values)) => load(Values::Engine(values, &trees.database.snapshot())),
@@ -121,7 +126,7 @@ impl PageRead {
         let value = match Stub::decode(self.space, &stored) {
             Some(stub) => match Stub::outline(self.space, &key, &stored) {
                 Some(outline) => outline,
-                None => values.load(&key, stub, Reach::DISK, Keep::Nothing)?,
+                None => or_stub(values.load(&key, stub, Reach::DISK, Keep::Nothing), &stored)?,
             },
             None => stored,
         };
@@ -132,6 +137,13 @@ impl PageRead {
 pub(super) fn to_bytes(slice: Slice) -> Bytes {
     let all = 0..slice.len();
     range::to_bytes(slice, all)
+}
+
+fn or_stub(value: Result<Bytes, ReadFault>, stub: &[u8]) -> Result<Bytes, ReadFault> {
+    match value {
+        Err(ReadFault::Corrupt) => Ok(Bytes::copy_from_slice(stub)),
+        value => value,
+    }
 }
 
 /// A read can see the stub of one commit and the value of another. It is then repeated while no commit runs.

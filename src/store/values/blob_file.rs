@@ -61,16 +61,22 @@ impl Pointer {
     }
 
     /// Reads and verifies the value. `file` must be at its offset.
-    pub fn read(self, key: &[u8], mut file: impl Read) -> Result<Vec<u8>> {
-        let bytes = Slice::from_reader(&mut file, self.file_bytes(key))?;
+    pub fn read(self, key: &[u8], file: impl Read) -> Result<Vec<u8>> {
+        self.decode(key, &self.fetch(key, file)?).ok_or_else(|| self.corrupt())
+    }
+
+    /// Reads the value as it is stored. `file` must be at its offset.
+    pub fn fetch(self, key: &[u8], mut file: impl Read) -> Result<Slice> {
+        Ok(Slice::from_reader(&mut file, self.file_bytes(key))?)
+    }
+
+    /// The value in what [`Self::fetch`] has returned, unless that is corrupt.
+    pub fn decode(self, key: &[u8], bytes: &[u8]) -> Option<Vec<u8>> {
         let (header, body) = bytes.split_at(HEADER_BYTES);
         let is_intact = header[CHECKSUM_AT..].starts_with(&xxh3_128(body).to_le_bytes());
-        let stored = body.strip_prefix(key).filter(|_| is_intact).ok_or_else(|| self.corrupt())?;
+        let stored = body.strip_prefix(key).filter(|_| is_intact)?;
         let mut value = vec![0; self.len];
-        match lz4_flex::block::decompress_into(stored, &mut value) {
-            Ok(len) if len == self.len => Ok(value),
-            Ok(_) | Err(_) => Err(self.corrupt()),
-        }
+        (lz4_flex::block::decompress_into(stored, &mut value).ok()? == self.len).then_some(value)
     }
 
     pub fn corrupt(self) -> Error {

@@ -35,6 +35,8 @@ pub enum Values<'a> {
 pub enum ReadFault {
     /// The value of a stub is not there. That is damage only if no commit ran during the read.
     Unmatched,
+    /// The disk has returned the value, but with other bytes than were written.
+    Corrupt,
     Engine(fjall::Error),
 }
 
@@ -81,6 +83,9 @@ impl From<ReadFault> for fjall::Error {
             ReadFault::Unmatched => {
                 io::Error::new(ErrorKind::InvalidData, "a separated value is missing").into()
             }
+            ReadFault::Corrupt => {
+                io::Error::new(ErrorKind::InvalidData, "a separated value is corrupt").into()
+            }
             ReadFault::Engine(error) => error,
         }
     }
@@ -93,7 +98,7 @@ fn follow(
     pointer: Pointer,
     reach: Reach,
     keep: Keep,
-) -> lsm_tree::Result<Bytes> {
+) -> Result<Bytes, ReadFault> {
     let files = view.files();
     let id = GlobalTableId::from((files.tree.id, pointer.file | BLOB_FILE_BIT));
     let offset = BlockOffset(pointer.offset);
@@ -114,30 +119,31 @@ fn follow(
     Ok(value.into())
 }
 
-fn read(view: &View, key: &[u8], pointer: Pointer, reach: Reach) -> lsm_tree::Result<Vec<u8>> {
+fn read(view: &View, key: &[u8], pointer: Pointer, reach: Reach) -> Result<Vec<u8>, ReadFault> {
     let tree = &view.files().tree;
     let id = GlobalTableId::from((tree.id, pointer.file));
     let descriptors = tree.config.descriptor_table.as_ref();
     match (reach, descriptors.and_then(|it| it.access_for_blob_file(&id))) {
         // Opening a file may wait for the disk too.
         (Reach::BlockCache, _) | (Reach::PageCache, None) => {
-            Err(io::Error::from(ErrorKind::WouldBlock).into())
+            Err(lsm_tree::Error::from(io::Error::from(ErrorKind::WouldBlock)).into())
         }
         (Reach::PageCache, Some(file)) => {
-            pointer.read(key, PageCache { file: &file, offset: pointer.offset })
+            Ok(pointer.read(key, PageCache { file: &file, offset: pointer.offset })?)
         }
         (Reach::Disk(delay), open) => {
             let file = match open {
                 Some(file) => file,
                 None => {
                     let listed = view.blob_file(pointer.file).ok_or_else(|| pointer.corrupt())?;
-                    let file = Arc::new(File::open(listed.path())?);
+                    let file = Arc::new(File::open(listed.path()).map_err(lsm_tree::Error::from)?);
                     descriptors.inspect(|it| it.insert_for_blob_file(id, file.clone()));
                     file
                 }
             };
             std::thread::sleep(delay);
-            pointer.read(key, FromOffset(&file, pointer.offset))
+            let bytes = pointer.fetch(key, FromOffset(&file, pointer.offset))?;
+            pointer.decode(key, &bytes).ok_or(ReadFault::Corrupt)
         }
     }
 }

@@ -8,7 +8,9 @@ use fjall::{AbstractTree as _, Keyspace};
 use super::blob_file;
 use crate::base::collections::ColdSort as _;
 use crate::base::types::{Actor, Dot, Key, NodeName, Partition, Stamp};
-use crate::protocol::model::record::{Content, Outline, Record, Sibling, VersionVector};
+use crate::protocol::model::record::{
+    Content, Outline, Record, Sealed, Sibling, VersionVector, is_newer_format,
+};
 use crate::store::compaction::{Moved, Turn};
 use crate::store::fjall::corrupt;
 use crate::store::testing::{MIB, MIN_FREE, Volume, allocated, key, noise, peak};
@@ -176,13 +178,16 @@ fn a_read_of_a_value_is_declined_until_it_is_cached() {
 }
 
 #[test]
-fn a_corrupt_value_fails_only_its_own_reads_and_does_not_stop_reclaiming() {
+fn a_corrupt_value_is_read_as_its_stub_and_does_not_stop_reclaiming() {
     let volume = Volume::separating(1 << 40);
     volume.load(100, LARGE);
     // Key 0 sorts first.
     overwrite(&blob_files(&volume)[0], 1_000);
-    assert!(volume.store.get(Space::Records, &key(0)).is_err());
-    fs::remove_file(corrupt(volume.path())).unwrap();
+    let stub = volume.store.get(Space::Records, &key(0)).unwrap().unwrap();
+    assert!(super::Stub::decode(Space::Records, &stub).is_some());
+    let page = volume.store.scan(Space::Records, b"", b"", 3 * LARGE).unwrap();
+    assert_eq!((&page.entries[0].1, page.entries[1].1.len()), (&stub, LARGE));
+    assert!(!corrupt(volume.path()).exists(), "the engine itself is sound");
     assert!(volume.store.find_damage().unwrap().is_some());
     volume.put(100..200, LARGE, 0).unwrap();
     volume.store.write_tables();
@@ -236,7 +241,10 @@ fn an_outline_is_read_without_its_blob_file_and_counts_as_its_record() {
     overwrite(&blob_files(&volume)[0], 1_000);
 
     let store = &volume.store;
-    assert!(store.get(Space::Records, &changes[0].key).is_err());
+    let corrupt = store.get(Space::Records, &changes[0].key).unwrap().unwrap();
+    assert!(Outline::open(partition, &names[0], &corrupt).is_none());
+    assert!(!is_newer_format(partition, &names[0], &corrupt));
+    assert!(Sealed::from_stored(corrupt).unwrap().verify(partition, &names[0]).is_err());
     let stored = store.get(Space::Outlines, &changes[0].key).unwrap().unwrap();
     let outline = Outline::open(partition, &names[0], &stored).unwrap();
     assert_eq!(outline.hash, record.seal(partition, &names[0]).hash());

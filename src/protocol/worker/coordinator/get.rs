@@ -61,6 +61,9 @@ impl GetRequest {
         cx.rpc.peers.on_read();
         let mut read = QuorumRead::new(op, route, key, needed, quorum, trace, cx);
         read.limit(origin.allowance());
+        if consistency == Consistency::All {
+            read.verify_values();
+        }
         read.ask_enough(cx);
         let settles_at =
             (quorum == QuorumKind::Sloppy).then(|| silence_ends(SILENCE_MAX, deadline, &cx.env));

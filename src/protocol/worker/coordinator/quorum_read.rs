@@ -46,6 +46,7 @@ pub struct QuorumRead {
     counting: Counting,
     precedes_write: bool,
     as_digest: bool,
+    verifies_values: bool,
     /// Present if peers may refuse to send a large record.
     allowance: Option<Allowance>,
     trace: Option<TraceContext>,
@@ -132,6 +133,7 @@ impl QuorumRead {
             },
             precedes_write: false,
             as_digest: false,
+            verifies_values: false,
             allowance: None,
             trace,
             answers: SmallVec::new(),
@@ -146,6 +148,11 @@ impl QuorumRead {
     /// Makes this the read before a write. Call it before anyone is asked.
     pub fn precede_write(&mut self, as_digest: bool) {
         (self.precedes_write, self.as_digest) = (true, as_digest);
+    }
+
+    /// Makes peers load a large value, so that a corrupt one is found. Call it before anyone is asked.
+    pub fn verify_values(&mut self) {
+        self.verifies_values = true;
     }
 
     /// Makes peers refuse to send a larger record. Call it before anyone is asked.
@@ -408,7 +415,8 @@ impl QuorumRead {
         let who = self.candidates[ask];
         let (key, hint_for) = (self.key.clone(), self.hint_for(who));
         let known = self.known.as_ref().map(|Decoded { record: local, hash }| {
-            let reusable = if self.as_digest { &[] } else { local.siblings() };
+            let reusable =
+                if self.as_digest || self.verifies_values { &[] } else { local.siblings() };
             let dots = reusable.iter().map(|sibling| sibling.dot);
             Known { hash: *hash, dots: dots.filter(|&dot| !local.is_freed(dot)).collect() }
         });

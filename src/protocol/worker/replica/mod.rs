@@ -83,7 +83,9 @@ impl Replica {
         if cached.is_some() {
             return answer_read(read, Ok(cached), cx);
         }
-        let space = read.id.source(!as_digest && read.known.is_none());
+        // An outline would confirm the hash of a corrupt value. A peer that names no dots wants more than that.
+        let needs_values = !as_digest && read.known.as_ref().is_none_or(|it| it.dots.is_empty());
+        let space = read.id.source(needs_values);
         cx.store.read_for_request(space, Reading::Replica(read), as_digest, &mut cx.env);
     }
 

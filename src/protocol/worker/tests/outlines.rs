@@ -28,8 +28,10 @@ fn an_overwrite_and_a_delete_load_no_value_and_a_get_loads_one() {
     let (mut cluster, key) = Cluster::new(3, 3).with_value(large("a"));
     cluster.set(1, &key, large("b"));
     assert_eq!(cluster.values_loaded(), [0, 0, 0]);
-    assert_eq!(cluster.get(0, &key, Consistency::All), [large("b")]);
+    assert_eq!(cluster.get(0, &key, Consistency::Quorum), [large("b")]);
     assert_eq!(cluster.values_loaded(), [1, 0, 0]);
+    assert_eq!(cluster.get(0, &key, Consistency::All), [large("b")]);
+    assert_eq!(cluster.values_loaded(), [1, 1, 1], "a read at ALL verifies every copy");
     let delete = Put::default();
     cluster.run(2, ClientOp { action: Action::Put(delete), ..put(&key, "", None, None) });
     assert_eq!(cluster.values_loaded(), [0, 0, 0]);
