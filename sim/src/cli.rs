@@ -34,7 +34,7 @@ starts, network partitions, wrong clocks, slow or corrupt disks, and lost or del
 runs begin at an older feature level, and are upgraded meanwhile. The run then heals all faults and
 checks the clients' replies against every replica's disk. The same seed always produces the same
 run. A failing run is shrunk to a smaller one that fails in the same way. The presets --keys,
---registers, --offers, --sick, --verdict and --operator narrow what a seed may draw.
+--registers, --offers, --sick, --bandwidth, --verdict and --operator narrow what a seed may draw.
 
 Examples:
   coterie-sim --seeds 1000                 run seeds 0 to 999
@@ -107,6 +107,9 @@ struct SimArgs {
     /// Give one node a slow disk, bad links or a wrong clock, and check what the others' clients see
     #[arg(long, group = "preset", conflicts_with = "story")]
     sick: bool,
+    /// Put one node behind slow links, and check that the largest values cross them about once
+    #[arg(long, group = "preset", conflicts_with_all = ["story", "ops"])]
+    bandwidth: bool,
     /// Put all nodes far apart, so that writes take one round trip, and count how their offers end
     #[arg(long, group = "preset", conflicts_with = "story")]
     offers: bool,
@@ -257,6 +260,7 @@ impl SimArgs {
             (self.registers, Preset::Registers, "--registers"),
             (self.offers, Preset::Offers, "--offers"),
             (self.sick, Preset::Sick, "--sick"),
+            (self.bandwidth, Preset::Bandwidth, "--bandwidth"),
             (self.operator, Preset::Operator, "--operator"),
             (self.verdict, Preset::Verdict, "--verdict"),
         ];

@@ -99,6 +99,8 @@ fn every_defect_is_hunted_or_has_a_schedule() {
         SeededDefect::DeleteEngineAfterLoss,
         SeededDefect::JoinsWaitForDeadMember,
         SeededDefect::DelayRunsWhileBlocked,
+        // The tests of slow links search for this one.
+        SeededDefect::BusyLinkIgnored,
         // The tests of registers search for this one.
         SeededDefect::ReadKeyByKey,
         // The tests of snapshots search for these.

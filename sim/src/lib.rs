@@ -24,11 +24,12 @@
 //! A rule of the protocol that can be told as a story is a [`Scenario`]; see its tests.
 //!
 //! Imports point one way: `model` ← `observer` ← `world` ← `faults` ← `workload` ← `checks`, `story`
-//! ← `report` ← `run` ← `scenarios`, `sick`, `verdict` ← `operator` ← `presets` ← `shrink` ← `batch` ← `cli`.
+//! ← `report` ← `run` ← `bandwidth`, `scenarios`, `sick`, `verdict` ← `operator` ← `presets` ← `shrink` ← `batch` ← `cli`.
 //!
 //! What this cannot see: the storage engine, the transports and the kernel. Real processes under
 //! test cover those.
 
+mod bandwidth;
 #[cfg(test)]
 mod baseline;
 mod batch;

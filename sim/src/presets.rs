@@ -1,5 +1,6 @@
 //! Chooses the script for a preset and a seed.
 
+use super::bandwidth::SlowLink;
 use super::operator::Life;
 use super::report::summary::Report;
 use super::report::totals::Totals;
@@ -23,6 +24,7 @@ pub(super) fn run(seed: u64, options: &RunConfig) -> (Report, Totals) {
         }
         // These two measure a steady state, so nothing is healed before their checks.
         Preset::Sick => play(seed, options, || SickNode::draw(seed, options)),
+        Preset::Bandwidth => play(seed, options, || SlowLink::draw(seed, options)),
         Preset::Operator => play(seed, options, || Life::draw(seed, options)),
         Preset::Verdict => play(seed, options, || Verdicts::draw(seed, options)),
     }

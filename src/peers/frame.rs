@@ -49,6 +49,9 @@ pub enum Frame {
     Message(Bytes),
     /// Nothing but a sign of life.
     Ping,
+    /// A ping with a payload: the peer has waited so many microseconds for the rest of this side's messages.
+    /// Release 0.2.0 takes it for a plain ping.
+    Busy(u32),
 }
 
 /// Why a stream cannot be read any further.
@@ -157,6 +160,11 @@ pub fn encode_ping(out: &mut BytesMut) {
     encode_frame(out, kind::PING, &[]);
 }
 
+/// Appends a [`Frame::Busy`].
+pub fn encode_busy(out: &mut BytesMut, micros: u32) {
+    encode_frame(out, kind::PING, &micros.to_le_bytes());
+}
+
 /// Appends the message that `write` appends, framed. Nothing is copied unless it needs chunks.
 ///
 /// # Errors
@@ -255,6 +263,11 @@ impl Decoder {
         }
     }
 
+    /// Whether a message has begun to arrive, if `read` is what [`Self::next`] has left.
+    pub fn is_incomplete(&self, read: &BytesMut) -> bool {
+        !read.is_empty() || self.partial.is_some()
+    }
+
     /// Makes room in `read` for the next read from the socket.
     pub fn reserve(&self, read: &mut BytesMut) {
         let wanted = match read.get(..4) {
@@ -318,7 +331,11 @@ impl Decoder {
     /// What a frame means where it stands; none if it is a chunk and more are to come.
     fn place(&mut self, kind: u8, payload: Bytes) -> Result<Option<Frame>, FrameError> {
         match (kind, &mut self.partial) {
-            (kind::PING, _) => Ok(Some(Frame::Ping)),
+            (kind::PING, _) => Ok(Some(
+                payload
+                    .first_chunk()
+                    .map_or(Frame::Ping, |it| Frame::Busy(u32::from_le_bytes(*it))),
+            )),
             (kind::REJECT, _) => Ok(Some(Frame::Reject(payload))),
             (kind::HELLO, None) => Ok(Some(Frame::Hello(payload))),
             (kind::MESSAGE, None) => Ok(Some(Frame::Message(payload))),

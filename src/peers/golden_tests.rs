@@ -20,6 +20,7 @@ fn encode(frames: &[Frame]) -> Bytes {
                 frame::encode_message(&mut out, |out| out.put_slice(message)).unwrap();
             }
             Frame::Ping => frame::encode_ping(&mut out),
+            Frame::Busy(micros) => frame::encode_busy(&mut out, *micros),
         }
     }
     out.freeze()

@@ -15,6 +15,9 @@ pub(crate) trait Inbox: Send + Sync + 'static {
     /// dropped.
     fn packets(&self, from: NodeId, batch: &mut Vec<Packet>);
 
+    /// For so many microseconds until now, a message to or from a peer was arriving.
+    fn link_busy(&self, peer: NodeId, micros: u64);
+
     /// News for the control core; must not be lost.
     fn control(&self, input: ControlInput);
 

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -11,9 +11,10 @@ use rustls::pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::Notify;
-use tokio::time::Sleep;
+use tokio::time::{Instant, Sleep};
 use tokio_util::sync::CancellationToken;
 
+use super::busy::BusyTime;
 use super::counters::Counters;
 use super::frame::{self, Decoder, Frame, FrameError};
 use super::inbox::Inbox;
@@ -112,6 +113,8 @@ pub(super) struct Link {
     ready: Notify,
     /// Whether a message has joined another in the queue since the writer was last woken.
     is_busy: AtomicBool,
+    /// What the writer is to report as [`Frame::Busy`], unless it is zero.
+    unreported_micros: AtomicU32,
     pub(super) liveness: Liveness,
     silent: AtomicBool,
     draining: AtomicBool,
@@ -160,6 +163,7 @@ impl Link {
             account,
             ready: Notify::new(),
             is_busy: AtomicBool::new(false),
+            unreported_micros: AtomicU32::new(0),
             liveness,
             silent: AtomicBool::new(false),
             draining: AtomicBool::new(false),
@@ -275,7 +279,10 @@ pub(super) async fn write_all(link: Arc<Link>, mut socket: Writer, counters: Arc
             return;
         }
         let is_message = !batch.is_empty();
-        if !is_message {
+        if link.unreported_micros.load(Ordering::Relaxed) > 0 {
+            frame::encode_busy(&mut batch, link.unreported_micros.swap(0, Ordering::Relaxed));
+        }
+        if batch.is_empty() {
             tokio::select! {
                 biased;
                 () = link.closing.cancelled() => return,
@@ -325,11 +332,17 @@ pub(super) struct ReadHalf {
     socket: Reader,
     read: BytesMut,
     decoder: Decoder,
+    busy: BusyTime,
 }
 
 impl ReadHalf {
     pub(super) fn new(socket: Reader) -> Self {
-        Self { socket, read: BytesMut::new(), decoder: Decoder::default() }
+        Self {
+            socket,
+            read: BytesMut::new(),
+            decoder: Decoder::default(),
+            busy: BusyTime::default(),
+        }
     }
 
     /// The first frame, which must be a hello.
@@ -338,7 +351,7 @@ impl ReadHalf {
             match self.decoder.next(&mut self.read)? {
                 Some(Frame::Hello(hello)) => return Ok(hello),
                 Some(Frame::Reject(reason)) => return Err(refused(&reason)),
-                Some(Frame::Ping | Frame::Message(_)) => {
+                Some(Frame::Ping | Frame::Busy(_) | Frame::Message(_)) => {
                     return Err(FrameError::OutOfPlace("the first frame is not a hello").into());
                 }
                 None => self.more().await?,
@@ -372,8 +385,14 @@ impl ReadHalf {
                 return ended;
             }
             let before = self.read.len();
+            let waits_since = self.decoder.is_incomplete(&self.read).then(Instant::now);
             if let Err(ended) = self.more().await {
                 return ended;
+            }
+            if let Some(micros) = waits_since.and_then(|since| self.busy.add(since.elapsed())) {
+                link.unreported_micros.fetch_add(micros, Ordering::Relaxed);
+                link.ready.notify_one();
+                inbox.link_busy(peer, micros.into());
             }
             let read = self.read.len() - before;
             counters.bytes_in.fetch_add(read as u64, Ordering::Relaxed);
@@ -391,10 +410,14 @@ impl ReadHalf {
     ) -> Result<bool, Ended> {
         let mut is_ping = false;
         while let Some(frame) = self.decoder.next(&mut self.read)? {
-            is_ping = frame == Frame::Ping && self.read.is_empty();
+            is_ping = matches!(frame, Frame::Ping | Frame::Busy(_)) && self.read.is_empty();
             let message = match frame {
                 Frame::Message(message) => message,
                 Frame::Ping => continue,
+                Frame::Busy(micros) => {
+                    inbox.link_busy(peer, micros.into());
+                    continue;
+                }
                 Frame::Reject(reason) => return Err(refused(&reason)),
                 Frame::Hello(_) => return Err(FrameError::OutOfPlace("a second hello").into()),
             };

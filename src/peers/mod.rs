@@ -29,6 +29,7 @@
 //! takes all of it at once and writes it in one go. While it writes, the next batch gathers.
 
 pub(crate) mod bus;
+mod busy;
 mod counters;
 pub mod frame;
 #[cfg(test)]

@@ -1,6 +1,6 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -27,6 +27,8 @@ pub(super) struct Toy {
     accepted: AtomicUsize,
     /// Peers whose names were asked for: once for each line of the log.
     named: Mutex<Vec<NodeId>>,
+    /// The microseconds for which its links were reported as busy.
+    busy: AtomicU64,
     /// Takes nothing in while this is set.
     stand_still: AtomicBool,
 }
@@ -42,6 +44,10 @@ impl Inbox for Toy {
             let Body::Control(bytes) = packet.body else { panic!("not sent here") };
             let _ = self.received.send((from, bytes));
         }
+    }
+
+    fn link_busy(&self, _: NodeId, micros: u64) {
+        self.busy.fetch_add(micros, Ordering::SeqCst);
     }
 
     fn control(&self, input: ControlInput) {
@@ -103,6 +109,7 @@ impl Toy {
             news: Mutex::default(),
             accepted: AtomicUsize::new(0),
             named: Mutex::default(),
+            busy: AtomicU64::new(0),
             stand_still: AtomicBool::new(false),
         });
         let inbox: Arc<dyn Inbox> = toy.clone();
@@ -168,6 +175,30 @@ async fn messages_of_one_byte_to_twenty_megabytes_arrive_in_order_both_ways() {
         }
     }
     assert_eq!(a.peers.report().dropped_full, 0);
+}
+
+#[tokio::test]
+async fn both_ends_learn_that_a_message_is_still_arriving() {
+    let (a, _at_a) = Toy::start(1, "127.0.0.1:0").await;
+    let (b, mut at_b) = Toy::start(2, "127.0.0.1:0").await;
+    let (relay, target) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), b.address);
+    a.peers.connect(&BTreeSet::from([relay.local_addr().unwrap()]));
+    // It passes 100 KB a second on to `b`, and everything back at once.
+    tokio::spawn(async move {
+        let (mut from_a, mut to_a) = relay.accept().await.unwrap().0.into_split();
+        let (mut from_b, mut to_b) = TcpStream::connect(target).await.unwrap().into_split();
+        tokio::spawn(async move { tokio::io::copy(&mut from_b, &mut to_a).await });
+        let mut part = [0; 1_000];
+        while let Ok(length @ 1..) = from_a.read(&mut part).await {
+            to_b.write_all(&part[..length]).await.unwrap();
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    });
+    until("the stream", || routes(&a) == 1 && routes(&b) == 1).await;
+    let busy = |toy: &Toy| toy.busy.load(Ordering::SeqCst);
+    a.send(2, vec![7; 1_000_000]);
+    until("reports at both ends", || busy(&a).min(busy(&b)) >= 300_000).await;
+    assert!(at_b.try_recv().is_err(), "the message takes ten seconds");
 }
 
 #[tokio::test]

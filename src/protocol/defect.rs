@@ -24,6 +24,8 @@ seeded_defects! {
     AckEqualMergeEarly,
     /// Go on under the same actor after a restart.
     KeepActorAfterRestart,
+    /// Count the time in which a link is busy toward the timeouts of what it carries.
+    BusyLinkIgnored,
     /// Send the new sibling alone instead of the whole record.
     LoneSibling,
     /// Count acknowledgements, not distinct nodes in distinct quorum slots.

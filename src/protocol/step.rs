@@ -8,6 +8,10 @@ use bytes::Bytes;
 use super::model::record::{Outline, Record};
 use crate::base::types::{Key, NodeName, Wall};
 
+/// A driver reports a busy link each time that it has waited this long for the rest of a message, in
+/// microseconds. That is well within the default replica timeout.
+pub const BUSY_REPORT_MICROS: u64 = 100_000;
+
 /// One of the ordered maps of a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Space {

@@ -17,6 +17,8 @@ pub(crate) enum Event {
     Wake { node: usize, boot: u64 },
     /// A message arrives that a process of a node has sent.
     Envelope { to: usize, from: usize, process: u64, bytes: Bytes },
+    /// Such a message has been arriving for a while.
+    LinkBusy { to: usize, from: usize, process: u64 },
     /// The committer goes on.
     Disk { node: usize, life: u64 },
     /// A process hears of the next group of commits that is durable.

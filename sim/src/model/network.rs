@@ -1,16 +1,19 @@
 //! The network between the nodes: what becomes of each message.
 //!
 //! ```text
-//!   send ──▶ link cut? ──▶ lost? ──▶ once or twice ──▶ each: latency, perhaps late, perhaps damaged
+//!   send ──▶ link cut? ──▶ queue ──▶ lost? ──▶ once or twice ──▶ each: latency, perhaps late, perhaps damaged
 //! ```
 //!
 //! A link is directed, so a partition may be one-way. Whether it is cut is decided when the
 //! message is sent: what is under way arrives, and a message that is five seconds late may well
 //! cross a partition, a restart, or both.
+//!
+//! A link with a bandwidth carries one message after the other, and drops what does not fit its queue.
 
+use coterie::protocol::step::BUSY_REPORT_MICROS;
 use rand::{Rng, RngExt};
 
-use super::clock::Time;
+use super::clock::{SECOND, Time};
 use super::tally::{FaultCounts, FaultKind};
 
 /// How the network behaves. Probabilities in thousandths.
@@ -56,6 +59,27 @@ pub(crate) struct BadLinks {
     /// In thousandths.
     pub(crate) loss: u32,
     pub(crate) delay: Time,
+    /// Bytes in a second of the world, for each link and direction. `None` is unlimited.
+    pub(crate) bandwidth: Option<u64>,
+    /// A message is dropped if it would wait longer than this for its turn. `None` is unlimited.
+    pub(crate) queue_max: Option<Time>,
+}
+
+/// The messages that wait for a link with a bandwidth.
+#[derive(Clone, Copy, Debug, Default)]
+struct Queue {
+    empty_at: Time,
+    /// The busy time that its receiver has not reported yet.
+    unreported: Time,
+}
+
+/// How a link carries one message. Times count from now.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Passage {
+    /// When the last byte has been sent.
+    pub(crate) sent: Time,
+    /// When the receiver reports the link as busy.
+    pub(crate) reports: Vec<Time>,
 }
 
 /// The links and their state.
@@ -73,6 +97,9 @@ pub(crate) struct Network {
     pub(crate) took_effect: FaultCounts,
     /// When the last message so far arrives, per link.
     last: Vec<Time>,
+    queues: Vec<Queue>,
+    /// The bytes that links with a bandwidth have carried.
+    pub(crate) carried_slowly: u64,
 }
 
 impl Weather {
@@ -121,6 +148,8 @@ impl Network {
             weather,
             took_effect: FaultCounts::default(),
             last: vec![0; nodes * nodes],
+            queues: vec![Queue::default(); nodes * nodes],
+            carried_slowly: 0,
         }
     }
 
@@ -179,6 +208,38 @@ impl Network {
             self.took_effect.count(shape);
         }
         cut
+    }
+
+    /// How long a message that is sent at `now` waits for its turn.
+    pub(crate) fn backlog(&self, now: Time, from: usize, to: usize) -> Time {
+        self.queues[self.link(from, to)].empty_at.saturating_sub(now)
+    }
+
+    /// Queues so many bytes, unless the queue is full. The nodes live at `pace`.
+    pub(crate) fn enqueue(
+        &mut self,
+        now: Time,
+        (from, to): (usize, usize),
+        bytes: u64,
+        pace: u64,
+    ) -> Option<Passage> {
+        let ends = [self.bad_links[from], self.bad_links[to]];
+        let bandwidth = ends.iter().filter_map(|it| it.bandwidth).min();
+        let Some(bandwidth) = bandwidth.filter(|_| !self.is_cut(from, to)) else {
+            return Some(Passage::default());
+        };
+        let (start, link) = (self.backlog(now, from, to), self.link(from, to));
+        if ends.iter().filter_map(|it| it.queue_max).any(|most| start > most) {
+            return None;
+        }
+        self.carried_slowly += bytes;
+        let (queue, every) = (&mut self.queues[link], BUSY_REPORT_MICROS / pace);
+        let sent = start + bytes * SECOND / bandwidth;
+        let first = start + every - queue.unreported;
+        let reports = (0..).map(|it| first + it * every).take_while(|at| *at <= sent).collect();
+        *queue =
+            Queue { empty_at: now + sent, unreported: (queue.unreported + sent - start) % every };
+        Some(Passage { sent, reports })
     }
 
     /// What becomes of a message that is sent at `now`: one fate for each copy that arrives.
@@ -254,6 +315,20 @@ mod tests {
         assert!(!network.is_open(1, 0));
         network.mend();
         assert!(network.is_open(1, 0));
+    }
+
+    #[test]
+    fn a_slow_link_carries_one_message_after_the_other_until_its_queue_is_full() {
+        let mut network = Network::new(3, Weather::calm());
+        network.bad_links[1] =
+            BadLinks { bandwidth: Some(1_000), queue_max: Some(200_000), ..BadLinks::default() };
+        let mut send = |link| network.enqueue(0, link, 150, 1);
+        let first = Passage { sent: 150_000, reports: vec![100_000] };
+        assert_eq!(send((0, 1)), Some(first));
+        assert_eq!(send((0, 1)), Some(Passage { sent: 300_000, reports: vec![200_000, 300_000] }));
+        assert_eq!(send((0, 1)), None);
+        assert_eq!(send((1, 0)).unwrap().sent, 150_000);
+        assert_eq!(send((0, 2)), Some(Passage::default()));
     }
 
     #[test]

@@ -61,6 +61,8 @@ pub(crate) enum Preset {
     /// Overwrites in a small cluster whose nodes are all distant.
     Offers,
     Sick,
+    /// The largest values on the slowest links.
+    Bandwidth,
     Verdict,
     /// Clusters with a past, and an operator who follows the advice of `status`.
     Operator,

@@ -86,12 +86,20 @@ impl Setup {
                 setup.workload.stopped = true;
                 setup.add_registers(seed);
             }
-            Preset::Mixed | Preset::Keys | Preset::Sick | Preset::Verdict | Preset::Operator => {}
+            Preset::Mixed
+            | Preset::Keys
+            | Preset::Sick
+            | Preset::Bandwidth
+            | Preset::Verdict
+            | Preset::Operator => {}
         }
         // Their keys would draw disk faults away from the keys that expose a seeded defect.
         setup.clients.sequential = options.defect.is_none().then(|| Sequential::new(seed, length));
         if options.may_slew() {
             setup.slew_clocks(seed);
+        }
+        if is_mixed && options.defect.is_none() {
+            setup.narrow_links(seed);
         }
         setup.plan.draw_upgrades(&setup.world);
         setup.plan.draw_ageing(ageing, &mut setup.world);
@@ -130,6 +138,17 @@ impl Setup {
                     self.plan.draw_slews(node, &mut rng);
                 }
             }
+        }
+    }
+
+    /// In one run of eight, the links of one node are so slow that even small messages queue.
+    fn narrow_links(&mut self, seed: u64) {
+        let (mut rng, world) = (ChaCha8Rng::seed_from_u64(seed ^ 0xba4d), &mut self.world);
+        if rng.random_ratio(1, 8) {
+            let queue_max = Some(world.paced(2 * SECOND));
+            let bandwidth = Some((10_000 << rng.random_range(0..5)) * world.config.pace);
+            let links = &mut world.network.bad_links[rng.random_range(0..world.config.founders)];
+            (links.bandwidth, links.queue_max) = (bandwidth, queue_max);
         }
     }
 

@@ -35,6 +35,7 @@ impl World {
             Event::Envelope { to, from, process, bytes } => {
                 self.receive(to, (from, process), bytes);
             }
+            Event::LinkBusy { to, from, process } => self.link_busy(to, (from, process)),
             Event::Disk { node, life } => self.disk_step(node, life),
             Event::Reported { node, boot } => self.reported(node, boot),
             Event::ReadDone { at, space, key, answer } => self.read_done(at, space, &key, answer),
@@ -77,7 +78,9 @@ impl World {
             | Event::News { node, .. }
             | Event::Dial { node, .. }
             | Event::Broken { node, .. } => Some(*node),
-            Event::Envelope { to, .. } | Event::Datagram { to, .. } => Some(*to),
+            Event::Envelope { to, .. }
+            | Event::LinkBusy { to, .. }
+            | Event::Datagram { to, .. } => Some(*to),
             Event::Frame { to, .. } => self.end_node(*to),
             Event::ReadDone { at, .. } | Event::Scanned { at, .. } => Some(at.node),
             Event::Request { attempt } => Some(self.history.attempts[*attempt].node),

@@ -367,7 +367,14 @@ impl World {
 
     /// Hands bytes to the network.
     fn transmit(&mut self, from: usize, process: u64, to: usize, bytes: &Bytes) {
-        let fates = self.network.fates(self.time, from, to, &mut self.rng);
+        let (length, pace) = (bytes.len() as u64, self.config.pace);
+        let Some(passage) = self.network.enqueue(self.time, (from, to), length, pace) else {
+            return self.trace.say(self.time, Some(from), || format!("✗ node-{to} (queue full)"));
+        };
+        for after in passage.reports {
+            self.schedule(after, Event::LinkBusy { to, from, process });
+        }
+        let fates = self.network.fates(self.time + passage.sent, from, to, &mut self.rng);
         if fates.is_empty() {
             self.trace.say(self.time, Some(from), || format!("✗ node-{to} (lost)"));
         }
@@ -375,7 +382,10 @@ impl World {
             match fate {
                 Fate::Arrives(after) => {
                     let bytes = bytes.clone();
-                    self.schedule(after, Event::Envelope { to, from, process, bytes });
+                    self.schedule(
+                        passage.sent + after,
+                        Event::Envelope { to, from, process, bytes },
+                    );
                 }
                 Fate::Damaged(_) => self.decode_damaged(bytes),
             }

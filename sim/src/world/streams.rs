@@ -16,6 +16,7 @@ use std::net::SocketAddr;
 use bytes::Bytes;
 use coterie::base::types::{CommitNumber, NodeId};
 use coterie::protocol::control::{ConnId, ControlInput};
+use coterie::protocol::step::BUSY_REPORT_MICROS;
 use coterie::protocol::wire::message::{Body, Header, Packet};
 use coterie::protocol::worker::WorkerInput;
 use rand::RngExt;
@@ -107,6 +108,23 @@ impl World {
         self.streams.used.insert((from.min(to), from.max(to)));
     }
 
+    /// The receiver of a slow message tells its own workers and the sender's, as the transport does.
+    pub(super) fn link_busy(&mut self, to: usize, (from, boot): (usize, u64)) {
+        let is_running = |node: usize| self.nodes[node].process.is_some();
+        if !is_running(to) || !is_running(from) || self.nodes[from].starts != boot {
+            return;
+        }
+        self.feed_all(to, &WorkerInput::LinkBusy(self.nodes[from].id, BUSY_REPORT_MICROS));
+        self.settle(to);
+        if !self.network.is_cut(to, from) {
+            let way = self.network.latency(to, from, &mut self.rng);
+            for worker in 0..self.config.workers {
+                let input = Box::new(WorkerInput::LinkBusy(self.nodes[to].id, BUSY_REPORT_MICROS));
+                self.schedule(way, Event::Input { node: from, boot, worker, input });
+            }
+        }
+    }
+
     /// Sends a frame to an end of a stream.
     fn send_frame(&mut self, to: ConnId, frame: Frame) {
         let (id, end) = end_of(to);
@@ -116,7 +134,8 @@ impl World {
         if self.network.drops(from, at) || !stream.ends[end].waiting.is_empty() {
             return stream.ends[end].waiting.push_back(frame);
         }
-        let mut way = self.network.latency(from, at, &mut self.rng);
+        let mut way = self.network.backlog(self.time, from, at)
+            + self.network.latency(from, at, &mut self.rng);
         if self.rng.random_range(0..1000) < self.network.weather.loss {
             self.network.took_effect.count(FaultKind::Loss);
             way += self.rng.random_range(RESEND..2 * RESEND) / self.config.pace;

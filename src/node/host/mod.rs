@@ -433,6 +433,11 @@ impl<C: HostedWorker> Host<C> {
         self.each_turn(|turn| turn.input(WorkerInput::Reachability(peer, reach)));
     }
 
+    /// Tells every worker that the link to a peer was busy.
+    pub(super) fn link_busy(&self, peer: NodeId, micros: u64) {
+        self.each_turn(|turn| turn.input(WorkerInput::LinkBusy(peer, micros)));
+    }
+
     /// Tells every worker of a new connection with a peer.
     pub(super) fn connected(&self, peer: NodeId) {
         self.each_turn(|turn| turn.input(WorkerInput::Connected(peer)));

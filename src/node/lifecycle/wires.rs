@@ -245,6 +245,10 @@ impl Inbox for Switchboard {
         }
     }
 
+    fn link_busy(&self, peer: NodeId, micros: u64) {
+        self.host.link_busy(peer, micros);
+    }
+
     fn control(&self, input: ControlInput) {
         // The core must know a process's last commit before it checks the next one for a rollback.
         if matches!(input, ControlInput::Broken(_) | ControlInput::Hello(..)) {

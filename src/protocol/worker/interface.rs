@@ -106,6 +106,8 @@ pub enum WorkerInput {
     Connected(NodeId),
     /// A peer's reachability has changed.
     Reachability(NodeId, Reach),
+    /// For so many microseconds until now, a message to or from a peer was arriving.
+    LinkBusy(NodeId, u64),
 
     // Storage.
     /// The answer to [`WorkerEffect::Read`].

@@ -18,9 +18,6 @@ use crate::protocol::step::Ticket;
 use crate::protocol::stored::late::{LateOutcome, LateWrite};
 use crate::protocol::wire::message::{PeerMessage, ReadAnswer, ReadRequest, Refusal, WriteAnswer};
 
-/// In microseconds. No client waits for an offer, so a slow replica gets time to answer.
-const CALL_TIMEOUT: u64 = 5_000_000;
-
 /// The offers in flight. The driver bounds their number.
 #[derive(Debug, Default)]
 pub struct LateDelivery {
@@ -61,15 +58,7 @@ impl LateDelivery {
                 let message =
                     write_message(write.key.clone(), write.record.clone(), None, round, true);
                 let purpose = Purpose::Late(ticket);
-                cx.rpc.call_within(
-                    node,
-                    CALL_TIMEOUT,
-                    purpose,
-                    partition,
-                    None,
-                    message,
-                    &mut cx.env,
-                );
+                cx.rpc.call(node, purpose, partition, None, message, &mut cx.env);
                 replicas.insert(node, Replica::Asked);
             }
         }
@@ -93,15 +82,7 @@ impl LateDelivery {
                 let read = |call| {
                     PeerMessage::Read(ReadRequest { call, key, hint_for: None, known: None })
                 };
-                cx.rpc.call_within(
-                    from,
-                    CALL_TIMEOUT,
-                    purpose,
-                    write.partition,
-                    None,
-                    read,
-                    &mut cx.env,
-                );
+                cx.rpc.call(from, purpose, write.partition, None, read, &mut cx.env);
             }
             WriteAnswer::Refused(Refusal::NotMine | Refusal::PlacementOld | Refusal::HintsFull) => {
                 self.on_call_failed(ticket, from, cx);

@@ -30,6 +30,9 @@ const SLOW_PAUSE_MS: u64 = 5_000;
 const BACKOFF_MS_MAX: u64 = 16_000;
 /// A hint replay to this worker counts as running for this long after a hint has changed a record.
 const REPLAY_GAP_MS: u64 = 250;
+/// The same over a slow link, besides the time in which that is busy. A comparison costs much more there,
+/// so this outlasts the pause between two passes of a replay. In microseconds.
+const SLOW_REPLAY_GAP: u64 = 2_000_000;
 
 /// A partition of either key space that is not known to be in sync with a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,6 +53,8 @@ pub struct CatchUp {
     scope: Scope,
     /// Until when hints count as arriving.
     replay_ends: Mono,
+    /// When a hint last changed a record, or a peer that may have hints connected.
+    replay_seen: Mono,
 }
 
 /// Which partitions a worker verifies. An empty copy leaves the comparison to the peers that hold data, so
@@ -114,8 +119,21 @@ impl CatchUp {
     /// A hint has changed a local record. The hints of that write for other replicas may be lost.
     pub fn on_hint_merged(&mut self, partition: Partition, env: &mut Env) {
         self.replay_ends = env.now.mono.after_millis(REPLAY_GAP_MS);
+        self.replay_seen = env.now.mono;
         self.mark_all(partition, env);
         self.arm(env);
+    }
+
+    pub fn on_connected(&mut self, env: &Env) {
+        self.replay_seen = env.now.mono;
+    }
+
+    /// Whether hints of a lane may be arriving over a slow link. A comparison would make every replica
+    /// send the same records beside them.
+    pub(super) fn awaits_slow_replay(&self, lane: Partition, cx: &Context) -> bool {
+        // The last hint's own time on the link shows that the link is slow.
+        let since = Mono(self.replay_seen.0.saturating_sub(REPLAY_GAP_MS * 1_000));
+        !lane.holds_registers() && cx.rpc.peers.is_any_postponed(since, SLOW_REPLAY_GAP, &cx.env)
     }
 
     /// From a node that is not a replica, a loss notice is a [referral](Referrals).
@@ -216,6 +234,8 @@ impl CatchUp {
         cx: &mut Context,
     ) {
         self.is_armed = false;
+        let is_receiving =
+            cx.env.now.mono < self.replay_ends || self.awaits_slow_replay(Partition(0), cx);
         for (&(node, space), peer) in &mut self.peers {
             if !cx.rpc.peers.should_send(node) {
                 (peer.renewed, peer.backoff_ms) = (None, 0);
@@ -224,7 +244,7 @@ impl CatchUp {
                 peer.plan_pass(&mut cx.env);
             }
             // Hints close most gaps, and cost less than a comparison.
-            let is_replaying = cx.env.now.mono < self.replay_ends || has_hints(node, cx);
+            let is_replaying = is_receiving || has_hints(node, cx);
             if space == KeySpace::Ordinary && (is_replaying || cx.store.is_full) {
                 peer.limit_pass_to_missed();
             }

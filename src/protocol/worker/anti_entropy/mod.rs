@@ -40,7 +40,6 @@ mod schedule;
 mod search;
 mod serve;
 mod session;
-mod timeout;
 mod trees;
 mod walk;
 mod width;
@@ -63,13 +62,12 @@ use self::schedule::Schedule;
 pub use self::serve::Request;
 use self::serve::{Responder, SERVED_MAX};
 use self::session::{End, Session, Step};
-pub use self::timeout::CALL_TIMEOUT;
 pub use self::trees::MerkleTrees;
 use self::width::{SESSIONS_MAX, SESSIONS_MIN, Width};
 use super::continuation::{
     BatchId, Goal, Purpose, Reading, ServedKey, ServedPage, SessionId, Signal, Timer,
 };
-use super::services::Context;
+use super::services::{BACKGROUND_TIMEOUT, Context};
 use crate::base::collections::{SmallMap, SmallSet};
 use crate::base::types::{NodeId, Partition};
 use crate::protocol::step::{Page, ReadFailed};
@@ -326,6 +324,11 @@ impl AntiEntropy {
         trees: &mut MerkleTrees,
         cx: &mut Context,
     ) {
+        if matches!(ask, SyncAsk::Fold(_))
+            && self.catch_up.awaits_slow_replay(request.partition, cx)
+        {
+            return request.reply(SyncAnswer::NotNow, cx);
+        }
         self.responder.on_request(request, ask, trees, &mut self.batches, cx);
     }
 
@@ -422,7 +425,8 @@ impl AntiEntropy {
         cx: &mut Context,
     ) {
         let (session, purpose) = (&self.sessions[&id], Purpose::Sync { session: id });
-        let timeout = CALL_TIMEOUT << session.failures();
+        // It doubles with each attempt, so that a page gets through the slowest disk.
+        let timeout = BACKGROUND_TIMEOUT << session.failures();
         cx.rpc.call_within(session.peer(), timeout, purpose, partition, None, message, &mut cx.env);
     }
 

@@ -4,7 +4,6 @@
 
 use std::collections::BTreeMap;
 
-use super::timeout::CALL_TIMEOUT;
 use crate::base::types::{NodeId, Partition};
 use crate::protocol::wire::message::{PeerMessage, SyncAsk};
 use crate::protocol::worker::continuation::Purpose;
@@ -57,15 +56,7 @@ impl Referrals {
                 referral.is_renewed = false;
                 let notice = |call| PeerMessage::Sync(call, SyncAsk::loss_notice());
                 let purpose = Purpose::Referral(partition);
-                cx.rpc.call_within(
-                    node,
-                    CALL_TIMEOUT,
-                    purpose,
-                    partition,
-                    None,
-                    notice,
-                    &mut cx.env,
-                );
+                cx.rpc.call(node, purpose, partition, None, notice, &mut cx.env);
             }
         }
         self.0.keys().any(|(node, _)| cx.rpc.peers.should_send(*node))

@@ -195,7 +195,7 @@ impl Request {
         cx.env.send(self.sender.from, self.partition, self.sender.trace, message);
     }
 
-    fn reply(self, answer: SyncAnswer, cx: &mut Context) {
+    pub(super) fn reply(self, answer: SyncAnswer, cx: &mut Context) {
         let message = PeerMessage::SyncReply(self.call, answer);
         cx.env.send(self.sender.from, self.partition, self.sender.trace, message);
     }

@@ -62,8 +62,8 @@ pub enum Timer {
     CatchUp,
     SyncRetry(Goal, NodeId),
     Sync(SessionId),
-    /// A replica timeout ago, a write was refused because one side lacked a placement version.
-    StaleView(OpId, usize),
+    /// A write has waited a replica timeout for a placement version, or for a busy link.
+    ReplicaLate(OpId, usize),
     /// Resend a write to a replica that lacked a placement version.
     RetryReplica(OpId, usize),
     /// A replica has left a write unanswered for several replica timeouts.
@@ -108,6 +108,31 @@ pub enum Purpose {
     Sync { session: SessionId },
     Quarantine(QuarantineJob),
     Late(Ticket),
+}
+
+impl Purpose {
+    /// Whether no client waits for the call, so that no deadline bounds it.
+    pub fn is_background(&self) -> bool {
+        match self {
+            Self::Read { .. }
+            | Self::Replicate { .. }
+            | Self::Forward { .. }
+            | Self::Scan { .. }
+            | Self::PrefixProbe { .. }
+            | Self::List { .. }
+            | Self::DiskProbe { .. }
+            | Self::TimeCheck { .. } => false,
+            Self::Rebuild(_)
+            | Self::LossNotice(..)
+            | Self::RecordLossNotice(_)
+            | Self::Referral(_)
+            | Self::ReadRepair { .. }
+            | Self::Replay { .. }
+            | Self::Sync { .. }
+            | Self::Quarantine(_)
+            | Self::Late(_) => true,
+        }
+    }
 }
 
 /// Who waits for a read or a scan of the store.

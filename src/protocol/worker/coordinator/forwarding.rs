@@ -19,6 +19,8 @@
 //! returns the write. If the sender has not moved on, it forwards the write again, and then awaits it. If it has
 //! moved on earlier, because the connection broke, it withholds the acknowledgement until that time. No attempt
 //! therefore starts after the client has its answer, or after the client's own deadline.
+//!
+//! Over a busy link, a large write may take any time to arrive. It does not move on, and is awaited from the start.
 
 use rustc_hash::FxHashMap;
 
@@ -42,7 +44,8 @@ use crate::protocol::wire::message::{
 use crate::protocol::worker::continuation::{OpId, Purpose, Sender, Timer};
 use crate::protocol::worker::interface::WorkerEvent;
 use crate::protocol::worker::services::{
-    Context, Delivery, Env, InboundSessions, OutboundSessions, Permit, Prefer, zones,
+    Context, Delivery, Env, InboundSessions, OutboundSessions, Permit, Prefer, SMALL_VALUE_BYTES,
+    zones,
 };
 
 /// Decides which node coordinates a request, and tracks the writes that other nodes coordinate.
@@ -74,7 +77,7 @@ struct ForwardedWrite {
     sent_starts_until: Mono,
     /// An acknowledgement that waits for `starts_until`, and whether the write is unchecked.
     withheld: Option<(Outcome, bool)>,
-    /// Whether a receiver was too late. The next one has until the deadline, and is not replaced.
+    /// Whether a receiver was too late, or would be. The next one has until the deadline, and is not replaced.
     was_late: bool,
     /// Nodes that were sent the write and never answered. They may have started it.
     silent: Vec<NodeId>,
@@ -395,7 +398,8 @@ impl Forwarder {
         if let Some(forwarded) = self.writes.get(&op) {
             let (now, deadline, peers) = (cx.env.now.mono, forwarded.write.deadline, &cx.rpc.peers);
             let can_take_over = now >= forwarded.moves_on_at
-                && peers.should_replace(to, &forwarded.candidates)
+                && peers.should_replace(to, &forwarded.candidates, &cx.env)
+                && !(forwarded.is_large() && peers.is_busy(to, &cx.env))
                 && forwarded.survives_late_attempt();
             if !can_take_over && now < deadline {
                 cx.rpc.peers.check_alive(to, &mut cx.env);
@@ -470,7 +474,9 @@ impl Forwarder {
         let silence = now.micros_since(cx.rpc.peers.last_heard(to));
         let is_answering =
             forwarded.answered == Some(to) || is_busy && silence < cx.env.config.tuning.hedge_min;
-        if !is_answering && !forwarded.survives_late_attempt() {
+        forwarded.was_late |= forwarded.is_large() && cx.rpc.peers.is_busy(to, &cx.env);
+        if !is_answering && !forwarded.survives_late_attempt() && !cx.rpc.peers.is_busy(to, &cx.env)
+        {
             self.outbound.expire_link((to, partition.lane()));
         }
         let left = deadline.micros_since(now);
@@ -578,6 +584,10 @@ impl Forwarder {
 }
 
 impl ForwardedWrite {
+    fn is_large(&self) -> bool {
+        self.write.put.value.as_ref().is_some_and(|it| it.len() > SMALL_VALUE_BYTES)
+    }
+
     /// Whether write history recognises an attempt of this write that runs after its acknowledgement.
     fn survives_late_attempt(&self) -> bool {
         self.write.put.request.is_some()

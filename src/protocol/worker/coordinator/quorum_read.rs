@@ -507,6 +507,9 @@ impl QuorumRead {
         if !matches!(self.answers[ask], Answer::Late) {
             return;
         }
+        if cx.rpc.peers.is_busy(self.candidates[ask].node, &cx.env) {
+            return self.schedule_resend(ask, &mut cx.env);
+        }
         self.answers[ask] = Answer::Outstanding;
         if cx.rpc.peers.should_send(self.candidates[ask].node) {
             self.send(ask, cx);

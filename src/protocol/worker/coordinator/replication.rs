@@ -23,6 +23,9 @@
 //! A silent replica may only be slow, so it is always sent the record, and its answer counts until
 //! the deadline. A replica with a backlogged disk or stream drops records, so one that is still
 //! needed is sent the record again.
+//!
+//! While the link to a replica is busy, the record may still be on its way. It is then not sent again, and
+//! no hint is stored before the call ends, unless a sloppy write needs one for its quorum.
 
 use std::mem;
 use std::sync::Arc;
@@ -247,7 +250,13 @@ impl Replication {
 
     /// A node has timed out, so another is asked as well.
     pub fn on_late(&mut self, ask: usize, cx: &mut Context) {
-        if self.acks[ask].state == AskState::Outstanding {
+        let Ask { node, state, stale, .. } = self.acks[ask];
+        if state == AskState::Outstanding {
+            // Its call is open, and ends this wait when it fails.
+            if !stale && cx.rpc.peers.is_busy(node, &cx.env) && !self.needs_hints(&cx.env) {
+                let due = cx.env.now.mono.after_micros(cx.env.config.tuning.replica_timeout);
+                return cx.env.arm(due, Timer::ReplicaLate(self.plan.op, ask));
+            }
             let overdue = silence_ends(SILENCE_MAX - 1, self.plan.deadline, &cx.env);
             cx.env.arm(overdue, Timer::Overdue(self.plan.op, ask));
         }
@@ -260,11 +269,13 @@ impl Replication {
             return self.on_failed(ask, cx);
         }
         self.acks[ask].overdue = true;
-        let Ask { target, state, stale, .. } = self.acks[ask];
+        let Ask { target, node, state, stale, .. } = self.acks[ask];
         self.acks.count_hints(target);
         let may_help = cx.env.now.mono < self.plan.deadline && state.is_open() && !stale;
         if may_help && self.acks.progress(&cx.env) == WriteProgress::Waiting {
-            self.send(ask, cx);
+            if !cx.rpc.peers.is_busy(node, &cx.env) {
+                self.send(ask, cx);
+            }
             self.schedule_resend(ask, &mut cx.env);
         }
     }
@@ -384,8 +395,12 @@ impl Replication {
     fn mark_stale(&mut self, ask: usize, env: &mut Env) {
         if !mem::replace(&mut self.acks[ask].stale, true) {
             let due = env.now.mono.after_micros(env.config.tuning.replica_timeout);
-            env.arm(due, Timer::StaleView(self.plan.op, ask));
+            env.arm(due, Timer::ReplicaLate(self.plan.op, ask));
         }
+    }
+
+    fn needs_hints(&self, env: &Env) -> bool {
+        self.acks.counts_hints() && self.acks.progress(env) == WriteProgress::Waiting
     }
 
     fn schedule_resend(&self, ask: usize, env: &mut Env) {

@@ -37,6 +37,14 @@ impl Worker {
         }
     }
 
+    /// A peer whose bytes are arriving, or that is reading ours, is not silent.
+    pub(super) fn on_link_busy(&mut self, node: NodeId, micros: u64) {
+        if !self.cx.env.is_unknown_peer(node) {
+            self.cx.rpc.peers.on_link_busy(node, micros, &self.cx.env);
+            self.hears(node);
+        }
+    }
+
     /// Notes a message from a peer. Returns false if the peer must be ignored.
     fn hears(&mut self, from: NodeId) -> bool {
         let cx = &mut self.cx;
@@ -273,13 +281,14 @@ impl Worker {
 
     /// Fails the calls to a peer. If it is only silent, calls for client requests stay open: a
     /// forwarded write may still run, a hint must not count too early, and no other replica may
-    /// be able to answer a read. So do those of anti-entropy, whose own page may fill a slow link.
+    /// be able to answer a read. So do background calls, which would only be repeated.
     pub(super) fn on_unreachable(&mut self, node: NodeId, reach: Reach) {
         let is_silent = reach == Reach::Silent;
         for id in self.cx.rpc.calls_to(node) {
             let Some(call) = self.cx.rpc.get(id) else { continue };
             match call.purpose {
-                Purpose::Forward { .. } | Purpose::Sync { .. } if is_silent => {}
+                _ if is_silent && call.purpose.is_background() => {}
+                Purpose::Forward { .. } if is_silent => {}
                 Purpose::Read { .. }
                 | Purpose::Replicate { .. }
                 | Purpose::Scan { .. }
@@ -300,6 +309,9 @@ impl Worker {
     }
 
     pub(super) fn on_call_timeout(&mut self, id: CallId) {
+        if self.cx.rpc.postpone(id, &mut self.cx.env) {
+            return;
+        }
         let Some(call) = self.cx.rpc.get(id) else { return };
         let to = call.to;
         match call.purpose {

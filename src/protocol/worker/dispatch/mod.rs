@@ -214,6 +214,7 @@ impl Worker {
             WorkerInput::Ran(id, job) => self.registers.on_ran(id, *job, cx),
             WorkerInput::Connected(node) => {
                 self.registers.on_connected(node);
+                self.anti_entropy.catch_up.on_connected(&cx.env);
                 self.anti_entropy.catch_up.verify(Some(node), &self.trees, &mut cx.env);
             }
             WorkerInput::ReadDone(token, result) => self.on_read(token, result),
@@ -235,6 +236,7 @@ impl Worker {
             WorkerInput::ShrinkCache(bytes) => cx.store.cache.shrink_toward(bytes),
             WorkerInput::Late(ticket, write) => self.late.start(ticket, *write, cx),
             WorkerInput::Reachability(node, reach) => self.on_reachability(node, reach),
+            WorkerInput::LinkBusy(node, micros) => self.on_link_busy(node, micros),
             WorkerInput::View(view) => self.on_view(view),
             WorkerInput::Conditions(conditions) => {
                 let before = std::mem::replace(&mut cx.env.conditions, conditions);
@@ -346,7 +348,7 @@ impl Worker {
             Timer::PrefixProbe(op) => coordinator.probes.finish(op, &mut cx.env),
             Timer::LocalProbe(op, ask) => coordinator.probes.on_late(op, ask, cx),
             Timer::List(op) => coordinator.listings.finish(op, &mut cx.env),
-            Timer::StaleView(op, ask) => coordinator.on_replicate_late(op, ask, cx),
+            Timer::ReplicaLate(op, ask) => coordinator.on_replicate_late(op, ask, cx),
             Timer::RetryReplica(op, ask) => coordinator.retry_replica(op, ask, cx),
             Timer::Overdue(op, ask) => coordinator.on_replicate_overdue(op, ask, cx),
             Timer::Recheck(op, ask) => coordinator.recheck_replica(op, ask, cx),

@@ -18,7 +18,7 @@ use crate::base::collections::SmallMap;
 use crate::base::types::{NodeId, Partition, RoundNumber};
 use crate::protocol::step::{Change, Page};
 use crate::protocol::stored::lost::{Mark, unmark};
-use crate::protocol::worker::anti_entropy::{AntiEntropy, CALL_TIMEOUT, MerkleTrees};
+use crate::protocol::worker::anti_entropy::{AntiEntropy, MerkleTrees};
 use crate::protocol::worker::continuation::{Goal, Purpose, RebuildId, Timer, Waiter};
 use crate::protocol::worker::interface::WorkerEvent;
 use crate::protocol::worker::services::Context;
@@ -239,7 +239,7 @@ impl PartitionRebuild {
             let id = RebuildId(self.last_notice);
             let purpose = || Purpose::LossNotice(partition, id);
             let route = cx.env.route(partition);
-            if route.is_some_and(|route| notice.send(&route, CALL_TIMEOUT, purpose, cx)) {
+            if route.is_some_and(|route| notice.send(&route, purpose, cx)) {
                 self.in_flight.insert(id, notice);
                 self.notices.insert(partition, Notice::InFlight(id));
             } else {

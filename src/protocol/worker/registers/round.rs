@@ -37,6 +37,7 @@ pub struct Round {
     is_open: bool,
     /// Set while only some of them have been asked.
     narrow: Option<Narrow>,
+    began: Mono,
     timeouts: u64,
     timer: TimerKey,
 }
@@ -101,8 +102,20 @@ impl Round {
         let call = cx.rpc.next_call(&cx.env);
         let timer = arm(&route, call, micros, &mut cx.env);
         let (votes, is_open, narrow, timeouts) = (SmallVec::new(), false, None, 0);
-        let round =
-            Self { call, ballot, question, route, trace, votes, is_open, narrow, timeouts, timer };
+        let began = cx.env.now.mono;
+        let round = Self {
+            call,
+            ballot,
+            question,
+            route,
+            trace,
+            votes,
+            is_open,
+            narrow,
+            began,
+            timeouts,
+            timer,
+        };
         round.ask(round.route.view.me, cx);
         round
     }
@@ -210,6 +223,15 @@ impl Round {
                 cx.rpc.peers.latency_mut(node).on_wait(cx.env.now.mono.micros_since(narrow.asked));
             }
             return self.widen(cx);
+        }
+        // The question or a vote may still be on its way over a slow link.
+        let timeout = (self.timeouts + 1) * cx.env.config.tuning.replica_timeout;
+        let awaited =
+            self.route.others().flatten().filter(|&it| self.is_open && self.vote(it).is_none());
+        let postponed =
+            awaited.filter_map(|it| cx.rpc.peers.postponed(it, self.began, timeout, &cx.env)).min();
+        if let Some(due) = postponed {
+            return self.set_timer(due, &mut cx.env);
         }
         self.timeouts += 1;
         self.timer = arm(&self.route, self.call, cx.env.config.tuning.replica_timeout, &mut cx.env);

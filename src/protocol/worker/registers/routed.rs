@@ -11,7 +11,7 @@ use crate::protocol::step::Ticket;
 use crate::protocol::timers::TimerKey;
 use crate::protocol::wire::message::{CallId, Confirmation};
 use crate::protocol::worker::continuation::{OpId, RegisterTimer, Timer};
-use crate::protocol::worker::services::{Context, Env, zones};
+use crate::protocol::worker::services::{Context, Env, SMALL_VALUE_BYTES, zones};
 
 /// The replica timeouts from an attempt to its start deadline. A silent node is awaited as long.
 const START_TIMEOUTS: u64 = 3;
@@ -83,6 +83,15 @@ impl Routed {
         env.now.mono.after_micros(micros).min(self.last_start)
     }
 
+    /// The same for a forward. Over a slow link, a large value would always arrive too late for that.
+    pub fn forward_deadline(&self, cx: &Context) -> Mono {
+        let is_large = self.request.operation.value_bytes() > SMALL_VALUE_BYTES;
+        if is_large && cx.rpc.peers.is_any_busy(&cx.env) {
+            return self.last_start;
+        }
+        self.start_deadline(&cx.env)
+    }
+
     /// From when the request's sender relies on a write not starting any more.
     pub fn start_limit(&self) -> Mono {
         match self.origin {
@@ -123,7 +132,8 @@ impl Routed {
         // The message may have been lost. Each pass waits longer, in case the proposer is only slow.
         let is_overdue = !operation.is_write()
             && now.micros_since(sent.start_by)
-                > operation.hold() + patience * u64::from(self.passes);
+                > operation.hold() + patience * u64::from(self.passes)
+            && !peers.is_busy(sent.to, &cx.env);
         let silence = now.micros_since(sent.at.max(peers.last_heard(sent.to)));
         let is_gone = sent.is_cut_off || !peers.should_ask(sent.to) && silence >= patience;
         now >= sent.start_by && (is_gone || is_overdue || now >= self.deadline)

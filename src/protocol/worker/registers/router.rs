@@ -474,8 +474,7 @@ impl Router {
 
     fn forward(&mut self, op: OpId, to: NodeId, proposer: &mut Proposer, cx: &mut Context) {
         let Some(it) = self.requests.get_mut(&op) else { return };
-        let (now, partition, start_by) =
-            (cx.env.now.mono, it.partition, it.start_deadline(&cx.env));
+        let (now, partition, start_by) = (cx.env.now.mono, it.partition, it.forward_deadline(cx));
         if now >= start_by {
             return self.try_next(op, proposer, cx);
         }

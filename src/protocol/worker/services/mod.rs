@@ -35,6 +35,7 @@ pub use self::losses::*;
 pub use self::offer_epochs::*;
 pub use self::peers::{Peers, Prefer};
 pub use self::route::*;
+pub use self::rpc::{BACKGROUND_TIMEOUT, SMALL_VALUE_BYTES};
 pub use self::sessions::*;
 pub use self::storage::*;
 pub use self::transfer::*;

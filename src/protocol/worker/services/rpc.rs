@@ -2,6 +2,8 @@
 //!
 //! A call ends when its answer arrives, its time runs out or the peer disconnects. A read or a
 //! write that times out once stays open as a *late* call: its answer still counts.
+//!
+//! A background call is repeated once it has ended, so its time does not run while the link is busy.
 
 use rustc_hash::FxHashMap;
 
@@ -15,6 +17,11 @@ use crate::protocol::worker::continuation::{Purpose, Timer};
 
 /// How long a late answer is accepted, in milliseconds, unless its request has a later deadline.
 const LATE_MS: u64 = 10_000;
+/// The timeout of a background call, in microseconds: enough to read or commit the largest record on a
+/// slow disk. Time on the link is extra.
+pub const BACKGROUND_TIMEOUT: u64 = 5_000_000;
+/// A value up to this size crosses even a slow link within a few replica timeouts, and is cheap to repeat.
+pub const SMALL_VALUE_BYTES: usize = 16 << 10;
 
 /// The open calls, and what is known of the peers that they go to.
 #[derive(Debug, Default)]
@@ -33,11 +40,13 @@ pub struct Call {
     /// The [view epoch](Env::view_epoch) in which it was sent.
     pub epoch: u64,
     sent: Mono,
+    /// In microseconds.
+    timeout: u64,
     timer: TimerKey,
 }
 
 impl Rpc {
-    /// Sends a request, and waits one replica timeout for the answer.
+    /// Sends a request, and waits for the answer: one replica timeout, or [`BACKGROUND_TIMEOUT`].
     pub fn call(
         &mut self,
         to: NodeId,
@@ -47,7 +56,9 @@ impl Rpc {
         message: impl FnOnce(CallId) -> PeerMessage,
         env: &mut Env,
     ) -> CallId {
-        let micros = env.config.tuning.replica_timeout;
+        let replica = env.config.tuning.replica_timeout;
+        let micros =
+            if purpose.is_background() { replica.max(BACKGROUND_TIMEOUT) } else { replica };
         self.call_within(to, micros, purpose, partition, trace, message, env)
     }
 
@@ -65,7 +76,8 @@ impl Rpc {
         let call = self.next_call(env);
         let (sent, epoch) = (env.now.mono, env.view_epoch());
         let timer = env.timers.set(sent.after_micros(micros), Timer::Call(call));
-        self.calls.insert(call, Call { to, late: false, purpose, epoch, sent, timer });
+        self.calls
+            .insert(call, Call { to, late: false, purpose, epoch, sent, timeout: micros, timer });
         env.send(to, partition, trace, message(call));
         call
     }
@@ -123,6 +135,18 @@ impl Rpc {
         let call = self.calls.remove(&call)?;
         env.timers.cancel(call.timer);
         Some(call)
+    }
+
+    /// A call's timer has fired. Arms it again and returns true, if it is a background call whose request or
+    /// answer may still be on its way.
+    pub fn postpone(&mut self, id: CallId, env: &mut Env) -> bool {
+        if let Some(call) = self.calls.get_mut(&id).filter(|it| it.purpose.is_background())
+            && let Some(due) = self.peers.postponed(call.to, call.sent, call.timeout, env)
+        {
+            call.timer = env.timers.set(due, Timer::Call(id));
+            return true;
+        }
+        false
     }
 
     /// Marks a call late, and keeps it open at least until its request's deadline.

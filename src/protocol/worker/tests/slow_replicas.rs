@@ -1,6 +1,7 @@
-//! Replicas that are slow, but not down: requests wait for them until the deadline.
+//! Replicas and links that are slow, but not down: requests wait for them, and transfers are not repeated.
 
 use super::*;
+use crate::protocol::step::BUSY_REPORT_MICROS;
 use crate::protocol::wire::message::{Refusal, WriteAnswer};
 
 #[test]
@@ -151,4 +152,75 @@ fn a_write_that_full_replicas_refuse_names_the_disk_and_the_nodes() {
     let failure = failed(cluster.run(0, put(&key("k"), "v", None, None)));
     assert!(failure.reason.to_string().contains("storage.min_free"), "{failure:?}");
     assert_eq!(BTreeSet::from_iter(failure.missing), BTreeSet::from([name(1), name(2)]));
+}
+
+impl Cluster {
+    /// Lets time pass in which nothing that node 0 sends to `peer` arrives. Returns those messages.
+    fn hold_link(&mut self, peer: usize, micros: u64, is_busy: bool) -> Vec<PeerMessage> {
+        self.nodes[peer].down = true;
+        for _ in 0..micros / BUSY_REPORT_MICROS {
+            self.pass(BUSY_REPORT_MICROS);
+            if is_busy {
+                self.input(0, WorkerInput::LinkBusy(id(peer), BUSY_REPORT_MICROS));
+            }
+        }
+        self.nodes[peer].down = false;
+        let sent = self.sent.iter().filter(|it| (it.0, it.1) == (0, id(peer)));
+        sent.map(|it| it.2.clone()).filter(|it| matches!(it, PeerMessage::Write(_))).collect()
+    }
+
+    fn arrive(&mut self, peer: usize, key: &Key, message: PeerMessage) {
+        self.says(peer, id(0), self.placement.tag, key.partition(64), message);
+        self.deliver();
+    }
+}
+
+/// Node 0 has begun to replay a hint to node 2.
+fn replaying() -> (Cluster, Key) {
+    let (mut cluster, key) = (Cluster::new(3, 3), key("k"));
+    cluster.nodes[2].down = true;
+    cluster.input(0, WorkerInput::Reachability(id(2), Reach::Away));
+    cluster.set(0, &key, "v");
+    assert_eq!(cluster.stats(0).hints_held, 1);
+    cluster.sent.clear();
+    cluster.input(0, WorkerInput::Reachability(id(2), Reach::Answers));
+    (cluster, key)
+}
+
+#[test]
+fn a_hint_is_sent_once_and_its_late_answer_counts() {
+    for (micros, is_busy) in [(3 * SECOND, false), (60 * SECOND, true)] {
+        let (mut cluster, key) = replaying();
+        let [hint] = cluster.hold_link(2, micros, is_busy).try_into().unwrap();
+        cluster.arrive(2, &key, hint);
+        assert_eq!(cluster.stats(0).hints_held, 0);
+    }
+}
+
+#[test]
+fn a_lost_hint_is_sent_again_once_the_link_is_idle() {
+    let (mut cluster, _) = replaying();
+    assert_eq!(cluster.hold_link(2, 20 * SECOND, true).len(), 1);
+    cluster.pass(7 * SECOND);
+    assert_eq!(cluster.stats(0).hints_held, 0);
+}
+
+#[test]
+fn a_write_on_its_way_is_neither_sent_again_nor_hinted() {
+    let (mut cluster, key) = (Cluster::new(3, 3), key("k"));
+    cluster.nodes[2].down = true;
+    let ticket = cluster.start(0, ClientOp::set(key.clone(), "v".into(), Consistency::All));
+    let [write] = cluster.hold_link(2, 4 * SECOND, true).try_into().unwrap();
+    cluster.arrive(2, &key, write);
+    cluster.assert_written(ticket);
+    assert_eq!(cluster.stats(0).hints_written, 0);
+}
+
+#[test]
+fn a_write_that_a_link_without_pauses_has_dropped_gets_its_hint() {
+    let mut cluster = Cluster::new(3, 3);
+    cluster.nodes[2].down = true;
+    cluster.set(0, &key("k"), "v");
+    cluster.hold_link(2, 11 * SECOND, true);
+    assert_eq!(cluster.stats(0).hints_held, 1);
 }

@@ -65,6 +65,8 @@ pub struct CatchUp {
     not_newer: BTreeSet<NodeId>,
     /// Requests sent since the last reply.
     attempts: u32,
+    /// When the last one was sent.
+    asked: Mono,
     /// When to take the next step. A timer that fires earlier is stale.
     due: Mono,
 }
@@ -112,6 +114,7 @@ impl CatchUp {
             rebuilding,
             not_newer: BTreeSet::new(),
             attempts: 0,
+            asked: due,
             due,
         };
         catch_up.on_timer(quarantine, data, cx);
@@ -133,12 +136,19 @@ impl CatchUp {
         match self.stage {
             Stage::Burying { .. } | Stage::Quarantining | Stage::Committing => {}
             _ if in_use => self.retry_later(cx),
+            // A member's cut may be on its way, and the attempts are limited.
+            Stage::Asking if self.attempts > 0 && self.is_link_busy(cx) => self.retry_later(cx),
             Stage::Asking => {
+                self.asked = cx.env.now.mono;
                 self.ask(quarantine, data, cx);
                 self.retry_later(cx);
             }
             Stage::Ending => self.commit_end(cx),
         }
+    }
+
+    fn is_link_busy(&self, cx: &Context) -> bool {
+        cx.rpc.peers.is_any_postponed(self.asked, RETRY_MS * 1_000, &cx.env)
     }
 
     /// A member reports the first cut after round `after`.

@@ -61,6 +61,7 @@ pub struct Round {
     /// Resends after a wait of [`RESEND_MS`].
     resends: u32,
     wait_ms: u64,
+    sent: Mono,
     /// When to resend. A timer that fires earlier belongs to an earlier stage.
     due: Mono,
     /// When the relay may be asked again.
@@ -90,6 +91,7 @@ impl Round {
             started,
             resends: 0,
             wait_ms: RESEND_MS,
+            sent: started,
             due,
             relay_due: due,
             waiting,
@@ -129,6 +131,11 @@ impl Round {
     /// Resends the request if that is due. Returns false if the survey has timed out.
     pub fn on_timer(&mut self, cx: &mut Context) -> bool {
         if cx.env.now.mono < self.due {
+            return true;
+        }
+        if let Some(due) = self.postponed(cx) {
+            self.due = due;
+            cx.env.arm(due, Timer::GcRound(self.partition));
             return true;
         }
         if self.wait_ms < RESEND_MS {
@@ -233,7 +240,17 @@ impl Round {
         name.is_some_and(|name| self.waiting.remove(name))
     }
 
+    /// When to look again, if the request may still be on its way to an awaited member.
+    fn postponed(&self, cx: &Context) -> Option<Mono> {
+        let ids = &cx.env.view()?.ids;
+        let mut awaited = self.waiting.iter().filter_map(|name| ids.get(name));
+        awaited.find_map(|&node| {
+            cx.rpc.peers.postponed(node, self.sent, self.wait_ms * 1_000, &cx.env)
+        })
+    }
+
     fn send_and_arm(&mut self, cx: &mut Context) {
+        self.sent = cx.env.now.mono;
         self.due =
             cx.env.now.mono.after_millis(self.wait_ms).after_micros(cx.rpc.peers.farthest(&cx.env));
         cx.env.arm(self.due, Timer::GcRound(self.partition));

@@ -4,8 +4,9 @@ use smallvec::SmallVec;
 
 use super::latency::Latency;
 use super::{Health, Peer, Peers};
-use crate::base::types::NodeId;
+use crate::base::types::{Mono, NodeId};
 use crate::protocol::model::quorum::{Consistency, QuorumKind};
+use crate::protocol::step::BUSY_REPORT_MICROS;
 use crate::protocol::worker::services::env::Env;
 use crate::protocol::worker::services::route::{Route, Target};
 
@@ -16,6 +17,10 @@ const WAIT_AFTER_SILENCE: u64 = 12;
 /// The replica timeouts for which a takeover waits for a peer that has fallen silent. It takes one or two
 /// to notice the silence, so this outlasts a pause of a second, and replaces a frozen proposer within two.
 const HANDOVER_AFTER_SILENCE: u64 = 3;
+
+/// A link that never pauses postpones a timeout by at most this, because its full queue may have dropped
+/// the message. In this time, 1 Mbit/s carries 75 MB, which is more than any record that a write may leave.
+const POSTPONED_MAX: u64 = 600_000_000;
 
 /// A worker with register requests pings this many distant peers at a time, which stand for all of them.
 pub const DISTANT_WITNESSES: usize = 2;
@@ -179,8 +184,9 @@ impl Peers {
     }
 
     /// Whether work that `node` has not finished should move to one of the candidates.
-    pub fn should_replace(&self, node: NodeId, candidates: &[NodeId]) -> bool {
-        self.best(candidates).is_some_and(|best| self.health(best) < self.health(node))
+    pub fn should_replace(&self, node: NodeId, candidates: &[NodeId], env: &Env) -> bool {
+        let state = |node| (self.health(node), self.is_busy(node, env));
+        self.to_ask(candidates.iter().copied()).any(|other| state(other) < state(node))
     }
 
     /// The reachable fallbacks in one live placement version, in preference order and with slow ones
@@ -206,6 +212,33 @@ impl Peers {
 
 /// For how long.
 impl Peers {
+    /// Decides whether a wait for a peer goes on because the link is slow. The wait began at `since`, and the
+    /// time in which the link was busy does not count toward its `timeout`. Returns when to ask again, or
+    /// `None` if the timeout has passed all the same, or the link was not busy.
+    pub fn postponed(&self, node: NodeId, since: Mono, timeout: u64, env: &Env) -> Option<Mono> {
+        let now = env.now.mono;
+        let busy = self.by_id.get(&node)?.busy.within(since, now).min(POSTPONED_MAX);
+        let left = since.after_micros(timeout + busy).micros_since(now);
+        (busy > 0 && left > 0).then(|| now.after_micros(left.max(BUSY_REPORT_MICROS)))
+    }
+
+    /// Whether any link would [postpone](Self::postponed) such a wait.
+    pub fn is_any_postponed(&self, since: Mono, timeout: u64, env: &Env) -> bool {
+        self.by_id.keys().any(|&node| self.postponed(node, since, timeout, env).is_some())
+    }
+
+    /// Whether an earlier message to or from a peer may still be on its way: the link was busy for over
+    /// a third of the last five report intervals.
+    pub fn is_busy(&self, node: NodeId, env: &Env) -> bool {
+        let window = 5 * BUSY_REPORT_MICROS;
+        let since = Mono(env.now.mono.0.saturating_sub(window));
+        self.postponed(node, since, window * 2 / 3, env).is_some()
+    }
+
+    pub fn is_any_busy(&self, env: &Env) -> bool {
+        self.by_id.keys().any(|&node| self.is_busy(node, env))
+    }
+
     /// When to ask one more node, if these have not answered.
     pub fn hedge_delay(&self, awaited: impl Iterator<Item = NodeId>, env: &Env) -> u64 {
         let slowest = awaited.map(|node| self.measure(node, Latency::patience)).max();

@@ -4,11 +4,13 @@
 //! Components cannot read it. They ask for one of the `decisions`, which `docs/internals/membership.md` lists.
 //! Health never changes who owns a partition.
 
+mod busy;
 mod decisions;
 mod latency;
 
 use rustc_hash::FxHashMap;
 
+use self::busy::BusyPeriods;
 pub use self::decisions::{DISTANT_WITNESSES, Prefer};
 use self::latency::{Latency, OwnDelay};
 use super::env::Env;
@@ -63,6 +65,7 @@ struct Peer {
     /// When it was pinged, unless it has been heard since.
     pinged: Option<Mono>,
     latency: Latency,
+    busy: BusyPeriods,
 }
 
 /// The state of a node, from best to worst. This node is healthy or slow.
@@ -173,10 +176,17 @@ impl Peers {
         was_silent
     }
 
+    /// Records that the link to a peer was busy for the last `micros`.
+    pub fn on_link_busy(&mut self, node: NodeId, micros: u64, env: &Env) {
+        if !env.has(SeededDefect::BusyLinkIgnored) {
+            self.by_id.entry(node).or_default().busy.add(micros, env.now.mono);
+        }
+    }
+
     /// Records a timeout. Returns whether that made the peer silent.
     pub fn on_timeout(&mut self, node: NodeId, env: &mut Env) -> bool {
-        // Timeouts are expected of a slow peer, and each of its late answers would end the silence again.
-        if self.slow_since(node).is_some() {
+        // Timeouts are expected of a slow peer or link, and each late answer would end the silence again.
+        if self.slow_since(node).is_some() || self.is_busy(node, env) {
             return false;
         }
         let peer = self.by_id.entry(node).or_default();

@@ -29,8 +29,6 @@ use crate::protocol::worker::tombstone_gc::stored::data_prefix;
 
 /// As much as a peer compares at a time.
 const PAGE_BYTES: usize = 64 << 10;
-/// The time in which a peer must compare a page, in microseconds.
-const COMPARE_TIMEOUT: u64 = 10_000_000;
 /// Failed comparisons in a row, a second or more apart, after which records move without one. The
 /// replica accepts no writes while it waits.
 const FAILURES_MAX: usize = 30;
@@ -199,7 +197,7 @@ impl Sift {
         };
         let ask = |call| PeerMessage::Sync(call, SyncAsk::Page(range));
         let (purpose, env) = (Purpose::Quarantine(self.job()), &mut cx.env);
-        cx.rpc.call_within(replica, COMPARE_TIMEOUT, purpose, self.partition, None, ask, env);
+        cx.rpc.call(replica, purpose, self.partition, None, ask, env);
         self.stage = Stage::Comparing(batch);
         SiftProgress::Running
     }
