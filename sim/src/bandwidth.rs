@@ -247,7 +247,10 @@ impl Script for SlowLink {
             self.pass(5 * SECOND);
             self.wait("the replicas are not in sync", Self::is_settled)?;
         }
-        let (carried, needed) = (self.world.network.carried_slowly, self.bytes());
+        // A comparison by a third replica cannot know that a client's write is on its way.
+        let compared = if self.work == Work::Replication { self.world.exchanged() } else { 0 };
+        let needed = self.bytes() + compared * self.value.len() as u64;
+        let carried = self.world.network.carried_slowly;
         if carried * 10 > needed * OVERHEAD_TENTHS {
             return Err(format!("a transfer was repeated: {carried} bytes were sent for {needed}"));
         }
@@ -266,6 +269,13 @@ mod tests {
     #[test]
     fn every_kind_of_work_gets_through_a_slow_link() {
         assert_eq!(assert_hold(0..14, Preset::Bandwidth).covered.len(), 7);
+    }
+
+    #[test]
+    fn a_comparison_leaves_a_lost_partition_to_its_rebuild() {
+        for seed in [15, 43] {
+            assert_hold(seed..seed + 1, Preset::Bandwidth);
+        }
     }
 
     #[test]

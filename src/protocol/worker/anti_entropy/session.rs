@@ -370,8 +370,8 @@ impl Session {
         if let Goal::CatchUp(_) = self.goal {
             // Under load, the others differ by the writes in flight.
             differing.retain(|partition| self.claims.contains_key(partition));
-            differing.retain(|partition| !cx.losses.awaits_refill(*partition));
         }
+        differing.retain(|partition| !cx.losses.awaits_refill(*partition));
         let count = differing.len();
         if let Some(view) = cx.env.view() {
             let overlap = Overlap::new(view, self.peer);
