@@ -34,10 +34,24 @@ pub struct LossNotice {
 
 impl LossNotice {
     /// Calls the reachable members that have yet to answer. Returns false if there is none.
-    pub fn send(&mut self, route: &Route, purpose: impl Fn() -> Purpose, cx: &mut Context) -> bool {
+    pub fn send(
+        &mut self,
+        route: &Route,
+        micros: u64,
+        purpose: impl Fn() -> Purpose,
+        cx: &mut Context,
+    ) -> bool {
         for node in self.recipients(route, cx) {
             let message = |call| PeerMessage::Sync(call, SyncAsk::loss_notice());
-            cx.rpc.call(node, purpose(), route.partition, None, message, &mut cx.env);
+            cx.rpc.call_within(
+                node,
+                micros,
+                purpose(),
+                route.partition,
+                None,
+                message,
+                &mut cx.env,
+            );
             *self.calls.entry(node).or_default() += 1;
             self.pending += 1;
         }

@@ -21,7 +21,7 @@ use crate::protocol::stored::lost::{Mark, unmark};
 use crate::protocol::worker::anti_entropy::{AntiEntropy, MerkleTrees};
 use crate::protocol::worker::continuation::{Goal, Purpose, RebuildId, Timer, Waiter};
 use crate::protocol::worker::interface::WorkerEvent;
-use crate::protocol::worker::services::Context;
+use crate::protocol::worker::services::{BACKGROUND_TIMEOUT, Context};
 
 /// Loss notices in flight at a time. A new node needs thousands, and a busy node that sent them all
 /// at once would not get to their answers before they timed out.
@@ -239,7 +239,7 @@ impl PartitionRebuild {
             let id = RebuildId(self.last_notice);
             let purpose = || Purpose::LossNotice(partition, id);
             let route = cx.env.route(partition);
-            if route.is_some_and(|route| notice.send(&route, purpose, cx)) {
+            if route.is_some_and(|route| notice.send(&route, BACKGROUND_TIMEOUT, purpose, cx)) {
                 self.in_flight.insert(id, notice);
                 self.notices.insert(partition, Notice::InFlight(id));
             } else {

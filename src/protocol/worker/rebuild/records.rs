@@ -19,6 +19,9 @@ use crate::protocol::worker::continuation::{
 use crate::protocol::worker::interface::WorkerEvent;
 use crate::protocol::worker::services::{Context, lost_record_marker, parse_lost_record_marker};
 
+/// Replica timeouts that the members have to answer a loss notice.
+const NOTICE_TIMEOUTS: u64 = 4;
+
 /// Drives the rebuild of every damaged record.
 #[derive(Debug, Default)]
 pub struct RecordRebuild {
@@ -158,9 +161,10 @@ impl RecordRebuild {
         may_send: bool,
         cx: &mut Context,
     ) {
+        let micros = NOTICE_TIMEOUTS * cx.env.config.tuning.replica_timeout;
         let route = cx.env.route(partition).filter(|_| may_send);
         let purpose = || Purpose::RecordLossNotice(partition);
-        if route.is_some_and(|route| shared.notice.send(&route, purpose, cx)) {
+        if route.is_some_and(|route| shared.notice.send(&route, micros, purpose, cx)) {
             self.notices.insert(partition, shared);
             return;
         }
