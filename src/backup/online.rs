@@ -139,7 +139,7 @@ pub async fn back_up(
     let mut position = None::<Vec<u8>>;
     // The checkpoint to which it has returned, and how often.
     let mut rewinds = (Vec::new(), 0);
-    let advice = "run the same command again to resume it";
+    let advice = "run the same command again";
     loop {
         let page = match scan.next().await {
             Ok(Some(page)) => page?,

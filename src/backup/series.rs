@@ -9,11 +9,7 @@ use super::catalog::{BackupState, Stored, list, members};
 use super::lineage::{Lineage, Relation};
 use super::manifest::{CHECKPOINT, MANIFEST, Manifest, Source};
 use super::retention;
-use super::writer::Writer;
-
-/// An unfinished backup is resumed if its last checkpoint is this recent. That covers a restarted
-/// job. After that, its data would be older than the name of a new backup suggests.
-const RESUME_WITHIN: Duration = Duration::from_mins(15);
+use super::writer::{Writer, is_recent};
 
 /// Resumes the newest backup in `root` if it was just interrupted, and otherwise starts a new one.
 pub fn next(root: &Path, source: Source) -> anyhow::Result<Writer> {
@@ -23,9 +19,8 @@ pub fn next(root: &Path, source: Source) -> anyhow::Result<Writer> {
         root.display()
     );
     let mut time = SystemTime::now();
-    if let Some(Stored { dir: newest, time: Some(newest_time), .. }) = members(root)?.pop() {
-        let written = fs::metadata(newest.join(CHECKPOINT)).and_then(|it| it.modified());
-        if written.is_ok_and(|written| written + RESUME_WITHIN > time)
+    if let Some(Stored { dir: newest, time: Some(newest_time), state, .. }) = members(root)?.pop() {
+        if matches!(&state, BackupState::Unfinished(manifest) if is_recent(manifest))
             && let Ok(writer) = Writer::create(&newest, source.clone())
         {
             return Ok(writer);
@@ -113,7 +108,8 @@ pub(super) mod tests {
 
     use super::*;
     use crate::backup::format_tests::{entries, source};
-    use crate::backup::manifest::{self, Incomplete, Method};
+    use crate::backup::manifest::{self, Checkpoint, Incomplete, Method};
+    use crate::backup::writer::RESUME_WITHIN_MS;
 
     pub(in crate::backup) fn start(root: &Path, source: Source) -> Writer {
         next(root, source).unwrap()
@@ -179,9 +175,31 @@ pub(super) mod tests {
         assert_eq!(interrupt(root), finish(root, source("a")));
         assert!(interrupt(root) < finish(root, source("b")));
         let stale = interrupt(root);
-        let checkpoint = fs::File::open(stale.join(CHECKPOINT)).unwrap();
-        checkpoint.set_modified(SystemTime::now() - RESUME_WITHIN).unwrap();
+        age(&stale);
         assert!(stale < finish(root, source("a")));
+    }
+
+    /// Moves the start of an unfinished backup into the past. Its checkpoint is new, as after a failed attempt.
+    fn age(dir: &Path) {
+        let mut checkpoint: Checkpoint = manifest::load(dir, CHECKPOINT).unwrap().unwrap();
+        checkpoint.manifest.began_ms -= RESUME_WITHIN_MS;
+        manifest::store(dir, CHECKPOINT, &checkpoint).unwrap();
+    }
+
+    #[test]
+    fn an_old_attempt_outside_a_series_starts_again_without_its_keys() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = || Writer::create(dir.path(), source("a")).unwrap();
+        let mut writer = open();
+        writer.add(&entries(1, 10)[0]).unwrap();
+        writer.checkpoint(b"position").unwrap();
+        drop(writer);
+        assert_eq!(open().position(), b"position");
+        age(dir.path());
+        let writer = open();
+        assert!(writer.position().is_empty() && is_recent(writer.manifest()));
+        assert_eq!(writer.finish(Incomplete::default()).unwrap().totals.entries(), 0);
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
     }
 
     #[test]

@@ -29,6 +29,9 @@ use crate::health::now_ms;
 /// loses little work, and a large backup has few files.
 const FILE_BYTES_MIN: u64 = 1 << 20;
 const FILE_BYTES_MAX: u64 = 256 << 20;
+/// A resumed backup lacks the writes since it began, so only one that began this recently is resumed. That covers
+/// a restarted job. The last checkpoint's time would not do, because every failed attempt renews it.
+pub(super) const RESUME_WITHIN_MS: u64 = 15 * 60_000;
 
 /// A backup that is being written.
 pub struct Writer {
@@ -61,8 +64,8 @@ struct OpenFile {
 }
 
 impl Writer {
-    /// Starts a backup in `dir`, or resumes the unfinished online backup of the same cluster that
-    /// is there. Refuses a directory with anything else, except an unfinished salvage for a salvage.
+    /// Starts a backup in `dir`, or resumes a recent unfinished online backup of the same cluster that
+    /// is there. An older one is replaced. Refuses a directory with anything else, except an unfinished salvage for a salvage.
     pub fn create(dir: &Path, source: Source) -> anyhow::Result<Self> {
         Self::open(dir, source).with_context(|| format!("cannot back up to {}", dir.display()))
     }
@@ -248,6 +251,11 @@ fn create_directory(dir: &Path) -> io::Result<()> {
     dir.ancestors().take(new).try_for_each(|made| sync_parent(made, DirectorySync::IfSupported))
 }
 
+/// Whether an unfinished backup may be resumed. A start in the future shows a wrong clock, and proves nothing.
+pub(super) fn is_recent(manifest: &Manifest) -> bool {
+    now_ms().abs_diff(manifest.began_ms) < RESUME_WITHIN_MS
+}
+
 /// The checkpoint to resume from, or `None` if a new backup may begin in `dir`.
 fn resumable(dir: &Path, source: &Source) -> anyhow::Result<Option<Checkpoint>> {
     const START_AGAIN: &str = "the unfinished backup there cannot be resumed; use a new directory";
@@ -273,6 +281,9 @@ fn resumable(dir: &Path, source: &Source) -> anyhow::Result<Option<Checkpoint>> 
         (Method::Online, Method::Salvage) | (Method::Salvage, Method::Online) => {
             bail!("it holds an unfinished backup from another command; use a new directory")
         }
+    }
+    if !is_recent(&checkpoint.manifest) {
+        return Ok(None);
     }
     for file in &checkpoint.manifest.files {
         file.open_checked(dir).context(START_AGAIN)?;

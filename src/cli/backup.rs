@@ -44,7 +44,7 @@ waits for existing hints, except those for nodes that are down. Registers are in
 their versions. Older releases cannot read a backup that has any.
 
 DIR must be a local directory that is new or empty. If a backup is interrupted, run the same command
-again to resume it.
+again. It resumes an attempt that began in the last 15 minutes, and replaces an older one.
 
 A backup is whole unless it is torn (it may hold half of a transaction) or incomplete (it may lack
 acknowledged writes). Such a backup is kept, but fails here, in --verify and in `coterie restore`,

@@ -13,7 +13,7 @@ spec:
   failedJobsHistoryLimit: 3
   jobTemplate:
     spec:
-      # A new pod resumes the backup of the pod that failed.
+      # A new pod resumes the backup of the pod that failed, if that began in the last 15 minutes.
       backoffLimit: 6
       # With exit code 8, the backup is kept, but is not whole. Another attempt would meet the same load.
       podFailurePolicy:
