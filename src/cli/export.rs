@@ -14,7 +14,7 @@ use super::exit::{self, Coded, Exit};
 use super::local_path;
 use super::torn::Torn;
 use crate::cli::term::{self, Output};
-use crate::cli::transfer::export::{run, to_file};
+use crate::cli::transfer::export::{Discarded, Replace, run, to_file};
 use crate::cli::transfer::format::Format;
 use crate::cli::transfer::partial::Report;
 use crate::cli::transfer::sink::{Form, Loss, Summary, including};
@@ -25,7 +25,9 @@ use crate::client::{Error as CallError, FullScan, Options, ScanOptions};
 #[command(after_help = "\
 Records are ordered by partition, then by key. To sort by key, pipe the output through `LC_ALL=C
 sort`; TSV in that order needs --escaped when you import it. The file appears only when the export
-is complete. A file named *.gz is compressed.
+is complete, and replaces another only with --overwrite. A file named *.gz is compressed.
+
+CSV and TSV start with a header row, which tells import how the cells are escaped.
 
 NDJSON holds everything: expiry, concurrent values, and registers, which follow the ordinary keys.
 An export to CSV or TSV fails if it meets one of those, unless --allow-loss names it.
@@ -36,24 +38,28 @@ and TSV with --group-columns. An item of a register group is a register, with it
 and `sort`.
 
 Exit codes: with --allow-partial, 0 the export is complete, 4 it was written but is partial, 1 it
-failed. In any case, 8 it was written, but it may hold half of a transaction.
+failed. In any case, 8 it may hold half of a transaction; it was written, but replaces no file.
 
 Examples:
   coterie export all.ndjson
   coterie export --format tsv | LC_ALL=C sort > all.tsv
   coterie export users.tsv --prefix users/
-  coterie export all.csv.gz
+  coterie export all.csv.gz --overwrite
   coterie export carts.csv --prefix cart/ --group-columns
   coterie export inbox.ndjson --group inbox/7
   coterie export rescue.ndjson --allow-partial")]
+#[expect(clippy::struct_excessive_bools, reason = "command-line switches")]
 pub struct ExportArgs {
     /// Output file, or `-` for standard output
     #[arg(default_value = "-", value_parser = local_path::file())]
     file: PathBuf,
+    /// Replace the file if it exists; a failed export leaves it as it is
+    #[arg(long)]
+    overwrite: bool,
     /// File format; by default, TSV for *.tsv, CSV for *.csv, and NDJSON otherwise
     #[arg(long, value_enum)]
     format: Option<Format>,
-    /// In CSV and TSV, write the columns key, value, group and sort, under a header row
+    /// In CSV and TSV, add the columns group and sort
     #[arg(long)]
     group_columns: bool,
     /// Export only keys and groups with this prefix
@@ -128,7 +134,12 @@ pub async fn export(args: ExportArgs) -> anyhow::Result<Exit> {
         run(scan, form, &mut BufWriter::with_capacity(1 << 16, out), bar).await
     } else {
         let path = &args.file;
-        match to_file(scan, form, path).await {
+        let replace = match (args.overwrite, args.allow_torn) {
+            (false, _) => Replace::Never,
+            (true, false) => Replace::IfWhole,
+            (true, true) => Replace::EvenIfTorn,
+        };
+        match to_file(scan, form, path, replace).await {
             // Only the reader of standard output may stop early without failing the command.
             Err(error) if exit::is_broken_pipe(&error) && path != Path::new("/dev/stdout") => {
                 anyhow::bail!("the reader of {} closed it before the export ended", path.display())
@@ -167,6 +178,9 @@ pub async fn export(args: ExportArgs) -> anyhow::Result<Exit> {
 /// Explains a failed export. With `--allow-partial`, exit code 4 means that the export was written,
 /// so a failure must not have it.
 fn failure(error: anyhow::Error, allow_partial: bool) -> anyhow::Error {
+    if error.is::<Discarded>() {
+        return Coded::error(Exit::NotWhole, error.to_string());
+    }
     let mut calls = error.chain().filter_map(|cause| cause.downcast_ref::<CallError>());
     let lacks_replicas = calls.any(|call| call.reason() == "QUORUM_NOT_REACHED");
     let message = match (allow_partial, lacks_replicas) {

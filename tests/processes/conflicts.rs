@@ -138,7 +138,7 @@ async fn copies_keep_every_conflict_and_create_none() {
     run(&cluster, &format!("{table} --allow-loss siblings")).await.exits(0);
     assert_eq!(
         std::fs::read_to_string(format!("{dir}/gone.tsv")).unwrap().trim(),
-        format!("k/gone\t{a}")
+        format!("key\tvalue (escaped with \\)\nk/gone\t{a}")
     );
 
     for copy in [

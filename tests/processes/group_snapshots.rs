@@ -217,10 +217,13 @@ async fn after_a_lost_snapshot_a_backup_starts_over_and_an_export_fails() {
     let bank = Bank::open(&registers, "large", 100, 50_000).await;
     let path = |name: &str| cluster.dir().join(name).display().to_string();
     let (backup, export) = (path("backup"), path("export.ndjson"));
-    for (command, path, code, amount) in [("export", &export, 8, 1), ("backup", &backup, 0, 2)] {
+    std::fs::write(&export, "earlier").unwrap();
+    for (command, code, amount) in
+        [(&["export", &export, "--overwrite"][..], 8, 1), (&["backup", &backup][..], 0, 2)]
+    {
         let (stalled, stall) = oneshot::channel();
         let proxy = stalling_proxy(cluster.address(0), stalled).await;
-        let words = [command, path, "--addr", &proxy, "--pinned"];
+        let words = [command, &["--addr", &proxy, "--pinned"]].concat();
         let interrupt = async {
             let _resume = stall.await.unwrap();
             // The node has read ahead of the client, so it no longer covers the client's position.
@@ -228,6 +231,7 @@ async fn after_a_lost_snapshot_a_backup_starts_over_and_an_export_fails() {
         };
         tokio::join!(coterie(&words), interrupt).0.exits(code);
     }
+    assert_eq!(std::fs::read_to_string(&export).unwrap(), "earlier");
     cluster.assert_running();
     bank.transfer(3).await;
     run(&cluster, &["restore", &backup, "--overwrite"]).await.exits(0);

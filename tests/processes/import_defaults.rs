@@ -31,7 +31,7 @@ async fn a_file_with_a_late_doubt_writes_nothing_in_any_output_format() {
     for (text, cause) in [
         (table("k0,other,"), "--allow-repeated-keys"),
         (table("last,v,remark"), "--allow-loss columns"),
-        (table("last, v,"), "--trim"),
+        (table("last ,v,"), "--trim"),
         (table("last,\"open\nc,\"x"), "a quoted field"),
         ("key,value\na,1\n<html>\n<body>\n".to_owned(), "expected 2 fields"),
         (String::new(), "no records"),

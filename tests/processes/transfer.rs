@@ -39,6 +39,7 @@ fn sorted(text: &str) -> Vec<&str> {
 }
 
 fn assert_equal(exported: &str, imported: &str) {
+    let exported = exported.strip_prefix("key\tvalue (escaped with \\)\n").expect("the header");
     let (exported, imported) = (sorted(exported), sorted(imported));
     let differs = exported.iter().zip(&imported).find(|(a, b)| a != b);
     assert!(differs.is_none(), "first difference: {differs:?}");
@@ -127,7 +128,7 @@ async fn items_survive_an_export_and_an_import_in_every_format() {
     for name in ["items.ndjson", "items.csv", "items.tsv"] {
         let path = cluster.dir().join(name).to_str().unwrap().to_owned();
         for (export, import) in ways {
-            run(&[&["export", &path], export].concat()).await;
+            run(&[&["export", &path, "--overwrite"], export].concat()).await;
             for group in &groups {
                 assert_eq!(group.delete_range(Query::all()).await.unwrap(), sorts.len() as u64);
             }

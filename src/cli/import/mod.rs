@@ -30,7 +30,7 @@ The format is detected, as are gzip, a byte order mark and the line endings:
   NDJSON   {\"key\":\"…\",\"value\":\"…\"} on each line, or a JSON array of such objects; use
            key_b64 and value_b64 for data that is not UTF-8, and expires_ms for an expiry;
            an object with register or register_b64 in place of its key sets a register
-  TSV      key, tab, value; escape tab, newline, carriage return and backslash as \\t \\n \\r \\\\
+  TSV      key, tab, value; with --escaped, \\t \\n \\r \\\\ are tab, newline, return and backslash
   CSV      the columns named key and value, or two columns without a header
 
 The output of DynamoDB (also the directory of an export) and of `etcdctl get -w json` is detected too.

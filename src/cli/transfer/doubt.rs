@@ -7,11 +7,8 @@ use super::options::{InputFormat, InputOptions, Loss};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Doubt {
     Header,
-    SwappedHeader,
     Escapes,
-    WindowsPath,
     Quotes,
-    OpenQuote,
     Apostrophe,
     Spaces,
     NotUtf8,
@@ -35,8 +32,8 @@ pub enum Doubt {
 
 impl Doubt {
     /// The doubt about a column or a field that is not imported.
-    pub fn of_ignored(name: &str) -> Self {
-        if is_expiry(name) { Self::Expiry } else { Self::OtherFields }
+    pub fn of_ignored(name: &str, value: &[u8]) -> Self {
+        if is_expiry(name, value) { Self::Expiry } else { Self::OtherFields }
     }
 
     /// Whether the record is stored as its source had it, so that a note is enough.
@@ -49,14 +46,10 @@ impl Doubt {
     pub fn is_settled(self, options: &InputOptions) -> bool {
         let allows = |loss| options.allow_loss.contains(&loss);
         match self {
-            Self::Header | Self::SwappedHeader => options.no_header,
-            Self::Escapes
-            | Self::WindowsPath
-            | Self::Quotes
-            | Self::OpenQuote
-            | Self::Apostrophe
-            | Self::Spaces
-            | Self::CqlshEscapes => options.escaped || options.literal,
+            Self::Header => options.no_header,
+            Self::Escapes | Self::Quotes | Self::Apostrophe | Self::Spaces | Self::CqlshEscapes => {
+                options.escaped || options.literal
+            }
             Self::NotUtf8 | Self::Bom => options.encoding == Some(Encoding::Bytes),
             Self::Siblings => allows(Loss::Siblings),
             Self::OtherFields => allows(Loss::Columns) || options.value_column.is_some(),
@@ -80,19 +73,13 @@ impl Doubt {
         match self {
             Self::Header => (
                 "with column names",
-                "use --header to skip a first row, or --no-header to import every row; import \
-                 concatenated files one by one",
+                "import concatenated files one by one, or use --no-header to import every row",
             ),
-            Self::SwappedHeader => (
-                "with column names that put the value first",
-                "name the columns with --key-column and --value-column, or use --no-header to \
-                 import every row",
-            ),
-            Self::Escapes | Self::WindowsPath => (
-                if self == Self::Escapes { "with backslashes" } else { "with a Windows path" },
+            Self::Escapes => (
+                "with backslashes",
                 "use --literal to keep backslashes, or --escaped to decode \\t, \\n, \\r and \\\\",
             ),
-            Self::Quotes | Self::OpenQuote => (
+            Self::Quotes => (
                 "with a quoted field",
                 "use --format tsv-quoted for TSV from a spreadsheet, --format csv if commas or \
                  semicolons separate the fields, --escaped for the output of `coterie export`, or \
@@ -103,18 +90,19 @@ impl Doubt {
                 "use --escaped to remove it, or --literal to store it",
             ),
             Self::Spaces => (
-                "with spaces around a field",
+                "with spaces around the key",
                 "use --trim to remove them, --escaped for the output of `coterie export`, or --literal \
                  to store them",
             ),
             Self::NotUtf8 => (
                 "with bytes that are not UTF-8",
-                "name the encoding, as in --encoding windows-1252, or use --encoding bytes to store \
-                 them unchanged",
+                "name the encoding, as in --encoding windows-1252, or store them unchanged with \
+                 --encoding bytes, or with --escaped for the TSV of `coterie export`",
             ),
             Self::Bom => (
                 "with a byte order mark in the key",
-                "import concatenated files one by one, or use --encoding bytes to store the mark",
+                "import concatenated files one by one, or store the mark with --encoding bytes, or \
+                 with --escaped for the output of `coterie export`",
             ),
             Self::Siblings => (
                 "with concurrent values that would be lost",
@@ -186,8 +174,13 @@ impl Doubt {
 }
 
 /// Whether another program may keep an expiry in this column. Ignoring it makes the value permanent.
-pub fn is_expiry(name: &str) -> bool {
+/// A time or a duration has a digit, and a flag such as `is_expired` is neither.
+pub fn is_expiry(name: &str, value: &[u8]) -> bool {
     let name = name.to_ascii_lowercase();
+    let is_flag = name.ends_with("expired")
+        || ["is_", "has_", "isexpir", "hasexpir"].iter().any(|it| name.starts_with(it));
     let is_ttl = name.starts_with("ttl") || name.ends_with("ttl");
-    is_ttl || name.contains("expir") || ["exp", "timetolive", "time_to_live"].contains(&&*name)
+    (is_ttl || name.contains("expir") || ["exp", "timetolive", "time_to_live"].contains(&&*name))
+        && !is_flag
+        && value.iter().any(u8::is_ascii_digit)
 }

@@ -33,20 +33,14 @@ impl Encoding {
     }
 }
 
-/// The text of a stream, and its encoding. Without a byte order mark and `asked`, the bytes are
-/// unchanged, and the reader of each format checks that they are UTF-8.
-pub fn decode(mut input: Input, asked: Option<Encoding>) -> (Input, Option<Encoding>) {
+/// The text of a stream. Without a byte order mark and `asked`, the bytes are unchanged, and the reader of
+/// each format checks that they are UTF-8.
+pub fn decode(mut input: Input, asked: Option<Encoding>) -> Input {
     let marked = encoding_rs::Encoding::for_bom(input.head().bytes);
-    let encoding = asked.or(marked.map(|(encoding, _)| Encoding::Text(encoding)));
-    match encoding {
-        Some(Encoding::Text(name)) => (Transcoder::input(input, name), encoding),
-        Some(Encoding::Bytes) | None => (input, encoding),
+    match asked.or(marked.map(|(encoding, _)| Encoding::Text(encoding))) {
+        Some(Encoding::Text(name)) => Transcoder::input(input, name),
+        Some(Encoding::Bytes) | None => input,
     }
-}
-
-/// Whether the bytes start with a byte order mark.
-pub fn is_marked(bytes: &[u8]) -> bool {
-    encoding_rs::Encoding::for_bom(bytes).is_some()
 }
 
 /// Converts to UTF-8. Invalid input is an error, never a replacement character.

@@ -1,6 +1,8 @@
 //! `export`: a walk over all keys becomes lines of a file.
 
+use std::fs;
 use std::io::{BufWriter, IsTerminal as _, Write};
+use std::iter::successors;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -10,7 +12,7 @@ use flate2::write::GzEncoder;
 
 use super::format;
 use super::sink::{Form, Sink, Summary};
-use crate::base::files::{AtomicFile, DirectorySync, sync_parent};
+use crate::base::files::{AtomicFile, DirectorySync, parent, sync_parent};
 use crate::cli::term::{self, ProgressMeter};
 use crate::client::{Error as CallError, FullPage, FullScan, Overload as _};
 
@@ -20,33 +22,68 @@ const FAILURES_MAX: u32 = 5;
 const PAUSE: Duration = Duration::from_millis(500);
 /// Higher levels take several times as long and save little.
 const GZIP_LEVEL: u32 = 3;
+/// As many as Linux follows.
+const LINKS_MAX: usize = 40;
+/// The names of descriptors that the caller has opened.
+const DESCRIPTORS: [&str; 4] = ["/dev/stdout", "/dev/stderr", "/dev/fd", "/proc"];
 
-/// Writes to a file. One that is new, or a plain file that is there, gets its name or its new
-/// content only when everything is written; anything else (a device, a pipe, a link) is never
-/// replaced, only written to.
-pub async fn to_file(scan: FullScan, form: Form, path: &Path) -> anyhow::Result<Summary> {
-    let context = || format!("cannot write {}", path.display());
-    if std::fs::symlink_metadata(path).is_ok_and(|there| !there.is_file()) {
-        let file = std::fs::OpenOptions::new().write(true).truncate(true).open(path);
-        let file = file.with_context(context)?;
-        if file.metadata()?.is_file() {
-            file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o600))
-                .with_context(|| format!("cannot make {} private", path.display()))?;
-        }
-        let garbled = file.is_terminal() && format::is_gzip_name(path);
+/// What may take the place of a file that has content.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Replace {
+    Never,
+    /// An export that does not hold half of a transaction.
+    IfWhole,
+    EvenIfTorn,
+}
+
+/// An export that may hold half of a transaction has left the earlier file in place.
+#[derive(Debug, thiserror::Error)]
+#[error("{why}, so {name} was not replaced; to accept that, use --allow-torn")]
+pub struct Discarded {
+    why: String,
+    name: String,
+}
+
+/// Writes to a file, which gets its content only when everything is written. A link stays, and the file
+/// that it names is written. A device, a pipe or an open descriptor is appended to.
+pub async fn to_file(
+    scan: FullScan,
+    form: Form,
+    name: &Path,
+    replace: Replace,
+) -> anyhow::Result<Summary> {
+    let context = || format!("cannot write {}", name.display());
+    let linked = |link: &PathBuf| Some(parent(link).join(fs::read_link(link).ok()?));
+    let links: Vec<_> = successors(Some(name.to_owned()), linked).take(LINKS_MAX).collect();
+    let path = links.last().map_or(name, PathBuf::as_path);
+    if links.iter().any(|link| DESCRIPTORS.iter().any(|it| link.starts_with(it)))
+        || fs::symlink_metadata(path).is_ok_and(|there| !there.is_file())
+    {
+        let file = fs::OpenOptions::new().append(true).open(name).with_context(context)?;
+        let garbled = file.is_terminal() && format::is_gzip_name(name);
         ensure!(!garbled, "cannot write compressed data to a terminal");
-        let summary = write(scan, form, term::Escaping::new(file.try_clone()?), path).await?;
-        if file.metadata()?.is_file() {
-            file.sync_all().with_context(context)?;
-        }
-        return Ok(summary);
+        return write(scan, form, term::Escaping::new(file), name).await;
     }
+    // An empty file, as from `mktemp`, has nothing to lose.
+    let has_content = || fs::metadata(path).is_ok_and(|there| there.len() > 0);
+    let check = || {
+        ensure!(
+            replace != Replace::Never || !has_content(),
+            "{} already exists; choose another name, or use --overwrite to replace it",
+            name.display()
+        );
+        Ok(())
+    };
+    check()?;
     // Another export to the same file may be under way.
-    let mut name = path.as_os_str().to_owned();
-    name.push(format!(".partial-{}", std::process::id()));
-    let partial = PathBuf::from(name);
+    let partial = path.with_added_extension(format!("partial-{}", std::process::id()));
     let new = AtomicFile::create(partial.clone()).with_context(context)?;
-    let summary = write(scan, form, &new.file, path).await?;
+    let summary = write(scan, form, &new.file, name).await?;
+    check()?;
+    if let Some(why) = summary.torn.first().filter(|_| replace == Replace::IfWhole && has_content())
+    {
+        return Err(Discarded { why: why.clone(), name: name.display().to_string() }.into());
+    }
     let mut staged = new.sync().with_context(context)?;
     staged.keep();
     let renamed = staged.rename(path);
@@ -144,7 +181,6 @@ fn is_transient(error: &CallError) -> bool {
 mod tests {
     use super::*;
     use crate::cli::harness::fake::FakeCluster;
-    use crate::cli::transfer::encoding::Encoding;
     use crate::cli::transfer::format::Format;
     use crate::cli::transfer::import::{self, Mode};
     use crate::cli::transfer::options::InputOptions;
@@ -156,11 +192,10 @@ mod tests {
     async fn the_sorted_export_of_what_was_imported_is_the_sorted_input() {
         let fake = FakeCluster::start(2).await;
         let client = Client::connect(fake.addresses(), Options::default()).unwrap();
-        let options = InputOptions { encoding: Some(Encoding::Bytes), ..InputOptions::default() };
+        let options = InputOptions::default();
         for (format, name) in [(Format::Tsv, "a.tsv"), (Format::Ndjson, "-")] {
             fake.clear();
-            let options = InputOptions { escaped: format == Format::Tsv, ..options.clone() };
-            let mut input = Vec::new();
+            let mut input = format.header().into_bytes();
             for i in 0..1000u16 {
                 let key = format!("key {i}\t\\\n").into_bytes();
                 let value = vec![b'\r', 0xff, i.to_be_bytes()[1], b'\n'];
@@ -179,7 +214,7 @@ mod tests {
 
     #[cfg(unix)]
     #[tokio::test]
-    async fn a_device_is_written_to_and_a_file_is_replaced_only_by_a_whole_one() {
+    async fn a_file_is_replaced_only_on_request_and_by_a_finished_export() {
         use std::os::unix::fs::symlink;
         let fake = FakeCluster::start(1).await;
         let options = Options { attempts: 1, ..Options::default() };
@@ -187,20 +222,26 @@ mod tests {
         client.set("key", "value").await.unwrap();
         let dir = tempfile::tempdir().unwrap();
         let (file, link) = (dir.path().join("file.tsv"), dir.path().join("link.tsv"));
-        std::fs::write(&file, "old").unwrap();
-        symlink(&file, &link).unwrap();
-
+        symlink("file.tsv", &link).unwrap();
         let nowhere = Client::connect(["127.0.0.1:1"], options).unwrap();
-        let scan = everything(&nowhere);
-        assert!(to_file(scan, form(Format::Tsv), &file).await.is_err());
-        assert_eq!(std::fs::read(&file).unwrap(), b"old");
-        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 2);
+        let export = async |client: &Client, path: &Path, replace| {
+            to_file(everything(client), form(Format::Tsv), path, replace).await
+        };
+        let exported = Format::Tsv.header() + "key\tvalue\n";
+        export(&client, &link, Replace::Never).await.unwrap();
+        assert_eq!(fs::read_to_string(&file).unwrap(), exported);
 
-        to_file(everything(&client), form(Format::Tsv), &link).await.unwrap();
-        assert!(std::fs::symlink_metadata(&link).unwrap().is_symlink());
-        assert_eq!(std::fs::read(&file).unwrap(), b"key\tvalue\n");
-        to_file(everything(&client), form(Format::Tsv), &file).await.unwrap();
-        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 2);
+        for path in [&file, &link] {
+            fs::write(&file, "old").unwrap();
+            let refusal = export(&client, path, Replace::Never).await.unwrap_err();
+            assert!(refusal.to_string().contains("--overwrite"), "{refusal}");
+            export(&nowhere, path, Replace::IfWhole).await.unwrap_err();
+            assert_eq!(fs::read(&file).unwrap(), b"old");
+            export(&client, path, Replace::IfWhole).await.unwrap();
+            assert_eq!(fs::read_to_string(&file).unwrap(), exported);
+            assert!(link.is_symlink());
+            assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2);
+        }
     }
 
     fn form(format: Format) -> Form {

@@ -105,8 +105,8 @@ impl Findings {
     }
 
     /// Counts a record that has a value in a column which is not imported.
-    pub fn count_ignored(&mut self, name: &str, place: Place) {
-        self.count_column(Doubt::of_ignored(name), name, place);
+    pub fn count_ignored(&mut self, name: &str, value: &[u8], place: Place) {
+        self.count_column(Doubt::of_ignored(name, value), name, place);
     }
 
     fn counted(&mut self, doubt: Doubt, place: Place) -> Option<&mut Counted> {

@@ -15,16 +15,48 @@ use crate::base::item::item_of;
 pub enum Format {
     /// One JSON object per line. Keeps expiry and registers.
     Ndjson,
-    /// Key, tab, value, with backslash escapes.
+    /// Tab-separated, with a header row and backslash escapes.
     Tsv,
     /// Comma-separated, with a header row. No cell runs as a formula in a spreadsheet.
     Csv,
-    /// TSV with a header row, and with the group and the sort key of each item.
+    /// TSV with the group and the sort key of each item.
     #[value(skip)]
     GroupedTsv,
     /// CSV with the group and the sort key of each item.
     #[value(skip)]
     GroupedCsv,
+}
+
+/// How the cells of a table are escaped. An export says so after the name of its value column.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Escapes {
+    /// As in [`csv`].
+    Apostrophes,
+    /// As in [`tsv`].
+    Backslashes,
+}
+
+impl Escapes {
+    /// A header cell without its declaration, and what that declares.
+    pub fn split(cell: &[u8]) -> (&[u8], Option<Self>) {
+        let declared = |escapes: Self| {
+            let mark = escapes.mark().as_bytes();
+            let (name, end) = cell.split_at(cell.len().checked_sub(mark.len())?);
+            end.eq_ignore_ascii_case(mark).then_some((name, Some(escapes)))
+        };
+        [Self::Apostrophes, Self::Backslashes]
+            .into_iter()
+            .find_map(declared)
+            .unwrap_or((cell, None))
+    }
+
+    /// Release 0.2.0 stores neither header as a record: it suspects plain words, and `\)` is no escape.
+    fn mark(self) -> &'static str {
+        match self {
+            Self::Apostrophes => " (escaped with apostrophes)",
+            Self::Backslashes => r" (escaped with \)",
+        }
+    }
 }
 
 impl Format {
@@ -56,17 +88,28 @@ impl Format {
         }
     }
 
+    /// The first line of an export, if it has a header.
+    pub fn header(self) -> String {
+        let [csv, tsv] = [Escapes::Apostrophes, Escapes::Backslashes].map(Escapes::mark);
+        match self {
+            Self::Ndjson => String::new(),
+            Self::Tsv => format!("key\tvalue{tsv}\n"),
+            Self::Csv => format!("key,value{csv}\n"),
+            Self::GroupedTsv => format!("key\tvalue{tsv}\tgroup\tsort\n"),
+            Self::GroupedCsv => format!("key,value{csv},group,sort\n"),
+        }
+    }
+
     /// Appends the record's line, line feed included.
     pub fn encode(self, record: &Record, out: &mut Vec<u8>) {
         match self {
             Self::Ndjson => ndjson::encode(record, out),
-            Self::Tsv => tsv::encode(record, out),
+            Self::Tsv => tsv::text_row(&[&record.key, &record.value], out),
             Self::Csv => csv::row(&[&record.key, &record.value], out),
             Self::GroupedTsv | Self::GroupedCsv => {
-                // The key stays, so that a release without groups imports the file too.
                 let item = item_of(&record.key);
                 let (group, sort) = item.map_or_default(|it| (it.group, it.sort));
-                let row = if self == Self::GroupedTsv { tsv::row } else { csv::row };
+                let row = if self == Self::GroupedTsv { tsv::text_row } else { csv::row };
                 row(&[&record.key, &record.value, &group, &sort], out);
             }
         }

@@ -50,6 +50,11 @@ impl Input {
         self.buffered()
     }
 
+    /// The error that has cut the sample short, if any.
+    pub fn take_error(&mut self) -> Option<io::Error> {
+        self.error.take()
+    }
+
     fn buffered(&self) -> Sample<'_> {
         let bytes = &self.buffer[self.start..self.end];
         let whole = self.ended && self.error.is_none() && bytes.len() <= SAMPLE_BYTES;

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   file ─▶  unpack  ─▶ reader ─┬─ json ─────────────────────┬─▶ batches ─▶ client ─▶ a replica
-//!           gzip, UTF-16        ├─ rows ─▶ table ────────────┤   or a dry run
+//!           gzip, UTF-16        ├─ table ────────▶ mapping ──┤   or a dry run
 //!                               └─ other stores ─▶ mapping ──┤
 //!   Redis server ─▶ redis ───────────────────────────────────┘
 //!

@@ -11,7 +11,7 @@ pub enum InputFormat {
     /// One JSON object per line, or a JSON array of objects.
     #[value(alias = "json", alias = "jsonl")]
     Ndjson,
-    /// Key, tab, value, with backslash escapes.
+    /// Separated by tabs, without quotes.
     Tsv,
     /// Tab-separated, with quotes as spreadsheets write them, and without escapes.
     TsvQuoted,
@@ -114,6 +114,9 @@ pub struct InputOptions {
     #[arg(long)]
     pub literal: bool,
     /// Decode backslash escapes in TSV and protective apostrophes in CSV, as export writes them
+    ///
+    /// An export says in its header that it has them, unless release 0.2.0 or earlier wrote it. Such TSV
+    /// can hold binary data, so this flag also accepts TSV that is not UTF-8.
     #[arg(long, conflicts_with = "literal")]
     pub escaped: bool,
     /// The CSV or TSV file has a header row; skip it
@@ -203,11 +206,6 @@ impl InputOptions {
         let may_lack_sort = self.registers && self.names_items() && self.sort_column.is_empty();
         let describes = self.described_columns().next().is_some();
         self.joins_columns() || self.value_json || describes || may_lack_sort
-    }
-
-    /// Whether a table is read by the names of all its columns.
-    pub fn maps_tables(&self) -> bool {
-        self.needs_mapping() || !self.columns.is_empty()
     }
 
     fn joins_columns(&self) -> bool {

@@ -6,9 +6,8 @@ use clap::ValueEnum;
 use serde::Serialize;
 
 use super::format::Format;
-use super::read::needs_blank_line;
 use super::record::{Record, Register, Sibling, key_label};
-use super::syntax::{csv, spreadsheet, tsv};
+use super::syntax::spreadsheet;
 use crate::base::item::item_of;
 use crate::cli::term;
 use crate::client::Entry;
@@ -86,9 +85,8 @@ pub struct Sink<W> {
     out: W,
     format: Format,
     allowed_losses: Vec<Loss>,
+    /// What is still to be written. The header waits here, so that an export which fails at once prints nothing.
     line: Vec<u8>,
-    /// It waits for the next line, on which the start of the file can depend.
-    first_line: Vec<u8>,
     summary: Summary,
 }
 
@@ -98,8 +96,7 @@ impl<W: Write> Sink<W> {
             out,
             format,
             allowed_losses,
-            line: Vec::new(),
-            first_line: Vec::new(),
+            line: format.header().into(),
             summary: Summary::default(),
         }
     }
@@ -180,18 +177,16 @@ impl<W: Write> Sink<W> {
     }
 
     fn write(&mut self, record: &Record) -> io::Result<()> {
-        self.line.clear();
         self.count_reformattable(record);
         self.format.encode(record, &mut self.line);
-        if self.summary.records == 1 {
-            self.start(false)?;
-        }
-        match self.summary.records {
-            0 => self.first_line.clone_from(&self.line),
-            _ => self.out.write_all(&self.line)?,
-        }
         self.summary.records += 1;
+        self.write_line()
+    }
+
+    fn write_line(&mut self) -> io::Result<()> {
+        self.out.write_all(&self.line)?;
         self.summary.bytes += self.line.len() as u64;
+        self.line.clear();
         Ok(())
     }
 
@@ -215,24 +210,9 @@ impl<W: Write> Sink<W> {
     /// # Errors
     /// If writing fails.
     pub fn finish(mut self) -> io::Result<Summary> {
-        if self.summary.records <= 1 {
-            self.start(true)?;
-        }
+        self.write_line()?;
         self.out.flush()?;
         Ok(self.summary)
-    }
-
-    /// Writes the first line, if there is one, and what precedes it.
-    fn start(&mut self, is_all: bool) -> io::Result<()> {
-        let start: &[u8] = match self.format {
-            Format::Csv => csv::HEADER,
-            Format::GroupedCsv => csv::GROUPED_HEADER,
-            Format::GroupedTsv => tsv::GROUPED_HEADER,
-            Format::Tsv if needs_blank_line(&self.first_line, is_all) => b"\n",
-            Format::Tsv | Format::Ndjson => b"",
-        };
-        self.summary.bytes += start.len() as u64;
-        self.out.write_all(&[start, &self.first_line].concat())
     }
 }
 

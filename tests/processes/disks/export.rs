@@ -21,9 +21,18 @@ async fn a_power_cut_does_not_undo_a_finished_export() {
     let disk = Disk::new(&dir);
     for (path, file) in [("new", "new"), ("../exports/old", "old"), ("../link", "linked")] {
         let mut export = Command::new(process::PROGRAM);
-        export.args(["export", path, "--format", "tsv", "--addr", &cluster.address(0)]);
+        export.args([
+            "export",
+            path,
+            "--format",
+            "tsv",
+            "--overwrite",
+            "--addr",
+            &cluster.address(0),
+        ]);
         process::run(export, |it| it.current_dir(&dir).envs(disk.environment())).await.exits(0);
         disk.cut(Cut::All);
-        assert_eq!(fs::read_to_string(dir.join(file)).expect(path), "key\tvalue\n", "{path}");
+        let text = fs::read_to_string(dir.join(file)).expect(path);
+        assert_eq!(text, "key\tvalue (escaped with \\)\nkey\tvalue\n", "{path}");
     }
 }

@@ -17,7 +17,7 @@ async fn the_last_of_three_nodes_is_exported_and_salvaged() {
     cluster.kill_at_once(&[0]);
     session.note("node-0 is stopped");
     for line in [
-        "coterie export all.ndjson --allow-partial",
+        "coterie export all.ndjson --allow-partial --overwrite",
         "coterie salvage node-0 --to rescue",
         "coterie salvage node-0 --to node-0/rescue --accept-loss",
         "coterie salvage node-0 --to rescue --accept-loss",

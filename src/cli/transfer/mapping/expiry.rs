@@ -18,7 +18,8 @@ const SOON_MS: u64 = 10 * 365 * 86_400_000;
 /// # Errors
 /// For any other value, because it could be meant as an expiry.
 pub fn of_file(column: &Column) -> Result<Option<u64>, LineError> {
-    let Some(text) = column.value.bytes().filter(|text| !text.is_empty()) else { return Ok(None) };
+    let text = column.value.bytes().map(<[u8]>::trim_ascii);
+    let Some(text) = text.filter(|text| !text.is_empty()) else { return Ok(None) };
     let is_in_ms = column.name.eq_ignore_ascii_case("expires_ms");
     match millis(text).map(|it| if is_in_ms { it / 1000 } else { it }) {
         Some(0) => Ok(None),

@@ -3,12 +3,14 @@
 use super::expiry;
 use super::join::Join;
 use super::value::{Column, Value, json_object};
+use crate::base::item::item_of;
 use crate::cli::term;
 use crate::cli::transfer::doubt::{Doubt, is_expiry};
 use crate::cli::transfer::findings::Findings;
 use crate::cli::transfer::options::InputOptions;
 use crate::cli::transfer::record::{
-    Counter, LineError, Parsed, Place, Record, check_value_size, excerpt, item_key, list,
+    Counter, LineError, Parsed, Place, Record, check_item, check_value_size, excerpt, item_key,
+    list,
 };
 
 /// It sorts before all printable text, and every output format shows it as `\t`.
@@ -53,8 +55,7 @@ impl Mapping {
 
     /// Notes if the flags leave out one of the columns that the source names as its key.
     pub fn check_key(&self, key: &[Column], findings: &mut Findings) {
-        let used = self.required(names(key));
-        let used = &used[..used.len() - usize::from(self.value_column().is_some())];
+        let used = self.naming(names(key));
         if let Some(name) = names(key).find(|name| position(used.iter().copied(), name).is_none()) {
             findings.lose_rows(&|| {
                 format!(
@@ -66,14 +67,18 @@ impl Mapping {
         }
     }
 
-    /// The columns that name the record of a row, and that of its value.
+    /// The columns that name the record of a row.
+    pub fn naming<'a>(&self, names: impl Iterator<Item = &'a str> + Clone) -> Vec<&str> {
+        if !self.is_item(names.clone()) {
+            return self.key.columns().collect();
+        }
+        let sort = self.sort.columns().filter(|_| self.has_sort_key(names.clone()));
+        self.group.columns().chain(sort).collect()
+    }
+
+    /// Those columns, and that of the value.
     pub fn required<'a>(&self, names: impl Iterator<Item = &'a str> + Clone) -> Vec<&str> {
-        let mut required: Vec<&str> = if self.is_item(names.clone()) {
-            let sort = self.sort.columns().filter(|_| self.has_sort_key(names.clone()));
-            self.group.columns().chain(sort).collect()
-        } else {
-            self.key.columns().collect()
-        };
+        let mut required = self.naming(names);
         required.extend(self.value_column());
         required
     }
@@ -113,14 +118,7 @@ impl Mapping {
                 })?
             }
         };
-        if self.options.value_column.is_none() && !self.options.value_json {
-            let mut used = self.required(names(&row));
-            used.extend(self.options.expires_column.as_deref());
-            let is_ignored = |it: &&Column| {
-                it.value != Value::Null && position(used.iter().copied(), &it.name).is_none()
-            };
-            row.iter().filter(is_ignored).for_each(|it| findings.count_ignored(&it.name, place));
-        }
+        self.count_others(&row, &key, place, findings);
         let expires_ms = self.expiry(&row, place, findings)?;
         Ok(Record { expires_ms, counters, ..Record::new(key, value) })
     }
@@ -135,6 +133,11 @@ impl Mapping {
         Ok(Record { is_deletion: true, counters, ..Record::new(self.key(&row, findings)?, "") })
     }
 
+    /// The input may lack a column that a flag describes, as the changes of a quiet period do.
+    pub fn allow_unseen(&mut self) {
+        self.unseen = Some(Vec::new());
+    }
+
     pub fn finish(&self, findings: &mut Findings) {
         for warning in [&self.key, &self.group, &self.sort].into_iter().flat_map(Join::warnings) {
             findings.warn(warning);
@@ -146,7 +149,7 @@ impl Mapping {
         }
     }
 
-    fn value_column(&self) -> Option<&str> {
+    pub fn value_column(&self) -> Option<&str> {
         (!self.options.value_json).then(|| self.options.column_names()[1])
     }
 
@@ -155,6 +158,36 @@ impl Mapping {
         let has = |name| position(names.clone(), name).is_some();
         self.options.names_items()
             || (self.options.key_column.is_empty() && !has("key") && has("group"))
+    }
+
+    fn has_own_item_columns(&self) -> bool {
+        self.group.columns().eq(["group"]) && self.sort.columns().eq(["sort"])
+    }
+
+    /// Counts the columns that would be lost, and those whose expiry would not apply.
+    fn count_others(&self, row: &[Column], key: &[u8], place: Place, findings: &mut Findings) {
+        let mut used = self.required(names(row));
+        used.extend(self.options.expires_column.as_deref().into_iter().chain(self.own_expiry));
+        // An export names each item twice.
+        if !self.is_item(names(row)) {
+            used.extend(item_of(key).into_iter().flat_map(|_| ["group", "sort"]));
+        } else if self.has_own_item_columns() {
+            used.push("key");
+        }
+        let is_used = |at| used.iter().any(|name| position(names(row), name) == Some(at));
+        for (at, Column { name, value }) in row.iter().enumerate() {
+            let text = value.bytes().unwrap_or_default();
+            if text.is_empty() || is_used(at) {
+                continue;
+            }
+            // DynamoDB's export does not name the TTL attribute, which can have any name.
+            let is_upcoming = self.dynamodb_now_ms.is_some_and(|it| expiry::is_upcoming(value, it));
+            if self.options.value_column.is_none() && !self.options.value_json {
+                findings.count_ignored(name, text, place);
+            } else if is_upcoming || (text != b"0" && is_expiry(name, text)) {
+                findings.count_column(Doubt::Expiry, name, place);
+            }
+        }
     }
 
     /// A table without one can become register groups, so that a row shares transactions with its counters.
@@ -187,8 +220,22 @@ impl Mapping {
     }
 
     fn key(&mut self, row: &[Column], findings: &mut Findings) -> Result<Vec<u8>, LineError> {
-        if !self.is_item(names(row)) {
-            return join(&mut self.key, row, "--key-column, or --group-column and --sort-column");
+        let cell = |name| position(names(row), name).and_then(|at| row[at].value.bytes());
+        let item = ["group", "sort"].map(cell);
+        let has_item = item.iter().flatten().any(|it| !it.is_empty());
+        // An export has ordinary keys among its items.
+        let is_plain = self.has_own_item_columns() && !has_item && cell("key").is_some();
+        if is_plain || !self.is_item(names(row)) {
+            let key =
+                join(&mut self.key, row, "--key-column, or --group-column and --sort-column")?;
+            if has_item && let Some(name) = item_of(&key) {
+                check_item(&name, &item.map(|it| it.map(<[u8]>::to_vec)))?;
+            } else if has_item && key.is_empty() && !item.contains(&None) {
+                return Err(LineError::new(
+                    "the key is empty; to go by `group` and `sort`, use --group-column group",
+                ));
+            }
+            return Ok(key);
         }
         let group = join(&mut self.group, row, "--group-column")?;
         if !self.has_sort_key(names(row)) {
@@ -227,24 +274,11 @@ impl Mapping {
         place: Place,
         findings: &mut Findings,
     ) -> Result<Option<u64>, LineError> {
-        let Some(name) = &self.options.expires_column else {
-            for column in row.iter().filter(|it| self.may_be_expiry(it)) {
-                findings.count_column(Doubt::Expiry, &column.name, place);
-            }
-            return Ok(None);
-        };
+        let Some(name) = &self.options.expires_column else { return Ok(None) };
         let Some(column) = self.described(row, name) else { return Ok(None) };
         let Some(now_ms) = self.dynamodb_now_ms else { return expiry::of_file(column) };
         let expires_ms = expiry::of_dynamodb(&column.value, now_ms);
         Ok(expires_ms.inspect_err(|doubt| findings.count(*doubt, place)).unwrap_or(None))
-    }
-
-    /// DynamoDB's export does not name the TTL attribute, which can have any name.
-    fn may_be_expiry(&self, Column { name, value }: &Column) -> bool {
-        let is_own = self.own_expiry.is_some_and(|it| it.eq_ignore_ascii_case(name));
-        let is_set = value.bytes().is_some_and(|it| !matches!(it, b"" | b"0"));
-        (is_set && !is_own && is_expiry(name))
-            || self.dynamodb_now_ms.is_some_and(|now_ms| expiry::is_upcoming(value, now_ms))
     }
 }
 

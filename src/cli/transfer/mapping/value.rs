@@ -51,10 +51,11 @@ impl Value {
 
     /// Returns `None` if the value is not valid for this type.
     pub fn convert(&self, kind: ColumnType) -> Option<Self> {
-        let Some(text) = self.bytes() else { return Some(Self::Null) };
+        let Some(padded) = self.bytes() else { return Some(Self::Null) };
+        let text = padded.trim_ascii();
         match kind {
             ColumnType::Blob if matches!(self, Self::Binary(_)) => Some(self.clone()),
-            ColumnType::Text => Some(Self::Text(text.to_vec())),
+            ColumnType::Text => Some(Self::Text(padded.to_vec())),
             _ if text.is_empty() => Some(Self::Null),
             ColumnType::Number => Self::number(text),
             ColumnType::Counter => counter(text).map(Self::Json),

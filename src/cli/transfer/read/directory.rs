@@ -55,8 +55,8 @@ impl Directory {
         let name = file.path.file_name().unwrap_or_default().to_string_lossy();
         self.name = Some(name.into_owned().leak());
         self.in_file = Items { expected: file.items, found: 0 };
-        let (input, _) = unpack::text(File::open(&file.path)?, None).map_err(io::Error::other)?;
-        self.items.continue_with(input);
+        let input = unpack::text(File::open(&file.path)?, &file.path, &InputOptions::default());
+        self.items.continue_with(input.map_err(io::Error::other)?);
         Ok(())
     }
 }

@@ -62,7 +62,9 @@ impl Json {
         let Decoded { record, mut doubts, ignored, sort } = ndjson::decode(text, &self.options)?;
         doubts.extend(skips_mapping.then_some(Doubt::Register));
         findings.count_each(doubts, self.place);
-        ignored.iter().for_each(|name| findings.count_ignored(name, self.place));
+        for (name, json) in ignored {
+            findings.count_ignored(&name, json.as_bytes(), self.place);
+        }
         if let Some(sort) = sort {
             findings.sort_columns.observe(self.options.item_column_names()[1], &sort);
         }

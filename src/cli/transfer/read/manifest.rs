@@ -222,7 +222,7 @@ fn unlisted(
         "{} is a directory without a DynamoDB export; to load a backup, use `coterie restore`",
         export.display()
     );
-    if (counted.is_none() || paths.is_empty()) && findings.gaps().is_empty() {
+    if counted.is_none_or(|items| items > 0 && paths.is_empty()) && findings.gaps().is_empty() {
         findings.add_gap(format!(
             "found no {MANIFEST} in {}, so data files may be missing; import the directory that \
              has the manifests",

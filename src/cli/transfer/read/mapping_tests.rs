@@ -42,7 +42,7 @@ fn an_ambiguous_delimiter_is_refused() {
 
 #[test]
 fn one_comma_does_not_turn_tabs_into_csv() {
-    let command = "- --columns id,name --key-column id --value-json";
+    let command = "- --columns id,name --key-column id --value-json --escaped";
     let outcome = read(command, "1\t\\N\n2\tAda\n3\tByron, Ada\n");
     assert_eq!(outcome.records[0], Record::new("1", r#"{"id":"1","name":null}"#));
     assert_eq!(outcome.records[2], Record::new("3", r#"{"id":"3","name":"Byron, Ada"}"#));
@@ -119,9 +119,12 @@ fn a_whole_row_becomes_a_json_value() {
     );
     let row = [("7", r#"{"id":7,"n":1.50,"o":{"a":[]},"no":null}"#)];
     assert_reads(command, r#"[{"id": 7, "n": 1.50, "o": {"a": [ ]}, "no": null}]"#, &row, "");
-    let typed = "a.tsv --key-column id --value-json --column-type id=number,n=number,o=json";
+    let typed =
+        "a.tsv --escaped --key-column id --value-json --column-type id=number,n=number,o=json";
     assert_reads(typed, "id\tn\to\tno\n7\t1.50\t{\"a\":[]}\t\\N\n", &row, "");
-    assert!(read(command, b"id,name\n1,caf\xe9\n").errors[0].contains("--encoding"));
+    for latin in [&b"id,name\n1,caf\xe9\n"[..], b"id,caf\xe9\n1,yes\n"] {
+        assert!(read(command, latin).errors[0].contains("--encoding"));
+    }
 }
 
 #[test]

@@ -5,14 +5,11 @@ mod directory;
 mod envelope;
 mod header;
 mod json;
-mod layout;
 mod lines;
 mod manifest;
-mod mapped_table;
 #[cfg(test)]
 mod mapping_tests;
 mod objects;
-mod origin;
 mod periods;
 mod reader;
 #[cfg(test)]
@@ -25,5 +22,4 @@ mod stores;
 mod table;
 mod unpack;
 
-pub(super) use self::origin::needs_blank_line;
 pub use self::reader::Reader;

@@ -8,12 +8,11 @@ use anyhow::{bail, ensure};
 
 use super::directory::Directory;
 use super::json::Json;
-use super::mapped_table::MappedTable;
 use super::records::Records;
-use super::rows::Dialect;
+use super::rows::{Dialect, first_rows};
 use super::stores::{Consul, DynamoDb, Etcd};
-use super::table::{self, Table};
-use super::{envelope, header, layout, lines, manifest, unpack};
+use super::table::Table;
+use super::{envelope, header, lines, manifest, unpack};
 use crate::cli::term;
 use crate::cli::transfer::as_registers;
 use crate::cli::transfer::doubt::Doubt;
@@ -25,7 +24,6 @@ use crate::cli::transfer::precedence::{KNOWN_MAX, Occurrence, Occurrences};
 use crate::cli::transfer::prefix::prefixed;
 use crate::cli::transfer::record::{LineError, Parsed, Place, Record, check_value_size};
 use crate::cli::transfer::source::{Remarks, Source};
-use crate::cli::transfer::syntax::tsv;
 use crate::ports::TTL_MS_MAX;
 
 /// The records of a file, a pipe or a directory.
@@ -60,26 +58,22 @@ impl Reader {
         options: &InputOptions,
     ) -> anyhow::Result<Self> {
         let mut findings = Findings::new(options);
-        let (mut input, encoding) = unpack::text(source, options.encoding)?;
-        let options = &InputOptions { encoding, ..options.clone() };
+        let mut input = unpack::text(source, name, options)?;
         let format = options.format.unwrap_or_else(|| match detect(&mut input, name, options) {
             InputFormat::Ndjson => {
                 envelope::detect(&mut input, options).unwrap_or(InputFormat::Ndjson)
             }
-            InputFormat::Tsv if has_quoted_header(&mut input, options) => InputFormat::TsvQuoted,
             format => format,
         });
         if matches!(options.format, None | Some(InputFormat::Dynamodb)) {
             ensure!(!is_ion(input.head().bytes), manifest::ION);
         }
         refuse_unused_flags(format, options)?;
-        let is_mapped = format == InputFormat::Cqlsh || options.maps_tables();
         let records: Box<dyn Records> = match format {
             InputFormat::Ndjson => Box::new(Json::open(input, options)),
             InputFormat::Dynamodb => Box::new(DynamoDb::open(input, options)),
             InputFormat::Etcd => Box::new(Etcd::open(input, options)?),
             InputFormat::Consul => Box::new(Consul::open(input)),
-            _ if is_mapped => Box::new(MappedTable::open(input, format, options, &mut findings)?),
             _ => Box::new(Table::open(input, format, options, &mut findings)?),
         };
         Ok(Self::new(records, findings))
@@ -251,48 +245,44 @@ fn detect(input: &mut Input, name: &Path, options: &InputOptions) -> InputFormat
         Some(Format::Ndjson) if is_json => InputFormat::Ndjson,
         _ if options.delimiter.is_some() => InputFormat::Csv,
         Some(Format::Ndjson) => InputFormat::Ndjson,
-        Some(Format::Tsv) if has_tab || !is_json => InputFormat::Tsv,
+        Some(Format::Tsv) if has_tab => InputFormat::Tsv,
+        Some(Format::Tsv) if !is_json => by_header(input, options).unwrap_or(InputFormat::Tsv),
         // Earlier releases exported NDJSON to every name but *.tsv, also to *.csv and *.tsv.gz.
         _ if is_json => InputFormat::Ndjson,
         Some(_) => InputFormat::Csv,
         None if has_bracket && !has_tab => InputFormat::Ndjson,
-        None => detect_by_rows(input, options),
+        None => by_header(input, options).unwrap_or_else(|| by_rows(input)),
     }
 }
 
-fn detect_by_rows(input: &mut Input, options: &InputOptions) -> InputFormat {
+fn by_header(input: &mut Input, options: &InputOptions) -> Option<InputFormat> {
+    let dialect = Dialect::tabs(true, lines::line_end(input));
+    let delimiter = header::delimiter(input.sample(), dialect, options)?;
+    Some(if delimiter == b'\t' { InputFormat::Tsv } else { InputFormat::Csv })
+}
+
+fn by_rows(input: &mut Input) -> InputFormat {
     let dialect = Dialect::tabs(true, lines::line_end(input));
     let sample = input.sample();
-    if tsv::could_be_export(sample) {
-        return InputFormat::Tsv;
-    }
-    let plain = layout::first_rows(sample, Dialect { quoted: false, ..dialect });
+    let plain = first_rows(sample, Dialect { quoted: false, ..dialect });
     let with_tabs = plain.iter().filter(|row| row.width() > 1).count();
     let has_pairs = |delimiter| {
-        let rows = layout::first_rows(sample, Dialect { delimiter, ..dialect });
+        let rows = first_rows(sample, Dialect { delimiter, ..dialect });
         let pairs = rows.iter().filter(|row| row.width() > 1 && row.used_width() <= 2).count();
         let wide = rows.iter().filter(|row| row.width() > 2).count();
         !rows.is_empty() && (pairs == rows.len() || wide == rows.len())
     };
-    let find = if options.maps_tables() { header::delimiter } else { layout::header_delimiter };
-    match find(sample, dialect, options) {
-        Some(b'\t') => InputFormat::Tsv,
-        Some(_) => InputFormat::Csv,
-        None if table::sep_line(sample.bytes).is_some() => InputFormat::Csv,
-        None if plain.iter().any(|row| row.width() == 1 && starts_like_json(row.cell(0))) => {
-            InputFormat::Ndjson
-        }
-        None if 2 * with_tabs >= plain.len() => InputFormat::Tsv,
-        None if has_pairs(b',') || has_pairs(b';') => InputFormat::Csv,
+    let has_json = plain.iter().any(|row| row.width() == 1 && starts_like_json(row.cell(0)));
+    if header::sep_line(sample.bytes).is_some() {
+        InputFormat::Csv
+    } else if !has_json && 2 * with_tabs >= plain.len() {
+        InputFormat::Tsv
+    } else if !has_json && (has_pairs(b',') || has_pairs(b';')) {
+        InputFormat::Csv
+    } else {
         // Its errors name `--format`.
-        None => InputFormat::Ndjson,
+        InputFormat::Ndjson
     }
-}
-
-fn has_quoted_header(input: &mut Input, options: &InputOptions) -> bool {
-    let dialect = Dialect::tabs(true, lines::line_end(input));
-    let rows = layout::first_rows(input.head(), dialect);
-    rows.first().is_some_and(|row| row.is_quoted(0) && layout::columns_of(row, options).is_some())
 }
 
 /// A key such as `{user}:1` or `[draft]` does not start like JSON.

@@ -9,7 +9,6 @@ use flate2::write::GzEncoder;
 use proptest::prelude::*;
 
 use super::reader::Reader;
-use crate::base::types::Key;
 use crate::cli::transfer::format::Format;
 use crate::cli::transfer::options::InputOptions;
 use crate::cli::transfer::record::{Record, Sibling};
@@ -124,15 +123,6 @@ fn numbered(count: usize) -> Vec<Record> {
     (0..count).map(|number| Record::new(format!("user/{number}"), "v")).collect()
 }
 
-/// As a ring with this many partitions lists them, each key once.
-fn in_ring_order(mut records: Vec<Record>, partitions: u16) -> Vec<Record> {
-    records.sort_by_key(|it| {
-        (Key::new(it.key.clone()).unwrap().partition(partitions), it.key.clone())
-    });
-    records.dedup_by(|a, b| a.key == b.key);
-    records
-}
-
 /// TSV as releases up to 0.1.5 wrote it, without a backslash before formulas and quotes.
 fn released_tsv(records: &[Record]) -> Vec<u8> {
     let escaped = |byte: &u8| match byte {
@@ -169,6 +159,7 @@ fn every_format_reads_the_same_in_every_encoding_with_every_line_ending() {
         ("a.tsv", "Report\n\nValue\tKey\nAda\tuser/1\nZoë 上😀\tuser/2".to_owned()),
         ("a.tsv", "\"key\"\t\"value\"\n\"user/1\"\tAda\nuser/2\t\"Zoë 上😀\"".to_owned()),
         ("a.csv", "key,value\nuser/1,Ada\nuser/2,Zoë 上😀".to_owned()),
+        ("a.tsv", "key;value\nuser/1;Ada\nuser/2;Zoë 上😀".to_owned()),
         ("a.csv", "user/1;Ada\nuser/2;Zoë 上😀".to_owned()),
         ("a.csv", "sep=;\n\"user/1\";\"Ada\"\n\"user/2\";\"Zoë 上😀\"".to_owned()),
         ("a.csv", "\"key\", \"value\"\nuser/1, Ada\n \n\"user/2\", \"Zoë 上😀\"".to_owned()),
@@ -197,10 +188,12 @@ fn every_format_reads_the_same_in_every_encoding_with_every_line_ending() {
 
 #[test]
 fn ambiguous_tsv_fails_and_names_the_flags_that_choose() {
-    for (text, meant) in [("p\tC:\\temp\\new\n", "C:\temp\new"), ("p\tCORP\\tom\r\n", "CORP\tom")] {
-        assert_reads("a.tsv", text, &[("p", meant)], "--literal to keep backslashes, or --escaped");
-        assert_reads("a.tsv --escaped", text, &[("p", meant)], "");
-        assert_reads("a.tsv --literal", text, &[("p", text[2..].trim_end())], "");
+    for (text, decoded) in [("p\tC:\\temp\\new\n", "C:\temp\new"), ("p\tCORP\\tom\r\n", "CORP\tom")]
+    {
+        let written = [("p", text[2..].trim_end())];
+        assert_reads("a.tsv", text, &written, "--literal to keep backslashes, or --escaped");
+        assert_reads("a.tsv --escaped", text, &[("p", decoded)], "");
+        assert_reads("a.tsv --literal", text, &written, "");
     }
     let quoted = "q\t\"say \"\"hi\"\", Ada\"\r\n";
     assert_reads("a.tsv", quoted, &[("q", "\"say \"\"hi\"\", Ada\"")], "--format tsv-quoted");
@@ -209,62 +202,118 @@ fn ambiguous_tsv_fails_and_names_the_flags_that_choose() {
     assert_reads("a.tsv", "\u{feff}a\t1\n", &[("a", "1")], "");
     assert_reads("a.tsv --encoding bytes", "\u{feff}a\t1\n", &[("\u{feff}a", "1")], "");
     assert_reads("a.tsv", "a\t1\r\n\u{feff}b\t2\r\n", &[("a", "1"), ("\u{feff}b", "2")], "mark");
-    assert_reads("a.tsv", "a\t 1\r\n", &[("a", " 1")], "--trim");
+    assert_reads("a.tsv", "a \t1\r\n", &[("a ", "1")], "--trim");
     assert_reads("a.tsv", "Users\t\r\na\t1\r\n", &[], "may be a title");
     assert_reads("a.tsv --header", "#host\tport\na\t1\n", &[("a", "1")], "");
     assert_reads("-", "{user}:1\ta,b\n", &[("{user}:1", "a,b")], "");
 }
 
 #[test]
-fn a_row_of_key_and_value_is_the_header_unless_export_could_have_written_it() {
+fn a_row_of_key_and_value_is_the_header_unless_an_export_has_it_as_a_record() {
     let header = "key\tvalue\r\na\t1\r\n";
     assert_reads("a.tsv", header, &[("a", "1")], "");
     assert_reads("a.tsv --no-header", header, &[("key", "value"), ("a", "1")], "");
     assert_reads("a.tsv", "a\t1\r\nkey\tvalue\r\n", &[], "line 2 looks like a header");
-    assert_reads("a.tsv", "key\tvalue\n", &[("key", "value")], "");
-    assert_reads("a.tsv", "id\tname\n", &[("id", "name")], "--no-header");
+    assert_reads("a.tsv", "id\tname\n", &[], "--no-header");
+    let below_a_blank_line = "\nkey\tvalue\na\t1\n";
+    assert_reads("a.tsv", below_a_blank_line, &[("a", "1")], "note: --no-header");
+    assert_reads("a.tsv --escaped", below_a_blank_line, &[], "--no-header");
 
-    let mut all = numbered(200);
-    all.push(Record::new("key", "value"));
-    let all = in_ring_order(all, 256);
-    let whole = export(Format::Csv, &all);
-    assert_outcome(read("a.csv", &whole), &all, "");
-    let twice = [export(Format::Csv, &in_ring_order(numbered(200), 256)), export(Format::Csv, &[])];
+    let all = records(&[("key", "value"), ("value", "key")]);
+    for format in [Format::Csv, Format::Tsv] {
+        assert_outcome(read("-", export(format, &all)), &all, "");
+    }
+    let twice = [export(Format::Csv, &numbered(2)), export(Format::Csv, &[])];
     assert!(read("a.csv", twice.concat()).errors[0].contains("concatenated files"));
 }
 
 #[test]
-fn rows_that_are_not_in_the_order_of_an_export_get_no_benefit_of_the_doubt() {
-    for (value, flag) in [
-        (&b"\"5\"\" disk\""[..], "tsv-quoted"),
-        (b"caf\xe9", "--encoding"),
-        (b"CORP\tom", "--literal"),
-    ] {
-        let mut records = in_ring_order(numbered(12), 256);
-        records[7].value = value.into();
-        assert_outcome(read("a.tsv", released_tsv(&records)), &records, "");
-        records.reverse();
-        assert_outcome(read("a.tsv", released_tsv(&records)), &records, flag);
+fn a_cell_that_has_only_one_reading_is_stored_as_it_is_written() {
+    for value in [r"C:\Users\new", r"ends with \", "\"Hi\" she said", " padded ", "'tis"] {
+        assert_reads("a.tsv", &format!("k/1\t{value}\n"), &[("k/1", value)], "");
     }
-    let mut sorted = numbered(9);
-    sorted[3].value = "CORP\nancy".into();
-    assert_outcome(read("a.tsv", export(Format::Tsv, &sorted)), &sorted, "--escaped");
-
-    // The sample has only the first of these rows.
-    let mut large = numbered(12);
-    large[0].value = b"caf\xe9".repeat(20_000);
-    let outcome = read_from("a.tsv", Cursor::new(released_tsv(&large)));
-    assert!(outcome.errors[0].contains("not UTF-8 (line 1)"), "{:?}", outcome.errors);
-    assert!(read("a.csv", b"key,value\ncity,M\xfcnchen\n").errors[0].contains("--encoding"));
-    assert_reads("a.tsv", "a\t\"5\"\" disk\"\n", &[("a", "\"5\"\" disk\"")], "tsv-quoted");
+    for value in [" padded ", "'tis", r"C:\temp"] {
+        assert_reads("a.csv", &format!("key,value\nk,{value}\n"), &[("k", value)], "");
+    }
+    let row = [("k", r#"{"id":"k","name":" Ada "}"#)];
+    assert_reads("a.csv --key-column id --value-json", "id,name\nk, Ada \n", &row, "");
 }
 
 #[test]
-fn the_export_of_a_small_ring_needs_no_flag() {
-    let escaped = numbered(15).into_iter().map(|it| Record::new(it.key, "=a\nb"));
-    let records = in_ring_order(escaped.collect(), 8);
-    for (format, name) in [(Format::Tsv, "a.tsv"), (Format::Csv, "a.csv")] {
-        assert_outcome(read(name, export(format, &records)), &records, "");
+fn only_a_time_in_a_column_named_for_expiry_is_suspected() {
+    let command = "a.csv --key-column id --value-column name";
+    for (name, cell, message) in [
+        ("is_expired", "false", ""),
+        ("is_expired", "1", ""),
+        ("hasExpiry", "1", ""),
+        ("expiry_reason", "sold", ""),
+        ("ttl", "0", ""),
+        ("ttl", "60", "--expires-column"),
+        ("expiresAt", "2027-03-01", "--expires-column"),
+    ] {
+        assert_reads(command, &format!("id,name,{name}\n7,Ada,{cell}\n"), &[("7", "Ada")], message);
+        let json = format!(r#"{{"id":7,"name":"Ada","{name}":"{cell}"}}"#);
+        if cell != "0" {
+            assert_reads(&command.replace("csv", "json"), &json, &[("7", "Ada")], message);
+        }
+    }
+}
+
+#[test]
+fn only_the_header_says_that_cells_are_escaped_whatever_their_order() {
+    let mut all: Vec<_> = numbered(60).into_iter().map(|it| Record::new(it.key, "=a\nb")).collect();
+    for _ in 0..2 {
+        all.reverse();
+        for (format, name) in [(Format::Tsv, "a.tsv"), (Format::Csv, "a.csv")] {
+            let text = String::from_utf8(export(format, &all)).unwrap();
+            assert_outcome(read(name, &text), &all, "");
+            let header = if format == Format::Csv { "key,value\n" } else { "" };
+            let unmarked = text.replace(&format.header(), header);
+            let errors = read(name, &unmarked).errors;
+            assert!(
+                errors[0].contains("--escaped") && errors[0].contains("--literal"),
+                "{errors:?}"
+            );
+            assert_outcome(read(&format!("{name} --escaped"), &unmarked), &all, "");
+        }
+    }
+}
+
+#[test]
+fn an_export_keeps_its_escapes_when_it_is_saved_again() {
+    let saved = "\u{feff}Key;Value (escaped with apostrophes)\r\nk;'=1\r\n";
+    assert_reads("a.csv", saved, &[("k", "=1")], "");
+    assert_reads("a.tsv", &saved.replace(';', "\t"), &[("k", "=1")], "");
+    assert_reads("a.csv --literal", saved, &[("k", "'=1")], "");
+    let latin = [Format::Tsv.header().as_bytes(), b"k\tcaf\xe9\r\n"].concat();
+    assert!(read("a.tsv", latin).errors[0].contains("--encoding windows-1252"));
+}
+
+#[test]
+fn the_header_of_a_sorted_export_is_no_record_and_hides_none() {
+    let sorted = format!("#a\t1\\n\n{}z\t2\n", Format::Tsv.header());
+    assert_reads("a.tsv --escaped", &sorted, &[("#a", "1\n"), ("z", "2")], "");
+    assert_reads("a.tsv", &sorted, &[("#a", r"1\n"), ("z", "2")], "--escaped");
+}
+
+#[test]
+fn the_exports_of_release_0_2_0_are_read_whole_with_the_flag_that_the_refusal_names() {
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/b6b42fbb/exports");
+    let file = |name: &str| std::fs::read(directory.join(name)).unwrap();
+    let all = read("all.ndjson", file("all.ndjson"));
+    let count = |has: fn(&Record) -> bool| all.records.iter().filter(|it| has(it)).count();
+    assert_eq!((all.records.len(), all.errors.len()), (30, 0));
+    let kinds = [count(|it| it.expires_ms.is_some()), count(Record::has_siblings)];
+    assert_eq!((kinds, count(|it| it.register.is_some())), ([3, 2], 3));
+
+    let keys = all.records.iter().filter(|it| it.register.is_none());
+    let pairs: Vec<_> = keys.map(|it| Record::new(it.key.clone(), it.value.clone())).collect();
+    for name in ["pairs.csv", "pairs.tsv", "grouped.csv", "grouped.tsv"] {
+        let errors = read(name, file(name)).errors;
+        assert!(errors.iter().any(|it| it.contains("--escaped")), "{name}: {errors:?}");
+        for name_or_pipe in [name, "-"] {
+            assert_outcome(read(&format!("{name_or_pipe} --escaped"), file(name)), &pairs, "");
+        }
     }
 }
 
@@ -285,7 +334,7 @@ fn words_above_numbers_may_be_a_header() {
 #[test]
 fn tsv_lines_that_are_not_records_are_refused() {
     for line in ["key", "a\tb\tc", "a\tb\\x", "a\tb\\", "a\tb\rc"] {
-        assert_reads("a.tsv", &format!("k\tv\n{line}\n"), &[("k", "v")], "line 2: ");
+        assert_reads("a.tsv --escaped", &format!("k\tv\n{line}\n"), &[("k", "v")], "line 2: ");
     }
 }
 
@@ -323,20 +372,14 @@ fn ambiguous_csv_fails_and_names_the_flag_that_settles_it() {
     let (named, expiring) = ("a.csv --key-column key", "key,value,ttl\na,1,5\n");
     assert_reads(named, expiring, &[("a", "1")], "--allow-loss expiry");
     assert_reads(&format!("{named} --allow-loss expiry"), expiring, &[("a", "1")], "");
-    assert_reads(
-        named,
-        "a,1\nkey,value\nb,2\n",
-        &[("b", "2")],
-        "line 1 above it looks like a record",
-    );
+    assert_reads(named, "a,1\nkey,value\nb,2\n", &[], "line 1 above it looks like a record");
     assert_reads("a.csv", "key,value,value\na,1,2\n", &[], "several columns");
     assert_reads("a.csv", "a,1\nkey,value\nb,2\n", &[], "line 2 looks like a header");
-    assert_reads("a.csv", "key,value\na, 1\n", &[("a", " 1")], "--trim");
+    assert_reads("a.csv", "key,value\n a,1\n", &[(" a", "1")], "--trim");
     assert_reads("a.csv --trim", "key,value\n a ,\" 1\"\n", &[("a", " 1")], "");
     assert_reads("a.csv --literal", "key,value\na, 1\n", &[("a", " 1")], "");
-    assert_reads("a.csv", "Key,Value\n'tis,'=1\n", &[("'tis", "=1")], "--literal");
+    assert_reads("a.csv", "Key,Value\n'tis,'=1\n", &[("'tis", "'=1")], "--literal");
     assert_reads("a.csv --escaped", "Key,Value\n'tis,'=1\n", &[("'tis", "=1")], "");
-    assert_reads("a.csv", "\u{feff}key;value\r\n'tis;'=1\r\n", &[("'tis", "=1")], "");
     assert_reads("a.csv --literal", "key,value\na,'=1\n", &[("a", "'=1")], "");
 }
 
@@ -416,7 +459,7 @@ fn a_tar_archive_is_refused_even_with_the_shape_of_an_export() {
         assert!(outcome.errors[0].starts_with("refused: the input is not text"));
     }
     let value = format!("{:\0<255}ustar", "v");
-    assert_reads("a.tsv", &format!("k\t{value}\n"), &[("k", &value)], "");
+    assert_reads("a.tsv --escaped", &format!("k\t{value}\n"), &[("k", &value)], "");
 }
 
 #[test]
@@ -426,6 +469,17 @@ fn an_expiry_in_unix_seconds_is_refused() {
         assert_reads("-", &line(expires_ms), &[], "looks like Unix seconds");
     }
     assert_reads("-", &line(0), &[("k", "v")], "");
+}
+
+#[test]
+fn an_expiry_is_read_however_its_number_is_spelt() {
+    let expected = [Record { expires_ms: Some(4_000_000_000_000), ..Record::new("k", "v") }];
+    for number in ["4000000000000.0", "4e12", r#""4000000000000""#] {
+        let line = format!(r#"{{"key":"k","value":"v","expires_ms":{number}}}"#);
+        assert_outcome(read("-", line), &expected, "");
+    }
+    let padded = "key,value,at\nk,v, 4000000000 \n";
+    assert_outcome(read("a.csv --expires-column at", padded), &expected, "");
 }
 
 #[test]
@@ -451,25 +505,8 @@ fn a_tsv_header_that_puts_the_value_first_is_followed() {
         assert_reads("-", &text, &pairs, "");
     }
     assert_reads("a.tsv --header", "value\tkey\nAda\tuser/1\n", &pairs[..1], "");
-    let unswapped = [("value", "id"), ("Ada", "x")];
-    assert_reads("a.tsv", "value\tid\r\nAda\tx\r\n", &unswapped, "put the value first");
+    assert_reads("a.tsv", "value\tid\r\nAda\tx\r\n", &[], "may be a header row");
     assert_reads("a.csv --header", "value,id\nAda,1\n", &[], "may put the value first");
-}
-
-#[test]
-fn a_tsv_export_that_starts_like_a_header_is_imported_exactly() {
-    for partitions in [7, 64, 4096] {
-        let place =
-            |key: &[u8]| (Key::new(key.to_vec()).unwrap().partition(partitions), key.to_vec());
-        let mut records: Vec<_> = (0..200).map(|i| Record::new(format!("w\t{i}"), "v")).collect();
-        records.retain(|record| place(&record.key) > place(b"value"));
-        records.push(Record::new("value", "key"));
-        records.sort_by_key(|record| place(&record.key));
-        assert!(records.len() > 2);
-        for records in [&records[..1], &records[..]] {
-            assert_outcome(read("a.tsv", export(Format::Tsv, records)), records, "");
-        }
-    }
 }
 
 #[test]
@@ -539,8 +576,8 @@ fn siblings_are_read_with_their_expiry_unless_the_latest_value_was_edited() {
 
 #[test]
 fn an_sql_null_in_tsv_is_named() {
-    assert_reads("a.tsv", "a\t\\N\n", &[], "SQL NULL");
-    assert_reads("a.tsv", "a\tC:\\New\n", &[], "--literal");
+    assert_reads("a.tsv", "a\t\\N\n", &[("a", r"\N")], "--escaped");
+    assert_reads("a.tsv --escaped", "a\t\\N\n", &[], "`value` is null");
 }
 
 #[test]
@@ -685,8 +722,8 @@ fn field(pieces: std::ops::Range<usize>) -> impl Strategy<Value = Vec<u8>> {
 }
 
 fn any_records() -> impl Strategy<Value = Vec<Record>> {
-    let record = (field(1..4), field(0..4)).prop_map(|(key, value)| Record::new(key, value));
-    proptest::collection::vec(record, 1..9).prop_map(|records| in_ring_order(records, 256))
+    let records = proptest::collection::btree_map(field(1..4), field(0..4), 1..9);
+    records.prop_map(|it| it.into_iter().map(|(key, value)| Record::new(key, value)).collect())
 }
 
 proptest! {
@@ -695,6 +732,7 @@ proptest! {
         for (format, name) in [
             (Format::Ndjson, "-"),
             (Format::Tsv, "a.tsv"),
+            (Format::Tsv, "-"),
             (Format::Csv, "a.csv"),
             (Format::Csv, "-"),
             (Format::GroupedTsv, "-"),
@@ -713,12 +751,6 @@ proptest! {
         let bytes = released_tsv(&records);
         let outcome = read("a.tsv --encoding bytes --escaped --no-header", &bytes);
         prop_assert_eq!((&outcome.records, outcome.errors.len()), (&records, 0));
-        // Among a few keys, a first one that starts with UTF-8's mark looks like the work of an editor.
-        let is_marked = bytes.starts_with(b"\xef\xbb\xbf");
-        let outcome = read("a.tsv", &bytes);
-        let is_exact = outcome.records == records && outcome.errors.is_empty();
-        let is_told = !outcome.errors.is_empty();
-        prop_assert!(is_exact || (records.len() <= 5 && (is_told || is_marked)), "{:?}", outcome);
     }
 
     #[test]

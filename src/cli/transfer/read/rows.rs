@@ -6,9 +6,12 @@ use std::ops::Range;
 use csv_core::{ReadFieldResult, ReaderBuilder};
 
 use super::lines::{self, RECORD_BYTES_MAX};
+use crate::cli::transfer::input::Sample;
 
 /// As many columns as a spreadsheet has. This bounds the memory for a line of delimiters.
 const CELLS_MAX: usize = 16_384;
+/// Rows that are inspected. A title block is shorter than this.
+const FIRST_ROWS_MAX: usize = 50;
 
 /// How a table is written.
 #[derive(Clone, Copy, Debug)]
@@ -146,6 +149,23 @@ fn unescaped(text: &[u8], wanted: u8) -> impl Iterator<Item = usize> {
         is_escaped = byte == b'\\' && !is_escaped;
         is_found.then_some(at)
     })
+}
+
+/// The first rows of a sample.
+pub fn first_rows(sample: Sample, dialect: Dialect) -> Vec<Row> {
+    let (mut source, mut row, mut rows) =
+        (Rows::new(sample.bytes, dialect), Row::default(), vec![]);
+    while rows.len() < FIRST_ROWS_MAX && source.read(&mut row).unwrap_or(false) {
+        rows.push(row.clone());
+    }
+    // The end of the sample may have cut the last row short.
+    if !sample.whole && rows.len() < FIRST_ROWS_MAX {
+        match &mut rows[..] {
+            [only] => only.fault = None,
+            _ => drop(rows.pop()),
+        }
+    }
+    rows
 }
 
 /// The rows of a stream.

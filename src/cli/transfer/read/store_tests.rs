@@ -179,6 +179,17 @@ fn an_incremental_export_sets_and_deletes() {
 }
 
 #[test]
+fn changes_need_not_have_the_columns_that_the_flags_describe() {
+    let command = "- --key-column id --registers --column-type left=counter --expires-column ttl";
+    let item = r#"{"id":{"S":"a"}}"#;
+    let changed = read(command, format!(r#"{{"Keys":{item},"NewImage":{item}}}"#));
+    let found: Vec<_> = changed.records.iter().map(|it| (&it.key[..], it.is_deletion)).collect();
+    assert_eq!((found, changed.errors.len()), (vec![(&b"a"[..], false), (b"a/left", true)], 0));
+    let full = read(command, format!(r#"{{"Item":{item}}}{{"Keys":{item}}}"#));
+    assert!(full.errors[0].contains("no record has `left`, `ttl`"), "{full:?}");
+}
+
+#[test]
 fn an_expired_item_of_an_incremental_export_is_deleted() {
     let text = r#"{"Keys":{"id":{"S":"a"}},"NewImage":{"id":{"S":"a"},"ttl":{"N":"PAST"}}}"#
         .replace("PAST", &(term::now_ms() / 1000 - 60).to_string());

@@ -25,6 +25,8 @@ pub struct DynamoDb {
     keeps_types: bool,
     last_page: Option<PageEnd>,
     precedence: Precedence,
+    /// Whether the input has more than changes.
+    has_items: bool,
 }
 
 impl DynamoDb {
@@ -37,6 +39,7 @@ impl DynamoDb {
             names_key: !options.key_column.is_empty() || options.names_items(),
             keeps_types: options.literal && value_json,
             last_page: None,
+            has_items: false,
             precedence: Precedence::Unique,
         }
     }
@@ -69,7 +72,11 @@ impl DynamoDb {
                 list(row.iter().map(|column| column.name.as_bytes()))
             )));
         }
+        self.has_items |= change.is_none();
         if let Some(Change { keys, image, .. }) = change {
+            if !self.has_items {
+                self.mapping.allow_unseen();
+            }
             self.mapping.check_key(&dynamodb::attributes(keys)?, findings);
             if image.is_none() {
                 return self.mapping.deletion(row, findings).map(Some);

@@ -1,189 +1,141 @@
-//! Reads the rows of CSV and TSV as records.
+//! Reads the rows of CSV and TSV, and has a [`Mapping`] turn them into records.
 
+use std::collections::BTreeSet;
 use std::io;
 
-use super::cells::{self, applying};
-use super::layout::{self, Layout, Naming};
+use anyhow::bail;
+
+use super::cells::{self, Decoder, Role};
+use super::header::{Header, is_tsv_header};
 use super::lines;
-use super::origin::{Origin, Provenance};
 use super::records::Records;
-use super::rows::{Dialect, Fault, Row, Rows};
-use crate::base::item::item_of;
+use super::rows::{Dialect, Fault, Row, Rows, first_rows};
 use crate::cli::transfer::doubt::Doubt;
-use crate::cli::transfer::encoding::{BOM, Encoding};
 use crate::cli::transfer::findings::Findings;
 use crate::cli::transfer::input::Input;
-use crate::cli::transfer::options::{InputFormat, InputOptions};
-use crate::cli::transfer::record::{LineError, Parsed, Place, Record, check_item, item_key};
-use crate::cli::transfer::syntax::tsv;
+use crate::cli::transfer::mapping::value::Column;
+use crate::cli::transfer::mapping::{Mapping, position};
+use crate::cli::transfer::options::{InputFormat, InputOptions, Loss};
+use crate::cli::transfer::record::{LineError, Parsed, Place, excerpt};
 
-pub const BAD_QUOTE: &str = "a quoted field does not end with a quote; write a quote inside a field \
-                             as \"\", or use --format cqlsh if it is written as \\\"";
+const BAD_QUOTE: &str = "a quoted field does not end with a quote; write a quote inside a field as \
+                         \"\", or use --format cqlsh if it is written as \\\"";
+const BAD_CQLSH_QUOTE: &str = "a quote that cqlsh would have written as \\\"; if quotes are doubled, \
+                               use --format csv";
 
-/// The records of a table.
 pub struct Table {
     rows: Rows<Input>,
     row: Row,
-    format: InputFormat,
-    layout: Layout,
-    options: InputOptions,
-    provenance: Provenance,
+    header: Header,
+    /// The role of each column of the header.
+    roles: Vec<Role>,
+    /// A row may end after this many cells, because editors remove empty ones.
+    width_min: usize,
+    mapping: Mapping,
+    decoder: Decoder,
 }
 
 impl Table {
     /// Inspects the start of the table.
     ///
     /// # Errors
-    /// If the table is ambiguous.
+    /// If it is ambiguous, lacks a column that the flags need, or its rows would become JSON with a repeated name.
     pub fn open(
         mut input: Input,
         format: InputFormat,
         options: &InputOptions,
         findings: &mut Findings,
     ) -> anyhow::Result<Self> {
-        let (quoted, line_end) = (format != InputFormat::Tsv, lines::line_end(&mut input));
-        let mut dialect = Dialect { trim: options.trim, ..Dialect::tabs(quoted, line_end) };
-        let hint = sep_line(input.head().bytes).filter(|_| format == InputFormat::Csv);
-        if format == InputFormat::Csv {
-            let sample = input.sample();
-            let known = options.delimiter.or(hint);
-            dialect.delimiter =
-                match known.or_else(|| layout::header_delimiter(sample, dialect, options)) {
-                    Some(delimiter) => delimiter,
-                    None => layout::guess_delimiter(sample, dialect)?,
-                };
-            dialect.trim |= !options.no_header
-                && !options.literal
-                && layout::is_padded(sample, dialect, options);
-        }
-        let sample = input.sample();
-        let mut rows = layout::first_rows(sample, dialect);
-        let mut origin = Origin::of(sample, &rows, dialect);
-        if matches!(options.encoding, Some(Encoding::Text(_))) {
-            origin = origin.min(Origin::EditedExport);
-        }
-        rows.retain(|row| hint.is_none() || row.line > 1);
-        // `key` and `value` are a valid record, and a TSV export has a header only with group columns.
-        let is_pairs = origin >= Origin::ShortExport && !quoted && tsv::could_be_export(sample);
-        let mut layout = if is_pairs && !options.has_header() {
-            Layout::PAIRS
-        } else {
-            Layout::find(&rows, dialect, options, findings)?
+        let is_cqlsh = format == InputFormat::Cqlsh;
+        let dialect = Dialect {
+            escaped: is_cqlsh,
+            trim: options.trim,
+            ..Dialect::tabs(format != InputFormat::Tsv, lines::line_end(&mut input))
         };
-        layout.header_line = layout.header_line.max(hint.is_some().into());
-        let provenance = Provenance::new(origin, quoted);
-        let (rows, row) = (Rows::new(input, dialect), Row::for_records());
-        Ok(Self { rows, row, format, layout, options: options.clone(), provenance })
+        let header = Header::find(input.sample(), dialect, format, findings);
+        let header = header.map_err(|doubt| input.take_error().map_or(doubt, Into::into))?;
+        let mut seen = BTreeSet::new();
+        if options.value_json
+            && let Some(name) = header.names.iter().find(|name| !seen.insert(*name))
+        {
+            let name = excerpt(name.as_bytes());
+            bail!("several columns are named {name}; rename them with --columns and --header");
+        }
+        let mut decoder = Decoder::new(&header, format, options);
+        if let Some(cqlsh) = &mut decoder.cqlsh {
+            for row in first_rows(input.sample(), header.dialect) {
+                (0..row.width()).for_each(|column| cqlsh.learn(cells::written(&row, column)));
+            }
+        }
+        if is_cqlsh
+            && options.expires_column.is_none()
+            && !options.allow_loss.contains(&Loss::Expiry)
+        {
+            findings.fail(
+                "cqlsh does not export TTLs, so the rows would never expire; if the table has none, \
+                 use --allow-loss expiry, or else name a column of yours with --expires-column",
+            );
+        }
+        let mapping = Mapping::new(options);
+        let roles = roles(&header.names, &mapping, options);
+        let is_exact = is_cqlsh || options.needs_mapping() || !options.columns.is_empty();
+        let last = roles.iter().rposition(|it| is_exact || matches!(it, Role::Name | Role::Value));
+        let (rows, row) = (Rows::new(input, header.dialect), Row::for_records());
+        Ok(Self {
+            rows,
+            row,
+            header,
+            roles,
+            width_min: last.map_or(0, |it| it + 1),
+            mapping,
+            decoder,
+        })
+    }
+
+    fn bad_quote(&self) -> &'static str {
+        if self.header.dialect.escaped { BAD_CQLSH_QUOTE } else { BAD_QUOTE }
     }
 
     fn check(&self) -> Result<(), LineError> {
-        let (row, &Layout { header_line, columns: [key, value], naming, width, .. }) =
-            (&self.row, &self.layout);
-        let last = match naming {
-            Naming::Key { .. } => key.max(value),
-            Naming::Item { sort, .. } => key.max(value).max(sort),
-        };
-        let found = row.width();
-        Err(LineError(match row.fault {
-            Some(Fault::LineBreak) => {
-                "a line break inside a field; write it as \\r or \\n, or use \
-                                       --format tsv-quoted if the field is quoted"
-                    .to_owned()
+        let (row, dialect) = (&self.row, self.header.dialect);
+        let (found, width) = (row.width(), self.header.names.len());
+        let advice = match row.fault {
+            Some(Fault::Quote | Fault::RunawayQuote) => {
+                return Err(LineError::new(self.bad_quote()));
             }
-            Some(Fault::Quote | Fault::RunawayQuote) => BAD_QUOTE.to_owned(),
-            Some(Fault::TooManyCells) => format!("the row has more than {found} fields"),
-            None if found > last && row.used_width() <= width => return Ok(()),
-            None if self.format != InputFormat::Tsv => format!(
-                "expected {width} fields, but found {found}; {}",
-                if row.cells().any(|cell| cell.ends_with(b"\\")) {
-                    "if a backslash escapes each quote, use --format cqlsh"
-                } else if found > width {
-                    "put quotes around a field that contains the delimiter"
-                } else {
-                    "if the delimiter was not detected, use --delimiter"
-                }
-            ),
-            None if header_line > 0 => format!("expected {width} fields, but found {found}"),
-            None => format!(
-                "expected one tab between key and value, but found {}; {}",
-                found - 1,
-                if found > width {
-                    "write a tab inside a field as \\t, use --format tsv-quoted if the field is \
-                     quoted, or choose columns with --key-column and --value-column"
-                } else {
-                    "for commas or semicolons, use --format csv"
-                }
-            ),
-        }))
+            Some(Fault::LineBreak) => {
+                return Err(LineError::new(
+                    "a line break inside a field; use --format tsv-quoted if the field is quoted",
+                ));
+            }
+            None if found >= self.width_min && row.used_width() <= width => return Ok(()),
+            _ if !dialect.quoted && found > width => {
+                "if a field with a tab is quoted, use --format tsv-quoted"
+            }
+            _ if !dialect.quoted => "for commas or semicolons, use --format csv",
+            _ if !dialect.escaped && row.cells().any(|cell| cell.ends_with(b"\\")) => {
+                "if a backslash escapes each quote, use --format cqlsh"
+            }
+            _ if found > width => "put quotes around a field that contains the delimiter",
+            _ => "check --delimiter and --columns",
+        };
+        Err(LineError(format!("expected {width} fields, but found {found}; {advice}")))
     }
 
     fn record(&mut self, findings: &mut Findings) -> Parsed {
-        let (row, [first, value]) = (&self.row, self.layout.columns);
-        let is_empty = |column| row.cell(column).is_empty();
-        let mut doubts = Vec::new();
-        let key = match self.layout.naming {
-            Naming::Key { item } => self.key(first, item, &mut doubts)?,
-            Naming::Item { sort, key: Some(key) } if is_empty(first) && is_empty(sort) => {
-                self.key(key, [None; 2], &mut doubts)?
-            }
-            Naming::Item { sort, .. } => {
-                doubts.extend(layout::columns_of(row, &self.options).map(|_| Doubt::Header));
-                let (group, sort) =
-                    (self.field(first, &mut doubts)?, self.field(sort, &mut doubts)?);
-                findings.sort_columns.observe(self.options.item_column_names()[1], &sort);
-                item_key(&group, &sort)?
-            }
-        };
-        let record = Record::new(key, self.field(value, &mut doubts)?);
-        self.provenance.observe(&record.key, doubts, Place::line(row.line), findings);
-        for (column, name) in self.layout.others.iter().filter(|it| !is_empty(it.0)) {
-            let names_item =
-                matches!(self.layout.naming, Naming::Key { item } if item.contains(&Some(*column)));
-            if !names_item || item_of(&record.key).is_none() {
-                findings.count_ignored(name, self.place());
-            }
+        self.check()?;
+        let place = self.place();
+        let mut columns = Vec::with_capacity(self.roles.len());
+        let mut doubts =
+            Vec::from_iter(self.header.is_repeated_by(&self.row).then_some(Doubt::Header));
+        for (at, (name, &role)) in self.header.names.iter().zip(&self.roles).enumerate() {
+            let value =
+                self.decoder.value(cells::written(&self.row, at), name, role, &mut doubts)?;
+            columns.push(Column { name: name.into(), value });
         }
-        Ok(record)
-    }
-
-    /// The key in `column`. `item` has the group column and the sort column beside it.
-    fn key(
-        &self,
-        column: usize,
-        item: [Option<usize>; 2],
-        doubts: &mut Vec<Doubt>,
-    ) -> Result<Vec<u8>, LineError> {
-        let (row, doubts_before) = (&self.row, doubts.len());
-        let key = self.field(column, doubts)?;
-        let has_name = item.iter().flatten().any(|&column| !row.cell(column).is_empty());
-        if let Some(name) = item_of(&key) {
-            // A misread key would not decode.
-            doubts.truncate(doubts_before);
-            if has_name {
-                let [group, sort] = item.map(|it| it.map(|column| self.field(column, &mut vec![])));
-                check_item(&name, &[group.transpose()?, sort.transpose()?])?;
-            }
-            return Ok(key);
-        }
-        if key.is_empty() && has_name && !item.contains(&None) {
-            return Err(LineError::new(
-                "the key is empty; to go by `group` and `sort`, use --group-column group",
-            ));
-        }
-        let (cell, value) = (row.cell(column), row.cell(self.layout.columns[1]));
-        let is_first = !self.provenance.has_records() && self.layout.header_line == 0;
-        let header = applying([
-            (Doubt::Header, layout::looks_like_header(cell, value, is_first)),
-            (Doubt::SwappedHeader, layout::looks_swapped(cell, value, is_first)),
-        ]);
-        doubts.extend(header.filter(|_| !self.provenance.is_exported(&key, is_first)));
-        doubts.extend(cell.starts_with(BOM).then_some(Doubt::Bom));
-        Ok(key)
-    }
-
-    /// The bytes in a column.
-    fn field(&self, column: usize, doubts: &mut Vec<Doubt>) -> Result<Vec<u8>, LineError> {
-        cells::field(&self.row, column, self.format, &self.options, doubts)
+        // A misread cell may be why the row fails, so its doubt counts in any case.
+        findings.count_each(doubts, place);
+        self.mapping.record(columns, place, findings)
     }
 }
 
@@ -191,10 +143,22 @@ impl Records for Table {
     fn next(&mut self, findings: &mut Findings) -> io::Result<Option<Parsed>> {
         while self.rows.read(&mut self.row)? {
             if self.row.fault == Some(Fault::RunawayQuote) {
-                return Err(io::Error::other(BAD_QUOTE));
+                return Err(io::Error::other(self.bad_quote()));
             }
-            if self.row.line > self.layout.header_line {
-                return Ok(Some(self.check().and_then(|()| self.record(findings))));
+            let is_moved_header = !self.header.dialect.quoted && is_tsv_header(&self.row);
+            if self.row.line <= self.header.line || is_moved_header {
+                continue;
+            }
+            if self.row.is_cut {
+                findings.add_gap(format!(
+                    "{} lacks the line break that cqlsh writes after every row, so the file may be \
+                     truncated; copy or export it again",
+                    self.place()
+                ));
+            }
+            // A part of a value would stand in the way of the next import.
+            if !self.row.is_cut || findings.options().allow_incomplete {
+                return Ok(Some(self.record(findings)));
             }
         }
         Ok(None)
@@ -203,12 +167,28 @@ impl Records for Table {
     fn place(&self) -> Place {
         Place::line(self.row.line)
     }
+
+    fn finish(&self, findings: &mut Findings) {
+        self.mapping.finish(findings);
+        if let Some(cqlsh) = &self.decoder.cqlsh {
+            // Cassandra orders a partition by the types of its clustering columns.
+            let unordered = std::mem::take(&mut findings.sort_columns).into_sentences();
+            unordered.chain(cqlsh.contradiction()).for_each(|it| findings.fail(it));
+        }
+    }
 }
 
-/// The delimiter that a first line such as `sep=;` announces to Excel.
-pub fn sep_line(head: &[u8]) -> Option<u8> {
-    match *head.strip_prefix(b"sep=")? {
-        [delimiter, b'\r' | b'\n', ..] => Some(delimiter),
-        _ => None,
+fn roles(names: &[String], mapping: &Mapping, options: &InputOptions) -> Vec<Role> {
+    let names = names.iter().map(String::as_str);
+    let mut roles = vec![if options.value_json { Role::Other } else { Role::Unused }; names.len()];
+    let others = options.described_columns().chain(["key", "group", "sort"]);
+    let mut assigned: Vec<_> = others.map(|name| (name, Role::Other)).collect();
+    assigned.extend(mapping.value_column().map(|name| (name, Role::Value)));
+    assigned.extend(mapping.naming(names.clone()).into_iter().map(|name| (name, Role::Name)));
+    for (name, role) in assigned {
+        if let Some(at) = position(names.clone(), name) {
+            roles[at] = role;
+        }
     }
+    roles
 }

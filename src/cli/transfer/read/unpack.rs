@@ -1,16 +1,14 @@
 //! Turns a stream into text: removes gzip, decodes it, and refuses files that are not text.
-//!
-//! A TSV export holds keys as raw bytes, so it can start with any magic number or byte order mark.
 
 use std::io::{self, Read};
+use std::path::Path;
 
 use anyhow::bail;
 use flate2::read::MultiGzDecoder;
 
-use super::origin::Origin;
-use crate::cli::transfer::encoding::{self, BOM, Encoding};
+use crate::cli::transfer::encoding::{self, Encoding};
 use crate::cli::transfer::input::Input;
-use crate::cli::transfer::syntax::tsv::could_be_export;
+use crate::cli::transfer::options::InputOptions;
 
 const GZIP: &[u8] = b"\x1f\x8b\x08";
 /// Files that import cannot read: the magic number, and what to do instead.
@@ -22,48 +20,41 @@ const UNSUPPORTED: &[(&[u8], &str)] = &[
     (b"BZh91AY&SY", "compressed with bzip2; pipe it through `bzip2 -dc`"),
 ];
 
-/// The text of a stream, and the encoding that it was read in, if any was named or marked.
+/// The text of a stream. Binary data in a file named `*.tsv` can start like gzip.
 ///
 /// # Errors
 /// If the stream is a kind of file that import cannot read.
 pub fn text(
     source: impl Read + Send + 'static,
-    asked: Option<Encoding>,
-) -> anyhow::Result<(Input, Option<Encoding>)> {
+    name: &Path,
+    options: &InputOptions,
+) -> anyhow::Result<Input> {
+    let is_named_plain =
+        options.encoding == Some(Encoding::Bytes) && name.extension().is_some_and(|it| it == "tsv");
     let mut input = Input::new(source);
     // A download can compress a compressed file again.
     for _ in 0..2 {
-        if has_magic(&mut input, GZIP) {
+        if input.head().bytes.starts_with(GZIP) && !is_named_plain {
             input = Input::new(Gunzip(MultiGzDecoder::new(input)));
         }
     }
-    if asked == Some(Encoding::Bytes) || (asked.is_none() && is_binary_export(&mut input)) {
-        return Ok((input, None));
+    let mut input = encoding::decode(input, options.encoding);
+    // The TSV exports of releases up to 0.2.0 can start with any bytes.
+    if options.escaped || options.encoding == Some(Encoding::Bytes) {
+        return Ok(input);
     }
-    if let Some((_, what)) = UNSUPPORTED.iter().find(|(magic, _)| has_magic(&mut input, magic)) {
+    let head = input.head().bytes;
+    if let Some((_, what)) = UNSUPPORTED.iter().find(|(magic, _)| head.starts_with(magic)) {
         bail!("the input is {what}");
     }
-    let (mut input, encoding) = encoding::decode(input, asked);
-    if input.head().bytes.contains(&0) {
+    if head.contains(&0) {
         bail!(
-            "the input is not text, because its first line has a NUL byte; unpack an archive, use \
-             --encoding utf-16le or utf-16be for UTF-16 without a byte order mark, or use --encoding \
-             bytes for binary keys and values"
+            "the input is not text, because its first line has a NUL byte; use --escaped for the \
+             TSV of `coterie export`, --encoding utf-16le or utf-16be for UTF-16 without a byte \
+             order mark, or --encoding bytes for other binary keys and values"
         );
     }
-    Ok((input, encoding))
-}
-
-fn has_magic(input: &mut Input, magic: &[u8]) -> bool {
-    input.head().bytes.starts_with(magic) && !could_be_export(input.sample())
-}
-
-/// Whether the stream is a TSV export whose first line is not text, or starts like a byte order mark.
-fn is_binary_export(input: &mut Input) -> bool {
-    let head = input.head().bytes;
-    // An editor adds UTF-8's mark without changing anything else.
-    let needed = if head.starts_with(BOM) { Origin::Export } else { Origin::ShortExport };
-    (head.contains(&0) || encoding::is_marked(head)) && Origin::of_tsv(input.sample()) >= needed
+    Ok(input)
 }
 
 /// Names gzip in the decoder's errors.

@@ -113,5 +113,7 @@ fn is_set(fields: &Fields, name: &str) -> bool {
 
 fn count_other_fields(fields: &Fields, known: &[&str], place: Place, findings: &mut Findings) {
     let is_other = |name: &&str| !known.iter().any(|known| known.eq_ignore_ascii_case(name));
-    fields.names().filter(is_other).for_each(|name| findings.count_ignored(name, place));
+    for name in fields.names().filter(is_other) {
+        findings.count_ignored(name, fields.get(name).unwrap_or_default().as_bytes(), place);
+    }
 }

@@ -16,9 +16,6 @@ use base64::engine::general_purpose::STANDARD;
 
 use super::spreadsheet::FORMULA_STARTS;
 
-pub const HEADER: &[u8] = b"key,value\n";
-pub const GROUPED_HEADER: &[u8] = b"key,value,group,sort\n";
-
 const BASE64: &str = "'base64:";
 /// Where a spreadsheet that expects another delimiter starts a new cell, regardless of our quotes.
 const BREAKS: [char; 4] = [';', '\t', '\r', '\n'];

@@ -83,7 +83,7 @@ pub struct Decoded<'a> {
     pub record: Record,
     pub doubts: Vec<Doubt>,
     /// The fields that have a value, and are not imported.
-    pub ignored: Vec<Cow<'a, str>>,
+    pub ignored: Vec<(Cow<'a, str>, &'a str)>,
     /// The sort key, if the record is an item that has no encoded key.
     pub sort: Option<Vec<u8>>,
 }
@@ -262,7 +262,7 @@ pub fn decode<'a>(text: &'a [u8], options: &InputOptions) -> Result<Decoded<'a>,
         // The user has chosen to go by the group and the sort key.
         fields.take("key_b64")?;
     }
-    let ignored = fields.into_pairs().filter(|(_, json)| *json != "null").map(|(name, _)| name);
+    let ignored = fields.into_pairs().filter(|(_, json)| *json != "null");
     Ok(Decoded { record, doubts, ignored: ignored.collect(), sort: sort_key })
 }
 

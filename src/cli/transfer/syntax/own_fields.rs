@@ -4,6 +4,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
 use super::fields::{Fields, text_of};
+use crate::base::number::Decimal;
 use crate::cli::transfer::record::LineError;
 
 /// The field with the key of a register.
@@ -62,11 +63,14 @@ pub fn from_base64(name: &str, json: &str) -> Result<Vec<u8>, LineError> {
 }
 
 pub fn expiry(json: Option<&str>) -> Result<Option<u64>, LineError> {
-    let expires_ms = json.map(str::parse::<u64>).transpose();
-    let expires_ms = expires_ms
-        .map_err(|_| LineError::new("`expires_ms` must be a whole number of Unix milliseconds"))?;
+    let Some(json) = json else { return Ok(None) };
+    // pandas writes `1.8e12`, and protobuf's JSON has large numbers as strings.
+    let number = Decimal::parse(json.trim_matches('"').as_bytes());
+    let expires_ms: u64 = number.and_then(|it| it.plain().parse().ok()).ok_or_else(|| {
+        LineError::new("`expires_ms` must be a whole number of Unix milliseconds")
+    })?;
     // As in the API, 0 means no expiry.
-    let expires_ms = expires_ms.filter(|&expires_ms| expires_ms != 0);
+    let expires_ms = (expires_ms != 0).then_some(expires_ms);
     if let Some(small) = expires_ms.filter(|&expires_ms| expires_ms < EXPIRES_MS_MIN) {
         return Err(LineError(format!(
             "`expires_ms` is {small}, which looks like Unix seconds; give the time of expiry in \

@@ -6,16 +6,21 @@
 //! ```
 //!
 //! The last three keep a spreadsheet from running a formula, or from taking the next rows for a quotation.
+//! An export also writes each byte that is not UTF-8 as `\xNN`, so that the file is text.
 
 use super::spreadsheet::{FORMULA_STARTS, formula_start};
-use crate::cli::transfer::input::Sample;
-use crate::cli::transfer::record::{LineError, Record};
+use crate::cli::transfer::mapping::value::hex_byte;
+use crate::cli::transfer::record::LineError;
 
-pub const GROUPED_HEADER: &[u8] = b"key\tvalue\tgroup\tsort\n";
-
-/// Appends the record's line, line feed included.
-pub fn encode(record: &Record, out: &mut Vec<u8>) {
-    row(&[&record.key, &record.value], out);
+/// Like [`row`], but the line is UTF-8.
+pub fn text_row(fields: &[&[u8]], out: &mut Vec<u8>) {
+    let start = out.len();
+    row(fields, out);
+    if str::from_utf8(&out[start..]).is_err() {
+        for chunk in out.split_off(start).utf8_chunks() {
+            out.extend(chunk.valid().bytes().chain(chunk.invalid().escape_ascii()));
+        }
+    }
 }
 
 /// Appends a line with these fields, line feed included.
@@ -25,18 +30,6 @@ pub fn row(fields: &[&[u8]], out: &mut Vec<u8>) {
         escape(field, out);
     }
     out.push(b'\n');
-}
-
-/// Whether the sample has the exact shape of the lines that [`encode`] writes.
-pub fn could_be_export(sample: Sample) -> bool {
-    let bytes = sample.bytes.strip_prefix(b"\n").unwrap_or(sample.bytes);
-    let mut lines = bytes.split(|&byte| byte == b'\n');
-    let rest = lines.next_back().unwrap_or_default();
-    let tabs = |line: &[u8]| line.split(|&byte| byte == b'\t').count() - 1;
-    bytes.contains(&b'\t')
-        && !bytes.contains(&b'\r')
-        && (if sample.whole { rest.is_empty() } else { tabs(rest) <= 1 })
-        && lines.all(|line| tabs(line) == 1 && unescape(line).is_ok())
 }
 
 /// Appends a field as it is written.
@@ -67,46 +60,34 @@ fn escape_controls(field: &[u8], out: &mut Vec<u8>) {
 /// The bytes of a field.
 ///
 /// # Errors
-/// [`LineError`] for an escape that [`escape`] does not write.
+/// [`LineError`] for an escape that [`text_row`] does not write.
 pub fn unescape(field: &[u8]) -> Result<Vec<u8>, LineError> {
-    if field == b"\\N" {
-        return Err(LineError::new(
-            "\\N is an SQL NULL, which cannot be stored; leave out such rows, or replace NULL in the \
-             query with COALESCE",
-        ));
-    }
-    let mut out = Vec::with_capacity(field.len());
-    let mut bytes = field.iter();
-    while let Some(&byte) = bytes.next() {
-        if byte != b'\\' {
-            out.push(byte);
-            continue;
-        }
-        let starts_with =
-            |c: char| bytes.as_slice().starts_with(c.encode_utf8(&mut [0; 4]).as_bytes());
-        if starts_with('"') || FORMULA_STARTS.into_iter().any(starts_with) {
-            continue;
-        }
-        out.push(match bytes.next() {
-            Some(b't') => b'\t',
-            Some(b'n') => b'\n',
-            Some(b'r') => b'\r',
-            Some(b'\\') => b'\\',
-            Some(&other) => {
-                let shown = other.escape_ascii();
+    let (mut out, mut rest) = (Vec::with_capacity(field.len()), field);
+    while let Some(at) = rest.iter().position(|&byte| byte == b'\\') {
+        out.extend_from_slice(&rest[..at]);
+        let escape = &rest[at + 1..];
+        let starts_with = |c: char| escape.starts_with(c.encode_utf8(&mut [0; 4]).as_bytes());
+        let (byte, length) = match *escape {
+            [b't', ..] => (Some(b'\t'), 1),
+            [b'n', ..] => (Some(b'\n'), 1),
+            [b'r', ..] => (Some(b'\r'), 1),
+            [b'\\', ..] => (Some(b'\\'), 1),
+            [b'x', high, low, ..] if hex_byte([high, low]) >= Some(0x80) => {
+                (hex_byte([high, low]), 3)
+            }
+            _ if starts_with('"') || FORMULA_STARTS.into_iter().any(starts_with) => (None, 0),
+            _ => {
                 return Err(LineError(format!(
-                    "unknown escape sequence \\{shown}; write a backslash as \\\\, or use --literal \
-                     to keep backslashes"
+                    "unknown escape sequence \\{}; write a backslash as \\\\, or use --literal to \
+                     keep backslashes",
+                    escape[..escape.len().min(1)].escape_ascii()
                 )));
             }
-            None => {
-                return Err(LineError::new(
-                    "a field ends with an unescaped backslash; write a backslash as \\\\, or use \
-                     --literal to keep backslashes",
-                ));
-            }
-        });
+        };
+        out.extend(byte);
+        rest = &escape[length..];
     }
+    out.extend_from_slice(rest);
     Ok(out)
 }
 
@@ -116,11 +97,13 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn the_four_special_bytes_are_escaped_and_others_are_not() {
-        let record = Record::new(b"a\tb", b"\\ \r\n \xff\0");
-        let mut line = Vec::new();
-        encode(&record, &mut line);
+    fn only_an_export_escapes_bytes_that_are_not_utf8() {
+        let fields: [&[u8]; 2] = [b"a\tb", b"\\ \r\n \xff\0"];
+        let (mut line, mut text) = (Vec::new(), Vec::new());
+        row(&fields, &mut line);
+        text_row(&fields, &mut text);
         assert_eq!(line, b"a\\tb\t\\\\ \\r\\n \xff\0\n");
+        assert_eq!(text, b"a\\tb\t\\\\ \\r\\n \\xff\0\n");
     }
 
     #[test]
