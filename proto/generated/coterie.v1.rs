@@ -297,6 +297,10 @@ pub struct BatchSetEntry {
     /// effect below feature level 9.
     #[prost(bool, tag = "9")]
     pub yields: bool,
+    /// For restores and imports: the entry is one sibling of a saved key. Replicas merge siblings beyond
+    /// limits.siblings and limits.record_bytes, so this write is limited to 65,536 siblings and 64 MiB instead.
+    #[prost(bool, tag = "10")]
+    pub copies_sibling: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BatchSetResponse {

@@ -10,10 +10,10 @@
 //!
 //! If only missing keys are restored, every write is strict and carries the context that
 //! `restore_missing` read. That context is part of the request ID, so a key that was deleted again is
-//! a new request. Nothing is deleted or written again.
+//! a new request. Nothing is deleted or written again. A single value yields to a concurrent plain write.
+//! The siblings of a conflict do not, or only one of them would remain.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use bytes::Bytes;
 use tokio::task::JoinSet;
@@ -23,10 +23,10 @@ use super::entry::{BackupEntry, KeySpace, Value};
 use super::online::unfinished;
 use super::reader::Backup;
 use super::restore_groups::{Batch, restore_unit};
-use super::restore_target::{EXPIRY_DELAY_MAX, Restore, Restored, is_oversized};
+use super::restore_target::{Restore, Restored, is_oversized};
 use super::units::{self, Work};
 use super::{restore_missing, restore_registers};
-use crate::base::text::{count, grouped};
+use crate::base::text::count;
 use crate::base::types::ClusterId;
 use crate::client::{BatchOptions, Error, SetEntry};
 use crate::protocol::model::context::Context;
@@ -36,12 +36,11 @@ use crate::protocol::model::record::Seen;
 const BATCHES_MIN: usize = 2;
 const BATCHES_MAX: usize = 64;
 
-/// The entries that come closest to each of a cluster's limits.
+/// What a restore must know of its entries before it writes one.
 #[derive(Debug, Default)]
 pub struct Extremes {
-    /// The size and the entry, for the value size, the number of siblings and the record size.
-    largest: [Option<(usize, BackupEntry)>; 3],
-    /// Whether some register has not expired.
+    /// The size of the largest value, and its entry.
+    largest: Option<(usize, BackupEntry)>,
     pub has_registers: bool,
 }
 
@@ -60,7 +59,7 @@ struct Job {
 impl Restore {
     /// Fails if the cluster is known to refuse a value that is certain to be written.
     pub fn check_largest_value(&self, extremes: &Extremes) -> anyhow::Result<()> {
-        if let Some((_, entry)) = &extremes.largest[0]
+        if let Some((_, entry)) = &extremes.largest
             && !self.skip_oversized
             && !self.mode.keeps_values()
             && let Some(why) = self.size_refusal(entry)
@@ -70,8 +69,8 @@ impl Restore {
         Ok(())
     }
 
-    /// Writes every selected entry. The extremes, which must be those of the selection, go first, so
-    /// that a cluster with smaller limits is found at the start. After each batch, `progress` gets the
+    /// Writes every selected entry. The largest value of the selection goes first, so
+    /// that a smaller limit of a node or a proxy is found at the start. After each batch, `progress` gets the
     /// number of entries so far, and the labels of those that a dry run would have written.
     pub async fn run(
         self,
@@ -96,15 +95,14 @@ impl Restore {
             check(total)?;
             anyhow::Ok(progress(total.processed, &planned)?)
         };
-        let (mut done, selection) = (Vec::new(), this.selection.clone());
-        for (_, entry) in extremes.largest.iter().flatten() {
-            // A tagged key must be written together with the others of its tag.
-            if !done.contains(entry) && entry.tag().is_none() {
-                add(&mut total, this.run_work(Work::Single(vec![entry.clone()]), seed).await)?;
-                done.push(entry.clone());
-            }
+        // A tagged key must be written together with the others of its tag.
+        let first = extremes.largest.clone().map(|it| it.1).filter(|it| it.tag().is_none());
+        if let Some(entry) = first.clone() {
+            add(&mut total, this.run_work(Work::Single(vec![entry]), seed).await)?;
         }
-        let is_left = move |entry: &BackupEntry| selection.contains(entry) && !done.contains(entry);
+        let selection = this.selection.clone();
+        let is_left =
+            move |entry: &BackupEntry| selection.contains(entry) && first.as_ref() != Some(entry);
         let (mut batches, mut tasks) = (units::read(backup, is_left), JoinSet::new());
         let (mut keys, mut bytes) = (0, 0);
         loop {
@@ -217,14 +215,12 @@ impl Restore {
     ) -> Result<(), Error> {
         let strict = Some(round > 0 || self.mode.keeps_values());
         let options = BatchOptions { strict, ..BatchOptions::default() };
-        let (sent, now_ms) = (Instant::now(), self.now_ms());
+        let now_ms = self.now_ms();
         open.retain(|job| job.value(round).is_live(now_ms) || job.deletes(round, now_ms));
         let sets = open.iter().map(|job| job.set(round, seed, self.cluster, now_ms));
         let sets: Vec<SetEntry> = sets.collect();
         let results = self.client.set_many_with(sets, &options).await;
-        let was_slow = sent.elapsed() > EXPIRY_DELAY_MAX;
         for (job, result) in open.into_iter().zip(results) {
-            job.in_doubt |= was_slow && job.value(round).expires_ms.is_some();
             match result {
                 Ok(written) => job.acknowledge(written.context, self.cluster),
                 Err(error) if is_oversized(&error) => {
@@ -281,6 +277,7 @@ impl Job {
         };
         let seed = seed ^ self.read.as_deref().map_or(0, xxh3_64);
         let request_id = xxh3_128_with_seed(key.bytes(), seed.wrapping_add(round as u64));
+        let has_siblings = self.entry.live(now_ms).count() > 1 || self.entry.has_delete(now_ms);
         SetEntry {
             key: key.bytes().clone(),
             value: value.map(|it| it.bytes.clone()),
@@ -288,7 +285,8 @@ impl Job {
             ttl: None,
             expires_ms: value.and_then(|it| it.expires_ms),
             keep_ttl: None,
-            yields: false,
+            yields: self.read.is_some() && !has_siblings,
+            copies_sibling: has_siblings,
             request_id: Some(request_id.to_le_bytes()),
         }
     }
@@ -303,29 +301,20 @@ impl Job {
 }
 
 impl Extremes {
-    /// Takes an entry into account, unless its values have expired at `now_ms`.
-    pub fn observe(&mut self, entry: &BackupEntry, now_ms: u64) {
-        let lengths = entry.live(now_ms).map(|value| value.bytes.len());
-        let sizes = [lengths.clone().max().unwrap_or(0), lengths.clone().count(), lengths.sum()];
-        self.has_registers |= entry.space == KeySpace::Registers && sizes[1] > 0;
-        for (largest, size) in self.largest.iter_mut().zip(sizes) {
-            if largest.as_ref().is_none_or(|(largest, _)| size > *largest) {
-                *largest = Some((size, entry.clone()));
-            }
+    /// Takes an entry into account. The cluster's time is not known yet, so it counts even if it has expired.
+    pub fn observe(&mut self, entry: &BackupEntry) {
+        let size = entry.values.iter().map(|value| value.bytes.len()).max().unwrap_or(0);
+        self.has_registers |= entry.space == KeySpace::Registers;
+        if self.largest.as_ref().is_none_or(|(largest, _)| size > *largest) {
+            self.largest = Some((size, entry.clone()));
         }
     }
 
     fn refusal(&self, label: &str, why: &str) -> anyhow::Error {
-        let size = |it: &Option<(usize, BackupEntry)>| it.as_ref().map_or(0, |it| it.0 as u64);
-        let [value, siblings, record] = self.largest.each_ref().map(size);
         anyhow::anyhow!("{why}").context(format!(
             "the key `{label}` exceeds the cluster's limits, so the restore stopped. The backup has up \
-             to {} in a value (limits.value_bytes), {} of a key (limits.siblings) and {} bytes in \
-             all values of a key (limits.record_bytes). Raise the limits on every node, or use \
-             --skip-oversized",
-            count(value, "byte"),
-            count(siblings, "value"),
-            grouped(record),
+             to {} in a value. Raise limits.value_bytes on every node, or use --skip-oversized",
+            count(self.largest.as_ref().map_or(0, |it| it.0 as u64), "byte"),
         ))
     }
 }

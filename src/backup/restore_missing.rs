@@ -1,8 +1,8 @@
 //! The reads of a restore that writes only missing keys.
 //!
 //! A key is missing if a strict read finds no value. Its values are then written with that read's
-//! context, so a write that the read did not see survives as a sibling. The key is then in
-//! conflict. Such keys are found by reading back, and by any later run.
+//! context, so a write that the read did not see survives. A plain write wins over a single restored value.
+//! Otherwise the key is in conflict. Such keys are found by reading back, and by any later run.
 
 use bytes::Bytes;
 

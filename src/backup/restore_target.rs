@@ -11,8 +11,6 @@ use crate::base::types::ClusterId;
 use crate::client::{Client, Error, ErrorKind};
 use crate::health::now_ms;
 
-/// The API takes a TTL, so a slow write moves the expiry. A write slower than this is repeated once.
-pub(super) const EXPIRY_DELAY_MAX: Duration = Duration::from_secs(1);
 /// Oversized keys that are named. All are counted.
 const OVERSIZED_NAMED_MAX: usize = 10;
 /// Conflicts that are named. All are counted, and a later run names those that remain.

@@ -61,9 +61,9 @@ A register group is one thing: --overwrite replaces it whole, and deletes its ne
 --missing-only leaves it alone if it has another value or a newer item. With --merge-groups, it gets
 its missing items back and keeps all others. The same goes for the Redis keys of a hash tag.
 
---missing-only never replaces a value. A concurrent write survives as a sibling, and its key is
-reported as a conflict. --dry-run checks the cluster's limit on values, but not its limits on
-siblings and records. With -o json, it lists the keys on standard error.
+--missing-only never replaces a value, and a concurrent plain write wins. If that write has a
+context, or the saved key is in conflict, both survive as siblings, and the key is reported. With
+-o json, --dry-run lists the keys on standard error.
 
 On a secured cluster, the user needs monitor, and the roles read and write on the selected keys.
 Without --missing-only or --overwrite, the user must be able to read all keys.
@@ -253,7 +253,7 @@ impl Part {
 
 /// Verifies the whole backup. Every pattern must match, so that a typo does not pass for success.
 fn select(backup: &Backup, selection: Selection) -> anyhow::Result<Selected> {
-    let (mut extremes, mut entries, now_ms) = (Extremes::default(), 0, term::now_ms());
+    let (mut extremes, mut entries) = (Extremes::default(), 0);
     let mut unmatched = selection.patterns.clone();
     let (flaws, mut is_torn) = (Flaws::of(backup.manifest()), false);
     let may_tear = |entry: &BackupEntry| flaws.is_torn() && flaws.may_tear(entry);
@@ -261,7 +261,7 @@ fn select(backup: &Backup, selection: Selection) -> anyhow::Result<Selected> {
         if selection.contains(entry) {
             entries += 1;
             is_torn = is_torn || may_tear(entry);
-            extremes.observe(entry, now_ms);
+            extremes.observe(entry);
             unmatched.retain(|pattern| !pattern.matches(entry));
         }
     })?;

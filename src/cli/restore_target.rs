@@ -64,8 +64,8 @@ pub(super) async fn require_delivered_hints(
         return Err(Coded::error(Exit::Degraded, message));
     }
     term::note(format_args!(
-        "warning: {causes}; a write that a majority lacks can become a hidden sibling of a restored \
-         value. To find such keys, repeat this with --dry-run once the cluster is healthy"
+        "warning: {causes}; a write that a majority lacks can later replace a restored value, or conflict \
+         with it. To find conflicts, repeat this with --dry-run once the cluster is healthy"
     ));
     Ok(())
 }

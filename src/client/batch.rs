@@ -68,6 +68,8 @@ pub struct SetEntry {
     pub keep_ttl: Option<bool>,
     /// Whether a concurrent plain write wins over this one, instead of causing a conflict. It needs a context.
     pub yields: bool,
+    /// For a restore of saved siblings, which may exceed the limits on the siblings and the size of a key.
+    pub copies_sibling: bool,
     /// Names the write of this entry; none: a random one.
     pub request_id: Option<[u8; 16]>,
 }
@@ -90,8 +92,9 @@ impl SetEntry {
     }
 
     fn of(key: Bytes, value: Option<Bytes>) -> Self {
-        let (context, ttl, expires_ms, keep_ttl, yields, request_id) = Default::default();
-        Self { key, value, context, ttl, expires_ms, keep_ttl, yields, request_id }
+        let (context, ttl, expires_ms, keep_ttl, yields, copies_sibling, request_id) =
+            Default::default();
+        Self { key, value, context, ttl, expires_ms, keep_ttl, yields, copies_sibling, request_id }
     }
 
     fn into_proto(self) -> Result<proto::BatchSetEntry, Error> {
@@ -105,6 +108,7 @@ impl SetEntry {
             expires_ms: expires_ms(self.expires_ms.filter(|_| is_set)),
             keep_ttl: self.keep_ttl.filter(|_| is_set),
             yields: self.yields,
+            copies_sibling: self.copies_sibling,
             request_id: request_id(self.request_id),
         })
     }

@@ -268,6 +268,7 @@ impl Kind for InGroup<Sets> {
                 request_id,
                 delete,
                 yields,
+                ..
             } = entry;
             proto::ItemWrite {
                 sort: key,

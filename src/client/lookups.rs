@@ -1,9 +1,9 @@
-//! Questions that need no values: how many items a group has, and what has a name.
+//! Questions that need no values: how many items a group has, what has a name, and what time it is.
 
 use std::time::Duration;
 
 use bytes::Bytes;
-use tonic::Request;
+use tonic::{Code, Request, Response};
 
 use super::call::{self, Preference, within};
 use super::connection::Connection;
@@ -13,6 +13,7 @@ use super::handle::Client;
 use super::query::Query;
 use super::transport::Effect;
 use crate::proto;
+use crate::proto::kv_client::KvClient;
 use crate::proto::lookups_client::LookupsClient;
 
 type Stub = LookupsClient<Connection>;
@@ -51,6 +52,22 @@ impl Group {
 }
 
 impl Client {
+    /// The cluster time in Unix milliseconds, or `None` from a node of release 0.2.
+    pub(crate) async fn cluster_time_ms(&self) -> Result<Option<u64>, Error> {
+        let send = |mut stub: KvClient<Connection>, request: Request<proto::ClockRequest>| async move {
+            stub.clock(request).await.or_else(|status| match status.code() {
+                Code::Unimplemented => Ok(Response::new(proto::NodeTime::default())),
+                _ => Err(status),
+            })
+        };
+        let (preference, method) = (Preference::first(None), "coterie.v1.Kv/Clock");
+        let (message, until) = (proto::ClockRequest {}, self.deadline(None));
+        let time = call::run(self, preference, method, message, Effect::Reads, until, &send)
+            .await
+            .answer?;
+        Ok((time.origin_ms != 0).then(|| time.origin_ms.saturating_add(time.elapsed_ms)))
+    }
+
     /// What has this name in either key space, or with `sort`, which groups have that item.
     pub(crate) async fn find(
         &self,

@@ -152,6 +152,7 @@ fn guards(expires_ms: u64, keep_ttl: Option<bool>) -> bool {
     expires_ms != 0 || keep_ttl == Some(true)
 }
 
+impl Timed for proto::ClockRequest {}
 impl Timed for proto::GetRequest {}
 impl Timed for proto::GetItemRequest {}
 impl Timed for proto::BatchGetRequest {}
@@ -176,7 +177,7 @@ responses! {
     SetResponse, DeleteResponse, BatchSetResponse, RegisterWriteResponse, TransactResponse,
     RegisterGroupLoadResponse;
     GetResponse, BatchGetResponse, QueryResponse, CountResponse, FindResponse, RegisterState, RegisterLimits,
-    RegisterDumpResponse, RegisterQueryResponse
+    RegisterDumpResponse, RegisterQueryResponse, NodeTime
 }
 
 /// The start of a register scan.

@@ -18,8 +18,6 @@ use crate::turn;
 
 const HOUR: Duration = Duration::from_secs(3_600);
 const WITHIN: Duration = Duration::from_secs(60);
-/// A restore delays an expiry by the latency of one write, which is long on a busy machine.
-const EXPIRY_DELAY_MS_MAX: u64 = 5_000;
 
 type Contents = BTreeMap<Bytes, Vec<Sibling>>;
 
@@ -39,7 +37,7 @@ async fn assert_restored(client: &Client, expected: &Contents) {
         assert_eq!(found.len(), expected.len(), "{key:?}");
         for (found, expected) in found.iter().zip(expected) {
             assert!(found.value == expected.value, "{key:?}");
-            assert!(found.expires_ms.abs_diff(expected.expires_ms) < EXPIRY_DELAY_MS_MAX);
+            assert_eq!(found.expires_ms, expected.expires_ms, "{key:?}");
         }
     }
 }
@@ -126,9 +124,9 @@ async fn a_restore_skips_expired_values_and_stops_at_smaller_limits() {
     let source = Cluster::start_with(1, "partitions = 16\n").await;
     let (client, dir) = (source.client_of(0), directory());
     client.set("small", "value").await.unwrap();
+    write_siblings(&client, "cart".to_owned(), 3).await;
     let expected = contents(&client).await;
     client.set("large", vec![7; 2_000]).await.unwrap();
-    write_siblings(&client, "cart".to_owned(), 3).await;
     let brief = WriteOptions { ttl: Some(Duration::from_secs(5)), ..WriteOptions::default() };
     client.set_with("brief", "value", &brief).await.unwrap();
     assert_says(&run(&source, "backup", dir.path(), &[]).await.exits(0).out, &["4 keys"]);
@@ -139,12 +137,21 @@ async fn a_restore_skips_expired_values_and_stops_at_smaller_limits() {
     let target = Cluster::start_with(1, "[limits]\nvalue_bytes = \"1KiB\"\nsiblings = 2\n").await;
     let client = target.client_of(0);
     let said = run(&target, "restore", dir.path(), &[]).await.exits(1);
-    assert_says(&said.err, &["`large`", "2,000 bytes", "3 values", "--skip-oversized"]);
+    assert_says(&said.err, &["`large`", "2,000 bytes", "--skip-oversized"]);
     assert!(contents(&client).await.is_empty());
     let said = run(&target, "restore", dir.path(), &["--skip-oversized"]).await.exits(6);
-    assert_says(&said.err, &["2 oversized keys", "large: ", "cart: "]);
-    assert_says(&said.out, &["restored 1 key", "1 expired value"]);
+    assert_says(&said.err, &["1 oversized key", "large: "]);
+    assert_says(&said.out, &["restored 2 keys with 4 values", "1 expired value"]);
     assert_restored(&client, &expected).await;
+
+    // Merges can exceed the limit on siblings, so it binds only applications.
+    let file = dir.path().join("all.ndjson");
+    run(&target, "export", &file, &[]).await.exits(0);
+    run(&target, "import", &file, &["--prefix", "copy/"]).await.exits(0);
+    assert_eq!(client.get("copy/cart").await.unwrap_err().conflict().unwrap().siblings.len(), 3);
+    let fourth = WriteOptions { context: vec![0].into(), ..WriteOptions::default() };
+    let refusal = client.set_with("cart", "more", &fourth).await.unwrap_err();
+    assert_eq!(refusal.reason(), "TOO_MANY_SIBLINGS");
 }
 
 /// The backups of a series, oldest first.

@@ -282,7 +282,17 @@ async fn missing_keys_are_restored_without_losing_a_write_through_races_and_faul
     // An application writes between the read and the write.
     let (held, running) =
         restore_until(&cluster, dir, "--missing-only --prefix raced", b"saved").await;
-    client.set("raced", "newer").await.unwrap();
+    client.set("raced", "plain").await.unwrap();
+    held.release().await;
+    running.await.unwrap().exits(0);
+    assert_eq!(client.get("raced").await.unwrap().unwrap().value, "plain");
+
+    // An application that sends contexts gets a conflict.
+    let context = client.delete("raced").await.unwrap().context;
+    let (held, running) =
+        restore_until(&cluster, dir, "--missing-only --prefix raced", b"saved").await;
+    let update = WriteOptions { context, ..WriteOptions::default() };
+    client.set_with("raced", "newer", &update).await.unwrap();
     held.release().await;
     let said = running.await.unwrap().exits(6);
     assert_says(&said.err, &["raced: the restored value is newer", "--all-siblings"]);
@@ -323,7 +333,7 @@ async fn missing_keys_are_restored_without_losing_a_write_through_races_and_faul
         assert!(page.entries.iter().all(|entry| entry.key != "cart"));
     }
 
-    // The other two can, and the write survives. A later run reports it.
+    // The other two can, and the write wins once it arrives.
     cluster.kill(0);
     cluster.start_nodes([1, 2]).await;
     let flags = "--missing-only --prefix hinted --prefix cart";
@@ -331,7 +341,8 @@ async fn missing_keys_are_restored_without_losing_a_write_through_races_and_faul
     assert_says(&said.out, &["restored 2 keys with 3 values"]);
     assert_says(&said.err, &["node-0 did not respond"]);
     cluster.start_nodes([0]).await;
-    assert_says(&restore("hinted").await.exits(6).err, &["hinted: the restored value is newer"]);
-    assert_eq!(values(&client, "hinted").await, ["saved", "newer"]);
+    restore("hinted").await.exits(0);
+    let has_won = async || values(&client, "hinted").await == ["newer"];
+    wait_until(PATIENCE, "the restored value hides a plain write", has_won).await;
     assert_eq!(values(&client, "cart").await, ["value 1", "value 0"]);
 }

@@ -16,12 +16,13 @@ use self::redis_options::RedisOptions;
 use crate::cli::args::{self, Consistency, Target};
 use crate::cli::exit::{self, Coded, Exit};
 use crate::cli::term::{self, Output};
+use crate::cli::transfer::clock::Clock;
 use crate::cli::transfer::import::{Mode, Summary, run};
 use crate::cli::transfer::options::InputOptions;
 use crate::cli::transfer::read::Reader;
 use crate::cli::transfer::source::Source;
 use crate::cli::transfer::{dry_run, redis};
-use crate::client::{Client, Options};
+use crate::client::{Error as CallError, Options};
 
 /// Import records from a file, or from a Redis server
 #[derive(Args, Debug)]
@@ -44,7 +45,8 @@ item of a register group. With --registers, every record sets a register or an i
 group. An import is not a transaction, so readers can see a part of it.
 
 Import keeps existing keys that have another value, unless you pass --overwrite. It is safe to
-import a file again. Give each table its own --prefix. Records that have expired are skipped.
+import a file again. Give each table its own --prefix. Records that have expired by the
+cluster's clock are skipped.
 
 If the input has more than one reading, or would lose a column, an expiry or a row, import fails
 and names the flags that choose. It checks a whole file before the first write. It stops a pipe at
@@ -122,7 +124,7 @@ pub struct ImportArgs {
 ///
 /// # Errors
 /// If the file cannot be read or standard output is closed. Failed records are an exit code.
-pub async fn import(args: ImportArgs) -> anyhow::Result<Exit> {
+pub async fn import(mut args: ImportArgs) -> anyhow::Result<Exit> {
     if let Some(conflict) = args.input.conflict() {
         return Err(Coded::error(Exit::Usage, conflict));
     }
@@ -145,6 +147,12 @@ pub async fn import(args: ImportArgs) -> anyhow::Result<Exit> {
         ..Options::default()
     };
     let client = args.target.client(options)?.throttled(args.timeout);
+    let time = client
+        .cluster_time_ms()
+        .await
+        .map_err(|it| not_begun("cannot read the cluster's time", it))?;
+    // A node that cannot tell its time also refuses every record with an expiry.
+    args.input.clock = time.map_or_default(Clock::starting_at);
     let input: Box<dyn Source> = match (file, server) {
         (Some(file), _) => {
             if let Some(refusal) = check(&file, &args)? {
@@ -157,7 +165,9 @@ pub async fn import(args: ImportArgs) -> anyhow::Result<Exit> {
             Box::new(file.reader(&args.input)?)
         }
         (None, Some(server)) => {
-            let value_bytes_max = value_bytes_max(&client).await?;
+            let limit = client.registers().value_bytes_max().await;
+            let value_bytes_max =
+                limit.map_err(|it| not_begun("cannot write registers to the cluster", it))?;
             Box::new(redis::Keys::open(&server, &args.input, value_bytes_max, args.timeout)?)
         }
         (None, None) => unreachable!("clap requires a file or a server"),
@@ -207,11 +217,9 @@ fn dry_run_redis(server: &redis::Server, args: &ImportArgs) -> anyhow::Result<Ex
     Ok(if report.is_clean() { Exit::Ok } else { Exit::Error })
 }
 
-async fn value_bytes_max(client: &Client) -> anyhow::Result<usize> {
-    client.registers().value_bytes_max().await.map_err(|error| {
-        let message = "cannot write registers to the cluster; nothing was imported".to_owned();
-        Coded { exit: Exit::Error, message, source: Some(error.into()) }.into()
-    })
+fn not_begun(problem: &str, error: CallError) -> Coded {
+    let message = format!("{problem}; nothing was imported");
+    Coded { exit: Exit::Error, message, source: Some(error.into()) }
 }
 
 /// An input that exists. Nothing has been read from a pipe yet, so a bad address is reported at once.

@@ -56,7 +56,7 @@ impl Report {
     pub fn of(mut input: impl Source, value_bytes_max: usize) -> Self {
         let mut report = Self::default();
         let progress = ProgressMeter::start("check", input.total(), "records");
-        let now_ms = term::now_ms();
+        let now_ms = input.clock().now_ms();
         loop {
             match input.next() {
                 Ok(Some(Ok(record))) if record.has_expired(now_ms) => report.expired += 1,

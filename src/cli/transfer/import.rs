@@ -69,7 +69,8 @@ pub async fn run(
     failures_max: u64,
 ) -> anyhow::Result<Summary> {
     let (started, total) = (Instant::now(), input.total());
-    let shared = Arc::new(Shared { tally: Tally::new(mode), pending: 0.into(), failures_max });
+    let tally = Tally::new(mode, input.clock());
+    let shared = Arc::new(Shared { tally, pending: 0.into(), failures_max });
     // `Shared::pending` bounds this queue.
     let (records, queue) = mpsc::unbounded_channel();
     let reader = {

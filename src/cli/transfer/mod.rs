@@ -11,6 +11,7 @@
 
 mod as_registers;
 mod batches;
+pub mod clock;
 mod doubt;
 pub mod dry_run;
 mod elements;

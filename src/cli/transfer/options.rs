@@ -3,6 +3,7 @@
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, ValueEnum};
 
+use super::clock::Clock;
 use super::encoding::Encoding;
 
 /// How the records of an input file are written.
@@ -183,6 +184,8 @@ pub struct InputOptions {
     /// Accept that this part of the source's data is not imported
     #[arg(long, value_enum, value_name = "WHAT,...", value_delimiter = ',')]
     pub allow_loss: Vec<Loss>,
+    #[arg(skip)]
+    pub clock: Clock,
 }
 
 impl InputOptions {

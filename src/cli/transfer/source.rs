@@ -2,6 +2,7 @@
 
 use std::io;
 
+use super::clock::Clock;
 use super::precedence::Replaced;
 use super::record::{Parsed, Place};
 use super::skipped::Skipped;
@@ -16,6 +17,9 @@ pub trait Source: Send + 'static {
 
     /// Where the last result of [`Self::next`] was found.
     fn place(&self) -> Place;
+
+    /// The time that decides which records have expired.
+    fn clock(&self) -> Clock;
 
     /// About how many records there are.
     fn total(&self) -> Option<u64> {

@@ -50,6 +50,8 @@ pub struct Put {
     pub request: Option<RequestId>,
     /// Whether a concurrent plain write wins over this one, which has a context.
     pub yields: bool,
+    /// Whether it restores one sibling of a saved key, which merges may have grown beyond the limits.
+    pub copies_sibling: bool,
     /// The client's deadline, on this node's clock. From then on, the write must not get a dot.
     pub start_by: Option<Mono>,
 }
@@ -198,7 +200,7 @@ pub enum Reason {
 impl Put {
     /// Whether only a node at feature level 9 can decode it.
     pub fn needs_level_9(&self) -> bool {
-        self.expiry.is_some() || self.keep_ttl.is_some() || self.yields
+        self.expiry.is_some() || self.keep_ttl.is_some() || self.yields || self.copies_sibling
     }
 }
 

@@ -7,11 +7,12 @@ use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::cli::term;
+use crate::cli::transfer::clock::Clock;
 use crate::cli::transfer::record::{Record, Register};
 use crate::client::{BatchOptions, Client, Error, Reading};
 use crate::proto::{self, RegisterState};
 
-/// Import sends the time that a value has left, so its delays and the clocks' offsets move the expiry.
+/// A register and a Redis server report the time that is left, so delays move the expiry that is compared.
 pub const EXPIRY_SLACK_MS: u64 = 20_000;
 /// The end of the year 9999, after which a time cannot be shown as a date.
 const DATE_MS_MAX: u64 = 253_402_300_799_000;
@@ -55,8 +56,8 @@ impl Value {
 }
 
 impl Stored {
-    pub fn of_register(state: &RegisterState, kind: i32) -> Self {
-        let expires_ms = (state.ttl_ms != 0).then(|| term::now_ms().saturating_add(state.ttl_ms));
+    pub fn of_register(state: &RegisterState, kind: i32, clock: Clock) -> Self {
+        let expires_ms = (state.ttl_ms != 0).then(|| clock.now_ms().saturating_add(state.ttl_ms));
         let values = (state.version != 0).then(|| Value::new(&state.value, expires_ms));
         Self {
             values: values.into_iter().collect(),
@@ -136,10 +137,15 @@ pub async fn read_keys(client: &Client, keys: Vec<Bytes>, strict: bool) -> Vec<F
     readings.into_iter().map(|reading| reading.map(Stored::of_key)).collect()
 }
 
-pub async fn read_register(client: &Client, record: &Record, register: Register) -> Found {
+pub async fn read_register(
+    client: &Client,
+    clock: Clock,
+    record: &Record,
+    register: Register,
+) -> Found {
     let (registers, name) = (client.registers(), Bytes::copy_from_slice(&record.key));
     let dump = Box::pin(registers.dump(register.database, &name)).await?;
-    Ok(dump.state.map_or_default(|state| Stored::of_register(&state, dump.r#type)))
+    Ok(dump.state.map_or_default(|state| Stored::of_register(&state, dump.r#type, clock)))
 }
 
 fn lifetime(expires_ms: Option<u64>) -> String {

@@ -11,6 +11,7 @@ use super::numbered::Numbered;
 use crate::base::collections::ColdSort as _;
 use crate::base::sync::lock;
 use crate::cli::term;
+use crate::cli::transfer::clock::Clock;
 use crate::cli::transfer::dry_run::Report;
 use crate::cli::transfer::precedence::Replaced;
 use crate::cli::transfer::record::{Place, key_label};
@@ -118,6 +119,7 @@ impl Summary {
 #[derive(Default)]
 pub struct Tally {
     pub mode: Mode,
+    pub clock: Clock,
     /// Records that were written, or compared.
     pub done: AtomicU64,
     registers: AtomicU64,
@@ -135,8 +137,8 @@ pub struct Tally {
 }
 
 impl Tally {
-    pub fn new(mode: Mode) -> Self {
-        Self { mode, ..Self::default() }
+    pub fn new(mode: Mode, clock: Clock) -> Self {
+        Self { mode, clock, ..Self::default() }
     }
 
     pub fn count_write(&self, bytes: u64, is_deletion: bool, is_register: bool) {

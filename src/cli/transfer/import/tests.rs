@@ -3,6 +3,7 @@
 use super::*;
 use crate::base::types::Key;
 use crate::cli::harness::fake::FakeCluster;
+use crate::cli::transfer::clock::Clock;
 use crate::cli::transfer::options::{InputFormat, InputOptions};
 use crate::cli::transfer::read::Reader;
 use crate::cli::transfer::record::Record;
@@ -88,6 +89,18 @@ async fn the_last_record_of_a_key_wins_even_if_it_has_expired() {
         let summary = run_text(&fake, text, InputFormat::Ndjson, mode).await;
         assert!(summary.is_complete() && fake.value(b"k").is_none(), "{summary:?}");
     }
+}
+
+#[tokio::test]
+async fn only_the_clock_of_the_cluster_skips_a_record() {
+    let fake = FakeCluster::start(1).await;
+    let client = Client::connect(fake.addresses(), Options::default()).unwrap();
+    let options =
+        InputOptions { clock: Clock::starting_at(5_000_000_000_000), ..InputOptions::default() };
+    let text = Cursor::new(r#"{"key":"k","value":"v","expires_ms":4000000000000}"#);
+    let input = Reader::open(text, Path::new("-"), &options).unwrap();
+    let summary = run(client, Box::new(input), Mode::Keep, 8, 3).await.unwrap();
+    assert_eq!((summary.written, summary.expired, fake.value(b"k")), (0, 1, None));
 }
 
 #[tokio::test]

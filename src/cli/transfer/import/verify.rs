@@ -8,7 +8,6 @@ use super::numbered::Numbered;
 use super::stored::{EXPIRY_SLACK_MS, Found, read_keys, read_register};
 use super::tally::Tally;
 use crate::base::sync::lock;
-use crate::cli::term;
 use crate::cli::transfer::record::Register;
 use crate::client::Client;
 
@@ -20,11 +19,11 @@ pub async fn keys(client: &Client, tally: &Tally, batch: Vec<Numbered>) {
 }
 
 pub async fn register(client: &Client, tally: &Tally, it: Numbered, register: Register) {
-    note(tally, &it, read_register(client, &it.record, register).await);
+    note(tally, &it, read_register(client, tally.clock, &it.record, register).await);
 }
 
 fn note(tally: &Tally, it: &Numbered, found: Found) {
-    let (Numbered { place, record, .. }, now_ms) = (it, term::now_ms());
+    let (Numbered { place, record, .. }, now_ms) = (it, tally.clock.now_ms());
     let stored = match found {
         Ok(stored) => stored,
         Err(error) => return tally.fail_request(it, &error),

@@ -1,8 +1,10 @@
 //! Writes batches of records, and keeps or counts the values that are already there.
 //!
 //! An ordinary key is read first. Unless the import overwrites, the write carries the context of that read,
-//! so a value that is written in between survives as a sibling. A register is written on the condition that
-//! it does not exist, which returns its value if it does. Those of one hash tag first try that in one call.
+//! and yields to a plain write in between. The siblings of a conflict do not yield, or only one would remain.
+//!
+//! A register is written on the condition that it does not exist, which returns its value if it does. Those of
+//! one hash tag first try that in one call.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -15,7 +17,6 @@ use super::numbered::Numbered;
 use super::stored::{Found, Stored, read_keys, read_register};
 use super::tally::{Mode, Tally};
 use crate::base::sync::lock;
-use crate::cli::term;
 use crate::cli::transfer::record::{Record, Register};
 use crate::client::registers::Load;
 use crate::client::{BatchOptions, Client, Error, ErrorKind, SetEntry, Written};
@@ -31,7 +32,7 @@ pub async fn keys(client: &Client, tally: &Tally, batch: Vec<Numbered>) {
         batch.iter().filter(|_| !skips_read).map(|it| Bytes::copy_from_slice(&it.record.key));
     let mut found = read_keys(client, names.collect(), keeps).await.into_iter();
 
-    let now_ms = term::now_ms();
+    let now_ms = tally.clock.now_ms();
     let mut writes = Vec::with_capacity(batch.len());
     for mut it in batch {
         it.record = it.record.applied_at(now_ms);
@@ -71,7 +72,7 @@ pub async fn new_tags(client: &Client, tally: &Tally, mut batch: Vec<Numbered>) 
     if batch.iter().all(|it| it.tag().is_none()) || tally.unchecked.get().is_some() {
         return batch;
     }
-    let now_ms = term::now_ms();
+    let now_ms = tally.clock.now_ms();
     let is_plain = |it: &Numbered| {
         !it.record.is_repeat && !it.record.is_deletion && !it.record.has_expired(now_ms)
     };
@@ -94,13 +95,13 @@ pub async fn new_tags(client: &Client, tally: &Tally, mut batch: Vec<Numbered>) 
 }
 
 pub async fn register(client: &Client, tally: &Tally, mut it: Numbered, register: Register) {
-    it.record = it.record.applied_at(term::now_ms());
+    it.record = it.record.applied_at(tally.clock.now_ms());
     if it.record.is_deletion {
         return Box::pin(delete_register(client, tally, it, register)).await;
     }
     let (registers, keeps) = (client.registers(), tally.mode == Mode::Keep);
     let mut version = (keeps || tally.unchecked.get().is_none()).then_some(0);
-    if it.record.has_expired(term::now_ms()) {
+    if it.record.has_expired(tally.clock.now_ms()) {
         tally.expired.fetch_add(1, Relaxed);
         return;
     }
@@ -110,8 +111,8 @@ pub async fn register(client: &Client, tally: &Tally, mut it: Numbered, register
             Ok(response) if version.is_some() && !response.succeeded => {
                 // The response has the value only of a string.
                 match response.state.filter(|state| !state.value.is_empty()) {
-                    Some(state) => Ok(Stored::of_register(&state, 0)),
-                    None => read_register(client, &it.record, register).await,
+                    Some(state) => Ok(Stored::of_register(&state, 0, tally.clock)),
+                    None => read_register(client, tally.clock, &it.record, register).await,
                 }
             }
             Ok(_) => return tally.count_write(it.bytes(), false, true),
@@ -119,7 +120,7 @@ pub async fn register(client: &Client, tally: &Tally, mut it: Numbered, register
             Err(error) if version.is_some() && error.is_denial() => Err(error),
             Err(error) => break error,
         };
-        let Some(stored) = admit(tally, &it, found, term::now_ms()) else { return };
+        let Some(stored) = admit(tally, &it, found, tally.clock.now_ms()) else { return };
         if stored.is_copy_of(&it.record) {
             // A write would only change the version, which is a lock's fencing token.
             return tally.count_write(it.bytes(), false, true);
@@ -132,8 +133,8 @@ pub async fn register(client: &Client, tally: &Tally, mut it: Numbered, register
 async fn delete_register(client: &Client, tally: &Tally, it: Numbered, register: Register) {
     let (registers, name) = (client.registers(), Bytes::copy_from_slice(&it.record.key));
     loop {
-        let found = read_register(client, &it.record, register).await;
-        let Some(stored) = admit(tally, &it, found, term::now_ms()) else { return };
+        let found = read_register(client, tally.clock, &it.record, register).await;
+        let Some(stored) = admit(tally, &it, found, tally.clock.now_ms()) else { return };
         let version = (tally.mode == Mode::Keep).then_some(stored.version);
         let deleted = match version {
             Some(0) => Ok(true),
@@ -220,6 +221,7 @@ async fn write_siblings(
         (first, BatchOptions { strict: Some(true), ..BatchOptions::default() });
     let delete = record.has_concurrent_delete.then(|| SetEntry {
         context: context.clone(),
+        copies_sibling: true,
         ..SetEntry::delete(Bytes::copy_from_slice(&record.key))
     });
     for write in (0..count).rev().map(|index| entry(record, index, &context)).chain(delete) {
@@ -240,15 +242,17 @@ fn entry(record: &Record, index: usize, context: &Bytes) -> SetEntry {
         context: context.clone(),
         ttl: None,
         expires_ms,
-        keep_ttl: None,
-        yields: false,
+        // A write that ends a conflict would otherwise inherit its expiry.
+        keep_ttl: record.is_repeat.then_some(false),
+        yields: !context.is_empty() && !record.has_siblings(),
+        copies_sibling: record.has_siblings(),
         request_id,
     }
 }
 
 fn written_meanwhile(record: &Record) -> String {
     format!(
-        "another client wrote {} at the same time, and its write remains as a sibling; see \
+        "another client wrote {} at the same time, and its write was kept; see \
          `coterie get --all-siblings`",
         record.label()
     )

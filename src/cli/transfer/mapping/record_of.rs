@@ -4,7 +4,6 @@ use super::expiry;
 use super::join::Join;
 use super::value::{Column, Value, json_object};
 use crate::base::item::item_of;
-use crate::cli::term;
 use crate::cli::transfer::doubt::{Doubt, is_expiry};
 use crate::cli::transfer::findings::Findings;
 use crate::cli::transfer::options::InputOptions;
@@ -50,7 +49,7 @@ impl Mapping {
     }
 
     pub fn for_dynamodb(options: &InputOptions) -> Self {
-        Self { dynamodb_now_ms: Some(term::now_ms()), ..Self::new(options) }
+        Self { dynamodb_now_ms: Some(options.clock.now_ms()), ..Self::new(options) }
     }
 
     /// Notes if the flags leave out one of the columns that the source names as its key.

@@ -15,6 +15,7 @@ use super::table::Table;
 use super::{envelope, header, lines, manifest, unpack};
 use crate::cli::term;
 use crate::cli::transfer::as_registers;
+use crate::cli::transfer::clock::Clock;
 use crate::cli::transfer::doubt::Doubt;
 use crate::cli::transfer::findings::{ACCEPT_GAP, Findings};
 use crate::cli::transfer::format::Format;
@@ -101,7 +102,7 @@ impl Reader {
     }
 
     fn new(records: Box<dyn Records>, findings: Findings) -> Self {
-        let (occurrences, started_ms) = (Occurrences::default(), term::now_ms());
+        let (occurrences, started_ms) = (Occurrences::default(), findings.options().clock.now_ms());
         let (row, seen) = (VecDeque::new(), Seen::default());
         Self { records, row, total: None, findings, occurrences, started_ms, seen }
     }
@@ -173,6 +174,10 @@ impl Source for Reader {
 
     fn place(&self) -> Place {
         self.records.place()
+    }
+
+    fn clock(&self) -> Clock {
+        self.findings.options().clock
     }
 
     fn total(&self) -> Option<u64> {

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::resp::{Bounds, Command, Connection, Reply, malformed};
-use crate::cli::term;
+use crate::cli::transfer::clock::Clock;
 use crate::cli::transfer::elements::stored_collection;
 use crate::protocol::model::register::{Kind, RegisterKey, Score, element_bytes};
 
@@ -37,6 +37,7 @@ const REPLY_OVERHEAD_BYTES: usize = 64;
 
 /// Reads keys of the selected database.
 pub struct Fetcher {
+    pub clock: Clock,
     pub connection: Connection,
     pub value_bytes_max: usize,
 }
@@ -116,7 +117,7 @@ impl Fetcher {
         let bounds = self.bounds();
         let mut replies = self.connection.pipeline(commands, bounds)?.into_iter();
         // The time after the replies, so that no copy expires before its original.
-        let now_ms = term::now_ms();
+        let now_ms = self.clock.now_ms();
         for Wanted { key, kind, .. } in round {
             let [multi, value, ttl, exec] =
                 std::array::from_fn(|_| replies.next().unwrap_or(Reply::Null));

@@ -13,6 +13,7 @@ use super::server::Server;
 use super::survey::{Survey, select};
 use crate::base::collections::SmallMap;
 use crate::cli::term;
+use crate::cli::transfer::clock::Clock;
 use crate::cli::transfer::findings::ACCEPT_GAP;
 use crate::cli::transfer::options::{InputOptions, Loss};
 use crate::cli::transfer::record::{LineError, Parsed, Place, Record, Register, key_label};
@@ -74,7 +75,7 @@ impl Keys {
             );
         }
         Ok(Self {
-            fetcher: Fetcher { connection, value_bytes_max },
+            fetcher: Fetcher { clock: options.clock, connection, value_bytes_max },
             seen: SmallMap::new(),
             database: 0,
             cursor: None,
@@ -181,6 +182,10 @@ impl Source for Keys {
                 return self.verify().map(|()| None);
             }
         }
+    }
+
+    fn clock(&self) -> Clock {
+        self.fetcher.clock
     }
 
     fn place(&self) -> Place {

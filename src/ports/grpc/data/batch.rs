@@ -199,6 +199,7 @@ fn put(entry: proto::BatchSetEntry, common: Common, start_by: Option<Mono>) -> R
         request_id,
         delete,
         yields,
+        copies_sibling,
     } = entry;
     let mut fields = Fields::default();
     let value = if delete {
@@ -224,6 +225,7 @@ fn put(entry: proto::BatchSetEntry, common: Common, start_by: Option<Mono>) -> R
         request_id,
         context,
         yields,
+        copies_sibling,
         start_by,
     };
     let Common { level, cluster, value_bytes_max } = common;

@@ -56,6 +56,7 @@ pub(super) struct PutParts {
     pub(super) request_id: Bytes,
     pub(super) context: Bytes,
     pub(super) yields: bool,
+    pub(super) copies_sibling: bool,
     pub(super) start_by: Option<Mono>,
 }
 
@@ -111,8 +112,9 @@ pub(super) fn put(
         return Err(fields.into_status());
     };
     let context = context(parts.context, cluster()?, &key)?;
-    let PutParts { keep_ttl, yields, start_by, .. } = parts;
-    let put = Put { value, ttl_ms, expiry, keep_ttl, context, request, yields, start_by };
+    let PutParts { keep_ttl, yields, copies_sibling, start_by, .. } = parts;
+    let put =
+        Put { value, ttl_ms, expiry, keep_ttl, context, request, yields, copies_sibling, start_by };
     let action = Action::Put(put);
     Ok(Op { key, consistency, strict: level.strict, sloppy: level.sloppy, action })
 }

@@ -120,6 +120,7 @@ impl<B: NodeApi> GroupService<B> {
                 request_id,
                 delete,
                 yields,
+                copies_sibling: false,
             }
         });
         let message = proto::BatchSetRequest {

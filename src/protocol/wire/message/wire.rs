@@ -503,12 +503,14 @@ const HAS_EXPIRY: u8 = 2;
 const KEEPS_TTL: u8 = 4;
 const DROPS_TTL: u8 = 8;
 const YIELDS: u8 = 16;
+const COPIES_SIBLING: u8 = 32;
 
 fn put_flags(put: &Put) -> u8 {
     u8::from(put.ttl_ms.is_some()) * HAS_TTL
         + u8::from(put.expiry.is_some()) * HAS_EXPIRY
         + put.keep_ttl.map_or(0, |keeps| if keeps { KEEPS_TTL } else { DROPS_TTL })
         + u8::from(put.yields) * YIELDS
+        + u8::from(put.copies_sibling) * COPIES_SIBLING
 }
 
 fn encode_put_options(put: &Put, out: &mut impl Write) {
@@ -525,6 +527,7 @@ fn decode_put(r: &mut Reader) -> Result<Put, DecodeError> {
         expiry: has(HAS_EXPIRY).then(|| r.u64().map(Wall)).transpose()?,
         keep_ttl: has(KEEPS_TTL | DROPS_TTL).then_some(has(KEEPS_TTL)),
         yields: has(YIELDS),
+        copies_sibling: has(COPIES_SIBLING),
         context: decode_context(r)?,
         request: option(r, |r| Ok(RequestId(r.u128()?.to_le_bytes())))?,
         // The request has it, on the receiver's clock.

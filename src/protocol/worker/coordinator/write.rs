@@ -15,6 +15,10 @@ use crate::protocol::ring::zones::{MinZones, ZoneShortage};
 use crate::protocol::step::Tuning;
 use crate::protocol::worker::services::{Context, Env, Route, Target, zones};
 
+/// The siblings and the bytes of a restored key. Merges are never refused, so a saved key can exceed the configured
+/// limits, but not the largest response that a client reads.
+const COPY_LIMITS: (usize, usize) = (1 << 16, 64 << 20);
+
 /// A write as the client requested it.
 #[derive(Debug, Clone)]
 pub struct ClientWrite {
@@ -179,7 +183,7 @@ impl ClientWrite {
             covered.add(offer);
             record = record.merge(&Record::only_seen(covered));
         }
-        check_limits(base, &record, &cx.env.config.tuning)?;
+        check_limits(&self.put, base, &record, &cx.env.config.tuning)?;
         Ok(Applied { record, dot, replaced: false, check })
     }
 
@@ -286,10 +290,15 @@ fn is_plausible(context: &VersionVector, base: &Record, env: &Env) -> bool {
 }
 
 /// A record may stay above a limit, but a write must not grow it there.
-fn check_limits(before: &Record, after: &Record, tuning: &Tuning) -> Result<(), Reason> {
-    if after.siblings().len() > tuning.siblings_max.max(before.siblings().len()) {
+fn check_limits(put: &Put, before: &Record, after: &Record, tuning: &Tuning) -> Result<(), Reason> {
+    let (siblings_max, bytes_max) = if put.copies_sibling {
+        COPY_LIMITS
+    } else {
+        (tuning.siblings_max, tuning.record_bytes_max)
+    };
+    if after.siblings().len() > siblings_max.max(before.siblings().len()) {
         Err(Reason::TooManySiblings)
-    } else if after.limited_len() > tuning.record_bytes_max.max(before.limited_len()) {
+    } else if after.limited_len() > bytes_max.max(before.limited_len()) {
         Err(Reason::RecordTooLarge)
     } else {
         Ok(())
