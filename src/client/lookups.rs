@@ -60,11 +60,15 @@ impl Client {
                 _ => Err(status),
             })
         };
-        let (preference, method) = (Preference::first(None), "coterie.v1.Kv/Clock");
-        let (message, until) = (proto::ClockRequest {}, self.deadline(None));
-        let time = call::run(self, preference, method, message, Effect::Reads, until, &send)
-            .await
-            .answer?;
+        let ask = || async {
+            let (preference, method) = (Preference::first(None), "coterie.v1.Kv/Clock");
+            let (message, until) = (proto::ClockRequest {}, self.deadline(None));
+            call::run(self, preference, method, message, Effect::Reads, until, &send).await.answer
+        };
+        let time = match &self.throttle {
+            Some(throttle) => throttle.persist((0, 0), |_| true, ask).await?,
+            None => ask().await?,
+        };
         Ok((time.origin_ms != 0).then(|| time.origin_ms.saturating_add(time.elapsed_ms)))
     }
 

@@ -24,8 +24,6 @@ const PAUSE: Duration = Duration::from_millis(500);
 const GZIP_LEVEL: u32 = 3;
 /// As many as Linux follows.
 const LINKS_MAX: usize = 40;
-/// The names of descriptors that the caller has opened.
-const DESCRIPTORS: [&str; 4] = ["/dev/stdout", "/dev/stderr", "/dev/fd", "/proc"];
 
 /// What may take the place of a file that has content.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -44,6 +42,12 @@ pub struct Discarded {
     name: String,
 }
 
+/// Whether the path names a descriptor that the caller has opened.
+fn is_descriptor(path: &Path) -> bool {
+    ["/dev/stdout", "/dev/stderr", "/dev/fd"].iter().any(|it| path.starts_with(it))
+        || path.starts_with("/proc") && parent(path).ends_with("fd")
+}
+
 /// Writes to a file, which gets its content only when everything is written. A link stays, and the file
 /// that it names is written. A device, a pipe or an open descriptor is appended to.
 pub async fn to_file(
@@ -56,7 +60,7 @@ pub async fn to_file(
     let linked = |link: &PathBuf| Some(parent(link).join(fs::read_link(link).ok()?));
     let links: Vec<_> = successors(Some(name.to_owned()), linked).take(LINKS_MAX).collect();
     let path = links.last().map_or(name, PathBuf::as_path);
-    if links.iter().any(|link| DESCRIPTORS.iter().any(|it| link.starts_with(it)))
+    if links.iter().any(|link| is_descriptor(link))
         || fs::symlink_metadata(path).is_ok_and(|there| !there.is_file())
     {
         let file = fs::OpenOptions::new().append(true).open(name).with_context(context)?;

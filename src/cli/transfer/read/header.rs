@@ -67,7 +67,7 @@ impl Header {
         }
         if options.columns.is_empty() && !options.no_header {
             if let Some(((dialect, rows), at, names)) = find_named(&candidates, options) {
-                check_old_export(sample, &rows[at], findings)?;
+                check_old_export(sample, &rows[at], options)?;
                 check_skipped(&rows[..at], &rows[at], findings)?;
                 return Ok(Self::named(*dialect, &rows[at], names, findings));
             }
@@ -151,16 +151,20 @@ fn find_named<'a>(
 
 /// The candidate that splits the most rows, into `listed` columns unless that is 0.
 fn best_fit(candidates: &mut [Candidate], listed: usize) -> anyhow::Result<&Candidate> {
+    let splits = |row: &Row| {
+        row.fault.is_none() && row.width() > 1 && (listed == 0 || row.width() == listed)
+    };
+    // Keys and values often contain a bar, so without known columns it is the last resort.
+    let ignores_bar = listed == 0
+        && candidates.iter().any(|(it, rows)| it.delimiter != b'|' && rows.iter().any(splits));
     let score = |(dialect, rows): &Candidate| {
-        let fits = |row: &&Row| {
-            row.fault.is_none() && row.width() > 1 && (listed == 0 || row.width() == listed)
-        };
+        let fits = |row: &&Row| splits(row) && !(ignores_bar && dialect.delimiter == b'|');
         // The wrong delimiter leaves quotes in the middle of cells.
         let is_clean = |row: &&Row| {
             row.cells().enumerate().all(|(at, cell)| row.is_quoted(at) || !cell.contains(&b'"'))
         };
         let fitting = rows.iter().filter(fits);
-        // Keys often contain a bar, so it never wins a tie.
+        // A bar never wins a tie.
         (fitting.clone().count(), fitting.filter(is_clean).count(), dialect.delimiter != b'|')
     };
     candidates.cold_sort_by_key(|it| Reverse((score(it), it.1.first().map(Row::width))));
@@ -178,13 +182,10 @@ fn best_fit(candidates: &mut [Candidate], listed: usize) -> anyhow::Result<&Cand
 }
 
 /// Releases up to 0.2.0 wrote TSV without a header, and put a blank line above a record that looks like one.
-fn check_old_export(sample: Sample, row: &Row, findings: &mut Findings) -> anyhow::Result<()> {
+fn check_old_export(sample: Sample, row: &Row, options: &InputOptions) -> anyhow::Result<()> {
     let pair = [&b"\n"[..], row.cell(0), b"\t", row.cell(1), b"\n"].concat();
-    let options = findings.options();
-    if sample.bytes.starts_with(&pair) && declared_escapes(row).is_none() && !options.has_header() {
-        ensure!(!options.escaped, "line 2 may be a header row; {CHOOSE_HEADER}");
-        findings.note("skipped the header row in line 2; if it is a record, use --no-header");
-    }
+    let may_be_record = sample.bytes.starts_with(&pair) && declared_escapes(row).is_none();
+    ensure!(!may_be_record || options.has_header(), "line 2 may be a header row; {CHOOSE_HEADER}");
     Ok(())
 }
 

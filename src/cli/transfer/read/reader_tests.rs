@@ -216,8 +216,8 @@ fn a_row_of_key_and_value_is_the_header_unless_an_export_has_it_as_a_record() {
     assert_reads("a.tsv", "a\t1\r\nkey\tvalue\r\n", &[], "line 2 looks like a header");
     assert_reads("a.tsv", "id\tname\n", &[], "--no-header");
     let below_a_blank_line = "\nkey\tvalue\na\t1\n";
-    assert_reads("a.tsv", below_a_blank_line, &[("a", "1")], "note: --no-header");
-    assert_reads("a.tsv --escaped", below_a_blank_line, &[], "--no-header");
+    assert_reads("a.tsv", below_a_blank_line, &[], "--no-header");
+    assert_reads("a.tsv --header", below_a_blank_line, &[("a", "1")], "");
 
     let all = records(&[("key", "value"), ("value", "key")]);
     for format in [Format::Csv, Format::Tsv] {
@@ -225,6 +225,11 @@ fn a_row_of_key_and_value_is_the_header_unless_an_export_has_it_as_a_record() {
     }
     let twice = [export(Format::Csv, &numbered(2)), export(Format::Csv, &[])];
     assert!(read("a.csv", twice.concat()).errors[0].contains("concatenated files"));
+}
+
+#[test]
+fn a_bar_in_a_quoted_value_is_no_delimiter() {
+    assert_reads("a.csv", "k/1,\"a|b\nc|d\"\n", &[("k/1", "a|b\nc|d")], "");
 }
 
 #[test]
