@@ -389,7 +389,8 @@ impl ReadHalf {
             if let Err(ended) = self.more().await {
                 return ended;
             }
-            if let Some(micros) = waits_since.and_then(|since| self.busy.add(since.elapsed())) {
+            if let Some(micros) = waits_since.and_then(|since| self.busy.add(since, Instant::now()))
+            {
                 link.unreported_micros.fetch_add(micros, Ordering::Relaxed);
                 link.ready.notify_one();
                 inbox.link_busy(peer, micros.into());

@@ -33,6 +33,8 @@ const REPLAY_GAP_MS: u64 = 250;
 /// The same over a slow link, besides the time in which that is busy. A comparison costs much more there,
 /// so this outlasts the pause between two passes of a replay. In microseconds.
 const SLOW_REPLAY_GAP: u64 = 2_000_000;
+/// How long a peer's first hint is awaited. It may have none, and its link may be busy with other traffic.
+const FIRST_HINT_MS: u64 = 30_000;
 
 /// A partition of either key space that is not known to be in sync with a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,6 +57,8 @@ pub struct CatchUp {
     replay_ends: Mono,
     /// When a hint last changed a record, or a peer that may have hints connected.
     replay_seen: Mono,
+    /// When the wait for a first hint ends, unless one has arrived.
+    first_hint_due: Option<Mono>,
 }
 
 /// Which partitions a worker verifies. An empty copy leaves the comparison to the peers that hold data, so
@@ -119,13 +123,14 @@ impl CatchUp {
     /// A hint has changed a local record. The hints of that write for other replicas may be lost.
     pub fn on_hint_merged(&mut self, partition: Partition, env: &mut Env) {
         self.replay_ends = env.now.mono.after_millis(REPLAY_GAP_MS);
-        self.replay_seen = env.now.mono;
+        (self.replay_seen, self.first_hint_due) = (env.now.mono, None);
         self.mark_all(partition, env);
         self.arm(env);
     }
 
     pub fn on_connected(&mut self, env: &Env) {
         self.replay_seen = env.now.mono;
+        self.first_hint_due = Some(env.now.mono.after_millis(FIRST_HINT_MS));
     }
 
     /// Whether hints of a lane may be arriving over a slow link. A comparison would make every replica
@@ -133,7 +138,9 @@ impl CatchUp {
     pub(super) fn awaits_slow_replay(&self, lane: Partition, cx: &Context) -> bool {
         // The last hint's own time on the link shows that the link is slow.
         let since = Mono(self.replay_seen.0.saturating_sub(REPLAY_GAP_MS * 1_000));
-        !lane.holds_registers() && cx.rpc.peers.is_any_postponed(since, SLOW_REPLAY_GAP, &cx.env)
+        !lane.holds_registers()
+            && self.first_hint_due.is_none_or(|due| cx.env.now.mono < due)
+            && cx.rpc.peers.is_any_postponed(since, SLOW_REPLAY_GAP, &cx.env)
     }
 
     /// From a node that is not a replica, a loss notice is a [referral](Referrals).

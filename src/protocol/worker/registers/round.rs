@@ -13,6 +13,9 @@ use crate::protocol::wire::message::{CallId, Grant, Question, RegisterMessage, V
 use crate::protocol::worker::continuation::{RegisterTimer, Signal, Timer};
 use crate::protocol::worker::services::{Context, Env, Prefer, Route, zones};
 
+/// In microseconds. A link can stay busy with other traffic after it has dropped the question, and the
+/// partition's registers wait meanwhile.
+const POSTPONED_MAX: u64 = 30_000_000;
 /// The replica timeouts after which a question is sent again to those that have not voted.
 const RESEND_AFTER: [u64; 3] = [1, 3, 7];
 /// The replica timeouts after which a round is lost. That ends its ballot, and leaves the outcome of
@@ -230,7 +233,7 @@ impl Round {
             self.route.others().flatten().filter(|&it| self.is_open && self.vote(it).is_none());
         let postponed =
             awaited.filter_map(|it| cx.rpc.peers.postponed(it, self.began, timeout, &cx.env)).min();
-        if let Some(due) = postponed {
+        if let Some(due) = postponed.filter(|it| it.micros_since(self.began) < POSTPONED_MAX) {
             return self.set_timer(due, &mut cx.env);
         }
         self.timeouts += 1;
