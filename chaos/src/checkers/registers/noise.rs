@@ -12,6 +12,8 @@ use crate::history::{History, faults};
 
 /// A restart is blamed if noise alone would give as many errors in fewer runs than this.
 const CHANCE_MAX: f64 = 0.01;
+/// A node that has returned can still cause errors for this long, so they excuse no others.
+const AFTERMATH_US: u64 = 5_000_000;
 
 /// An error that leaves a call's outcome unknown.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -40,7 +42,8 @@ impl Noise {
         let (mut calls, mut errors) = (Seconds::default(), BTreeMap::<Kind, Seconds>::new());
         for op in &history.registers {
             let in_restart = meets_restart(op);
-            if !in_restart && faults.iter().any(|it| it.overlaps(op.call.t_us, op.ended_us())) {
+            let since = op.call.t_us.saturating_sub(AFTERMATH_US);
+            if !in_restart && faults.iter().any(|it| it.overlaps(since, op.ended_us())) {
                 continue;
             }
             calls.add(op, in_restart);
