@@ -75,6 +75,11 @@ impl<'a> Preference<'a> {
 }
 
 impl<R> Tried<R> {
+    fn unsent(error: Error, node: Arc<Node>) -> Self {
+        let (answer, starts_until, last_start_by) = (Err(error), None, None);
+        Self { answer, node, attempts: 0, outcome_unknown: false, starts_until, last_start_by }
+    }
+
     pub(super) fn map<T>(self, convert: impl FnOnce(R) -> T) -> Tried<T> {
         let Self { answer, node, attempts, outcome_unknown, starts_until, last_start_by } = self;
         let answer = answer.map(convert);
@@ -236,15 +241,7 @@ where
     let Shared { nodes, options, .. } = &**shared;
     let all = nodes.all();
     if let Err(error) = nodes.choose_cluster(&all, options, until).await {
-        let (answer, node, starts_until, last_start_by) = (Err(error), all[0].clone(), None, None);
-        return Tried {
-            answer,
-            node,
-            attempts: 0,
-            outcome_unknown: false,
-            starts_until,
-            last_start_by,
-        };
+        return Tried::unsent(error, all[0].clone());
     }
     let place = |node: &Arc<Node>| all.iter().position(|known| Arc::ptr_eq(known, node));
     let mut tried: Vec<usize> = asked.iter().filter_map(place).collect();
@@ -254,7 +251,7 @@ where
     let (mut pace, mut starts_until) = (Pace::new(client, shape.bytes, until, all.len()), None);
     pace.allow(start_time_min);
     let mut first = replica.and_then(place).filter(|&at| all[at].may_be_asked(nodes.now()));
-    let end = loop {
+    let (answer, node, attempts, last_start_by) = loop {
         let at = first.take().unwrap_or_else(|| shared.pick(&all, &tried));
         let node = all[at].clone();
         tried.push(at);
@@ -276,15 +273,7 @@ where
                     // By now its address may be another's.
                     shared.follow.hurry(nodes.now());
                 }
-                let answer = Ok(answer);
-                break Tried {
-                    answer,
-                    node,
-                    attempts,
-                    outcome_unknown,
-                    starts_until,
-                    last_start_by,
-                };
+                break (Ok(answer), node, attempts, last_start_by);
             }
             Err(status) => Error::from_status(status, &node.address, writes),
         };
@@ -316,14 +305,13 @@ where
         unsent += usize::from(!counts);
         let given_up = (last && counts && !waits) || client.leaves_to_throttle(&error, so_far);
         if given_up || settled || is_congested || Instant::now() + pause + further_min >= until {
-            let answer = Err(error);
-            break Tried { answer, node, attempts, outcome_unknown, starts_until, last_start_by };
+            break (Err(error), node, attempts, last_start_by);
         }
         told = Some(error);
         tokio::time::sleep(pause).await;
     };
     follow::look_around(shared);
-    end
+    Tried { answer, node, attempts, outcome_unknown, starts_until, last_start_by }
 }
 
 /// Sends one RPC to one node.

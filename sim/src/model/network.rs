@@ -236,7 +236,7 @@ impl Network {
         let (queue, every) = (&mut self.queues[link], BUSY_REPORT_MICROS / pace);
         let sent = start + bytes * SECOND / bandwidth;
         let first = start + every - queue.unreported;
-        let reports = (0..).map(|it| first + it * every).take_while(|at| *at <= sent).collect();
+        let reports = (first..=sent).step_by(every.try_into().unwrap_or(usize::MAX)).collect();
         *queue =
             Queue { empty_at: now + sent, unreported: (queue.unreported + sent - start) % every };
         Some(Passage { sent, reports })

@@ -67,6 +67,7 @@ pub struct Traffic {
     pub stood_still_ms: u64,
 }
 
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub(crate) struct Env {
     pub(crate) config: ControlConfig,
     /// Whether the platform supplies the zones of nodes, instead of an operator.

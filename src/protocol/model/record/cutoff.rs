@@ -105,7 +105,7 @@ impl Cutoffs {
             sloppy_write: Stamp(stamp(HAS_SLOPPY_WRITE)?),
             delete: Stamp(stamp(HAS_DELETE)?),
             is_sloppy_update: flags & IS_SLOPPY_UPDATE != 0,
-            yields_from: Some(Stamp(stamp(YIELDS)?)).filter(|_| flags & YIELDS != 0),
+            yields_from: (flags & YIELDS != 0).then_some(Stamp(stamp(YIELDS)?)),
         };
         if cutoffs.flags() == flags { Ok(cutoffs) } else { Err(DecodeError::Malformed("cutoffs")) }
     }

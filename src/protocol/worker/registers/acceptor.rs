@@ -227,7 +227,7 @@ impl Acceptor {
         promise.highest = promise.highest.max(stored);
         let from = asked.sender.from;
         if let Question::Handover { reaches, .. } = &asked.question {
-            promise.candidate = Some((from, reaches.to_vec()));
+            promise.candidate = Some((from, reaches.clone()));
         }
         // A proposer may have become active since the Handover, so a Prepare is checked again.
         if let Some(active) = promise.protected_from(from, cx).filter(|_| !is_in_term(asked)) {
