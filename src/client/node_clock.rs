@@ -6,7 +6,7 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Status, Streaming};
 use tonic_types::{ErrorDetails, StatusExt as _};
@@ -18,6 +18,9 @@ use crate::base::clock_rate::least_elapsed;
 use crate::base::sync::lock;
 use crate::proto::kv_client::KvClient;
 use crate::proto::{self, NodeTime};
+
+/// How long a call waits for another's reading. That call's future may not be polled any more.
+const SHARING_MAX: Duration = Duration::from_millis(250);
 
 /// The latest reading of the clock behind a connection.
 #[derive(Debug, Default)]
@@ -67,7 +70,7 @@ impl NodeClock {
             return Ok(reading);
         }
         let ask = async {
-            let _asking = self.asking.lock().await;
+            let _asking = timeout(SHARING_MAX, self.asking.lock()).await;
             if let Some(reading) = recent() {
                 return Ok(reading);
             }

@@ -126,12 +126,12 @@ async fn exit_codes_tell_a_whole_cluster_from_a_degraded_a_silent_and_an_absent_
 async fn a_command_led_to_a_wrong_port_says_so_and_ends() {
     let mut cluster = Cluster::start(1).await;
     let place = cluster.place(0).clone();
-    let ports = [(place.internal, 4, 5), (place.admin, 4, 4)];
-    for (port, read_ends, write_ends) in ports {
+    for port in [place.internal, place.admin] {
         let at = ["--timeout", "3s", "--addr", &port.to_string()];
-        let said = coterie(&[&["get", "key"][..], &at].concat()).await.exits(read_ends);
+        let said = coterie(&[&["get", "key"][..], &at].concat()).await.exits(4);
         assert_says(&said.err, &["cannot read `key`", at[3], "client port"]);
-        let said = coterie(&[&["set", "key", "v"][..], &at].concat()).await.exits(write_ends);
+        // The outcome is known, because the client reads the node's clock before it sends a write.
+        let said = coterie(&[&["set", "key", "v"][..], &at].concat()).await.exits(4);
         assert_says(&said.err, &["cannot write `key`", at[3], "client port"]);
         let said = coterie(&["status", "--addr", at[3]]).await.exits(4);
         assert_says(&said.err, &["no node responded", "client port"]);

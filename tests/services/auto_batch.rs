@@ -136,6 +136,7 @@ async fn a_slow_key_delays_no_later_call_and_a_short_deadline_ends_only_its_own(
 #[tokio::test]
 async fn a_queued_call_that_is_cancelled_or_expires_is_not_sent() {
     let (fake, _server, client) = start().await;
+    client.set("first", "reads the clock").await.unwrap();
     let options = within(100);
     let mut first = Box::pin(client.set("first", "v"));
     let mut expired = Box::pin(client.set_with("expired", "v", &options));
@@ -148,6 +149,14 @@ async fn a_queued_call_that_is_cancelled_or_expires_is_not_sent() {
     assert_eq!(expired.await.unwrap_err().kind(), ErrorKind::Timeout);
     client.set("last", "v").await.unwrap();
     assert_eq!(fake.state().records.keys().collect::<Vec<_>>(), ["first", "k0", "k1", "last"]);
+}
+
+#[tokio::test]
+async fn a_call_that_is_no_longer_polled_does_not_keep_the_clock_from_others() {
+    let (_fake, _server, client) = start().await;
+    let mut stalled = Box::pin(client.set("stalled", "v"));
+    assert!((&mut stalled).now_or_never().is_none());
+    client.set("other", "v").await.unwrap();
 }
 
 #[tokio::test]

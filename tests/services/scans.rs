@@ -38,7 +38,7 @@ async fn a_walk_shows_every_live_key_once_by_partition_then_key() {
     assert!(in_order(&all));
     assert_eq!(all.len(), 198);
     assert_eq!(all.iter().collect::<BTreeSet<_>>().len(), 198);
-    let prefix = ScanOptions { prefix: "a-".into(), ..ScanOptions::default() };
+    let prefix = ScanOptions { prefix: "a-".into(), unsorted: true, ..ScanOptions::default() };
     let some = scan_keys(&client, prefix).await;
     assert!(in_order(&some) && some.len() == 49 && some.iter().all(|key| key.starts_with("a-")));
 
@@ -188,8 +188,11 @@ async fn a_token_goes_on_only_with_its_own_prefix() {
     let node = filled();
     node.fail_scans(9, Failure::before(Reason::Overloaded));
     let (_server, mut kv) = node.serve_kv().await;
-    let request =
-        |prefix: &'static str| ScanRequest { prefix: prefix.into(), ..Default::default() };
+    let request = |prefix: &'static str| ScanRequest {
+        prefix: prefix.into(),
+        unsorted: true,
+        ..Default::default()
+    };
     let mut pages = kv.scan(request("a-")).await.unwrap().into_inner();
     let page_token = pages.message().await.unwrap().unwrap().page_token;
     node.state().scans_fail_from = None;
