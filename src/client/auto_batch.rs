@@ -23,10 +23,9 @@ use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt as _};
 
 use super::batch_kind::{ANSWER_FULL, Gets, Kind, Sets};
-use super::call::Limits;
 use super::error::Error;
 use super::lanes::{Entered, Flight, Lane, Lanes, Reply, Started, Waiting, send_alone};
-use super::node_clock::{Reading, Timed};
+use super::node_clock::{Limits, Reading, Timed};
 use super::nodes::Node;
 use super::transport::{Effect, silent};
 use super::{call, trace};

@@ -13,7 +13,7 @@ use tonic::{Request, Response, Status};
 use super::error::Error;
 use super::follow::{self, Shared};
 use super::handle::Client;
-use super::node_clock::{Clocked, Reading, Timed};
+use super::node_clock::{Clocked, Limits, Timed};
 use super::nodes::{Node, pause_before_attempt};
 use super::options::Options;
 use super::sending::sending_max;
@@ -45,15 +45,6 @@ pub(super) struct Tried<R> {
     pub(super) starts_until: Option<Instant>,
     /// When the last attempt could start no longer, for the keys of a batch that it left in doubt.
     pub(super) last_start_by: Option<Instant>,
-}
-
-/// The times of one attempt.
-#[derive(Clone, Copy)]
-pub(super) struct Limits {
-    /// When the client stops waiting for it.
-    pub(super) end: Instant,
-    /// For a write, when it must have started, and the reading that puts this on the node's clock.
-    pub(super) start_by: Option<(Instant, Reading)>,
 }
 
 /// Which nodes a call asks first, and which last.
@@ -211,13 +202,6 @@ impl Pace {
         // If no retry can follow, the attempt may start as long as it is awaited.
         let start_by = if is_last && !waits_for_quorum { end } else { end.min(within(start_time)) };
         Ok(Limits { end, start_by: Some((start_by, reading)) })
-    }
-}
-
-impl Limits {
-    /// Until when the attempt can start, unless it has no deadline to wait for.
-    fn starts_until(self) -> Option<Instant> {
-        self.start_by.filter(|(end, reading)| reading.deadline(*end).is_some()).map(|it| it.0)
     }
 }
 

@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::batch_kind::{Gets, Kind, Sets};
-use super::call::Limits;
+use super::node_clock::Limits;
 use crate::base::sync::lock;
 
 /// A queue of this many calls is sent at once, beside the RPCs in flight. A node starts this many

@@ -38,6 +38,15 @@ pub(super) struct Reading {
     received: Instant,
 }
 
+/// The times of one attempt.
+#[derive(Clone, Copy)]
+pub(super) struct Limits {
+    /// When the client stops waiting for it.
+    pub(super) end: Instant,
+    /// For a write, when it must have started, and the reading that puts this on the node's clock.
+    pub(super) start_by: Option<(Instant, Reading)>,
+}
+
 /// A request that can carry a deadline, if it is a write.
 pub(super) trait Timed: Clone + prost::Message {
     fn set_deadline(&mut self, _: Option<NodeTime>) {}
@@ -104,6 +113,13 @@ impl NodeClock {
 
     fn note(&self, time: Option<NodeTime>) -> Reading {
         *lock(&self.last).insert(Reading { time, received: Instant::now() })
+    }
+}
+
+impl Limits {
+    /// Until when the attempt can start, unless it has no deadline to wait for.
+    pub(super) fn starts_until(self) -> Option<Instant> {
+        self.start_by.filter(|(end, reading)| reading.deadline(*end).is_some()).map(|it| it.0)
     }
 }
 

@@ -317,10 +317,15 @@ fn may_be_names(row: &Row, below: &[Row], is_csv: bool) -> bool {
     let stands_out =
         !below.is_empty() && !(0..2).any(|it| has_digit(row, it)) && (0..2).any(has_digits_below);
     let are_words = texts.iter().all(|text| text.starts_with(char::is_alphabetic));
+    // A word that the records below have too is data.
+    let names_column = |column, name| {
+        let has_name = |row: &Row| is_named(row.cell(column), name);
+        has_name(row) && !below.iter().any(has_name)
+    };
     are_usual_names(left, right)
         || are_usual_names(right, left)
         || (are_words && ((is_csv && texts.iter().all(is_plain)) || stands_out))
-        || (are_words && (is_named(left, "key") || is_named(right, "value")))
+        || (are_words && (names_column(0, "key") || names_column(1, "value")))
 }
 
 fn are_usual_names(key: &[u8], value: &[u8]) -> bool {

@@ -228,6 +228,12 @@ fn a_row_of_key_and_value_is_the_header_unless_an_export_has_it_as_a_record() {
 }
 
 #[test]
+fn a_column_of_the_word_value_has_no_header() {
+    let records = [("key-0", "value"), ("key-1", "value")];
+    assert_reads("a.tsv", "key-0\tvalue\nkey-1\tvalue\n", &records, "");
+}
+
+#[test]
 fn a_bar_in_a_quoted_value_is_no_delimiter() {
     assert_reads("a.csv", "k/1,\"a|b\nc|d\"\n", &[("k/1", "a|b\nc|d")], "");
 }
