@@ -229,8 +229,8 @@ fn a_weaker_default_is_caught_in_what_clients_get() {
         (SeededDefect::IgnoreZones, 0, "which is lost with zone"),
         (SeededDefect::IgnoreZones, 0, "is lost from"),
         (SeededDefect::HideConflict, 0, "and hides its sibling"),
-        (SeededDefect::StartLate, 0, "after its call was over"),
-        (SeededDefect::BulkWriteCompetes, 0, "although no application sent a context"),
+        (SeededDefect::StartLate, 8, "after its call was over"),
+        (SeededDefect::BulkWriteCompetes, 1, "although no application sent a context"),
     ] {
         assert_caught(0..200, recorded, Preset::Keys, defect, text);
     }

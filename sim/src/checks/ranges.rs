@@ -48,9 +48,8 @@ fn fault(
         let what = "is lost, but started after the range delete had returned";
         return (is_lost && returned != Returned::Unanswered).then_some((Check::C1, what));
     }
-    let had_to_see = world
-        .observer
-        .is_among(&receipt.homes, write.key(), |n| round.consistency.of(n))
+    let had_to_see = write.ended <= round.invoked
+        && world.observer.is_among(&receipt.homes, write.key(), |n| round.consistency.of(n))
         && !world.observer.may_scan_old_copy(&write.op, round.consistency, round.invoked?, ended)
         && !may_be_half_deleted(world, round, write.key());
     let has_survived = returned == Returned::Success && had_to_see && is_shown(receipt.dot);

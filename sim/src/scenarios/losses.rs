@@ -133,7 +133,10 @@ fn a_fallback_without_a_hint_is_no_answer() {
     s.kill(2);
     s.run(200);
     assert_eq!(s.get(3, &k, Consistency::One).unwrap(), ["v"]);
-    assert_eq!(s.get(0, &k, Consistency::Quorum), None, "that there is no hint is no answer");
+    assert_eq!(s.get(0, &k, Consistency::Quorum).unwrap(), ["v"], "a live replica has it");
+    s.kill(0);
+    s.run(200);
+    assert_eq!(s.get(3, &k, Consistency::Quorum), None, "that there is no hint is no answer");
     s.settle();
 }
 

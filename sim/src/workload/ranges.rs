@@ -2,7 +2,7 @@
 //!
 //! Each round has its own group, so that no later range delete hides what an earlier one did. The pages
 //! and deletes come from the product's [`Query`] and [`range_delete`]. Some attempts arrive long after
-//! their client has given up on them. `checks/ranges.rs` judges the rounds.
+//! their client has given up on them. In a third of the runs, a plain write races the deletes. `checks/ranges.rs` judges the rounds.
 
 use std::ops::{Bound, Range};
 
@@ -117,7 +117,9 @@ impl Ranges {
         let seed = world.config.seed;
         // Their keys would draw disk faults away from the keys that expose another defect.
         let is_drawn = SEED_CLASSES.contains(&(seed % 17));
-        if !world.config.defect.map_or(is_drawn, SeededDefect::is_of_range_deletes) {
+        let needs_ranges =
+            |it: SeededDefect| it.is_of_range_deletes() || it == SeededDefect::BulkWriteCompetes;
+        if !world.config.defect.map_or(is_drawn, needs_ranges) {
             return None;
         }
         let rng = ChaCha8Rng::seed_from_u64(seed ^ 0x4a96e);
@@ -219,6 +221,10 @@ impl Ranges {
         let style = self.rounds[round].style;
         if style == Style::Query && !self.is_awaited(at) {
             return;
+        }
+        let Round { ref range, ref writes, .. } = self.rounds[round];
+        if world.config.seed % 3 == 1 && writes.len() == usize::from(ITEMS) && self.is_awaited(at) {
+            self.write(world, round, range.start..range.start + 1);
         }
         let turn = self.name(Step::Deleted(at));
         for op in std::mem::take(&mut self.attempts[at].deletes) {
