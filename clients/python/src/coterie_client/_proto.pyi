@@ -219,7 +219,7 @@ class BatchSetRequest(_message.Message):
     def __init__(self, entries: _Optional[_Iterable[_Union[BatchSetEntry, _Mapping]]] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., strict: _Optional[bool] = ..., sloppy: _Optional[bool] = ..., deadline: _Optional[_Union[NodeTime, _Mapping]] = ...) -> None: ...
 
 class BatchSetEntry(_message.Message):
-    __slots__ = ("key", "value", "context", "ttl_ms", "request_id", "delete", "expires_ms", "keep_ttl", "yields")
+    __slots__ = ("key", "value", "context", "ttl_ms", "request_id", "delete", "expires_ms", "keep_ttl", "yields", "copies_sibling")
     KEY_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
     CONTEXT_FIELD_NUMBER: _ClassVar[int]
@@ -229,6 +229,7 @@ class BatchSetEntry(_message.Message):
     EXPIRES_MS_FIELD_NUMBER: _ClassVar[int]
     KEEP_TTL_FIELD_NUMBER: _ClassVar[int]
     YIELDS_FIELD_NUMBER: _ClassVar[int]
+    COPIES_SIBLING_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     value: bytes
     context: bytes
@@ -238,7 +239,8 @@ class BatchSetEntry(_message.Message):
     expires_ms: int
     keep_ttl: bool
     yields: bool
-    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., context: _Optional[bytes] = ..., ttl_ms: _Optional[int] = ..., request_id: _Optional[bytes] = ..., delete: _Optional[bool] = ..., expires_ms: _Optional[int] = ..., keep_ttl: _Optional[bool] = ..., yields: _Optional[bool] = ...) -> None: ...
+    copies_sibling: bool
+    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., context: _Optional[bytes] = ..., ttl_ms: _Optional[int] = ..., request_id: _Optional[bytes] = ..., delete: _Optional[bool] = ..., expires_ms: _Optional[int] = ..., keep_ttl: _Optional[bool] = ..., yields: _Optional[bool] = ..., copies_sibling: _Optional[bool] = ...) -> None: ...
 
 class BatchSetResponse(_message.Message):
     __slots__ = ("results", "clock")
