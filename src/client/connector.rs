@@ -131,6 +131,9 @@ impl Connector {
         let mut tcp = HttpConnector::new_with_resolver(addresses);
         tcp.enforce_http(false);
         tcp.set_nodelay(true);
+        // The kernel tells a vanished node from a slow link, so it can give up long before a ping does.
+        #[cfg(target_os = "linux")]
+        tcp.set_tcp_user_timeout(Some(Duration::from_secs(8)));
         tcp.set_connect_timeout(Some(self.timeout));
         Ok(tcp.call(uri.clone()).await?.into_inner())
     }

@@ -167,7 +167,7 @@ impl Node {
         dialer: &Dialer,
         options: &Options,
     ) -> Result<Self, Error> {
-        let endpoint = endpoint(&address)?;
+        let endpoint = endpoint(&address, options)?;
         let timeout = options.connect_timeout;
         let channels = (0..options.channels_per_node.max(1))
             .map(|_| dialer.connection(endpoint.clone(), timeout))

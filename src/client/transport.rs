@@ -42,7 +42,7 @@ pub(super) fn channel(
     address: &str,
     options: &Options,
 ) -> Result<Connection, Error> {
-    Ok(dialer.connection(endpoint(address)?, options.connect_timeout))
+    Ok(dialer.connection(endpoint(address, options)?, options.connect_timeout))
 }
 
 /// The rest of `address`, if it starts with `scheme` in any case.
@@ -51,7 +51,7 @@ pub(super) fn without_scheme<'a>(address: &'a str, scheme: &str) -> Option<&'a s
     start.eq_ignore_ascii_case(scheme).then_some(rest)
 }
 
-pub(super) fn endpoint(address: &str) -> Result<Endpoint, Error> {
+pub(super) fn endpoint(address: &str, options: &Options) -> Result<Endpoint, Error> {
     let bare = without_scheme(address, HTTPS).unwrap_or(address);
     let uri = if bare.contains("://") { bare.to_owned() } else { format!("http://{bare}") };
     let endpoint = Endpoint::from_shared(uri)
@@ -62,7 +62,8 @@ pub(super) fn endpoint(address: &str) -> Result<Endpoint, Error> {
         })?;
     let endpoint = endpoint
         .http2_keep_alive_interval(Duration::from_secs(5))
-        .keep_alive_timeout(Duration::from_secs(3))
+        // A ping queues behind the client's own uploads, which may take as long as a call.
+        .keep_alive_timeout(options.timeout.clamp(Duration::from_secs(3), Duration::from_hours(1)))
         .keep_alive_while_idle(true)
         .initial_stream_window_size(WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
@@ -176,7 +177,9 @@ mod tests {
     async fn late_responses_to_cancelled_calls_do_not_close_the_connection() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let client = AdminClient::new(endpoint(&address).unwrap().connect().await.unwrap());
+        let client = AdminClient::new(
+            endpoint(&address, &Options::default()).unwrap().connect().await.unwrap(),
+        );
         let mut socket = BufReader::new(listener.accept().await.unwrap().0);
         socket.get_ref().set_nodelay(true).unwrap();
         socket.read_exact(&mut [0; 24]).await.unwrap();

@@ -162,6 +162,18 @@ def test_a_write_whose_connection_broke_returns_after_that_attempts_deadline(con
     assert 7800 <= node.requests[0].deadline.elapsed_ms <= 7800 + 800 * (arrivals[0] - began)
 
 
+def test_a_large_write_has_a_short_deadline_once_the_link_is_known_to_be_fast(connect, fake):
+    node = fake(proto.SetResponse())
+    node.admin["Clock"] = proto.NodeTime(process=1)
+    client, began = connect(node.address, attempt_timeout=1, timeout=60), time.monotonic()
+    for _ in range(2):
+        client.set("k", bytes(3_000_000))
+    took = time.monotonic() - began
+    first, second = (it.deadline.elapsed_ms for it in node.requests)
+    assert first >= 3200
+    assert second <= 800 * (took + max(1, 4 * took))
+
+
 def test_an_expiry_is_not_sent_to_a_node_that_would_ignore_it(connect, fake):
     node = fake(proto.SetResponse())
     client, later = connect(node.address, timeout=1), datetime(2100, 1, 1, tzinfo=timezone.utc)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import random
 import threading
 import time
@@ -56,6 +57,8 @@ class Link(Generic[ChannelT]):
     secrets: Secrets | None
     users: int = 0
     clock: NodeClock | None = None
+    # The time that each byte of a large write may take to arrive, as the last one has shown.
+    seconds_per_byte: float = math.inf
     locate_at: float = 0.0
     streams: WeakSet[Any] = field(default_factory=WeakSet)
     closing: threading.RLock = field(default_factory=threading.RLock)

@@ -40,6 +40,9 @@ CONFLICT_SECONDS_MAX = 0.1
 RETRY_SECONDS_MIN = 0.25
 # An attempt gets more time for a large request, enough for a link of 1 MB/s.
 SECONDS_PER_BYTE = 1e-6
+# A write of this size shows the link's speed, and the next may be so many times slower.
+MEASURED_BYTES_MIN = 32 * 1024
+SLOWER_MAX = 4
 # An attempt that used this share of its time has timed out. A node gives up just before the client.
 TIMED_OUT_SHARE = 0.75
 # A read that does not wait for a quorum asks this many nodes, as one may be on the majority's side.
@@ -269,13 +272,17 @@ class Call:
             return [failure] * len(entries)
         message, self._start_by = method.request(entries), 0.0
         writes = method.resend is not None or isinstance(entries[0], Write)
-        limit = self._limit(method, message.ByteSize())
+        limit = self._limit(method, size := message.ByteSize())
         clock = (yield from self._read_clock(method, message, link, limit)) if writes else None
         if isinstance(clock, Failure):
             return [clock] * len(entries)
         started, timeout = time.monotonic(), min(limit + method.hold, self._remaining())
         is_short = method.resend in (None, Resend.EXPIRING)
         start_by = started + timeout if is_short else self._deadline
+        if method.resend is None:
+            # The call waits for this time if the node fails, so a fast link keeps it short.
+            needed = max(self._attempt_timeout * 2.0**self._timeouts, size * link.seconds_per_byte)
+            start_by = min(start_by, started + needed)
         if clock and (deadline := clock.deadline(start_by)):
             cast(Any, message).deadline.CopyFrom(deadline)
             self._start_by = start_by if method.resend is None else 0.0
@@ -302,6 +309,8 @@ class Call:
             results = [send.failure or incomplete] * len(entries)
         is_late = writes and any(isinstance(it, Failure) and it.is_late for it in results)
         self._timeouts += is_late or time.monotonic() - started >= timeout * TIMED_OUT_SHARE
+        if writes and (is_late or is_answered) and size >= MEASURED_BYTES_MIN:
+            link.seconds_per_byte = SLOWER_MAX * (time.monotonic() - started) / size
         if is_late:
             link.clock = None  # The reading may be at fault.
         elif writes and is_answered and send.responses[0].HasField("clock"):
