@@ -78,6 +78,7 @@ fn every_defect_is_hunted_or_has_a_schedule() {
     // The files in `scenarios/` and the worker's tests have the schedules for these.
     let scenarios = [
         SeededDefect::TakeUntold,
+        SeededDefect::SkipStateCheck,
         SeededDefect::AckBeforeAttemptsExpire,
         SeededDefect::SkipSecondPass,
         SeededDefect::HintStaysInZone,

@@ -94,6 +94,8 @@ seeded_defects! {
     RetireEarly,
     /// Take writes under a new node ID before it has been told where the rounds are.
     TakeUntold,
+    /// A new replica opens a GC round, or ends a ring change, before every member has reported its GC state.
+    SkipStateCheck,
     /// Let trackers count by the number of a placement version, whatever its hash.
     BareTrackers,
     /// A replica accepts a state from a ballot below its promise.

@@ -66,6 +66,8 @@ pub struct Rounds {
     pub past: Past,
     /// When this copy was told where the rounds are, or has caught up with them; none: it never had to.
     pub told_in: Option<Stay>,
+    /// Whether every member has reported its state since then. Not stored, so a restart repeats the check.
+    pub is_checked: bool,
 }
 
 /// The time for which a node ID is a member without a break, and forgets nothing. No round that is begun within it closes without
@@ -306,6 +308,12 @@ impl Rounds {
         self.id == CutId::default()
     }
 
+    /// Whether a round may still close, or have closed, without a copy that has learned its state.
+    #[must_use]
+    pub fn is_unchecked(&self) -> bool {
+        self.never_opened() && !self.is_checked
+    }
+
     /// What is merged into a key's own copy that lacks what it held when the round was opened: nothing older than
     /// this.
     #[must_use]
@@ -403,7 +411,7 @@ impl Rounds {
         if closed > drained || drained > number {
             return Err(DecodeError::Malformed("rounds"));
         }
-        Ok(Self { number, drained, closed, id, cut, applied, past, told_in })
+        Ok(Self { number, drained, closed, id, cut, applied, past, told_in, is_checked: false })
     }
 }
 
@@ -459,6 +467,7 @@ mod tests {
                 id, cut, applied,
                 past: Past::forgotten(RoundNumber(further)).with(RoundNumber(number)),
                 told_in: stay.map(|(id, joined)| Stay { id: NodeId(id), joined }),
+                is_checked: false,
             };
             prop_assert_eq!(Rounds::decode(rounds.encode()), Ok(rounds));
         }

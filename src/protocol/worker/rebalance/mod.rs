@@ -18,7 +18,7 @@
 //!    the [new replicas](recipients): one new anti-entropy session for each partition and replica,
 //!    and one pass over all hints. After that the worker has *synced*. A transfer neither deletes
 //!    nor fetches: each node answers for its own data, and pushes lost data after rebuilding it,
-//!    unless its disk is full.
+//!    unless its disk is full. A new disk first passes the [`GcCheck`].
 //! 3. When all members have synced, the control core moves reads to the new version. The worker
 //!    reports when its reads of older versions have ended.
 //! 4. After the old version has retired, [`Cleanup`] deletes the partitions that have moved away.
@@ -32,12 +32,14 @@
 
 mod cleanup;
 mod early_copy;
+mod gc_check;
 mod progress;
 mod recipients;
 mod transfer;
 
 pub use self::cleanup::Cleanup;
 use self::early_copy::EarlyCopy;
+use self::gc_check::GcCheck;
 use self::progress::ProgressTracker;
 pub use self::recipients::Pushed;
 pub use self::transfer::Movers;
@@ -67,6 +69,7 @@ pub struct Rebalance {
     transfer: Option<Transfer>,
     /// Exists while a member has not acknowledged the newest version.
     early: Option<EarlyCopy>,
+    gc_check: GcCheck,
     /// When to poll next. A timer that fires earlier is stale.
     due: Option<Mono>,
 }
@@ -206,8 +209,11 @@ impl Rebalance {
         // Cancelled sessions have freed slots that nothing else may fill.
         movers.anti_entropy.start_sessions(movers.trees, cx);
         let Some(transfer) = &mut self.transfer else { return (0, 0) };
-        let remaining =
+        let mut remaining =
             (transfer.poll(self.synced, movers, cx), movers.hints.continue_transfer(cx));
+        if remaining == (0, 0) {
+            remaining.0 = self.gc_check.poll(cx);
+        }
         if remaining == (0, 0) {
             self.synced = transfer.version();
             self.transfer = None;

@@ -21,6 +21,12 @@ impl Cluster {
 
     /// These nodes hold a record that a round of a partition has cut since: the deletion of what [`Cluster::bring`] brings.
     pub(super) fn collected(&mut self, nodes: &[usize], key: &Key, partition: Partition) {
+        let state = self.store_cut(nodes, key, partition);
+        self.has_rounds(nodes, partition, &state);
+    }
+
+    /// Stores the ghosts of that round on these nodes, and returns their state after it.
+    fn store_cut(&mut self, nodes: &[usize], key: &Key, partition: Partition) -> Rounds {
         let dot = Dot::new(Actor(78), Stamp(6));
         let deletion = Sibling { dot, content: Content::Tombstone, expiry: None, request: None };
         let deleted = brought().write(brought().seen(), deletion);
@@ -28,12 +34,11 @@ impl Cluster {
         let past = PastCut(vec![(key.clone(), Ghosts::of(&deleted))]);
         let past = past_change(partition, ROUND, Some(&past));
         let state = Rounds::default().after_opening(ROUND, cut.id(), Some(cut)).after_draining();
-        let state = state.after_closing().after_applying().without_cut();
         for &node in nodes {
             let (place, value) = ((past.space, past.key.clone()), past.value.clone().unwrap());
             self.nodes[node].disk.insert(place, value);
         }
-        self.has_rounds(nodes, partition, &state);
+        state.after_closing().after_applying().without_cut()
     }
 
     /// A node is told which rounds of a partition others have opened and closed.
@@ -178,8 +183,12 @@ fn a_replica_that_may_know_what_was_collected_is_given_up_only_by_a_node_that_wa
 
 /// Nodes 3 to 5 became the replicas of a partition while [`ROUND`] was open, and were down when it closed. Returns a key
 /// that they have acknowledged, and one that the round has collected, of which node 3 still holds a value.
-fn replaced_in_a_round(former_replicas_know: bool, join_twice: bool) -> (Cluster, Key, Key) {
-    let mut cluster = Cluster::of(6, Placement::bootstrap(members(0..3), 3, 64), None);
+fn replaced_in_a_round(
+    former_replicas_know: bool,
+    join_twice: bool,
+    defect: Option<SeededDefect>,
+) -> (Cluster, Key, Key) {
+    let mut cluster = Cluster::of(6, Placement::bootstrap(members(0..3), 3, 64), defect);
     let mut old = cluster.placement.clone();
     if join_twice {
         cluster.live(&[&old, &next(&old, 0..6)], 0, 0);
@@ -204,9 +213,6 @@ fn replaced_in_a_round(former_replicas_know: bool, join_twice: bool) -> (Cluster
         cluster.took_part(&[0, 1, 2], partition, true);
     }
     cluster.restart_all(3..6);
-    // They have forgotten that the number is taken, and open a round of their own under it.
-    let open = RoundMessage::Open { number: ROUND, closed: RoundNumber(0), cut: Cut::default() };
-    (3..6).for_each(|node| cluster.hears(node, partition, PeerMessage::Round(open.clone())));
     (cluster, kept, deleted)
 }
 
@@ -215,7 +221,8 @@ fn replaced_in_a_round(former_replicas_know: bool, join_twice: bool) -> (Cluster
 #[test]
 fn a_partition_whose_replicas_have_all_joined_in_a_round_outlives_their_restart() {
     for (former_replicas_know, join_twice) in [(true, false), (false, false), (false, true)] {
-        let (mut cluster, kept, deleted) = replaced_in_a_round(former_replicas_know, join_twice);
+        let (mut cluster, kept, deleted) =
+            replaced_in_a_round(former_replicas_know, join_twice, None);
         let partition = kept.partition(64);
         (3..6).for_each(|node| cluster.tell(node, partition, 4, 4));
         cluster.pass(10 * SECOND);
@@ -226,19 +233,91 @@ fn a_partition_whose_replicas_have_all_joined_in_a_round_outlives_their_restart(
 }
 
 #[test]
-fn a_replica_that_has_caught_up_takes_no_ghost_from_one_that_has_opened_a_rival_round() {
-    let (mut cluster, kept, deleted) = replaced_in_a_round(true, false);
-    let partition = kept.partition(64);
-    let holders = |it: &Cluster| [3, 4, 5].map(|node| it.stored(node, &deleted).is_some());
-    // Anti-entropy has spread the value.
-    cluster.pass(3 * SECOND);
-    assert_eq!(holders(&cluster), [true; 3]);
-    // The other members refuse the rival round, but tell only its driver.
-    cluster.tell(3, partition, 4, 4);
-    cluster.pass(10 * SECOND);
-    assert!((3..6).all(|node| cluster.has_caught_up(node, partition)), "{:?}", cluster.events);
-    assert_eq!(holders(&cluster), [false; 3]);
-    assert_eq!(cluster.get(0, &kept, Consistency::All), ["acknowledged"]);
+fn new_replicas_drop_the_ghosts_of_a_missed_round_before_they_open_one() {
+    let defect = Some(SeededDefect::SkipStateCheck);
+    for (number, defect) in [(4, None), (5, None), (5, defect)] {
+        let (mut cluster, kept, deleted) = replaced_in_a_round(true, false, defect);
+        let partition = kept.partition(64);
+        let (number, closed) = (RoundNumber(number), RoundNumber(0));
+        let open = PeerMessage::Round(RoundMessage::Open { number, closed, cut: Cut::default() });
+        (3..6).for_each(|node| cluster.hears(node, partition, open.clone()));
+        (3..6).for_each(|node| cluster.tell(node, partition, 4, 4));
+        cluster.pass(10 * SECOND);
+        let has_returned = cluster.get(0, &deleted, Consistency::All) == ["value"];
+        assert_eq!(has_returned, defect.is_some(), "{number:?}");
+        assert_eq!(cluster.get(0, &kept, Consistency::All), ["acknowledged"]);
+    }
+}
+
+#[test]
+fn a_new_replica_opens_a_round_once_every_member_has_reported() {
+    let (mut cluster, key, _) = joined(None);
+    let partition = key.partition(64);
+    let (number, closed) = (RoundNumber(1), RoundNumber(0));
+    let open = PeerMessage::Round(RoundMessage::Open { number, closed, cut: Cut::default() });
+    let opens = |cluster: &mut Cluster| {
+        (0..2).for_each(|_| cluster.hears(3, partition, open.clone()));
+        cluster.workers[3].cx.gc.has_opened(partition)
+    };
+    // It is not a replica.
+    cluster.kill(2);
+    assert!(!opens(&mut cluster));
+    cluster.restart(2);
+    assert!(opens(&mut cluster));
+}
+
+#[test]
+fn the_replicas_of_a_round_leave_only_after_a_new_disk_that_missed_it_has_caught_up() {
+    for defect in [None, Some(SeededDefect::SkipStateCheck)] {
+        let mut cluster = Cluster::of(6, Placement::bootstrap(members(0..3), 3, 64), defect);
+        let (old, new) = (cluster.placement.clone(), next(&cluster.placement, 3..6));
+        let deleted = key("deleted");
+        let partition = deleted.partition(64);
+        cluster.took_part(&[0, 1, 2], partition, false);
+        cluster.live(&[&old, &new], 0, 0);
+        cluster.pass(5 * SECOND);
+        cluster.bring(&deleted, 3);
+        // The round closes and leaves the partition empty, so no transfer tells node 3.
+        let state = cluster.store_cut(&[0, 1, 2], &deleted, partition);
+        (0..3).for_each(|node| cluster.workers[node].cx.gc.set(partition, state.clone()));
+        cluster.live(&[&old, &new], 0, 1);
+        while cluster.progress.iter().any(|it| it.synced != new.tag) {
+            assert!(cluster.now.mono.0 < 30 * SECOND, "the ring change does not end");
+            cluster.pass(SECOND / 10);
+        }
+        cluster.live(&[&new], 0, 0);
+        cluster.kill_all(0..3);
+        cluster.pass(10 * SECOND);
+        let has_returned = cluster.get(3, &deleted, Consistency::All) == ["value"];
+        assert_eq!(has_returned, defect.is_some());
+    }
+}
+
+/// A new replica would take the reply as proof that the round cannot close without it.
+#[test]
+fn a_driver_reports_no_state_between_its_decision_to_close_and_its_commit() {
+    let mut cluster = Cluster::new(3, 3);
+    let (partition, tag) = (key("k").partition(64), cluster.placement.tag);
+    let driver = index(cluster.workers[0].cx.gc_driver(partition).unwrap());
+    let (second, third) = ((driver + 1) % 3, (driver + 2) % 3);
+    let state = Rounds::default().after_opening(ROUND, Cut::default().id(), Some(Cut::default()));
+    cluster.kill(third);
+    cluster.has_rounds(&[second, driver], partition, &state.after_draining());
+    cluster.nodes[driver].refuses = true;
+    cluster.has_rounds(&[third], partition, &state.after_draining());
+    let reported = |cluster: &mut Cluster| {
+        cluster.pass(5 * SECOND);
+        cluster.sent.clear();
+        let question = PeerMessage::Round(RoundMessage::Where(vec![partition]));
+        cluster.says(driver, id(second), tag, partition, question);
+        cluster.sent.iter().find_map(|(_, _, message)| match message {
+            PeerMessage::Round(RoundMessage::There(states)) => Some(states.first()?.1?.closed),
+            _ => None,
+        })
+    };
+    assert_eq!(reported(&mut cluster), None);
+    cluster.nodes[driver].refuses = false;
+    assert_eq!(reported(&mut cluster), Some(ROUND));
 }
 
 /// Whoever drives the round says that it is closed to one replica, and is late itself after that.

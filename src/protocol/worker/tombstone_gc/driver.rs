@@ -57,6 +57,12 @@ impl Driver {
         self.rounds.contains_key(&partition)
     }
 
+    /// Whether this node will close a round that its durable state does not yet show as closed.
+    pub fn is_about_to_close(&self, partition: Partition, cx: &Context) -> bool {
+        let closed = cx.gc.closed(partition);
+        self.rounds.get(&partition).is_some_and(|round| round.closes_after(closed))
+    }
+
     #[cfg(test)]
     pub fn is_abandoned(&self, partition: Partition) -> bool {
         self.abandoned.contains(&partition)

@@ -27,6 +27,7 @@ mod removal;
 mod round;
 mod shared_commit;
 mod source;
+mod state_check;
 mod stored;
 mod sweep;
 
@@ -47,6 +48,7 @@ use self::relay::Relay;
 pub use self::removal::leaves_nothing;
 use self::round::{Ack, Stage};
 pub use self::source::indexed_times;
+use self::state_check::StateChecks;
 #[cfg(test)]
 pub use self::stored::past_change;
 pub use self::stored::{CUTS_PREFIX, load, on_past_cut_read};
@@ -75,6 +77,7 @@ pub struct TombstoneGc {
     catch_ups: BTreeMap<Partition, CatchUp>,
     quarantine: Quarantine,
     queries: StateQueries,
+    checks: StateChecks,
 }
 
 impl TombstoneGc {
@@ -108,6 +111,7 @@ impl TombstoneGc {
     pub fn on_members_changed(&mut self, view: &View, cx: &mut Context) {
         stored::mark_joined(view, cx);
         self.queries.ask(None, cx);
+        self.checks.on_members_changed();
         self.quarantine.on_peers_changed(&mut cx.env);
         self.driver.on_members_changed(view, cx);
     }
@@ -362,8 +366,12 @@ impl TombstoneGc {
     }
 
     fn on_open(&mut self, request: Request, it: Proposal, data: &impl LocalData, cx: &mut Context) {
+        let partition = request.partition;
+        if self.participant.is_busy(partition, cx) || !self.checks.may_open(partition, cx) {
+            return;
+        }
         if let Some(MissedRound(closed)) = self.participant.on_open(request, it, data, cx) {
-            self.catch_up(request.partition, closed, data, cx);
+            self.catch_up(partition, closed, data, cx);
         }
     }
 
@@ -410,7 +418,7 @@ impl TombstoneGc {
             }
             RoundMessage::Over(number) => self.participant.on_over(partition, number, cx),
             RoundMessage::Missed { after, closed } => {
-                self.on_missed(request, after, closed, data, cx);
+                self.participant.on_missed(request, after, closed, cx);
             }
             RoundMessage::WasCut(after, cut) => self.on_was_cut(request, after, cut, data, cx),
             RoundMessage::Behind(reached) => match self.catch_ups.get_mut(&partition) {
@@ -418,23 +426,42 @@ impl TombstoneGc {
                 None => self.on_state(request, reached, data, cx),
             },
             RoundMessage::Where(asked) => {
-                let owned = asked.into_iter().filter(|&partition| is_owned(partition, cx));
+                // After this reply, no round may close without the asker.
+                let is_final = |it| is_owned(it, cx) && !self.driver.is_about_to_close(it, cx);
+                let owned = asked.into_iter().filter(|&partition| is_final(partition));
                 let state = |it| (it, cx.can_report_gc_state(it).then(|| cx.gc.reached(it)));
                 request.reply(RoundMessage::There(owned.map(state).collect()), cx);
             }
             RoundMessage::There(states) => {
                 for (partition, reached) in states {
-                    let request = Request { from, partition };
-                    if let Some(catch_up) = self.catch_ups.get_mut(&partition) {
-                        catch_up.on_state(from, reached.map(|it| it.closed));
-                    }
-                    match reached {
-                        _ if !is_owned(partition, cx) => {}
-                        Some(reached) => self.on_state(request, reached, data, cx),
-                        None => self.on_state_unknown(request, data, cx),
-                    }
+                    self.on_state_reply(Request { from, partition }, reached, data, cx);
                 }
             }
+        }
+    }
+
+    /// A member replies to this node's question for its GC state.
+    fn on_state_reply(
+        &mut self,
+        reply: Request,
+        reached: Option<Reached>,
+        data: &impl LocalData,
+        cx: &mut Context,
+    ) {
+        let Request { from, partition } = reply;
+        if let Some(catch_up) = self.catch_ups.get_mut(&partition) {
+            catch_up.on_state(from, reached.map(|it| it.closed));
+        }
+        if !is_owned(partition, cx) || self.participant.is_busy(partition, cx) {
+            return;
+        }
+        match reached {
+            Some(reached) => self.on_state(reply, reached, data, cx),
+            None => self.on_state_unknown(reply, data, cx),
+        }
+        self.checks.on_report(from, partition, cx);
+        if !self.participant.is_busy(partition, cx) {
+            self.checks.try_finish(partition, cx);
         }
     }
 
@@ -464,22 +491,6 @@ impl TombstoneGc {
         let Request { from, partition } = report;
         if self.can_learn(partition, cx) && self.queries.on_unknown(from, partition, cx) {
             self.learn_state(partition, RoundNumber::default(), RoundNumber::default(), data, cx);
-        }
-    }
-
-    /// Answers a late replica, and catches up as well if its question shows the need.
-    fn on_missed(
-        &mut self,
-        request: Request,
-        after: RoundNumber,
-        closed: RoundNumber,
-        data: &impl LocalData,
-        cx: &mut Context,
-    ) {
-        let partition = request.partition;
-        self.participant.on_missed(request, after, closed, cx);
-        if let Some(MissedRound(closed)) = self.participant.on_peer_late(partition, closed, cx) {
-            self.catch_up(partition, closed, data, cx);
         }
     }
 
@@ -527,7 +538,8 @@ impl TombstoneGc {
         }
         // Nothing is accepted until this is durable. Otherwise, after a restart, the node could
         // learn a later round and attribute its data to that one.
-        self.participant.commit(partition, cx.as_learned(state), AfterCommit::AcceptRecords, cx);
+        let state = cx.as_learned(Rounds { is_checked: false, ..state });
+        self.participant.commit(partition, state, AfterCommit::AcceptRecords, cx);
     }
 
     /// Round `closed` has closed without the local replica.

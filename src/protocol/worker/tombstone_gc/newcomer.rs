@@ -9,6 +9,7 @@
 //!
 //! The state includes the open round, and the newcomer's own writes belong to that round. If the
 //! round closes without it, it need not catch up unless it has merged data from an earlier one.
+//! It finds out in the [state check](super::state_check) at the latest.
 //!
 //! A rolled-back node also asks first, for the partitions that it did not replicate when it was
 //! rebuilt. If one of them must be quarantined, that happens before it receives anything new.

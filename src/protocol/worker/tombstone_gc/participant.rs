@@ -309,24 +309,6 @@ impl Participant {
         request.reply(RoundMessage::WasCut(after, missed), cx);
     }
 
-    /// A late replica has said that round `closed` has closed. If this one has opened that number
-    /// but not drained it, it is late too, and its copy may hold ghosts under a number that the
-    /// other will accept once it has caught up.
-    ///
-    /// Only a replica that has learned its state acts on this, because it is never quarantined.
-    pub fn on_peer_late(
-        &self,
-        partition: Partition,
-        closed: RoundNumber,
-        cx: &Context,
-    ) -> Option<MissedRound> {
-        let state = cx.gc.get(partition)?;
-        let has_opened_rival =
-            !state.never_opened() && state.number == closed && state.drained < closed;
-        let may_act = cx.has_learned_gc_state(partition) && !self.is_busy(partition, cx);
-        (has_opened_rival && may_act).then_some(MissedRound(closed))
-    }
-
     /// Makes `state` durable. The partition is busy until [`Self::on_state_committed`].
     pub fn commit(
         &mut self,

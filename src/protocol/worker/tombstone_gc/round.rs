@@ -114,6 +114,11 @@ impl Round {
         matches!(self.stage, Stage::Opening | Stage::Draining)
     }
 
+    /// Whether every member has drained the round, and it is later than round `closed`.
+    pub fn closes_after(&self, closed: RoundNumber) -> bool {
+        self.stage == Stage::Closing && self.number > closed
+    }
+
     /// Starts a stage and sends its request.
     pub fn enter(&mut self, stage: Stage, cx: &mut Context) {
         let Some(view) = cx.env.view() else { return };

@@ -1,0 +1,72 @@
+//! Holds a ring change until the local replicas of moving partitions know whether a tombstone GC
+//! round has closed without them. Afterwards, the nodes that know its cut may be gone.
+//!
+//! This module only asks. Tombstone GC counts the replies in its state check, and catches up.
+
+use std::collections::BTreeSet;
+
+use crate::base::collections::SmallMap;
+use crate::base::types::{Mono, NodeId, Partition};
+use crate::protocol::defect::SeededDefect;
+use crate::protocol::model::rounds::Rounds;
+use crate::protocol::ring::placement::View;
+use crate::protocol::wire::message::RoundMessage;
+use crate::protocol::worker::services::{Context, RETRY_MS};
+
+#[derive(Debug, Default)]
+pub struct GcCheck {
+    /// When the members may be asked again.
+    due: Option<Mono>,
+}
+
+impl GcCheck {
+    /// Asks the members if that is due. Returns the number of partitions that remain.
+    pub fn poll(&mut self, cx: &mut Context) -> u64 {
+        let Some(view) = cx.env.view().cloned() else { return 0 };
+        if cx.env.has(SeededDefect::SkipStateCheck) {
+            return 0;
+        }
+        let mut remaining = BTreeSet::new();
+        let mut lanes: SmallMap<u16, Vec<Partition>> = SmallMap::new();
+        for partition in view.all_partitions() {
+            if !cx.env.owns(partition) || !view.is_replica(partition) || view.is_unmoved(partition)
+            {
+                continue;
+            }
+            let is_unchecked = cx.has_learned_gc_state(partition)
+                && cx.gc.get(partition).is_some_and(Rounds::is_unchecked);
+            if is_unchecked || cx.is_gc_newcomer(partition) && cx.lacks_gc_state(partition) {
+                remaining.insert(partition);
+            }
+            if is_unchecked && !cx.gc.is_late(partition) {
+                lanes.entry(partition.lane()).or_default().push(partition);
+            }
+        }
+        if !lanes.is_empty()
+            && self.due.is_none_or(|due| cx.env.now.mono >= due)
+            && let Some(members) = members_if_reachable(&view, cx)
+        {
+            self.due = Some(cx.env.now.mono.after_millis(RETRY_MS));
+            for (_, partitions) in lanes {
+                for &member in &members {
+                    cx.send_gc(member, partitions[0], RoundMessage::Where(partitions.clone()));
+                }
+            }
+        }
+        Partition::count_ordinary(&remaining) as u64
+    }
+}
+
+/// No check can end while a member is away. This node is included, so that it gets a reply even if
+/// it is the only member left.
+fn members_if_reachable(view: &View, cx: &Context) -> Option<Vec<NodeId>> {
+    let mut members = Vec::new();
+    for name in view.members().into_iter().filter(|name| !view.is_removed(name)) {
+        let id = *view.ids.get(name)?;
+        if id != view.me && !cx.rpc.peers.should_ask(id) {
+            return None;
+        }
+        members.push(id);
+    }
+    Some(members)
+}
