@@ -154,9 +154,12 @@ fn best_fit(candidates: &mut [Candidate], listed: usize) -> anyhow::Result<&Cand
     let splits = |row: &Row| {
         row.fault.is_none() && row.width() > 1 && (listed == 0 || row.width() == listed)
     };
-    // Keys and values often contain a bar, so without known columns it is the last resort.
-    let ignores_bar = listed == 0
-        && candidates.iter().any(|(it, rows)| it.delimiter != b'|' && rows.iter().any(splits));
+    // Keys and values often contain a bar, so without known columns it loses to a delimiter that fits.
+    let splits_all = |rows: &[Row]| {
+        rows.iter().any(splits) && rows.iter().all(|it| splits(it) || it.cell(0).starts_with(b"#"))
+    };
+    let ignores_bar =
+        listed == 0 && candidates.iter().any(|(it, rows)| it.delimiter != b'|' && splits_all(rows));
     let score = |(dialect, rows): &Candidate| {
         let fits = |row: &&Row| splits(row) && !(ignores_bar && dialect.delimiter == b'|');
         // The wrong delimiter leaves quotes in the middle of cells.
@@ -317,10 +320,10 @@ fn may_be_names(row: &Row, below: &[Row], is_csv: bool) -> bool {
     let stands_out =
         !below.is_empty() && !(0..2).any(|it| has_digit(row, it)) && (0..2).any(has_digits_below);
     let are_words = texts.iter().all(|text| text.starts_with(char::is_alphabetic));
-    // A word that the records below have too is data.
+    // A word that fills the whole column is data.
     let names_column = |column, name| {
         let has_name = |row: &Row| is_named(row.cell(column), name);
-        has_name(row) && !below.iter().any(has_name)
+        has_name(row) && (below.is_empty() || !below.iter().all(has_name))
     };
     are_usual_names(left, right)
         || are_usual_names(right, left)

@@ -231,10 +231,13 @@ fn a_row_of_key_and_value_is_the_header_unless_an_export_has_it_as_a_record() {
 fn a_column_of_the_word_value_has_no_header() {
     let records = [("key-0", "value"), ("key-1", "value")];
     assert_reads("a.tsv", "key-0\tvalue\nkey-1\tvalue\n", &records, "");
+    assert_reads("a.tsv", "mode\tvalue\nkind\tvalue\nsize\tlarge\n", &[], "may be a header row");
 }
 
 #[test]
-fn a_bar_in_a_quoted_value_is_no_delimiter() {
+fn a_bar_is_the_delimiter_only_if_no_other_fits() {
+    let people = [("u/1", "Bob"), ("u/2", "Smith, John"), ("u/3", "Ann")];
+    assert_reads("a.csv", "u/1|Bob\nu/2|Smith, John\nu/3|Ann\n", &people, "");
     assert_reads("a.csv", "k/1,\"a|b\nc|d\"\n", &[("k/1", "a|b\nc|d")], "");
 }
 
