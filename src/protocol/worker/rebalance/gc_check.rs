@@ -13,10 +13,14 @@ use crate::protocol::ring::placement::View;
 use crate::protocol::wire::message::RoundMessage;
 use crate::protocol::worker::services::{Context, RETRY_MS};
 
+/// Every member is asked each time, so a check that waits for one of them slows down to this.
+const PAUSE_MS_MAX: u64 = 16 * RETRY_MS;
+
 #[derive(Debug, Default)]
 pub struct GcCheck {
     /// When the members may be asked again.
     due: Option<Mono>,
+    pause_ms: u64,
 }
 
 impl GcCheck {
@@ -42,11 +46,13 @@ impl GcCheck {
                 lanes.entry(partition.lane()).or_default().push(partition);
             }
         }
-        if !lanes.is_empty()
-            && self.due.is_none_or(|due| cx.env.now.mono >= due)
+        if lanes.is_empty() {
+            *self = Self::default();
+        } else if self.due.is_none_or(|due| cx.env.now.mono >= due)
             && let Some(members) = members_if_reachable(&view, cx)
         {
-            self.due = Some(cx.env.now.mono.after_millis(RETRY_MS));
+            self.pause_ms = (2 * self.pause_ms).clamp(RETRY_MS, PAUSE_MS_MAX);
+            self.due = Some(cx.env.now.mono.after_millis(self.pause_ms));
             for (_, partitions) in lanes {
                 for &member in &members {
                     cx.send_gc(member, partitions[0], RoundMessage::Where(partitions.clone()));
