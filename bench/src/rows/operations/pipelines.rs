@@ -11,12 +11,14 @@ use crate::stores::target::Call;
 
 const UNORDERED: &str = "concurrent_pipelines";
 const NO_SLOWER: Goal = Some(("baseline-redis", AtLeast(0.8)));
+/// Release 0.2.0 ran the reads of a pipeline in any order.
+const READS_IN_ORDER: Goal = Some(("baseline-redis", AtLeast(0.6)));
 const NEAR_UNORDERED: Goal = Some((UNORDERED, AtLeast(0.7)));
 const SCRIPT: &str = "EVAL \"return redis.call('incr', KEYS[1])\" 1 n#";
 /// A name, the commands that repeat, the depth and the connections. `#` is a command's position.
 const WORKLOADS: [(&str, &[&str], usize, usize, Goal); 7] = [
     ("1,000 SETs", &["SET s# value"], 1000, 1, NO_SLOWER),
-    ("1,000 GETs", &["GET s#"], 1000, 1, NO_SLOWER),
+    ("1,000 GETs", &["GET s#"], 1000, 1, READS_IN_ORDER),
     ("1,000 INCRs", &["INCR n#"], 1000, 1, NO_SLOWER),
     ("1,000 calls of one script", &[SCRIPT], 1000, 1, NO_SLOWER),
     ("64 of GET, SET and INCR", &["GET s#", "SET s# value", "INCR n#"], 64, 1, NEAR_UNORDERED),
