@@ -1,6 +1,7 @@
 //! Only `coterie init` creates a cluster, once.
 
 use coterie::cli::harness::cluster::{Cluster as Launcher, Durability, Plan};
+use coterie::proto::StatusResponse;
 use serde_json::Value;
 
 use crate::cluster::{Cluster, Threads, address, directory, http_get, until_logged};
@@ -67,6 +68,13 @@ async fn a_failed_init_creates_nothing_later_and_two_at_once_create_one_cluster(
 async fn the_only_initial_member_waits_on_an_empty_disk_and_init_does_not_split_its_cluster() {
     let mut cluster = Cluster::start_part(1, 3, Threads::One, "").await;
     cluster.start_nodes([1, 2]).await;
+    // A node that restarts while it is joining waits for the other members.
+    let has_joined = |it: &StatusResponse| {
+        it.change.as_ref().is_some_and(|change| change.live.len() == 1 && change.members == 3)
+    };
+    for node in [1, 2] {
+        cluster.until(node, "in a stable ring", has_joined).await;
+    }
     let old = cluster.answer(0).await.node_id;
     cluster.kill_at_once(&[0, 1, 2]);
     cluster.place_mut(0).seeds.clear();
