@@ -17,7 +17,9 @@ pub(super) fn judge(world: &World, write: &OpRecord, resolution: Time) -> Option
     let Action::Put(Put { request: Some(request), .. }) = write.op.action else { return None };
     let over = write.ended?.max(write.starts_until);
     let over_ms = WALL_AT_START + (over + resolution) * world.config.pace / 1000;
-    let late = world.observer.dots_of(request).find(|dot| dot.stamp.wall().0 > over_ms)?;
+    // A hybrid clock can run ahead, but an attempt that was stored in time has started in time.
+    let mut attempts = world.observer.commits_of(request);
+    let (late, _) = attempts.find(|(dot, at)| dot.stamp.wall().0 > over_ms && *at > over)?;
     Some(format!(
         "{} started as {}, after its call was over at {}",
         describe::op(&write.op),

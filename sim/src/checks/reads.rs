@@ -5,7 +5,7 @@
 //! - A read that began after a write was acknowledged by so many replicas that any R replicas have one of
 //!   them among them knows that write, if no hint of the key had been kept: a fallback that answers
 //!   for a replica knows only what it was given. What was collected by the time at which the read ended
-//!   need not be known any more.
+//!   need not be known any more. A sloppy read that fewer than R replicas have answered may miss it.
 
 use coterie::base::types::Dot;
 use coterie::protocol::model::op::{Action, Op, ReadOutcome};
@@ -83,7 +83,8 @@ fn is_owed(observer: &Observer, read: &OpRecord, write: &OpRecord) -> bool {
     let overlap = observer.is_among(&receipt.homes, read.key(), asked)
         || (majority(&write.op) && majority(&read.op));
     let before = write.ended.is_some_and(|ended| ended < read.invoked);
-    overlap && before && !observer.was_hinted(read.key(), read.ended.unwrap_or(0))
+    let may_miss = read.unchecked && !observer.is_default(&read.op);
+    overlap && before && !may_miss && !observer.was_hinted(read.key(), read.ended.unwrap_or(0))
 }
 
 fn name(op: &OpRecord) -> String {

@@ -316,6 +316,7 @@ pub(crate) fn event(event: &WorkerEvent, nodes: &[SimNode]) -> String {
         WorkerEvent::RecordLost(_, k) => format!("finds its copy of {} corrupt", key(k)),
         WorkerEvent::RecordRebuilt(_, k) => format!("has rebuilt {}", key(k)),
         WorkerEvent::OfferRetried(_) => "writes again: its offer was not answered".into(),
+        WorkerEvent::ReadWithoutQuorum(_) => "answers a sloppy read without a quorum".into(),
         WorkerEvent::ForwardedAgain(_) => {
             "forwards a write to another replica: the first one is gone".into()
         }

@@ -28,7 +28,7 @@ pub(crate) struct OpRecord {
     pub(crate) end: Option<End>,
     /// Whether an attempt may have been applied, as far as the client knows.
     pub(crate) maybe: bool,
-    /// Whether the acknowledgement said that the write was unchecked.
+    /// Whether the acknowledgement said that the write was unchecked, or the read had no quorum.
     pub(crate) unchecked: bool,
     /// Nodes still to be tried, the next one last.
     pub(crate) untried: Vec<usize>,

@@ -68,7 +68,7 @@ pub(crate) struct Observer {
     gone: SmallSet<usize>,
     contents: SmallMap<(Key, Dot), (Fingerprint, Option<Wall>)>,
     /// The writes that were made for a request.
-    written: SmallMap<RequestId, SmallSet<Dot>>,
+    written: SmallMap<RequestId, SmallMap<Dot, Time>>,
     /// A retry, and a write with a lower dot that had replaced an earlier attempt of its request.
     replaced_retries: SmallSet<(Dot, Dot)>,
     /// How often a node retried a request, after an unanswered forward or offer.
@@ -233,12 +233,17 @@ impl Observer {
 
     /// How many writes were made for a request.
     pub(crate) fn writes_of(&self, request: RequestId) -> usize {
-        self.written.get(&request).map_or(0, SmallSet::len)
+        self.written.get(&request).map_or(0, SmallMap::len)
     }
 
     /// The writes that were made for a request.
     pub(crate) fn dots_of(&self, request: RequestId) -> impl Iterator<Item = Dot> {
-        self.written.get(&request).into_iter().flatten().copied()
+        self.commits_of(request).map(|(dot, _)| dot)
+    }
+
+    /// The same, each with the time at which a node first asked its disk to store it.
+    pub(crate) fn commits_of(&self, request: RequestId) -> impl Iterator<Item = (Dot, Time)> {
+        self.written.get(&request).into_iter().flatten().map(|(dot, at)| (*dot, *at))
     }
 
     /// Whether `by` replaced an earlier attempt of the request that `retry` repeats.
@@ -305,7 +310,7 @@ impl Observer {
     fn look_at_dots(&mut self, time: Time, node: usize, key: &Key, record: &Record) {
         for sibling in record.siblings() {
             if let Some(request) = sibling.request {
-                self.written.entry(request).or_default().insert(sibling.dot);
+                self.written.entry(request).or_default().entry(sibling.dot).or_insert(time);
             }
             let content = (record.fingerprint(sibling), sibling.expiry);
             let first = *self.contents.entry((key.clone(), sibling.dot)).or_insert(content);

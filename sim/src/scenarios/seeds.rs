@@ -26,6 +26,18 @@ fn a_removal_that_may_have_been_decided_ends_though_its_node_has_come_back() {
     assert_passes(None, 8_813);
 }
 
+#[test]
+fn a_sloppy_read_without_a_quorum_may_miss_a_write() {
+    assert_mixed_passes(21_000_983);
+    assert_mixed_passes(23_000_420);
+}
+
+#[test]
+fn a_timestamp_that_is_ahead_does_not_make_an_attempt_late() {
+    assert_mixed_passes(23_001_361);
+    assert_mixed_passes(23_001_447);
+}
+
 /// A client read a delete on one side of a split, and wrote with that context on the other.
 #[test]
 fn a_context_keeps_a_delete_in_force_where_the_delete_has_not_arrived() {

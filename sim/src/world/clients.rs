@@ -129,7 +129,7 @@ impl World {
         self.settle(node);
     }
 
-    /// A worker is about to acknowledge an attempt as unchecked.
+    /// A worker is about to acknowledge an attempt as unchecked, or to answer a read without a quorum.
     pub(crate) fn unchecked(&mut self, ticket: Ticket) {
         let attempt = usize::try_from(ticket.0).ok();
         if let Some(attempt) = attempt.and_then(|at| self.history.attempts.get_mut(at)) {

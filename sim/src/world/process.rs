@@ -387,6 +387,7 @@ impl World {
     fn note_event(&mut self, at: usize, event: &WorkerEvent) {
         match *event {
             WorkerEvent::RoundOver(..) => self.counts.rounds += 1,
+            WorkerEvent::ReadWithoutQuorum(ticket) => self.unchecked(ticket),
             WorkerEvent::OfferRetried(request) => self.observer.forwarded_again(request),
             WorkerEvent::ForwardedAgain(request) => {
                 self.observer.forwarded_again(request);

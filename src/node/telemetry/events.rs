@@ -19,6 +19,7 @@ pub(crate) fn log(event: &WorkerEvent, name_of: impl Fn(NodeId) -> String) {
         WorkerEvent::ForwardedAgain(_) | WorkerEvent::OfferRetried(_) => {
             tracing::debug!("repeating a write: a replica that may have it did not answer");
         }
+        WorkerEvent::ReadWithoutQuorum(_) => tracing::debug!("a sloppy read had no quorum"),
         WorkerEvent::HintUnknown { from, name, target } => {
             let peer = name.as_ref().map_or_else(|| from.to_string(), ToString::to_string);
             tracing::warn!(peer, %target, "a peer sent a hint for a node that is not a member");

@@ -223,6 +223,10 @@ pub enum WorkerEvent {
     /// A write gets a second record, because a peer that may store its offer has not answered.
     OfferRetried(RequestId),
 
+    // Reads.
+    /// A sloppy read is about to be answered by fewer replicas than its consistency level asks for.
+    ReadWithoutQuorum(Ticket),
+
     // Hinted handoff.
     /// Hint replay to this node has started.
     ReplayStarted(NodeId),

@@ -19,6 +19,7 @@ use crate::protocol::model::quorum::{Consistency, QuorumKind};
 use crate::protocol::model::record::{Record, Sibling};
 use crate::protocol::ring::zones::MinZones;
 use crate::protocol::worker::continuation::{OpId, RecordId, Task};
+use crate::protocol::worker::interface::WorkerEvent;
 use crate::protocol::worker::services::{Context, Env, Route};
 
 /// How long a read for repair waits for the replicas.
@@ -180,6 +181,9 @@ impl GetRequest {
     fn end_without_quorum(&mut self, cx: &mut Context) {
         let is_enough = !self.is_strict() && self.read.is_enough_if_sloppy(self.consistency, cx);
         if is_enough && self.quorum == QuorumKind::Sloppy {
+            if let Some(Origin::Client(ticket, _)) = self.origin {
+                cx.env.event(WorkerEvent::ReadWithoutQuorum(ticket));
+            }
             self.reply(read_outcome(&self.read.merged(), &cx.env), &mut cx.env);
         } else {
             self.fail(is_enough, &mut cx.env);
