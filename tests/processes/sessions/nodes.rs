@@ -159,8 +159,9 @@ async fn a_node_that_is_away_is_told_by_every_command() {
 async fn a_node_that_hangs_costs_a_moment_and_is_named() {
     let mut cluster = Cluster::start_with(3, FULL_SIZE).await;
     let mut session = Session::of(&cluster);
-    session.run("coterie set greeting hello").await;
-    session.until(SETTLED).await;
+    // A replica that is frozen before it has acknowledged the write gets a hint, although it has the value.
+    session.run("coterie set greeting hello --consistency all").await;
+    session.until("coterie hints").await;
     cluster.signal(0, Signal::STOP);
     session.note("node-0, which is asked first, is frozen");
     // Until then the others may still wait for it.
