@@ -252,7 +252,9 @@ fn own_troubles(asked: &StatusResponse, status: &StatusResponse) -> Vec<String> 
     }
     if counters.records_lost > 0 {
         let records = count(counters.records_lost, "damaged record");
-        troubles.push(format!("found {records} on its disk"));
+        troubles.push(format!(
+            "found {records} on its disk: replace the disk, or restart the node to clear this warning"
+        ));
     }
     if counters.store_reads_failed > 0 {
         let times = count(counters.store_reads_failed, "time");

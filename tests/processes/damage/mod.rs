@@ -123,7 +123,7 @@ impl Case {
                     ensure!(is_right, "{} is wrong through node-{node}", describe(key));
                 }
             }
-            if status["fine"] == true && !has_failed {
+            if has_healed(&status) && !has_failed {
                 return Ok(true);
             }
             // One damaged node of three is rebuilt, unless it refuses to start or keeps running.
@@ -179,6 +179,15 @@ impl Case {
         client.registers().increment("after", 1).await?;
         Ok(())
     }
+}
+
+/// Whether every copy is complete. A node that has rebuilt a corrupt record still warns about its disk.
+fn has_healed(status: &Value) -> bool {
+    let members = status["members"].as_array().into_iter().flatten();
+    let mut warnings = members.filter_map(|it| it["troubles"].as_array()).flatten().peekable();
+    let only_blames_a_disk = warnings.peek().is_some()
+        && warnings.all(|it| it.as_str().is_some_and(|it| it.contains("damaged record")));
+    status["fine"] == true || (only_blames_a_disk && status["can_lose_another"] == true)
 }
 
 fn describe(key: &Key) -> String {
