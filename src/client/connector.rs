@@ -30,6 +30,10 @@ use crate::security::Stream;
 /// The head start of each health check over the next. A healthy node on the same network answers
 /// within it, so most connections need only one check.
 const STAGGER: Duration = Duration::from_millis(20);
+/// The kernel closes a connection whose sent bytes have had no acknowledgement for this long. It can tell a
+/// vanished node from a slow link, so it can give up long before a ping does.
+#[cfg(target_os = "linux")]
+const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(8);
 
 pub(super) type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
@@ -131,9 +135,8 @@ impl Connector {
         let mut tcp = HttpConnector::new_with_resolver(addresses);
         tcp.enforce_http(false);
         tcp.set_nodelay(true);
-        // The kernel tells a vanished node from a slow link, so it can give up long before a ping does.
         #[cfg(target_os = "linux")]
-        tcp.set_tcp_user_timeout(Some(Duration::from_secs(8)));
+        tcp.set_tcp_user_timeout(Some(UNACKNOWLEDGED_MAX));
         tcp.set_connect_timeout(Some(self.timeout));
         Ok(tcp.call(uri.clone()).await?.into_inner())
     }

@@ -337,7 +337,7 @@ impl SeededDefect {
         matches!(self, Self::HealWithTwoDown | Self::FenceBeforeCopy | Self::RelabelLateWrites)
     }
 
-    /// Whether it is a mistake of the simulator's clients that delete ranges.
+    /// Whether only the simulator's clients that delete ranges can show it.
     pub fn is_of_range_deletes(self) -> bool {
         matches!(
             self,

@@ -137,6 +137,11 @@ pub async fn refuses(place: &Place, code: i32, parts: &[&str]) -> String {
     said
 }
 
+/// Whether the node knows of this many members, and of no ring change.
+pub fn has_stable_ring(status: &StatusResponse, members: u32) -> bool {
+    status.change.as_ref().is_some_and(|change| change.live.len() == 1 && change.members == members)
+}
+
 /// A directory for a test, which goes with it.
 pub fn directory() -> TempDir {
     temporary_dir("processes").unwrap()

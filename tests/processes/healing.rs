@@ -4,10 +4,9 @@ use std::path::Path;
 
 use anyhow::ensure;
 use coterie::client::{Consistency, Options};
-use coterie::proto::StatusResponse;
 use serde_json::Value;
 
-use crate::cluster::{Cluster, Threads, until_logged};
+use crate::cluster::{Cluster, Threads, has_stable_ring, until_logged};
 use crate::common::{PATIENCE, assert_says, eventually, wait_until};
 use crate::process::{Said, coterie};
 
@@ -40,10 +39,6 @@ async fn start() -> Cluster {
     let cluster = Cluster::start_part(4, 4, Threads::Mixed, HEAL_SOON).await;
     until_heal_shows(&cluster, |report| report["after_ms"] == 5000).await;
     cluster
-}
-
-fn has_stable_ring(status: &StatusResponse, members: u32) -> bool {
-    status.change.as_ref().is_some_and(|change| change.live.len() == 1 && change.members == members)
 }
 
 fn has_old_engine(directory: &Path) -> bool {

@@ -1,10 +1,11 @@
 //! Only `coterie init` creates a cluster, once.
 
 use coterie::cli::harness::cluster::{Cluster as Launcher, Durability, Plan};
-use coterie::proto::StatusResponse;
 use serde_json::Value;
 
-use crate::cluster::{Cluster, Threads, address, directory, http_get, until_logged};
+use crate::cluster::{
+    Cluster, Threads, address, directory, has_stable_ring, http_get, until_logged,
+};
 use crate::common::{PATIENCE, assert_says};
 use crate::process::{PROGRAM, Said, Signal, coterie};
 use crate::turn;
@@ -69,11 +70,8 @@ async fn the_only_initial_member_waits_on_an_empty_disk_and_init_does_not_split_
     let mut cluster = Cluster::start_part(1, 3, Threads::One, "").await;
     cluster.start_nodes([1, 2]).await;
     // A node that restarts while it is joining waits for the other members.
-    let has_joined = |it: &StatusResponse| {
-        it.change.as_ref().is_some_and(|change| change.live.len() == 1 && change.members == 3)
-    };
     for node in [1, 2] {
-        cluster.until(node, "in a stable ring", has_joined).await;
+        cluster.until(node, "in a stable ring", |it| has_stable_ring(it, 3)).await;
     }
     let old = cluster.answer(0).await.node_id;
     cluster.kill_at_once(&[0, 1, 2]);

@@ -117,9 +117,7 @@ impl Ranges {
         let seed = world.config.seed;
         // Their keys would draw disk faults away from the keys that expose another defect.
         let is_drawn = SEED_CLASSES.contains(&(seed % 17));
-        let needs_ranges =
-            |it: SeededDefect| it.is_of_range_deletes() || it == SeededDefect::BulkWriteCompetes;
-        if !world.config.defect.map_or(is_drawn, needs_ranges) {
+        if !world.config.defect.map_or(is_drawn, SeededDefect::is_of_range_deletes) {
             return None;
         }
         let rng = ChaCha8Rng::seed_from_u64(seed ^ 0x4a96e);

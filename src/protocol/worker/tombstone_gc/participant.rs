@@ -117,6 +117,7 @@ impl Participant {
         self.look(Look::survey(from, partition, number), cut, cx);
     }
 
+    /// Answers a driver that opens a round. The partition must not be busy.
     pub fn on_open(
         &mut self,
         request: Request,
@@ -127,7 +128,7 @@ impl Participant {
         let Request { from, partition } = request;
         let is_replica = cx.env.is_replica(partition);
         // A former replica confirms no round until it has dropped the partition's records.
-        if self.is_busy(partition, cx) || !is_replica && data.has_leftovers(partition) {
+        if !is_replica && data.has_leftovers(partition) {
             return None;
         }
         // A replica needs the cut.
