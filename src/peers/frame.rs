@@ -231,13 +231,20 @@ pub struct Decoder {
     begun: bool,
     /// Payload bytes of a frame: small until the peer is known.
     frame_bytes_max: usize,
+    /// The same for a message in chunks, which is buffered outside the request pool.
+    message_bytes_max: usize,
     /// The message that is being put together, and how long it will be.
     partial: Option<(BytesMut, usize)>,
 }
 
 impl Default for Decoder {
     fn default() -> Self {
-        Self { begun: false, frame_bytes_max: HELLO_BYTES_MAX, partial: None }
+        Self {
+            begun: false,
+            frame_bytes_max: HELLO_BYTES_MAX,
+            message_bytes_max: HELLO_BYTES_MAX,
+            partial: None,
+        }
     }
 }
 
@@ -245,6 +252,7 @@ impl Decoder {
     /// The peer is known: from here on it may send messages.
     pub fn trust(&mut self) {
         self.frame_bytes_max = FRAME_BYTES_MAX;
+        self.message_bytes_max = MESSAGE_BYTES_MAX;
     }
 
     /// Takes the next frame off the front of `read`, if all of it is there.
@@ -355,7 +363,7 @@ impl Decoder {
         let total = payload.try_get_u32_le();
         let total = total.map_err(|_| FrameError::OutOfPlace("a first chunk has no length"))?;
         let total = total as usize;
-        if total > MESSAGE_BYTES_MAX {
+        if total > self.message_bytes_max {
             return Err(FrameError::TooLarge(total as u64));
         }
         if payload.is_empty() || payload.len() >= total {
@@ -517,11 +525,14 @@ mod tests {
     }
 
     #[test]
-    fn an_announced_length_allocates_nothing() {
+    fn only_a_known_peer_may_announce_a_long_message_and_that_allocates_nothing() {
         let mut wire = BytesMut::from(&PREAMBLE[..]);
         let total = u32::try_from(MESSAGE_BYTES_MAX).unwrap().to_le_bytes();
         encode_frame(&mut wire, kind::FIRST, &[&total[..], b"x"].concat());
+        let refused = Decoder::default().next(&mut wire.clone());
+        assert_eq!(refused, Err(FrameError::TooLarge(MESSAGE_BYTES_MAX as u64)));
         let mut decoder = Decoder::default();
+        decoder.trust();
         assert_eq!(decoder.next(&mut wire), Ok(None));
         assert!(decoder.partial.as_ref().is_some_and(|(bytes, _)| bytes.capacity() < 1024));
     }
