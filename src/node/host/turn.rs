@@ -519,7 +519,10 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
     ) {
         let (host, index) = (self.host.clone(), self.index);
         let job: pool::Job = Box::new(move || {
-            let page = read(&*host.around.store);
+            let Ok(page) = catch_unwind(AssertUnwindSafe(|| read(&*host.around.store))) else {
+                // The worker would wait for this page for ever.
+                return host.around.ending.defect("a scan of the store has panicked");
+            };
             for (key, stored) in page.iter().flat_map(|page| &page.entries) {
                 host.recorder.sizes.note(space, key, Some(stored));
             }

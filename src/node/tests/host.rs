@@ -249,6 +249,7 @@ impl Store for Cold {
         Ok(Some("cold".into()))
     }
     fn scan(&self, _: Space, _: &[u8], _: &[u8], _: usize) -> Result<Page, StoreError> {
+        assert!(!self.panics, "as told");
         Ok(Page::default())
     }
     fn commit(&self, _: &[Change], _: Durability) -> Result<(), StoreError> {
@@ -399,18 +400,29 @@ async fn a_deadline_is_kept_and_an_idle_worker_is_left_alone() {
     time.abort();
 }
 
-#[tokio::test]
-async fn a_scan_is_carried_out_elsewhere_and_answered() {
-    let (host, ..) = rig(1);
-    let query = ScanQuery {
+fn scan_query() -> ScanQuery {
+    ScanQuery {
         partition: Partition(3),
         after: Bytes::new(),
         bytes_max: 100,
         consistency: Consistency::One,
         partial: false,
         filter: ScanFilter::default(),
-    };
-    let page = host.page(query, SECOND).await.map(|(page, _)| page);
+    }
+}
+
+#[tokio::test]
+async fn a_scan_that_panics_ends_the_node() {
+    let (host, _, ending) = rig_on(Arc::new(Cold { panics: true, ..Cold::default() }), 1);
+    let _scan = tokio::spawn(async move { host.page(scan_query(), SECOND).await.is_ok() });
+    ending.failed().await;
+    assert!(ending.reason().is_some_and(|reason| reason.contains("panicked")));
+}
+
+#[tokio::test]
+async fn a_scan_is_carried_out_elsewhere_and_answered() {
+    let (host, ..) = rig(1);
+    let page = host.page(scan_query(), SECOND).await.map(|(page, _)| page);
     assert_eq!(page, Ok(MergedPage::default()));
 }
 
