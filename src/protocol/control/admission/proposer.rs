@@ -388,7 +388,9 @@ impl Admissions {
         // A name has one vote, whichever node casts it.
         let from = cluster.ids[by];
         let ClaimVerdict { number, ballot, ruling } = verdict;
-        if (number, ballot) != (bid.number(), bid.ballot) {
+        // A round ends when its admission is learned from a peer. Its votes would be counted against
+        // the members after that admission, of whom fewer may be a majority.
+        if (number, ballot) != (bid.number(), bid.ballot) || number != cluster.next_number() {
             return;
         }
         let progress = match ruling {
@@ -595,6 +597,27 @@ fn recent<'a, T>(env: &Env, entry: Option<&'a (T, Mono)>) -> Option<&'a T> {
 mod tests {
     use super::*;
     use crate::protocol::control::tests::fixtures;
+    use crate::protocol::control::topology::state::StoredRing;
+
+    #[test]
+    fn a_late_vote_does_not_overwrite_an_admission_that_was_learned_meanwhile() {
+        let is_stored = |learned: Option<Admission>| {
+            let (env, mut cluster) = (&mut fixtures::env(), fixtures::cluster());
+            learned.into_iter().for_each(|admission| assert!(cluster.admit(admission)));
+            let mut topology = Topology::default();
+            topology.install(env, cluster, StoredRing::default()).unwrap();
+            let ballot = Ballot { round: 1, boot: 1 };
+            let mut bid = Bid::new(ballot, fixtures::removal(3), None);
+            (1..=2).for_each(|node| _ = bid.promised(NodeId(node), None, 3));
+            _ = bid.accepted(NodeId(1), 3);
+            let mut admissions = Admissions { round: Some(bid), ..Admissions::default() };
+            let vote = ClaimVerdict { number: 1, ballot, ruling: Ruling::Accepted };
+            admissions.on_verdict(env, &fixtures::peers(), &topology, NodeId(2), vote);
+            admissions.writing
+        };
+        assert!(is_stored(None));
+        assert!(!is_stored(Some(Admission { id: NodeId(9), ..fixtures::removal(3) })));
+    }
 
     #[test]
     fn the_removal_of_a_ring_member_is_dropped_unless_an_admin_forces_it() {
