@@ -391,7 +391,7 @@ impl Coordinator {
 /// Events of scans.
 impl Coordinator {
     pub fn on_local_scan(&mut self, op: OpId, result: Result<Page, ReadFailed>, cx: &mut Context) {
-        self.update_scan(op, cx, |scan, cx| scan.on_local_page(result, &cx.env));
+        self.update_scan(op, cx, |scan, cx| scan.on_local_page(result, cx));
     }
 
     pub fn on_scan_reply(

@@ -181,15 +181,18 @@ impl PageScan {
         due.min(cx.env.now.mono.after_micros(delay))
     }
 
-    pub fn on_local_page(&mut self, result: Result<Page, ReadFailed>, env: &Env) {
-        let from = self.route.view.me;
+    pub fn on_local_page(&mut self, result: Result<Page, ReadFailed>, cx: &Context) {
+        let (from, partition) = (self.route.view.me, self.route.partition);
         self.stop_awaiting(from);
+        // A corrupt record may have been deleted during the read, and must not count as absent.
+        if cx.is_any_rebuilding(partition) && !self.is_last_resort {
+            return;
+        }
         let Some((mut entries, done)) = result.ok().and_then(page_as_stored) else { return };
         let allowance = self.range.as_ref().map(|range| range.allowance.0);
         if let Some(size) = oversized(&entries, allowance.or(bound_of(self.query.bytes_max))) {
             return self.on_oversized(size);
         }
-        let partition = self.route.partition;
         if self.is_last_resort {
             if entries.is_empty() {
                 return;
@@ -206,7 +209,7 @@ impl PageScan {
             // Other replicas go first. The rest of this page remains the last resort.
             return;
         }
-        self.add_page(ReplicaPage { entries, done, from }, env.conditions.confirmed, env);
+        self.add_page(ReplicaPage { entries, done, from }, cx.env.conditions.confirmed, &cx.env);
     }
 
     pub fn on_reply(&mut self, sender: Sender, answer: ScanAnswer, cx: &mut Context) {

@@ -118,6 +118,25 @@ fn a_slow_read_does_not_report_a_lost_record_as_absent() {
 }
 
 #[test]
+fn a_slow_scan_does_not_report_a_lost_record_as_absent() {
+    for via in [0, 1] {
+        let (mut cluster, key) = Cluster::new(3, 3).with_value("v");
+        cluster.kill(2);
+        cluster.nodes[0].late_scans = Some(vec![]);
+        cluster.submit_scan(via, key.partition(64), Consistency::Quorum, SECOND);
+        cluster.deliver();
+        let slow = cluster.nodes[0].late_scans.take().unwrap();
+        let [WorkerInput::Scanned(token, _)] = slow[..] else { panic!("one page is read") };
+        cluster.damage(0, &key);
+        cluster.sends_write(1, 0, write_request(1, &key, &Record::default()));
+        cluster.input(0, WorkerInput::Scanned(token, Ok(Page { entries: vec![], done: true })));
+        cluster.deliver();
+        cluster.pass(2 * SECOND);
+        assert!(matches!(cluster.pages[..], [Err(_)]), "through node {via}");
+    }
+}
+
+#[test]
 fn a_write_is_not_forwarded_between_equally_slow_disks() {
     let (mut cluster, key) = Cluster::new(3, 3).with_value("old");
     (0..3).for_each(|node| cluster.hang_reads(node));
