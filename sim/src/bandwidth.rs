@@ -279,6 +279,13 @@ mod tests {
     }
 
     #[test]
+    fn a_comparison_with_a_third_replica_waits_for_the_records_that_are_on_their_way() {
+        for seed in [22_000_006, 22_000_073] {
+            assert_hold(seed..seed + 1, Preset::Bandwidth);
+        }
+    }
+
+    #[test]
     fn timeouts_that_ignore_a_busy_link_are_caught() {
         let options = RunConfig::of(Preset::Bandwidth, Some(SeededDefect::BusyLinkIgnored));
         for text in ["a transfer was repeated", "no progress on a slow link"] {

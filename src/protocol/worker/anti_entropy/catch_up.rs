@@ -33,7 +33,8 @@ const REPLAY_GAP_MS: u64 = 250;
 /// The same over a slow link, besides the time in which that is busy. A comparison costs much more there,
 /// so this outlasts the pause between two passes of a replay. In microseconds.
 const SLOW_REPLAY_GAP: u64 = 2_000_000;
-/// How long a peer's first hint is awaited. It may have none, and its link may be busy with other traffic.
+/// A peer that is heard this long after it has connected, and has sent no hint, has none. Its link is busy
+/// with other traffic.
 const FIRST_HINT_MS: u64 = 30_000;
 
 /// A partition of either key space that is not known to be in sync with a peer.
@@ -57,7 +58,7 @@ pub struct CatchUp {
     replay_ends: Mono,
     /// When a hint last changed a record, or a peer that may have hints connected.
     replay_seen: Mono,
-    /// When the wait for a first hint ends, unless one has arrived.
+    /// From when a peer's other messages end the wait for its first hint. `None` once a hint has arrived.
     first_hint_due: Option<Mono>,
 }
 
@@ -138,9 +139,12 @@ impl CatchUp {
     pub(super) fn awaits_slow_replay(&self, lane: Partition, cx: &Context) -> bool {
         // The last hint's own time on the link shows that the link is slow.
         let since = Mono(self.replay_seen.0.saturating_sub(REPLAY_GAP_MS * 1_000));
+        let peers = &cx.rpc.peers;
+        // A large hint can take minutes. Streams are ordered, so the peer is not heard meanwhile.
+        let may_have_hints =
+            |node| self.first_hint_due.is_none_or(|due| peers.last_heard(node) < due);
         !lane.holds_registers()
-            && self.first_hint_due.is_none_or(|due| cx.env.now.mono < due)
-            && cx.rpc.peers.is_any_postponed(since, SLOW_REPLAY_GAP, &cx.env)
+            && peers.postponing(since, SLOW_REPLAY_GAP, &cx.env).any(may_have_hints)
     }
 
     /// From a node that is not a replica, a loss notice is a [referral](Referrals).

@@ -79,7 +79,9 @@ impl Schedule {
         if !is_connected(node, cx) {
             return;
         }
-        if has_hints || !cx.rpc.peers.should_ask(node) {
+        // What is missing here may be on its way from a third replica. The periodic comparison does not
+        // wait, so a link that is always busy cannot stop anti-entropy.
+        if has_hints || !cx.rpc.peers.should_ask(node) || cx.rpc.peers.is_any_busy(&cx.env) {
             self.compare_soon(node, cx);
         } else {
             let is_owed = self.owed.remove(&node);

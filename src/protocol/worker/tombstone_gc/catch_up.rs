@@ -148,7 +148,7 @@ impl CatchUp {
     }
 
     fn is_link_busy(&self, cx: &Context) -> bool {
-        cx.rpc.peers.is_any_postponed(self.asked, RETRY_MS * 1_000, &cx.env)
+        cx.rpc.peers.postponing(self.asked, RETRY_MS * 1_000, &cx.env).next().is_some()
     }
 
     /// A member reports the first cut after round `after`.

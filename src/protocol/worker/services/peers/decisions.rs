@@ -222,9 +222,10 @@ impl Peers {
         (busy > 0 && left > 0).then(|| now.after_micros(left.max(BUSY_REPORT_MICROS)))
     }
 
-    /// Whether any link would [postpone](Self::postponed) such a wait.
-    pub fn is_any_postponed(&self, since: Mono, timeout: u64, env: &Env) -> bool {
-        self.by_id.keys().any(|&node| self.postponed(node, since, timeout, env).is_some())
+    /// The peers whose links would [postpone](Self::postponed) such a wait, in no particular order.
+    pub fn postponing(&self, since: Mono, timeout: u64, env: &Env) -> impl Iterator<Item = NodeId> {
+        let nodes = self.by_id.keys().copied();
+        nodes.filter(move |&node| self.postponed(node, since, timeout, env).is_some())
     }
 
     /// Whether an earlier message to or from a peer may still be on its way: the link was busy for over
