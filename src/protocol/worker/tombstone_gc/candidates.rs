@@ -17,7 +17,7 @@ const ENTRY_BYTES: usize = 16;
 /// Bytes of dead records at which a cut is full. A replica without their outlines reads them all at once.
 const RECORD_BYTES_MAX: usize = 4 << 20;
 
-/// Why a record is collectable, judged at the earliest time that it can be now.
+/// Why a record is collectable. Uses the lower bound of the current time, so that a fast clock selects no live value.
 pub fn collectable(record: &Record, env: &Env) -> Option<Ripe> {
     let Tuning { skew_ms_max, bygone_max, .. } = env.config.tuning;
     rounds::ripe(record, env.expiry_clock().earliest(env.now), skew_ms_max, bygone_max)
@@ -51,7 +51,7 @@ pub struct Candidates {
 }
 
 impl Candidates {
-    /// `record` may be a shape, so its stored length comes with it.
+    /// `record` may lack its values if only its outline was read, so `bytes` gives its stored length.
     pub fn add(
         &mut self,
         key: Key,

@@ -43,7 +43,7 @@ use crate::protocol::worker::services::{Context, RETRY_MS, Route};
 
 /// How many times members that do not reply are asked.
 const ATTEMPTS_MAX: u32 = 30;
-/// The last replies may have overtaken the reports that were sent with them.
+/// How long to wait before deciding on a quarantine. The last replies may have overtaken their senders' state reports.
 const REPORTS_WAIT_MS: u64 = 100;
 
 /// The catch-up of one partition, which counts as late from [`Self::start`] to [`Self::finish`].
@@ -94,11 +94,12 @@ impl CatchUp {
         data: &impl LocalData,
         cx: &mut Context,
     ) -> Self {
+        // Dropping ghosts or quarantining may remove this actor's writes, after which it could reuse a dot.
         cx.epochs.end(partition, "its copy has missed a round", &mut cx.env);
         let Rounds { number, closed: after, .. } = cx.gc.state(partition);
         if number >= closed {
-            // It may have opened a different round of that number, so running requests are older
-            // than their number says.
+            // This replica may have opened a different round of that number, so its running requests may hold
+            // older data than their round number says.
             cx.env.signal(Signal::GcRoundMissed(partition, after));
         }
         cx.gc.set_late(partition, true);
@@ -131,6 +132,7 @@ impl CatchUp {
         if cx.env.now.mono < self.due {
             return;
         }
+        // A record or hint in memory may hold a ghost, and must not outlast the catch-up and get its round number.
         let in_use = cx.store.in_use().any(|id| id.partition == self.partition)
             || data.is_replaying(self.partition);
         match self.stage {
@@ -182,7 +184,7 @@ impl CatchUp {
             Missed::Cut(..) | Missed::Nothing(_) => {}
             Missed::Unknown => {
                 self.unaware.insert(from);
-                // Now there are more members to ask, or none.
+                // If no member is left to ask, decide soon. The first such reply extends the query to all members.
                 if self.may_know(&route).is_empty() {
                     self.schedule(cx.env.now.mono.after_millis(REPORTS_WAIT_MS), cx);
                 } else if self.unaware.len() == 1 {
@@ -274,6 +276,7 @@ impl CatchUp {
                 cx.send_gc(member, self.partition, request.clone());
             }
         } else if !has_learned && !self.may_be_newest(&route) {
+            // No cut identifies the ghosts, and this disk may be an old snapshot, so its records cannot be trusted.
             self.stage = Stage::Quarantining;
             cx.env.event(WorkerEvent::Quarantined(self.partition));
             cx.env.signal(Signal::Quarantined(self.partition));
@@ -314,7 +317,7 @@ impl CatchUp {
     /// Drops the ghosts of a cut from the local records and hints.
     fn bury(&mut self, round: RoundNumber, cut: PastCut, data: &impl LocalData, cx: &mut Context) {
         let targets = data.hint_targets();
-        // The extra one, which is counted off below, completes an empty cut.
+        // One extra count, which the call below takes back, lets an empty cut complete too.
         let left = cut.0.len() * (targets.len() + 1) + 1;
         self.stage = Stage::Burying { round, left, failed: false };
         for (key, ghosts) in cut.0 {
@@ -332,6 +335,7 @@ impl CatchUp {
         self.stage = Stage::Committing;
         let state = cx.as_learned(Rounds::caught_up(self.closed));
         let mut changes = state_changes(self.partition, &state, cx);
+        // One commit: after a crash, the replica must not be at the new round and count as complete without a rebuild.
         changes.push(Mark::Lost.set(self.partition));
         commit(self.partition, changes, Durable::CaughtUp, cx);
     }

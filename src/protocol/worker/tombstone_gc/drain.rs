@@ -19,7 +19,7 @@ use crate::protocol::worker::services::Context;
 #[derive(Debug, Default)]
 pub struct Drains {
     running: BTreeMap<Partition, Drain>,
-    /// The drains that wait for the next listing. One that began before a barrier may miss a hint.
+    /// The drains that wait for the next listing. A listing that began before their barrier could miss a hint.
     queued: Vec<Partition>,
     listing: Option<Listing>,
 }
@@ -65,6 +65,7 @@ impl Drains {
             return;
         }
         self.running.insert(partition, Drain { driver, number, targets: Vec::new() });
+        // The barrier goes up before the scan. Otherwise an older hint could be stored behind the scan's position.
         cx.gc.set_draining(partition, Some(number));
         if self.queued.is_empty() {
             cx.env.arm(cx.env.now.mono, Timer::GcHintTargets);
@@ -92,7 +93,7 @@ impl Drains {
         if let Some((key, _)) = result.as_ref().ok().and_then(|page| page.entries.first()) {
             let length = key.first().map_or(0, |name| 1 + usize::from(*name));
             let target = key.slice(..length.min(key.len()));
-            // No partition starts with this byte.
+            // No partition number starts with 0xFF, so this skips the target's remaining hints.
             find_target(Bytes::from([&target[..], &[u8::MAX]].concat()).max(key.clone()), cx);
             listing.targets.push(target);
             self.listing = Some(listing);
@@ -118,6 +119,7 @@ impl Drains {
         data: &impl LocalData,
         cx: &mut Context,
     ) -> Option<Drained> {
+        // A stored hint has no round number of its own, so any hint may be older. A failed read proves nothing.
         if result.is_ok_and(|page| page.entries.is_empty()) {
             return self.advance(partition, data, cx);
         }

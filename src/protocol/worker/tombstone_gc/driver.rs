@@ -6,7 +6,7 @@
 //! member refuses a round, the driver abandons it and uses a higher number for the next.
 //!
 //! Keys that change do not hold back the others. A round that is refused for such keys starts again
-//! at once without them, and a scan continues behind a cut of which nothing is left.
+//! at once without them. If the survey leaves a cut empty, the scan continues after its keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,8 +36,8 @@ pub struct Driver {
     rounds: SmallMap<Partition, Round>,
     /// The highest round number that a member has refused.
     refused: BTreeMap<Partition, RoundNumber>,
-    /// Partitions with a round that some members opened and others never will. They need another
-    /// round even if nothing is dead, because the former wait for the latter to reach their number.
+    /// Partitions with a round that some members opened and others never will. They need another round even if
+    /// nothing is dead: a replica that opened it cannot rebuild a key until the others reach its number.
     abandoned: BTreeSet<Partition>,
     sweep: Sweep,
     outage: Outage,
@@ -199,8 +199,10 @@ impl Driver {
             let Some(round) = self.rounds.get_mut(&partition) else { continue };
             match round.stage() {
                 Stage::Surveying => self.abandon(partition),
+                // A new member has confirmed nothing, and could keep a ghost if the round went on without it.
                 Stage::Opening | Stage::Draining => round.enter(Stage::Opening, cx),
                 Stage::Closing => {
+                    // Every member had drained the round, and records may already be gone, so it must finish.
                     if round.retain_members(&members) {
                         self.finish(partition, cx);
                     }
@@ -233,6 +235,7 @@ impl Driver {
             }
             return;
         }
+        // During a ring change, only an empty round may start. It just brings the members to one number.
         let cut = Cut::new(if is_ring_changing(cx) { vec![] } else { entries });
         let cut = cut.filter(|cut| !cut.is_empty() || self.abandoned.contains(&partition));
         if let Some(cut) = cut.filter(|_| !self.is_driving(partition)) {
@@ -249,6 +252,7 @@ impl Driver {
     /// replica that knows the number must be able to object before it is opened here.
     fn survey(&mut self, partition: Partition, cut: Cut, cx: &mut Context) {
         let refused = self.refused.get(&partition).copied().unwrap_or_default();
+        // A member confirms one cut per number, so a number that any member has used would be refused again.
         let number = RoundNumber(cx.gc.state(partition).number.max(refused).0.saturating_add(1));
         self.rounds.insert(partition, Round::start(partition, number, cut, Stage::Surveying, cx));
     }

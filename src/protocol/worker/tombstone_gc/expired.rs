@@ -4,7 +4,8 @@
 //! write on every replica, and a record that changes aborts the GC round that lists it. So unless
 //! there is a sign of trouble, GC first gets a grace period.
 //!
-//! A value is freed only `clock.max_skew` after it has expired by the earliest time that it can be.
+//! Freeing cannot be undone, because the remaining tombstone wins every merge. A value is therefore freed only
+//! `clock.max_skew` after its expiry, measured by the lower bound of the current time.
 //!
 //! The sweep also deletes the entries of the due index that a fault has left stale.
 
@@ -37,7 +38,7 @@ const WINDOW_BYTES: u64 = 2 << 20;
 const OVERHEAD_BYTES: u64 = 4 << 10;
 /// A full disk refuses writes, so its scan may be this many times faster.
 const FULL_DISK_SPEEDUP: u64 = 16;
-/// The most live bytes that earlier pages' dead ones let the scan read without a pause.
+/// The most rate limit credit that freed records can build up for later pages.
 const CREDIT_BYTES_MAX: u64 = 16 << 20;
 
 #[derive(Debug, Default)]
@@ -56,7 +57,7 @@ pub struct ExpirySweep {
     grace_ms: u64,
     /// Records that are being freed or refiled.
     pending: usize,
-    /// Their cost, since none was pending.
+    /// The cost of the tasks that have started since `pending` was last zero.
     window_bytes: u64,
     has_failed: bool,
     /// Bytes of reading that freed records have paid for.
@@ -158,7 +159,7 @@ impl ExpirySweep {
         self.schedule(pause, &mut cx.env);
     }
 
-    /// What to merge into a loaded record. It and the clock may have changed since the scan.
+    /// What to merge into a loaded record. Checks expiry again, because the record or the clock may have changed.
     pub fn free(&mut self, id: &RecordId, record: &Record, env: &mut Env) -> Record {
         let freed = cutoff(0, env).map_or_else(|| record.clone(), |it| record.free_expired(it));
         self.note(id, &freed, &due_index::due_times(&freed, env), env);
@@ -168,7 +169,7 @@ impl ExpirySweep {
     /// Corrects a loaded record's entry of the due index, which has the time `listed`.
     pub fn refile(&mut self, id: &RecordId, record: &Record, listed: Wall, cx: &mut Context) {
         let (range, due) = ((id.partition, None), indexed_times(id, cx));
-        // A pending commit may be refused, so its record is no basis.
+        // A pending commit may be refused, and the stored record could then still need its entry.
         if !cx.store.is_durable(id) {
             self.note_expiry(range.clone(), listed, &mut cx.env);
         } else if let Some(changes) = due_index::refile(id, listed, &due) {
@@ -298,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn dead_bytes_pay_for_later_pages_up_to_a_bound() {
+    fn freed_bytes_exempt_later_pages_from_the_rate_limit_up_to_a_bound() {
         let mut sweep = ExpirySweep::default();
         assert_eq!([100, 0, 0, 0, 0].map(|dead| sweep.charge(100, dead)), [0, 0, 0, 0, 100]);
         sweep.charge(CREDIT_BYTES_MAX, CREDIT_BYTES_MAX);

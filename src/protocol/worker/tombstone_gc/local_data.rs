@@ -1,4 +1,4 @@
-//! What tombstone GC reads from other components.
+//! What tombstone GC asks other components about the requests, hints and leftover records that may hold ghosts.
 
 use crate::base::collections::SmallSet;
 use crate::base::types::{NodeName, Partition, RoundNumber};

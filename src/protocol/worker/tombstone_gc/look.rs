@@ -1,5 +1,5 @@
-//! Looks: checks of which records of a cut the local replica holds unchanged, collectable and
-//! durable.
+//! A *look* reads the records of a cut, and finds those that the local replica holds unchanged, collectable and
+//! durable. A replica runs one to answer a survey, and another before it opens the round.
 
 use super::candidates::collectable;
 use crate::base::collections::SmallMap;
@@ -81,6 +81,8 @@ pub fn inspect(
     hash: RecordHash,
     cx: &mut Context,
 ) -> Option<Ghosts> {
+    // Confirming promises that this replica drops the record's ghosts in every merge. That takes the exact record,
+    // on disk: a pending commit can be refused, and a key that is being rebuilt is incomplete.
     let is_held = cx.store.is_durable(id)
         && cx.store.hash(id) == Some(hash)
         && collectable(record, &cx.env).is_some()

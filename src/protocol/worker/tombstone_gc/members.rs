@@ -1,4 +1,4 @@
-//! Who takes part in rounds while the ring changes.
+//! Which members take part in a tombstone GC round, in particular during a ring change.
 //!
 //! The members of a round are those of all live ring versions. While several versions are live, the
 //! only round that may start is an empty one that brings all members to the same number. A round

@@ -8,7 +8,10 @@
 //!                                                                    catch_up ──▶ quarantine
 //! ```
 //!
-//! The state that other components read, and the rules that they follow, are in the services.
+//! A *cut* lists the records that a round removes. A *ghost* is a write that such a record has superseded: if it
+//! reappears after the record is gone, deleted data returns. A *late* replica has missed a round, and may hold ghosts.
+//!
+//! The state that other components read is in `services/gc_state.rs`, and their rules are in `services/gc_rules.rs`.
 
 mod candidates;
 mod catch_up;
@@ -238,7 +241,7 @@ impl TombstoneGc {
         self.expired.note_expiry((partition, None), first.max(FIRST_EXPIRY), env);
     }
 
-    /// A partition has been scrubbed. The expiry sweep then checks even the entries of its tombstones.
+    /// A partition has been scrubbed. The expiry sweep then checks all its due index entries, even those of tombstones.
     pub fn on_scrubbed(&mut self, partition: Partition, env: &mut Env) {
         self.expired.note_expiry((partition, None), Wall(0), env);
     }
@@ -296,6 +299,7 @@ impl TombstoneGc {
         match (step, self.catch_ups.get_mut(&partition)) {
             (Durable::State(state, then), _) => {
                 self.participant.on_state_committed(partition, state, durable, cx);
+                // A reply or a removal must wait for the state that justifies it, or a restart could take that back.
                 if durable {
                     self.after_commit(partition, then, cx);
                 }
@@ -327,7 +331,8 @@ impl TombstoneGc {
         let Some(view) = cx.env.view().filter(|view| view.is_member()).cloned() else { return };
         for GcEntry { hop, request, members } in self.relay.on_batch(from, batch, &mut cx.env) {
             let GcRequest { partition, number, id, step, .. } = request;
-            // The driver judged by its version who needs no cut. Only a close holds in any version.
+            // The driver's placement version decided which members get only the cut's hash, so it must be ours.
+            // A close is valid in any version, because every member has already drained the round.
             if step != GcStep::Close && request.placement != view.newest().tag() {
                 continue;
             }
@@ -350,6 +355,7 @@ impl TombstoneGc {
     ) {
         let GcRequest { driver, partition, number, id, .. } = relayed;
         let Some(from) = cx.env.view().map(|view| view.me) else { return };
+        // An unconfirmed driver may have been rolled back, so this node must not learn its GC state from it.
         if !relayed.is_trusted && cx.lacks_gc_state(partition) {
             return;
         }
@@ -365,12 +371,19 @@ impl TombstoneGc {
         }
     }
 
-    fn on_open(&mut self, request: Request, it: Proposal, data: &impl LocalData, cx: &mut Context) {
+    fn on_open(
+        &mut self,
+        request: Request,
+        proposal: Proposal,
+        data: &impl LocalData,
+        cx: &mut Context,
+    ) {
         let partition = request.partition;
+        // Opening before the state check could give ghosts a round number that every member accepts.
         if self.participant.is_busy(partition, cx) || !self.checks.may_open(partition, cx) {
             return;
         }
-        if let Some(MissedRound(closed)) = self.participant.on_open(request, it, data, cx) {
+        if let Some(MissedRound(closed)) = self.participant.on_open(request, proposal, data, cx) {
             self.catch_up(partition, closed, data, cx);
         }
     }
@@ -426,7 +439,8 @@ impl TombstoneGc {
                 None => self.on_state(request, reached, data, cx),
             },
             RoundMessage::Where(asked) => {
-                // After this reply, no round may close without the asker.
+                // The asker relies on this reply: afterwards, no round may close without it. A driver that has
+                // decided to close therefore leaves the partition out until its close is durable.
                 let is_final = |it| is_owned(it, cx) && !self.driver.is_about_to_close(it, cx);
                 let owned = asked.into_iter().filter(|&partition| is_final(partition));
                 let state = |it| (it, cx.can_report_gc_state(it).then(|| cx.gc.reached(it)));
@@ -440,7 +454,7 @@ impl TombstoneGc {
         }
     }
 
-    /// A member replies to this node's question for its GC state.
+    /// Handles a member's reply to this node's query for the GC state.
     fn on_state_reply(
         &mut self,
         reply: Request,
@@ -459,6 +473,7 @@ impl TombstoneGc {
             Some(reached) => self.on_state(reply, reached, data, cx),
             None => self.on_state_unknown(reply, data, cx),
         }
+        // The report counts for the state check only now, after it has started any catch-up that it calls for.
         self.checks.on_report(from, partition, cx);
         if !self.participant.is_busy(partition, cx) {
             self.checks.try_finish(partition, cx);

@@ -2,7 +2,7 @@
 //!
 //! Rounds have closed without a newcomer, and another may be about to. Catch-up works only while
 //! the replicas remember those rounds' cuts. So a newcomer coordinates no write and stores no
-//! record or hint of a partition until a member has told it the GC state
+//! record or hint of a partition until it has learned the GC state from a member
 //! ([`Context::lacks_gc_state`]). It asks the replicas as soon as it reaches them, and any node
 //! that sends it data. A member that lacks the state itself says so. If every member does, the
 //! newcomer starts from round zero.
@@ -45,7 +45,7 @@ impl StateQueries {
         let is_alone = other_members(&view).next().is_none();
         for &partition in &unknown {
             if is_alone {
-                // Every member, which is this one, lacks the state.
+                // This node is the only member, so it answers itself that no member knows the state.
                 cx.send_gc(view.me, partition, RoundMessage::There(vec![(partition, None)]));
                 continue;
             }
@@ -80,12 +80,13 @@ impl StateQueries {
     /// true once no member knows.
     pub fn on_unknown(&mut self, from: NodeId, partition: Partition, cx: &mut Context) -> bool {
         let Some(route) = cx.env.route(partition) else { return false };
-        // The timer makes this reply expire.
+        // The member may learn the state later, so its reply counts only until the timer fires.
         self.retry_later(cx);
         let unaware = self.unaware.entry(partition).or_default();
         if !unaware.insert(from) {
             return false;
         }
+        // Starting from round zero is safe only if no member at all knows of a round. An unreachable one might.
         if other_members(&route.view).all(|id| id.is_some_and(|id| unaware.contains(&id))) {
             return true;
         }

@@ -1,4 +1,4 @@
-//! The times in which no round starts to remove records.
+//! Why tombstone GC is paused, for `coterie status`, and the warnings while it waits for an unreachable member.
 
 use super::members::unreachable_members;
 use crate::base::types::{Mono, NodeName, Wall};
@@ -38,7 +38,7 @@ impl Outage {
             return false;
         }
         let (_, warning) = self.0.get_or_insert((now, now.after_millis(FIRST_WARNING_MS)));
-        // One worker speaks for the node.
+        // Only one worker of the node logs the warning.
         if now >= *warning && cx.env.config.index == 0 {
             *warning = now.after_millis(WARNING_MS);
             cx.env.event(WorkerEvent::GcWaits(members));

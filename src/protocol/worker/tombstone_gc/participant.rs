@@ -1,9 +1,9 @@
 //! The participant: every member's side of a round. It opens, drains and closes rounds for a
-//! driver, and tells late replicas what past rounds removed.
+//! driver, and reports to late replicas what past rounds removed.
 //!
 //! Invariants:
 //!
-//! - A state is durable before any peer is told of it.
+//! - A state is durable before it is reported to any peer.
 //! - A partition has one state change in progress at a time. A request that arrives meanwhile gets
 //!   no reply, and its sender repeats it.
 
@@ -47,7 +47,7 @@ pub struct Proposal {
     /// The last round that its driver has closed.
     pub closed: RoundNumber,
     pub id: CutId,
-    /// `None` if the driver does not take this node for a replica.
+    /// `None` if this node is not a replica in the driver's placement.
     pub cut: Option<Cut>,
 }
 
@@ -74,7 +74,7 @@ impl Request {
     }
 }
 
-/// How new the data of a replica that is being rebuilt is known to be. A state that it has learned
+/// The GC state that a rebuilding replica's data is known to date from. A state that it has learned
 /// from peers proves nothing, because the replica may be empty or quarantined.
 fn age_of_copy(partition: Partition, cx: &Context) -> Reached {
     if cx.lacks_gc_state(partition) || cx.has_learned_gc_state(partition) {
@@ -109,8 +109,8 @@ impl Participant {
         if !cx.env.is_replica(partition) {
             return;
         }
-        // A record of the last cut has come back to a replica through a request that was in flight.
-        // That replica no longer treats it as absent, so it knows that the last round is over.
+        // `Over` may have been lost. A driver surveys a record of the last cut only if it has stored it again, which
+        // it does only after that round is over. This replica must forget the cut too, or it never takes the record.
         if cut.entries().iter().any(|(key, hash)| state.gone(key) == Some(*hash)) {
             self.on_over(partition, state.number, cx);
         }
@@ -127,11 +127,11 @@ impl Participant {
     ) -> Option<MissedRound> {
         let Request { from, partition } = request;
         let is_replica = cx.env.is_replica(partition);
-        // A former replica confirms no round until it has dropped the partition's records.
+        // A former replica's leftover records may be ghosts, and would be served again if the partition returned.
         if !is_replica && data.has_leftovers(partition) {
             return None;
         }
-        // A replica needs the cut.
+        // A replica never confirms a cut from its hash alone: only holding each record keeps its ghosts out.
         let cut = if is_replica { Some(cut?) } else { None };
         if cx.lacks_gc_state(partition) {
             cx.ask_sender_for_gc_state(from, partition);
@@ -141,13 +141,13 @@ impl Participant {
         match state.judge_open(number, closed, id) {
             RoundVerdict::Late => return Some(MissedRound(closed)),
             RoundVerdict::CloseFirst => self.close(partition, None, cx),
-            // The previous cut is applied first.
+            // Opening replaces the stored cut, so the previous one is applied first.
             RoundVerdict::Go if state.is_applying() => self.apply_cut(partition, None, cx),
             RoundVerdict::Go => match &cut {
                 Some(cut) => self.look(Look::open(from, partition, number, cut), cut, cx),
                 None => self.open(request, number, id, None, cx),
             },
-            // It was not a replica when it opened the round, so it may lack the records.
+            // This node was not a replica when it opened the round, so it may lack the records and must refuse.
             RoundVerdict::Done if cut.is_some_and(|cut| !cut.is_empty()) && state.lacks_cut() => {
                 request.reply_with_state(cx);
             }
@@ -389,7 +389,7 @@ impl Participant {
             let held = held.iter().map(Option::is_some).collect();
             return request.reply(RoundMessage::Surveyed(number, held), cx);
         };
-        // The state may have changed while the records were read.
+        // Another round may have opened while the records were read. A member confirms only one cut per number.
         if !self.is_busy(partition, cx) && number > cx.gc.state(partition).number {
             let keys = cut.entries().iter().map(|(key, _)| key.clone());
             let ghosts = PastCut(keys.zip(held.into_iter().flatten()).collect());
@@ -413,6 +413,7 @@ impl Participant {
         let ghosts = ghosts.filter(|ghosts| !ghosts.0.is_empty());
         let ghosts = ghosts.map(|ghosts| past_change(partition, number, Some(&ghosts)));
         let reply = AfterCommit::Reply(from, RoundMessage::Opened(number, id));
+        // One commit, so that no replica confirms a cut without storing what a late replica needs to catch up.
         self.commit_with(partition, state, ghosts, reply, cx);
     }
 
@@ -425,6 +426,7 @@ impl Participant {
 
     fn close(&mut self, partition: Partition, reply_to: Option<NodeId>, cx: &mut Context) {
         let state = cx.gc.state(partition).after_closing();
+        // The close is durable first. Otherwise a crash could leave a record gone while its ghosts are still accepted.
         self.commit(partition, state, AfterCommit::ApplyCut(reply_to), cx);
     }
 
@@ -439,7 +441,7 @@ impl Participant {
         self.committing.insert(partition);
         let mut changes = state_changes(partition, &state, cx);
         changes.extend(extra);
-        // A newcomer that skips its catch-up uses the new state at once, so that one must not wait.
+        // A newcomer that skips its catch-up already uses the new state, so its commit must not be delayed.
         let may_wait = !matches!(then, AfterCommit::Nothing);
         let step = Durable::State(state, then);
         if may_wait && !cx.env.is_replica(partition) {

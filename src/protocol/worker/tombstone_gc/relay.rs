@@ -21,7 +21,7 @@ use crate::protocol::worker::services::{Context, Env};
 
 /// How long the relay collects entries, for each member. It sends about 100 messages a second.
 const RELAY_PAUSE_MS: u64 = 10;
-/// How long a driver or a member does, for each member.
+/// How long a node collects its own requests and confirmations, for each member.
 const OWN_PAUSE_MS: u64 = 2;
 /// How long one member is the relay. Taking turns spreads the load.
 const TURN_MS: u64 = 60_000;
@@ -30,11 +30,11 @@ const TURN_MS: u64 = 60_000;
 pub struct Relay {
     /// This node's requests and confirmations, for a relay.
     own: Queue,
-    /// What it passes on as a relay.
+    /// What this node forwards as a relay.
     relayed: Queue,
     /// The last unanswered request for each partition, and the relay that brought it.
     unanswered: BTreeMap<Partition, (NodeId, GcRequest)>,
-    /// The number of workers of each peer that has another number than this node.
+    /// The worker count of each peer whose count differs from this node's.
     workers: SmallMap<NodeId, usize>,
 }
 
@@ -56,7 +56,7 @@ impl Relay {
         }
     }
 
-    /// Passes on the entries of a batch that this node relays, and returns those that end here.
+    /// Forwards the entries of a batch that this node relays, and returns those that end here.
     pub fn on_batch(&mut self, from: NodeId, batch: GcBatch, env: &mut Env) -> Vec<GcEntry> {
         let Some(view) = env.view().cloned() else { return Vec::new() };
         if batch.workers == env.config.workers {
@@ -158,7 +158,7 @@ impl Relay {
     }
 }
 
-/// Tells a peer this node's number of workers, if its batch has entries for another of them. Those are
+/// Sends a peer this node's worker count, if its batch has entries for another worker. Those entries are
 /// dropped, and their drivers ask again.
 pub fn correct_sender(from: NodeId, partition: Partition, batch: &GcBatch, env: &mut Env) {
     if !batch.entries.iter().all(|entry| env.owns(entry.request.partition)) {
@@ -167,7 +167,7 @@ pub fn correct_sender(from: NodeId, partition: Partition, batch: &GcBatch, env: 
     }
 }
 
-/// The reachable member whose turn it is. Each of a node's workers has another.
+/// Picks the relay: the first reachable member, from a start that rotates with the time and the worker's index.
 fn choose(cx: &Context) -> Option<NodeId> {
     let view = cx.env.view()?;
     let members: Vec<_> = round_members(view).filter_map(|name| view.ids.get(name)).collect();
@@ -177,7 +177,7 @@ fn choose(cx: &Context) -> Option<NodeId> {
     in_turn.find(|&id| cx.rpc.peers.should_ask(id))
 }
 
-/// In microseconds.
+/// How long an outbox collects entries before it sends a batch, in microseconds.
 pub fn pause(outbox: Outbox, env: &Env) -> u64 {
     let members = env.view().map_or(0, |view| view.newest().placement.members.len());
     let each_ms = match outbox {
@@ -218,8 +218,8 @@ mod tests {
 
     fn sent(env: &mut Env) -> Vec<(Partition, GcBatch)> {
         let batch = |effect| match effect {
-            WorkerEffect::Send { partition, message: PeerMessage::GcBatch(it), .. } => {
-                (partition, it)
+            WorkerEffect::Send { partition, message: PeerMessage::GcBatch(batch), .. } => {
+                (partition, batch)
             }
             other => panic!("{other:?}"),
         };

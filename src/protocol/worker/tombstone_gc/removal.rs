@@ -25,6 +25,7 @@ pub fn collect(
     hash: RecordHash,
     cx: &mut Context,
 ) -> Option<Record> {
+    // A record that has changed since the survey may hold a new write, which removing it would lose.
     let is_unchanged = cx.store.hash(id) == Some(hash);
     if record.is_empty() || !(is_unchanged || cx.env.has(SeededDefect::CutChangedRecord)) {
         return None;

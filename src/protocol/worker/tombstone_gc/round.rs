@@ -1,4 +1,9 @@
-//! One round, as its driver sees it: the current stage and the members that have yet to reply.
+//! One tombstone GC round, as its driver sees it. Each stage ends when every node that was asked has replied:
+//!
+//! 1. Surveying: the replicas report which candidates they hold. The cut is what all of them hold.
+//! 2. Opening: every member confirms that cut, and no other, for the round's number.
+//! 3. Draining: every member confirms that it has no older hint or request, and accepts none.
+//! 4. Closing: every member stores that the round has closed. The replicas then remove the records.
 
 use super::members::round_members;
 use super::relay;
@@ -128,6 +133,7 @@ impl Round {
             let replicas = view.live().iter().flat_map(|it| it.replica_names(self.partition));
             replicas.filter(|name| !view.is_removed(name)).cloned().collect()
         } else {
+            // Every member is asked, because any of them may hold a ghost in a hint or a running request.
             round_members(view).cloned().collect()
         };
         self.send_and_arm(cx);
@@ -192,6 +198,7 @@ impl Round {
         if self.stage != Stage::Surveying || !self.take_reply(from, cx) {
             return Surveyed::Continues;
         }
+        // A replica that lacks a record may hold its ghosts instead, so the record stays out of the cut.
         self.held.iter_mut().zip(held).for_each(|(all, one)| *all &= one);
         if !self.waiting.is_empty() {
             return Surveyed::Continues;
@@ -210,11 +217,13 @@ impl Round {
 
     /// Counts a member's acknowledgement of a stage. Returns true if it was the last one.
     pub fn on_ack(&mut self, from: NodeId, ack: Ack, cx: &mut Context) -> bool {
+        // Two drivers can propose the same number, so an acknowledgement of another cut must not count.
         let is_current = (self.stage, self.number) == (ack.stage, ack.number)
             && ack.id.is_none_or(|id| id == self.id);
         if !is_current || !self.take_reply(from, cx) {
             return false;
         }
+        // This node's own step is durable, so the other members may now be asked.
         if !self.waiting.is_empty() && cx.env.view().is_some_and(|view| view.me == from) {
             self.send(cx);
         }
@@ -245,7 +254,7 @@ impl Round {
         name.is_some_and(|name| self.waiting.remove(name))
     }
 
-    /// When to look again, if the request may still be on its way to an awaited member.
+    /// The postponed time of the resend, if a busy link may still be carrying the request to an awaited member.
     fn postponed(&self, cx: &Context) -> Option<Mono> {
         let ids = &cx.env.view()?.ids;
         let mut awaited = self.waiting.iter().filter_map(|name| ids.get(name));
@@ -262,7 +271,7 @@ impl Round {
         self.send(cx);
     }
 
-    /// Sends the request to the awaited members. After the survey, this node takes each step first.
+    /// Sends the request to the awaited members.
     fn send(&mut self, cx: &mut Context) {
         let Some(view) = cx.env.view().cloned() else { return };
         let (number, closed) = (self.number, cx.gc.closed(self.partition));
@@ -272,6 +281,7 @@ impl Round {
             Stage::Draining => RoundMessage::Drain(number, self.id),
             Stage::Closing => RoundMessage::Close(number, self.id),
         };
+        // The driver takes each step first, so that after a restart its own state shows which round to resume.
         let only_self = self.stage != Stage::Surveying && self.waiting.contains(&view.name);
         let asked = self.waiting.iter().filter(|name| !only_self || **name == view.name);
         let mut relayed = Vec::new();
@@ -302,7 +312,7 @@ impl Round {
         self.relay_due = cx.env.now.mono.after_micros(relay::patience(cx));
     }
 
-    /// Whether a member gets this round's messages one by one, and with the cut.
+    /// Whether a member gets this round's messages directly, with the full cut, instead of through the relay.
     fn is_direct(&self, name: &NodeName, view: &View) -> bool {
         let mut replicas = view.live().iter().flat_map(|it| it.replica_names(self.partition));
         *name == view.name || replicas.any(|it| it == name)

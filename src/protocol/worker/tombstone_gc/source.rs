@@ -1,4 +1,4 @@
-//! Where the two sweeps find their records: in the due index or, for hints, by reading all of them.
+//! Reads pages of candidates for the GC sweep and the expiry sweep: records through the due index, and hints by a scan.
 //!
 //! ```text
 //!   read ──▶ a page of the index ──▶ the records of its due entries ──▶ Found
@@ -84,7 +84,7 @@ pub fn on_page(read: SweepRead, page: Page, cx: &mut Context) -> Option<Found> {
             let keys: Vec<_> = entries.iter().map(|(_, key, _)| key.clone()).collect();
             let stage = SweepStage::Records(Box::new(DuePage { entries, next, later }));
             let reading = Reading::Sweep(SweepRead { sweeper, partition, stage });
-            // A full disk frees a value only if the others of its record are small.
+            // On a full disk, a value is freed only if its live siblings are small, so the values are read too.
             let space = Space::of_records(cx.store.is_full && sweeper == Sweeper::Expiry);
             cx.store.read_keys((space, partition), &keys, PAGE_BYTES, reading, &mut cx.env);
             None
@@ -118,7 +118,7 @@ impl Item {
         self.id.source(false).weight(&self.stored)
     }
 
-    /// The record or its shape, and its hash. `None` if it is gone or damaged.
+    /// The record, without its values if only its outline was read, and its hash. `None` if it is gone or corrupt.
     pub fn open(&self) -> Option<(Record, RecordHash)> {
         match self.id.outline(&self.stored) {
             Some(outline) => Some((outline.shape, outline.hash)),

@@ -3,7 +3,7 @@
 //!
 //! The round that was open when the replica learned its state may close without it, and the replica
 //! accepts that round's ghosts until it hears so. Opening a round would give them a number that
-//! every member accepts. A ring change would let the nodes go that know the cut.
+//! every member accepts. After a ring change, the former replicas that know the cut may be gone.
 //!
 //! The check has no timer. The driver repeats its request, and the rebalancer its question.
 

@@ -1,4 +1,5 @@
-//! The stored form of the GC state, of the ghosts of past cuts and of the join marker.
+//! The metadata that tombstone GC stores: each partition's round state, the ghosts of recent cuts (for replicas
+//! that missed those rounds), and the join marker, which records when this node joined the cluster.
 
 use bytes::{BufMut, Bytes, BytesMut};
 

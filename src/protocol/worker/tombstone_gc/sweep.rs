@@ -20,7 +20,7 @@ use crate::protocol::worker::services::{Context, Env};
 
 /// What a page costs besides its bytes. It spreads out the rounds of nearly empty partitions.
 const PAGE_OVERHEAD_BYTES: u64 = 16 << 10;
-/// Bytes that a dead byte pays for: a page that is a quarter dead needs no pause.
+/// Each dead byte exempts this many bytes from the rate limit, so a page that is a quarter dead needs no pause.
 pub const DEAD_CREDIT: u64 = 4;
 /// How long a pass waits before it checks again whether a round can start.
 const WAIT_MS: u64 = 1_000;
@@ -83,7 +83,7 @@ impl Sweep {
     pub fn advance(&mut self, is_eligible: impl Fn(Partition) -> bool) -> bool {
         while let Some((partition, after)) = self.queue.pop_front() {
             if is_eligible(partition) {
-                // Only a scan from the start finds every reason for suspicion again.
+                // Only a scan from the start sees every record, and marks the partition again if necessary.
                 if after.is_empty() {
                     self.suspects.remove(&partition);
                 }
@@ -96,7 +96,7 @@ impl Sweep {
         false
     }
 
-    /// The scan that has just begun may miss the commits that are pending.
+    /// Marks the partition as suspect for its pending commits, which the scan that has just begun may miss.
     pub fn suspect_pending(&mut self, cx: &Context) {
         let Some(partition) = self.current.as_ref().map(|scan| scan.partition) else { return };
         let ids = cx.store.in_use().filter(|id| id.partition == partition && id.hint_for.is_none());
@@ -154,7 +154,7 @@ impl Sweep {
     pub fn on_round_over(&mut self, partition: Partition, env: &mut Env) {
         let was_idle = self.current.is_none() && self.queue.is_empty();
         let rest = self.unfinished.remove(&partition).map(|after| (partition, after));
-        let is_awaited = self.is_postponed || was_idle && rest.is_some();
+        let is_awaited = self.is_postponed || (was_idle && rest.is_some());
         self.queue.extend(rest);
         if is_awaited {
             self.schedule(env.now.mono, env);
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn a_scan_continues_behind_a_full_cut_as_soon_as_its_round_is_over() {
+    fn a_scan_continues_after_a_full_cut_as_soon_as_its_round_is_over() {
         let env = &mut Context::for_test(3).env;
         for (bytes, taken) in [(1, CUT_ENTRIES_MAX), (1 << 20, 4)] {
             let (mut sweep, scan) = scan(&vec![EXPIRED; taken + 2], bytes, true, env);

@@ -20,7 +20,7 @@ use crate::protocol::worker::services::{Context, RecordId};
 #[derive(Debug, Default)]
 pub struct Witnesses(BTreeSet<(Partition, RoundNumber, NodeId)>);
 
-/// A scan of one record on all other replicas. Only one that is complete answers a scan.
+/// A minimal scan on every other replica. A replica answers a scan only if it is rebuilding nothing in the partition.
 #[derive(Debug)]
 pub struct Probe {
     missed: RoundNumber,
@@ -78,6 +78,7 @@ impl Probe {
     /// One of the calls has ended.
     pub fn on_call_ended(&mut self, outcome: &Outcome, cx: &Context) -> Evidence {
         self.unanswered -= 1;
+        // One replica that is silent, unconfirmed or late is enough: this record could be the last copy of a write.
         self.has_failed |= !matches!(
             outcome,
             Outcome::Probed(sender, ScanAnswer::Page { round, .. })

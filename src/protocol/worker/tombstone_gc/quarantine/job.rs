@@ -1,4 +1,4 @@
-//! What the jobs of a quarantine, the sifts and the release, have in common.
+//! The inputs and the rate limit that both kinds of quarantine job use: sifting a partition, and releasing its keys.
 
 use crate::protocol::step::{Page, ReadFailed};
 use crate::protocol::wire::message::{ScanAnswer, SyncAnswer};

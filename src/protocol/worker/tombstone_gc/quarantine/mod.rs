@@ -40,7 +40,7 @@ pub struct Quarantine {
     /// The sifts that wait for their turn. A turn lasts one page, so a stalled sift blocks no other.
     waiting: VecDeque<Partition>,
     pages_in_flight: usize,
-    /// Until when the rate limit pays for past pages.
+    /// When the rate limit allows the next page.
     paid_at: Mono,
     release: Release,
     witnesses: Witnesses,

@@ -94,7 +94,7 @@ impl Release {
         self.hurry(env);
     }
 
-    /// Has the next pass start soon, if anything is quarantined.
+    /// Starts the next pass soon, if anything is quarantined.
     pub fn hurry(&mut self, env: &mut Env) {
         self.pass.is_hurried = true;
         if matches!(self.stage, Stage::Resting(due) if due > env.now.mono.after_millis(RETRY_MS)) {
@@ -150,8 +150,9 @@ impl Release {
             self.pass.cursor = keys::end_of_partition(&last).unwrap_or(last);
             return self.read(cx);
         };
-        let is_alike = |(round, it): &(_, QuarantinedEntry)| {
-            *round == missed && it.id.partition == id.partition
+        // A probe gives evidence for one partition and one missed round, so it must not cover other entries.
+        let is_alike = |(round, entry): &(_, QuarantinedEntry)| {
+            *round == missed && entry.id.partition == id.partition
         };
         let entries = owned.into_iter().take_while(is_alike).map(|(_, entry)| entry).collect();
         match Probe::start(JOB, &id, missed, witnesses, cx) {
@@ -173,7 +174,7 @@ impl Release {
         self.stage = Stage::Comparing(entries);
     }
 
-    /// Takes each entry with whether it may be deleted.
+    /// Deletes the entries that are paired with `true`, and counts the others as kept.
     fn delete(
         &mut self,
         entries: impl Iterator<Item = (QuarantinedEntry, bool)>,
@@ -206,7 +207,7 @@ impl Release {
         if mem::replace(&mut self.kept, kept) != kept || freed > 0 {
             env.event(WorkerEvent::QuarantineChecked { freed, kept });
         }
-        if has_new_keys || kept > 0 && (is_hurried || freed > 0) {
+        if has_new_keys || (kept > 0 && (is_hurried || freed > 0)) {
             self.rest(RETRY_MS, env);
         } else if kept > 0 {
             self.rest((2 * self.rest_ms).clamp(RETRY_MS, REST_MS_MAX), env);

@@ -49,7 +49,7 @@ pub struct Sift {
     failures_in_a_row: usize,
 }
 
-/// How far a turn is.
+/// The result of one step of a sift.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SiftProgress {
     Running,
@@ -252,6 +252,7 @@ impl Sift {
             }
             changes.push(Change { space: id.space(), key: id.store_key(), value: None });
         }
+        // Without evidence, an unmatched entry may be a last copy. It moves in the commit that deletes the original.
         let has_moved = evidence != Evidence::Found && !batch.unmatched.is_empty();
         if has_moved {
             changes.extend(batch.unmatched.iter().map(|(id, stored)| Change {
@@ -300,6 +301,7 @@ impl Batch {
             if id.key > self.end {
                 return false;
             }
+            // A corrupt record stays unmatched. The peer lists as wanted every other one that it lacks or that differs.
             let Ok(ours) = id.open(stored.clone()) else { return true };
             if wanted.binary_search(&id.key).is_err() {
                 return false;
