@@ -80,6 +80,7 @@ impl Deliveries {
             return false;
         }
         self.last_id += 1;
+        // The hint carries the last GC round that this node has drained, so a replica can refuse it if it is delayed.
         let (id, round) = (DeliveryId(self.last_id), cx.gc.read_round(partition, true));
         if cx.env.has(SeededDefect::DropHintBeforeAck) {
             cx.store.submit(hint.clone(), Task::DropHint(hash));
@@ -100,6 +101,7 @@ impl Deliveries {
             asked.push(Some(node));
         }
         if !asked.is_empty() {
+            // A recipient that was not asked counts as missed, which keeps the hint from being deleted.
             let answer = |node| (node, (!asked.contains(&node)).then_some(Answer::Missed));
             let answers = recipients.into_iter().map(answer).collect();
             let (target, sent) = (target.clone(), cx.env.now.mono);
@@ -147,6 +149,7 @@ fn recipients(partition: Partition, target: &NodeName, env: &mut Env) -> Vec<Opt
     let Some(route) = env.route(partition) else { return vec![None] };
     let replicas = || route.targets.iter().filter(|replica| !replica.removed);
     match replicas().find(|replica| replica.name == *target) {
+        // In a moving partition, the target is not enough: its own transfer may already have passed the key.
         Some(replica) if is_unmoved(&route) && !is_leaving(env) => vec![replica.node],
         _ => replicas().map(|replica| replica.node).collect(),
     }

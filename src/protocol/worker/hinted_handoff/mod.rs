@@ -42,7 +42,7 @@ pub struct HintedHandoff {
     transfer: HintTransfer,
 }
 
-/// Accounting.
+/// Accounting: how many hints are stored for each target, and whether another one fits.
 impl HintedHandoff {
     /// The usage once all queued commits are durable.
     pub fn usage(&self) -> Usage {
@@ -107,6 +107,7 @@ impl HintedHandoff {
         let before = if held.is_empty() { 0 } else { sealed_size(held) };
         let after = merged.sealed.as_ref().map_or_else(|| sealed_size(&merged.record), size);
         let growth = after.saturating_sub(before);
+        // The store may refuse a pending deletion, so its bytes still count toward the limit.
         let used = self.usage().bytes + cx.store.hint_bytes_freeing();
         if growth == 0 || used + growth <= cx.env.config.tuning.hint_bytes_max {
             return true;
@@ -152,7 +153,7 @@ impl HintedHandoff {
     }
 }
 
-/// Replay.
+/// Replay: sends the stored hints, and deletes those that were delivered.
 impl HintedHandoff {
     /// Whether hints of `partition` may have been read from the store and not sent yet.
     pub fn is_replaying(&self, partition: Partition) -> bool {
@@ -179,6 +180,7 @@ impl HintedHandoff {
 
     /// Restarts the replay for a target whose node ID has changed or is gone.
     pub fn on_target_replaced(&mut self, target: &NodeName, cx: &mut Context) {
+        // The old node ID's acknowledgements must not delete hints that its replacement lacks.
         self.deliveries.cancel(target);
         self.replays.remove(target);
         // A page that the old replay requested must not be mistaken for a page of the new one.
@@ -268,6 +270,7 @@ impl HintedHandoff {
             replay.on_delivery_end(&delivery, cx);
         }
         if delivery.is_complete(&cx.env) {
+            // The hint is deleted only if its hash still matches. A write merged into it since is not delivered yet.
             cx.store.submit(delivery.hint, Task::DropHint(delivery.hash));
         }
         self.advance(&delivery.target, cx);
@@ -314,6 +317,7 @@ impl HintedHandoff {
         if let Some(transfer) = replay.completed_transfer() {
             self.transfer.complete(transfer, target);
         }
+        // The ledger can be wrong after a refused commit or corruption, so only a scan may clear a target.
         if replay.proves_empty(cx) {
             self.ledger.remove(target);
         }

@@ -24,7 +24,7 @@ use crate::protocol::worker::services::{Context, Env, RecordId, put_hint_prefix}
 
 /// Bytes of hints that are read at a time.
 pub const PAGE_BYTES: usize = 256 << 10;
-/// The same while only one hint may be in flight.
+/// Bytes that are read at a time while only one hint may be in flight.
 const PROBE_PAGE_BYTES: usize = 4 << 10;
 /// A page takes at least one round trip, so it grows with the window, up to this factor.
 const PAGE_GROWTH_MAX: usize = 4;
@@ -133,10 +133,10 @@ impl Replay {
         self.pass.has_changed = true;
     }
 
-    /// With `is_whole`, the pass starts at the first hint, even if the last one ended early.
-    pub fn start_pass(&mut self, transfer: Option<TransferId>, is_whole: bool, cx: &mut Context) {
-        let resume_after = self.resume_after.take().filter(|_| !is_whole);
-        self.is_probing &= !is_whole;
+    /// With `is_full`, the pass starts at the first hint, even if the last pass ended early.
+    pub fn start_pass(&mut self, transfer: Option<TransferId>, is_full: bool, cx: &mut Context) {
+        let resume_after = self.resume_after.take().filter(|_| !is_full);
+        self.is_probing &= !is_full;
         self.pass = Pass {
             written_before: cx.env.stats.hints_written,
             started_during_commit: self.is_hint_in_use(cx),
@@ -145,7 +145,8 @@ impl Replay {
             ..Pass::default()
         };
         if let Some(cursor) = resume_after {
-            // It inherits the failure, and proves nothing about the hints before the cursor.
+            // A resumed pass skips the hints before the cursor, so it can neither complete a transfer nor prove
+            // that no hints remain. It also inherits the failure that ended the last pass.
             (self.pass.cursor, self.pass.transfer) = (cursor, None);
             (self.pass.found_hints, self.pass.failures) = (true, 1);
         }
@@ -266,6 +267,7 @@ impl Replay {
     }
 
     fn note_undelivered(&mut self, partition: Partition, env: &mut Env) {
+        // If this pass counted, reads could switch to new replicas that lack the hint's write.
         if must_transfer(partition, &self.target, env) {
             self.pass.transfer = None;
         }

@@ -1,4 +1,4 @@
-//! Which targets' hints a rebalancing transfer still waits for.
+//! Tracks which hints a ring change still waits for. Its transfer needs one full replay pass for each target.
 
 use crate::base::collections::SmallSet;
 use crate::base::types::NodeName;
@@ -54,6 +54,7 @@ impl HintTransfer {
 
     /// Records that a pass that started during transfer `id` has reached all replicas.
     pub fn complete(&mut self, id: TransferId, target: &NodeName) {
+        // A pass of an earlier transfer may have left out the replicas of the newer placement version.
         if let Some(done) = self.done.as_mut().filter(|_| id == self.last) {
             done.insert(target.clone());
         }

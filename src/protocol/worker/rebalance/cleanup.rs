@@ -1,15 +1,13 @@
 //! Deletes the partitions of which this node is no longer a replica.
 //!
 //! Records, and then their entries of the due index, are deleted page by page, at the anti-entropy rate
-//! unless the disk is short of space. Cleanup runs only while a single
-//! placement version is live and this node is a member of it; by then all replicas have merged the
-//! records. A non-member deletes nothing: it is about to stop, or the cluster knows its name under
-//! another node ID.
+//! unless the disk is short of space. Cleanup runs only while a single placement version is live and this node is
+//! a member of it; by then all replicas have merged the records. A non-member deletes nothing: it is about to stop,
+//! or the cluster knows its name under another node ID.
 //!
-//! The partition's dirty marker is deleted last, so a restart finds unfinished work.
-//! Until then this node confirms no tombstone GC round of the
-//! partition. Leftover records are therefore never older than a closed round, and can be kept if
-//! the partition returns.
+//! The partition's dirty marker is deleted last, so a restart finds unfinished work. Until then this node confirms
+//! no tombstone GC round of the partition. Leftover records are therefore never older than a closed round, and can
+//! be kept if the partition returns.
 //!
 //! If a partition returns while a page is being deleted, the new version is acknowledged only
 //! afterwards. Transfers to this node thus compare against a copy that no longer shrinks.
@@ -36,7 +34,7 @@ pub struct Cleanup {
     /// The last partition that could not be read. Those after it are tried first.
     unreadable: Option<Partition>,
     active: Option<ActivePage>,
-    /// Where the last page ended. Starting over would pass the engine's tombstones again.
+    /// Where the last page ended. Starting over would scan the storage engine's deletion markers again.
     cursor: Option<Cursor>,
     is_armed: bool,
 }
@@ -109,6 +107,7 @@ impl Cleanup {
         trees: &mut MerkleTrees,
         cx: &mut Context,
     ) {
+        // The partition may have returned during the read. Deleting the page could then lose acknowledged writes.
         let Some(page) = result.ok().filter(|_| !cx.env.is_replica(partition)) else {
             self.active = None;
             self.unreadable = Some(partition);
@@ -165,8 +164,8 @@ impl Cleanup {
         }
     }
 
-    /// The next pending partition of which no record is being read or committed. While all replicas of
-    /// one are down, this node may have its last copy.
+    /// The next pending partition of which no record is being read or committed. Skips a partition while none of
+    /// its replicas is connected, because this node may have the last copy.
     fn next_idle(&self, cx: &Context) -> Option<Partition> {
         let newest = cx.env.view()?.newest();
         let is_idle = |partition: &Partition| {

@@ -13,7 +13,7 @@ use crate::protocol::ring::placement::View;
 use crate::protocol::wire::message::RoundMessage;
 use crate::protocol::worker::services::{Context, RETRY_MS};
 
-/// Every member is asked each time, so a check that waits for one of them slows down to this.
+/// Every member is asked each time, so the pause between queries doubles up to this.
 const PAUSE_MS_MAX: u64 = 16 * RETRY_MS;
 
 #[derive(Debug, Default)]
@@ -39,7 +39,7 @@ impl GcCheck {
             }
             let is_unchecked = cx.has_learned_gc_state(partition)
                 && cx.gc.get(partition).is_some_and(Rounds::is_unchecked);
-            if is_unchecked || cx.is_gc_newcomer(partition) && cx.lacks_gc_state(partition) {
+            if is_unchecked || (cx.is_gc_newcomer(partition) && cx.lacks_gc_state(partition)) {
                 remaining.insert(partition);
             }
             if is_unchecked && !cx.gc.is_late(partition) {

@@ -96,6 +96,7 @@ impl Rebalance {
         let mut moved: Vec<Partition> = cx.epochs.partitions().filter(has_moved).collect();
         moved.cold_sort();
         for partition in moved {
+            // A node must hold everything that its actor wrote, or it could reuse a dot. After a move, it may not.
             cx.epochs.end(partition, "the partition's replicas changed", &mut cx.env);
         }
     }
@@ -110,11 +111,11 @@ impl Rebalance {
         match view.all_acked.and_then(|tag| live_index(&view, tag)).filter(|to| *to > synced) {
             Some(to) if self.transfer.as_ref().map(Transfer::version) != view.all_acked => {
                 let transfer = Transfer::begin(&view, to, &mut movers, cx);
-                let mistaken = self.early.take_if(|early| {
+                let reused = self.early.take_if(|early| {
                     cx.env.has(SeededDefect::SkipSecondPass)
                         && early.transfer.version() == transfer.version()
                 });
-                self.transfer = Some(mistaken.map_or(transfer, |early| early.transfer));
+                self.transfer = Some(reused.map_or(transfer, |early| early.transfer));
             }
             Some(_) => {}
             None => {
@@ -170,8 +171,8 @@ impl Rebalance {
         }
     }
 
-    /// Both run if one version has been acknowledged and a newer one has not. They share sessions,
-    /// because [`Transfer::begin`] has cancelled all that began too early.
+    /// The transfer and the early copy. Both run if one version has been acknowledged and a newer one has not.
+    /// They can share sessions, because [`Transfer::begin`] has cancelled all that began too early.
     fn transfers(&mut self) -> impl Iterator<Item = &mut Transfer> {
         self.transfer.iter_mut().chain(self.early.as_mut().map(|early| &mut early.transfer))
     }
@@ -179,6 +180,8 @@ impl Rebalance {
     /// Advances the transfer, reports the progress, and polls again later if work remains.
     fn poll(&mut self, requests: &InFlight<'_>, movers: &mut Movers<'_>, cx: &mut Context) {
         let Some(view) = cx.env.view().cloned() else { return };
+        // Acking promises that no running work ignores the version. Older work could still put a record on the old
+        // replicas alone, after the transfer has passed its key.
         let repairs = cx.rpc.calls().filter(|call| {
             matches!(call.purpose, Purpose::ReadRepair { .. } | Purpose::Replay { .. })
         });
@@ -212,6 +215,7 @@ impl Rebalance {
         let mut remaining =
             (transfer.poll(self.synced, movers, cx), movers.hints.continue_transfer(cx));
         if remaining == (0, 0) {
+            // Syncing lets the former replicas go, and only they may know the cut of a GC round that this node missed.
             remaining.0 = self.gc_check.poll(cx);
         }
         if remaining == (0, 0) {

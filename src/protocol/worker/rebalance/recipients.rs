@@ -37,18 +37,19 @@ pub fn awaited<'a>(
     let removed = in_last().filter(|it| it.removed).count();
     let leaves = route.own_target.is_none_or(|own| !route.targets[own].versions.contains(last));
     let all_answered = in_last().all(|it| it.removed || pushed(it).is_some());
+    // A deferring or removed replica answers no read, so the others must still form a read quorum.
     let has_majority = size(last) >= majority(size(last)) + deferred + removed;
     let may_defer = has_majority && (all_answered || !leaves);
 
     let stays = |target: &Target| {
-        target.versions.contains(base) && !env.has(SeededDefect::WaitForFullDisks)
-            || env.has(SeededDefect::SkipTooManyReplicas)
-                && route.view.versions_of(&target.name).contains(base)
+        (target.versions.contains(base) && !env.has(SeededDefect::WaitForFullDisks))
+            || (env.has(SeededDefect::SkipTooManyReplicas)
+                && route.view.versions_of(&target.name).contains(base))
     };
     let is_recipient = |target: &Target| {
         let mut places = target.versions.places().filter(|at| *at > base && versions.contains(at));
         places.any(|at| {
-            !stays(target) || size(at) < size(base) || at == last && leaves && deferred > 0
+            !stays(target) || size(at) < size(base) || (at == last && leaves && deferred > 0)
         })
     };
     let is_awaited = |(at, target): &(usize, &Target)| {

@@ -32,7 +32,7 @@ pub struct Transfer {
     to: PlacementTag,
     /// Partitions that are not known to be on all their replicas.
     remaining: BTreeSet<Partition>,
-    /// Those that a replica of version `to` may lack. The others wait only for older versions.
+    /// The remaining partitions that a replica of version `to` may lack. The others wait only for older versions.
     uncopied: BTreeSet<Partition>,
     /// Completed sessions, with the node ID that the replica had at the time.
     done: BTreeMap<(Partition, NodeId), Done>,
@@ -51,6 +51,7 @@ struct Done {
 impl Transfer {
     /// Replaces any earlier transfer with one to the live version at index `to`.
     pub fn begin(view: &View, to: usize, movers: &mut Movers<'_>, cx: &mut Context) -> Self {
+        // A session from before the last ack may have passed a key that was then written to the old replicas alone.
         movers.anti_entropy.cancel_transfers();
         movers.hints.begin_transfer(cx);
         Self::new(view, to, movers, cx)
@@ -159,7 +160,8 @@ impl Transfer {
         // Having synced a version implies having synced all older ones.
         let first = live_index(&route.view, synced).map_or(0, |synced| synced + 1);
         let done = |replica: &Target| self.done.get(&(partition, replica.node?)).copied();
-        let awaited = awaited(&route, first..=last, |it| done(it).map(|it| it.pushed), &cx.env);
+        let pushed = |replica: &Target| done(replica).map(|it| it.pushed);
+        let awaited = awaited(&route, first..=last, pushed, &cx.env);
         if !awaited.iter().any(|replica| replica.versions.contains(last)) {
             self.uncopied.remove(&partition);
         }

@@ -1,6 +1,6 @@
 //! Rebuilds lost partitions and damaged records from the other replicas.
 //!
-//! Lost data accepts writes, but a read of it does not count toward R until everything that every
+//! A replica accepts writes to lost data, but its reads do not count toward R until everything that every
 //! other replica holds has been merged and is durable here. Only what is fetched after the [`notice`]
 //! of the loss counts.
 //!

@@ -7,7 +7,8 @@
 //! are known. A tree covers every reported commit, and therefore every write that its replica has
 //! acknowledged. The local tree was read from the store after the loss.
 //!
-//! While the loss notice cannot be delivered, the reachable replicas are merged all the same. The
+//! A rebuild sends the loss notice, merges every other replica, and then removes the partition's lost marker.
+//! While the notice cannot be delivered, the reachable replicas are merged all the same. The
 //! rebuild starts over once it is delivered, and whenever the live placement versions change.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -158,6 +159,7 @@ impl PartitionRebuild {
         if self.in_flight.get_mut(&id).is_some_and(|notice| notice.on_call_ended(answered_by))
             && let Some(notice) = self.in_flight.remove(&id)
         {
+            // If the partition was lost again meanwhile, the answers are about the earlier loss and do not count.
             if matches!(self.notices.get(&partition), Some(Notice::InFlight(it)) if *it == id) {
                 self.fetch_after(notice, partition, sync, cx);
             }
@@ -258,6 +260,7 @@ impl PartitionRebuild {
     ) {
         if cx.env.route(partition).is_some_and(|route| notice.is_delivered(&route, cx)) {
             self.notices.insert(partition, Notice::Delivered);
+            // An earlier fetch may have missed a write that was acknowledged with the lost copy, so it does not count.
             sync.cancel_running_rebuild(partition);
             cx.losses.forget_merged(partition);
         } else {
@@ -304,7 +307,8 @@ impl PartitionRebuild {
         }
     }
 
-    /// Commits the removal of a marker. An ordinary partition's has stood for its registers too.
+    /// Commits the removal of a marker. An ordinary partition's marker also covers its register partition, which
+    /// gets its own in the same commit if it still needs one. Otherwise a restart would count it as complete.
     fn commit_marker(partition: Partition, mut changes: Vec<Change>, cx: &mut Context) {
         let registers = partition.registers();
         // A quarantine has stored a marker of its own.

@@ -1,4 +1,5 @@
-//! Rebuilds single records that failed their checksum.
+//! Rebuilds single records that failed their checksum: sends the loss notice, fetches the key from every other
+//! replica, merges the copies, and removes the key's marker once the merge is durable.
 //!
 //! A damaged record is never served. Its key stays durably marked until the copies of all other
 //! replicas have been merged.
@@ -98,6 +99,7 @@ impl RecordRebuild {
             // This node is no longer a replica, so nothing can be missing.
             unmark(&RecordId::own(partition, key), cx);
         } else if let Some(shared) = self.notices.get_mut(&partition) {
+            // The notice in flight predates this loss, so it does not cover writes acknowledged since it was sent.
             shared.keys.remove(key);
             shared.next.insert(key.clone());
         } else {
@@ -211,6 +213,7 @@ impl RecordRebuild {
         let Some(fetch) = self.fetches.get_mut(&id) else { return };
         if let Some((round, record)) = copy {
             fetch.merged = fetch.merged.merge(&record);
+            // A merge is as old as its oldest input. A higher number would let that input's ghosts past the GC checks.
             fetch.round = round.min(fetch.round);
         } else {
             fetch.failed = true;
@@ -225,6 +228,7 @@ impl RecordRebuild {
 
     /// Stores what was fetched, and tries again later if a replica failed.
     fn finish(&mut self, id: RebuildId, fetch: Fetch, cx: &mut Context) {
+        // The replica that failed may hold the only other copy of an acknowledged write, so the marker must stay.
         let waiter = if fetch.failed {
             self.retry_later(id, &fetch.record, cx);
             Waiter::None
@@ -261,7 +265,7 @@ fn open_copy(
     let partition = record.partition;
     if round < cx.gc.rebuild_floor(partition) {
         // An older copy could resurrect a value that the lost record had superseded. Notify first:
-        // the round's coordinator may have been rolled back, and must not reopen a closed round.
+        // the round's driver may have been rolled back, and must not reopen a closed round.
         cx.notify_if_behind(from, partition, round);
         cx.request_round(partition);
         return None;

@@ -29,7 +29,7 @@ pub fn repair_report(
     }
     for &arc in trees.partitions().iter().filter(|partition| !partition.holds_registers()) {
         report.partitions += 1;
-        // `None` is the least.
+        // `None` sorts first, so the partition is in sync only if both key spaces are.
         if let Some(since) = spaces(arc).map(|it| in_sync_since(it, trees, cx)).min().flatten() {
             report.whole += 1;
             report.whole_since = Some(report.whole_since.unwrap_or(since).min(since));

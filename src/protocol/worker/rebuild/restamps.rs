@@ -23,9 +23,9 @@ const PAGE_BYTES: u32 = 256 << 10;
 /// A pass over the lost register partitions. It ends before the worker serves.
 #[derive(Debug, Default)]
 pub struct Restamps {
-    /// The last one is being read.
+    /// The partitions that remain. The last one is being read.
     partitions: Vec<Partition>,
-    /// The last key that was read of it.
+    /// The last key that was read of that partition.
     after: Bytes,
 }
 
@@ -68,6 +68,7 @@ impl Restamps {
         if changes.is_empty() {
             return false;
         }
+        // These changes bypass the change log, so the same commit must invalidate the saved Merkle tree.
         changes.push(trees.mark_dirty(partition, &mut cx.env));
         cx.store.commit(changes, Waiter::Restamps, &mut cx.env);
         true
