@@ -81,6 +81,7 @@ impl Batches {
         if progress.pending > 0 {
             return None;
         }
+        // Rebuilds and transfers count the page as stored on this answer, so it waits for every record's commit.
         let BatchProgress { failed, owner, .. } = self.open.remove(&id)?;
         owner.notify(!failed, cx)
     }

@@ -63,7 +63,7 @@ pub struct ChangeLog {
     /// The same for each unreported commit that replaces saved trees, in order.
     saving: VecDeque<Vec<(Partition, Position)>>,
     old_streams: VecDeque<OldStream>,
-    /// The last key that was deleted, so that no scan passes the engine's tombstones again.
+    /// The last key that was deleted, so that no scan reads the storage engine's deletion markers again.
     trimmed: Bytes,
     /// Whether the own stream may have stored entries.
     has_entries: bool,
@@ -218,6 +218,7 @@ impl ChangeLog {
                 all.extend(changes);
                 saving.push((partition, position));
                 self.unsaved.remove(&partition);
+                // The saved tree does not count pending commits, so their log entries must stay.
                 self.unsaved.extend(has_pending.then_some((partition, reported)));
             }
         }
@@ -253,9 +254,11 @@ impl ChangeLog {
 
     fn trim(&mut self, cx: &mut Context) {
         let (own, old) = (self.stream, self.old_streams.front().copied());
-        if self.covered().generation < own.generation || old.is_none() && !self.has_entries {
+        // While a partition still needs an earlier process's log, nothing is deleted.
+        if self.covered().generation < own.generation || (old.is_none() && !self.has_entries) {
             return self.finish(&mut cx.env);
         }
+        // Another worker may still need this stream for its lanes. This one only leaves a receipt for its own.
         if let Some(OldStream { stream, receipts }) = old
             && stream.lanes() & !(receipts | own.lanes()) != 0
         {
@@ -270,6 +273,7 @@ impl ChangeLog {
 
     /// The position up to which no partition needs the log.
     fn covered(&self) -> Position {
+        // A tree that is being saved still needs the log, because the store may refuse its commit.
         let saving = self.saving.iter().flatten().map(|(_, position)| position);
         self.unsaved.values().chain(saving).copied().fold(self.reported(), Position::min)
     }
@@ -305,7 +309,7 @@ mod tests {
     use crate::protocol::worker::WorkerEffect;
 
     #[test]
-    fn a_stream_that_another_worker_may_need_gets_a_receipt_and_is_deleted_only_with_both() {
+    fn a_shared_change_log_is_deleted_only_after_the_other_worker_has_left_its_receipt() {
         let stream = Stream { generation: 0, workers: 1, worker: 0 };
         let first_effect = |receipts| {
             let cx = &mut Context::for_test(1);

@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn late_answers_leave_one_page_to_their_peer_alone_until_it_is_prompt_again() {
+    fn only_a_slow_peer_is_limited_to_one_page_until_it_answers_promptly_again() {
         let (mut congestion, slow, other) = (Congestion::default(), NodeId(1), NodeId(2));
         (0..99).for_each(|_| congestion.on_call_ended(slow, LATE, true));
         congestion.on_call_ended(slow, 0, false);

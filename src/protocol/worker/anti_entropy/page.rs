@@ -1,4 +1,4 @@
-//! Verifies and compares pages of records.
+//! Pages of records in anti-entropy: verifies their checksums, and finds how a local page differs from a peer's.
 
 use std::collections::BTreeMap;
 
@@ -101,7 +101,7 @@ impl LocalPage {
         Self::new(entries, page.done)
     }
 
-    /// The same for the page of a list of keys. Also returns the hash of every key that was read.
+    /// Like `verify`, for a page that was read from a list of keys. Also returns the hash of every key that was read.
     pub fn verify_listed(
         partition: Partition,
         mut page: Page,
@@ -125,7 +125,7 @@ impl LocalPage {
         round: RoundNumber,
         range: &SyncRange,
     ) -> Result<SyncDifference, NeedsValues> {
-        // The page may end before the range does.
+        // Only keys that both pages cover are compared. Beyond the shorter page, a key would wrongly look absent.
         let end = self.end.clone().filter(|last| range.end.as_ref().is_none_or(|end| last < end));
         let inside = |key: &Key| {
             end.iter().chain(&range.end).all(|end| key <= end)
@@ -136,6 +136,7 @@ impl LocalPage {
             theirs.map(|(key, hash)| (key, *hash)).collect();
         let (mut records, mut wanted) = (Vec::new(), Vec::new());
         for (key, held) in self.entries.iter().filter(|(key, _)| inside(key)) {
+            // A corrupt record is never sent. It counts as absent, so the peer's copy is requested.
             let Some(held) = held else { continue };
             let hash = theirs.remove(key);
             if hash.is_none_or(|hash| hash != held.hash()) {

@@ -1,6 +1,6 @@
 //! The rate limit for anti-entropy, transfers and rebuilds.
 //!
-//! A session pays for each step afterwards, and waits until the payments before its own are through.
+//! Each step of a session is charged afterwards, and the session pauses until the rate covers all charges so far.
 //! Only real work is charged, so empty partitions cost nothing, and the rate is reached with pages of
 //! any size. The burst is one page for each session.
 //!
@@ -16,7 +16,7 @@ use crate::protocol::worker::services::Env;
 const RECORD_BYTES_MIN: u64 = 1 << 10;
 /// A node is busy for this long after a request. Each worker sees only its share of the requests.
 const BUSY_MS: u64 = 100;
-/// Overhead takes no longer than at this rate for the node, because a lower one already spreads the work.
+/// The lowest rate, for the node, at which overhead is charged. A lower configured rate slows only the actual bytes.
 const OVERHEAD_RATE_MIN: u64 = 16 << 20;
 
 /// A step of a session.
@@ -28,7 +28,7 @@ pub enum Work {
     Page { bytes: usize, records: usize },
 }
 
-/// Until when past work is being paid for.
+/// When each rate allows the next step.
 #[derive(Debug, Default)]
 pub struct RateLimit {
     /// Rebuilds and catch-ups share their own rate, and do not wait for anything else.
@@ -85,7 +85,7 @@ mod tests {
     const REBUILD: Goal = Goal::Rebuild(Partition(1));
 
     #[test]
-    fn sessions_wait_in_turn_for_the_bytes_that_they_have_used() {
+    fn sessions_share_the_rate_limit_and_pause_for_the_bytes_that_they_have_used() {
         let (mut limit, mut env) = (RateLimit::default(), Context::for_test(1).env);
         env.config.tuning.sync_bytes_per_second = 1_000_000;
         env.now.mono = Mono(5_000);

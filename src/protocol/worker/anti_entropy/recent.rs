@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn a_busy_partition_keeps_its_newest_keys_and_leaves_a_quiet_one_its_last() {
+    fn eviction_keeps_the_newest_keys_of_a_busy_partition_and_the_last_key_of_an_idle_one() {
         let mut recent = RecentKeys::default();
         recent.push(Partition(2), &key(0), None, 10_000);
         (0..5_000).for_each(|number| recent.push(PARTITION, &key(number), None, 10_000));

@@ -1,6 +1,6 @@
 //! Recovers the Merkle trees at startup: reads the saved trees, and replays the change log on them.
 //!
-//! A tree is dropped if the log cannot attest it: an entry is corrupt, or builds on a commit
+//! A tree is dropped, and its partition rescanned, if a log entry is corrupt or builds on a commit
 //! that may have been refused.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -84,6 +84,7 @@ impl Recovery {
             Slot::Entries(last) => match ChangeLogEntry::decode_all(value, last) {
                 Ok(entries) => entries.iter().for_each(|it| self.replay(stream, it, recent, env)),
                 Err(_) => {
+                    // The corrupt entries could belong to any partition, so every tree saved before them is dropped.
                     for (partition, saved) in &mut self.trees {
                         if saved.take_if(|it| it.1 < stream.position(last)).is_some() {
                             self.unsaved.insert(*partition);
@@ -101,6 +102,7 @@ impl Recovery {
         recent: &mut RecentKeys,
         env: &Env,
     ) {
+        // A refused commit leaves a gap in the sequence numbers.
         if entry.sequence.saturating_sub(1) != self.sequence {
             self.missing = entry.sequence.saturating_sub(1);
         }
@@ -110,11 +112,13 @@ impl Recovery {
         }
         recent.push(entry.partition, &entry.key, None, env.config.recent_keys_bytes_max);
         let saved = self.trees.entry(entry.partition).or_default();
+        // The saved tree already counts this entry. A leaf is a sum, so adding it twice would corrupt the tree.
         if saved.as_ref().is_some_and(|it| it.1 >= stream.position(entry.sequence)) {
             return;
         }
         self.unsaved.insert(entry.partition);
-        // A tree is not saved while a commit that builds on a refused one is pending.
+        // A delta that builds on a refused commit is wrong. A gap before the saved position is harmless, because
+        // a tree is not saved while such a commit is pending.
         let may_build_on_refused = |(_, position): &mut (Summary, Position)| {
             self.missing >= entry.sequence.saturating_sub(entry.unreported)
                 && stream.position(self.missing) > *position

@@ -1,6 +1,6 @@
-//! Missed writes in partitions that this node does not replicate, and so cannot compare.
+//! Starts a catch-up when a replica has missed a write in a partition that this node does not replicate.
 //!
-//! It sends each replica a loss notice, upon which that replica compares the partition with the others.
+//! This node has no copy to compare. It sends each replica a loss notice, which makes them compare the partition.
 
 use std::collections::BTreeMap;
 
@@ -65,6 +65,7 @@ impl Referrals {
     pub fn on_call_ended(&mut self, node: NodeId, partition: Partition, is_answered: bool) {
         let Some(referral) = self.0.get_mut(&(node, partition)) else { return };
         referral.is_in_flight = false;
+        // The comparison that this notice starts may not cover a write that was missed after it was sent.
         if is_answered && !referral.is_renewed {
             self.0.remove(&(node, partition));
         }

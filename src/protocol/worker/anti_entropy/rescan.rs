@@ -50,7 +50,7 @@ pub struct Rescans {
     unreadable: BTreeSet<Partition>,
     commit: Option<IndexCommit>,
     is_index_armed: bool,
-    /// The earliest entry that a full disk did not get since the index was last retried.
+    /// The earliest due index entry that was skipped on a full disk since the last retry.
     skipped: Option<Wall>,
 }
 
@@ -199,6 +199,7 @@ impl Rescans {
             return None;
         }
         let Scan { partition, reason, tree, mut indexed, .. } = self.active.take()?;
+        // The name index counts as complete only once its last commit is durable. Otherwise a scan could miss keys.
         if let Some(commit) = self.commit.as_mut().filter(|_| indexed == Indexed::All) {
             (indexed, commit.completes_names) = (Indexed::Due, true);
         }
@@ -219,7 +220,7 @@ impl Rescans {
         self.commit.take().unwrap_or_default()
     }
 
-    /// A partition is left without its entries of an index.
+    /// Schedules another attempt to index the partitions that lack index entries.
     pub fn retry_index(&mut self, env: &mut Env) {
         if !std::mem::replace(&mut self.is_index_armed, true) {
             env.arm(env.now.mono.after_millis(INDEX_RETRY_MS), Timer::Index);
@@ -248,6 +249,7 @@ impl Rescans {
     pub fn on_committed(&mut self, partition: Partition, key: &Key, change: TreeChange) {
         let Some(scan) = self.scan_of(partition) else { return };
         scan.written.insert(key.clone(), change.after);
+        // No later page covers a key that the scan has passed, so its change is applied here.
         if key.bytes() <= &scan.cursor {
             scan.tree.change(key, change.before, change.after);
         }

@@ -5,11 +5,11 @@ use crate::protocol::worker::services::Context;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Intake {
-    /// It tries to store them.
+    /// Try to store the records.
     Store,
-    /// It refuses them. Nothing waits for an early copy, so that must not fill the disk.
+    /// Refuse them. Nothing waits for an early copy, so it must not fill the disk.
     Pause,
-    /// It marks the partition as lost, so that the ring change can end without its copy.
+    /// Mark the partition as lost, so that the ring change can end without its copy.
     Defer,
 }
 

@@ -1,4 +1,4 @@
-//! Decides when to exchange with which peer.
+//! Schedules anti-entropy: the periodic comparisons, a delayed one with each peer that returns, and retries.
 
 use std::collections::BTreeSet;
 
@@ -12,8 +12,8 @@ use crate::protocol::worker::services::Context;
 /// A returning peer gets `sync_interval / DELAY_DIVISOR` for hint replay before it is compared: 30
 /// seconds by default. A failed comparison is retried after the same delay.
 const DELAY_DIVISOR: u64 = 20;
-/// After a cold start, all peers return at once. Each so many members therefore spread the comparisons
-/// over one more delay.
+/// After a cold start, all peers return at once. The comparisons are therefore spread over one more delay for each
+/// multiple of this many members.
 const MEMBERS_PER_DELAY: u64 = 25;
 
 /// The exchanges that are due now or later.
@@ -41,8 +41,8 @@ impl Schedule {
         }
     }
 
-    /// An exchange is due, but its peer does not answer. A comparison outlasts a silence, because only
-    /// a reconnection would request it again. Other exchanges have owners that do.
+    /// An exchange is due, but its peer does not answer. A comparison with a connected peer is retried, because no
+    /// reconnection will request it again. Rebuilds, transfers and catch-ups repeat their own requests.
     pub fn skip(&mut self, goal: Goal, node: NodeId, cx: &mut Context) {
         if matches!(goal, Goal::Compare(_)) && is_connected(node, cx) {
             self.retry_later(goal, node, cx);
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn a_comparison_that_is_due_outlasts_a_silence() {
+    fn a_comparison_with_a_silent_peer_is_retried_until_it_answers() {
         let (cx, mut schedule) = (&mut Context::for_test(3), Schedule::default());
         cx.rpc.peers.on_silence(node_id(1), &mut cx.env);
         schedule.request(Goal::Compare(0), node_id(1), cx);

@@ -20,7 +20,7 @@ use crate::protocol::wire::message::{Cursor, KeyList, SearchAsk};
 const LISTED_MAX: u16 = 128;
 /// A search gives way to a walk after this many keys. That bounds its memory, whatever the peer sends.
 const EFFORT_MAX: usize = 1 << 19;
-/// What a listing counts as, in keys.
+/// How many keys each request for a list adds toward `EFFORT_MAX`, so that empty lists end a search too.
 const LISTING_EFFORT: usize = 32;
 
 /// The leader's state for one partition.
@@ -128,6 +128,7 @@ impl Search {
     ) -> Result<(), &'static str> {
         let asked = &self.candidates[..self.ours.counted.len()];
         let last = counted.len().checked_sub(1).and_then(|last| asked.get(last));
+        // Hashes are matched to keys by position, so the answer must cover exactly a prefix of the requested keys.
         if last.is_none() || last != end.or(asked.last()) {
             return Err("an answer about other keys");
         }

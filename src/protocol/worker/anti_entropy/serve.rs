@@ -1,4 +1,5 @@
-//! Answers a peer that leads an exchange. No state is kept between its requests.
+//! The responding side of anti-entropy: answers a peer's requests for Merkle roots, leaves, pages and single keys,
+//! and merges the records that it pushes. No state is kept between requests.
 
 use bytes::Bytes;
 
@@ -154,6 +155,7 @@ impl Responder {
         let ServedPage { sender, call, partition, ref range, ref listed, round } = *asked;
         let request = Request { sender, partition, call };
         let Ok(page) = result else { return request.reply(SyncAnswer::NotNow, cx) };
+        // The page may predate a GC round that opened during the read, and hold its ghosts. The lower number applies.
         let round = cx.gc.own_round(partition).min(round);
         let (page, held) = match listed {
             Some(_) => LocalPage::verify_listed(partition, page, cx),

@@ -1,4 +1,4 @@
-//! The leader's state machine for one exchange. Each input returns the next [`Step`].
+//! One anti-entropy exchange with a peer, on the node that leads it. Each input returns the next [`Step`].
 //!
 //! ```text
 //!   Roots ──differ──▶ Leaves(partition) ──differ──▶ Reading ─▶ Asking ─▶ Storing ─┐
@@ -322,6 +322,7 @@ impl Session {
         if self.storing.pending > 0 {
             return Step::Wait;
         }
+        // The cursor moves only once both sides are durable. Otherwise a rebuild or transfer could miss a record.
         if self.storing.failed {
             return self.retry(End::Stopped("what was exchanged is not known to be durable"), cx);
         }
@@ -455,7 +456,7 @@ impl Session {
         self.paid_at = limit.charge(self.goal, work, self.began, &cx.env);
         walk.end_page(page.end);
         // Notify before the push, so that the peer can refuse a push from an older round. Also
-        // notify before requesting a round, because its coordinator may be the one that is behind.
+        // notify before requesting a round, because its driver may be the one that is behind.
         cx.notify_if_behind(self.peer, partition, round);
         if is_rebuild && !records.is_empty() && round < cx.gc.rebuild_floor(partition) {
             // The merge will be refused: an older copy could resurrect what the lost data had

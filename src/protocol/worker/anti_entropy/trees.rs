@@ -70,7 +70,7 @@ struct TreeEntry {
     agreed: Vec<(NodeId, Wall)>,
     /// Record commits that are not reported yet. Removing the partition resets the count.
     outstanding: u32,
-    /// The last sequence number whose log entry may be missing or wrong. No save precedes its report.
+    /// The last commit whose log entry may be missing or wrong. The tree is not saved until that commit is reported.
     unlogged: u64,
     has_dirty_marker: bool,
 }
@@ -103,7 +103,7 @@ impl MerkleTrees {
         self.entries.get(&partition).is_some_and(|entry| entry.summary.indexed == Indexed::All)
     }
 
-    /// The partitions in the key space of `lane` for which that is so.
+    /// The partitions in the key space of `lane` whose keys are all in the name index.
     pub fn with_names(&self, lane: Partition) -> &PartitionSet {
         let of = |registers| {
             let partitions = self.partitions.iter().copied();
@@ -134,7 +134,7 @@ impl MerkleTrees {
         Some((self.known(partition)?, self.recent.end(partition)))
     }
 
-    /// The hashes that a snapshot counts for keys that were just read, and are in order.
+    /// The hash that each key of `held` had in a tree snapshot. `held` was just read, and must be sorted by key.
     pub fn counted(
         &self,
         (partition, snapshot): (Partition, Cursor),
@@ -151,7 +151,7 @@ impl MerkleTrees {
         held.into_iter().map(|(_, hash)| hash).collect()
     }
 
-    /// The arcs of the ring that have an unknown tree in either key space.
+    /// The number of partitions that have an unknown tree in either key space.
     pub fn unknown_count(&self) -> usize {
         let unknown = self.partitions.iter().filter(|partition| self.known(**partition).is_none());
         unknown.map(|partition| partition.ordinary()).collect::<BTreeSet<_>>().len()
@@ -170,7 +170,7 @@ impl MerkleTrees {
 
     /// Unlike [`Self::is_empty`], this needs no rescan of a partition that was never written.
     pub fn may_have_records(&self, partition: Partition) -> bool {
-        !self.is_loaded() || self.entries.contains_key(&partition) && !self.is_empty(partition)
+        !self.is_loaded() || (self.entries.contains_key(&partition) && !self.is_empty(partition))
     }
 
     /// Whether a tree is unknown, and a rescan can be expected to supply it.
@@ -192,6 +192,7 @@ impl MerkleTrees {
 
     /// The root of a readable partition that has no commit outstanding.
     pub fn root_at_rest(&self, partition: Partition, cx: &Context) -> Option<u128> {
+        // Equal roots settle registers, and the tree does not count an outstanding commit that may hold a newer state.
         let is_at_rest =
             !self.has_outstanding(partition) || cx.env.has(SeededDefect::RootIgnoresQueue);
         let tree = self.known(partition)?;
@@ -231,7 +232,8 @@ impl MerkleTrees {
             entry.summary.tree.change(&id.key, before, after);
         }
         entry.outstanding += 1;
-        // Without either hash, a damaged record is deleted. The hash that the tree counts is unknown.
+        // A commit with neither hash deletes a corrupt record. The tree counts an unknown hash for that record,
+        // so no log entry can describe the change.
         let is_logged = (before, after) != (None, None);
         let marks = !is_logged && !entry.has_dirty_marker;
         if is_logged {
@@ -262,6 +264,7 @@ impl MerkleTrees {
         self.log.on_reported(change.sequence);
         let entry = self.entries.entry(partition).or_default();
         entry.outstanding = entry.outstanding.saturating_sub(1);
+        // The successor's log entry is relative to a record that was never stored, so a replay of it would be wrong.
         if has_successor {
             entry.unlogged = self.log.issued();
         }
@@ -376,11 +379,13 @@ impl MerkleTrees {
                 cx.env.signal(Signal::Orphaned(partition));
                 continue;
             }
+            // A wrong tree could equal a peer's and hide missing records. An unknown one only costs a rescan.
             let is_stale = self.dirty_at_start.contains(&partition)
                 || self.rescans.is_due(partition)
                 || cx.losses.is_lost(partition);
             let entry = self.entry(partition);
             if let Some((mut summary, _)) = recovered.filter(|_| !is_stale && !entry.is_known) {
+                // The worker has served during the load, so the changes since startup are added.
                 summary.tree.absorb(&entry.summary.tree);
                 (entry.summary, entry.is_known) = (summary, true);
             }
@@ -408,6 +413,7 @@ impl MerkleTrees {
         let reported = self.log.reported();
         let save = |partition| match self.entries.get_mut(&partition).filter(|it| it.is_known) {
             Some(entry) => entry.save(partition, reported),
+            // The log is about to be trimmed, after which the old saved tree must not be loaded.
             None => Save::Now { changes: vec![dirty_marker(partition, true)], has_pending: false },
         };
         self.log.advance(save, cx);
@@ -526,7 +532,7 @@ impl MerkleTrees {
         (cx.env.config.tuning.scrub_interval / partitions / 2).max(1_000)
     }
 
-    /// A rescan that is running starts over, because cleanup may have deleted what it has read.
+    /// Queues every unknown tree. A running rescan starts over, because cleanup may have deleted what it has read.
     fn rescan_incomplete(&mut self, cx: &mut Context) {
         for &partition in &self.partitions {
             if self.known(partition).is_none() {
@@ -584,8 +590,8 @@ impl TreeEntry {
     }
 }
 
-/// Any replica may have settled a register partition on the wrong root. No answer is awaited, because
-/// a proposer also compares again after a reconnect.
+/// Reports that a tree was wrong. Any replica may have settled a register partition on the wrong root, so each gets a
+/// loss notice. No answer is awaited, because a proposer also compares again after a reconnect.
 fn report_correction(partition: Partition, cx: &mut Context) {
     cx.env.signal(Signal::TreeCorrected(partition));
     let Some(route) = cx.env.route(partition).filter(|_| partition.holds_registers()) else {

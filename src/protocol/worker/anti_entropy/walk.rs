@@ -84,6 +84,7 @@ impl Walk {
     /// Keeps the local side of the page, and returns its description for the peer.
     pub fn describe(&mut self, page: LocalPage, round: RoundNumber) -> SyncRange {
         let intact = page.entries.into_iter().filter_map(|(key, sealed)| Some((key, sealed?)));
+        // The page may predate a GC round that opened during the read, and hold its ghosts. The lower number applies.
         (self.local, self.end, self.round) = (intact.collect(), page.end, round.min(self.round));
         let inside = self.local.iter().filter(|(key, _)| self.leaves.contains(leaf_of(key)));
         SyncRange {
@@ -137,6 +138,7 @@ impl Walk {
             let Ok(record) = local.open(self.partition, key) else { continue };
             let merged = record.merge(&theirs[sent].record).seal(self.partition, key);
             if merged != page.records[sent].1 {
+                // The push now includes the peer's data, and a merge has the lowest GC round of its inputs.
                 if merged != *local {
                     round = round.min(page.round);
                 }
