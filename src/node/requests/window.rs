@@ -3,15 +3,16 @@
 //! Without it, overload would queue in the replicas and on the links to them, where a write that times
 //! out has an unknown outcome. A request that times out here has not started.
 //!
-//! The window has one lane for small writes and one for large requests, and each admits in order of
-//! arrival. A request first counts only with the values that it carries, so a read does not wait. Its
-//! [allowance](crate::protocol::wire::allowance) is the large lane's free room divided by the number of such
-//! requests. If it exceeds that, it waits in the large lane with its real size.
+//! The window has two *lanes*, one for small writes and one for large requests. Each is a semaphore of bytes that
+//! admits in order of arrival. The size of a stored value is not known in advance, so a request takes these steps:
 //!
-//! The window paces the work. The [pool](crate::ports::Pool) bounds its memory: allowances and the copies of
-//! writes are charged to it while a request runs. A request waits for the pool before it enters a lane.
+//! 1. `enter` takes room in a lane for the values that the request carries. A read carries none, and skips the lanes.
+//! 2. The first attempt runs with an [allowance](crate::protocol::wire::allowance), which is its share of the large
+//!    lane's free room. A node that finds a larger record refuses the request, and reports the size.
+//! 3. `retry` then waits in the large lane with that size, and repeats the request.
 //!
-//! A request leaves with its reply, which needs only a quorum. A slow replica therefore holds no room.
+//! The window paces the work, and the [pool](crate::ports::Pool) bounds its memory. A request returns its room with
+//! its reply, which needs only a quorum. A slow replica therefore holds no room.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -32,11 +33,10 @@ const CALL_BYTES: usize = 6 << 10;
 /// The most that the writes of one call count, so that large batches still overlap. Every lane is larger.
 /// A single write cannot be split, and counts up to the size of the largest transaction.
 pub(crate) const CALL_BYTES_MAX: usize = 2 << 20;
-/// The smallest allowance.
 const ALLOWANCE_MIN: usize = 4 << 10;
-/// This part of the large lane always counts as free, so that medium values pass a queue of large ones.
+/// An eighth of the large lane always counts as free, so that medium values overtake a queue of large ones.
 const FREE_DIVISOR: usize = 8;
-/// Allowances share this part of the pool's room. Most go unused, and must not keep other requests out.
+/// Allowances share only a quarter of the pool's room. Most go unused, and must not keep other requests out.
 const ROOM_DIVISOR: usize = 4;
 /// A running write is also held as a stored record, and as a message to the replicas.
 const COPIES: usize = 2;
@@ -47,17 +47,18 @@ pub(crate) struct Window {
     lane_bytes: usize,
     small: Semaphore,
     large: Semaphore,
-    /// The requests that are in their first attempt.
+    /// The requests in their first attempt, among which the free room is divided.
     unsized_requests: AtomicUsize,
 }
 
-/// A call's share of the window, held until it is dropped.
+/// The room that a call holds during its first attempt. It is returned on drop.
 pub(crate) struct Turn<'a> {
     window: &'a Window,
     requests: usize,
     _share: Option<SemaphorePermit<'a>>,
-    _memory: (Option<Charge>, Loan<'a>),
-    /// For each of its requests.
+    _read_charge: Option<Charge>,
+    _loan: Loan<'a>,
+    /// The allowance of each of its requests.
     pub allowance: Allowance,
 }
 
@@ -79,39 +80,38 @@ impl Window {
             && !self.pool.has_waiters()
     }
 
-    /// Admits requests, among which are `writes` that carry `bytes` in all. With writes, it waits for at most
-    /// half of `timeout`, and leaves the other half to them.
+    /// Admits the `requests` of one call. Of these, `writes` are writes, and carry `bytes` in all.
+    /// Returns `None` if no room comes in time.
     pub async fn enter(
         &self,
         requests: usize,
         (writes, bytes): (usize, usize),
         timeout: Duration,
     ) -> Option<Turn<'_>> {
-        let mut patience = patience(timeout, writes > 0);
-        let (read_bytes, mut room) = (requests.saturating_sub(writes) * ALLOWANCE_MIN, None);
+        let mut patience = wait_max(timeout, writes > 0);
+        // Every read gets at least the smallest allowance, which adds up in a batch.
+        let read_bytes = requests.saturating_sub(writes) * ALLOWANCE_MIN;
+        let mut read_charge = None;
         if read_bytes > 0 && !tab::stays_small(read_bytes) {
             let began = Instant::now();
-            room = Some(Box::pin(tab::wait(&self.pool, read_bytes, patience)).await?);
+            read_charge = Some(Box::pin(tab::wait(&self.pool, read_bytes, patience)).await?);
             patience = patience.saturating_sub(began.elapsed());
         }
-        let Some(mean) = bytes.checked_div(writes) else {
-            return Some(self.turn(requests, 0, None, room));
+        let Some(mean_bytes) = bytes.checked_div(writes) else {
+            return Some(self.begin_turn(requests, 0, None, read_charge));
         };
-        let lane = if mean > SMALL_BYTES { &self.large } else { &self.small };
-        let most = mean.clamp(CALL_BYTES_MAX, Transaction::BYTES_MAX);
-        let cost = self.permits((CALL_BYTES + writes * OVERHEAD_BYTES + bytes).min(most));
+        let lane = if mean_bytes > SMALL_BYTES { &self.large } else { &self.small };
+        let cost_max = mean_bytes.clamp(CALL_BYTES_MAX, Transaction::BYTES_MAX);
+        let cost = self.permits((CALL_BYTES + writes * OVERHEAD_BYTES + bytes).min(cost_max));
         let share = match lane.try_acquire_many(cost) {
             Ok(share) => share,
-            Err(_) => wait(patience, lane.acquire_many(cost)).await?.ok()?,
+            Err(_) => wait_for_room(patience, lane.acquire_many(cost)).await?.ok()?,
         };
-        Some(self.turn(requests, bytes, Some(share), room))
+        Some(self.begin_turn(requests, bytes, Some(share), read_charge))
     }
 
     /// Repeats an oversized request once there is room for it. `attempt` gets the allowance and the
-    /// time that is left, and must charge its result to the tab. Fails if no room comes in time.
-    ///
-    /// A request that `needs_time` gets half of it: a write would risk an unknown outcome, and a snapshot would hold
-    /// writers back in vain.
+    /// time that is left, and must charge its result with `tab::keep`. Fails if no room comes in time.
     pub async fn retry<T, F: Future<Output = Result<T, Oversized>>>(
         &self,
         mut size: Oversized,
@@ -122,15 +122,18 @@ impl Window {
         let left = || deadline.saturating_duration_since(Instant::now());
         loop {
             let (cost, allowance) = (self.permits(size.bytes()), size.next_allowance());
-            let until = Instant::now() + patience(left(), needs_time);
+            let until = Instant::now() + wait_max(left(), needs_time);
             let wait_left = || until.saturating_duration_since(Instant::now());
-            let mut _turn = None;
+            // The connection's own limit comes first, so that one connection cannot fill the shared queues.
+            let mut _connection_turn = None;
             if size.bytes() > SMALL_BYTES {
-                _turn = wait(wait_left(), tab::turn(cost)).await.ok_or(size)?;
+                _connection_turn = wait_for_room(wait_left(), tab::turn(cost)).await.ok_or(size)?;
             }
+            // The pool comes before the lane. A request that held the lane while it waited for memory
+            // could block the requests that must finish to free that memory.
             let bytes = allowance.bytes().min(self.pool.size() / 2);
             let _memory = tab::wait(&self.pool, bytes, wait_left()).await.ok_or(size)?;
-            let share = wait(wait_left(), self.large.acquire_many(cost)).await;
+            let share = wait_for_room(wait_left(), self.large.acquire_many(cost)).await;
             let _share = share.filter(|_| !left().is_zero()).ok_or(size)?;
             match attempt(allowance, left()).await {
                 Ok(reply) => return Ok(reply),
@@ -139,26 +142,39 @@ impl Window {
         }
     }
 
-    fn turn<'a>(
+    /// Chooses the allowance of an admitted call, and charges the pool for it and for the copies of its writes.
+    fn begin_turn<'a>(
         &'a self,
         requests: usize,
-        carried: usize,
+        write_bytes: usize,
         share: Option<SemaphorePermit<'a>>,
-        room: Option<Charge>,
+        read_charge: Option<Charge>,
     ) -> Turn<'a> {
         let running = (self.unsized_requests.fetch_add(requests, Relaxed) + requests).max(1);
-        let free = self.large.available_permits().max(self.lane_bytes / FREE_DIVISOR) / running;
-        let spare =
+        let lane_room = self.large.available_permits().max(self.lane_bytes / FREE_DIVISOR);
+        // A client that leaves responses unread gets nothing extra, so its large reads wait in `retry`.
+        let pool_room =
             if tab::is_behind() { 0 } else { self.pool.room(Need::Ordinary) / ROOM_DIVISOR };
-        let extra = free.min(spare / running);
-        // A lone small value passes a flood of large ones in one attempt.
+        let lane_part = lane_room / running;
+        let extra = lane_part.min(pool_room / running);
+        // A lone small value needs only one attempt, even while large ones fill the pool. This minimum is
+        // not charged, so a flood of small requests must not get it.
         let is_lone = requests == 1 && self.pool.has_few_small_charges();
-        let least = if is_lone { free.min(SMALL_BYTES) } else { 0 }.max(ALLOWANCE_MIN);
-        let allowance = Allowance::of(carried / requests.max(1) + extra.max(least));
-        let loan = self.pool.lend(requests * extra + COPIES * carried);
-        Turn { window: self, requests, _share: share, _memory: (room, loan), allowance }
+        let least =
+            if is_lone { lane_part.clamp(ALLOWANCE_MIN, SMALL_BYTES) } else { ALLOWANCE_MIN };
+        let allowance = Allowance::of(write_bytes / requests.max(1) + extra.max(least));
+        let loan = self.pool.lend(requests * extra + COPIES * write_bytes);
+        Turn {
+            window: self,
+            requests,
+            _share: share,
+            _read_charge: read_charge,
+            _loan: loan,
+            allowance,
+        }
     }
 
+    /// At most a full lane, because a request for more would never be admitted.
     fn permits(&self, bytes: usize) -> u32 {
         u32::try_from(bytes.min(self.lane_bytes)).unwrap_or(u32::MAX)
     }
@@ -170,12 +186,13 @@ impl Drop for Turn<'_> {
     }
 }
 
-/// How long a request may wait for room.
-fn patience(left: Duration, needs_time: bool) -> Duration {
+/// How long a request may wait for room. One that `needs_time` keeps half of its time for running: a write that
+/// started later would risk an unknown outcome, and a snapshot would hold back writers in vain.
+fn wait_max(left: Duration, needs_time: bool) -> Duration {
     if needs_time { left / 2 } else { left.saturating_sub(left / 10) }
 }
 
-async fn wait<T>(patience: Duration, room: impl Future<Output = T>) -> Option<T> {
+async fn wait_for_room<T>(patience: Duration, room: impl Future<Output = T>) -> Option<T> {
     tokio::time::timeout(patience, room).await.inspect_err(|_| Limit::Overload.reached(None)).ok()
 }
 
@@ -208,14 +225,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_largest_transaction_has_the_smallest_lane_to_itself() {
+    async fn the_smallest_window_admits_one_transaction_of_the_largest_size_at_a_time() {
         let (window, largest) = (window(4 << 20), (1, Transaction::BYTES_MAX));
         let first = window.enter(1, largest, Duration::ZERO).await;
         assert!(first.is_some() && window.enter(1, largest, Duration::ZERO).await.is_none());
     }
 
     #[tokio::test]
-    async fn a_burst_of_large_reads_runs_a_lane_at_a_time() {
+    async fn a_burst_of_large_reads_runs_only_as_many_at_a_time_as_the_window_holds() {
         let (window, running) = (window(8 << 20), &AtomicUsize::new(0));
         let turns = join_all((0..100).map(|_| window.enter(1, (0, 0), LONG))).await;
         let refused = turns.iter().flatten().filter_map(|turn| turn.allowance.check(1 << 20).err());

@@ -1,4 +1,11 @@
-//! What each connection holds of the pool, and which connections are too slow to keep it.
+//! Tracks how much of the request pool each connection holds, and closes slow clients when the pool is full.
+//!
+//! Only the client can free the bytes of an unfinished upload or an unread response. A full pool therefore *sweeps*
+//! its connections a few times a second:
+//!
+//! 1. A connection with more than `OWN_BYTES` of such bytes begins to *lag*.
+//! 2. The lag ends once its socket has carried a quarter of them. If it lasts for `SLOW_AFTER`, the client is *slow*.
+//! 3. Slow clients are disconnected until the remaining ones hold little of the pool.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
@@ -9,9 +16,8 @@ use crate::ports::admission::remote::Remote;
 
 /// A connection that holds no more than this always gets a small charge, and is never closed.
 pub(super) const OWN_BYTES: usize = 16 << 10;
-/// A client is slow if it takes this long to move a quarter of the bytes that wait for it.
 const SLOW_AFTER: Duration = Duration::from_secs(1);
-/// It must also be found so this often, because a node that has stalled finds every client slow once.
+/// So many sweeps must see the lag. After a stall of the node itself, one sweep would find every client slow.
 const SIGHTINGS_MIN: u32 = 3;
 
 /// Who must act before bytes can be released.
@@ -23,20 +29,21 @@ pub(crate) enum Stage {
     Running,
     /// The client, by reading.
     Unsent,
-    /// The client, by reading a stream. It may make other calls first, so these bytes hold back none of them.
+    /// The client, by reading a stream. It may make other calls first, so unlike `Unsent` bytes, these do not
+    /// delay its large reads.
     Streamed,
 }
 
 /// The counters of one connection.
 #[derive(Debug, Default)]
 pub(super) struct Holder {
-    /// By stage.
+    /// The charged bytes, indexed by `Stage`.
     held: [AtomicUsize; 4],
     /// The bytes that its socket has carried. It wraps around.
     moved: AtomicUsize,
 }
 
-/// The open connections.
+/// The connections of all ports, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct Holders(Vec<Entry>);
 
@@ -47,12 +54,23 @@ struct Entry {
     lag: Option<Lag>,
 }
 
-/// A time during which a client has moved little of what waits for it.
 #[derive(Debug)]
 struct Lag {
     since: Instant,
+    /// The connection's traffic counter when the lag began.
     moved_before: usize,
+    /// The sweeps that have seen it.
     sightings: u32,
+}
+
+/// A connection that a sweep may close.
+struct SlowClient<'a> {
+    /// False if it has stalled completely.
+    has_moved: bool,
+    /// A newer connection has a higher index.
+    index: usize,
+    held_bytes: usize,
+    entry: &'a mut Entry,
 }
 
 impl Holder {
@@ -75,6 +93,7 @@ impl Holder {
 
 impl Holders {
     pub(super) fn add(&mut self, holder: &Arc<Holder>, remote: &Arc<Remote>) {
+        // Closed connections are removed only when the list is full. The spare capacity keeps that rare.
         if self.0.len() == self.0.capacity() {
             self.0.retain(|it| it.holder.strong_count() > 0);
             self.0.reserve(self.0.len());
@@ -83,34 +102,40 @@ impl Holders {
         self.0.push(Entry { holder, remote, lag: None });
     }
 
-    /// Closes slow connections until the others hold at most `bytes_max`, and returns their number. Stalled ones
-    /// go first, and then the newest, so that some slow clients finish.
+    /// One sweep. Closes slow connections until the remaining slow ones hold at most `bytes_max`, and returns
+    /// how many it has closed.
     pub(super) fn close_slow(&mut self, now: Instant, bytes_max: usize) -> usize {
         let mut slow = Vec::new();
-        for (number, entry) in self.0.iter_mut().enumerate() {
+        for (index, entry) in self.0.iter_mut().enumerate() {
             if let Some(holder) = entry.holder.upgrade()
-                && let Some(bytes) = entry.moved_if_slow(&holder, now)
+                && let Some(moved) = entry.update_lag(&holder, now)
             {
-                slow.push(((bytes > 0, usize::MAX - number), holder.total(), entry));
+                let held_bytes = holder.total();
+                slow.push(SlowClient { has_moved: moved > 0, index, held_bytes, entry });
             }
         }
-        slow.cold_sort_by_key(|it| it.0);
-        let (mut held, mut closed) = (slow.iter().map(|it| it.1).sum::<usize>(), 0);
-        for (_, bytes, entry) in slow {
-            if held <= bytes_max {
+        // Stalled clients go first, and then the newest, so that some slow clients finish.
+        slow.cold_sort_by_key(|it| (it.has_moved, std::cmp::Reverse(it.index)));
+        let mut held_by_slow: usize = slow.iter().map(|it| it.held_bytes).sum();
+        let mut closed = 0;
+        for SlowClient { held_bytes, entry, .. } in slow {
+            if held_by_slow <= bytes_max {
                 break;
             }
             entry.remote.upgrade().inspect(|remote| remote.close());
+            // Its bytes are freed only once its task runs. Later sweeps must not count them again.
             entry.holder = Weak::new();
-            (held, closed) = (held - bytes, closed + 1);
+            held_by_slow -= held_bytes;
+            closed += 1;
         }
         closed
     }
 }
 
 impl Entry {
-    /// The bytes that it has moved while it was slow.
-    fn moved_if_slow(&mut self, holder: &Holder, now: Instant) -> Option<usize> {
+    /// Begins, continues or ends the lag. If the client is slow, returns the bytes that it has moved during the lag.
+    fn update_lag(&mut self, holder: &Holder, now: Instant) -> Option<usize> {
+        // `Running` bytes wait for the node, so they never make a client slow.
         let stages = [Stage::Arriving, Stage::Unsent, Stage::Streamed];
         let awaited: usize = stages.iter().map(|it| holder.held(*it).load(Relaxed)).sum();
         let moved = holder.moved.load(Relaxed);

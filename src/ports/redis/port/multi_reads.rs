@@ -1,7 +1,15 @@
-//! Runs an MGET, EXISTS or TOUCH that is no transaction, so that it still shows one instant.
+//! Runs an MGET, EXISTS or TOUCH over several hash slots, so that its reply shows all keys at one instant.
 //!
-//! [`MultiRead`] decides what to send, and each task is one of its entries. The same commands right behind
-//! it in the pipeline share its instant if that takes no further pass. Otherwise they run next.
+//! [`MultiRead`] makes the decisions, and explains why they are correct. This file carries them out. Each key is one
+//! task of the command, and one *entry* of the read. A *pass* takes these steps:
+//!
+//! 1. Claim a *place* in each key's queue, which holds back the key's writes.
+//! 2. Read the *pivot*, if there is one: the keys of one slot that keep changing, in a single request.
+//! 3. Read the other keys, which fills their places.
+//! 4. Finish if every value is proven to be that of the instant. Otherwise pause and repeat, or give up.
+//!
+//! Such commands that follow directly in the pipeline join the read, but only the first one is *required*.
+//! The others share its instant if that takes no further pass, and otherwise run next.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -41,16 +49,16 @@ struct Reader<'a, B> {
     began: Instant,
 }
 
-/// Ends the first unfinished command of the pipeline, and perhaps further ones.
+/// Completes or fails the first unfinished command of the pipeline. It may also complete those that follow.
 pub(super) async fn run<B: NodeApi>(node: &Node<B>, client: &Arc<Usage>, pipeline: &mut Pipeline) {
     let (queue, width) = pipeline.lend();
-    let tasks = select(queue, width.get());
+    let tasks = select_tasks(queue, width.get());
     let keys = tasks.iter().map(|id| key_of(*id, queue).clone()).collect();
     let required = queue[tasks[0].command].plan.tasks.len();
     let read = MultiRead::new(keys, required);
     let mut reader = Reader { node, client, queue, width, tasks, read, began: Instant::now() };
     let result = loop {
-        if let Some(result) = reader.pass().await.transpose() {
+        if let Some(result) = reader.run_pass().await.transpose() {
             break result;
         }
     };
@@ -59,24 +67,26 @@ pub(super) async fn run<B: NodeApi>(node: &Node<B>, client: &Arc<Usage>, pipelin
 }
 
 impl<'a, B: NodeApi> Reader<'a, B> {
-    /// Returns how many entries show one instant, or `None` if another pass is due.
-    async fn pass(&mut self) -> Result<Option<usize>, Failure> {
-        // Waiting for admission later would keep the places empty.
+    /// Returns how many entries, from the first on, show one instant. `None` if another pass is needed.
+    async fn run_pass(&mut self) -> Result<Option<usize>, Failure> {
+        // The entire pass is admitted before it claims places, because waiting with places would block writers.
+        // Each read below gets an empty permit, so that it does not wait for admission again.
         let node = self.node;
         let requests = self.tasks.len().min(WIDTH_MAX).min(node.in_flight_max);
         let overloaded = || Failure::unchanged(Cause::Overloaded, "the node is overloaded");
         let mut admission = node.enter(requests).await.ok_or_else(overloaded)?;
         loop {
             let action = self.read.next(self.width.get(), self.began.elapsed() >= node.timeout);
+            // A place that will not be filled would block its key's writers during the action.
             node.backend.release(self.read.take_spare_places());
             match action {
-                Action::Claim(claims) => self.claim(claims).await,
+                Action::Claim(claims) => self.claim_places(claims).await,
                 Action::Pivot(entries) => self.read_pivot(&entries, admission.split(0)).await?,
-                Action::Read(reads) => self.read_all(&reads, admission.split(0)).await?,
-                Action::Pause(most) => {
+                Action::Read(reads) => self.read_keys(&reads, admission.split(0)).await?,
+                Action::Pause(pause_max) => {
                     drop(admission);
-                    if !most.is_zero() {
-                        tokio::time::sleep(most.mul_f64(rand::random())).await;
+                    if !pause_max.is_zero() {
+                        tokio::time::sleep(pause_max.mul_f64(rand::random())).await;
                     }
                     return Ok(None);
                 }
@@ -86,21 +96,23 @@ impl<'a, B: NodeApi> Reader<'a, B> {
         }
     }
 
-    async fn claim(&mut self, claims: Vec<(usize, Claim)>) {
+    async fn claim_places(&mut self, claims: Vec<(usize, Claim)>) {
         let (entries, claims): (Vec<_>, Vec<_>) = claims.into_iter().unzip();
         let mut calls = Vec::new();
-        for claims in claims.chunks(WIDTH_MAX) {
-            calls.push(self.node.backend.reserve(claims));
+        for chunk in claims.chunks(WIDTH_MAX) {
+            calls.push(self.node.backend.reserve(chunk));
         }
         let answers = join_all(calls).await.concat();
         if answers.contains(&Reservation::Busy) {
-            // A local proposer answers at once, and the reader in the way may be a task of this thread.
+            // A local proposer answers without a wait. The request that holds the place may be a task of this
+            // thread, and must get to run before the claim is repeated.
             tokio::task::yield_now().await;
         }
         entries.into_iter().zip(answers).for_each(|(at, answer)| self.read.on_claim(at, answer));
     }
 
-    async fn read_all(
+    /// Sends one request for each key, and reports the outcomes to the state machine.
+    async fn read_keys(
         &mut self,
         reads: &[Read],
         admission: Option<SemaphorePermit<'a>>,
@@ -109,48 +121,50 @@ impl<'a, B: NodeApi> Reader<'a, B> {
         for read in reads {
             let id = self.tasks[read.entry];
             if read.fetches {
-                self.keep(id, None);
+                self.set_replies(id, None);
             }
             let task = id.of(self.queue);
             let request = if read.fetches {
-                self.request(&task.target, &task.block)
+                self.read_request(&task.target, &task.block)
             } else {
+                // An earlier pass has fetched the value. EXISTS returns the version without moving it again.
                 let exists = vec![Bytes::from("exists"), key_of(id, self.queue).name()];
-                self.request(&task.target, &block(Protocol::Resp2, vec![exists]))
+                self.read_request(&task.target, &block(Protocol::Resp2, vec![exists]))
             };
             requests.push((Request { place: read.place.map(Box::new), ..request }, task.command));
         }
         let results = self.node.run_all(requests, admission, self.client).await;
         self.width.on_round(reads.len(), results.iter().map(moved_bytes).max().unwrap_or(0));
-        let mut failure = None;
+        let mut first_failure = None;
         for (read, result) in reads.iter().zip(results) {
             let is_required = self.tasks[read.entry].command == self.tasks[0].command;
             let outcome = match result.and_then(|answer| self.take_answer(read, answer)) {
                 Ok(outcome) => outcome,
                 Err(Failure { cause: Cause::Oversized(_), .. }) => Outcome::Postponed,
-                Err(it) => {
-                    if is_required && it.cause != Cause::PlaceLost {
-                        failure.get_or_insert(it);
+                Err(failure) => {
+                    // A lost place only costs another pass, and a later command runs again by itself.
+                    if is_required && failure.cause != Cause::PlaceLost {
+                        first_failure.get_or_insert(failure);
                     }
                     Outcome::Lost
                 }
             };
             self.read.on_read(read.entry, outcome);
         }
-        failure.map_or_else(|| self.check_size(), Err)
+        first_failure.map_or_else(|| self.charge_replies(), Err)
     }
 
     fn take_answer(&mut self, read: &Read, answer: Answer) -> Result<Outcome, Failure> {
         let (version, size) = (answer.version, answer.value.len());
         let replies = replies_of(answer)?;
-        let exists = replies.first().is_some_and(|reply| shows_key(reply));
+        let exists = replies.first().is_some_and(|reply| key_exists(reply));
         if read.fetches {
-            self.keep(self.tasks[read.entry], Some(replies));
+            self.set_replies(self.tasks[read.entry], Some(replies));
         }
         Ok(Outcome::Found(Sighting { version, exists }, read.fetches.then_some(size)))
     }
 
-    /// Runs the commands of these entries as one block.
+    /// Reads keys of one slot in a single request, which is atomic. Its moment is the instant of the pass.
     async fn read_pivot(
         &mut self,
         entries: &[usize],
@@ -159,7 +173,7 @@ impl<'a, B: NodeApi> Reader<'a, B> {
         let ids: Vec<TaskId> = entries.iter().map(|&at| self.tasks[at]).collect();
         let (mut keys, mut commands) = (Vec::new(), Vec::new());
         for &id in &ids {
-            self.keep(id, None);
+            self.set_replies(id, None);
             keys.push(key_of(id, self.queue).clone());
             if let Block::Commands { commands: own, .. } = &id.of(self.queue).block {
                 commands.extend_from_slice(own);
@@ -167,28 +181,29 @@ impl<'a, B: NodeApi> Reader<'a, B> {
         }
         let target = if keys.len() == 1 { Target::Key(keys.remove(0)) } else { Target::Slot(keys) };
         let plan = &self.queue[ids[0].command].plan;
-        let request = self.request(&target, &block(plan.protocol, commands));
+        let request = self.read_request(&target, &block(plan.protocol, commands));
         let requests = vec![(request, plan.tasks[0].command)];
         let result = self.node.run_all(requests, admission, self.client).await.pop();
-        // It may be too large for one request. Any other failure comes again when its keys are read singly.
+        // The error is ignored, because the pivot may just be too large for one request. Its keys are then
+        // read one by one, where any other error recurs.
         let replies = result.and_then(|result| result.and_then(replies_of).ok());
         self.read.on_pivot(replies.is_some());
         if let Some(mut replies) = replies.map(Vec::into_iter) {
             for id in ids {
                 let own = replies.by_ref().take(id.of(self.queue).block.commands()).collect();
-                self.keep(id, Some(own));
+                self.set_replies(id, Some(own));
             }
         }
-        self.check_size()
+        self.charge_replies()
     }
 
-    fn request(&self, target: &Target, block: &Block) -> Request {
+    fn read_request(&self, target: &Target, block: &Block) -> Request {
         let code = program::encode_plain(self.node.limits, std::slice::from_ref(block));
         target.request(Program { code, writes: false })
     }
 
-    /// Replaces the replies of a task.
-    fn keep(&mut self, id: TaskId, replies: Option<Vec<Bytes>>) {
+    /// Replaces the replies of a task. `None` makes the task unfinished again.
+    fn set_replies(&mut self, id: TaskId, replies: Option<Vec<Bytes>>) {
         let size = |replies: &[Bytes]| replies.iter().map(Bytes::len).sum::<usize>();
         let queued = &mut self.queue[id.command];
         let result = &mut queued.plan.tasks[id.task].result;
@@ -199,21 +214,24 @@ impl<'a, B: NodeApi> Reader<'a, B> {
         *result = replies.map(|replies| Ok(Some(replies)));
     }
 
-    /// Charges the replies that it holds, in place of all that it has read.
-    fn check_size(&self) -> Result<(), Failure> {
+    /// Charges the request pool for the replies that are still held, and no longer for those that were replaced.
+    /// Fails if the reply of the required command is too large.
+    fn charge_replies(&self) -> Result<(), Failure> {
         let (first, last) = (self.tasks[0].command, self.tasks[self.tasks.len() - 1].command);
         tab::set_results(self.queue.range(first..=last).map(|it| it.reply_bytes).sum());
         let bytes_max = self.node.reply_bytes_max;
         if self.queue[first].reply_bytes > bytes_max { Err(too_large(bytes_max)) } else { Ok(()) }
     }
 
-    /// Only the commands whose entries all show the instant keep their replies.
+    /// Releases the remaining places, and discards the replies that are not proven.
     fn finish(mut self, result: &Result<usize, Failure>) {
         self.node.backend.release(self.read.abandon());
         let tasks = std::mem::take(&mut self.tasks);
-        if let Some(first) = tasks.get(result.as_ref().map_or(0, |count| *count)) {
-            let unproven = tasks.iter().filter(|id| id.command >= first.command);
-            unproven.for_each(|id| self.keep(*id, None));
+        let proven = result.as_ref().map_or(0, |count| *count);
+        if let Some(first_unproven) = tasks.get(proven) {
+            // A command with one unproven key loses all its replies, or it could mix two instants.
+            let discarded = tasks.iter().filter(|id| id.command >= first_unproven.command);
+            discarded.for_each(|id| self.set_replies(*id, None));
         }
         if let Err(failure) = result {
             self.queue[tasks[0].command].fail(failure);
@@ -222,11 +240,11 @@ impl<'a, B: NodeApi> Reader<'a, B> {
 }
 
 /// The tasks of the first unfinished command, and of the multi-reads after it that fit in one round.
-fn select(queue: &Queue, width: usize) -> Vec<TaskId> {
+fn select_tasks(queue: &Queue, width: usize) -> Vec<TaskId> {
     let mut tasks = Vec::new();
     for (command, queued) in queue.iter().enumerate().filter(|(_, it)| !it.is_done()) {
         let count = queued.plan.tasks.len();
-        if !queued.plan.is_multi_read() || !tasks.is_empty() && tasks.len() + count > width {
+        if !queued.plan.is_multi_read() || (!tasks.is_empty() && tasks.len() + count > width) {
             break;
         }
         tasks.extend((0..count).map(|task| TaskId { command, task }));
@@ -249,11 +267,11 @@ fn replies_of(answer: Answer) -> Result<Vec<Bytes>, Failure> {
 }
 
 /// Whether the reply of an MGET or EXISTS of one key differs from that for an absent key.
-fn shows_key(reply: &[u8]) -> bool {
+fn key_exists(reply: &[u8]) -> bool {
     !matches!(reply, b":0\r\n" | b"*1\r\n$-1\r\n" | b"*1\r\n_\r\n")
 }
 
-/// The bytes that a request has moved, or would have.
+/// The bytes that a request has moved, or would have moved if it had not been refused as oversized.
 fn moved_bytes(result: &Result<Answer, Failure>) -> usize {
     match result {
         Ok(answer) => answer.value.len(),
