@@ -116,6 +116,7 @@ pub(crate) fn admit_with(
     grant.require(rule)?;
     if let Some(admitted) = &grant.0 {
         let remote = &admitted.credentials.remote;
+        // Only after both checks, so that a connection whose requests are all denied can still be evicted.
         remote.admit();
         if remote.caller().is_none() {
             admitted.attempt().tolerated(Denial::Plaintext.reason());
@@ -137,6 +138,7 @@ impl Credentials {
         };
         let principal = match identified {
             Ok(principal) => Some(principal),
+            // Permissive mode tolerates missing credentials, but never wrong ones.
             Err(AuthError::Missing) if !is_enforced => None,
             Err(error) => {
                 if matches!(error, AuthError::Certificate(_)) {

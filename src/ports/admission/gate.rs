@@ -7,7 +7,7 @@ use tonic::Status;
 use crate::base::metrics::Limit;
 use crate::ports::error;
 
-/// Bounds how much is under way.
+/// A limit on concurrent work. It refuses work beyond the limit, and never queues it.
 pub(crate) struct Gate {
     limit: Limit,
     what: &'static str,
@@ -15,7 +15,7 @@ pub(crate) struct Gate {
     most: usize,
 }
 
-/// Places in a gate; given back when dropped.
+/// A share of a gate's limit, which is returned on drop.
 pub(crate) struct Place<G: std::ops::Deref<Target = Gate>>(G, usize);
 
 impl Gate {
@@ -23,7 +23,7 @@ impl Gate {
         Self { limit, what, under_way: AtomicUsize::new(0), most }
     }
 
-    /// Takes so many places; what needs more than there are takes all.
+    /// Takes `count` places. A request that needs more than the limit takes all, so that it can still run alone.
     pub(crate) fn enter<G: std::ops::Deref<Target = Self>>(
         gate: G,
         count: usize,

@@ -1,4 +1,4 @@
-//! The rule of every RPC, and the check that applies it before anything else sees a call.
+//! The role that each RPC requires, and the check that enforces it before anything else sees a call.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -83,7 +83,7 @@ const RULES: &[Route] = &[
     ("grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo", Rule::User),
 ];
 
-/// Holds the grant of an admin action until its line is written.
+/// Holds the grant of an admin action until its audit line is written.
 pub(crate) struct Audit(Option<Grant>);
 
 /// The requests of a long-lived stream. They end when the caller's credentials are revoked.
@@ -101,6 +101,7 @@ pub(crate) fn admit(
     let Some(security) = security else { return Ok(Audit(None)) };
     let (route, headers) = (route(head), &mut head.headers);
     let grant = access::admit(security, usage.remote(), headers, route.unwrap_or(UNKNOWN_ROUTE))?;
+    // With security, a method that is missing from `RULES` must not run, even if a service implements it.
     let Some((_, rule)) = route else {
         return Err(Status::unimplemented("this node has no such method"));
     };
@@ -117,7 +118,7 @@ pub(crate) fn renewing(body: Body, head: &Parts) -> Body {
 fn route(head: &Parts) -> Option<Route> {
     let name = head.uri.path().strip_prefix('/')?;
     let route = *RULES.iter().find(|route| route.0 == name)?;
-    // Every client has to find the nodes and the replicas. The service then leaves out the rest.
+    // Any user may discover the nodes and the replicas. The service omits what needs the monitor role.
     let is_discovery = matches!(route.0, STATUS | RING) && head.headers.contains_key(DISCOVERY);
     Some(if is_discovery { (route.0, Rule::User) } else { route })
 }

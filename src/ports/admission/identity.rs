@@ -34,7 +34,7 @@ pub(crate) fn check(
     if let Some(expected) = cluster.filter(|_| !asks) {
         match &view {
             Some(view) => check_cluster(expected, view)?,
-            // The node could join another cluster before the request has arrived.
+            // The node has no cluster yet, and could join the wrong one before the request's body arrives.
             None if is_for_keys => {
                 return Err(error::failed(&Failure::before(Reason::NotBootstrapped), &Action::Get));
             }

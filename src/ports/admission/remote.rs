@@ -1,4 +1,4 @@
-//! The other end of a client's connection.
+//! The client of a connection: its address and certificate, and a way to close the connection from outside its task.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -96,6 +96,7 @@ impl Remote {
 
     /// Whether the connection must end. If not, the task is woken when it must.
     pub(crate) fn poll_closed(&self, cx: &Context<'_>) -> bool {
+        // Registered before the flag is read, so that a close in between still wakes the task.
         self.waker.register(cx.waker());
         self.closed.load(Ordering::Acquire)
     }

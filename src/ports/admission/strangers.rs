@@ -1,4 +1,4 @@
-//! Keeps callers without credentials from filling the client port.
+//! Keeps *strangers*, the connections that have not had a request authorized, from filling the client port.
 //!
 //! At a limit, the oldest such connection is closed instead of the new one, so idle sockets cannot
 //! lock out clients or probes. Source addresses do not matter, since a load balancer hides them.
@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_oldest_stranger_is_closed_but_never_a_new_or_an_admitted_connection() {
+    fn the_oldest_unauthenticated_connection_is_evicted_but_never_a_new_or_an_authorized_one() {
         let mut strangers = Strangers::new(4);
         let [user, anonymous, stalled, newer] = [(); 4].map(|()| Remote::unknown());
         [&user, &anonymous, &stalled, &newer].into_iter().for_each(|it| strangers.add(it));

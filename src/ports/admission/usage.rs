@@ -10,8 +10,7 @@ use super::memory::{Account, Pool};
 use super::remote::Remote;
 use crate::base::metrics::Limit;
 
-/// Calls that one connection may have under way: more clients than that share a node through
-/// more connections.
+/// The concurrent calls of one connection. A client that needs more must open more connections.
 pub(crate) const STREAMS_PER_CONNECTION: u32 = 1024;
 
 /// Shared by the calls of one connection.
@@ -20,7 +19,6 @@ pub(crate) struct Usage {
     waiting_calls: AtomicUsize,
     /// One permit: the health watch that every connection is entitled to.
     own_watch: Arc<Semaphore>,
-    /// The other end of the connection.
     remote: Arc<Remote>,
     pub(crate) account: Arc<Account>,
 }

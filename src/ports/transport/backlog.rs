@@ -29,8 +29,8 @@ struct Held {
 }
 
 impl Backlog {
-    /// What a call that has just arrived must wait for, if anything. Call it in the connection's
-    /// task, whose budget runs out when it has read a full portion.
+    /// Returns a token if a new call must wait. The call may start once the token is cancelled. This must run
+    /// in the connection's task, whose tokio budget runs out when it has read a full portion.
     pub(crate) fn hold(&self) -> Option<CancellationToken> {
         if coop::has_budget_remaining() {
             return None;

@@ -10,7 +10,7 @@ use crate::base::sync::lock;
 use crate::health::ports::ClientPort;
 use crate::proto::FullPort;
 
-/// A port whose clients come and go can have room at the moment of a look, and still refuse many.
+/// A port whose clients come and go can have room whenever it is checked, and still refuse many of them.
 const REFUSAL_COUNTS_FOR: Duration = Duration::from_secs(10);
 
 /// The connection limit of one port, or of several that share it.
@@ -39,7 +39,7 @@ impl Capacity {
         self.free.available_permits() == 0
     }
 
-    /// A place for one connection. If there is none, the refusal is counted.
+    /// A permit for one connection. If there is none, the refusal is counted.
     pub(super) fn admit(&self) -> Option<OwnedSemaphorePermit> {
         let place = self.free.clone().try_acquire_owned().ok();
         if place.is_none() {

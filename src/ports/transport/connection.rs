@@ -1,4 +1,4 @@
-//! Connections of clients: counted, and closed if they say nothing or their client has vanished.
+//! Accepts client connections up to a port's limit, and closes those that stay silent or whose client has vanished.
 
 use std::future::Future;
 use std::io::{self, Write as _};
@@ -29,12 +29,12 @@ use crate::ports::admission::strangers::Strangers;
 use crate::ports::admission::usage::Usage;
 use crate::security::{self, Port, Security};
 
-/// The pause after a failed accept: it fails while file descriptors are used up.
+/// Without a pause after a failed accept, the loop would spin while the process is out of file descriptors.
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(100);
 /// How often a new connection looks for room while others are being evicted.
 const PAUSE_FOR_ROOM: Duration = Duration::from_millis(1);
 
-/// A gRPC or HTTP client that takes no byte for this long is given up.
+/// A gRPC or HTTP client that accepts no data for this long is disconnected.
 const DELIVERY_WITHIN: Duration = Duration::from_secs(30);
 
 /// A read costs one unit of tokio's cooperative budget for this many bytes. A task has 128 units, so
@@ -44,8 +44,7 @@ const DELIVERY_WITHIN: Duration = Duration::from_secs(30);
 /// them all at once, it would close the connection for too many resets or small DATA frames.
 const BYTES_PER_BUDGET_UNIT: usize = 1 << 10;
 
-/// Accepts connections up to a number; further ones are closed at once, so that their clients ask
-/// another node.
+/// A port's listener. It closes connections beyond the limit at once, so that their clients try another node.
 pub(crate) struct Incoming {
     listener: TcpListener,
     capacity: Arc<Capacity>,
@@ -60,28 +59,28 @@ pub(crate) struct Incoming {
     strangers: Option<Strangers>,
     /// A connection that was accepted and waits for room.
     waiting: Option<(TcpStream, SocketAddr)>,
-    /// What a connection beyond the limit is told.
+    /// Sent to a connection beyond the limit, before it is closed.
     refusal: &'static [u8],
 }
 
-/// How long a connection may say nothing before it is closed.
+/// How long a client may send nothing before its connection is closed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Patience {
-    /// This long before the first word, which is the preface of HTTP/2.
+    /// The HTTP/2 preface must arrive within this time. After that, there is no limit.
     FirstWord(Duration),
-    /// This long before every word.
+    /// An idle timeout, which every read restarts.
     EveryWord(Duration),
-    /// A live client may also leave its replies unread for any time.
+    /// No limit. A live client may also leave its replies unread for any time.
     Endless,
 }
 
-/// A connection that counts.
+/// An accepted connection. It counts toward the port's limit until it is dropped.
 pub(crate) struct Connection {
     transport: Transport,
     patience: Patience,
-    /// What has been said, in bytes, as far as it matters.
+    /// The bytes received, counted only until the HTTP/2 preface is complete.
     said: usize,
-    /// While nothing is said: when to give up.
+    /// The timer of `patience`, while one applies.
     silence: Option<Pin<Box<Sleep>>>,
     usage: Arc<Usage>,
     _room: OwnedSemaphorePermit,
@@ -130,8 +129,7 @@ impl Incoming {
         from: SocketAddr,
         room: OwnedSemaphorePermit,
     ) -> Connection {
-        // Without it, small answers wait for the acknowledgement of earlier ones; where it cannot
-        // be set, they do.
+        // Nagle's algorithm would delay small responses. A failure here costs only latency.
         let _ = stream.set_nodelay(true);
         let remote = Remote::new(from);
         let watched = self.detect_vanishing(&stream, &remote);
@@ -159,7 +157,7 @@ impl Incoming {
         }
     }
 
-    /// The options fail to be set only on a connection that has already ended.
+    /// Errors are ignored, because the socket options fail only on a connection that has already ended.
     fn detect_vanishing(&self, stream: &TcpStream, remote: &Arc<Remote>) -> Option<Watched> {
         let _ = keepalive::probe_when_idle(stream);
         let Some(lookout) = &self.lookout else {
@@ -347,7 +345,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn whoever_says_nothing_is_hung_up_on() {
+    async fn a_connection_that_sends_nothing_times_out() {
         let within = Duration::from_millis(30);
         let (_ours, mut theirs) = pair(Patience::FirstWord(within)).await;
         let read = theirs.read(&mut [0; 8]).await;
@@ -355,7 +353,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn patience_ends_with_the_first_word_or_begins_anew_with_every_word() {
+    async fn a_complete_preface_ends_the_timeout_but_a_single_byte_does_not() {
         let within = Duration::from_millis(30);
         let (mut ours, mut theirs) = pair(Patience::FirstWord(within)).await;
         ours.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.unwrap();
@@ -363,7 +361,7 @@ mod tests {
         let more = tokio::time::timeout(within * 4, theirs.read(&mut [0; 8])).await;
         assert!(more.is_err(), "the connection may be silent now");
 
-        // One byte is half a preface, or a word after which the wait begins again.
+        // One byte is an incomplete preface, and only restarts an idle timeout.
         for patience in [Patience::FirstWord(within), Patience::EveryWord(within)] {
             let (mut ours, mut theirs) = pair(patience).await;
             ours.write_all(b"P").await.unwrap();

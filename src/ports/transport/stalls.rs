@@ -41,7 +41,7 @@ impl Stalls {
         }
     }
 
-    /// Runs a write, except just after a stall. The stall may begin while its request is being read.
+    /// Runs a write, but pauses it just after a stall. Every poll checks, because a stall can begin at any time.
     pub(crate) async fn guard<F: Future>(&self, mut call: Pin<&mut F>) -> F::Output {
         loop {
             let run = poll_fn(|cx| match self.beat(Instant::now()) {
@@ -55,7 +55,7 @@ impl Stalls {
         }
     }
 
-    /// Returns until when writes are held, if they are.
+    /// Notes that the process is running. If writes are held, returns the end of the hold.
     fn beat(&self, now: Instant) -> Option<Instant> {
         let mut beats = lock(&self.0);
         if beats.last.is_some_and(|last| now.duration_since(last) >= STALL_MIN) {

@@ -34,7 +34,6 @@ enum StreamState {
 }
 
 impl Transport {
-    /// It fails once `remote` is closed.
     pub(super) fn plain(tcp: TcpStream, remote: Arc<Remote>) -> Self {
         Self { state: StreamState::Open(Stream::Plain(tcp)), remote }
     }
@@ -54,7 +53,7 @@ impl Transport {
         matches!(self.state, StreamState::Open(_))
     }
 
-    /// Completes the handshake, and then polls `operation`.
+    /// Completes the handshake, and then polls `operation`. Fails once the `Remote` has been closed.
     pub(super) fn poll<T>(
         &mut self,
         cx: &mut Context<'_>,
@@ -65,6 +64,7 @@ impl Transport {
         }
         if let StreamState::Handshake(handshake) = &mut self.state {
             let ended = ready!(handshake.as_mut().poll(cx));
+            // Set first, so that the finished future is not polled again if `?` returns an error.
             self.state = StreamState::Failed;
             self.state = StreamState::Open(ended?);
         }
@@ -85,7 +85,7 @@ async fn handshake(
 ) -> io::Result<Stream> {
     let attempt = Attempt { user: None, address: remote.address(), action: "connect" };
     let accept = async {
-        // A TCP health check closes without a word. That is not worth a log line.
+        // A TCP health check closes without sending anything, so an error here is not audited.
         if security::is_tls(&tcp).await? {
             let accepted = security::accept(tcp, &security, port).await;
             return accepted.inspect_err(|error| {

@@ -19,7 +19,7 @@ use crate::ports::admission::remote::Remote;
 
 const TABLES: [&str; 2] = ["/proc/net/tcp", "/proc/net/tcp6"];
 const LOOK_EVERY: Duration = Duration::from_secs(20);
-/// A connection is closed once every look has found it unanswered for this long.
+/// A connection is closed once every check has found it unanswered for this long.
 const UNANSWERED_FOR: Duration = Duration::from_secs(90);
 /// The answer to a single packet may just be on its way.
 const UNANSWERED_PACKETS_MIN: u32 = 2;
@@ -33,7 +33,7 @@ struct WatchedConnection {
     unanswered_since: Option<Instant>,
 }
 
-/// A connection's place in a [`Lookout`], until it is dropped.
+/// Keeps a connection in a [`Lookout`] until it is dropped.
 pub(super) struct Watched {
     lookout: Arc<Lookout>,
     inode: u64,

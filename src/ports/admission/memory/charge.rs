@@ -1,4 +1,4 @@
-//! Bytes of the pool, and the connection that holds them.
+//! A `Charge` holds bytes of the request pool, on the `Account` of one connection.
 //!
 //! A gRPC connection can have a thousand calls in progress. Only a few of its large reads queue at a
 //! time, so that connections take turns. None does while the client leaves large responses unread.
@@ -19,10 +19,9 @@ use crate::ports::admission::remote::Remote;
 const UNIT_BYTES: usize = 2 << 10;
 /// The resident buffers and tables of an open connection.
 const BUFFER_BYTES: usize = 28 << 10;
-/// What a gRPC connection may be reading, and again have in unsent responses.
+/// The limit on a gRPC connection's large reads in progress, and separately on its unsent responses.
 const CONNECTION_BYTES: u32 = 4 << 20;
 
-/// What one connection holds.
 #[derive(Debug)]
 pub(crate) struct Account {
     pool: Arc<Pool>,
@@ -87,6 +86,7 @@ impl Account {
     pub(super) async fn turn(&self, bytes: u32) -> Option<OwnedSemaphorePermit> {
         let turn = self.turns.clone().acquire_many_owned(bytes.min(CONNECTION_BYTES)).await;
         loop {
+            // Created before the check, because `notify_waiters` wakes only the futures that exist.
             let caught_up = self.caught_up.notified();
             if !self.is_behind() {
                 return turn.ok();
@@ -146,6 +146,7 @@ impl Charge {
                 return false;
             }
         }
+        // A connection that holds little gets a small charge even from a full pool, so that others cannot starve it.
         self.resize(bytes);
         true
     }
@@ -158,7 +159,7 @@ impl Charge {
         self.stage = stage;
     }
 
-    /// Stays until `data` has been sent or discarded.
+    /// Attaches the charge to `data`, so that it lasts until that has been sent or discarded.
     pub(crate) fn until_sent(
         mut self,
         stage: Stage,
@@ -168,12 +169,11 @@ impl Charge {
         Bytes::from_owner(Charged { data, _charge: self })
     }
 
-    /// The bytes that count as large.
     pub(super) fn large_bytes(&self) -> usize {
         if self.bytes > SMALL_CHARGE_MAX { self.bytes } else { 0 }
     }
 
-    /// Gives an empty charge at least so many large bytes. It takes a seat only if it has to wait.
+    /// Grows an empty charge to a large one of at least `bytes`. It calls `seat` only if it has to queue.
     pub(super) async fn wait(
         mut self,
         bytes: usize,

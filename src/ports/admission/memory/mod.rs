@@ -1,11 +1,11 @@
-//! The memory that clients make a node hold, on all ports.
+//! The request pool, which bounds the memory that clients make a node hold, on all ports.
 //!
 //! ```text
-//!   tab      what the running call holds, wherever in its task it reads
+//!   tab      the charge of the running call, in a task-local variable
 //!   charge   bytes of the pool, on the account of one connection
-//!   pool     decides who gets room
-//!   queue    the order of those who wait, and which of them must give up
-//!   holders  what each connection holds, and which are too slow to keep it
+//!   pool     decides which requests get room
+//!   queue    orders the waiting requests, and breaks deadlocks among them
+//!   holders  tracks what each connection holds, and closes slow ones
 //! ```
 
 mod charge;

@@ -1,8 +1,8 @@
 //! Decides which requests get memory.
 //!
 //! Small and large charges are counted apart, and neither kind can take the whole pool. A charge
-//! may fill the pool as far as its [`Need`] says. Whoever is kept out makes the pool look for slow
-//! connections, and close them.
+//! may fill the pool as far as its [`Need`] says. When a request waits or is refused, the pool closes
+//! slow connections.
 //!
 //! Connections hold buffers and subscriptions for as long as they like. As charges, those could keep all large
 //! requests out, so they make the pool smaller instead.
@@ -42,7 +42,7 @@ pub struct Pool {
     standing: AtomicUsize,
     small: AtomicUsize,
     large: AtomicUsize,
-    /// The length of the queue, for those who do not lock it.
+    /// The length of the queue, readable without its lock.
     waiting: AtomicUsize,
     queue: Mutex<Queue>,
     /// With the time of the last sweep.
@@ -62,13 +62,13 @@ pub(crate) enum Need {
     Lasting,
     /// The request cannot wait.
     Urgent,
-    /// The oldest waiting request needs them.
+    /// The queue's *lead* needs them: the one waiting request that may use the reserve against deadlocks.
     Lead,
     /// An operator wants to see the node, also while it is overloaded.
     Monitoring,
 }
 
-/// Large bytes of no connection. They are released on drop.
+/// A large charge that belongs to no connection. It is released on drop.
 pub(crate) struct Loan<'a> {
     pool: &'a Pool,
     bytes: usize,
@@ -151,7 +151,7 @@ impl Pool {
         Loan { pool: self, bytes }
     }
 
-    /// Counts a request that has got no memory.
+    /// Counts a request that was refused for lack of memory, and looks for slow connections to close.
     pub(crate) fn note_refusal(&self) {
         self.refusals.fetch_add(1, Relaxed);
         Limit::RequestBuffer.reached(self.size);
@@ -250,13 +250,13 @@ impl Pool {
         self.update_queue(|queue| queue.break_deadlock(|needed| self.lead_ceiling(needed)));
     }
 
-    /// How far the lead may raise the large charges, if it needs so many bytes in all. One that needs more than
-    /// the pool runs beside an eighth of it.
+    /// The limit on all large charges when the lead asks, and needs `needed` bytes in all. A lead that exceeds
+    /// the pool is served once the other large charges are down to an eighth of it.
     fn lead_ceiling(&self, needed: usize) -> usize {
         self.large_ceiling(Need::Lead).max(needed + self.size / 8)
     }
 
-    /// Slow connections may keep a quarter of the pool, because they are not what fills it then.
+    /// Closes slow connections. They may keep a quarter of the pool, since so little is not why it is full.
     fn sweep(&self) {
         let now = Instant::now();
         let closed = {
@@ -278,6 +278,7 @@ impl Pool {
         }
     }
 
+    /// Changes the queue, and then serves the waiting requests that fit.
     fn update_queue<T>(&self, change: impl FnOnce(&mut Queue) -> T) -> T {
         let mut queue = lock(&self.queue);
         let result = change(&mut queue);
@@ -300,8 +301,8 @@ impl Pool {
         if is_behind { 0 } else { self.large_ceiling(need) }
     }
 
-    /// Small charges beyond their own eighth lower all ceilings in proportion. They can exceed their part, by what
-    /// each connection may always hold.
+    /// The limit on all large charges for this need. Small charges beyond their own eighth lower it in proportion.
+    /// Their sum is clamped, because what each connection may always hold can take them past their limit.
     fn large_ceiling(&self, need: Need) -> usize {
         if need == Need::Monitoring {
             return self.size;
@@ -358,6 +359,7 @@ impl Drop for Loan<'_> {
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
+        // Leave the queue first. Otherwise a grant could arrive after the check, and its bytes would leak.
         self.pool.update_queue(|queue| queue.remove(self.position));
         if self.granted.try_recv().is_ok() {
             self.pool.resize(self.bytes, 0);

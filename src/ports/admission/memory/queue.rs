@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 /// A lead that has asked for nothing for this long may be waiting for another request.
 const LEAD_FOR: Duration = Duration::from_millis(500);
 
-/// A request that has had to wait. It keeps its seat until it ends.
+/// The rank of a request that has had to wait. It lasts until the request ends, so later waits keep that rank.
 #[derive(Debug)]
 pub(super) struct Seat {
     number: u64,
@@ -76,23 +76,26 @@ impl Queue {
         self.waits.remove(&position);
     }
 
-    /// Serves the oldest requests while `take` finds room for their bytes. For the lead, it is told what that holds.
+    /// Serves the oldest requests while `take` finds room for their bytes. For the lead, `take` also gets the
+    /// bytes that the request already holds.
     pub(super) fn serve(&mut self, now: Instant, take: impl Fn(usize, Option<usize>) -> bool) {
         while let Some(first) = self.waits.first_entry() {
             let (number, bytes) = (first.key().0, first.get().bytes);
             if !take(bytes, None) {
+                // Only an older request displaces an active lead. If all could use the reserve, none might finish.
                 let may_lead = self.lead.is_none_or(|it| number <= it.0 || now >= it.1 + LEAD_FOR);
                 if !(may_lead && take(bytes, Some(first.get().seat.held.load(Relaxed)))) {
                     return;
                 }
                 self.lead = Some((number, now));
             }
-            // A receiver outlives its wait.
+            // This cannot fail, because a waiter leaves the queue before it drops its receiver.
             let _ = first.remove().grant.send(());
         }
     }
 
-    /// Refuses the youngest holders until the oldest request fits beside the others. `room` is told what it needs in all.
+    /// Refuses the youngest waiting requests that hold memory, until the oldest fits beside the rest.
+    /// `room` maps the total that the oldest needs to the limit on all large charges.
     pub(super) fn break_deadlock(&mut self, room: impl FnOnce(usize) -> usize) {
         let Some((&(oldest, _), &Wait { ref seat, bytes, .. })) = self.waits.first_key_value()
         else {

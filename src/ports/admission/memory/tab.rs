@@ -1,4 +1,4 @@
-//! The charge of the running gRPC call or Redis connection.
+//! The *tab* is what the running gRPC call or Redis connection has charged to the request pool.
 //!
 //! The methods of [`DataPath`](crate::ports::node::DataPath) do not name a connection, so the node finds
 //! it through the task. A task without a tab waits for memory like any other, but is charged only while
@@ -17,7 +17,7 @@ use super::pool::{Need, Pool, SMALL_CHARGE_MAX};
 use super::queue::Seat;
 
 /// A call discards what its response has no room for, so it keeps about this much of its reads at most.
-/// Whoever gathers more says so with [`set_results`] or [`gather`].
+/// A caller that keeps more must declare it with [`set_results`] or [`gather`].
 const RESULTS_BYTES_MAX: usize = 4 << 20;
 
 tokio::task_local! {
@@ -26,9 +26,9 @@ tokio::task_local! {
 
 struct Tab {
     charge: Charge,
-    /// What the port has declared.
+    /// The bytes that the port has declared, such as the request and its buffers.
     declared: usize,
-    /// What has been read since.
+    /// The bytes of the values that were read since that declaration.
     results: usize,
     seat: Option<Arc<Seat>>,
     takes_turns: bool,
@@ -68,7 +68,7 @@ pub(crate) fn try_grow(bytes: usize, need: Need) -> bool {
     with(|tab| tab.try_declare(tab.declared + tab.results + bytes, need)).unwrap_or(true)
 }
 
-/// Adds the result of a read. The room for the read must still be held.
+/// Adds the result of a read. This does not check for room, so the caller must still hold the read's own charge.
 pub(crate) fn keep(bytes: usize) {
     with(|tab| {
         tab.results = (tab.results + bytes).min(RESULTS_BYTES_MAX.max(bytes).max(tab.results));
@@ -110,7 +110,7 @@ pub(crate) fn traffic() -> usize {
     with(|tab| tab.charge.account().traffic()).unwrap_or(0)
 }
 
-/// Whether the task would hold little even with so many bytes more.
+/// Whether the task's charge would still count as small with `bytes` more.
 pub(crate) fn stays_small(bytes: usize) -> bool {
     with(|tab| tab.charge.bytes()).unwrap_or(0) + bytes <= SMALL_CHARGE_MAX
 }
@@ -145,7 +145,7 @@ pub(crate) fn leave_seat() {
     with(Tab::leave_seat);
 }
 
-/// Whether other requests wait for this one to end.
+/// Whether this request is the lead of the pool's queue. Others then wait for it to end.
 pub(crate) fn is_lead() -> bool {
     let is_lead = |tab: &mut Tab| Some(tab.charge.account().pool().is_lead(tab.seat.as_ref()?));
     with(is_lead).flatten().unwrap_or(false)
@@ -182,6 +182,7 @@ impl Tab {
 
     fn settle(&mut self) {
         self.charge.resize(self.declared + self.results);
+        // The queue detects deadlocks from what its requests hold, so that figure must stay current.
         if let Some(seat) = &self.seat {
             seat.held.store(self.charge.large_bytes(), Relaxed);
         }

@@ -29,14 +29,14 @@ async fn gather(pool: &Arc<Pool>, mebibytes: usize) -> bool {
 }
 
 #[tokio::test]
-async fn requests_that_each_hold_a_part_all_finish() {
+async fn requests_that_hold_memory_and_wait_for_more_do_not_deadlock() {
     let pool = Pool::new(32 * MIB, 0);
     assert_eq!(join_all((0..60).map(|_| gather(&pool, 10))).await, [true; 60]);
     assert_eq!(pool.used(), 0);
 }
 
 #[tokio::test]
-async fn younger_holders_give_way_to_a_request_that_needs_most_of_the_pool() {
+async fn newer_requests_are_refused_so_that_one_that_needs_most_of_the_pool_finishes() {
     let pool = Pool::new(32 * MIB, 0);
     let finished = join_all((0..8).map(|_| gather(&pool, 26))).await;
     assert!(finished.contains(&true) && finished.contains(&false), "{finished:?}");
@@ -56,7 +56,7 @@ async fn a_request_beyond_the_pool_runs_alone_and_one_beyond_twice_the_pool_is_r
 }
 
 #[tokio::test]
-async fn a_small_holder_is_not_refused_for_a_request_beyond_the_pool() {
+async fn a_request_that_holds_little_is_not_refused_in_favour_of_one_larger_than_the_pool() {
     let pool = Pool::new(32 * MIB, 0);
     let other = Charge::try_new(&pool, 5 * MIB, Need::Ordinary).unwrap();
     let mut small = Box::pin(gather(&pool, 2));
