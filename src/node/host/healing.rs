@@ -1,4 +1,4 @@
-//! What healing asks of the workers.
+//! The workers' part in healing: the progress of an early copy, and the late delivery of a removed node's writes.
 
 use tokio::sync::oneshot;
 
@@ -17,7 +17,7 @@ impl Host {
         copied.all(|other| other == Some(first)).then_some(first)
     }
 
-    /// Offers a write of this node's removed predecessor to its replicas, once.
+    /// Makes one attempt to deliver a write that this node stored before it was removed from the cluster.
     pub(in crate::node) async fn offer(&self, write: LateWrite) -> LateOutcome {
         let (answer, answered) = oneshot::channel();
         self.0.turn(self.index(write.partition), |turn| {

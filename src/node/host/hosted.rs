@@ -4,7 +4,7 @@ use crate::base::types::{Mono, Now};
 use crate::protocol::step::Stats;
 use crate::protocol::worker::{Worker, WorkerEffect, WorkerInput};
 
-/// A [`Worker`], or a stand-in with which a test provokes the host.
+/// A [`Worker`], or a test double for one.
 pub trait HostedWorker: Send + 'static {
     /// Handles one input, and appends its effects in order. Every request must get a reply.
     fn handle(&mut self, now: Now, input: WorkerInput, out: &mut Vec<WorkerEffect>);

@@ -1,15 +1,15 @@
-//! The host of the data path's cores: whoever holds an input steps the worker it is for.
+//! Drives a node's workers. The task that has an input locks the worker and steps it, which is called a *turn*.
 //!
 //! ```text
 //!  request ─────┐
 //!  messages ────┤   lock the worker          ┌─▶ committer (queued)
-//!  completions ─┼─▶ step, carry out what ────┼─▶ queues of the streams
-//!  timers ──────┤   it says, in order,       ├─▶ store: cached reads at once, the rest elsewhere
-//!  scans ───────┘   until nothing is left    └─▶ whoever waits for an answer
+//!  completions ─┼─▶ step it, and carry out ──┼─▶ queues of the peer streams
+//!  timers ──────┤   its effects in order,    ├─▶ store: cached reads at once, the rest elsewhere
+//!  scans ───────┘   until none is left       └─▶ callers that wait for an answer
 //! ```
 //!
-//! No task stands between a request and its worker: a hop costs as much as the rest of our work
-//! on it. Reads that the store can answer from memory or the page cache are answered on the spot.
+//! No task stands between a request and its worker, because a handoff would cost as much as the rest of
+//! the request. Reads that the store can answer from memory or the page cache are answered within the turn.
 //! The others go to a pool of readers, and their answers come in batches, in any order.
 //!
 //! Invariants:
@@ -17,7 +17,7 @@
 //!   its lock: so commits reach the committer in the order in which they were decided;
 //! - nothing that is done under the lock waits for the disk or runs a script (`script_pool.rs`);
 //! - streams' writers are woken once for a batch of inputs, after the lock is free;
-//! - once the node has failed no worker is stepped any more: nothing is acknowledged.
+//! - once the node has failed, no worker is stepped, so nothing more is acknowledged.
 
 mod healing;
 pub(super) mod hosted;
@@ -75,7 +75,7 @@ impl<C> Clone for Host<C> {
     }
 }
 
-/// Ops of a batch that a worker begins in one turn: few milliseconds, in which others wait.
+/// The keys of a batch that start in one turn. They keep the worker locked for a few milliseconds.
 const OPS_A_TURN: usize = 128;
 
 impl<C: HostedWorker> Host<C> {
@@ -138,7 +138,7 @@ impl<C: HostedWorker> Host<C> {
             let index = partitions.map_or(0, |q| self.index(op.partition(q)));
             let mut again = false;
             self.0.turn(index, |turn| {
-                // If there is one now, the key is perhaps another worker's. That happens once.
+                // If the first placement has arrived meanwhile, another worker may own the key. Route it again.
                 again = partitions.is_none() && self.partitions().is_some();
                 let Some((op, answer)) = request.take_if(|_| !again) else { return };
                 let deadline = turn.now.mono.after_micros(timeout_micros);
@@ -149,13 +149,13 @@ impl<C: HostedWorker> Host<C> {
                 break;
             }
         }
-        // If the worker has failed, nobody will answer.
+        // If the node has failed, the turn did not run. Dropping the sender fails the request.
         drop(request);
         answered.unwrap_or_else(move |_| -> Attempt { Ok(Outcome::Failed(cut_off(is_put)).into()) })
     }
 
     /// Starts requests together, and returns their future replies in order. Those of one worker share
-    /// turns: its lock, and the wake-ups of committer and streams at a turn's end.
+    /// turns, and so share its lock and the wake-ups of the committer and the streams.
     pub(super) async fn begin_all(
         &self,
         ops: Vec<Op>,
@@ -218,6 +218,7 @@ impl<C: HostedWorker> Host<C> {
         let mut unstarted = SmallVec::<_, 1>::with_capacity(requests.len());
         for (request, trace) in requests {
             let (answer, answered) = oneshot::channel();
+            // The result if no answer comes. A write may have been applied by then, so it must not look refused.
             let cut_off = match partitions {
                 None => RegisterError::NotStarted(Refusal::NotBootstrapped),
                 Some(_) if request.operation.is_write() => RegisterError::Unknown,
@@ -242,13 +243,13 @@ impl<C: HostedWorker> Host<C> {
                     turn.input(WorkerInput::Register { ticket, request, deadline, trace });
                 }
             });
-            // A node that has failed takes none.
+            // If the node has failed, the turn has consumed nothing, and this loop would never end.
             own.for_each(drop);
         }
         results
     }
 
-    /// Claims places, and returns the answers in order.
+    /// Claims places in the queues of registers, and returns the answers in order.
     pub(super) async fn reserve(&self, claims: &[Claim]) -> Vec<Reservation> {
         let mut answers = vec![Reservation::NoProposer; claims.len()];
         let Some(partitions) = self.partitions() else { return answers };
@@ -388,7 +389,7 @@ impl<C: HostedWorker> Host<C> {
         answers
     }
 
-    /// Hands over the data messages of one peer; others are left in `batch`.
+    /// Delivers one peer's data messages to their workers. Other messages stay in `batch`.
     pub(crate) fn packets(&self, batch: &mut Vec<Packet>) {
         let (mut rest, mut others) = (batch.drain(..), Vec::new());
         let next_worker =
@@ -403,20 +404,20 @@ impl<C: HostedWorker> Host<C> {
                 rest.as_slice().iter().take_while(|it| self.worker_of(it) == worker).count();
             let mut neighbours = rest.by_ref().take(count);
             self.0.turn(index, |turn| neighbours.by_ref().for_each(|packet| turn.message(packet)));
-            // A node that has failed takes none.
+            // If the node has failed, the turn has consumed nothing, and this loop would never end.
             neighbours.for_each(drop);
         }
         drop(rest);
         batch.append(&mut others);
     }
 
-    /// Gives one worker these inputs in one turn.
     pub(super) fn feed(&self, worker: usize, inputs: impl IntoIterator<Item = WorkerInput>) {
         self.0.turn(worker, |turn| inputs.into_iter().for_each(|input| turn.input(input)));
     }
 
-    /// Tells every worker what the cluster is now.
+    /// Gives every worker a new view of the cluster.
     pub fn set_view(&self, view: &Arc<View>) {
+        // Stored before any worker has it. Otherwise `attempt` could have worker 0 serve another worker's key.
         match self.0.view.write() {
             Ok(mut known) => *known = Some(view.clone()),
             Err(_) => return self.0.around.ending.defect("the view's lock is poisoned"),
@@ -433,12 +434,10 @@ impl<C: HostedWorker> Host<C> {
         self.each_turn(|turn| turn.input(WorkerInput::Reachability(peer, reach)));
     }
 
-    /// Tells every worker that the link to a peer was busy.
     pub(super) fn link_busy(&self, peer: NodeId, micros: u64) {
         self.each_turn(|turn| turn.input(WorkerInput::LinkBusy(peer, micros)));
     }
 
-    /// Tells every worker of a new connection with a peer.
     pub(super) fn connected(&self, peer: NodeId) {
         self.each_turn(|turn| turn.input(WorkerInput::Connected(peer)));
     }
@@ -448,7 +447,7 @@ impl<C: HostedWorker> Host<C> {
         self.each_turn(|turn| turn.set_conditions(conditions));
     }
 
-    /// Makes every worker refuse new requests. They all do when this returns.
+    /// When this returns, every worker refuses new requests.
     pub(super) fn drain(&self) {
         self.each_turn(|turn| {
             turn.set_conditions(Conditions { draining: true, ..turn.state.conditions });
@@ -477,7 +476,7 @@ impl<C: HostedWorker> Host<C> {
         &self.0.slow
     }
 
-    /// The cluster as it was last told.
+    /// The latest view of the cluster.
     #[must_use]
     pub fn view(&self) -> Option<Arc<View>> {
         self.0.view.read().ok()?.clone()
@@ -506,7 +505,7 @@ impl<C: HostedWorker> Host<C> {
         self.0.unchecked.load(Ordering::Relaxed)
     }
 
-    /// How many reads were left to the readers.
+    /// How many reads have gone to the reader threads.
     pub(super) fn deferred_reads(&self) -> u64 {
         self.0.readers.total()
     }
@@ -515,12 +514,13 @@ impl<C: HostedWorker> Host<C> {
     pub async fn keep_time(self) {
         let clock = self.0.around.clock;
         loop {
-            // From here on until `armed` is set, whoever finds an earlier timer says so.
+            // While the timers are read, every turn that has one notifies `rearm`. Otherwise a timer that is
+            // set just after its worker was read would be missed.
             self.0.armed.store(NEVER, Ordering::SeqCst);
             let nexts = self.0.workers.iter().map(|slot| slot.next.load(Ordering::SeqCst));
             let next = nexts.min().unwrap_or(NEVER);
             self.0.armed.store(next, Ordering::SeqCst);
-            // At least a millisecond: a timer that stays due must not eat a whole core.
+            // At least a millisecond, so that a timer that stays due does not keep a core busy.
             let wake = clock.instant(Mono(next).max(clock.mono().after_millis(1)));
             tokio::select! {
                 () = self.0.rearm.notified() => continue,
@@ -535,9 +535,8 @@ impl<C: HostedWorker> Host<C> {
         }
     }
 
-    /// Begins commits, for ever. It comes behind whatever else is ready to run when a first
-    /// change is queued, and so begins one for all that queues up in that turn: a wake-up for
-    /// each costs more than the commit itself, and leaves one change a batch.
+    /// Wakes the committer, for ever. This task runs after the others that are ready, so their changes share a
+    /// batch. A wake-up for each change would cost more than the commit, and leave one change in each batch.
     pub async fn keep_committing(self) {
         loop {
             self.0.queued.notified().await;
@@ -545,15 +544,14 @@ impl<C: HostedWorker> Host<C> {
         }
     }
 
-    /// Lets go of everyone who waits for an answer: the node stops.
+    /// Fails every request that waits for an answer, because the node is stopping.
     pub fn give_up(&self) {
         for slot in &self.0.workers {
-            // A poisoned worker's clients wait in vain, too.
+            // `lock` ignores poisoning, so the clients of a worker that has panicked are released too.
             lock(&slot.state).waiting.clear();
         }
     }
 
-    /// A turn of every worker.
     fn each_turn(&self, inputs: impl Fn(&mut Turn<'_, C>)) {
         (0..self.0.workers.len()).for_each(|index| self.0.turn(index, &inputs));
     }
@@ -573,8 +571,8 @@ impl<C: HostedWorker> Host<C> {
 
 /// What the workers report.
 impl Host {
-    /// Whether every worker has been told of a placement, and has read since what its disk says of its
-    /// copies: before that it serves nothing, and counts none of them as lost.
+    /// Whether every worker has a placement, and has since loaded the state of its partitions from disk.
+    /// Until then, a worker serves nothing and reports no partition as lost.
     #[must_use]
     pub fn is_serving(&self) -> bool {
         let serves = |slot: &Slot<Worker>| slot.state.lock().is_ok_and(|state| state.core.serves());
@@ -621,7 +619,7 @@ impl Host {
         states.flat_map(|state| state.core.incomplete_partitions()).collect()
     }
 
-    /// How whole the copies of all workers are.
+    /// The repair status of all workers' partitions.
     #[must_use]
     pub fn repair_report(&self) -> RepairReport {
         let mut all = RepairReport::default();
@@ -640,7 +638,7 @@ impl<C> Host<C> {
         self.0.around.ending.has_failed()
     }
 
-    /// A node as people know it.
+    /// The name of a node, or its ID if the name is unknown.
     pub(super) fn name(&self, id: NodeId) -> String {
         self.0.name(id)
     }
@@ -651,7 +649,8 @@ pub(super) fn overloaded() -> Reply {
     Outcome::Failed(Failure::before(Reason::Overloaded)).into()
 }
 
-/// The answer to a request that the node's end has cut off.
+/// The failure of a request that was unanswered when the node stopped. A write may have reached a replica by then,
+/// so its outcome is unknown.
 fn cut_off(is_put: bool) -> Failure {
     if is_put {
         Failure { maybe_applied: true, ..Failure::before(Reason::QuorumNotReached) }

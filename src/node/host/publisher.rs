@@ -1,4 +1,4 @@
-//! Publishes the messages of committed programs, in the order of their commits.
+//! Publishes the Redis messages of committed scripts and transactions, in the order of their commits.
 //!
 //! One call to the bus runs at a time, and takes all messages that have arrived since the last one.
 
@@ -26,8 +26,8 @@ impl Publisher {
         self.queued.notify_one();
     }
 
-    /// Waits for publications, sends their messages, and returns them. Their answers get the numbers of
-    /// receivers if half of the `members` have confirmed them.
+    /// Waits for publications, sends their messages, and returns them. A publication's answer gets the subscriber
+    /// counts only if half of the `members` have confirmed all of its messages.
     pub(super) async fn next(&self, bus: &Bus, members: impl Fn() -> usize) -> Vec<Publication> {
         self.queued.notified().await;
         let mut all = std::mem::take(&mut *lock(&self.queue));

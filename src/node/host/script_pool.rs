@@ -153,7 +153,7 @@ mod tests {
     use crate::protocol::model::register::{Output, Program, Step, Time};
 
     #[test]
-    fn quick_scripts_pass_the_slow_ones() {
+    fn a_quick_script_does_not_wait_for_slow_ones() {
         static GATE: Mutex<()> = Mutex::new(());
         let interpreter = Interpreter {
             on_key: |code, _, _, effort| {

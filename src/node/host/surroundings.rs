@@ -12,18 +12,18 @@ use crate::telemetry::Traces;
 
 /// What the host needs of the committer.
 pub trait Commits: Send + Sync + 'static {
-    /// Queues changes; never waits. `worker` and `id` name them in the report. They may lie until
-    /// [`Commits::begin`].
+    /// Queues changes without waiting. `worker` and `id` identify them in the completion. They may stay
+    /// queued until [`Commits::begin`].
     fn queue(&self, worker: usize, id: u64, changes: Vec<Change>, clock: Stamp);
 
-    /// Sees to it that what is queued is committed, on another thread.
+    /// Has another thread commit what is queued.
     fn begin(&self);
 
-    /// The commit number that peers are told: at most the highest that a power cut leaves.
+    /// The commit number to announce to peers. That commit is synced, so it survives a power failure.
     fn announced(&self) -> CommitNumber;
 }
 
-/// What the host works with.
+/// The parts of the node that the host uses.
 pub struct Surroundings {
     /// This node.
     pub me: NodeId,
@@ -35,9 +35,9 @@ pub struct Surroundings {
     pub commits: Arc<dyn Commits>,
     /// Where messages go.
     pub peers: Peers,
-    /// Where news for the control core goes.
+    /// The queue of inputs for the control core.
     pub control: Mailbox,
-    /// Where scans are carried out.
+    /// Runs scans, and delivers inputs from other threads.
     pub runtime: tokio::runtime::Handle,
     /// How a defect stops the node.
     pub ending: Ending,

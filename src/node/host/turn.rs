@@ -1,4 +1,9 @@
-//! A worker while it is locked: steps it, and carries out its effects.
+//! One *turn* of a worker, which takes these steps:
+//!
+//! 1. Lock the worker, and step it with each input.
+//! 2. Carry out its effects in order. Answer cached reads at once, which steps it again.
+//! 3. Publish its next timer, and unlock it.
+//! 4. Wake the peer streams, the committer and the readers, and submit scripts.
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -56,11 +61,11 @@ pub(in crate::node) type RangeAttempt = Result<Result<MergedPage, Failure>, Over
 pub(super) struct Shared<C> {
     pub around: Surroundings,
     pub workers: Box<[Slot<C>]>,
-    /// Known before any worker is told.
+    /// Set before any worker gets it.
     pub view: RwLock<Option<Arc<View>>>,
     /// How far the workers have come in a change of the ring.
     pub progress: Mutex<Progresses>,
-    /// When the timers' task will wake, in microseconds; zero while it does.
+    /// When the timer task will wake, in microseconds. It is `NEVER` while the task computes that.
     pub armed: AtomicU64,
     pub rearm: Notify,
     /// Something was queued for commit.
@@ -71,33 +76,32 @@ pub(super) struct Shared<C> {
     pub quiet: Quiet,
     pub slow: SlowNodes,
     pub recorder: Arc<Recorder>,
-    /// Writes that this node's clients were told are unchecked.
+    /// The writes that this node has acknowledged as unchecked.
     pub unchecked: AtomicU64,
 }
 
-/// One worker.
 pub(super) struct Slot<C> {
     pub state: Mutex<HostedState<C>>,
-    /// Its next timer, in microseconds; the maximum if it has none.
+    /// The worker's next timer in microseconds, or `NEVER`.
     pub next: AtomicU64,
     /// Inputs from other threads. While there are any, a task is about to deliver them.
     pub read: Mutex<Vec<WorkerInput>>,
 }
 
 impl<C: HostedWorker> Shared<C> {
-    /// Locks a worker for some inputs, and looks after its timer and the streams afterwards. Does
-    /// nothing if the node has failed: whatever `inputs` holds is dropped.
+    /// Runs one turn of a worker. If the node has failed, `inputs` is dropped without being called.
     pub fn turn(self: &Arc<Self>, index: usize, inputs: impl FnOnce(&mut Turn<'_, C>)) {
         let mut inputs = Some(inputs);
         self.run_turn(index, &mut |turn| inputs.take().expect("a turn has one step")(turn));
     }
 
-    /// Compiles once for all callers.
+    /// Takes a `dyn` closure, so that it compiles once for all callers.
     fn run_turn(self: &Arc<Self>, index: usize, inputs: &mut dyn FnMut(&mut Turn<'_, C>)) {
         if self.around.ending.has_failed() {
             return;
         }
         let slot = &self.workers[index];
+        // A panic may have left the worker half updated, so the node stops instead of stepping it again.
         let Ok(mut state) = slot.state.lock() else {
             return self.around.ending.defect("a worker has panicked");
         };
@@ -105,6 +109,7 @@ impl<C: HostedWorker> Shared<C> {
         inputs(&mut turn);
         let Wakeups { streams, committer, readers, jobs } = turn.end();
         let next = state.next_timer().map_or(NEVER, |next| next.0);
+        // Stored before `armed` is read. `keep_time` does the reverse, so one of the two sees the new timer.
         slot.next.store(next, Ordering::SeqCst);
         drop(state);
         if next < self.armed.load(Ordering::SeqCst) {
@@ -155,11 +160,13 @@ impl<C: HostedWorker> Shared<C> {
         let mut inputs = lock(&self.workers[index].read);
         let was_empty = inputs.is_empty();
         inputs.extend(new);
+        // If inputs were already queued, the task that was spawned for them also delivers these.
         if was_empty && !inputs.is_empty() {
             drop(inputs);
             let host = self.clone();
             let deliver = async move {
                 host.turn(index, |turn| {
+                    // Taken under the worker's lock, so that two such tasks cannot reorder inputs.
                     let inputs = std::mem::take(&mut *lock(&host.workers[index].read));
                     inputs.into_iter().for_each(|input| turn.input(input));
                 });
@@ -178,7 +185,7 @@ impl<C> Shared<C> {
         ReadFailed
     }
 
-    /// A node as people know it.
+    /// The name of a node, or its ID if the name is unknown.
     pub fn name(&self, id: NodeId) -> String {
         let view = self.view.read().ok();
         let name = view.as_ref().and_then(|view| view.as_ref()?.name_of(id));
@@ -186,7 +193,7 @@ impl<C> Shared<C> {
     }
 }
 
-/// One worker and whatever its steps touch.
+/// A worker, and the host's state that its lock guards.
 pub(super) struct HostedState<C> {
     pub core: C,
     effects: Vec<WorkerEffect>,
@@ -208,7 +215,6 @@ pub(super) struct HostedState<C> {
 /// Who waits for an answer.
 pub(super) enum Waiter {
     Op(oneshot::Sender<Attempt>),
-    /// A page, and whether R replicas contributed to it.
     Scan(oneshot::Sender<Result<(MergedPage, Agreement), Failure>>),
     Range(oneshot::Sender<RangeAttempt>),
     Probe(oneshot::Sender<Vec<Partition>>),
@@ -293,7 +299,7 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
         self.input(WorkerInput::Message(sender, partition, message));
     }
 
-    /// Steps the worker, and carries out what it says until nothing is left.
+    /// Steps the worker, and carries out its effects, including those that the answers to cached reads cause.
     pub fn input(&mut self, input: WorkerInput) {
         let mut effects = std::mem::take(&mut self.state.effects);
         self.state.spans.before(self.now.mono, &input);
@@ -316,7 +322,7 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
         self.state.effects = effects;
     }
 
-    /// Shows an effect to what `coterie top` records.
+    /// Records slow requests and value sizes for `coterie top`.
     fn record(&mut self, effect: &WorkerEffect) {
         let host = self.host;
         let view = || host.view.read().ok().and_then(|it| it.clone());
@@ -372,6 +378,7 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
             }),
             WorkerEffect::Commit { id, changes, clock } => {
                 self.state.spans.committing(id, &changes);
+                // Queued under the worker's lock, so that an older record cannot overwrite a newer one on disk.
                 around.commits.queue(self.index, id.0, changes, clock);
                 self.wakeups.committer = true;
             }
@@ -421,8 +428,9 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
     }
 
     fn report_progress(&self, progress: RingProgress) {
-        if let Ok(mut told) = self.host.progress.lock()
-            && let Some(progress) = told.told(self.index, progress)
+        // A ring change may only advance as far as the slowest worker has come.
+        if let Ok(mut of_workers) = self.host.progress.lock()
+            && let Some(progress) = of_workers.told(self.index, progress)
         {
             self.host.around.control.input(ControlInput::Progress(progress));
         }
@@ -442,7 +450,7 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
     }
 
     fn reply(&mut self, ticket: Ticket, reply: Attempt) {
-        // A client that has gone away is not told.
+        // Sending fails only if the client has left.
         match (self.state.waiting.remove(&ticket), reply) {
             (Some(Waiter::Op(answer)), reply) => _ = answer.send(reply),
             (Some(Waiter::Range(answer)), Err(size)) => _ = answer.send(Err(size)),
@@ -510,7 +518,7 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
         None
     }
 
-    /// A scan may take long: it is carried out elsewhere, and its answer comes as an input.
+    /// Runs a scan on a blocking thread, because it may take long. Its answer returns as an input.
     fn scan(
         &self,
         token: Token,

@@ -1,4 +1,4 @@
-//! Admin commands on their way to the control core, and the answers back.
+//! Passes admin commands to the control core, and returns each answer to its caller.
 
 use std::sync::Mutex;
 
@@ -9,8 +9,8 @@ use crate::base::sync::lock;
 use crate::gossip::Mailbox;
 use crate::protocol::control::{AdminCommand, AdminCommandId, Agreed, ControlInput, Refusal};
 
-/// Admin commands that wait for their answer. The core works on one at a time and refuses others at once, so
-/// that there are as many as there are callers within one turn of its loop.
+/// Admin commands that wait for their answer. They need no limit, because the core runs one at a time and
+/// refuses the others at once.
 #[derive(Debug, Default)]
 pub(crate) struct PendingCommands(Mutex<Waiting>);
 
@@ -21,7 +21,7 @@ struct Waiting {
 }
 
 impl PendingCommands {
-    /// Hands an admin command in, and waits for its answer.
+    /// Submits an admin command, and waits for its answer.
     pub(crate) async fn give(
         &self,
         command: AdminCommand,
@@ -40,7 +40,7 @@ impl PendingCommands {
         receiver.await.unwrap_or_else(|_| stopped())
     }
 
-    /// An admin command's answer. Whoever gave it may have gone.
+    /// Delivers the answer to an admin command, unless its caller has left.
     pub(crate) fn answer(&self, id: AdminCommandId, answer: Result<Agreed, Refusal>) {
         let mut waiting = lock(&self.0);
         if let Some(caller) = waiting.callers.remove(&id) {
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_answer_finds_whoever_gave_the_command() {
+    async fn each_caller_gets_the_first_answer_to_its_own_command() {
         let (commands, (mailbox, _letters)) = (PendingCommands::default(), Mailbox::new());
         let command =
             || AdminCommand::Decommission(crate::base::types::NodeName::new("a").unwrap());

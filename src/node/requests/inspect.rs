@@ -1,5 +1,6 @@
-//! Looking at what is stored, for operators: on other threads, since it may have to wait for the
-//! disk, and without a word to the workers.
+//! Reads a key's stored copies, or counts the hints, for operators.
+//!
+//! It bypasses the workers, and runs on blocking threads because it may wait for the disk.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -19,7 +20,7 @@ use crate::store::{Space, Store, StoreError};
 /// Bytes of hints that are read at a time.
 const PAGE_BYTES: usize = 1 << 20;
 
-/// Everything that is stored of a key.
+/// Everything that this node stores for a key.
 pub(crate) async fn key(
     store: Arc<dyn Store>,
     view: Arc<View>,
@@ -103,6 +104,7 @@ fn add(targets: &mut SmallMap<NodeName, TargetHints>, key: &Bytes, stored: &Byte
             let writes = record.siblings().iter().map(|sibling| sibling.dot.stamp.wall());
             held.oldest_write = held.oldest_write.into_iter().chain(writes).min();
         }
+        // This build cannot decode a newer format, but such a hint is not corrupt.
         StoredCopy::Damaged if is_newer_entry(Space::Hints, key, stored) => {}
         StoredCopy::Absent | StoredCopy::Damaged => held.damaged += 1,
     }
@@ -138,12 +140,12 @@ mod tests {
         store.commit(&changes, Durability::Fsync).unwrap();
         let held = count(&store, Instant::now() + Duration::from_secs(60)).unwrap();
         assert!(held.complete);
-        let told: Vec<_> = held
+        let counts: Vec<_> = held
             .targets
             .iter()
             .map(|t| (t.target.as_str(), t.hints, t.damaged, t.oldest_write))
             .collect();
-        assert_eq!(told, [("b", 3, 1, Some(Wall(40))), ("c", 1, 0, Some(Wall(9)))]);
+        assert_eq!(counts, [("b", 3, 1, Some(Wall(40))), ("c", 1, 0, Some(Wall(9)))]);
         let bytes: usize = changes.iter().map(|c| c.value.as_ref().unwrap().len()).sum();
         assert_eq!(held.targets.iter().map(|t| t.bytes).sum::<u64>(), bytes as u64);
     }

@@ -1,4 +1,6 @@
 //! Takes the requests of a call through the [`Window`] to the workers, and repeats oversized ones.
+//!
+//! An oversized request has exceeded its allowance before it changed anything, so even a write is safe to repeat.
 
 pub(super) mod admin_commands;
 pub(super) mod inspect;
@@ -48,6 +50,8 @@ impl<'a> Requests<'a> {
         let Some(turn) = self.enter(std::slice::from_ref(&op)).await else { return overloaded() };
         let first = self.host.attempt(op.clone(), turn.allowance, micros(self.left()), trace);
         let first = self.pending(first, turn.allowance).await;
+        // The result is charged before the turn ends, so its memory is never uncounted. The turn ends
+        // before a retry, which could otherwise wait for room that this request holds itself.
         keep_read(&first);
         drop(turn);
         self.finish(op, first, trace).await
@@ -145,8 +149,8 @@ impl<'a> Requests<'a> {
         })
     }
 
-    /// Returns the results in order. It repeats only the first few oversized requests, because the caller
-    /// gets all results at once. The others keep that refusal, as do watches that get no room in time.
+    /// Returns the results in order. The caller holds them all at once, so only the first few oversized requests
+    /// are repeated. The others return `Oversized`, as do watches that get no room in time.
     pub async fn registers(self, requests: Vec<(Request, Trace)>) -> Vec<RegisterResult> {
         let (turn, begun) = self.begin_registers(&requests).await;
         let (turn, bytes) = (Arc::new(turn), &AtomicUsize::new(0));
@@ -213,8 +217,8 @@ impl<'a> Requests<'a> {
         }
         let allowance = turn.as_ref().map(|it| it.allowance);
         let runs =
-            |request: &Request| may_write || allowance.is_some() && !request.operation.is_write();
-        // Watches hold no room while they wait, and one write can wake all of them.
+            |request: &Request| may_write || (allowance.is_some() && !request.operation.is_write());
+        // Watches hold no room while they wait, and one write can wake all of them. Their allowance is therefore tiny.
         let allowance_of = |request: &Request| {
             let allowance = allowance.filter(|_| !request.operation.is_watch());
             allowance.unwrap_or(Allowance::of(REPEATED_BYTES_MAX))
@@ -240,6 +244,7 @@ impl<'a> Requests<'a> {
         (mut request, trace): (Request, Trace),
         size: Oversized,
     ) -> RegisterResult {
+        // A repeated watch holds room in the window, so it must not wait for a change.
         if let Operation::Watch { micros, .. } = &mut request.operation {
             *micros = 0;
         }
