@@ -1,7 +1,7 @@
 //! Receives a request, and charges its bytes as they arrive.
 //!
 //! A request cannot wait for memory, because HTTP/2 would buffer the rest of it meanwhile. It is refused
-//! instead. tonic allocates the size that a message announces, so it gets a request only once that is whole.
+//! instead. tonic allocates the size that a message announces, so it only gets requests that have fully arrived.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -37,7 +37,7 @@ pub(crate) struct Limits<'a> {
     pub(crate) within: Duration,
 }
 
-/// The frames of a whole request.
+/// The frames of a request that have arrived.
 #[derive(Default)]
 pub(crate) struct Received {
     first: Option<Bytes>,
@@ -62,7 +62,7 @@ where
             Poll::Ready(frame) => frame,
             Poll::Pending => {
                 tab::set_stage(Stage::Arriving);
-                // A part must not keep the connection's read buffer while it waits for the others.
+                // A partial message is copied. As a slice, it would keep the connection's entire read buffer alive.
                 if received.rest.is_empty() && received.only_message().is_none() {
                     received.first = received.first.as_deref().map(Bytes::copy_from_slice);
                 }
@@ -108,7 +108,7 @@ impl Received {
         (u32::from_be_bytes(length) as usize == message.len()).then(|| frame.slice(PREFIX_BYTES..))
     }
 
-    /// A request is refused early if its rest would not fit, so that the others can become whole.
+    /// Charges a frame. A request is refused as soon as its rest would not fit, so that other uploads can finish.
     fn add(&mut self, data: Bytes, limits: Limits<'_>) -> Result<(), Status> {
         let is_charged = tab::try_grow(data.len() + FRAME_BYTES, Need::Urgent);
         let begins = self.bytes < PREFIX_BYTES;

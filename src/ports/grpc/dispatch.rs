@@ -1,4 +1,10 @@
-//! The way of a call to its service: access and identity checks, its deadline, and its metrics.
+//! Takes a gRPC call to its service, in these steps:
+//!
+//! 1. Check the caller's role, and that the call is meant for this node and cluster.
+//! 2. Charge the call to the request pool. From here on, the client's timeout applies.
+//! 3. Wait for the connection's backlog to be read, so that a cancelled call does not run.
+//! 4. Receive the request. Only an admitted caller can therefore make the node buffer one.
+//! 5. Call the service, directly or through tonic. Just after a stall, a Set or Delete waits first.
 
 use std::convert::Infallible;
 use std::pin::{Pin, pin};
@@ -58,7 +64,7 @@ use crate::proto::registers_server::{Registers as _, RegistersServer};
 use crate::proto::upgrade_server::UpgradeServer;
 use crate::security::Security;
 
-/// The largest order of an operator: one that names as many nodes as a cluster can have.
+/// Enough for the largest admin command, which names as many nodes as a cluster can have.
 const ADMIN_BYTES_MAX: usize = 1 << 20;
 /// A reflection request names one symbol or file.
 const REFLECTION_BYTES_MAX: usize = 16 << 10;
@@ -170,7 +176,7 @@ impl<B: NodeApi> Dispatch<B> {
                 let is_known =
                     self.calls.is_ours(method) || head.uri.path().starts_with("/grpc.health.");
                 if !is_known || gzip::is_unsupported(&head.headers) {
-                    // tonic words the refusal, which must not wait for the request.
+                    // tonic produces the error. It gets an empty body, so that it does not wait for the request.
                     return self.call_service(head, Body::empty(), false).await;
                 }
                 let request = match arriving::receive(body, self.limits(&head, is_for_keys)).await {
@@ -195,7 +201,7 @@ impl<B: NodeApi> Dispatch<B> {
         audit.end(response)
     }
 
-    /// Watches, and probes without credentials, must leave room for other calls.
+    /// Charges the call's own overhead. Watches, and probes without credentials, must leave room for other calls.
     fn charge_call(&self, head: &Parts) -> Result<(), Status> {
         let path = head.uri.path();
         let is_lasting = path.ends_with("/Watch") || self.is_open_probe(path);
@@ -250,7 +256,7 @@ impl<B: NodeApi> Dispatch<B> {
         self.call_service(head, body, goes_on)
     }
 
-    /// The client of a reflection call may take any time between two questions.
+    /// A reflection stream can stay open for any time, so its requests are passed on as they arrive.
     fn reflect(&self, mut head: Parts, body: RequestBody) -> Pending {
         let mut body = guard::renewing(Body::new(body), &head);
         if gzip::take_header(&mut head.headers) {
@@ -353,7 +359,7 @@ fn with_reflection(routes: Routes) -> Routes {
             .add_service(v1.max_decoding_message_size(REFLECTION_BYTES_MAX))
             .add_service(v1alpha.max_decoding_message_size(REFLECTION_BYTES_MAX)),
         (Err(error), _) | (_, Err(error)) => {
-            // The descriptors are compiled in: only a defect of the build leads here.
+            // The descriptors are compiled in, so only a broken build gets here.
             tracing::error!(%error, "reflection is not available");
             routes
         }

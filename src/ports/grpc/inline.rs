@@ -87,7 +87,7 @@ impl SmallCalls {
                 if traffic.take_wake_up() || has_traffic {
                     let polled =
                         connection.as_mut().poll(&mut Context::from_waker(&for_connection));
-                    // Also at the end: a call holds the executor, so one that stayed there would leak.
+                    // Even if the connection has ended. A call refers to the executor, so one left there would leak.
                     self.start_accepted(&for_calls);
                     if polled.is_ready() {
                         return polled;

@@ -34,11 +34,11 @@ use super::transport::connection::{Incoming, Patience};
 use crate::health::ports::ClientPort;
 use crate::security::Port;
 
-/// A connection whose client has not introduced itself within this is closed; later, keepalive looks after it.
+/// A client must send the HTTP/2 preface within this time. After that, keepalive pings detect a dead client.
 const FIRST_WORD_WITHIN: Duration = Duration::from_secs(10);
 
-/// Serves until `shutdown` completes; then no new calls are taken, and those under way may end
-/// within [`Settings::grace`].
+/// Serves until `shutdown` completes. It then accepts no new calls, and gives the running ones
+/// [`Settings::grace`] to finish.
 pub async fn serve<B: NodeApi>(
     listener: TcpListener,
     backend: B,

@@ -51,7 +51,7 @@ pub(crate) fn ttl_ms(
     let Some(expiry) = fields.expiry(expires_ms, ttl_ms) else { return Err(fields.into_status()) };
     let Some(expiry) = expiry else { return Ok(ttl_ms) };
     let clocks = node.clocks();
-    // An unconfirmed clock could be off by any amount.
+    // An unconfirmed clock could be off by any amount, and the TTL with it.
     if !clocks.is_confirmed {
         return Err(refusal(Reason::NotConfirmed));
     }

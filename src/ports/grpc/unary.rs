@@ -1,7 +1,7 @@
 //! A short path for the most frequent calls: one small, uncompressed request and one response.
 //!
 //! The request is decoded from the connection's buffer, and the response is encoded into one of its
-//! exact size. Any other request goes through tonic's codec, which also words all protocol errors.
+//! exact size. Any other request goes through tonic's codec, which also produces all protocol errors.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};

@@ -15,8 +15,8 @@ pub(super) fn message(data: Vec<u8>) -> Bytes {
     charged(tab::take(), Stage::Unsent, data)
 }
 
-/// The same for a response that tonic encodes. If the call `goes_on`, it keeps its charge, and each
-/// message gets another.
+/// The same for a response that tonic encodes. A stream, which `goes_on`, keeps the call's charge until it
+/// ends, and each message gets its own.
 pub(super) fn response(response: Response<Body>, goes_on: bool) -> Response<Body> {
     let charge = tab::take();
     let (account, mut of_call) = (charge.account().clone(), Some(charge));

@@ -9,7 +9,7 @@ use crate::health::top::subject::Subject::{
 use crate::proto;
 
 pub(crate) trait Described {
-    /// `None` if it is meant to wait.
+    /// `None` for a watch, which waits on purpose and so is never a slow request.
     fn asked(&self) -> Option<Asked>;
 }
 

@@ -1,14 +1,8 @@
-//! Batches: many keys in one call, each with an answer of its own.
+//! Turns a `BatchGet` or `BatchSet` into one operation for each key, and the outcomes into results in the same order.
 //!
-//! ```text
-//!  BatchSet ─▶ bounds: all or nothing ─▶ entry by entry: an op, or why it is none
-//!                                              │ ops, handed over together
-//!  results, in the order of the entries ◀──────┴── outcomes
-//! ```
-//!
-//! What is wrong with the batch refuses all of it, before anything is begun; what is wrong with a
-//! key is that key's answer: just what the call for that key alone would have been told. A batch is
-//! no transaction, and its keys are written at the same time: so a key may be in it only once.
+//! A batch that exceeds a limit is refused before any key starts. An invalid key fails alone, with the error that a
+//! call for that key would get. A batch is not a transaction, and its keys are written concurrently, so a
+//! `BatchSet` may name a key only once.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -28,14 +22,13 @@ use crate::ports::settings::batch_bytes_max;
 use crate::proto;
 use crate::protocol::model::op::{Op, Outcome};
 
-/// Keys of a batch: more would save no more, and keep others waiting.
+/// A larger batch would be no more efficient, and would delay other requests.
 pub(crate) const KEYS_MAX: usize = 1_000;
-/// Bytes of an answer to a batch of reads: clients take messages of 4 MiB unless told otherwise.
+/// The limit on a `BatchGet` response. By default, gRPC clients refuse messages over 4 MiB.
 pub(crate) const ANSWER_BYTES_MAX: usize = 3 << 20;
 
-/// A batch, taken apart.
 pub(crate) struct Batch {
-    /// For each key, in order: its op has been handed over, or why it has none.
+    /// One for each key, in order. Only the keys without an error have an entry in `ops`.
     slots: Vec<Result<Answering, Status>>,
     pub(crate) ops: Vec<Op>,
 }
@@ -64,20 +57,20 @@ pub(crate) fn check_sets(
     let most = batch_bytes_max(value_bytes_max);
     let bytes: usize = entries.iter().map(bytes_of).sum();
     if bytes > most {
-        let told = format!(
+        let why = format!(
             "keys, values and contexts total {bytes} bytes, but a batch can have at most {most}; \
              split it"
         );
-        return fields.refuse("entries", told);
+        return fields.refuse("entries", why);
     }
     let mut first = HashMap::with_capacity(entries.len());
     for (at, entry) in entries.iter().enumerate() {
         if let Some(before) = first.insert(&entry.key, at) {
-            let told = format!(
+            let why = format!(
                 "this key is also in entries[{before}]; entries are written concurrently, so a \
                  key can appear only once in a batch"
             );
-            return fields.refuse(&format!("entries[{at}].{key_field}"), told);
+            return fields.refuse(&format!("entries[{at}].{key_field}"), why);
         }
     }
     Some(())
@@ -182,6 +175,7 @@ impl Batch {
         mut answer: impl FnMut(Answering, O) -> Result<T, Status>,
     ) -> impl Iterator<Item = Result<T, Status>> {
         self.slots.into_iter().map(move |slot| {
+            // An invalid key must not consume an outcome, or later keys would get each other's results.
             let asked = slot?;
             answer(asked, outcomes.next().flatten().ok_or_else(&unanswered)?)
         })
@@ -232,13 +226,13 @@ fn put(entry: proto::BatchSetEntry, common: Common, start_by: Option<Mono>) -> R
     convert::put(fields, parts, level, value_bytes_max, || Ok(cluster))
 }
 
-/// What a status says, as the answer of one key.
+/// Converts a status to the error of one key.
 fn key_error(status: &Status) -> proto::KeyError {
     let details = status.get_error_details();
     let info = details.error_info();
-    let told = |key: &str| info.and_then(|info| info.metadata.get(key)).map_or("", String::as_str);
+    let field = |key: &str| info.and_then(|info| info.metadata.get(key)).map_or("", String::as_str);
     let names = |key| -> Vec<String> {
-        let names = told(key).split(',').filter(|name| !name.is_empty());
+        let names = field(key).split(',').filter(|name| !name.is_empty());
         names.map(str::to_owned).collect()
     };
     let delay = details.retry_info().and_then(|retry| retry.retry_delay);
@@ -247,13 +241,13 @@ fn key_error(status: &Status) -> proto::KeyError {
         code: status.code() as i32,
         reason: info.map_or_else(String::new, |info| info.reason.clone()),
         message: status.message().to_owned(),
-        outcome_known: told("outcome") == "known",
-        retry_safe: told("retry") == "safe",
+        outcome_known: field("outcome") == "known",
+        retry_safe: field("retry") == "safe",
         reached: names("reached"),
         missing: names("missing"),
-        needed: told("needed").parse().unwrap_or(0),
+        needed: field("needed").parse().unwrap_or(0),
         retry_after_ms: delay.map_or(0, millis),
         conflict: proto::Conflict::from_status(status),
-        sloppy_would_help: told(proto::SLOPPY_WOULD_HELP) == "true",
+        sloppy_would_help: field(proto::SLOPPY_WOULD_HELP) == "true",
     }
 }

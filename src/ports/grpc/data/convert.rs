@@ -20,10 +20,10 @@ use crate::protocol::model::record::Seen;
 /// Enough for a dot as text.
 const DOT_BYTES: usize = 48;
 
-/// What is needed to answer for an op that has been handed over.
+/// What the response needs of an operation, which the node consumes.
 pub(super) struct Answering {
     key: Key,
-    /// Without its value: what tells whether a retry is safe.
+    /// Reduced to its kind and request ID, which decide whether a retry is safe.
     action: Action,
 }
 
@@ -41,11 +41,11 @@ pub(super) struct Resolution {
     pub(super) all_siblings: bool,
     pub(super) omit_value: bool,
     pub(super) latest: bool,
-    /// The room for the conflict that it reports without either.
+    /// The size limit of the conflict that is reported if neither `all_siblings` nor `latest` is set.
     pub(super) conflict_bytes_max: usize,
 }
 
-/// A write as a client sent it; no value: a delete.
+/// A write as the client sent it. A delete has no value.
 #[derive(Default)]
 pub(super) struct PutParts {
     pub(super) key: Bytes,
@@ -73,8 +73,8 @@ impl Answering {
 impl Level {
     pub(super) fn parse(self, fields: &mut Fields) -> Option<Consistency> {
         if self.strict && self.sloppy {
-            let told = "cannot be combined with strict, which never counts hints";
-            return fields.refuse("sloppy", told.to_owned());
+            let why = "cannot be combined with strict, which never counts hints";
+            return fields.refuse("sloppy", why.to_owned());
         }
         fields.consistency(self.consistency)
     }
@@ -123,6 +123,7 @@ fn context(bytes: Bytes, cluster: ClusterId, key: &Key) -> Result<Option<Seen>, 
     if bytes.is_empty() {
         return Ok(None);
     }
+    // An empty context differs from none. It covers no earlier write, so the write supersedes nothing.
     if bytes == proto::EMPTY_CONTEXT {
         return Ok(Some(Seen::default()));
     }

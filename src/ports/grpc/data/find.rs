@@ -27,7 +27,7 @@ const PAGE_BYTES: u32 = 64 << 10;
 /// A search reads past tombstones for this long, because a command waits for it.
 const SEARCH_FOR: Duration = Duration::from_millis(500);
 
-/// What can have a name.
+/// The kinds of data that a name can refer to.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Holder {
     Key,
@@ -36,7 +36,7 @@ enum Holder {
     RegisterGroup,
 }
 
-/// Where one holder would be stored.
+/// The range of stored keys in which one kind of data would be.
 struct Place {
     holder: Holder,
     /// What roles are checked against.
@@ -94,7 +94,7 @@ fn report(holder: Holder, record: &Record, response: &mut proto::FindResponse) {
     }
 }
 
-/// A holder that cannot have this name has no place.
+/// Leaves out the kinds of data for which the name is not valid.
 fn places_of_name(name: &Bytes, partitions: u16) -> Vec<Place> {
     let mut places = Vec::new();
     if let Ok(key) = Key::new(name.clone()) {
@@ -163,6 +163,7 @@ impl Place {
             if let Some((_, record)) = page.into_iter().find(|(key, _)| self.holds(key)) {
                 return Finding::Present(Box::new(record));
             }
+            // A search with a gap does not prove that the name is absent.
             if names.rest().is_none() {
                 return if names.has_gap() { Finding::Unknown } else { Finding::Absent };
             }

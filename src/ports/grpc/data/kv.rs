@@ -1,4 +1,4 @@
-//! The service of keys.
+//! The `Kv` service. The other data services share its limits, and its way to begin and end a call.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,7 +33,7 @@ use crate::proto::kv_server::Kv;
 use crate::proto::{self, ALLOW_PARTIAL, UNCHECKED};
 use crate::protocol::model::op::{Action, Failure, Outcome, Reason};
 
-/// Walks over all keys that a node carries out at a time: each reads several partitions ahead.
+/// The scans that a node runs at a time. They are few, because each reads several partitions ahead.
 const SCANS_MAX: usize = 32;
 /// What a scan holds besides its unsent message: the page that it reads, and the message that it gathers.
 const SCAN_BYTES: usize = 2 << 20;
@@ -48,11 +48,10 @@ pub(crate) struct KvService<B> {
     sampling: Arc<Sampling>,
 }
 
-/// A call that has begun. Every answer ends it, a refusal like any other.
+/// A call in progress. Errors too must go through `Call::end`, which records them in the span and the slow log.
 pub(crate) struct Call {
     pub(crate) metadata: MetadataMap,
     pub(crate) grant: Grant,
-    /// How long it may take.
     pub(crate) timeout: Duration,
     pub(crate) traced: Traced,
     timer: Timer,
@@ -91,7 +90,7 @@ impl PutParts {
     }
 }
 
-/// How many places a write of so many bytes takes among the requests under way.
+/// How many times a write of this size counts toward `limits.in_flight`.
 pub(crate) fn places(bytes: usize) -> usize {
     bytes.div_ceil(PLACE_BYTES).max(1)
 }
@@ -119,7 +118,7 @@ impl<B: NodeApi> KvService<B> {
         node_clock::reading(&self.backend)
     }
 
-    /// Begins a call: before anything can refuse it.
+    /// Starts a call's span and timer. It comes before the service's checks, so that their refusals are recorded.
     pub(crate) fn begin<M: Leveled + Described>(
         &self,
         method: &'static str,
@@ -263,14 +262,14 @@ impl<B: NodeApi> KvService<B> {
     ) -> Result<Response<BoxStream<proto::ScanResponse>>, Status> {
         let prefix = message.prefix.clone();
         match self.walk(&call, message, scope) {
-            // It ends with its last answer.
+            // The stream takes over the span and the timer, and ends them with its last page.
             Ok((walk, place)) => {
                 let echoes = [
                     (ALLOW_PARTIAL, walk.is_partial()),
                     (proto::GROUP_REPORTS, walk.reports_groups()),
                 ];
                 let (grant, backend) = (call.grant, self.backend.clone());
-                // Checked as a page leaves, because it may have been read long before.
+                // The role is checked again as each page leaves, so that a revocation also stops pages read ahead.
                 let pages = walk.start(backend, place, call.traced, call.timer).map(move |page| {
                     grant.renew()?.scan(&prefix)?;
                     page
@@ -435,9 +434,9 @@ impl Call {
     }
 }
 
-/// Comes back unless the client has given the call up already: it is dropped then. A node that stood still for a while finds
-/// requests whose clients have long written elsewhere, and newer values since; whoever serves HTTP/2 looks for that after the first
-/// wait of a call.
+/// Yields once before a write starts, so that the HTTP/2 server can drop the call if its client has cancelled it.
+/// The server checks for that only while a call waits. After a stall, the client may have retried elsewhere and
+/// written newer values since, which this write would replace.
 pub(crate) async fn unless_given_up() {
     tokio::task::yield_now().await;
 }

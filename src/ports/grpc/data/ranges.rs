@@ -124,6 +124,7 @@ pub(super) async fn delete<B: NodeApi>(
     let selection = Selection::new(service, call, &query)?;
     let budget = PageBudget::start(call.timeout);
     let (reading, mut ops) = (Gate::enter(&service.requests, 1)?, Vec::new());
+    // Each delete carries the context of this read, so it cannot remove a write that starts later.
     let take = |_, key, record: Record, now| {
         let request = RequestId(rand::random());
         let delete =
@@ -151,7 +152,7 @@ pub(super) async fn delete<B: NodeApi>(
 }
 
 impl Selection {
-    /// The role is checked first, so that no other error tells a stranger anything.
+    /// The role is checked first, so that no other error reveals anything to a caller without it.
     fn new<B: NodeApi>(
         service: &KvService<B>,
         call: &Call,
@@ -175,8 +176,9 @@ impl Selection {
                 PageToken::decode(message.page_token.clone(), cluster, fingerprint, partitions);
             let token = token.map_err(refuse_token)?;
             let mut position = Bytes::from([&prefix[..], &token.after].concat());
-            // Only an edited token goes beyond this, which replicas would not decode.
+            // Replicas would not decode a longer bound, which only an edited token can have.
             position.truncate(KEY_BYTES_MAX + 1);
+            // A token can only narrow the range, so an edited one cannot reach beyond the caller's role.
             match direction {
                 Direction::Forward => keys.start = keys.start.max(position),
                 Direction::Backward => keys.end = keys.end.min(position),
@@ -231,8 +233,8 @@ fn keys_of(group: &[u8], range: &proto::SortRange, fields: &mut Fields) -> Optio
     let proto::SortRange { prefix, gte, gt, lte, lt } = range;
     let longest = [gte, gt, lte, lt].into_iter().flatten().chain([prefix]).map(Bytes::len).max();
     if let Some(bytes) = longest.filter(|it| *it > BOUND_BYTES_MAX) {
-        let told = format!("a bound is limited to {BOUND_BYTES_MAX} bytes, but one has {bytes}");
-        return fields.refuse("range", told);
+        let why = format!("a bound is limited to {BOUND_BYTES_MAX} bytes, but one has {bytes}");
+        return fields.refuse("range", why);
     }
     let bounds = [
         gte.as_deref().map(|it| (Bound::Included(it), Bound::Unbounded)),
@@ -246,13 +248,13 @@ fn keys_of(group: &[u8], range: &proto::SortRange, fields: &mut Fields) -> Optio
 
 pub(super) fn refuse_token(error: TokenError) -> Status {
     let mut fields = Fields::default();
-    let told = match error {
+    let why = match error {
         TokenError::ForeignPrefix => {
             "the token is for another group, range or direction".to_owned()
         }
         TokenError::ForeignCluster(_) => "the token is from another cluster".to_owned(),
         TokenError::Malformed(_) => error.to_string(),
     };
-    fields.refuse::<()>("page_token", told);
+    fields.refuse::<()>("page_token", why);
     fields.into_status()
 }

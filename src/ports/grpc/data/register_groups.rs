@@ -123,8 +123,8 @@ impl<B: NodeApi> RegisterGroupService<B> {
         call: &Call,
         mut message: proto::RegisterGroupLoadRequest,
     ) -> Result<proto::RegisterGroupLoadResponse, Status> {
-        for it in &mut message.registers {
-            it.ttl_ms = node_clock::ttl_ms(it.ttl_ms, it.expires_ms, &self.0.backend)?;
+        for entry in &mut message.registers {
+            entry.ttl_ms = node_clock::ttl_ms(entry.ttl_ms, entry.expires_ms, &self.0.backend)?;
         }
         let deadline = message.deadline;
         let steps = steps::parse_load(message, self.0.settings.value_bytes_max)?;
@@ -325,7 +325,7 @@ fn transact_response(
         let result = proto::TransactResult {
             condition_failed: answer.status == register::Status::ConditionFailed,
             deleted: is_delete && answer.status == register::Status::Changed && may_read,
-            // Without the read role, a step can only have replaced the whole state.
+            // A step without the read role is a blind write. After a success, its state shows only what it wrote.
             state: (succeeded || may_read).then(|| state(answer)),
             deleted_items: 0,
         };

@@ -17,7 +17,7 @@ use crate::protocol::model::register::{
     Hold, Query, QueryItem, QueryPage, RegisterError, TurnLimit,
 };
 
-/// The page that follows the message's token. While the proposer's page is short, it goes on with the next one.
+/// Reads the page that follows the message's token. If the proposer returns short pages, it joins several.
 pub(super) async fn read(
     backend: &impl NodeApi,
     (selection, cluster): (&Selection, ClusterId),
@@ -49,11 +49,11 @@ pub(super) async fn read(
     // A new snapshot does not undo the loss of an earlier one.
     let is_same_instant =
         is_same_instant && !(message.allow_torn && earlier.is_some_and(Since::is_torn));
-    // It joins pages by their own version, even if the group has changed since an earlier call.
+    // Pages are joined only if they show one instant, which `own` tracks. `since` also covers earlier calls.
     let mut own = Since::add(None, &query, &page).0;
     while let Some(rest) = rest_of(&query, &page).filter(|_| !budget.is_spent()) {
-        // The next call will meet a lost snapshot again.
         let next = ask(&rest).await;
+        // The pages so far are valid. The client's next call will find the snapshot lost again.
         if next == Err(RegisterError::SnapshotLost) {
             break;
         }

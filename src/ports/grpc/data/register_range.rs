@@ -16,9 +16,9 @@ use crate::protocol::wire::codec::Write as _;
 
 /// A bound may be longer than any sort key, as when a client appends to the last one.
 const BOUND_BYTES_MAX: usize = KEY_BYTES_MAX;
-/// The group decides the partition, so tokens name the only one of a ring of one.
+/// The group decides the partition, so a token's partition is only a placeholder.
 const TOKEN_PARTITION: Partition = Partition(0);
-/// Starts a token that has a [`Since`] before the position. It is no format of a position.
+/// The first byte of a token that has a [`Since`] before the position. No position starts with it.
 const SINCE: u8 = 0x80;
 
 pub(super) struct Selection {
@@ -29,7 +29,7 @@ pub(super) struct Selection {
     first: Query,
 }
 
-/// What the pages so far have in common. The default says that they may not show one instant.
+/// The evidence that all pages so far show one instant. The default is *torn*: they may show different instants.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Since {
     group_version: u64,
@@ -38,8 +38,10 @@ pub(super) struct Since {
 }
 
 impl Since {
-    /// Takes in the page of `query`. `earlier` is `None` for the first. Returns whether all show one instant.
+    /// Adds the page of `query`. `earlier` is `None` for the first. Also returns whether all show one instant.
     pub(super) fn add(earlier: Option<Self>, query: &Query, page: &QueryPage) -> (Self, bool) {
+        // A page from the earlier pages' snapshot shows their instant. Any other page does so only if the group's
+        // version is unchanged and no earlier item has expired.
         let held = earlier.filter(|_| query.snapshot().is_some());
         let is_same = |it: &_| held.is_some() || earlier.is_none_or(|earlier| earlier.holds_at(it));
         let Some(instant) = page.instant.filter(is_same) else { return (Self::default(), false) };

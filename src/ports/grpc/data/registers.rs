@@ -88,6 +88,7 @@ impl<B: NodeApi> RegisterService<B> {
         };
         let (is_delete, is_conditional) = (write == Write::Delete, condition.is_some());
         let operation = Operation::Write(write, condition);
+        // A write whose result depends on the stored state reveals that state, so it needs the read role too.
         if is_conditional || !(is_delete || operation.is_blind()) {
             call.grant.read(name)?;
         }
@@ -142,11 +143,12 @@ impl<B: NodeApi> RegisterService<B> {
                 }
                 result => result.map_err(|error| register_failed(error, &self.keys.backend))?,
             };
+            // The role may have been revoked during the wait.
             call.grant.renew()?.read(&name)?;
             if answer.version != version {
                 return Ok(state(answer));
             } else if Instant::now() >= end {
-                // An unchanged value may have been left out.
+                // A watch that sees no change omits a large value, so a Get fetches it.
                 let timeout = call.timeout.min(limit.saturating_sub(start.elapsed()));
                 let result = self
                     .attempt(call, register::Request::new(key, Operation::Get), timeout)

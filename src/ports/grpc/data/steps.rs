@@ -15,7 +15,7 @@ use crate::protocol::model::register::{
     TransactionBody, TransactionStep, TurnLimit, Value, Write,
 };
 
-/// They are within the limits of a [`Transaction`], and name distinct registers of one slot.
+/// Validated steps. They are within the limits of a [`Transaction`], and name distinct registers of one slot.
 #[derive(Default)]
 pub(super) struct Steps {
     /// Each with its index in the request.
@@ -207,7 +207,7 @@ fn on_unit(name: &[u8], field: &str, action: RangeAction) -> Result<Steps, Statu
         fields.refuse::<()>(field, "give the name of a register with a hash tag".to_owned());
         return Err(fields.into_status());
     };
-    // The other keys of a hash tag can start with anything.
+    // The keys of a hash tag can start with anything, so the caller needs the write role for all keys.
     let name_prefix = if unit.name().starts_with(b"{") { Vec::new() } else { unit.name().into() };
     let step = RangeStep { range: SortRange::default(), action };
     Ok(Steps {
