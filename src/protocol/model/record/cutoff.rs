@@ -1,42 +1,47 @@
-//! Cutoffs: how a write without a context replaces the writes that it could not see.
+//! Cutoffs: timestamps by which a write hides earlier writes that it could not see.
 //!
-//! A sloppy write may reach no node that has an earlier one, and a later write may miss it while it waits in
-//! hints. The two become siblings. A history therefore holds stamps, before which reads skip siblings:
+//! Normally a write supersedes exactly the dots that it has seen. That is not enough with sloppy quorums. For example,
+//! a sloppy Delete reaches no node that has the value. The two become siblings, and the deleted value returns. A
+//! default write can likewise miss a sloppy one that still waits in hints.
 //!
-//! | Stamp of | Hides an earlier |
-//! |---|---|
-//! | a sloppy write without a context that has read no majority | write with a context |
-//! | any delete without a context | write without a context, or sloppy write with one |
-//! | the last write without a context that a yielding write has replaced | write without a context |
+//! A sibling therefore holds up to three timestamps, and reads skip certain siblings that are earlier. An *update* is a
+//! write with a context, and a *plain* write has none.
 //!
-//! A read of a majority finds every earlier default write, so no clock decides after one. A write
-//! inherits the cutoffs of what it supersedes, because the earlier one may arrive later still. Its
-//! context carries them, in case its coordinator lacks those siblings.
+//! | Cutoff | Is the timestamp of | Hides an earlier |
+//! |---|---|---|
+//! | `sloppy_write` | a sloppy plain write that read no majority | update, or any write if an update holds it |
+//! | `delete` | any plain delete | plain write, or sloppy update |
+//! | `yields_from` | the last plain write that a yielding write replaced | plain write |
 //!
-//! Cutoffs are fixed when their sibling is written and drop nothing from a record, so merges are
-//! unaffected. Records without them keep their meaning.
+//! A write that has read a majority has seen every default write that was acknowledged before. A default update that it
+//! missed is therefore concurrent, so it stays and shows as a conflict.
+//!
+//! A write inherits the first two cutoffs from the siblings that it supersedes, because the hidden write may arrive
+//! later still. A context carries them too, in case the coordinator lacks those siblings.
+//!
+//! Cutoffs are fixed when their sibling is written. They only filter reads, so merges are unaffected.
 
 use crate::base::types::Stamp;
 use crate::protocol::wire::codec::{DecodeError, Reader, Write};
 
-/// The bits of the first byte. Each but the third announces a stamp.
+/// The flags in the first byte of the encoding. For each but `IS_SLOPPY_UPDATE`, a stamp follows, in this order.
 const HAS_SLOPPY_WRITE: u8 = 1;
 const HAS_DELETE: u8 = 2;
 const IS_SLOPPY_UPDATE: u8 = 4;
-/// It needs feature level 9.
+/// Needs feature level 9.
 const YIELDS: u8 = 8;
 
 /// How timestamps order a sibling against the writes that it did not see. A stamp of zero hides nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Cutoffs {
-    /// The last sloppy write without a context or a read of a majority that the sibling is or has replaced.
+    /// The last sloppy plain write without a majority read, among this sibling and those that it replaced.
     sloppy_write: Stamp,
-    /// The same for all deletes without a context.
+    /// The last plain delete, among this sibling and those that it replaced.
     delete: Stamp,
-    /// Whether the sibling is a sloppy write with a context.
+    /// Whether this sibling is a sloppy update, which another sibling's `delete` can hide.
     is_sloppy_update: bool,
-    /// Set if the sibling is a write with a context that yields to concurrent plain writes. An earlier plain write
-    /// had already lost to the one that the sibling replaced, so it must not return.
+    /// Set if this sibling *yields* to concurrent plain writes, as bulk deletes and imports do. It holds the stamp of
+    /// the last plain write that the sibling replaced. An earlier one had already lost to that, and must not return.
     pub(super) yields_from: Option<Stamp>,
 }
 
@@ -48,31 +53,34 @@ impl Cutoffs {
         yields_from: None,
     };
 
-    /// The cutoffs of a write with a context.
+    /// The cutoffs of an update, before it inherits any.
     pub(super) fn of_update(is_sloppy_update: bool, yields_from: Option<Stamp>) -> Self {
         Self { is_sloppy_update, yields_from, ..Self::NONE }
     }
 
-    /// The cutoffs of a write without a context.
+    /// The cutoffs of a plain write, before it inherits any. `may_have_missed`: it is sloppy and read no majority.
     pub(super) fn of_plain(stamp: Stamp, may_have_missed: bool, is_delete: bool) -> Self {
         let stamp_if = |applies: bool| if applies { stamp } else { Stamp(0) };
         Self { sloppy_write: stamp_if(may_have_missed), delete: stamp_if(is_delete), ..Self::NONE }
     }
 
-    /// Whether they hide a write without a context. Beside another, a sloppy one needs no cutoff, because
-    /// their timestamps already decide which one is read.
+    /// Whether these cutoffs hide a plain write with this stamp. The *holder* is the sibling that has the cutoffs.
     pub(super) fn hide_plain(self, stamp: Stamp, is_holder_plain: bool) -> bool {
+        // Between two plain values, the later one is read anyway, so both stay visible as siblings.
+        // Beside an update, the overwritten value would show as a conflict.
         stamp < self.delete
-            || stamp < self.sloppy_write && !is_holder_plain
+            || (stamp < self.sloppy_write && !is_holder_plain)
             || self.yields_from.is_some_and(|from| stamp < from)
     }
 
-    /// Whether they hide a write with a context, which has the cutoffs `theirs`.
+    /// Whether these cutoffs hide an update with this stamp, whose own cutoffs are `theirs`.
     pub(super) fn hide_update(self, stamp: Stamp, theirs: Self) -> bool {
-        stamp < self.sloppy_write || stamp < self.delete && theirs.is_sloppy_update
+        // `delete` spares a default update: that one is concurrent, and a clock must not decide the conflict.
+        stamp < self.sloppy_write || (stamp < self.delete && theirs.is_sloppy_update)
     }
 
-    /// The cutoffs of a write that also supersedes a sibling with `other`.
+    /// Adds the cutoffs of a superseded sibling. `is_sloppy_update` and `yields_from` describe one write, so they are
+    /// not inherited.
     pub(super) fn inherit(self, other: Self) -> Self {
         Self {
             sloppy_write: self.sloppy_write.max(other.sloppy_write),
@@ -85,7 +93,7 @@ impl Cutoffs {
         self.sloppy_write.max(self.delete)
     }
 
-    /// At least the bytes that they add to a record of format 2.
+    /// An upper bound on the bytes that these cutoffs add to a record of format 2.
     pub(super) fn encoded_len(self) -> usize {
         if self == Self::NONE { 0 } else { 18 + self.yields_from.map_or(0, |_| 8) }
     }
@@ -107,6 +115,7 @@ impl Cutoffs {
             is_sloppy_update: flags & IS_SLOPPY_UPDATE != 0,
             yields_from: (flags & YIELDS != 0).then_some(Stamp(stamp(YIELDS)?)),
         };
+        // Refuse unknown flags, and a flagged `sloppy_write` or `delete` of zero: a record has only one encoding.
         if cutoffs.flags() == flags { Ok(cutoffs) } else { Err(DecodeError::Malformed("cutoffs")) }
     }
 
@@ -225,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn a_context_does_not_hand_on_what_a_late_attempt_has_overwritten_in_isolation() {
+    fn a_context_does_not_carry_the_doubtful_list_of_a_late_attempt() {
         let failed = sloppy(attempt(2, 4, "newer"));
         let late =
             with_cutoffs(failed.write_with_history(None, false, attempt(1, 5, "older")), true);
@@ -234,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn a_context_of_a_late_attempt_hides_nothing_from_a_coordinator_that_knows_better() {
+    fn the_cutoffs_of_a_context_are_ignored_if_the_coordinator_has_seen_all_its_dots() {
         let newer = update(&sloppy(attempt(1, 2, "")), attempt(2, 3, "newer"));
         let late = sloppy(attempt(1, 9, ""));
         let record = update_elsewhere(&newer.merge(&late), &late.context());

@@ -1,13 +1,24 @@
-//! Write history: what keeps an acknowledged write in place when an older one turns up later.
+//! Write history: keeps a late attempt of a retried request from undoing a newer write.
 //!
-//! A retried request can be written twice, under two dots. A later write supersedes the attempt
-//! that it saw, but the other attempt is concurrent with it and survives every merge. So each
-//! sibling lists the requests that it replaced, and reads skip a sibling that another one lists.
+//! A retried request can be stored twice, under two dots. For example:
+//!
+//! 1. Set A times out, and is stored only on a node that is then cut off.
+//! 2. The client retries A on the other nodes, and then overwrites it with Set B.
+//! 3. The node returns. B has not seen the dot of the first attempt, so the merge keeps both as siblings.
+//!
+//! Each sibling therefore *lists* the requests that it replaced, and reads skip a listed sibling. Here, B lists A.
+//!
+//! An *update* is a write with a context, and a *plain* write has none. A plain write that has not read a majority of
+//! the replicas is *blind*. `Lineage` selects what a read returns in three stages:
+//!
+//! 1. `unreplaced` skips the listed siblings. A new write inherits its list and its cutoffs from the rest.
+//! 2. `current` also skips those that a cutoff hides (see `cutoff`), and those that yield to another write.
+//! 3. `readable` also skips tombstones and expired values. If one of those is plain, it hides earlier plain values.
 //!
 //! Invariants:
 //!
-//! - A sibling's history is fixed when the sibling is written, except that its value can be freed.
-//!   Merges only carry it along: dropping listed siblings would make merging depend on its order.
+//! - A sibling's history is fixed when the sibling is written, except that its value can be freed. Merges only carry it
+//!   along: dropping listed siblings would make merging depend on its order.
 //! - A record without any history is encoded in format 1, which the first release reads.
 
 use smallvec::SmallVec;
@@ -21,8 +32,8 @@ use crate::protocol::wire::codec::{DecodeError, Reader, Write};
 
 /// A retry is recognised across this many later writes.
 pub const REPLACES_MAX: usize = 8;
-/// Requests that a write lists. An attempt that comes too late is written again, and takes the spare
-/// place instead of that of a request which is still in time.
+/// The length of a full list. An attempt that is too late to be recognised counts as a new write. The spare entry keeps
+/// it from pushing out a request whose retry is still in time.
 const LISTED_MAX: usize = REPLACES_MAX + 1;
 /// Requests that the decoder accepts, so that a later release can list more in the same format.
 const REPLACES_DECODED_MAX: u8 = 32;
@@ -48,26 +59,26 @@ pub(super) struct History {
     pub(super) cutoffs: Cutoffs,
 }
 
-/// What a context hands on from the siblings that it covers, because the coordinator of its write may
-/// never receive them.
+/// The cutoffs and the list that a context carries from its read to its write. The write's coordinator may lack the
+/// siblings that the context covers, and then cannot inherit from them directly.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Heritage {
     pub(super) cutoffs: Cutoffs,
     replaces: Vec<Fingerprint>,
 }
 
-/// What a write was based on, and so how far its list can be trusted.
+/// What a write knew of earlier writes, and so how far its list can be trusted. The values are part of the format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[repr(u8)]
 enum Basis {
-    /// A context. Every other basis is that of a *plain* write.
+    /// An update. Every other basis is that of a plain write.
     #[default]
     Context = 0x00,
-    /// A read of a majority.
+    /// The write read a majority of the replicas first.
     Majority = 0x80,
-    /// Only what the coordinator could reach.
+    /// The write knew only the copies that its coordinator could reach.
     Blind = 0xc0,
-    /// The same, and that included another write without a context, which may be newer than this request.
+    /// Blind, and it replaced another blind write, which may be the newer request. Its list is *doubtful*.
     BlindOverBlind = 0x40,
 }
 
@@ -76,7 +87,7 @@ enum Basis {
 pub(super) struct Lineage<'a> {
     pub(super) siblings: &'a [Sibling],
     pub(super) histories: &'a [(Dot, History)],
-    /// The fingerprint of a sibling that has a request ID.
+    /// Returns the fingerprint of a sibling with a request ID. A record computes it, and a digest has it stored.
     pub(super) identify: fn(&Sibling) -> Option<Fingerprint>,
 }
 
@@ -119,6 +130,7 @@ impl History {
         matches!(self.basis, Basis::Blind | Basis::BlindOverBlind)
     }
 
+    /// Adds the cutoffs and the list that the write's context carries.
     pub(super) fn inherit(&mut self, heritage: &Heritage) {
         self.cutoffs = self.cutoffs.inherit(heritage.cutoffs);
         let merged = merge_lists(&[&self.replaces, &heritage.replaces]);
@@ -180,7 +192,7 @@ impl Heritage {
 }
 
 impl<'a> Lineage<'a> {
-    /// The history of a new write that supersedes `covered`.
+    /// The history of a new write. `covered` is its context or, for a plain write, the record's version vector.
     pub(super) fn next(
         self,
         context: Option<&VersionVector>,
@@ -190,52 +202,55 @@ impl<'a> Lineage<'a> {
         let basis = match context {
             Some(_) => Basis::Context,
             None if read_majority => Basis::Majority,
-            None if self.histories.iter().any(|it| it.1.is_blind()) => Basis::BlindOverBlind,
+            None if self.histories.iter().any(|(_, it)| it.is_blind()) => Basis::BlindOverBlind,
             None => Basis::Blind,
         };
-        // A sibling that is listed already has its place in the list of a newer one. Its own list is
-        // older still, and would push more recent requests out.
+        // Inherit nothing from a listed sibling. It is a stale attempt: its list would push out more recent requests,
+        // and its cutoffs would hide newer writes.
         let mut superseded = self.unreplaced();
         superseded.retain(|sibling| covered.covers(sibling.dot));
-        let cutoffs = self.cutoffs_of(&superseded);
-        History { basis, replaces: self.replaced_by(&superseded), freed: None, cutoffs }
+        let cutoffs = self.inherited_cutoffs(&superseded);
+        History { basis, replaces: self.list_for_successor(&superseded), freed: None, cutoffs }
     }
 
-    /// Nothing without cutoffs, so that most contexts stay short. A doubtful list is left out, because
-    /// that of its heir would be trusted.
+    /// What a context of this record carries. `None` if there are no cutoffs, so that most contexts stay short.
     pub(super) fn heritage(self) -> Option<Heritage> {
         let siblings = self.unreplaced();
-        let cutoffs = Some(self.cutoffs_of(&siblings)).filter(|it| *it != Cutoffs::NONE)?;
+        let cutoffs = Some(self.inherited_cutoffs(&siblings)).filter(|it| *it != Cutoffs::NONE)?;
+        // Leave out doubtful lists. An update's list is always trusted, so a wrong entry that it inherited
+        // would hide an acknowledged write.
         let trusted = siblings.iter().rev().filter(|it| !self.is_doubtful(it));
-        let lists: SmallVec<_, 1> = trusted.map(|it| self.list_of(it)).collect();
+        let lists: SmallVec<_, 1> = trusted.map(|it| self.trusted_list(it)).collect();
         Some(Heritage { cutoffs, replaces: merge_lists(&lists).take(LISTED_MAX).collect() })
     }
 
-    /// What a write inherits that supersedes these siblings.
-    fn cutoffs_of(self, siblings: &[&Sibling]) -> Cutoffs {
+    /// The cutoffs that a write inherits by superseding these siblings.
+    fn inherited_cutoffs(self, siblings: &[&Sibling]) -> Cutoffs {
         let cutoffs = siblings.iter().map(|it| self.history(it.dot).cutoffs);
         cutoffs.fold(Cutoffs::NONE, Cutoffs::inherit)
     }
 
-    /// The dot for the receipt of a request that a sibling has replaced, if one has. The request's
-    /// own dot is no longer known, so this one only orders it just before that sibling.
+    /// If a sibling lists the request, returns a dot with which to acknowledge its retry. The request's own dot is no
+    /// longer known, so this one is made up, and sorts just before that sibling.
     pub(super) fn replaced_request(self, request: Fingerprint) -> Option<Dot> {
-        let by = self.siblings.iter().find(|it| self.list_of(it).contains(&request))?;
-        Some(Dot::new(Actor(request.0), Stamp(by.dot.stamp.0.saturating_sub(1))))
+        let successor = self.siblings.iter().find(|it| self.trusted_list(it).contains(&request))?;
+        Some(Dot::new(Actor(request.0), Stamp(successor.dot.stamp.0.saturating_sub(1))))
     }
 
-    /// The requests that a sibling replaced.
+    /// The requests that a sibling replaced, or none if its list may be wrong.
     ///
-    /// A late attempt on an isolated node can overwrite the failed first attempt of a *newer*
-    /// request there, and so list it wrongly. Such a list is ignored once a better informed sibling
-    /// shows that its request was written before.
-    fn list_of(self, sibling: &Sibling) -> &'a [Fingerprint] {
+    /// For example, A is acknowledged, and the first attempt of B then reaches only an isolated node. A delayed attempt
+    /// of A overwrites it there, and lists B. That list would hide the acknowledged retry of B. A doubtful list is
+    /// therefore ignored if a sibling that is not doubtful shows another attempt of its writer, here of A.
+    fn trusted_list(self, sibling: &Sibling) -> &'a [Fingerprint] {
         let mut informed = self.siblings.iter().filter(|it| !self.is_doubtful(it)).peekable();
+        // The `peek` only avoids hashing the value when there is nothing to compare it with.
         if self.is_doubtful(sibling)
             && informed.peek().is_some()
-            && let Some(request) = self.request_of(sibling)
-            && informed.any(|it| {
-                it.request == sibling.request || self.history(it.dot).replaces.contains(&request)
+            && let Some(request) = self.fingerprint_of(sibling)
+            && informed.any(|other| {
+                other.request == sibling.request
+                    || self.history(other.dot).replaces.contains(&request)
             })
         {
             return &[];
@@ -243,14 +258,14 @@ impl<'a> Lineage<'a> {
         &self.history(sibling.dot).replaces
     }
 
-    /// Whether an attempt of this request has replaced others, but [its list](Self::list_of) is ignored.
+    /// Whether an attempt of this request has a list that `trusted_list` ignores.
     pub(super) fn has_ignored_list(self, request: RequestId) -> bool {
         let mut attempts = self.siblings.iter().filter(|it| it.request == Some(request));
-        attempts.any(|it| self.list_of(it).len() < self.history(it.dot).replaces.len())
+        attempts.any(|it| self.trusted_list(it).len() < self.history(it.dot).replaces.len())
     }
 
     /// The fingerprint by which histories list a sibling, if it has a request ID.
-    fn request_of(self, sibling: &Sibling) -> Option<Fingerprint> {
+    fn fingerprint_of(self, sibling: &Sibling) -> Option<Fingerprint> {
         sibling.request?;
         self.history(sibling.dot).freed.or_else(|| (self.identify)(sibling))
     }
@@ -259,50 +274,52 @@ impl<'a> Lineage<'a> {
         self.history(sibling.dot).basis == Basis::BlindOverBlind
     }
 
-    /// The siblings that no other sibling has replaced, oldest first. Two retried writes can
-    /// replace each other; if that leaves none, all of them count.
+    /// The siblings that no trusted list names, oldest first.
     pub(super) fn unreplaced(self) -> SmallVec<&'a Sibling, 1> {
         match self.siblings {
             [only] => SmallVec::from([only]),
             all => {
                 let listed: Vec<&Fingerprint> =
-                    all.iter().flat_map(|it| self.list_of(it)).collect();
+                    all.iter().flat_map(|it| self.trusted_list(it)).collect();
                 let is_listed = |sibling: &Sibling| {
                     !listed.is_empty()
-                        && self.request_of(sibling).is_some_and(|it| listed.contains(&&it))
+                        && self.fingerprint_of(sibling).is_some_and(|it| listed.contains(&&it))
                 };
                 let left: SmallVec<_, _> = all.iter().filter(|it| !is_listed(it)).collect();
+                // Two retried writes can list each other. Keep them all then, or the key would look absent.
                 if left.is_empty() { all.iter().collect() } else { left }
             }
         }
     }
 
-    /// The unreplaced siblings that reads consider, oldest first. A list that is ignored otherwise
-    /// still hides the siblings that its writer beats by timestamp.
+    /// The siblings that reads and the check for conflicts consider, oldest first. It includes tombstones.
     pub(super) fn current(self) -> Vec<&'a Sibling> {
         let mut left = self.unreplaced().into_vec();
+        // Even an ignored list hides the siblings with earlier timestamps. Otherwise a second attempt of a blind write
+        // would bring back what the first one replaced.
         let doubtful: Vec<Dot> =
             left.iter().filter(|it| self.is_doubtful(it)).map(|it| it.dot).collect();
         for dot in doubtful {
             let is_listed = |request| self.history(dot).replaces.contains(&request);
-            left.retain(|it| it.dot >= dot || !self.request_of(it).is_some_and(is_listed));
+            left.retain(|it| it.dot >= dot || !self.fingerprint_of(it).is_some_and(is_listed));
         }
+        // Cutoffs apply after the lists, so that a late attempt of a replaced delete hides nothing.
         let holders = left.clone();
         left.retain(|it| !holders.iter().any(|holder| self.cuts_off(holder, it)));
+        // This comes last, because a write does not yield to a plain write that is itself hidden.
         let winner = self.yielding_winner(&left);
         left.retain(|it| !self.yields(it) || Some(it.dot) == winner);
         left
     }
 
-    /// The one sibling that reads consider among those that yield. Beside a plain write, there is none.
-    ///
-    /// A bulk delete removes only what it has read, so a value wins over a delete. A freed value still has its
-    /// expiry, so freeing it does not change the winner.
+    /// Of the siblings that yield, the only one that reads consider. Beside a plain write, there is none.
     fn yielding_winner(self, current: &[&Sibling]) -> Option<Dot> {
         if current.iter().any(|it| self.is_plain(it)) {
             return None;
         }
         let yielding = current.iter().filter(|it| self.yields(it));
+        // A bulk delete removes only what it has read, so a value wins over a delete. A freed value
+        // still has its expiry, so freeing it does not change the winner.
         let rank = |it: &&&Sibling| (it.value().is_some() || it.expiry.is_some(), it.dot);
         yielding.max_by_key(rank).map(|it| it.dot)
     }
@@ -314,12 +331,14 @@ impl<'a> Lineage<'a> {
     /// The stamp of the last plain write that `context` supersedes, directly or through writes that yield.
     pub(super) fn last_plain_in(self, context: &VersionVector) -> Stamp {
         let superseded = self.unreplaced().into_iter().filter(|it| context.covers(it.dot));
-        let stamp = |it: &Sibling| {
-            self.is_plain(it).then_some(it.dot.stamp).or(self.history(it.dot).cutoffs.yields_from)
+        let stamp = |sibling: &Sibling| {
+            let history = self.history(sibling.dot);
+            history.is_plain().then_some(sibling.dot.stamp).or(history.cutoffs.yields_from)
         };
         superseded.filter_map(stamp).max().unwrap_or(Stamp(0))
     }
 
+    /// Whether the cutoffs of `holder` hide `sibling`.
     fn cuts_off(self, holder: &Sibling, sibling: &Sibling) -> bool {
         let (ours, theirs) = (self.history(holder.dot), self.history(sibling.dot));
         if theirs.is_plain() {
@@ -339,14 +358,15 @@ impl<'a> Lineage<'a> {
         self.history(sibling.dot).is_plain()
     }
 
-    /// The values that a read may return at `wall`, oldest first. Among writes without a context
-    /// the last writer wins, also when it is a tombstone or has expired.
+    /// The values that a read may return at `wall`, oldest first.
     pub(super) fn readable(self, wall: Wall) -> Vec<&'a Sibling> {
         let mut left = self.current();
         let is_plain = |sibling: &Sibling| self.is_plain(sibling);
-        let deleted = left.iter().rev().find(|it| is_plain(it) && !it.is_live(wall));
-        let deleted = deleted.map(|sibling| sibling.dot);
-        left.retain(|it| it.is_live(wall) && !(is_plain(it) && Some(it.dot) < deleted));
+        // Among plain writes the last one wins, even if it is a tombstone or has expired. Skipping
+        // only that sibling would bring an older value back.
+        let last_dead = left.iter().rev().find(|it| is_plain(it) && !it.is_live(wall));
+        let last_dead = last_dead.map(|sibling| sibling.dot);
+        left.retain(|it| it.is_live(wall) && !(is_plain(it) && Some(it.dot) < last_dead));
         left
     }
 
@@ -355,7 +375,8 @@ impl<'a> Lineage<'a> {
         found.map_or(History::NONE, |at| &self.histories[at].1)
     }
 
-    /// The histories of `siblings`, taken from `sources`. That of a freed copy wins.
+    /// The histories of `siblings`, taken from `sources`. A freed copy's history wins, because a merge keeps the freed
+    /// sibling, and only that history has its fingerprint.
     pub(super) fn histories_of(siblings: &[Sibling], sources: &[Self]) -> Histories {
         let find = |sibling: &Sibling| {
             let found = sources.iter().map(|source| source.history(sibling.dot));
@@ -365,13 +386,13 @@ impl<'a> Lineage<'a> {
         siblings.iter().filter_map(find).collect()
     }
 
-    /// What a write lists: the siblings that it supersedes, newest first, and then their own lists, merged.
-    fn replaced_by(self, superseded: &[&Sibling]) -> Vec<Fingerprint> {
+    /// The list of a new write: the siblings that it supersedes, newest first, and then their own lists, merged.
+    fn list_for_successor(self, superseded: &[&Sibling]) -> Vec<Fingerprint> {
         let newest_first = || superseded.iter().rev();
-        let lists: SmallVec<_, 1> = newest_first().map(|it| self.list_of(it)).collect();
+        let lists: SmallVec<_, 1> = newest_first().map(|it| self.trusted_list(it)).collect();
         let inherited = merge_lists(&lists);
         let mut replaces = Vec::new();
-        for request in newest_first().filter_map(|it| self.request_of(it)).chain(inherited) {
+        for request in newest_first().filter_map(|it| self.fingerprint_of(it)).chain(inherited) {
             if replaces.len() < LISTED_MAX && !replaces.contains(&request) {
                 replaces.reserve_exact(LISTED_MAX - replaces.len());
                 replaces.push(request);
@@ -381,18 +402,21 @@ impl<'a> Lineage<'a> {
     }
 }
 
-/// Interleaves lists that are each newest first. A request that several lists share ranks as old as
-/// the list that knows most writes after it, so a stale list cannot displace newer requests.
+/// Merges lists that are each newest first into one, newest first.
+///
+/// A request's *age* is the number of writes that are known to have followed it. Where lists disagree, the highest age
+/// counts, so that a stale list cannot push out newer requests.
 fn merge_lists(lists: &[&[Fingerprint]]) -> impl Iterator<Item = Fingerprint> + use<> {
     let mut ages = SmallVec::<(Fingerprint, usize), LISTED_MAX>::new();
-    // The second pass applies to the first lists what the later ones have shown.
+    // Two passes, because a later list can raise the ages in an earlier one.
     for list in lists.iter().chain(lists) {
         let mut age = 0;
         for &request in *list {
-            match ages.iter_mut().find(|(known, _)| *known == request) {
-                Some((_, known)) => {
-                    age = age.max(*known);
-                    *known = age;
+            match ages.iter_mut().find(|(listed, _)| *listed == request) {
+                Some((_, known_age)) => {
+                    // The rest of this list is older still, so it ages too.
+                    age = age.max(*known_age);
+                    *known_age = age;
                 }
                 None => ages.push((request, age)),
             }
@@ -453,7 +477,7 @@ mod tests {
     }
 
     #[test]
-    fn an_orphan_does_not_push_recent_requests_out_of_the_list() {
+    fn a_late_attempt_does_not_push_recent_requests_out_of_the_list() {
         let chain = |ids: std::ops::RangeInclusive<u8>| ids.map(|id| attempt(id, id.into(), "v"));
         let orphan = plain(chain(1..=9).chain([attempt(10, 99, "v")]));
         let merged = plain(chain(1..=17)).merge(&orphan);
