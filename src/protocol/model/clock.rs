@@ -1,20 +1,19 @@
 //! The hybrid logical clock (Kulkarni, Demirbas et al., *Logical Physical Clocks*, 2014).
 //!
-//! A stamp orders writes for last-writer-wins and makes dots unique; it never decides whether
-//! data lives. Hence two rules that each prevent a loss:
+//! A stamp orders writes for last-writer-wins, and makes dots unique. A merge never drops a sibling because of it.
+//! There are two rules:
 //!
-//! - The clock starts above its last value, which every commit carries: a restart under a wall
-//!   clock that was set back must not reuse stamps.
-//! - The skew limit guards the clock, never the data. A record with a stamp from the far future
-//!   is merged like any other; it raises the stamp of the write made over it and nothing else,
-//!   so that one bad clock does not drag all the others along.
+//! - The clock starts above its last value, which every commit stores. A restart with an earlier wall clock must not
+//!   reuse stamps.
+//! - A stamp beyond `clock.max_skew` is merged like any other. It raises the stamp of the next write of its key, but
+//!   not the clock, so that one wrong clock does not advance all the others.
 
 use crate::base::types::{Now, Stamp, Wall};
 
 /// The clock of one worker.
 #[derive(Debug, Clone)]
 pub struct Clock {
-    /// The last stamp given out or witnessed; every later stamp is above it.
+    /// Every later stamp is above this one.
     last: Stamp,
     skew_ms_max: u64,
 }
@@ -42,7 +41,7 @@ impl Clock {
         Some(stamp)
     }
 
-    /// Goes on above a stamp that it gave out over one from further ahead than clocks may differ, now that it is that late.
+    /// Advances the clock to a stamp that it issued earlier, and did not follow then because it was too far ahead.
     pub fn keep_above(&mut self, stamp: Stamp) {
         self.last = self.last.max(stamp);
     }
@@ -91,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_stamp_of_all_has_no_successor() {
+    fn the_highest_stamp_has_no_successor() {
         let mut clock = Clock::starting_above(Stamp::default(), 60_000);
         assert_eq!(clock.stamp(at(1_000), Stamp(u64::MAX)), None);
     }

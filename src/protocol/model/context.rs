@@ -1,9 +1,8 @@
 //! Contexts: what a client has read, given back with its next write.
 //!
-//! To a client a context is an opaque string. Inside are the cluster's id, the key's hash, the
-//! [`Seen`] of the read, and a checksum: a context that was forged, damaged or taken
-//! from another key or cluster is refused before it can make a write supersede what its writer
-//! never saw.
+//! To a client, a context is an opaque string. It holds the cluster ID, the key's hash, the [`Seen`] of the read, and a
+//! checksum. A context that is corrupt, or from another key or cluster, is refused, because its write would supersede
+//! siblings that the client never saw. The checksum has no secret, so it detects only accidents.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -34,7 +33,7 @@ pub struct Context {
 /// Why a context is refused. Nothing was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ContextError {
-    /// Not bytes that this system gave out.
+    /// It fails its checksum, or cannot be decoded.
     #[error(
         "the context is corrupt or did not come from Coterie; pass the `context` of a read \
          unchanged"

@@ -107,8 +107,9 @@ impl ExpiryClock {
         self.comparison().map_or(now.wall, |it| it.read(it.latest, now))
     }
 
-    /// The range for a peer. A doubt that the members are about to settle must lengthen no TTL there.
-    /// Without a confirmed time, though, only the latest end can show the peer that it is behind.
+    /// The range to send to a peer. While a check of a confirmed time is pending, both ends are the earliest time, so
+    /// that a brief doubt lengthens no TTL there. An unconfirmed node sends its latest time, which alone can show the
+    /// peer that it is behind.
     pub(crate) fn range(&self, now: Now) -> TimeRange {
         let earliest = self.earliest(now);
         let is_in_doubt = self.is_confirmed() && self.awaits_check(now);
@@ -127,8 +128,9 @@ impl ExpiryClock {
     /// Replaces the wall clock's reading with the nearest time that may be right.
     pub(crate) fn correct(&self, now: Now) -> Now {
         match self {
-            Self::Compared(it) if it.local.is_none() || it.is_stepped(now) => {
-                Now { wall: now.wall.clamp(it.earliest.read(now), it.latest.read(now)), ..now }
+            Self::Compared(range) if range.local.is_none() || range.is_stepped(now) => {
+                let wall = now.wall.clamp(range.earliest.read(now), range.latest.read(now));
+                Now { wall, ..now }
             }
             Self::Compared(_) | Self::Local | Self::Unverified => now,
         }
@@ -152,12 +154,13 @@ impl ExpiryClock {
         if !self.is_unknown() {
             return false;
         }
+        // With no other clock to compare, any value that has a TTL may have expired.
         let latest = if *self == Self::Unverified { Wall(u64::MAX) } else { self.latest(now) };
         record.visible(self.earliest(now)).iter().any(|it| !it.is_live(latest))
     }
 
-    /// Whether the control core has yet to find out if the local clock is right. A step may be: the
-    /// host may have been suspended, or all clocks may have been corrected.
+    /// Whether the control core has yet to check the local clock. A step can be right: the host may have been
+    /// suspended, or all clocks may have been corrected.
     pub(crate) fn awaits_check(&self, now: Now) -> bool {
         self.comparison().is_some_and(|it| it.is_checking || it.is_stepped(now))
     }

@@ -1,8 +1,8 @@
 //! Listings: the names of a range of keys, in key order, across all partitions.
 //!
-//! Each node reads the range from its index of names, and says for which partitions the index is complete. A key
-//! that is live on R replicas together is live on one of them, so the union of their names has every such key. It can
-//! have others too, and only a read of the key tells.
+//! Each node reads the range from its name index, and says for which partitions the index is complete. If the merge of
+//! R replicas has a live key, one of them lists it, so the union of their names misses no key. The union can include
+//! deleted keys, so only a read of a key decides.
 
 use super::quorum::Consistency;
 use super::record::Record;
@@ -48,7 +48,7 @@ pub struct Listing {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PartitionSet(pub Vec<u8>);
 
-/// Whether a listing has the name of a record. It has no deleted key, so that it does not slow a listing.
+/// Whether a record's key belongs in the name index. Deleted keys do not, because they would slow listings.
 ///
 /// A deleted register with a hash tag stays listed. A half-applied transaction may have deleted it and not yet
 /// created another, and a scan must not take that partition for empty.
@@ -58,13 +58,14 @@ pub fn is_listed(partition: Partition, key: &Key, record: &Record) -> bool {
         return has_value;
     }
     let register = RegisterKey::from_stored(key.clone());
-    register.is_some_and(|it| has_value || !record.is_empty() && it.tag().is_some())
+    register.is_some_and(|it| has_value || (!record.is_empty() && it.tag().is_some()))
 }
 
 impl NamePage {
     /// The union of pages of the same range. It ends where the shortest ends, or at the range's `count_max`.
     pub fn merge<'a>(pages: impl Iterator<Item = &'a Self> + Clone, scan: &RangeScan) -> Self {
         let order = |a: &Key, b: &Key| scan.direction.order(a, b);
+        // Beyond the shortest page, that node's names are unknown, and the union could miss a key.
         let end = pages.clone().filter_map(|page| page.end.as_ref()).min_by(|a, b| order(a, b));
         let is_covered = |name: &&Name| end.is_none_or(|end| order(&name.key, end).is_le());
         let mut names: Vec<&Name> =

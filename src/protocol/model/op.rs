@@ -1,4 +1,4 @@
-//! What a client asks for and what it is told.
+//! Requests for ordinary keys, and their outcomes, as the servers exchange them with a worker.
 
 use bytes::Bytes;
 
@@ -46,7 +46,7 @@ pub struct Put {
     pub keep_ttl: Option<bool>,
     /// What the client has read. None overwrites what the coordinator holds.
     pub context: Option<Seen>,
-    /// The client's name for the request.
+    /// The request ID, by which a retry is recognised.
     pub request: Option<RequestId>,
     /// Whether a concurrent plain write wins over this one, which has a context.
     pub yields: bool,
@@ -83,7 +83,7 @@ pub struct ReadOutcome {
 pub struct VisibleSibling {
     /// The value.
     pub value: Bytes,
-    /// The write's name.
+    /// The write's unique ID.
     pub dot: Dot,
     /// When it expires.
     pub expiry: Option<Wall>,
@@ -92,7 +92,7 @@ pub struct VisibleSibling {
 /// What an acknowledged write has reached.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Receipt {
-    /// The write's name.
+    /// The write's unique ID.
     pub dot: Dot,
     /// Every dot that the new record has seen: the context for the writer's next write.
     pub seen: Seen,
@@ -106,16 +106,16 @@ pub struct Receipt {
     pub placement: u32,
 }
 
-/// Why an op failed, and what that means to whoever asked.
+/// Why an op failed, and whether it may have taken effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
     /// Why.
     pub reason: Reason,
     /// How many distinct nodes were needed.
     pub needed: u32,
-    /// Who has taken part.
+    /// The nodes that answered.
     pub reached: Vec<NodeName>,
-    /// Who was asked, or should have been, and has not taken part.
+    /// The nodes that were needed and did not answer.
     pub missing: Vec<NodeName>,
     /// Whether something may have been written: false means that certainly nothing was.
     pub maybe_applied: bool,
@@ -135,7 +135,7 @@ pub enum Reason {
     /// Too few nodes took part in time.
     #[error("too few replicas responded in time")]
     QuorumNotReached,
-    /// Too few replicas took part, and who would have kept the record for them has no room for hints.
+    /// Too few replicas answered, and the fallbacks have no room for hints.
     #[error("too few replicas responded in time, and hint storage is full (hints.max_bytes)")]
     HintsFull,
     /// The request was forwarded to a replica, which has not answered.
@@ -165,8 +165,7 @@ pub enum Reason {
          directory"
     )]
     StoreRefused,
-    /// The node's ID is new in the ring, and no member has told it yet which dead records of the partition are
-    /// gone for good; nothing was begun.
+    /// This node is new, and has not yet learned the partition's GC state. The request was not started.
     #[error(
         "this node is new and is waiting for tombstone GC state from another member; the request \
          was not started"
@@ -185,8 +184,8 @@ pub enum Reason {
          while no majority agrees on the time; `coterie status` says what to do"
     )]
     NotConfirmed,
-    /// Strict requests are served by members of the newest placement version: nobody waits for the reads
-    /// of others before an older one retires.
+    /// Only members of the newest placement version serve strict requests, because a ring change does not wait for the
+    /// reads of other nodes.
     #[error(
         "this node is not a ring member or is leaving, so it cannot serve strict requests; use \
          another node"
@@ -228,7 +227,7 @@ impl Op {
         Self { key, consistency, strict: false, sloppy: false, action: Action::Put(put) }
     }
 
-    /// Who counts toward its R and W. One answer promises nothing, so ONE is sloppy.
+    /// Which nodes count toward R and W. ONE guarantees no overlap of reads and writes, so it is sloppy.
     #[must_use]
     pub fn quorum(&self) -> QuorumKind {
         if self.strict {
@@ -240,7 +239,7 @@ impl Op {
         }
     }
 
-    /// The op's partition on a ring of `partitions` arcs.
+    /// The key's partition, in a cluster with so many partitions.
     #[must_use]
     pub fn partition(&self, partitions: u16) -> Partition {
         self.key.partition(partitions)
@@ -251,6 +250,7 @@ impl ReadOutcome {
     /// The context to give to the client: partial if `shown_all` is false and siblings are hidden.
     #[must_use]
     pub fn context(&self, cluster: ClusterId, key: &Key, shown_all: bool) -> Context {
+        // A write with the full context would supersede the siblings that the client was not shown.
         let partial = !shown_all && (self.visible.len() > 1 || self.conflict.is_some());
         Context { cluster, key_hash: key.hash(), partial, seen: self.seen.clone() }
     }

@@ -1,4 +1,4 @@
-//! Who counts toward R and W.
+//! Counts the answers and acknowledgements that make up a read or write quorum.
 //!
 //! A write needs acknowledgements from distinct nodes for distinct replicas. A replica and a hint
 //! for it count once, and so does a node that holds several hints.
@@ -50,7 +50,7 @@ impl Tally {
         }
     }
 
-    /// Takes back whatever `node` has acknowledged.
+    /// Discards the acknowledgements of `node`.
     pub fn forget(&mut self, node: NodeId) {
         self.acks.retain(|ack| ack.1 != node);
     }
@@ -61,7 +61,7 @@ impl Tally {
         self.acks.iter().any(|ack| ack.0 == slot)
     }
 
-    /// How many distinct nodes hold it, for distinct slots, now and later. `replica` says which node a slot is, as far as that is known.
+    /// The fewest nodes that hold the record, whichever hints are delivered. `replica` gives a slot's node, if known.
     #[must_use]
     pub fn count(&self, replica: impl Fn(usize) -> Option<NodeId>) -> usize {
         let ends = |&(slot, node): &(usize, NodeId)| {
@@ -78,14 +78,14 @@ impl Tally {
     }
 }
 
-/// Where a record is that was acknowledged: with a node, or with a replica that no node is known for.
+/// One end of an acknowledgement: a node, or a replica whose node ID is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum End {
     Node(NodeId),
     Slot(usize),
 }
 
-/// Whether so many disks suffice to have an end of each acknowledgement. They are as few as replicas: the search is short.
+/// Whether the acknowledgements have a vertex cover of `count` ends. `count` is at most N, so the search is short.
 fn are_met_by(count: usize, acks: &[[End; 2]]) -> bool {
     let Some((first, rest)) = acks.split_first() else { return true };
     count > 0
@@ -146,9 +146,9 @@ mod tests {
         assert_eq!(tally.count(|_| None), 2);
     }
 
-    /// Seed 21333: the one hint was delivered, and then the other replica's disk was lost.
+    /// Node 5 holds a hint for node 4, and node 1 a hint for node 5. Both copies can be on node 5.
     #[test]
-    fn a_hint_for_a_replica_that_keeps_one_for_another_counts_no_more_than_that() {
+    fn two_hints_that_can_end_up_on_one_node_count_once() {
         let replica = |slot| Some(NodeId(slot as u128));
         let mut tally = Tally::default();
         tally.ack(4, NodeId(5));

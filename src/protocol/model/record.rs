@@ -1,4 +1,4 @@
-//! Records: what a replica holds of one key.
+//! Records: what a replica stores for one key, and how two copies merge.
 //!
 //! A record is a dotted version vector set (Preguiça, Baquero, Almeida, Fonte, Gonçalves:
 //! *Dotted Version Vectors*, 2010; Riak 2). `seen` covers every dot of the record and every dot
@@ -91,7 +91,7 @@ impl Record {
         if is_valid { Ok(()) } else { Err(DecodeError::Malformed("record")) }
     }
 
-    /// What has seen this, and holds nothing.
+    /// A record with this version vector and no siblings.
     #[must_use]
     pub fn only_seen(seen: VersionVector) -> Self {
         Self { seen, ..Self::default() }
@@ -148,13 +148,13 @@ impl Record {
         shown.map(|(_, sibling)| *sibling).collect()
     }
 
-    /// The sibling that a request made, if it still lives.
+    /// The newest sibling that this request wrote, unless it was superseded.
     #[must_use]
     pub fn written_by(&self, request: RequestId) -> Option<&Sibling> {
         self.siblings.iter().rev().find(|sibling| sibling.request == Some(request))
     }
 
-    /// What both know: associative, commutative, idempotent.
+    /// Merges two copies. This is associative, commutative and idempotent.
     ///
     /// A sibling stays if both have it, or if the other has not seen its dot. A value that either has
     /// freed stays freed.
@@ -171,6 +171,7 @@ impl Record {
                     right.next();
                 }
                 (Some(a), b) if b.is_none_or(|b| a.dot < b.dot) => {
+                    // A copy that has seen a dot and lacks its sibling has superseded it.
                     if !other.seen.covers(a.dot) {
                         siblings.push((*a).clone());
                     }
@@ -197,11 +198,11 @@ impl Record {
     /// Whether merging `other` in would change nothing.
     #[must_use]
     pub fn contains(&self, other: &Self) -> bool {
-        // Then a sibling of the other stays only if it is here, too; and one of these goes if the
-        // other has superseded or freed it.
+        // If this record has seen all of the other's dots, a merge adds no sibling. It can still remove one that the
+        // other has superseded, or free its value.
         let has = |dot| other.siblings.binary_search_by_key(&dot, |s| s.dot).is_ok();
         let stays = |&Sibling { dot, .. }: &Sibling| {
-            !other.seen.covers(dot) || has(dot) && (!other.is_freed(dot) || self.is_freed(dot))
+            !other.seen.covers(dot) || (has(dot) && (!other.is_freed(dot) || self.is_freed(dot)))
         };
         self.seen.covers_all(&other.seen) && self.siblings.iter().all(stays)
     }
@@ -215,6 +216,7 @@ impl Record {
     pub fn write(&self, context: &VersionVector, sibling: Sibling) -> Self {
         let mut seen = self.seen.clone();
         seen.join(context);
+        // A replica that had seen the dot would take the new write for superseded, and drop it.
         assert!(!seen.covers(sibling.dot), "the dot {:?} is used twice", sibling.dot);
         seen.add(sibling.dot);
         let kept = self.siblings.iter().filter(|old| !context.covers(old.dot));
@@ -243,7 +245,7 @@ impl Record {
         record
     }
 
-    /// Sets the cutoffs of the sibling that was just written. It also inherits what its context hands on.
+    /// Sets the cutoffs of the sibling that was just written, and adds the `heritage` that its context carries.
     pub(crate) fn set_cutoffs(
         &mut self,
         dot: Dot,
@@ -280,7 +282,7 @@ impl Record {
         self.lineage().history(dot).freed.is_some()
     }
 
-    /// Whether any sibling is.
+    /// Whether any sibling's value was freed.
     pub fn has_freed(&self) -> bool {
         self.histories.iter().any(|(_, history)| history.freed.is_some())
     }
@@ -290,7 +292,7 @@ impl Record {
         self.lineage().replaced_request(request)
     }
 
-    /// Whether the record does not keep out the retries of what this request has replaced.
+    /// Whether an attempt of this request has a list that reads ignore, so that what it replaced could return.
     pub(crate) fn has_ignored_list(&self, request: RequestId) -> bool {
         self.lineage().has_ignored_list(request)
     }
@@ -316,19 +318,19 @@ impl Record {
         Self { seen: self.seen.clone(), siblings, histories }
     }
 
-    /// How many actors have been seen, at least, none of whose writes is left. Zero if the last writer's stamp is not the
-    /// highest that was seen: then the next write is kept above by them alone.
+    /// A lower bound on the version vector entries whose actor has no sibling left.
     #[must_use]
     pub fn bygone(&self) -> usize {
         let last = self.siblings.last().map(|sibling| sibling.dot.stamp);
+        // Pruning must keep the highest stamp, so that the next write gets a stamp above every pruned entry.
         if last.is_none_or(|last| last < self.seen.highest()) {
             return 0;
         }
         self.seen.entries.len().saturating_sub(self.siblings.len())
     }
 
-    /// The same siblings, and of what was seen only what their actors wrote. Only a round of collection may forget the
-    /// rest: whoever still holds a superseded write of another actor would bring it back.
+    /// The record without the version vector entries of actors that have no sibling left. Only a GC round may store
+    /// this. Otherwise a node that still holds a superseded write of such an actor would bring it back.
     #[must_use]
     pub fn without_bygone(&self) -> Self {
         let is_left = |actor: Actor| self.siblings.iter().any(|sibling| sibling.dot.actor == actor);
@@ -425,6 +427,7 @@ impl Record {
             siblings.push(sibling);
         }
         reader.end()?;
+        // Replicas compare hashes of the bytes. With two encodings of one record, repair would never finish.
         if format != record.format() {
             return Err(DecodeError::Malformed("write history"));
         }
@@ -461,7 +464,7 @@ impl Sealed {
         Record::decode(self.stored.slice(CRC_BYTES..))
     }
 
-    /// Verifies the checksum only: enough for what is sent on as it is, and opened by its receiver.
+    /// Verifies only the checksum. That suffices for a record that is sent on unchanged, because its receiver opens it.
     ///
     /// # Errors
     /// [`DecodeError::Checksum`] if the bytes are damaged or belong to another key or partition.
@@ -506,8 +509,8 @@ pub(crate) fn is_newer_format(partition: Partition, key: &Key, stored: &Bytes) -
         && Sealed { stored: stored.clone() }.verify(partition, key).is_ok()
 }
 
-/// crc32 over partition, key and canonical record. The key is in it so that a record that was
-/// written or delivered to the wrong place does not pass for that place's own.
+/// CRC32 over the partition, the key and the canonical encoding. A record that was stored or delivered under the wrong
+/// key therefore fails the check.
 pub(crate) fn checksum(partition: Partition, key: &Key, canonical: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     #[expect(clippy::cast_possible_truncation, reason = "a key has at most 4096 bytes")]
@@ -596,7 +599,7 @@ pub(crate) mod tests {
         }
 
         #[test]
-        fn a_damaged_record_still_decodes_to_itself_or_not_at_all(
+        fn a_corrupt_encoding_is_rejected_unless_it_is_canonical(
             r in histories(), at: prop::sample::Index, bit in 0..8u8,
         ) {
             let mut bytes = r[0].encode().to_vec();
@@ -645,7 +648,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn without_bygone_actors_a_record_shows_the_same_and_still_supersedes_what_its_writers_wrote() {
+    fn pruning_keeps_the_siblings_and_the_version_vector_entries_of_their_actors() {
         let none = VersionVector::default();
         let first = Record::default().write(&none, value(1, 1, None));
         let second = first.write(first.seen(), value(2, 2, None));

@@ -1,18 +1,21 @@
-//! Rounds of collection: what a member keeps of each partition so that dead records can go for good.
+//! The state that each member stores for a partition's tombstone GC rounds, and its transitions.
 //!
-//! ```text
-//!             every member                 every member          the replicas
-//!   opened ───────────────▶ drained ──────────────────▶ closed ──────────────▶ applied
-//!   confirms one cut        holds nothing older,         own copies take        the cut's records
-//!                           keeps nothing older          nothing older          are gone
-//! ```
+//! A round removes a *cut*, a list of records, in four steps:
 //!
-//! Every copy of a record that is not a replica's own carries a number: the lowest round that it was formed
-//! from. The proof that nothing comes back and nothing is lost is in `docs/internals/collection.md`; here is the
-//! arithmetic that it rests on.
+//! 1. **Open:** each member confirms one cut for the round's number.
+//! 2. **Drain:** each member holds no hint or request from an older round, and accepts no more.
+//! 3. **Close:** each replica stops merging records from older rounds.
+//! 4. **Apply:** each replica removes the cut's records.
 //!
-//! Invariants of [`Rounds`]: `closed ≤ drained ≤ number`; `closed` and `drained` only grow, and so does `number`, but in a
-//! copy that was told where the rounds are and has opened none since; all that is in it is durable before anyone is told of it.
+//! Every record in a message, hint or request carries the lowest round number of the copies that it was built from.
+//! `docs/internals/collection.md` shows why no deleted value returns and no live one is lost.
+//!
+//! Invariants of [`Rounds`]:
+//!
+//! - `closed ≤ drained ≤ number`.
+//! - All three only grow, except for `number` on a node that has learned its state from a peer and opened no round
+//!   since.
+//! - The state is durable before it is announced.
 
 #[cfg(test)]
 mod model_tests;
@@ -27,34 +30,33 @@ use super::record::Record;
 use crate::base::types::{Key, NodeId, RecordHash, RoundNumber};
 use crate::protocol::wire::codec::{DecodeError, Reader, Write};
 
-/// The version of the encoding. The first one knew of no past rounds, the second of no stay.
+/// The version of the encoding. Version 2 adds `past`, and version 3 adds `told_in`.
 const FORMAT: u8 = 3;
-/// Bytes that the keys of one cut may take, and what their records had seen; one more may come on top. Every replica keeps the
-/// cut of a round in memory until the round is over, and on disk for some more.
+/// The limit on a cut's keys and version vectors, which one entry may exceed. Replicas keep the cut in memory until the
+/// round is over, and on disk for a few more rounds.
 pub const CUT_BYTES_MAX: usize = 64 << 10;
 /// The fewest bytes that an entry takes: a key of one byte, with its length, and a hash.
 const ENTRY_BYTES_MIN: usize = 18;
 
-/// The name of a cut: two members that confirmed the same one know it.
+/// The hash of a cut, by which members check that they confirmed the same one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CutId(pub u128);
 
-/// Records that every replica holds and that are wholly dead, or have seen too many actors: sorted by key, each once. An empty
-/// one brings all members to one number, after a round that some have opened and others never will.
+/// The records that a round removes or prunes, sorted by key, each once. An empty cut brings all members to the same
+/// round number after an abandoned round.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cut {
     entries: Vec<(Key, RecordHash)>,
 }
 
-/// What a member keeps of the rounds of one partition, for ever.
+/// A member's GC state for one partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rounds {
-    /// The round that was opened last, or that others had opened when this node was told: what is read of the
-    /// own copy from then on carries it.
+    /// The last round that this node opened, or learned that others had opened. Reads of its own copy carry it.
     pub number: RoundNumber,
-    /// Nothing older is held but in the own copy, and nothing older is taken in.
+    /// No hint or running request on this node is older than this round, and no older one is accepted.
     pub drained: RoundNumber,
-    /// Nothing older is merged into the own copy.
+    /// The replica merges no record that is older than this round.
     pub closed: RoundNumber,
     /// The cut that was confirmed for `number`; the default if no round was ever opened here.
     pub id: CutId,
@@ -62,36 +64,35 @@ pub struct Rounds {
     pub cut: Option<Cut>,
     /// Whether the cut's records are gone from the own copy.
     pub applied: bool,
-    /// Of which drained rounds it is remembered what they cut; some may never have closed.
+    /// The drained rounds whose cuts are stored. Some may have been abandoned.
     pub past: Past,
-    /// When this copy was told where the rounds are, or has caught up with them; none: it never had to.
+    /// The membership in which this node learned the state from a peer, or caught up. `None` if it never had to.
     pub told_in: Option<Stay>,
     /// Whether every member has reported its state since then. Not stored, so a restart repeats the check.
     pub is_checked: bool,
 }
 
-/// The time for which a node ID is a member without a break, and forgets nothing. No round that is begun within it closes without
-/// that node ID.
+/// One unbroken membership of a node ID. No round that begins during it can close without that node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stay {
-    /// A node that was rolled back has another one.
+    /// A node that was rolled back gets a new ID.
     pub id: NodeId,
-    /// The number of the placement version with which it has joined last; 0 if its name was a member before it.
+    /// The placement version in which it last joined, or 0 for an initial member or a replacement.
     pub joined: u32,
 }
 
-/// What is to be done about a message of a round.
+/// How a member responds to a step of a round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RoundVerdict {
-    /// What it asks for.
+    /// Perform the step.
     Go,
-    /// Nothing: it is done.
+    /// The step is already done.
     Done,
-    /// The round before it was closed elsewhere: that comes first.
+    /// The open round has closed elsewhere, and must close here first.
     CloseFirst,
     /// Refuse: another cut was confirmed under this number, or a later one.
     Behind,
-    /// A round was closed that this copy never drained: it has to catch up before it is used.
+    /// A round has closed that this node never drained. It must catch up before its data is used.
     Late,
 }
 
@@ -130,7 +131,7 @@ impl Cut {
         Some(self.entries[at].1)
     }
 
-    /// Its name.
+    /// Its hash.
     #[must_use]
     pub fn id(&self) -> CutId {
         let mut out = BytesMut::new();
@@ -164,7 +165,7 @@ impl Cut {
 }
 
 impl Rounds {
-    /// Whether to open a round, of which its driver says that `closed` is the last that was closed.
+    /// Whether to open round `number`. `closed` is the last round that the driver knows to be closed.
     #[must_use]
     pub fn judge_open(&self, number: RoundNumber, closed: RoundNumber, id: CutId) -> RoundVerdict {
         if let Some(verdict) = self.judge_news(closed) {
@@ -174,11 +175,12 @@ impl Rounds {
         } else if number == self.number && id == self.id {
             RoundVerdict::Done
         } else {
+            // One cut per number. Otherwise two drivers could close different cuts as the same round.
             RoundVerdict::Behind
         }
     }
 
-    /// Whether to look for what is older than a round, and to say that there is nothing.
+    /// Whether to drain a round. Only the round and the cut that this node confirmed last can be drained.
     #[must_use]
     pub fn judge_drain(&self, number: RoundNumber, id: CutId) -> RoundVerdict {
         if number != self.number || id != self.id {
@@ -194,6 +196,7 @@ impl Rounds {
     #[must_use]
     pub fn judge_close(&self, number: RoundNumber, id: CutId) -> RoundVerdict {
         match self.judge_news(number) {
+            // The others closed another cut under this number, so this node may hold what that cut superseded.
             Some(RoundVerdict::CloseFirst) if id != self.id => RoundVerdict::Late,
             Some(RoundVerdict::CloseFirst) => RoundVerdict::Go,
             Some(verdict) => verdict,
@@ -201,12 +204,11 @@ impl Rounds {
         }
     }
 
-    /// What follows from a round's having been closed somewhere; none if it is nothing new.
-    ///
-    /// A round closes only when every member has opened and drained it. Whoever has not is not the
-    /// copy that the members spoke for.
+    /// The verdict on hearing that round `closed` has closed elsewhere. `None` if that needs no action.
     #[must_use]
     pub fn judge_news(&self, closed: RoundNumber) -> Option<RoundVerdict> {
+        // A round closes only after every member has drained it. If this node has not, it is new or was rolled back,
+        // and may hold values that the round's tombstones had deleted.
         let is_unconfirmed = closed > self.number
             || (closed == self.number && self.drained < closed)
             || (self.never_opened() && closed > self.closed);
@@ -222,7 +224,7 @@ impl Rounds {
     /// The state after opening a round; `cut` is kept at a replica.
     #[must_use]
     pub fn after_opening(&self, number: RoundNumber, id: CutId, cut: Option<Cut>) -> Self {
-        // If the one before was drained, it may be closed elsewhere.
+        // A drained round may have closed elsewhere, so keep its cut for replicas that missed it.
         let is_drained = self.drained == self.number;
         let past = if is_drained { self.past_with_this() } else { self.past.clone() };
         Self { number, id, cut, applied: false, past, ..self.clone() }
@@ -264,30 +266,30 @@ impl Rounds {
         Self { cut: None, ..self.clone() }
     }
 
-    /// The rounds of which what they cut is stored: the past ones, and the one that is open.
+    /// The rounds whose cuts are stored: the past ones, and the open one.
     pub fn remembered(&self) -> impl Iterator<Item = RoundNumber> {
         let is_open =
             self.closed < self.number && self.cut.as_ref().is_some_and(|cut| !cut.is_empty());
         self.past.rounds.iter().copied().chain(is_open.then_some(self.number))
     }
 
-    /// Of a copy that has missed a round, once it holds nothing any more that must not come back.
+    /// The state of a replica that missed a round, once it has dropped the values that must not return.
     #[must_use]
     pub fn caught_up(closed: RoundNumber) -> Self {
         Self::told(closed, closed)
     }
 
-    /// Of a copy that began with nothing, after it was told which rounds others had opened and closed. What it writes is of the one
-    /// that is open; that may close without it.
+    /// The state of an empty node that has learned from a peer which rounds are open and closed.
     #[must_use]
     pub fn told(number: RoundNumber, closed: RoundNumber) -> Self {
         let number = number.max(closed);
-        // Rounds up to that number may close without it.
+        // Rounds up to `number` may close without this node, so it cannot report their cuts.
         let past = Past::forgotten(number);
         Self { number, drained: closed, closed, applied: true, past, ..Self::default() }
     }
 
-    /// The same, once the copy was brought what is of an earlier round: what it holds is of that.
+    /// The state after merging a record of `round`. A node that has opened no round lacks the cut's tombstones, so it
+    /// may now hold what they deleted. Its reads must therefore carry the lower number.
     #[must_use]
     pub fn after_bringing(&self, round: RoundNumber) -> Self {
         let number =
@@ -295,14 +297,14 @@ impl Rounds {
         Self { number, ..self.clone() }
     }
 
-    /// After a restart: what a copy was brought that has opened no round is not known any more.
+    /// The state after a restart. `after_bringing` is not always stored, so it assumes the lowest possible number.
     #[must_use]
     pub fn after_restart(self) -> Self {
         let number = if self.never_opened() { self.closed } else { self.number };
         Self { number, ..self }
     }
 
-    /// Whether no round was opened here since it was last told where they are.
+    /// Whether this node has opened no round since its state was created or learned from a peer.
     #[must_use]
     pub fn never_opened(&self) -> bool {
         self.id == CutId::default()
@@ -314,17 +316,17 @@ impl Rounds {
         self.never_opened() && !self.is_checked
     }
 
-    /// What is merged into a key's own copy that lacks what it held when the round was opened: nothing older than
-    /// this.
+    /// The oldest round that a key accepts while it is rebuilt. The key may have lost a tombstone of the open round's
+    /// cut, which would have dropped the deleted values in older records.
     #[must_use]
     pub fn floor_of_rebuilding(&self) -> RoundNumber {
         if self.never_opened() { self.closed } else { self.number }
     }
 
-    /// Whether a record of this number may be merged into the own copy. `rebuilding`: the own copy of
-    /// its key lacks what it held when the round was opened, so that only the number attests it.
+    /// Whether the replica may merge a record of this round.
     #[must_use]
     pub fn takes(&self, number: RoundNumber, rebuilding: bool) -> bool {
+        // `closed`, not `drained`: another member may need to deliver an old hint before it can drain.
         number >= if rebuilding { self.floor_of_rebuilding() } else { self.closed }
     }
 
@@ -340,15 +342,14 @@ impl Rounds {
         self.closed == self.number && self.cut.is_some() && !self.applied
     }
 
-    /// The hash of the record of a key that the last round cut: what comes back of it, from a replica which has not yet
-    /// applied the round, counts only for what that will leave of it.
+    /// The hash of the key's record in the last cut, once this replica has applied that cut.
     #[must_use]
     pub fn gone(&self, key: &Key) -> Option<RecordHash> {
         self.cut.as_ref().filter(|_| self.applied)?.of(key)
     }
 
-    /// What there is to merge into the own copy `held` of a record that comes in; none if it is the whole. If the last round
-    /// cut just that one, it comes from a replica which has not applied the cut yet, and only what that will keep counts.
+    /// The part of `incoming` to merge into `held`, or `None` for all of it. A replica that has not applied the cut yet
+    /// can send a record that this one has removed. Only its `remainder` counts, or it would undo the removal.
     #[must_use]
     pub fn kept_of(
         &self,
@@ -389,7 +390,7 @@ impl Rounds {
     /// Reads what was stored.
     ///
     /// # Errors
-    /// If the bytes are not that.
+    /// If the bytes are malformed, or of an unknown version.
     pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
         let mut r = Reader::new(bytes);
         let format = r.u8()?;
@@ -428,7 +429,7 @@ mod tests {
         Cut::new(keys.iter().filter_map(entry).collect())
     }
 
-    /// Its value expires; by some replicas' clocks it has, and by others' a round is about what it has seen.
+    /// Some replicas select the record because it has expired by their clocks, and others to prune its version vector.
     #[test]
     fn a_wrong_clock_never_has_a_replica_drop_what_lives_elsewhere() {
         let write = |number: u64| Sibling {
@@ -452,7 +453,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_stored_comes_back(number: u32, back in 0..3_u64, further in 0..3_u64,
+        fn the_gc_state_decodes_as_it_was_encoded(number: u32, back in 0..3_u64, further in 0..3_u64,
             keys in proptest::collection::vec(proptest::collection::vec(0..4_u8, 1..4), 0..6),
             applied: bool, stay: Option<(u128, u32)>) {
             let number = u64::from(number);
@@ -492,7 +493,7 @@ mod tests {
     }
 
     #[test]
-    fn a_round_that_was_closed_without_this_copy_makes_it_late() {
+    fn a_replica_must_catch_up_with_a_round_that_closed_without_it() {
         let (id, n) = (CutId(1), RoundNumber);
         let fresh = Rounds::default();
         assert_eq!(fresh.judge_open(n(1), n(0), id), RoundVerdict::Go);
@@ -512,7 +513,7 @@ mod tests {
     }
 
     #[test]
-    fn what_expires_is_dead_only_once_no_clock_can_show_it() {
+    fn an_expired_record_is_dead_only_after_the_maximum_clock_skew() {
         let sibling = |stamp, content, expiry| Sibling {
             dot: Dot::new(Actor(1), Stamp(stamp)),
             content,

@@ -1,4 +1,4 @@
-//! What a scan asks of the data path: pages of one partition, and prefix probes of many.
+//! The requests that a scan sends to a worker: pages of one partition, and prefix probes of many.
 //!
 //! Keys are hashed, so any partition may hold keys with a given prefix. A *prefix probe* finds the
 //! partitions that hold none, and the scan reads pages only from the others. A query knows its partition,

@@ -1,4 +1,4 @@
-//! The hash tree by which two replicas of a partition find out where they differ.
+//! The Merkle tree by which anti-entropy finds where two replicas of a partition differ.
 //!
 //! ```text
 //!   fold       one number over the roots of all partitions of a lane that two nodes share
@@ -6,21 +6,19 @@
 //!       └ leaf 64 a partition: the sum of what its keys contribute
 //! ```
 //!
-//! A record contributes `xxh3_128(xxh3_128(key) ‖ record hash)`, little-endian, to the leaf
-//! `xxh3_128(key) >> 122` of its partition; sums wrap. They are sums, and no XOR, under which
-//! what is counted twice would cancel. All of this is part of the wire format, and of the format
-//! on disk: it never changes without a new version of both.
+//! A record adds `xxh3_128(xxh3_128(key) ‖ record hash)`, little-endian, to the leaf `xxh3_128(key) >> 122` of its
+//! partition. Sums wrap. With XOR, a record that was counted twice would cancel out. All of this is part of the wire
+//! and disk formats, and cannot change without a new version of both.
 //!
-//! A change of a record is applied in constant time, in any order, also to a tree that does not
-//! know its past yet: the past can be added later ([`Tree::absorb`]).
+//! Changes take constant time and commute. A tree can therefore track new writes before the partition has been read,
+//! and add the older records later ([`Tree::absorb`]).
 
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::base::types::{Key, Partition, RecordHash};
 use crate::protocol::wire::codec::{DecodeError, Reader, Write};
 
-/// Leaves of a partition. A partition of a million keys in 4096 has four keys a leaf: what one
-/// differing record costs to find is a few of these numbers at each level.
+/// The leaves of a partition. With a million keys in 4,096 partitions, a leaf has about four keys.
 pub const LEAVES: usize = 64;
 /// The bits of a key's hash above those that name its leaf.
 const LEAF_SHIFT: u32 = 128 - LEAVES.ilog2();
@@ -107,7 +105,7 @@ impl Tree {
         self.root
     }
 
-    /// A record has changed; none: there is none of the key.
+    /// Applies a change of a record. `None` means that the key has no record.
     pub fn change(&mut self, key: &Key, before: Option<RecordHash>, after: Option<RecordHash>) {
         if before != after {
             self.add_delta(key, delta(key, before, after));
@@ -118,7 +116,7 @@ impl Tree {
         self.add(leaf_of(key), delta);
     }
 
-    /// Adds what another tree holds: of other keys, or of the past of the same ones.
+    /// Adds another tree, which covers other keys or earlier changes of the same keys.
     pub fn absorb(&mut self, other: &Self) {
         for leaf in 0..LEAVES {
             self.add(leaf, other.leaf(leaf));
@@ -243,7 +241,7 @@ mod tests {
         }
 
         #[test]
-        fn a_tree_comes_back(numbers in prop::collection::vec(0..500u16, 0..80)) {
+        fn a_tree_decodes_as_it_was_encoded(numbers in prop::collection::vec(0..500u16, 0..80)) {
             let mut tree = Tree::default();
             for number in numbers {
                 tree.change(&key(number), None, Some(RecordHash(number.into())));

@@ -1,4 +1,4 @@
-//! Conflicts: siblings that one value cannot stand for.
+//! Conflicts: decides when a read must report all siblings, because the latest value alone would hide an update.
 //!
 //! A plain write accepts that the latest timestamp wins, so of all plain siblings only the last one
 //! competes. A write with a context has replaced only what its writer read, so each one competes. A key
@@ -37,8 +37,8 @@ impl Record {
         competing.iter().any(|it| it.value() != Some(latest)).then_some(Conflict { deleted })
     }
 
-    /// The visible values, without the plain writes that a later one has won over. Written again as
-    /// siblings, they are in conflict only if they are now.
+    /// The visible values, without the plain writes that lost to a later one. Copying these as siblings therefore
+    /// creates no new conflict.
     pub(crate) fn competing_values(&self, wall: Wall) -> SmallVec<&Sibling, 1> {
         if self.siblings.len() < 2 {
             return self.shown(wall);

@@ -74,6 +74,7 @@ impl Digest {
     pub fn overwrite(&self, read_majority: bool, sibling: Sibling) -> Record {
         let history = self.lineage().next(None, read_majority, self.seen());
         let histories = SmallVec::from([(sibling.dot, history)]);
+        // Only the version vector is taken over. The digest's siblings hold fingerprints, which must never be stored.
         Record { histories, ..Record::default().write(self.seen(), sibling) }
     }
 

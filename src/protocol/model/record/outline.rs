@@ -19,7 +19,7 @@ use super::{CRC_BYTES, Content, FREED_BYTES_MIN, Fingerprint, Record, Sealed, Si
 use crate::base::types::{Key, Partition, RecordHash, Wall};
 use crate::protocol::wire::codec::Reader;
 
-/// It stands where a record has its format.
+/// Takes the place of a record's format byte.
 const MARK: u8 = 254;
 
 /// A record without its values.
@@ -95,7 +95,7 @@ fn place(position: &[u8]) -> Option<(Partition, Key)> {
     Some((Partition(u16::from_be_bytes(*partition)), Key::new(Bytes::copy_from_slice(key)).ok()?))
 }
 
-/// A value that is worth freeing stays so.
+/// Replaces a value with its fingerprint. If the value is long enough to be freed, so is the padded replacement.
 fn replace_value(sibling: &mut Sibling) {
     let Some(value) = sibling.value() else { return };
     let mut stand_in = Fingerprint::of_content(sibling).to_bytes().to_vec();

@@ -23,8 +23,8 @@ impl Record {
 }
 
 impl Seen {
-    /// What a write over `base` cannot inherit from it. If `base` has seen as much, it knows better:
-    /// the reader may have met a late attempt of a delete that was long replaced.
+    /// The heritage for a write over `base`, unless `base` has seen all of these dots. `base` is then more reliable:
+    /// the reader may have seen a late attempt of a delete that was replaced long ago.
     pub(crate) fn heritage_beyond(&self, base: &Record) -> Option<&Heritage> {
         self.heritage.as_deref().filter(|_| !base.seen.covers_all(&self.dots))
     }
@@ -48,6 +48,7 @@ impl Seen {
         reader: &mut Reader,
     ) -> Result<Self, DecodeError> {
         let heritage = has_heritage.then(|| Heritage::decode(reader).map(Box::new)).transpose()?;
+        // A cutoff is the stamp of a write that the reader has seen. A later one would hide future writes.
         if heritage.as_ref().is_some_and(|it| it.cutoffs.latest() > dots.highest()) {
             return Err(DecodeError::Malformed("cutoffs"));
         }

@@ -14,20 +14,20 @@ const FLAG_REQUEST: u8 = 4;
 pub enum Content {
     /// A value that was put.
     Value(Bytes),
-    /// The mark of a delete.
+    /// A delete, or an expired value whose bytes were freed.
     Tombstone,
 }
 
 /// One write that nothing has superseded.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Sibling {
-    /// The name of the write.
+    /// The write's unique ID.
     pub dot: Dot,
     /// What was written.
     pub content: Content,
     /// After this wall-clock time the sibling reads as a tombstone.
     pub expiry: Option<Wall>,
-    /// The client's name for the request, if it gave one.
+    /// The request ID, if the client sent one.
     pub request: Option<RequestId>,
 }
 

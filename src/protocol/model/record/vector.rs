@@ -1,4 +1,4 @@
-//! Version vectors.
+//! Version vectors: the writes that a record or a context has seen, as the highest stamp of each actor.
 
 use smallvec::SmallVec;
 
@@ -84,6 +84,7 @@ impl VersionVector {
         let mut entries = SmallVec::<(Actor, Stamp), 3>::with_capacity(count);
         for _ in 0..count {
             let entry = (Actor(reader.u64()?), Stamp(reader.u64()?));
+            // Lookups are binary searches, and the encoding must be canonical.
             if entries.last().is_some_and(|last| last.0 >= entry.0) {
                 return Err(DecodeError::Malformed("version vector"));
             }

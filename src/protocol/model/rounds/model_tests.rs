@@ -1,6 +1,6 @@
-//! A model of the rounds alone: three replicas and a fallback, one key, messages that wait, come twice or
-//! never, and steps of a round in any order that the protocol allows. Many random schedules; nothing may
-//! come back and nothing may be lost. Each rule left out must be found by some schedule.
+//! A model of GC rounds with three replicas, a fallback and one key. Random schedules delay, duplicate and lose
+//! messages, and run a round's steps in any allowed order. No deleted value may return, and no live one may be lost. If
+//! any one rule is left out, some schedule must fail.
 
 use std::collections::BTreeSet;
 
@@ -71,7 +71,7 @@ struct Model {
     /// The round that is open: its cut, and who has opened, drained and closed it.
     open: Option<(Cut, [BTreeSet<usize>; 3])>,
     number: RoundNumber,
-    /// What replicas have forgotten to have seen: all of a dead record, and the bygone actors of a living one.
+    /// The version vector entries that GC has removed: all of a dead record, and the stale ones of a live record.
     gone: Vec<Record>,
     /// Values that a later write, or a client's context, superseded.
     superseded: BTreeSet<Dot>,

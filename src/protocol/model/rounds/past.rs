@@ -1,8 +1,8 @@
-//! What rounds that are over have cut: by that, a copy which missed them can tell what must not come back.
+//! What recent GC rounds removed, so that a replica that missed them can drop the values that must not return.
 //!
-//! Of a record that was cut, its *ghosts* are the writes that it had superseded. Whoever held the record when its round
-//! was opened has none of them, and takes none in. A copy that no round knows may hold one; it drops just those, and keeps
-//! the rest (see `docs/internals/collection.md`).
+//! The *ghosts* of a removed record are the writes that it had superseded. A replica that took part in the round holds
+//! none. A new or rolled-back one may, but it may also hold the last copy of a write. It therefore drops exactly the
+//! ghosts (see `docs/internals/collection.md`).
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -19,7 +19,7 @@ pub const PAST_ROUNDS_MAX: usize = 4;
 /// The fewest bytes that a record takes: a key of one byte with its length, and two counts.
 const GHOSTS_BYTES_MIN: usize = 4;
 
-/// The ghosts of a record that was cut: the dots that it had seen, but those of its siblings.
+/// The ghosts of a removed record: the dots in its version vector, except those of its siblings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ghosts {
     seen: VersionVector,
@@ -31,16 +31,16 @@ pub struct Ghosts {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PastCut(pub Vec<(Key, Ghosts)>);
 
-/// Of which past rounds a replica remembers what was cut.
+/// The past rounds whose cuts a replica still stores.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Past {
     /// Every round above this one that cut something and was closed anywhere is listed.
     pub since: RoundNumber,
-    /// In order. Some may never have been closed: what they cut all replicas held nevertheless.
+    /// In order. Some may have been abandoned. Dropping their ghosts is still safe, because those were superseded.
     pub rounds: Vec<RoundNumber>,
 }
 
-/// What a replica says to a copy that has missed a round, of those above a certain one.
+/// A replica's answer to a node that asks what it has missed after some round.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Missed {
     /// The next round that cut something, and what.
@@ -52,14 +52,14 @@ pub enum Missed {
 }
 
 impl Ghosts {
-    /// Those of a record that is to be cut.
+    /// The ghosts of a record in a cut.
     #[must_use]
     pub fn of(cut: &Record) -> Self {
         let siblings = cut.siblings().iter().map(|sibling| sibling.dot).collect();
         Self { seen: cut.seen().clone(), siblings }
     }
 
-    /// What a record holds beside them. What was cut itself may be among that: a later round collects it again.
+    /// The record without these ghosts. The removed record's own siblings stay, and a later round removes them again.
     #[must_use]
     pub fn dropped_from(&self, record: &Record) -> Record {
         let is_ghost =
@@ -70,13 +70,14 @@ impl Ghosts {
 }
 
 impl Past {
-    /// Nothing is remembered of a closed round, nor of those before it.
+    /// A past that knows no cut up to and including this round.
     #[must_use]
     pub fn forgotten(closed: RoundNumber) -> Self {
         Self { since: closed, rounds: vec![] }
     }
 
-    /// A round that cut something was drained, and so may be closed somewhere: the oldest one may be forgotten for it.
+    /// Adds a drained round with a cut, which may have closed elsewhere. The oldest round may be forgotten to make
+    /// room.
     #[must_use]
     pub fn with(&self, drained: RoundNumber) -> Self {
         let mut past = self.clone();
@@ -89,7 +90,7 @@ impl Past {
         past
     }
 
-    /// Whether it is known what each round above this one has cut.
+    /// Whether the cuts of all rounds above `after` are known.
     #[must_use]
     pub fn reaches(&self, after: RoundNumber) -> bool {
         after >= self.since
@@ -127,7 +128,7 @@ impl PastCut {
     /// Reads what was stored.
     ///
     /// # Errors
-    /// If the bytes are not that.
+    /// If the bytes are malformed, or of an unknown version.
     pub fn from_stored(bytes: Bytes) -> Result<Self, DecodeError> {
         let mut r = Reader::new(bytes);
         match r.u8()? {
@@ -241,7 +242,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_stored_comes_back(entries in proptest::collection::vec((1..9_u64, 1..9_u64), 0..5)) {
+        fn a_past_cut_decodes_as_it_was_encoded(entries in proptest::collection::vec((1..9_u64, 1..9_u64), 0..5)) {
             let chain = entries.iter().enumerate().fold(Record::default(), |record, (at, (actor, _))| {
                 write(&record, *actor, at as u64 + 1, value())
             });

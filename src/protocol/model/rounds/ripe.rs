@@ -1,4 +1,4 @@
-//! Which records a round is worth its while for, and what it leaves of them.
+//! Which records tombstone GC selects, and what remains of them after a round.
 
 use crate::base::types::Wall;
 use crate::protocol::model::record::{Content, Record};
@@ -15,35 +15,34 @@ pub fn is_dead(record: &Record, wall: Wall, skew_ms_max: u64) -> bool {
     !record.is_empty() && record.siblings().iter().all(|s| dead(&s.content, s.expiry))
 }
 
-/// Why a round is worth its while for a record.
+/// Why GC selects a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ripe {
     /// Nothing in it can ever be read again.
     Dead,
-    /// It lives, and has seen too many actors none of whose writes is left.
+    /// It is live, but its version vector has too many entries whose actor has no sibling left.
     Bygone,
 }
 
-/// Whether a round is worth its while for a record: it is dead, or has seen more actors than `bygone_max` none of whose
-/// writes is left. (Stamps from ahead of the clock are needed still: a context that has them is believed only if a record bears
-/// it out.) A dead record also waits until the clock has passed its timestamps. Otherwise a write made after one
-/// replica dropped it could be older than the tombstone that another replica still holds, and be hidden by it.
+/// Whether GC selects a record: it is dead, or has more than `bygone_max` stale version vector entries.
 #[must_use]
 pub fn ripe(record: &Record, wall: Wall, skew_ms_max: u64, bygone_max: usize) -> Option<Ripe> {
     if is_dead(record, wall, skew_ms_max) {
+        // Wait until the clock has passed the record's timestamps. Otherwise a write after its removal could be older
+        // than the tombstone that another replica still holds, which would hide it.
         let has_passed = is_register(record) || record.seen().highest().wall() < wall;
         return has_passed.then_some(Ripe::Dead);
     }
+    // Entries from the future must stay: a context that has them is accepted only if a record has them too.
     let is_spent = record.bygone() > bygone_max && record.seen().highest().wall() <= wall;
     is_spent.then_some(Ripe::Bygone)
 }
 
-/// What a replica keeps of a record over which a round has closed: its siblings, and what their actors wrote, if it had seen too
-/// many others; else nothing, for then all replicas have called it dead. No clock has a say in that: one that is wrong at some
-/// replicas would have them drop what lives at another. (So a dead record that has seen many actors takes two rounds.) What cannot
-/// die is never dropped, even if replicas differ in `bygone_max`.
+/// What a replica keeps of a record in a closed cut: the pruned record, or nothing if it was selected as dead.
 #[must_use]
 pub fn remainder(record: &Record, bygone_max: usize) -> Record {
+    // No clock decides this, or a wrong one could drop a value that is live elsewhere. A dead record with many stale
+    // entries thus takes two rounds. `may_die` protects live values if the replicas differ in `bygone_max`.
     let lives = record.bygone() > bygone_max || !may_die(record);
     if lives { record.without_bygone() } else { Record::default() }
 }
