@@ -83,7 +83,7 @@ impl Forecast {
         self.needed() <= self.now.free
     }
 
-    /// Half as much data again, and a disk that does not become [low](DiskUse::is_low).
+    /// The forecast with 50% more data, and twice the minimum of free space, so that the disk does not become low.
     pub(crate) fn with_margin(self) -> Self {
         let now = DiskUse { min_free: self.now.min_free.saturating_mul(2), ..self.now };
         let raise = |bytes: u64| bytes.saturating_add(bytes / 2);
@@ -197,7 +197,7 @@ pub(crate) fn receivers<'a>(
     sends_to_all: bool,
 ) -> impl Iterator<Item = &'a NodeName> {
     moved(from, to).into_iter().filter_map(move |(name, moved)| {
-        (moved.gained > 0 || sends_to_all && to.member(name).is_some()).then_some(name)
+        (moved.gained > 0 || (sends_to_all && to.member(name).is_some())).then_some(name)
     })
 }
 

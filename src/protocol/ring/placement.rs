@@ -5,15 +5,17 @@
 //!                            ──ring──▶ fallbacks: all other members, clockwise
 //! ```
 //!
-//! The first version is a pure function of the founders: a consistent-hash ring, walked from the
-//! start of each partition's arc; distinct zones first; every member gets its exact share of
-//! what zones, weights and N allow (see `share`). The table is part of a version, so that
-//! later versions change as little of it as they must (see `succession` and `steal`).
+//! The first version is a pure function of the initial members. Each partition takes its replicas clockwise from a
+//! consistent-hash ring, distinct zones first, and every member gets the exact share that zones, weights and N allow
+//! (see `share`). A version stores its table, so that the next one can move as few replicas as possible (see
+//! `succession` and `steal`).
 //!
-//! Invariants of a [`Placement`], kept by [`Placement::bootstrap`] and [`Placement::next`] and checked
-//! by [`Placement::decode`]: members are sorted by name and distinct;
-//! `replicas = min(wanted, members) ≥ 1`; `table.len() = partitions · replicas`; the replicas of a partition are distinct members;
-//! `tag.hash` is the hash of the encoding.
+//! Invariants of a [`Placement`], kept by [`Placement::bootstrap`] and [`Placement::next`] and checked by
+//! [`Placement::decode`]:
+//!
+//! - Members are distinct and sorted by name, and a partition's replicas are distinct members.
+//! - `replicas = min(wanted, members) ≥ 1`, and `table.len() = partitions · replicas`.
+//! - `tag.hash` is the hash of the encoding.
 
 #[cfg(test)]
 mod fair;

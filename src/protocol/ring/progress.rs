@@ -1,5 +1,4 @@
-//! How far a worker, and a node, have come in a change of the ring: what the control core makes its
-//! three trackers from.
+//! The progress of each worker in a ring change. The control core derives the node's three trackers from it.
 
 use std::cmp::Ordering;
 
@@ -7,20 +6,18 @@ use serde::{Deserialize, Serialize};
 
 use crate::protocol::wire::message::PlacementTag;
 
-/// How far a worker has come in a change of the ring. Each tag is of a version that was live in the
-/// worker's view; it speaks for that version and for all older ones, and never falls while that
-/// version's line goes on (a rival may take its place).
+/// A worker's progress in a ring change. Each tag covers its version and all older ones. It never goes back, unless a
+/// rival version replaces it.
 ///
-/// A node has come as far as the last of its workers: see [`Progresses`]. It makes that durable
-/// before it tells anyone.
+/// A node's progress is that of its slowest worker: see [`Progresses`]. The node stores it durably before announcing
+/// it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RingProgress {
-    /// No running write, strict read, repair or replay of hints ignores this version, nor does this node
-    /// still drop what it gives it.
+    /// No running write, strict read, repair or hint replay ignores this version, and this node is not still dropping a
+    /// partition that the version assigns to it.
     pub acked: PlacementTag,
-    /// All records and hints that were held here when every member had acknowledged this version
-    /// have been merged by all replicas that it gives them to, save those that were removed. A partition
-    /// whose replicas are the same in all live versions has nothing to be brought anywhere.
+    /// This version's replicas, except force-removed ones, have merged every record and hint that was here when all
+    /// members had acknowledged it. A partition whose replicas do not change needs no transfer.
     pub synced: PlacementTag,
     /// No read is running that asks a version older than this one.
     pub reads_ended: PlacementTag,
@@ -31,37 +28,37 @@ pub struct RingProgress {
 /// What a change of the ring waits for in a worker, or in a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Waiting {
-    /// What began before the newest version was known here: writes and strict reads above all.
+    /// Requests, mainly writes and strict reads, that began before this worker knew the newest version.
     pub ops: u64,
     /// Reads of an older version than the one to be read.
     pub reads: u64,
-    /// Partitions that are not known to be at all replicas that the version gives them.
+    /// Partitions whose transfer to the new replicas is not complete.
     pub exchanges: u64,
     /// Targets whose hints are not known to have reached all replicas.
     pub hints: u64,
 }
 
-/// What the workers of a node have told of their progress, and what it comes to.
+/// The latest progress that each worker of a node has reported.
 #[derive(Clone, Debug)]
 pub struct Progresses {
     told: Vec<Option<RingProgress>>,
 }
 
 impl Progresses {
-    /// Of so many workers, none of which has told anything.
+    /// No worker has reported yet.
     #[must_use]
     pub fn new(workers: usize) -> Self {
         Self { told: vec![None; workers] }
     }
 
-    /// What the workers have told last.
+    /// Each worker's last report.
     #[must_use]
     pub fn last(&self) -> &[Option<RingProgress>] {
         &self.told
     }
 
-    /// Worker `index` has told this: what the node has come to. None while some worker has told
-    /// nothing, or while workers speak of rivals: not all have taken in the same view.
+    /// Records a worker's report, and returns the node's progress. That is `None` until every worker has reported, and
+    /// while they report rival versions, because they do not have the same view yet.
     pub fn told(&mut self, index: usize, progress: RingProgress) -> Option<RingProgress> {
         self.told[index] = Some(progress);
         let mut all = self.told.iter().copied();
@@ -104,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_has_come_as_far_as_the_last_of_its_workers() {
+    fn the_progress_of_a_node_is_that_of_its_slowest_worker() {
         let mut told = Progresses::new(2);
         assert_eq!(told.told(0, at(2, 7)), None, "the other has told nothing");
         let sum = told.told(1, at(1, 5)).unwrap();

@@ -10,7 +10,7 @@ use crate::base::collections::SmallMap;
 const HALVINGS: u32 = 200;
 
 impl Placement {
-    /// Of how many partitions each member would be a replica, if fractions of one could be given out.
+    /// How many partitions each member would replicate, if partitions could be divided.
     #[must_use]
     pub fn fair_shares(&self) -> Vec<f64> {
         let q = f64::from(self.partitions);
@@ -38,8 +38,8 @@ impl Placement {
         shares
     }
 
-    /// How many copies somebody has to fetch at least when this version follows on `parent`, however
-    /// the table is made: what each member's fair share is above what it holds.
+    /// A lower bound on the copies that move between `parent` and this version: the members' shares beyond what they
+    /// hold.
     #[must_use]
     pub fn unavoidable(&self, parent: &Self) -> f64 {
         let loads = parent.loads();

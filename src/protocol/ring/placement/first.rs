@@ -1,4 +1,4 @@
-//! The table of the first version, taken from the ring.
+//! Computes the table of the first placement version from the consistent-hash ring.
 
 use super::member::Member;
 use super::ring::Ring;
@@ -13,6 +13,7 @@ pub(super) fn first_table(members: &[Member], replicas: u8, partitions: u16) -> 
     let zone_of = &zoning.zone_of;
     let shares = zoning.shares(members, &vec![0; members.len()], replicas, partitions);
 
+    // Decide how many replicas each zone has in each partition, and then which of its members they are.
     let zone_ring = ring.by_zone(zone_of, zoning.members.len());
     let extras = vec![shares.extras; usize::from(partitions)];
     let extras = deal(&zone_ring, &extras, shares.extra.clone());

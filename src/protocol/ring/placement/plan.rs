@@ -1,5 +1,4 @@
-//! What a change would come to, told before it is made: what moves from where to where, how few
-//! live copies any range has meanwhile, and how long it takes.
+//! Previews a ring change: which copies move, how many stay available meanwhile, and how long it takes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,17 +8,16 @@ use super::table::Placement;
 use crate::base::collections::SmallMap;
 use crate::base::types::{NodeName, Partition};
 
-/// What a change would come to.
+/// The preview of a ring change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
     /// The version that it would make.
     pub placement: Placement,
-    /// What moves, sorted by who gives and who takes.
+    /// The transfers, sorted by sender and receiver.
     pub moves: Vec<Move>,
     /// Before anything has moved.
     pub before: Stage,
-    /// While both versions are live: writes need a majority in each; the parent's copies are those
-    /// that count, since the new ones are not whole.
+    /// While both versions are live. Writes need a majority in each, and only the parent's copies are complete.
     pub during: Stage,
     /// When the parent has retired.
     pub after: Stage,
@@ -28,20 +26,20 @@ pub struct Plan {
 /// Copies that one node fetches from another.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Move {
-    /// Whose place is taken, if that member is alive; else the first living replica.
+    /// The replica that is replaced, if it is up. Otherwise the first replica that is.
     pub from: NodeName,
-    /// Who becomes a replica.
+    /// The new replica.
     pub to: NodeName,
-    /// Of how many partitions.
+    /// How many partitions it receives.
     pub partitions: u32,
     /// How much that is, as far as the sizes of partitions are known.
     pub bytes: u64,
 }
 
-/// How safe the data is at one time of a change, if nobody else fails and nobody comes back.
+/// The redundancy in one phase of a change, if no node fails or returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stage {
-    /// The fewest whole copies on living members that any partition has.
+    /// The fewest complete copies that any partition has on members that are up.
     pub copies_min: u8,
     /// Partitions that are not writable by quorum: in some live version, no majority of their replicas
     /// is alive.
@@ -49,8 +47,8 @@ pub struct Stage {
 }
 
 impl Plan {
-    /// What it would come to if `parent` were followed by a change, with `alive` telling who lives
-    /// and `bytes` the size of a partition (0 if it is not known).
+    /// Previews `change` on `parent`. `alive` says whether a member is up, and `bytes` gives a partition's size, or 0
+    /// if that is unknown.
     ///
     /// # Errors
     /// [`PlanRefused`] if there is no such version.
@@ -155,11 +153,11 @@ fn moves(
             *sum = (sum.0 + 1, sum.1.saturating_add(bytes(partition)));
         }
     }
-    let told = |((giver, taker), (partitions, bytes)): ((u16, u16), (u32, u64))| Move {
+    let to_move = |((giver, taker), (partitions, bytes)): ((u16, u16), (u32, u64))| Move {
         from: parent.members[usize::from(giver)].name.clone(),
         to: next.members[usize::from(taker)].name.clone(),
         partitions,
         bytes,
     };
-    sums.into_iter().map(told).collect()
+    sums.into_iter().map(to_move).collect()
 }

@@ -54,7 +54,7 @@ fn the_time_is_that_of_the_node_with_most_to_send_or_receive() {
 }
 
 #[test]
-fn what_a_dead_member_held_comes_from_those_that_live() {
+fn the_copies_of_a_dead_member_are_fetched_from_live_replicas() {
     let four = Placement::bootstrap(plain(4), 3, 512);
     let plan = plan(&four, &leaves([1]), &[1]);
     assert_eq!(plan.moves.iter().map(|moved| moved.partitions).sum::<u32>(), 384);
@@ -65,7 +65,7 @@ fn what_a_dead_member_held_comes_from_those_that_live() {
 }
 
 #[test]
-fn a_range_without_a_majority_in_either_version_is_told_as_not_writable() {
+fn a_partition_that_lacks_a_majority_in_one_version_is_reported_as_unwritable() {
     let five = Placement::bootstrap(plain(5), 3, 512);
     let plan = plan(&five, &leaves([0]), &[1, 2]);
     let dead = |placement: &Placement, p| {

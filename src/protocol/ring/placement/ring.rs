@@ -11,8 +11,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::member::Member;
 
-/// Points of a member of mean weight. More points make shares on the bare ring more even; the
-/// bounded load makes them exact, so that the ring need only be well mixed.
+/// Points of a member of mean weight. Bounded loads make the shares exact, so the ring need only be well mixed.
 const POINTS_MEAN: u64 = 128;
 /// A member of small weight has at least these, so that a walk soon meets it.
 const POINTS_MIN: u64 = 8;

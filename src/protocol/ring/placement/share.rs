@@ -1,16 +1,13 @@
-//! Who gets how much, and how it is dealt out: exact shares, and bounded load on a ring.
+//! Computes each member's exact share of the replicas, and assigns partitions by consistent hashing with bounded loads.
 //!
-//! *Shares.* A partition's replicas are spread over zones as evenly as their sizes allow: of
-//! each zone `f` nodes (or all, if it has fewer), and of some zones one more, where `f` is the
-//! greatest number for which that is at most N. Within those bounds, and those of a node (which
-//! holds a partition once at most), shares are in proportion to weights: water is poured in
-//! until all Q·N slots are full.
+//! *Shares.* A partition's replicas are spread evenly over the zones. Each zone has `f` of them, or one on each node if
+//! it has fewer nodes, and some zones have one more. `f` is the largest number for which that needs at most N. Within
+//! those bounds, and with at most one replica of a partition on a node, shares are proportional to weights. They are
+//! found by water-filling: a level rises until all Q·N slots are taken.
 //!
-//! *Dealing.* Each partition takes, clockwise, the first items that have room left. Where none
-//! is left that the partition does not hold already, one exchange with another partition always
-//! makes room. Let b have room, p lack an item and hold b, q be full and not hold b: q has at
-//! least as many items as p and lacks b, so it holds some a that p does not. q gives a to p and
-//! takes b.
+//! *Dealing.* Each partition takes the first items (zones or nodes), clockwise, that have room left. If partition p
+//! still lacks an item, but already holds the item b that has room, one exchange always helps. Take a full partition q
+//! without b. It has at least as many items as p, so it holds some a that p does not. q gives a to p, and takes b.
 
 use std::cmp::Reverse;
 
@@ -22,11 +19,11 @@ const LEVEL_BITS: u32 = 40;
 /// Water is measured in slots with this many fractional bits.
 const SLOT_BITS: u32 = 20;
 
-/// Pours `total` slots into vessels: `held(level)` is what each holds at a level, in fractions
-/// of a slot, monotone, no more than a whole slot apart from one level to the next; at
-/// `level_max` they hold at least `total`. What is left by rounding down goes first to those who
-/// hold more than that `now` (so that they need not give it up), then by the largest remainder,
-/// ties by index.
+/// Divides `total` slots among zones or nodes, by a binary search for the water level.
+///
+/// `held(level)` is each one's share, in fractions of a slot. It must be monotone, rise by at most one slot per level,
+/// and add up to at least `total` at `level_max`. Slots that rounding leaves over go first to those that hold them
+/// `now`, so that no data moves for a fraction, then by the largest remainder, then by index.
 fn pour(total: u64, level_max: u128, now: &[u64], held: impl Fn(u128) -> Vec<u64>) -> Vec<u64> {
     let (mut low, mut high) = (0, level_max + 1);
     while high - low > 1 {

@@ -1,17 +1,14 @@
-//! The table of a later version: its parent's, with as little of it stolen as must be.
+//! Derives a version's table from its parent's, moving as few replicas as possible. It takes two steps:
 //!
-//! *Settling* makes each partition by itself one that the new members, zones and N allow (see
-//! `share`): of a zone that has too many replicas now, those with the least room for what they hold
-//! give it up; what is missing goes to the members with the most room.
+//! 1. *Settling* makes each partition valid for the new members, zones and N (see `share`). A member's *room* is its
+//!    share minus what it holds. Surplus replicas leave the members with the least room, and missing ones go to those
+//!    with the most.
+//! 2. *Levelling* brings every member to its exact share. A member with room replaces one that holds too much,
+//!    preferably where the replica moves anyway. If no partition allows that, a chain of exchanges does: the shares are
+//!    feasible, so an augmenting path exists, and a breadth-first search finds the shortest.
 //!
-//! *Levelling* brings every member to its exact share. A member with room takes, in some
-//! partition, the place of one that holds too much; first where that place changes hands
-//! anyway. Where no such partition is left, a chain of such exchanges is: the shares can be met
-//! (see `share`), so that as long as one is not, the flow that meets them has an augmenting path
-//! from a member that holds too much to this one, and a breadth-first search finds a shortest.
-//!
-//! Whoever takes a place takes it in the order of preference, too: a newcomer is the first replica
-//! as often as those whom it relieved were.
+//! A member takes the position in the preference list of the one that it replaces. A new member is therefore the first
+//! replica about as often as the others.
 
 use std::cmp::Reverse;
 use std::collections::VecDeque;
@@ -23,9 +20,8 @@ use super::share::Shares;
 use super::zoning::{Zoning, distinct_zones_first};
 use crate::base::collections::{ColdSort as _, SmallSet};
 
-/// The table of `members`, for each partition `replicas` of them in order of preference; `old`
-/// holds, for each partition, who of them is a replica of it already, in order of preference, with
-/// `None` in the place of one that is no member any more.
+/// The new table: for each partition, `replicas` indexes into `members`, in order of preference. `old` has each
+/// partition's present replicas, with `None` for one that is no longer a member.
 pub(super) fn steal(members: &[Member], replicas: u8, old: &[Vec<Option<u16>>]) -> Vec<u16> {
     let partitions = u16::try_from(old.len()).unwrap_or(u16::MAX);
     let zoning = Zoning::new(members);
@@ -130,7 +126,7 @@ impl<'a> Table<'a> {
         }
     }
 
-    /// Of the replicas that `may` go, the one with the least room goes.
+    /// Removes the replica with the least room, among those that `may` allows.
     fn drop_one(&mut self, partition: usize, may: impl Fn(&Self, u16) -> bool) {
         let goes = self.members(partition).filter(|&member| may(self, member));
         let goes = goes.min_by_key(|&member| (self.room[usize::from(member)], member));
@@ -179,8 +175,8 @@ impl<'a> Table<'a> {
         }
     }
 
-    /// Who of a partition's replicas gives its place to `taker`: the one that holds most beyond its
-    /// share. With `anyway`, only places that the parent gave to others count.
+    /// The replica that `taker` should replace: the one furthest above its share. With `anyway`, only replicas that are
+    /// new in this version count, because replacing those moves no more data.
     fn giver(&self, partition: usize, taker: u16, anyway: bool) -> Option<u16> {
         let gives = |&replica: &u16| {
             self.room[usize::from(replica)] < 0
@@ -220,7 +216,7 @@ impl<'a> Table<'a> {
         None
     }
 
-    /// Whether zones allow that a replica gives its place to one that is none.
+    /// Whether the bounds of the zones allow `taker` to replace `giver`.
     fn may(&self, partition: usize, giver: u16, taker: u16) -> bool {
         let (from, to) = (self.zone(giver), self.zone(taker));
         from == to

@@ -1,6 +1,6 @@
-//! The successor of a placement version: what an operator, or the steward, wants changed.
+//! Validates a ring change, and builds the placement version that follows from it.
 //!
-//! A pure function of the parent and the change: whoever makes it makes the same version.
+//! The result is a pure function of its inputs, so two members that make the same change create the same version.
 
 use super::member::Member;
 use super::steal::steal;
@@ -12,12 +12,12 @@ use crate::protocol::wire::message::PlacementTag;
 /// The default of `node.weight`, which a plan assumes for a node that has not been discovered.
 pub(crate) const DEFAULT_WEIGHT: u32 = 100;
 
-/// What the successor of a version has different. Lists may be in any order.
+/// The difference between a version and its successor. Lists may be in any order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Change {
-    /// Who becomes a member.
+    /// New members.
     pub joins: Vec<Member>,
-    /// Who is no member any more.
+    /// Members that leave.
     pub leaves: Vec<NodeName>,
     /// Members with a new weight.
     pub reweighed: Vec<(NodeName, u32)>,
@@ -50,19 +50,19 @@ pub enum PlanRefused {
          factor; see `coterie ring`"
     )]
     NothingChanges,
-    /// One name is given two parts in a change, or the same one twice.
+    /// The change names a node twice, in ways that conflict.
     #[error(
         "{0} is named twice: one change can add or remove a node once, and give it one weight and \
          one zone; make separate changes"
     )]
     NameTwice(NodeName),
-    /// Who joins is a member.
+    /// A joining node is already a member.
     #[error(
         "{0} is already a member: give the new node a different name, or use --weight or --zone \
          to change the existing member"
     )]
     MemberAlready(NodeName),
-    /// Who leaves, or is to have another weight or zone, is no member.
+    /// A node that should leave, or get another weight or zone, is not a member.
     #[error("{0} is not a member; `coterie ring` lists the members")]
     MemberUnknown(NodeName),
     /// Everybody leaves.
@@ -114,8 +114,8 @@ pub enum PlanRefused {
 }
 
 impl Placement {
-    /// The version that follows on this one by a change: of its table, no more is moved than must
-    /// be so that every member gets what zones, weights and N allow (see [`Placement::bootstrap`]).
+    /// The version after a change. It moves only what it must to give every member its share (see
+    /// [`Placement::bootstrap`]).
     ///
     /// # Errors
     /// [`PlanRefused`] if there is no such version.
@@ -129,7 +129,7 @@ impl Placement {
         self.successor(base, change, false)
     }
 
-    /// The version that follows on this one once members were removed, which nothing can bring back. If too few are left for N,
+    /// The version after members were force-removed. A removal cannot be undone, so too few members for N are no error:
     /// each partition has fewer replicas until others join.
     ///
     /// # Errors

@@ -60,7 +60,7 @@ fn a_join_moves_what_the_joiner_gets_and_a_leave_what_the_leaver_had() {
 }
 
 #[test]
-fn among_equals_nothing_moves_but_to_who_joins_and_from_who_leaves() {
+fn with_equal_weights_data_moves_only_to_joining_and_from_leaving_members() {
     let mut placement = Placement::bootstrap(plain(90), 3, 4096);
     let load = |placement: &Placement, of: usize| {
         f64::from(placement.loads()[usize::from(placement.member(&name(of)).unwrap())].partitions)
@@ -78,7 +78,7 @@ fn among_equals_nothing_moves_but_to_who_joins_and_from_who_leaves() {
 }
 
 #[test]
-fn nobody_gives_a_partition_up_for_a_fraction_of_one() {
+fn rounding_of_shares_moves_no_partition_between_existing_members() {
     let weight = |index: usize| 1_000 + 37 * (u32::try_from(index).unwrap() % 17);
     let members = (0..60).map(|index| member(index, "", weight(index))).collect();
     let old = Placement::bootstrap(members, 3, 4096);
@@ -99,7 +99,7 @@ fn a_joiner_is_the_first_replica_as_often_as_others() {
 }
 
 #[test]
-fn the_wanted_replicas_are_met_as_members_join_and_others_when_asked() {
+fn the_replication_factor_is_reached_as_members_join_and_can_be_changed() {
     let two = Placement::bootstrap(plain(2), 3, 64);
     assert_eq!((two.replicas, two.wanted), (2, 3));
     let three = two.next(&join(vec![member(2, "", 1)])).unwrap();
@@ -122,7 +122,7 @@ fn the_wanted_replicas_are_met_as_members_join_and_others_when_asked() {
 }
 
 #[test]
-fn what_cannot_follow_is_refused_with_what_to_do_instead() {
+fn an_invalid_change_is_refused_with_advice() {
     let three = Placement::bootstrap(plain(3), 3, 64);
     let zone = |zone: String| Change { rezoned: vec![(name(0), zone)], ..Change::default() };
     let weight = |weights: &[u32]| Change {

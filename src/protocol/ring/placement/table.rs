@@ -12,7 +12,7 @@ use crate::protocol::wire::message::PlacementTag;
 
 /// The version of the encoding.
 const FORMAT: u8 = 2;
-/// Members of one placement: ten times what the ring is made for; bounds what a peer can send.
+/// Ten times the largest intended cluster. It bounds what a peer can send.
 pub const MEMBERS_MAX: usize = 1024;
 /// Longest zone name, in bytes: as long as a node's.
 pub const ZONE_BYTES_MAX: usize = 63;
@@ -48,11 +48,10 @@ pub struct Placement {
 }
 
 impl Placement {
-    /// Version 1: a pure function of the founders (1 to [`MEMBERS_MAX`], of distinct names),
-    /// of N (at least 1; at most as many as founders are used) and of Q (at least 1).
+    /// Version 1. It is a pure function of N, Q and the initial members: 1 to [`MEMBERS_MAX`], with distinct names.
     ///
     /// # Panics
-    /// If there is no founder, or N or Q is 0.
+    /// If there are no members or too many, or N or Q is 0.
     #[must_use]
     pub fn bootstrap(mut members: Vec<Member>, replicas: u8, partitions: u16) -> Self {
         assert!(!members.is_empty() && members.len() <= MEMBERS_MAX, "1 to {MEMBERS_MAX} founders");
@@ -151,6 +150,7 @@ impl Placement {
             return Err(DecodeError::Malformed("placement"));
         }
         let entries = usize::from(partitions) * usize::from(replicas);
+        // Check before allocating, so that a short message cannot claim a huge table.
         if entries * size_of::<u16>() > bytes.len() {
             return Err(DecodeError::Truncated);
         }
@@ -170,7 +170,7 @@ impl Placement {
         Ok(Self { tag, parent, members, replicas, wanted, partitions, table })
     }
 
-    /// The id of the cluster of this name whose first version this is.
+    /// The cluster ID, if this is the cluster's first version.
     #[must_use]
     pub fn cluster_id(&self, cluster_name: &str) -> ClusterId {
         let mut bytes = self.encode();
@@ -179,7 +179,7 @@ impl Placement {
     }
 }
 
-/// How many replicas a partition has where so many are wanted: no member holds two.
+/// The effective replication factor: `wanted`, but at most one replica on each member.
 pub(super) fn met(wanted: u8, members: usize) -> u8 {
     wanted.min(u8::try_from(members).unwrap_or(u8::MAX))
 }

@@ -55,7 +55,7 @@ fn from_3_to_100_equal_nodes_the_greatest_load_is_within_a_twentieth_of_the_mean
 }
 
 #[test]
-fn more_replicas_than_founders_means_every_founder() {
+fn with_fewer_members_than_n_every_member_is_a_replica() {
     let placement = Placement::bootstrap(plain(2), 3, 64);
     assert_eq!(placement.replicas, 2);
     assert_eq!(placement.replicas(Partition(63)).len(), 2);
@@ -134,7 +134,7 @@ proptest! {
     }
 
     #[test]
-    fn a_placement_is_a_function_of_the_set_of_founders(mut members in members(), n in 1u8..5) {
+    fn a_placement_does_not_depend_on_the_order_of_the_initial_members(mut members in members(), n in 1u8..5) {
         let placement = Placement::bootstrap(members.clone(), n, 128);
         members.reverse();
         prop_assert_eq!(&placement, &Placement::bootstrap(members, n, 128));
@@ -157,7 +157,7 @@ proptest! {
     }
 
     #[test]
-    fn arbitrary_bytes_are_no_panic(bytes: Vec<u8>) {
+    fn arbitrary_bytes_never_panic(bytes: Vec<u8>) {
         let _ = Placement::decode(&bytes.into());
     }
 }

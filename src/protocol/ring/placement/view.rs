@@ -1,4 +1,4 @@
-//! What a worker needs to know of the cluster.
+//! A worker's view of the cluster: the live placement versions, the members' node IDs, and the cluster time.
 //!
 //! ```text
 //!   live:  oldest ───── … ───── newest     a write needs W in each of them
@@ -24,7 +24,7 @@ use crate::protocol::wire::message::PlacementTag;
 /// that died in the midst of it, and changes that relieve its full disks. Each costs a quorum of every write.
 pub const LIVE_MAX: usize = 4;
 
-/// A set of live versions, by their places among them, oldest first.
+/// A set of live versions. A version's *place* is its index among them, oldest first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Versions(u8);
 
@@ -54,14 +54,14 @@ pub struct View {
     pub cluster: ClusterId,
     /// The current node ID of each name that is known, whether it is a member or not.
     pub ids: BTreeMap<NodeName, NodeId>,
-    /// This node ID took the place of another, or is to.
+    /// Whether this node ID replaces an earlier one of the same name.
     pub is_replacement: bool,
-    /// Something may be left in this directory of what it held under another node ID.
+    /// Whether this directory may still hold data from an earlier node ID.
     pub has_past: bool,
     /// Node IDs that were replaced or removed: nothing that they say counts any more.
     pub fenced: Arc<BTreeSet<NodeId>>,
-    /// The newest version that every member has acknowledged: no write ignores it, so what is held
-    /// under older ones may be brought to its replicas. None: only the oldest.
+    /// The newest version that every member has acknowledged. Every write now includes its replicas, so transfers to
+    /// them may start. `None` means only the oldest.
     pub all_acked: Option<PlacementTag>,
     live: Vec<Version>,
     /// The place of the version that reads ask.
@@ -128,6 +128,7 @@ impl Version {
             known.map_or_else(|| Arc::new(Ring::new(&placement.members)), |it| it.ring.clone());
         let id = |member: &Member| view.ids.get(&member.name).copied();
         let member_ids = placement.members.iter().map(id).collect();
+        // Having a member's name is not enough. Until its ID is admitted, this node must not count as that replica.
         let my_member = placement.member(&view.name).filter(|_| view.has_my_name());
         Self { placement, ring, member_ids, my_member }
     }
@@ -314,13 +315,13 @@ impl View {
         Self { removed: Arc::new(removed.into_iter().collect()), ..self }
     }
 
-    /// The same, of a node ID that takes the place of another.
+    /// The same view with `is_replacement` set.
     #[must_use]
     pub fn replacing(self, is_replacement: bool) -> Self {
         Self { is_replacement, ..self }
     }
 
-    /// The same, of a directory in which something may be left of what it held under another node ID.
+    /// The same view with `has_past` set.
     #[must_use]
     pub fn with_past(self, has_past: bool) -> Self {
         Self { has_past, ..self }
@@ -362,7 +363,7 @@ impl View {
         self.live.len() > 1
     }
 
-    /// Whether this node ID is known to be that of its name.
+    /// Whether this node's name is admitted with this node's ID.
     #[must_use]
     pub fn has_my_name(&self) -> bool {
         self.ids.get(&self.name) == Some(&self.me)
@@ -387,7 +388,7 @@ impl View {
         self.live.iter().all(same)
     }
 
-    /// The node IDs of a partition's replicas in all live versions, as far as they are known, each once; not this one.
+    /// The known node IDs of a partition's other replicas in all live versions, each once.
     #[must_use]
     pub fn other_replicas(&self, partition: Partition) -> Vec<NodeId> {
         let mut replicas = Vec::new();

@@ -1,4 +1,4 @@
-//! Members by zone.
+//! Groups the members by zone, and orders a preference list so that distinct zones come first.
 
 use super::member::Member;
 use super::share::{Shares, Zone};
