@@ -85,7 +85,8 @@ impl Page {
         let (mut page, mut bytes) = (Self::default(), 0);
         for entry in entries {
             let (entry, count) = (entry?, page.entries.len());
-            let fits = |bytes| count == 0 || count < count_max && bytes <= bytes_max;
+            // The first entry always fits, or a scan could never get past a large record.
+            let fits = |bytes| count == 0 || (count < count_max && bytes <= bytes_max);
             if !fits(bytes + size(&entry)) {
                 return Ok(page);
             }
@@ -117,7 +118,7 @@ pub struct Token(pub u64);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct CommitId(pub u64);
 
-/// A driver's name for whoever waits for an answer.
+/// Identifies a client's request to the driver, which routes the answer by it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(pub u64);
 
@@ -126,10 +127,9 @@ pub struct Ticket(pub u64);
 pub enum Reach {
     /// It has a stream to this node, and answers.
     Answers,
-    /// Its streams stand, and it has not answered in time: it may only be slow, and what it was asked it may answer
-    /// still.
+    /// It is connected, but has not answered in time. It may only be slow, and still answer.
     Silent,
-    /// No stream to it is left, or gossip has found it dead: it answers nothing that it was asked.
+    /// It is disconnected, or gossip has declared it dead. Its outstanding requests will get no answer.
     #[default]
     Away,
 }
@@ -168,7 +168,7 @@ pub struct Conditions {
 pub struct MergedPage {
     /// Keys in order, each with the merged record.
     pub entries: Vec<(Key, Record)>,
-    /// Ask on behind this key; none if the partition ends here.
+    /// The next page starts after this key. `None` if the partition ends here.
     pub next: Option<Key>,
 }
 
@@ -209,7 +209,7 @@ pub struct Stats {
     pub records_lost: u64,
     /// Reads of the store that failed: a damaged block, or a disk that does not return it.
     pub store_reads_failed: u64,
-    /// Messages of node IDs that were replaced, or that have no place, refused.
+    /// Messages refused because their sender's node ID was replaced or is unknown.
     pub messages_refused: u64,
     /// Records of peers that were not taken in: damaged, or not what was asked for.
     pub records_refused: u64,
@@ -217,13 +217,13 @@ pub struct Stats {
     pub in_flight: u64,
     /// During a shutdown, the workers to which a peer may still forward a write.
     pub awaiting_peers: u64,
-    /// Anti-entropy comparisons with another replica, of a lane each, that came to their end.
+    /// Completed anti-entropy comparisons, each of one lane with one replica.
     pub syncs: u64,
     /// Those of them that found everything equal at once.
     pub syncs_equal: u64,
-    /// Anti-entropy sessions with another replica that came to no end: silence, or a refusal.
+    /// Anti-entropy sessions that timed out or were refused.
     pub syncs_failed: u64,
-    /// Anti-entropy sessions that were ended because the other replica's part made no sense.
+    /// Anti-entropy sessions that were aborted because the other replica's reply was invalid.
     pub syncs_refused: u64,
     /// Records fetched from, and sent to, other replicas because they differed.
     pub sync_records: u64,
@@ -239,7 +239,7 @@ pub struct Stats {
     pub trees_rebuilt: u64,
     /// Records that were read again and verified by scrubs.
     pub records_scrubbed: u64,
-    /// Rounds of collection opened by this node as their driver.
+    /// GC rounds that this node opened as their driver.
     pub rounds_opened: u64,
     /// Of those, rounds that all members have closed and applied.
     pub rounds_over: u64,
@@ -251,11 +251,11 @@ pub struct Stats {
     pub rounds_open: u64,
     /// For how long the oldest of them has been open, in microseconds; 0 if none is.
     pub round_age_micros_max: u64,
-    /// Partitions that this node has given up, and of which records are left to be dropped.
+    /// Partitions that have moved to other nodes, and whose records are not all deleted yet.
     pub partitions_leaving: u64,
 }
 
-/// How whole a node's copies are.
+/// How many of a node's partitions are in sync with their other replicas.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct RepairReport {
     /// Partitions that the node is a replica of.
@@ -266,9 +266,9 @@ pub struct RepairReport {
     pub waits_for: BTreeMap<NodeName, u64>,
     /// Partitions that were read again and verified, and that all other replicas hold alike.
     pub whole: u64,
-    /// Since when at least that is known of all of those.
+    /// When the oldest of those verifications took place.
     pub whole_since: Option<Wall>,
-    /// Partitions of which it is not known.
+    /// Partitions that are not known to be in sync.
     pub unverified: u64,
 }
 
@@ -296,7 +296,7 @@ impl Stats {
     }
 }
 
-/// What a worker is told of the configuration; durations in microseconds.
+/// A worker's settings. Durations are in microseconds, unless their name says otherwise.
 #[derive(Clone, Debug)]
 pub struct Tuning {
     /// Siblings that a put may leave.
@@ -307,8 +307,8 @@ pub struct Tuning {
     pub is_buffered: bool,
     /// How far clocks may differ, in milliseconds.
     pub skew_ms_max: u64,
-    /// After this a silent replica gets a hint elsewhere, and counts as having timed out once. What was forwarded to a
-    /// peer that is silent is waited for three times as long.
+    /// How long a write waits for a replica before it stores a hint and counts a timeout. A forwarded request waits
+    /// three times as long for a silent peer.
     pub replica_timeout: u64,
     /// A read waits at least this long before it asks another replica.
     pub hedge_min: u64,
@@ -320,8 +320,7 @@ pub struct Tuning {
     pub recent_bytes_max: usize,
     /// Ops that may be under way at a time; beyond, requests are refused as overload.
     pub in_flight_max: usize,
-    /// Bytes of records on their way to the disk with which no further writes are taken: a disk that is slower than
-    /// those of the other replicas would else fall ever further behind.
+    /// Queued bytes at which the worker refuses writes. Otherwise a slow disk would fall ever further behind.
     pub commit_bytes_max: usize,
     /// Bytes of earlier states that this worker keeps for snapshots.
     pub snapshot_bytes_max: usize,
@@ -337,12 +336,11 @@ pub struct Tuning {
     pub scrub_interval: u64,
     /// Bytes a second that this worker reads for that; at least 1.
     pub scrub_bytes_per_second: u64,
-    /// How often partitions are looked through for dead records; 0: never.
+    /// How often GC searches a partition for dead records. Zero disables it.
     pub collect_interval: u64,
-    /// How long to rest after a full page of that in which nothing is dead.
+    /// The pause of that search after a full page without a dead record.
     pub collect_rest: u64,
-    /// Actors that a record may have seen and none of whose writes is left in it, 16 bytes each, before a round makes it
-    /// forget them.
+    /// The stale entries that a version vector may have before GC prunes them. Each takes 16 bytes.
     pub bygone_max: usize,
 }
 

@@ -1,6 +1,6 @@
-//! What a core has to do at some time.
+//! The timer queue of a state machine. Its driver asks when the next timer is due, and passes the time in.
 //!
-//! A timer whose cause is gone may be taken back, or else finds nothing to do when it goes off.
+//! A timer that is no longer needed may be cancelled. Otherwise its handler must find nothing to do.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -10,14 +10,14 @@ use crate::base::types::Mono;
 /// Cancelled keys are purged from the heap once they outnumber the others by this many.
 const CANCELLED_SLACK: usize = 64;
 
-/// Names a timer, to take it back: when it is due, its number, and its slot.
+/// Identifies a timer for cancelling: when it is due, its number, and its slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TimerKey(Mono, u64, usize);
 
 /// All timers of a core, in the order in which they are due; those of one moment in the order
 /// in which they were set.
 ///
-/// Nearly every timer is cancelled, so that only empties its slot. Its key stays in the heap for a while.
+/// Nearly every timer is cancelled, so cancelling only empties its slot. Its key stays in the heap for a while.
 #[derive(Debug)]
 pub struct Timers<T> {
     /// The first key is never that of a cancelled timer.
@@ -35,7 +35,7 @@ impl<T> Default for Timers<T> {
 }
 
 impl<T> Timers<T> {
-    /// Sets one.
+    /// Sets a timer.
     pub fn set(&mut self, at: Mono, timer: T) -> TimerKey {
         self.last += 1;
         let slot = self.free.pop().unwrap_or_else(|| {
@@ -48,7 +48,7 @@ impl<T> Timers<T> {
         key
     }
 
-    /// Takes one back; nothing happens if it has gone off.
+    /// Cancels a timer, unless it has already fired.
     pub fn cancel(&mut self, key: TimerKey) {
         self.take(key);
     }
@@ -58,7 +58,7 @@ impl<T> Timers<T> {
         self.heap.peek().map(|Reverse(key)| key.0)
     }
 
-    /// The first that is due by `now`.
+    /// Removes and returns the first timer that is due by `now`.
     pub fn pop(&mut self, now: Mono) -> Option<T> {
         let &Reverse(first) = self.heap.peek().filter(|Reverse(key)| key.0 <= now)?;
         self.take(first)
@@ -69,7 +69,7 @@ impl<T> Timers<T> {
         self.slots.len() - self.free.len()
     }
 
-    /// Puts all of them off by so much.
+    /// Postpones all timers.
     pub fn delay(&mut self, micros: u64) {
         let later = |Reverse(TimerKey(at, number, slot))| {
             Reverse(TimerKey(at.after_micros(micros), number, slot))
@@ -78,6 +78,7 @@ impl<T> Timers<T> {
     }
 
     fn take(&mut self, TimerKey(_, number, slot): TimerKey) -> Option<T> {
+        // Slots are reused, so the number must match. Otherwise a stale key would cancel another timer.
         let (_, timer) = self.slots.get_mut(slot)?.take_if(|(held, _)| *held == number)?;
         self.free.push(slot);
         let (count, slots) = (self.count(), &self.slots);
@@ -99,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn timers_go_off_in_order_and_not_once_they_are_taken_back() {
+    fn timers_fire_in_order_unless_they_are_cancelled() {
         let mut timers = Timers::default();
         let late = timers.set(Mono(20), "late");
         timers.set(Mono(10), "first");

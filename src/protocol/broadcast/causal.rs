@@ -117,6 +117,7 @@ impl<T> HoldQueue<T> {
     /// Adds an item whose release completes `call`. Call [`Self::pop`] next.
     pub(super) fn push(&mut self, now: Mono, call: CallId, causes: &[Cause], bytes: u64, item: T) {
         self.progress(now, call.boot).is_silent = false;
+        // A call from before this process started was never sent to it, so waiting for that call is useless.
         let expected = causes.iter().filter(|it| it.age_micros <= now.0).map(|it| it.call);
         let causes: Vec<CallId> = expected.filter(|it| !self.is_met(*it)).collect();
         let bytes = bytes + (size_of::<Held<T>>() + size_of_val(&causes[..])) as u64;
@@ -137,6 +138,7 @@ impl<T> HoldQueue<T> {
             if self.checks - queue[0].since <= WAIT_CHECKS_MAX && self.bytes <= HELD_BYTES_MAX {
                 return None;
             }
+            // Give up on the call that never arrived, not on those held behind it, so that they keep their order.
             match self.missing_for(oldest) {
                 Some(missing) => self.silence(now, missing),
                 None => return self.release(now, oldest),

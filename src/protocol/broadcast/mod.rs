@@ -76,7 +76,7 @@ pub(crate) enum Asker<T> {
     Own(T),
 }
 
-/// `T` stands for whoever waits for a call.
+/// One node's state, as caller and as receiver. `T` identifies whoever waits for a call.
 pub(crate) struct Broadcast<T> {
     /// The header of the last call, addressed to this node.
     last: Header,
@@ -148,7 +148,7 @@ impl<T> Broadcast<T> {
                 self.hold(now, call_id(self.last), &causes, args, Asker::Own(own));
             }
             Input::Frame(hop, bytes) => self.receive(now, hop, bytes),
-            // A new process then sees its gap before it has subscribers.
+            // Probe at once. A restarted peer then learns of its gap before it has subscribers to be affected.
             Input::Connected(callee) if self.last.position > 0 => {
                 self.peers.entry(callee).and_modify(|peer| peer.detour = 0);
                 let probe = frame::encode(Header { callee, sent: now, ..self.last }, &Body::Probe);
@@ -181,6 +181,7 @@ impl<T> Broadcast<T> {
     }
 
     fn call(&mut self, now: Mono, ticket: T, verb: Verb, args: Vec<Bytes>, causes: Vec<Cause>) {
+        // A late peer that is further behind than this is skipped, which bounds its queue. It sees a gap later.
         let oldest = self.last.position.saturating_sub(BACKLOG_MAX);
         self.last.position += weight(verb, &args);
         self.last.published += u64::from(verb == Verb::Publish);
@@ -237,12 +238,14 @@ impl<T> Broadcast<T> {
         let seen = &mut self.peers.entry(header.caller).or_default().seen;
         let before = seen.iter().find(|it| it.boot == header.boot);
         let (position, published) = before.map_or((0, 0), |it| (it.position, it.published));
+        // A duplicated or overtaken call is not served, so each is served at most once, and in order.
         let is_new = header.position > position;
         if is_new {
             seen.retain(|it| it.boot != header.boot);
             seen.insert(0, header);
             seen.truncate(BOOTS_MAX);
         }
+        // The gap joins the queue of messages, so it is reported in order, and ends the waits for the lost calls.
         let carried = u64::from(matches!(body, Body::Call(Verb::Publish, ..)));
         if header.published.saturating_sub(published) > carried {
             let lost = CallId { boot: header.boot, published: header.published - carried };
@@ -312,6 +315,7 @@ impl<T> Broadcast<T> {
 }
 
 impl Peer {
+    /// The peer's own link, or another one if that is down or silent. Each unanswered probe then tries the next.
     fn hop(&self, id: NodeId, links: &BTreeSet<NodeId>) -> Option<NodeId> {
         let direct = links.get(&id).filter(|_| self.detour < DIRECT_PROBES_MAX);
         direct.or_else(|| links.iter().nth(self.detour.checked_rem(links.len())?)).copied()

@@ -113,8 +113,8 @@ pub(crate) fn messages(args: &[Bytes]) -> impl Iterator<Item = Message> {
     })
 }
 
-/// Whether half of the members have answered. A node takes seconds to notice that it is cut off, and
-/// must not confirm messages meanwhile: if it then dies, nobody sees their gap.
+/// Whether half of the members have answered. A node takes seconds to notice that it is cut off, and must not confirm
+/// messages meanwhile. If it then died, no subscriber would learn that they were lost.
 pub(crate) fn is_confirmed(answers: &[Counts], members: usize) -> bool {
     answers.len() >= members.div_ceil(2)
 }

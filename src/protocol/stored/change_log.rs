@@ -59,8 +59,8 @@ pub(crate) enum Slot {
 pub(crate) struct ChangeLogEntry {
     pub(crate) partition: Partition,
     pub(crate) sequence: u64,
-    /// Zero, unless the commit builds on an unreported commit of its key. That is then one of this
-    /// many before it, and `delta` is wrong if it was refused.
+    /// Zero, unless the commit builds on a commit of its key whose outcome was still unknown. That commit is then at
+    /// most this many sequence numbers earlier. If it was refused, `delta` is wrong.
     pub(crate) unreported: u64,
     pub(crate) key: Key,
     /// What the commit adds to the key's leaf.
@@ -151,6 +151,7 @@ impl ChangeLogEntry {
             r.u32()?;
             checked(value.split_to(value.len() - r.rest().len()))?;
         }
+        // Each entry has its own checksum, so only the key reveals a value that was cut off between two entries.
         let is_complete = entries.last().is_some_and(|entry| entry.sequence == last);
         is_complete.then_some(entries).ok_or(DecodeError::Truncated)
     }

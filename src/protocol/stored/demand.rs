@@ -31,7 +31,7 @@ impl Demand {
         changes.iter().map(of_one).max().unwrap_or(Self::Nothing)
     }
 
-    /// Without promises, no proposer could take over, and so no register could be deleted.
+    /// A Paxos promise needs no room. Otherwise no proposer could take over on a full disk, and delete registers.
     pub(crate) fn of_record(record: &Record) -> Self {
         if is_register(record) {
             return match Purpose::of(record) {
@@ -41,7 +41,7 @@ impl Demand {
             };
         }
         let is_delete = record.siblings().last().is_some_and(|newest| newest.value().is_none());
-        if is_delete || record.has_freed() && record.fits_reserve(None) {
+        if is_delete || (record.has_freed() && record.fits_reserve(None)) {
             Self::Reserve
         } else {
             Self::Growth

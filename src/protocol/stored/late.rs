@@ -87,7 +87,7 @@ impl Selection {
         (written.0.saturating_add(RECENT_MS) >= self.last_contact.0).then_some(write)
     }
 
-    /// The write and its time. A majority has every acknowledged state of a register.
+    /// The write and its time. Registers are skipped, because a majority already has each acknowledged state.
     fn open(&mut self, id: Option<RecordId>, value: Bytes) -> Option<(LateWrite, Wall)> {
         let Some((RecordId { partition, key, .. }, record)) =
             id.zip(Sealed::from_stored(value).ok())

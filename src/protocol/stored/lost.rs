@@ -1,13 +1,11 @@
-//! The durable mark of a partition whose copy on this disk is not whole.
+//! The durable marker of a partition that this node has lost and must rebuild.
 //!
-//! A key of [`Space::Meta`], `lost/` and the partition, big-endian. While it is there the node takes
-//! writes of the partition, but no answer of it counts toward R. It is written for all partitions, in one batch, before the node ID of an emptied or rolled-back directory is used, and removed
-//! once everything that the partition's other replicas hold has been merged.
+//! Its key in [`Space::Meta`] is `lost/` and the partition, big-endian, and its value is a [`Mark`]. A lost partition
+//! accepts writes, but its answers do not count toward R. An emptied or rolled-back directory marks all partitions in
+//! one batch, before it uses its node ID. A marker is removed once all other replicas have been merged.
 //!
-//! The mark of an ordinary partition also stands for its register partition. That gets a mark of its own in the commit
-//! that removes the first, unless it has been rebuilt by then.
-//!
-//! Its value is a [`Mark`]; one of them says that the partition lacks nothing, and stays.
+//! An ordinary partition's marker also covers its register partition. If that is still lost when the marker is removed,
+//! the same commit gives it a marker of its own.
 
 use bytes::Bytes;
 
@@ -32,14 +30,14 @@ pub fn lost_marker(partition: Partition) -> Bytes {
 pub enum Mark {
     /// It is to be rebuilt.
     Lost,
-    /// The same, once what is there has been moved out of the way: for a round of collection that it never confirmed.
+    /// It is being quarantined because it missed this GC round, and is rebuilt afterwards.
     Moving(RoundNumber),
-    /// Nothing: when it was to be rebuilt, the node was no longer a replica of it. But where its rounds are was forgotten.
+    /// The node stopped being a replica before the rebuild, so no data is missing. Only its GC state is unknown.
     Elsewhere,
 }
 
 impl Mark {
-    /// Leaves the mark.
+    /// The change that stores this marker.
     #[must_use]
     pub fn set(self, partition: Partition) -> Change {
         let value = match self {
@@ -56,7 +54,7 @@ impl Mark {
         Self::read(value) != Self::Elsewhere
     }
 
-    /// Reads the value of a mark; one that is none says that the partition is lost.
+    /// Decodes a marker. An unknown value counts as `Lost`, because a needless rebuild is safe.
     #[must_use]
     pub fn read(value: &[u8]) -> Self {
         match (value, value.try_into().map(u64::from_be_bytes)) {
@@ -83,7 +81,7 @@ mod tests {
     use crate::protocol::stored::meta::partition_of;
 
     #[test]
-    fn a_marker_names_its_partition_and_other_keys_are_none() {
+    fn a_marker_names_its_partition_and_other_keys_are_not_markers() {
         for partition in [0, 1, 255, 256, 16_383].map(Partition) {
             assert_eq!(partition_of(LOST_PREFIX, &lost_marker(partition)), Some(partition));
         }

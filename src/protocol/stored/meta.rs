@@ -1,4 +1,4 @@
-//! Names in `Space::Meta` of what is kept of a partition: a prefix, and the partition, big-endian.
+//! The keys of per-partition metadata in `Space::Meta`: a prefix, then the partition, big-endian.
 
 use bytes::{BufMut, Bytes, BytesMut};
 

@@ -82,6 +82,7 @@ impl CacheLog {
     pub fn peek(&self, partition: Partition, key: &[u8]) -> Option<CacheEntry<&[u8]>> {
         let (table, hash) = self.slot(partition, key);
         let entry = self.at(*self.index[table].get(&hash)?);
+        // The index holds only hashes, so the entry may belong to another key.
         (entry.key() == (partition, key)).then_some(entry)
     }
 
@@ -106,6 +107,7 @@ impl CacheLog {
             entry.0[range].copy_from_slice(value);
             return entry.set_mark(0);
         }
+        // Remove first: if the new value does not fit, the old one must not be served.
         self.remove(partition, key);
         let size = HEADER_BYTES + key.len() + value.len();
         let (Ok(key_bytes), Ok(value_bytes), true) =

@@ -1,4 +1,4 @@
-//! The services, bundled.
+//! The bundle of shared services that a worker lends to a component for one event.
 
 use super::env::{Env, WorkerOptions};
 use super::epochs::ActorEpochs;

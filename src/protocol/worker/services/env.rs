@@ -47,7 +47,7 @@ pub struct WorkerOptions {
     pub defects: Defects,
 }
 
-/// The surroundings of the components.
+/// The inputs and outputs of a step that all components share.
 #[derive(Debug)]
 pub struct Env {
     /// The time of the current step.
@@ -188,6 +188,7 @@ impl Env {
         if self.has(SeededDefect::TrustLocalClock) {
             return &ExpiryClock::Local;
         }
+        // Without a view, nothing expires. A wrong local clock would otherwise free live values.
         self.view().map_or(&ExpiryClock::Unverified, |view| view.expiry_clock())
     }
 
@@ -210,6 +211,8 @@ impl Env {
         if let Some(time) = time.filter(|_| !self.has(SeededDefect::IgnorePeerTime)) {
             let own = Now { wall: self.expiry_clock().earliest(self.now), ..self.now };
             self.peer_earliest.on_answer(time.earliest, own);
+            // No majority has confirmed a peer's latest time. Ignore it beyond `clock.max_skew`, or one wrong clock
+            // could lengthen every TTL without limit.
             let passed = time.earliest.max(own.wall).0;
             let is_plausible =
                 time.latest.0.saturating_sub(passed) <= self.config.tuning.skew_ms_max;

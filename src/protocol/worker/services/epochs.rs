@@ -1,8 +1,8 @@
 //! Actor epochs: the actor under which this node writes each partition.
 //!
-//! Version vectors are truthful because of one invariant: *within an epoch, the node stores
-//! everything that the epoch's actor wrote to a key, or whatever superseded it.* An epoch therefore
-//! ends whenever that may no longer hold:
+//! A new dot covers all earlier dots of its actor, so a merge drops any of them that the new record lacks. Hence the
+//! invariant: *within an epoch, the node stores everything that the epoch's actor wrote to a key, or whatever
+//! superseded it.* An epoch ends whenever that may no longer hold:
 //!
 //! - the process restarts, or a commit is refused;
 //! - a record is corrupt, or the partition is lost or quarantined;
@@ -55,6 +55,7 @@ impl ActorEpochs {
             } else {
                 u128::from(env.config.boot.0)
             };
+            // The boot is random and `begun` only grows, so an ended epoch's actor is never used again.
             let mut name = process.to_le_bytes().to_vec();
             name.extend(partition.0.to_le_bytes());
             if !reuse {
@@ -119,6 +120,7 @@ impl ActorEpochs {
     /// Remembers a write to a key of which this node is not a replica.
     pub fn note_fallback_write(&mut self, key: &Key, dot: Dot) {
         if self.fallback_writes.len() >= FALLBACK_KEYS_MAX {
+            // Forgetting is safe: the next write of each key takes a new actor.
             self.fallback_writes.clear();
         }
         self.fallback_writes.insert(key.clone(), dot);

@@ -25,10 +25,12 @@ enum DirectoryOrigin {
 impl Context {
     /// Whether a record of `round` may be stored, in the local replica or as a hint.
     pub fn accepts(&self, partition: Partition, key: &Key, hint: bool, round: RoundNumber) -> bool {
+        // Without the current round numbers, this node cannot tell whether the record would revive a deleted value.
         if self.gc.is_late(partition) || self.lacks_gc_state(partition) {
             return false;
         }
         if hint {
+            // This node has told the driver, or is about to, that it holds no older hint.
             return !self.is_below_drained(partition, round)
                 || self.env.has(SeededDefect::ConfirmWithoutBarrier);
         }
@@ -102,8 +104,9 @@ impl Context {
         let has_forgotten =
             self.env.view().is_none_or(|view| view.has_past) || self.gc.is_unreadable(partition);
         let is_behind = self.gc.is_late(partition)
-            || self.losses.has_forgotten_rounds(partition) && !self.has_learned_gc_state(partition)
-            || has_forgotten && self.losses.is_lost(partition);
+            || (self.losses.has_forgotten_rounds(partition)
+                && !self.has_learned_gc_state(partition))
+            || (has_forgotten && self.losses.is_lost(partition));
         !self.lacks_gc_state(partition) && !is_behind
     }
 

@@ -1,5 +1,5 @@
-//! Hashing of what users choose: keyed, so that nobody can make keys collide, and drawn from the
-//! worker's own randomness, so that a run can be repeated.
+//! A seeded hasher for maps whose keys clients choose. The seed is secret, so clients cannot make keys collide. It
+//! comes from the worker's random generator, so a simulation run can be repeated.
 
 use std::hash::{BuildHasher, Hasher};
 
@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn equal_words_hash_alike_and_seeds_and_borders_tell_others_apart() {
+    fn a_hash_depends_on_the_seed_and_on_the_boundaries_between_fields() {
         let of = |seed: u64, words: (&str, &str)| Seeded::new(seed).hash_one(words);
         assert_eq!(of(1, ("ab", "c")), of(1, ("ab", "c")));
         assert_ne!(of(1, ("ab", "c")), of(2, ("ab", "c")));

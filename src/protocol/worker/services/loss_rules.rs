@@ -26,7 +26,7 @@ impl Context {
             || self.losses.is_any_record_lost(partition)
     }
 
-    /// The partitions for which that is so. Some may be repeated.
+    /// The partitions with a copy that may be incomplete. Some may be repeated.
     pub fn rebuilding(&self) -> impl Iterator<Item = Partition> {
         let with_lost_records = self.losses.records().into_iter().map(|(partition, _)| partition);
         self.losses.partitions().into_iter().chain(self.gc.late()).chain(with_lost_records)
@@ -67,6 +67,8 @@ impl Context {
         self.env.signal(Signal::RecordLost(partition, key.clone()));
         self.env.event(WorkerEvent::RecordLost(partition, key.clone()));
         if !self.env.has(SeededDefect::KeepActorAfterLoss) {
+            // The record may have held this actor's writes. Its next dot would supersede them unseen on the other
+            // replicas.
             self.epochs.end(partition, "a record is damaged", &mut self.env);
         }
         true

@@ -30,7 +30,7 @@ pub fn on_write(
 ) -> Option<Change> {
     let RecordId { hint_for: None, partition, ref key } = *id else { return None };
     let was_listed = is_listed(partition, key, old)
-        || env.has(SeededDefect::RecreatedKeyNotIndexed) && !old.is_empty();
+        || (env.has(SeededDefect::RecreatedKeyNotIndexed) && !old.is_empty());
     if is_listed(partition, key, new) {
         (!was_listed || !is_durable).then(|| entry(partition, key))
     } else {

@@ -1,8 +1,7 @@
-//! The second actor of a partition, under which this node makes offers.
+//! The actor for *offers*: writes that a coordinator sends to distant replicas without reading first.
 //!
-//! An offer is *open* until the local copy covers its dot. A later dot of its actor would erase it
-//! unseen, so other writes use another actor, and a key has one open offer at most. If a request ends
-//! with its offer still open, the epoch ends.
+//! An offer is *open* until the local copy covers its dot. A later dot of the same actor would supersede it unseen.
+//! Offers therefore have an actor of their own, and a key has at most one open offer.
 
 use rustc_hash::FxHashMap;
 
@@ -44,7 +43,7 @@ impl OfferEpochs {
     }
 
     pub fn may_open(&self, partition: Partition, key: &Key, now: Mono) -> bool {
-        let allows = |it: &Epoch| it.open.iter().all(|it| it.0 != *key);
+        let allows = |epoch: &Epoch| epoch.open.iter().all(|(open_key, _)| open_key != key);
         self.epochs.get(&partition).is_none_or(allows)
             && self.paused_until.get(&partition).is_none_or(|&until| now >= until)
     }
@@ -74,6 +73,7 @@ impl OfferEpochs {
         if env.has(SeededDefect::OfferKeepsActor) {
             self.epochs.entry(partition).and_modify(|it| it.open.clear());
         } else if self.is_open(partition, dot) {
+            // A peer may hold the offer while this node does not, so its actor must not write again.
             self.end(partition);
         }
     }

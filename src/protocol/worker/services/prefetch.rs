@@ -65,13 +65,14 @@ impl Prefetch {
     /// Keeps the result of a read, if it was started here and its key has not changed since.
     pub fn on_read(&mut self, token: Token, result: &Result<Option<Bytes>, ReadFailed>, env: &Env) {
         let Some(key) = self.keys.remove(&token) else { return };
+        // A commit or a newer read has replaced the entry. A write that built on this result could lose that commit.
         if !matches!(self.entries.get(&key), Some(PrefetchEntry::Reading(newest)) if *newest == token)
         {
             return;
         }
         let Ok(stored) = result else { return self.forget(&key) };
         let (record, tuning) = (Prefetched(stored.clone()), &env.config.tuning);
-        // This is also how the entries go whose write never came.
+        // This also removes the entries whose write never came.
         if self.bytes > bytes_max(env) {
             self.clear();
         }

@@ -1,4 +1,4 @@
-//! The replicas of a partition.
+//! Routes: the replicas that a request for a partition uses, and how many of them must answer.
 //!
 //! While the ring changes, several placement versions are live. A read uses the replicas of one
 //! version. A write goes to the replicas of all, and needs W acknowledgements in each:
@@ -83,6 +83,7 @@ impl Route {
             live: view.live().len(),
             view: view.clone(),
         };
+        // These come first, so that an index into `slots` is also one into `targets`.
         for name in reads.replica_names(partition) {
             route.add_target(name, Versions::NONE);
         }
@@ -119,7 +120,7 @@ impl Route {
         Needed { each: self.sizes.map(of), live: self.live }
     }
 
-    /// The versions that were live before this one; none if it was not.
+    /// The live versions that are older than `tag`. Empty if `tag` is not live in this route's view.
     pub fn before(&self, tag: PlacementTag) -> Versions {
         let place = self.view.live().iter().position(|version| version.tag() == tag);
         (0..place.unwrap_or(0)).fold(Versions::NONE, Versions::with)

@@ -105,6 +105,7 @@ impl InboundSessions {
         if seen.len() > SEEN_MAX
             && let Some(oldest) = seen.pop_front()
         {
+            // The evicted number must still count as seen, or its duplicate would run again.
             session.floor = oldest;
         }
         Delivery::First
@@ -268,6 +269,7 @@ impl OutboundSessions {
             return Permit::Granted {
                 session: *nonce,
                 sequence: *last_sequence,
+                // The reading was issued before it arrived, so its delay can only make the deadline earlier.
                 deadline: reading.issued.after_micros(span),
                 passed_by: reading.received.after_micros(most_elapsed(span)),
             };
@@ -287,6 +289,7 @@ impl OutboundSessions {
     /// Opens or renews a requested session, and returns the writes that waited for it.
     pub fn on_session(&mut self, link: Link, session: Session, cx: &mut Context) -> Vec<OpId> {
         let (now, config) = (cx.env.now.mono, &cx.env.config);
+        // This answers an earlier process of this node, which may have used any sequence number.
         if session.boot != config.boot {
             return vec![];
         }
@@ -302,7 +305,8 @@ impl OutboundSessions {
         if self.requested_at(link).is_none() && !renewed.is_some_and(is_timely) {
             return vec![];
         }
-        // Each sequence number is used by one call, so none exceeds the number of calls.
+        // A renewed session keeps its nonce, so numbering must continue above every number used. Each one was used by a
+        // call, so none exceeds the number of calls.
         let last_sequence = cx.rpc.calls_made();
         let Session { nonce, now: issued, .. } = session;
         let waiting = self.close(link);

@@ -1,8 +1,8 @@
 //! Access to the store: reads, commits, and the records that are being changed.
 //!
-//! A record that is being changed stays in memory. Its value there is what is stored, merged with
-//! every change that is not durable yet. Writes build on that value, so two writes of one key never
-//! build on the same past. Acknowledgements wait for the commit.
+//! A record that is being changed stays in memory, as the stored record merged with every pending change. Writes build
+//! on that value. Otherwise a second write of the key would overwrite a pending one. Acknowledgements wait for the
+//! commit.
 //!
 //! ```text
 //!            a task is submitted      the read returns       all commits are reported
@@ -11,7 +11,7 @@
 //! ```
 //!
 //! Invariants:
-//! - While a record is `Reading`, no commit of it is pending, so the read returns its whole past.
+//! - While a record is `Reading`, no commit of it is pending, so the read misses no change.
 //! - Between steps, a `Loaded` record has a pending commit and contains what is stored.
 //! - An [outline](Outline) is loaded for one task only, and no update keeps any of its values.
 
@@ -210,6 +210,7 @@ impl Storage {
     ) {
         let Some(id) = reading.record() else { unreachable!("not a record: {reading:?}") };
         let key = id.store_key();
+        // The read could miss a pending commit, and the write would then build on a stale record.
         let prefetches = write_follows && id.hint_for.is_none() && !self.may_be_changing(id);
         let prefetched = prefetches.then(|| key.clone());
         let token = self.issue(reading, |token| WorkerEffect::Read { token, space, key }, env);
@@ -488,6 +489,7 @@ impl Storage {
     pub fn open(&mut self, id: &RecordId, task: Task, needs_values: bool, env: &mut Env) -> Opened {
         let bytes = peer_write_bytes(&task);
         match self.records.get_mut(id) {
+            // The loaded record comes first: neither the cache nor the store need have its pending changes.
             Some(ActiveRecord::Loaded(_)) => return Opened::Ready(task),
             Some(ActiveRecord::Reading(waiting)) => waiting.push(task),
             None => {
@@ -582,6 +584,7 @@ impl Storage {
         if loaded.record == new.record {
             return None;
         }
+        // An outline has fingerprints in place of values. Committing one would destroy the value.
         let was_outline = std::mem::take(&mut loaded.is_outline);
         assert!(
             !(was_outline && new.record.shares_value_with(&loaded.record)),
@@ -604,7 +607,8 @@ impl Storage {
         })
     }
 
-    /// Adds a waiter to the newest pending commit of a loaded record.
+    /// Adds a waiter to the newest pending commit of a loaded record. A write that changes nothing waits for that
+    /// commit, because the record that it matched is not durable yet.
     pub fn add_waiter(&mut self, id: &RecordId, waiter: Waiter) {
         if let Some(at) = self.loaded(id).and_then(|loaded| self.position(loaded.last_commit)) {
             // A first waiter can change the commit's share of the backlog.
@@ -650,6 +654,7 @@ impl Storage {
             loaded.pending_commits += 1;
             loaded.last_commit = id;
         }
+        // A prefetched copy is stale from now on, even if its read has yet to return.
         for change in changes.iter().filter(|change| change.space == Space::Records) {
             self.prefetch.forget(&change.key);
             if commit.record.is_none() {
@@ -660,6 +665,7 @@ impl Storage {
         self.hint_bytes_freeing += commit.hint.bytes_freed();
         self.commits.push_back((id, commit));
         self.commit_watch.on_commit(id, env.now.mono);
+        // Every commit stores the clock, so that a restarted node starts above the stamps that it has stored.
         env.emit(WorkerEffect::Commit { id, changes, clock: env.clock.last() });
     }
 
@@ -707,8 +713,8 @@ impl Storage {
         Some(commit)
     }
 
-    /// Ends a commit that the store refused. The next commit of its record inherits its base, and
-    /// with it the change of a hint's size, which then needs no undoing.
+    /// Ends a commit that the store refused. If another commit of its record is pending, that one takes over the
+    /// previous hash and hint size, because it now changes what was stored before the refused one.
     pub fn take_refused(&mut self, id: CommitId) -> Option<Commit> {
         let (_, mut refused) = self.commits.remove(self.position(id)?)?;
         if self.release(&refused)

@@ -1,4 +1,4 @@
-//! Records as they travel between nodes.
+//! Builds the parts of peer messages that carry records: pages, answers to prefix probes, and writes.
 
 use bytes::Bytes;
 
@@ -17,7 +17,7 @@ pub fn page_as_stored(page: Page) -> Option<(Vec<(Key, Sealed)>, bool)> {
     Some((page.entries.into_iter().map(entry).collect::<Option<_>>()?, page.done))
 }
 
-/// What the result of a seek says of these partitions. A failed one says nothing.
+/// Which of these partitions have a key with the prefix. After a failed seek, none is reported as empty.
 pub fn probe_answer(
     partitions: impl Iterator<Item = Partition>,
     result: Result<Page, ReadFailed>,
