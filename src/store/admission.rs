@@ -11,7 +11,7 @@ use super::space::Reserve;
 use super::trees::{Halt, Trees};
 use super::{layout, memtables};
 
-/// How often a commit that waits for compaction looks again.
+/// The polling interval of a commit that waits for compaction.
 const STOPPED_POLL: Duration = Duration::from_millis(5);
 
 /// Waits until there is space for the changes, on the disk and in level 0, or refuses them.
@@ -53,6 +53,7 @@ pub(super) fn flush_if_full(
     memtable_bytes: u64,
 ) -> Result<(), fjall::Error> {
     trees.views.refresh();
+    // The fourth keyspace holds the separated values, and has the limits of the records.
     for (space, keyspace) in layout::SPACES.into_iter().chain([Space::Records]).zip(trees.all()) {
         let active = keyspace.tree.active_memtable().size();
         // Left to the engine, every commit would queue a request until its thread is free.

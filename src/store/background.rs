@@ -32,7 +32,7 @@ impl Background {
         Ok(Self { trees: Arc::clone(trees), wake: Some(wake), thread })
     }
 
-    /// Has the thread look for work. Never waits.
+    /// Wakes the thread. Never waits.
     pub fn wake(&self) {
         if let Some(wake) = &self.wake {
             let _ = wake.try_send(());

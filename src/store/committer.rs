@@ -1,8 +1,7 @@
-//! The one committer of a node: group commit.
+//! Group commit: one thread performs all commits of a node.
 //!
-//! The engine has one journal and one lock round it, so many small commits are slow and one large
-//! commit costs hardly more than a small one. Whoever has something to store submits it and goes
-//! on; one thread takes all that has queued up, makes it one batch, syncs once, and reports.
+//! The engine has one journal under one lock, so a large commit costs little more than a small one. Callers submit
+//! changes without waiting. The commit thread joins all queued submissions into one batch, syncs once, and reports.
 //!
 //! ```text
 //!  submit ─▶ queue ─▶ batch n = changes ‖ (n, clock) ─▶ store.commit ─▶ synced = n ─▶ complete
@@ -11,22 +10,18 @@
 //!
 //! Invariants:
 //!
-//! - per source, batches take submissions in the order of the calls of `submit`, and completions
-//!   come in that order;
-//! - `Done` means as durable as was asked for; mark ≤ `synced()` ≤ newest commit;
+//! - the submissions of one source are committed and reported in the order of submission;
+//! - `Done` means that the configured durability is reached; mark ≤ `synced()` ≤ newest commit;
 //! - a refused batch has no number and leaves nothing behind;
-//! - after `Failed` nothing is acknowledged any more, ever.
+//! - after `Failed`, nothing is acknowledged.
 //!
 //! Under load, the committer pauses briefly between batches, so that they grow. A node that is not
 //! busy commits each write at once.
 //!
-//! With [`Durability::Buffered`] batches reach the kernel only; the committer then syncs every
-//! second while there is something to sync, so that a power cut takes about a second at most.
-//! A batch that holds a hint is synced all the same: a hint is the only copy that its target will
-//! ever be given, and it counts toward W. So is what a node writes of itself in `Space::Meta`, but for notes, and
-//! for marks that go with a record: others build on what a node has once said, whatever clients have chosen for
-//! their values.
-//! A second thread writes the mark: an fsync of its own that no acknowledgement waits for.
+//! With [`Durability::Buffered`], batches reach only the kernel and are synced once a second, which bounds what a power
+//! loss takes. A batch with a register, a hint or the node's own metadata is still synced at once.
+//!
+//! A second thread writes the high-water mark, so that no acknowledgement waits for its fsync.
 
 use std::io;
 use std::sync::atomic::Ordering;
@@ -42,19 +37,18 @@ use super::queue::{Completion, Meters, Phase, Shared, Submission};
 use crate::base::sync::lock;
 use crate::base::types::CommitNumber;
 
-/// Whether the committer gets on, for health checks.
+/// Whether the committer is making progress, for health checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Beat {
     /// It has nothing to do.
     Idle,
-    /// It has work (batches, or the mark, which comes up to 100 ms later), and last finished a
-    /// step of it this long ago.
+    /// It has batches or the high-water mark to write, and last made progress this long ago.
     Working(Duration),
     /// It has ended: stopped, or after a failure.
     Ended,
 }
 
-/// The handle of the committer; shared by all who submit.
+/// The handle of the committer, shared by all sources.
 #[derive(Debug)]
 pub struct Committer {
     shared: Arc<Shared>,
@@ -62,12 +56,11 @@ pub struct Committer {
 }
 
 impl Committer {
-    /// Starts the committer behind `start`, the point that the store was recovered to (and that
-    /// is durable), with the secret of its directory. `complete` is called once a batch, on the committer's thread;
-    /// it must not block for long, nor call the committer.
+    /// Starts the committer after `start`, the store's last commit, which must be durable. `complete` is called once
+    /// for each batch, on the commit thread. It must not block for long, nor call the committer.
     ///
     /// # Errors
-    /// If the system gives no thread.
+    /// If a thread cannot be spawned.
     pub fn start(
         store: Arc<dyn Store>,
         durability: Durability,
@@ -86,8 +79,8 @@ impl Committer {
         Ok(committer)
     }
 
-    /// Queues changes and sees to it that they are committed; never waits for the disk. After a
-    /// failure or a stop they are dropped and never reported.
+    /// Queues changes and wakes the committer. It never waits for the disk. After a failure or a stop, the changes are
+    /// dropped and never reported.
     ///
     /// # Panics
     /// If a key is empty or longer than 65,535 bytes.
@@ -96,8 +89,7 @@ impl Committer {
         self.wake();
     }
 
-    /// Queues changes like [`Committer::submit`], but does not wake the committer: whoever has
-    /// more to queue wakes it once, for all, with [`Committer::wake`].
+    /// Like [`Committer::submit`], but the caller must call [`Committer::wake`] after its last submission.
     ///
     /// # Panics
     /// If a key is empty or longer than 65,535 bytes.
@@ -107,6 +99,7 @@ impl Committer {
         if queue.phase != Phase::Open {
             return;
         }
+        // Restart the progress timer, or a health check would count the preceding idle time as a stall.
         if self.shared.outstanding.fetch_add(1, Ordering::Relaxed) == 0 {
             self.shared.progressed();
         }
@@ -123,15 +116,14 @@ impl Committer {
         }
     }
 
-    /// The highest commit that a power cut leaves.
+    /// The highest commit that is known to survive a power loss.
     #[must_use]
     pub fn synced(&self) -> CommitNumber {
         CommitNumber(self.shared.synced.load(Ordering::Acquire))
     }
 
-    /// The highest commit that a power cut leaves and that holds anything but [`super::NOTES`]: what
-    /// peers are told. Whoever is told a number notes it: if notes moved it, idle nodes would keep
-    /// each other awake for ever.
+    /// The commit number to announce to peers: the highest synced one with changes other than [`super::NOTES`]. A peer
+    /// stores each announced number as a note, so if notes counted, idle nodes would keep each other committing.
     #[must_use]
     pub fn announced(&self) -> CommitNumber {
         CommitNumber(self.shared.announced.load(Ordering::Acquire))
@@ -143,13 +135,13 @@ impl Committer {
         self.shared.outstanding.load(Ordering::Relaxed)
     }
 
-    /// What it has done.
+    /// The committer's metrics.
     #[must_use]
     pub fn meters(&self) -> &Meters {
         &self.shared.meters
     }
 
-    /// Whether the committer gets on.
+    /// Whether the committer is making progress.
     #[must_use]
     pub fn beat(&self) -> Beat {
         if lock(&self.shared.queue).phase == Phase::Ended {
@@ -175,12 +167,12 @@ impl Committer {
 
 impl Drop for Committer {
     fn drop(&mut self) {
-        // Not waited for: the last handle may be dropped inside `complete`.
+        // Joining could deadlock: the last handle may be dropped inside `complete`, on the commit thread.
         self.shared.begin_stop();
     }
 }
 
-/// The body of the committer's thread.
+/// The body of the commit thread.
 fn commit_all(shared: &Arc<Shared>, mut desk: Desk) {
     let _guard = EndGuard(Arc::clone(shared));
     loop {
@@ -206,7 +198,7 @@ fn commit_all(shared: &Arc<Shared>, mut desk: Desk) {
     }
 }
 
-/// Ends the committer whatever way its thread ends, a panic included.
+/// Marks the committer as ended and stops the mark thread when the commit thread exits, even by a panic.
 struct EndGuard(Arc<Shared>);
 
 impl Drop for EndGuard {

@@ -1,4 +1,4 @@
-//! What the committer promises, against engines that are watched, slowed and broken.
+//! Tests the committer's invariants on a store that can block, fill up and fail.
 
 use std::sync::atomic::AtomicUsize;
 use std::sync::mpsc::{Receiver, channel};
@@ -26,12 +26,12 @@ struct Watched {
     opened: Condvar,
     commits: AtomicUsize,
     syncs: AtomicUsize,
-    /// Who has committed last.
+    /// The thread of the last commit.
     by: Mutex<Option<ThreadId>>,
 }
 
 impl Watched {
-    /// Holds every commit up, or no longer.
+    /// Blocks or unblocks all commits.
     fn hold(&self, hold: bool) {
         *lock(&self.gate) = hold;
         self.opened.notify_all();
@@ -162,7 +162,7 @@ fn until(claim: &str, holds: impl Fn() -> bool) {
 }
 
 #[test]
-fn what_queues_up_behind_a_commit_becomes_one_batch_and_one_report() {
+fn submissions_queued_during_a_commit_share_one_batch_and_one_report() {
     let rig = Rig::new(Durability::Fsync);
     rig.hold_at(1);
     for id in 2..=50 {
@@ -204,7 +204,7 @@ fn a_report_comes_only_after_the_commit() {
 }
 
 #[test]
-fn a_batch_is_bounded_by_bytes_and_by_count_and_one_large_submission_goes_in_whole() {
+fn a_batch_is_bounded_by_bytes_and_count_but_never_splits_a_submission() {
     let rig = Rig::new(Durability::Fsync);
     rig.hold_at(1);
     let large = |id| {
@@ -232,7 +232,7 @@ fn a_batch_is_bounded_by_bytes_and_by_count_and_one_large_submission_goes_in_who
 }
 
 #[test]
-fn submissions_of_many_threads_go_in_each_in_its_order() {
+fn concurrent_sources_are_each_committed_in_order() {
     let rig = Rig::new(Durability::Fsync);
     std::thread::scope(|scope| {
         for source in 0..4 {
@@ -244,7 +244,7 @@ fn submissions_of_many_threads_go_in_each_in_its_order() {
 }
 
 #[test]
-fn a_full_disk_refuses_a_batch_whole_and_the_next_goes_in_under_its_number() {
+fn a_refused_batch_stores_nothing_and_consumes_no_commit_number() {
     let rig = Rig::new(Durability::Fsync);
     rig.commit(0, 1);
     rig.store.memory.set_full(true);
@@ -262,9 +262,9 @@ fn a_full_disk_refuses_a_batch_whole_and_the_next_goes_in_under_its_number() {
     assert_eq!(rig.store.point().number, CommitNumber(2));
 }
 
-/// Else no node could join that brings relief, for this one could not remember it.
+/// Otherwise a full node could not record that a new node joins to take over data.
 #[test]
-fn a_full_disk_takes_what_the_node_itself_has_to_remember() {
+fn a_full_disk_still_accepts_metadata() {
     let rig = Rig::new(Durability::Fsync);
     rig.store.memory.set_full(true);
     let note = |id| {
@@ -274,7 +274,7 @@ fn a_full_disk_takes_what_the_node_itself_has_to_remember() {
     note(1);
     assert_eq!(rig.report(), [Completion::Done { source: 7, through: 1 }]);
     assert_eq!(rig.commit(0, 1), [Completion::Refused { source: 0, id: 1 }]);
-    // From now on it goes by itself.
+    // Once the disk is full, metadata gets a batch of its own.
     rig.hold_at(2);
     rig.submit(0, 3);
     note(2);
@@ -397,7 +397,7 @@ fn hints_and_what_a_node_says_of_itself_are_synced_even_where_records_are_not() 
 }
 
 #[test]
-fn notes_alone_do_not_move_the_number_that_peers_are_told() {
+fn notes_alone_do_not_advance_the_announced_commit() {
     for durability in [Durability::Fsync, Durability::Buffered] {
         let rig = Rig::new(durability);
         rig.commit(0, 1);
@@ -430,7 +430,7 @@ fn stopping_commits_what_is_queued_syncs_it_and_writes_the_mark() {
 }
 
 #[test]
-fn numbers_and_the_clock_go_on_from_where_the_store_was() {
+fn commit_numbers_and_the_clock_continue_from_the_recovered_point() {
     let start = CommitPoint { number: CommitNumber(41), clock: Stamp(900) };
     let rig = Rig::starting(Durability::Fsync, start);
     assert_eq!(rig.committer.synced(), CommitNumber(41));
@@ -441,7 +441,7 @@ fn numbers_and_the_clock_go_on_from_where_the_store_was() {
 }
 
 #[test]
-fn a_beat_tells_idle_from_busy_from_stuck() {
+fn the_health_check_distinguishes_idle_busy_and_stalled() {
     let rig = Rig::new(Durability::Fsync);
     assert_eq!(rig.committer.beat(), Beat::Idle);
     rig.store.hold(true);
@@ -449,7 +449,7 @@ fn a_beat_tells_idle_from_busy_from_stuck() {
     let submitted = Instant::now();
     rig.submit(0, 1);
     let beat = rig.committer.beat();
-    // Counted from the work's arrival, not from the last work before the rest.
+    // The time counts from the submission, not from the last commit before the idle period.
     let bound = submitted.elapsed() + Duration::from_millis(1);
     assert!(matches!(beat, Beat::Working(since) if since <= bound), "{beat:?}");
     std::thread::sleep(Duration::from_millis(60));

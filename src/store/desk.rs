@@ -1,4 +1,5 @@
-//! The committer's desk: where batches are made, one at a time.
+//! The work of the commit thread. For each batch, it takes submissions from the backlog, appends the commit point,
+//! commits, publishes the synced number, and then reports completions.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -17,12 +18,12 @@ use crate::base::sync::lock;
 use crate::base::types::{CommitNumber, Partition};
 use crate::protocol::stored::change_log::Concatenation;
 
-/// Bytes of keys and values after which a batch takes no more submissions: about as much as a
-/// disk writes in the time of two or three syncs. One larger submission still goes in whole.
+/// Bytes of keys and values after which a batch takes no more submissions: about as much as a disk writes in the time
+/// of two or three syncs. A submission is never split.
 pub(super) const BATCH_BYTES_MAX: usize = 8 << 20;
 /// Submissions after which a batch takes no more: the wake-ups at its end are one loop.
 pub(super) const BATCH_SUBMISSIONS_MAX: usize = 8192;
-/// What a power cut may take of acknowledged writes where durability is buffered.
+/// With buffered durability, a power loss can lose the acknowledged writes of this period.
 pub(super) const SYNC_EVERY: Duration = Duration::from_secs(1);
 
 /// After a batch of this many submissions, the committer pauses before the next. Fewer mean that the
@@ -33,17 +34,17 @@ const PAUSE_BYTES_MAX: usize = 256 << 10;
 /// The pause is as long as the batch took, and at most this.
 const PAUSE_MAX: Duration = Duration::from_millis(2);
 
-/// What the committer's thread does next.
+/// What the commit thread does next.
 pub(super) enum Next {
     Batch,
     Sync,
     Stop,
     Fail(String),
-    /// Nothing, for so long at most.
+    /// Sleep, for at most this long.
     Wait(Option<Duration>),
 }
 
-/// Tells of the batches that are done.
+/// Receives the completions of each batch.
 type Report = Box<dyn FnMut(&[Completion]) + Send>;
 
 /// A submission in the current batch.
@@ -56,12 +57,11 @@ struct Member {
     logged: Option<Change>,
 }
 
-/// Where batches are made, one at a time.
+/// The state of the commit thread.
 pub(super) struct Desk {
     shared: Arc<Shared>,
     store: Arc<dyn Store>,
     durability: Durability,
-    /// Who is told of each batch.
     complete: Report,
     backlog: VecDeque<Submission>,
     /// The newest commit; its clock includes those of refused batches.
@@ -69,12 +69,12 @@ pub(super) struct Desk {
     secret: Secret,
     /// The newest commit that holds anything but notes.
     last_but_notes: CommitNumber,
-    /// Since when there is something that a sync would make durable.
+    /// When the oldest buffered commit since the last sync was made.
     unsynced_since: Option<Instant>,
-    /// The batch under way, and whose submissions it is made of.
+    /// The current batch, and the submissions in it.
     changes: Vec<Change>,
     members: Vec<Member>,
-    /// Whether it holds what survives power loss whatever the durability is.
+    /// Whether the batch needs an fsync even with buffered durability.
     must_sync: bool,
     /// Whether the disk has refused the last batch that adds data. A batch then holds submissions of one [`Demand`].
     is_full: bool,
@@ -87,7 +87,7 @@ impl std::fmt::Debug for Desk {
 }
 
 impl Desk {
-    /// A desk behind `start`, the point that the store was recovered to, with the secret of its directory.
+    /// Continues after `start`, the store's last commit.
     pub fn new(
         shared: Arc<Shared>,
         store: Arc<dyn Store>,
@@ -112,12 +112,12 @@ impl Desk {
         }
     }
 
-    /// What the committer's thread is to do next.
     pub fn next(&mut self) -> Next {
         let mut queue = lock(&self.shared.queue);
         if let Some(reason) = queue.mark_failed.take() {
             return Next::Fail(reason);
         }
+        // A due sync comes before new batches, or constant load would postpone it forever.
         let sync_in = self.unsynced_since.map(|t| SYNC_EVERY.saturating_sub(t.elapsed()));
         if sync_in == Some(Duration::ZERO) {
             return Next::Sync;
@@ -133,6 +133,8 @@ impl Desk {
     /// next batch grow.
     pub fn commit_batch(&mut self) -> Result<Duration, String> {
         self.fill_batch();
+        // The point commits atomically with the changes. After a restart, its number reveals lost commits, and its
+        // clock keeps timestamps from being reused.
         let number = CommitNumber(self.last.number.0 + 1);
         let point = CommitPoint { number, clock: self.last.clock };
         let synced = CommitNumber(self.shared.synced.load(Ordering::Relaxed));
@@ -148,6 +150,7 @@ impl Desk {
         self.shared.meters.sizes.record(self.members.len() as u64);
         let completions = match committed {
             Ok(()) => {
+                // Only a stored batch consumes a number, so commit numbers have no gaps.
                 self.last = point;
                 self.is_full = self.is_full && Demand::of(&self.changes) != Demand::Growth;
                 // An empty submission only measures the disk.
@@ -175,6 +178,7 @@ impl Desk {
                     |&Member { source, id, .. }: &Member| Completion::Refused { source, id };
                 self.members.iter().map(refused).collect()
             }
+            // Never retried: the state on disk is unknown, so nothing may be acknowledged after it.
             Err(error @ (StoreError::Read(_) | StoreError::Write(_))) => return Err(chain(&error)),
         };
         (self.complete)(&completions);
@@ -184,7 +188,6 @@ impl Desk {
         Ok(pause_after(self.members.len(), bytes, took))
     }
 
-    /// What the batch must survive before it is reported.
     fn batch_durability(&self) -> Durability {
         if self.must_sync { Durability::Fsync } else { self.durability }
     }
@@ -196,9 +199,10 @@ impl Desk {
         self.must_sync = false;
         let (mut bytes, mut log) = (0, Concatenation::default());
         let demand = |next: &Submission| Demand::of(&next.changes);
-        let only = self.backlog.front().filter(|_| self.is_full).map(demand);
+        let only_demand = self.backlog.front().filter(|_| self.is_full).map(demand);
         while bytes < BATCH_BYTES_MAX && self.members.len() < BATCH_SUBMISSIONS_MAX {
-            if only.is_some() && self.backlog.front().map(demand) != only {
+            // Stop rather than skip ahead: `Done` covers every earlier submission of its source.
+            if only_demand.is_some() && self.backlog.front().map(demand) != only_demand {
                 break;
             }
             let Some(submission) = self.backlog.pop_front() else { break };
@@ -217,6 +221,7 @@ impl Desk {
     /// Returns the submissions of a refused batch to the front of the backlog.
     fn split_batch(&mut self) {
         self.changes.truncate(self.members.iter().map(|member| member.length).sum());
+        // Last first, so that each source's submissions keep their order.
         for Member { source, id, length, logged } in self.members.drain(..).rev() {
             let mut changes = self.changes.split_off(self.changes.len() - length);
             changes.extend(logged);
@@ -224,7 +229,7 @@ impl Desk {
         }
     }
 
-    /// The batch's highest id of each source.
+    /// One `Done` for each source in the batch, with its highest ID.
     fn done(&self) -> Vec<Completion> {
         let mut through = SmallMap::new();
         for Member { source, id, .. } in &self.members {
@@ -235,7 +240,7 @@ impl Desk {
         through.into_iter().map(done).collect()
     }
 
-    /// Makes durable what is only in the kernel.
+    /// Syncs the buffered commits.
     pub fn sync(&mut self) -> Result<(), String> {
         if self.unsynced_since.is_some() {
             self.store.sync().map_err(|error| chain(&error))?;
@@ -247,7 +252,7 @@ impl Desk {
     }
 
     pub fn fail(&mut self, reason: String) {
-        // Nobody who hears of it can submit any more.
+        // Close the queue first, so that nothing is accepted once the failure is reported.
         lock(&self.shared.queue).phase = Phase::Ended;
         (self.complete)(&[Completion::Failed(reason)]);
     }
@@ -260,21 +265,22 @@ pub(super) fn pause_after(submissions: usize, bytes: usize, took: Duration) -> D
     if is_worthwhile { took.min(PAUSE_MAX) } else { Duration::ZERO }
 }
 
-/// Whether something must survive power loss whatever the durability of records is.
+/// Whether a submission needs an fsync even with buffered durability. A hint counts toward W and may be the only copy
+/// that its target gets. Other nodes rely on register votes and on announced metadata.
 fn must_sync(submission: &Submission) -> bool {
     let has = |space| submission.changes.iter().any(|change| change.space == space);
     let hints = submission.changes.iter().filter(|change| change.space == Space::Hints);
-    let of_itself = submission.source != NOTES && !has(Space::Records) && has(Space::Meta);
+    let is_node_state = submission.source != NOTES && !has(Space::Records) && has(Space::Meta);
     let is_register = |change: &Change| {
         let partition = change.key.first_chunk().map(|it| Partition(u16::from_be_bytes(*it)));
         change.space == Space::Records && partition.is_some_and(Partition::holds_registers)
     };
-    of_itself
+    is_node_state
         || submission.changes.iter().any(is_register)
         || hints.into_iter().any(|change| change.value.is_some())
 }
 
-/// About as many bytes as it takes in a batch.
+/// The approximate size of a submission in a batch.
 fn weight(submission: &Submission) -> usize {
     submission.changes.iter().map(change_bytes).sum()
 }

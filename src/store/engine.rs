@@ -5,7 +5,7 @@ use bytes::Bytes;
 use crate::protocol::model::scan::RangeScan;
 pub use crate::protocol::step::{Change, Page, Space};
 
-/// Longest key that an engine takes, in bytes; the shortest has one.
+/// The longest key that an engine accepts. Keys cannot be empty.
 pub const STORE_KEY_BYTES_MAX: usize = 65_535;
 
 /// What an acknowledgement waits for.
@@ -14,8 +14,8 @@ pub const STORE_KEY_BYTES_MAX: usize = 65_535;
 pub enum Durability {
     /// The journal has been fsynced: survives power loss.
     Fsync,
-    /// The journal has been handed to the kernel: survives `kill -9`, not power loss. Hints are
-    /// fsynced all the same.
+    /// The journal has been handed to the kernel: survives `kill -9`, not power loss. Registers, hints and the node's
+    /// own metadata are still fsynced.
     Buffered,
 }
 
@@ -29,7 +29,7 @@ impl Durability {
     }
 }
 
-/// Why a store did not do what was asked.
+/// Why a storage operation failed.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     /// The disk is too full; nothing changed; retry after space has been made.
@@ -50,12 +50,12 @@ pub enum StoreError {
     Write(#[source] Box<dyn std::error::Error + Send + Sync>),
 }
 
-/// What a store takes of its disk, and what is left there.
+/// The disk usage of a store, and the free space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskSpace {
-    /// Bytes free on the file system; none if it does not say.
+    /// Free bytes on the file system, if it reports them.
     pub free: Option<u64>,
-    /// Bytes of tables; the journal's come on top.
+    /// Bytes of tables and blob files, without the journals.
     pub tables: u64,
 }
 
@@ -88,9 +88,8 @@ pub trait Store: Send + Sync + 'static {
         Some(self.get(space, key))
     }
 
-    /// The entries whose key starts with `prefix` and lies behind `after` (empty: from the
-    /// start), on a snapshot, until `bytes_max` bytes of keys and values are exceeded (at least
-    /// one entry, if there is one).
+    /// One page of the entries that start with `prefix` and sort after `after` (empty for the first page), read on a
+    /// snapshot. It ends at about `bytes_max` bytes of keys and values, but has at least one entry if any exists.
     ///
     /// # Errors
     /// [`StoreError::Read`].
@@ -121,7 +120,7 @@ pub trait Store: Send + Sync + 'static {
         scan_each(self, space, prefixes)
     }
 
-    /// Puts all changes in, in order, whole or not at all.
+    /// Applies the changes atomically and in order.
     ///
     /// # Errors
     /// [`StoreError::Full`] if nothing was changed, [`StoreError::Write`] if that is unknown.
@@ -133,15 +132,15 @@ pub trait Store: Send + Sync + 'static {
     /// [`StoreError::Write`].
     fn sync(&self) -> Result<(), StoreError>;
 
-    /// Looks after what would else pile up. To be called about once a second, on a thread that may wait for the disk.
+    /// Runs periodic maintenance. Call it about once a second, on a thread that may wait for the disk.
     fn tidy(&self) {}
 
-    /// What it takes of its disk; none if it has none. Never waits for a write.
+    /// The disk usage, or `None` for a store in memory. Never waits for a write.
     fn space(&self) -> Option<DiskSpace> {
         None
     }
 
-    /// What it needs of its disk beyond the live data; none if it has no disk. Never waits.
+    /// The disk space needed beyond the live data, or `None` for a store in memory. Never waits.
     fn reserve(&self) -> Option<DiskReserve> {
         None
     }
@@ -162,10 +161,10 @@ pub(super) fn scan_each(
     Ok(found)
 }
 
-/// Engines take keys of 1 to 65,535 bytes; the core makes none that is not.
+/// Asserts that an engine can store the changes. The core never produces one that fails this.
 ///
 /// # Panics
-/// If a key is empty or too long: a programmer's mistake.
+/// If a key is empty or too long, or a change writes to `Space::Outlines`.
 pub(super) fn assert_keys(changes: &[Change]) {
     for change in changes {
         assert_ne!(change.space, Space::Outlines, "outlines are only read");

@@ -5,17 +5,14 @@
 //!                                              └─▶ tables, by background threads
 //! ```
 //!
-//! Nobody reads what is not in the journal yet; with [`Durability::Fsync`] that means: on disk.
+//! A write becomes visible only after it is in the journal. With [`Durability::Fsync`], it is then on disk.
 //!
-//! Caveats. A commit may sleep in the calling thread while the background catches up, so it belongs on a thread of
-//! its own (the committer's). Of the other calls, only [`Store::try_get`] and [`Store::space`] never wait for the
-//! disk: see [`super::view`]. The journal has one mutex, so only batching makes
-//! many writers fast. What is read is copied, so that it keeps no block of the engine alive (4 KiB);
-//! large values are not. Closing syncs, so a test that closes proves nothing about durability.
+//! A commit may sleep until compaction catches up, so only the committer's thread should call it. [`Store::try_get`]
+//! and [`Store::space`] never wait for the disk: see [`super::view`]. Reads copy small values, so that they keep no 4
+//! KiB block alive. Closing the store syncs it, so a test that closes it proves nothing about durability.
 //!
-//! The engine's own slices are used rather than [`Bytes`]: they hold up to 20 bytes in place, and the first
-//! four of any. A memtable is a list whose every step compares keys, and a key in place is one miss of
-//! the processor's cache fewer a step.
+//! Keys are the engine's own slices rather than [`Bytes`]. A slice holds up to 20 bytes inline, or else the first four,
+//! which saves a CPU cache miss for each key comparison in a memtable.
 
 use std::io::{self, ErrorKind};
 use std::ops::Bound;
@@ -56,27 +53,27 @@ use crate::base::memory_part::MemoryPart;
 use crate::base::sync::lock;
 use crate::protocol::model::scan::{Direction, RangeScan};
 
-/// Bytes of journals before the slowest keyspace is made to let go of the oldest one. This is
-/// what a start has to replay: well under a second.
+/// Above this size of the journals, the engine flushes the keyspaces that still need the oldest one. It bounds the
+/// replay at startup to well under a second.
 const JOURNAL_BYTES_MAX: u64 = 128 << 20;
 /// The engine's own block cache serves reads only while a view is stale, so it gets this fraction of the size.
 const ENGINE_CACHE_DIVISOR: u64 = 16;
 /// The engine only flushes, and one keyspace at a time. With more threads, its first one would spin.
 const ENGINE_THREADS: usize = 1;
-/// How much nicer the background threads are than the threads that serve requests: where two compete for a processor, they get a seventh of it.
-/// Were it much less, whoever waits for a lock of theirs would wait long.
+/// The niceness of background threads, which gives them about a seventh of a contended CPU. With much less, they would
+/// hold their locks for too long.
 #[cfg(target_os = "linux")]
 const BACKGROUND_NICE: i32 = 8;
-/// Journals that there are under load: two that are full, one that waits for its tables, and the one that is written. The
-/// engine lets go of a journal once each keyspace has a *table* that is newer. One whose entries have all been deleted
-/// has no table any more, and nothing that would make one: no journal would ever go again.
+/// The most journals under normal load: two full, one being flushed, and the active one. The engine deletes a journal
+/// only once every keyspace has a newer *table*. A keyspace whose entries were all deleted has none, and would keep
+/// every journal, so above this number commits write to all keyspaces.
 const JOURNALS_MAX: usize = 4;
-/// Beside the engine's directory: a background thread has failed, and the tables have to be read before they are trusted.
+/// The extension of a marker file: background work has failed, so the next start must verify all tables.
 const SUSPECT: &str = "suspect";
-/// Beside the engine's directory: a read has met a corrupt block.
+/// The extension of a marker file: a read has met a corrupt block.
 const CORRUPT: &str = "corrupt";
 
-/// What an operator may set.
+/// The store's settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoreOptions {
     /// Bytes of blocks kept in memory (`storage.cache`).
@@ -115,7 +112,7 @@ pub struct FjallStore {
     reclaimer: Reclaimer,
     compactor: Background,
     trees: Arc<Trees>,
-    /// Whether there were more journals than [`JOURNALS_MAX`] at the last look.
+    /// Whether the last `tidy` found more than [`JOURNALS_MAX`] journals.
     journals_pile_up: AtomicBool,
     checkpoints: Mutex<Checkpoints>,
     flush_notes: Mutex<FlushNotes>,
@@ -149,7 +146,8 @@ impl FjallStore {
         options: &StoreOptions,
         resources: Resources,
     ) -> Result<Self, StoreError> {
-        // The engine asserts what it expects of its files; to us a bad file is an error.
+        // A thread of its own turns the engine's panics on bad files into errors, and passes its lower priority on to
+        // the background threads.
         let opened = std::thread::scope(|scope| {
             let open = || {
                 give_way();
@@ -228,7 +226,8 @@ impl FjallStore {
         let mut batch = OwnedWriteBatch::with_capacity(trees.database.clone(), changes.len())
             .durability(Some(mode));
         let keyed = last_of_each(changes);
-        let _writing = layout::SPACES.map(|space| {
+        // The known gaps are split before the values become visible, or a range read could jump over them.
+        let _gap_guards = layout::SPACES.map(|space| {
             let values = keyed.iter().filter(|(_, it)| it.space == space && it.value.is_some());
             trees.gaps[index(space)].begin_write(values.map(|(key, _)| key))
         });
@@ -241,6 +240,7 @@ impl FjallStore {
                 (space, None) => batch.remove(self.keyspace(space), key),
             }
         }
+        // A no-op write gives each keyspace something to flush, so that the engine can delete old journals.
         if self.journals_pile_up.load(Ordering::Relaxed) {
             let spaces = [Space::Records, Space::Hints].map(|space| self.keyspace(space));
             spaces.into_iter().chain(trees.values()).for_each(|it| batch.remove(it, ABSENT));
@@ -265,8 +265,8 @@ impl FjallStore {
         read_failed(error)
     }
 
-    /// Has the next start read all tables. Background work may have failed at a corrupt one, and would
-    /// meet it again after each restart.
+    /// Makes the next start verify all tables. If background work failed at a corrupt one, it would otherwise fail
+    /// again after each restart.
     fn suspect_tables(&self) {
         self.leave_note(suspect);
     }
@@ -308,10 +308,10 @@ impl FjallStore {
         self.trees.views.refresh();
     }
 
-    /// Reads everything that is stored, and says what is damaged.
+    /// Reads all stored data, and describes the first corruption.
     ///
     /// # Errors
-    /// [`StoreError::Read`] if the disk did not return it: that says nothing of what is there.
+    /// [`StoreError::Read`] for an I/O error, which does not prove corruption.
     pub(super) fn find_damage(&self) -> Result<Option<String>, StoreError> {
         let trees = &*self.trees;
         let read = |space, entry: Guard| {
@@ -334,7 +334,7 @@ impl FjallStore {
     }
 }
 
-/// Whether an engine has failed because of what its files hold, and not for want of space or a lock.
+/// Whether an error comes from corrupt files, rather than from the system, a lock or an earlier failure.
 pub(super) fn is_damage(error: &StoreError) -> bool {
     let StoreError::Read(cause) = error else { return false };
     let is_unusable =
@@ -342,28 +342,27 @@ pub(super) fn is_damage(error: &StoreError) -> bool {
     !is_unusable && !is_system_error(error)
 }
 
-/// The note that a read has met a corrupt block of the engine in this directory.
+/// The path of the marker file `engine.corrupt`.
 pub(super) fn corrupt(engine: &Path) -> PathBuf {
     engine.with_extension(CORRUPT)
 }
 
-/// The note that the tables of the engine in this directory have to be read before they are trusted.
+/// The path of the marker file `engine.suspect`.
 pub(super) fn suspect(engine: &Path) -> PathBuf {
     engine.with_extension(SUSPECT)
 }
 
-/// Gives this thread, and those that it starts, less of a processor that others want, too. The engine's background
-/// threads work for milliseconds at a time; a request that finds each processor taken by one would wait for that.
+/// Lowers the priority of this thread and of those that it starts. Background threads run for milliseconds at a time,
+/// and would delay requests when all CPUs are busy.
 fn give_way() {
-    // Elsewhere this would be about the whole process.
+    // On other systems, this would affect the whole process.
     #[cfg(target_os = "linux")]
     if let Err(error) = rustix::process::nice(BACKGROUND_NICE) {
         tracing::debug!(%error, "failed to lower the priority of the storage engine's background threads");
     }
 }
 
-/// Opens the engine; if there is none, it is made under another name first, and closed: a kill would leave files that the engine
-/// takes for whole, or that it does not open.
+/// Opens the engine, and creates it if there is none.
 fn open_or_make(
     directory: &Path,
     options: &StoreOptions,
@@ -375,6 +374,8 @@ fn open_or_make(
         Err(error) => return Err(error.into()),
     };
     if !is_there {
+        // Built under another name, because a crash would leave an incomplete engine that looks finished, or does not
+        // open.
         let new = directory.with_extension("new");
         if new.exists() {
             std::fs::remove_dir_all(&new)?;
@@ -384,6 +385,7 @@ fn open_or_make(
         std::fs::rename(&new, directory)?;
         sync_directory_of(directory)?;
     }
+    // Before the engine opens, or it would start compacting with its old options.
     layout::upgrade(directory)?;
     let (database, keyspaces) = open_engine(directory, options, resources)?;
     if !layout::is_current(&keyspaces) {
@@ -498,7 +500,7 @@ impl Store for FjallStore {
 
     fn tidy(&self) {
         self.trees.views.refresh();
-        // Not asked with each commit: it waits while the engine deletes a journal, which takes a busy disk long.
+        // Not checked in each commit: the call blocks while the engine deletes a journal, which is slow on a busy disk.
         let pile_up = self.trees.database.journal_count() > JOURNALS_MAX;
         self.journals_pile_up.store(pile_up, Ordering::Relaxed);
         lock(&self.checkpoints).maintain(&self.trees);
@@ -509,7 +511,7 @@ impl Store for FjallStore {
     }
 
     fn space(&self) -> Option<DiskSpace> {
-        // The journal's size is not asked for: that waits for a commit under way.
+        // The journal's size is left out, because reading it waits for the running commit.
         let free = self.trees.disk.free_bytes();
         Some(DiskSpace { free, tables: self.trees.views.table_bytes() })
     }
@@ -526,8 +528,8 @@ impl Store for FjallStore {
     }
 }
 
-/// Of several changes of one key, the last. The engine gives all that is in a batch one sequence number, and of two
-/// with the same key it shows neither for a moment, but what was there before.
+/// Keeps only the last change of each key. A batch has one sequence number, and with two entries for one key, the
+/// engine would briefly show neither, but the older value.
 fn last_of_each(changes: &[Change]) -> Vec<(Slice, &Change)> {
     let mut seen = FxHashSet::with_capacity_and_hasher(changes.len(), FxBuildHasher);
     let backwards = changes.iter().rev().filter(|it| seen.insert((index(it.space), &it.key)));
@@ -541,7 +543,7 @@ fn read_failed(error: EngineError) -> StoreError {
     StoreError::Read(Box::new(error))
 }
 
-/// The first key behind all that start with `prefix`; none if there is no such key.
+/// The first key after all that start with `prefix`, if there is one.
 pub(super) fn behind_prefix(prefix: &[u8]) -> Option<Vec<u8>> {
     let last = prefix.iter().rposition(|byte| *byte != u8::MAX)?;
     let mut end = prefix[..=last].to_vec();

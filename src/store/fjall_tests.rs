@@ -256,7 +256,7 @@ fn create_old(directory: &Path) -> Model {
 }
 
 #[test]
-fn an_old_engine_opens_whole_and_gains_the_layout_as_its_tables_are_rewritten() {
+fn an_old_engine_keeps_its_data_and_gains_the_layout_as_its_tables_are_rewritten() {
     let directory = tempfile::tempdir().unwrap();
     let mut model = create_old(directory.path());
     let store = open(directory.path());

@@ -1,18 +1,16 @@
-//! The high-water mark: a small file beside the engine that remembers how far it had come.
+//! The high-water mark: the file `MARK`, which records a commit that is known to be synced.
 //!
-//! An engine that finds its journal damaged may cut it off there and start without a word: what
-//! was acknowledged behind the cut is gone, and a node that serves on as if nothing had happened
-//! makes the loss permanent. The mark is written after the journal has been synced, a moment
-//! behind, and never ahead. A recovery that ends below it is a rollback.
+//! The engine silently truncates a corrupt journal. A node that kept serving would make the loss of those writes
+//! permanent. The mark is written shortly after the journal is synced, and never before, so an engine that ends below
+//! it has been rolled back.
 //!
 //! ```text
 //!  0                    4096                  8192
 //!  ├─ slot 0 ─┄┄ zeros ─┼─ slot 1 ─┄┄ zeros ──┤     a slot: a CommitPoint, 21 bytes
 //! ```
 //!
-//! The slots are written in turn, in place, so that a write torn by a power cut leaves the other
-//! one; they lie in pages of their own. The better valid slot counts. A file without a valid slot
-//! is a rollback, too.
+//! The slots are overwritten alternately and lie in separate pages, so a torn write leaves one intact. The higher valid
+//! slot counts. A file without a valid slot also counts as a rollback.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read};
@@ -25,7 +23,7 @@ use super::directory::replace;
 use super::point::{CommitPoint, POINT_BYTES};
 use crate::protocol::wire::codec::DecodeError;
 
-/// Slots lie this far apart: a page, the most that a torn write is expected to spoil.
+/// The distance between the slots: one page, the most that a torn write is expected to corrupt.
 const SLOT_BYTES: usize = 4096;
 
 /// The mark of one data directory, open for writing.
@@ -33,16 +31,16 @@ const SLOT_BYTES: usize = 4096;
 pub struct Mark {
     file: File,
     path: PathBuf,
-    /// What the better slot holds.
+    /// The point in the higher valid slot.
     at: CommitPoint,
-    /// The other slot: 0 or 1.
+    /// The slot to write next, 0 or 1. It is never the only one that holds `at`.
     next: usize,
 }
 
 /// Why a mark could not be read.
 #[derive(Debug, thiserror::Error)]
 pub enum MarkError {
-    /// Neither slot is valid: how far the store had come is not known.
+    /// Neither slot is valid, so the last synced commit is unknown.
     #[error("{path} is damaged: {first}; {second}")]
     Damaged {
         /// The file.
@@ -57,7 +55,7 @@ pub enum MarkError {
     Io {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         source: io::Error,
     },
 }
@@ -103,7 +101,7 @@ impl Mark {
         Ok(Some(Self { file, path: path.into(), at, next }))
     }
 
-    /// Where the mark stands.
+    /// The commit that the mark records.
     #[must_use]
     pub fn at(&self) -> CommitPoint {
         self.at
@@ -122,13 +120,13 @@ impl Mark {
         self
     }
 
-    /// Raises the mark to `point`, durably; does nothing if it stands there already.
+    /// Durably raises the mark to `point`, which must already be synced.
     ///
     /// # Errors
-    /// If the file system refuses; the mark then stands where it stood, as far as is known.
+    /// If the write or the sync fails. The other slot keeps the previous point.
     ///
     /// # Panics
-    /// If the mark would sink.
+    /// If `point` is below the mark.
     pub fn raise(&mut self, point: CommitPoint) -> io::Result<()> {
         assert!(point.number >= self.at.number, "the mark sinks from {:?} to {point:?}", self.at);
         if point.number == self.at.number {
@@ -137,13 +135,14 @@ impl Mark {
         let offset = (self.next * SLOT_BYTES) as u64;
         self.file.write_all_at(&point.encode(), offset)?;
         self.file.sync_data()?;
+        // Switch slots only after the sync, so that no write can tear the only durable copy.
         self.at = point;
         self.next = 1 - self.next;
         Ok(())
     }
 }
 
-/// Where the mark at `path` stands, if it has a valid slot. The file is opened read-only.
+/// The point of the mark at `path`, if it has a valid slot. The file is opened read-only.
 pub(super) fn read(path: &Path) -> Option<CommitPoint> {
     let bytes = std::fs::read(path).ok()?;
     [0, 1].into_iter().filter_map(|index| slot(&bytes, index).ok()).max_by_key(|point| point.number)
@@ -171,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mark_comes_back_after_any_number_of_raises() {
+    fn a_reopened_mark_has_the_last_raised_point() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("MARK");
         assert!(Mark::open(&path).unwrap().is_none());
@@ -211,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mark_that_stands_is_not_written_again() {
+    fn an_unchanged_mark_is_not_written_again() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("MARK");
         let mut mark = Mark::create(&path, CommitPoint::default()).unwrap();
@@ -224,7 +223,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "the mark sinks")]
-    fn a_mark_never_sinks() {
+    fn lowering_a_mark_panics() {
         let directory = tempfile::tempdir().unwrap();
         let mut mark = Mark::create(&directory.path().join("MARK"), point(5)).unwrap();
         let _ = mark.raise(point(4));

@@ -59,7 +59,7 @@ impl MemoryStore {
         self.disk().unsynced
     }
 
-    /// From now on every commit is refused as by a full disk, or no longer.
+    /// Simulates a full disk, which accepts only removals and metadata.
     pub fn set_full(&self, full: bool) {
         self.disk().full = full;
     }
@@ -69,7 +69,7 @@ impl MemoryStore {
         self.disk().fail_next = true;
     }
 
-    /// The disk. A panic elsewhere leaves it as it was between two changes: good enough.
+    /// Ignores poisoning: a panic leaves the maps between two changes, which suffices for tests.
     fn disk(&self) -> MutexGuard<'_, Disk> {
         self.disk.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -86,7 +86,7 @@ impl Disk {
         }
     }
 
-    /// Fails if the disk takes no write; what is in doubt from now on is `changes`.
+    /// Fails if a fault is injected. The outcome of `changes` is then unknown until the next start.
     fn writable(&mut self, changes: &[Change]) -> Result<(), StoreError> {
         if self.poisoned {
             return Err(StoreError::Write(Box::new(Injected("poisoned by an earlier failure"))));
@@ -138,7 +138,7 @@ impl Store for MemoryStore {
         disk.writable(changes)?;
         disk.apply(changes);
         match durability {
-            // One journal: what is synced behind a batch syncs the batch.
+            // There is one journal, so a sync covers all earlier batches.
             Durability::Fsync => disk.unsynced = 0,
             Durability::Buffered => disk.unsynced += 1,
         }
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_write_poisons_until_the_next_start_and_turns_up_after_it() {
+    fn a_failed_write_blocks_commits_until_a_restart_and_is_visible_after_it() {
         let store = MemoryStore::new();
         store.fail_next();
         let failed = store.commit(&[set("a", 1)], Durability::Fsync);

@@ -1,22 +1,21 @@
-//! What a node keeps: the [`Store`] trait, its engines, the committer and the mark.
+//! A node's local storage: the [`Store`] trait, its engines, the committer and the high-water mark.
 //!
-//! An engine is a set of ordered maps, one a [`Space`]. A batch goes in whole or not at all;
-//! what a reader sees is durable (where durability was asked for).
+//! An engine has one ordered map for each [`Space`]. Batches are atomic, and a reader sees only data that is as durable
+//! as its commit requested.
 //!
 //! ```text
 //!  workers, control core ── submit ──▶ Committer ── one batch ──▶ Store (fjall, memory)
 //!            ▲                            │  │                       │ journal synced
 //!            └────────── complete ────────┘  └── ≤ 100 ms behind ──▶ Mark
 //!
-//!  open():  DataDirectory (lock, format, identity, generation) → journals looked through
-//!           → engine recovers, synced → what it recovered is held against the mark
+//!  open():  DataDirectory (lock, format, identity, generation) → engine's files verified
+//!           → engine recovers, synced → its last commit is compared with the mark
 //! ```
 //!
-//! Invariants, each of which an acknowledged write hangs on:
+//! Acknowledged writes depend on these invariants:
 //!
-//! - mark ≤ synced commit ≤ newest commit; a write is acknowledged between its own sync and the
-//!   mark that covers it;
-//! - a directory that recovers to less than its mark is never served;
+//! - mark ≤ synced commit ≤ newest commit; an acknowledgement does not wait for the mark;
+//! - a directory that recovers to less than its mark is never served under its old node ID;
 //! - after a failed write nothing is acknowledged any more.
 
 mod admission;

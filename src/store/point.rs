@@ -1,9 +1,8 @@
-//! How far a store has come: the number of a commit and the clock at it.
+//! Commit points: a commit number with the node's clock, stored in every batch and in the high-water mark.
 //!
-//! Every batch carries a [`BatchPoint`] under [`COMMIT_KEY`]; the mark's slots hold a
-//! [`CommitPoint`] each. Layouts, little-endian: `format (1) ‖ number (8) ‖ clock (8)`, in a batch
-//! `‖ synced (8)`, then `crc32 (4)`. The checksum begins with the place that the point was
-//! written for, so that one cannot be taken for the other; in a batch, it goes on with the directory's [`Secret`].
+//! Every batch stores a [`BatchPoint`] under [`COMMIT_KEY`], and each slot of the mark a [`CommitPoint`]. The layout is
+//! little-endian: `format (1) ‖ number (8) ‖ clock (8)`, in a batch `‖ synced (8)`, then `crc32 (4)`. The checksum also
+//! covers the kind of point, so that the two cannot be confused, and in a batch the directory's [`Secret`].
 
 use bytes::{BufMut, Bytes};
 
@@ -23,26 +22,25 @@ const IN_MARK: &str = "coterie mark";
 /// Bytes of an encoded [`CommitPoint`].
 pub(super) const POINT_BYTES: usize = 21;
 
-/// A number that only the data directory knows. A value may hold what looks like a batch, and lie in the journal where one would show
-/// that others were lost.
+/// A random number of the data directory that salts the checksum of a batch's point. Without it, a client's value that
+/// looks like a batch could make a torn journal look like lost writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Secret(pub(super) u64);
 
-/// How far a store has come. Default: nothing was ever committed.
+/// The position of a store's last commit. The default means that nothing was ever committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct CommitPoint {
     /// The newest commit.
     pub number: CommitNumber,
-    /// No stamp that was given out up to it is higher.
+    /// An upper bound of the timestamps that were issued up to that commit.
     pub clock: Stamp,
 }
 
-/// What a batch says of itself.
+/// The commit point that a batch stores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct BatchPoint {
-    /// The batch.
     pub point: CommitPoint,
-    /// What was on disk when the batch was written: if the batch is there, so must this be.
+    /// The last synced commit when the batch was written. If the batch survives, that commit must too.
     pub synced: CommitNumber,
 }
 
@@ -91,14 +89,14 @@ impl BatchPoint {
     }
 }
 
-/// Adds a checksum that begins with `place`, what the bytes are written for.
+/// Appends a checksum that also covers `place`, the name of what the bytes encode.
 pub(super) fn seal(mut body: Vec<u8>, place: &str, secret: Option<Secret>) -> Bytes {
     let checksum = checksum(place, secret, &body);
     body.put_u32_le(checksum);
     body.into()
 }
 
-/// Checks the checksum and the format; what is left are the fields.
+/// Verifies the checksum and the format, and returns a reader of the fields.
 pub(super) fn unseal(
     bytes: &Bytes,
     format: u8,
@@ -140,7 +138,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_point_comes_back_from_its_own_place_only(number: u64, clock: u64, synced: u64) {
+        fn a_point_decodes_only_as_its_own_kind_and_with_its_own_secret(number: u64, clock: u64, synced: u64) {
             let point = point(number, clock);
             prop_assert_eq!(point.encode().len(), POINT_BYTES);
             prop_assert_eq!(CommitPoint::decode(&point.encode()), Ok(point));

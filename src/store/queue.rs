@@ -15,38 +15,38 @@ use crate::base::types::{CommitNumber, Stamp};
 /// The mark follows this long after a commit, and is written at most this often. With the time
 /// of the write itself it stays within 100 ms.
 const MARK_AFTER: Duration = Duration::from_millis(50);
-/// The source of notes: changes that nobody waits for. A commit of nothing else does not move
-/// [`super::Committer::announced`].
+/// The source of *notes*: metadata that nobody waits for, such as the commit numbers of peers. A commit of only notes
+/// does not advance [`super::Committer::announced`].
 pub const NOTES: u32 = u32::MAX - 1;
 
-/// Changes that go in together.
+/// Changes that are committed atomically.
 #[derive(Clone, Debug)]
 pub struct Submission {
-    /// Who submits; completions name it.
+    /// The submitter, which its completions name.
     pub source: u32,
     /// Rises within a source.
     pub id: u64,
     /// The changes, in order. The committer's own key in `Space::Meta` is not among them.
     pub changes: Vec<Change>,
-    /// The source's clock: the highest stamp that it has given out.
+    /// The highest timestamp that the source has issued.
     pub clock: Stamp,
 }
 
-/// What has become of submissions.
+/// The outcome of submissions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Completion {
-    /// Every submission of `source` up to this id is durable, save those that were refused.
+    /// Every submission of `source` up to this ID is durable, except those that were refused.
     Done {
-        /// Whose.
+        /// The submitter.
         source: u32,
-        /// The highest id.
+        /// The highest submission ID.
         through: u64,
     },
-    /// The disk is too full: nothing of this submission is stored. Later ones may go in.
+    /// The disk is too full, and nothing of this submission is stored. Later ones may succeed.
     Refused {
-        /// Whose.
+        /// The submitter.
         source: u32,
-        /// Which.
+        /// The submission ID.
         id: u64,
     },
     /// Writing failed, for the reason given; what is on disk is unknown and the node must stop.
@@ -75,8 +75,7 @@ pub(super) struct Shared {
     /// At most `synced`.
     pub announced: AtomicU64,
     pub started: Instant,
-    /// When a step was last finished, or work came to an idle committer: microseconds from
-    /// `started`.
+    /// When the committer last made progress or left the idle state, in microseconds from `started`.
     pub progress: AtomicU64,
     pub mark: Mutex<MarkTask>,
     pub mark_work: Condvar,
@@ -104,9 +103,9 @@ pub(super) enum Phase {
 
 #[derive(Debug)]
 pub(super) struct MarkTask {
-    /// Synced: the mark may stand here, and soon must.
+    /// The last synced commit, to which the mark must be raised.
     due: CommitPoint,
-    /// Since when it stands below.
+    /// Since when the mark has been below `due`.
     pub behind_since: Option<Instant>,
     pub stop: bool,
 }
@@ -145,9 +144,10 @@ impl Shared {
         self.work.notify_one();
     }
 
-    /// Sleeps until there is something to do at the desk.
+    /// Sleeps until the commit thread has work, or for at most `limit`.
     pub fn wait(&self, limit: Option<Duration>) {
         let mut queue = lock(&self.queue);
+        // Checked under the lock, or a wake-up that came after `Desk::next` would be lost.
         let nothing = queue.submissions.is_empty() && queue.mark_failed.is_none();
         if nothing && queue.phase == Phase::Open {
             queue.asleep = true;
@@ -162,22 +162,23 @@ impl Shared {
         }
     }
 
-    /// Everything up to `point` is on disk.
+    /// Publishes `point` as synced. Calling it before the fsync would let the mark, or a peer, get ahead of the disk,
+    /// and a power loss would then look like a rollback.
     pub fn set_synced(&self, point: CommitPoint, but_notes: CommitNumber) {
         self.synced.store(point.number.0, Ordering::Release);
         self.announced.store(but_notes.0, Ordering::Release);
         let mut task = lock(&self.mark);
         task.due = point;
-        // While the mark is behind already, its thread knows, and looks again by itself.
-        let first = task.behind_since.is_none();
+        // If the mark was already behind, its thread checks again without a notification.
+        let was_current = task.behind_since.is_none();
         task.behind_since.get_or_insert_with(Instant::now);
         drop(task);
-        if first {
+        if was_current {
             self.mark_work.notify_one();
         }
     }
 
-    /// The body of the mark's thread.
+    /// The body of the mark thread.
     pub fn keep_mark(&self, mut mark: Mark) {
         let mut task = lock(&self.mark);
         loop {
@@ -185,6 +186,7 @@ impl Shared {
             task = self.mark_work.wait_while(task, idle).unwrap_or_else(PoisonError::into_inner);
             let woken = self.mark_work.wait_timeout_while(task, MARK_AFTER, |task| !task.stop);
             task = woken.unwrap_or_else(PoisonError::into_inner).0;
+            // The lock is released before the fsync, because every synced commit takes it.
             let (point, stop) = (task.due, task.stop);
             drop(task);
             if point.number > mark.at().number
@@ -192,6 +194,7 @@ impl Shared {
             {
                 let text = format!("cannot write the commit marker {}", mark.path().display());
                 let mut queue = lock(&self.queue);
+                // This stops the node: a stale mark would no longer reveal lost writes.
                 queue.mark_failed = Some(format!("{text}: {}", chain(&error)));
                 drop(queue);
                 self.work.notify_one();
@@ -207,7 +210,7 @@ impl Shared {
     }
 }
 
-/// An error and what lies behind it, on one line.
+/// An error and its causes, on one line.
 pub(super) fn chain(error: &(dyn Error + 'static)) -> String {
     anyhow::Chain::new(error).map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }

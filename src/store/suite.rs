@@ -285,7 +285,7 @@ fn an_empty_batch_changes_nothing<E: Engine>() {
     assert_eq!(keys(&engine, "", "", 1000), Vec::<String>::new());
 }
 
-fn a_key_that_no_engine_takes_is_a_mistake_of_ours<E: Engine>() {
+fn an_empty_or_oversized_key_panics<E: Engine>() {
     let engine = E::new();
     for key in [vec![], vec![1; 65_536]] {
         let change = Change { space: Space::Records, key: key.into(), value: None };
@@ -300,7 +300,7 @@ fn a_key_that_no_engine_takes_is_a_mistake_of_ours<E: Engine>() {
     commit(&engine, &[change(None)]);
 }
 
-fn names_are_scanned_over_pages<E: Engine>() {
+fn metadata_is_scanned_across_pages<E: Engine>() {
     let engine = E::new();
     let value = "v".repeat(400_000);
     let changes: Vec<_> = (0..7).map(|n| put(Space::Meta, &format!("a/{n}"), &value)).collect();
@@ -442,7 +442,7 @@ suite! {
     a_page_is_a_snapshot_of_whole_batches
     what_was_committed_survives_reopening_whatever_its_durability
     an_empty_batch_changes_nothing
-    a_key_that_no_engine_takes_is_a_mistake_of_ours
-    names_are_scanned_over_pages
+    an_empty_or_oversized_key_panics
+    metadata_is_scanned_across_pages
     random_histories_are_those_of_a_naive_model
 }

@@ -26,7 +26,7 @@ const SNAPSHOTS_PER_WATERMARK: usize = 10_000;
 /// A flush that takes longer has failed, or the disk has no time to spare.
 const FLUSH_WAIT: Duration = Duration::from_secs(30);
 
-/// Why background work was given up. The stored data is unchanged, and the work can be repeated.
+/// Why background work was abandoned. The stored data is unchanged, and the work can be repeated.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Halt {
     #[error("the disk has too little free space: {0} bytes are needed")]
@@ -46,18 +46,18 @@ pub(super) enum Halt {
 }
 
 pub(super) struct Trees {
-    /// First, so that it lets go of the tables before the engine closes.
+    /// Declared first, so that it releases its tables before the engine closes.
     pub views: Views,
     pub database: Database,
     /// Records, hints and metadata.
     pub keyspaces: [Keyspace; 3],
-    /// Separated values, once there was one.
+    /// The keyspace of separated values, which is created for the first one.
     values: OnceLock<Keyspace>,
     /// Held while a commit is written.
     commit: Mutex<()>,
     /// Whether any commit was not synced.
     pub has_buffered: AtomicBool,
-    /// Those of each space. Every write of a value must tell them.
+    /// The known runs of delete markers in each space. Every write of a value must call `begin_write` first.
     pub gaps: [Gaps; 3],
     pub disk: Disk,
     /// Why compaction has stopped for good. No commit succeeds afterwards.
@@ -146,8 +146,9 @@ impl Trees {
         if !self.disk.prepare_flush(usage) {
             return Err(Halt::NoRoom(usage.unflushed));
         }
-        // A flush that has already synced the journal takes this memtable too. After a power cut, a table that is
-        // newer than the journal would look like a loss.
+        // Sync buffered commits and seal with no commit in between. A running flush may take this memtable without
+        // syncing the journal again, and after a power loss, a table newer than the journal would look like lost
+        // writes.
         let no_commit = self.has_buffered.load(Ordering::Relaxed).then(|| self.exclude_commits());
         if no_commit.is_some() {
             self.database.persist(PersistMode::SyncData)?;

@@ -100,9 +100,9 @@ fn a_restart_does_not_load_what_was_deleted_and_compacted() {
     assert_eq!(open().trees.usage().unflushed, 0);
 }
 
-/// The engine kept every journal from then on, until the disk was full.
+/// A keyspace without tables would make the engine keep every journal, until the disk is full.
 #[test]
-fn journals_go_though_every_hint_was_deleted() {
+fn old_journals_are_deleted_even_if_the_hints_have_no_table() {
     let directory = tempfile::tempdir().unwrap();
     let options = StoreOptions { cache_bytes: 1 << 20, min_free: 0 };
     let store = FjallStore::open(&directory.path().join("engine"), &options).unwrap();
