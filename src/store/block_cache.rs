@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_grows_in_steps_of_a_quarter_up_to_its_limit() {
+    fn the_cache_grows_in_steps_of_a_quarter_up_to_its_limit() {
         let size = CacheSize { initial: 1_000, growth_max: 1_000 };
         let steps = [(1_000, 0), (1_000, 800), (1_000, 880), (1_375, 1_100), (1_375, 9_000)];
         let grown = steps.map(|(capacity, needed)| size.after(capacity, needed));

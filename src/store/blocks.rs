@@ -125,7 +125,7 @@ impl Blocks<'_> {
 
     /// A data block, or its outline if that is cached.
     pub fn entries(self, handle: BlockHandle, keep: Keep) -> Result<Entries> {
-        // No block starts there.
+        // The outline is cached under the block's offset plus one, where no real block can start.
         let (cache, place) = (&self.files.cache, BlockOffset(*handle.offset() + 1));
         if let Some(outline) = cache.get_block(self.id(), place) {
             return Ok(Entries { block: DataBlock::new(outline), is_outline: true });

@@ -48,7 +48,7 @@ pub(super) enum Unreadable {
     Table(#[from] TableError),
 }
 
-/// The tables of an engine, and what they say of themselves.
+/// The tables of an engine, with the commit number and the flush note that they store.
 struct Engine<'a> {
     tables: &'a Tables,
     /// The IDs of records, hints and metadata.
@@ -86,6 +86,7 @@ pub(super) fn check(
     let Some(loss) = engine.find_gap(&mut all)? else {
         return engine.without_gap(all, &[]);
     };
+    // The apparent gap may only lie after left-over journals. Try again without the oldest ones.
     for at in 1..journals.len() {
         // A journal of another history can have a lower number and newer commits.
         if engine.read(&journals[at - 1..at])?.scan.last_commit > Some(commit) {
@@ -93,6 +94,8 @@ pub(super) fn check(
         }
         let mut tail = engine.read(&journals[at..])?;
         tail.written.extend(all.written.iter().copied());
+        // Finding no gap is not enough: the skipped journals are deleted, so the tables must provably have their
+        // writes.
         if engine.find_gap(&mut tail)?.is_none() && engine.has_all_before(&tail)? {
             return engine.without_gap(tail, &journals[..at]);
         }
@@ -172,7 +175,7 @@ impl Engine<'_> {
             None => self.tables.highest_sequence(self.id(Space::Meta))?.unwrap_or(0),
         };
         let records = self.id(Space::Records);
-        let is_stub = |it: &InternalValue| Stub::decode(Space::Records, &it.value).is_some();
+        let is_stub = |entry: &InternalValue| Stub::decode(Space::Records, &entry.value).is_some();
         let ahead = if self.tables.has_after(values, end, |it| it.key.user_key != ABSENT)? {
             Some(values)
         } else {

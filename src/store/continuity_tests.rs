@@ -381,7 +381,7 @@ fn missing_or_older_files_of_separated_values_are_a_loss_and_the_rest_is_recover
 }
 
 #[test]
-fn the_keyspace_of_the_first_separated_value_is_missed_at_once() {
+fn losing_the_keyspace_of_the_first_separated_value_is_detected() {
     let mut node = Node::separating();
     node.writes_notes = false;
     node.set(Space::Records, "only in the journal");

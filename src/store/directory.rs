@@ -1,26 +1,25 @@
-//! The data directory of one node: whose it is, who uses it, and in which format.
+//! A node's data directory: its lock, format version and identity.
 //!
 //! ```text
 //!  LOCK        held while a process uses the directory; holds that process's id
 //!  FORMAT      one line of text: the directory's format version
-//!  IDENTITY    format ‖ node id ‖ name ‖ secret ‖ crc32: fsynced before it is used; replaced only by a disk
-//!              that has forgotten something
+//!  IDENTITY    format ‖ node id ‖ name ‖ secret ‖ crc32: fsynced before it is used; replaced only
+//!              after writes were lost
 //!  GENERATION  format ‖ number ‖ crc32: raised and fsynced at every opening
-//!  MARK        how far the engine had come: see `mark`
-//!  CLUSTER     the name of the cluster, once bootstrapped: for who looks without opening the engine,
-//!              which holds the truth
+//!  MARK        the last commit known to be synced: see `mark`
+//!  CLUSTER     the name of the cluster, once bootstrapped: a copy for tools that do not open the engine
 //!  SECURED     empty; exists if the node last ran enforced. Releases up to 0.1.5 also wrote it when permissive
 //!  RESIZED     empty; exists if a member is not an initial one, or there are more members than replicas
 //!  CONSENT     empty; exists if the node last ran with `recovery.accept_rollback`
 //!  REMOVED     empty; exists if an earlier node ID of this directory was removed from its cluster
-//!  engine/     the engine's own
+//!  engine/     the storage engine's files
 //!  forgotten-N a quarantined engine: see `quarantine`
 //!  deleting-N  what is left of one that is being deleted: see `removed`
 //!  undelivered-N  a backup of the writes in it that the cluster refused
 //! ```
 //!
-//! Invariants: nothing is written into a directory that is not ours, nor before the lock is held;
-//! an id that anyone may have heard of is on the disk; no two openings have one generation.
+//! Invariants: nothing is written into a foreign directory, and only `LOCK` before the lock is held; a node ID is
+//! durable before any peer can learn it; no two openings share a generation.
 
 pub(super) mod repair;
 
@@ -49,9 +48,8 @@ pub(super) const ENGINE: &str = "engine";
 /// What the name of a quarantined engine starts with.
 pub(super) const QUARANTINED: &str = "forgotten-";
 
-/// The version of everything in the directory; older builds refuse a newer one. Since 2, a round of collection may list records that
-/// live: builds of 1 would remove them. Since 3, the identity has a secret, which the commits in the journal are checked with. Since 4, the
-/// state of rounds has more in it: builds of 3 would take it for damaged.
+/// The format of a new directory. Older builds refuse a newer one. Format 2 lets a GC round list live records, 3 adds
+/// the secret to the identity, and 4 extends the state of GC rounds.
 const FORMAT_VERSION: u32 = 4;
 /// The newest format that this build opens. A new directory stays at [`FORMAT_VERSION`] until its
 /// engine stores a feature level, because a higher format proves that it has had an engine.
@@ -60,9 +58,9 @@ const FORMAT_NEWEST: u32 = format_of(FeatureLevel::NEWEST);
 const FORMAT_TEXT: &str = "coterie data folder, format ";
 /// The version of the two small binary files.
 const FILE_FORMAT: u8 = 1;
-/// No small file of ours is longer; more is not read.
+/// At most this much is read of a small file. None that a node writes is longer.
 const SMALL_FILE_BYTES_MAX: u64 = 4096;
-/// What a directory may hold before it is ours: an interrupted first start, a new volume's own.
+/// What an empty directory may contain: the remains of an interrupted first start, or a new volume's `lost+found`.
 const HARMLESS: [&str; 3] = [LOCK, "FORMAT.tmp", "lost+found"];
 
 /// The advice for a damaged directory that the node does not open.
@@ -70,7 +68,7 @@ pub(crate) const IF_NOT_RESTORED: &str = "If the other replicas are healthy, you
     directory away and start with an empty one. If it may hold the last copy, start with `--set \
     recovery.accept_rollback=true` to recover what is still readable";
 
-/// How long a process in another container may take to end that was killed: Kubernetes gives it as much.
+/// How long a killed process in another container may take to exit. It is the default grace period of Kubernetes.
 const ENDS_WITHIN: Duration = Duration::from_secs(30);
 
 /// A data directory, locked for this process.
@@ -135,26 +133,26 @@ pub enum DirectoryError {
     OtherNode {
         /// The directory.
         path: PathBuf,
-        /// Whose it is.
+        /// The name in its identity.
         found: NodeName,
-        /// Whose it should be.
+        /// The configured name.
         expected: NodeName,
     },
-    /// A file that must be there is not.
+    /// A required file is missing.
     #[error("{path} is missing from a directory that holds data: restore it. {IF_NOT_RESTORED}")]
     Missing {
         /// The file.
         path: PathBuf,
     },
-    /// A file of ours is damaged.
+    /// One of the node's files is corrupt.
     #[error("{path} is damaged: restore it. {IF_NOT_RESTORED}")]
     Damaged {
         /// The file.
         path: PathBuf,
-        /// How.
+        /// Why it cannot be decoded.
         source: DecodeError,
     },
-    /// The file system does not let us.
+    /// Permission was denied.
     #[error(
         "no permission to {doing} {path}: give the user that runs this process read and write \
          permission for the whole directory, or specify another one"
@@ -162,9 +160,9 @@ pub enum DirectoryError {
     Denied {
         /// What was tried.
         doing: &'static str,
-        /// Where.
+        /// The file or directory.
         path: PathBuf,
-        /// What the system says.
+        /// The I/O error.
         source: io::Error,
     },
     /// The file system is mounted read-only.
@@ -175,9 +173,9 @@ pub enum DirectoryError {
     ReadOnly {
         /// What was tried.
         doing: &'static str,
-        /// Where.
+        /// The file or directory.
         path: PathBuf,
-        /// What the system says.
+        /// The I/O error.
         source: io::Error,
     },
     /// Another fault of the file system.
@@ -185,29 +183,30 @@ pub enum DirectoryError {
     Io {
         /// What was tried.
         doing: &'static str,
-        /// Where.
+        /// The file or directory.
         path: PathBuf,
-        /// What the system says.
+        /// The I/O error.
         source: io::Error,
     },
 }
 
 impl DataDirectory {
-    /// Opens the directory of the node `name`, making it if there is none, and locks it until the
-    /// value is dropped. Every opening has a higher generation than the one before. Waits for a while if a process in another
-    /// container uses the directory.
+    /// Opens or creates the directory of the node `name`, and locks it until the value is dropped. Every opening raises
+    /// the generation. If a process in another container holds the lock, this waits up to 30 s for it.
     ///
     /// # Errors
     /// [`DirectoryError`]; each says what to do.
     pub fn open(path: &Path, name: &NodeName) -> Result<Self, DirectoryError> {
         make(path)?;
-        // Before anything is written, the lock file included: is it ours to write into?
+        // Refuse a foreign directory before anything is written to it, including the lock file.
         let _ = recognise(path)?;
         let lock = lock_in_time(path)?;
+        // Checked again under the lock, because another process may have changed the directory meanwhile.
         if recognise(path)? != Recognised::Ours {
             let text = format!("{FORMAT_TEXT}{FORMAT_VERSION}\n");
             write(&path.join(FORMAT), text.as_bytes())?;
         }
+        // The order is `FORMAT`, `IDENTITY`, `GENERATION`: a later file without an earlier one then proves damage.
         let (id, secret) = identity(path, name)?;
         let generation = raise_generation(path)?;
         // Older releases, a copy and a volume's `fsGroup` all leave files that others can read.
@@ -215,8 +214,8 @@ impl DataDirectory {
         Ok(Self { path: path.into(), id, name: name.clone(), secret, generation, _lock: lock })
     }
 
-    /// Whether the files beside the engine show that the directory has belonged to a cluster, or has
-    /// lost writes. What cannot be listed counts as such a trace.
+    /// Whether the files beside the engine show that the directory has belonged to a cluster, or has lost writes. A
+    /// directory that cannot be listed counts as having a past.
     pub(crate) fn has_past(path: &Path) -> bool {
         let is_trace = |entry: io::Result<std::fs::DirEntry>| {
             let name = entry.map(|entry| entry.file_name().to_string_lossy().into_owned());
@@ -241,16 +240,15 @@ impl DataDirectory {
         holds_an_engine(path)
     }
 
-    /// Whether the node `name` could open the directory, as far as can be told without writing: its
-    /// id, or none if nothing was ever stored there. Who opens it in this very moment may be
-    /// refused.
+    /// Checks without writing whether the node `name` could open the directory. Returns its node ID, or `None` if the
+    /// directory is new. It briefly takes the lock, so a concurrent `open` may be refused.
     ///
     /// # Errors
     /// [`DirectoryError`]; each says what to do.
     pub fn look(path: &Path, name: &NodeName) -> Result<Option<NodeId>, DirectoryError> {
         if !is_there(path)? {
             let above = path.ancestors().skip(1).find(|above| above.exists());
-            // Above a relative path lies the directory that this process works in.
+            // The last ancestor of a relative path is empty, and means the working directory.
             let above = above.filter(|above| !above.as_os_str().is_empty());
             may_write(above.unwrap_or(Path::new(".")))
                 .map_err(|error| failure("create", path, error))?;
@@ -269,8 +267,7 @@ impl DataDirectory {
         Ok(known_identity(path, name)?.map(|(id, _)| id))
     }
 
-    /// The name of the cluster that the directory's data is of, as [`DataDirectory::note_cluster`] has
-    /// left it; none if it never has.
+    /// The cluster name that [`DataDirectory::note_cluster`] has recorded, if any.
     ///
     /// # Errors
     /// [`DirectoryError`], if the note cannot be read.
@@ -279,7 +276,7 @@ impl DataDirectory {
         Ok(note.map(|text| String::from_utf8_lossy(&text).trim_end().to_owned()))
     }
 
-    /// Leaves a note of the cluster's name beside the data.
+    /// Records the cluster's name in the file `CLUSTER`.
     ///
     /// # Errors
     /// If the file system refuses.
@@ -298,7 +295,7 @@ impl DataDirectory {
         self.id
     }
 
-    /// The directory is rebuilt under a new node ID, durably. What it holds must say so already.
+    /// Durably replaces the node ID. The engine must already record that the node is being rebuilt.
     ///
     /// # Errors
     /// [`DirectoryError`]: the identity is then the old one or the new one, and never half.
@@ -314,7 +311,7 @@ impl DataDirectory {
         &self.name
     }
 
-    /// What nobody knows but this directory.
+    /// The salt of the checksums of commit points.
     #[must_use]
     pub fn secret(&self) -> Secret {
         self.secret
@@ -387,7 +384,7 @@ pub(super) fn stored_identity(path: &Path) -> Option<(NodeId, NodeName, Secret)>
     decode_identity(&read(&path.join(IDENTITY)).ok()??).ok()
 }
 
-/// Replaces a file by `bytes`, whole or not at all, durably.
+/// Replaces a file with `bytes`, atomically and durably.
 ///
 /// # Errors
 /// If the file system refuses: the file is then as it was, or new, but never half.
@@ -399,7 +396,7 @@ pub(crate) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     new.sync()?.commit(path, DirectorySync::Required)
 }
 
-/// What is in a directory that has not been locked yet.
+/// The contents of a directory that a node may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Recognised {
     /// Nothing, or what an interrupted first start leaves.
@@ -430,17 +427,17 @@ fn recognise(path: &Path) -> Result<Recognised, DirectoryError> {
         return Err(DirectoryError::Missing { path: format });
     }
     let failed = |error| failure("list", path, error);
-    let mut stranger = None;
+    let mut foreign = None;
     for entry in std::fs::read_dir(path).map_err(failed)? {
         let found = entry.map_err(failed)?.file_name();
         if [IDENTITY, GENERATION, MARK].iter().any(|name| found == *name) {
             return Err(DirectoryError::Missing { path: format });
         }
         if !HARMLESS.iter().any(|name| found == *name) {
-            stranger = Some(found.to_string_lossy().into_owned());
+            foreign = Some(found.to_string_lossy().into_owned());
         }
     }
-    match stranger {
+    match foreign {
         Some(found) => Err(DirectoryError::Foreign { path: path.into(), found }),
         None => Ok(Recognised::Empty),
     }
@@ -470,13 +467,13 @@ fn is_there(path: &Path) -> Result<bool, DirectoryError> {
     }
 }
 
-/// Whether this process may put files into a directory, as far as can be told without doing it.
+/// Checks that this process may create files in a directory, without creating one.
 fn may_write(directory: &Path) -> io::Result<()> {
     use rustix::fs::{Access, access};
     Ok(access(directory, Access::WRITE_OK | Access::EXEC_OK)?)
 }
 
-/// Makes the directory and whatever lies above it, durably.
+/// Durably creates the directory and its missing ancestors.
 fn make(path: &Path) -> Result<(), DirectoryError> {
     if is_there(path)? {
         return Ok(());
@@ -489,7 +486,7 @@ fn make(path: &Path) -> Result<(), DirectoryError> {
     Ok(())
 }
 
-/// Who holds a lock, as far as that can be told from here.
+/// Describes the holder of the lock, for an error message.
 fn told(holder: Option<u32>) -> String {
     match holder {
         Some(pid) if is_elsewhere(pid) => "a process in another container".to_owned(),
@@ -498,23 +495,23 @@ fn told(holder: Option<u32>) -> String {
     }
 }
 
-/// Whether a process cannot be seen from here. In a container it is the first one, as a rule.
+/// Whether a process seems to be in another container: it has PID 1, or is not visible here.
 fn is_elsewhere(pid: u32) -> bool {
     let processes = Path::new("/proc");
     pid == 1 || (processes.join("self").exists() && !processes.join(pid.to_string()).exists())
 }
 
-/// The same as [`lock`], but waits for a while if a process in another container holds it: a container that was killed
-/// may end only after the one that takes its place has begun.
+/// Like [`lock`], but waits if a process in another container holds the lock. A killed container may exit only after
+/// its replacement has started.
 fn lock_in_time(path: &Path) -> Result<File, DirectoryError> {
     let until = Instant::now() + ENDS_WITHIN;
-    let mut is_told = false;
+    let mut is_logged = false;
     loop {
         match lock(path) {
             Err(error @ DirectoryError::Locked { holder: Some(pid), .. })
                 if is_elsewhere(pid) && Instant::now() < until =>
             {
-                if !std::mem::replace(&mut is_told, true) {
+                if !std::mem::replace(&mut is_logged, true) {
                     tracing::warn!(
                         "{error}. That process may be exiting: waiting up to {ENDS_WITHIN:?}"
                     );
@@ -536,8 +533,9 @@ fn lock(path: &Path) -> Result<File, DirectoryError> {
         .open(&file)
         .map_err(|error| failure("open", &file, error))?;
     try_lock(path, &lock)?;
+    // Before the first write: a full disk must not keep the node from starting.
     space::release_for_startup(&path.join(ENGINE));
-    // For whoever is refused. Not synced: a lock does not outlive its process.
+    // The PID serves only error messages. It is not synced, because a lock does not outlive its process.
     let written = lock.set_len(0).and_then(|()| writeln!(lock, "{}", std::process::id()));
     written.map_err(|error| failure("write", &file, error))?;
     Ok(lock)
@@ -577,6 +575,7 @@ fn known_identity(
 ) -> Result<Option<(NodeId, Secret)>, DirectoryError> {
     let path = directory.join(IDENTITY);
     let Some(bytes) = read(&path)? else {
+        // A new ID here would pass the old data off as that of a new node.
         if [GENERATION, MARK, ENGINE].iter().any(|other| directory.join(other).exists()) {
             return Err(DirectoryError::Missing { path });
         }
@@ -591,7 +590,7 @@ fn known_identity(
     }
 }
 
-/// Counts this opening, durably.
+/// Durably increments the generation.
 fn raise_generation(directory: &Path) -> Result<Generation, DirectoryError> {
     let path = directory.join(GENERATION);
     let before = match read(&path)? {
@@ -599,6 +598,7 @@ fn raise_generation(directory: &Path) -> Result<Generation, DirectoryError> {
             Ok(generation) => generation.0,
             Err(source) => return Err(DirectoryError::Damaged { path, source }),
         },
+        // Counting from zero again would reuse generations.
         None if directory.join(MARK).exists() || directory.join(ENGINE).exists() => {
             return Err(DirectoryError::Missing { path });
         }
@@ -625,7 +625,7 @@ fn decode_identity(bytes: &Bytes) -> Result<(NodeId, NodeName, Secret), DecodeEr
     let id = NodeId(reader.u128()?);
     let name = NodeName::new(&reader.text()?).map_err(|_| DecodeError::Malformed("node name"))?;
     let secret = reader.rest();
-    // Those of older builds have none.
+    // Identities from before format 3 have no secret.
     let secret = if secret.is_empty() {
         Secret::default()
     } else {

@@ -51,7 +51,7 @@ fn opening_makes_a_readable_directory_private_and_follows_no_link() {
 }
 
 #[test]
-fn a_second_user_is_refused_and_told_who_the_first_is() {
+fn a_second_process_is_refused_with_the_pid_of_the_first() {
     let directory = tempfile::tempdir().unwrap();
     let _held = DataDirectory::open(directory.path(), &name("node-0")).unwrap();
     let error = refused(directory.path());
@@ -62,7 +62,7 @@ fn a_second_user_is_refused_and_told_who_the_first_is() {
     assert!(text.contains(directory.path().to_str().unwrap()), "{text}");
 }
 
-/// Of a pod that is deleted by force, the container may still run when the next one begins.
+/// The container of a force-deleted pod may still run when its replacement starts.
 #[test]
 fn a_process_in_another_container_is_waited_for() {
     let directory = tempfile::tempdir().unwrap();
@@ -77,7 +77,7 @@ fn a_process_in_another_container_is_waited_for() {
 }
 
 #[test]
-fn a_refused_opening_does_not_count() {
+fn a_refused_opening_does_not_raise_the_generation() {
     let directory = tempfile::tempdir().unwrap();
     let held = DataDirectory::open(directory.path(), &name("node-0")).unwrap();
     refused(directory.path());
@@ -99,7 +99,7 @@ fn another_nodes_directory_is_refused_by_name() {
 }
 
 #[test]
-fn nothing_is_written_into_a_directory_that_is_not_ours() {
+fn nothing_is_written_into_a_foreign_directory() {
     let directory = tempfile::tempdir().unwrap();
     for (file, bytes) in [("letter.txt", "dear reader"), (FORMAT, "of another program")] {
         let path = directory.path().join(file.to_lowercase());
@@ -125,7 +125,7 @@ fn a_newer_format_is_refused() {
 }
 
 #[test]
-fn an_older_format_is_taken_over() {
+fn an_older_format_is_upgraded() {
     let directory = tempfile::tempdir().unwrap();
     let first = DataDirectory::open(directory.path(), &name("node-0")).unwrap().id();
     let format = directory.path().join(FORMAT);
@@ -160,7 +160,7 @@ fn a_first_start_that_was_interrupted_anywhere_is_finished_by_the_next() {
 }
 
 #[test]
-fn a_file_removed_beside_data_is_missed() {
+fn a_missing_file_in_a_used_directory_is_reported_and_not_recreated() {
     for file in [IDENTITY, GENERATION, FORMAT] {
         let directory = tempfile::tempdir().unwrap();
         let opened = DataDirectory::open(directory.path(), &name("node-0")).unwrap();
@@ -221,7 +221,7 @@ proptest! {
 }
 
 #[test]
-fn a_look_tells_what_opening_would_and_writes_nothing() {
+fn look_predicts_the_result_of_open_and_writes_nothing() {
     let above = tempfile::tempdir().unwrap();
     let path = above.path().join("data");
     let look = |who: &str| DataDirectory::look(&path, &name(who));
@@ -249,7 +249,7 @@ fn a_look_tells_what_opening_would_and_writes_nothing() {
 }
 
 #[test]
-fn the_note_of_the_cluster_is_read_without_opening_the_directory() {
+fn the_cluster_name_is_read_without_opening_the_directory() {
     let temp = tempfile::tempdir().unwrap();
     let path = temp.path().join("node");
     assert_eq!(DataDirectory::noted_cluster(&path).unwrap(), None);

@@ -125,6 +125,7 @@ impl FlushNotes {
             Some(Flushed { version: versions[at]?, unflushed_in })
         };
         let note = FlushNote { oldest_journal, keyspaces: std::array::from_fn(flushed) };
+        // A note must describe one moment, or its claims could make a sound directory look like a loss.
         (versions_now() == versions).then_some((note, oldest_memtables))
     }
 }

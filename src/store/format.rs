@@ -10,7 +10,7 @@ use super::engine::{Change, DiskReserve, DiskSpace, Durability, Page, Space, Sto
 use crate::protocol::control::level_to_store;
 use crate::protocol::model::scan::RangeScan;
 
-/// A store whose directory older builds refuse from the moment that it prepares a feature level.
+/// Wraps a store, so that older builds refuse its directory before it stores a new feature level.
 pub(crate) struct FormatGuard {
     store: Arc<dyn Store>,
     directory: PathBuf,
@@ -25,6 +25,7 @@ impl FormatGuard {
 #[deny(clippy::missing_trait_methods, reason = "a wrapper must forward every method")]
 impl Store for FormatGuard {
     fn commit(&self, changes: &[Change], durability: Durability) -> Result<(), StoreError> {
+        // The format first: after a crash in between, an older build must not open data that it cannot read.
         if let Some(level) = level_to_store(changes) {
             raise_format(&self.directory, level)
                 .map_err(|error| StoreError::Write(error.into()))?;

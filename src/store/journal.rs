@@ -1,22 +1,20 @@
-//! Looks through the engine's journals, raw, before the engine opens them.
+//! Parses and verifies the engine's journals before the engine opens them.
 //!
-//! The engine replays its journal up to the first thing that it cannot read and cuts the file off
-//! there, without a word if it takes the rest for a torn write. In the middle of a journal that
-//! drops everything behind. And where a torn write happens to look whole, it does not open at
-//! all. Here the two are told apart from an ordinary torn tail:
+//! The engine replays a journal up to the first unreadable batch, and silently truncates the file there. In the middle
+//! of a journal, that drops every later batch. If a torn write happens to look complete, the engine does not open at
+//! all. This module tells both cases from an ordinary torn tail:
 //!
 //! ```text
 //!  ├ batch 7 ┤├ batch 8 ┤├ torn batch 9 ┄ zeros          ordinary: 9 was never acknowledged
 //!  ├ batch 7 ┤├ ?????? ┤├ batch 9, "8 was synced" ┤      rollback: 8 was acknowledged
 //! ```
 //!
-//! Each batch says up to which commit everything was on disk when it was written. If a whole batch
-//! lies behind the point where recovery would end, and what it takes for synced is not in front
-//! of that point, acknowledged writes are lost. With buffered durability, whole batches may lie
-//! behind a hole after a power cut without any of them having been promised to be there.
+//! Each batch records the last commit that was synced when it was written. If an intact batch follows the damage, and
+//! that commit is not before the damage, acknowledged writes are lost. An intact batch alone proves nothing: with
+//! buffered durability, a power loss can leave a hole among unsynced batches.
 //!
-//! Nor does the engine's checksum cover a batch's sequence number, which decides between two
-//! writes of one key. It rises from batch to batch; where it does not, one of the two is damaged.
+//! The engine's checksum does not cover a batch's sequence number, which orders the writes of a key. It rises from
+//! batch to batch, so a number out of order shows corruption.
 //!
 //! The engine's format (version 3), little-endian:
 //!
@@ -26,7 +24,7 @@
 //!           ‖ stored value's (4) ‖ key ‖ value           or       4 ‖ keyspace (8)
 //! ```
 //!
-//! A journal is preallocated: zeros behind its end mean nothing.
+//! A journal is preallocated, so trailing zeros mean nothing.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Seek};
@@ -48,7 +46,7 @@ const ITEM: u8 = 2;
 const END: u8 = 3;
 const CLEAR: u8 = 4;
 const MAGIC: &[u8] = b"FJL\x03";
-/// A removal, a plain value and the like; 3 is not used.
+/// The engine's entry types, such as a plain value and a removal. 3 is unused.
 const VALUE_TYPES: [u8; 4] = [0, 1, 2, 4];
 const PLAIN_VALUE: u8 = 0;
 /// None and LZ4.
@@ -57,7 +55,7 @@ const COMPRESSIONS: [u8; 2] = [0, 1];
 /// A batch up to its first entry.
 const HEAD_BYTES: usize = 13;
 
-/// Sequence numbers that the engine may use for itself between two batches: a few in fact.
+/// A generous bound on the sequence numbers that the engine uses for itself between two batches.
 const SEQUENCE_GAP_MAX: u64 = 1 << 32;
 
 /// Bytes read at a time.
@@ -75,7 +73,7 @@ pub struct JournalError {
     pub what: &'static str,
     /// The file.
     pub path: PathBuf,
-    /// What the system says.
+    /// The I/O error.
     pub source: io::Error,
 }
 
@@ -163,7 +161,7 @@ impl Scan {
         let mut window = Window::new(&file, end);
         self.loss = loop {
             let cut = window.offset();
-            let damaged = |whole| Loss::DamagedJournal { path: path.clone(), cut, whole };
+            let damaged = |at| Loss::DamagedJournal { path: path.clone(), cut, whole: at };
             match next_batch(&mut window, secret) {
                 Ok(batch) if lost_before(batch.point, self.last_commit) => {
                     break Some(damaged(cut));
@@ -183,9 +181,9 @@ impl Scan {
                     if fault == Fault::LooksWhole {
                         self.torn_tails.push((path.clone(), cut..end));
                     }
-                    let whole =
+                    let proof_at =
                         promised_behind(&mut window, self.last_commit, self.last_sequence, secret);
-                    break whole.map(damaged);
+                    break proof_at.map(damaged);
                 }
             }
         };
@@ -194,23 +192,23 @@ impl Scan {
     }
 }
 
-/// Why no batch begins here.
+/// Why the bytes are not a valid batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
     /// The bytes end before the batch does: the engine drops it.
     Short,
     /// The batch is torn: the engine drops it.
     Torn,
-    /// It has a beginning and an end, but is not what was written: the engine does not open.
+    /// Its framing is complete, but its count or checksum is wrong: the engine does not open.
     LooksWhole,
 }
 
-/// A batch whose checksum fits.
+/// A batch with a valid checksum.
 pub(crate) struct Batch {
     pub(crate) len: usize,
-    /// Decides between two writes of one key; rises from batch to batch. Not under the checksum.
+    /// Orders the writes of a key. The checksum does not cover it.
     pub(crate) sequence: u64,
-    /// What it says of itself, if the committer wrote it.
+    /// Its commit point, if the committer wrote it.
     pub(super) point: Option<BatchPoint>,
 }
 
@@ -223,21 +221,21 @@ pub(crate) struct Item<'a> {
 }
 
 impl Item<'_> {
-    /// What the item says of its batch, if it is the commit's point.
+    /// The batch's commit point, if this item stores it.
     fn point(&self, secret: Secret) -> Option<BatchPoint> {
-        // A record may have this key, too; its value does not have this checksum.
+        // A record can have the same key, but its value fails the checksum, which includes the secret.
         let value = self.value.filter(|_| self.key == COMMIT_KEY)?;
         BatchPoint::decode(&Bytes::copy_from_slice(value), secret).ok()
     }
 }
 
-/// Whether a batch may follow the one before it. The engine takes any number as it comes; a
-/// damaged one would let an old write win over newer ones.
+/// Whether a sequence number can follow `before`. The engine accepts any number, and a corrupt one would let an old
+/// write win over newer ones.
 pub(super) fn in_order(before: Option<u64>, sequence: u64) -> bool {
     before.is_none_or(|before| sequence > before && sequence - before <= SEQUENCE_GAP_MAX)
 }
 
-/// Whether a batch shows that something between it and `newest` was durable, and is gone.
+/// Whether a batch proves that a synced commit between `newest` and itself is missing.
 pub(super) fn lost_before(batch: Option<BatchPoint>, newest: Option<CommitNumber>) -> bool {
     match (batch, newest) {
         (Some(batch), Some(newest)) => batch.synced > newest,
@@ -246,7 +244,7 @@ pub(super) fn lost_before(batch: Option<BatchPoint>, newest: Option<CommitNumber
     }
 }
 
-/// Where, behind a damaged place, a whole batch shows that what was damaged had been durable.
+/// Searches past the damage for an intact batch that proves that a lost commit had been synced. Returns its offset.
 pub(crate) fn promised_behind(
     window: &mut Window<impl Read + Seek>,
     newest: Option<CommitNumber>,
@@ -259,11 +257,11 @@ pub(crate) fn promised_behind(
             window.extend();
         }
         let head = window.rest().get(..HEAD_BYTES)?;
-        // A value may look like very many beginnings, so the cheap test comes first.
+        // A value can contain many start bytes, so the cheap test comes first.
         if in_order(sequence, number(&head[5..]))
             && let Ok(Batch { point: Some(batch), .. }) = next_batch(window, secret)
         {
-            // With no intact batch in front, only this one's predecessor is known to be gone.
+            // With no intact batch before the damage, only this one's predecessor is known to be gone.
             let newest = newest.unwrap_or(CommitNumber(batch.point.number.0.saturating_sub(2)));
             if batch.synced > newest {
                 return Some(window.offset());
@@ -324,7 +322,7 @@ pub(crate) fn items(batch: &[u8]) -> impl Iterator<Item = Item<'_>> {
     })
 }
 
-/// Reads an item behind its tag.
+/// Reads the item that follows an `ITEM` tag.
 fn item<'a>(rest: &mut &'a [u8]) -> Result<Item<'a>, Fault> {
     let head = take(rest, 2)?;
     if !VALUE_TYPES.contains(&head[0]) || !COMPRESSIONS.contains(&head[1]) {
@@ -371,13 +369,13 @@ pub(super) fn journals(engine: &Path) -> Result<Vec<Journal>, JournalError> {
     Ok(found)
 }
 
-/// Has what is read of a file come from the disk. After a sync that failed, the system keeps what it could not write, and
-/// takes it for written: whoever started again would trust in it.
+/// Evicts a file from the page cache. After a failed fsync, the kernel keeps the unwritten pages and marks them clean,
+/// so a restarted node would take them for durable.
 fn read_from_disk(file: &File) {
     #[cfg(target_os = "linux")]
     {
         use rustix::fs::{Advice, fadvise};
-        // What is still to be written is not let go of, and what cannot be written is not there: reading shows it.
+        // Dirty pages cannot be evicted, so sync first. If that fails, reading reveals the missing data.
         let _ = file.sync_all();
         let _ = fadvise(file, 0, None, Advice::DontNeed);
     }

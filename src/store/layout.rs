@@ -39,7 +39,7 @@ const BLOB_FILE_BYTES: u64 = 32 << 20;
 pub(super) const SPACES: [Space; 3] = [Space::Records, Space::Hints, Space::Meta];
 /// The name of each space's keyspace.
 pub(super) const KEYSPACES: [&str; 3] = ["records", "hints", "meta"];
-/// The name of the keyspace of [separated values](super::values). It exists only once there was one.
+/// The name of the keyspace of [separated values](super::values), which is created for the first one.
 pub(super) const VALUES: &str = "values";
 
 /// The position of a space in [`SPACES`] and [`KEYSPACES`].
@@ -107,6 +107,7 @@ pub(super) fn is_current(keyspaces: &[Keyspace; 3]) -> bool {
 /// After a crash before that, the engine deletes the table.
 pub(super) fn upgrade(engine: &Path) -> lsm_tree::Result<()> {
     let directory = keyspace_directory(engine, NAMES_ID);
+    // The lock is held until the end, so that no engine opens while its options change.
     let lock = File::open(engine.join("lock"));
     if !directory.join("current").exists() || !lock.as_ref().is_ok_and(|it| it.try_lock().is_ok()) {
         return Ok(());

@@ -6,7 +6,7 @@ use super::mark::MarkError;
 use crate::base::types::CommitNumber;
 use crate::protocol::wire::codec::DecodeError;
 
-/// What shows that writes are missing.
+/// Evidence that acknowledged writes are missing.
 #[derive(Debug, thiserror::Error)]
 pub enum Loss {
     /// Recovery ended below the mark.
@@ -14,7 +14,7 @@ pub enum Loss {
     Short {
         /// Where recovery ended.
         recovered: CommitNumber,
-        /// Where the mark stands.
+        /// The commit that the mark records.
         marked: CommitNumber,
     },
     /// There are commits, but no mark.
@@ -32,7 +32,7 @@ pub enum Loss {
     /// The commit number is damaged.
     #[error("the number of the newest commit is damaged ({0})")]
     DamagedNumber(DecodeError),
-    /// The journal goes on behind the point at which recovery would cut it off.
+    /// The journal continues past the point at which the engine would truncate it.
     #[error(
         "the journal {path} is damaged at byte {cut}, but has complete batches after that, at \
          byte {whole}"
@@ -40,9 +40,9 @@ pub enum Loss {
     DamagedJournal {
         /// The file.
         path: PathBuf,
-        /// Where the sound part ends.
+        /// The offset of the damage.
         cut: u64,
-        /// Where a whole batch begins behind it.
+        /// The offset of the intact batch that proves the loss.
         whole: u64,
     },
     /// A file that describes the engine's tables is missing, damaged or out of date.

@@ -1,19 +1,17 @@
-//! Looks at the engine's manifests before the engine opens them.
+//! Verifies and parses the engine's table lists (*manifests*) before the engine opens them.
 //!
-//! Each keyspace has a file `current` that names the version of its list of tables, with the checksum
-//! of that list. The engine does not verify it: with one bit wrong, it takes an older list for the
-//! present one, or a list that is damaged for whole. And a keyspace without the file is to the
-//! engine one that was never finished: it is deleted. Either way whole tables are gone without a
-//! word, and the number of the newest commit, which lies in another keyspace, knows nothing of it.
+//! Each keyspace has a file `current` with the version and the checksum of its table list. The engine verifies neither,
+//! so one flipped bit can make it use an older or a corrupt list. It also deletes a keyspace without that file as
+//! unfinished. Tables then vanish silently, and the commit number, which is in another keyspace, does not reveal it.
 //!
 //! ```text
 //!  keyspaces/N/current    version (8) ‖ xxh3-128 of vVERSION (16) ‖ 0      (little-endian)
 //!  keyspaces/N/vVERSION   the tables and the blob files
 //! ```
 //!
-//! The mark is made after the engine has been opened for the first time; where it is, every
-//! keyspace but that of the [values](super::values) was whole on disk once.
-//! Their numbers say nothing: the engine begins at 1, or behind what it finds.
+//! The mark is created after the engine's first opening. If it exists, every keyspace except that of the
+//! [values](super::values) was once complete on disk. Keyspace IDs are not fixed: the engine starts at 1, or after
+//! those it finds.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -29,11 +27,10 @@ use crate::base::collections::ColdSort as _;
 use crate::protocol::wire::codec::Reader;
 
 const CURRENT: &str = "current";
-/// The version, the checksum, and how that was made.
+/// The version, the checksum and the checksum's type.
 const CURRENT_BYTES: usize = 8 + 16 + 1;
 
-/// Looks at the manifests of an engine's directory, which may not exist yet. The keyspaces `required`
-/// must have one.
+/// Verifies the table lists of an engine, which may not exist yet. The keyspaces `required` must have one.
 ///
 /// # Errors
 /// If a file cannot be read.

@@ -1,14 +1,12 @@
-//! Opening what a node keeps, in the order that safety asks for.
+//! Opens a node's data directory at startup, and detects lost writes.
 //!
 //! ```text
 //!  lock ─▶ format, identity, generation ─▶ mark ─▶ the engine's files, raw ─▶ engine recovers
 //!       ─▶ sync ─▶ commit point ≥ mark? ─▶ Opened
 //! ```
 //!
-//! What recovery read is made durable before anyone can see it: a reader could otherwise be shown
-//! a write that the next power cut takes back. A recovery that ends below the mark has lost
-//! writes that were acknowledged; such a directory is not served as the disk that it was ([`open`]), and
-//! is rebuilt under a new node ID ([`open_or_rebuild`]).
+//! An engine that ends below the high-water mark has lost acknowledged writes. [`open`] refuses such a directory, and
+//! [`open_or_rebuild`] gives it a new node ID, so that it is rebuilt.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -35,13 +33,13 @@ const META_PAGE_BYTES: usize = 1 << 20;
 /// Everything that a node starts from.
 #[derive(Debug)]
 pub struct Opened {
-    /// Whose the directory is; holds its lock.
+    /// The node's identity, and the lock on its directory.
     pub directory: DataDirectory,
     /// The engine, recovered and synced.
     pub store: Arc<FjallStore>,
     /// The newest commit, and the clock at it: the node's clock starts above it.
     pub recovered: CommitPoint,
-    /// For the committer.
+    /// The high-water mark, which the committer takes over.
     pub mark: Mark,
 }
 
@@ -67,7 +65,7 @@ pub enum OpenError {
     Engine {
         /// The engine's directory.
         directory: PathBuf,
-        /// Why.
+        /// The cause.
         source: StoreError,
     },
     /// A damaged engine cannot be quarantined.
@@ -78,7 +76,7 @@ pub enum OpenError {
     Quarantine {
         /// The engine's directory.
         directory: PathBuf,
-        /// Why.
+        /// The cause.
         source: std::io::Error,
     },
 }
@@ -92,7 +90,7 @@ pub enum OpenError {
 pub struct LostWrites {
     /// The data directory.
     pub directory: PathBuf,
-    /// What shows it.
+    /// The evidence.
     pub loss: Loss,
 }
 
@@ -104,20 +102,20 @@ pub fn open(path: &Path, name: &NodeName, options: &StoreOptions) -> Result<Open
     open_directory(DataDirectory::open(path, name)?, options, Resources::default())
 }
 
-/// What a disk is to become that has lost acknowledged writes: its next id, and what is to be durable
-/// before that is used. Given what the control core has left under [`Space::Meta`], whether anything at all is
-/// left, and the id that it has.
+/// Plans the rebuild of a directory that has lost writes. It gets the control core's remaining entries in
+/// [`Space::Meta`], whether any data is left, and the old node ID. It returns the new ID, and the changes that must be
+/// durable before that ID is used.
 pub type Begin<'a> = &'a dyn Fn(&[(Bytes, Bytes)], bool, NodeId) -> (NodeId, Vec<Change>);
 
-/// As [`open`], but a directory that has lost acknowledged writes is rebuilt under a new node ID, and what is
-/// left in it is input to its rebuilding. Says what was lost.
+/// Like [`open`], but a directory that has lost acknowledged writes gets a new node ID. Its remaining data is kept for
+/// the rebuild, unless the engine cannot be trusted. Also returns the evidence of the loss.
 ///
-/// The order, each step durable before the next: an engine that cannot be trusted is quarantined; what
-/// `begin` says; the identity; the mark. Until the last step the loss is found again at the next start,
-/// or what `begin` has left says that the directory is to be rebuilt under a new node ID.
+/// Each step is durable before the next: quarantine an untrusted engine, commit the changes of `begin`, replace the
+/// identity, and replace the mark. After a crash in between, the next start either finds the loss again or finds the
+/// changes of `begin`, so the old ID is never served.
 ///
 /// # Errors
-/// [`OpenError`], save a rollback; each says what to do.
+/// Any [`OpenError`] except `RolledBack`.
 pub(crate) fn open_or_rebuild(
     path: &Path,
     name: &NodeName,
@@ -142,39 +140,41 @@ pub(crate) fn open_or_rebuild(
         | Loss::DisorderedJournal { .. }
         | Loss::DamagedTable(_)
         | Loss::DamagedManifest { .. } => true,
-        // Nobody has looked further.
+        // The first attempt stopped at the mark, so the engine has not been verified yet.
         Loss::DamagedMark(_) => matches!(verify_engine(&directory, true)?, EngineVerdict::Lost(_)),
         Loss::Short { .. } | Loss::NoMark { .. } | Loss::NoNumber | Loss::DamagedNumber(_) => false,
     };
-    // A start that was killed in the midst of this has quarantined it already.
+    // An interrupted start may have quarantined it already.
     if is_unsound && engine.exists() {
         quarantine_engine(&directory)?;
     }
     let failed = |source| OpenError::Engine { directory: engine.clone(), source };
     let store = FjallStore::open_with(&engine, options, resources).map_err(failed)?;
     let left = recovered(&store, directory.secret()).map_err(failed)?.unwrap_or_default();
+    // Continue above both the engine and the mark, so that neither the commit number nor the clock goes back.
     let recovered = CommitPoint {
         number: CommitNumber(left.number.max(marked.number).0 + 1),
         clock: left.clock.max(marked.clock),
     };
     let durable = scan_meta(&store, META_PREFIX).map_err(failed)?;
-    // What cannot be read is there.
+    // An unreadable space counts as holding data.
     let is_empty = |space| store.scan(space, b"", b"", 1).is_ok_and(|page| page.entries.is_empty());
     let has_past = ![Space::Records, Space::Hints, Space::Meta].into_iter().all(is_empty);
     let (id, mut changes) = begin(&durable, has_past, directory.id());
-    // Between what is left and this batch nothing is in the journal.
+    // `synced` must not exceed the last surviving commit, or the next journal check would report a gap.
     let point = BatchPoint { point: recovered, synced: left.number };
     let (key, value) = (Bytes::from_static(COMMIT_KEY), Some(point.encode(directory.secret())));
     changes.push(Change { space: Space::Meta, key, value });
     store.commit(&changes, Durability::Fsync).map_err(failed)?;
     store.sync().map_err(failed)?;
     directory.take_node_id(id)?;
+    // Last, because a missing or damaged mark may be the only evidence of the loss.
     let mark = Mark::create(&directory.mark(), recovered).map_err(OpenError::Mark)?;
     Ok((Opened { directory, store: Arc::new(store), recovered, mark }, Some(loss)))
 }
 
-/// Quarantines everything that a directory holds, for good; says where it is now. The directory then opens
-/// as one that has lost everything: see [`open_or_rebuild`].
+/// Quarantines the engine, and returns its new path. The directory then opens as one that has lost all of its data: see
+/// [`open_or_rebuild`].
 ///
 /// # Errors
 /// [`OpenError::Quarantine`]; nothing was changed, or it is not known to be durable.
@@ -242,7 +242,7 @@ fn open_directory(
     };
     let marked = mark.as_ref().map_or_default(|mark| mark.at().number);
     let engine = directory.engine();
-    // An interrupted recovery has left it. It holds only copies.
+    // Left over from an interrupted recovery. It holds only copies.
     let _ = std::fs::remove_dir_all(recovery_directory(&engine));
     // If the block is still corrupt, a read notes that again.
     forget_corrupt_block(directory.path());
@@ -250,6 +250,7 @@ fn open_directory(
     if marked > CommitNumber(0) && !engine.exists() {
         return Err(rollback(Loss::Short { recovered: CommitNumber(0), marked }));
     }
+    // Verify before opening: the engine silently truncates a corrupt journal and deletes unlisted tables.
     let is_unproven = match verify_engine(&directory, was_open)? {
         EngineVerdict::Lost(loss) => return Err(rollback(loss)),
         EngineVerdict::Unproven => true,
@@ -265,7 +266,7 @@ fn open_directory(
     };
     let suspect = suspect(&engine);
     if suspect.exists() {
-        // First: who is ended because it reads for too long must not do so at each start.
+        // Removed first, so that a node that is killed during a long check does not repeat it at every start.
         std::fs::remove_file(&suspect).map_err(|source| failed(StoreError::Read(source.into())))?;
         if let Some(damage) = store.find_damage().map_err(failed)? {
             return Err(rollback(Loss::DamagedTable(damage)));
@@ -274,6 +275,7 @@ fn open_directory(
     if is_unproven {
         delete_saved_trees(&store).map_err(failed)?;
     }
+    // Replayed writes may be only in the page cache. No reader may see one that a power loss could undo.
     store.sync().map_err(failed)?;
     let recovered = recovered(&store, directory.secret()).map_err(failed)?.map_err(rollback)?;
     let mark = match mark {
@@ -281,6 +283,7 @@ fn open_directory(
             return Err(rollback(Loss::Short { recovered: recovered.number, marked }));
         }
         Some(mark) => mark,
+        // Without its mark, a used directory cannot show that it has every acknowledged write.
         None if was_open || recovered.number > CommitNumber(0) => {
             return Err(rollback(Loss::NoMark { recovered: recovered.number }));
         }

@@ -1,8 +1,7 @@
 //! Starts from directories in every state that a disk or an operator may leave them in.
 //!
-//! Closing the engine syncs it, so a directory that was closed proves nothing. What a kill leaves is
-//! had by copying the directory while it is in use; what a power cut or a bad disk leaves, by
-//! changing the copy.
+//! Closing the engine syncs it, so a closed directory proves nothing. The tests simulate a kill by copying a directory
+//! in use, and a power loss or a bad disk by changing the copy.
 
 use std::fs;
 use std::sync::mpsc::channel;
@@ -172,10 +171,9 @@ fn what_was_acknowledged_is_there_after_a_kill_whatever_the_durability() {
     }
 }
 
-/// The engine says that it is whole before its keyspaces are there. It then numbers them in another way, and the next start but one
-/// took them for damaged.
+/// The engine marks itself complete before its keyspaces exist. If it were reused, they would get other IDs.
 #[test]
-fn a_first_start_that_was_killed_while_the_engine_was_made_costs_nothing_later() {
+fn a_kill_while_the_engine_is_created_does_not_affect_later_starts() {
     for engine in ["engine", "engine.new"] {
         let directory = tempfile::tempdir().unwrap();
         drop(DataDirectory::open(directory.path(), &name()).unwrap());
@@ -200,7 +198,7 @@ fn a_directory_in_use_is_not_opened_twice() {
 }
 
 #[test]
-fn a_torn_last_write_that_nobody_was_promised_is_dropped() {
+fn an_unacknowledged_torn_last_write_is_dropped() {
     let node = Node::with(8, Durability::Fsync);
     let copy = node.killed();
     let (path, bytes) = journal(copy.path());
@@ -217,7 +215,7 @@ fn a_torn_last_write_that_nobody_was_promised_is_dropped() {
 }
 
 #[test]
-fn a_torn_last_write_that_looks_whole_is_quarantined_and_does_not_keep_the_node_down() {
+fn a_torn_last_write_that_looks_complete_is_quarantined_and_the_node_starts() {
     let node = Node::with(8, Durability::Fsync);
     let directory = node.killed();
     let (_, bytes) = spoil(directory.path(), 8, 40, 0xff);
@@ -268,7 +266,7 @@ fn a_damaged_order_of_batches_is_noticed_although_their_checksums_fit() {
     }
 }
 
-/// Somebody keeps copies of journals in the store, or wants to do harm.
+/// A client may store a copy of a journal, by accident or as an attack.
 #[test]
 fn what_looks_like_commits_in_a_value_does_not_make_a_torn_write_a_loss() {
     let fake = journal(Node::with(60, Durability::Fsync).killed().path()).1;
@@ -283,7 +281,7 @@ fn what_looks_like_commits_in_a_value_does_not_make_a_torn_write_a_loss() {
 }
 
 #[test]
-fn a_hole_in_buffered_writes_is_no_rollback_for_none_of_them_was_promised() {
+fn a_hole_among_unsynced_writes_is_not_a_rollback() {
     let directory = tempfile::tempdir().unwrap();
     let opened = reopen(directory.path()).unwrap();
     // As the committer would before its first sync, however long that takes.
@@ -432,7 +430,7 @@ fn a_directory_that_lost_writes_is_rebuilt_under_a_new_id_with_what_is_left() {
 }
 
 #[test]
-fn a_directory_that_is_quarantined_keeps_its_records_and_goes_on_as_an_empty_disk() {
+fn a_quarantined_engine_keeps_its_records_and_the_node_starts_empty_with_a_new_id() {
     let node = Node::with(12, Durability::Fsync);
     let directory = node.killed_later();
     let quarantined = quarantine_all(reopen(directory.path()).unwrap()).unwrap();
@@ -446,10 +444,10 @@ fn a_directory_that_is_quarantined_keeps_its_records_and_goes_on_as_an_empty_dis
 }
 
 #[test]
-fn a_crash_while_a_directory_takes_a_new_node_id_is_made_good_at_the_next_start() {
+fn an_interrupted_change_of_node_id_is_completed_at_the_next_start() {
     let node = Node::with(12, Durability::Fsync);
     for (at, (damage, _)) in DAMAGES.into_iter().enumerate() {
-        // What is written last is taken back: the mark, then the identity as well.
+        // Undo the last writes: the mark, and then the identity too.
         for undone in [&["MARK"][..], &["MARK", "IDENTITY"]] {
             let directory = node.killed_later();
             damage(directory.path());
@@ -490,7 +488,7 @@ fn a_full_disk_refuses_writes_and_serves_reads() {
 }
 
 #[test]
-fn restarts_go_on_counting_and_keep_everything() {
+fn restarts_continue_the_commit_numbers_and_keep_all_data() {
     let directory = tempfile::tempdir().unwrap();
     let mut expected = CommitPoint::default();
     for round in 1..=4 {
@@ -517,7 +515,7 @@ proptest! {
     /// Every acknowledged write is there, or the directory is not served: nothing in between, and
     /// no panic, whatever bytes of the journal are changed.
     #[test]
-    fn a_damaged_journal_is_served_whole_or_not_at_all(
+    fn a_damaged_journal_is_refused_unless_it_has_every_acknowledged_write(
         damage in prop::collection::vec((any::<prop::sample::Index>(), 1..=255u8), 1..4),
         zero in any::<bool>(),
     ) {
@@ -555,7 +553,7 @@ proptest! {
     }
 }
 
-/// The engine's background threads met the damage at each start, and stopped the node each time.
+/// Otherwise background work would meet the corrupt table and stop the node after every start.
 #[test]
 fn a_table_that_cannot_be_read_is_found_once_the_engine_has_failed() {
     let node = Node::with(50, Durability::Fsync);

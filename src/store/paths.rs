@@ -14,8 +14,8 @@ pub(super) fn keyspace_directory(engine: &Path, id: u64) -> PathBuf {
 /// In the engine's directory. The file's contents mean nothing, and it may be missing.
 pub const BALLAST: &str = "ballast";
 
-/// The engine syncs what is in a keyspace's directory, but not that the directory is there. A power cut
-/// could take its name, and all that was ever stored in it.
+/// The engine syncs the contents of a keyspace's directory, but not the directory's own entry. Without this, a power
+/// loss could remove the whole keyspace.
 pub(super) fn sync_keyspace_names(engine: &Path) -> std::io::Result<()> {
     std::fs::File::open(engine.join(KEYSPACES_DIRECTORY))?.sync_all()?;
     std::fs::File::open(engine)?.sync_all()

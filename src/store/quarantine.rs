@@ -39,11 +39,11 @@ pub(super) fn quarantine(directory: &Path, generation: u64) -> io::Result<PathBu
     let target = directory.join(format!("{QUARANTINED}{number}"));
     std::fs::rename(&engine, &target)?;
     sync_directory_of(&target)?;
-    // The rest only helps, and must not keep a node with a full disk from starting.
+    // The remaining steps are optional, and must not keep a node with a full disk from starting.
     space::remove_ballast(&target);
     let _ = std::fs::remove_file(suspect(&engine));
     let _ = std::fs::rename(corrupt(&engine), target.join(CORRUPT));
-    // These say whose engine it was and how far it had come, wherever it is moved.
+    // With these copies, a recovery can verify the engine even after it is moved elsewhere.
     for name in [IDENTITY, MARK] {
         let _ = copy_into(&target, directory, name);
     }

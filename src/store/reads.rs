@@ -2,8 +2,8 @@
 //!
 //! They use a [view](super::view), and the engine itself only while that is stale.
 //!
-//! A corrupt value is read as its stub. That fails a record's checksum, so the reader treats it like any other
-//! corrupt record, and knows its key. An I/O error fails the read instead: it may pass, and may hit all replicas at once.
+//! A corrupt value is read as its stub. That fails a record's checksum, so the reader treats it like any other corrupt
+//! record, and knows its key. An I/O error fails the read instead: it may be temporary, and hit all replicas at once.
 
 use bytes::Bytes;
 use fjall::{Guard, Readable as _, Slice};
@@ -22,7 +22,7 @@ pub(super) struct PageRead {
     pub space: Space,
     pub bounds: Bounds,
     pub direction: Direction,
-    /// Its entries and its bytes.
+    /// The most entries, and the most bytes.
     pub limits: (usize, usize),
 }
 
@@ -82,6 +82,7 @@ impl PageRead {
         let (Trees { views, gaps, database, .. }, at) = (trees, index(self.space));
         let visible = || database.supervisor.snapshot_tracker.get();
         let begin = || gaps[at].begin_read(&self.bounds, visible);
+        // Stubs and values are read at one sequence number, chosen after both views are taken, so that they match.
         let (view, begun) = views.covering(at, || match self.space {
             Space::Records | Space::Outlines => views.covering_values(begin),
             Space::Hints | Space::Meta => Some((None, begin())),
@@ -104,7 +105,8 @@ impl PageRead {
     fn of_engine(&self, trees: &Trees) -> Result<Page, ReadFault> {
         let snapshot = trees.database.snapshot();
         let values = trees.values().map_or(Values::None, |it| Values::Engine(it, &snapshot));
-        let entry = |it: Guard| Ok(it.into_inner().map(|it| (to_bytes(it.0), to_bytes(it.1)))?);
+        let entry =
+            |guard: Guard| Ok(guard.into_inner().map(|it| (to_bytes(it.0), to_bytes(it.1)))?);
         let entries = snapshot.range(trees.keyspace(self.space), self.bounds.clone()).map(entry);
         let size = |(key, stored): &(Bytes, Bytes)| {
             key.len() + Stub::decode(self.space, stored).map_or(stored.len(), Stub::value_bytes)

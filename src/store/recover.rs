@@ -43,7 +43,7 @@ pub(crate) enum RecoveryError {
     Io(#[from] io::Error),
 }
 
-/// What a recovery is made from.
+/// The input of a recovery.
 pub(crate) struct Recovery<'a> {
     /// `None` if nothing is left.
     pub source: Option<&'a OfflineStore>,
@@ -65,6 +65,7 @@ impl Recovery<'_> {
         let new = recovery_directory(&engine);
         // Reads work on a volume below storage.min_free, and deletes can then make room.
         let options = StoreOptions { min_free: 0, ..options.clone() };
+        // The current engine is replaced only once the new one is complete and synced.
         if let Err(error) = self.build(&new, &opened, &options, resources) {
             let _ = std::fs::remove_dir_all(&new);
             return Err(error);
@@ -115,6 +116,7 @@ impl Recovery<'_> {
                 Space::Meta,
                 entries(source, Space::Meta).filter(|(key, _)| is_kept(key)),
             )?;
+            // The node's clock must start above every timestamp that the old engine issued.
             point.clock = point.clock.max(source.clock);
         }
         let point = CommitPoint { number: CommitNumber(point.number.0 + 1), ..point };
@@ -177,6 +179,7 @@ fn share(from: &Path, engine: &Path, to: &Path) -> io::Result<bool> {
     if files.is_empty() || files.iter().try_for_each(link).is_err() {
         return std::fs::remove_dir_all(&linked).map(|()| false);
     }
+    // The links must be durable before they replace the keyspace.
     for directory in directories.iter().chain([&linked]) {
         std::fs::File::open(directory)?.sync_all()?;
     }

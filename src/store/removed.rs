@@ -107,7 +107,7 @@ pub(crate) fn backups(directory: &Path) -> Vec<PathBuf> {
     named(directory, BACKUP_PREFIX)
 }
 
-/// Deletes a quarantined engine. It first loses its name, so that nothing reads a part of it.
+/// Deletes a quarantined engine. It is renamed first, so that nothing reads a partly deleted one.
 pub(crate) fn delete(engine: &Path) -> io::Result<()> {
     let doomed = sibling(engine, DELETING_PREFIX);
     fs::rename(engine, &doomed)?;

@@ -1,4 +1,4 @@
-//! Decides whether a closed engine can be trusted. The engine itself would drop what does not fit.
+//! Decides whether a closed engine can be trusted. Opening it would silently drop whatever is inconsistent.
 
 use std::io;
 use std::path::Path;
@@ -47,6 +47,7 @@ pub(super) fn verify(
         Err(Unreadable::Journal(error)) => return Err(error),
         Err(Unreadable::Table(error)) => return damage(error).map(EngineVerdict::Lost),
     };
+    // Files change only after every check has passed, so that a damaged engine is quarantined as it was found.
     findings.left_over.iter().try_for_each(journal::Journal::delete_left_over)?;
     findings.scan.cut_torn_tails(engine)?;
     if was_open {
@@ -96,6 +97,7 @@ pub(super) fn find_unreadable_table(engine: &Path) -> Result<Option<Loss>, Journ
 }
 
 fn damage(error: TableError) -> Result<Loss, JournalError> {
+    // An I/O error does not prove corruption, so it fails the start instead of quarantining the engine.
     if is_system_error(&error) {
         let TableError { path, source } = error;
         return Err(JournalError {

@@ -40,11 +40,11 @@ type Latest = (Tree, Mutex<Arc<View>>);
 /// The latest view of each keyspace.
 pub(super) struct Views {
     keyspaces: Vec<Latest>,
-    /// Separated values, once there was one.
+    /// The view of the separated values, if their keyspace exists.
     values: OnceLock<Latest>,
     /// Locked for the whole of a refresh.
     memtables: Mutex<Memtables>,
-    /// Their size at the last refresh, for those who must not wait.
+    /// Their size at the last refresh, for callers that must not wait.
     memtable_bytes: AtomicU64,
     cache: Mutex<BlockCache>,
     disposal: Disposal,
@@ -136,6 +136,7 @@ impl Views {
         let (tree, view) = &self.keyspaces[keyspace];
         let view = lock(view).clone();
         let begun = begin();
+        // Validated after `begin`: a view that is still current holds every write that the read may see.
         view.is_valid(tree).then_some((view, begun))
     }
 

@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_yields_every_byte_and_holds_little_more_than_a_batch() {
+    fn a_window_yields_every_byte_and_holds_little_more_than_a_batch() {
         const BATCH: usize = 1_500_000;
         let file = (0..10).map(|number| vec![number; BATCH]).collect::<Vec<_>>().concat();
         let mut window = Window::new(io::Cursor::new(&file), file.len() as u64);

@@ -1,8 +1,8 @@
 //! Leveled compaction within the disk's free space.
 //!
-//! The engine has no veto over its own compactions, and one that fills the disk stops it for good. The
-//! store therefore stores options under which the engine only flushes, and runs the engine's
-//! strategies itself. It asks each for its choice first, and claims the space for the output.
+//! The engine's own compactions cannot be vetoed, and one that fills the disk stops it for good. The store therefore
+//! sets options under which the engine only flushes, and runs the engine's strategies itself. It asks each for its
+//! choice first, and claims the space for the output.
 //!
 //! ```text
 //!  level 0     flushed tables, which overlap

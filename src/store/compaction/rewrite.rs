@@ -91,6 +91,7 @@ impl Turn<'_> {
         (top..=level).try_for_each(|at| self.move_level(at, at - 1))?;
         // The engine moves only whole levels, so level 0 steps aside while the marker passes through it.
         let aside = top - 2;
+        // Until level 0 is back, a flush could add a table that moves with the marker, below older data.
         self.no_flush.set(Some(self.keyspace.tree.get_flush_lock()));
         let runs = self.levels().runs(0).len();
         match runs {

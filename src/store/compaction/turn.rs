@@ -165,6 +165,7 @@ impl<'a> Turn<'a> {
         let filter =
             Filter { trees: Arc::clone(trees), keyspace: self.keyspace.clone(), newer, moved };
         let mut blob_files: Vec<_> = tree.current_version().blob_files.iter().cloned().collect();
+        // Claimed before the merge, so that commits and flushes leave room for its output.
         let _claim = trees.disk.claim(least..=bytes, trees.usage()).ok_or(Halt::NoRoom(least))?;
         self.write(bytes, || filter.during(|| tree.compact(strategy, trees.watermark())))?;
 
@@ -249,6 +250,7 @@ impl<'a> Turn<'a> {
         let Err(error) = operation() else { return Ok(()) };
         self.trees.check_open()?;
         let has_no_room = matches!(&error, lsm_tree::Error::Io(error) if is_full(error));
+        // Before the output is deleted, because the engine's present size is what reveals a quota.
         if has_no_room {
             self.trees.disk.on_write_refused();
         }
@@ -274,6 +276,7 @@ impl<'a> Turn<'a> {
             [manifest::tables, manifest::blob_files]
                 .map(|ids| ids(directory).map(BTreeSet::from_iter))
         };
+        // If the list on disk differs from that in memory, it may name the output, and deleting that would lose data.
         if stored.each_ref().map(Option::as_ref) != [Some(&listed), Some(&blob_files)] {
             return Err(io::Error::other("a failed compaction has changed the stored table list"));
         }

@@ -25,6 +25,7 @@ pub(in crate::store) fn repair_files(
         Err(DirectoryError::Missing { .. } | DirectoryError::Damaged { .. }) => None,
         known => known?,
     };
+    // Quarantine first: once the files are replaced, a start after a crash would no longer refuse this directory.
     prepare().map_err(|error| failure("quarantine the engine in", path, error))?;
     if read(&path.join(FORMAT))?.and_then(|it| parse_format(&it)).is_none() {
         raise_format(path, FeatureLevel::NEWEST)?;

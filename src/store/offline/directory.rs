@@ -304,7 +304,7 @@ fn is_engine(path: &Path) -> bool {
 fn is_data_directory(path: &Path) -> bool {
     let has = |name| path.join(name).is_file();
     path.join(directory::ENGINE).join(KEYSPACES_DIRECTORY).is_dir()
-        || has(directory::FORMAT) && has(directory::IDENTITY)
+        || (has(directory::FORMAT) && has(directory::IDENTITY))
 }
 
 /// Takes the directory's lock for reading, if it has one and the file system supports locks.

@@ -16,7 +16,7 @@ pub(super) struct Replay {
     /// The commit that the next batch follows.
     commit: CommitNumber,
     sequence: Option<u64>,
-    /// The secret has fitted a batch. It does not if the directory's identity is lost.
+    /// Whether the secret has verified a batch. It never does if the directory's identity is lost.
     knows_secret: bool,
 }
 

@@ -24,7 +24,7 @@ pub(super) struct Values {
     searched: OnceCell<Vec<(u64, Pointer)>>,
 }
 
-/// What there is for a stub.
+/// The result of looking for a stub's value.
 pub(super) enum Found {
     /// Its value. `is_newest` says that it is the key's newest entry, and in a table of the index.
     Exact { value: Bytes, is_newest: bool },

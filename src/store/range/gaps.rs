@@ -102,6 +102,7 @@ impl Gaps {
         let written = state.writing.iter().filter(|key| bounds.contains(*key)).cloned().collect();
         state.readers.insert(id, Reader { bounds: bounds.clone(), written });
         let known = Some(Arc::clone(&state.map));
+        // Chosen under the lock, so that each write is either visible to this read or listed in `written`.
         Reading { gaps: self, id, seqno: visible(), known, found: Vec::new() }
     }
 }
@@ -148,6 +149,7 @@ impl Drop for Reading<'_> {
         for (start, end) in self.found.drain(..) {
             Arc::make_mut(&mut state.map).unite(start, Gap { end, found_by: self.id });
         }
+        // The read may have missed these values, and a gap over one would hide it from later reads.
         reader.written.iter().for_each(|key| state.split_at(key));
         state.evict();
     }

@@ -139,7 +139,7 @@ fn pages_match_a_model_through_overwrites_removals_flushes_and_restarts() {
 
 #[test]
 #[ignore = "soak: 20,000 commits beside two busy readers"]
-fn a_read_beside_commits_sees_each_batch_whole_and_misses_none() {
+fn a_concurrent_read_sees_each_batch_atomically_and_misses_none() {
     let volume = Volume::new(1_000 * MIB);
     write(&volume, (0..2_000).map(|at| (at, (at == 0).then_some(0))));
     let (committed, is_done) = (AtomicU32::new(0), AtomicBool::new(false));

@@ -50,7 +50,7 @@ impl<'a> Newest<'a> {
     /// Moves past the other versions of an entry's key, and returns the newest visible one of all.
     fn newest_of_key(&mut self, first: RangeEntry<'a>) -> Result<Option<RangeEntry<'a>>> {
         let seqno = self.seqno;
-        let visible_seqno = |it: &RangeEntry<'_>| Some(it.seqno).filter(|own| *own < seqno);
+        let visible_seqno = |entry: &RangeEntry<'_>| Some(entry.seqno).filter(|own| *own < seqno);
         let mut newest = first;
         for _ in 0..SEEK_AFTER {
             // An error may hide a newer version, so it is taken too.
@@ -65,7 +65,7 @@ impl<'a> Newest<'a> {
         self.bounds.skip_through(key.clone(), self.direction);
         self.entries = self.source.entries(&self.bounds, self.direction).peekable();
         let mut versions = self.source.entries(&Bounds::only(&key), Direction::Forward);
-        versions.find(|it| !it.as_ref().is_ok_and(|it| visible_seqno(it).is_none())).transpose()
+        versions.find(|it| !it.as_ref().is_ok_and(|own| visible_seqno(own).is_none())).transpose()
     }
 }
 

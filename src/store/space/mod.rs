@@ -1,8 +1,8 @@
 //! Budgets the disk space of commits, flushes and compactions, so that none of them fills the disk.
 //!
-//! Below the minimum of free space, values are refused. Deletes are how users make room, so they are
-//! accepted for as long as their garbage can still be reclaimed. Removals and the node's own
-//! metadata are always accepted: without them, no node could join to bring relief.
+//! Below the minimum of free space, values are refused. Deletes are how users make room, so they are accepted for as
+//! long as their garbage can still be reclaimed. Removals and the node's own metadata are always accepted: without
+//! them, no new node could join and take over data.
 //!
 //! The ballast counts as available to everything but values. It is released a piece at a time, right
 //! before the write that needs it, because whatever filled the disk may still be writing.
@@ -139,7 +139,7 @@ impl Disk {
         self.journal.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Looks whether a quota has been raised. That can take the last byte, so nothing else may write meanwhile.
+    /// Tests whether a quota has been raised. That can take the last byte, so nothing else may write meanwhile.
     pub fn retest_quota(&self, usage: Usage, is_flushing: impl Fn() -> bool) {
         if !lock(&self.state).quota.as_ref().is_some_and(Quota::is_due) {
             return;
@@ -182,6 +182,7 @@ impl Disk {
         let disk = self.reading(&mut state, usage);
         self.log(&mut state, disk, usage);
         let bytes = changes.iter().map(change_bytes).sum::<usize>() as u64;
+        // Twice the size: the changes are written to the journal, and again when they are flushed.
         let fits = disk.available >= usage.reclaim_bytes() + 2 * bytes + OVERHEAD_BYTES;
         if !fits || disk.free < disk.min_free {
             match Demand::of(changes) {
@@ -208,7 +209,7 @@ impl Disk {
         state.grow_ballast(disk, Usage { unflushed: usage.unflushed + bytes, ..usage });
     }
 
-    /// Releases what the ballast must for a flush. Returns whether there is room for it.
+    /// Releases as much ballast as a flush needs. Returns whether there is room for the flush.
     pub fn prepare_flush(&self, usage: Usage) -> bool {
         let mut state = lock(&self.state);
         let disk = self.reading(&mut state, usage);

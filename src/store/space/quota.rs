@@ -18,7 +18,7 @@ use crate::store::paths::BALLAST;
 const NOTE: &str = "quota";
 /// Exists only while an allocation is tried.
 const PROBE: &str = "quota-probe";
-/// The least that is tried beyond the limit, and that the file system must report for a failure to be news.
+/// The smallest test allocation. A failed write indicates a quota only if the file system reports this much free.
 pub(super) const STEP: u64 = 4 << 20;
 /// The engine's files are measured again after this long, or when its tables have changed.
 const MEASURE_EVERY: Duration = Duration::from_millis(100);

@@ -27,7 +27,7 @@ pub fn find_loss(tables: &Tables, is_noted: bool) -> Result<Option<Loss>, TableE
     let named = tables.values_id()?;
     let in_use =
         tables.with_blob_files().map_err(|it| unreadable(KEYSPACES_DIRECTORY.into(), it))?;
-    if in_use.iter().any(|id| Some(*id) != named) || is_noted && named.is_none() {
+    if in_use.iter().any(|id| Some(*id) != named) || (is_noted && named.is_none()) {
         return damaged(tables.directory(NAMES_ID), "does not name every keyspace");
     }
     let Some(id) = named else { return Ok(None) };

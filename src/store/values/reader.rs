@@ -59,6 +59,7 @@ impl Values<'_> {
             },
             Self::Engine(keyspace, snapshot) => snapshot.get(keyspace, key)?.map(shared),
         };
+        // The stub and the value are separate reads. The tag keeps the value of another write from being returned.
         let mut value = entry.filter(|entry| stub.matches(entry)).ok_or(ReadFault::Unmatched)?;
         value.truncate(stub.value_bytes());
         Ok(value)

@@ -1,4 +1,4 @@
-//! What stands for a separated value among the records.
+//! The *stub*: a placeholder among the records for a separated value.
 //!
 //! ```text
 //!  stub    "stub" ‖ 255 ‖ length of the value (4, little-endian) ‖ tag (8) ‖ outline
@@ -39,15 +39,15 @@ impl Stub {
         )
     }
 
-    /// The stub that an entry of a space is, if it is one.
+    /// Decodes a stored entry, if it is a stub.
     pub fn decode(space: Space, stored: &[u8]) -> Option<Self> {
         let fields = stored.strip_prefix(MAGIC).filter(|_| space.stored() == Space::Records)?;
         let (len, tag) = fields.split_first_chunk()?;
         Some(Self { len: u32::from_le_bytes(*len), tag: *tag.first_chunk()? })
     }
 
-    /// The outline in a key's stored stub, if the space shows it. One that cannot be read must not pass for
-    /// a damaged record.
+    /// The outline in a stub, if `space` is `Outlines`. An unreadable outline yields `None`, so that the caller loads
+    /// the value instead of reporting a corrupt record.
     pub fn outline(space: Space, key: &[u8], stored: &[u8]) -> Option<Bytes> {
         let outline =
             (space == Space::Outlines).then(|| Bytes::copy_from_slice(&stored[HEAD_BYTES..]));

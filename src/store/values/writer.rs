@@ -73,6 +73,7 @@ impl Separation {
                 batch.insert(records, key, stub);
             }
             (values, value) => {
+                // In the same batch, or the old value would stay without a stub and never be reclaimed.
                 if let Some(values) = values.filter(|values| may_have(trees, values, &key)) {
                     batch.remove(values, key.clone());
                 }
