@@ -11,10 +11,10 @@ use crate::base::types::{Boot, Mono, NodeId};
 use crate::protocol::broadcast::frame::{self, Body, Counts, Verb};
 use crate::protocol::broadcast::{Asker, Broadcast, Effect, Input, WINDOW, weight};
 
-/// The inputs between two looks at the deadlines.
+/// The most inputs that are handled between two checks of the deadlines.
 const BATCH_MAX: usize = 256;
 
-/// Waits for answers. The one for the other nodes keeps the call's share of the window.
+/// The reply channel of a call. The ticket for the peers' answers also holds the call's share of the window.
 type Ticket = (oneshot::Sender<Vec<Counts>>, Option<OwnedSemaphorePermit>);
 
 /// Serves the calls of peers. A node without one gives empty answers.

@@ -7,7 +7,7 @@ use super::quiet::{OnceByPeer, Quiet, QuietByCause, QuietByPeer};
 use crate::base::types::NodeId;
 use crate::protocol::wire::codec::DecodeError;
 
-/// Counts, as they are kept.
+/// The counters behind `Report`, and the rate limiters of their log messages.
 #[derive(Debug, Default)]
 pub(super) struct Counters {
     pub(super) sent: AtomicU64,

@@ -6,15 +6,14 @@
 //!  message  = Message | First Rest*              a long message travels in chunks
 //! ```
 //!
-//! Integers are little-endian. The chunks of one message follow each other: nothing but a ping
-//! may come between them, so that at most one message is being put together at a time.
+//! Integers are little-endian. Only a ping or a refusal may come between the chunks of a message, so at most one
+//! message is being reassembled at a time.
 //!
 //! Invariants:
-//! - a payload that [`Decoder::next`] returns is a copy if it is small, so that the buffer that was
-//!   read into is used again; a slice of that buffer if it is large; and if it came in chunks, it
-//!   is put together once;
-//! - memory follows what has arrived, never what a length announces;
-//! - after an error the stream is out of step: the only way on is to close it.
+//! - [`Decoder::next`] copies a small payload, so that the read buffer can be reused, and returns a large one as a
+//!   slice of that buffer. A chunked message is reassembled once;
+//! - an announced length allocates at most one frame; a chunked message grows only as its bytes arrive;
+//! - after an error, frame boundaries are unknown, and the stream must be closed.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
@@ -32,8 +31,8 @@ pub const MESSAGE_BYTES_MAX: usize = 256 << 20;
 pub const HELLO_BYTES_MAX: usize = 64 << 10;
 /// Room that the reader keeps free, so that one read takes in many small frames.
 const READ_BYTES: usize = 128 << 10;
-/// A payload up to this size is copied. What is made of a message may be kept for long: a slice would
-/// keep the whole buffer alive, and have a new one allocated for every few hundred messages.
+/// A payload up to this size is copied. Parts of a message may live long, and a slice would keep the whole read buffer
+/// alive, forcing a new allocation every few hundred messages.
 const COPIED_BYTES_MAX: usize = 8 << 10;
 /// Below this much free room, more is made.
 const READ_BYTES_MIN: usize = 16 << 10;
@@ -41,13 +40,13 @@ const READ_BYTES_MIN: usize = 16 << 10;
 /// What a stream carries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Frame {
-    /// Who speaks: the first frame of each side.
+    /// Identifies the sender. It is the first frame of each side.
     Hello(Bytes),
     /// Instead of a hello, or at any time: the stream is refused, and why.
     Reject(Bytes),
     /// A whole message.
     Message(Bytes),
-    /// Nothing but a sign of life.
+    /// Shows that the sender is alive.
     Ping,
     /// A ping with a payload: the peer has waited so many microseconds for the rest of this side's messages.
     /// Release 0.2.0 takes it for a plain ping.
@@ -57,36 +56,36 @@ pub enum Frame {
 /// Why a stream cannot be read any further.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
-    /// The first bytes are not ours.
+    /// The stream does not start with the preamble.
     #[error("the peer is not a Coterie node: {0}")]
     Foreign(Stranger),
     /// The peer's framing is another version.
     #[error("the peer uses framing version {0}, but this build uses version {version}", version = PREAMBLE[7])]
     Version(u8),
-    /// A frame or a message is announced as larger than may be.
+    /// The announced size of a frame or message exceeds the limit.
     #[error("the announced size of {0} bytes exceeds the limit")]
     TooLarge(u64),
-    /// The checksum does not fit.
+    /// The checksum does not match.
     #[error("frame checksum mismatch: the data was damaged in transit")]
     Checksum,
     /// A kind of frame that this build does not know.
     #[error("this build does not support frames of kind {0}")]
     Kind(u8),
-    /// A frame came where it must not.
+    /// A frame arrived out of sequence.
     #[error("{0}")]
     OutOfPlace(&'static str),
 }
 
-/// Who seems to have called, judging by the first bytes.
+/// The protocol of a foreign caller, guessed from its first bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stranger {
-    /// HTTP/2: most likely a client of ours on the wrong port.
+    /// HTTP/2: most likely a gRPC client on the wrong port.
     Grpc,
     /// HTTP/1: a browser or a probe on the wrong port.
     Http,
     /// A TLS handshake.
     Tls,
-    /// No idea.
+    /// Anything else.
     Unknown,
 }
 
@@ -137,8 +136,7 @@ mod kind {
     pub const PING: u8 = 6;
 }
 
-/// Appends the preamble and a hello. A hello beyond [`HELLO_BYTES_MAX`] is cut, and refused by
-/// whoever reads it.
+/// Appends the preamble and a hello. A hello beyond [`HELLO_BYTES_MAX`] is truncated, and the peer refuses it.
 pub fn encode_hello(out: &mut BytesMut, hello: &[u8]) {
     out.put_slice(&PREAMBLE);
     encode_frame(out, kind::HELLO, &hello[..hello.len().min(HELLO_BYTES_MAX)]);
@@ -155,7 +153,7 @@ pub fn encode_reject(out: &mut BytesMut, reason: &str) {
     encode_frame(out, kind::REJECT, &reason.as_bytes()[..reason.len().min(HELLO_BYTES_MAX)]);
 }
 
-/// Appends a sign of life.
+/// Appends a ping.
 pub fn encode_ping(out: &mut BytesMut) {
     encode_frame(out, kind::PING, &[]);
 }
@@ -233,7 +231,7 @@ pub struct Decoder {
     frame_bytes_max: usize,
     /// The same for a message in chunks, which is buffered outside the request pool.
     message_bytes_max: usize,
-    /// The message that is being put together, and how long it will be.
+    /// The message that is being reassembled, and its announced length.
     partial: Option<(BytesMut, usize)>,
 }
 
@@ -249,7 +247,7 @@ impl Default for Decoder {
 }
 
 impl Decoder {
-    /// The peer is known: from here on it may send messages.
+    /// Raises the size limits. Call it once the peer's hello is accepted.
     pub fn trust(&mut self) {
         self.frame_bytes_max = FRAME_BYTES_MAX;
         self.message_bytes_max = MESSAGE_BYTES_MAX;
@@ -290,7 +288,7 @@ impl Decoder {
         }
     }
 
-    /// Whether the preamble is there; strangers are told apart by their very first bytes.
+    /// Consumes the preamble once it is complete. A foreign protocol fails at its first wrong byte.
     fn begin(&mut self, read: &mut BytesMut) -> Result<bool, FrameError> {
         let have = read.len().min(PREAMBLE.len());
         let name = have.min(PREAMBLE.len() - 1);
@@ -309,10 +307,11 @@ impl Decoder {
         Ok(true)
     }
 
-    /// One frame off the wire, verified.
+    /// Takes one frame from the buffer, and verifies its checksum.
     fn frame(&self, read: &mut BytesMut) -> Result<Option<(u8, Bytes)>, FrameError> {
         let Some(mut header) = read.get(..HEADER) else { return Ok(None) };
         let (length, crc) = (header.get_u32_le() as usize, header.get_u32_le());
+        // The checksum does not cover the length, so bound it before waiting for that many bytes.
         if length > self.frame_bytes_max {
             return Err(FrameError::TooLarge(length as u64));
         }
@@ -336,7 +335,7 @@ impl Decoder {
         Ok(Some((kind, payload)))
     }
 
-    /// What a frame means where it stands; none if it is a chunk and more are to come.
+    /// Interprets a frame. Returns `None` for a chunk that does not complete its message.
     fn place(&mut self, kind: u8, payload: Bytes) -> Result<Option<Frame>, FrameError> {
         match (kind, &mut self.partial) {
             (kind::PING, _) => Ok(Some(
@@ -371,6 +370,7 @@ impl Decoder {
                 "a first chunk is empty or holds the whole message",
             ));
         }
+        // No capacity is reserved for `total`, or one small frame could allocate 256 MiB.
         self.partial = Some((BytesMut::from(&payload[..]), total));
         Ok(())
     }
@@ -420,7 +420,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn frames_come_back_however_the_bytes_are_split(
+        fn frames_are_decoded_however_the_bytes_are_split(
             messages in proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..300), 0..20),
             pieces in proptest::collection::vec(1usize..200, 1..10),
         ) {
@@ -465,7 +465,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_message_travels_in_chunks_and_comes_back_whole() {
+    fn a_long_message_is_chunked_and_reassembled() {
         for length in [FRAME_BYTES_MAX, FRAME_BYTES_MAX + 1, 3 * FRAME_BYTES_MAX + 17] {
             let bytes: Vec<u8> = (0..=250).cycle().take(length).collect();
             let mut wire = BytesMut::from(&PREAMBLE[..]);
@@ -504,7 +504,7 @@ mod tests {
     }
 
     #[test]
-    fn strangers_are_told_apart_by_their_first_bytes() {
+    fn foreign_protocols_are_recognised_by_their_first_bytes() {
         let of = |bytes: &[u8]| decode(bytes, &[usize::MAX]);
         assert_eq!(of(b"PRI * HTTP/2.0\r\n"), Err(FrameError::Foreign(Stranger::Grpc)));
         assert_eq!(of(b"P"), Err(FrameError::Foreign(Stranger::Grpc)));

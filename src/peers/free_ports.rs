@@ -1,19 +1,15 @@
-//! Ports for tests that are told an address before they listen there, or listen there again after a pause.
+//! Ports for tests that need an address before they listen on it, or listen on it again after a restart.
 
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::sync::atomic::{AtomicU16, Ordering};
 
-/// Below all ports that a system gives away by itself: nobody's call has one of these for its own end, neither
-/// between the look and the listening nor while a stopped node is away. (Where such a port was only looked for with
-/// `bind` to port 0, one run in eighty failed beside other tests.)
+/// Below the ephemeral range, so that no outgoing connection takes a port while its node is not listening.
 const FIRST: u16 = 12_000;
-/// How many a process of tests takes in turn, and how many such ranges there are: processes that run at the same time
-/// have ids next to each other.
+/// The ports of one test process, and the number of such ranges. Concurrent processes have nearby PIDs.
 const EACH: u16 = 200;
 const PROCESSES: u32 = 100;
 
-/// An address on this machine's loopback whose port is free, for TCP and for UDP, and is given to nobody else in
-/// this process.
+/// A loopback address whose port is free for TCP and UDP, and unique within this process.
 pub(crate) fn free_address() -> SocketAddr {
     static TAKEN: AtomicU16 = AtomicU16::new(0);
     let range = u16::try_from(std::process::id() % PROCESSES).expect("less than 100");

@@ -9,7 +9,7 @@ use crate::protocol::control::{ControlInput, hello_sender};
 use crate::protocol::wire::codec::DecodeError;
 use crate::protocol::wire::message::Packet;
 
-/// Where what comes over the streams goes.
+/// Receives the messages and events of all streams.
 pub(crate) trait Inbox: Send + Sync + 'static {
     /// The messages of one read, in order, from one accepted peer. What is left in `batch` is
     /// dropped.
@@ -18,13 +18,13 @@ pub(crate) trait Inbox: Send + Sync + 'static {
     /// For so many microseconds until now, a message to or from a peer was arriving.
     fn link_busy(&self, peer: NodeId, micros: u64);
 
-    /// News for the control core; must not be lost.
+    /// Passes an event to the control core. It must not be dropped.
     fn control(&self, input: ControlInput);
 
-    /// The hello to greet with just now.
+    /// This node's current hello.
     fn hello(&self) -> Bytes;
 
-    /// An accepted peer as people know it.
+    /// The name of an accepted peer, for log messages.
     fn name(&self, peer: NodeId) -> String;
 
     /// The name and the gossip address that a hello claims. A secured node checks the name against

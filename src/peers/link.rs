@@ -28,9 +28,9 @@ use crate::protocol::control::ConnId;
 use crate::protocol::wire::message::Packet;
 use crate::security;
 
-/// How often a write that does not end looks for the peer's acknowledgements.
+/// How often a blocked write checks that the peer still responds.
 const BLOCKED_CHECK_EVERY: Duration = Duration::from_secs(1);
-/// Of a peer's reason, so much is kept.
+/// A peer's reason for a refusal is truncated to this length.
 const REASON_BYTES_MAX: usize = 4096;
 
 pub(super) type Reader = Box<dyn AsyncRead + Send + Unpin>;
@@ -66,7 +66,7 @@ pub(super) enum Ended {
     /// This node refused the stream, and why.
     #[error("refused: {0}")]
     Rejected(String),
-    /// As many streams as may be exist already.
+    /// The connection limit is reached.
     #[error("too many connections")]
     TooMany,
     /// No hello came, or no verdict on it.
@@ -97,7 +97,7 @@ pub(super) struct Presented {
     pub(super) outdated: CancellationToken,
 }
 
-/// One stream, as its tasks and its senders share it.
+/// The state of a stream that its reader, its writer and the senders share.
 #[derive(Debug)]
 pub(super) struct Link {
     pub(super) id: ConnId,
@@ -181,7 +181,7 @@ impl Link {
         self.ready.notify_one();
     }
 
-    /// Puts something into the queue in front of all messages: the hello.
+    /// Queues the hello. Call it before any message can be queued.
     pub(super) fn greet(&self, hello: &[u8]) {
         self.enqueue(|queue| frame::encode_hello(queue.frames(), hello));
     }
@@ -359,7 +359,7 @@ impl ReadHalf {
         }
     }
 
-    /// Hands over the messages of an accepted peer until the stream ends.
+    /// Delivers the messages of an accepted peer to the inbox until the stream ends.
     pub(super) async fn messages(
         &mut self,
         link: &Link,
@@ -400,8 +400,7 @@ impl ReadHalf {
         }
     }
 
-    /// Decodes everything that has been read, and returns whether it ended with a ping. What came
-    /// before a fault is still handed over.
+    /// Decodes all buffered frames, and returns whether the last was a ping. Messages before an error stay in `batch`.
     fn batch(
         &mut self,
         peer: NodeId,
@@ -423,12 +422,15 @@ impl ReadHalf {
                 Frame::Hello(_) => return Err(FrameError::OutOfPlace("a second hello").into()),
             };
             let first = batch.len();
+            // Only the hello was verified, so the peer must not speak for another node. All packets of a frame share
+            // one header.
             match Packet::decode_all(message, batch).map(|()| batch[first].header.from) {
                 Ok(from) if from == peer => {}
                 Ok(from) => {
                     batch.truncate(first);
                     return Err(Ended::Impostor(from));
                 }
+                // The framing is intact, so only this frame is dropped and the stream stays open.
                 Err(error) => {
                     batch.truncate(first);
                     counters.unreadable(inbox, peer, &error);
@@ -449,5 +451,6 @@ impl ReadHalf {
 
 fn refused(reason: &[u8]) -> Ended {
     let reason = String::from_utf8_lossy(&reason[..reason.len().min(REASON_BYTES_MAX)]);
+    // The reason comes from the network and is logged, so control characters are removed.
     Ended::Refused(reason.chars().filter(|c| !c.is_control()).collect())
 }

@@ -1,8 +1,8 @@
 //! Finds dead streams without sending anything on idle ones.
 //!
-//! Whoever reads a message acknowledges it within [`ACK_WITHIN`], with a ping unless it has a message to
-//! send. Pings are not acknowledged. A stream is dead once a message has gone unanswered for
-//! [`SILENCE_MAX`]. The end of a killed process shows at once, because its kernel closes the stream.
+//! A node acknowledges each message within [`ACK_WITHIN`], with a ping unless it has a message to send. Pings are not
+//! acknowledged. A stream is dead once a message has gone unanswered for [`SILENCE_MAX`]. A killed process is noticed
+//! at once, because its kernel closes the stream.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -54,6 +54,7 @@ impl Liveness {
         let mut deadlines = lock(&self.deadlines);
         deadlines.ping = None;
         if is_message {
+            // The oldest deadline stays, or steady sending would keep a dead stream open.
             deadlines.answer.get_or_insert_with(|| Instant::now() + SILENCE_MAX);
         }
     }

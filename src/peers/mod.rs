@@ -2,31 +2,29 @@
 //!
 //! ```text
 //!      dialler                                acceptor
-//!         │ preamble, hello ──────────────────────▶│ is it one of us?
+//!         │ preamble, hello ──────────────────────▶│ the control core decides
 //!         │◀────────────────────── preamble, hello │ (or a refusal, with the reason)
 //!         │ messages, pings ──────────────────────▶│
 //!         │◀────────────────────── messages, pings │
 //! ```
 //!
-//! Every node keeps a stream to every address that the control core names, so that two nodes
-//! usually share two streams. There is nothing to agree on: each sends on the stream that it
-//! dialled while that lives, else on the newest that it has accepted, and reads from all.
+//! A node dials every address that the control core names, so two nodes usually share two streams. They need not agree
+//! on one: each sends on the stream that it dialled, or else on the newest incoming one, and reads from all.
 //!
 //! Invariants:
 //! - a message is handed over only after the control core has accepted the hello of its stream,
 //!   and only if it names the peer of that hello as its sender;
-//! - the control core hears of a stream that is dialled before its hello, and of the end of every
-//!   stream that was dialled, accepted or left without a verdict exactly once, as soon as it ends;
-//! - sending never waits: what does not fit into the bounded queue of a stream is dropped and
-//!   counted. Messages may be lost, duplicated by their sender and reordered between streams; the
-//!   protocol is made for that.
+//! - the control core learns of a dialled stream before its hello. It learns exactly once of the end of each stream
+//!   that was dialled, accepted or still waiting for a verdict;
+//! - sending never waits: a message that exceeds its stream's bounded queue is dropped and counted. The protocol
+//!   tolerates lost, duplicated and reordered messages.
 //!
 //! On a secured node, a hello reaches the control core only if the peer's certificate has the name
 //! that the hello claims. When the node's own certificate changes, it dials each peer again and then
 //! drains the older streams, so that a later revocation of the old certificate interrupts nothing.
 //!
-//! Batching needs no timer: whoever sends encodes into the queue of the stream, whose writer
-//! takes all of it at once and writes it in one go. While it writes, the next batch gathers.
+//! Batching needs no timer. Senders encode into the stream's queue, and the writer takes the whole queue for one write.
+//! Meanwhile, the next batch accumulates.
 
 pub(crate) mod bus;
 mod busy;

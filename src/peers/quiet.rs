@@ -1,4 +1,4 @@
-//! A line of the log that others can provoke must not fill the disk.
+//! Rate limits for log messages that remote hosts can trigger, so that they cannot fill the disk.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -8,10 +8,10 @@ pub(crate) use crate::base::metrics::quiet::Quiet;
 use crate::base::sync::lock;
 use crate::base::types::NodeId;
 
-/// Peers with lines of their own: more than a cluster has. Others share theirs.
+/// The most peers with a limiter of their own. Further peers share one.
 const PEERS_MAX: usize = 256;
 
-/// Lets a line through now and then for each peer: nobody's lines keep back those of another.
+/// Limits log messages for each peer, so that one peer cannot suppress those about another.
 #[derive(Debug, Default)]
 pub(crate) struct QuietByPeer {
     of: Mutex<SmallMap<NodeId, Quiet>>,
@@ -19,18 +19,18 @@ pub(crate) struct QuietByPeer {
 }
 
 impl QuietByPeer {
-    /// How many lines about this peer were kept back since the last one, if one may be written now.
+    /// If a message about this peer may be logged now, returns how many were suppressed since the last one.
     pub(crate) fn allow(&self, peer: NodeId) -> Option<u64> {
-        let mut of = lock(&self.of);
-        if of.len() >= PEERS_MAX && !of.contains_key(&peer) {
+        let mut limiters = lock(&self.of);
+        if limiters.len() >= PEERS_MAX && !limiters.contains_key(&peer) {
             return self.others.allow();
         }
-        of.entry(peer).or_default().allow()
+        limiters.entry(peer).or_default().allow()
     }
 }
 
-/// Lets a line through now and then for each cause, so that a frequent one rarely hides another.
-/// Causes share a fixed number of limiters by their hash.
+/// Limits log messages for each cause, so that a frequent one rarely hides another. Causes share a fixed number of
+/// limiters by their hash.
 #[derive(Debug, Default)]
 pub(crate) struct QuietByCause([Quiet; 32]);
 
@@ -41,7 +41,7 @@ impl QuietByCause {
     }
 }
 
-/// Lets one line through for each peer.
+/// Allows one log message for each peer.
 #[derive(Debug, Default)]
 pub(crate) struct OnceByPeer {
     told: Mutex<BTreeSet<NodeId>>,
@@ -51,11 +51,11 @@ pub(crate) struct OnceByPeer {
 impl OnceByPeer {
     /// Whether a line about this peer may be written.
     pub(crate) fn allow(&self, peer: NodeId) -> bool {
-        let mut told = lock(&self.told);
-        if told.len() >= PEERS_MAX && !told.contains(&peer) {
+        let mut logged = lock(&self.told);
+        if logged.len() >= PEERS_MAX && !logged.contains(&peer) {
             return self.others.allow().is_some();
         }
-        told.insert(peer)
+        logged.insert(peer)
     }
 }
 
@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_peers_lines_keep_back_its_own_only_and_peers_are_bounded() {
+    fn log_messages_are_limited_per_peer_and_the_limiters_are_bounded() {
         let quiet = QuietByPeer::default();
         let lines = |peers: std::ops::Range<u128>| {
             peers.filter(|peer| quiet.allow(NodeId(*peer)).is_some()).count()

@@ -1,4 +1,4 @@
-//! When a node dials an address again.
+//! The backoff between attempts to dial a peer.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,10 +6,9 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-/// After a stream has broken, and at first between attempts: a node that was restarted is back
-/// on the stream before anyone misses it.
+/// The first backoff. It is short, so that a restarted peer is reconnected quickly.
 pub(super) const BACKOFF_MIN: Duration = Duration::from_millis(50);
-/// Between attempts at last: a node that is down costs its peers one packet a second.
+/// The longest backoff: a node that is down costs each peer about one attempt a second.
 pub(super) const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
 /// Controls the task that keeps a stream to one address.
@@ -24,14 +23,14 @@ impl Redial {
         Self { stop, called: Arc::default() }
     }
 
-    /// The node at this address has called, so it is up and the pause can end. Each new stream starts a
-    /// comparison of replicas. A late one would start a second, after `status` has said OK.
+    /// Ends the pause, because the node at this address has connected and so is up. Each new stream starts
+    /// anti-entropy, and a late one would start it again after `coterie status` has reported OK.
     pub(super) fn on_called(&self) {
         self.called.notify_one();
     }
 
-    /// Waits for half to all of `backoff`, so that nodes started together do not dial in step.
-    /// A call cannot shorten the minimum, or two nodes could keep each other dialling.
+    /// Waits for half to all of `backoff`, so that nodes started together do not dial in step. An incoming connection
+    /// cannot shorten the minimum, or two nodes could keep each other dialling.
     pub(super) async fn pause(&self, backoff: Duration) {
         let jitter = rand::random_range(0.5..1.0);
         let pause = async {

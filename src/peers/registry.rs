@@ -1,4 +1,10 @@
-//! All streams of a node, and the way to each peer.
+//! Dials and accepts a node's peer streams, and routes messages to them. Each stream takes these steps:
+//!
+//! 1. Open the TCP or TLS connection.
+//! 2. Read the peer's hello, which the dialling side sends first. A secured node checks it against the certificate.
+//! 3. Wait for the control core to accept or reject the hello.
+//! 4. Carry messages until the stream breaks, falls silent or is drained.
+//! 5. Remove its route, and report its end to the control core.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -34,21 +40,21 @@ use crate::security::gossip::{Session, Sessions, TlsPeer};
 
 /// From the first byte to the control core's verdict.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
-/// When the process is out of file descriptors: try again after this.
+/// The pause after a failed `accept`, as when the process is out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// How long one end of a draining stream waits for the other.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Peers' certificates are checked after each reload, and this often for their expiry.
 const CHECK_CERTIFICATES_EVERY: Duration = Duration::from_secs(10);
 
-/// Bounds of what the streams may use.
+/// The resource limits of peer streams.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Streams that others have dialled; more are closed at once. This node dials as many at most.
+    /// The most incoming streams; further ones are closed at once. The same limit applies to outgoing streams.
     pub streams_max: usize,
-    /// Of these, such as have not been accepted yet; one more evicts an older one.
+    /// The most incoming streams in their handshake; a further one evicts an older one.
     pub strangers_max: usize,
-    /// Bytes queued on one stream; beyond, messages are dropped.
+    /// The most bytes queued on one stream; further messages are dropped.
     pub queue_bytes_max: usize,
 }
 
@@ -58,28 +64,28 @@ impl Default for Limits {
     }
 }
 
-/// What the streams have done since the start.
+/// Statistics of the peer streams since the node started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Report {
-    /// Accepted streams that live now.
+    /// Accepted streams that are open.
     pub streams: usize,
     /// Peers that can be sent to now.
     pub peers: usize,
     /// Messages queued.
     pub sent: u64,
-    /// Messages handed over.
+    /// Messages received.
     pub received: u64,
     /// Bytes read from streams.
     pub bytes_in: u64,
     /// Bytes written to streams.
     pub bytes_out: u64,
-    /// Messages dropped because no stream to the peer lived.
+    /// Messages dropped because the peer had no open stream.
     pub dropped_no_stream: u64,
     /// Messages dropped because the queue was full.
     pub dropped_full: u64,
-    /// Messages that could not be read.
+    /// Messages that could not be decoded.
     pub unreadable: u64,
-    /// Streams closed because the caller was none of us, or broke the rules.
+    /// Streams that were refused, timed out or violated the protocol.
     pub refused: u64,
 }
 
@@ -89,7 +95,7 @@ struct Inner {
     /// One permit for each stream that this node may dial.
     dials: Semaphore,
     counters: Arc<Counters>,
-    /// Held by whoever holds the node: its end is the streams' end.
+    /// Weak, because the node owns both the inbox and the streams.
     inbox: OnceLock<Weak<dyn Inbox>>,
     runtime: tokio::runtime::Handle,
     streams: Mutex<Streams>,
@@ -120,8 +126,8 @@ struct Origin {
 pub struct Peers(Arc<Inner>);
 
 impl Peers {
-    /// No streams yet; their tasks will run on `runtime`.
-    /// They use mutual TLS if `security` is given. Their queues and buffers share `memory_bytes`.
+    /// The streams' tasks run on `runtime`, and their queues and buffers share `memory_bytes`. They use mutual TLS if
+    /// `security` is given.
     pub(crate) fn new(
         limits: Limits,
         memory_bytes: usize,
@@ -144,7 +150,7 @@ impl Peers {
         }))
     }
 
-    /// Begins to take in streams. To be called once, before [`Self::connect`].
+    /// Starts accepting connections. Call it once, before [`Self::connect`].
     pub(crate) fn start(&self, listener: TcpListener, inbox: Weak<dyn Inbox>) {
         assert!(self.0.inbox.set(inbox).is_ok(), "the streams are started once");
         self.0.runtime.spawn(self.clone().listen(listener).boxed());
@@ -176,7 +182,7 @@ impl Peers {
         self.streams().accepted.values().all(|(_, link)| presents(link))
     }
 
-    /// Closes all streams, and begins no more.
+    /// Closes all streams, and opens no more.
     pub fn stop(&self) {
         self.0.stop.cancel();
     }
@@ -200,7 +206,7 @@ impl Peers {
         }
     }
 
-    /// The hello of a stream was good: it is this peer's, and can be sent on from now.
+    /// Accepts a stream's hello as that of `peer`. Messages can be sent on the stream from now on.
     pub fn accept(&self, conn: ConnId, peer: NodeId) {
         let mut streams = self.streams();
         let Some(Pending { link, session, verdict }) = streams.pending.remove(&conn) else {
@@ -208,15 +214,16 @@ impl Peers {
         };
         streams.accept(peer, link);
         self.route(&streams, peer);
+        // After the route has moved, so that no message is queued on a stream whose writer has finished.
         streams.drain_outdated(peer);
         if let Some((sessions, session)) = self.0.sessions.as_ref().zip(session) {
             sessions.add(session);
         }
-        // If its task is gone, so is the stream: the task's guard has yet to say so.
+        // If the stream's task has ended, its `Forget` guard removes the stream again.
         let _ = verdict.send(Ok(peer));
     }
 
-    /// The hello of a stream was refused, or the stream is not wanted any more.
+    /// Refuses a stream's hello, or closes an accepted stream.
     pub fn reject(&self, conn: ConnId, reason: String) {
         let mut streams = self.streams();
         if let Some(pending) = streams.pending.remove(&conn) {
@@ -235,7 +242,7 @@ impl Peers {
         }
     }
 
-    /// Queues a message for a peer. The writer must be woken if this says so.
+    /// Queues a message for a peer. If this returns a `Wake`, nothing is written until the caller uses it.
     pub(crate) fn send(&self, to: NodeId, packet: &Packet) -> Option<Wake> {
         let routes = self.0.routes.read().unwrap_or_else(PoisonError::into_inner);
         let counters = &self.0.counters;
@@ -252,7 +259,7 @@ impl Peers {
         None
     }
 
-    /// What the streams have done.
+    /// The current statistics.
     #[must_use]
     pub fn report(&self) -> Report {
         let streams = self.streams().accepted.len();
@@ -291,8 +298,8 @@ impl Peers {
         }
     }
 
-    /// Counts a stream that did not end like any other, and tells of it and whose it was, if it was
-    /// accepted. What the control core or the peer's has refused is told there.
+    /// Counts and logs the end of a stream. A refusal is logged only at debug level, because the control core reports
+    /// it.
     fn ended(&self, remote: SocketAddr, peer: Option<NodeId>, ended: &Ended) {
         let counters = &self.0.counters;
         match ended {
@@ -361,7 +368,7 @@ impl Peers {
             match outcome {
                 (Some(_), _) => backoff = BACKOFF_MIN,
                 (None, Ended::Refused(_) | Ended::Rejected(_)) => {}
-                // Nobody answered, or not as a node does.
+                // No node answered. A refusal does not count as a failure, because it may come from a live node.
                 _ => self.tell(ControlInput::DialFailed(address)),
             }
             redial.pause(backoff).await;
@@ -402,7 +409,7 @@ impl Peers {
         }
     }
 
-    /// Takes in streams until told to stop.
+    /// Accepts connections until the node stops.
     async fn listen(self, listener: TcpListener) {
         let streams = Arc::new(Semaphore::new(self.0.limits.streams_max));
         let mut handshakes = Handshakes::new(self.0.limits.strangers_max);
@@ -459,7 +466,7 @@ impl Peers {
         (peer, ended)
     }
 
-    /// Runs a stream to its end; its peer, if that was accepted in between.
+    /// Runs a stream until it ends. Also returns its peer, if the hello was accepted.
     async fn run(&self, socket: Socket, origin: Origin) -> (Option<NodeId>, Ended) {
         let Some(inbox) = self.inbox() else {
             return (None, Ended::Here);
@@ -507,6 +514,7 @@ impl Peers {
             // The peer's idle streams would each take another message and another timeout.
             self.streams().close_quiet(peer, |_| true);
         }
+        // The route goes before the writer drains, so that new messages use another stream.
         drop(forget);
         // A peer closes a TLS stream cleanly only to drain it, and then still reads.
         if matches!(ended, Ended::Closed) && link.presented.is_some() {
@@ -514,7 +522,7 @@ impl Peers {
         } else {
             link.closing.cancel();
         }
-        // The socket is closed when its writer lets go of it.
+        // The socket closes when its writer ends.
         if !writer.is_finished() {
             let _ = tokio::time::timeout(DRAIN_TIMEOUT, writer).await;
         }
@@ -551,7 +559,7 @@ impl Peers {
         Ok(Some(Session { peer, address, dialled, closing, tls }))
     }
 
-    /// Hellos both ways, and the control core's verdict on the peer's.
+    /// Exchanges hellos, and waits for the control core's verdict on the peer's.
     async fn shake_hands(
         &self,
         link: &Arc<Link>,
@@ -568,14 +576,16 @@ impl Peers {
                 link::write(write, &hello).await?;
             }
             let hello = read.hello().await?;
+            // Before the control core sees the hello, because it trusts the name in it.
             let session = self.authenticate(link, tls, hello.clone(), inbox);
             let session = session.map_err(Ended::Unauthenticated)?;
             if !link.dialled {
-                // First in the queue, which nobody writes from before the verdict.
+                // Queued before a route exists, so it precedes all messages. It is sent only if the peer is accepted.
                 link.greet(&inbox.hello());
             }
             let (verdict, answer) = oneshot::channel();
             let pending = Pending { link: link.clone(), session, verdict };
+            // Registered before the core is told, or its verdict could find no stream and be lost.
             self.streams().pending.insert(link.id, pending);
             inbox.control(ControlInput::Hello(link.id, link.remote, hello.clone()));
             let peer = answer.await.map_err(|_| Ended::Here)?.map_err(Ended::Rejected)?;
@@ -619,7 +629,7 @@ impl Peers {
     }
 }
 
-/// Takes a stream off the books when its task ends, however it ends, and reports it.
+/// Removes a stream and reports its end to the control core, even if its task is cancelled.
 struct Forget<'a> {
     peers: &'a Peers,
     link: &'a Arc<Link>,
@@ -641,14 +651,14 @@ impl Drop for Forget<'_> {
     }
 }
 
-/// What a peer has given as its reason is for the control core to judge.
+/// Forwards a peer's refusal to the control core, which decides what it means.
 fn pass_on_refusal(inbox: &dyn Inbox, id: ConnId, ended: &Ended) {
     if let Ended::Refused(reason) = ended {
         inbox.control(ControlInput::Rejected(id, reason.clone()));
     }
 }
 
-/// Tells the other side why, where that may help someone who reads its log.
+/// Sends the reason for a failed handshake, unless the peer cannot read it or already knows it.
 async fn farewell(dialled: bool, ended: &Ended, write: &mut Writer) {
     let foreign = matches!(ended, Ended::Frame(FrameError::Foreign(_)));
     if foreign

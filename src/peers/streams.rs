@@ -15,7 +15,7 @@ use crate::security::gossip::Session;
 /// Streams that one peer may have dialled. One is usual, and more exist while old ones die.
 const STREAMS_PER_PEER: usize = 4;
 
-/// A stream whose hello is with the control core.
+/// A stream that waits for the control core's verdict on its hello.
 pub(super) struct Pending {
     pub(super) link: Arc<Link>,
     /// Present on a secured node.
@@ -33,7 +33,7 @@ pub(super) struct Streams {
 }
 
 impl Streams {
-    /// Adds a peer's stream, and closes those that it makes doubtful.
+    /// Adds an accepted stream, and closes older streams of that peer that are probably dead.
     pub(super) fn accept(&mut self, peer: NodeId, link: Arc<Link>) {
         if !link.dialled {
             let older: Vec<_> = self.of(peer).filter(|it| !it.dialled).collect();
@@ -68,6 +68,6 @@ impl Streams {
 
     /// Oldest first.
     fn of(&self, peer: NodeId) -> impl Iterator<Item = &Arc<Link>> {
-        self.accepted.values().filter(move |(of, _)| *of == peer).map(|(_, link)| link)
+        self.accepted.values().filter(move |(owner, _)| *owner == peer).map(|(_, link)| link)
     }
 }

@@ -289,7 +289,7 @@ async fn every_accepted_stream_is_reported_broken_exactly_once() {
     }
 }
 
-/// What a stranger gets for what it says; empty if the stream was closed without a word.
+/// The node's reply to a foreign caller's bytes. It is empty if the node only closed the stream.
 pub(super) async fn say(address: SocketAddr, bytes: &[u8]) -> Vec<u8> {
     let mut stranger = TcpStream::connect(address).await.unwrap();
     let _ = stranger.write_all(bytes).await;
@@ -300,7 +300,7 @@ pub(super) async fn say(address: SocketAddr, bytes: &[u8]) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn garbage_is_closed_at_once_counted_and_hurts_nobody() {
+async fn a_stream_of_garbage_is_closed_and_counted_without_affecting_peers() {
     let (a, _at_a) = Toy::start(1, "127.0.0.1:0").await;
     let (b, mut at_b) = Toy::start(2, "127.0.0.1:0").await;
     a.dial(&[&b]);
@@ -386,7 +386,7 @@ async fn a_slow_reader_does_not_hold_up_the_others_and_its_queue_is_bounded() {
 }
 
 #[tokio::test]
-async fn messages_of_an_unknown_format_are_counted_and_told_once_and_the_stream_goes_on() {
+async fn messages_of_an_unknown_format_are_counted_logged_once_and_leave_the_stream_open() {
     let (a, mut at_a) = Toy::start(1, "127.0.0.1:0").await;
     let mut bytes = bytes::BytesMut::new();
     frame::encode_hello(&mut bytes, &7u128.to_le_bytes());

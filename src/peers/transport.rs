@@ -15,7 +15,7 @@ use crate::base::keepalive;
 use crate::security::gossip::TlsPeer;
 use crate::security::{self, Port, Security, Snapshot};
 
-/// An address that answers nothing at all, not even with a refusal.
+/// Bounds the wait for an address that does not answer, not even with a refusal.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// From the TCP connection to the end of the TLS handshake.
 const TLS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -115,7 +115,7 @@ async fn connect(address: SocketAddr) -> Result<TcpStream, Ended> {
     Ok(tcp)
 }
 
-/// Nothing else ends an idle stream from a process that this node no longer talks to.
+/// Sets the socket options. Only TCP keep-alive ends an idle stream from a process that this node no longer talks to.
 fn configure(tcp: &TcpStream) -> io::Result<()> {
     tcp.set_nodelay(true)?;
     keepalive::probe_when_idle(tcp)?;
