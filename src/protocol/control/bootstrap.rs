@@ -116,6 +116,7 @@ impl Bootstrap {
         }
         let is_newer = match self.promises.get(&promise.name) {
             Some(known) if known.id == promise.id => promise.round > known.round,
+            // A relayed promise may be from a disk that is gone, so the node ID that connected last decides.
             Some(_) => self.descriptors.get(&promise.name).is_some_and(|d| d.id == promise.id),
             None => true,
         };
@@ -144,6 +145,8 @@ impl Bootstrap {
         let needed =
             if env.defects.has(SeededDefect::FoundWithoutAll) { majority(all) } else { all };
         let is_ready = self.phase == Phase::Collecting && env.is_initial_member(name);
+        // All initial members, not a majority: an emptied disk forgets its promise, so two majorities could
+        // create two clusters.
         if !is_ready || all - self.missing(env).len() < needed {
             return None;
         }
@@ -156,11 +159,13 @@ impl Bootstrap {
             let hash = first_placement(env, &founders).tag.hash;
             let promise =
                 Promise { name: name.clone(), id: env.identity.id, round, hash, founders };
+            // The promise is sent only once it is durable. Peers would ignore a round that a restart used again.
             self.phase = Phase::Promising;
             let change = put(PROMISE_KEY, |out| promise.encode(out));
             env.persist(vec![change], Pending::Promise(promise));
             return None;
         };
+        // Promises outlive `coterie init`. If they were enough, a failed command could create the cluster later.
         if !may_finish || all - self.disagreeing(env).len() < needed {
             return None;
         }

@@ -137,6 +137,7 @@ impl Probes {
         }
         self.contacts.entry(from).and_modify(|(_, last)| *last = now);
         let trip_ms = now.micros_since(sent) / 1000;
+        // The peer read its clock during the round trip, so it now shows at least `wall`, and at most one trip more.
         let bounds = |wall| {
             let low = ClockBase::of(Now { mono: now, wall });
             Interval { low, high: low.plus(most_elapsed(trip_ms) + 1) }

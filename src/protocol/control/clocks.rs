@@ -222,7 +222,7 @@ impl Clocks {
         let are_all_connected =
             members.connected().count() + usize::from(members.includes_me) == members.count;
         self.may_be_tied = members.count.is_multiple_of(2)
-            && (self.may_be_tied || are_all_connected && poll.is_complete);
+            && (self.may_be_tied || (are_all_connected && poll.is_complete));
 
         let Some(range) = self.range(local, members) else { return self.published };
         let has_new_dissent = self.note_stances(&poll, members);
@@ -231,12 +231,13 @@ impl Clocks {
         }
         let has_dissent = members.connected().any(|peer| self.dissenters.contains(&peer.id));
         self.wants_probe = range != Interval::at(local)
-            || has_dissent && (has_new_dissent || self.wants_probe || !poll.backs_local);
+            || (has_dissent && (has_new_dissent || self.wants_probe || !poll.backs_local));
         self.publish(now, range, members, &poll)
     }
 
     /// Moves the time within the bounds of the median clock, if a majority has answered.
     fn confirm(&mut self, poll: &Poll, local: ClockBase) {
+        // A minority never moves the time: its fast clocks would expire values early, and repair would spread the loss.
         let Some(median) = poll.median else { return };
         let kept = self.time.filter(|it| it.gap_ms(median) <= TOLERANCE_MS);
         self.is_inherited &= kept.is_some();
@@ -251,6 +252,7 @@ impl Clocks {
                 (time.high, self.is_inherited) = (own, true);
             }
         }
+        // This comes after the peer's time, which must not lead outside the bounds that a majority has confirmed.
         time = time.within(median);
         // After most clocks have stepped back, the bounds alone leave the time a round trip ahead.
         if poll.backs_local {
@@ -263,6 +265,7 @@ impl Clocks {
     fn range(&self, local: ClockBase, members: &Members) -> Option<Interval> {
         let Interval { low, high } = self.time.or_else(|| {
             let fastest = members.heard.iter().map(|peer| peer.clock).max()?;
+            // No majority has answered, so there is no earliest time, and no value is freed as expired.
             Some(Interval { low: ClockBase::NEVER, high: fastest.max(local) })
         })?;
         let round = |end: ClockBase| if end.distance_ms(local) <= JITTER_MS { local } else { end };

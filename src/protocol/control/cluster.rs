@@ -64,8 +64,8 @@ impl Cluster {
         let sorted = record.ids.is_sorted_by(|a, b| a.0 < b.0);
         let names = record.ids.iter().map(|(name, _)| name);
         let distinct = record.ids.iter().map(|(_, id)| id).collect::<SmallSet<_>>().len();
-        let whole = names.eq(placement.members.iter().map(|member| &member.name));
-        if !sorted || !whole || distinct != record.ids.len() || placement.tag.number != 1 {
+        let complete = names.eq(placement.members.iter().map(|member| &member.name));
+        if !sorted || !complete || distinct != record.ids.len() || placement.tag.number != 1 {
             return None;
         }
         let id = placement.cluster_id(cluster_name);
@@ -176,13 +176,14 @@ impl Cluster {
     /// Whether an admission can be appended. It must name the current ID as its predecessor, reuse
     /// no ID, and leave at least one member.
     pub(crate) fn follows(&self, admission: &Admission) -> bool {
+        // A fenced ID never returns, or its outdated disk would count toward quorums again.
         let fresh = !self.fenced.contains_key(&admission.id) && !self.is_voter(admission.id);
         let present = self.ids.get(&admission.name).copied().unwrap_or(NOBODY);
-        let somebody = !admission.removes() || self.ids.len() > 1;
-        let nothing = admission.removes() && admission.enters();
+        let leaves_a_member = !admission.removes() || self.ids.len() > 1;
+        let names_no_id = admission.removes() && admission.enters();
         (fresh || admission.reaffirms())
-            && somebody
-            && !nothing
+            && leaves_a_member
+            && !names_no_id
             && admission.number == self.next_number()
             && self.absences.allows(admission)
             && present == admission.predecessor

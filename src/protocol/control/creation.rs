@@ -48,7 +48,7 @@ impl Creation<'_> {
     /// lost only their membership resume the cluster that they were.
     fn has_standing_consent(self) -> bool {
         self.env.config.automatic_bootstrap
-            || self.recovery.past.exists() && self.recovery.consent.rollback
+            || (self.recovery.past.exists() && self.recovery.consent.rollback)
             || self.env.defects.has(SeededDefect::BootstrapWithoutInit)
     }
 
@@ -60,6 +60,7 @@ impl Creation<'_> {
         if env.defects.has(SeededDefect::BootstrapWithoutInit) {
             return None;
         }
+        // An empty directory looks like a lost one, so every seed must first have the chance to report a cluster.
         (discovery.known_member(env).map(Obstacle::Member))
             .or_else(|| discovery.is_resolving(env).then_some(Obstacle::UnresolvedSeeds))
             .or_else(|| discovery.unasked_seed(env, peers).map(Obstacle::UnaskedSeed))

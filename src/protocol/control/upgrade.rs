@@ -199,6 +199,7 @@ impl Upgrade {
         }
         let (mut offered, mut slowest) = (self.offered(), self.durable);
         for (_, peer) in other_members(env, peers, cluster) {
+            // Every member must be connected, because one that is down may return with an older build.
             let Some(features) = peer.map(|peer| peer.features) else { return };
             let Some(theirs) = features.announced else { return };
             // An empty disk in an existing cluster does not know all the members yet.
@@ -207,6 +208,8 @@ impl Upgrade {
             }
             (offered, slowest) = (offered.min(theirs.offered), slowest.meet(theirs.steps));
         }
+        // Commit only to what all have prepared, or a member that is rolled back would be locked out. Activate only
+        // what all have committed to, or a new format could reach an older build.
         let committed = if is_bootstrapping { offered } else { offered.min(slowest.prepared) };
         let next = Steps { prepared: offered, committed, ..Steps::NONE };
         self.take_steps(env, next.join(Steps::activated(slowest.committed)));
@@ -230,6 +233,7 @@ impl Upgrade {
         steps: Steps,
     ) -> bool {
         let before = std::mem::replace(&mut self.durable, steps);
+        // The streams close before the announcement, because peers may activate the level as soon as they hear it.
         if steps.committed > before.committed {
             disconnect_unprepared(env, peers, cluster, steps.committed);
         }
@@ -419,7 +423,7 @@ fn disconnect_unprepared(
     for id in peers.connected() {
         let features = features_of(peers, id);
         let steps = features.announced.map_or(Steps::NONE, |theirs| theirs.steps);
-        let is_next = steps.prepared >= level || cluster.is_none() && features.is_bootstrapping;
+        let is_next = steps.prepared >= level || (cluster.is_none() && features.is_bootstrapping);
         if steps.committed < level && !(is_next && members.contains(&id)) {
             let why = format!("reconnect at feature level {level}");
             peers.disconnect(env, id, &RejectionCode::Later.with(why));

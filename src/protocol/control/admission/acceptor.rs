@@ -49,6 +49,7 @@ impl Acceptor {
         let (cluster, admission) = (topology.cluster()?, &claim.admission);
         let verdict =
             |ruling| ClaimVerdict { number: admission.number, ballot: claim.ballot, ruling };
+        // This instance is decided, and its vote may have been overwritten. Voting again could choose a second value.
         if admission.number < cluster.next_number() {
             peers.push(env, from, cluster.to_push());
             return None;
@@ -68,11 +69,13 @@ impl Acceptor {
         if admission.removes() && !cluster.is_voter(from) {
             self.blocking_removal = Some(admission.clone());
         }
+        // A veto leaves the vote unchanged, so to Paxos it is only a lost message.
         let veto = self.veto(env, peers, topology, from, claim);
         let verdict = verdict(veto.unwrap_or_else(|| self.vote.judge(admission.number, claim)));
         if !verdict.ruling.is_vote() {
             return Some(verdict);
         }
+        // The reply waits for the disk. An acceptor that forgot its vote in a crash could let two values be chosen.
         let change = put(VOTE_KEY, |out| self.vote.encode(out));
         env.persist(vec![change], Pending::Verdict(from, Box::new(verdict)));
         None
@@ -93,18 +96,21 @@ impl Acceptor {
             return Some(Ruling::NotYet);
         }
         let is_in_ring = topology.is_in_ring(&admission.name);
-        // A name can enter only when no live version still refers to its previous node ID.
         let can_vote = topology.is_voter() || self.stands_in(topology);
+        // An unconfirmed disk may have been rolled back, and have forgotten a vote. A name enters only if no live
+        // version has it, or the new node would pass for a replica that holds the old disk's data.
         if !can_vote || !env.conditions().confirmed || (admission.enters() && is_in_ring) {
             return Some(Ruling::NotYet);
         }
         let departs = admission.removes() && from == admission.predecessor;
         let takes_out = admission.takes_out();
-        let displaces = takes_out || !admission.enters() && !admission.reaffirms() && !departs;
+        let displaces = takes_out || (!admission.enters() && !admission.reaffirms() && !departs);
         let must_go = *commanded && (takes_out || self.is_blocked_by(topology, &admission.name));
+        // Fencing is permanent, and a running node may hold writes that too few others have.
         if displaces && peers.may_be_running(env, admission.predecessor) && !must_go {
             return Some(Ruling::Lives(admission.predecessor));
         }
+        // A membership coordinator that was cut off may not know that the name has joined the ring and holds data.
         let is_meant = departs || *commanded || matches!(admission.note, Some(Note::Healed { .. }));
         (admission.removes() && is_in_ring && !is_meant).then_some(Ruling::IsMember)
     }

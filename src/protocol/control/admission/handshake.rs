@@ -64,6 +64,7 @@ pub(crate) fn check_identity(
     if !peers.is_connected(id) || peers.process(id) == Some(record.boot) {
         return Ok(());
     }
+    // Two processes must never share a node ID: each would acknowledge writes that the other lacks.
     match peers.challenge(env, id, record.boot) {
         Liveness::Proven => {
             Err(RejectionCode::DuplicateId.with(duplicate(&record.descriptor.name, id)))

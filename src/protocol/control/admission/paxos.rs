@@ -25,6 +25,7 @@ impl Vote {
     /// Judges a claim of the instance `number`; what changes must be durable before the answer is
     /// told.
     pub(crate) fn judge(&mut self, number: u64, claim: &Claim) -> Ruling {
+        // The caller passes the number after its durable log, so an earlier instance is decided and needs no vote.
         if self.number != number {
             *self = Self { number, ..Self::default() };
         }
@@ -97,6 +98,7 @@ impl Bid {
         before: Option<(Ballot, Admission)>,
         members: usize,
     ) -> BidProgress {
+        // A ballot has only one value, so a late promise must not change it.
         if self.vote.is_some() {
             return BidProgress::Waiting;
         }
@@ -108,9 +110,11 @@ impl Bid {
             return BidProgress::Chosen(chosen.clone());
         }
         let bound = self.maybe_chosen(members);
+        // The value would only be vetoed again. More promises may prove that it was never chosen.
         if bound.is_some() && bound == self.vetoed.as_ref() && self.promised.len() < members {
             return BidProgress::Waiting;
         }
+        // A value that may have been chosen takes precedence, or one number could get two different admissions.
         let admission = bound.unwrap_or(&self.own).clone();
         self.vote = Some((admission.clone(), Vec::new()));
         BidProgress::Ask(admission)

@@ -266,7 +266,7 @@ impl Admissions {
         }
     }
 
-    /// `is_held` keeps this node from asking for its own name.
+    /// Starts a round if one is due. `is_held` keeps this node from asking for its own name, which fences the old disk.
     pub(crate) fn on_timer(
         &mut self,
         env: &mut Env,
@@ -487,6 +487,7 @@ impl Admissions {
             if cluster.admissions.get(at) == Some(&admission) {
                 continue;
             }
+            // A decided entry never changes, so nothing is taken from a log that contradicts this node's.
             if !cluster.to_mut().admit(admission.clone()) {
                 return env.refuse(by.as_str(), "its membership history differs from this node's");
             }

@@ -293,6 +293,7 @@ impl Peers {
             other == id || peer.record.descriptor.name != *name || peer.is_connected()
         });
         let peer = self.map.entry(*id).or_insert_with(|| Peer::new(record.clone()));
+        // A new process may run on an older disk or build, so it must check its mark and announce its levels again.
         if peer.record.boot != record.boot {
             for conn in std::mem::take(&mut peer.conns) {
                 self.owners.remove(&conn);
@@ -393,6 +394,7 @@ impl Peers {
         let said = Said::decode(bytes).map_err(|error| {
             env.refuse(name, &format!("cannot decode its control message: {error}"));
         });
+        // A message of an earlier process may still be in flight, and must not speak for the current one.
         let Some(said) = said.ok().filter(|said| said.boot == peer.record.boot) else {
             env.traffic.messages_refused += 1;
             return None;

@@ -32,6 +32,7 @@ impl Control {
     }
 
     pub(super) fn store_cluster(&mut self, cluster: Box<Cluster>) {
+        // One batch, so that no crash leaves a replacement with the cluster but without its lost-partition markers.
         let mut changes = vec![cluster.to_stored(&self.env.config.cluster_name)];
         changes.extend(self.recovery.fencing.on_bootstrap(&self.env, &cluster));
         changes.extend(self.membership.healer.policy.on_bootstrap(&self.env, &cluster));

@@ -11,6 +11,7 @@ use crate::protocol::control::wire::admission::{Admission, NOBODY};
 use crate::protocol::control::wire::note::Note;
 
 impl Control {
+    /// Votes, versions and trackers are announced only from here, so a crash cannot undo what a peer has heard.
     pub(super) fn on_durable(&mut self, write: Pending) {
         let Self { env, peers, topology, .. } = self;
         match write {
@@ -67,6 +68,7 @@ impl Control {
             }
         }
         let log = topology.cluster().map_or_default(Cluster::log_to_push);
+        // The log is sent first, because `enforce` may stop this node, which may be the only one to know the decision.
         for id in recipients {
             peers.push(env, id, log.clone());
         }
@@ -94,6 +96,8 @@ impl Control {
 
     pub(super) fn advance_ring(&mut self) {
         self.topology.choose_versions(&mut self.env);
+        // This node may have voted to remove a name that a version adds. It withholds its ack until that is decided,
+        // so that the older version stays live with all its replicas.
         let held = self.admissions.acceptor().held_version(&self.topology);
         self.topology.advance(&mut self.env, held.map_or(usize::MAX, |(_, position)| position - 1));
         self.topology.track_stragglers(self.env.now.mono);
@@ -111,6 +115,7 @@ impl Control {
             planner,
             reports,
         });
+        // The removal fences this node, so anything that it had not delivered by then would be lost.
         if topology.has_handed_off() && topology.is_voter() {
             self.leave();
         }

@@ -61,8 +61,8 @@ impl Control {
         let is_routine = urgency == Urgency::Routine && !self.clocks.is_due(now);
         self.on_input(input);
         self.detector.flush(&mut self.env, &mut self.peers);
-        if is_routine && !self.peers.has_changes()
-            || urgency != Urgency::Now && self.pacing.defers(&mut self.env)
+        if (is_routine && !self.peers.has_changes())
+            || (urgency != Urgency::Now && self.pacing.defers(&mut self.env))
         {
             self.schedule_notes();
         } else if !self.env.is_stopped() {
@@ -72,7 +72,7 @@ impl Control {
         self.env.end_step(out);
     }
 
-    /// A node that is about to restart only waits for its last write.
+    /// A node that is about to restart only waits for its last write. It must not act under its old node ID again.
     fn accepts(&self, input: &ControlInput) -> bool {
         !self.env.is_stopped()
             && (!self.recovery.fencing.is_restarting()
@@ -89,12 +89,14 @@ impl Control {
     }
 
     fn start_components(&mut self) {
+        // The start is stored first, because rollback detection compares peers' marks with where recovery ended.
         self.recovery.rollback.start(&mut self.env);
         self.recovery.expiry.start(&mut self.env, &mut self.recovery.consent);
         if self.recovery.consent.rollback {
             self.recovery.late.accept(&mut self.env);
         }
         self.upgrade.warn_of_ignored_limit(&mut self.env);
+        // This precedes the first view, which it withholds while lost-partition markers are being removed.
         self.check_standing();
         self.refresh_view();
         self.env.arm_jittered(500, 1000, Timer::Announce);
@@ -144,7 +146,7 @@ impl Control {
             ControlInput::Synced(from, number) => {
                 self.recovery.rollback.on_commit(peers, from, number, false);
             }
-            // The peer may have failed, and this node may be next. Its mark must not be lost then.
+            // The peer may have failed, and this node may be next. A lost mark could hide a rollback of that peer.
             ControlInput::Broken(conn) => {
                 peers.on_broken(conn, env.now.mono);
                 self.write_marks();
@@ -235,6 +237,7 @@ impl Control {
     }
 
     fn schedule_notes(&mut self) {
+        // The process may exit before the next batch of notes.
         if self.env.conditions().draining {
             self.write_marks();
         }

@@ -50,6 +50,7 @@ impl Control {
         if let Some(address) = dialled {
             self.discovery.on_answer(address, &hello.record);
         }
+        // This precedes the checks: even a rejected hello can show that a cluster exists, which blocks a bootstrap.
         if let Some(survey) = self.discovery.survey(env) {
             survey.on_hello(env, dialled, hello);
         }
@@ -63,6 +64,7 @@ impl Control {
             self.on_older_node(hello.record.internal);
         }
         let Self { env, peers, topology, .. } = self;
+        // This follows the identity checks, because it can raise the level for good. A stranger must not cause that.
         self.upgrade.check_hello(env, topology.cluster(), hello)?;
         peers.accept(conn, hello, env.now.mono)
     }
@@ -116,6 +118,7 @@ impl Control {
             (RejectionCode::Stranger, _) => {
                 env.refuse(&by, &format!("it rejected this node: {}", rejection.sentence));
             }
+            // Only a peer that this node has dialled can make it stop. Otherwise anyone who reaches the port could.
             (_, None) => env.refuse(&by, "it connected only to reject this node"),
             (_, Some(address)) => {
                 peers.on_broken(conn, env.now.mono);
@@ -159,6 +162,7 @@ impl Control {
         match said.message {
             ControlMessage::Remember(mark) => {
                 if let Some(evidence) = self.recovery.rollback.on_mark(env, peers, from, mark) {
+                    // The finding is stored before the new node ID, so that the restart cannot lose it.
                     if evidence.is_late {
                         self.recovery.late.record(env);
                     }
@@ -260,6 +264,7 @@ impl Control {
     fn on_push(&mut self, from: NodeId, mut push: Push) {
         let Some(peer) = self.peers.get(from) else { return };
         let (name, address) = (peer.record.descriptor.name.clone(), peer.record.internal);
+        // The bootstrap record comes first, so that no other section is taken from a peer of another cluster.
         if let Some(record) = push.bootstrapped.take() {
             let Self { env, peers, recovery, .. } = self;
             if let Err(rejection) =
@@ -295,7 +300,8 @@ impl Control {
         if let Some((log, cluster)) = push.admissions.take().zip(topology.cluster()) {
             let is_behind = log.last().is_some_and(|last| last.number >= cluster.next_number());
             if is_behind && !push.tables.is_empty() {
-                // A later exchange brings the versions, once the log that they depend on is durable.
+                // By this node's older log, a member that has returned counts as removed, and a change would not wait
+                // for it. A later exchange brings the versions again, once the newer log is durable.
                 push.tables.clear();
                 push.placements.clear();
             }

@@ -32,7 +32,7 @@ impl LinkCheck {
             peers.get(*id).is_some_and(|it| it.is_connected() && it.last_message < Some(began))
         };
         self.unanswered = if is_silent(&last) { self.unanswered.saturating_add(1) } else { 0 };
-        if self.unanswered > 0 && now >= self.paused_until || self.unanswered == UNANSWERED_MAX {
+        if (self.unanswered > 0 && now >= self.paused_until) || self.unanswered == UNANSWERED_MAX {
             let silent: Vec<NodeId> = peers.connected().into_iter().filter(is_silent).collect();
             self.paused_until = now.after_millis(PAUSE_PER_PEER_MS * silent.len() as u64);
             for id in silent {

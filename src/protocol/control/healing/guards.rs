@@ -105,6 +105,7 @@ fn judge_locally(facts: &Facts<'_>) -> Result<HealingVerdict, Guard> {
     if policy.after_ms == 0 {
         return Ok(HealingVerdict::Off);
     }
+    // An unknown cluster time counts as zero, so it never ends a hold.
     if policy.hold_until > facts.time.unwrap_or_default() {
         return Err(Guard::Hold);
     }
@@ -145,6 +146,7 @@ fn judge_reports(
         let overflow = ring.short_of_margin(next.as_ref().unwrap_or(newest)).into_iter().next();
         return overflow.map_or(Ok(HealingVerdict::TakeOut), |it| Err(Guard::WouldFill(it)));
     }
+    // Fencing cannot be undone, so it waits until every survivor has copied its data to the new replicas.
     let has_copied = |name: &&NodeName| reports[*name].copied == Some(newest.tag);
     let is_copied = newest.member(dead).is_none() && survivors.iter().all(has_copied);
     if is_copied || facts.defects.has(SeededDefect::FenceBeforeCopy) {
@@ -168,6 +170,7 @@ pub(crate) fn check_survivors(
     let ignores_others = facts.defects.has(SeededDefect::HealWithTwoDown);
     let mut silences = Vec::new();
     for name in survivors(facts) {
+        // A member without a report may be cut off together with the silent one, and form sloppy quorums with it.
         let report = reports.get(name).ok_or_else(|| Guard::SecondMember(name.clone()))?;
         if let Some(other) = report.silent.keys().find(|it| *it != dead && !ignores_others) {
             return Err(Guard::SecondMember(other.clone()));

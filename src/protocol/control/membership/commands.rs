@@ -105,7 +105,7 @@ impl Commands {
         };
         // A removal plans no version itself, so it need not wait for one that healing is storing.
         let plans = !matches!(command, AdminCommand::Remove { .. });
-        if self.is_running() || plans && cx.planner.is_writing() {
+        if self.is_running() || (plans && cx.planner.is_writing()) {
             return Err(Refusal::Busy);
         }
         match command {
@@ -196,6 +196,7 @@ fn change_ring(
     base: PlacementTag,
 ) -> Result<Poll<()>, Refusal> {
     let newest = cx.topology.newest_tag();
+    // The change was validated against `base`, and another may have started during the admissions.
     if newest != base {
         return Err(Refusal::Stale { expected: base, newest });
     }
@@ -230,6 +231,7 @@ fn remove_member(
         return Ok(Poll::Pending);
     }
     cx.env.emit(ControlEffect::Answer(id, Ok(Agreed { placement: None })));
+    // The version follows the removal, because a ring change waits for every member that is not fenced.
     cx.drop_removed();
     Ok(Poll::Ready(()))
 }

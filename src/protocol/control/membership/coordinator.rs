@@ -35,11 +35,12 @@ impl Coordinator {
         let Some(cluster) = cx.topology.cluster().filter(|_| may_act) else {
             return self.joins.pause();
         };
+        // While its last version is not durable, this node would create a rival of it.
         if cx.planner.is_writing() || cx.drop_removed() {
             return;
         }
         if settled.is_some() && !cx.topology.is_changing() && !cx.planner.has_plan() {
-            // Remove the voters that died before they joined the ring, or after they left it.
+            // Voters that died before they joined the ring, or after they left it, still count toward every majority.
             for (name, &id) in cluster.ids.iter().filter(|(name, _)| !cx.topology.is_in_ring(name))
             {
                 if cx.peers.may_be_running(cx.env, id) {

@@ -92,6 +92,7 @@ impl Joins {
         for Candidate { id, member } in candidates.iter().filter(is_new) {
             cx.admissions.propose(cx.env, member.name.clone(), *id, NOBODY);
         }
+        // The version waits for the admissions, because only an admitted node ID can serve as a replica.
         if !cx.admissions.has_proposals()
             && let Err(refused) = cx.planner.apply(cx.env, cx.topology, change, None)
         {

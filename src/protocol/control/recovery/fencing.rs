@@ -71,7 +71,7 @@ impl Replacement {
         Ok(Self { id, before, since: Wall(r.u64()?), has_past: r.bool()? })
     }
 
-    /// What must be durable, in one batch, before the new ID is used.
+    /// The batch that must be durable before the new ID is used. Without the markers, reads would count this disk.
     fn to_stored(&self, partitions: u16) -> Vec<Change> {
         let entry = put(NEW_ID_KEY, |out| {
             out.extend_from_slice(&self.id.0.to_le_bytes());
@@ -96,7 +96,8 @@ pub fn forget(
     since: Wall,
 ) -> Vec<Change> {
     let cluster = StoredCluster::read(durable, None);
-    let is_member = |id| cluster.as_ref().is_some_and(|it| it.ids.values().any(|it| *it == id));
+    let is_member =
+        |id| cluster.as_ref().is_some_and(|cluster| cluster.ids.values().any(|it| *it == id));
     // A copy of a member's disk that has not been admitted yet remains a copy of that disk.
     let waiting = stored_replacement(durable).filter(|it| it.has_past && is_member(it.before));
     let before = waiting.map_or(before, |it| it.before);
@@ -118,8 +119,8 @@ pub(super) fn stored_replacement(durable: &[(Bytes, Bytes)]) -> Option<Replaceme
 /// Whether this node ID was removed from its cluster, so that its data must be quarantined.
 #[must_use]
 pub fn was_removed(durable: &[(Bytes, Bytes)], id: NodeId) -> bool {
-    let said = durable.iter().find(|(key, _)| key == REMOVED_KEY);
-    said.is_some_and(|(_, value)| value[..] == id.0.to_le_bytes())
+    let entry = durable.iter().find(|(key, _)| key == REMOVED_KEY);
+    entry.is_some_and(|(_, value)| value[..] == id.0.to_le_bytes())
 }
 
 /// What is known about the source of a rejection.
@@ -349,6 +350,8 @@ impl Fencing {
             let is_final = matches!(code, RejectionCode::Removed | RejectionCode::Fenced);
             let (first, last) = (self.rejected_since(env, by.address), env.now.mono);
             self.rejections.insert(by.address, Rejected { first, last, members, is_final });
+            // One peer is believed only if its log has fenced this ID, no majority contradicts it, its address cannot
+            // have passed to another cluster, and this node has had the time to reach the other members.
             let is_proof = is_final
                 && !by.is_outvoted
                 && by.listing != Listing::Reassigned

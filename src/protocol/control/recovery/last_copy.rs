@@ -89,6 +89,7 @@ impl LastCopy {
     ) -> Option<NotReady> {
         let (cluster, me) = (topology.cluster()?, &env.identity.name);
         let Standing::Claimant(old) = topology.standing()? else { return None };
+        // Consent is specific: accepting a rollback does not let an empty directory fence the old disk.
         let is_accepted = origin == Origin::RolledBack && consent.rollback;
         if is_accepted || consent.lost.contains(&old) {
             return None;
@@ -99,6 +100,7 @@ impl LastCopy {
                 peers.is_reachable(id) && (is_in_sync || !is_replacement(cluster, id))
             })
         };
+        // Every live version counts, because the replicas of a newer one may not have the data yet.
         let mut exposures = topology.live().iter().map(|it| Exposure::of(it, me, has_copy));
         let exposure = exposures.find(|it| it.partitions > 0)?;
         let state = match origin {

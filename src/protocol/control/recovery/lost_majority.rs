@@ -68,7 +68,7 @@ impl LostMajority {
         let needs_stand_in = lacks_majority(cluster.ids.values().copied().collect());
         let is_lost = !names.is_empty()
             && (needs_stand_in
-                || cluster.is_voter(env.identity.id) && lacks_majority(known.collect()));
+                || (cluster.is_voter(env.identity.id) && lacks_majority(known.collect())));
         is_lost.then_some(Self { names, needs_stand_in })
     }
 

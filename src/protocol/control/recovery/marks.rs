@@ -118,6 +118,7 @@ impl Marks {
         number: CommitNumber,
     ) -> bool {
         let known = self.of(id);
+        // A mark never falls, or a rolled-back process could erase the evidence against it.
         let newer = number > known.number || (number == known.number && known.boot != boot.0);
         let room = self.of.len() < MARKS_MAX || self.of.contains_key(&id);
         if newer && room && number > CommitNumber(0) {
@@ -185,8 +186,8 @@ impl Marks {
         }
         self.answered.insert(id);
         let last = self.last_confirmed();
-        let is_of_then = mark.boot != boot.0 && last.is_none_or(|last| mark.generation <= last);
-        if self.knows(id) || mark.number > CommitNumber(0) && is_of_then {
+        let was_confirmed = mark.boot != boot.0 && last.is_none_or(|last| mark.generation <= last);
+        if self.knows(id) || (mark.number > CommitNumber(0) && was_confirmed) {
             self.attesting.insert(id);
         }
     }
@@ -204,6 +205,7 @@ impl Marks {
             }
             silent += usize::from(id != me && !self.answered.contains(&id));
         }
+        // The second case needs another known member, or the disk would attest to itself.
         all.has_majority() || (known.asked > 1 && known.has_majority()) || silent == 0
     }
 

@@ -78,9 +78,9 @@ impl Past {
     /// Whether this node may take part in a bootstrap.
     pub(crate) fn allows_bootstrap(&self, env: &Env, peers: &Peers, consent: &Consent) -> bool {
         !self.exists
-            || consent.rollback
+            || (consent.rollback
                 && self.can_bootstrap(env, peers)
-                && !env.is_within(env.started_at, SEARCH_MICROS)
+                && !env.is_within(env.started_at, SEARCH_MICROS))
     }
 
     /// Rejects a peer whose bootstrap record is not that of the quarantined engine. With consent, the
@@ -222,7 +222,7 @@ pub(crate) fn has_consent_expired(entries: &Entries) -> bool {
 /// `entries` are those that are readable, and `was_set` says that the last start had the setting too.
 pub(crate) fn is_consent_stale(entries: &Entries, was_set: bool) -> bool {
     let is_readable = knows_cluster(entries) || has(entries, NEW_ID_KEY);
-    has_consent_expired(entries) || was_set && !is_readable
+    has_consent_expired(entries) || (was_set && !is_readable)
 }
 
 /// The node ID that a waiting directory had before its loss.

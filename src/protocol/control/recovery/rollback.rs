@@ -138,7 +138,7 @@ impl RollbackDetector {
         // A mark of a process that this disk never had does not tell at which start the loss happened.
         let was_skipped = self.witnesses.as_ref().is_some_and(|it| it.was_skipped(from));
         env.conditions().confirmed
-            || earlier.is_some_and(|it| it >= found || it < mark.generation && was_skipped)
+            || earlier.is_some_and(|it| it >= found || (it < mark.generation && was_skipped))
     }
 
     /// Takes a peer's commit number. `recalled` says that it has just checked our mark of it.
@@ -149,6 +149,7 @@ impl RollbackDetector {
         number: CommitNumber,
         recalled: bool,
     ) {
+        // Until the peer has checked the old mark, a new one could overwrite the only evidence of its rollback.
         if let Some(peer) = peers.on_commit(from, number, recalled).filter(|peer| peer.recalled) {
             self.marks.synced(from, peer.record.generation, peer.record.boot, peer.announced);
         }
@@ -220,6 +221,7 @@ impl RollbackDetector {
             env.now.mono
         });
         let is_waived = has_consent || env.defects.has(SeededDefect::AbsentPeerVouches);
+        // A majority is not enough: members that were away remember no later commit than an old copy has.
         let awaited = match self.witnesses.as_ref().filter(|_| !is_waived) {
             Some(witnesses) => witnesses.awaited(cluster, peers, &self.marks),
             None => Vec::new(),
@@ -239,7 +241,8 @@ impl RollbackDetector {
             |peer: &Peer| peer.is_connected() || peer.gossip_state() == MemberState::Alive;
         let patience_ms = |id: NodeId| {
             let is_witness = self.witnesses.as_ref().is_none_or(|it| it.contains(id));
-            if is_witness && !self.has_survivor || is_large && peers.get(id).is_some_and(is_running)
+            if (is_witness && !self.has_survivor)
+                || (is_large && peers.get(id).is_some_and(is_running))
             {
                 LIKELY_STRAGGLERS_MS
             } else if is_large {

@@ -84,12 +84,14 @@ impl Starts {
         if mark.number == CommitNumber(0) || mark.boot == me.0 {
             return None;
         }
+        // The disk is an old copy if it has used the mark's generation for another process, or has not passed it.
         let twin = self.by_generation.get_key_value(&mark.generation);
         let twin = twin.filter(|(_, start)| start.boot != mark.boot);
         let mut later = self.by_generation.range((Excluded(mark.generation), Unbounded));
         let later = later.next();
         let unknown =
             twin.or_else(|| self.by_generation.last_key_value().filter(|_| later.is_none()));
+        // Only the first later start counts, because the disk may have grown past the mark since.
         let less = later.filter(|(_, start)| mark.number > start.recovered);
         unknown.or(less).map(|(generation, start)| (*generation, start.recovered))
     }

@@ -211,9 +211,11 @@ impl Chain {
                 && version.parent == parent.hash
         };
         let found = |tags: &SmallSet<PlacementTag>, version: PlacementTag| {
-            let told = self.told_oldest.is_some_and(|tag| self.descends(tag, version));
-            told || tags.iter().any(|tag| self.descends(*tag, version))
+            let is_reported = self.told_oldest.is_some_and(|tag| self.descends(tag, version));
+            is_reported || tags.iter().any(|tag| self.descends(*tag, version))
         };
+        // A rival that has served reads always wins. A synced one comes next, so that no node turns back while
+        // another starts to read. The hash decides only while all members still read the parent.
         let rank = |version: &&Arc<Placement>| {
             let tag = version.tag;
             (found(&evidence.sync_acked, tag), found(&evidence.synced, tag), tag.hash)

@@ -173,7 +173,7 @@ impl Planner {
         if self.writing || (!is_done && topology.is_changing()) {
             return;
         }
-        let (number, told, version) = (plan.tag.number, plan.told, plan.told.to_string());
+        let (number, first_tag, version) = (plan.tag.number, plan.told, plan.told.to_string());
         if is_done {
             if let Some(outcome) = self.superseded.as_mut().filter(|it| it.version == version) {
                 (outcome.over, outcome.given_up) = (true, None);
@@ -194,7 +194,7 @@ impl Planner {
         if over {
             return self.finish(env);
         }
-        self.plan.iter_mut().for_each(|plan| plan.told = told);
+        self.plan.iter_mut().for_each(|plan| plan.told = first_tag);
         let line = format!(
             "placement version {number} conflicted with a concurrent change, which takes \
                      precedence: planning its change again"

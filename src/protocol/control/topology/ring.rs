@@ -104,6 +104,7 @@ impl Ring {
         member_ids: MemberIds<'_>,
     ) -> usize {
         match member_ids.ids.get(name) {
+            // Only a removal ends the wait. A member that seems down may be cut off, and still write to old replicas.
             None if member_ids.removed.contains(name) => usize::MAX,
             None => 0,
             Some(&id) => self.trackers_of(name, id).map_or(0, |t| self.place_of(stage.of(t))),
@@ -115,6 +116,7 @@ impl Ring {
             let oldest = self.chain.oldest().tag.number;
             return (tag.number.saturating_sub(oldest) as usize).min(self.chain.live().len() - 1);
         }
+        // The hash must match. By number alone, the ack of a rival would count for a version that its sender never saw.
         self.chain.reached(tag).unwrap_or(0)
     }
 
@@ -147,16 +149,18 @@ impl Ring {
         let synced = self.all_reached(self.chain.live(), Stage::Sync, member_ids);
         // Members that sync a later version may have skipped the full replicas of this one.
         let synced = if synced < self.acked() { 0 } else { synced };
+        // Reads never fall below this node's sync-ack: the older version may have retired elsewhere, and miss writes.
         let own = self.place_of(self.own.sync_ack).max(self.place_of(self.pledged));
         synced.max(own)
     }
 
     /// The version that is the oldest from now on, if the oldest has retired.
     pub(super) fn retires(&self, member_ids: MemberIds<'_>) -> Option<PlacementTag> {
-        if let Some(told) = self.chain.told_oldest() {
-            return Some(told);
+        if let Some(reported) = self.chain.told_oldest() {
+            return Some(reported);
         }
         let [oldest, next, ..] = self.chain.live() else { return None };
+        // The oldest version must get every write until no member reads it, or a running read could miss one.
         let both = [Arc::clone(oldest), Arc::clone(next)];
         let stage =
             if self.defects.has(SeededDefect::RetireEarly) { Stage::Sync } else { Stage::SyncAck };
@@ -188,7 +192,7 @@ impl Ring {
 
     /// This node's trackers as they are to be published next, if they have changed; at most the version in
     /// the place `acks` is acknowledged.
-    pub(super) fn advance(&self, member_ids: MemberIds<'_>, acks: usize) -> Option<Trackers> {
+    pub(super) fn advance(&self, member_ids: MemberIds<'_>, ack_limit: usize) -> Option<Trackers> {
         let live = self.chain.live();
         let names_me = |v: &Arc<Placement>| v.member(&self.own.name).is_some();
         // Where there was one version only, nobody asks how far anybody is.
@@ -214,14 +218,15 @@ impl Ring {
             let retired = if own.number < oldest { own } else { PlacementTag::default() };
             place.map_or(retired, |place| live[place].tag)
         };
-        let (own, now) = (&self.own, &self.progress);
+        let (own, progress) = (&self.own, &self.progress);
         let next = Trackers {
             name: own.name.clone(),
             id: own.id,
             count: own.count + 1,
-            ack: rise(own.ack, now.acked, acks),
-            sync: rise(own.sync, now.synced, self.all_acked(member_ids)),
-            sync_ack: rise(own.sync_ack, now.reads_ended, self.reads(member_ids)),
+            ack: rise(own.ack, progress.acked, ack_limit),
+            // Until all have acked, a member may complete writes on the old replicas alone, which a transfer misses.
+            sync: rise(own.sync, progress.synced, self.all_acked(member_ids)),
+            sync_ack: rise(own.sync_ack, progress.reads_ended, self.reads(member_ids)),
             left: own.left,
         };
         let same = (own.ack, own.sync, own.sync_ack) == (next.ack, next.sync, next.sync_ack);

@@ -99,7 +99,7 @@ impl Situation {
     /// Whether some change may start, with `spare` more versions left for later. It computes no placement.
     pub(crate) fn may_allow_change(&self, spare: usize) -> bool {
         let is_held_up = || !self.down.is_empty() || self.low_receivers().next().is_some();
-        !self.is_changing() || self.live.len() + spare < LIVE_MAX && is_held_up()
+        !self.is_changing() || (self.live.len() + spare < LIVE_MAX && is_held_up())
     }
 
     /// Changes run one at a time, unless the running one may never end. It may lack room on a receiver, or

@@ -302,6 +302,7 @@ impl Topology {
         let mut reply =
             Push { wanted: store_versions(env, ring, &push.tables, by), ..Push::default() };
         for theirs in push.trackers.iter().flatten() {
+            // Only a name's current node ID counts. A replaced disk's transfers say nothing about the new one.
             if cluster.ids.get(&theirs.name) == Some(&theirs.id) && theirs.name != ring.own.name {
                 ring.heard.hear(theirs);
             }
@@ -375,6 +376,7 @@ impl Topology {
         let member_ids = member_ids_of(cluster);
         if let Some(oldest) = ring.retires(member_ids).filter(|_| ring.skips_to.is_none()) {
             let own = ring.leaves(oldest, member_ids);
+            // One batch, so that no crash leaves this node outside the ring without the record that it has left.
             let changes = retire(oldest, ring.chain.gone_before(oldest))
                 .chain(own.iter().map(put_trackers))
                 .collect();
@@ -444,6 +446,7 @@ fn store_versions(
     tables: &[Bytes],
     by: &NodeName,
 ) -> Vec<PlacementTag> {
+    // The real chain takes a version only once it is durable, or a crash could forget one that this node has acked.
     let mut chain = ring.chain.clone();
     let (mut changes, mut taken, mut wanted) = (Vec::new(), Vec::new(), Vec::new());
     for table in tables {
@@ -458,6 +461,7 @@ fn store_versions(
                 chain.take(Arc::clone(&version));
                 taken.push(version);
             }
+            // This node has missed entire changes. It replaces all its versions in one batch.
             Ok(Taken::Oldest) if ring.skips_to.is_none() => {
                 changes.push(put_version(&version));
                 changes.extend(retire(version.tag, chain.all_held()));

@@ -62,6 +62,7 @@ impl ViewPublisher {
     ) -> Option<usize> {
         let (cluster, (ring, member_ids), me) =
             (topology.cluster()?, topology.ring()?, &env.identity);
+        // With a view, the workers would act as the replica of a name that belongs to another node ID.
         if !matches!(topology.standing()?, Standing::Voter | Standing::Guest) {
             return None;
         }
