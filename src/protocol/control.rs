@@ -1,5 +1,5 @@
-//! The control core of a node. It decides who can be reached and who owns what, and tells the
-//! workers through [`ControlEffect::View`] and [`ControlEffect::Reachability`].
+//! The control core of a node: bootstrap, membership, placement, failure detection, the cluster time and the feature
+//! level. It informs the workers through [`ControlEffect::View`] and [`ControlEffect::Reachability`].
 //!
 //! [`Control`] composes components that own their state. A component borrows the shared services
 //! (`env`) and components from lower rows. It returns a result instead of calling upward.
@@ -103,8 +103,8 @@ pub(crate) use self::wire::messages::{Hello, Said};
 pub use self::wire::messages::{MemberState, Trackers};
 pub(crate) use self::wire::note::Policy;
 
-/// Asks whether a peer answers calls for its report. The driver of a build that does intercepts
-/// it. Older builds drop it without a warning, as a message from a process that they do not know.
+/// A message that asks whether a peer serves calls for its report. A build that serves them intercepts it in its
+/// driver. Older builds drop it without a warning, as a message from an unknown process.
 pub(crate) fn peer_call_probe() -> Bytes {
     let message = ControlMessage::Alive(Boot(u64::from_le_bytes(*b"peercall")));
     Said { boot: Boot(0), cluster: None, wall: Wall(0), message }.encode()

@@ -1,4 +1,4 @@
-//! What the notes of the membership log add up to: the healing policy, and the members that are away.
+//! The state that follows from the notes in the membership log: the healing policy, and the absent members.
 
 use std::ops::Range;
 
@@ -115,7 +115,7 @@ impl Absences {
         }
     }
 
-    /// Takes the next entry, after which the cluster has this many `members`.
+    /// Applies the next log entry. `members` is the size of the cluster after it.
     pub(crate) fn apply(&mut self, admission: &Admission, members: usize) {
         let name = &admission.name;
         let was_out = admission.removes() && self.out.remove(name);

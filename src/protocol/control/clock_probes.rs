@@ -44,7 +44,7 @@ pub(crate) struct Probes {
     /// Answers to earlier probes are ignored.
     valid_from: Mono,
     next_round: Mono,
-    /// When a whole burst is allowed again.
+    /// When a full burst is allowed again.
     rested: Mono,
     /// When each peer was last probed, and when it was last probed or answered.
     contacts: SmallMap<NodeId, (Mono, Mono)>,

@@ -35,7 +35,7 @@ const ORDINARY_MS_MAX: u64 = 1_000;
 /// A single node has nobody to ask, so it follows a step that has lasted this long.
 const BLIP_MS_MAX: u64 = 10_000;
 
-/// What is worth a line in the log.
+/// The state of the local clock. Each change is logged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ClockVerdict {
     Agrees,
@@ -70,7 +70,7 @@ enum Stance {
     Unclear,
 }
 
-/// What the connected members say now.
+/// The current comparison with the clocks of the connected members.
 struct Poll {
     stances: Vec<(NodeId, Stance)>,
     /// Whether a majority agrees with the local clock.

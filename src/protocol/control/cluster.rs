@@ -189,7 +189,7 @@ impl Cluster {
             && present == admission.predecessor
     }
 
-    /// Takes the next admission; false if it is not that.
+    /// Appends an admission, and fences the ID that it replaces or removes. Returns false if it does not follow.
     pub(crate) fn admit(&mut self, admission: Admission) -> bool {
         let follows = self.follows(&admission);
         if follows {
@@ -222,7 +222,6 @@ impl Cluster {
         }
     }
 
-    /// How many members are a majority.
     pub(crate) fn majority(&self) -> usize {
         majority(self.ids.len())
     }

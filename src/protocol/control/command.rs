@@ -4,37 +4,36 @@ use crate::base::types::NodeName;
 use crate::protocol::ring::placement::{Change, PlanRefused};
 use crate::protocol::wire::message::PlacementTag;
 
-/// What an operator wants done.
+/// An operator's request to create the cluster or change its ring.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AdminCommand {
     /// Create the cluster, unless it exists. One attempt, which is answered within seconds.
     Init,
-    /// Carry out a plan that was made on this version.
+    /// Apply a plan, unless the ring has changed since it was made.
     Apply {
         /// The newest version when the plan was made.
         expected: PlacementTag,
         /// The plan.
         change: Change,
     },
-    /// A live member hands over what it holds, leaves the ring, and ends.
+    /// A running member hands off its data, leaves the ring and exits.
     Decommission(NodeName),
-    /// A dead member is force-removed, with its node ID.
+    /// Force-remove a dead member, and fence its node ID.
     Remove {
-        /// Whom.
+        /// The member to remove.
         name: NodeName,
-        /// That it is dead for good.
+        /// The operator confirms that it is permanently down.
         force: bool,
-        /// That it may have held the only copy of something: an earlier removal is not over, or a lost disk is
-        /// not rebuilt. Only the first is known here: `coterie remove` asks the members about the second.
+        /// The operator accepts that it may hold the only copy of some data, because an earlier removal or a
+        /// rebuild is unfinished. The core checks only the first. `coterie remove` asks the members about the second.
         accept_loss: bool,
     },
 }
 
-/// An admin command was carried out as far as the node that took it can.
+/// The result of an accepted admin command. The ring change that it started may still be running.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Agreed {
-    /// The version that was made; none for a removal, whose version follows, and for a cluster
-    /// that existed.
+    /// The version that was created. `None` for a removal, whose version follows, and if the cluster existed.
     pub placement: Option<PlacementTag>,
 }
 
@@ -50,13 +49,13 @@ pub enum Refusal {
     /// Only an initial member can create the cluster. This is the client address of one.
     #[error("this node is not an initial member: run `coterie init --addr {0}`")]
     NotInitialMember(String),
-    /// This node has no say in the ring now.
+    /// This node is not a ready, confirmed member.
     #[error("this node cannot run the command ({0}): send it to a member that is ready")]
     NotReady(String),
-    /// Another operator's command is being carried out here.
+    /// This node is running another admin command.
     #[error("another admin command is running: wait for it to finish, then check `coterie status`")]
     Busy,
-    /// A change is under way.
+    /// A ring change is in progress.
     #[error(
         "a change to placement version {newest} is in progress, and only one can run at a time: \
          wait until `coterie status` shows that it has finished{waits}"
@@ -64,7 +63,7 @@ pub enum Refusal {
     UnderWay {
         /// The newest version.
         newest: u32,
-        /// Who holds it up, and how to end that.
+        /// The members that it waits for, with advice.
         waits: String,
     },
     /// The plan was made on another version.
@@ -73,64 +72,64 @@ pub enum Refusal {
          this plan or another one has been applied since; create a new plan"
     )]
     Stale {
-        /// On which.
+        /// The version that the plan is based on.
         expected: PlacementTag,
-        /// The newest.
+        /// The newest version.
         newest: PlacementTag,
     },
-    /// A node of this name is not there.
+    /// No node of this name is reachable.
     #[error("{0} is not connected: start it with seeds of this cluster, then create a new plan")]
     Absent(NodeName),
-    /// Who is to join has left the ring with this node ID, or another ID has its name.
+    /// The joining node has left the ring with this node ID, or another ID has its name.
     #[error("{0} cannot join with its current data: start it with an empty data directory")]
     OldNodeId(NodeName),
-    /// The plan has no version.
+    /// No valid placement results from the plan.
     #[error(transparent)]
     Plan(#[from] PlanRefused),
-    /// Who is to leave cannot be reached, and could hand nothing over.
+    /// The leaving node is unreachable, so it could not hand off its data.
     #[error(
         "{0} is unreachable, but must hand off its data: start it, or see the advice of `coterie status`"
     )]
     Unreachable(NodeName),
-    /// A member is removed only by force.
+    /// The removal lacks `--force`.
     #[error(
         "data that only {0} holds would be lost: to remove a running node, use `coterie \
          decommission {0}`; if it is permanently down, add --force"
     )]
     NeedsForce(NodeName),
-    /// Who is to be removed lives.
+    /// The member to remove is running.
     #[error(
         "{0} is running: use `coterie decommission {0}` to remove it and keep its data, or stop \
          it first"
     )]
     Lives(NodeName),
-    /// An earlier removal is not over.
+    /// The ring change of an earlier removal has not finished.
     #[error(
         "the removal of {} has not finished, and {name} may hold the only copy of its data: start \
          {name} so that the removal can finish; if its disk is permanently lost, add --accept-loss",
         list(earlier)
     )]
     NotRepaired {
-        /// Who is to be removed.
+        /// The member to remove.
         name: NodeName,
-        /// Who was removed before.
+        /// The members whose removal has not finished.
         earlier: Vec<NodeName>,
     },
-    /// A majority must agree.
+    /// Too few members are reachable to decide a removal.
     #[error(
         "only {there} of {members} members are reachable, but a majority must agree to remove \
          {name}: start more members on their existing data directories; if those are lost, save \
          the remaining data with `coterie salvage`"
     )]
     NoMajority {
-        /// Who is to be removed.
+        /// The member to remove.
         name: NodeName,
-        /// Members that can be reached, this one included.
+        /// The reachable members, including this node.
         there: usize,
-        /// All.
+        /// The number of members.
         members: usize,
     },
-    /// No majority of members has agreed in time; it may yet.
+    /// No majority has agreed in time. The command may still take effect.
     #[error(
         "a majority of members did not agree in time{0}: check `coterie status`, and try again"
     )]

@@ -40,30 +40,30 @@ pub(crate) enum Timer {
     Reconcile,
 }
 
-/// What came and went since the start.
+/// Counters of control traffic since the process started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Traffic {
-    /// Gossip's datagrams that came.
+    /// Gossip datagrams received.
     pub datagrams_in: u64,
     /// Their bytes.
     pub datagram_bytes_in: u64,
-    /// Gossip's datagrams that went.
+    /// Gossip datagrams sent.
     pub datagrams_out: u64,
     /// Their bytes.
     pub datagram_bytes_out: u64,
-    /// Datagrams of strangers, or damaged.
+    /// Datagrams that were corrupt or from another cluster.
     pub datagrams_refused: u64,
     /// Datagrams of processes whose hello has not come yet.
     pub datagrams_unmet: u64,
-    /// Control messages that came over streams.
+    /// Control messages received.
     pub messages_in: u64,
-    /// Control messages that went.
+    /// Control messages sent.
     pub messages_out: u64,
-    /// Control messages that could not be used.
+    /// Control messages that were corrupt or from an earlier process.
     pub messages_refused: u64,
-    /// How often this node came back after having been declared dead.
+    /// How often this node has rejoined gossip after being declared dead.
     pub rejoins: u64,
-    /// For how long, in all, this process was not run when it should have been.
+    /// The total time for which this process was paused.
     pub stood_still_ms: u64,
 }
 

@@ -14,15 +14,15 @@ use crate::protocol::ring::progress::RingProgress;
 use crate::protocol::step::{Change, Conditions, Reach};
 use crate::protocol::wire::feature::FeatureLevel;
 
-/// A driver's name for one order of an operator.
+/// The driver's ID for one admin command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct AdminCommandId(pub u64);
 
-/// A driver's name for one stream to or from a peer.
+/// The driver's ID for one stream to or from a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConnId(pub u64);
 
-/// Who this node is; read from its disk and configuration at start.
+/// The identity of this node and process, read from its disk and configuration at startup.
 #[derive(Clone, Debug)]
 pub struct Identity {
     /// The node ID.
@@ -31,16 +31,16 @@ pub struct Identity {
     pub name: NodeName,
     /// Raised and fsynced before this start.
     pub generation: Generation,
-    /// Drawn at this start.
+    /// A random number that identifies this process.
     pub boot: Boot,
     /// The commit number that recovery ended at.
     pub recovered: CommitNumber,
 }
 
-/// What the control core is told of the configuration.
+/// The settings that the control core needs.
 #[derive(Clone, Debug)]
 pub struct ControlConfig {
-    /// `cluster.name`: strangers of another name are refused.
+    /// `cluster.name`. Nodes with another one are refused.
     pub cluster_name: String,
     /// This node's failure domain; may be empty.
     pub zone: String,
@@ -50,40 +50,40 @@ pub struct ControlConfig {
     pub internal: SocketAddr,
     /// Where clients reach this node, as `host:port`.
     pub client: String,
-    /// Where its admin HTTP is, as `host:port`.
+    /// The address of its admin HTTP server, as `host:port`.
     pub admin: String,
     /// `bootstrap.founders`, sorted.
     pub founders: Vec<NodeName>,
     /// `bootstrap.automatic`: this node creates the cluster without [`AdminCommand::Init`].
     pub automatic_bootstrap: bool,
-    /// N.
+    /// The replication factor.
     pub replicas: u8,
-    /// Q.
+    /// The number of partitions.
     pub partitions: u16,
     /// How far clocks may differ, in milliseconds.
     pub skew_ms_max: u64,
-    /// Whether nodes that appear become members by themselves.
+    /// `membership.auto_join`: whether new nodes join without a command.
     pub auto_join: bool,
-    /// They do once nobody has come or gone for this long, in milliseconds.
+    /// `membership.settle`: automatic joins wait until no peer has connected or disconnected for this long.
     pub settle_ms: u64,
     /// The highest feature level of this build. Only tests give another than [`FeatureLevel::NEWEST`].
     pub supported_level: FeatureLevel,
 }
 
-/// What the control core is told.
+/// An input of the control core.
 #[derive(Clone, Debug)]
 pub enum ControlInput {
     /// The addresses of the seeds, as resolved just now.
     Seeds(Vec<SocketAddr>),
-    /// A datagram came.
+    /// A gossip datagram has arrived.
     Datagram(SocketAddr, Bytes),
     /// A stream to an address of [`ControlEffect::Connect`] was opened; comes before its hello.
     Dialled(ConnId, SocketAddr),
-    /// The first frame of a stream came: from where, and the peer's hello (see [`ControlEffect::Accept`]).
+    /// The first frame of a stream has arrived: its source, and the peer's hello (see [`ControlEffect::Accept`]).
     Hello(ConnId, SocketAddr, Bytes),
     /// A peer rejected our hello and closed; its reason, as [`ControlEffect::Reject`] gave it.
     Rejected(ConnId, String),
-    /// A control message came over an accepted stream.
+    /// A control message has arrived on an accepted stream.
     Message(NodeId, Bytes),
     /// A commit number was seen in an envelope of this peer.
     Synced(NodeId, CommitNumber),
@@ -95,9 +95,9 @@ pub enum ControlInput {
     Answering(NodeId, bool),
     /// Changes of [`ControlEffect::Persist`] are durable; the numbers come in order.
     Persisted(u64),
-    /// How far all workers have come with the live placement versions.
+    /// The progress of all workers with the live placement versions.
     Progress(RingProgress),
-    /// An operator wants something; answered by [`ControlEffect::Answer`].
+    /// An admin command, which is answered by [`ControlEffect::Answer`].
     AdminCommand(AdminCommandId, AdminCommand),
     /// An operator accepts a rollback that was found late, or that no witness has ruled out yet.
     AcceptRollback,
@@ -107,7 +107,7 @@ pub enum ControlInput {
     Tick,
 }
 
-/// What the control core wants done, in order.
+/// An effect of the control core. The driver carries them out in order.
 #[derive(Clone, Debug)]
 pub enum ControlEffect {
     /// Send a datagram.
@@ -116,43 +116,43 @@ pub enum ControlEffect {
     Send(NodeId, Bytes),
     /// Keep a stream to each of these addresses, dialling again for ever; drop others.
     Connect(BTreeSet<SocketAddr>),
-    /// The hello was good: the stream is this peer's. A newer stream replaces an older one.
+    /// The hello was accepted, and the stream belongs to this peer. A newer stream replaces an older one.
     Accept(ConnId, NodeId),
     /// The hello was refused: send this as the reason, and close.
     Reject(ConnId, String),
     /// Make changes durable; answered by [`ControlInput::Persisted`] with the number.
     Persist(u64, Vec<Change>),
-    /// Keep these changes (what peers have announced) when convenient, within a second; not
-    /// answered. ⚠ A commit that holds nothing but notes does not move the commit number that
-    /// this node announces to its peers: they would note that in turn, and idle nodes would keep
-    /// each other awake for ever. So the announced number is the highest synced commit that held
-    /// anything else; it covers every acknowledged write, and never exceeds what is synced.
+    /// Store these changes within a second, without an answer.
+    ///
+    /// A commit that holds only notes must not raise the commit number that this node announces. Its peers would
+    /// store that number in turn, and idle nodes would never stop writing. The announced number is therefore the
+    /// highest synced commit that held anything else, which still covers every acknowledged write.
     Note(Vec<Change>),
-    /// Tell all workers.
+    /// Give all workers a new view of the cluster.
     View(Arc<View>),
-    /// Tell all workers.
+    /// Tell all workers whether a peer is reachable.
     Reachability(NodeId, Reach),
-    /// Tell all workers.
+    /// Tell all workers this node's conditions.
     Conditions(Conditions),
-    /// Something worth telling an operator: a level and a sentence.
+    /// Write a line to the log.
     Log(Level, String),
-    /// The node must stop: going on could lose data. The sentence says why and what to do.
+    /// Stop the node, because continuing could lose data. The text says why, and what to do.
     Stop(String),
-    /// The node must stop, and start again from its directory at once: it has forgotten something, and
-    /// is rebuilt under a new node ID, which is durable (see `goes_on_as`). The sentence says why.
+    /// Restart the node at once, to be rebuilt under a new node ID (see `goes_on_as` and `was_removed`). The text
+    /// says why.
     ComeBack(String),
-    /// This node has left the ring for good: its process ends, and has done what it was told to.
+    /// The decommission is complete, and the process exits.
     Decommissioned(String),
-    /// An operator's command was carried out as far as this node can, or refused.
+    /// The result of an admin command.
     Answer(AdminCommandId, Result<Agreed, Refusal>),
 }
 
-/// How urgent a line of the log is.
+/// The severity of a log line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Level {
-    /// Someone should look.
+    /// An operator should check this.
     Warn,
-    /// Worth knowing.
+    /// No action is needed.
     Info,
 }
 

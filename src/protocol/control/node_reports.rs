@@ -1,5 +1,5 @@
-//! What the nodes say about their disks and their peers. The driver collects it only on demand, so a
-//! stable cluster sends nothing.
+//! The nodes' reports on their disks and their peers, on which healing and automatic joins decide. The driver
+//! collects them only on demand, so a stable cluster sends nothing.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Why a hello was rejected, and who it was: strangers are refused, counted and named.
+//! The reasons for rejecting a hello, and the counts of *strangers*: the peers that this node has refused.
 //!
 //! The wire format has no field for a [`Detail`], so every release reads it from the sentence. Those
 //! sentences are part of the protocol, and only this file writes and parses them.
@@ -25,7 +25,7 @@ const NO_LEVEL: [&str; 2] = [
     "its hello cannot be read: format version 4 is not known to this build",
 ];
 
-/// Strangers told apart: bounds what they can make us keep.
+/// The most strangers that are tracked. It bounds the memory that they can make this node use.
 const STRANGERS_MAX: usize = 64;
 /// A stranger is named in the log at most so often, in milliseconds.
 const LOG_EVERY_MS: u64 = 60_000;
@@ -36,7 +36,7 @@ const NAMESAKE_MICROS: u64 = 30_000_000;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Rejection {
     pub(crate) code: RejectionCode,
-    /// How many members the cluster has, as the one who rejects knows: the rejected node may remember more.
+    /// The number of members by the rejecting node's log. The rejected node may remember more.
     pub(crate) members: Option<usize>,
     pub(crate) detail: Option<Detail>,
     pub(crate) sentence: String,
@@ -53,20 +53,20 @@ pub(crate) enum Detail {
     NoLevel,
 }
 
-/// What the rejected node is to make of it.
+/// What the rejected node should do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RejectionCode {
-    /// It spoke to itself.
+    /// It has dialled its own address.
     Itself,
-    /// It is not of this cluster, or of no format that is understood.
+    /// It belongs to another cluster, or uses an unknown format.
     Stranger,
-    /// Try again: what it says is being looked into.
+    /// Try again: its identity is still being checked.
     Later,
-    /// Stop: another process with this id lives.
+    /// Stop: another process with this node ID is running.
     DuplicateId,
     /// Stop: the cluster knows this node ID under another name.
     OtherNodeId,
-    /// Stop: the name that is claimed has another node ID, which lives.
+    /// Stop: its name belongs to another node ID, which is running.
     NameLives,
     /// Stop: this node ID was replaced for good.
     Fenced,
@@ -143,7 +143,7 @@ impl Rejection {
         self.sentence.starts_with(OTHER_CLUSTER)
     }
 
-    /// Reads what a peer gave as its reason; none if it is not one of ours.
+    /// Parses a peer's reason. Returns `None` if it has no known code.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let (code, sentence) = text.split_once(": ")?;
         let (code, members) = match code.split_once('/') {
@@ -175,20 +175,19 @@ impl Detail {
     }
 }
 
-/// A stranger that was refused.
+/// A peer that this node has refused.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stranger {
-    /// What it says that it is, or its address.
+    /// The name that it claims, or its address.
     pub source: String,
     /// Why it was refused the last time.
     pub why: String,
-    /// How often.
+    /// How often it was refused.
     pub count: u64,
     /// How long ago the last time was.
     pub last_ms: u64,
 }
 
-/// All strangers.
 #[derive(Default)]
 pub(crate) struct Strangers {
     by_source: SmallMap<String, Seen>,
@@ -214,7 +213,7 @@ impl Strangers {
         self.namesake.filter(|(at, _)| now.micros_since(*at) < NAMESAKE_MICROS).map(|it| it.1)
     }
 
-    /// Counts a stranger. Says whether it should be named in the log.
+    /// Counts a refusal. Returns whether to log it.
     pub(crate) fn refused(&mut self, source: &str, why: &str, now: Mono) -> bool {
         self.count += 1;
         if let Some(seen) = self.by_source.get_mut(source) {

@@ -13,16 +13,16 @@ use super::wire::messages::{MemberState, PeerRecord, Trackers};
 use crate::base::collections::{ColdSort as _, SmallSet};
 use crate::base::types::{NodeId, NodeName, Now};
 
-/// Everything that gossip shows on one node.
+/// One node's view of gossip and membership.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct GossipReport {
     /// This node's name.
     pub name: String,
-    /// This node's id.
+    /// This node's ID.
     pub id: String,
     /// Counts its starts.
     pub generation: u64,
-    /// Drawn at this start.
+    /// The random ID of this process.
     pub boot: String,
     /// `cluster.name`.
     pub cluster_name: String,
@@ -32,23 +32,23 @@ pub struct GossipReport {
     pub placement_number: u32,
     /// The placement's hash; empty before the bootstrap.
     pub placement_hash: String,
-    /// `bootstrapped`, or what the bootstrap waits for.
+    /// `founded`, or why the node is not ready.
     pub founding: String,
     /// Every node that is known, this one included, in order of name.
     pub members: Vec<MemberReport>,
     /// Members on which two nodes' last heard views differ.
     pub differences: Vec<Difference>,
-    /// The change of the ring that is under way, and whom it waits for.
+    /// The ring change in progress, and the members that it waits for.
     pub change: ChangeReport,
-    /// How far each member has come with the placement; empty while it has not changed.
+    /// Each member's trackers. Empty until the first ring change.
     pub trackers: Vec<TrackersReport>,
-    /// Which node ID took whose place, in order.
+    /// The membership log, one line for each entry.
     pub admissions: Vec<String>,
-    /// What came and went.
+    /// Counters of control traffic.
     pub traffic: Traffic,
-    /// What waits to be sent, done or kept.
+    /// The lengths of the control core's queues.
     pub queued: Queued,
-    /// Who was refused: the last of them.
+    /// The peers that were refused most recently.
     pub strangers: Vec<Stranger>,
     /// How often anybody was refused.
     pub strangers_refused: u64,
@@ -66,11 +66,11 @@ pub struct MemberReport {
     pub name: String,
     /// Its id; empty if never heard of.
     pub id: String,
-    /// Gossip and streams.
+    /// Its address for gossip and streams.
     pub internal_address: String,
-    /// gRPC.
+    /// Its gRPC address.
     pub client_address: String,
-    /// HTTP.
+    /// Its admin HTTP address.
     pub admin_address: String,
     /// Its failure domain.
     pub zone: String,
@@ -82,46 +82,46 @@ pub struct MemberReport {
     pub state: MemberState,
     /// How long it has been in this state, as seen here.
     pub since_ms: u64,
-    /// Of its suspicions refuted.
+    /// Its SWIM incarnation, which rises when it refutes a suspicion.
     pub incarnation: u16,
     /// Whether this node can reach it now.
     pub reachable: bool,
-    /// Accepted streams of it.
+    /// The number of streams that this node has accepted from it.
     pub streams: usize,
     /// How far its clock is ahead of ours, if it was read.
     pub clock_ahead_ms: Option<i64>,
-    /// Whether a live version of the placement names it, and this is its node ID.
+    /// Whether it is a replica: a live placement version has its name, and this is that name's node ID.
     pub home: bool,
-    /// Whether the version that is read does not name it, yet or any more: each request to it takes a hop more.
+    /// Whether it only forwards requests, because the version that is read does not include it.
     #[serde(default)]
     pub relay: bool,
     /// Whether it is this node.
     pub me: bool,
 }
 
-/// How far a member has come with the placement: `number:hash` each.
+/// A member's progress through ring changes. Each version is `number:hash`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct TrackersReport {
     /// Its name.
     pub name: String,
     /// The id that published them.
     pub id: String,
-    /// Nothing that runs there ignores this version.
+    /// None of its running requests ignores this version.
     pub ack: String,
-    /// What it held has been merged by this version's replicas.
+    /// This version's replicas have merged its data.
     pub sync: String,
     /// It reads from this version.
     pub sync_ack: String,
 }
 
-/// What waits.
+/// The lengths of the control core's queues.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Queued {
-    /// Gossip's changes that have not been told often enough.
+    /// Gossip updates that are still being retransmitted.
     pub gossip_updates: usize,
-    /// Timers.
+    /// Armed timers.
     pub timers: usize,
-    /// Announcements of peers to be kept.
+    /// Marks of peers' commits that are not stored yet.
     pub notes: usize,
 }
 

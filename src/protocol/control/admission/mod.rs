@@ -12,12 +12,12 @@
 //! after a majority has voted, the next proposer finds the vote and completes it. A replacement
 //! stores its lost-partition markers before it proposes, and serves once its admission is durable.
 //!
-//! *Vetoes.* An acceptor refuses to displace a node that it has heard recently, unless that node asks
-//! to be removed. It removes a ring member only on an admin command or to finish healing, because a
-//! membership coordinator may wrongly consider the member idle. This holds even for completing another proposer's value. A
-//! vetoed proposer then collects more than a majority of promises. If the value's voters and the
-//! silent members are too few to have chosen it, the proposer is free. If a majority voted for it in
-//! one ballot, it was chosen. Until either is known, the instance waits and reports why.
+//! *Vetoes.* An acceptor refuses to displace a node that it has heard recently, unless that node asks to be removed.
+//! It removes a ring member only on an admin command or to finish healing, because a membership coordinator may
+//! wrongly think that it is outside the ring. Vetoes apply even when a proposer completes another proposer's value.
+//! A vetoed proposer then collects more than a majority of promises. If the value's voters and the silent members
+//! are too few to have chosen it, the proposer may use its own value. If a majority voted for it in one ballot, it
+//! was chosen. Until either is known, the instance waits and reports why.
 //!
 //! *The exceptions.* If the deciding vote was lost with a disk, that disk's replacement waits behind
 //! the removal, and the node to be removed may be needed for a majority. Acceptors that have seen

@@ -9,7 +9,7 @@ use crate::protocol::control::wire::encoding::put_u64;
 use crate::protocol::model::quorum::majority;
 use crate::protocol::wire::codec::{DecodeError, Reader};
 
-/// Where admissions are stored: this and the number, big-endian.
+/// The key prefix of the stored admissions. The number follows, big-endian.
 pub(crate) const ADMISSION_PREFIX: &[u8] = b"control/admission/";
 /// Where this member's vote is stored.
 pub(crate) const VOTE_KEY: &[u8] = b"control/vote";
@@ -22,8 +22,7 @@ pub(crate) struct Vote {
 }
 
 impl Vote {
-    /// Judges a claim of the instance `number`; what changes must be durable before the answer is
-    /// told.
+    /// Handles a prepare or accept request for the instance `number`. The vote must be durable before the reply.
     pub(crate) fn judge(&mut self, number: u64, claim: &Claim) -> Ruling {
         // The caller passes the number after its durable log, so an earlier instance is decided and needs no vote.
         if self.number != number {
@@ -41,27 +40,27 @@ impl Vote {
     }
 }
 
-/// A proposer's bid in the instance of one number.
+/// One ballot of a proposer, through both phases of Paxos.
 #[derive(Debug)]
 pub(crate) struct Bid {
     pub(crate) ballot: Ballot,
-    /// What it wants for itself.
+    /// The proposer's own value.
     own: Admission,
-    /// What members would not vote for a moment ago: not put to the vote while it may still be ruled out.
+    /// A value that was vetoed recently. It is not proposed again while more promises may rule it out.
     vetoed: Option<Admission>,
-    /// What members answered: the votes that they gave before.
+    /// The members that have promised, each with its last vote.
     promised: SmallMap<NodeId, Option<(Ballot, Admission)>>,
-    /// What is put to the vote, and who has voted for it.
+    /// In the second phase: the proposed value, and the members that have accepted it.
     vote: Option<(Admission, Vec<NodeId>)>,
 }
 
-/// What an answer brings a bid to.
+/// The proposer's next step after a reply.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum BidProgress {
     Waiting,
-    /// Ask for votes for this.
+    /// Start the second phase with this value.
     Ask(Admission),
-    /// This is admitted.
+    /// This value is decided.
     Chosen(Admission),
 }
 
@@ -78,7 +77,7 @@ impl Bid {
         &self.own
     }
 
-    /// What is put to the vote, if it is another's.
+    /// The value of the second phase, if it was adopted from another proposer.
     pub(crate) fn anothers(&self) -> Option<&Admission> {
         self.vote
             .as_ref()
@@ -91,7 +90,7 @@ impl Bid {
         self.vote.as_ref().map_or(self.promised.len(), |(_, voters)| voters.len())
     }
 
-    /// One of so many members has promised.
+    /// Counts the promise of the member `by`, whose last vote was `before`.
     pub(crate) fn promised(
         &mut self,
         by: NodeId,
@@ -120,7 +119,7 @@ impl Bid {
         BidProgress::Ask(admission)
     }
 
-    /// What a majority says that it had voted for in one ballot.
+    /// The value that a majority reports to have accepted in one ballot.
     fn chosen(&self, members: usize) -> Option<&Admission> {
         let given = || self.promised.values().flatten();
         let voters = |ballot| given().filter(|(other, _)| *other == ballot).count();
@@ -128,8 +127,8 @@ impl Bid {
         vote.map(|(_, admission)| admission)
     }
 
-    /// The vote of the highest ballot in which a majority may have voted: those who say so, or have voted in
-    /// a higher one since, and those who have not answered.
+    /// The value of the highest ballot that a majority may have accepted. A member may have accepted it if it reports
+    /// that ballot or a higher one, or has not answered.
     fn maybe_chosen(&self, members: usize) -> Option<&Admission> {
         let silent = members.saturating_sub(self.promised.len());
         let given = || self.promised.values().flatten();
@@ -141,7 +140,6 @@ impl Bid {
         highest.map(|(_, voted)| voted)
     }
 
-    /// A member has voted.
     pub(crate) fn accepted(&mut self, by: NodeId, members: usize) -> BidProgress {
         let Some((admission, voters)) = &mut self.vote else { return BidProgress::Waiting };
         if !voters.contains(&by) {

@@ -20,7 +20,7 @@ pub(crate) struct Survey {
 }
 
 impl Survey {
-    /// Returns whether that is news.
+    /// Returns whether the address had not been asked before.
     pub(crate) fn on_dial_failed(&mut self, address: SocketAddr) -> bool {
         self.asked.insert(address)
     }

@@ -1,4 +1,4 @@
-//! What drivers tell and ask the control core about healing and disk space.
+//! The control core's interface for healing and disk space: settings, node reports and status.
 
 use std::collections::BTreeMap;
 

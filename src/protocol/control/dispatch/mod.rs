@@ -1,4 +1,8 @@
-//! [`Control`] composes the components. It routes each input to its owner, and passes the results on.
+//! [`Control`] composes the components. Each step does the following, in order:
+//!
+//! 1. It runs the timers that are due.
+//! 2. It routes the input to the component that owns it.
+//! 3. It *reconciles*: every component acts on the resulting state. A routine input skips this, and pacing defers it.
 
 mod bootstrap;
 mod changes;
@@ -28,7 +32,7 @@ use super::upgrade::Upgrade;
 use crate::base::types::Now;
 use crate::protocol::step::Conditions;
 
-/// The control core of one node. See the module.
+/// The control core of one node.
 pub struct Control {
     pub(super) env: Env,
     pub(super) peers: Peers,
@@ -48,7 +52,7 @@ pub struct Control {
 }
 
 impl Control {
-    /// Takes an input; appends what is to be done, in order.
+    /// Handles an input, and appends its effects to `out` in order.
     pub fn step(&mut self, now: Now, input: ControlInput, out: &mut Vec<ControlEffect>) {
         if !self.accepts(&input) {
             return;

@@ -1,4 +1,4 @@
-//! What drivers and operators can ask the control core.
+//! Read-only queries of the control core, for drivers and status reports.
 
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ impl Control {
         self.env.timers().next().filter(|_| self.accepts(&ControlInput::Tick))
     }
 
-    /// The first frame of a stream, in either direction; to be made anew for each.
+    /// The first frame of a stream, in either direction. Each stream needs a new one.
     #[must_use]
     pub fn hello(&self, now: Now) -> Bytes {
         let hello = Hello {
@@ -43,7 +43,7 @@ impl Control {
         self.env.cluster_id
     }
 
-    /// What workers were last told of the cluster; none before the bootstrap.
+    /// The view that the workers last received. `None` before the bootstrap.
     #[must_use]
     pub fn view(&self) -> Option<&Arc<View>> {
         self.view.current()
@@ -54,13 +54,13 @@ impl Control {
         self.topology.live().to_vec()
     }
 
-    /// The conditions that workers were last told.
+    /// The conditions that the workers last received.
     #[must_use]
     pub fn conditions(&self) -> Conditions {
         self.env.conditions()
     }
 
-    /// Why this node cannot serve yet, or any more; none if it holds a placement and goes on.
+    /// Why this node cannot serve. `None` if it is ready.
     #[must_use]
     pub fn not_ready(&self) -> Option<String> {
         self.why_not_ready().map(|why| why.text)
@@ -152,14 +152,14 @@ impl Control {
         change_report(&self.peers, &self.topology, self.planner.superseded(), now)
     }
 
-    /// Every node that is known, this one included, in order of name; founders that were never
-    /// heard of, too. Nodes that have departed are left out.
+    /// Every known node in order of name, including this one and initial members that it has never heard of.
+    /// Nodes that have departed are left out.
     #[must_use]
     pub fn members(&self, now: Now) -> Vec<MemberReport> {
         self.roster().members(now)
     }
 
-    /// The body of the page on gossip.
+    /// The content of the gossip page.
     #[must_use]
     pub fn gossip_report(&self, now: Now) -> GossipReport {
         let (placement, roster) = (self.topology.newest(), self.roster());

@@ -41,7 +41,7 @@ use crate::protocol::control::wire::messages::{Promise, decode_record};
 use crate::protocol::wire::feature::FeatureLevel;
 
 impl Control {
-    /// A core that knows what it had made durable: the entries of [`Meta`](crate::protocol::step::Space::Meta) whose keys
+    /// Restores a core from `durable`: the entries of [`Meta`](crate::protocol::step::Space::Meta) whose keys
     /// begin with `control/`.
     ///
     /// # Errors

@@ -1,4 +1,4 @@
-//! Membership: foca, an implementation of SWIM, inside our own state machine.
+//! Wraps foca, an implementation of SWIM gossip, in a deterministic state machine.
 //!
 //! ```text
 //!   datagram ─▶ unwrap ─▶ foca ─▶ wrap ─▶ datagram       due timers come before inputs
@@ -6,13 +6,12 @@
 //!                          └▶ members: alive, suspect, down
 //! ```
 //!
-//! *Identities.* A gossip identity is a node's id with its address and an *epoch*, which orders
-//! the identities of one id: a start begins a new one (its generation, shifted), a node that was
-//! declared down rejoins under the next, above every epoch that it heard of for itself. foca
-//! would renew an identity at once, as often as it is told to; ours is renewed by a timer with
-//! backoff, so that a disagreement about a node never becomes a storm.
+//! *Identities.* A gossip identity is a node ID, an address and an *epoch*, which orders the identities of one ID.
+//! Each start derives a new epoch from its generation. A node that was declared down rejoins above every epoch that
+//! it has heard for itself. foca would renew an identity each time it hears that it is down. Here a timer with
+//! backoff does that, so that a disagreement about a node cannot become a storm of rejoins.
 //!
-//! *Liveness only.* Nothing here says who owns what.
+//! SWIM decides only liveness, never placement.
 
 use std::collections::BTreeSet;
 use std::num::{NonZeroU8, NonZeroU32, NonZeroUsize};
@@ -33,7 +32,7 @@ use crate::protocol::control::wire::gossip_id::{GossipId, SwimTimer};
 use crate::protocol::control::wire::messages::MemberState;
 use crate::protocol::wire::codec::{DecodeError, Reader};
 
-/// First bytes of a datagram: what does not begin so is not one of ours.
+/// The first bytes of every datagram.
 const MAGIC: [u8; 4] = *b"cotg";
 /// The version of a datagram.
 const FORMAT: u8 = 1;
@@ -43,22 +42,21 @@ const HEADER_BYTES: usize = 4 + 1 + 8 + 16 + 16 + 8 + 8;
 /// and UDP headers take 48 of them, and encryption 60.
 pub(crate) const DATAGRAM_BYTES_MAX: usize = 1280 - 48 - 60;
 const PAYLOAD_BYTES_MAX: usize = DATAGRAM_BYTES_MAX - HEADER_BYTES;
-/// A member is told of a change at least so often; foca's own figure is 2 for three nodes.
+/// Each update is transmitted at least this often. foca's default is 2 for three nodes.
 const TRANSMISSIONS_MIN: u8 = 5;
 /// Changes are gossiped this often while there are any: a death reaches all within a second.
 const GOSSIP_PERIOD: Duration = Duration::from_millis(500);
-/// A failed probe becomes a death after this, up to ten nodes: with a second for the probe, up to
-/// three until some node probes, and one to spread the word, that is within 8 s.
+/// With up to ten nodes, a suspect is declared down after this long. Add up to 3 s until some node probes it, 1 s
+/// for the probe and 1 s for gossip, and a failure is known within 8 s.
 const SUSPICION: Duration = Duration::from_secs(3);
-/// Ids that gossip may name, ever: bounds what a peer can make us keep.
+/// The most node IDs that a process accepts from gossip. It bounds the memory that a peer can make this node use.
 const IDS_MAX: usize = 4096;
 
-/// Postcard, refusing to learn of ever more ids.
+/// The Postcard codec, with a limit on the number of node IDs.
 struct BoundedCodec {
     ids: BTreeSet<NodeId>,
 }
 
-/// Why the codec refused.
 #[derive(Debug, thiserror::Error)]
 enum CodecError {
     #[error("not a gossip message")]
@@ -67,7 +65,7 @@ enum CodecError {
     TooManyIds,
 }
 
-/// The error type of [`PostcardCodec`], whose crate is not ours to name.
+/// The error type of [`PostcardCodec`], whose crate is not a direct dependency.
 mod foca_postcard {
     pub(crate) type Error = <foca::PostcardCodec as foca::Codec<super::GossipId>>::Error;
 }
@@ -120,7 +118,7 @@ fn header(payload: &[u8]) -> Option<foca::Header<GossipId>> {
     PostcardCodec.decode_header(payload).ok()
 }
 
-/// The sender of a message that says that its receiver is held for dead.
+/// The sender, if this message tells its receiver that it was declared dead.
 fn told_dead(payload: &[u8]) -> Option<GossipId> {
     let header = header(payload)?;
     (header.message == foca::Message::TurnUndead).then_some(header.src)
@@ -134,17 +132,16 @@ pub(crate) struct Sighting {
     pub(crate) incarnation: u16,
 }
 
-/// What foca wants done.
+/// An effect of foca.
 pub(crate) enum Wish {
     Send(GossipId, Bytes),
     Schedule(Duration, SwimTimer),
     /// Members have changed: look at [`Swim::members`].
     Changed,
-    /// The others hold this node for dead: [`Swim::rejoin`] after a while.
+    /// The others have declared this node dead. Call [`Swim::rejoin`] after a delay.
     Dead,
 }
 
-/// foca and its surroundings.
 pub(crate) struct Swim {
     foca: Foca<GossipId, BoundedCodec, ChaCha8Rng, NoCustomBroadcast>,
     runtime: AccumulatingRuntime<GossipId>,
@@ -177,11 +174,10 @@ impl Swim {
         *self.foca.identity()
     }
 
-    /// foca's part of a datagram.
+    /// Handles the payload of a datagram.
     ///
-    /// foca answers whatever a member says that it holds for dead by telling it so, that very
-    /// message included: two nodes that hold each other for dead would tell each other without
-    /// end. So such a message is not answered by another; the next probe or announcement is.
+    /// foca answers any message from a dead member with `TurnUndead`, even a `TurnUndead`. Two nodes that consider each
+    /// other dead would exchange those for ever, so `wishes` drops that reply.
     pub(crate) fn datagram(&mut self, payload: &[u8]) {
         self.told_dead_by = told_dead(payload);
         let result = self.foca.handle_data(payload, &mut self.runtime);
@@ -190,7 +186,7 @@ impl Swim {
 
     pub(crate) fn timer(&mut self, timer: SwimTimer) {
         let result = self.foca.handle_timer(timer, &mut self.runtime);
-        // An incomplete probe cycle (timers were late) is mended by foca itself.
+        // foca recovers by itself from a probe cycle that late timers have left incomplete.
         self.refused += u64::from(result.is_err());
     }
 
@@ -225,7 +221,7 @@ impl Swim {
         self.foca.apply_many(alive, false, &mut self.runtime).unwrap();
     }
 
-    /// Comes back under an epoch above `heard` and the present one.
+    /// Rejoins with an epoch above both `heard` and the current one.
     pub(crate) fn rejoin(&mut self, heard: u64) {
         if self.left {
             return;
@@ -238,7 +234,7 @@ impl Swim {
         self.refused += u64::from(changed.is_err()) + u64::from(woken.is_err());
     }
 
-    /// Says goodbye: the others need not find out.
+    /// Announces a shutdown, so that the others need not detect it.
     pub(crate) fn leave(&mut self) {
         if !self.left {
             self.left = true;
@@ -265,7 +261,7 @@ impl Swim {
         members
     }
 
-    /// All of whom gossip knows but this node, alive or not, in no order.
+    /// All other nodes that gossip knows, alive or not, in no order.
     pub(crate) fn known(&self) -> impl Iterator<Item = GossipId> {
         let me = self.me().id;
         self.foca.iter_membership_state().map(|member| *member.id()).filter(move |who| who.id != me)
@@ -278,17 +274,17 @@ impl Swim {
         }
     }
 
-    /// How long a suspect has to speak up.
+    /// How long a suspect has to refute the suspicion.
     pub(crate) fn suspicion(&self) -> Duration {
         tuning(self.members_tuned_for).suspect_to_down_after
     }
 
-    /// Changes not yet told often enough.
+    /// The number of updates that are still being retransmitted.
     pub(crate) fn backlog(&self) -> usize {
         self.foca.updates_backlog()
     }
 
-    /// What foca wants done after any of the above.
+    /// Takes foca's pending effects.
     pub(crate) fn wishes(&mut self) -> Vec<Wish> {
         let mut wishes = Vec::new();
         let told_dead_by = self.told_dead_by.take();
@@ -321,7 +317,7 @@ fn tuning(members: u32) -> Config {
     let mut config = Config::new_lan(NonZeroU32::new(members.max(1)).unwrap_or(NonZeroU32::MIN));
     let least = NonZeroU8::new(TRANSMISSIONS_MIN).unwrap_or(NonZeroU8::MIN);
     config.max_transmissions = config.max_transmissions.max(least);
-    // The same shape as foca's own (4 s up to ten members, then by the logarithm), a little less.
+    // Scale foca's default, which is 4 s for up to ten members and then grows logarithmically.
     config.suspect_to_down_after =
         config.suspect_to_down_after.mul_f64(SUSPICION.as_secs_f64() / 4.0);
     config.max_packet_size = NonZeroUsize::new(PAYLOAD_BYTES_MAX).unwrap_or(NonZeroUsize::MIN);
@@ -366,7 +362,7 @@ impl DatagramHeader {
         out.into()
     }
 
-    /// The header and foca's part, whose checksum holds.
+    /// Splits a datagram into its header and foca's payload, and verifies the checksum.
     pub(crate) fn unwrap(datagram: Bytes) -> Result<(Self, Bytes), DecodeError> {
         if datagram.len() > DATAGRAM_BYTES_MAX {
             return Err(DecodeError::Malformed("datagram"));

@@ -1,4 +1,4 @@
-//! How the nodes see each other, and where their views differ: for the debug page.
+//! Each node's view of the members' liveness, and where those views differ. The gossip page shows the differences.
 //!
 //! A node's view is numbered: the number rises when what it sees changes. Nodes compare a hash
 //! of all numbers, then the numbers, then send what is newer.
@@ -16,7 +16,7 @@ use crate::protocol::control::wire::messages::{
     MemberState, NodeView, Sight, ViewVersion, encode_version, section_hash,
 };
 
-/// Views of others kept, and members of one view: bounds what peers can make us keep.
+/// Bounds the memory that peers can make this node use.
 const VIEWS_MAX: usize = 1024;
 
 /// This node's view and the last heard view of every other.
@@ -51,7 +51,7 @@ pub struct Says {
     pub node: String,
     /// Alive, suspect, down, or unknown.
     pub state: MemberState,
-    /// Of the member's refuted suspicions.
+    /// The member's SWIM incarnation, which rises when it refutes a suspicion.
     pub incarnation: u16,
     /// Whether that node can reach the member.
     pub reachable: bool,
@@ -66,7 +66,7 @@ impl Views {
         Self { mine, sights: Vec::new(), others: SmallMap::new() }
     }
 
-    /// What this node sees now.
+    /// Updates this node's own view.
     pub(crate) fn see(&mut self, sights: Vec<Sight>) {
         let is_listed = |it: &&Sight| it.state != MemberState::Alive || !it.reachable;
         let entries: Vec<Sight> = sights.iter().filter(is_listed).copied().collect();
@@ -77,7 +77,7 @@ impl Views {
         }
     }
 
-    /// Another node's view came; `known` says whether we know of that node.
+    /// Stores another node's view if it is newer, and if that node is a `known` peer.
     pub(crate) fn hear(&mut self, view: NodeView, known: bool, now: Mono) {
         let observer = view.version.observer;
         let held = self.others.get(&observer);
@@ -88,7 +88,7 @@ impl Views {
         }
     }
 
-    /// The view of this node that we hold is its present one.
+    /// Notes that the stored view of `observer` is still current.
     pub(crate) fn confirm(&mut self, observer: NodeId, now: Mono) {
         if let Some(held) = self.others.get_mut(&observer) {
             held.heard = now;
@@ -125,7 +125,7 @@ impl Views {
         entries.filter(|sight| sight.id == id).map(|sight| sight.epoch).max().unwrap_or(0)
     }
 
-    /// Every member on which two nodes differ. A node that is itself `gone` has no say.
+    /// Every member on which two nodes differ. The views of nodes that are `gone` are ignored.
     pub(crate) fn differences(
         &self,
         now: Mono,

@@ -12,7 +12,7 @@ use crate::base::types::NodeName;
 /// While the delay runs, the coordinator asks the other members this often whether they object.
 const POLLS_PER_DELAY: u64 = 20;
 
-/// What the other members last had against replacing the member. Between two polls, that still counts.
+/// The objection, if any, in the other members' last reports. It holds until the next poll.
 #[derive(Default)]
 pub(super) struct Poll {
     pub objection: Option<Guard>,

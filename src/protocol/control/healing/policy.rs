@@ -11,10 +11,10 @@ use crate::protocol::step::Change;
 /// Present on the initial members of a cluster that was bootstrapped at a level with healing. An older
 /// cluster was promised that a member can return after any time, so it never heals until it is told to.
 pub(crate) const HEALS_KEY: &[u8] = b"control/heals";
-/// An operator's change is given up after this long, like any admin command.
+/// An operator's change times out after this long, like any admin command.
 const TIMEOUT_MICROS: u64 = 20_000_000;
 
-/// What an operator changes. The rest stays.
+/// An operator's change to the healing policy. A field that is `None` keeps its value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PolicyChange {
     pub after_ms: Option<u64>,

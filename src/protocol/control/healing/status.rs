@@ -1,4 +1,4 @@
-//! What operators are told about healing.
+//! The state of healing, and the reason for each guard, as operators see them.
 
 use super::guards::{Guard, HealingVerdict};
 use crate::base::types::NodeName;

@@ -1,4 +1,5 @@
-//! What a membership change needs: it admits or removes names, and then plans a placement version.
+//! The state and steps that admin commands, joins and healing share. Each admits or removes names, and then plans
+//! a placement version.
 
 use crate::base::types::{Mono, NodeName};
 use crate::protocol::control::admission::proposer::Admissions;

@@ -1,4 +1,4 @@
-//! What only the control core knows of the things that an operator may have to do.
+//! The membership facts that `coterie status` needs to advise an operator.
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct MembershipReport {

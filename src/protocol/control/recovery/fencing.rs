@@ -239,7 +239,7 @@ impl Fencing {
         replacement.to_stored(partitions).into_iter().chain(excess).collect()
     }
 
-    /// Acts on a membership log that leaves this node ID no future. Returns whether it does.
+    /// Stops or restarts this node if the membership log rules out its node ID. Returns whether the log does.
     pub(crate) fn enforce(&mut self, env: &mut Env, topology: &Topology) -> bool {
         let name = &env.identity.name;
         let was_removed = topology.cluster().is_some_and(|cluster| cluster.removed.contains(name));

@@ -1,19 +1,16 @@
-//! What nodes remember of each other's commits, so that none forgets unnoticed.
+//! What nodes remember of each other's commits, so that a rolled-back disk is detected.
 //!
-//! Every message of a node carries the number of its highest synced commit. Its peers keep the
-//! highest that they heard, as a durable *mark*: {generation, boot, number}. When the node comes
-//! back they tell it; if it has less on its disk than it once announced, it has lost commits that
-//! it may have acknowledged (a restored snapshot, a disk that lied), and is rebuilt under a new node ID.
+//! Every message of a node carries the number of its highest synced commit. Each peer stores the highest that it
+//! has heard as a *mark*: {generation, boot, number}, and sends it back when the node reconnects. A disk with fewer
+//! commits may have lost acknowledged writes, as after a restored snapshot or an ignored fsync. It gets a new node
+//! ID and is rebuilt. [`super::starts`] makes that comparison.
 //!
-//! [`super::starts`] tells when that is so.
+//! A process is *confirmed* only if a majority of the members attests that its disk was not rolled back. A member
+//! that the disk does not know cannot attest, because it may have joined after the lost commits. The disk knows the
+//! members that its last confirmed process stored. An unconfirmed process may have learned of newer ones.
 //!
-//! To be *confirmed*, a process needs a majority of the members to attest that its disk was not rolled back. A member that is new to
-//! the disk does not: it may have come after what was forgotten. Whom a disk knows is what its last confirmed process has
-//! noted, for one that was not confirmed may have been told of such members.
-//!
-//! *Idle clusters.* Keeping a mark is itself a commit. If it moved the number that is announced,
-//! two idle nodes would keep each other awake for ever. Hence `ControlEffect::Note`: a
-//! commit that holds only notes does not move the announced number.
+//! *Idle clusters.* Storing a mark is itself a commit. If that raised the announced number, two idle nodes would
+//! never stop writing. Marks are therefore written with `ControlEffect::Note`, which does not raise it.
 
 use std::collections::BTreeSet;
 
@@ -26,20 +23,19 @@ use crate::protocol::control::wire::messages::Mark;
 use crate::protocol::step::{Change, Space};
 use crate::protocol::wire::codec::{DecodeError, Reader, Write};
 
-/// Where marks are stored: this and the id.
+/// The key prefix of the stored marks. The node ID follows.
 pub(crate) const MARK_PREFIX: &[u8] = b"control/mark/";
-/// Ids whose marks are kept: bounds what peers can make us keep.
+/// Bounds the memory that peers can make this node use.
 const MARKS_MAX: usize = 4096;
 
-/// Where it is stored what a disk knew when it was confirmed last.
 pub(crate) const CONFIRMED_KEY: &[u8] = b"control/confirmed";
 
-/// What a disk knew when it was confirmed last.
+/// The membership that a disk knew when it was last confirmed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Confirmed {
-    /// Of the process that was.
+    /// The generation of the confirmed process.
     pub(crate) generation: Generation,
-    /// The members' node IDs, by their names.
+    /// The members' node IDs, in order of name.
     pub(crate) members: Vec<NodeId>,
 }
 
@@ -69,15 +65,15 @@ pub(crate) struct Marks {
     dirty: BTreeSet<NodeId>,
     /// None: this disk was never confirmed, and has nothing to forget.
     confirmed: Option<Confirmed>,
-    /// The members of that, to look one up.
+    /// The members in `confirmed`, as a set.
     known: BTreeSet<NodeId>,
-    /// Peers whose memory of this node has been judged since the start.
+    /// The peers whose mark of this node has passed the check since startup.
     answered: BTreeSet<NodeId>,
-    /// Those of them that would remember if it had forgotten something.
+    /// Those of them that would have noticed a rollback.
     attesting: BTreeSet<NodeId>,
 }
 
-/// Who of some members attests.
+/// Counts the members that attest, among those asked.
 #[derive(Default)]
 struct Poll {
     asked: usize,
@@ -96,7 +92,6 @@ impl Poll {
 }
 
 impl Marks {
-    /// Takes back a stored mark.
     pub(crate) fn restore(&mut self, key: &[u8], value: &Bytes) -> Option<()> {
         let id: [u8; 16] = key.strip_prefix(MARK_PREFIX)?.try_into().ok()?;
         let (id, mark) = (NodeId(u128::from_be_bytes(id)), whole(value, Mark::decode)?);
@@ -109,7 +104,7 @@ impl Marks {
         self.of.get(&id).copied().unwrap_or_default()
     }
 
-    /// A process of a peer has synced this commit. Says whether there is something to keep.
+    /// Records that a peer's process has synced a commit. Returns whether any mark needs storing.
     pub(crate) fn synced(
         &mut self,
         id: NodeId,
@@ -128,7 +123,7 @@ impl Marks {
         !self.dirty.is_empty()
     }
 
-    /// The marks to be kept since the last time.
+    /// The writes for the marks that have changed since the last call.
     pub(crate) fn flush(&mut self) -> Vec<Change> {
         let change = |id: NodeId| {
             put([MARK_PREFIX, &id.0.to_be_bytes()].concat(), |out| {
@@ -142,13 +137,12 @@ impl Marks {
         self.dirty.len()
     }
 
-    /// What was noted, now or before the start.
     pub(crate) fn was_confirmed(&mut self, confirmed: Confirmed) {
         self.known = confirmed.members.iter().copied().collect();
         self.confirmed = Some(confirmed);
     }
 
-    /// Whether a peer has accepted this process and told what it remembers of it.
+    /// Whether a peer has accepted this process, and sent a mark that shows no rollback.
     pub(crate) fn has_answered(&self, id: NodeId) -> bool {
         self.answered.contains(&id)
     }
@@ -178,8 +172,8 @@ impl Marks {
         self.confirmed.is_none() || self.known.contains(&id)
     }
 
-    /// A peer has told what it remembers of this node, and it shows no rollback. That speaks for this disk if the peer
-    /// remembers a process that was confirmed, or if the disk knew the peer then.
+    /// Records a peer whose mark of this node shows no rollback. The peer attests if the disk knew it when it was last
+    /// confirmed, or if the mark is no newer than that confirmed process.
     pub(crate) fn answered(&mut self, id: NodeId, mark: Mark, boot: Boot) {
         if self.answered.len() >= MARKS_MAX {
             return;
@@ -192,8 +186,8 @@ impl Marks {
         }
     }
 
-    /// Whether this node was not rolled back, as far as anyone can tell: a majority of the members attests to it, or of
-    /// those that the disk knows; or all have answered.
+    /// Whether enough members attest to this disk: a majority of all, or of those that the disk knows. It is also
+    /// enough that all have answered, because then nobody is left who could know more.
     pub(crate) fn confirm(&self, me: NodeId, members: impl Iterator<Item = NodeId>) -> bool {
         let (mut all, mut known) = (Poll::default(), Poll::default());
         let mut silent = 0;
@@ -209,7 +203,7 @@ impl Marks {
         all.has_majority() || (known.asked > 1 && known.has_majority()) || silent == 0
     }
 
-    /// What is to be noted of the members while this process is confirmed, if that is news.
+    /// The write that records the members of a confirmed process, unless they are stored already.
     pub(crate) fn note_confirmed(
         &mut self,
         generation: Generation,

@@ -41,7 +41,7 @@ pub(crate) const HOW_TO_RECOVER: &str = "keep the data directories as they are, 
 /// The control entries of a disk, sorted by key.
 type Entries = [(Bytes, Bytes)];
 
-/// What a data directory that has belonged to a cluster shows of it, apart from its control entries.
+/// What is known about a data directory's former cluster, apart from its control entries.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Traces {
     /// The cluster had other members than the initial ones, or more members than replicas.
@@ -52,7 +52,7 @@ pub struct Traces {
     pub has_older_format: bool,
 }
 
-/// What the past of a data directory keeps its node from doing.
+/// The restrictions on a node whose data directory is not new.
 #[derive(Default)]
 pub(crate) struct Past {
     /// The directory has belonged to a cluster, or has lost writes.

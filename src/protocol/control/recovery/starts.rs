@@ -1,7 +1,7 @@
-//! Whether a disk was rolled back, by what peers remember of it (see [`super::marks`]).
+//! Decides from a peer's mark (see [`super::marks`]) whether this disk was rolled back.
 //!
-//! A disk notes each start of a process on it, and the commit that its recovery ended at. A peer remembers the highest commit
-//! *m* that a process announced; it was forgotten if the next start after that process recovered less:
+//! A disk records each start of a process, and the commit at which its recovery ended. A peer's mark *m* is the
+//! highest commit that a process announced. That commit was lost if the next start recovered less:
 //!
 //! ```text
 //!   rollback ⇔ another process was started under the generation of m's
@@ -9,8 +9,8 @@
 //!           ∨ m.number > recovered by the first later start
 //! ```
 //!
-//! The present end of the disk proves nothing: it may have been rolled back while the peer that knows better was away, and have
-//! grown since.
+//! The disk's current commit number proves nothing. It may have been rolled back while that peer was away, and
+//! have grown since.
 
 use std::ops::Bound::{Excluded, Unbounded};
 
@@ -22,9 +22,7 @@ use crate::protocol::control::wire::messages::Mark;
 use crate::protocol::step::Change;
 use crate::protocol::wire::codec::{DecodeError, Reader, Write};
 
-/// Where the last starts are stored.
 pub(crate) const STARTS_KEY: &[u8] = b"control/starts";
-/// Starts that are kept.
 const STARTS_MAX: usize = 64;
 
 /// A process that was started on this disk.
@@ -42,17 +40,16 @@ pub(crate) struct Starts {
 }
 
 impl Starts {
-    /// Of a disk on which nothing was started yet.
     pub(crate) fn new(of: NodeId) -> Self {
         Self { of, by_generation: SmallMap::new() }
     }
 
-    /// These, if the disk is still the one that noted them.
+    /// Discards the starts if the disk has a new node ID.
     pub(crate) fn still_of(self, id: NodeId) -> Self {
         if self.of == id { self } else { Self::new(id) }
     }
 
-    /// This process has started: what is to be noted before anything else is committed.
+    /// Records the start of this process. The returned write must precede every other commit.
     pub(crate) fn begin(&mut self, me: &Identity) -> Change {
         let start = Start { boot: me.boot.0, recovered: me.recovered };
         self.by_generation.insert(me.generation, start);
@@ -67,8 +64,8 @@ impl Starts {
         put(STARTS_KEY, |out| self.encode(out))
     }
 
-    /// Of the older half, the start without which least is missed: what it would have judged is judged by the next one, which
-    /// had recovered little more. Those of a process that dies again and again lie close together.
+    /// The start to drop: the one in the older half whose successor recovered the fewest further commits, and so
+    /// detects nearly the same rollbacks. A crash loop therefore displaces its own starts, and not older evidence.
     fn least_telling(&self) -> Option<Generation> {
         let next = self.by_generation.values().skip(1);
         let gaps = self.by_generation.iter().zip(next).map(|((generation, start), next)| {
@@ -77,10 +74,9 @@ impl Starts {
         gaps.take(STARTS_MAX / 2).min().map(|(_, generation)| generation)
     }
 
-    /// What this disk had left of the commits that a peer remembers, and the generation in which that was found: if it was
-    /// less.
+    /// If a mark proves a rollback, returns the generation and the recovered commit of the start that shows it.
     pub(crate) fn forgotten(&self, mark: Mark, me: Boot) -> Option<(Generation, CommitNumber)> {
-        // What this very process announced is no evidence against it.
+        // This process's own commits are no evidence against it.
         if mark.number == CommitNumber(0) || mark.boot == me.0 {
             return None;
         }

@@ -1,4 +1,5 @@
-//! The versions that a node holds, and the one chain of them that is live.
+//! The placement versions that a node holds. They form a tree, because members can create successors concurrently.
+//! One path from its root, the *chain*, is live. A version's *place* is its index in the chain.
 
 use std::sync::Arc;
 
@@ -6,33 +7,32 @@ use crate::base::collections::{SmallMap, SmallSet};
 use crate::protocol::ring::placement::{LIVE_MAX, Placement};
 use crate::protocol::wire::message::PlacementTag;
 
-/// Versions of one parent that are kept: as many nodes would have to make a change at the same time, each
-/// without having heard of the others.
+/// The most successors of one version that are kept. Each takes a node that starts a change unaware of the others.
 const RIVALS_MAX: usize = 32;
 
-/// What was heard that makes one rival stay, whatever its hash.
+/// The trackers that decide between rivals, before their hashes do.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Evidence {
-    /// Versions that somebody reads from.
+    /// Versions that some member reads from.
     pub(super) sync_acked: SmallSet<PlacementTag>,
-    /// Versions whose replicas have merged what somebody held.
+    /// Versions to whose replicas some member has transferred its data.
     pub(super) synced: SmallSet<PlacementTag>,
 }
 
-/// Why a version was not taken. Nothing changed.
+/// Why a version cannot be added.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NotTaken {
     /// It is held, or older than what is live.
     Known,
     /// Its parent is not held; this is its tag.
     Orphan(PlacementTag),
-    /// More versions would be live, or more rivals held, than there may be.
+    /// It would exceed the limit on live versions or on rivals.
     TooMany,
-    /// It is no successor of its parent: the ring has another number of partitions.
+    /// Its number of partitions differs from the ring's.
     Misshapen,
 }
 
-/// What a version would be.
+/// How a version would be added.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Taken {
     /// A successor of a version that is held.
@@ -41,25 +41,22 @@ pub(super) enum Taken {
     Oldest,
 }
 
-/// See the module.
 #[derive(Clone, Debug)]
 pub(super) struct Chain {
     /// Held versions by tag: the oldest live one, and its descendants.
     held: SmallMap<PlacementTag, Arc<Placement>>,
     /// Oldest first, never empty.
     live: Vec<Arc<Placement>>,
-    /// What a member said is the oldest live version, where it is none that is held.
+    /// The oldest live version that a peer has last reported, if that was ahead of this node's.
     told_oldest: Option<PlacementTag>,
 }
 
 impl Chain {
-    /// The chain of one version.
     pub(super) fn new(oldest: Arc<Placement>) -> Self {
         let held = SmallMap::from([(oldest.tag, Arc::clone(&oldest))]);
         Self { held, live: vec![oldest], told_oldest: None }
     }
 
-    /// Oldest first, never empty.
     pub(super) fn live(&self) -> &[Arc<Placement>] {
         &self.live
     }
@@ -80,7 +77,6 @@ impl Chain {
         self.held.get(&tag)
     }
 
-    /// Whether there is anything to choose from.
     pub(super) fn has_successors(&self) -> bool {
         self.held.len() > 1
     }
@@ -90,13 +86,12 @@ impl Chain {
         self.held.values().filter(|version| self.place(version.tag).is_none())
     }
 
-    /// Where a version stands in the chain.
     pub(super) fn place(&self, tag: PlacementTag) -> Option<usize> {
         self.live.iter().position(|version| version.tag == tag)
     }
 
-    /// How far a tracker has come on the chain: the place of the version that it names, or, if that is a
-    /// rival that lost, of its nearest ancestor. None for a version that is not held.
+    /// The place that a tracker has reached: that of its version or, for a rival that lost, of its nearest live
+    /// ancestor. `None` if the version is not held.
     pub(super) fn reached(&self, tag: PlacementTag) -> Option<usize> {
         let mut tag = tag;
         loop {
@@ -148,22 +143,20 @@ impl Chain {
         }
     }
 
-    /// A member says that this is its oldest live version: so all before it have retired, and it has no
-    /// rivals.
+    /// Notes a peer's oldest live version. All members had moved past its parent, so no rival of it can win.
     pub(super) fn hear_oldest(&mut self, tag: PlacementTag) {
         if tag.number > self.oldest().tag.number {
             self.told_oldest = Some(tag);
         }
     }
 
-    /// The held version that a member said is its oldest, if that is ahead of this node's.
+    /// The oldest version that a peer has reported, if this node holds it and has not retired its parent yet.
     pub(super) fn told_oldest(&self) -> Option<PlacementTag> {
         let ahead = |tag: &PlacementTag| tag.number > self.oldest().tag.number;
         self.told_oldest.filter(ahead).filter(|tag| self.held.contains_key(tag))
     }
 
-    /// Everything before a held version has retired, which is durable. What does not descend from it is
-    /// let go.
+    /// Makes a held version the oldest, and drops all that do not descend from it. The retirement must be durable.
     pub(super) fn retire_before(&mut self, oldest: PlacementTag) {
         let Some(version) = self.held.get(&oldest).cloned() else { return };
         self.gone_before(oldest).iter().for_each(|tag| drop(self.held.remove(tag)));
@@ -172,12 +165,11 @@ impl Chain {
         self.live = if rest.is_empty() { vec![version] } else { rest };
     }
 
-    /// What [`Self::retire_before`] lets go.
+    /// The versions that [`Self::retire_before`] drops.
     pub(super) fn gone_before(&self, oldest: PlacementTag) -> Vec<PlacementTag> {
         self.held.keys().copied().filter(|tag| !self.descends(*tag, oldest)).collect()
     }
 
-    /// Everything that is held.
     pub(super) fn all_held(&self) -> Vec<PlacementTag> {
         self.held.keys().copied().collect()
     }
@@ -193,7 +185,7 @@ impl Chain {
         false
     }
 
-    /// Chooses among rivals anew; says whether the chain has changed.
+    /// Chooses among the rivals again. Returns whether the chain has changed.
     pub(super) fn choose(&mut self, evidence: &Evidence) -> bool {
         let mut live = vec![Arc::clone(self.oldest())];
         while let Some(next) = self.winner(live[live.len() - 1].tag, evidence) {

@@ -29,7 +29,7 @@ pub(crate) const PLAN_KEY: &[u8] = b"control/plan";
 pub(crate) struct Plan {
     pub(crate) tag: PlacementTag,
     pub(crate) change: Change,
-    /// The change's first version, which the admin was told. It is not stored.
+    /// The change's first version, which the command's answer named. It is not stored.
     pub(crate) told: PlacementTag,
 }
 
@@ -69,7 +69,7 @@ impl Plan {
         Ok(Self { tag, change, told: tag })
     }
 
-    /// What is left to be done on a version that was made without this plan.
+    /// The part of the change that remains to be applied to `newest`, which another change has created.
     fn left(&self, newest: &Placement) -> Change {
         let is = |name: &NodeName| newest.member(name).is_some();
         let mut change = self.change.clone();

@@ -15,41 +15,41 @@ use crate::protocol::ring::placement::Member;
 use crate::protocol::ring::progress::Waiting;
 use crate::protocol::wire::message::PlacementTag;
 
-/// A change of the ring that is under way. Versions are `number:hash`.
+/// The ring change in progress. Versions are `number:hash`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeReport {
     /// The live versions, oldest first; one if no change is under way.
     pub live: Vec<String>,
-    /// The version that reads ask.
+    /// The version that reads use.
     pub reads: String,
     /// The newest version that all members have acknowledged.
     pub all_acked: String,
-    /// The least N of the live versions: so many replicas has each partition at least.
+    /// The lowest replication factor of the live versions.
     pub replicas: u8,
     /// How many members the live versions have together.
     pub members: usize,
     /// How many of those have acknowledged the newest version, or were removed.
     pub acked: usize,
-    /// How many have brought what they held to its replicas, or were removed.
+    /// How many have transferred their data to its replicas, or were removed.
     pub synced: usize,
-    /// How many ask it only when they read, or were removed.
+    /// How many read only from it, or were removed.
     pub reading: usize,
-    /// Whom the change waits for.
+    /// The members that the change waits for.
     pub waits: Vec<Waits>,
-    /// What this node itself has still to do.
+    /// This node's remaining work.
     pub left: Waiting,
-    /// The last change that this node made at the same time as another one, which stays.
+    /// The last change of this node that lost to a concurrent one.
     pub gave_way: Option<GaveWay>,
 }
 
-/// A change whose version was made at the same time as another one, which stays. It is made anew on that.
+/// A change whose version lost to a concurrent one. It is planned again on top of the winner.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GaveWay {
-    /// The version that it was first made as, and that whoever requested it was told.
+    /// Its first version, which the command's answer named.
     pub version: String,
-    /// Whether it has been carried out, or was given up.
+    /// Whether it has finished or was abandoned.
     pub over: bool,
-    /// Why it cannot be carried out any more, and what to do; none if it can, or was.
+    /// Why it was abandoned, and what to do.
     pub given_up: Option<String>,
 }
 
@@ -58,9 +58,9 @@ pub struct GaveWay {
 pub struct Waits {
     /// Its name.
     pub name: String,
-    /// For what: `ack`, `sync` or `sync-ack`.
+    /// The awaited tracker: `ack`, `sync` or `sync-ack`.
     pub stage: String,
-    /// Of which version.
+    /// The version that the tracker must reach.
     pub version: String,
     /// For how long, as seen here.
     pub since_ms: u64,
@@ -190,7 +190,7 @@ pub(crate) fn is_welcome(env: &Env, cluster: &Cluster, name: &NodeName) -> bool 
 }
 
 /// The member that a node becomes in an automatic join, or why its zone prevents one. A healed member
-/// gets its seat back.
+/// gets its former zone and weight back.
 pub(crate) fn joins_as(
     env: &Env,
     peers: &Peers,

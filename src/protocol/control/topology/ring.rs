@@ -1,4 +1,5 @@
-//! What follows from the trackers of all members: what is acked, read, and retires.
+//! Derives from the members' trackers which version is acked, read and retired, and what this node publishes next.
+//! The parent module has the formulas.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,27 +32,27 @@ impl Stage {
     }
 }
 
-/// Which node ID each name has, by the log of admissions.
+/// The current node ID of each name, and the removed names, from the membership log.
 #[derive(Clone, Copy)]
 pub(super) struct MemberIds<'a> {
     pub(super) ids: &'a BTreeMap<NodeName, NodeId>,
     pub(super) removed: &'a SmallSet<NodeName>,
 }
 
-/// Versions and trackers, as one node knows them. See the module above.
+/// The versions and trackers that one node knows.
 #[derive(Clone, Debug)]
 pub(super) struct Ring {
     pub(super) chain: Chain,
     pub(super) heard: Heard,
-    /// This node ID's trackers, durable; default before the first.
+    /// This node ID's durable trackers. Blank until it first publishes any.
     pub(super) own: Trackers,
-    /// What this node's workers last said.
+    /// The progress that this node's workers last reported.
     pub(super) progress: RingProgress,
-    /// Trackers, a version or a retirement are on their way to the disk.
+    /// A write of trackers or of a retirement is in progress.
     pub(super) writing: bool,
-    /// The version that it was last decided to read from for good: it is durable soon, if not yet.
+    /// The `sync_ack` of the last write of trackers, which may not be durable yet.
     pub(super) pledged: PlacementTag,
-    /// Versions that were heard and are on their way to the disk.
+    /// Versions from peers that are being written.
     pub(super) incoming: SmallSet<PlacementTag>,
     /// The incoming version whose write makes it the oldest, and deletes all that are held. Until
     /// that write is durable, no other one may name an oldest version.
@@ -60,7 +61,6 @@ pub(super) struct Ring {
 }
 
 impl Ring {
-    /// The ring of a bootstrapped cluster, as a disk knows it that has published nothing.
     pub(super) fn new(oldest: Arc<Placement>, name: NodeName, id: NodeId) -> Self {
         let none = PlacementTag::default();
         let own =
@@ -78,7 +78,6 @@ impl Ring {
         }
     }
 
-    /// What speaks for one rival or another.
     pub(super) fn evidence(&self) -> Evidence {
         let mut evidence = Evidence::default();
         for trackers in self.heard.all().chain([&self.own]) {
@@ -88,7 +87,7 @@ impl Ring {
         evidence
     }
 
-    /// What a name's node ID has published; none if that was not heard.
+    /// The trackers of a node ID, if this node has received any.
     pub(super) fn trackers_of(&self, name: &NodeName, id: NodeId) -> Option<&Trackers> {
         if (name, id) == (&self.own.name, self.own.id) {
             return Some(&self.own);
@@ -96,7 +95,7 @@ impl Ring {
         self.heard.of(name, id)
     }
 
-    /// How far a member has come: a place in the chain, and beyond its end if the name was removed.
+    /// The place in the chain that a member's tracker has reached. Beyond the end if the name was removed.
     pub(super) fn reached(
         &self,
         name: &NodeName,
@@ -120,9 +119,9 @@ impl Ring {
         self.chain.reached(tag).unwrap_or(0)
     }
 
-    /// How far all members of these versions have come.
+    /// The highest place that all members of these versions have reached.
     fn all_reached(&self, of: &[Arc<Placement>], stage: Stage, member_ids: MemberIds<'_>) -> usize {
-        // Asked after every input; most of the time nothing changes.
+        // This runs after every input, and usually no change is in progress.
         if self.chain.live().len() == 1 {
             return 0;
         }
@@ -141,20 +140,20 @@ impl Ring {
         self.all_reached(self.chain.live(), Stage::Ack, member_ids)
     }
 
-    /// The place of the version that reads ask.
+    /// The place of the version that reads use.
     pub(super) fn reads(&self, member_ids: MemberIds<'_>) -> usize {
         if self.chain.live().len() == 1 {
             return 0;
         }
         let synced = self.all_reached(self.chain.live(), Stage::Sync, member_ids);
-        // Members that sync a later version may have skipped the full replicas of this one.
+        // Members that sync a later version may have skipped this one's replicas with full disks, which then lack data.
         let synced = if synced < self.acked() { 0 } else { synced };
         // Reads never fall below this node's sync-ack: the older version may have retired elsewhere, and miss writes.
         let own = self.place_of(self.own.sync_ack).max(self.place_of(self.pledged));
         synced.max(own)
     }
 
-    /// The version that is the oldest from now on, if the oldest has retired.
+    /// The new oldest version, if the current one can retire.
     pub(super) fn retires(&self, member_ids: MemberIds<'_>) -> Option<PlacementTag> {
         if let Some(reported) = self.chain.told_oldest() {
             return Some(reported);
@@ -167,9 +166,8 @@ impl Ring {
         (self.all_reached(&both, stage, member_ids) >= 1).then_some(next.tag)
     }
 
-    /// This node's trackers once everything before `oldest` has retired, if it has left the ring with that: whoever
-    /// leaves has said before that it reads from the next version. One whose name was removed, and that is about
-    /// to join anew, has not left.
+    /// This node's trackers with `left` set, if retiring the versions before `oldest` takes it out of the ring. A node
+    /// that leaves has sync-acked the next version. One whose name was removed, and that will join again, has not left.
     pub(super) fn leaves(
         &self,
         oldest: PlacementTag,
@@ -185,17 +183,16 @@ impl Ring {
         left.then(|| Trackers { count: self.own.count + 1, left, ..self.own.clone() })
     }
 
-    /// The place of the newest version that this node has said to have acknowledged.
+    /// The place of the newest version that this node has durably acked.
     pub(super) fn acked(&self) -> usize {
         self.place_of(self.own.ack)
     }
 
-    /// This node's trackers as they are to be published next, if they have changed; at most the version in
-    /// the place `acks` is acknowledged.
+    /// This node's next trackers, if they have changed. They ack no version beyond the place `ack_limit`.
     pub(super) fn advance(&self, member_ids: MemberIds<'_>, ack_limit: usize) -> Option<Trackers> {
         let live = self.chain.live();
         let names_me = |v: &Arc<Placement>| v.member(&self.own.name).is_some();
-        // Where there was one version only, nobody asks how far anybody is.
+        // A node publishes no trackers until it takes part in a ring change.
         if self.own.is_blank() && (live.len() == 1 || !live.iter().any(names_me)) {
             return None;
         }
@@ -210,7 +207,7 @@ impl Ring {
                 ..self.own.clone()
             });
         }
-        // A version that is on the chain no more counts as its parent.
+        // A tracker never falls, except that a rival that has lost counts as its nearest live ancestor.
         let oldest = live[0].tag.number;
         let rise = |own: PlacementTag, to: PlacementTag, most: usize| {
             let to = self.chain.place(to).map(|place| place.min(most));

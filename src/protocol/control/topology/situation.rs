@@ -1,4 +1,4 @@
-//! What a ring change or a removal would lead to.
+//! Forecasts the placement and the disk use after a ring change or a removal.
 //!
 //! Commands, joins and healing decide with these functions. `status` calls the same ones on the changes
 //! that it considers, so it advises only what they would allow.

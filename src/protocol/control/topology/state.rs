@@ -26,14 +26,14 @@ use crate::protocol::ring::progress::{RingProgress, Waiting};
 use crate::protocol::step::Change;
 use crate::protocol::wire::message::PlacementTag;
 
-/// Where versions but the first are stored: this, the number and the hash, big-endian.
+/// The key prefix of all versions but the first. The number and the hash follow, big-endian.
 pub(crate) const VERSION_PREFIX: &[u8] = b"control/placement/";
 /// Where the tag of the oldest live version is stored, once the first has retired.
 pub(crate) const OLDEST_KEY: &[u8] = b"control/oldest";
 /// Where this node ID's trackers are stored.
 pub(crate) const TRACKERS_KEY: &[u8] = b"control/trackers";
 
-/// What is stored of the ring.
+/// The stored placement versions and trackers.
 #[derive(Default)]
 pub(crate) struct StoredRing {
     versions: Vec<Placement>,
@@ -42,7 +42,7 @@ pub(crate) struct StoredRing {
 }
 
 impl StoredRing {
-    /// Takes back an entry; false if it is none of these, none if it is damaged.
+    /// Restores an entry. Returns whether it belongs to the ring, or `None` if it is corrupt.
     pub(crate) fn read(&mut self, key: &[u8], value: &Bytes) -> Option<bool> {
         if key.starts_with(VERSION_PREFIX) {
             self.versions.push(Placement::decode(value).ok()?);
@@ -67,8 +67,7 @@ impl StoredRing {
         Some((ring.chain.live().to_vec(), ring.own.sync_ack.number))
     }
 
-    /// The ring of a cluster as this disk knows it; none if its oldest version is missing. Versions that
-    /// do not descend from that one were let go.
+    /// Rebuilds the ring from the oldest version and its descendants. `None` if that version is missing.
     fn ring(self, cluster: &Cluster, name: &NodeName, id: NodeId) -> Option<Ring> {
         let Self { mut versions, oldest, trackers } = self;
         versions.cold_sort_by_key(|version| version.tag);
@@ -83,7 +82,7 @@ impl StoredRing {
         versions.cold_sort_by_key(|version| version.tag);
         let mut ring = Ring::new(oldest, name.clone(), id);
         versions.into_iter().for_each(|version| ring.chain.take(Arc::new(version)));
-        // Those of a node ID that was replaced are not this one's.
+        // A disk with a new node ID must not claim the progress of its old one.
         if let Some(own) = trackers.filter(|own| own.id == id && own.name == *name) {
             ring.own = own;
         }

@@ -1,17 +1,16 @@
-//! What other members have published of how far they have come.
+//! The trackers that the other members have published: their progress through ring changes.
 
 use crate::base::collections::SmallMap;
 use crate::base::types::{NodeId, NodeName};
 use crate::protocol::control::wire::messages::Trackers;
 use crate::protocol::ring::placement::MEMBERS_MAX;
 
-/// By name: the newest trackers of the node ID that it had when they were heard.
+/// The newest trackers of each name, from the node ID that it had when they arrived.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Heard(SmallMap<NodeName, Trackers>);
 
 impl Heard {
-    /// Takes trackers of the present node ID of their name; says whether they are news. Those of a node ID
-    /// replace any of another; of one node ID, the later count.
+    /// Stores the trackers of a name's current node ID, unless later ones are known. Returns whether it did.
     pub(super) fn hear(&mut self, theirs: &Trackers) -> bool {
         let known = self.0.get(&theirs.name);
         let news = known.is_none_or(|known| known.id != theirs.id || known.count < theirs.count);
@@ -22,12 +21,11 @@ impl Heard {
         news && room
     }
 
-    /// The name has another node ID from now on, or none: it starts anew.
+    /// Call it when the name gets another node ID, or is removed.
     pub(super) fn forget(&mut self, name: &NodeName) {
         self.0.remove(name);
     }
 
-    /// What this node ID of a name has published.
     pub(super) fn of(&self, name: &NodeName, id: NodeId) -> Option<&Trackers> {
         self.0.get(name).filter(|trackers| trackers.id == id)
     }

@@ -16,7 +16,7 @@ const HAS_NOTE: u64 = 1 << 63;
 /// The node ID of a name that has none.
 pub(crate) const NOBODY: NodeId = NodeId(0);
 
-/// From this number on, a name has another node ID; or, where that is said again, the same.
+/// An entry of the membership log. It gives a name a node ID, removes the name, or reaffirms its ID.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Admission {
     /// From 1.
@@ -30,17 +30,16 @@ pub(crate) struct Admission {
 }
 
 impl Admission {
-    /// Whether the name is nobody from now on.
     pub(crate) fn removes(&self) -> bool {
         self.id == NOBODY
     }
 
-    /// Whether the name was nobody before.
+    /// Whether the name had no node ID before.
     pub(crate) fn enters(&self) -> bool {
         self.predecessor == NOBODY
     }
 
-    /// Whether it says again which node ID the name has: it decides its number, and changes nothing.
+    /// Whether the name keeps its node ID. Such an entry only decides its number, or carries a note.
     pub(crate) fn reaffirms(&self) -> bool {
         self.id == self.predecessor
     }
@@ -79,20 +78,20 @@ impl Admission {
     }
 }
 
-/// Orders proposals; never used twice.
+/// A Paxos ballot. None is used twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub(crate) struct Ballot {
     pub(crate) round: u64,
-    /// Of the process that proposes.
+    /// The boot of the proposing process, which makes the ballot unique.
     pub(crate) boot: u64,
 }
 
-/// What a proposer asks of a member.
+/// A Paxos prepare or accept request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Claim {
     pub(crate) ballot: Ballot,
     pub(crate) admission: Admission,
-    /// Whether a vote is asked for, after a majority has promised to hear nothing older.
+    /// False for a prepare, and true for an accept.
     pub(crate) accept: bool,
     /// The newest placement version that the proposer knows.
     pub(crate) newest: PlacementTag,
@@ -111,22 +110,22 @@ pub(crate) struct ClaimVerdict {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Ruling {
-    /// It hears nothing older from now on; and what it voted for before.
+    /// The acceptor refuses lower ballots from now on. This is its last vote.
     Promised(Option<(Ballot, Admission)>),
     /// It has voted for the admission.
     Accepted,
-    /// It has promised to hear nothing older than this.
+    /// It has promised this higher ballot.
     Outbid(Ballot),
-    /// It has heard this node ID, whose place is claimed, only lately.
+    /// A veto: it has recently heard from this node ID, which the admission would displace.
     Lives(NodeId),
-    /// The name that is to be removed is a member, and no operator has requested it.
+    /// A veto: the name to remove is a ring member, and no operator has requested that.
     IsMember,
-    /// It cannot vote yet: nobody has confirmed that it was not rolled back, or it lacks the admission before.
+    /// It cannot vote yet, for example because it is unconfirmed or lacks the previous admission.
     NotYet,
 }
 
 impl Ruling {
-    /// Whether it binds whoever has given it, and must be durable before it is told.
+    /// Whether it binds the acceptor, and so must be durable before it is sent.
     pub(crate) fn is_vote(&self) -> bool {
         match self {
             Self::Promised(_) | Self::Accepted => true,

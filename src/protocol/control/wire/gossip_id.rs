@@ -10,7 +10,7 @@ use crate::protocol::control::interface::Identity;
 /// Bits of an epoch below the generation: rejoins within one start.
 const REJOIN_BITS: u32 = 16;
 
-/// How foca knows a node. Equal ids are one node; the greater of two wins.
+/// A node's identity in foca. Of two with the same node ID, the greater wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct GossipId {
     pub(crate) id: NodeId,

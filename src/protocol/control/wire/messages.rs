@@ -1,4 +1,4 @@
-//! What control cores say to each other over streams: the hello, and control messages.
+//! The messages that control cores exchange over streams: the hello, and control messages.
 //!
 //! ```text
 //!  a stream opens:  hello ───────────▶      each side judges the other's: accept or reject
@@ -11,7 +11,7 @@
 //!                   ◀── Push{newer views}
 //! ```
 //!
-//! Placement versions are named first, and sent whole where they are lacking:
+//! Nodes first exchange the tags of their placement versions, and then only the tables that a peer lacks:
 //!
 //! ```text
 //!                   ◀── Push{placements: tags of my live versions}
@@ -44,14 +44,14 @@ use crate::protocol::wire::message::PlacementTag;
 pub(crate) const FORMAT: u8 = 3;
 /// The version of a hello that ends with a [`Requirement`]. The first release refuses it.
 const REQUIRING_FORMAT: u8 = 4;
-/// First bytes of a hello: what does not begin so is not one of ours.
+/// The first bytes of every hello.
 const HELLO_MAGIC: [u8; 4] = *b"coth";
 /// Longest `host:port`: a DNS name and a port.
 pub(crate) const ADDRESS_BYTES_MAX: usize = 262;
 /// Longest cluster name.
 pub(crate) const CLUSTER_NAME_BYTES_MAX: usize = NAME_BYTES_MAX;
 
-/// What a node says of itself, and others pass on.
+/// A node's identity and addresses, which its peers relay.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PeerRecord {
     pub(crate) descriptor: Descriptor,
@@ -90,7 +90,7 @@ pub(crate) struct Hello {
     pub(crate) requirement: Option<Requirement>,
 }
 
-/// A control message and what each says of its sender.
+/// The envelope of a control message: the sender's process, cluster and wall clock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Said {
     pub(crate) boot: Boot,
@@ -101,22 +101,22 @@ pub(crate) struct Said {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ControlMessage {
-    /// What the sender durably knows of the receiver's commits.
+    /// The sender's mark of the receiver's commits, for rollback detection.
     Remember(Mark),
-    /// The receiver's memory of the sender's commits holds: nothing was forgotten.
+    /// The answer to `Remember` if the mark shows no rollback.
     Recalled,
-    /// Another process, of this boot, says that it is you, or wants your place: do you live? Of the sender's own boot
-    /// if it is he who wonders.
+    /// Asks whether the receiver is alive. It carries the boot of a process that claims the receiver's ID or name, the
+    /// sender's own boot, or the nonce of a clock probe.
     Challenge(Boot),
-    /// I did when I was asked because of that process.
+    /// The answer to a challenge, with the same value.
     Alive(Boot),
-    /// Opens an exchange.
+    /// Starts an exchange of cluster state.
     Digest(Digests),
-    /// Carries one on.
+    /// Sections of cluster state.
     Push(Box<Push>),
-    /// A node ID asks for a place.
+    /// A Paxos request for an entry of the membership log.
     Claim(Box<Claim>),
-    /// The answer.
+    /// The acceptor's reply.
     Verdict(Box<ClaimVerdict>),
     /// The sender's feature levels.
     Features(Announcement),
@@ -163,13 +163,13 @@ pub(crate) struct Push {
     pub(crate) versions: Option<Vec<ViewVersion>>,
     /// The sender's live placement versions, oldest first: all before the first have retired.
     pub(crate) placements: Vec<PlacementTag>,
-    /// Placement versions that are wanted whole.
+    /// The placement versions whose tables the sender wants.
     pub(crate) wanted: Vec<PlacementTag>,
-    /// Placement versions, whole, each after its parent.
+    /// Encoded placement versions, each after its parent.
     pub(crate) tables: Vec<Bytes>,
 }
 
-/// A founder's promise to bootstrap the cluster so and not otherwise.
+/// An initial member's promise to bootstrap the cluster only with this placement and these node IDs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Promise {
     pub(crate) name: NodeName,
@@ -191,18 +191,18 @@ pub(crate) struct Bootstrapped {
     pub(crate) ids: Vec<(NodeName, NodeId)>,
 }
 
-/// How far a name has come with the placement versions; each is named by number and hash.
+/// A member's progress through ring changes. Each tracker names a placement version by number and hash.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Trackers {
-    /// Whose.
+    /// The member's name.
     pub name: NodeName,
     /// The node ID that published them.
     pub id: NodeId,
-    /// Counts the changes of this node ID's trackers: of two, the later counts.
+    /// Rises with each change of this node ID's trackers. The higher count wins.
     pub count: u64,
-    /// Nothing that runs there ignores this version.
+    /// None of its running requests ignores this version.
     pub ack: PlacementTag,
-    /// Everything that it held when all had acked this version has been merged by its replicas.
+    /// This version's replicas have merged everything that it held when all members had acked the version.
     pub sync: PlacementTag,
     /// It reads from this version.
     pub sync_ack: PlacementTag,

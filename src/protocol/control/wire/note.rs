@@ -1,4 +1,5 @@
-//! What an entry of the membership log says beyond node IDs. Entries from before release 0.1.4 have no note.
+//! Notes: the part of a membership log entry that describes healing or a removal. Entries from before release 0.1.4
+//! have none.
 
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
