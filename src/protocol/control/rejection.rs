@@ -258,7 +258,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reason_comes_back_and_another_text_is_none_of_ours() {
+    fn a_rejection_survives_a_round_trip_and_other_text_is_not_parsed() {
         for (code, _) in RejectionCode::ALL {
             let rejection = code.with("because: so");
             assert_eq!(Rejection::parse(&rejection.to_string()), Some(rejection.clone()));

@@ -45,7 +45,7 @@ fn settled(seed: u64, count: usize) -> World {
 }
 
 #[test]
-fn three_and_five_founders_bootstrap_one_cluster_unanimously() {
+fn three_and_five_initial_members_bootstrap_one_cluster_unanimously() {
     for count in [1, 2, 3, 5] {
         for seed in 0..10 {
             let world = bootstrapped(seed, count);
@@ -115,7 +115,7 @@ fn a_founder_with_an_emptied_disk_promises_the_same_again() {
 }
 
 #[test]
-fn founders_whose_configurations_differ_wait_and_say_who() {
+fn initial_members_with_different_configurations_wait_and_name_the_one_that_differs() {
     let mut world = World::cluster(3, 3);
     world.nodes[2].config.replicas = 2;
     world.start_all();
@@ -269,7 +269,7 @@ fn the_same_seed_gives_the_same_effects() {
 }
 
 #[test]
-fn an_idle_cluster_writes_nothing_and_says_little() {
+fn an_idle_cluster_writes_nothing_and_sends_little_traffic() {
     let mut world = bootstrapped(40, 3);
     world.write(0);
     world.run_ms(20_000);
@@ -286,7 +286,7 @@ fn an_idle_cluster_writes_nothing_and_says_little() {
 }
 
 #[test]
-fn what_a_peer_announced_is_durable_within_a_second() {
+fn the_mark_of_a_peers_commit_is_durable_within_a_second() {
     let mut world = bootstrapped(41, 3);
     world.run_ms(5_000);
     world.write(0);
@@ -311,7 +311,7 @@ fn what_a_peer_announced_is_durable_within_a_second() {
 }
 
 #[test]
-fn a_killed_process_among_ten_is_known_dead_in_5_s_however_probes_fall() {
+fn a_killed_process_among_ten_is_declared_down_in_5_s_in_any_probe_order() {
     for seed in 50..54 {
         let mut world = bootstrapped(seed, 10);
         world.run_ms(5_000);

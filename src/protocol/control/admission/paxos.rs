@@ -189,7 +189,7 @@ mod tests {
         /// Three claimants whose processes and messages come and go as they like, and who hear more than a
         /// majority to be free of another's vote.
         #[test]
-        fn a_number_has_one_winner_however_claims_cross(events in events()) {
+        fn an_instance_chooses_one_value_in_any_order_of_messages(events in events()) {
             let mut votes: Vec<Vote> = (0..MEMBERS).map(|_| Vote::default()).collect();
             let mut bids: Vec<Option<Bid>> = vec![None, None, None];
             let mut asked: [Option<Admission>; 3] = [None, None, None];
@@ -230,7 +230,7 @@ mod tests {
 
     /// Member 0 has voted for another's admission, which the others refuse.
     #[test]
-    fn a_vote_that_cannot_have_been_chosen_binds_nobody_once_enough_have_answered() {
+    fn enough_promises_free_a_proposer_from_a_value_that_cannot_have_been_chosen() {
         let ballot = |round| Ballot { round, boot: 1 };
         let given = Some((ballot(1), admission(1)));
         let answers = |vetoed| {
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_majority_had_voted_for_in_one_ballot_was_chosen_though_nobody_has_learnt_so() {
+    fn promises_reveal_a_value_that_a_majority_accepted_in_one_ballot_as_chosen() {
         let voted = |round| Some((Ballot { round, boot: 1 }, admission(1)));
         let mut bid = Bid::new(Ballot { round: 9, boot: 1 }, admission(0), Some(admission(1)));
         let answers = [voted(1), voted(1), voted(2), None, voted(1)];
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn a_vote_of_an_earlier_number_is_none_of_a_later_one() {
+    fn a_vote_does_not_carry_over_to_the_next_instance() {
         let ballot = |round| Ballot { round, boot: 1 };
         let claim = |round, accept| {
             let (ballot, newest) = (ballot(round), PlacementTag::default());

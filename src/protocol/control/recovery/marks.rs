@@ -258,7 +258,7 @@ mod tests {
 
     /// Else it could stay unconfirmed for ever: one of three is dead, and a fourth has joined while this one was away.
     #[test]
-    fn a_majority_of_those_whom_a_disk_knows_is_enough() {
+    fn a_majority_of_the_members_that_a_disk_knows_confirms_it() {
         let [me, lives, dead, new] = [1, 2, 3, 4].map(NodeId);
         let mut marks = Marks::default();
         let members = vec![me, lives, dead];
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn who_was_known_when_a_disk_was_confirmed_is_noted_once_and_comes_back() {
+    fn the_members_at_a_confirmation_are_stored_once_and_restored() {
         let mut marks = Marks::default();
         let members = [1, 2, 3].map(NodeId);
         let mut note =

@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_that_was_rolled_back_is_found_out_though_it_has_grown_beyond_that_since() {
+    fn a_rollback_is_detected_even_after_the_disk_has_grown_past_the_mark() {
         // The process of generation 5 had come to 120; its disk was rolled back to 100, and went on to 150.
         let rolled_back = disk(&[(4, 1, 80), (5, 2, 90), (6, 3, 100), (7, 4, 150)]);
         let found = Some((Generation(6), CommitNumber(100)));
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn a_process_that_dies_again_and_again_wipes_out_no_evidence() {
+    fn a_crash_loop_erases_no_evidence_of_a_rollback() {
         // Rolled back from 120 to 100; then it grew to 150, and died two hundred times.
         let mut all = vec![(4, 1, 80), (5, 2, 90), (6, 3, 100)];
         all.extend((0..200).map(|at| (7 + at, 4 + at, 150 + at)));

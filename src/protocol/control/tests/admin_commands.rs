@@ -31,7 +31,7 @@ fn apply(world: &World, change: Change) -> AdminCommand {
 }
 
 #[test]
-fn what_would_leave_too_few_is_refused() {
+fn a_command_that_would_leave_too_few_members_is_refused() {
     let mut world = settled(200, 3);
     let refused = refusal(&mut world, AdminCommand::Decommission(name("node-2")));
     assert!(
@@ -71,7 +71,7 @@ fn a_stale_plan_and_unknown_names_are_refused() {
 }
 
 #[test]
-fn the_living_are_not_removed_and_the_dead_not_decommissioned() {
+fn a_running_member_is_not_force_removed_and_a_dead_one_is_not_decommissioned() {
     let mut world = settled(203, 5);
     let refused = refusal(&mut world, remove("node-4", false));
     assert_eq!(refused, Refusal::NeedsForce(name("node-4")));
@@ -96,7 +96,7 @@ fn the_living_are_not_removed_and_the_dead_not_decommissioned() {
 }
 
 #[test]
-fn a_second_command_waits_for_the_first_change_and_is_told_who_holds_it_up() {
+fn a_command_during_a_ring_change_is_refused_and_names_the_awaited_member() {
     let mut world = settled(204, 4);
     world.nodes[2].holds = Hold::Syncs;
     let change = |weight| Change { reweighed: vec![(name("node-1"), weight)], ..Change::default() };
@@ -179,7 +179,7 @@ fn a_removal_that_leaves_too_few_leaves_fewer_replicas_until_others_join() {
 
 /// Seed 2014977: the names and node IDs were the same as before, and so nobody told it what it had missed.
 #[test]
-fn a_node_that_was_away_while_another_came_and_was_removed_hears_of_both() {
+fn a_node_learns_of_a_join_and_a_removal_that_it_missed() {
     let mut world = settled(207, 4);
     world.kill(2);
     let index = add(&mut world, "node-4");
@@ -259,7 +259,7 @@ fn at_once(world: &mut World, commands: [AdminCommand; 2]) -> Vec<(String, Optio
 }
 
 #[test]
-fn of_two_commands_at_once_that_leave_too_few_together_one_is_given_up_and_its_node_says_why() {
+fn one_of_two_concurrent_decommissions_is_abandoned_if_too_few_members_would_remain() {
     let mut world = settled(209, 4);
     let commands = ["node-2", "node-3"].map(|leaves| AdminCommand::Decommission(name(leaves)));
     let told = at_once(&mut world, commands);
@@ -271,7 +271,7 @@ fn of_two_commands_at_once_that_leave_too_few_together_one_is_given_up_and_its_n
 }
 
 #[test]
-fn a_command_that_gave_way_to_another_is_over_once_it_is_done_on_that() {
+fn a_command_that_loses_to_a_concurrent_one_finishes_on_top_of_the_winner() {
     for (seed, most) in [(210, 0), (211, 1)] {
         let mut world = settled(seed, 4);
         // One does all that the other does, and more.

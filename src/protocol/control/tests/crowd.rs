@@ -175,7 +175,7 @@ impl Crowd {
 
 #[test]
 #[ignore = "long soak: simulates 1,000 members"]
-fn a_thousand_members_learn_of_a_join_and_of_a_death_soon_and_say_little_when_idle() {
+fn a_thousand_members_soon_learn_of_a_join_and_a_failure_and_send_little_when_idle() {
     let mut crowd = Crowd::of(MEMBERS, 1);
     crowd.run(10 * SECOND);
     let before = crowd.sent.clone();

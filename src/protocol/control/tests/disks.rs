@@ -30,7 +30,7 @@ fn markers(world: &World, index: usize) -> usize {
 }
 
 #[test]
-fn a_wiped_member_comes_back_in_its_place_with_another_id_and_every_partition_marked() {
+fn a_wiped_member_keeps_its_name_with_a_new_id_and_all_partitions_marked_as_lost() {
     for (seed, count) in [(1, 3), (2, 5)] {
         let mut world = settled(seed, count);
         let placement = world.view(0).newest().tag();
@@ -47,7 +47,7 @@ fn a_wiped_member_comes_back_in_its_place_with_another_id_and_every_partition_ma
 }
 
 #[test]
-fn workers_hear_of_the_cluster_only_when_the_markers_are_durable_and_the_disk_is_admitted() {
+fn workers_get_a_view_only_when_the_markers_are_durable_and_the_disk_is_admitted() {
     let mut world = settled(3, 3);
     world.nodes[1].persist_delay = 2_000_000;
     world.replace_disk(1);
@@ -244,8 +244,7 @@ fn an_admission_survives_the_crash_of_each_participant_at_each_step() {
 
 /// Its engine could not be trusted: what it begins with is written before it hears of the cluster.
 #[test]
-fn a_disk_that_is_rebuilt_under_a_new_id_with_another_number_of_partitions_marks_all_that_the_ring_has()
- {
+fn a_replacement_marks_all_partitions_of_the_ring_whatever_its_configured_count() {
     for (seed, configured) in [(33, 16), (34, 128)] {
         let mut world = bootstrapped(seed, 3);
         let d = add(&mut world, "node-3");

@@ -96,7 +96,7 @@ fn node_3_is_force_removed(world: &mut World) {
 }
 
 #[test]
-fn a_node_that_appears_becomes_a_member_by_itself_and_is_ready_once_all_know() {
+fn a_new_node_joins_automatically_and_is_ready_once_all_members_have_acked() {
     let mut world = bootstrapped(60, 3);
     let d = add(&mut world, "node-3");
     let waits = |w: &World| {
@@ -125,7 +125,7 @@ fn three_that_start_together_join_in_one_change() {
 /// Between two admissions lie a few round trips and syncs, and at most a proposer's turn: not the time after
 /// which it takes its messages for lost.
 #[test]
-fn a_node_id_that_lacks_the_admission_before_holds_the_next_one_up_by_a_turn_at_most() {
+fn an_acceptor_that_lacks_the_previous_admission_delays_the_next_by_at_most_one_retry() {
     const TURN_MS: u64 = 1_500;
     let mut world = bootstrapped(63, 3);
     (1..3).for_each(|slow| world.nodes[slow].persist_delay = 50_000);
@@ -216,7 +216,7 @@ fn a_version_and_what_a_node_says_of_it_are_durable_before_anyone_hears_of_them(
 }
 
 #[test]
-fn of_two_changes_of_one_number_one_stays_and_the_other_is_made_anew() {
+fn of_two_concurrent_changes_one_wins_and_the_other_is_planned_again() {
     for seed in 90..96 {
         let mut world = settled(seed, 5);
         (0..2).for_each(|a| (2..5).for_each(|b| world.cut(a, b)));
@@ -354,7 +354,7 @@ fn a_joiner_for_whose_removal_too_few_had_voted_is_reaffirmed_before_its_version
 /// Two of four had voted, and the disk of a third was lost. While the fourth ran nobody would vote for its removal, and without it
 /// there was no majority: the lost disk could never be replaced. Seed 2753 of `ring-changes`.
 #[test]
-fn a_removal_that_keeps_a_lost_disk_from_its_place_is_decided_with_the_vote_of_who_is_removed() {
+fn a_removal_that_blocks_a_replacement_is_decided_with_the_removed_members_vote() {
     let mut world = bootstrapped(195, 4);
     let with_consent =
         AdminCommand::Remove { name: name("node-3"), force: true, accept_loss: true };
@@ -376,7 +376,7 @@ fn a_removal_that_keeps_a_lost_disk_from_its_place_is_decided_with_the_vote_of_w
 /// Its node came back with an empty disk, which had to wait for the removal; and that was refused, for it leaves fewer members than N.
 /// Seed 6310 of `ring-changes`.
 #[test]
-fn a_removal_that_keeps_a_lost_disk_from_its_place_is_decided_though_it_leaves_too_few() {
+fn a_removal_that_blocks_a_replacement_is_decided_even_if_too_few_members_remain() {
     let mut world = bootstrapped(196, 3);
     has_voted_for_the_removal(&mut world, 0, 2, 1);
     world.replace_disk(2);
@@ -413,7 +413,7 @@ fn a_removal_that_was_not_chosen_before_its_node_came_back_keeps_nobody_from_joi
 
 /// A membership coordinator took node 4 for idle, which has become a member since, and died.
 #[test]
-fn a_vote_to_clear_away_an_idle_name_is_not_brought_to_its_end_once_it_is_a_member() {
+fn a_vote_to_remove_a_node_outside_the_ring_is_not_completed_once_it_has_joined() {
     let mut refused = 0;
     for seed in 140..146 {
         let mut world = one_has_voted_for_a_removal(seed);
@@ -450,8 +450,7 @@ fn a_removal_that_may_have_been_chosen_waits_for_an_operator_who_requests_it() {
 
 /// Two had voted that node 4 be removed, and the disk that it had may have, too.
 #[test]
-fn an_emptied_disk_is_kept_from_its_place_by_a_removal_that_may_have_been_chosen_until_that_is_requested()
- {
+fn a_removal_that_may_have_been_chosen_blocks_a_replacement_until_an_operator_forces_it() {
     let mut world = one_has_voted_for_a_removal(127);
     has_voted_for_the_removal(&mut world, 3, 4, 1);
     world.replace_disk(4);
@@ -489,7 +488,7 @@ fn a_live_member_stays_if_too_few_have_voted_to_take_it_out() {
 }
 
 #[test]
-fn one_that_dies_while_it_leaves_can_be_force_removed() {
+fn a_member_that_dies_during_its_decommission_can_be_force_removed() {
     let mut world = settled(126, 4);
     world.nodes[2].holds = Hold::Reads;
     let name = world.nodes[3].name.clone();
@@ -540,7 +539,7 @@ fn an_emptied_disk_whose_name_is_removed_has_nothing_to_quarantine_and_joins() {
 }
 
 #[test]
-fn a_node_id_that_is_replaced_in_the_midst_of_a_change_starts_its_trackers_anew() {
+fn a_replacement_during_a_ring_change_starts_with_new_trackers() {
     let mut world = bootstrapped(130, 3);
     let d = add(&mut world, "node-3");
     world.nodes[2].holds = Hold::Reads;
@@ -597,7 +596,7 @@ fn a_node_of_another_cluster_is_never_admitted() {
 }
 
 #[test]
-fn an_idle_node_that_dies_before_it_joins_is_cleared_away() {
+fn an_admitted_node_that_dies_before_it_joins_the_ring_is_removed() {
     let mut world = bootstrapped(160, 3);
     let d = add(&mut world, "node-3");
     assert!(comes_to_say(&mut world, 0, "node-3 was admitted"));

@@ -250,20 +250,20 @@ prop_compose! {
 
 proptest! {
     #[test]
-    fn what_is_said_comes_back(said in said(), hello in hello()) {
+    fn hellos_and_control_messages_survive_a_round_trip(said in said(), hello in hello()) {
         prop_assert_eq!(Said::decode(said.encode()), Ok(said));
         prop_assert_eq!(Hello::decode(hello.encode()), Ok(hello));
     }
 
     #[test]
-    fn a_plan_comes_back(plan in plan()) {
+    fn a_plan_survives_a_round_trip(plan in plan()) {
         let mut bytes = Vec::new();
         plan.encode(&mut bytes);
         prop_assert_eq!(whole(&bytes.into(), Plan::decode), Some(plan));
     }
 
     #[test]
-    fn damaged_messages_are_no_panic_and_never_two_readings(
+    fn corrupt_messages_never_panic_and_decode_only_if_canonical(
         said in said(), at: usize, bit in 0u8..8, cut: usize,
     ) {
         let mut bytes = said.encode().to_vec();
@@ -285,7 +285,7 @@ proptest! {
     }
 
     #[test]
-    fn a_datagram_comes_back_and_a_damaged_one_does_not(
+    fn a_datagram_survives_a_round_trip_and_a_corrupt_one_does_not(
         payload: Vec<u8>, cluster: Option<u128>, from: u128, boot: u64, at: usize, bit in 0u8..8,
     ) {
         let cluster = cluster.map(ClusterId);
@@ -304,7 +304,7 @@ proptest! {
 
     /// A peer that has gone mad, over its accepted stream and by well-formed datagrams.
     #[test]
-    fn whatever_a_peer_says_is_no_panic(
+    fn no_message_from_a_peer_causes_a_panic(
         said in proptest::collection::vec(said(), 1..20),
         hellos in proptest::collection::vec(hello(), 1..20),
         junk in proptest::collection::vec(any::<Vec<u8>>(), 1..20),

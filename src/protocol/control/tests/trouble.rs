@@ -28,7 +28,7 @@ fn a_process_on_a_copied_directory_is_refused_and_stops_and_the_first_lives_on()
 /// Seed 25353: node 1 had answered that it lived, when another had asked for its place. Its machine died, its streams
 /// stood still, and it was told to stop when it was started again.
 #[test]
-fn what_a_process_answered_before_it_died_does_not_make_its_next_start_a_copy() {
+fn an_answer_from_before_a_crash_does_not_make_the_restart_look_like_a_copy() {
     for seed in 60..65 {
         let mut world = bootstrapped(seed, 3);
         world.run_ms(5_000);
@@ -53,7 +53,7 @@ fn what_a_process_answered_before_it_died_does_not_make_its_next_start_a_copy() 
 }
 
 #[test]
-fn an_old_copy_that_calls_its_original_stops_and_the_original_lives_on() {
+fn an_old_copy_that_dials_its_original_stops_and_the_original_keeps_running() {
     for seed in 40..45 {
         let mut world = settled(seed, 3);
         let (id, snapshot) = (world.nodes[1].id, world.snapshot(1));
@@ -98,7 +98,7 @@ fn a_node_from_another_cluster_of_the_same_names_stops_and_no_other_node_does() 
 }
 
 #[test]
-fn nobody_who_merely_calls_can_make_a_node_stop() {
+fn a_rejection_on_an_inbound_stream_never_stops_a_node() {
     let mut world = bootstrapped(60, 3);
     for reason in ["other-disk: go away", "duplicate-id: go away"] {
         for conn in 1_000_000..1_000_010 {
@@ -110,7 +110,7 @@ fn nobody_who_merely_calls_can_make_a_node_stop() {
 }
 
 #[test]
-fn a_hello_that_cannot_be_read_is_told_of_with_the_address_that_it_came_from() {
+fn an_undecodable_hello_is_logged_once_with_its_source_address() {
     let mut world = bootstrapped(61, 3);
     for conn in 1..10 {
         let (conn, junk) = (ConnId(1_000_000 + conn), bytes::Bytes::from_static(b"junk"));
@@ -137,7 +137,7 @@ fn a_node_back_after_a_power_loss_that_nobody_noticed_is_let_in_again() {
 }
 
 #[test]
-fn an_honest_restart_is_no_rollback_however_often() {
+fn ordinary_restarts_are_never_taken_for_a_rollback() {
     let mut world = bootstrapped(21, 3);
     for _ in 0..5 {
         (0..50).for_each(|_| world.write(1));
@@ -247,7 +247,7 @@ fn a_partition_shows_as_a_difference_of_views() {
 }
 
 #[test]
-fn draining_says_goodbye() {
+fn a_draining_node_announces_its_shutdown() {
     let mut world = bootstrapped(28, 3);
     world.run_ms(2_000);
     world.step(1, ControlInput::Draining);
@@ -287,7 +287,7 @@ fn what_a_forgetful_process_announces_before_it_is_judged_washes_no_evidence_awa
 }
 
 #[test]
-fn a_copy_that_got_a_word_in_behind_a_partition_ends_the_original_s_disk_too() {
+fn a_copy_that_ran_behind_a_partition_is_detected_and_only_one_node_keeps_the_name() {
     let mut world = settled(31, 3);
     world.cut(1, 2);
     let copy = world.add_node("node-1", &[address(2)]);

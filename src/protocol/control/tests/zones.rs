@@ -72,7 +72,7 @@ fn a_node_whose_zone_was_corrected_joins_by_itself() {
 }
 
 #[test]
-fn where_a_member_has_no_zone_or_a_newcomer_says_none_it_joins_by_itself() {
+fn a_node_joins_automatically_if_it_or_a_member_has_no_zone() {
     for (zones, own) in [(["east", "west", ""], "esat"), (["east", "west", "north"], "")] {
         let mut world = bootstrapped(302, zones);
         let d = add_in(&mut world, "node-3", own);
@@ -81,7 +81,7 @@ fn where_a_member_has_no_zone_or_a_newcomer_says_none_it_joins_by_itself() {
 }
 
 #[test]
-fn a_founder_that_was_alone_in_its_zone_comes_back_to_it_by_itself() {
+fn an_initial_member_that_was_alone_in_its_zone_rejoins_it_automatically() {
     let mut world = bootstrapped(303, ["east", "west", "north"]);
     let d = add_in(&mut world, "node-3", "west");
     settles(&mut world, &[0, 1, 2, d]);

@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn of_rivals_one_stays_in_whatever_order_they_come() {
+    fn the_same_rival_wins_in_any_order_of_arrival() {
         let first = first();
         let rivals: Vec<_> = (2..6).map(|weight| next(&first, 1, weight)).collect();
         let greatest = rivals.iter().max_by_key(|rival| rival.tag.hash).unwrap().tag;
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn no_more_versions_are_live_or_held_than_may_be_and_parents_come_first() {
+    fn live_and_held_versions_are_bounded_and_parents_come_first() {
         let first = first();
         let mut line = vec![first.clone()];
         for weight in 2..7 {
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_slept_through_changes_takes_the_oldest_version_that_it_is_told() {
+    fn a_node_that_missed_entire_changes_adopts_a_peers_oldest_version() {
         let first = first();
         let second = next(&first, 1, 2);
         let third = next(&second, 1, 3);

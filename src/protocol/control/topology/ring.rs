@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_removal_that_was_heard_of_counts_as_passed_and_only_a_present_node_id_speaks() {
+    fn only_a_logged_removal_ends_the_wait_and_only_current_node_ids_count() {
         let (mut ring, winner, _, mut ids) = ring();
         ring.own = trackers("a", 1, winner.tag);
         ring.heard.hear(&trackers("b", 2, winner.tag));
