@@ -1,8 +1,11 @@
 //! Counting the acknowledgements of one replicated record.
 //!
-//! Each replica is a *target*, with a slot to fill in every live placement version that lists it.
-//! Two tallies are kept per version: who *stores* the record, and who *counts* toward W. Only a sloppy
-//! request counts hints, and not while their replicas are still awaited. Both
+//! Each replica is a *target*, with a slot to fill in every live placement version that lists it. An *ask* is a request
+//! to one node to fill a slot: to the replica itself, or to a fallback that stores a hint.
+//!
+//! Each version has two tallies: who *stores* the record, and who *counts* toward W. Both count distinct nodes in
+//! distinct slots. Only a sloppy write counts a hint, and not while its replica is still awaited. Every stored copy
+//! counts toward `min_zones`.
 //! tallies count distinct nodes in distinct slots. Every stored copy counts toward `min_zones`.
 
 use std::ops::{Index, IndexMut};
@@ -172,6 +175,7 @@ impl Acks {
     pub fn withdraw(&mut self, ask: usize) {
         let node = self.asks[ask].node;
         self.asks[ask].state = AskState::Withdrawn;
+        // A tally can only forget a node entirely, so the node's other acknowledgements are counted again.
         self.stored.iter_mut().chain(&mut self.counted).for_each(|tally| tally.forget(node));
         for other in 0..self.asks.len() {
             if self.asks[other].node == node && self.asks[other].state == AskState::Stored {
@@ -180,8 +184,8 @@ impl Acks {
         }
     }
 
-    /// Retires the route's versions that precede the oldest live one. If the route does not know
-    /// that version, none retire, because the replicas that are read now may store nothing.
+    /// Retires the route's versions that precede the oldest live one. If the route lacks that version, none retire,
+    /// because the replicas that serve reads now may never have been sent the record.
     pub fn update_retired(&mut self, env: &Env) {
         let oldest = env.view().map(|view| view.oldest().tag());
         self.retired = oldest.map_or(Versions::NONE, |oldest| self.route.before(oldest));
@@ -218,6 +222,7 @@ impl Acks {
                 self.counted[place].count(|slot| self.route.targets[slot].node)
             }
         };
+        // W is needed in every live version. Otherwise a read of another version's replicas could miss the write.
         if self.needed.met(count) && !self.lacks_zone(env) {
             WriteProgress::Quorum
         } else if self.is_idle() {
@@ -281,7 +286,7 @@ impl Acks {
         (0..self.route.targets.len()).all(|target| self.is_filled(target))
     }
 
-    /// The targets for which that is not so, if any node stores the record.
+    /// The targets that have neither the record nor a hint for it. Empty if no node stores the record.
     pub fn skipped(&self) -> impl Iterator<Item = usize> {
         let is_skipped = |at: &usize| !self.is_filled(*at) && self.stored_asks().next().is_some();
         (0..self.route.targets.len()).filter(is_skipped)
@@ -297,7 +302,7 @@ impl Acks {
         self.is_majority(|state| state == AskState::Stored)
     }
 
-    /// Whether they have not, but the answers that are still open could make a majority.
+    /// Whether no majority has stored the record yet, but the open asks could still make one.
     pub fn is_majority_pending(&self) -> bool {
         !self.has_majority()
             && self.is_majority(|state| state == AskState::Stored || state.is_open())

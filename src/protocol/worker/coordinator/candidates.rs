@@ -1,4 +1,4 @@
-//! Whom a read of one key asks.
+//! The nodes that a read of one key asks, in order of preference.
 //!
 //! In a sloppy read, a fallback that stores a hint answers for an unreachable replica.
 
@@ -28,6 +28,7 @@ pub type Candidates = SmallVec<Candidate, 3>;
 pub fn candidates(route: &Route, key: &Key, quorum: QuorumKind, cx: &Context) -> Candidates {
     let peers = &cx.rpc.peers;
     let replica = |slot, node| Candidate { slot, node, hint: false };
+    // A copy that is being rebuilt may lack acknowledged writes, so it must not count toward R.
     let own = route.own.filter(|_| !cx.is_rebuilding(route.partition, key));
     let others = route.slots.iter().enumerate().filter(|&(slot, _)| Some(slot) != route.own);
     let others = others.filter_map(|(slot, &(_, node))| Some(replica(slot, node?)));

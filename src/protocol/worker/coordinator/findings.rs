@@ -1,4 +1,5 @@
-//! What a write has learned about its key besides the local copy, and how it is applied to that.
+//! What a write has learned about its key from other replicas and from hints, and how that is combined with the local
+//! copy into the new record.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -18,7 +19,7 @@ use crate::protocol::worker::services::{Context, Route};
 pub struct Known {
     /// The merge of the records that it has read, unless all were empty.
     pub record: Option<Arc<Record>>,
-    /// Its offer, if that ended without a match.
+    /// The write's offer, if no peer has answered it with a match.
     pub offer: Option<Box<SentOffer>>,
 }
 
@@ -35,9 +36,9 @@ impl Known {
 #[derive(Debug, Default)]
 pub struct Findings {
     pub known: Known,
-    /// What the replicas store of which only a digest is known.
+    /// The merge of the copies that were received only as digests.
     pub digest: Option<Box<Digest>>,
-    /// What the local copy has seen, if only its outline was loaded. It then counts as an empty record.
+    /// The version vector of the local copy, if only its outline was loaded. The copy then counts as empty.
     pub outlined: Option<VersionVector>,
     pub check: MajorityCheck,
     /// Whether the write has passed its [time check](super::time_check).
@@ -56,7 +57,7 @@ impl Findings {
         self.digest.iter_mut().for_each(|digest| **digest = digest.merge(local));
     }
 
-    /// Returns `None` if the write is a retry whose values only the peers have.
+    /// Applies the write. Returns `None` if it is a retry, and only the peers have the values to replicate.
     pub fn apply(
         &self,
         write: &ClientWrite,
@@ -69,13 +70,14 @@ impl Findings {
         let digest = self.digest.as_ref().filter(|digest| !digest.is_within(&base));
         let digest = digest.map(|digest| digest.merge(&Digest::of(&base)));
         let (offer, checked) = (self.known.offer.as_deref(), self.check == MajorityCheck::Passed);
+        // If a peer has stored the offer, or would have, the write keeps that dot. A new one could take effect twice.
         if let Some(applied) = offer.and_then(|it| it.confirm(&base, digest.as_ref(), checked)) {
             return Ok(Some(applied));
         }
         if digest.as_ref().is_some_and(|digest| write.is_retry(digest)) {
             return Ok(None);
         }
-        // An unchecked record must not displace the offer, which has the better history.
+        // Only a write that has read a majority supersedes its offer. Otherwise the offer has the better write history.
         let supersedes = checked && !cx.env.has(SeededDefect::OfferNotSuperseded);
         let kind = offer
             .filter(|_| supersedes)

@@ -1,26 +1,29 @@
 //! Admitting client requests, and forwarding writes to a better coordinator (Dynamo, section 4.5).
 //!
-//! Any node coordinates a read. A write goes to a replica that is in sync, if one is reachable. If
-//! this node is backlogged and no other takes the write, it waits for up to half of its time. A write
-//! also waits if this node has just started, and lacks the connections that it needs.
+//! Any node coordinates a read. A write takes these steps:
 //!
-//! A node whose reads are stalled forwards writes too, and refuses forwarded ones. So it does with a
-//! write that its coordinator has declined. If no other node takes the write, the node that the client
-//! called coordinates it after all, because every disk may be slow.
+//! 1. This node coordinates it if it is a healthy replica that is in sync and not backlogged.
+//! 2. Otherwise it is forwarded, within a session, to the best reachable replica. So is a write that the local
+//!    coordinator has declined. A receiver that is backlogged, or whose reads are stalled, refuses it, and the next is
+//!    tried.
+//! 3. If no other node takes it, this node coordinates it after all, because every disk may be slow. While this node is
+//!    backlogged, or still connecting after its start, the write first waits for up to half of its time.
 //!
-//! A write is forwarded a second time only on proof that the first receiver did not start it, or if
-//! that receiver is gone and the write has a request ID: the client would retry in the same way. The
-//! next coordinator looks for the first attempt before it writes. A receiver that is only silent or slow
-//! may still run the write later, so the write is forwarded again only if write history makes that
-//! harmless. Otherwise the receiver is awaited until the deadline. Such a write therefore goes only to a
-//! node that is answering now: without other traffic to show that, it requests its session again.
+//! A second attempt must not undo a later write. A write is therefore forwarded again only in these cases:
 //!
-//! Write history covers only a few writes, so a receiver that is still not ready when the sender may move on
-//! returns the write. If the sender has not moved on, it forwards the write again, and then awaits it. If it has
-//! moved on earlier, because the connection broke, it withholds the acknowledgement until that time. No attempt
-//! therefore starts after the client has its answer, or after the client's own deadline.
+//! - The first receiver has answered that it did not start the write.
+//! - That receiver is gone, and the write has a request ID. The next coordinator looks for the first attempt before it
+//!   writes, as it would for a client's retry.
+//! - That receiver is silent or slow, and the key's write history would recognise a late attempt.
 //!
-//! Over a busy link, a large write may take any time to arrive. It does not move on, and is awaited from the start.
+//! Any other write awaits its receiver until the deadline. It therefore goes only to a node that is answering now. A
+//! large write on a busy link is awaited too, because it may take any time to arrive.
+//!
+//! Write history covers only a few writes, so each attempt must start before the sender may *move on* to another
+//! receiver. A receiver that is too late returns the write. A sender that is still waiting forwards it once more, and
+//! then awaits it. A sender that has moved on early, because the connection broke, withholds the acknowledgement until
+//! the first attempt has expired. No attempt therefore starts after the client has its answer, or after the client's
+//! deadline.
 
 use rustc_hash::FxHashMap;
 
@@ -69,7 +72,7 @@ struct ForwardedWrite {
     answered: Option<NodeId>,
     /// The attempt in flight.
     sent: Option<(NodeId, CallId)>,
-    /// From when that attempt may be given up.
+    /// When this node may give that attempt up and try another receiver.
     moves_on_at: Mono,
     /// Until when any attempt that was sent and not answered can start.
     starts_until: Mono,
@@ -77,7 +80,7 @@ struct ForwardedWrite {
     sent_starts_until: Mono,
     /// An acknowledgement that waits for `starts_until`, and whether the write is unchecked.
     withheld: Option<(Outcome, bool)>,
-    /// Whether a receiver was too late, or would be. The next one has until the deadline, and is not replaced.
+    /// Whether a receiver was too late, or would be on a busy link. The next one is then awaited until the deadline.
     was_late: bool,
     /// Nodes that were sent the write and never answered. They may have started it.
     silent: Vec<NodeId>,
@@ -269,6 +272,8 @@ impl Forwarder {
             deadline,
             trace,
         };
+        // Duplicates are detected before any refusal. Answering one with `NotBegun` would let the sender run the write
+        // a second time elsewhere.
         let answer = match self.inbound.receive((from, partition.lane()), session, sequence) {
             Delivery::UnknownSession => ForwardAnswer::NoSession,
             // The first delivery was or will be answered.
@@ -357,7 +362,8 @@ impl Forwarder {
                 return self.forward(op, coordinator, cx);
             }
         };
-        // The client may go on to write the key once it has this answer, and a silent receiver may be alive.
+        // A silent receiver may still start its attempt, which could undo the client's next write. So the
+        // acknowledgement waits until no attempt can start.
         if matches!(outcome, Outcome::Written(_))
             && cx.env.now.mono < forwarded.starts_until
             && !cx.env.has(SeededDefect::AckBeforeAttemptsExpire)
@@ -371,10 +377,16 @@ impl Forwarder {
     }
 
     /// The receiver could not store the write in two zones.
-    pub fn on_zone_failure(&mut self, op: OpId, why: ZoneShortage, mut it: Failure, env: &mut Env) {
+    pub fn on_zone_failure(
+        &mut self,
+        op: OpId,
+        why: ZoneShortage,
+        mut failure: Failure,
+        env: &mut Env,
+    ) {
         if let Some(forwarded) = self.remove(op, env) {
-            it.maybe_applied |= !forwarded.silent.is_empty();
-            forwarded.origin.fail_for_zones(why, it, env);
+            failure.maybe_applied |= !forwarded.silent.is_empty();
+            forwarded.origin.fail_for_zones(why, failure, env);
         }
     }
 
@@ -432,6 +444,8 @@ impl Forwarder {
             forwarded.silent.push(node);
             forwarded.starts_until = forwarded.starts_until.max(forwarded.sent_starts_until);
         }
+        // A silent receiver may have run the write, or may still run it. Another attempt needs a request ID to find
+        // that one, and must not be undone by it later.
         let all_gone = forwarded.silent.iter().all(|&node| !cx.rpc.peers.should_send(node));
         let may_retry = !forwarded.silent.is_empty()
             && (all_gone || forwarded.survives_late_attempt())
@@ -453,7 +467,7 @@ impl Forwarder {
         self.forward(op, coordinator, cx);
     }
 
-    /// Why a get or put is not admitted now, if so.
+    /// Why a get or put is refused now, or `None` if it is admitted.
     fn refusal(&self, quorum: QuorumKind, coordinator: &Coordinator, env: &Env) -> Option<Reason> {
         let refusal = coordinator.refusal(self.in_flight(), env);
         refusal.or_else(|| if quorum.is_strict() { strict_refusal(env) } else { None })
@@ -463,7 +477,7 @@ impl Forwarder {
     fn forward(&mut self, op: OpId, coordinator: &mut Coordinator, cx: &mut Context) {
         let is_busy = self.writes.len() > 1;
         let Some(forwarded) = self.writes.get_mut(&op) else { return };
-        // This node itself refuses a late write, and coordinates one that the previous release cannot decode.
+        // A late write stays here to be refused. So does one that the previous release could not decode.
         let may_forward = !forwarded.write.is_late(&cx.env)
             && (!forwarded.write.put.needs_level_9() || cx.env.has_level(FeatureLevel(9)));
         let Some(to) = cx.rpc.peers.best(&forwarded.candidates).filter(|_| may_forward) else {
@@ -473,8 +487,9 @@ impl Forwarder {
         let deadline = forwarded_deadline(forwarded.write.deadline, now);
         let silence = now.micros_since(cx.rpc.peers.last_heard(to));
         let is_answering =
-            forwarded.answered == Some(to) || is_busy && silence < cx.env.config.tuning.hedge_min;
+            forwarded.answered == Some(to) || (is_busy && silence < cx.env.config.tuning.hedge_min);
         forwarded.was_late |= forwarded.is_large() && cx.rpc.peers.is_busy(to, &cx.env);
+        // This write cannot move on from a dead receiver. Requesting a new session first shows that the node is alive.
         if !is_answering && !forwarded.survives_late_attempt() && !cx.rpc.peers.is_busy(to, &cx.env)
         {
             self.outbound.expire_link((to, partition.lane()));
@@ -484,8 +499,8 @@ impl Forwarder {
             Permit::Granted { session, sequence, deadline, .. } => {
                 forwarded.moves_on_at =
                     silence_ends(SILENCE_MAX, forwarded.write.deadline, &cx.env);
-                // The session's estimate of the receiver's clock. The limit passes there before it does here,
-                // even if that clock runs slower from now on.
+                // `theirs` is the session's estimate of the receiver's clock. `start_by` passes there before it does
+                // here, even if that clock runs slower from now on.
                 let theirs = Mono(deadline.0.saturating_sub(left));
                 let start_within = forwarded.start_by().map(|it| it.micros_since(now).min(left));
                 let start_by = start_within.map(|it| theirs.after_micros(least_elapsed(it)));
@@ -539,28 +554,33 @@ impl Forwarder {
     /// as it is not backlogged or connecting. It also waits for another replica if its own disk is
     /// unlikely to answer before the deadline.
     fn coordinate_here(&mut self, op: OpId, coordinator: &mut Coordinator, cx: &mut Context) {
-        let Some(it) = self.writes.get(&op) else { return };
+        let Some(forwarded) = self.writes.get(&op) else { return };
         let (now, is_backlogged) = (cx.env.now.mono, coordinator.is_backlogged(cx));
-        let is_hung = cx.store.longest_read_wait(&cx.env) > it.write.deadline.micros_since(now)
-            && !other_replicas(it.partition, cx).is_empty();
-        let must_wait = is_backlogged || is_hung || is_connecting(it.partition, &it.write, cx);
-        if must_wait && it.silent.is_empty() && now < it.waits_until {
+        let is_hung = cx.store.longest_read_wait(&cx.env)
+            > forwarded.write.deadline.micros_since(now)
+            && !other_replicas(forwarded.partition, cx).is_empty();
+        let must_wait =
+            is_backlogged || is_hung || is_connecting(forwarded.partition, &forwarded.write, cx);
+        if must_wait && forwarded.silent.is_empty() && now < forwarded.waits_until {
             // Each attempt may send the value to every replica, so attempts must not be frequent.
             let due = now.after_micros(cx.env.config.tuning.replica_timeout / 2);
-            return cx.env.arm(due.min(it.waits_until), Timer::Backlog(op));
+            return cx.env.arm(due.min(forwarded.waits_until), Timer::Backlog(op));
         }
-        let Some(it) = self.remove(op, &mut cx.env) else { return };
-        if !it.silent.is_empty() {
-            it.fail(&mut cx.env);
+        let Some(forwarded) = self.remove(op, &mut cx.env) else { return };
+        // This check comes first: a silent receiver may have run the write, and a refusal says that nothing changed.
+        if !forwarded.silent.is_empty() {
+            forwarded.fail(&mut cx.env);
         } else if is_backlogged {
-            it.origin.reject(Reason::Overloaded, &mut cx.env);
-        } else if it.write.is_late(&cx.env) {
-            it.origin.return_late(&mut cx.env);
-        } else if let Some(reason) = strict_refusal(&cx.env).filter(|_| it.write.quorum.is_strict())
+            forwarded.origin.reject(Reason::Overloaded, &mut cx.env);
+        } else if forwarded.write.is_late(&cx.env) {
+            forwarded.origin.return_late(&mut cx.env);
+        } else if let Some(reason) =
+            strict_refusal(&cx.env).filter(|_| forwarded.write.quorum.is_strict())
         {
-            it.origin.reject(reason, &mut cx.env);
+            forwarded.origin.reject(reason, &mut cx.env);
         } else {
-            coordinator.put(it.origin, ClientWrite { is_last_resort: true, ..it.write }, cx);
+            let write = ClientWrite { is_last_resort: true, ..forwarded.write };
+            coordinator.put(forwarded.origin, write, cx);
         }
     }
 
@@ -604,6 +624,7 @@ impl ForwardedWrite {
 
     /// Relays the coordinator's outcome to the client.
     fn relay(self, mut outcome: Outcome, unchecked: bool, env: &mut Env) {
+        // The last receiver cannot know whether an earlier, silent one has applied the write.
         if let Outcome::Failed(failure) = &mut outcome {
             failure.maybe_applied |= !self.silent.is_empty();
         }
@@ -627,7 +648,7 @@ impl ForwardedWrite {
     }
 }
 
-/// Whether this node should leave all writes to others.
+/// Whether this node should forward all writes: its clock is suspect, its reads are stalled, or it is slow.
 fn is_sick(cx: &Context) -> bool {
     cx.env.conditions.clock_suspect
         || cx.store.is_stalled(&cx.env)
@@ -681,7 +702,7 @@ fn other_replicas(partition: Partition, cx: &mut Context) -> Vec<NodeId> {
     cx.rpc.peers.order(route.replicas(), None, Prefer::OwnZone(&route)).into_vec()
 }
 
-/// Whether this node can take a forwarded write. If not, the sender tries another node.
+/// Whether this node can coordinate a forwarded write. If not, the sender tries another node.
 fn can_coordinate(
     partition: Partition,
     write: &ClientWrite,
@@ -700,7 +721,7 @@ fn can_coordinate(
             || better_coordinators(partition, &write.key, coordinator, cx).is_empty())
 }
 
-/// Why this node cannot coordinate a strict request, if so.
+/// Why this node cannot coordinate a strict request, or `None` if it can.
 ///
 /// It must know for certain which placement version is read. That holds if it is a member of the
 /// newest version, and of the version that it reads or the next. A node that has just joined may not

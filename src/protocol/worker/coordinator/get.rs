@@ -1,9 +1,10 @@
-//! A get request: read R replicas, reply, and await the other answers for read repair.
+//! A get request. Its steps:
 //!
-//! A strict read first writes its result back to a majority of the replicas in every live placement
-//! version, so that no later strict read can miss it.
-//!
-//! A sloppy read waits for R answers as long as a sloppy write waits for a majority. It then takes what it has.
+//! 1. Read R replicas, and hedge if one is slow. A sloppy read waits for them as long as a sloppy write waits for a
+//!    majority, and then takes the answers that it has.
+//! 2. If the read is strict, write the result back to a majority of the replicas in every live placement version, so
+//!    that no later strict read can miss it.
+//! 3. Reply, and await the remaining answers for read repair.
 
 use std::sync::Arc;
 
@@ -151,7 +152,7 @@ impl GetRequest {
 
     pub fn on_read_progress(&mut self, cx: &mut Context) -> Status {
         if self.has_replied() {
-            // For read repair.
+            // Read repair still needs the records that peers have held back.
             self.read.ask_again(cx);
         } else {
             self.read.ask_enough(cx);
@@ -193,6 +194,7 @@ impl GetRequest {
     pub fn on_write_progress(&mut self, env: &mut Env) -> Status {
         if let Some(write_back) = self.write_back.as_ref().filter(|_| !self.has_replied()) {
             match write_back.acks().progress(env) {
+                // Not the read's latest merge: answers that arrived since may show a write that no majority stores.
                 WriteProgress::Quorum => self.reply(read_outcome(write_back.record(), env), env),
                 WriteProgress::Waiting => {}
                 WriteProgress::Exhausted => self.fail(false, env),
@@ -244,6 +246,7 @@ impl GetRequest {
 
     fn start_write_back(&mut self, cx: &mut Context) -> Status {
         let (route, key, merged) = (self.read.route(), self.read.key(), self.read.merged());
+        // After a replica has lost data, its answer no longer proves what it stores, so no replica is skipped.
         let equal = if self.has_lost_answer { vec![] } else { self.read.compare(&merged).0 };
         let plan = ReplicationPlan {
             op: self.op,

@@ -1,7 +1,8 @@
-//! A listing: the first names of a range, from the name indexes of all members.
+//! A listing: the first keys of a range, from the name indexes of all members. A scan in key order uses it.
 //!
-//! Each worker lists its own partitions, and asks every member once. A member with more workers than this node says
-//! so, and its other workers are asked then. The listing ends as soon as R replicas have covered every partition.
+//! Each worker lists its own partitions, and asks every member once. If the answer shows that the member has more
+//! workers than this node, its other workers are asked too. A partition is *covered* once R of its replicas have
+//! answered for it, and the listing ends as soon as all are.
 //!
 //! It never fails. The scan reads a partition that is not covered, and that read reports missing replicas.
 
@@ -21,7 +22,7 @@ use crate::protocol::worker::continuation::{OpId, Purpose, Sender, Timer};
 use crate::protocol::worker::interface::WorkerEffect;
 use crate::protocol::worker::services::{Context, Env};
 
-/// The names of all members together. A scan is charged for them.
+/// The most bytes of names that all members together may send. A scan is charged for them.
 const ANSWER_BYTES: u32 = 768 << 10;
 
 /// The listings in progress: at most one for each scan that the node serves. An event for one that has ended is
@@ -43,7 +44,8 @@ struct Running {
     view: Arc<View>,
     /// The partitions that are not covered yet, each with how many more replicas it needs.
     open: Vec<(Partition, usize)>,
-    /// What each member has been counted for. A restart can change which of its workers has a partition.
+    /// The partitions that each member has been counted for. After a restart, another of its workers may answer for the
+    /// same partition, and must not count again.
     counted: SmallMap<NodeId, PartitionSet>,
     /// The answers that are awaited, including the local one.
     pending: usize,

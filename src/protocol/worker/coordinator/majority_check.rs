@@ -33,8 +33,8 @@ impl MajorityCheck {
     }
 }
 
-/// Until when a sloppy write waits to read a majority of its replicas; none if too few can answer. A
-/// replica that is merely slow still can.
+/// Until when a sloppy write waits to read a majority of its replicas, or `None` if too few can answer. A replica that
+/// is merely slow still can.
 pub fn majority_read_due(route: &Route, key: &Key, deadline: Mono, cx: &Context) -> Option<Mono> {
     let can_answer = |node| {
         if node == route.view.me {

@@ -52,7 +52,7 @@ pub struct OpenOffer {
     pub digest: Option<Box<Digest>>,
 }
 
-/// Until when an offer of this write would be awaited; none if it must not be made, or would not pay.
+/// Until when an offer of this write would be awaited, or `None` if an offer would be unsafe or save no time.
 pub fn offer_due(write: &ClientWrite, route: &Route, cx: &Context) -> Option<Mono> {
     let (peers, env, put) = (&cx.rpc.peers, &cx.env, &write.put);
     let third = write.deadline.micros_since(env.now.mono) / 3;
@@ -62,6 +62,8 @@ pub fn offer_due(write: &ClientWrite, route: &Route, cx: &Context) -> Option<Mon
         && put.request.is_some()
         && write.takes_digests()
         && put.value.as_ref().is_none_or(|it| it.len() <= VALUE_BYTES_MAX);
+    // One match decides the write, so the local copy and that peer must be a valid majority read: two of three
+    // replicas, with one live placement version, and the local copy confirmed and complete.
     let may_offer = is_plain
         && route.view.live().len() == 1
         && route.targets.len() == REPLICAS
@@ -84,6 +86,7 @@ impl OpenOffer {
         route: &Route,
         cx: &mut Context,
     ) -> Option<Self> {
+        // A retry must keep the dot of its earlier attempt, so it is never offered.
         let base = Some(Digest::of(local)).filter(|base| !write.is_retry(base))?;
         let check = MajorityCheck::Passed;
         let applied =
@@ -130,8 +133,8 @@ impl SentOffer {
         self.refusals < REPLICAS - 1
     }
 
-    /// The offered write, if what was read since shows that a peer has matched it or would have.
-    /// `digest` is present if it has more than `known`.
+    /// The offered write, if the later read shows that a peer has matched it or would have. `digest` is present if it
+    /// includes writes that `known` lacks.
     pub fn confirm(
         &self,
         known: &Record,
@@ -140,7 +143,7 @@ impl SentOffer {
     ) -> Option<Applied> {
         let has_matched = digest.map_or(known.seen(), Digest::seen).covers(self.applied.dot);
         let would_match = read_majority && digest.is_none() && self.base.contains(known);
-        (has_matched || would_match && !self.needs_match).then(|| {
+        (has_matched || (would_match && !self.needs_match)).then(|| {
             let record = known.merge(&self.applied.record);
             let replaced = record.siblings().iter().all(|it| it.dot != self.applied.dot);
             Applied { record, replaced, ..self.applied }

@@ -1,4 +1,4 @@
-//! Replying to whoever sent a request.
+//! Sending the outcome of a request to its client, or to the peer that forwarded it.
 
 use crate::base::types::{NodeId, Partition};
 use crate::protocol::model::op::{Failure, Outcome, Reason, Receipt};
@@ -9,7 +9,7 @@ use crate::protocol::wire::message::{CallId, ForwardAnswer, PeerMessage};
 use crate::protocol::worker::interface::WorkerEffect;
 use crate::protocol::worker::services::Env;
 
-/// Who is told the outcome of a request, and how many bytes they have admitted.
+/// Who receives the outcome of a request, and the largest record that they have reserved memory for.
 #[derive(Clone, Copy, Debug)]
 pub enum Origin {
     Client(Ticket, Allowance),

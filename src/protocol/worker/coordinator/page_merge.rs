@@ -36,7 +36,7 @@ pub fn common_end(pages: &[ReplicaPage], direction: Direction) -> Option<&Key> {
     ends.min_by(|a, b| direction.order(a, b))
 }
 
-/// Merges the pages up to `end`. Tells `on_difference` each key that they do not all have alike.
+/// Merges the pages up to `end`. Calls `on_difference` for each key on which they differ.
 pub fn merge_pages(
     partition: Partition,
     pages: &[ReplicaPage],
@@ -50,6 +50,7 @@ pub fn merge_pages(
     loop {
         let firsts = rest.iter().filter_map(|rest| rest.first()).map(|first| &first.0);
         let key = firsts.min_by(|a, b| direction.order(a, b));
+        // Beyond `end`, some replica has not reported its keys yet, so a newer value or a tombstone could be missed.
         let Some(key) = key.filter(|key| end.is_none_or(|end| direction.order(*key, end).is_le()))
         else {
             return Ok(MergedPage { entries: merged, next: end.cloned() });

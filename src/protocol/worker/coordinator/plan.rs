@@ -58,10 +58,11 @@ impl Plan {
         if write.quorum == QuorumKind::Replicas && (context.is_none() || !in_sync) {
             return Self::Read(ReadPolicy::required(as_digest));
         }
+        // A write that was forwarded again must find its first attempt, and a context from the future must be verified.
         let required = write.quorum.is_strict() || write.again || context.is_some_and(is_far);
-        // A write to two zones needs the key's history, even if no replica in sync coordinates it.
+        // A write that needs two zones also needs the key's write history, which this node may lack.
         let majority_due =
-            if write.needs_majority_check() || write.min_zones == MinZones::Two && !in_sync {
+            if write.needs_majority_check() || (write.min_zones == MinZones::Two && !in_sync) {
                 majority_read_due(route, key, write.deadline, cx)
             } else if required || !in_sync {
                 None

@@ -107,6 +107,7 @@ impl Probes {
     ) {
         self.update(op, cx, |probe, cx| {
             let asked = probe.asks[ask].partitions.iter().copied();
+            // A copy that became incomplete during the read cannot prove that its partition is empty.
             let answer = probe_answer(asked.filter(|&it| !cx.is_any_rebuilding(it)), result);
             probe.end_ask(ask, &answer)
         });
@@ -195,6 +196,7 @@ impl Probe {
             } else {
                 tally.pending -= 1;
             }
+            // One replica with a record outweighs any number without, because they may have missed the write.
             if answer.occupied.binary_search(partition).is_ok() {
                 self.undecided.remove(partition);
             } else if answer.empty.binary_search(partition).is_ok() {

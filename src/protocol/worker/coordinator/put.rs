@@ -7,8 +7,8 @@
 //!   Plan::Apply   Loading ──▶ Replicating, or on to Reading
 //! ```
 //!
-//! A replica skips `ReadingHints`. Any other node has no local copy to load. A write with a TTL
-//! that no peer has answered goes from `Loading` to `CheckingTime` and back.
+//! Only a coordinator that is not a replica reads its hints, and it has no local copy to load. A write with a TTL goes
+//! from `Loading` to `CheckingTime` and back, unless a peer has already answered it.
 //!
 //! A write gets its dot when it leaves `Loading`. Until then it has changed nothing, so if the local
 //! copy is unreadable, the request declines it and another replica coordinates it. If the local copy is
@@ -103,7 +103,7 @@ struct Written {
     offered: Option<Dot>,
     /// Until when hints do not make W while a majority of the replicas may still store the write.
     majority_due: Mono,
-    /// Whether a replica can lose the record and rebuild its copy without telling this node.
+    /// Whether a replica could lose the record and rebuild its copy without notifying this node.
     may_miss_loss: bool,
 }
 
@@ -131,8 +131,8 @@ impl PutRequest {
             (op, RequestTimer::start(op, u64::MAX, self.deadline(), &mut cx.env));
         let mut known = Known::default();
         match &mut self.stage {
-            Stage::Loading(Next::Apply(it)) if it.known.offer.is_some() => {
-                known = mem::take(&mut it.known);
+            Stage::Loading(Next::Apply(findings)) if findings.known.offer.is_some() => {
+                known = mem::take(&mut findings.known);
             }
             _ => self.round = cx.gc.own_round(self.route.partition),
         }
@@ -213,6 +213,7 @@ impl PutRequest {
 
     /// Ends the request if a record of this size exceeds its allowance, and it can still be refused.
     pub fn check_size(&mut self, bytes: usize, env: &mut Env) -> Status {
+        // A refusal says that nothing changed, which is untrue once any node may store the write.
         if self.is_applied()
             || self.may_be_stored()
             || self.origin.take_if(|it| it.refuse_above(bytes, env)).is_none()
@@ -256,11 +257,11 @@ impl PutRequest {
         cx: &mut Context,
     ) -> (Status, Option<(Incoming, Waiter)>) {
         let partition = self.route.partition;
-        // What the write has read may have been collected or quarantined, and must not come back.
+        // The write may have read values that GC has since collected or quarantined. Storing them would resurrect them.
         if self.round < cx.gc.closed(partition) || cx.gc.is_late(partition) {
             return (self.reject(Reason::StoreRefused, &mut cx.env), None);
         }
-        // This node lost the partition while the write was reading.
+        // A ring change has moved the partition away while the write was reading.
         if !cx.env.is_replica(partition) {
             return (self.reject(Reason::QuorumNotReached, &mut cx.env), None);
         }
@@ -299,13 +300,13 @@ impl PutRequest {
         }
     }
 
-    /// Another replica has read the key, although it was asked later than the local disk.
+    /// Another replica has read the key before the local disk, although it was asked later.
     pub fn on_faster_disk(&self, cx: &Context) -> Status {
         let is_waiting = matches!(self.stage, Stage::Loading(_));
         if is_waiting && self.may_decline(cx) { Status::Declined } else { Status::Running }
     }
 
-    /// Gives the local disk as long as a silent peer.
+    /// Allows the local disk as much time as a silent peer.
     pub fn start_disk_timer(&mut self, env: &mut Env) {
         self.timer.reset(silence_ends(SILENCE_MAX, self.deadline(), env), env);
     }
@@ -315,6 +316,8 @@ impl PutRequest {
         let acks = written.replication.acks();
         if let Some(origin) = self.origin {
             match acks.progress(env) {
+                // The next write's read finds this one for certain only on a majority of the replicas. While that is
+                // still possible, a quorum without it waits.
                 WriteProgress::Quorum
                     if env.now.mono < written.majority_due && acks.is_majority_pending() =>
                 {
@@ -327,6 +330,7 @@ impl PutRequest {
             }
             self.origin = None;
         }
+        // Replication outlives the reply, so that each replica gets the record or a hint.
         if !acks.is_complete() && !acks.is_idle() {
             return Status::Running;
         }
@@ -334,8 +338,9 @@ impl PutRequest {
         Status::Done
     }
 
-    /// A rebuild waits only for the replicas to answer its loss notice. Any other coordinator therefore has
-    /// W replicas acknowledge twice: a copy that is lost after that is rebuilt from one that has the write.
+    /// A rebuild waits only for the replicas to answer its loss notice, so any other coordinator may count a copy that
+    /// is already lost. It therefore has W replicas acknowledge twice. A copy that is lost after that is rebuilt from
+    /// one that has the write.
     pub fn verify_copies(&mut self, cx: &mut Context) {
         if let (Some(_), Stage::Replicating(written)) = (self.origin, &mut self.stage)
             && written.may_miss_loss
@@ -400,6 +405,7 @@ impl PutRequest {
     }
 
     fn abort(&mut self, mut failure: Failure, env: &mut Env) -> Status {
+        // An offer that a peer may have stored can surface later, so the outcome is unknown.
         failure.maybe_applied |= self.may_be_stored();
         if let Some(origin) = self.origin.take() {
             origin.reply(Outcome::Failed(failure), env);
@@ -465,11 +471,13 @@ impl PutRequest {
 
     fn start_read(&mut self, policy: ReadPolicy, known: Known, cx: &mut Context) -> Status {
         let (n, until) = (self.route.slots.len(), policy.until(self.deadline()));
+        // A read that awaits no majority asks every replica, and takes what arrives within the least hedge delay.
         let needed = if until.is_some() { Consistency::Quorum.of(n) } else { n };
         let ClientWrite { ref key, quorum, trace, .. } = self.write;
         let route = self.route.clone();
         let mut read = QuorumRead::new(self.op, route, key.clone(), needed, quorum, trace, cx);
         read.precede_write(policy.as_digest);
+        // A hint says nothing about what a majority of the replicas stores.
         if policy.majority_due.is_some() {
             read.skip_hints();
         }
@@ -500,13 +508,14 @@ impl PutRequest {
         self.load(Next::Apply(findings), local, cx)
     }
 
-    /// A replica waits for its local copy, which it may have decoded before. Any other node has none.
+    /// Loads the local copy, which the read may have decoded already. A node that is not a replica has none.
     fn load(&mut self, next: Next, decoded: Option<Decoded>, cx: &mut Context) -> Status {
         self.stage = Stage::Loading(next);
         if self.route.own_target.is_none() {
             return self.apply(&Record::default(), cx);
         }
         let id = RecordId::own(self.route.partition, self.key());
+        // The task sees the stored record plus its queued commits, so two writes never build on the same state.
         cx.store.submit(id, Task::Write(self.op, decoded));
         Status::Running
     }
@@ -516,9 +525,10 @@ impl PutRequest {
         if self.timer.has_expired(&cx.env) {
             return self.reject(Reason::QuorumNotReached, &mut cx.env);
         }
-        // A retry may have been acknowledged, and more writes may have followed than the history lists. This
-        // check and the new dot share one reading of the clock, so a stall between them changes nothing.
+        // A retry may have been acknowledged, followed by more writes than the history lists. This attempt would undo
+        // them. The check and the new dot share one reading of the clock, so a stall between them is harmless.
         if self.write.is_late(&cx.env) {
+            // The sender would forward a returned write as if it had never started.
             if self.may_be_stored() {
                 return self.reject(Reason::QuorumNotReached, &mut cx.env);
             }
@@ -536,6 +546,7 @@ impl PutRequest {
                 None => &mut Findings::default(),
             },
         };
+        // The check must precede the write: a retry would acknowledge a stored TTL even if it is too short.
         if !findings.is_time_checked && time_check::is_needed(&self.write, &self.route) {
             self.stage = Stage::CheckingTime(mem::take(findings));
             return self.check_time(false, cx);
@@ -630,6 +641,7 @@ impl PutRequest {
             return self.replicate(applied, has_merged, cx);
         }
         offer.cancel(ask, cx);
+        // An answer from before a drained GC round may list collected values, so it does not count as a refusal.
         if let OfferAnswer::Refused(sealed, round) = answer
             && !cx.is_below_drained(partition, *round)
             && let Ok(theirs) = Digest::open(sealed, partition, &self.write.key)
@@ -689,7 +701,8 @@ impl PutRequest {
             return self.begin(Attempt::WithoutOffer, known, cx);
         }
         self.timer.reset(self.write.deadline, &mut cx.env);
-        // A peer that is ahead in time declines an offer, and sends no digest.
+        // The local copy and one digest are a majority read. The digest also passes the time check, because a peer
+        // whose time is ahead declines an offer without sending one.
         let findings = Findings {
             known,
             digest,

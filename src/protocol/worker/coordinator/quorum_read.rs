@@ -1,10 +1,10 @@
 //! Reading one key from R replicas.
 //!
-//! The coordinator reads its own copy first, if it is a replica and its reads are not stalled. It asks
-//! the others next: those in its own zone first, and then the fastest.
-//!
-//! Each request carries the hash and the dots of the local copy, so a replica with the same
-//! record answers in one word. The quorum counts distinct nodes in distinct slots.
+//! 1. The coordinator reads its own copy, if it is a replica and its reads are not stalled.
+//! 2. It asks enough other replicas for a quorum: those in its own zone first, and then the fastest. Each request
+//!    carries the hash and the dots of the local copy, so a replica with the same record answers only `Equal`.
+//! 3. It merges the answers, and asks another node for each that fails or is late. The quorum counts distinct nodes in
+//!    distinct slots.
 //!
 //! A coordinator that is not a replica has no copy to compare with. Only the first replica that it asks sends a large
 //! record. The others hold theirs back, and are asked again with its hash. Distant ones send theirs at once.
@@ -212,7 +212,7 @@ impl QuorumRead {
 
     pub fn progress(&self) -> ReadProgress {
         if self.tally.count(|_| None) >= self.needed
-            || self.counting == Counting::Replicas && self.has_all_replicas()
+            || (self.counting == Counting::Replicas && self.has_all_replicas())
         {
             ReadProgress::Quorum
         } else if self.is_idle()
@@ -239,7 +239,7 @@ impl QuorumRead {
         let replicas = self.route.slots.len();
         confirmed.count() > replicas - majority(replicas)
             || self.has_all_replicas()
-            || replicas == 1 && self.route.own.is_some()
+            || (replicas == 1 && self.route.own.is_some())
     }
 
     /// Whether a default write can go on although the read has missed its quorum. With an even N, it can
@@ -248,17 +248,19 @@ impl QuorumRead {
         self.counting == Counting::Replicas && self.meets_every_majority()
     }
 
-    /// Whether a sloppy read can end with the answers that it has: one node has the key or is its replica, and a
-    /// sloppy write would succeed without the replicas that have not answered. As in Dynamo, a fallback then
+    /// Whether a sloppy read can end with the answers that it has. That needs one answer from a replica or a hint, and
+    /// enough nodes for a sloppy write without the replicas that have not answered. As in Dynamo, a fallback then
     /// stands in for a replica although it has no hint.
     pub fn is_enough_if_sloppy(&self, consistency: Consistency, cx: &Context) -> bool {
         let peers = &cx.rpc.peers;
         let mut unasked = self.candidates.iter().skip(self.answers.len());
         let is_missing = |node| {
-            self.asked().any(|(who, it)| who.node == node && !matches!(it, Answer::Received { .. }))
+            self.asked()
+                .any(|(who, answer)| who.node == node && !matches!(answer, Answer::Received { .. }))
         };
-        let is_up =
-            |it: &Target| peers.can_count_on(it, &cx.env) && !it.node.is_some_and(is_missing);
+        let is_up = |target: &Target| {
+            peers.can_count_on(target, &cx.env) && !target.node.is_some_and(is_missing)
+        };
         self.received().next().is_some()
             && unasked.all(|who| who.hint || !peers.should_ask(who.node))
             && peers.can_reach_quorum(&self.route, consistency, QuorumKind::Sloppy, is_up)
@@ -441,6 +443,7 @@ impl QuorumRead {
         cx: &mut Context,
     ) {
         self.accept_local(ask, id, cx.unless_lost(id, result), cx);
+        // The round is taken again after the read, because a new replica's round can fall meanwhile.
         self.lower_round(cx.gc.read_round(id.partition, id.hint_for.is_some()));
     }
 
@@ -452,6 +455,7 @@ impl QuorumRead {
         answer: ReadAnswer,
         cx: &mut Context,
     ) {
+        // An answer from before a drained GC round may hold a value whose tombstone is gone, and would resurrect it.
         if cx.is_below_drained(self.route.partition, round) {
             cx.notify_if_behind(sender.from, self.route.partition, round);
             return self.on_failed(ask);
@@ -479,13 +483,14 @@ impl QuorumRead {
             cx.rpc.peers.reject_record(sender.from, "an answer to a read", &mut cx.env);
             return self.on_failed(ask);
         };
+        // The merge carries the lowest round of its inputs, so that replicas can refuse it after a later round.
         if adds_data {
             self.lower_round(round);
         }
         self.accept(ask, record, sender.confirmed, &mut cx.env);
     }
 
-    /// A peer has timed out. Returns whether that is news.
+    /// A peer has timed out. Returns false if it had already answered, failed or timed out.
     pub fn on_late(&mut self, ask: usize) -> bool {
         let outstanding = matches!(self.answers[ask], Answer::Outstanding);
         if outstanding {
@@ -518,7 +523,7 @@ impl QuorumRead {
         }
     }
 
-    /// This node has had its time to answer. Returns whether that makes it late.
+    /// The local read has taken a replica timeout. Returns whether it was still outstanding.
     pub fn on_local_late(&mut self) -> bool {
         let ask = self.asked().position(|(who, _)| who.node == self.route.view.me);
         ask.is_some_and(|ask| self.on_late(ask))
@@ -611,6 +616,7 @@ impl QuorumRead {
         {
             return self.accept_local(ask, &id, Ok(Some(stored)), cx);
         }
+        // Taken before the read, so that the cache can reject a result that a commit has overtaken.
         let version = cx.store.cache.version();
         let space = id.source(!self.as_digest);
         let reading = Reading::QuorumRead { op: self.op, ask, id, version };
@@ -642,6 +648,7 @@ impl QuorumRead {
         let is_compared = is_replica && (self.needed > 1 || self.precedes_write);
         let hash = is_compared.then(|| stored_hash(&stored)).flatten();
         let Ok(record) = id.open(stored).map(Arc::new) else {
+            // A corrupt copy must not count as absent: the read could then miss an acknowledged write.
             cx.record_lost(id);
             return self.on_failed(ask);
         };

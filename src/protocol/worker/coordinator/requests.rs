@@ -1,4 +1,7 @@
-//! The requests that this node coordinates, and the routing of events to them.
+//! The table of the gets, puts and scans that this node coordinates.
+//!
+//! [`Coordinator`] starts a request, routes each event to it, and removes it when it has ended. Read repair starts at
+//! that point. Ring changes and tombstone GC wait for older requests, so they query the table too.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -76,7 +79,7 @@ impl Coordinator {
         }
     }
 
-    /// Why no request is admitted now, if so. `forwarded` writes count toward the in-flight limit.
+    /// Why requests are refused now, or `None`. `forwarded` writes count toward the in-flight limit.
     pub(super) fn refusal(&self, forwarded: usize, env: &Env) -> Option<Reason> {
         if env.conditions.draining {
             return Some(Reason::ShuttingDown);
@@ -116,6 +119,7 @@ impl Coordinator {
         let Some(route) = cx.env.route(partition) else {
             return origin.reject(Reason::NotBootstrapped, &mut cx.env);
         };
+        // Until it knows the partition's GC state, this node cannot tell which records would resurrect deleted values.
         if cx.lacks_gc_state(partition) {
             cx.ask_members_for_gc_state(partition);
             return origin.reject(Reason::RoundsUnknown, &mut cx.env);
@@ -330,7 +334,7 @@ impl Coordinator {
         self.update_put(op, cx, PutRequest::on_record_unreadable);
     }
 
-    /// A peer that does not match an offer that is already decided is sent the record.
+    /// Once the write is replicating, a peer that does not match its offer is sent the record as an ordinary write.
     pub fn on_offer_reply(&mut self, op: OpId, ask: usize, answer: &OfferAnswer, cx: &mut Context) {
         if !answer.is_match() {
             self.retry_replica(op, ask, cx);
@@ -353,7 +357,7 @@ impl Coordinator {
         {
             replication.drop_local_hints(ask, hash, cx);
         }
-        // This reply may have overtaken the match.
+        // A peer answers an offer twice: with a match, and after its commit. The second may arrive first.
         let is_stored = matches!(answer, WriteAnswer::Stored(_));
         let implied = if is_stored { OfferAnswer::Matched } else { OfferAnswer::Declined };
         self.update_offer(op, ask, &implied, cx);
@@ -495,7 +499,7 @@ impl Coordinator {
     }
 }
 
-/// Queries.
+/// What other components need to know about the requests in flight.
 impl Coordinator {
     pub fn in_flight(&self) -> usize {
         self.requests.len()
@@ -509,7 +513,8 @@ impl Coordinator {
         })
     }
 
-    /// Whether any request may hold a record of the partition from before a GC round.
+    /// Whether any request may hold a record of the partition from before a GC round. The round must wait for it, or
+    /// the request could write collected values back.
     pub fn holds_record_before(&self, partition: Partition, round: RoundNumber) -> bool {
         let mut requests = self.requests.values().filter(|it| it.route().partition == partition);
         requests.any(|request| match request {
@@ -519,7 +524,8 @@ impl Coordinator {
         })
     }
 
-    /// The view epoch of each request that may write, in no particular order.
+    /// The view epoch of each request that may write, in no particular order. This node must not acknowledge a
+    /// placement version while a write ignores it, because the transfers could miss that write.
     pub fn write_epochs(&self) -> impl Iterator<Item = u64> {
         let writes = self.requests.values().filter(|request| match request {
             Request::Get(get) => get.is_strict(),
@@ -529,7 +535,8 @@ impl Coordinator {
         writes.map(|request| request.route().epoch)
     }
 
-    /// The placement version of each request that may still read, in no particular order.
+    /// The placement version of each request that may still read, in no particular order. It must stay live meanwhile,
+    /// so that its replicas receive every write.
     pub fn read_placements(&self) -> impl Iterator<Item = PlacementTag> {
         let reads = self.requests.values().filter(|request| match request {
             Request::Get(get) => !get.has_replied(),
@@ -549,6 +556,7 @@ impl Coordinator {
 
     fn sorted_ops(&self) -> Vec<OpId> {
         let mut ops: Vec<OpId> = self.requests.keys().copied().collect();
+        // The order of the hash map must not reach the effects, or a run could not be reproduced.
         ops.cold_sort();
         ops
     }

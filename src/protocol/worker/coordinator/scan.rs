@@ -1,8 +1,8 @@
 //! A scan request: one page of a partition from each of R replicas, merged by key.
 //!
-//! A replica with a corrupt copy does not count, and another is asked. Nor does an unconfirmed one, which
-//! may be an old snapshot, until every replica has answered. The page of a query is a range,
-//! in either direction, and is hedged like a Get.
+//! A replica with a corrupt copy does not count, and another is asked. An unconfirmed replica may be an old snapshot,
+//! so it counts only once every replica has answered. The page of a query is a range, in either direction, and is
+//! hedged like a Get.
 //!
 //! A *partial* scan asks only reachable replicas, and settles for fewer than R. Before it does, it adds
 //! what is readable of a local copy that could not count, because that may be the last one.
@@ -216,6 +216,7 @@ impl PageScan {
         let Sender { from, confirmed, .. } = sender;
         self.stop_awaiting(from);
         match answer {
+            // A page from before a drained GC round may hold values whose tombstones are gone.
             ScanAnswer::Page { round, .. } if cx.is_below_drained(self.route.partition, round) => {}
             ScanAnswer::Page { entries, done, round }
                 if is_well_formed(&entries, done, self.direction()) =>
@@ -321,7 +322,8 @@ impl PageScan {
         true
     }
 
-    /// A query is repeated once there is room for its page. A scan reads the page again when it is due.
+    /// Ends a scan whose page is too large. The caller repeats a query once it has room, and rereads a scan's page
+    /// later.
     fn decline(&self, size: Oversized, env: &mut Env) -> Status {
         if self.range.is_none() {
             return self.fail(env);
@@ -391,6 +393,7 @@ impl PageScan {
     fn discard(&mut self, corrupt: Corrupt, cx: &mut Context) {
         let ReplicaPage { from, entries, .. } = self.pages.swap_remove(corrupt.page);
         let id = RecordId::own(self.route.partition, &corrupt.key);
+        // A record in a newer format is intact, so it must neither start a rebuild nor count against the peer.
         if entries.iter().any(|(key, copy)| *key == id.key && id.holds_newer_format(copy.stored()))
         {
             cx.env.stats.store_reads_failed += 1;

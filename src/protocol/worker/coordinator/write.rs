@@ -1,7 +1,7 @@
 //! A client's write, and the record that results from applying it.
 //!
-//! A write gets one dot, and another only in place of an offer. A retry that finds its first attempt
-//! reuses that dot.
+//! A write gets one dot. It gets a second only to supersede its own offer. A retry that finds its first attempt reuses
+//! that attempt's dot.
 
 use super::majority_check::MajorityCheck;
 use crate::base::types::{Actor, Dot, Key, Mono, Stamp, TraceContext, Wall};
@@ -29,9 +29,9 @@ pub struct ClientWrite {
     pub min_zones: MinZones,
     /// Whether another coordinator may already have started it.
     pub again: bool,
-    /// Whether no other node took it, so that this one must wait for its own disk.
+    /// Whether no other node took it, so that this one cannot decline it and must wait for its own disk.
     pub is_last_resort: bool,
-    /// From when the client, or the peer that forwarded it, counts on it not to start any more.
+    /// The write must not start at or after this time. The client, or the peer that forwarded it, relies on that.
     pub start_by: Option<Mono>,
     pub deadline: Mono,
     pub trace: Option<TraceContext>,
@@ -145,6 +145,7 @@ impl ClientWrite {
         mut check: MajorityCheck,
         cx: &mut Context,
     ) -> Result<Applied, Reason> {
+        // A retry replicates the record unchanged. With a new dot, it would replace the writes since its first attempt.
         if digest.is_none()
             && let Some((dot, replaced)) = self.earlier_attempt(base, &mut check)?
         {
@@ -154,9 +155,12 @@ impl ClientWrite {
         let expiry = self.expiry(base, route, &cx.env)?;
         let context = match self.put.context.as_deref() {
             None => seen,
+            // A forged context from the future would supersede writes that have yet to happen.
             Some(context) if is_plausible(context, base, &cx.env) => context,
             Some(_) => return Err(Reason::Context(ContextError::Ahead)),
         };
+        // This must precede the new dot. If the local copy lacks a write of its own actor, another dot of that actor
+        // would supersede the write unseen.
         if route.own_target.is_some() {
             cx.epochs.check_own_actor(route.partition, local, context, &mut cx.env);
             cx.epochs.check_own_actor(route.partition, local, seen, &mut cx.env);
@@ -178,6 +182,7 @@ impl ClientWrite {
             let yields_from = yields.then(|| base.yields_from(context));
             record.set_cutoffs(dot, self.quorum == QuorumKind::Sloppy, yields_from, heritage);
         }
+        // A peer may have stored the offer. Covering its dot keeps it from surfacing beside this write.
         if let DotKind::After(offer) = kind {
             let mut covered = VersionVector::default();
             covered.add(offer);
@@ -219,7 +224,7 @@ impl ClientWrite {
         self.start_by.is_some_and(|due| env.now.mono >= due) && !env.has(SeededDefect::StartLate)
     }
 
-    /// Whether digests tell the write all that it needs of the siblings. They do not show which ones are values.
+    /// Whether digests are enough for this write. They do not show which siblings are values, which `keep_ttl` needs.
     pub fn takes_digests(&self) -> bool {
         self.put.context.is_none() && self.put.keep_ttl != Some(true)
     }
@@ -240,10 +245,9 @@ impl ClientWrite {
         if base.fingerprint(before) != fingerprint() {
             return Err(Reason::RequestIdReused);
         }
-        // An attempt that read a majority has replaced every earlier write, so a sibling beside it is
-        // concurrent. Beside any other attempt, a sibling may be older. It stays, so this write does not
-        // replace everything that came before it. Nor does it if two unchecked attempts have left it in
-        // doubt what they replaced.
+        // An attempt that read a majority has replaced every earlier write, so any other sibling is concurrent.
+        // Otherwise that sibling may be older and still stays, so the write is reported as unchecked. The same holds if
+        // two unchecked attempts have left it in doubt what they replaced.
         let has_rival = base.unreplaced().iter().any(|it| it.request != Some(request));
         if replaced.is_none()
             && (has_rival || base.has_ignored_list(request))
