@@ -1,8 +1,7 @@
-//! What is stored, looked at from outside: for people, and without changing anything.
+//! Shows an operator what a node stores for a key, without changing anything.
 //!
-//! A worker's view may be ahead of the store (see `services::storage`); what is told here is what the store holds,
-//! which a power cut leaves, unless durability is buffered. Damage is told, too, and starts no rebuilding: that is left to whoever reads the
-//! key.
+//! It reads the store, not the worker's memory, which may hold changes that are not committed yet. Corrupt copies are
+//! reported, but only an ordinary read of the key starts their rebuild.
 
 use bytes::Bytes;
 
@@ -14,19 +13,19 @@ use crate::protocol::ring::placement::View;
 use crate::protocol::step::Space;
 use crate::protocol::stored::lost::{Mark, lost_marker};
 
-/// What is stored in one place.
+/// A stored record or hint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(clippy::large_enum_variant, reason = "it is built only for an operator")]
 pub enum StoredCopy {
     /// Nothing.
     Absent,
-    /// Bytes that do not pass their checksum, or are no record.
+    /// Bytes that fail their checksum, or are not a record.
     Damaged,
-    /// A record.
+    /// An intact record.
     Whole(Sealed, Record),
 }
 
-/// What a node's store holds of a key.
+/// What a node's store holds for a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Inspection {
     /// The key's partition.
@@ -37,29 +36,29 @@ pub struct Inspection {
     pub rebuilding: bool,
     /// Its own copy.
     pub own: StoredCopy,
-    /// The hints that it keeps of the key, by the replica they are for; sorted.
+    /// The hints that it stores for the key, sorted by their target replica.
     pub hints: Vec<(NodeName, StoredCopy)>,
 }
 
-/// A hint as it lies in the store.
+/// A stored hint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredHint {
-    /// The replica it is kept for.
+    /// The replica that the hint is for.
     pub target: NodeName,
-    /// What is kept; never [`StoredCopy::Absent`].
+    /// The hint's record. Never [`StoredCopy::Absent`].
     pub copy: StoredCopy,
 }
 
-/// Looks up everything that a node's store holds of a key. `get` reads the store.
+/// Looks up everything that a node's store holds for a key. `get` reads the store.
 pub(crate) fn inspect<E>(
     view: &View,
     partition: Partition,
     key: &Key,
     mut get: impl FnMut(Space, &[u8]) -> Result<Option<Bytes>, E>,
 ) -> Result<Inspection, E> {
-    let mut copy = |cell: &RecordId| {
-        let stored = get(cell.space(), &cell.store_key())?;
-        Ok(stored.map_or(StoredCopy::Absent, |stored| open(cell, stored)))
+    let mut copy = |id: &RecordId| {
+        let stored = get(id.space(), &id.store_key())?;
+        Ok(stored.map_or(StoredCopy::Absent, |stored| open(id, stored)))
     };
     let own = copy(&RecordId::own(partition, key))?;
     let mut hints = Vec::new();
@@ -78,27 +77,27 @@ pub(crate) fn inspect<E>(
     Ok(Inspection { partition, home: replica, rebuilding, own, hints })
 }
 
-/// Reads an entry of [`Space::Hints`]; none if its key is no hint's.
+/// Reads an entry of [`Space::Hints`]. Returns `None` if its key is malformed.
 #[must_use]
 pub fn read_hint(key: &Bytes, stored: Bytes) -> Option<StoredHint> {
-    let cell = RecordId::from_hint_key(key)?;
-    let copy = open(&cell, stored);
-    Some(StoredHint { target: cell.hint_for?, copy })
+    let id = RecordId::from_hint_key(key)?;
+    let copy = open(&id, stored);
+    Some(StoredHint { target: id.hint_for?, copy })
 }
 
 /// Whether an entry of the store is an intact record or hint that only a later release can read.
 pub(crate) fn is_newer_entry(space: Space, key: &[u8], stored: &Bytes) -> bool {
     let key = Bytes::copy_from_slice(key);
-    let cell = match space {
+    let id = match space {
         Space::Records => RecordId::from_record_key(&key),
         Space::Hints => RecordId::from_hint_key(&key),
         Space::Meta | Space::Outlines => None,
     };
-    cell.is_some_and(|cell| cell.holds_newer_format(stored))
+    id.is_some_and(|id| id.holds_newer_format(stored))
 }
 
-fn open(cell: &RecordId, stored: Bytes) -> StoredCopy {
-    match (Sealed::from_stored(stored.clone()), cell.open(stored)) {
+fn open(id: &RecordId, stored: Bytes) -> StoredCopy {
+    match (Sealed::from_stored(stored.clone()), id.open(stored)) {
         (Ok(sealed), Ok(record)) => StoredCopy::Whole(sealed, record),
         _ => StoredCopy::Damaged,
     }

@@ -70,7 +70,7 @@ pub struct Publication {
     pub messages: Vec<Message>,
 }
 
-/// What a worker is told.
+/// An input to a worker.
 #[derive(Clone, Debug)]
 pub enum WorkerInput {
     // Clients. Each request gets one reply with its ticket, by its deadline.
@@ -96,7 +96,7 @@ pub enum WorkerInput {
     PrefixProbe { ticket: Ticket, query: ProbeQuery, deadline: Mono },
     /// A scan asks for the first names of a range, in this worker's partitions.
     List { ticket: Ticket, query: Box<NameQuery>, deadline: Mono },
-    /// A write from this node's engine of before its removal. It has no deadline, but is soon answered.
+    /// A write that this node stored before it was removed. It has no deadline, but is soon answered.
     Late(Ticket, Box<LateWrite>),
 
     // Peers.
@@ -122,7 +122,7 @@ pub enum WorkerInput {
     DiskFull(bool),
     /// Whether the disk is full or nearly so.
     DiskLow(bool),
-    /// The record cache is to take a step toward this many bytes.
+    /// Shrink the record cache by one step toward this many bytes.
     ShrinkCache(usize),
 
     // Scripts.
@@ -146,7 +146,7 @@ pub enum WorkerInput {
     Tick,
 }
 
-/// What a worker wants done.
+/// What a worker asks its driver to do.
 #[derive(Clone, Debug)]
 pub enum WorkerEffect {
     // Clients.

@@ -1,7 +1,10 @@
 //! Offers the [late writes](crate::protocol::stored::late) of a returning node to their replicas.
 //!
-//! Invariant: a late write keeps its GC round number. It is never stored as a hint, which would get
-//! the holder's current number.
+//! Each write goes to every reachable replica. If one refuses it, a read shows whether that replica has it already. The
+//! write is delivered once a majority has it in every live version, and refused once that is impossible.
+//!
+//! Invariant: a late write keeps its GC round number, or it could resurrect a deleted value. It is therefore never
+//! stored as a hint, which would get the holder's current number.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -105,7 +108,7 @@ impl LateDelivery {
         };
         let state = match held.zip(write.record.open(write.partition, &write.key).ok()) {
             Some((held, late)) if held.contains(&late) => Replica::Has,
-            // There is nothing left to delete, and no value to keep.
+            // The late record holds no live value, and the replica has nothing for it to delete.
             Some((held, late))
                 if held.is_empty() && late.visible(cx.env.passed_time()).is_empty() =>
             {

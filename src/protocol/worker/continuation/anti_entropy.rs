@@ -5,7 +5,7 @@ use crate::base::types::{Key, Partition, RecordHash, RoundNumber};
 use crate::protocol::wire::message::{CallId, Cursor, SyncRange};
 use crate::protocol::worker::interface::Sender;
 
-/// What an anti-entropy session achieves.
+/// What holds once an anti-entropy session has succeeded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Goal {
     /// Two replicas hold the same data in a lane.

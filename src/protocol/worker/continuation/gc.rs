@@ -1,4 +1,4 @@
-//! Continuations of tombstone GC.
+//! The state that tombstone GC leaves with a timer, a read or a commit.
 
 use bytes::Bytes;
 

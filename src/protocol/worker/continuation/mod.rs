@@ -212,7 +212,7 @@ impl Reading {
 pub enum Task {
     /// Apply a client's write. It may have read the record already.
     Write(OpId, Option<Decoded>),
-    /// Show the record to a coordinator that is not a replica, before it writes.
+    /// Pass a local hint to a coordinator that is not a replica, before it writes.
     Consult(OpId),
     Merge(Incoming, Waiter),
     /// Merge an offered record if it matches.
@@ -229,7 +229,7 @@ pub enum Task {
     Cut(RecordHash),
     /// Drop the bytes of its expired values.
     Free,
-    /// Move its entry of the due index, which has this time, if it is not due then.
+    /// Move its due index entry, which has this time, if the record is not due then.
     Refile(Wall),
     /// Drop the siblings that were superseded by a record that a missed GC round collected.
     Bury(Arc<Ghosts>),
@@ -239,7 +239,7 @@ pub enum Task {
     Serve(Box<ServedKey>),
 }
 
-/// Who is told, exactly once, that a change is durable or was refused.
+/// Who is notified, exactly once, that a change is durable or was refused.
 #[derive(Debug)]
 pub enum Waiter {
     None,

@@ -1,4 +1,4 @@
-//! Continuations of the register protocol.
+//! The state that the register protocol leaves with a timer, a read or a commit.
 
 use super::ids::OpId;
 use crate::base::types::Partition;

@@ -1,8 +1,8 @@
 //! Holds back new requests while the control core checks the local clock.
 //!
-//! The node cannot tell a wrong step from a suspension or from a correction of all clocks, and a
-//! guess would change TTLs. The check takes one round trip. The node serves as a replica meanwhile.
-//! During its first check it has no time at all, so it also delays the answers that must carry one.
+//! When its clock jumps, the node cannot tell a wrong clock from a suspension or from a correction of all clocks, and a
+//! guess would change TTLs. The check takes one round trip, and the node serves as a replica meanwhile. During its
+//! first check it has no cluster time at all, so it also delays the answers that must carry one.
 
 use std::collections::VecDeque;
 
@@ -12,7 +12,7 @@ use crate::protocol::model::op::Action;
 use crate::protocol::wire::message::{PeerMessage, RegisterMessage};
 use crate::protocol::worker::interface::WorkerInput;
 
-/// The control core notices a step within half of this. Requests then run on the last known time.
+/// The control core notices a jump within half of this. Afterwards, requests run on the last known time.
 const HOLD_MS_MAX: u64 = 1_000;
 /// Bounds the memory of forwarded requests, which no admission limit of this node counts.
 const HELD_MAX: usize = 4_096;
@@ -29,7 +29,7 @@ pub(super) struct ClockGate {
 enum Doubt {
     /// No member has been heard yet. Only new TTLs wait, because reads check for this themselves.
     Unverified,
-    /// Members are being asked to confirm the first time.
+    /// Members are being asked to confirm this process's first cluster time.
     Confirming,
     Checking,
 }

@@ -20,7 +20,7 @@ impl Worker {
         partition: Partition,
         message: PeerMessage,
     ) {
-        // A replica may have no clients of its own.
+        // Requests from peers are foreground load too: a replica may have no clients of its own.
         if matches!(
             message,
             PeerMessage::Limited(..)
@@ -69,8 +69,8 @@ impl Worker {
         let from = sender.from;
         let is_two_zone = matches!(message, PeerMessage::TwoZoneForward(_));
         match message {
-            PeerMessage::Limited(allowance, it) => {
-                self.route_message(sender, partition, *it, allowance);
+            PeerMessage::Limited(allowance, inner) => {
+                self.route_message(sender, partition, *inner, allowance);
             }
             PeerMessage::Read(read) => {
                 Replica::on_read(sender, partition, read, false, allowance, cx);
@@ -105,6 +105,8 @@ impl Worker {
                 forwarder.on_forwarded_write(sender, partition, write, allowance, coordinator, cx);
             }
             PeerMessage::Sync(call, ask) => {
+                // The peer starts to rebuild once it has the answer. Running writes must first stop counting its lost
+                // copy, or one could be acknowledged with fewer than W.
                 if ask.is_loss_notice() {
                     coordinator.on_replica_loss(from, partition, cx);
                     self.registers.on_replica_loss(partition, cx);
@@ -158,6 +160,7 @@ impl Worker {
             },
             PeerMessage::ReadReply(call, round, answer, time) => {
                 let purpose = answered(call);
+                // Before the write resumes, so that its TTL counts from the corrected time.
                 cx.env.on_peer_time(time);
                 if let Some(Purpose::Read { op, ask }) = purpose {
                     coordinator.on_read_reply(op, ask, sender, round, answer, cx);
@@ -175,6 +178,7 @@ impl Worker {
             PeerMessage::OfferReply(call, answer) => {
                 let purpose = cx.rpc.on_first_answer(from, call, &cx.env);
                 if let Some(&Purpose::Replicate { op, ask }) = purpose {
+                    // After a match, the call stays open for the acknowledgement that follows the commit.
                     if !answer.is_match() {
                         cx.rpc.cancel(call, &mut cx.env);
                     }
@@ -258,7 +262,8 @@ impl Worker {
         let Self { cx, anti_entropy, trees, .. } = self;
         let before = cx.rpc.peers.set_reach(node, reach, cx.env.now.mono);
         anti_entropy.catch_up.on_reachability(node, (before, reach), trees, cx);
-        // A peer that was only silent has its hints. Overload makes many peers fall silent.
+        // A peer that was only silent gets what it missed from hints. Overload silences many peers at once, and
+        // comparing with all of them would add to it.
         if before == Reach::Away && reach != Reach::Away {
             anti_entropy.compare_soon(node, cx);
         }

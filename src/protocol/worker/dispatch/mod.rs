@@ -1,4 +1,8 @@
 //! [`Worker`] owns the components and routes inputs to them. It keeps no protocol state itself.
+//!
+//! One step reads the cluster time, runs the input unless the clock gate holds it, runs the inputs that the gate
+//! releases, and fires the timers that are due. After each input or timer, the worker delivers all signals and starts
+//! all queued tasks.
 
 mod clock_gate;
 mod messages;
@@ -126,8 +130,7 @@ impl Worker {
         }
     }
 
-    /// The components see only the cluster time, so a clock that a majority has ruled out reaches no
-    /// timestamp.
+    /// The components see only the cluster time, so a clock that a majority has ruled out never stamps a write.
     fn read_clock(&mut self, now: Now) {
         let (clock, has_view) = (self.cx.env.expiry_clock(), self.cx.env.view().is_some());
         let is_raw = self.cx.env.has(SeededDefect::FreeByLocalClock);
@@ -135,7 +138,7 @@ impl Worker {
         self.cx.env.now = if is_raw { now } else { clock.correct(now) };
     }
 
-    /// Sets what runs the programs of which this worker is the proposer.
+    /// Sets the interpreter for the scripts that this worker runs as a proposer.
     #[must_use]
     pub fn with_interpreter(mut self, interpreter: Interpreter) -> Self {
         self.registers.set_interpreter(interpreter);
@@ -417,6 +420,7 @@ impl Worker {
                 anti_entropy.catch_up.on_missed(partition, node, &mut cx.env);
             }
             Signal::RecordLost(partition, key) => {
+                // Running requests must stop counting the lost copy toward their quorums.
                 self.coordinator.on_local_loss(partition, cx);
                 self.registers.on_local_loss(partition, cx);
                 rebalance.on_data_lost(partition, anti_entropy);

@@ -1,4 +1,4 @@
-//! Read-only questions: those of the drivers, and those that one component has about others.
+//! Read-only queries of a worker's state, for the drivers, the simulator and tombstone GC.
 
 use std::collections::BTreeSet;
 

@@ -58,6 +58,7 @@ impl Worker {
 
     pub(super) fn on_committed(&mut self, through: CommitId) {
         while let Some(commit) = self.cx.store.pop_durable(through, &self.cx.env) {
+            // A write reaches the Merkle tree only now, so that peers never compare with data that a crash can lose.
             if let (Some(id), Some(change)) = (&commit.record, commit.tree) {
                 self.trees.on_committed(id, change, &self.cx);
                 if let Some(stored) =
@@ -151,13 +152,15 @@ impl Worker {
                 return self.notify(waiter, Some(id), true);
             }
             Task::Merge(incoming, waiter) => return self.merge(id, &record, incoming, waiter),
-            Task::Offer(it) => {
-                let Some((new, waiter)) = offer::on_loaded(*it, id.partition, &record, cx) else {
+            Task::Offer(offered) => {
+                let Some((new, waiter)) = offer::on_loaded(*offered, id.partition, &record, cx)
+                else {
                     return;
                 };
                 return self.merge(id, &record, new, waiter);
             }
             Task::DropHint(hash) => {
+                // A hint that has changed since it was sent holds a write that its target has not acknowledged.
                 let unchanged = record.seal(id.partition, &id.key).hash() == hash;
                 let delete = (unchanged || cx.env.has(SeededDefect::DeleteChangedHint))
                     && !record.is_empty();
@@ -185,6 +188,7 @@ impl Worker {
                 };
                 return self.merge(id, &record, new, waiter);
             }
+            // Writing the record unchanged holds the answer until its queued commits are durable.
             Task::Serve(asked) => Some(((*record).clone().into(), Waiter::Serve(asked, record))),
         };
         if let Some((new, waiter)) = write {
@@ -248,6 +252,7 @@ impl Worker {
             self.registers.on_record_changed(id, &record, cx);
         }
         let value = update.stored.clone();
+        // The index entries and the tree's change log share the record's commit, so a crash cannot separate them.
         let mut changes = Vec::with_capacity(3 + 2 * old_due.len());
         changes.push(Change { space: id.space(), key: id.store_key(), value });
         let is_durable = cx.store.is_durable(id);

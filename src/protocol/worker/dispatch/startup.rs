@@ -1,5 +1,12 @@
-//! Startup. After its first view, a worker counts its hints and reads its metadata, and only then
-//! serves. If a read fails, startup begins again after a delay.
+//! Startup. After its first view, a worker takes these steps:
+//!
+//! 1. It counts its hints.
+//! 2. It loads its metadata: lost records, GC state, lost partitions and dirty Merkle trees.
+//! 3. On a rolled-back disk, it undoes what reads have stored in registers.
+//! 4. It sets the view, and with that starts to serve. Any earlier, it would answer from copies that are marked as
+//!    lost, and accept records from before a closed GC round.
+//!
+//! If a read of hints or metadata fails, startup begins again after a delay.
 
 use bytes::Bytes;
 

@@ -1,4 +1,4 @@
-//! Tells the components that the view of the cluster has changed.
+//! Applies a new view of the cluster (members and placement versions) to the components.
 
 use std::sync::Arc;
 
@@ -25,8 +25,10 @@ impl Worker {
         let gone: Vec<_> = before.ids.iter().filter(is_gone).collect();
         let fenced = gone.iter().filter(|(name, id)| is_fenced(&view, name, **id));
         let fenced: Vec<NodeId> = fenced.map(|(_, id)| **id).collect();
+        // First of all: any later call can complete a write, which must not count a fenced node toward W.
         self.coordinator.note_view(&fenced, &self.cx.env);
         if moved {
+            // Before any request resumes: a node that gains or loses a partition may lack what its actor wrote.
             Rebalance::end_moved_epochs(&before, &view, &mut self.cx);
             self.update_trees();
         }

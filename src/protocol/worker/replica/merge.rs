@@ -33,16 +33,19 @@ pub fn merged(
     cx: &mut Context,
 ) -> Option<Incoming> {
     let (is_hint, round) = (id.hint_for.is_some(), incoming.round);
+    // Checked at the merge, because the partition may have moved, or a GC round closed, while the record was read.
     let belongs_here = is_hint || cx.env.is_replica(id.partition);
     if !belongs_here || !cx.accepts(id.partition, &id.key, is_hint, round) {
         return None;
     }
+    // A replica that has yet to apply the last GC round must not bring back what this one has removed.
     let incoming = if is_hint { incoming } else { cx.without_collected(id, held, incoming) };
     let merged =
         if incoming.record.contains(held) { incoming } else { held.merge(&incoming.record).into() };
     if *merged.record != *held {
         cx.note_merged_round(id.partition, round);
     }
+    // A write of this node's actor that it did not hold means lost data. The epoch must end before the next dot.
     if !is_hint {
         cx.epochs.check_own_actor(id.partition, held.seen(), merged.record.seen(), &mut cx.env);
     }
@@ -51,7 +54,7 @@ pub fn merged(
 
 /// Whether [`merged`] keeps none of the values of an outlined record.
 pub fn replaces(id: &RecordId, held: &Outline, incoming: &Incoming, cx: &Context) -> bool {
-    // Only a part of a record that the last round has cut may be merged.
+    // If the last GC round removed this key, only part of `incoming` may be merged, and old values may stay.
     let was_cut = cx.gc.get(id.partition).is_some_and(|rounds| rounds.gone(&id.key).is_some());
     !was_cut && held.is_superseded_by(&incoming.record)
 }
@@ -60,12 +63,12 @@ pub fn replaces(id: &RecordId, held: &Outline, incoming: &Incoming, cx: &Context
 pub fn skips_promise(id: &RecordId, cx: &Context) -> bool {
     let has = |defect| cx.env.has(defect);
     let is_skipped = has(SeededDefect::TransferSkipsPromise)
-        || has(SeededDefect::RebuildSkipsPromise) && cx.losses.is_lost(id.partition);
+        || (has(SeededDefect::RebuildSkipsPromise) && cx.losses.is_lost(id.partition));
     is_skipped && id.partition.holds_registers() && RegisterKey::is_promise(&id.key)
 }
 
-/// Replaces a loaded record in memory. A write that changes nothing waits for the commit that it
-/// equals.
+/// Replaces a loaded record in memory. A write that changes nothing still waits for any pending commit of that value,
+/// because a crash before the commit would lose it.
 pub fn stage(id: &RecordId, new: Incoming, waiter: Waiter, cx: &mut Context) -> Staged {
     if let Some(update) = cx.store.update(id, new) {
         Staged::Changed(update, waiter)

@@ -30,7 +30,7 @@ use crate::protocol::worker::interface::WorkerEvent;
 
 /// The most peers that are reported for sending hints for a non-member. No cluster has as many.
 const MISLED_BY_MAX: usize = 256;
-/// The sender of an older offer may be behind. The read that replaces the offer tells it the time.
+/// A coordinator whose offer seems older may have been paused. The read that replaces the offer corrects its time.
 const OFFER_AGE_MS_MAX: u64 = 250;
 
 /// Serves requests from peers.
@@ -42,8 +42,7 @@ pub struct Replica {
 }
 
 impl Replica {
-    /// Serves a read from the record cache, or starts reading the store. A write follows a read
-    /// `as_digest`.
+    /// Serves a read from the record cache, or starts reading the store. `as_digest` marks the read before a write.
     pub fn on_read(
         sender: Sender,
         partition: Partition,
@@ -54,6 +53,7 @@ impl Replica {
     ) {
         let ReadRequest { call, key, hint_for, known } = read;
         let is_hint = hint_for.is_some();
+        // A copy that writes now skip, or that is being rebuilt, may lack acknowledged writes. It must not count.
         let refusal = if is_retired(sender.placement, &cx.env)
             || !cx.env.key_belongs_to(partition, &key)
             || !(is_hint || answers_reads(sender.from, partition, &cx.env))
@@ -62,6 +62,7 @@ impl Replica {
         } else {
             (!is_hint && cx.is_rebuilding(partition, &key)).then_some(ReadAnswer::Rebuilding)
         };
+        // Taken before the read: a later round would vouch for data that was read before that round opened.
         let round = cx.gc.read_round(partition, is_hint);
         let time = |cx: &Context| as_digest.then(|| cx.env.time_for_peer()).flatten();
         if let Some(answer) = refusal {
@@ -83,7 +84,7 @@ impl Replica {
         if cached.is_some() {
             return answer_read(read, Ok(cached), cx);
         }
-        // An outline would confirm the hash of a corrupt value. A peer that names no dots wants more than that.
+        // An outline would confirm the hash of a corrupt value. A coordinator that lists no dots wants it verified.
         let needs_values = !as_digest && read.known.as_ref().is_none_or(|it| it.dots.is_empty());
         let space = read.id.source(needs_values);
         cx.store.read_for_request(space, Reading::Replica(read), as_digest, &mut cx.env);
@@ -118,7 +119,7 @@ impl Replica {
         if cx.env.view().is_none() {
             return refuse(Refusal::NotMine, cx);
         }
-        // A sender that does not know an acknowledged version has not addressed all replicas.
+        // A sender that lacks an acknowledged version skips its new replicas, and their transfers may miss the write.
         if acked.is_none_or(|acked| sender.placement.lacks(acked)) {
             return refuse(Refusal::PlacementOld, cx);
         }
@@ -147,13 +148,14 @@ impl Replica {
             hash: sealed.hash(),
             from_hint,
         };
+        // The sender deletes its hint on this answer, so the record must be synced even if commits are buffered.
         let needs_fsync = from_hint && cx.env.config.tuning.is_buffered;
         let waiter = if needs_fsync { Waiter::HintHolder(peer) } else { Waiter::Peer(peer) };
         let incoming = Incoming { record: Arc::new(record), sealed: Some(sealed), round };
         cx.store.submit(RecordId { hint_for, partition, key }, Task::Merge(incoming, waiter));
     }
 
-    /// Queues an offer. If it is declined, an ordinary write follows and learns why.
+    /// Queues an offer. A declined offer needs no reason, because the ordinary write that follows gets one.
     pub fn on_offer(
         &mut self,
         sender: Sender,
@@ -162,6 +164,7 @@ impl Replica {
         acked: Option<PlacementTag>,
         cx: &mut Context,
     ) {
+        // A duplicate could match after the first delivery was refused, and a refusal must be final.
         if !self.offers.insert(sender.from, write.call) {
             return;
         }
@@ -183,8 +186,8 @@ impl Replica {
 
     /// The answer of a full disk to a hint that it has no room for.
     ///
-    /// Such hints come again in every pass, and can cause a backlog each time. A ring change goes on
-    /// after a refusal, but not after silence. A delete still fits, so its sender must try again.
+    /// Every replay sends such hints again, and can cause a backlog each time. A ring change goes on after a refusal,
+    /// but not after silence. A delete still fits, so it is not refused, and its sender tries again.
     fn refusal_of_hint(
         &mut self,
         from: NodeId,
@@ -231,6 +234,7 @@ impl Replica {
         if !may_store || !cx.env.key_belongs_to(partition, key) {
             return Err(Refusal::NotMine);
         }
+        // A record from before a GC round may hold values whose tombstones are gone, and would resurrect them.
         if !cx.accepts(partition, key, hint_for.is_some(), *round) {
             if is_from_member {
                 cx.ask_sender_for_gc_state(from, partition);
@@ -270,8 +274,9 @@ fn is_retired(theirs: PlacementTag, env: &Env) -> bool {
 
 /// Whether this node answers a peer's reads of a partition as its replica.
 ///
-/// The oldest version retires once its members and those of the next have stopped reading it. Writes then skip
-/// a former replica, which may not know that yet, so it answers no other node after it has moved on itself.
+/// The oldest version retires once its members and those of the next have stopped reading it. Writes then skip a former
+/// replica, which may not know that yet. So once its own reads have moved to a newer version, it answers only the nodes
+/// that the retirement waits for.
 fn answers_reads(from: NodeId, partition: Partition, env: &Env) -> bool {
     let Some(view) = env.view().filter(|_| env.is_replica(partition)) else { return false };
     let is_awaited = |name| view.versions_of(name).places().any(|place| place < 2);
@@ -304,6 +309,7 @@ fn answer_read(read: ReplicaRead, result: Result<Option<Bytes>, ReadFailed>, cx:
     {
         return reply(sender, id.partition, PeerMessage::Oversized(call, size), cx);
     }
+    // A new replica's round can fall during the read.
     let round = round.min(cx.gc.read_round(id.partition, id.hint_for.is_some()));
     let answer = match result {
         Err(ReadFailed) => ReadAnswer::Rebuilding,

@@ -1,4 +1,4 @@
-//! The replica's side of listings: reads the name index, and says for which partitions it is complete.
+//! The replica's side of listings: reads the name index, and reports the partitions for which it is complete.
 
 use super::is_retired;
 use super::scan::can_answer;
@@ -39,8 +39,8 @@ pub fn answer(
     ListAnswer { listing, workers: u8::try_from(cx.env.config.workers).unwrap_or(u8::MAX) }
 }
 
-/// Those of a replica's partitions for which it [can answer](can_answer). In a ring at rest, that is all but a few, so
-/// it tests only those.
+/// The partitions of `set` for which this replica [can answer](can_answer). Unless the ring is changing, only those
+/// that are being rebuilt need the test.
 fn answerable(
     sender: Sender,
     lane: Partition,

@@ -1,7 +1,7 @@
-//! Answering offers. An offer is a read and a write, and must pass the checks of both.
+//! The replica's side of offers. An offer is both a read and a write, and must pass the checks of both.
 //!
-//! A refusal has to be final, because the coordinator then builds another record. So it waits until
-//! the copy is durable, and duplicates are ignored: GC or a refused commit can shrink the copy.
+//! A refusal must be final, because the coordinator then builds another record. GC or a refused commit can shrink the
+//! local copy until the offer matches. So a refusal waits until the copy is durable, and duplicates are ignored.
 
 use std::mem;
 
@@ -56,13 +56,15 @@ pub fn on_loaded(
         return None;
     };
     let has = |defect| cx.env.has(defect);
-    let is_match = base.contains(held)
-        && (!has(SeededDefect::OfferNeedsEqualCopy) || base.is_within(held))
+    // A match means that reading this copy first would have given the same record, or that the offer is stored already.
+    let is_match = (base.contains(held)
+        && (!has(SeededDefect::OfferNeedsEqualCopy) || base.is_within(held)))
         || held.siblings().iter().any(|it| it.dot == dot)
-        || has(SeededDefect::CoveredOfferMatches) && held.seen().covers(dot);
+        || (has(SeededDefect::CoveredOfferMatches) && held.seen().covers(dot));
     if !is_match {
         let refusal = OfferAnswer::Refused(Digest::of(held).seal(partition, &write.key), round);
         let reply = Box::new((sender, PeerMessage::OfferReply(call, refusal)));
+        // Merging an empty record changes nothing, but holds the refusal until the copy is durable.
         return Some((Record::default().into(), Waiter::Refusal(reply)));
     }
     answer(sender, partition, call, OfferAnswer::Matched, cx);
@@ -78,6 +80,12 @@ pub fn on_loaded(
     Some((incoming, Waiter::Peer(peer)))
 }
 
-pub fn answer(to: Sender, partition: Partition, call: CallId, it: OfferAnswer, cx: &mut Context) {
-    cx.env.send(to.from, partition, to.trace, PeerMessage::OfferReply(call, it));
+pub fn answer(
+    to: Sender,
+    partition: Partition,
+    call: CallId,
+    verdict: OfferAnswer,
+    cx: &mut Context,
+) {
+    cx.env.send(to.from, partition, to.trace, PeerMessage::OfferReply(call, verdict));
 }

@@ -91,7 +91,7 @@ pub fn on_probe(
     cx.store.seek(&partitions, &prefix, Reading::ReplicaProbe(Box::new(probe)), &mut cx.env);
 }
 
-/// Answers a probe, for the partitions that were neither lost nor given up during the read.
+/// Answers a probe, for the partitions that were neither lost nor moved away during the read.
 pub fn on_probe_read(probe: ReplicaProbe, result: Result<Page, ReadFailed>, cx: &mut Context) {
     let ReplicaProbe { sender, call, partition, partitions } = probe;
     let valid = partitions.into_iter().filter(|&it| can_answer(sender, it, cx));

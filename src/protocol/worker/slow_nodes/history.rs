@@ -7,7 +7,7 @@ use crate::base::types::Mono;
 const SECOND: u64 = 1_000_000;
 /// For how long a sample counts.
 const WINDOW: u64 = 8 * SECOND;
-/// Late samples must be this many and this far apart, so that one stall moves no work.
+/// Late samples must be this many and this far apart, so that a single stall does not make a node slow.
 const LATE_MIN: usize = 3;
 const SPAN_MIN: u64 = 3 * SECOND;
 /// The share of late samples that begins a suspicion, and the lower one that keeps it.
@@ -44,7 +44,7 @@ impl History {
         self.samples.front().is_some_and(|(at, _)| now.micros_since(*at) >= WINDOW - SECOND)
     }
 
-    /// The 90th percentile, if there is a sample.
+    /// About the 90th percentile, if there is a sample.
     pub fn tail(&self) -> Option<u64> {
         let mut times: Vec<u64> = self.samples.iter().map(|(_, micros)| *micros).collect();
         let rank = times.len().checked_sub(1)? - times.len() / 12;

@@ -9,8 +9,8 @@
 //! for the disk. Each monitor *suspects* the watched nodes whose times stand out. Gossip on
 //! the pings spreads the suspects, and all monitors derive one verdict from them.
 //!
-//! A slow node remains a replica and gets every write. It is the last choice as a proposer, a coordinator
-//! and a source of reads, and nothing waits for it that can do without it. Safety does not depend on this.
+//! A slow node remains a replica and gets every write. It is the last choice as a proposer, a coordinator and a source
+//! of reads, and a request waits for it only if it must. Safety does not depend on any of this.
 
 mod history;
 mod monitor;
@@ -28,7 +28,7 @@ use super::services::Context;
 /// One worker's part in the measurement.
 #[derive(Debug, Default)]
 pub struct SlowNodes {
-    /// Only that of the first worker gets inputs.
+    /// Only the first worker's monitor gets inputs.
     pub monitor: Monitor,
     has_clients: bool,
     is_report_due: bool,

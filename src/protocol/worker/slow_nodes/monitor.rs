@@ -1,4 +1,7 @@
 //! Measures the response times of a few peers while the cluster has clients or a slow node.
+//!
+//! In each interval, the monitor samples its own disk, judges the watched nodes, chooses whom to watch next, pings
+//! them, and derives the slow nodes from the reports of all members.
 
 use std::mem;
 
@@ -25,7 +28,7 @@ const PROBE_MS: u64 = 1_000;
 const OVERLAP_MS: u64 = 500;
 /// A response is late if it takes this many times as long as those of the other nodes.
 const LATE_FACTOR: u64 = 4;
-/// It must also take this part of the replica timeout. Scheduling alone causes smaller differences.
+/// It must also take the replica timeout divided by this. Scheduling alone causes smaller differences.
 const LATE_DIVISOR: u64 = 10;
 /// A node is steadily late if even its best second is late against the others' best three seconds. The
 /// lengths differ by more than [`PROBE_MS`], so a fault of all nodes does not single out the first to notice.
@@ -98,7 +101,7 @@ impl Monitor {
                 send(from, Heartbeat::Pong(pong), env);
             }
             Heartbeat::Pong(mut pong) => {
-                // A scan's own calls all wait for the disk, which would pass for distance.
+                // Pings measure the distance for scans, whose own calls include a wait for the disk.
                 if pong.echo <= env.now.mono {
                     cx.rpc.peers.on_round_trip(from, pong.echo, env.now.mono);
                 }
@@ -167,8 +170,8 @@ impl Monitor {
         }
     }
 
-    /// A visit lasts while this node may become or remain a witness. The next goes to any peer that
-    /// suspects this node, because a single bad link needs the word of both ends.
+    /// A visited peer stays watched while this node suspects it or may come to. Any peer that suspects this node is
+    /// visited next, because a single bad link counts only if both ends report it.
     fn choose_watched(&mut self, view: &View, peers: &Peers, env: &Env) {
         let is_open = |node: &NodeId| {
             let is_awaited = |it: &Member| it.pinged.is_some() || it.is_late;
@@ -229,7 +232,7 @@ impl Monitor {
         let detour = distances.get(distances.len() / 2).copied().unwrap_or(0);
         self.suspects.clear();
         for (node, member) in judged {
-            // Long links vary more, and avoiding a node must be worth the way to another.
+            // Long links vary more, and avoiding a node must save more time than the trip to another costs.
             let margin = peers.baseline(node, env).unwrap_or(0).max(detour);
             let limit = |times| {
                 median_without(node, times).saturating_mul(LATE_FACTOR).max(late_min(env) + margin)
@@ -303,7 +306,7 @@ fn late_min(env: &Env) -> u64 {
     env.config.tuning.replica_timeout / LATE_DIVISOR
 }
 
-/// Whether some partition has only these replicas. They are then equally slow, as under a hot key.
+/// Whether `nodes` include all replicas of some partition. A hot key can cause that, and avoiding them cannot help.
 fn include_all_replicas(nodes: &[NodeId], view: &View) -> bool {
     let version = view.reads();
     let is_listed = |&member: &u16| version.id(member).is_some_and(|id| nodes.contains(&id));

@@ -7,7 +7,7 @@ use crate::protocol::wire::message::Report;
 
 /// A report counts, and is passed on, for this long after it arrives. Its author renews it meanwhile.
 const LIFE_MS: u64 = 8_000;
-/// It is remembered for longer, so that a copy which is still circulating does not pass for news.
+/// It is remembered for longer, so that a copy which is still circulating is not taken for a new report.
 const MEMORY_MS: u64 = 30_000;
 /// In an overloaded cluster, most members have suspects. Messages must not grow with them.
 const SPREAD_MAX: usize = 32;

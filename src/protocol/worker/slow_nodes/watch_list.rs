@@ -9,7 +9,7 @@ use crate::base::types::NodeId;
 use crate::protocol::ring::placement::View;
 use crate::protocol::worker::services::Peers;
 
-/// A verdict takes two witnesses, and one watcher may itself be slow.
+/// A verdict needs reports from two watchers, and a third may itself be slow.
 const SUCCESSORS: usize = 3;
 /// One visit can last while the other goes on to the next peer.
 const VISITS_MAX: usize = 2;
@@ -31,7 +31,7 @@ impl WatchList {
         self.nodes.iter().skip(SUCCESSORS).copied()
     }
 
-    /// Visits the first of `wanted` that are no successors, and the peer whose turn it is if there is room.
+    /// Visits the first of `wanted` that are not successors, and the peer whose turn it is if there is room.
     pub fn advance(&mut self, wanted: Vec<NodeId>, view: &View, peers: &Peers) {
         let offset = |node: &NodeId| node.0.wrapping_sub(view.me.0);
         let is_peer = |&node: &NodeId| node != view.me && peers.should_send(node);
