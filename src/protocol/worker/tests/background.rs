@@ -165,7 +165,7 @@ proptest! {
 
     /// Checkpoints are torn, refused and overtaken at every commit.
     #[test]
-    fn a_recovered_tree_is_true_wherever_the_node_crashes(
+    fn a_recovered_tree_matches_the_store_wherever_the_node_crashes(
         steps in prop::collection::vec((0..12u8, 0..3usize), 0..120),
     ) {
         let mut cluster = Cluster::new(1, 1);

@@ -114,7 +114,7 @@ impl Forwarded {
 }
 
 #[test]
-fn what_was_forwarded_to_a_replica_that_stands_still_for_less_than_a_second_is_answered() {
+fn a_forwarded_write_succeeds_if_its_receiver_pauses_for_less_than_a_second() {
     let mut forwarded = Forwarded::silent_within(5 * SECOND);
     forwarded.cluster.pass(700_000);
     assert!(forwarded.is_waited_for());
@@ -123,7 +123,7 @@ fn what_was_forwarded_to_a_replica_that_stands_still_for_less_than_a_second_is_a
 }
 
 #[test]
-fn what_was_forwarded_to_a_replica_that_is_back_before_its_disk_is_waited_for_until_the_deadline() {
+fn a_forwarded_write_awaits_a_receiver_that_answers_again_but_has_a_stalled_disk() {
     let mut forwarded = Forwarded::silent_within(5 * SECOND);
     forwarded.cluster.nodes[forwarded.home].down = false;
     forwarded.cluster.pass(600_000);
@@ -137,8 +137,7 @@ fn what_was_forwarded_to_a_replica_that_is_back_before_its_disk_is_waited_for_un
 }
 
 #[test]
-fn what_was_forwarded_to_a_replica_that_stays_silent_ends_at_the_deadline_and_if_it_is_gone_at_once()
- {
+fn a_forwarded_write_fails_at_the_deadline_if_its_receiver_is_silent_and_at_once_if_it_is_gone() {
     let mut forwarded = Forwarded::silent_within(5 * SECOND);
     forwarded.cluster.pass(4_140_000);
     assert!(forwarded.is_waited_for());
@@ -154,7 +153,7 @@ fn what_was_forwarded_to_a_replica_that_stays_silent_ends_at_the_deadline_and_if
 
 /// The replica may have written it, and another does so too: who reads sees one value.
 #[test]
-fn what_was_forwarded_to_a_replica_that_is_gone_is_forwarded_to_another_if_it_bears_a_request_id() {
+fn a_write_with_a_request_id_is_forwarded_again_when_its_receiver_is_gone() {
     for is_written in [false, true] {
         let Forwarded { mut cluster, ticket, gateway, home: replica } =
             Forwarded::within(5 * SECOND, Some(7));
@@ -173,7 +172,7 @@ fn what_was_forwarded_to_a_replica_that_is_gone_is_forwarded_to_another_if_it_be
 }
 
 #[test]
-fn what_no_replica_has_answered_of_those_it_was_forwarded_to_ends_as_unknown() {
+fn a_forwarded_write_that_no_receiver_answers_has_an_unknown_outcome() {
     // The last replica cannot acknowledge a default write alone.
     for (cluster, killed) in [(Cluster::new(5, 3).sloppy(), 3), (Cluster::new(5, 3), 2)] {
         let mut forwarded = Forwarded::in_cluster(cluster, 5 * SECOND, Some(7));
@@ -291,7 +290,7 @@ fn nothing_is_forwarded_to_a_replica_that_went_away_while_another_was_asked_for_
 }
 
 #[test]
-fn who_has_a_suspect_clock_leaves_the_coordination_of_writes_to_another_replica() {
+fn a_replica_with_a_suspect_clock_forwards_writes() {
     let mut cluster = Cluster::new(3, 3);
     let key = key("k");
     let conditions = Conditions { confirmed: true, clock_suspect: true, ..Conditions::default() };
@@ -370,7 +369,7 @@ fn a_node_that_has_just_started_holds_a_write_until_it_reaches_a_second_zone() {
 
 /// Any difference in the rates of the two clocks adds up.
 #[test]
-fn a_session_is_asked_for_again_before_what_it_tells_of_the_other_clock_is_old() {
+fn a_session_is_renewed_when_its_reading_of_the_peers_clock_is_old() {
     let (mut cluster, key, _, gateway) = Cluster::new(5, 3).with_roles();
     let asks = |cluster: &mut Cluster| {
         cluster.sent.clear();

@@ -179,7 +179,7 @@ fn anything() -> impl Strategy<Value = RoundMessage> {
 
 proptest! {
     #[test]
-    fn whatever_peers_say_the_numbers_only_grow_and_are_on_disk(
+    fn gc_round_numbers_only_grow_and_are_durable_whatever_peers_send(
         said in proptest::collection::vec((0..4_u128, anything()), 0..24),
     ) {
         let mut lone = Lone::start(BTreeMap::new());
@@ -204,14 +204,14 @@ proptest! {
 }
 
 #[test]
-fn a_state_that_cannot_be_read_attests_nothing() {
+fn an_unreadable_gc_state_marks_its_partition_as_lost() {
     let lone = Lone::with_rounds(Bytes::from_static(b"damaged"));
     assert!(lone.worker.cx.losses.is_lost(Partition(1)));
     assert!(!lone.worker.cx.losses.is_lost(Partition(2)));
 }
 
 #[test]
-fn a_copy_that_missed_what_nobody_knows_any_more_is_moved_and_marked_and_not_deleted() {
+fn a_copy_that_missed_a_round_that_no_replica_remembers_is_quarantined_and_not_deleted() {
     let record = |key: &[u8]| (Space::Records, Bytes::from([&[0, 1], key].concat()));
     let hint = (Space::Hints, Bytes::from([&[6][..], b"node-2", &[0, 1], b"h"].concat()));
     let elsewhere = (Space::Records, Bytes::from_static(&[0, 2, b'x']));
@@ -238,7 +238,7 @@ fn a_copy_that_missed_what_nobody_knows_any_more_is_moved_and_marked_and_not_del
 
 /// It had opened the round, and not drained it.
 #[test]
-fn a_copy_that_was_half_moved_is_moved_on_after_a_restart() {
+fn an_interrupted_quarantine_resumes_after_a_restart() {
     let place = (Space::Records, Bytes::from_static(&[0, 1, b'a']));
     let number = RoundNumber(7);
     let state = Rounds::default().after_opening(number, cut(1).id(), None);
@@ -257,7 +257,7 @@ fn a_copy_that_was_half_moved_is_moved_on_after_a_restart() {
 /// A round closed before it joined. What a directory held under another node ID is not what it joined with: seed
 /// 4001868 had a deleted value come back so.
 #[test]
-fn who_has_joined_takes_a_rounds_number_over_and_who_has_a_past_has_to_catch_up() {
+fn an_empty_new_node_adopts_a_closed_round_and_one_with_old_data_must_catch_up() {
     for has_past in [false, true] {
         let mut lone = Lone::start_with(BTreeMap::new(), view_of_a_joiner().with_past(has_past));
         let news = RoundMessage::Behind(Reached {
@@ -289,7 +289,7 @@ fn a_round_is_opened_again_when_a_members_node_id_is_replaced() {
 
 /// It had opened the round, and has since quarantined what it held. The driver would ask it for ever.
 #[test]
-fn a_round_that_a_member_will_never_drain_is_given_up_and_another_follows() {
+fn a_round_that_a_member_will_never_drain_is_abandoned_and_another_follows() {
     let none = RoundNumber(0);
     let mut lone = Lone::start(BTreeMap::new());
     lone.hears(1, RoundMessage::Drain(RoundNumber(4), cut(1).id()));
@@ -308,7 +308,7 @@ fn a_round_that_a_member_will_never_drain_is_given_up_and_another_follows() {
 
 /// It may yet take the place of one that is a member, and does not know what that is replica of.
 #[test]
-fn a_node_that_is_not_a_member_keeps_its_marks() {
+fn a_node_that_is_not_a_member_keeps_its_loss_markers() {
     let disk: BTreeMap<_, _> =
         mark_all(4).map(|mark| ((mark.space, mark.key), mark.value.unwrap())).collect();
     let guest = Lone::start_with(disk.clone(), view([1, 2, 3]));
@@ -317,7 +317,7 @@ fn a_node_that_is_not_a_member_keeps_its_marks() {
 }
 
 #[test]
-fn who_is_surveyed_for_what_its_last_cut_lists_knows_that_the_round_is_over() {
+fn a_survey_for_a_record_of_the_last_cut_ends_that_round() {
     let first = RoundNumber(1);
     let state = Rounds::default().after_opening(first, cut(7).id(), Some(cut(7)));
     let state = state.after_draining().after_closing().after_applying().encode();
@@ -333,7 +333,7 @@ fn who_is_surveyed_for_what_its_last_cut_lists_knows_that_the_round_is_over() {
 /// A driver that was rolled back would drive under a number that is taken, open that round itself first, and
 /// what it holds of before would carry the number.
 #[test]
-fn who_surveys_under_a_number_that_is_taken_is_told_so() {
+fn a_survey_with_a_used_round_number_is_answered_with_the_current_round() {
     let first = RoundNumber(1);
     let state = Rounds::default().after_opening(first, cut(7).id(), Some(cut(7)));
     let mut lone = Lone::with_rounds(state.encode());
@@ -348,7 +348,7 @@ fn who_surveys_under_a_number_that_is_taken_is_told_so() {
 
 /// It never looked whether it holds what is to be cut; and while it does not, a ghost can come to it.
 #[test]
-fn who_opened_a_round_as_no_replica_does_not_confirm_it_as_one() {
+fn a_node_that_opened_a_round_as_a_non_replica_does_not_confirm_it_as_a_replica() {
     let (first, closed) = (RoundNumber(1), RoundNumber(0));
     let opened = |kept| Rounds::default().after_opening(first, cut(7).id(), kept).encode();
     let behind = RoundMessage::Behind(Reached { number: first, closed, id: cut(7).id() });

@@ -26,7 +26,7 @@ fn reason(outcome: Outcome) -> Reason {
 }
 
 #[test]
-fn a_hint_beyond_the_bound_does_not_count_and_the_write_fails_for_that_reason() {
+fn a_hint_beyond_the_storage_limit_does_not_count_and_the_write_fails_for_that_reason() {
     let (mut cluster, key, replicas, fallback) = Cluster::new(4, 3).sloppy().with_roles();
     cluster.bound(fallback, 10);
     cluster.kill_all([replicas[1], replicas[2]]);
@@ -39,7 +39,7 @@ fn a_hint_beyond_the_bound_does_not_count_and_the_write_fails_for_that_reason() 
 }
 
 #[test]
-fn a_bound_that_is_reached_fails_no_write_that_has_its_replicas() {
+fn full_hint_storage_fails_no_write_that_reaches_enough_replicas() {
     let mut cluster = Cluster::new(3, 3);
     (0..3).for_each(|node| cluster.bound(node, 0));
     cluster.kill(2);
@@ -48,7 +48,7 @@ fn a_bound_that_is_reached_fails_no_write_that_has_its_replicas() {
 }
 
 #[test]
-fn the_bound_counts_hints_that_are_queued_and_those_found_at_the_start() {
+fn the_hint_limit_counts_queued_hints_and_those_found_at_startup() {
     let mut cluster = Cluster::new(4, 3).sloppy();
     let keys = keys(&cluster, 4);
     let size = {
@@ -197,7 +197,7 @@ fn a_node_that_keeps_two_hints_counts_once_toward_r() {
 }
 
 #[test]
-fn a_hint_for_a_node_that_is_no_member_is_refused_and_counted_and_told_once_a_peer() {
+fn a_hint_for_a_non_member_is_refused_counted_and_logged_once_per_peer() {
     let mut cluster = Cluster::new(3, 3);
     let key = key("k");
     let target = NodeName::new("nobody").unwrap();
@@ -218,7 +218,7 @@ fn a_hint_for_a_node_that_is_no_member_is_refused_and_counted_and_told_once_a_pe
 }
 
 #[test]
-fn a_replica_takes_what_it_keeps_for_another_replica_into_its_own_copy() {
+fn a_replica_merges_a_hint_for_another_replica_into_its_own_copy() {
     let mut cluster = Cluster::new(3, 3);
     let key = key("k");
     cluster.nodes[0].refuses = true;
@@ -249,7 +249,7 @@ fn a_hint_outlives_a_round_that_its_holder_has_missed() {
 }
 
 #[test]
-fn what_no_hint_is_kept_of_is_brought_by_comparing_soon_whoever_has_the_lower_name() {
+fn anti_entropy_soon_repairs_a_write_without_a_hint_whichever_node_has_the_lower_name() {
     for coordinator in [0, 2] {
         let mut cluster = Cluster::new(3, 3);
         (0..3).for_each(|node| cluster.bound(node, 0));
@@ -314,7 +314,7 @@ fn a_hint_for_a_replica_that_is_only_late_is_kept_and_does_not_count() {
 }
 
 #[test]
-fn a_hint_counts_once_its_replica_has_been_late_for_long_or_half_of_what_is_left() {
+fn a_hint_counts_once_its_replica_is_overdue_or_half_of_the_remaining_time_has_passed() {
     for (deadline, from, to) in [(5 * SECOND, 740_000, 760_000), (SECOND, 615_000, 635_000)] {
         let (mut cluster, ticket, _) = write_past_slow_replicas(deadline);
         cluster.pass(from);

@@ -92,7 +92,7 @@ fn the_tree_of_a_lost_partition_is_not_compared_before_it_is_read_again() {
 }
 
 #[test]
-fn a_tree_saved_before_a_loss_is_not_met_after_the_rebuilding() {
+fn a_tree_saved_before_a_loss_is_not_loaded_after_the_rebuild() {
     let mut cluster = Cluster::new(3, 3);
     let k = key("k");
     cluster.plant(0, &k, "one");
@@ -129,13 +129,13 @@ fn an_acknowledged_write_is_missed(defect: Option<SeededDefect>) -> bool {
 }
 
 #[test]
-fn a_copy_that_is_rebuilt_counts_only_by_mistake() {
+fn counting_a_copy_that_is_being_rebuilt_would_miss_an_acknowledged_write() {
     assert!(!an_acknowledged_write_is_missed(None));
     assert!(an_acknowledged_write_is_missed(Some(SeededDefect::CountRebuilding)));
 }
 
 #[test]
-fn a_restart_goes_on_rebuilding() {
+fn a_rebuild_resumes_after_a_restart() {
     let mut cluster = Cluster::new(2, 2);
     let k = key("k");
     cluster.plant(1, &k, "value");
@@ -147,7 +147,7 @@ fn a_restart_goes_on_rebuilding() {
 }
 
 #[test]
-fn two_that_have_lost_a_partition_serve_each_other() {
+fn two_replicas_that_have_lost_a_partition_serve_each_other() {
     let mut cluster = Cluster::new(3, 3);
     let (a, b, both) = (key("a"), key("b"), key("a").partition(64));
     let b = (0..10_000).map(name_of).find(|b| b.partition(64) == both).unwrap_or(b);
@@ -194,7 +194,7 @@ fn a_damaged_record_is_rebuilt_though_others_never_opened_the_last_round() {
 }
 
 #[test]
-fn a_partition_is_known_to_be_whole_once_it_was_scrubbed_and_all_replicas_agree() {
+fn a_partition_is_known_to_be_in_sync_once_it_was_scrubbed_and_all_replicas_agree() {
     let mut cluster = Cluster::new(2, 2);
     let k = key("k");
     cluster.plant(0, &k, "value");
@@ -219,7 +219,7 @@ fn a_partition_is_known_to_be_whole_once_it_was_scrubbed_and_all_replicas_agree(
 
 /// What it is formed over may hold what was collected in the round that this copy has missed.
 #[test]
-fn a_write_that_began_before_its_copy_was_late_is_not_formed() {
+fn a_running_write_fails_once_its_coordinator_learns_that_it_missed_a_gc_round() {
     let mut cluster = Cluster::new(3, 3);
     let key = key("k");
     let partition = key.partition(64);
@@ -246,7 +246,7 @@ fn a_write_that_began_before_its_copy_was_late_is_not_formed() {
 }
 
 #[test]
-fn who_is_rebuilding_leaves_the_coordination_of_writes_to_another_replica() {
+fn a_replica_that_is_rebuilding_forwards_writes() {
     let mut cluster = Cluster::new(3, 3);
     let key = key("k");
     let partition = key.partition(64);
@@ -307,7 +307,7 @@ fn rebuilt_from_replicas_that_lack(lacking: usize, trees_are_known: bool) -> (u6
 }
 
 #[test]
-fn what_both_other_replicas_hold_travels_once_and_what_one_holds_travels_too() {
+fn a_rebuild_fetches_each_record_once_whether_one_or_both_other_replicas_hold_it() {
     for trees_are_known in [false, true] {
         // The second replica is sent what it lacks.
         assert_eq!(rebuilt_from_replicas_that_lack(1, trees_are_known), (100 + 1, 2));
@@ -321,7 +321,7 @@ fn a_replica_whose_tree_equals_what_was_rebuilt_is_not_read() {
 }
 
 #[test]
-fn a_replica_whose_disk_is_full_does_not_hold_a_rebuilding_up_and_is_mended_later() {
+fn a_replica_with_a_full_disk_does_not_delay_a_rebuild_and_is_repaired_later() {
     for (holds, full) in [(1, 2), (2, 1)] {
         let mut cluster = Cluster::new(3, 3);
         let k = name_of(7);
@@ -339,7 +339,7 @@ fn a_replica_whose_disk_is_full_does_not_hold_a_rebuilding_up_and_is_mended_late
 
 /// It may be all that a copy that was rolled back ever asks of this replica.
 #[test]
-fn who_asks_for_leaves_is_told_of_closed_rounds_first() {
+fn closed_gc_rounds_are_sent_before_merkle_leaves() {
     let mut cluster = Cluster::new(3, 3);
     let partition = Partition(7);
     cluster.has_rounds(&[1], partition, &Rounds::caught_up(RoundNumber(4)));
@@ -353,7 +353,7 @@ fn who_asks_for_leaves_is_told_of_closed_rounds_first() {
 }
 
 #[test]
-fn a_replica_that_dies_in_a_rebuilding_keeps_nothing_from_being_fetched_from_the_other() {
+fn a_rebuild_fetches_everything_from_the_other_replica_if_one_source_dies() {
     let mut cluster = Cluster::new(3, 3);
     (0..500).for_each(|number| cluster.plant(1, &name_of(number), "value"));
     for partition in (0..64).map(Partition) {

@@ -347,7 +347,7 @@ fn a_newcomer_is_not_told_by_a_node_that_may_have_been_rolled_back() {
 
 /// After a restart it could be told of a later round, and would take what it holds for what is of that.
 #[test]
-fn a_newcomer_takes_nothing_before_it_durably_knows_where_the_rounds_are() {
+fn a_new_node_accepts_no_record_before_its_gc_state_is_durable() {
     let (mut cluster, partition) = joined_alone();
     cluster.nodes[3].refuses = true;
     cluster.tell(3, partition, 4, 4);
@@ -359,7 +359,7 @@ fn a_newcomer_takes_nothing_before_it_durably_knows_where_the_rounds_are() {
 
 /// All had opened the round when it was told of it. What it was brought it does not know any more after a restart.
 #[test]
-fn a_newcomer_has_nothing_to_catch_up_with_unless_it_was_brought_what_is_older() {
+fn a_new_node_catches_up_only_if_it_may_have_received_records_of_an_older_round() {
     for (brought, restarts, is_late) in [(4, false, false), (3, false, true), (4, true, true)] {
         let (mut cluster, key, new) = joined_in_a_round();
         let partition = key.partition(64);
@@ -376,7 +376,7 @@ fn a_newcomer_has_nothing_to_catch_up_with_unless_it_was_brought_what_is_older()
 
 /// What it was brought by a version that lost to another, or held before it left, is of before.
 #[test]
-fn who_joins_a_second_time_has_to_catch_up() {
+fn a_node_that_joins_a_second_time_must_catch_up() {
     let (mut cluster, old, new, key) = moving(None);
     let partition = key.partition(64);
     cluster.live(&[&old, &new], 0, 0);
@@ -395,7 +395,7 @@ fn who_joins_a_second_time_has_to_catch_up() {
 /// Two that hold a write, have not heard of a closed round, and were brought each other's old numbers would both
 /// quarantined it.
 #[test]
-fn who_is_new_takes_no_write_before_it_is_told_where_the_rounds_are() {
+fn a_new_node_accepts_no_write_before_it_has_learned_the_gc_state() {
     for defect in [None, Some(SeededDefect::TakeUntold)] {
         let (cluster, key, _) = joined(defect);
         let (mut cluster, partition) = (cluster.sloppy(), key.partition(64));
@@ -426,7 +426,7 @@ fn who_is_new_takes_no_write_before_it_is_told_where_the_rounds_are() {
 
 /// The round had been drained by all when it was told of it, and closes without it.
 #[test]
-fn what_newcomers_write_after_they_were_told_of_a_round_is_not_older_than_it() {
+fn writes_of_new_nodes_carry_the_gc_round_that_they_have_learned() {
     let (mut cluster, key, _) = joined(None);
     let partition = key.partition(64);
     cluster.kill(3);
@@ -449,7 +449,7 @@ fn what_newcomers_write_after_they_were_told_of_a_round_is_not_older_than_it() {
 
 /// Between question and answer it was brought what is older than what it was told of: the answer may hold that.
 #[test]
-fn what_a_newcomer_answers_is_of_the_lowest_round_that_it_was_brought_by_then() {
+fn a_new_node_answers_with_the_lowest_gc_round_that_it_has_merged() {
     let (mut cluster, key, _) = joined_in_a_round();
     let partition = key.partition(64);
     cluster.nodes[3].late_scans = Some(vec![]);
@@ -472,7 +472,7 @@ fn what_a_newcomer_answers_is_of_the_lowest_round_that_it_was_brought_by_then() 
 }
 
 #[test]
-fn if_no_replica_can_say_where_the_rounds_are_they_start_over() {
+fn gc_rounds_start_over_if_no_replica_knows_the_gc_state() {
     let mut cluster = Cluster::new(3, 3);
     let key = key("k");
     cluster.kill_all(0..3);
@@ -490,7 +490,7 @@ fn if_no_replica_can_say_where_the_rounds_are_they_start_over() {
 
 /// What it hears before it joins is of before: it would be taken for told. Seed 3276.
 #[test]
-fn who_is_no_member_heeds_no_round() {
+fn a_non_member_ignores_gc_rounds() {
     let (mut cluster, old, new, key) = moving(None);
     let partition = key.partition(64);
     cluster.live(&[&old], 0, 0);
@@ -507,7 +507,7 @@ fn who_is_no_member_heeds_no_round() {
 /// It said that there were none. A newcomer took that for true, and took in what was older than a closed round: both would
 /// have quarantined it, with what they had acknowledged. (Seed 44591.)
 #[test]
-fn a_node_that_was_rolled_back_cannot_tell_of_rounds_of_what_it_did_not_replicate() {
+fn a_rolled_back_node_reports_no_gc_state_for_partitions_that_it_did_not_replicate() {
     let (mut cluster, key, _) = joined(None);
     let partition = key.partition(64);
     cluster.with_past.insert(2);

@@ -39,7 +39,7 @@ fn an_overwrite_and_a_delete_load_no_value_and_a_get_loads_one() {
 }
 
 #[test]
-fn a_concurrent_write_keeps_the_large_value_whole() {
+fn a_concurrent_write_keeps_the_large_value_intact() {
     let (mut cluster, key) = Cluster::new(3, 3).with_value(large("a"));
     cluster.nodes[0].down = true;
     cluster.store(1, &key, &Record::default());

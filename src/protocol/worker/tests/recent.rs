@@ -36,7 +36,7 @@ fn no_copy_is_kept_that_is_older_than_what_the_store_may_have_shown() {
 
 /// Seed 9904: the read that was late had been answered by others, and nobody looked at what it brought.
 #[test]
-fn a_late_read_that_nobody_waits_for_shows_that_a_copy_is_old() {
+fn a_late_read_that_nobody_awaits_still_invalidates_an_older_cached_copy() {
     let (mut cluster, key) = Cluster::new(3, 3).with_value("1");
     cluster.tune(0, Tuning::default());
     cluster.nodes[0].late_reads = Some(vec![]);
@@ -58,7 +58,7 @@ fn a_late_read_that_nobody_waits_for_shows_that_a_copy_is_old() {
 }
 
 #[test]
-fn what_an_exchange_brings_is_not_kept_in_memory_nor_is_what_it_has_changed() {
+fn anti_entropy_evicts_the_records_that_it_changes_from_the_cache() {
     let mut cluster = Cluster::new(2, 2);
     cluster.tune(0, Tuning::default());
     let key = key("k");

@@ -61,7 +61,7 @@ fn rebuild(cluster: &mut Cluster, key: &Key) {
 }
 
 #[test]
-fn a_damaged_record_of_a_peer_is_refused_counted_and_told_once_and_the_rest_goes_on() {
+fn a_corrupt_record_from_a_peer_is_refused_counted_and_logged_once_and_the_rest_goes_on() {
     let kinds: [(&str, Exchange); 4] = [
         ("a write", write),
         ("an answer to a read", read),
@@ -86,7 +86,7 @@ fn a_damaged_record_of_a_peer_is_refused_counted_and_told_once_and_the_rest_goes
 }
 
 #[test]
-fn an_answer_that_is_equal_to_nothing_does_not_count() {
+fn an_equal_answer_to_a_read_without_a_hash_does_not_count() {
     let mut cluster = Cluster::new(3, 3);
     let key = key("k");
     cluster.set(1, &key, "v");
@@ -101,7 +101,7 @@ fn an_answer_that_is_equal_to_nothing_does_not_count() {
 }
 
 #[test]
-fn a_write_fails_for_the_coordinators_own_store_where_that_has_refused_it() {
+fn a_failed_write_blames_the_coordinators_store_if_that_refused_it() {
     for (refuses, reason) in [(true, Reason::StoreRefused), (false, Reason::QuorumNotReached)] {
         let mut cluster = Cluster::new(3, 3).sloppy();
         cluster.kill_all([1, 2]);

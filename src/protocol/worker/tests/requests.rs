@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn what_any_node_wrote_any_node_reads() {
+fn a_write_through_any_node_is_read_through_any_node() {
     let mut cluster = Cluster::new(5, 3);
     for node in 0..5 {
         let key = Key::new(format!("key-{node}")).unwrap();
@@ -43,7 +43,7 @@ fn nothing_is_acknowledged_before_w_nodes_have_it_on_disk() {
 }
 
 #[test]
-fn a_merge_that_changes_nothing_waits_for_what_it_equals() {
+fn a_merge_that_changes_nothing_waits_for_the_pending_commit() {
     let mut cluster = Cluster::new(3, 3);
     let key = key("k");
     (0..3).for_each(|node| cluster.nodes[node].held = true);
@@ -160,7 +160,7 @@ fn a_hint_whose_commit_is_reported_while_a_replay_reads_is_not_forgotten() {
 }
 
 #[test]
-fn damage_that_a_write_meets_where_nobody_can_be_asked_is_over_with_it() {
+fn a_write_replaces_a_corrupt_record_on_the_only_replica_and_ends_its_rebuild() {
     let (mut cluster, key) = Cluster::new(1, 1).with_value("a");
     cluster.nodes[0].disk.insert(place(&key), Bytes::from_static(b"damaged"));
     cluster.set(0, &key, "b");
@@ -169,7 +169,7 @@ fn damage_that_a_write_meets_where_nobody_can_be_asked_is_over_with_it() {
 }
 
 #[test]
-fn a_read_repairs_what_it_finds_divergent() {
+fn read_repair_updates_a_stale_replica() {
     let (mut cluster, key) = Cluster::new(3, 3).with_value("v");
     cluster.erase(1, &key);
     assert_eq!(cluster.get(0, &key, Consistency::All), ["v"]);
@@ -347,7 +347,7 @@ fn messages_about_another_placement_or_a_foreign_partition_are_refused() {
 
 /// What waited for it grew until the process was ended.
 #[test]
-fn a_disk_that_falls_behind_is_given_no_more_before_it_has_caught_up() {
+fn a_backlogged_disk_gets_no_more_writes_until_it_has_caught_up() {
     let mut cluster = Cluster::new(3, 3);
     let tuning = Tuning { recent_bytes_max: 0, commit_bytes_max: 1_000, ..Tuning::default() };
     cluster.tune(0, tuning);

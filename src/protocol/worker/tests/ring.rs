@@ -118,7 +118,7 @@ fn a_write_needs_its_quorum_in_every_live_version() {
 }
 
 #[test]
-fn a_transfer_goes_on_after_a_restart_of_all_and_brings_nothing_again() {
+fn a_transfer_resumes_after_all_nodes_restart_and_sends_nothing_again() {
     let (mut cluster, old, new) = joining(None);
     let keys = moved(&new, 300);
     keys.iter().for_each(|key| drop(cluster.set(0, key, "value")));
@@ -142,7 +142,7 @@ fn a_transfer_goes_on_after_a_restart_of_all_and_brings_nothing_again() {
 }
 
 #[test]
-fn what_several_hold_is_brought_to_its_new_replica_about_once() {
+fn a_record_that_several_replicas_hold_is_sent_to_its_new_replica_about_once() {
     let (mut cluster, old, new) = joining(None);
     cluster.live(&[&old], 0, 0);
     let keys = moved(&new, 300);
@@ -177,7 +177,7 @@ fn last_to_hear() -> Changing {
 }
 
 #[test]
-fn a_write_by_the_first_who_hears_of_a_version_waits_for_its_replicas_to_hear_of_it() {
+fn a_write_waits_for_its_replicas_to_learn_of_its_coordinators_placement_version() {
     let (mut cluster, old, new, key) = heard_by(0..1);
     let ticket = cluster.start(0, put(&key, "v", None, None));
     cluster.pass(100_000);
@@ -190,7 +190,7 @@ fn a_write_by_the_first_who_hears_of_a_version_waits_for_its_replicas_to_hear_of
 }
 
 #[test]
-fn a_write_by_the_only_one_who_hears_of_a_version_fails_before_its_deadline() {
+fn a_write_fails_before_its_deadline_if_only_its_coordinator_knows_a_placement_version() {
     let (mut cluster, _, _, key) = heard_by(0..1);
     let ticket = cluster.start(0, put(&key, "v", None, None));
     cluster.pass(700_000);
@@ -201,7 +201,7 @@ fn a_write_by_the_only_one_who_hears_of_a_version_fails_before_its_deadline() {
 }
 
 #[test]
-fn a_write_by_the_last_who_hears_of_a_version_is_taken_when_he_has_heard_of_it() {
+fn a_write_succeeds_once_its_coordinator_learns_of_the_replicas_placement_version() {
     let (mut cluster, old, new, key) = last_to_hear();
     let ticket = cluster.start(0, put(&key, "v", None, None));
     cluster.pass(400_000);
@@ -226,7 +226,7 @@ fn a_write_that_was_refused_for_a_version_that_its_coordinator_has_heard_of_mean
 }
 
 #[test]
-fn a_write_by_one_who_does_not_hear_of_a_version_fails_before_its_deadline() {
+fn a_write_fails_before_its_deadline_if_its_coordinator_never_learns_of_a_placement_version() {
     let (mut cluster, _, _, key) = last_to_hear();
     let ticket = cluster.start(0, put(&key, "v", None, None));
     cluster.pass(2 * SECOND);
@@ -259,7 +259,7 @@ fn a_write_that_is_under_way_when_the_old_version_retires_does_not_need_it() {
 
 /// None of the versions that it was begun for is left: that is no reason to take it for done.
 #[test]
-fn a_write_that_no_replica_of_now_was_sent_is_not_acknowledged() {
+fn a_write_that_was_sent_to_no_current_replica_is_not_acknowledged() {
     let (mut cluster, _, new, key) = heard_by(0..0);
     cluster.nodes[0].held = true;
     let ticket = cluster.submit(0, put(&key, "v", None, None), 5 * SECOND);
@@ -273,7 +273,7 @@ fn a_write_that_no_replica_of_now_was_sent_is_not_acknowledged() {
 /// Of two nodes that were replaced at once, one has kept a hint for the other. The old version, which the write waited for,
 /// retires in the same view: the hint must not be taken for a copy for a moment.
 #[test]
-fn nodes_that_are_replaced_at_once_count_no_more_at_once() {
+fn nodes_that_are_replaced_together_stop_counting_together() {
     let mut cluster = Cluster::of(8, Placement::bootstrap(members(0..3), 3, 64), None);
     let (old, new) = (cluster.placement.clone(), next(&cluster.placement, 0..8));
     cluster.live(&[&old, &new], 0, 0);
@@ -336,7 +336,7 @@ fn replicas_that_wait_for_the_coordinator_and_go_away_are_not_waited_for() {
 }
 
 #[test]
-fn a_write_that_two_new_replicas_hold_and_one_old_one_is_acknowledged_only_by_mistake() {
+fn a_write_on_two_new_replicas_and_one_old_one_is_acknowledged_only_with_a_seeded_defect() {
     for (defect, passes) in [(None, false), (Some(SeededDefect::SkipOlderVersion), true)] {
         let (mut cluster, old, new, key) = moving(defect);
         cluster.live(&[&old, &new], 0, 0);
@@ -389,7 +389,7 @@ fn reads_ask_the_version_that_is_synced_and_never_an_empty_new_replica() {
 }
 
 #[test]
-fn a_node_that_says_so_too_early_has_brought_nothing() {
+fn reporting_sync_before_the_transfer_would_make_a_read_miss_a_write() {
     let (mut cluster, old, new, key) = moving_value(Some(SeededDefect::SyncEarly), "value");
     cluster.live(&[&old, &new], 0, 1);
     cluster.pass(SECOND);
@@ -505,7 +505,7 @@ fn a_hint_for_a_node_that_is_no_replica_any_more_goes_to_the_replicas_of_now() {
 }
 
 #[test]
-fn a_write_through_a_new_replica_is_one_write_over_what_is_known() {
+fn a_write_through_a_new_replica_gets_one_dot_and_replaces_the_earlier_value() {
     let (mut cluster, old, new, key) = moving_value(None, "first");
     cluster.live(&[&old, &new], 0, 0);
     cluster.set(3, &key, "second");
@@ -593,7 +593,7 @@ fn an_actor_epoch_ends_where_a_partition_is_gained_or_given_up_and_goes_on_elsew
 }
 
 #[test]
-fn what_was_given_up_is_found_again_after_a_restart() {
+fn the_cleanup_of_partitions_that_moved_away_resumes_after_a_restart() {
     let (mut cluster, _, new) = joining(None);
     let keys = moved(&new, 8);
     keys.iter().for_each(|key| drop(cluster.set(0, key, "value")));
@@ -613,7 +613,7 @@ fn what_was_given_up_is_found_again_after_a_restart() {
 }
 
 #[test]
-fn a_node_that_is_no_member_drops_nothing() {
+fn a_non_member_deletes_no_data() {
     let (mut cluster, _, new, key) = leaving(true);
     cluster.set(0, &key, "value");
     cluster.live(&[&new], 0, 0);
@@ -652,7 +652,7 @@ fn an_old_replica_that_has_lost_what_it_held_hands_over_once_it_is_rebuilt() {
 
 /// Found by reading: what had been abandoned left room that nobody filled, while anti-entropy waited.
 #[test]
-fn exchanges_go_on_when_a_version_follows_in_the_midst_of_a_transfer() {
+fn a_transfer_continues_when_another_placement_version_arrives() {
     let mut cluster = Cluster::of(8, Placement::bootstrap(members(0..7), 3, 64), None);
     let old = cluster.placement.clone();
     let (second, third) = (next(&old, 0..8), next(&next(&old, 0..8), 0..7));
@@ -670,7 +670,7 @@ fn exchanges_go_on_when_a_version_follows_in_the_midst_of_a_transfer() {
 
 /// Seed 1001173: what is dropped must not be taken for what is held.
 #[test]
-fn a_partition_that_comes_back_while_it_is_dropped_is_acknowledged_once_that_is_over() {
+fn a_version_that_returns_a_partition_is_acked_only_after_its_cleanup_has_ended() {
     let (mut cluster, _, new, key) = moving_value(None, "value");
     cluster.live(&[&new], 0, 0);
     cluster.nodes[2].held = true;
@@ -692,7 +692,7 @@ fn a_partition_that_comes_back_while_it_is_dropped_is_acknowledged_once_that_is_
 
 /// Seed 201199: the rebuilding went on for ever, fetching what a replica that is none does not keep.
 #[test]
-fn what_is_lost_is_not_fetched_for_a_partition_that_was_given_up() {
+fn the_rebuild_of_a_partition_stops_when_it_moves_away() {
     let (mut cluster, _, new, key) = moving(None);
     (0..2).for_each(|node| cluster.plant(node, &key, "value"));
     cluster.nodes[2].refuses = true;
@@ -720,7 +720,7 @@ fn a_hint_completes_the_quorum_of_no_live_version() {
 
 /// The old version can retire before the stranger or the former replica hears of it.
 #[test]
-fn a_former_replica_that_has_moved_on_answers_no_read_of_a_stranger() {
+fn a_former_replica_answers_no_read_of_a_node_that_retirement_does_not_wait_for() {
     let mut cluster = Cluster::of(5, Placement::bootstrap(members(0..3), 3, 64), None);
     let (old, new) = (cluster.placement.clone(), next(&cluster.placement, 0..4));
     let key = moved(&new, 1).remove(0);

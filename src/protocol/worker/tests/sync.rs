@@ -78,7 +78,7 @@ impl Cluster {
 }
 
 #[test]
-fn equal_replicas_pay_two_small_messages_a_lane_however_much_they_hold() {
+fn comparing_equal_replicas_takes_two_small_messages_per_lane_however_much_they_hold() {
     let mut cluster = Cluster::new(2, 2);
     for number in 0..4_000 {
         (0..2).for_each(|node| cluster.plant(node, &name_of(number), "value"));
@@ -97,7 +97,7 @@ fn equal_replicas_pay_two_small_messages_a_lane_however_much_they_hold() {
 /// As many keys a leaf as a million records have in 4096 partitions: just that many leaves are
 /// here. What is not here are the other partitions of a lane, of which the roots are sent.
 #[test]
-fn one_record_of_a_million_that_differs_is_mended_within_a_round_by_16_kb_more() {
+fn one_differing_record_in_a_million_is_repaired_within_a_round_for_16_kb_more() {
     let others_of_a_lane = (4096 / 64 - 1) * 18;
     let keys = 1_000_000 / 64;
     let mut cluster = Cluster::new(2, 2);
@@ -123,7 +123,7 @@ fn one_record_of_a_million_that_differs_is_mended_within_a_round_by_16_kb_more()
 }
 
 #[test]
-fn what_either_replica_lacks_it_gets_in_pages() {
+fn each_replica_receives_its_missing_records_in_pages() {
     let mut cluster = Cluster::new(2, 2);
     let value = |at: usize| format!("{at:0>900}");
     // One partition, of which each replica has another half: a megabyte.
@@ -166,7 +166,7 @@ fn between_two_pages() -> (Cluster, Vec<Key>) {
 }
 
 #[test]
-fn an_exchange_keeps_to_its_rate() {
+fn anti_entropy_keeps_to_its_rate_limit() {
     let (mut cluster, keys) = between_two_pages();
     cluster.pass(3 * SECOND);
     let first = cluster.held(0, &keys);
@@ -176,7 +176,7 @@ fn an_exchange_keeps_to_its_rate() {
 }
 
 #[test]
-fn so_many_sessions_are_led_at_a_time_and_no_more() {
+fn the_number_of_concurrent_sessions_is_limited() {
     let mut cluster = Cluster::new(2, 2).comparing();
     cluster.now.mono = cluster.now.mono.after_micros(ROUND / 10);
     cluster.input(0, WorkerInput::Tick);
@@ -186,7 +186,7 @@ fn so_many_sessions_are_led_at_a_time_and_no_more() {
 }
 
 #[test]
-fn a_session_that_stops_half_way_ends_and_a_later_one_mends_the_rest() {
+fn an_interrupted_session_ends_and_a_later_one_repairs_the_rest() {
     let (mut cluster, keys) = between_two_pages();
     // It cannot be heard, and nobody says so.
     cluster.nodes[1].down = true;
@@ -225,7 +225,7 @@ fn answered_with(answer: impl Fn(&SyncAsk) -> Option<SyncAnswer>) -> Cluster {
 }
 
 #[test]
-fn an_answer_that_makes_no_sense_ends_the_session_and_is_counted() {
+fn an_invalid_answer_ends_the_session_and_is_counted() {
     let k = key("k");
     let other = record("other").seal(Partition(0), &key("another place"));
     let round = RoundNumber::default();
@@ -248,7 +248,7 @@ fn an_answer_that_makes_no_sense_ends_the_session_and_is_counted() {
 }
 
 #[test]
-fn pages_that_get_ahead_and_do_not_end_are_refused_after_some_hundred() {
+fn an_endless_sequence_of_pages_is_refused_after_a_few_hundred() {
     let cluster = answered_with(|ask| match ask {
         SyncAsk::Page(range) => {
             let end = Key::new([&range.after[..], &[0]].concat()).ok();
@@ -265,7 +265,7 @@ fn pages_that_get_ahead_and_do_not_end_are_refused_after_some_hundred() {
 
 /// A page ends before a value that has no room in it: each second one holds a small record only.
 #[test]
-fn as_many_pages_as_large_records_need_are_taken() {
+fn a_session_accepts_as_many_pages_as_large_records_need() {
     let mut cluster = Cluster::new(2, 2);
     let names = (0..).map(name_of).filter(|key| key.partition(64) == Partition(5));
     let keys: Vec<Key> = names.take(800).collect();

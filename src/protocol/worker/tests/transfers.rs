@@ -17,7 +17,7 @@ fn compared_in_a_change(acked: usize) -> (Cluster, Vec<Key>, [Arc<Placement>; 2]
 }
 
 #[test]
-fn comparisons_leave_a_new_replica_to_transfers_and_are_made_up_for_once_it_is_read() {
+fn anti_entropy_skips_a_new_replica_during_its_transfer_and_resumes_once_it_serves_reads() {
     let (mut cluster, keys, [old, new]) = compared_in_a_change(1);
     assert_eq!([1, 2, 3].map(|node| cluster.held(node, &keys)), [20, 20, 0]);
     cluster.live(&[&old, &new], 1, 1);
@@ -105,7 +105,7 @@ fn a_transfer_keeps_its_rate_while_clients_write() {
 }
 
 #[test]
-fn a_node_that_was_killed_does_not_go_again_through_what_all_replicas_have() {
+fn a_transfer_after_a_restart_skips_partitions_that_all_replicas_have() {
     let (mut cluster, old, new) = joining(None);
     cluster.live(&[&old, &new], 0, 0);
     moved(&new, 300).iter().for_each(|key| drop(cluster.set(0, key, "v")));

@@ -75,7 +75,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
     #[test]
-    fn a_tree_is_what_is_durable(steps in steps()) {
+    fn a_merkle_tree_reflects_only_durable_records(steps in steps()) {
         let mut cluster = Cluster::new(1, 1);
         (0..30).for_each(|number| cluster.plant(0, &name_of(number), "planted"));
         let mut cluster = cluster.comparing();
@@ -149,7 +149,7 @@ fn after_a_start_only_marked_partitions_are_read() {
 }
 
 #[test]
-fn a_scrub_finds_what_is_damaged_and_what_a_tree_does_not_know() {
+fn a_scrub_finds_corrupt_records_and_records_that_the_tree_lacks() {
     let mut cluster = Cluster::new(2, 2).comparing();
     let (k, other) = (key("k"), key("other"));
     cluster.set(0, &k, "value");
@@ -170,7 +170,7 @@ fn a_scrub_finds_what_is_damaged_and_what_a_tree_does_not_know() {
 }
 
 #[test]
-fn a_scrub_that_takes_longer_than_it_is_to_the_next_one_comes_to_its_end() {
+fn a_scrub_that_takes_longer_than_its_interval_still_finishes() {
     let mut cluster = Cluster::new(1, 1);
     cluster.tune(0, Tuning { scrub_interval: 64 * SECOND, ..Tuning::default() });
     cluster.pass(10 * SECOND);
