@@ -1,4 +1,4 @@
-//! The acceptor: a replica's votes.
+//! The Paxos acceptor: a replica's votes on the questions of proposers.
 //!
 //! A question first waits until the partition's promise is loaded, and is durably at least its ballot.
 //! A Read or an Accept then waits for its key's record, and for the commits of that record. A Prepare
@@ -70,6 +70,7 @@ impl Acceptor {
         if is_accept && !is_own && cx.store.is_backlogged(&cx.env) {
             return vote(&asked, Vote::Abstained, disks, cx);
         }
+        // Every grant within a term implies the promise, so a replica that has missed the Prepare stores it first.
         match self.promises.get(&partition) {
             Some(promise) if is_in_term(&asked) && promise.durable >= asked.ballot => {
                 self.on_promised(asked, disks, cx);
@@ -99,6 +100,8 @@ impl Acceptor {
             asked.grant.state = (!held.is_empty()).then(|| held.seal(id.partition, &id.key));
             Ok(unchanged(held))
         } else {
+            // Check the ballot again: a Prepare may have been granted while the record was loading, and its
+            // proposer could miss a state that is accepted now.
             let is_checked = cx.env.has(SeededDefect::BallotCheckedOnArrival);
             let checked = if is_checked { Ok(()) } else { self.check_ballot(&asked, cx) };
             checked.and_then(|()| read_or_accept(id, held, &mut asked, cx))
@@ -108,6 +111,7 @@ impl Acceptor {
                 vote(&asked, Vote::Granted(asked.grant.clone()), disks, cx);
                 Some((new, Waiter::None))
             }
+            // Even a Read waits for the queued commits. A crash could otherwise undo the state that it reports.
             Ok(new) => Some((new, Waiter::Vote(asked))),
             Err(answer) => {
                 vote(&asked, answer, disks, cx);
@@ -123,6 +127,7 @@ impl Acceptor {
         disks: &DiskConditions,
         cx: &mut Context,
     ) {
+        // The copy may have lost data while the commit was waiting.
         let is_voter = may_answer(&asked, cx);
         let Some(promise) = self.promises.get_mut(&id.partition).filter(|_| is_voter) else {
             return vote(&asked, Vote::Abstained, disks, cx);
@@ -164,8 +169,8 @@ impl Acceptor {
             .then(|| Confirmation { promise, placement: view.newest().tag() })
     }
 
-    /// A forward has succeeded. That may be the only sign that the proposer is active. Other nodes
-    /// answer only as relays.
+    /// A forward has succeeded, which may be the only sign that the proposer is active. An answer from any node but
+    /// the known proposer does not count, because that node has only relayed it.
     pub fn on_answered_by(&mut self, partition: Partition, node: NodeId, now: Mono) {
         if let Some(promise) = self.promises.get_mut(&partition)
             && promise.proposer.is_none_or(|(proposer, _)| proposer == node)
@@ -234,6 +239,7 @@ impl Acceptor {
             return Err(Vote::Deferred(active));
         }
         if matches!(asked.question, Question::Handover { .. }) {
+            // A Handover only reports the promise, so a candidate without a quorum deposes nobody.
             let stamp = promise.highest.stamp(0);
             return Err(Vote::Granted(Grant { stamp, ..asked.grant.clone() }));
         }
@@ -246,7 +252,7 @@ impl Acceptor {
         let promise = self.promises.get(&asked.partition).ok_or(Vote::Abstained)?.highest;
         let has = |defect| cx.env.has(defect);
         let is_granted = match asked.question {
-            // Each ballot has at most one winner.
+            // Strictly higher, or two proposers could win one ballot and give different states the same stamp.
             Question::Prepare if !has(SeededDefect::GrantEqualBallot) => asked.ballot > promise,
             Question::Accept { .. } if has(SeededDefect::AcceptIgnoresPromise) => true,
             _ => asked.ballot >= promise,
@@ -354,7 +360,7 @@ fn read_or_accept(
     match &asked.question {
         Question::Read { known, .. } => {
             let stamp = held.seen().highest();
-            let is_news = stamp > *known || stamp == *known && held.has_freed();
+            let is_news = stamp > *known || (stamp == *known && held.has_freed());
             let state = is_news.then(|| held.seal(id.partition, &id.key));
             let round = cx.gc.own_round(id.partition);
             asked.grant = Grant { stamp, state, round, ..Grant::default() };
@@ -367,6 +373,7 @@ fn read_or_accept(
             };
             let ignores_round = cx.env.has(SeededDefect::AcceptAfterClose);
             let round = if ignores_round { RoundNumber::MAX } else { *round };
+            // A state that was read before a closed GC round could resurrect a collected key.
             if !cx.accepts(id.partition, &id.key, false, round) {
                 cx.notify_if_behind(from, id.partition, round);
                 return Err(Vote::Abstained);

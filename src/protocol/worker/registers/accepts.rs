@@ -29,7 +29,7 @@ struct Accept {
     sent: Mono,
     /// The other replicas that have not granted it.
     awaited: SmallVec<NodeId, 2>,
-    /// When those have missed it. `None` until the state is durable here.
+    /// When the awaited replicas count as having missed it. `None` until the state is durable here.
     due: Option<Mono>,
 }
 

@@ -42,7 +42,7 @@ pub type Requests = VecDeque<(OpId, Queued)>;
 pub struct Batch {
     key: RegisterKey,
     pub round: Round,
-    /// Those that have no result yet. A job or a kept place may leave some to the next batch.
+    /// The requests without a result. A job or a kept place may leave some to the next batch.
     pub requests: Requests,
     pub results: Vec<(OpId, Queued, RegisterResult)>,
     /// The lowest GC round that its state derives from.
@@ -55,7 +55,6 @@ pub struct Batch {
     job: Option<Box<AwaitedJob>>,
     /// The clock by which its operations set, or may still set, an expiry.
     ttl_clock: Option<ClockBase>,
-    /// Set if it runs a duty.
     pub duty: Option<Box<RunningDuty>>,
 }
 
@@ -142,6 +141,7 @@ impl Batch {
         let trace = requests.iter().find_map(|it| it.1.trace.filter(TraceContext::is_sampled));
         let is_blind =
             |first: &Queued| first.operation.is_blind() && cx.env.now.mono < first.start_by;
+        // A blind Set may skip the Read, but not if a snapshot must keep the state that it replaces.
         let skips_read = requests.front().is_some_and(|it| is_blind(&it.1))
             && !cx.env.refuses_ttls(&route)
             && !term.is_restoring
@@ -219,12 +219,12 @@ impl Batch {
         self.requests.iter().map(|it| &it.1).chain(self.results.iter().map(|it| &it.1))
     }
 
-    /// Whether a quorum has granted its last round, given that it is won.
+    /// For a finished batch: whether it has heard from a quorum.
     pub fn proves_contact(&self) -> bool {
         // A batch that has started nothing may not have asked any peer.
         self.results.iter().any(|(.., it)| !matches!(it, Err(RegisterError::NotStarted(_))))
-            || self.round.is_open()
-                && self.duty.as_ref().is_some_and(|it| !matches!(it.done, Done::Oversized(_)))
+            || (self.round.is_open()
+                && self.duty.as_ref().is_some_and(|it| !matches!(it.done, Done::Oversized(_))))
     }
 
     /// Whether it has changed its register for a client. An expiry does not count.
@@ -233,7 +233,7 @@ impl Batch {
             || self
                 .results
                 .iter()
-                .any(|it| it.2.as_ref().is_ok_and(|it| it.status == Status::Changed))
+                .any(|it| it.2.as_ref().is_ok_and(|answer| answer.status == Status::Changed))
     }
 
     pub fn awaits_job(&self) -> bool {
@@ -258,6 +258,7 @@ impl Batch {
         let partition = self.round.route().partition;
         if let (true, Vote::Granted(grant)) = (self.is_reading(), &vote) {
             let is_intact = |state: &Sealed| state.verify(partition, self.key.stored()).is_ok();
+            // A state from before a drained GC round could resurrect a collected key, so its vote does not count.
             if cx.is_below_drained(partition, grant.round)
                 || !grant.state.as_ref().is_none_or(is_intact)
             {
@@ -293,7 +294,7 @@ impl Batch {
         }
         if tally == Tally::Won
             && (needs_second_zone(&self.results, self.round.route())
-                || self.duty_needs_second_zone() && !self.is_reading())
+                || (self.duty_needs_second_zone() && !self.is_reading()))
             && !cx.env.has(SeededDefect::MajorityInOneZone)
         {
             return self.round.tally_zones();
@@ -334,6 +335,7 @@ impl Batch {
         let route = self.round.route().clone();
         base.is_final |= cx.env.has(SeededDefect::LoadDoesNotSettle);
         let entry = duty.load.take().and_then(|load| load.entry);
+        // A replay must not undo a newer change, so the entry wins only with a higher version.
         if let Some(mut state) = entry.filter(|entry| entry.changed > base.state.changed) {
             if cx.env.has(SeededDefect::ReplayDropsMargin) {
                 state.stamp = term.stamps.next();
@@ -393,6 +395,7 @@ impl Batch {
         cx: &mut Context,
     ) -> Tally {
         self.ttl_clock = self.ttl_clock.filter(|_| evaluation.has_new_expiry);
+        // Keep the base before the Accept is sent, or a scan could see a change that it cannot rewind.
         term.keep(&self.key, base, &evaluation.state, self.round.route(), &cx.env);
         let (route, requests) = (self.round.route().clone(), &mut self.requests);
         let trace = requests.iter().find_map(|it| it.1.trace.filter(TraceContext::is_sampled));
@@ -445,6 +448,7 @@ impl Batch {
             let is_cold = Ballot::of(own.stamp) < ballot && own.state.is_some();
             let is_current =
                 Ballot::of(own.stamp) == ballot || is_cold && has(SeededDefect::TrustColdCopy);
+            // A copy from an earlier ballot may be stale, so it needs a quorum Read unless the partition is settled.
             if (is_current || term.is_settled)
                 && (!writes || term.expects_success(round.route(), cx))
             {
@@ -464,6 +468,7 @@ impl Batch {
         let highest =
             grants().max_by_key(|grant| (grant.stamp, grant.state.as_ref().map(is_freed)));
         let highest = highest.filter(|_| tally == Tally::Won).ok_or(Tally::Pending)?;
+        // A later proposer has written the key, so this term has been deposed.
         if Ballot::of(highest.stamp) > ballot {
             return Err(Tally::Lost);
         }
@@ -475,14 +480,16 @@ impl Batch {
             let mut holders = round.grants().filter(|it| it.1.stamp == highest.stamp);
             !is_current && !holders.any(|it| electors.contains(&it.0))
         });
-        // The remaining votes can save a write or a place, or tell of a disk that has room.
+        // The remaining votes can make an Accept unnecessary, keep the places valid, or report a disk with room.
         let lacks_room = writes && !term.disks.have_room(round.route(), cx);
-        if (are_equal && !is_current && !writes || lacks_room || is_late)
+        if ((are_equal && !is_current && !writes) || lacks_room || is_late)
             && round.expects_more(1, cx)
         {
             return Err(Tally::Pending);
         }
         let is_absent = highest.stamp == Stamp::default();
+        // Equal stamps on a majority are not enough, even for an absent key. A silent replica may hold a newer write
+        // of an earlier proposer, which a later quorum would find.
         let is_enough = round.is_unanimous()
             || has(if is_absent {
                 SeededDefect::MissIsFinal
@@ -490,7 +497,7 @@ impl Batch {
                 SeededDefect::EqualMeansChosen
             });
         let is_own = round.own_grant().is_some_and(|own| own.stamp == highest.stamp);
-        let is_final = is_current && is_own || are_equal && is_enough;
+        let is_final = (is_current && is_own) || (are_equal && is_enough);
         self.voids_places |= is_late && !cx.env.has(SeededDefect::LateWriteKeepsPlaces);
         let base = self.base(highest, is_final, true)?;
         if base.is_final
@@ -550,6 +557,7 @@ fn evaluate(
     let env = &cx.env;
     let mut evaluation = begin_evaluation(base.state.clone(), route, term, cx);
     let state = &mut evaluation.state;
+    // An expiry is stored as a tombstone, or a later proposer with a slower clock would show the value again.
     if base.freed.is_some() || state.has_expired(term.stamps.ballot, evaluation.time.earliest) {
         state.value = None;
         if !env.has(SeededDefect::ExpiryNotAgreed) {
@@ -590,12 +598,14 @@ fn conclude(
     let question = if !has_run {
         None
     } else if state.stamp != base_stamp || !is_final || needs_second_zone(&results, route) {
+        // A new stamp outranks any unfinished write of an earlier proposer. The version stays the same.
         if state.stamp == base_stamp {
             state.stamp = term.stamps.next();
         }
         let sealed = state.to_record().seal(route.partition, key.stored());
         Some(Question::Accept { key: key.clone(), state: sealed, round: gc_round })
     } else {
+        // A deposed proposer would answer from a stale state, so a quorum must confirm the ballot.
         (!is_confirmed).then_some(Question::Confirm)
     };
     Applied { results, state, question }

@@ -15,8 +15,8 @@ use crate::protocol::worker::continuation::{RegisterTimer, Timer};
 use crate::protocol::worker::interface::WorkerEffect;
 use crate::protocol::worker::services::{Context, Env};
 
-/// Answers are awaited for this part of the replica timeout beyond the usual round trip, and at most for
-/// the whole timeout. The places that were granted block their keys meanwhile.
+/// Answers are awaited for the usual round trip plus the replica timeout divided by this, and for one replica
+/// timeout at most. The places that were granted block their keys meanwhile.
 const PATIENCE_DIVISOR: u64 = 5;
 
 #[derive(Debug, Default)]
@@ -92,6 +92,7 @@ impl Claims {
     ) {
         self.workers.insert(from, workers.max(1).into());
         let Some(Call { ticket, claims }) = self.calls.remove(&call) else {
+            // The answer is too late. Its places would block their keys until they time out.
             return answers.iter().filter_map(|it| it.place()).for_each(|it| release(it, env));
         };
         let Some(request) = self.requests.get_mut(&ticket) else { return };
@@ -107,7 +108,6 @@ impl Claims {
         }
     }
 
-    /// Reports the answers that have arrived.
     pub fn finish(&mut self, ticket: Ticket, env: &mut Env) {
         let Some(Request { answers, calls, timer }) = self.requests.remove(&ticket) else { return };
         env.timers.cancel(timer);

@@ -1,4 +1,4 @@
-//! Remembers long runs of deleted items, so that listings skip them.
+//! Remembers *runs*: long key ranges that hold only tombstones, so that listings can skip them.
 //!
 //! Invariant: no register exists in a run. A register exists only once the proposer's own copy is durable, and that
 //! splits its run. Runs end with their term, and forgetting one only costs time.
@@ -11,7 +11,6 @@ use bytes::Bytes;
 use crate::protocol::model::register::RegisterKey;
 use crate::protocol::model::scan::{Direction, RangeScan, just_after};
 
-/// Of one partition.
 const RUNS_MAX: usize = 32;
 
 #[derive(Debug, Default)]
@@ -64,7 +63,7 @@ impl DeletedRuns {
         }
     }
 
-    /// The running turn has found a run with so many tombstones.
+    /// Adds a run with `deleted` tombstones. One with fewer than `deleted_min` only extends a known run.
     pub fn learn(&mut self, mut new: Run, deleted: usize, deleted_min: usize) {
         let known = self.runs.len();
         self.runs.retain(|run| {
@@ -79,13 +78,13 @@ impl DeletedRuns {
         });
         if deleted >= deleted_min || self.runs.len() < known {
             self.runs.push_back(new);
+            // The listing may have missed registers that were stored meanwhile, and a run would hide them.
             self.stored.iter().for_each(|key| split(&mut self.runs, key.stored().bytes()));
             self.runs.drain(..self.runs.len().saturating_sub(RUNS_MAX));
         }
     }
 }
 
-/// The smallest range that contains both.
 pub fn hull(a: &Range<Bytes>, b: &Range<Bytes>) -> Range<Bytes> {
     a.start.clone().min(b.start.clone())..a.end.clone().max(b.end.clone())
 }

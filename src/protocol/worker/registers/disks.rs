@@ -47,7 +47,7 @@ impl DiskConditions {
     pub fn have_room(&self, route: &Route, cx: &Context) -> bool {
         let has_room = |node| {
             node == route.view.me
-                || self.of(node) != DiskCondition::Full && cx.rpc.peers.should_send(node)
+                || (self.of(node) != DiskCondition::Full && cx.rpc.peers.should_send(node))
         };
         let is_any_full = route.others().flatten().any(|node| self.of(node) == DiskCondition::Full);
         self.own(cx) != DiskCondition::Full && (!is_any_full || is_quorum(route, has_room, &cx.env))

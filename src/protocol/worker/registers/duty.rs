@@ -1,4 +1,4 @@
-//! Duties: what a turn needs done to single keys. Each runs as a batch without requests.
+//! Duties: the loads and stores of single registers that a turn needs. Each runs as a batch without requests.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use crate::protocol::ring::zones::MinZones;
 #[derive(Debug)]
 pub enum Duty {
     Load(Load),
-    /// A quorum must accept the record. The clock is the one by which it has got a new TTL, if it has.
+    /// A quorum must accept the record. If it has a new TTL, this includes the clock that computed the expiry.
     Store(Record, Option<ClockBase>),
 }
 
@@ -47,7 +47,7 @@ pub struct Conditions {
 /// The duties that a turn waits for.
 #[derive(Debug, Default)]
 pub struct Duties {
-    /// Those whose key may still have a running batch.
+    /// Not started yet. A duty waits for the running batch of its key.
     due: BTreeMap<RegisterKey, Duty>,
     running: usize,
 }

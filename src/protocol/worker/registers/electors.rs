@@ -11,7 +11,7 @@ use crate::protocol::wire::message::{CallId, Vote};
 #[derive(Debug, Default)]
 pub struct Electors {
     prepare: Option<CallId>,
-    /// All that have promised, earliest first. Only so many of them count.
+    /// The replicas that have promised, earliest first. Only the first `count` did so before the current places.
     promised: SmallVec<NodeId, 3>,
     count: usize,
 }

@@ -10,10 +10,10 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::batch::Stamps;
 use crate::protocol::model::register::RegisterKey;
 
-/// Of one partition. Only groups that are being paged through have one.
+/// The limit for one partition. Only groups that are being paged through have a version.
 const VERSIONS_MAX: usize = 256;
 
-/// By a hash of the group's tag. Groups that share one only seem to change more often.
+/// The versions, by a hash of the group's tag. A collision only makes a group seem to change more often.
 #[derive(Debug, Default)]
 pub struct GroupVersions(BTreeMap<u64, u64>);
 

@@ -1,6 +1,6 @@
 //! The requests and places that wait for one key, in the order in which they will run.
 //!
-//! Only reads pass an empty place, and only if that and everything behind it are reads too.
+//! Only a read may overtake an empty place, and only if every place and request that it overtakes is a read too.
 
 use std::collections::VecDeque;
 
@@ -28,7 +28,6 @@ enum LineEntry {
     Request(OpId, Queued),
 }
 
-/// Where a request has gone.
 #[expect(clippy::large_enum_variant, reason = "the large one is the common one")]
 pub enum Entered {
     /// No place is in its way. The caller must run it or add it to `ready`, and then call `advance`.
@@ -54,6 +53,7 @@ impl Line {
         let writes = request.operation.is_write();
         let mut at = self.held.len();
         if let Some(id) = request.place {
+            // A write must not fill a read's place, because later reads may have overtaken that.
             let found = self.position(id).filter(|&at| self.held[at].writes() || !writes);
             let Some(own) = found else { return Entered::PlaceLost };
             self.held.remove(own);
@@ -88,7 +88,6 @@ impl Line {
         self.advance();
     }
 
-    /// Drops all empty places, and returns them.
     pub fn drop_places(&mut self) -> Vec<PlaceId> {
         let mut dropped = Vec::new();
         for entry in self.held.drain(..) {
@@ -118,7 +117,7 @@ impl Line {
 
     /// Whether an entry may run before the first `count` held ones.
     fn passes(&self, writes: bool, count: usize) -> bool {
-        count == 0 || !writes && !self.held.iter().take(count).any(LineEntry::writes)
+        count == 0 || (!writes && !self.held.iter().take(count).any(LineEntry::writes))
     }
 
     fn position(&self, id: PlaceId) -> Option<usize> {

@@ -1,4 +1,4 @@
-//! Lists the names in a range, in as many rounds as its caller needs.
+//! Asks a quorum for the register names in a range, in as many rounds as a query or a transaction needs.
 //!
 //! It leaves out the names whose tombstones are known to be final, so they are never loaded. They then count like
 //! names that have no record. The last name of each round always stays, because it marks how far the listing reaches.
@@ -35,10 +35,10 @@ pub struct Lister {
     pub listing: Listing,
     /// How many of its names are known to exist before they are loaded.
     pub existing: usize,
-    /// Includes those that it has left out.
+    /// The number of names received, including the skipped tombstones.
     listed: usize,
     pub round: Option<Box<Round>>,
-    /// The names that no stretch has taken yet, each with whether it was left out.
+    /// The names that `learn` has not processed yet, each with whether it was skipped as a tombstone.
     trail: VecDeque<(RegisterKey, bool)>,
     stretch: Stretch,
 }
@@ -46,13 +46,12 @@ pub struct Lister {
 /// The tombstones that have followed the last existing register.
 #[derive(Debug)]
 struct Stretch {
-    /// The bound next to that register, or that at which the range starts.
+    /// The key bound just past that register, or the start of the range if there is none.
     edge: Bytes,
     deleted: Option<Range<Bytes>>,
     count: usize,
 }
 
-/// What a round needs.
 #[derive(Clone, Copy)]
 pub struct Asking<'a> {
     pub ballot: Ballot,
@@ -96,7 +95,7 @@ impl Lister {
         self.listing.reach(&self.scan)
     }
 
-    /// Starts to list the next records, of about so many bytes, unless a round runs or none is left.
+    /// Starts a round that lists about `bytes` of records, unless one is running or the listing is complete.
     pub fn extend(
         &mut self,
         bytes: usize,
@@ -148,6 +147,7 @@ impl Lister {
         self.listed += keys.len();
         for (index, key) in keys.into_iter().enumerate() {
             let copy = own.next_if(|it| *it.0 == key).and_then(|it| *it.1);
+            // Only a final tombstone may be skipped. Otherwise another replica may hold a newer value.
             let exists = copy.filter(|it| finality.holds(&key, *it)).map(|it| it.exists);
             let is_skipped = self.skips_deleted && exists == Some(false) && index < marker;
             self.existing += usize::from(exists == Some(true));
@@ -208,7 +208,7 @@ impl Lister {
 }
 
 impl Finality<'_> {
-    /// By the rule of a batch, whose Accept is never abandoned within its ballot.
+    /// A copy of the current ballot is final once its batch has ended, because a term never abandons an Accept.
     fn holds(self, key: &RegisterKey, copy: LocalCopy) -> bool {
         (self.is_settled || copy.ballot == self.ballot) && !(self.is_changing)(key)
     }

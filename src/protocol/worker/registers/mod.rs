@@ -10,6 +10,9 @@
 //! Replicas agree on each key's whole state, without a log. One replica of a partition, the
 //! *proposer*, runs all its reads and writes. A *quorum* is the proposer itself and a majority of the
 //! replicas in every live placement version. docs/internals/register-protocol.md has the rules and their reasons.
+//!
+//! A *term* is one replica's time as the proposer. It runs the requests for one key in *batches*, and transactions
+//! and queries in *turns*. A *place* is a reserved position in a key's queue.
 
 mod acceptor;
 mod accepts;
@@ -74,7 +77,6 @@ use crate::protocol::wire::message::{
     Grant, OpenSession, PeerMessage, Question, RegisterMessage, Session, Vote,
 };
 
-/// One worker's part in the register protocol.
 #[derive(Debug, Default)]
 pub struct Registers {
     router: Router,
@@ -164,13 +166,13 @@ impl Registers {
                 {
                     accepts.on_sent(call, partition, &mut cx.env);
                 }
-                let stays = matches!(question, Question::Handover { disk, .. }
+                let is_deferred = matches!(question, Question::Handover { disk, .. }
                     if proposer.on_handover(sender.from, disk, partition, cx));
                 let may_propose = matches!(question, Question::Handover { .. })
                     && proposer::is_eligible(partition, cx);
                 let grant = Grant { may_propose, ..Grant::default() };
                 let asked = Asked { sender, partition, call, ballot, question, grant };
-                match cx.env.view().filter(|_| stays) {
+                match cx.env.view().filter(|_| is_deferred) {
                     Some(view) => {
                         acceptor::vote(&asked, Vote::Deferred(view.me), &proposer.disks, cx);
                     }
@@ -189,7 +191,6 @@ impl Registers {
         self.settle(cx);
     }
 
-    /// A peer requests a forwarding session.
     pub fn on_open_session(
         &mut self,
         from: NodeId,
@@ -322,7 +323,7 @@ impl Registers {
         self.settle(cx);
     }
 
-    /// A commit of a record has become durable. Its waiters must be told after this.
+    /// A commit of a record has become durable. Call this before its waiters resume, or a listing could skip the key.
     pub fn on_stored(&mut self, id: &RecordId, stored: &Bytes, cx: &Context) {
         if !cx.env.has(SeededDefect::DeletedRunStays) {
             self.proposer.on_stored(id, stored);
@@ -338,6 +339,7 @@ impl Registers {
     /// The local copy of a partition has lost data, or has missed a GC round.
     pub fn on_local_loss(&mut self, partition: Partition, cx: &mut Context) {
         self.acceptor.forget(|it| it == partition);
+        // A term trusts its own copy without asking a quorum, so after a loss it would serve stale states.
         if !cx.env.has(SeededDefect::BallotSurvivesLoss) {
             self.proposer.resign(partition, cx);
         }

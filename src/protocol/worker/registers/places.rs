@@ -12,7 +12,7 @@ use crate::protocol::worker::services::Env;
 /// A place that blocks a request is dropped after this many replica timeouts. That exceeds a
 /// coordinator's wait for its other claims, and precedes the start deadline of the blocked request.
 const BLOCKING_TIMEOUTS: u64 = 2;
-/// Any place is dropped after this many.
+/// A place that blocks nobody is dropped after this many replica timeouts.
 const IDLE_TIMEOUTS: u64 = 20;
 
 #[derive(Debug, Default)]
@@ -22,7 +22,6 @@ pub struct Places {
     is_armed: bool,
 }
 
-/// A place that has been empty for long.
 pub struct Overdue {
     pub partition: Partition,
     pub id: PlaceId,

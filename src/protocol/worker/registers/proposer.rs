@@ -1,9 +1,9 @@
 //! The proposer: begins and ends this worker's terms.
 //!
 //! A takeover starts with a partition's first request, or to warm it. A term *yields* by finishing its
-//! running batches, serving its places and refusing all other requests, so that a planned change leaves no outcome unknown. It
-//! does so for a better replica, at shutdown and when its node leaves the ring. It ends at once if a round
-//! is lost, if the local copy has lost data, or if reads have moved to other replicas.
+//! running batches, serving its places and refusing all other requests, so that a planned change leaves no outcome
+//! unknown. It does so for a better replica, at shutdown and when its node leaves the ring. It ends at once if a
+//! round is lost, if the local copy has lost data, or if reads have moved to other replicas.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -117,8 +117,8 @@ impl Proposer {
             return Reservation::TakingOver;
         };
         let lacks_room = self.places.count() >= cx.env.config.tuning.in_flight_max
-            || claim.access != Access::Read
-                && (cx.store.is_backlogged(&cx.env) || !self.disks.have_room(&route, cx));
+            || (claim.access != Access::Read
+                && (cx.store.is_backlogged(&cx.env) || !self.disks.have_room(&route, cx)));
         if term.is_yielding() {
             Reservation::NoProposer
         } else if term.ballot().is_none() {
@@ -187,7 +187,6 @@ impl Proposer {
         is_due
     }
 
-    /// How many takeovers are running.
     pub fn takeovers(&self) -> usize {
         self.takeovers.len()
     }
@@ -207,12 +206,12 @@ impl Proposer {
         self.terms.get_mut(&partition).is_some_and(|term| term.cancel(key, op, env))
     }
 
-    /// The replica that this one has stood back for.
+    /// The replica that this node currently defers to as the proposer.
     pub fn instead(&self, partition: Partition, env: &Env) -> Option<NodeId> {
         self.pause(partition, env)?.instead
     }
 
-    /// The replica that this one has stood back for has refused a request.
+    /// If this node defers to `node`, it stops doing so, because that replica has refused a request.
     pub fn on_refused_by(&mut self, partition: Partition, node: NodeId) {
         if self.pauses.get(&partition).is_some_and(|pause| pause.instead == Some(node)) {
             self.pauses.remove(&partition);
@@ -353,6 +352,7 @@ impl Proposer {
                 .env
                 .route(partition)
                 .filter(|route| route.own.is_some() || cx.env.has(SeededDefect::LeavingProposer));
+            // A copy that reads no longer use, or that is unconfirmed, may be stale.
             let Some(route) = route.filter(|_| cx.env.conditions.confirmed) else {
                 self.resign(partition, cx);
                 continue;
@@ -366,7 +366,7 @@ impl Proposer {
             }
             // A Prepare cannot be sent twice, so a takeover does not survive a change of replicas.
             let is_takeover = self.takeovers.contains_key(&partition);
-            if is_leaving || cx.env.conditions.draining || has_moved && is_takeover {
+            if is_leaving || cx.env.conditions.draining || (has_moved && is_takeover) {
                 self.give_way(partition, cx);
             }
         }
@@ -438,6 +438,7 @@ impl Proposer {
         request: &Queued,
         cx: &mut Context,
     ) -> Result<Arc<Route>, Refusal> {
+        // After a restore, new versions must exceed the backup's, so a term with a lower ballot must yield.
         if let Operation::Fence(floor) = request.operation {
             self.floor = self.floor.max(floor);
             let ballot = self.terms.get(&partition).and_then(Term::ballot);
@@ -514,7 +515,6 @@ impl Proposer {
         }
     }
 
-    /// Ends a term that has lost a round.
     fn fail(&mut self, partition: Partition, cx: &mut Context) {
         let is_full = |term: &Term| self.disks.block_quorum(term.route(), cx);
         let is_full = self.terms.get(&partition).is_some_and(is_full);
@@ -561,7 +561,7 @@ impl Proposer {
 /// Whether this node is a complete replica in the version that reads use, and is not about to go.
 pub fn is_eligible(partition: Partition, cx: &mut Context) -> bool {
     let Some(route) = cx.env.route(partition) else { return false };
-    let is_complete = !cx.is_any_rebuilding(partition) && !cx.lacks_gc_state(partition)
+    let is_complete = (!cx.is_any_rebuilding(partition) && !cx.lacks_gc_state(partition))
         || cx.env.has(SeededDefect::VoteWhileRebuilding);
     route.own.is_some()
         && is_complete

@@ -55,7 +55,7 @@ impl KeyQueue {
     }
 
     /// Reports the results of the batch, and returns how many of them wait for their messages.
-    /// Without `may_wait`, no request or place stays.
+    /// If `may_wait` is false, it also refuses all waiting requests and drops all places.
     pub fn finish(
         &mut self,
         key: &RegisterKey,
@@ -66,6 +66,7 @@ impl KeyQueue {
         let Some(mut batch) = self.batch.take() else { return 0 };
         let (now, partition) = (env.now.mono, batch.round.route().partition);
         batch.round.cancel(env);
+        // Requests that the batch has not run go back to the front, so they keep their order.
         while let Some(left) = batch.requests.pop_back() {
             self.line.ready.push_front(left);
         }
@@ -166,7 +167,7 @@ pub fn report(
 }
 
 fn is_complete(result: &RegisterResult) -> bool {
-    result.as_ref().is_ok_and(|it| it.extras.as_ref().is_none_or(|it| !it.is_partial))
+    result.as_ref().is_ok_and(|it| it.extras.as_ref().is_none_or(|extras| !extras.is_partial))
 }
 
 /// Whether the request is a watch that waits while the register has this version.

@@ -1,4 +1,4 @@
-//! A query in a turn, and its answer.
+//! A query that runs in a turn: builds its page from the loaded registers, and opens or closes its snapshot.
 
 use std::collections::BTreeMap;
 
@@ -19,10 +19,10 @@ pub struct Reader {
     pub op: OpId,
     pub key: RegisterKey,
     pub request: Queued,
-    /// The position of its lister.
     pub lister: usize,
+    /// From then on, the query returns a short page instead of loading more.
     pub hurry_at: Mono,
-    /// If it reads a later page of a snapshot, the stamp since which that has kept states.
+    /// For a later page of a snapshot: the stamp since which the snapshot has kept states.
     pub since: Option<Stamp>,
 }
 
@@ -54,7 +54,7 @@ impl Reader {
         found.map(Some).ok_or(RegisterError::NotStarted(Refusal::Stale))
     }
 
-    /// What it is about to open a snapshot of, given all that it will load.
+    /// The snapshot that this query will open, if any. Valid only once loading is complete.
     pub fn opens(
         &self,
         lister: &Lister,
@@ -89,6 +89,7 @@ impl Reader {
         if let Some((snapshot, id)) = snapshot.zip(query.snapshot()) {
             let mut covered =
                 listing.keys[..coverage.records].iter().filter_map(|it| loaded.get(it));
+            // No state was kept for a change in the gap, and GC may have removed the tombstone that shows one.
             if snapshot.has_collected(partition, cx) || covered.any(|it| it.changed > id.stamp) {
                 term.snapshots.close(partition, id);
                 return Err(RegisterError::SnapshotLost);
@@ -116,7 +117,7 @@ impl Reader {
         }
         let output = page.encode();
         let fits = allowance.check(output.len());
-        // A request that does not fit is repeated.
+        // An oversized page is requested again, so it closes only a snapshot that it has just opened.
         let unneeded =
             if fits.is_ok() { query.snapshot().filter(|_| hold.is_none()) } else { opened };
         unneeded.into_iter().for_each(|id| term.snapshots.close(partition, id));

@@ -73,6 +73,7 @@ pub fn cached_state(
     let is_final = is_partition_settled
         || [Ballot::of(state.stamp), settled].contains(&ballot)
         || cx.env.has(SeededDefect::TrustColdCopy);
+    // An expiry needs a batch, which stores the tombstone before it reports the register as absent.
     let may_have_expired = state.has_ttl()
         && (cx.env.expiry_clock().is_unknown()
             || state.has_expired(ballot, time(&cx.env).earliest));
@@ -135,7 +136,6 @@ impl Check {
         self.answers.is_empty()
     }
 
-    /// Refuses all its reads.
     pub fn abandon(self, refusal: Refusal, results: &mut Results, env: &mut Env) {
         self.round.cancel(env);
         let reads = self.answers.into_iter().chain(self.next);

@@ -13,8 +13,8 @@ use crate::protocol::wire::message::{CallId, Grant, Question, RegisterMessage, V
 use crate::protocol::worker::continuation::{RegisterTimer, Signal, Timer};
 use crate::protocol::worker::services::{Context, Env, Prefer, Route, zones};
 
-/// In microseconds. A link can stay busy with other traffic after it has dropped the question, and the
-/// partition's registers wait meanwhile.
+/// For how many microseconds a busy link can postpone a round's timeout. It can stay busy with other traffic after
+/// it has dropped the question, and the partition's registers wait meanwhile.
 const POSTPONED_MAX: u64 = 30_000_000;
 /// The replica timeouts after which a question is sent again to those that have not voted.
 const RESEND_AFTER: [u64; 3] = [1, 3, 7];
@@ -136,7 +136,7 @@ impl Round {
         round
     }
 
-    /// Asks the other replicas, with a new wording of the question if one is given.
+    /// Asks the other replicas. `question`, if given, replaces the one that the local replica was asked.
     pub fn open(&mut self, question: Option<Question>, cx: &mut Context) {
         if let Some(question) = question {
             self.question = question;
@@ -155,7 +155,6 @@ impl Round {
         *self = round;
     }
 
-    /// Makes its timer fire at `due` instead.
     pub fn set_timer(&mut self, due: Mono, env: &mut Env) {
         self.cancel(env);
         self.timer = arm(&self.route, self.call, due.micros_since(env.now.mono), env);
@@ -274,7 +273,7 @@ impl Round {
         let is_awaited = |node| {
             !is_rejected
                 || node == self.route.view.me
-                || self.timeouts < patience && cx.rpc.peers.should_ask(node)
+                || (self.timeouts < patience && cx.rpc.peers.should_ask(node))
         };
         let may_grant = |node| match self.vote(node) {
             Some(Vote::Granted(_)) => true,
@@ -323,7 +322,7 @@ impl Round {
         let peers = &cx.rpc.peers;
         let is_paused = |node| self.vote(node).is_none() && peers.may_be_paused(node, &cx.env);
         self.expects_more(HANDOVER_TIMEOUTS, cx)
-            || self.timeouts < HANDOVER_TIMEOUTS && self.route.others().flatten().any(is_paused)
+            || (self.timeouts < HANDOVER_TIMEOUTS && self.route.others().flatten().any(is_paused))
     }
 
     pub fn is_unanimous(&self) -> bool {
@@ -369,6 +368,7 @@ pub fn is_quorum(route: &Route, counts: impl Fn(NodeId) -> bool, env: &Env) -> b
 }
 
 pub fn is_majority(route: &Route, counts: impl Fn(NodeId) -> bool, env: &Env) -> bool {
+    // During a ring change, only a majority in every live version intersects the quorums of both placements.
     let newest = route.view.live().len() - 1;
     let count = |place: usize| {
         if place < newest && env.has(SeededDefect::NewestVersionOnly) {

@@ -83,7 +83,7 @@ impl Routed {
         env.now.mono.after_micros(micros).min(self.last_start)
     }
 
-    /// The same for a forward. Over a slow link, a large value would always arrive too late for that.
+    /// The start deadline of a forward. A large value gets more time, because it may have to cross a slow link.
     pub fn forward_deadline(&self, cx: &Context) -> Mono {
         let is_large = self.request.operation.value_bytes() > SMALL_VALUE_BYTES;
         if is_large && cx.rpc.peers.is_any_busy(&cx.env) {
@@ -92,7 +92,7 @@ impl Routed {
         self.start_deadline(&cx.env)
     }
 
-    /// From when the request's sender relies on a write not starting any more.
+    /// The time after which the request's sender assumes that the write can no longer start.
     pub fn start_limit(&self) -> Mono {
         match self.origin {
             Origin::Client(_) => self.deadline,
@@ -108,7 +108,7 @@ impl Routed {
             let is_up = |node| cx.rpc.peers.should_wait(node, &cx.env);
             let is_known = |node| !cx.rpc.peers.may_return(node, &cx.env);
             !is_majority(&route, is_up, &cx.env)
-                || self.passes >= PASSES_MIN && route.others().flatten().all(is_known)
+                || (self.passes >= PASSES_MIN && route.others().flatten().all(is_known))
         })
     }
 
@@ -135,7 +135,8 @@ impl Routed {
                 > operation.hold() + patience * u64::from(self.passes)
             && !peers.is_busy(sent.to, &cx.env);
         let silence = now.micros_since(sent.at.max(peers.last_heard(sent.to)));
-        let is_gone = sent.is_cut_off || !peers.should_ask(sent.to) && silence >= patience;
+        let is_gone = sent.is_cut_off || (!peers.should_ask(sent.to) && silence >= patience);
+        // Never before the start deadline: a write could otherwise start after the client's next request.
         now >= sent.start_by && (is_gone || is_overdue || now >= self.deadline)
     }
 

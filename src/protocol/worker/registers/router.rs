@@ -1,7 +1,7 @@
 //! The router: brings a request to the proposer of its partition, and the result back.
 //!
 //! A request goes to the reachable replicas in order of preference, until one starts it. A replica
-//! that has stood back for another relays the request to it, once. If all refuse, the coordinator starts
+//! that defers to another relays the request to it, once. If all refuse, the coordinator starts
 //! over after a pause, until the deadline or until it knows that there is no quorum.
 //!
 //! A request that fills a place goes only to the proposer that has granted it.
@@ -36,8 +36,8 @@ use crate::protocol::worker::services::{
     Context, Delivery, Env, OutboundSessions, Permit, Sender, zones,
 };
 
-/// The last start deadline leaves this part of the time, so that a refusal still arrives. A clock that is
-/// slewed slow also reaches it within the deadline in true time.
+/// The last start deadline leaves the request's time divided by this, so that a refusal still arrives in time. A
+/// clock that is slewed slow also reaches it within the deadline in true time.
 const RESERVE_DIVISOR: u64 = 10;
 /// The pause after all replicas have refused starts at this and doubles, in microseconds.
 const PAUSE_MIN: u64 = 5_000;
@@ -75,7 +75,7 @@ impl Router {
         self.requests.len() - self.watches
     }
 
-    /// The unknown outcomes that clients were told, and the running watches.
+    /// The numbers of unknown outcomes reported to clients, and of running watches.
     pub fn counts(&self) -> (u64, u64) {
         (self.unknown_outcomes, self.watches as u64)
     }
@@ -130,6 +130,7 @@ impl Router {
         let Sender { from, trace, .. } = sender;
         let Forward { call, session, sequence, start_by, timeout, may_relay, request, .. } =
             forward;
+        // Account for a paused clock first, or a write could start after its sender has given up.
         if request.operation.is_write() {
             self.check_lost_time(proposer, cx);
         }
@@ -154,6 +155,7 @@ impl Router {
                 let (origin, deadline) =
                     (Origin::Peer { from, call, may_relay }, now.after_micros(timeout));
                 let own = acceptor.confirm(partition, &request.operation, cx);
+                // The sender's vote confirms the ballot only if both nodes have the same promise and placement.
                 let agrees = own.as_ref() == forward.confirmation.as_deref()
                     || cx.env.has(SeededDefect::AnyPromiseConfirms);
                 let won = own.filter(|_| agrees && is_quorum_with(from, partition, &mut cx.env));
@@ -177,29 +179,28 @@ impl Router {
         let mut ops: Vec<OpId> = forwarded.map(|(op, _)| *op).collect();
         ops.sort_unstable();
         for op in ops {
-            let Some(it) = self.requests.get_mut(&op) else { continue };
-            it.last_start = Mono::default();
-            if it.attempt == Attempt::Local
-                && proposer.cancel(it.partition, &it.request.key, op, &mut cx.env)
+            let Some(routed) = self.requests.get_mut(&op) else { continue };
+            routed.last_start = Mono::default();
+            if routed.attempt == Attempt::Local
+                && proposer.cancel(routed.partition, &routed.request.key, op, &mut cx.env)
             {
                 self.finish(op, Err(RegisterError::NotStarted(Refusal::Stale)), &mut cx.env);
             }
         }
     }
 
-    /// The local proposer has a result.
     pub fn on_done(
         &mut self,
         (op, result): (OpId, RegisterResult),
         proposer: &mut Proposer,
         cx: &mut Context,
     ) {
-        let Some(it) = self.requests.get_mut(&op) else { return };
-        let may_relay = !matches!(it.origin, Origin::Peer { may_relay: false, .. })
-            && it.request.place.is_none();
-        if let Some(node) = proposer.instead(it.partition, &cx.env).filter(|_| may_relay) {
-            it.candidates.retain(|other| *other != node);
-            it.candidates.push(node);
+        let Some(routed) = self.requests.get_mut(&op) else { return };
+        let may_relay = !matches!(routed.origin, Origin::Peer { may_relay: false, .. })
+            && routed.request.place.is_none();
+        if let Some(node) = proposer.instead(routed.partition, &cx.env).filter(|_| may_relay) {
+            routed.candidates.retain(|other| *other != node);
+            routed.candidates.push(node);
         }
         self.on_result(op, result, proposer, cx);
     }
@@ -213,17 +214,17 @@ impl Router {
         cx: &mut Context,
     ) {
         let Some(&op) = self.calls.get(&call) else { return };
-        let Some(it) = self.requests.get(&op) else { return };
-        if !matches!(it.attempt, Attempt::Sent(sent) if sent.to == from) {
+        let Some(routed) = self.requests.get(&op) else { return };
+        if !matches!(routed.attempt, Attempt::Sent(sent) if sent.to == from) {
             return;
         }
         if let Err(RegisterError::NotStarted(refusal)) = result {
             if refusal < Refusal::Overloaded {
-                proposer.on_refused_by(it.partition, from);
+                proposer.on_refused_by(routed.partition, from);
             }
             // A new session also brings a new reading of the receiver's clock.
             if refusal == Refusal::Stale {
-                self.outbound.expire_link((from, it.partition.lane()));
+                self.outbound.expire_link((from, routed.partition.lane()));
             }
         }
         self.on_result(op, result, proposer, cx);
@@ -239,10 +240,12 @@ impl Router {
         proposer: &mut Proposer,
         cx: &mut Context,
     ) {
-        let Some(it) = self.calls.get(&call).and_then(|op| self.requests.get(op)) else { return };
-        let Attempt::Sent(sent) = it.attempt else { return };
+        let Some(routed) = self.calls.get(&call).and_then(|op| self.requests.get(op)) else {
+            return;
+        };
+        let Attempt::Sent(sent) = routed.attempt else { return };
         let is_newer = uptime <= most_elapsed(cx.env.now.mono.micros_since(sent.at));
-        let error = if is_newer && it.request.operation.is_write() {
+        let error = if is_newer && routed.request.operation.is_write() {
             RegisterError::Unknown
         } else {
             RegisterError::NotStarted(Refusal::Stale)
@@ -273,10 +276,10 @@ impl Router {
         cx: &mut Context,
     ) {
         for op in self.outbound.close((node, lane)) {
-            if let Some(it) =
+            if let Some(routed) =
                 self.requests.get(&op).filter(|it| it.attempt == Attempt::Opening(node))
             {
-                proposer.on_refused_by(it.partition, node);
+                proposer.on_refused_by(routed.partition, node);
                 self.try_next(op, proposer, cx);
             }
         }
@@ -299,12 +302,13 @@ impl Router {
             self.on_session_closed(node, lane, proposer, cx);
         }
         let mut affected = Vec::new();
-        for (op, it) in &mut self.requests {
-            if let Attempt::Sent(sent) = &mut it.attempt
+        for (op, routed) in &mut self.requests {
+            if let Attempt::Sent(sent) = &mut routed.attempt
                 && sent.to == node
             {
                 sent.is_cut_off |= reach == Reach::Away;
-                affected.extend((!it.request.operation.is_write()).then_some(*op));
+                // Only reads move on to another replica. A write may have started, and would then run twice.
+                affected.extend((!routed.request.operation.is_write()).then_some(*op));
             }
         }
         affected.sort_unstable();
@@ -312,29 +316,31 @@ impl Router {
     }
 
     pub fn on_timer(&mut self, op: OpId, proposer: &mut Proposer, cx: &mut Context) {
-        let Some(it) = self.requests.get_mut(&op) else { return };
-        let (now, lane) = (cx.env.now.mono, it.partition.lane());
-        match it.attempt {
+        let Some(routed) = self.requests.get_mut(&op) else { return };
+        let (now, lane) = (cx.env.now.mono, routed.partition.lane());
+        match routed.attempt {
             Attempt::Paused => self.start_pass(op, proposer, cx),
             // Withdrawing a request would lose its place, so that waits for the deadline.
             Attempt::Local
-                if (it.request.place.is_none() || now >= it.deadline)
-                    && proposer.cancel(it.partition, &it.request.key, op, &mut cx.env) =>
+                if (routed.request.place.is_none() || now >= routed.deadline)
+                    && proposer.cancel(routed.partition, &routed.request.key, op, &mut cx.env) =>
             {
                 self.on_result(op, Err(RegisterError::NotStarted(Refusal::NoQuorum)), proposer, cx);
             }
-            Attempt::Local if now < it.deadline => it.arm(op, it.deadline, &mut cx.env),
+            Attempt::Local if now < routed.deadline => routed.arm(op, routed.deadline, &mut cx.env),
             Attempt::Local => self.on_silence(op, proposer, cx),
             Attempt::Opening(node) => {
                 cx.env.signal(Signal::TimedOut(node));
                 self.try_next(op, proposer, cx);
                 self.on_session_closed(node, lane, proposer, cx);
             }
-            Attempt::Sent(sent) if it.is_hopeless(sent, cx) => self.on_silence(op, proposer, cx),
+            Attempt::Sent(sent) if routed.is_hopeless(sent, cx) => {
+                self.on_silence(op, proposer, cx);
+            }
             Attempt::Sent(sent) => {
                 let next = now.after_micros(cx.env.config.tuning.replica_timeout);
                 let due = if now < sent.start_by { next.min(sent.start_by) } else { next };
-                it.arm(op, due, &mut cx.env);
+                routed.arm(op, due, &mut cx.env);
                 cx.rpc.peers.check_alive(sent.to, &mut cx.env);
             }
         }
@@ -379,111 +385,114 @@ impl Router {
     }
 
     fn start_pass(&mut self, op: OpId, proposer: &mut Proposer, cx: &mut Context) {
-        let Some(it) = self.requests.get_mut(&op) else { return };
-        if let Some(place) = &it.request.place {
-            it.candidates.push(place.proposer);
-            it.refusal = Refusal::PlaceLost;
-        } else if let Some(route) = cx.env.route(it.partition) {
-            it.candidates.extend(route.replicas());
+        let Some(routed) = self.requests.get_mut(&op) else { return };
+        if let Some(place) = &routed.request.place {
+            routed.candidates.push(place.proposer);
+            routed.refusal = Refusal::PlaceLost;
+        } else if let Some(route) = cx.env.route(routed.partition) {
+            routed.candidates.extend(route.replicas());
             let peers = &cx.rpc.peers;
-            if it.passes < PASSES_WITHOUT_SLOW
-                && !it.candidates.iter().all(|&it| peers.should_avoid(it))
+            if routed.passes < PASSES_WITHOUT_SLOW
+                && !routed.candidates.iter().all(|&node| peers.should_avoid(node))
             {
-                it.candidates.retain(|node| !peers.should_avoid(*node));
+                routed.candidates.retain(|node| !peers.should_avoid(*node));
             }
             let disk = |node| proposer.disks.of_replica(node, &route, cx);
             let ranked =
-                it.candidates.iter().map(|&node| (rank(node, disk(node), &route, cx), node));
+                routed.candidates.iter().map(|&node| (rank(node, disk(node), &route, cx), node));
             let mut ranked: SmallVec<_, 3> = ranked.collect();
             ranked.sort_by(|a, b| b.0.cmp(&a.0));
-            it.candidates.iter_mut().zip(&ranked).for_each(|(node, ranked)| *node = ranked.1);
-            it.all_lack_quorum = it.candidates.len() == route.slots.len();
+            routed.candidates.iter_mut().zip(&ranked).for_each(|(node, ranked)| *node = ranked.1);
+            routed.all_lack_quorum = routed.candidates.len() == route.slots.len();
         }
-        it.passes += 1;
+        routed.passes += 1;
         self.try_next(op, proposer, cx);
     }
 
     /// Starts the next attempt. The last one must have been refused, unless the request is a read.
     fn try_next(&mut self, op: OpId, proposer: &mut Proposer, cx: &mut Context) {
-        let Some(it) = self.requests.get_mut(&op) else { return };
-        if let Attempt::Sent(sent) = std::mem::replace(&mut it.attempt, Attempt::Paused) {
+        let Some(routed) = self.requests.get_mut(&op) else { return };
+        if let Attempt::Sent(sent) = std::mem::replace(&mut routed.attempt, Attempt::Paused) {
             self.calls.remove(&sent.call);
         }
-        if let Err(refusal) = it.set_min_zones(&mut cx.env) {
+        if let Err(refusal) = routed.set_min_zones(&mut cx.env) {
             return self.finish(op, Err(RegisterError::NotStarted(refusal)), &mut cx.env);
         }
         let (now, me) = (cx.env.now.mono, cx.env.view().map(|view| view.me));
-        if let Operation::Watch { micros, .. } = &mut it.request.operation {
-            *micros = it.hold_until.micros_since(now);
+        if let Operation::Watch { micros, .. } = &mut routed.request.operation {
+            *micros = routed.hold_until.micros_since(now);
         }
-        while let Some(node) = it.candidates.pop().filter(|_| now < it.last_start) {
+        while let Some(node) = routed.candidates.pop().filter(|_| now < routed.last_start) {
             if Some(node) == me {
                 return self.run_locally(op, proposer, cx);
             } else if cx.rpc.peers.should_ask(node) {
                 return self.forward(op, node, proposer, cx);
             }
         }
-        if let Some(refusal) = it.refusal_of_place() {
+        if let Some(refusal) = routed.refusal_of_place() {
             return self.finish(op, Err(RegisterError::NotStarted(refusal)), &mut cx.env);
         }
-        let pause = (PAUSE_MIN << it.passes.min(8)).min(cx.env.config.tuning.replica_timeout / 2);
+        let pause =
+            (PAUSE_MIN << routed.passes.min(8)).min(cx.env.config.tuning.replica_timeout / 2);
         let resume = now.after_micros(pause / 2 + cx.env.random() % pause.max(1));
-        let is_client = matches!(it.origin, Origin::Client(_));
-        let is_final =
-            it.has_no_quorum(cx) || it.refusal >= Refusal::Overloaded && it.passes >= PASSES_MIN;
-        if is_client && !is_final && resume < it.last_start {
-            return it.arm(op, resume, &mut cx.env);
+        let is_client = matches!(routed.origin, Origin::Client(_));
+        let is_final = routed.has_no_quorum(cx)
+            || (routed.refusal >= Refusal::Overloaded && routed.passes >= PASSES_MIN);
+        if is_client && !is_final && resume < routed.last_start {
+            return routed.arm(op, resume, &mut cx.env);
         }
         let refusal = if is_client {
-            it.refusal.max(Refusal::NoQuorum)
+            routed.refusal.max(Refusal::NoQuorum)
         } else {
-            it.refusal.max(Refusal::NotProposer)
+            routed.refusal.max(Refusal::NotProposer)
         };
         self.finish(op, Err(RegisterError::NotStarted(refusal)), &mut cx.env);
     }
 
     fn run_locally(&mut self, op: OpId, proposer: &mut Proposer, cx: &mut Context) {
-        let Some(it) = self.requests.get_mut(&op) else { return };
-        if it.request.min_zones == MinZones::Two
-            && let Some(route) = cx.env.route(it.partition)
+        let Some(routed) = self.requests.get_mut(&op) else { return };
+        if routed.request.min_zones == MinZones::Two
+            && let Some(route) = cx.env.route(routed.partition)
             && route.one_zone_has_majority
             && !zones::span_two(&route, |target| cx.rpc.peers.can_count_on(target, &cx.env))
         {
             let refusal = Refusal::Zones(ZoneShortage::Unreachable);
             return self.on_result(op, Err(RegisterError::NotStarted(refusal)), proposer, cx);
         }
-        let (operation, start_by) = (it.request.operation.clone(), it.start_deadline(&cx.env));
-        it.attempt = Attempt::Local;
-        it.arm(op, start_by.after_micros(operation.hold()), &mut cx.env);
-        let allowance = it.request.allowance;
-        let ran_by = start_by.after_micros(it.deadline.micros_since(start_by) / 2);
+        let (operation, start_by) =
+            (routed.request.operation.clone(), routed.start_deadline(&cx.env));
+        routed.attempt = Attempt::Local;
+        routed.arm(op, start_by.after_micros(operation.hold()), &mut cx.env);
+        let allowance = routed.request.allowance;
+        let ran_by = start_by.after_micros(routed.deadline.micros_since(start_by) / 2);
         let queued = Queued {
             operation,
             allowance,
-            min_zones: it.request.min_zones,
+            min_zones: routed.request.min_zones,
             start_by,
             ran_by,
-            hold_until: it.hold_until,
-            trace: it.trace,
-            confirmed: it.votes.confirmed,
-            place: it.request.place.as_ref().map(|it| it.id),
-            is_restore: it.request.is_restore,
+            hold_until: routed.hold_until,
+            trace: routed.trace,
+            confirmed: routed.votes.confirmed,
+            place: routed.request.place.as_ref().map(|place| place.id),
+            is_restore: routed.request.is_restore,
         };
-        proposer.submit(it.partition, &it.request.key, op, queued, cx);
+        proposer.submit(routed.partition, &routed.request.key, op, queued, cx);
     }
 
     fn forward(&mut self, op: OpId, to: NodeId, proposer: &mut Proposer, cx: &mut Context) {
-        let Some(it) = self.requests.get_mut(&op) else { return };
-        let (now, partition, start_by) = (cx.env.now.mono, it.partition, it.forward_deadline(cx));
+        let Some(routed) = self.requests.get_mut(&op) else { return };
+        let (now, partition, start_by) =
+            (cx.env.now.mono, routed.partition, routed.forward_deadline(cx));
         if now >= start_by {
             return self.try_next(op, proposer, cx);
         }
-        it.arm(op, now.after_micros(cx.env.config.tuning.replica_timeout), &mut cx.env);
-        it.attempt = Attempt::Opening(to);
+        routed.arm(op, now.after_micros(cx.env.config.tuning.replica_timeout), &mut cx.env);
+        routed.attempt = Attempt::Opening(to);
         let link = (to, partition.lane());
-        let is_write = it.request.operation.is_write();
+        let is_write = routed.request.operation.is_write();
         let permit = if is_write {
-            self.outbound.acquire_bounded(link, op, start_by, it.start_limit(), &cx.env)
+            self.outbound.acquire_bounded(link, op, start_by, routed.start_limit(), &cx.env)
         } else {
             self.outbound.acquire(link, op, start_by, now)
         };
@@ -493,20 +502,22 @@ impl Router {
                 let start_by = if is_write { passed_by } else { start_by };
                 let call = cx.rpc.next_call(&cx.env);
                 self.calls.insert(call, op);
-                it.attempt = Attempt::Sent(Sent { to, call, at: now, start_by, is_cut_off: false });
+                routed.attempt =
+                    Attempt::Sent(Sent { to, call, at: now, start_by, is_cut_off: false });
                 let forward = Forward {
                     call,
                     session,
                     sequence,
                     start_by: deadline,
-                    timeout: it.deadline.micros_since(now),
-                    may_relay: matches!(it.origin, Origin::Client(_)),
-                    request: it.request.clone(),
-                    confirmation: it.votes.own.map(Box::new),
+                    timeout: routed.deadline.micros_since(now),
+                    may_relay: matches!(routed.origin, Origin::Client(_)),
+                    request: routed.request.clone(),
+                    confirmation: routed.votes.own.map(Box::new),
                 };
-                cx.env.send_register(to, partition, it.trace, RegisterMessage::Forward(forward));
+                let message = RegisterMessage::Forward(forward);
+                cx.env.send_register(to, partition, routed.trace, message);
                 if is_write {
-                    self.outbound.refresh(link, it.deadline, &mut cx.env);
+                    self.outbound.refresh(link, routed.deadline, &mut cx.env);
                 }
             }
             Permit::Queued => {}
@@ -534,14 +545,14 @@ impl Router {
         proposer: &mut Proposer,
         cx: &mut Context,
     ) {
-        let Some(it) = self.requests.get_mut(&op) else { return };
+        let Some(routed) = self.requests.get_mut(&op) else { return };
         match result {
             Err(RegisterError::NotStarted(Refusal::Oversized(_))) => {
                 self.finish(op, result, &mut cx.env);
             }
             Err(RegisterError::NotStarted(refusal)) => {
-                it.refusal = it.refusal.max(refusal);
-                it.all_lack_quorum &=
+                routed.refusal = routed.refusal.max(refusal);
+                routed.all_lack_quorum &=
                     matches!(refusal, Refusal::NoQuorum | Refusal::UncertainClock);
                 self.try_next(op, proposer, cx);
             }
@@ -553,13 +564,13 @@ impl Router {
     }
 
     fn finish(&mut self, op: OpId, result: RegisterResult, env: &mut Env) {
-        let Some(it) = self.requests.remove(&op) else { return };
-        self.watches -= usize::from(it.request.operation.is_watch());
-        it.timer.into_iter().for_each(|timer| env.timers.cancel(timer));
-        if let Attempt::Sent(sent) = it.attempt {
+        let Some(routed) = self.requests.remove(&op) else { return };
+        self.watches -= usize::from(routed.request.operation.is_watch());
+        routed.timer.into_iter().for_each(|timer| env.timers.cancel(timer));
+        if let Attempt::Sent(sent) = routed.attempt {
             self.calls.remove(&sent.call);
         }
-        match it.origin {
+        match routed.origin {
             Origin::Client(ticket) => {
                 self.unknown_outcomes += u64::from(result == Err(RegisterError::Unknown));
                 env.emit(WorkerEffect::RegisterReply(ticket, result));
@@ -567,8 +578,8 @@ impl Router {
             Origin::Peer { from, call, .. } => {
                 env.send_register(
                     from,
-                    it.partition,
-                    it.trace,
+                    routed.partition,
+                    routed.trace,
                     RegisterMessage::Reply(call, result),
                 );
             }

@@ -71,9 +71,10 @@ impl Settlement {
             return false;
         }
         roots.push(vote);
+        // A majority is not enough: any other replica may hold an unfinished write of an earlier proposer.
         let agrees = |node: NodeId| roots.contains(&(node, root));
         if route.targets.iter().all(|target| target.node.is_some_and(agrees))
-            || env.has(SeededDefect::MajoritySettles) && is_quorum(route, agrees, env)
+            || (env.has(SeededDefect::MajoritySettles) && is_quorum(route, agrees, env))
         {
             (self.state, self.doublings) = (SettlementState::Settled, 0);
         }

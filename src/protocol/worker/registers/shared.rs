@@ -23,6 +23,7 @@ pub struct Lost;
 
 /// The result of a request whose last round has not been won when its term ends.
 pub fn ended((op, _, result): Finished, refusal: Refusal) -> (OpId, RegisterResult) {
+    // A change may have reached a replica, where a later proposer can find it, so it must not be sent again.
     let has_changed = result.is_ok_and(|answer| answer.status == Status::Changed);
     (op, Err(if has_changed { RegisterError::Unknown } else { RegisterError::NotStarted(refusal) }))
 }

@@ -1,7 +1,7 @@
 //! The open snapshots of all terms of a worker, and the earlier states that they keep.
 //!
 //! Forgetting a snapshot is always safe, because its reader then finds a [gap](crate::protocol::model::register::Kept).
-//! So writers never wait for a reader. At a bound, the snapshot that has been idle longest goes.
+//! So writers never wait for a reader. When a limit is reached, the snapshot that has been idle longest is evicted.
 //!
 //! A value that expires ahead of a reader can also go without a write. GC leaves it for as long as it is
 //! [needed](Snapshots::need_expired). Replicas free its bytes without asking, and the read then fails.
@@ -23,7 +23,7 @@ use crate::protocol::wire::allowance::Allowance;
 use crate::protocol::worker::continuation::{RegisterTimer, Timer};
 use crate::protocol::worker::services::{Context, Env};
 
-/// Each write looks at all snapshots of its partition.
+/// This also bounds the cost of a write, which checks all snapshots of its partition.
 const SNAPSHOTS_MAX: usize = 256;
 /// A reader that takes no page for this long has probably gone.
 const IDLE_MICROS: u64 = 60_000_000;
@@ -40,7 +40,7 @@ type Name = (Partition, Stamp);
 #[derive(Debug, Default)]
 pub struct Snapshots {
     open: BTreeMap<Name, Snapshot>,
-    /// The sum over all of them.
+    /// The size of all kept states.
     bytes: usize,
     /// How many were forgotten at a bound on memory.
     evicted: u64,
@@ -60,7 +60,6 @@ pub struct Snapshot {
     used: Mono,
 }
 
-/// What snapshots borrow from a term.
 pub struct OfTerm<'a> {
     pub partition: Partition,
     pub stamps: &'a mut Stamps,
@@ -274,6 +273,7 @@ impl Snapshot {
 
     /// Returns the bytes that it has added.
     fn keep(&mut self, key: &Bytes, before: &RegisterState, freed: Option<Wall>) -> usize {
+        // Only the first change since `kept.since` replaces the state that the reader needs.
         if !self.keys.contains(key)
             || before.changed > self.kept.since
             || self.kept.states.contains_key(key)

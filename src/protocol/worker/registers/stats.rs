@@ -14,7 +14,7 @@ pub struct RegisterStats {
     /// Partitions that are settled in this node's term.
     pub settled: u64,
     pub snapshots: u64,
-    /// Of the earlier states that they keep.
+    /// The size of the states that open snapshots keep.
     pub snapshot_bytes: u64,
     pub snapshots_evicted: u64,
 }

@@ -1,7 +1,7 @@
 //! A takeover: how a replica becomes the proposer of a partition. No keys move.
 //!
 //! 1. *Handover.* It asks the reachable replicas for their promises. A better or busy proposer makes it
-//!    stand back, so a planned change interrupts no write. It therefore waits for a replica that is only
+//!    withdraw, so a planned change interrupts no write. It therefore waits for a replica that is only
 //!    late. Without a quorum, no promise is raised.
 //! 2. *Prepare.* It syncs a higher promise, and wins once a quorum has done the same. Their grants carry
 //!    the partition's journal, if it has one.
@@ -61,6 +61,7 @@ impl Takeover {
         if let Vote::Deferred(node) = vote {
             return TakeoverProgress::Failed(Some(node));
         }
+        // A grant with a corrupt journal must not count, or a committed transaction could be missed.
         if let Vote::Granted(grant) = &vote
             && grant.state.is_some()
             && journal_in(grant, self.round.route().partition).is_none()
@@ -86,6 +87,7 @@ impl Takeover {
             }
             Tally::Won => TakeoverProgress::Won(self.ballot),
             Tally::Pending => {
+                // Peers get the Prepare only after the local promise is durable, so a stalled disk deposes nobody.
                 if !round.is_open() && round.own_grant().is_some() {
                     round.open(None, cx);
                 }

@@ -38,7 +38,7 @@ use crate::protocol::wire::message::{CallId, Question, Vote};
 use crate::protocol::worker::continuation::OpId;
 use crate::protocol::worker::services::{Context, Env, RecordId, Route};
 
-/// A term yields after this many stamps. Its running batches cannot use up the rest.
+/// A term yields after half of its stamps. Its running batches cannot use up the other half.
 const STAMPS_MAX: u32 = 1 << 31;
 
 #[derive(Debug)]
@@ -66,7 +66,7 @@ pub struct Term {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     Serving,
-    /// The same, after it has granted a place.
+    /// Serving, and it has granted a place.
     Reserving,
     /// It takes only requests that fill a place, and finishes all that it has taken.
     Closing,
@@ -136,7 +136,6 @@ impl Term {
         ballot.is_some_and(|ballot| self.settlement.compare(ballot, &self.route, cx))
     }
 
-    /// The takeover is won.
     pub fn begin(
         &mut self,
         ballot: Ballot,
@@ -148,6 +147,7 @@ impl Term {
         let stamps = self.stamps.insert(Stamps { ballot, used: 0 });
         self.vacancy.renew(stamps);
         self.contact.on_win(&self.route, cx);
+        // The replay closes the partition. It must begin before any batch, which could see half a transaction.
         if let Some(journal) = newest_journal(prepare) {
             let gc_round = cx.gc.own_round(self.route.partition);
             self.turns.get_or_insert_default().recover(journal, gc_round, stamps, &cx.env);
@@ -205,6 +205,7 @@ impl Term {
                 return shared.results.push_back((op, Err(error)));
             }
             Entered::Held => {}
+            // While a batch runs, the cached copy may hold a write that no quorum has accepted yet.
             Entered::Ready(request) if is_at_rest && self.read(key, op, &request, shared, cx) => {}
             Entered::Ready(request) => {
                 self.keys.entry(key.clone()).or_default().line.ready.push_back((op, request));
@@ -374,6 +375,7 @@ impl Term {
     pub fn set_route(&mut self, route: Arc<Route>, restart: bool, cx: &mut Context) {
         self.route = route;
         if restart {
+            // Earlier votes and Merkle roots may come from replicas that have since left or lost data.
             if !cx.env.has(SeededDefect::SettledSurvivesView) {
                 self.settlement.clear();
             }
@@ -416,6 +418,7 @@ impl Term {
         }
         self.turns.iter_mut().for_each(|turns| turns.refuse_waiting(refusal, results, env));
         self.keys.retain(|_, queue| {
+            // A batch that waits for its job has sent no Accept, so its requests can still be refused.
             if let Some(mut batch) = queue.batch.take_if(|batch| batch.awaits_job()) {
                 batch.round.cancel(env);
                 self.rounds.remove(&batch.round.call());
@@ -457,7 +460,7 @@ impl Term {
         Ok(())
     }
 
-    /// Starts or advances a turn. `None` if that is not possible now.
+    /// Starts or advances a turn. Returns `None` if it has to wait.
     fn step_turns(
         &mut self,
         shared: &mut Shared<'_>,
@@ -489,7 +492,7 @@ impl Term {
         let has_granted =
             self.phase != Phase::Serving && !cx.env.has(SeededDefect::TurnSplitsWindow);
         let is_blocking = |queue: &KeyQueue| {
-            has_granted && queue.has_places()
+            (has_granted && queue.has_places())
                 || queue.batch.as_ref().is_some_and(|it| it.has_overdue_write(cx.env.now.mono))
         };
         let mut blocked_slots = BTreeSet::new();
@@ -551,7 +554,7 @@ impl Term {
         let answer = (op, result);
         if request.confirmed == Some(ballot)
             || cx.env.has(SeededDefect::ReadWithoutCheck)
-            || request.operation.needs_turn() && cx.env.has(SeededDefect::ReadOnlyUnconfirmed)
+            || (request.operation.needs_turn() && cx.env.has(SeededDefect::ReadOnlyUnconfirmed))
         {
             self.contact.on_win(&self.route, cx);
             shared.results.push_back(answer);
@@ -586,6 +589,7 @@ impl Term {
             return;
         }
         let route = &self.route;
+        // A duty goes first, because the key's requests wait until its turn has ended.
         let batch = if let Some((duty, conditions)) =
             self.turns.as_mut().and_then(|it| it.start_duty(key))
         {
@@ -664,7 +668,7 @@ impl Term {
 
 /// Whether a client's request must wait for a turn to open its slot.
 fn must_wait(key: &RegisterKey, request: &Queued, turns: &Turns, env: &Env) -> bool {
-    let passes = env.has(SeededDefect::SetPassesTurn) && request.operation.is_blind()
-        || env.has(SeededDefect::ReadPassesTurn) && !request.operation.is_write();
+    let passes = (env.has(SeededDefect::SetPassesTurn) && request.operation.is_blind())
+        || (env.has(SeededDefect::ReadPassesTurn) && !request.operation.is_write());
     turns.is_closed(key) && !passes
 }

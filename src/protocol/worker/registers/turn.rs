@@ -8,7 +8,7 @@
 //! A new proposer that finds a journal stores it under its own ballot, and goes on at *apply*.
 //!
 //! Invariants:
-//! - A register is written only after the journal that holds its state is committed. Repair spreads
+//! - A register is written only after the journal that holds its state is committed. Repair copies
 //!   single records, so nothing could undo an earlier write.
 //! - The journal is cleared after all its entries are applied, and before its slots open. Otherwise a
 //!   replay could revive a register that was deleted and collected since.
@@ -57,7 +57,7 @@ enum Stage {
     /// Scripts run outside the worker.
     Evaluating(Box<AwaitedJob>),
     Committing(Vec<(RegisterKey, Duty)>, Vec<Finished>),
-    /// With the duties of later waves.
+    /// Holds the duties that have not been issued yet.
     Applying(Vec<(RegisterKey, Duty)>, Vec<Finished>),
     Clearing,
     Over,
@@ -160,6 +160,7 @@ impl Turn {
             let is_changing = &|key: &_| (around.is_running)(key) || memory.runs.was_stored(key);
             loading.tally(Finality { ballot, is_settled, is_changing }, cx)?;
         }
+        // This wait orders commit, apply and clear: a stage starts only when a quorum has stored the previous one.
         if !self.duties.is_empty() {
             return Ok(None);
         }
@@ -189,7 +190,7 @@ impl Turn {
                 let AwaitedJob { transactions, clock, .. } = *job;
                 self.commit(transactions, evaluation, clock, &mut progress, around, memory, &cx.env)
             }
-            // Its journal is empty already.
+            // The committed journal has no entries, so there is nothing to apply or clear.
             Stage::Committing(applies, finished) if applies.is_empty() => {
                 progress.finished = finished;
                 Stage::Over
@@ -208,8 +209,9 @@ impl Turn {
                 Stage::Applying(self.apply_wave(rest), finished)
             }
             Stage::Applying(_, finished) => {
+                // Answer only now, because scans read the registers and not the journal.
                 progress.finished = finished;
-                // A journal that survives a lost zone is only replayed again.
+                // The clear needs no second zone. If it is lost, the journal is only replayed again.
                 self.conditions.min_zones = MinZones::One;
                 self.store_empty_journal(&mut around.term, memory);
                 Stage::Clearing
@@ -333,7 +335,7 @@ impl Turn {
                 finished.push((op, request, result));
             }
         }
-        // A job that was late has none.
+        // A job that has timed out has no workspace, and all its requests were refused above.
         let Some(workspace) = evaluation.workspace else { return Stage::Over };
         let journal = workspace.journal();
         // Messages leave only after a commit, so that they keep the order of the commits.

@@ -3,7 +3,8 @@
 //! A turn takes the waiting requests in order, up to its limits. It leaves out those whose slot has places,
 //! because it could otherwise run in the middle of a pipeline's window. No place is granted in such a slot
 //! meanwhile. It also leaves out a slot with a running write that may have been reported as unknown, because a
-//! listing would miss the item that it creates. Between two turns, each key that has waited starts one batch, so neither kind can starve.
+//! listing would miss the item that it creates. Between two turns, each key that has waited starts one batch, so
+//! neither turns nor batches can starve.
 
 use std::collections::BTreeSet;
 
@@ -27,7 +28,7 @@ use crate::protocol::ring::zones::MinZones;
 use crate::protocol::worker::continuation::OpId;
 use crate::protocol::worker::services::{Context, Env, RecordId};
 
-/// The queries and the transactions with ranges of one turn. Each can hold a large page in memory.
+/// The most queries and transactions with ranges in one turn. Each can hold a large page in memory.
 const QUERIES_MAX: usize = 16;
 
 #[derive(Debug, Default)]
@@ -56,7 +57,7 @@ enum Closed {
 }
 
 impl Turns {
-    /// The turns of a term whose takeover has found a journal.
+    /// Closes the partition, and replays the journal that a takeover has found.
     pub fn recover(
         &mut self,
         mut journal: Journal,
@@ -69,6 +70,7 @@ impl Turns {
         }
         self.memory.has_journal = true;
         self.memory.restoring.clone_from(&journal.closed);
+        // Even an empty journal is stored again. A minority may hold a newer one, which must never surface later.
         if !(journal.entries.is_empty() && env.has(SeededDefect::EmptyJournalNotSettled)) {
             self.running = Some(Turn::recover(journal, gc_round, stamps, env));
             self.closed = Closed::Partition;
@@ -103,7 +105,6 @@ impl Turns {
         }
     }
 
-    /// Whether the key is closed for a restore.
     #[inline]
     pub fn is_restoring(&self, key: &RegisterKey) -> bool {
         ClosedUnit::any_has(&self.memory.restoring, key)
@@ -194,7 +195,8 @@ impl Turns {
             let Surroundings { term, route, .. } = around;
             loading.add((op, key, request), route, term, &self.memory, &mut cx.env);
         }
-        // A quorum could miss a first journal that has reached only a minority.
+        // A takeover that finds no journal stores none, so it would not override entries that only a minority holds.
+        // A partition's first journal is therefore empty, and is stored before any with entries.
         let needs_marker = loading.writes() && !self.memory.has_journal;
         let turn = self.running.insert(Turn::new(loading, conditions));
         if needs_marker && !cx.env.has(SeededDefect::NoMarker) {
@@ -239,17 +241,17 @@ impl Turns {
         self.running.into_iter().for_each(|turn| turn.end(refusal, results, env));
     }
 
-    /// The first request always fits.
+    /// Takes the waiting requests that fit one turn. The first transaction is exempt from the limits on keys and bytes.
     fn take_requests(&mut self, blocked_slots: &BTreeSet<u32>) -> Vec<Waiting> {
         let mut keys = BTreeSet::new();
         let mut bytes = 0;
         let mut queries = 0;
         let mut is_first = true;
-        let fits = |it: &mut Waiting| {
-            if blocked_slots.contains(&it.slot) && !it.is_scan() {
+        let fits = |waiting: &mut Waiting| {
+            if blocked_slots.contains(&waiting.slot) && !waiting.is_scan() {
                 return false;
             }
-            let Operation::Transact(transaction) = &it.request.operation else {
+            let Operation::Transact(transaction) = &waiting.request.operation else {
                 queries += 1;
                 return queries <= QUERIES_MAX;
             };
@@ -260,11 +262,11 @@ impl Turns {
                 }
             }
             if keys.len() <= Transaction::KEYS_MAX {
-                keys.extend(keys_of(&it.request).iter().cloned());
+                keys.extend(keys_of(&waiting.request).iter().cloned());
             }
-            bytes += it.request.operation.value_bytes();
+            bytes += waiting.request.operation.value_bytes();
             std::mem::take(&mut is_first)
-                || keys.len() <= Transaction::KEYS_MAX && bytes <= Transaction::BYTES_MAX
+                || (keys.len() <= Transaction::KEYS_MAX && bytes <= Transaction::BYTES_MAX)
         };
         self.waiting.extract_if(.., fits).collect()
     }
