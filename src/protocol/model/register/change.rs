@@ -39,7 +39,7 @@ pub enum Condition {
     Exists(bool),
     Version(u64),
     Value(Bytes),
-    /// A counter from the first number to the second. An absent one is 0.
+    /// The counter lies between these inclusive bounds. An absent register counts as 0.
     Within(i64, i64),
 }
 
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn a_set_replaces_the_expiry_unless_it_keeps_it() {
+    fn a_set_replaces_the_ttl_unless_keep_ttl_is_given() {
         let set = |keep_ttl| Write::Set { kind: 0, value: "v".into(), ttl_ms: None, keep_ttl };
         assert_eq!(run(set(false), None, &holding("a")), Ok(stores("v", None)));
         assert_eq!(run(set(true), None, &holding("a")), Ok(stores("v", Some(5))));
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_canonical_form_of_an_integer_is_one() {
+    fn only_canonical_decimal_text_parses_as_an_integer() {
         for number in [0, 7, -7, 10, i64::MAX, i64::MIN] {
             assert_eq!(integer(number.to_string().as_bytes()), Some(number));
         }
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn another_type_can_only_be_replaced_expired_or_deleted() {
+    fn a_collection_can_be_deleted_but_not_read_incremented_or_compared() {
         let mut state = holding("1");
         state.value.as_mut().unwrap().kind = 1;
         let wrong = Err(RegisterError::WrongType);

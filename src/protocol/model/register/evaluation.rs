@@ -26,9 +26,9 @@ pub(crate) struct Queued {
     pub operation: Operation,
     pub allowance: Allowance,
     pub min_zones: MinZones,
-    /// It must not be applied from then on, because its sender may have given up.
+    /// The start deadline. A write must not be applied after it, because its sender may have given up.
     pub start_by: Mono,
-    /// Its job is given up then, so that the refusal arrives before the deadline.
+    /// The deadline of its job, early enough for the refusal to reach the client in time.
     pub ran_by: Mono,
     /// Until when a watch may wait.
     pub hold_until: Mono,
@@ -146,7 +146,8 @@ impl Evaluation {
     ) -> bool {
         let operation = &request.operation;
         // Late reads are safe, but their scripts would keep a backlog from clearing.
-        let may_be_late = operation.is_watch() || !operation.is_write() && effort == Effort::Inline;
+        let may_be_late =
+            operation.is_watch() || (!operation.is_write() && effort == Effort::Inline);
         let result = if self.voids_places && request.place.is_some() {
             Err(RegisterError::NotStarted(Refusal::PlaceLost))
         } else if now >= request.start_by && !may_be_late {
@@ -197,6 +198,7 @@ impl Evaluation {
         let after = changed.as_ref().unwrap_or(&self.state);
         let answer = Answer { extras, ..operation.answer(status, bytes, after, self.time.latest) };
         request.allowance.check(answer.value.len())?;
+        // The state changes only after the last check, so a refused request has no effect.
         if let Some(changed) = changed {
             if changed.expiry() != self.state.expiry() {
                 self.has_new_expiry = is_relative && changed.has_ttl();
@@ -251,6 +253,7 @@ impl Evaluation {
         }
         Transaction::admit(states.iter().map(RegisterState::size).sum(), allowance)?;
         allowance.check(bytes.len())?;
+        // Nothing below can fail, so the transaction changes all its registers or none.
         stamps.next();
         let workspace = self.workspace();
         for (index, is_relative) in changes {
@@ -269,7 +272,7 @@ impl Evaluation {
     fn meets_ttl(&mut self, transaction: &Transaction, states: &[RegisterState]) -> bool {
         let has_ranges = transaction.ranges().is_some_and(|it| !it.steps.is_empty());
         states.iter().any(RegisterState::has_ttl)
-            || has_ranges && self.workspace().all().values().any(RegisterState::has_ttl)
+            || (has_ranges && self.workspace().all().values().any(RegisterState::has_ttl))
     }
 
     fn workspace(&mut self) -> &mut Workspace {
@@ -292,7 +295,7 @@ impl Evaluation {
         }
     }
 
-    /// Whether it takes no more of so many requests.
+    /// Whether the evaluation is finished, given the number of its requests.
     pub(crate) fn is_over(&self, requests: usize) -> bool {
         self.is_closed || self.results.len() == requests
     }

@@ -51,7 +51,7 @@ impl ClosedUnit {
 }
 
 impl Journal {
-    /// Every transaction of the partition stores their names again.
+    /// The most closed units. Every commit of the journal stores all their names again.
     pub(crate) const CLOSED_MAX: usize = 256;
 
     pub fn of(record: &Record) -> Result<Self, DecodeError> {
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_journal_comes_back_from_its_record() {
+    fn a_journal_round_trips_through_its_record() {
         let closed = ClosedUnit { unit: RegisterKey::new(b"g{g}").unwrap(), owner: 7 };
         let closing = |it| Journal { closed: vec![closed.clone()], ..it };
         let (empty, full) = (journal(&[]), journal(&[Some("a"), None, Some("")]));

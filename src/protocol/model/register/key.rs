@@ -32,7 +32,7 @@ impl RegisterKey {
         u32::from(SLOT_HASH.checksum(tag(name).unwrap_or(name))) % Self::SLOTS
     }
 
-    /// The partition of every register whose name starts with `prefix`, if that holds a whole tag.
+    /// The partition of every register whose name starts with `prefix`, if that has a complete hash tag.
     pub(crate) fn only_partition(prefix: &[u8], partitions: u16) -> Option<Partition> {
         tag(prefix).map(|_| partition_of(prefix, partitions))
     }
@@ -113,7 +113,7 @@ impl RegisterKey {
         tag(&self.0.bytes()[1..])
     }
 
-    /// What a restore writes as one thing: the register's group, named by the prefix of its items, or else
+    /// The *unit* that a restore writes atomically: the register's group, named by the prefix of its items, or else
     /// all other registers with its hash tag, named `{TAG}`.
     pub fn unit(&self) -> Option<Self> {
         let tag = self.tag()?;
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_whole_tag_in_a_prefix_fixes_the_partition() {
+    fn only_a_complete_hash_tag_in_a_prefix_determines_the_partition() {
         let only = |prefix: &str| RegisterKey::only_partition(prefix.as_bytes(), 4096);
         assert_eq!([only("{foo}"), only("a{foo}b{")], [Some(Partition(3045).registers()); 2]);
         assert_eq!([only(""), only("foo"), only("a{foo"), only("{}{foo}")], [None; 4]);

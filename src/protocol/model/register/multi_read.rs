@@ -49,7 +49,7 @@ const SMALL_BYTES: usize = 1024;
 #[derive(Debug)]
 pub struct MultiRead {
     entries: Vec<Entry>,
-    /// The entries after so many are dropped at their first difficulty.
+    /// How many leading entries must be read. Later ones are dropped if they get no place or no proof.
     required: usize,
     /// The passes that have ended.
     pass: u32,
@@ -78,7 +78,7 @@ pub enum Action {
     Read(Vec<Read>),
     /// The pass has failed. Wait for a random part of this time, so that competing readers drift apart.
     Pause(Duration),
-    /// The latest values of so many first entries show one instant. They include the required ones.
+    /// The latest values of this many leading entries show one instant. They include the required ones.
     Done(usize),
     GiveUp,
 }
@@ -94,7 +94,7 @@ pub struct Read {
 /// What a read has found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sighting {
-    /// As a program gets it.
+    /// Also nonzero for an absent register, so that a create and a delete between two reads change it.
     pub version: u64,
     pub exists: bool,
 }
@@ -112,7 +112,7 @@ pub enum Outcome {
 #[derive(Clone, Copy, Debug)]
 enum Stage {
     Starting,
-    /// After so many claims.
+    /// With the number of times that this pass has sent claims.
     Claiming(u32),
     Pivot,
     Reading,
@@ -208,6 +208,7 @@ impl MultiRead {
                 self.spare.extend(entry.take_place());
             }
             Outcome::Found(sighting, bytes) => {
+                // A place does not hold back expiry, so it proves an absence only if that is older than the place.
                 let is_held = entry
                     .take_place()
                     .is_some_and(|place| sighting.exists || sighting.version < place.id.0);
@@ -266,7 +267,7 @@ impl MultiRead {
             // Only such a claim is granted for a large value. It also excludes other readers.
             let is_last_resort = sent + 1 == CLAIMS_MAX && entry.is_restless;
             let access = if is_last_resort { Access::Replace } else { Access::Read };
-            (sent == 0 || sent < CLAIMS_MAX && is_worth_repeating)
+            (sent == 0 || (sent < CLAIMS_MAX && is_worth_repeating))
                 .then(|| (at, Claim { key: entry.key.clone(), access }))
         };
         self.claimed.iter().filter_map(claim).collect()
@@ -290,7 +291,7 @@ impl MultiRead {
         let needs_no_proof = self.defects.has(SeededDefect::ReadKeyByKey);
         if self.entries.iter().all(|entry| entry.is_proven || needs_no_proof) {
             Action::Done(self.entries.len())
-        } else if self.pass >= PASSES_MAX || is_overdue && self.pass >= PASSES_MIN {
+        } else if self.pass >= PASSES_MAX || (is_overdue && self.pass >= PASSES_MIN) {
             Action::GiveUp
         } else {
             let late = self.pass.checked_sub(HOLDING_PASS).filter(|_| self.was_denied);

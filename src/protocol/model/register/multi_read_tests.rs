@@ -209,7 +209,7 @@ fn among_quiet(seed: u64, others: &[Register], trouble: f64) -> World {
 }
 
 #[test]
-fn a_read_shows_a_state_that_has_existed_where_reading_key_by_key_does_not() {
+fn a_multi_read_shows_one_instant_while_reading_key_by_key_does_not() {
     let (mut answered, mut torn) = (0, 0);
     for seed in 0..5_000 {
         let mut world = World::random(seed);
@@ -237,7 +237,7 @@ fn with_places_one_pass_is_enough_however_many_registers_are_written() {
 }
 
 #[test]
-fn registers_without_ordinary_places_can_be_written_all_the_time() {
+fn a_read_succeeds_while_large_or_transactional_registers_are_written() {
     let large = Register { is_large: true, ..hot() };
     let tagged = Register { has_transactions: true, ..hot() };
     for others in [

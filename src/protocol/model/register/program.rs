@@ -44,7 +44,7 @@ pub struct Extras {
     pub is_partial: bool,
     /// What must be published in the order of the register's commits.
     pub messages: Vec<Content>,
-    /// Where those messages stand among all of their connection.
+    /// The position of those messages among all that their connection has sent.
     pub sent: Position,
     /// How many subscriptions each has reached, if the proposer has published them and most nodes have
     /// confirmed that. Only this is sent to the coordinator.

@@ -1,4 +1,4 @@
-//! Queries: linearizable reads of a range of the registers whose names share a prefix with a whole hash tag.
+//! Queries: linearizable reads of a range of the registers whose names share a prefix with a complete hash tag.
 //!
 //! The request's key is that prefix, and the rest of a name is its *sort key*. Replicas *list* the names that
 //! they store in the range. The proposer merges a quorum's listings, and reads those registers in order.
@@ -46,7 +46,7 @@ pub enum Form {
     Page,
     /// As much as a turn reads.
     LargePage,
-    /// The same for a tool. It can cover the whole partition, so its sort keys are whole stored keys.
+    /// A large page for tools. It can cover the whole partition, so its sort keys are complete stored keys.
     /// It has the values of collections too.
     Stored,
     /// For a scan, with a hold and with whole stored keys. The answer is a [`KeptPage`](super::KeptPage).
@@ -115,7 +115,7 @@ pub struct QueryItem {
 pub struct Coverage {
     /// The listed records that the page covers.
     pub records: usize,
-    /// Of their keys and values.
+    /// The size of their keys and values.
     pub bytes: usize,
     /// Whether it takes no further record.
     pub(crate) is_finished: bool,
@@ -124,7 +124,7 @@ pub struct Coverage {
 }
 
 impl Form {
-    /// Those of a query without a hold. They are encoded by position.
+    /// The forms of a query without a hold. They are encoded by position.
     pub(crate) const ALL: [Self; 4] = [Self::Basic, Self::Page, Self::LargePage, Self::Stored];
     /// The same with a hold.
     pub(crate) const HELD: [Self; 3] = [Self::Page, Self::LargePage, Self::Kept];
@@ -152,7 +152,7 @@ impl Query {
         SortRange { start: self.start.clone(), end: self.end.clone() }.stored(self.prefix(key))
     }
 
-    /// What the replicas list first.
+    /// The range and the limits of the first listing round.
     pub fn scan(&self, key: &RegisterKey) -> RangeScan {
         let count = (self.limit as usize).min(self.items_max()).max(BASIC_RECORDS_MAX);
         RangeScan {
@@ -423,7 +423,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_skips_tombstones_and_says_where_to_go_on() {
+    fn a_page_skips_tombstones_and_reports_where_the_next_one_starts() {
         let value = Value { kind: Value::PLAIN, bytes: "v".into(), expiry: None, margin_ms: 0 };
         let live = RegisterState { stamp: Stamp(1), changed: Stamp(1), value: Some(value) };
         let states = [('a', live.clone()), ('b', RegisterState::default()), ('c', live)];

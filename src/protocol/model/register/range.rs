@@ -59,7 +59,7 @@ pub(super) struct RangeResults {
 impl TurnLimit {
     /// Deleted items do not count.
     pub(crate) const ITEMS_MAX: usize = 10_000;
-    /// Of keys and values.
+    /// Counts keys and values.
     pub(crate) const BYTES_MAX: usize = 4 << 20;
 }
 

@@ -72,7 +72,7 @@ pub enum Refusal {
     Zones(ZoneShortage),
     /// It exceeds its allowance. No other replica is tried.
     Oversized(Oversized),
-    /// The rest are the coordinator's own.
+    /// This and the following refusals come only from the coordinator.
     NotBootstrapped,
     UpgradeRequired,
     ShuttingDown,

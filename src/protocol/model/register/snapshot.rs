@@ -26,11 +26,11 @@ use crate::base::types::{Key, RoundNumber, Stamp, Wall};
 use crate::protocol::model::record::Record;
 use crate::protocol::wire::codec::{DecodeError, Reader, Write};
 
-/// A few milliseconds of loads.
+/// The size of each page after the first. Loading it blocks writers for a few milliseconds.
 const LATER_PAGE_ITEMS: u32 = 1_000;
 static ABSENT: RegisterState = RegisterState { stamp: Stamp(0), changed: Stamp(0), value: None };
 
-/// Says all that any proposer needs to go on with a snapshot. The default is older than every write.
+/// All that any proposer needs to continue a snapshot. The default is older than every write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SnapshotId {
     pub stamp: Stamp,
@@ -142,13 +142,13 @@ impl KeptPage {
         }
         let is_doubtful = |(key, changed): &(RegisterKey, Stamp)| {
             let may_have_changed = self.has_collected || *changed > self.id.stamp;
-            may_have_changed && (self.has_transactions || key.tag().is_some())
+            (may_have_changed && (self.has_transactions || key.tag().is_some()))
                 || ClosedUnit::any_has(&self.kept.closed, key)
         };
         let changes = entries.iter().filter_map(|(key, record)| {
             Some((RegisterKey::from_stored(key.clone())?, RegisterState::of(record).changed))
         });
-        // A collected tombstone may have followed it, and have been the last of its unit.
+        // GC may have removed the last tombstone of the unit that `before` belongs to, so that unit is doubtful too.
         let before = before.filter(|_| self.has_collected).map(|key| (key, Stamp::default()));
         let doubtful =
             before.into_iter().chain(changes).filter(is_doubtful).map(|it| it.0).collect();
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_gets_back_what_was_replaced_or_collected_and_loses_what_was_created() {
+    fn rewinding_restores_replaced_and_collected_registers_and_drops_new_ones() {
         let page = page(10, &[("{t}b", 2), ("{t}c", 3), ("{t}e", 5)]);
         let present = [("{t}a", 1), ("{t}b", 11), ("{t}d", 12), ("{t}e", 4)];
         assert_eq!(rewind(&page, &present), (vec![1, 2, 3, 5], vec![]));

@@ -111,7 +111,8 @@ impl RegisterState {
         self.value.as_ref()?.expiry
     }
 
-    /// For the proposer of `ballot`. An earlier one's clock may have been behind, so its expiry times get a margin.
+    /// Judges expiry for the proposer of `ballot`. It first adds a margin to an expiry that an earlier proposer has
+    /// stored, because that proposer's clock may have been behind.
     pub(crate) fn has_expired(&mut self, ballot: Ballot, now: Wall) -> bool {
         let is_inherited = Ballot::of(self.stamp) < ballot;
         let Some(value) = &mut self.value else { return false };
@@ -248,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restamp_is_undone_and_nothing_else() {
+    fn undoing_a_restamp_restores_the_record_of_the_last_change() {
         let (old, new) = (Ballot(1).stamp(1), Ballot(2).stamp(1));
         let mut written = state(old, old, Some("a"));
         written.value.as_mut().unwrap().margin_ms = 0;

@@ -42,7 +42,7 @@ pub struct TransactionStep {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StepResults {
-    /// One for each step, and then for each range. If any condition has failed, nothing was changed, and all show the present states.
+    /// One for each step, and then for each range. If a condition has failed, all show the unchanged states.
     Answers(Vec<Answer>),
     /// The step with this index cannot run on its register's value. Nothing was changed.
     Rejected(usize, RegisterError),
@@ -72,7 +72,7 @@ impl Transaction {
         let fits = keys.len() <= TurnLimit::ITEMS_MAX
             && ranges.steps.len() <= Ranges::STEPS_MAX
             && (ranges.steps.is_empty() || ranges.group.tag().is_some());
-        // It could otherwise fail, and would have to leave its unit as it was.
+        // A step that closes or reopens a unit must be alone. It takes effect first, and no later failure undoes it.
         let fits = fits && (ranges.on_unit().is_none() || keys.len() + ranges.steps.len() == 1);
         let (body, ranges) = (TransactionBody::Steps(steps), Some(Box::new(ranges)));
         Some(Self { keys, body, ranges }).filter(|it| fits && it.is_valid())
@@ -121,7 +121,7 @@ impl Transaction {
         }
     }
 
-    /// Refuses a transaction whose registers hold so many bytes, if that is too much.
+    /// Refuses a transaction whose values total more than `BYTES_MAX`, or more than its allowance.
     pub(crate) fn admit(bytes: usize, allowance: Allowance) -> Result<(), RegisterError> {
         if bytes > Self::BYTES_MAX {
             return Err(RegisterError::TooLarge);

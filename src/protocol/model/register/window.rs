@@ -26,11 +26,11 @@ pub struct Step<'a> {
     pub access: Access,
     /// Such a step keeps its place until the round ends.
     pub may_publish: bool,
-    /// It joins the window only among this many keys.
+    /// The step joins a window only if its key is among the first `keys_max`.
     pub keys_max: usize,
 }
 
-/// One connection's experience of contention.
+/// How many keys a connection claims in a round, and when it claims none. Both adapt to contention.
 #[derive(Debug)]
 pub struct Window {
     width: usize,

@@ -43,7 +43,8 @@ impl Workspace {
         self.new_ttls
     }
 
-    /// Refuses a transaction on a closed unit, unless it closes or reopens that for its owner. Returns whether it does.
+    /// Applies a step that closes or reopens a unit, and returns whether there was one. Refuses any other transaction
+    /// on a closed unit.
     pub(super) fn pass_closed(
         &mut self,
         first: &RegisterKey,
@@ -58,6 +59,7 @@ impl Workspace {
             let is_closed = keys.any(|key| ClosedUnit::any_has(&self.closed, key));
             return if is_closed { Err(RegisterError::Restoring) } else { Ok(false) };
         };
+        // Only the restore that has closed a unit may reopen it. Another one would expose it half written.
         let is_foreign = |it: &ClosedUnit| it.unit == unit && it.owner != owner;
         if owner != ClosedUnit::ANY_OWNER && self.closed.iter().any(is_foreign) {
             return Err(RegisterError::Restoring);
