@@ -53,8 +53,8 @@ pub fn on_range(sender: Sender, partition: Partition, request: &RangeRequest, cx
 pub fn on_page_read(scan: &ReplicaScan, result: Result<Page, ReadFailed>, cx: &mut Context) {
     let &ReplicaScan { sender, call, partition, round, omit_values_above, bound } = scan;
     let round = round.min(cx.gc.read_round(partition, false));
-    // A corrupt record may have been deleted during the read, and must not count as absent.
-    let page = result.ok().filter(|_| !cx.is_any_rebuilding(partition)).and_then(page_as_stored);
+    // A corrupt record or a moved partition may have been deleted during the read, and must not count as absent.
+    let page = result.ok().filter(|_| can_answer(sender, partition, cx)).and_then(page_as_stored);
     let answer = page.map_or(ScanAnswer::NotMine, |(mut entries, done)| {
         let corrupt = entries.iter().find(|(key, sealed)| sealed.verify(partition, key).is_err());
         if let Some((key, _)) = corrupt {
