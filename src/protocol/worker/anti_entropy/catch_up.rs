@@ -33,8 +33,8 @@ const REPLAY_GAP_MS: u64 = 250;
 /// The same over a slow link, besides the time in which that is busy. A comparison costs much more there,
 /// so this outlasts the pause between two passes of a replay. In microseconds.
 const SLOW_REPLAY_GAP: u64 = 2_000_000;
-/// A peer that is heard this long after it has connected, and has sent no hint, has none. Its link is busy
-/// with other traffic.
+/// A peer has no hints if another message arrives first, this long after it has connected. Its link is then
+/// busy with other traffic.
 const FIRST_HINT_MS: u64 = 30_000;
 
 /// A partition of either key space that is not known to be in sync with a peer.
@@ -140,9 +140,9 @@ impl CatchUp {
         // The last hint's own time on the link shows that the link is slow.
         let since = Mono(self.replay_seen.0.saturating_sub(REPLAY_GAP_MS * 1_000));
         let peers = &cx.rpc.peers;
-        // A large hint can take minutes. Streams are ordered, so the peer is not heard meanwhile.
+        // A large hint can take minutes. Streams are ordered, so no other message arrives meanwhile.
         let may_have_hints =
-            |node| self.first_hint_due.is_none_or(|due| peers.last_heard(node) < due);
+            |node| self.first_hint_due.is_none_or(|due| peers.last_message(node) < due);
         !lane.holds_registers()
             && peers.postponing(since, SLOW_REPLAY_GAP, &cx.env).any(may_have_hints)
     }

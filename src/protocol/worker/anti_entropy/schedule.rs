@@ -143,6 +143,7 @@ fn delay(cx: &Context) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::protocol::worker::services::Heard;
     use crate::protocol::worker::services::testing::node_id;
 
     #[test]
@@ -161,7 +162,7 @@ mod tests {
         schedule.request(Goal::Compare(0), node_id(1), cx);
         schedule.on_retry_timer(Goal::Compare(0), node_id(1), cx);
         assert_eq!(schedule.queue.waiting(), 0);
-        cx.rpc.peers.on_message(node_id(1), &mut cx.env);
+        cx.rpc.peers.on_heard(node_id(1), Heard::Message, &mut cx.env);
         schedule.on_retry_timer(Goal::Compare(0), node_id(1), cx);
         assert_eq!(schedule.queue.begin(|_| false), Some((Goal::Compare(0), node_id(1))));
     }

@@ -11,6 +11,7 @@ use crate::protocol::wire::message::{
 use crate::protocol::worker::anti_entropy::Request;
 use crate::protocol::worker::continuation::{Purpose, Sender};
 use crate::protocol::worker::replica::Replica;
+use crate::protocol::worker::services::Heard;
 use crate::protocol::worker::tombstone_gc::QuarantineOutcome;
 
 impl Worker {
@@ -32,7 +33,9 @@ impl Worker {
         ) {
             self.anti_entropy.on_foreground(&self.cx);
         }
-        if self.hears(sender.from) && self.cx.trusts_gc_state(sender, partition, &message) {
+        if self.hears(sender.from, Heard::Message)
+            && self.cx.trusts_gc_state(sender, partition, &message)
+        {
             self.route_message(sender, partition, message, Allowance::UNLIMITED);
         }
     }
@@ -41,18 +44,18 @@ impl Worker {
     pub(super) fn on_link_busy(&mut self, node: NodeId, micros: u64) {
         if !self.cx.env.is_unknown_peer(node) {
             self.cx.rpc.peers.on_link_busy(node, micros, &self.cx.env);
-            self.hears(node);
+            self.hears(node, Heard::BusyLink);
         }
     }
 
-    /// Notes a message from a peer. Returns false if the peer must be ignored.
-    fn hears(&mut self, from: NodeId) -> bool {
+    /// Notes a sign of life from a peer. Returns false if the peer must be ignored.
+    fn hears(&mut self, from: NodeId, heard: Heard) -> bool {
         let cx = &mut self.cx;
         if cx.env.is_unknown_peer(from) {
             cx.env.stats.messages_refused += 1;
             return false;
         }
-        if cx.rpc.peers.on_message(from, &mut cx.env) {
+        if cx.rpc.peers.on_heard(from, heard, &mut cx.env) {
             self.hints.on_replica_up(from, cx);
         }
         true

@@ -33,7 +33,7 @@ pub use self::gc_state::*;
 pub use self::hashing::*;
 pub use self::losses::*;
 pub use self::offer_epochs::*;
-pub use self::peers::{Peers, Prefer};
+pub use self::peers::{Heard, Peers, Prefer};
 pub use self::route::*;
 pub use self::rpc::{BACKGROUND_TIMEOUT, SMALL_VALUE_BYTES};
 pub use self::sessions::*;

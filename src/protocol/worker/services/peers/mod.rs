@@ -60,12 +60,21 @@ struct Peer {
     probe_armed: bool,
     timeouts: u32,
     last_heard: Mono,
+    last_message: Mono,
     /// When it was last found unreachable after it had been reachable.
     lost_at: Option<Mono>,
     /// When it was pinged, unless it has been heard since.
     pinged: Option<Mono>,
     latency: Latency,
     busy: BusyPeriods,
+}
+
+/// A sign that a peer is running.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Heard {
+    Message,
+    /// Only part of a message has crossed its link.
+    BusyLink,
 }
 
 /// The state of a node, from best to worst. This node is healthy or slow.
@@ -96,7 +105,12 @@ impl Peers {
         self.serving_since = now;
     }
 
-    /// When this worker last received a message from the peer.
+    /// When this worker last received a complete message from the peer.
+    pub fn last_message(&self, node: NodeId) -> Mono {
+        self.by_id.get(&node).map_or_default(|peer| peer.last_message)
+    }
+
+    /// When this worker last had any sign of life from the peer.
     pub fn last_heard(&self, node: NodeId) -> Mono {
         self.by_id.get(&node).map_or_else(Mono::default, |peer| peer.last_heard)
     }
@@ -165,9 +179,12 @@ impl Peers {
         allowed
     }
 
-    /// Records a message from a peer. Returns whether that ended its silence.
-    pub fn on_message(&mut self, node: NodeId, env: &mut Env) -> bool {
+    /// Records a sign of life from a peer. Returns whether that ended its silence.
+    pub fn on_heard(&mut self, node: NodeId, heard: Heard, env: &mut Env) -> bool {
         let Some(peer) = self.by_id.get_mut(&node) else { return false };
+        if heard == Heard::Message {
+            peer.last_message = env.now.mono;
+        }
         (peer.timeouts, peer.pinged, peer.last_heard) = (0, None, env.now.mono);
         let was_silent = std::mem::take(&mut peer.silent);
         if was_silent {
