@@ -12,7 +12,8 @@ use super::nodes::{ask_any, client};
 use crate::cli::term::{self, Output};
 use crate::client::Client;
 use crate::config::{HEALING_TIME_MAX, is_heal_after};
-use crate::proto::{Advice, HealingReport, Problem, SetPolicyRequest, WayOut};
+use crate::health::advice::way_out;
+use crate::proto::{Advice, HealingReport, Problem, SetPolicyRequest};
 
 /// Show or change when the cluster removes a member that is down
 #[derive(Args, Debug)]
@@ -102,14 +103,14 @@ fn document(report: &HealingReport, advice: &[Advice]) -> serde_json::Value {
         "activity": activity,
         "removed": report.removed,
         "waiting_joins": report.waiting_joins,
-        "advice": advice,
+        "advice": crate::health::json::advice(advice),
     })
 }
 
 fn lines(report: &HealingReport, advice: &[Advice]) -> Vec<String> {
     let seconds = |ms: u64| humantime::format_duration(Duration::from_secs(ms.div_ceil(1000)));
     let mut lines = vec![match report.after_ms {
-        0 => format!("Healing is off. To turn it on, {}.", WayOut::enable_healing().text),
+        0 => format!("Healing is off. To turn it on, {}.", way_out::enable_healing().text),
         after_ms => format!(
             "Healing is on: a member is removed once it has been down for {}.",
             seconds(after_ms)

@@ -66,7 +66,7 @@ pub async fn hints(args: HintsArgs) -> anyhow::Result<Exit> {
     let request = CollectRequest { hints: true, ..CollectRequest::default() };
     let view = super::nodes::collect(&client, request).await?;
     let answers: Vec<_> =
-        view.nodes.iter().map(|node| node.answer(|report| report.hints.clone())).collect();
+        view.nodes.iter().map(|node| Answer::of(node, |report| report.hints.clone())).collect();
     let (summary, none_left) = judge(&answers);
     exit::told(match args.show.output {
         Output::Json => term::json(&HintsDocument {

@@ -13,6 +13,7 @@ use crate::base::collections::{InsertAll as _, SmallMap};
 use crate::cli::term::table;
 use crate::cli::term::{self, Output};
 use crate::client::Client;
+use crate::health::capacity;
 use crate::proto::{
     Advice, CanRestartRequest, Capacity, MemberStatus, Move, NewWeight, NewZone, PlanRequest,
     PlanResponse, RingChange, Stage,
@@ -342,7 +343,7 @@ pub(super) fn print(plan: &PlanResponse, space: &Space, running: &Capacity) -> a
              moves above are relative to that unfinished version. If you apply this change now, \
              its moves and version hash can differ",
         );
-    } else if let Some(stall) = running.stall().filter(|_| plan.under_way) {
+    } else if let Some(stall) = capacity::stall(running).filter(|_| plan.under_way) {
         term::note(format_args!("another ring change must finish before this one, and {stall}"));
     } else if plan.under_way {
         term::note("another ring change is in progress; this one can be applied after it finishes");

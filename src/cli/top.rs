@@ -17,6 +17,7 @@ use super::nodes::{ask_any, client};
 use crate::base::item::item_of;
 use crate::cli::term::{self, Output, ProgressMeter, table};
 use crate::client::{Client, FullPage, FullScan, Options, ScanOptions};
+use crate::health::top::keys;
 use crate::health::top::report::{DEFAULT_ROWS, ROWS_MAX};
 use crate::health::top::{document, merge};
 use crate::proto::request_details::Scope;
@@ -98,16 +99,16 @@ async fn scan(args: &TopArgs) -> anyhow::Result<Exit> {
                 };
                 let is_other = |it: &mut LargeKey| it.key.iter().any(|key| key.name != item.group);
                 largest.extend(group.take_if(is_other));
-                group.get_or_insert_default().add_item(item, bytes);
+                keys::add_item(group.get_or_insert_default(), item, bytes);
             }),
             FullPage::Registers(page) => page.entries.into_iter().for_each(|entry| {
                 scanned += 1;
                 let bytes = entry.value.len() as u64;
-                let Some(key) = TopKey::of_register_group(entry.database, &entry.key) else {
+                let Some(key) = keys::of_register_group(entry.database, &entry.key) else {
                     return largest.push(row(Kind::Register, &entry.key, entry.database, bytes));
                 };
                 largest.extend(group.take_if(|it| it.key.as_ref() != Some(&key)));
-                group.get_or_insert_default().add_register_item(key, &entry.key, bytes);
+                keys::add_register_item(group.get_or_insert_default(), key, &entry.key, bytes);
             }),
         }
         largest = merge::largest(largest, limit);
@@ -250,7 +251,7 @@ fn client_cell(details: &RequestDetails) -> String {
 /// The name, the kind and the replicas.
 fn key_cells(key: Option<&TopKey>) -> [String; 3] {
     let Some(key) = key else { return ["(hidden)", "-", "-"].map(str::to_owned) };
-    let (name, kind) = match (key.register_item(), key.database) {
+    let (name, kind) = match (keys::register_item(key), key.database) {
         (Some(item), _) if item.sort.is_empty() => {
             (name_cell(&item.group), "register group".into())
         }

@@ -187,7 +187,7 @@ fn a_healthy_cluster_can_spare_any_member() {
     let cluster = Cluster::new();
     let line = "OK: 0 under-replicated and 0 unavailable partitions; all 4 nodes are healthy";
     assert_eq!(
-        (cluster.judgement().health.headline().as_str(), cluster.spared().as_str()),
+        (super::headline(&cluster.judgement().health).as_str(), cluster.spared().as_str()),
         (line, "abcd")
     );
     let unknown = cluster.restart("e");
@@ -204,7 +204,7 @@ fn dead_nodes_affect_only_their_partitions() {
     assert_eq!(cluster.restart("b").not_counted["d"], "is not responding: refused");
 
     let cluster = cluster.kill(C);
-    let (health, headline) = (cluster.health(), cluster.judgement().health.headline());
+    let (health, headline) = (cluster.health(), super::headline(&cluster.judgement().health));
     let line = "UNAVAILABLE: 1 under-replicated and 1 unavailable partitions; down: c, d";
     assert_eq!((headline.as_str(), health.verdict.as_str()), (line, "unavailable"));
     assert_eq!(health.summary, "UNAVAILABLE: down: c, d");

@@ -4,11 +4,11 @@ use serde::Serialize;
 
 use super::builds::{Build, ClusterLevel};
 use super::capacity::DiskDocument;
-use super::json;
 use super::under_way::UnderWay;
+use super::{gc_pauses, json};
 use crate::base::collections::ColdSort as _;
 use crate::proto::{
-    ClusterHealth, GcPause, NodeHealth, NodeView, RedisRefusal, SecurityWarning, StatusResponse,
+    ClusterHealth, NodeHealth, NodeView, RedisRefusal, SecurityWarning, StatusResponse,
     ZoneTolerance, node_health,
 };
 
@@ -56,7 +56,7 @@ pub struct Health {
     pub(crate) redis_refusals: Vec<RedisRefusal>,
     /// They change neither the verdict nor an exit code.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    gc_pauses: Vec<GcPause>,
+    gc_pauses: Vec<serde_json::Map<String, serde_json::Value>>,
     /// It changes neither the verdict nor an exit code.
     #[serde(flatten)]
     capacity: serde_json::Map<String, serde_json::Value>,
@@ -189,7 +189,7 @@ impl Health {
             permissive: health.permissive.clone(),
             security_warnings: health.security_warnings.clone(),
             redis_refusals: health.redis_refusals.clone(),
-            gc_pauses: health.gc_pauses.clone(),
+            gc_pauses: health.gc_pauses.iter().map(gc_pauses::document).collect(),
             capacity: json::capacity(health),
             members,
         }

@@ -3,15 +3,17 @@
 use crate::base::collections::SmallMap;
 use crate::base::types::{NodeName, Now};
 use crate::proto;
+use crate::proto::gc_pause::Reason;
 use crate::protocol::control::{
     Cause, ChangeReport, Control, GaveWay, HealingStatus, MemberReport, MemberState,
     MembershipReport, NotReady, Waits,
 };
 use crate::protocol::model::expiry::ClockFault;
 use crate::protocol::ring::capacity::DiskUse;
+use crate::protocol::ring::placement::Placement;
 use crate::protocol::step::{RepairReport, Stats};
 use crate::protocol::wire::message::PlacementTag;
-use crate::protocol::worker::ReplicaLag;
+use crate::protocol::worker::{self, ReplicaLag};
 
 /// A status in which only the fields about readiness are set.
 #[must_use]
@@ -119,132 +121,159 @@ pub(crate) fn narrow(number: impl TryInto<u32>) -> u32 {
     number.try_into().unwrap_or(u32::MAX)
 }
 
-impl From<Option<ClockFault>> for proto::ClockProblem {
-    fn from(fault: Option<ClockFault>) -> Self {
-        match fault {
-            None => Self::None,
-            Some(ClockFault::Unconfirmed) => Self::Unconfirmed,
-            Some(ClockFault::Stepped) => Self::Stepped,
-            Some(ClockFault::Disputed) => Self::Disputed,
+pub(crate) fn clock_problem(fault: Option<ClockFault>) -> proto::ClockProblem {
+    match fault {
+        None => proto::ClockProblem::None,
+        Some(ClockFault::Unconfirmed) => proto::ClockProblem::Unconfirmed,
+        Some(ClockFault::Stepped) => proto::ClockProblem::Stepped,
+        Some(ClockFault::Disputed) => proto::ClockProblem::Disputed,
+    }
+}
+
+#[must_use]
+pub fn placement_version(PlacementTag { number, hash }: PlacementTag) -> proto::PlacementVersion {
+    proto::PlacementVersion { number, hash }
+}
+
+pub(crate) fn disk_use(disk: proto::DiskUsage) -> DiskUse {
+    let proto::DiskUsage { used, free, data, min_free, file_system, .. } = disk;
+    DiskUse { data, used, free, min_free, file_system }
+}
+
+#[must_use]
+pub fn disk_usage(
+    DiskUse { data, used, free, min_free, file_system }: DiskUse,
+) -> proto::DiskUsage {
+    proto::DiskUsage { used, free, tables: 0, data, min_free, file_system }
+}
+
+#[must_use]
+pub fn member_status(member: MemberReport) -> proto::MemberStatus {
+    let state = match member.state {
+        MemberState::Alive => "alive",
+        MemberState::Suspect => "suspect",
+        MemberState::Down => "down",
+        MemberState::Unknown => "unknown",
+    };
+    proto::MemberStatus {
+        name: member.name,
+        node_id: member.id,
+        state: state.to_owned(),
+        reachable: member.reachable,
+        internal_address: member.internal_address,
+        client_address: member.client_address,
+        admin_address: member.admin_address,
+        generation: member.generation,
+        incarnation: member.incarnation.into(),
+        since_ms: member.since_ms,
+        home: member.home,
+        relay: member.relay,
+        zone: member.zone,
+        weight: member.weight,
+    }
+}
+
+#[must_use]
+pub fn repair(report: &RepairReport) -> proto::Repair {
+    proto::Repair {
+        partitions: report.partitions,
+        rebuilding: report.rebuilding,
+        waits_for: report.waits_for.keys().map(ToString::to_string).collect(),
+        waiting_partitions: report.waits_for.values().copied().collect(),
+        whole: report.whole,
+        whole_since_ms: report.whole_since.unwrap_or_default().0,
+        unverified: report.unverified,
+    }
+}
+
+#[must_use]
+pub fn change(report: ChangeReport) -> proto::Change {
+    let gave_way = |GaveWay { version, over, given_up }| {
+        let given_up = given_up.unwrap_or_default();
+        proto::GaveWay { version, over, given_up }
+    };
+    let wait = |Waits { name, stage, version, since_ms, reachable, remedy }| proto::Wait {
+        name,
+        stage,
+        version,
+        since_ms,
+        reachable,
+        remedy,
+    };
+    proto::Change {
+        live: report.live,
+        reads: report.reads,
+        all_acked: report.all_acked,
+        members: narrow(report.members),
+        acked: narrow(report.acked),
+        synced: narrow(report.synced),
+        reading: narrow(report.reading),
+        waits: report.waits.into_iter().map(wait).collect(),
+        left: Some(proto::Left {
+            operations: report.left.ops,
+            reads: report.left.reads,
+            partitions: report.left.exchanges,
+            hints: report.left.hints,
+        }),
+        gave_way: report.gave_way.map(gave_way),
+        replicas: report.replicas.into(),
+    }
+}
+
+#[must_use]
+pub fn counters(stats: &Stats) -> proto::Counters {
+    proto::Counters {
+        gets: stats.gets,
+        puts: stats.puts,
+        failures: stats.failures,
+        hints_written: stats.hints_written,
+        hints_replayed: stats.hints_replayed,
+        hints_held: stats.hints_held,
+        hint_bytes: stats.hint_bytes,
+        hint_bytes_max: stats.hint_bytes_max,
+        hints_refused: stats.hints_refused,
+        repairs_sent: stats.repairs_sent,
+        hedges: stats.hedges,
+        passed: stats.passed,
+        records_lost: stats.records_lost,
+        store_reads_failed: stats.store_reads_failed,
+        in_flight: stats.in_flight,
+        partitions_lost: stats.partitions_rebuilding,
+        messages_refused: stats.messages_refused,
+    }
+}
+
+pub(crate) fn gc_pause(pause: worker::GcPause) -> proto::GcPause {
+    let of = |reason: Reason| proto::GcPause { reason: reason.into(), ..proto::GcPause::default() };
+    match pause {
+        worker::GcPause::Disabled => of(Reason::Disabled),
+        worker::GcPause::Unreachable(members) => proto::GcPause {
+            nodes: members.iter().map(ToString::to_string).collect(),
+            ..of(Reason::Unreachable)
+        },
+        worker::GcPause::Healing { until } => {
+            proto::GcPause { until_ms: Some(until.0), ..of(Reason::Healing) }
         }
+        worker::GcPause::RingChange => of(Reason::RingChange),
     }
 }
 
-impl From<PlacementTag> for proto::PlacementVersion {
-    fn from(PlacementTag { number, hash }: PlacementTag) -> Self {
-        Self { number, hash }
-    }
-}
-
-impl From<proto::DiskUsage> for DiskUse {
-    fn from(disk: proto::DiskUsage) -> Self {
-        let proto::DiskUsage { used, free, data, min_free, file_system, .. } = disk;
-        Self { data, used, free, min_free, file_system }
-    }
-}
-
-impl From<DiskUse> for proto::DiskUsage {
-    fn from(DiskUse { data, used, free, min_free, file_system }: DiskUse) -> Self {
-        Self { used, free, tables: 0, data, min_free, file_system }
-    }
-}
-
-impl From<MemberReport> for proto::MemberStatus {
-    fn from(member: MemberReport) -> Self {
-        let state = match member.state {
-            MemberState::Alive => "alive",
-            MemberState::Suspect => "suspect",
-            MemberState::Down => "down",
-            MemberState::Unknown => "unknown",
-        };
-        Self {
-            name: member.name,
-            node_id: member.id,
-            state: state.to_owned(),
-            reachable: member.reachable,
-            internal_address: member.internal_address,
-            client_address: member.client_address,
-            admin_address: member.admin_address,
-            generation: member.generation,
-            incarnation: member.incarnation.into(),
-            since_ms: member.since_ms,
-            home: member.home,
-            relay: member.relay,
-            zone: member.zone,
-            weight: member.weight,
-        }
-    }
-}
-
-impl From<&RepairReport> for proto::Repair {
-    fn from(report: &RepairReport) -> Self {
-        Self {
-            partitions: report.partitions,
-            rebuilding: report.rebuilding,
-            waits_for: report.waits_for.keys().map(ToString::to_string).collect(),
-            waiting_partitions: report.waits_for.values().copied().collect(),
-            whole: report.whole,
-            whole_since_ms: report.whole_since.unwrap_or_default().0,
-            unverified: report.unverified,
-        }
-    }
-}
-
-impl From<ChangeReport> for proto::Change {
-    fn from(report: ChangeReport) -> Self {
-        let gave_way = |GaveWay { version, over, given_up }| {
-            let given_up = given_up.unwrap_or_default();
-            proto::GaveWay { version, over, given_up }
-        };
-        let wait = |Waits { name, stage, version, since_ms, reachable, remedy }| proto::Wait {
-            name,
-            stage,
-            version,
-            since_ms,
-            reachable,
-            remedy,
-        };
-        Self {
-            live: report.live,
-            reads: report.reads,
-            all_acked: report.all_acked,
-            members: narrow(report.members),
-            acked: narrow(report.acked),
-            synced: narrow(report.synced),
-            reading: narrow(report.reading),
-            waits: report.waits.into_iter().map(wait).collect(),
-            left: Some(proto::Left {
-                operations: report.left.ops,
-                reads: report.left.reads,
-                partitions: report.left.exchanges,
-                hints: report.left.hints,
-            }),
-            gave_way: report.gave_way.map(gave_way),
-            replicas: report.replicas.into(),
-        }
-    }
-}
-
-impl From<&Stats> for proto::Counters {
-    fn from(stats: &Stats) -> Self {
-        Self {
-            gets: stats.gets,
-            puts: stats.puts,
-            failures: stats.failures,
-            hints_written: stats.hints_written,
-            hints_replayed: stats.hints_replayed,
-            hints_held: stats.hints_held,
-            hint_bytes: stats.hint_bytes,
-            hint_bytes_max: stats.hint_bytes_max,
-            hints_refused: stats.hints_refused,
-            repairs_sent: stats.repairs_sent,
-            hedges: stats.hedges,
-            passed: stats.passed,
-            records_lost: stats.records_lost,
-            store_reads_failed: stats.store_reads_failed,
-            in_flight: stats.in_flight,
-            partitions_lost: stats.partitions_rebuilding,
-            messages_refused: stats.messages_refused,
-        }
+pub fn ring(name: String, placement: &Placement) -> proto::RingResponse {
+    let members = placement.members.iter().zip(placement.loads());
+    let members = members.map(|(member, load)| proto::RingMember {
+        name: member.name.to_string(),
+        zone: member.zone.clone(),
+        weight: member.weight,
+        partitions: load.partitions,
+        primaries: load.primaries,
+    });
+    proto::RingResponse {
+        name,
+        number: placement.tag.number,
+        hash: format!("{:016x}", placement.tag.hash),
+        replicas: placement.replicas.into(),
+        partitions: placement.partitions.into(),
+        members: members.collect(),
+        homes: placement.table.iter().map(|&replica| replica.into()).collect(),
     }
 }

@@ -1,14 +1,12 @@
 //! Why tombstone GC is paused, and until when. A pause does not change the verdict.
 
-use serde::{Serialize, Serializer};
-use serde_json::json;
+use serde_json::{Map, Value, json};
 
 use super::json::{enum_name, without_empty};
 use crate::base::collections::{SmallMap, SmallSet};
 use crate::base::text::{coarse, some_of};
 use crate::proto::gc_pause::Reason;
 use crate::proto::{ClusterHealth, ClusterView, GcPause};
-use crate::protocol::worker;
 
 /// One pause for each reason that any node reports.
 pub(super) fn merge(view: &ClusterView) -> Vec<GcPause> {
@@ -53,37 +51,19 @@ pub(super) fn notes(health: &ClusterHealth) -> impl Iterator<Item = String> {
     })
 }
 
-impl From<worker::GcPause> for GcPause {
-    fn from(pause: worker::GcPause) -> Self {
-        let of = |reason: Reason| Self { reason: reason.into(), ..Self::default() };
-        match pause {
-            worker::GcPause::Disabled => of(Reason::Disabled),
-            worker::GcPause::Unreachable(members) => Self {
-                nodes: members.iter().map(ToString::to_string).collect(),
-                ..of(Reason::Unreachable)
-            },
-            worker::GcPause::Healing { until } => {
-                Self { until_ms: Some(until.0), ..of(Reason::Healing) }
-            }
-            worker::GcPause::RingChange => of(Reason::RingChange),
-        }
-    }
-}
-
-impl Serialize for GcPause {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let reason = enum_name(self.reason().as_str_name(), "REASON_");
-        let fields = json!({ "reason": reason, "nodes": self.nodes, "until_ms": self.until_ms });
-        without_empty(fields).serialize(serializer)
-    }
+/// A pause in the documented JSON of `status`.
+pub(super) fn document(pause: &GcPause) -> Map<String, Value> {
+    let reason = enum_name(pause.reason().as_str_name(), "REASON_");
+    without_empty(json!({ "reason": reason, "nodes": pause.nodes, "until_ms": pause.until_ms }))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::base::types::{NodeName, Wall};
-    use crate::health::{Health, capacity, judge};
+    use crate::health::{Health, capacity, from_core, judge};
     use crate::proto::{MemberStatus, NodeReport, StatusResponse};
+    use crate::protocol::worker;
 
     #[test]
     fn status_names_each_reason_once_with_its_end() {
@@ -101,7 +81,7 @@ mod tests {
             [worker::GcPause::Disabled, unreachable("c"), healing()],
         ];
         for (node, pauses) in view.nodes.iter_mut().zip(reported) {
-            let (wall_ms, gc_pauses) = (1_000_000, pauses.map(Into::into).into());
+            let (wall_ms, gc_pauses) = (1_000_000, pauses.map(from_core::gc_pause).into());
             node.report = Some(NodeReport { wall_ms, gc_pauses, ..NodeReport::default() });
         }
         let health = judge(view, &[]).health;

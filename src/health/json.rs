@@ -1,6 +1,5 @@
 //! The documented JSON of the messages whose fields cannot be printed as they are.
 
-use serde::{Serialize, Serializer};
 use serde_json::{Map, Value, json};
 
 use crate::proto::{Advice, ClusterHealth, ReturnedData, WayOut};
@@ -9,7 +8,7 @@ use crate::proto::{Advice, ClusterHealth, ReturnedData, WayOut};
 pub(super) fn capacity(health: &ClusterHealth) -> Map<String, Value> {
     let capacity = health.capacity();
     let refused = capacity.refused_removals.iter().map(|it| (it.name.clone(), json!(it.reason)));
-    let returned = health.returned().map(|(name, data)| (name.to_owned(), json!(data)));
+    let returned = health.returned().map(|(name, data)| (name.to_owned(), returned_data(data)));
     without_empty(json!({
         "headroom_warning": capacity.headroom_warning,
         "healing_note": capacity.healing_note,
@@ -19,7 +18,7 @@ pub(super) fn capacity(health: &ClusterHealth) -> Map<String, Value> {
         "healing": capacity.healing,
         "is_healing": capacity.is_healing,
         "returned": returned.collect::<Map<_, _>>(),
-        "advice": capacity.advice,
+        "advice": advice(&capacity.advice),
     }))
 }
 
@@ -28,29 +27,27 @@ pub(super) fn enum_name(protobuf_name: &str, prefix: &str) -> String {
     protobuf_name.trim_start_matches(prefix).to_lowercase()
 }
 
-impl Serialize for Advice {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let problem = enum_name(self.problem().as_str_name(), "PROBLEM_");
-        let ways_out: Vec<Value> = self.ways_out.iter().map(way_out).collect();
-        json!({ "problem": problem, "goal": self.goal, "ways_out": ways_out }).serialize(serializer)
-    }
+pub(crate) fn advice(all: &[Advice]) -> Value {
+    let document = |advice: &Advice| {
+        let problem = enum_name(advice.problem().as_str_name(), "PROBLEM_");
+        let ways_out: Vec<Value> = advice.ways_out.iter().map(way_out).collect();
+        json!({ "problem": problem, "goal": advice.goal, "ways_out": ways_out })
+    };
+    all.iter().map(document).collect()
 }
 
-impl Serialize for ReturnedData {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let directories = || self.quarantined.iter();
-        let deletable = directories().filter(|it| it.is_deletable).map(|it| json!(it.path));
-        json!({
-            "is_delivering": self.is_delivering,
-            "holds_join": self.holds_join,
-            "delivered": self.delivered,
-            "refused": self.refused,
-            "refused_path": self.refused_path,
-            "quarantined": directories().map(|it| json!([it.path, it.bytes])).collect::<Value>(),
-            "deletable": deletable.collect::<Value>(),
-        })
-        .serialize(serializer)
-    }
+fn returned_data(data: &ReturnedData) -> Value {
+    let directories = || data.quarantined.iter();
+    let deletable = directories().filter(|it| it.is_deletable).map(|it| json!(it.path));
+    json!({
+        "is_delivering": data.is_delivering,
+        "holds_join": data.holds_join,
+        "delivered": data.delivered,
+        "refused": data.refused,
+        "refused_path": data.refused_path,
+        "quarantined": directories().map(|it| json!([it.path, it.bytes])).collect::<Value>(),
+        "deletable": deletable.collect::<Value>(),
+    })
 }
 
 fn way_out(way: &WayOut) -> Value {

@@ -6,13 +6,14 @@ use super::availability::Availability;
 use super::replicas::{Layout, Node, pending_hints, shares_placement};
 use super::tolerance::tolerance;
 use super::under_way::UnderWay;
-use super::{gc_pauses, refusals, rollback, security, skew, slow};
+use super::verdict::conclude;
+use super::{gc_pauses, ports, refusals, rollback, security, skew, slow, zones};
 use crate::base::text::{count, grouped, some_of};
 use crate::base::types::Partition;
 use crate::proto::node_health::Grade;
 use crate::proto::{
-    ClusterHealth, ClusterView, FullPort, NodeHealth, NodeReport, NodeView, PartitionCounts,
-    Repair, StatusResponse, Verdict, ZoneTolerance,
+    ClusterHealth, ClusterView, NodeHealth, NodeReport, NodeView, PartitionCounts, Repair,
+    StatusResponse, Verdict,
 };
 use crate::protocol::ring::placement::Placement;
 
@@ -54,12 +55,12 @@ pub(super) fn judge_layouts(view: ClusterView, layouts: &[Layout]) -> Judgement 
         tolerance,
         nodes,
         partitions,
-        zones: ZoneTolerance::new(&view, &availability),
+        zones: zones::tolerance(&view, &availability),
         redis_refusals: refusals::merge(ports.flat_map(|it| it.redis_refusals.iter().cloned())),
         gc_pauses: gc_pauses::merge(&view),
         ..ClusterHealth::default()
     };
-    health.conclude(verdict, cause);
+    conclude(&mut health, verdict, cause);
     security::add_warnings(&mut health, &view);
     health.view = Some(view);
     Judgement { health, availability }
@@ -211,7 +212,7 @@ fn reported_troubles(report: &NodeReport) -> Vec<String> {
             .then_some("does not count toward quorums until a majority has confirmed it");
         let all = [full, unconfirmed, skew::refusal(replica.clock())];
         troubles.extend(all.into_iter().flatten().map(str::to_owned));
-        troubles.extend(report.ports.iter().flat_map(|it| &it.full).map(FullPort::warning));
+        troubles.extend(report.ports.iter().flat_map(|it| &it.full).map(ports::warning));
     }
     if let Some(replica) = &report.replica {
         let witnesses = &replica.awaited_witnesses;

@@ -12,6 +12,7 @@
 //! Everything except `collect` is pure, apart from a cache in `capacity`.
 
 pub(crate) mod advice;
+mod answer;
 mod availability;
 #[cfg(test)]
 mod availability_tests;
@@ -23,7 +24,7 @@ mod document;
 pub(crate) mod explain;
 pub mod from_core;
 mod gc_pauses;
-mod json;
+pub(crate) mod json;
 mod judge;
 #[cfg(test)]
 mod judge_tests;
@@ -43,9 +44,9 @@ mod tolerance;
 pub mod top;
 mod under_way;
 mod verdict;
-mod view;
 mod zones;
 
+pub(crate) use answer::Answer;
 pub(crate) use availability::Availability;
 pub use availability::PartitionState;
 pub(crate) use builds::Build;
@@ -54,8 +55,8 @@ pub(crate) use document::{Grade, Health, Row};
 pub(crate) use judge::has_no_room;
 pub use judge::{Judgement, judge};
 pub(crate) use only_copy::{in_sync_without, removal_risks};
-pub(crate) use report::OWN_COMMIT;
+pub(crate) use report::{OWN_COMMIT, for_control};
 pub use restart::Scope;
 pub(crate) use skew::label as skew_label;
 pub(crate) use under_way::UnderWay;
-pub(crate) use view::Answer;
+pub(crate) use verdict::headline;

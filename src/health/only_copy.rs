@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::view::Answer;
+use super::answer::Answer;
 use crate::base::collections::InsertAll as _;
 use crate::base::types::NodeId;
 use crate::proto::{ClusterView, MemberStatus, Repair, StatusResponse};
@@ -10,7 +10,8 @@ use crate::proto::{ClusterView, MemberStatus, Repair, StatusResponse};
 /// The reasons why the dead member `name` may hold the only copy of some data.
 pub(crate) fn removal_risks(view: &ClusterView, knows: &StatusResponse, name: &str) -> Vec<String> {
     let others = knows.members.iter().filter(|member| member.home && member.reachable);
-    let answers = others.map(|member| view.answer_of(&member.name, |it| it.status.clone()));
+    let answers =
+        others.map(|member| Answer::of_member(view, &member.name, |it| it.status.clone()));
     let lacks = answers.filter_map(|answer| why(&answer, name));
     claimants(&knows.members, name).chain(lacks).collect()
 }

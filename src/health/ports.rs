@@ -18,17 +18,16 @@ impl ClientPort {
             Self::Redis => "redis",
         }
     }
+
+    /// The report that it is at this limit.
+    pub(crate) fn full(self, connections_max: usize) -> FullPort {
+        FullPort { port: self.label().to_owned(), connections_max: connections_max as u64 }
+    }
 }
 
-impl FullPort {
-    pub(crate) fn new(port: ClientPort, connections_max: usize) -> Self {
-        Self { port: port.label().to_owned(), connections_max: connections_max as u64 }
-    }
-
-    /// What is said about its node.
-    pub(super) fn warning(&self) -> String {
-        let port = if self.port == ClientPort::Redis.label() { "Redis" } else { &self.port };
-        let limit = count(self.connections_max, "connection");
-        format!("refuses new connections to its {port} port, which is at its limit of {limit}")
-    }
+/// What is said about the node of a full port.
+pub(super) fn warning(full: &FullPort) -> String {
+    let port = if full.port == ClientPort::Redis.label() { "Redis" } else { &full.port };
+    let limit = count(full.connections_max, "connection");
+    format!("refuses new connections to its {port} port, which is at its limit of {limit}")
 }

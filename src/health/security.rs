@@ -3,6 +3,7 @@
 //! They change neither the verdict nor an exit code: a rolling switch to TLS and a certificate renewal
 //! both wait for a healthy cluster after each restart.
 
+use super::verdict::conclude;
 use crate::base::collections::SmallMap;
 use crate::base::text::{coarse, some_of};
 use crate::proto::{CertificateExpiry, ClusterHealth, ClusterView, NodeReport, SecurityWarning};
@@ -47,7 +48,7 @@ pub(super) fn add_warnings(health: &mut ClusterHealth, view: &ClusterView) {
             cause.push(format!("security {what} on {}", some_of(names, ", ")));
         }
     }
-    health.conclude(health.verdict(), cause.join("; "));
+    conclude(health, health.verdict(), cause.join("; "));
     health.permissive = permissive;
     let warning = |(it, nodes): (Concern, _)| SecurityWarning { nodes, message: it.explain() };
     health.security_warnings = affected.into_iter().map(warning).collect();
@@ -121,7 +122,7 @@ mod tests {
             view.nodes.push(NodeView { report, ..NodeView::default() });
             health.nodes.push(NodeHealth { name, ..NodeHealth::default() });
         }
-        health.conclude(Verdict::Ok, "fine".to_owned());
+        conclude(&mut health, Verdict::Ok, "fine".to_owned());
         add_warnings(&mut health, &view);
         assert!(health.healthy);
         health

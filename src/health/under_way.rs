@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde::Serialize;
 
+use super::capacity::{is_remedy_advised, remedy};
 use crate::base::text::{coarse, grouped};
 use crate::proto::{Capacity, ClusterHealth, ClusterView, NodeView, StatusResponse, Wait};
 
@@ -96,9 +97,9 @@ impl UnderWay {
     /// The same, with remedies that take disk space and healing into account.
     pub(crate) fn explained_by(mut self, capacity: &Capacity) -> Self {
         for held in &mut self.waits {
-            if let Some(remedy) = capacity.remedy(&held.stage, held.reachable) {
+            if let Some(remedy) = remedy(capacity, &held.stage, held.reachable) {
                 held.remedy = remedy;
-                held.is_advised = capacity.is_remedy_advised(held.reachable);
+                held.is_advised = is_remedy_advised(capacity, held.reachable);
             }
         }
         self

@@ -58,7 +58,6 @@ use crate::protocol::model::op::{Failure, Op, Outcome};
 use crate::protocol::model::quorum::Consistency;
 use crate::protocol::model::register::{self, RegisterError, RegisterResult};
 use crate::protocol::model::scan::{ProbeQuery, RangeScan, ScanQuery};
-use crate::protocol::ring::capacity::DiskUse;
 use crate::protocol::ring::placement::{Placement, View};
 use crate::protocol::step::{MergedPage, ReadFailed};
 use crate::protocol::worker::inspect::Inspection;
@@ -148,7 +147,7 @@ impl NodeHandle {
 
     pub(super) fn is_disk_low(&self) -> bool {
         own_report::disk(&*self.0.store, &self.0.settings.node.data)
-            .is_some_and(|it| DiskUse::from(it).is_low())
+            .is_some_and(|it| from_core::disk_use(it).is_low())
     }
 
     pub(super) fn settings(&self) -> &Config {
@@ -224,7 +223,7 @@ impl NodeHandle {
 
     pub(super) fn members(&self) -> Vec<MemberStatus> {
         let members = self.core().members(self.0.node.clock.now());
-        members.into_iter().map(MemberStatus::from).collect()
+        members.into_iter().map(from_core::member_status).collect()
     }
 
     pub(super) fn seeds(&self) -> &[Seed] {
@@ -333,7 +332,7 @@ impl ClusterState for NodeHandle {
             let core = self.core();
             (core.members(now), core.new_node_id(), core.change_report(now))
         };
-        let members: Vec<_> = members.into_iter().map(MemberStatus::from).collect();
+        let members: Vec<_> = members.into_iter().map(from_core::member_status).collect();
         let repair = shared.node.host.repair_report();
         shared.meters.calls.add_uncounted_traffic(&mut stats);
         let lost = stats.partitions_rebuilding;
@@ -353,11 +352,11 @@ impl ClusterState for NodeHandle {
             rebuilding: rebuilding.unwrap_or_default(),
             durability: shared.settings.storage.durability.name().into(),
             members,
-            counters: Some((&stats).into()),
+            counters: Some(from_core::counters(&stats)),
             partition_bytes: partition_bytes(tables, repair.partitions),
             sync_bytes_per_second: shared.settings.anti_entropy.bytes_per_second,
-            repair: Some((&repair).into()),
-            change: Some(change.into()),
+            repair: Some(from_core::repair(&repair)),
+            change: Some(from_core::change(change)),
             synced_commit: shared.node.committer.synced().0,
             uptime_ms: shared.node.clock.uptime_ms(),
             ..from_core::readiness(not_ready)

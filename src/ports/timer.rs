@@ -9,8 +9,8 @@ use super::admission::access::Grant;
 use super::error;
 use crate::base::metrics::RequestResult;
 use crate::health::top::origin::Origin;
+use crate::health::top::slow_log::client_details;
 use crate::health::top::slow_log::{Asked, OK, SlowLog};
-use crate::proto::RequestDetails;
 
 /// Records its call when it is dropped, if that was slow. The default records nothing.
 #[derive(Default)]
@@ -79,8 +79,7 @@ impl Drop for Running {
         let took = self.began.elapsed();
         if self.log.is_slow(took, self.timeout) {
             let outcome = outcome(self.result.unwrap_or(RequestResult::Cancelled));
-            let client =
-                || RequestDetails::of_client(self.origin.client, self.grant.user(), [b"", b""]);
+            let client = || client_details(self.origin.client, self.grant.user(), [b"", b""]);
             self.log.record(self.origin, &self.asked, took, outcome, client);
         }
     }

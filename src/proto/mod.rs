@@ -5,6 +5,7 @@
 
 #![allow(missing_docs, clippy::all, clippy::pedantic)]
 
+mod accessors;
 pub(crate) mod codec;
 mod conflict;
 

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use coterie::base::types::NodeName;
 use coterie::client::{Client, Error, ErrorKind, Options};
+use coterie::health::from_core;
 use coterie::proto::{ApplyRequest, PlanRequest, RemoveRequest, RingChange};
 use coterie::proto::{MemberStatus, StatusResponse};
 use coterie::protocol::control::{AdminCommand, Agreed, ChangeReport, GaveWay, Refusal, Waits};
@@ -214,7 +215,7 @@ async fn the_status_tells_how_far_a_change_is() {
         left: Waiting { ops: 1, reads: 2, exchanges: 3, hints: 4 },
         gave_way: None,
     };
-    node.state().status.as_mut().unwrap().change = Some(change.into());
+    node.state().status.as_mut().unwrap().change = Some(from_core::change(change));
     let (server, client) = node.serve_client().await;
     let change = client.status(&server.address).await.unwrap().change.unwrap();
     assert_eq!((change.live.len(), change.reads.as_str()), (2, "1:aa"));
@@ -233,7 +234,7 @@ async fn who_waits_for_a_command_that_was_given_up_is_told_why_at_once() {
     let given_up = Some("add nodes first".to_owned());
     let gave_way = Some(GaveWay { version: MADE.to_string(), over: true, given_up });
     let change = ChangeReport { gave_way, ..ChangeReport::default() };
-    node.state().status.as_mut().unwrap().change = Some(change.into());
+    node.state().status.as_mut().unwrap().change = Some(from_core::change(change));
     let server = node.serve().await;
     let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_coterie"));
     command.args(["decommission", "node-3", "--wait", "--timeout", "30s"]);

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use coterie::base::types::NodeName;
+use coterie::health::from_core;
 use coterie::ports::http::{self, Hosts};
 use coterie::proto::StatusResponse;
 use coterie::protocol::step::{RepairReport, Stats};
@@ -96,8 +97,8 @@ async fn ring_and_hints_are_json_or_tables_as_asked_for() {
     let repair = RepairReport { partitions: 12, waits_for, ..RepairReport::default() };
     let stats = Stats { partitions_rebuilding: 7, ..Stats::default() };
     let status = StatusResponse {
-        repair: Some((&repair).into()),
-        counters: Some((&stats).into()),
+        repair: Some(from_core::repair(&repair)),
+        counters: Some(from_core::counters(&stats)),
         ..StatusResponse::default()
     };
     node.state().status = Some(status);

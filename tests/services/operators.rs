@@ -1,6 +1,7 @@
 //! What operators ask of one node: the ring, a key's place, and what is stored.
 
 use coterie::base::types::{Key, NodeName};
+use coterie::health::from_core;
 use coterie::proto::stored_copy::State;
 use coterie::proto::stored_sibling::Kind;
 use coterie::proto::{MemberStatus, StatusResponse};
@@ -95,15 +96,12 @@ async fn members_and_repair_are_told_by_themselves_as_the_status_tells_them() {
             weight: 3,
             ..MemberStatus::default()
         }],
-        repair: Some(
-            (&RepairReport {
-                partitions: 7,
-                rebuilding: 2,
-                waits_for: [(NodeName::new("node-1").unwrap(), 2)].into(),
-                ..RepairReport::default()
-            })
-                .into(),
-        ),
+        repair: Some(from_core::repair(&RepairReport {
+            partitions: 7,
+            rebuilding: 2,
+            waits_for: [(NodeName::new("node-1").unwrap(), 2)].into(),
+            ..RepairReport::default()
+        })),
         rebuilding: "a disk was lost".to_owned(),
         ..StatusResponse::default()
     });

@@ -58,7 +58,7 @@ fn complete(world: &mut World, Report { node: at, status, rest, .. }: &mut Repor
     for worker in world.nodes[*at].process.iter_mut().flat_map(|it| &mut it.workers) {
         repair.add(&worker.repair_report());
     }
-    status.repair = Some((&repair).into());
+    status.repair = Some(from_core::repair(&repair));
     let (node, is_delivering) = (&world.nodes[*at], world.is_delivering(*at));
     let (Some(control), Some(own)) = (node.control(), world.report_of(node, is_delivering)) else {
         return;
@@ -69,9 +69,9 @@ fn complete(world: &mut World, Report { node: at, status, rest, .. }: &mut Repor
         holds_join: true,
         ..ReturnedData::default()
     });
-    rest.disk = own.disk.map(Into::into);
+    rest.disk = own.disk.map(from_core::disk_usage);
     if let Some(replica) = &mut rest.replica {
-        replica.copied = own.copied.map(Into::into);
+        replica.copied = own.copied.map(from_core::placement_version);
         replica.is_disk_full = node.disk.pressure().0;
     }
 }

@@ -6,7 +6,6 @@
 use std::sync::Arc;
 
 use coterie::health::{Judgement, from_core, judge};
-use coterie::ports::grpc::operator::admin;
 use coterie::proto::{ClusterView, NodeReport, ReplicaState, StatusResponse};
 use coterie::protocol::control::NotReady;
 use coterie::protocol::ring::placement::Placement;
@@ -62,9 +61,9 @@ impl Report {
             name: node.name.to_string(),
             placement_number: newest.map_or(0, |it| it.tag.number),
             placement_hash: newest.map_or_default(|it| format!("{:016x}", it.tag.hash)),
-            members: control.members(now).into_iter().map(Into::into).collect(),
-            counters: Some((&node.stats()).into()),
-            change: Some(control.change_report(now).into()),
+            members: control.members(now).into_iter().map(from_core::member_status).collect(),
+            counters: Some(from_core::counters(&node.stats())),
+            change: Some(from_core::change(control.change_report(now))),
             ..from_core::readiness(not_ready)
         };
         let rebuilding = process.workers.iter().flat_map(Worker::incomplete_partitions);
@@ -117,7 +116,7 @@ impl Reports {
     pub(crate) fn collect(&self, asked: &Report, access: Access) -> Collected {
         let mut view = ClusterView::pending(asked.status.clone());
         let newest = asked.placements.last();
-        view.ring = newest.map(|it| admin::ring(asked.status.name.clone(), it));
+        view.ring = newest.map(|it| from_core::ring(asked.status.name.clone(), it));
         for node in &mut view.nodes {
             let (id, is_connected) = (node.member().node_id.clone(), node.member().reachable);
             node.direct = !is_connected && access == Access::Direct;

@@ -9,6 +9,7 @@ use crate::cli::exit::{Coded, Exit};
 use crate::cli::nodes::{ask_any, health};
 use crate::cli::term::{self, Output};
 use crate::client::{Client, Error};
+use crate::health::capacity::stall;
 use crate::health::{UnderWay, check_identity};
 use crate::proto::{Capacity, CollectRequest, GaveWay, MemberStatus, RingResponse, StatusResponse};
 
@@ -160,7 +161,7 @@ impl WaitArgs {
                         (capacity, checked) = (watchers.capacity().await, Instant::now());
                     }
                     let change = change.explained_by(&capacity);
-                    let causes = change.away().chain(capacity.stall());
+                    let causes = change.away().chain(stall(&capacity));
                     let stage: Vec<String> = [change.stage()].into_iter().chain(causes).collect();
                     let stage = stage.join("; ");
                     told.tell(output, &stage, &change.left());

@@ -15,6 +15,7 @@ use super::nodes::{self, ask_any, client};
 use crate::base::text::some_of;
 use crate::cli::term::{self, Output, coarse, table, yes_no};
 use crate::client::Client;
+use crate::health::headline;
 use crate::health::refusals::LISTED_MAX;
 use crate::health::{Build, Grade, Health, Row, capacity, skew_label};
 use crate::proto::{Advice, ClusterHealth, GaveWay, MemberStatus, RedisRefusal, StatusResponse};
@@ -109,7 +110,7 @@ pub async fn status(args: StatusArgs) -> anyhow::Result<Exit> {
         }
         let nodes = seen.as_ref().map_or(0, |health| health.nodes.len());
         let summary = match seen {
-            Ok(health) => health.headline(),
+            Ok(health) => headline(&health),
             Err(error) => error.to_string(),
         };
         if summary != told && args.show.output == Output::Text {
@@ -179,7 +180,7 @@ fn print_status(verdict: &ClusterHealth, all: bool) -> anyhow::Result<()> {
     let health = &Health::new(verdict);
     let level = &health.level;
     let identity = health.cluster_fingerprint.as_ref().unwrap_or(&health.cluster_id);
-    say(&verdict.headline())?;
+    say(&headline(verdict))?;
     say(&format!("Can the cluster tolerate a node failure? {}", health.tolerance))?;
     if let Some(zones) = &health.zones {
         say(&format!("Can it tolerate a zone failure? {}", zones.availability))?;

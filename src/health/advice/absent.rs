@@ -1,10 +1,11 @@
 //! Advice on members that are down or cut off.
 
 use super::known::Known;
-use super::way_out::listed;
+use super::way_out::{self, listed};
 use super::{growth, space};
 use crate::base::collections::SmallMap;
 use crate::base::types::{NodeName, Wall};
+use crate::health::report::for_control;
 use crate::health::{in_sync_without, lost_hints, removal_risks};
 use crate::proto::{Advice, ClusterView, NodeView, NotReadyCause, Problem, StatusResponse, WayOut};
 use crate::protocol::control::guards::{self, Facts, HealingVerdict};
@@ -31,7 +32,7 @@ pub(super) fn cut_off(known: &Known<'_>) -> Option<Advice> {
     Advice::new(
         Problem::CutOff,
         format!("To reconnect {name}"),
-        vec![WayOut::reconnect(&name, &peer)],
+        vec![way_out::reconnect(&name, &peer)],
     )
 }
 
@@ -50,9 +51,9 @@ pub(super) fn blocking_removal(known: &Known<'_>) -> Option<Advice> {
     let blocked = states.find(|it| !it.blocking_removal.is_empty())?;
     let name = NodeName::new(&blocked.blocking_removal).ok()?;
     let way = if blocked.removal_needs_its_vote {
-        WayOut::remove_accepting_loss(&name)
+        way_out::remove_accepting_loss(&name)
     } else {
-        WayOut::remove(&name, &format!("stop {name} and "))
+        way_out::remove(&name, &format!("stop {name} and "))
     };
     Advice::new(Problem::BlockingRemoval, format!("To finish the removal of {name}"), vec![way])
 }
@@ -71,7 +72,7 @@ pub(super) fn down(known: &Known<'_>) -> Option<Advice> {
         return None;
     }
     let mut ways =
-        vec![WayOut::start(&names).followed_by("(if already running, check the network)")];
+        vec![way_out::start(&names).followed_by("(if already running, check the network)")];
     if has_majority {
         let (replacements, losses) = replacements(known, &names);
         ways.extend(replacements.into_iter().chain(doing_without(known, &names)).chain(losses));
@@ -89,12 +90,16 @@ fn replacements(known: &Known<'_>, names: &[NodeName]) -> (Option<WayOut>, Vec<W
             Some(NotReadyCause::NeedsRollbackConsent) => rolled_back.push(name.clone()),
             None if !is_last_copy(known, name) => safe.push(name.clone()),
             Some(_) | None => {
-                lost = lost.or_else(|| Some(WayOut::accept_loss(name, *known.ring.ids.get(name)?)));
+                lost =
+                    lost.or_else(|| Some(way_out::accept_loss(name, *known.ring.ids.get(name)?)));
             }
         }
     }
-    let rollback = (!rolled_back.is_empty()).then(|| WayOut::accept_rollback(&rolled_back));
-    ((!safe.is_empty()).then(|| WayOut::replace(&safe)), rollback.into_iter().chain(lost).collect())
+    let rollback = (!rolled_back.is_empty()).then(|| way_out::accept_rollback(&rolled_back));
+    (
+        (!safe.is_empty()).then(|| way_out::replace(&safe)),
+        rollback.into_iter().chain(lost).collect(),
+    )
 }
 
 fn is_last_copy(known: &Known<'_>, name: &NodeName) -> bool {
@@ -129,7 +134,7 @@ fn healing(known: &Known<'_>, dead: &NodeName) -> Option<WayOut> {
     let Known { situation, healing, membership, .. } = known;
     let members = known.reported().filter(|(_, node, _)| node.member().home);
     let reports: SmallMap<NodeName, NodeReport> =
-        members.map(|(name, _, own)| (name, own.for_control())).collect();
+        members.map(|(name, _, own)| (name, for_control(own))).collect();
     let would_heal = |baseline: u32| {
         let others = situation.down.iter().chain(&situation.removed).filter(|name| *name != dead);
         // The delay is as good as over.
@@ -151,10 +156,10 @@ fn healing(known: &Known<'_>, dead: &NodeName) -> Option<WayOut> {
     let purpose = format!("to let healing remove {dead}");
     let heals_unheld = healing.hold_ms == 0 && would_heal(membership.baseline);
     match healing.after_ms {
-        0 => heals_unheld.then(|| WayOut::enable_healing().followed_by(&purpose)),
-        _ if heals_unheld => Some(WayOut::wait_for_healing(dead)),
+        0 => heals_unheld.then(|| way_out::enable_healing().followed_by(&purpose)),
+        _ if heals_unheld => Some(way_out::wait_for_healing(dead)),
         // A resume also accepts the present size of the ring.
-        _ => would_heal(known.membership.voters).then(|| WayOut::resume().followed_by(&purpose)),
+        _ => would_heal(known.membership.voters).then(|| way_out::resume().followed_by(&purpose)),
     }
 }
 
@@ -174,9 +179,9 @@ fn removal(known: &Known<'_>, name: &NodeName) -> Option<WayOut> {
         || may_have_hints()
         || is_last_copy(known, name);
     Some(if is_risky {
-        WayOut::remove_accepting_loss(name)
+        way_out::remove_accepting_loss(name)
     } else {
-        WayOut::remove(name, &format!("if {name} is permanently down, "))
+        way_out::remove(name, &format!("if {name} is permanently down, "))
     })
 }
 
@@ -190,11 +195,11 @@ fn without_majority(known: &Known<'_>, names: &[NodeName]) -> Vec<WayOut> {
     let resumption = if !names.iter().any(is_rolled_back) {
         None
     } else if is_majority_lost(known.membership.voters as usize, claimed.len()) {
-        Some(WayOut::accept_rollback(&[]))
+        Some(way_out::accept_rollback(&[]))
     } else {
-        Some(WayOut::replace(&silent))
+        Some(way_out::replace(&silent))
     };
-    resumption.into_iter().chain([WayOut::salvage()]).collect()
+    resumption.into_iter().chain([way_out::salvage()]).collect()
 }
 
 /// The advice of a node that waits to be admitted. It has no view of the ring.
@@ -205,6 +210,6 @@ pub(crate) fn without_ring(view: &ClusterView) -> Option<Advice> {
     let own = view.own_report().and_then(|it| it.membership.as_ref());
     let voters = own.map_or(view.nodes.len(), |it| it.voters as usize);
     let ways = is_majority_lost(voters, claimed)
-        .then(|| vec![WayOut::accept_rollback(&[]), WayOut::salvage()]);
+        .then(|| vec![way_out::accept_rollback(&[]), way_out::salvage()]);
     Advice::new(Problem::Down, "If no current data directories exist".to_owned(), ways?)
 }

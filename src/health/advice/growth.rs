@@ -1,7 +1,7 @@
 //! Advice on adding nodes.
 
 use super::known::Known;
-use super::way_out::listed;
+use super::way_out::{self, listed};
 use crate::base::collections::{ColdSort as _, SmallSet};
 use crate::base::types::NodeName;
 use crate::health::from_core::narrow;
@@ -55,7 +55,7 @@ impl Waiting {
         let names = |it: &Change| it.joins.iter().map(|it| it.name.clone()).collect::<Vec<_>>();
         // A command would compete with an automatic join.
         if !self.automatic.joins.is_empty() && situation.allows(&self.automatic, SPARE_VERSIONS) {
-            return Some(WayOut::wait_for_joins(&names(&self.automatic)));
+            return Some(way_out::wait_for_joins(&names(&self.automatic)));
         }
         let joins = &self.change.joins;
         if joins.is_empty() || !situation.allows(&self.change, 0) {
@@ -65,7 +65,7 @@ impl Waiting {
         let is_new = |zone: &&str| !zone.is_empty() && members.iter().all(|it| it.zone != *zone);
         let zones: SmallSet<&str> =
             joins.iter().map(|it| it.zone.as_str()).filter(is_new).collect();
-        Some(WayOut::join(&names(&self.change), &zones.into_iter().collect::<Vec<_>>()))
+        Some(way_out::join(&names(&self.change), &zones.into_iter().collect::<Vec<_>>()))
     }
 }
 
@@ -73,7 +73,7 @@ impl Waiting {
 pub(super) fn joining(known: &Known<'_>) -> Option<Advice> {
     let waiting = known.membership.has_majority.then(|| Waiting::of(known))?;
     let way = waiting.way_in(&known.situation).filter(|it| !it.command.is_empty());
-    let way = way.or_else(|| WayOut::relieve(waiting.without_room.clone()))?;
+    let way = way.or_else(|| way_out::relieve(waiting.without_room.clone()))?;
     let names: Vec<NodeName> = way.nodes.iter().filter_map(|it| NodeName::new(it).ok()).collect();
     Advice::new(Problem::Joining, format!("To let {} join", listed(&names)), vec![way])
 }
@@ -125,7 +125,7 @@ pub(super) fn grow(
             Change { joins: [&waiting.change.joins[..], &members].concat(), ..Change::default() };
         let after =
             before.after(&change).ok().filter(|it| goal(it) && before.allows(&change, 0))?;
-        Some(WayOut::add_nodes(new, needed_bytes(&after, &members, lost)))
+        Some(way_out::add_nodes(new, needed_bytes(&after, &members, lost)))
     })
 }
 

@@ -1,6 +1,7 @@
 //! What the collecting node knows, in the terms of the control core.
 
 use crate::base::types::NodeName;
+use crate::health::from_core;
 use crate::proto::{
     ClusterView, HealingProgress, MembershipState, NodeReport, NodeView, NotReadyCause,
     StatusResponse,
@@ -26,7 +27,7 @@ impl<'a> Known<'a> {
             if let (Some(name), Some(disk)) = (name_of(node), own.disk)
                 && (node.member().home || view.ring_member(name.as_str()).is_none())
             {
-                disks.insert(name, disk.into());
+                disks.insert(name, from_core::disk_use(disk));
             }
         }
         let members = ring.members().into_iter().cloned();

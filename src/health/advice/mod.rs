@@ -7,16 +7,15 @@
 mod absent;
 mod growth;
 mod known;
-mod problem;
 mod rollback;
 mod space;
-mod way_out;
+pub(crate) mod way_out;
 
 pub(crate) use self::absent::without_ring;
 pub(crate) use self::known::Known;
 pub(crate) use self::space::{for_change, for_exposure};
 use crate::base::types::NodeName;
-use crate::proto::{Advice, Problem, WayOut};
+use crate::proto::{Advice, Problem};
 
 /// The advice on what is wrong now, most urgent first.
 pub(crate) fn advise(known: &Known<'_>) -> Vec<Advice> {
@@ -43,7 +42,7 @@ pub(crate) fn advise(known: &Known<'_>) -> Vec<Advice> {
 /// While a member is down, the advice on that one says whether a resume would help.
 fn hold(known: &Known<'_>) -> Option<Advice> {
     let is_idle = known.healing.hold_ms > 0 && known.situation.down.is_empty();
-    let ways = is_idle.then(WayOut::resume).into_iter().collect();
+    let ways = is_idle.then(way_out::resume).into_iter().collect();
     Advice::new(Problem::Hold, "To end the hold".to_owned(), ways)
 }
 
@@ -55,7 +54,7 @@ fn healed(known: &Known<'_>) -> Option<Advice> {
     if gone.is_empty() || !known.membership.has_majority {
         return None;
     }
-    let ways = vec![WayOut::start(&gone), WayOut::resume().followed_by("to accept the removal")];
+    let ways = vec![way_out::start(&gone), way_out::resume().followed_by("to accept the removal")];
     Advice::new(
         Problem::Healed,
         format!("To settle the removal of {}", way_out::listed(&gone)),

@@ -1,10 +1,10 @@
 //! Advice on nodes that wait for a witness, or have served from a rolled-back disk.
 
 use super::known::Known;
-use super::way_out::listed;
+use super::way_out::{self, listed};
 use crate::base::collections::SmallSet;
 use crate::base::types::NodeName;
-use crate::proto::{Advice, Problem, ReplicaState, WayOut};
+use crate::proto::{Advice, Problem, ReplicaState};
 
 pub(super) fn no_witness(known: &Known<'_>) -> Option<Advice> {
     let (mut waiting, mut witnesses) = (Vec::new(), SmallSet::new());
@@ -16,14 +16,14 @@ pub(super) fn no_witness(known: &Known<'_>) -> Option<Advice> {
         return None;
     }
     let witnesses: Vec<NodeName> = witnesses.into_iter().collect();
-    let ways = vec![WayOut::start(&witnesses), WayOut::do_without_witness(&waiting)];
+    let ways = vec![way_out::start(&witnesses), way_out::do_without_witness(&waiting)];
     Advice::new(Problem::NoWitness, format!("To let {} serve again", listed(&waiting)), ways)
 }
 
 pub(super) fn found_late(known: &Known<'_>) -> Option<Advice> {
     let found = replicas(known).filter(|(_, it)| it.rollback_found_ms.is_some());
     let names: Vec<NodeName> = found.map(|(name, _)| name).collect();
-    let ways = (!names.is_empty()).then(|| WayOut::accept_late_rollback(&names));
+    let ways = (!names.is_empty()).then(|| way_out::accept_late_rollback(&names));
     let goal = format!("To clear the warning about the rollback of {}", listed(&names));
     Advice::new(Problem::RolledBack, goal, vec![ways?])
 }

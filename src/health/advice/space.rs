@@ -2,7 +2,7 @@
 
 use super::growth;
 use super::known::Known;
-use super::way_out::listed;
+use super::way_out::{self, listed};
 use crate::base::collections::SmallSet;
 use crate::base::types::NodeName;
 use crate::proto::{Advice, Problem, WayOut};
@@ -35,11 +35,11 @@ pub(super) fn shortage(known: &Known<'_>) -> Option<Advice> {
     let relief = if !situation.down.is_empty() {
         None
     } else if situation.is_changing() && relieves(situation) {
-        Some(WayOut::wait_for_change())
+        Some(way_out::wait_for_change())
     } else {
         growth::grow(known, &needy, &[], &relieves)
     };
-    let ways = relief.into_iter().chain(WayOut::relieve(of_needy(situation))).collect();
+    let ways = relief.into_iter().chain(way_out::relieve(of_needy(situation))).collect();
     Advice::new(Problem::DiskSpace, format!("To make room on {}", listed(&needy)), ways)
 }
 
@@ -47,8 +47,8 @@ pub(super) fn shortage(known: &Known<'_>) -> Option<Advice> {
 pub(super) fn for_removal(situation: &Situation, names: &[NodeName]) -> Option<WayOut> {
     match situation.without(names) {
         Some(next) if next.replicas < situation.newest().replicas => None,
-        Some(next) => WayOut::relieve(situation.short_of_margin(&next)),
-        None => WayOut::relieve(refused(situation.removal_outlook(names))),
+        Some(next) => way_out::relieve(situation.short_of_margin(&next)),
+        None => way_out::relieve(refused(situation.removal_outlook(names))),
     }
 }
 
@@ -66,7 +66,7 @@ pub(crate) fn for_change(
     };
     let may_grow = !needy.is_empty() && known.situation.down.is_empty() && change.joins.is_empty();
     let growth = may_grow.then(|| growth::grow(known, &needy, &change.leaves, &passes)).flatten();
-    let ways = growth.into_iter().chain(WayOut::relieve(short)).collect();
+    let ways = growth.into_iter().chain(way_out::relieve(short)).collect();
     Advice::new(Problem::DiskSpace, "To make room for the change".to_owned(), ways)
 }
 
@@ -84,7 +84,7 @@ pub(crate) fn for_exposure(known: &Known<'_>, lost: &NodeName, guard: &Guard) ->
     let ways = match guard {
         Guard::Replicas(0..3) => [None, None],
         Guard::Shrunk(_) => {
-            [grow(lost), Some(WayOut::resume().followed_by("to accept the size of the ring"))]
+            [grow(lost), Some(way_out::resume().followed_by("to accept the size of the ring"))]
         }
         Guard::WouldFill(short) => {
             [grow(&[lost[0].clone(), short.name.clone()]), for_removal(&known.situation, lost)]

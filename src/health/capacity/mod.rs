@@ -50,120 +50,101 @@ pub fn assess(view: &ClusterView, ring: Option<&View>) -> Capacity {
     let healing = healing.max_by_key(|it| (it.activity.is_some(), it.waiting_joins.len())).cloned();
     let mut capacity = Capacity { healing, ..Capacity::default() };
     match ring {
-        Some(ring) => capacity.advise(&Known::new(view, ring)),
+        Some(ring) => advise(&mut capacity, &Known::new(view, ring)),
         None => capacity.advice.extend(advice::without_ring(view)),
     }
     capacity
 }
 
-impl Capacity {
-    fn advise(&mut self, known: &Known<'_>) {
-        let situation = &known.situation;
-        self.receivers_low_on_space = situation.low_receivers().map(ToString::to_string).collect();
-        let spare = narrow(LIVE_MAX.saturating_sub(situation.live.len()));
-        self.further_changes = self.is_stalled().then_some(spare);
-        for name in situation.down.iter().take(REMOVALS_MAX) {
-            let outlooks = situation.removal_outlook(std::slice::from_ref(name));
-            let refusal = |reason| RefusedRemoval { name: name.to_string(), reason };
-            self.refused_removals.extend(outlooks.iter().find_map(outlook::refusal).map(refusal));
-        }
-        self.advice = advice::advise(known);
-        let mut ways = self.advice_on(Problem::Down).into_iter().flat_map(|it| &it.ways_out);
-        let is_dead = |name: &String| situation.down.iter().any(|it| it.as_str() == name);
-        let is_healing = ways.any(|it| it.act() == Act::Wait && it.nodes.iter().any(is_dead));
-        self.is_healing = is_healing;
-        if situation.is_changing() {
-            return;
-        }
-        let of_disks = Exposure::of_disks(situation);
-        let of_ring = situation.down.is_empty().then(|| Exposure::of_ring(known)).flatten();
-        self.headroom_warning = of_disks.as_ref().map(Exposure::text);
-        self.healing_note = of_ring.as_ref().map(Exposure::text);
-        if self.advice.iter().all(|it| it.problem().can_wait()) && situation.down.is_empty() {
-            let exposure = of_disks.or(of_ring);
-            self.advice
-                .extend(exposure.and_then(|it| advice::for_exposure(known, &it.lost, &it.guard)));
-        }
+fn advise(capacity: &mut Capacity, known: &Known<'_>) {
+    let situation = &known.situation;
+    capacity.receivers_low_on_space = situation.low_receivers().map(ToString::to_string).collect();
+    let spare = narrow(LIVE_MAX.saturating_sub(situation.live.len()));
+    capacity.further_changes = capacity.is_stalled().then_some(spare);
+    for name in situation.down.iter().take(REMOVALS_MAX) {
+        let outlooks = situation.removal_outlook(std::slice::from_ref(name));
+        let refusal = |reason| RefusedRemoval { name: name.to_string(), reason };
+        capacity.refused_removals.extend(outlooks.iter().find_map(outlook::refusal).map(refusal));
     }
+    capacity.advice = advice::advise(known);
+    let mut ways = capacity.advice_on(Problem::Down).into_iter().flat_map(|it| &it.ways_out);
+    let is_dead = |name: &String| situation.down.iter().any(|it| it.as_str() == name);
+    let is_healing = ways.any(|it| it.act() == Act::Wait && it.nodes.iter().any(is_dead));
+    capacity.is_healing = is_healing;
+    if situation.is_changing() {
+        return;
+    }
+    let of_disks = Exposure::of_disks(situation);
+    let of_ring = situation.down.is_empty().then(|| Exposure::of_ring(known)).flatten();
+    capacity.headroom_warning = of_disks.as_ref().map(Exposure::text);
+    capacity.healing_note = of_ring.as_ref().map(Exposure::text);
+    if capacity.advice.iter().all(|it| it.problem().can_wait()) && situation.down.is_empty() {
+        let exposure = of_disks.or(of_ring);
+        capacity
+            .advice
+            .extend(exposure.and_then(|it| advice::for_exposure(known, &it.lost, &it.guard)));
+    }
+}
 
-    pub(crate) fn advice_on(&self, problem: Problem) -> Option<&Advice> {
-        self.advice.iter().find(|it| it.problem() == problem)
+/// What to do instead of `coterie remove --force` for the dead member `name`, if anything.
+pub(crate) fn instead_of_removal(capacity: &Capacity, name: &str) -> Option<&'static str> {
+    if capacity.refused_removals.iter().any(|it| it.name == name) {
+        let adds = |it: &Advice| it.ways_out.iter().any(|way| way.act() == Act::AddNodes);
+        return Some(if capacity.advice_on(Problem::Down).is_some_and(|it| !adds(it)) {
+            "free space or enlarge the volumes first, because its removal would fill a disk"
+        } else {
+            "add a node first, because its removal would fill a disk"
+        });
     }
+    capacity.is_healing.then_some("the cluster removes it automatically")
+}
 
-    /// Whether the current ring change has a receiver that is low on space.
-    pub(crate) fn is_stalled(&self) -> bool {
-        !self.receivers_low_on_space.is_empty()
-    }
+/// Whether [`remedy`] repeats a piece of advice.
+pub(super) fn is_remedy_advised(capacity: &Capacity, is_reachable: bool) -> bool {
+    if is_reachable { capacity.advice_on(Problem::DiskSpace) } else { capacity.advice_on_absence() }
+        .is_some()
+}
 
-    /// Whether the current ring change is stalled, and another may start before it ends.
-    pub(crate) fn allows_further_change(&self) -> bool {
-        self.further_changes.is_some_and(|count| count > 0)
+/// Replaces the remedy for a member that a ring change waits for, which ignores disks and healing.
+pub(super) fn remedy(capacity: &Capacity, stage: &str, is_reachable: bool) -> Option<String> {
+    if !is_reachable {
+        return capacity.advice_on_absence().map(Advice::in_line);
     }
+    stall(capacity).filter(|_| stage == "sync")
+}
 
-    /// What to do instead of `coterie remove --force` for the dead member `name`, if anything.
-    pub(crate) fn instead_of_removal(&self, name: &str) -> Option<&'static str> {
-        if self.refused_removals.iter().any(|it| it.name == name) {
-            let adds = |it: &Advice| it.ways_out.iter().any(|way| way.act() == Act::AddNodes);
-            return Some(if self.advice_on(Problem::Down).is_some_and(|it| !adds(it)) {
-                "free space or enlarge the volumes first, because its removal would fill a disk"
-            } else {
-                "add a node first, because its removal would fill a disk"
-            });
-        }
-        self.is_healing.then_some("the cluster removes it automatically")
-    }
+/// Why the current ring change is slow or stalled, if disk space is the cause.
+pub(crate) fn stall(capacity: &Capacity) -> Option<String> {
+    capacity.is_stalled().then(|| {
+        let low = some_of(&capacity.receivers_low_on_space, ", ");
+        let ways = capacity.advice_on(Problem::DiskSpace).map(|it| format!(": {}", it.in_line()));
+        format!("the change needs disk space on {low}{}", ways.unwrap_or_default())
+    })
+}
 
-    fn advice_on_absence(&self) -> Option<&Advice> {
-        self.advice_on(Problem::Down).or(self.advice_on(Problem::CutOff))
+fn disk_and_healing_notes(capacity: &Capacity) -> Vec<String> {
+    let mut notes = Vec::new();
+    if capacity.is_stalled() {
+        let low = some_of(&capacity.receivers_low_on_space, ", ");
+        notes.push(format!(
+            "Warning: the ring change sends data to nodes that are low on disk space: {low}."
+        ));
     }
-
-    /// Whether [`Self::remedy`] repeats a piece of advice.
-    pub(super) fn is_remedy_advised(&self, is_reachable: bool) -> bool {
-        if is_reachable { self.advice_on(Problem::DiskSpace) } else { self.advice_on_absence() }
-            .is_some()
+    notes.extend(capacity.refused_removals.iter().map(|RefusedRemoval { name, reason }| {
+        format!("Warning: a removal of {name} would be refused, because {reason}.")
+    }));
+    if capacity.refused_removals.is_empty() {
+        notes.extend(capacity.headroom_warning.iter().map(|it| format!("Warning: {it}.")));
     }
-
-    /// Replaces the remedy for a member that a ring change waits for, which ignores disks and healing.
-    pub(super) fn remedy(&self, stage: &str, is_reachable: bool) -> Option<String> {
-        if !is_reachable {
-            return self.advice_on_absence().map(Advice::in_line);
-        }
-        self.stall().filter(|_| stage == "sync")
-    }
-
-    /// Why the current ring change is slow or stalled, if disk space is the cause.
-    pub(crate) fn stall(&self) -> Option<String> {
-        self.is_stalled().then(|| {
-            let low = some_of(&self.receivers_low_on_space, ", ");
-            let ways = self.advice_on(Problem::DiskSpace).map(|it| format!(": {}", it.in_line()));
-            format!("the change needs disk space on {low}{}", ways.unwrap_or_default())
-        })
-    }
-
-    fn notes(&self) -> Vec<String> {
-        let mut notes = Vec::new();
-        if self.is_stalled() {
-            let low = some_of(&self.receivers_low_on_space, ", ");
-            notes.push(format!(
-                "Warning: the ring change sends data to nodes that are low on disk space: {low}."
-            ));
-        }
-        notes.extend(self.refused_removals.iter().map(|RefusedRemoval { name, reason }| {
-            format!("Warning: a removal of {name} would be refused, because {reason}.")
-        }));
-        if self.refused_removals.is_empty() {
-            notes.extend(self.headroom_warning.iter().map(|it| format!("Warning: {it}.")));
-        }
-        notes.extend(self.healing_note.iter().map(|it| format!("Note: {it}.")));
-        notes.extend(self.healing.iter().flat_map(healing_notes));
-        notes
-    }
+    notes.extend(capacity.healing_note.iter().map(|it| format!("Note: {it}.")));
+    notes.extend(capacity.healing.iter().flat_map(healing_notes));
+    notes
 }
 
 /// What an operator should know about disk space, healing and tombstone GC, a paragraph each. The advice
 /// says what to do about it.
 pub fn notes(health: &ClusterHealth) -> Vec<String> {
-    let mut notes = health.capacity().notes();
+    let mut notes = disk_and_healing_notes(health.capacity());
     notes.extend(gc_pauses::notes(health));
     notes.extend(health.returned().flat_map(|(name, it)| returned_notes(name, it)));
     notes

@@ -3,18 +3,13 @@
 use crate::base::collections::ColdSort as _;
 use crate::base::types::NodeName;
 use crate::health::advice::{self, Known};
+use crate::health::from_core::disk_usage;
 use crate::proto::{
     ClusterView, DiskOutlook, MemberStatus, OutlookRequest, OutlookResponse, RingChange,
 };
 use crate::protocol::control::Outlook;
 use crate::protocol::ring::capacity::{receivers, sends_to_all};
 use crate::protocol::ring::placement::{Change, Placement, View};
-
-impl From<RingChange> for OutlookRequest {
-    fn from(change: RingChange) -> Self {
-        Self { change: Some(change), removal: String::new() }
-    }
-}
 
 /// `ring` is that of the collecting node. `None` for an invalid proposal: the command says what is wrong.
 pub(crate) fn outlook(
@@ -60,7 +55,7 @@ fn disk(outlook: &Outlook) -> DiskOutlook {
     let forecast = &outlook.forecast;
     DiskOutlook {
         name: forecast.name.to_string(),
-        now: Some(forecast.now.into()),
+        now: Some(disk_usage(forecast.now)),
         gained_bytes: forecast.gained,
         freed_bytes: forecast.freed,
         used_after_bytes: forecast.used_after(),

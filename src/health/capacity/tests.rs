@@ -3,6 +3,7 @@ use std::sync::Arc;
 use super::*;
 use crate::base::types::{Boot, ClusterId, NodeId, NodeName};
 use crate::health::console::ConsoleState;
+use crate::health::from_core::disk_use;
 use crate::health::{Health, judge};
 use crate::proto::{
     HealingActivity, Left, MemberStatus, MembershipState, NewWeight, NodeReport, OutlookRequest,
@@ -160,9 +161,9 @@ fn a_stalled_change_names_its_receiver_and_can_be_reduced() {
     let change = Change { reweighed: vec![(name(3), 150)], ..Change::default() };
     cluster.later.push(cluster.read.next(&change).unwrap());
     cluster.set_free(2, 0);
-    assert_eq!(cluster.capacity().remedy("sync", true), None, "node-2 only sends");
+    assert_eq!(remedy(&cluster.capacity(), "sync", true), None, "node-2 only sends");
     cluster.set_free(3, 0);
-    let remedy = cluster.capacity().remedy("sync", true).unwrap();
+    let remedy = remedy(&cluster.capacity(), "sync", true).unwrap();
     assert!(remedy.contains("disk space on node-3: add "), "{remedy}");
     assert!(cluster.refusing(&weight(3, 120)).is_empty());
     assert_eq!(cluster.refusing(&weight(3, 200)), ["node-3"]);
@@ -192,7 +193,7 @@ fn a_member_that_healing_has_removed_is_named() {
     let removal = RemovedMember { name: "node-3".into(), ago_ms: 7_200_000 };
     cluster.own(0).healing = Some(HealingProgress { removed: vec![removal], ..Default::default() });
     let note = "Healing: node-3 was removed 2h ago, because it was down.";
-    assert_eq!(cluster.capacity().notes(), [note]);
+    assert_eq!(disk_and_healing_notes(&cluster.capacity()), [note]);
     assert_eq!(cluster.acts(Problem::Healed), [Act::Start, Act::Resume]);
 }
 
@@ -214,22 +215,22 @@ fn only_a_delivered_engine_is_to_be_deleted() {
 fn a_removal_is_not_advised_if_it_would_be_refused_or_healing_makes_it_needless() {
     let mut cluster = Cluster::new(4, 1, 1000);
     cluster.kill(3);
-    assert_eq!(cluster.capacity().instead_of_removal("node-3"), None);
+    assert_eq!(instead_of_removal(&cluster.capacity(), "node-3"), None);
     assert_eq!(
         cluster.acts(Problem::Down),
         [Act::Start, Act::Replace, Act::EnableHealing, Act::Remove]
     );
     cluster.heal(0);
-    assert!(cluster.capacity().instead_of_removal("node-3").unwrap().contains("automatically"));
-    assert_eq!(cluster.capacity().notes(), ["Healing: why."]);
+    assert!(instead_of_removal(&cluster.capacity(), "node-3").unwrap().contains("automatically"));
+    assert_eq!(disk_and_healing_notes(&cluster.capacity()), ["Healing: why."]);
     cluster.heal(1_000);
-    assert_eq!(cluster.capacity().instead_of_removal("node-3"), None);
+    assert_eq!(instead_of_removal(&cluster.capacity(), "node-3"), None);
     assert_eq!(cluster.acts(Problem::Down), [Act::Start, Act::Replace, Act::Resume, Act::Remove]);
 
     cluster.set_free(0, 10);
     let removal = OutlookRequest { change: None, removal: "node-3".into() };
     assert_eq!(cluster.refusing(&removal), ["node-0"]);
-    assert!(cluster.capacity().instead_of_removal("node-3").unwrap().contains("add a node"));
+    assert!(instead_of_removal(&cluster.capacity(), "node-3").unwrap().contains("add a node"));
     assert_eq!(
         cluster.acts(Problem::Down),
         [Act::Start, Act::Replace, Act::AddNodes, Act::FreeSpace]
@@ -238,7 +239,7 @@ fn a_removal_is_not_advised_if_it_would_be_refused_or_healing_makes_it_needless(
     assert!(cluster.refusing(&removal).is_empty(), "the copy has begun");
     cluster.set_free(0, 1);
     assert_eq!(cluster.refusing(&removal), ["node-0"], "the copy has paused");
-    assert!(cluster.capacity().instead_of_removal("node-3").unwrap().contains("fill a disk"));
+    assert!(instead_of_removal(&cluster.capacity(), "node-3").unwrap().contains("fill a disk"));
 }
 
 #[test]
@@ -246,7 +247,7 @@ fn headroom_depends_on_zones_and_needs_somewhere_to_copy() {
     let warns = |size, zones, free| {
         let mut cluster = Cluster::new(size, zones, free);
         let disk = cluster.own(0).disk.unwrap();
-        let is_short = needed_after_loss(&cluster.read, &name(0), disk.into()) > disk.free;
+        let is_short = needed_after_loss(&cluster.read, &name(0), disk_use(disk)) > disk.free;
         assert_eq!(cluster.capacity().headroom_warning.is_some(), is_short);
         is_short
     };

@@ -14,11 +14,11 @@ pub(crate) use self::key::KeyDocument;
 use self::ring::Ring;
 use super::builds::Build;
 use super::capacity;
+use super::capacity::instead_of_removal;
 use super::document::Grade;
 use super::judge::Judgement;
-use crate::proto::{
-    Advice, NodeHealth, NodeReport, NodeView, Repair, SecurityWarning, ZoneTolerance,
-};
+use super::verdict::headline;
+use crate::proto::{NodeHealth, NodeReport, NodeView, Repair, SecurityWarning, ZoneTolerance};
 use crate::protocol::control::Difference;
 use crate::protocol::ring::placement::View;
 
@@ -39,7 +39,7 @@ pub(crate) struct ConsoleState {
     security_warnings: Vec<SecurityWarning>,
     /// What `coterie status` says about disk space and healing.
     capacity_notes: Vec<String>,
-    advice: Vec<Advice>,
+    advice: Value,
     /// The bounds of the latency buckets.
     latency_bounds_micros: &'static [u64],
     /// In order of name.
@@ -106,8 +106,7 @@ impl ConsoleState {
                     .clone(),
                 address: node.member().client_address.clone(),
                 downtime: Downtime::of(view, node),
-                instead_of_removal: capacity
-                    .instead_of_removal(&health.name)
+                instead_of_removal: instead_of_removal(capacity, &health.name)
                     .filter(|_| !node.member().reachable),
                 grade: health.grade().into(),
                 name: health.name.clone(),
@@ -123,13 +122,13 @@ impl ConsoleState {
             served_by: view.asked().name.clone(),
             cluster: view.asked().cluster_name.clone(),
             verdict: verdict.verdict().name(),
-            summary: verdict.headline(),
+            summary: headline(verdict),
             can_lose_another: verdict.can_lose_another,
             tolerance: verdict.tolerance.clone(),
             zones: verdict.zones.clone(),
             security_warnings: verdict.security_warnings.clone(),
             capacity_notes: capacity::notes(verdict),
-            advice: capacity.advice.clone(),
+            advice: super::json::advice(&capacity.advice),
             latency_bounds_micros,
             events: gossip::timeline(view),
             ring: ring.map(|ring| Ring::new(ring, judgement)),

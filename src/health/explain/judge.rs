@@ -10,7 +10,7 @@ use serde::Serialize;
 use super::held::{Described, Held, Holding, Inspected, Writes};
 use crate::base::collections::ColdSort as _;
 use crate::base::types::Dot;
-use crate::health::view::Answer;
+use crate::health::answer::Answer;
 use crate::proto::LocateResponse;
 
 /// What is known of a replica's own copy.

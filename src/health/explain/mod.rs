@@ -18,6 +18,6 @@ pub(crate) fn findings(located: &LocateResponse, view: &ClusterView) -> Findings
     };
     let members = located.homes.iter().chain(&located.fallbacks);
     let answers: Vec<Answer<Inspected>> =
-        members.map(|place| view.answer_of(&place.name, inspected)).collect();
+        members.map(|place| Answer::of_member(view, &place.name, inspected)).collect();
     judge::found(located, &answers)
 }

@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 
+use super::keys;
 use super::traffic::WINDOW_SECONDS;
 use crate::base::collections::ColdSort as _;
 use crate::base::text::{count, put_bytes, some_of};
@@ -106,7 +107,7 @@ fn with_key(key: Option<&TopKey>, mut fields: Value) -> Value {
     if key.kind() == Kind::Register {
         fields["database"] = key.database.into();
     }
-    if let Some(item) = key.register_item() {
+    if let Some(item) = keys::register_item(key) {
         put_bytes(&mut fields, "group", &item.group);
         put_bytes(&mut fields, "sort", &item.sort);
     }

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap};
 
+use super::keys;
 use super::report::{NodeTop, Sampled};
 use crate::base::collections::ColdSort as _;
 use crate::proto::request_details::Scope;
@@ -28,7 +29,7 @@ pub(crate) fn merge(
     view: Option<&View>,
     may_read: impl Fn(&[u8]) -> bool,
 ) -> TopResponse {
-    let shown = |key: &TopKey| may_read(&key.guarded_name()).then(|| with_replicas(key, view));
+    let shown = |key: &TopKey| may_read(&keys::guarded_name(key)).then(|| with_replicas(key, view));
     let mut top =
         TopResponse { nodes: all.len().try_into().unwrap_or(u32::MAX), ..TopResponse::default() };
     let mut reports = Vec::new();
@@ -49,7 +50,7 @@ pub(crate) fn merge(
     top.requests_per_second += reports.iter().map(|it| it.keyless_per_second).sum::<f64>();
     // Keys that the caller may not read must not crowd out those that it may.
     let is_readable =
-        |key: &Option<TopKey>| key.as_ref().is_some_and(|it| may_read(&it.guarded_name()));
+        |key: &Option<TopKey>| key.as_ref().is_some_and(|it| may_read(&keys::guarded_name(it)));
     let all_large = reports.iter().flat_map(|it| it.largest.clone());
     let (own, hidden) = all_large.partition(|it| is_readable(&it.key));
     top.largest = [largest(own, limit), largest(hidden, 1)].concat();
@@ -60,7 +61,7 @@ pub(crate) fn merge(
     for mut request in slow(&reports, limit, is_readable) {
         request.key = match request.details.as_ref().map_or(Scope::Key, RequestDetails::scope) {
             Scope::Key => request.key.as_ref().and_then(shown),
-            _ => request.key.filter(|key| may_read(&key.guarded_name())),
+            _ => request.key.filter(|key| may_read(&keys::guarded_name(key))),
         };
         top.slow.push(request);
     }
@@ -133,7 +134,8 @@ fn slow(
 
 fn with_replicas(key: &TopKey, view: Option<&View>) -> TopKey {
     let names = view.and_then(|view| {
-        Some(view.reads().replica_names(key.partition(view.partitions())?).map(ToString::to_string))
+        let partition = keys::partition(key, view.partitions())?;
+        Some(view.reads().replica_names(partition).map(ToString::to_string))
     });
     TopKey { replicas: names.into_iter().flatten().collect(), ..key.clone() }
 }

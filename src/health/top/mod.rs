@@ -8,7 +8,7 @@
 //! Keys can be secrets, so nothing here is logged, and `merge` removes those that the caller may not read.
 
 pub(crate) mod document;
-mod key;
+pub(crate) mod keys;
 pub mod merge;
 pub(crate) mod origin;
 pub(crate) mod report;

@@ -72,21 +72,19 @@ struct Row {
     explanation: Option<Explanation>,
 }
 
-impl RequestDetails {
-    /// Clients choose their names, so only some printable ASCII is kept.
-    pub(crate) fn of_client(
-        address: std::net::SocketAddr,
-        user: Option<&str>,
-        [name, library]: [&[u8]; 2],
-    ) -> Self {
-        const BYTES_MAX: usize = 48;
-        Self {
-            client: address.to_string(),
-            client_name: printable(name, BYTES_MAX),
-            library: printable(library, BYTES_MAX),
-            user: printable(user.unwrap_or_default().as_bytes(), BYTES_MAX),
-            ..Self::default()
-        }
+/// Clients choose their names, so only some printable ASCII is kept.
+pub(crate) fn client_details(
+    address: std::net::SocketAddr,
+    user: Option<&str>,
+    [name, library]: [&[u8]; 2],
+) -> RequestDetails {
+    const BYTES_MAX: usize = 48;
+    RequestDetails {
+        client: address.to_string(),
+        client_name: printable(name, BYTES_MAX),
+        library: printable(library, BYTES_MAX),
+        user: printable(user.unwrap_or_default().as_bytes(), BYTES_MAX),
+        ..RequestDetails::default()
     }
 }
 

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::keys;
 use crate::base::register_item;
 use crate::base::types::KEY_BYTES_MAX;
 use crate::proto::TopKey;
@@ -33,7 +34,7 @@ impl Subject {
         match self {
             Self::None => (named(Kind::Register, b"", 0), Scope::None),
             Self::Key(key) => {
-                (TopKey::of_stored(false, &key[..key.len().min(KEY_BYTES_MAX)]), Scope::Key)
+                (keys::of_stored(false, &key[..key.len().min(KEY_BYTES_MAX)]), Scope::Key)
             }
             Self::Group(group) => (named(Kind::Group, group, 0), Scope::Key),
             Self::Register(database, name) => (named(Kind::Register, name, *database), Scope::Key),
@@ -50,11 +51,5 @@ impl Subject {
             }
             Self::Channel(channel) => (named(Kind::Register, channel, 0), Scope::Channel),
         }
-    }
-}
-
-impl Scope {
-    pub(crate) fn label(self) -> String {
-        self.as_str_name().to_lowercase()
     }
 }

@@ -10,9 +10,9 @@ use std::time::Instant;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::keys;
 use super::report::{NodeTop, Sampled};
 use crate::base::sync::lock;
-use crate::proto::TopKey;
 use crate::protocol::model::op::Op;
 use crate::protocol::model::register::RegisterKey;
 
@@ -88,7 +88,7 @@ impl Traffic {
             all.extend(samples.iter().map(|it| (it.clone(), rate / samples.len() as f64)));
         }
         let sampled = Sampled::sum(all.into_iter().map(|(sample, rate)| Sampled {
-            key: TopKey::of_stored(sample.is_register, &sample.stored),
+            key: keys::of_stored(sample.is_register, &sample.stored),
             reads_per_second: if sample.is_write { 0.0 } else { rate },
             writes_per_second: if sample.is_write { rate } else { 0.0 },
             samples: 1,

@@ -6,6 +6,7 @@ use super::collector::{self, LocalNode};
 use crate::base::collections::SmallMap;
 use crate::base::sync::lock;
 use crate::base::types::NodeId;
+use crate::health::for_control;
 use crate::node::lifecycle::wires::Switchboard;
 use crate::proto::{self, NodeView};
 use crate::protocol::control::{ControlInput, NodeReport};
@@ -39,7 +40,7 @@ pub(crate) async fn refresh(node: &impl LocalNode, wires: &Switchboard) {
 async fn collect(node: &impl LocalNode) -> SmallMap<NodeId, NodeReport> {
     let view = collector::connected_view(node).await;
     let of = |(node, own): (&NodeView, &proto::NodeReport)| {
-        Some((node.member().node_id.parse().ok()?, own.for_control()))
+        Some((node.member().node_id.parse().ok()?, for_control(own)))
     };
     view.reports().filter_map(of).collect()
 }

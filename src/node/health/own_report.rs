@@ -12,9 +12,7 @@ use crate::config::Config;
 use crate::health::{OWN_COMMIT, from_core, now_ms};
 use crate::node::lifecycle::wires::Switchboard;
 use crate::ports::calls::Calls;
-use crate::proto::{
-    ClockProblem, DiskUsage, NodeReport, PeerObservations, PortState, ReplicaState, Workload,
-};
+use crate::proto::{DiskUsage, NodeReport, PeerObservations, PortState, ReplicaState, Workload};
 use crate::protocol::ring::zones;
 use crate::store::{DiskSpace, Store};
 
@@ -29,7 +27,7 @@ pub(crate) fn read(
     let (stats, now) = (host.stats(), Instant::now());
     let is_confirmed = lock(core).conditions().confirmed;
     let hears = lock(core).only_heard(node.clock.now());
-    let clock = ClockProblem::from(host.view().and_then(|view| view.expiry_clock().fault()));
+    let clock = from_core::clock_problem(host.view().and_then(|view| view.expiry_clock().fault()));
     let replica = ReplicaState {
         rebuilding: host.rebuilding_partitions().iter().map(|it| it.0.into()).collect(),
         is_confirmed,
@@ -39,7 +37,7 @@ pub(crate) fn read(
         needs_two_zones: host
             .view()
             .is_some_and(|view| zones::is_enforced(settings.replication.min_zones, &view)),
-        copied: host.copied_version().map(Into::into),
+        copied: host.copied_version().map(from_core::placement_version),
         ..ReplicaState::default()
     };
     let peers = PeerObservations {
@@ -74,7 +72,7 @@ pub(crate) fn read(
         workload: Some(workload),
         ports: Some(ports),
         returned: collector.returned.report(),
-        gc_pauses: host.gc_pauses().into_iter().map(Into::into).collect(),
+        gc_pauses: host.gc_pauses().into_iter().map(from_core::gc_pause).collect(),
         ..NodeReport::default()
     };
     from_core::add_control(&mut report, &lock(core), node.clock.now());

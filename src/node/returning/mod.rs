@@ -32,9 +32,10 @@ use crate::backup::undelivered::{self, Undelivered};
 use crate::base::consistency::majority;
 use crate::base::text::count;
 use crate::base::types::{NodeId, Wall};
+use crate::health::for_control;
+use crate::health::from_core;
 use crate::proto;
 use crate::protocol::control::{Departure, StoredCluster};
-use crate::protocol::ring::capacity::DiskUse;
 use crate::store::removed::{self, Stage};
 use crate::store::{self, DataDirectory};
 
@@ -224,7 +225,7 @@ async fn is_replicated(handle: &NodeHandle) -> bool {
         let Ok(id) = node_id.parse::<NodeId>() else { return Standing::Behind };
         let node = view.nodes.iter().find(|it| it.member().node_id == *node_id);
         match node.and_then(|it| it.report.as_ref()) {
-            Some(report) if report.for_control().is_in_sync => Standing::InSync,
+            Some(report) if for_control(report).is_in_sync => Standing::InSync,
             _ if id == handle.id() && handle.is_disk_low() => Standing::NeedsOwnSpace,
             Some(report) if needs_relief(report) => Standing::NeedsRelief,
             Some(_) | None => Standing::Behind,
@@ -236,7 +237,7 @@ async fn is_replicated(handle: &NodeHandle) -> bool {
 fn needs_relief(report: &proto::NodeReport) -> bool {
     let is_rebuilding =
         report.replica.as_ref().is_some_and(|it| it.is_sound() && !it.rebuilding.is_empty());
-    is_rebuilding && report.disk.is_some_and(|it| DiskUse::from(it).is_low())
+    is_rebuilding && report.disk.is_some_and(|it| from_core::disk_use(it).is_low())
 }
 
 fn allows_deletion(members: &[Standing]) -> bool {

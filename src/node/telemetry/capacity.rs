@@ -2,8 +2,8 @@
 
 use crate::base::metrics::{Kind, Page};
 use crate::health::capacity::needed_after_loss;
+use crate::health::from_core;
 use crate::proto::NodeReport;
-use crate::protocol::ring::capacity::DiskUse;
 use crate::protocol::ring::placement::View;
 
 /// Exported as the limit of a log that has none, so that existing alert rules stay quiet.
@@ -24,7 +24,7 @@ pub(crate) fn membership(changes: usize, page: &mut Page) {
 
 fn disk(report: &NodeReport, view: Option<&View>, page: &mut Page) {
     let Some(disk) = report.disk else { return };
-    let disk = DiskUse::from(disk);
+    let disk = from_core::disk_use(disk);
     let help = "Size of this node's data in bytes: its tables and memtables.";
     page.gauge("coterie_store_data_bytes", help, disk.data);
     let help = "Free bytes below which this node refuses writes.";

@@ -18,8 +18,9 @@ use crate::base::collections::ColdSort as _;
 use crate::base::item;
 use crate::base::sync::lock;
 use crate::base::types::{Key, Partition, Wall};
+use crate::health::top::keys;
 use crate::health::top::report::{LARGE_BYTES_MIN, ROWS_MAX};
-use crate::proto::{LargeKey, TopKey};
+use crate::proto::LargeKey;
 use crate::protocol::model::record::Sealed;
 use crate::protocol::model::register::RegisterKey;
 use crate::protocol::ring::placement::View;
@@ -126,7 +127,7 @@ impl Sizes {
         if !is_large && xxh3_64(name) % ITEM_SAMPLE_BYTES >= weight {
             return;
         }
-        let Some(group) = TopKey::of_register_group(0, name) else {
+        let Some(group) = keys::of_register_group(0, name) else {
             return self.note_record(position, bytes);
         };
         let prefix = &position[..position.len() - name.len() + group.name.len()];
@@ -201,7 +202,7 @@ fn measure_key(store: &dyn Store, position: &[u8], now: Wall) -> Option<LargeKey
     // A partition's promise and journal are records, but not registers.
     let is_internal = is_register && key[0] >= RegisterKey::DATABASES;
     let bytes = stored.filter(|_| !is_internal).and_then(|it| live_bytes(position, it, now));
-    let key = Some(TopKey::of_stored(is_register, key));
+    let key = Some(keys::of_stored(is_register, key));
     Some(LargeKey { key, bytes: bytes.unwrap_or(0), ..LargeKey::default() })
 }
 
@@ -215,11 +216,11 @@ fn measure_group(store: &dyn Store, prefix: &[u8], now: Wall, until: Instant) ->
             let ((partition, key), bytes) = (split(&position)?, live_bytes(&position, stored, now));
             if partition.holds_registers() {
                 let name = &key[1..];
-                if let Some((group, bytes)) = TopKey::of_register_group(0, name).zip(bytes) {
-                    row.add_register_item(group, name, bytes);
+                if let Some((group, bytes)) = keys::of_register_group(0, name).zip(bytes) {
+                    keys::add_register_item(&mut row, group, name, bytes);
                 }
             } else if let Some((item, bytes)) = item::item_of(key).zip(bytes) {
-                row.add_item(item, bytes);
+                keys::add_item(&mut row, item, bytes);
             }
             after = position;
         }

@@ -7,9 +7,9 @@ use rustc_hash::FxHashMap;
 
 use super::waits::{Part, Waits};
 use crate::base::types::{Mono, Partition};
+use crate::health::top::keys;
 use crate::health::top::origin::Origin;
 use crate::health::top::slow_log::{Explanation, OK, SlowLog, THRESHOLD_MICROS};
-use crate::proto::TopKey;
 use crate::protocol::model::op::{Failure, Outcome, Reason};
 use crate::protocol::model::register::{Refusal, RegisterError};
 use crate::protocol::ring::placement::View;
@@ -202,8 +202,8 @@ impl Running {
 impl Target {
     fn partition(&self, partitions: u16) -> Option<Partition> {
         match self {
-            Self::Key(key) => TopKey::of_stored(false, key).partition(partitions),
-            Self::Register(key) => TopKey::of_stored(true, key).partition(partitions),
+            Self::Key(key) => keys::partition(&keys::of_stored(false, key), partitions),
+            Self::Register(key) => keys::partition(&keys::of_stored(true, key), partitions),
             Self::Partition(partition) => Some(*partition),
         }
     }

@@ -67,7 +67,7 @@ impl ClientPorts {
     pub(crate) fn refusing(&self, now: Instant) -> Vec<FullPort> {
         let ports = lock(&self.0);
         let refusing = ports.iter().filter(|(_, capacity)| capacity.is_refusing(now));
-        refusing.map(|(port, capacity)| FullPort::new(*port, capacity.connections_max)).collect()
+        refusing.map(|(port, capacity)| port.full(capacity.connections_max)).collect()
     }
 
     pub(crate) fn write(&self, page: &mut Page) {
@@ -95,7 +95,7 @@ mod tests {
         let before = Instant::now();
         assert!(redis.admit().is_none());
         let later = Instant::now() + REFUSAL_COUNTS_FOR;
-        let full = [FullPort::new(ClientPort::Redis, 1)];
+        let full = [ClientPort::Redis.full(1)];
         assert_eq!(ports.refusing(later), full);
         drop(place);
         assert_eq!(ports.refusing(before), full);

@@ -264,8 +264,7 @@ fn the_simulator_imports_no_driver() {
     for (path, text) in sources("sim/src").iter().filter(|it| !it.0.ends_with("cli.rs")) {
         for rest in without_comments(text).split("coterie::").skip(1) {
             let name = rest.split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap();
-            // It builds the reports of its nodes as a real node does.
-            if !is_allowed(name) && !rest.starts_with("ports::grpc::operator::") {
+            if !is_allowed(name) {
                 wrong.push(format!("{} imports {name}", path.display()));
             }
         }

@@ -10,6 +10,7 @@ use tonic::{Request, Response, Status};
 
 use super::{admin_commands, changes, discovery, inspection};
 use crate::base::types::Key;
+use crate::health::from_core;
 use crate::ports::admission::access::Grant;
 use crate::ports::error;
 use crate::ports::held_hints::HintsHeld;
@@ -19,7 +20,7 @@ use crate::proto;
 use crate::proto::admin_server::Admin;
 use crate::protocol::control::AdminCommand;
 use crate::protocol::model::op::{Action, Failure, Reason};
-use crate::protocol::ring::placement::{Placement, View};
+use crate::protocol::ring::placement::View;
 
 /// Hints are counted for so long at most, and no longer than the caller waits: a count that takes longer is told as incomplete.
 const COUNT_FOR: Duration = Duration::from_secs(2);
@@ -76,7 +77,7 @@ impl<B: NodeApi> Admin for AdminService<B> {
         request: Request<proto::RingRequest>,
     ) -> Result<Response<proto::RingResponse>, Status> {
         let view = self.view()?;
-        let full = ring(view.name.to_string(), &view.newest().placement);
+        let full = from_core::ring(view.name.to_string(), &view.newest().placement);
         let may_monitor = Grant::of(&request).may_monitor();
         Ok(Response::new(if may_monitor { full } else { discovery::ring(full) }))
     }
@@ -172,26 +173,6 @@ pub(crate) fn key(bytes: bytes::Bytes) -> Result<Key, Status> {
     let mut fields = Fields::default();
     let key = fields.key(bytes);
     key.ok_or_else(|| fields.into_status())
-}
-
-pub fn ring(name: String, placement: &Placement) -> proto::RingResponse {
-    let members = placement.members.iter().zip(placement.loads());
-    let members = members.map(|(member, load)| proto::RingMember {
-        name: member.name.to_string(),
-        zone: member.zone.clone(),
-        weight: member.weight,
-        partitions: load.partitions,
-        primaries: load.primaries,
-    });
-    proto::RingResponse {
-        name,
-        number: placement.tag.number,
-        hash: format!("{:016x}", placement.tag.hash),
-        replicas: placement.replicas.into(),
-        partitions: placement.partitions.into(),
-        members: members.collect(),
-        homes: placement.table.iter().map(|&replica| replica.into()).collect(),
-    }
 }
 
 pub(crate) fn locate(

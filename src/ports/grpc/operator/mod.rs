@@ -1,6 +1,6 @@
 //! The services for operators and probes.
 
-pub mod admin;
+pub(crate) mod admin;
 mod admin_commands;
 mod changes;
 pub(crate) mod cluster;

@@ -13,12 +13,12 @@ use super::login::Login;
 use super::plan::Plan;
 use crate::base::metrics::RequestResult;
 use crate::health::top::origin::Origin;
+use crate::health::top::slow_log::client_details;
 use crate::health::top::slow_log::{Asked, SlowLog};
 use crate::health::top::subject::Subject;
 use crate::ports::redis::reply::is;
 use crate::ports::redis::table::{Command, Run};
 use crate::ports::timer::outcome;
-use crate::proto::RequestDetails;
 
 /// The work of a connection since its last reply.
 pub(super) struct Timing<'a> {
@@ -143,8 +143,7 @@ impl<'a> Timing<'a> {
         client: &Client,
         login: &Login,
     ) {
-        let details =
-            || RequestDetails::of_client(origin.client, login.user().as_deref(), client.names());
+        let details = || client_details(origin.client, login.user().as_deref(), client.names());
         self.log.record(origin, asked, took, outcome(result), details);
     }
 }
