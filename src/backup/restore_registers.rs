@@ -91,7 +91,7 @@ pub(super) fn load_of(entry: &BackupEntry) -> Load {
     Load {
         database: entry.database(),
         name: Bytes::copy_from_slice(entry.name()),
-        kind: entry.kind,
+        kind: entry.kind as u8,
         value: value.bytes.clone(),
         expires_ms: value.expires_ms,
         version: None,
@@ -109,7 +109,7 @@ async fn predict(restore: &Restore, entry: &BackupEntry) -> Result<Outcome, Erro
     let probe = Load {
         database: entry.database(),
         name: Bytes::copy_from_slice(entry.name()),
-        kind: Kind::String,
+        kind: Kind::String as u8,
         value: Bytes::new(),
         expires_ms: None,
         version: Some(NO_SUCH_VERSION),

@@ -9,7 +9,9 @@ use bytes::Bytes;
 use crate::base::types::KEY_BYTES_MAX;
 
 /// A register's stored key also holds the number of its database.
-const NAME_BYTES_MAX: usize = KEY_BYTES_MAX - 1;
+pub(crate) const NAME_BYTES_MAX: usize = KEY_BYTES_MAX - 1;
+/// Redis clients choose among this many databases. Other clients use database 0.
+pub(crate) const DATABASES: u8 = 16;
 /// The name has the group twice, and two braces.
 const GROUP_BYTES_MAX: usize = (NAME_BYTES_MAX - 2) / 2;
 

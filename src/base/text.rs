@@ -2,6 +2,9 @@
 
 use std::fmt::Write as _;
 
+/// Ends the message of an operation on a register that has had no effect, on every port.
+pub(crate) const NOTHING_CHANGED: &str = "; nothing was changed";
+
 /// Two lower-case hexadecimal digits for each byte.
 pub fn hex(bytes: &[u8]) -> String {
     bytes.iter().fold(String::new(), |mut text, byte| {

@@ -43,7 +43,7 @@ pub struct Partition(pub u16);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Stamp(pub u64);
 
-/// One actor epoch of one node over one partition. See [`crate::protocol`] for what it promises.
+/// One actor epoch of one node over one partition. It never issues a dot twice.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Actor(pub u64);
 

@@ -11,7 +11,6 @@ use super::registers;
 use super::scan::{Scan, ScanOptions, ScanPage};
 use crate::base::{item, register_item};
 use crate::proto::RegisterScanResponse;
-use crate::protocol::model::register::RegisterKey;
 
 /// Without a prefix, the registers come in the order of their partitions and stored keys. With a
 /// prefix, they come database by database, because a node can seek a prefix only within one.
@@ -35,8 +34,8 @@ impl FullScan {
     /// Only the prefix and the consistency level apply to registers too.
     pub(crate) fn new(client: &Client, options: ScanOptions) -> Self {
         let prefix = Some(options.prefix.clone());
-        let prefix = prefix.filter(|it| it.len() <= RegisterKey::NAME_BYTES_MAX);
-        Self::with_registers(client, options, prefix, RegisterKey::DATABASES)
+        let prefix = prefix.filter(|it| it.len() <= register_item::NAME_BYTES_MAX);
+        Self::with_registers(client, options, prefix, register_item::DATABASES)
     }
 
     /// The items of the group and of the register group with this name, whatever prefix `options` has.

@@ -4,11 +4,9 @@ use tonic::{Code, Status};
 
 use super::error::{self, not_begun};
 use super::node::NodeApi;
+use crate::base::text::NOTHING_CHANGED;
 use crate::protocol::model::op::Reason;
 use crate::protocol::model::register::{Refusal, RegisterError, Transaction, TurnLimit};
-
-/// Ends the message of an operation on a register that has had no effect.
-pub(crate) const NOTHING_CHANGED: &str = "; nothing was changed";
 
 const SNAPSHOT_LOST: &str = "the read cannot go on at the same instant, because its snapshot is lost: \
     the reader paused, the proposer changed, or its memory for snapshots was full; start the read again";

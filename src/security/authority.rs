@@ -57,12 +57,6 @@ impl Default for CertificateOptions {
     }
 }
 
-impl From<rcgen::Error> for Error {
-    fn from(error: rcgen::Error) -> Self {
-        Self::new(format!("cannot create a certificate: {error}"))
-    }
-}
-
 impl Request {
     /// `node` may be `*`.
     pub(super) fn node(node: &str, options: &CertificateOptions) -> Result<Self> {
@@ -119,7 +113,7 @@ impl Authority {
     }
 
     pub(super) fn certificate_pem(&self) -> Result<String> {
-        Ok(self.params()?.self_signed(&self.0)?.pem())
+        Ok(self.params()?.self_signed(&self.0).map_err(cannot_create)?.pem())
     }
 
     pub(super) fn issue(&self, request: &Request) -> Result<Issued> {
@@ -139,7 +133,8 @@ impl Authority {
             params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
         }
         let key = generate_key()?;
-        let certificate = params.signed_by(&key, &Issuer::new(self.params()?, &self.0))?;
+        let issuer = Issuer::new(self.params()?, &self.0);
+        let certificate = params.signed_by(&key, &issuer).map_err(cannot_create)?;
         let serial = Certificate::parse(certificate.der())?.serial;
         Ok(Issued { certificate: certificate.pem(), key: key.serialize_pem(), serial })
     }
@@ -154,7 +149,7 @@ impl Authority {
 }
 
 fn params(request: &Request, now: SystemTime) -> Result<CertificateParams> {
-    let mut params = CertificateParams::new(request.hosts.clone())?;
+    let mut params = CertificateParams::new(request.hosts.clone()).map_err(cannot_create)?;
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, request.common_name.as_str());
     params.not_before = (now - BACKDATE).into();
@@ -164,5 +159,9 @@ fn params(request: &Request, now: SystemTime) -> Result<CertificateParams> {
 
 /// P-256 works with every TLS client and proxy, and is faster to use than rcgen's default, P-384.
 fn generate_key() -> Result<KeyPair> {
-    Ok(KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?)
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(cannot_create)
+}
+
+fn cannot_create(error: rcgen::Error) -> Error {
+    Error::new(format!("cannot create a certificate: {error}"))
 }

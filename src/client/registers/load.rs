@@ -15,7 +15,6 @@ use crate::proto::{
     RegisterDeleteRequest, RegisterDumpRequest, RegisterDumpResponse, RegisterGroupLoadRequest,
     RegisterGroupLoadResponse, RegisterLimitsRequest, RegisterLoadRequest, RegisterWriteResponse,
 };
-use crate::protocol::model::register;
 
 /// A larger transaction is not repeated after a timeout, because the link may be too slow for it.
 const REPEATED_BYTES_MAX: usize = 128 << 10;
@@ -24,7 +23,8 @@ const REPEATED_BYTES_MAX: usize = 128 << 10;
 pub(crate) struct Load {
     pub(crate) database: u8,
     pub(crate) name: Bytes,
-    pub(crate) kind: register::Kind,
+    /// The number of a `RegisterType`.
+    pub(crate) kind: u8,
     /// In its stored form.
     pub(crate) value: Bytes,
     /// In Unix milliseconds. The node judges it, and stores a value that has expired as such.
@@ -55,7 +55,7 @@ impl Load {
             deadline: None,
             condition: self.version.map(|it| Condition::Version(it).into_proto()),
             database: self.database.into(),
-            r#type: self.kind as i32,
+            r#type: self.kind.into(),
         }
     }
 }

@@ -346,8 +346,7 @@ async fn a_wait_ends_at_a_denial_at_its_limit_and_at_a_wrong_address() {
 }
 
 fn load() -> Load {
-    let (name, value, kind) =
-        ("k".into(), "v".into(), crate::protocol::model::register::Kind::String);
+    let (name, value, kind) = ("k".into(), "v".into(), 0);
     Load { database: 0, name, kind, value, expires_ms: None, version: None }
 }
 

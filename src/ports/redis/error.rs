@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::base::metrics::Reason;
-use crate::ports::register_error::NOTHING_CHANGED;
+use crate::base::text::NOTHING_CHANGED;
 
 /// How much of a client's text an error repeats.
 const QUOTED_BYTES_MAX: usize = 128;

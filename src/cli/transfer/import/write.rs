@@ -197,7 +197,7 @@ fn admit(tally: &Tally, it: &Numbered, found: Found, now_ms: u64) -> Option<Stor
 fn load_of(record: &Record, Register { database, kind }: Register) -> Load {
     let (name, value) =
         (Bytes::copy_from_slice(&record.key), Bytes::copy_from_slice(&record.value));
-    Load { database, name, kind, value, expires_ms: record.expires_ms, version: None }
+    Load { database, name, kind: kind as u8, value, expires_ms: record.expires_ms, version: None }
 }
 
 /// The write of a record's oldest value.

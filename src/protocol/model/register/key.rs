@@ -7,7 +7,7 @@ use crc::{CRC_16_XMODEM, Crc};
 
 use crate::base::collections::SmallMap;
 use crate::base::register_item;
-use crate::base::types::{KEY_BYTES_MAX, Key, Partition};
+use crate::base::types::{Key, Partition};
 
 /// The whole key of a partition's promise. As a record, the promise is copied by every repair,
 /// rebuild and transfer.
@@ -21,9 +21,8 @@ static SLOT_HASH: Crc<u16> = Crc::<u16>::new(&CRC_16_XMODEM);
 pub struct RegisterKey(Key);
 
 impl RegisterKey {
-    pub(crate) const NAME_BYTES_MAX: usize = KEY_BYTES_MAX - 1;
-    /// Redis clients choose among this many databases. Other clients use database 0.
-    pub(crate) const DATABASES: u8 = 16;
+    pub(crate) const NAME_BYTES_MAX: usize = register_item::NAME_BYTES_MAX;
+    pub(crate) const DATABASES: u8 = register_item::DATABASES;
     /// Names are hashed to Redis Cluster's key slots, so that its clients can find a key's replicas.
     pub(crate) const SLOTS: u32 = 16_384;
 
