@@ -19,18 +19,15 @@ use std::time::{Duration, Instant};
 use axum::http;
 use bytes::Bytes;
 use http_body::Frame;
-use prost::Message as _;
-use prost_types::FileDescriptorSet;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
 use super::error;
+use super::methods::{Category, METHODS, Method, Property};
 use super::transport::capacity::ClientPorts;
-use crate::base::collections::ColdSort as _;
 use crate::base::metrics::{
     CommandMeters, Histogram, Kind, LATENCIES, Limit, Page, RequestResult, ResultCounts, Tally,
 };
-use crate::proto;
 use crate::proto::RequestCounts;
 use crate::protocol::model::op::Outcome;
 use crate::protocol::step::Stats;
@@ -64,31 +61,14 @@ const STATUSES: [&str; 17] = [
 
 /// What calls of other services (health, reflection, none) are counted under.
 const OTHER: &str = "_OTHER";
-/// The start of the names of the methods that read and write keys.
-const KV: &str = "coterie.v1.Kv/";
-const GROUPS: &str = "coterie.v1.Groups/";
-const LOOKUPS: &str = "coterie.v1.Lookups/";
-const REGISTERS: &str = "coterie.v1.Registers/";
-const REGISTER_GROUPS: &str = "coterie.v1.RegisterGroups/";
-const READS: &[&str] = &["Get", "BatchGet", "Scan", "Query", "Count", "Dump"];
-const WRITES: &[&str] = &[
-    "Set",
-    "Delete",
-    "BatchSet",
-    "DeleteRange",
-    "Increment",
-    "Expire",
-    "Load",
-    "Transact",
-    "Commit",
-    "LoadMany",
-];
 
 /// The calls of clients that have ended, by method and status.
 #[derive(Debug)]
 pub struct Calls {
-    /// In the order of the services' definition; the last one is [`OTHER`].
-    methods: Vec<Method>,
+    /// In the order of [`METHODS`].
+    meters: Vec<Meter>,
+    /// Counts for every method that is not ours, under the name [`OTHER`].
+    other: Meter,
     keys_read: ResultCounts,
     keys_written: ResultCounts,
     /// Set if the Redis port is open.
@@ -97,39 +77,23 @@ pub struct Calls {
 }
 
 #[derive(Debug)]
-struct Method {
-    /// Such as `coterie.v1.Kv/Get`.
-    name: String,
+struct Meter {
     /// By the numbers of [`STATUSES`].
     durations: [Histogram; STATUSES.len()],
     results: ResultCounts,
-    /// Whether the call can still fail after its first response.
-    streams: bool,
 }
 
 impl Default for Calls {
     /// Every method of our services, none called yet.
     fn default() -> Self {
-        // The descriptors are compiled in: they can be read.
-        let files = FileDescriptorSet::decode(proto::DESCRIPTORS).unwrap_or_default().file;
-        let mut names = Vec::new();
-        for file in &files {
-            for service in &file.service {
-                let method = |name: &str| format!("{}.{}/{name}", file.package(), service.name());
-                let methods = service.method.iter();
-                names.extend(methods.map(|it| (method(it.name()), it.server_streaming())));
-            }
-        }
-        // Calls of keys are looked for first.
-        names.cold_sort_by_key(|(name, _)| !name.starts_with(KV));
-        names.push((OTHER.to_owned(), false));
-        let durations = || std::array::from_fn(|_| Histogram::new(LATENCIES));
         let results = ResultCounts::default;
-        let method =
-            |(name, streams)| Method { name, durations: durations(), results: results(), streams };
-        let methods = names.into_iter().map(method).collect();
+        let meter = || Meter {
+            durations: std::array::from_fn(|_| Histogram::new(LATENCIES)),
+            results: results(),
+        };
         Self {
-            methods,
+            meters: METHODS.iter().map(|_| meter()).collect(),
+            other: meter(),
             keys_read: results(),
             keys_written: results(),
             redis: OnceLock::new(),
@@ -139,27 +103,16 @@ impl Default for Calls {
 }
 
 impl Calls {
-    /// The number of the method with this path.
-    pub(super) fn method(&self, path: &str) -> usize {
-        let is_it = |method: &Method| path.strip_prefix('/') == Some(method.name.as_str());
-        self.methods.iter().position(is_it).unwrap_or(self.methods.len() - 1)
-    }
-
-    /// Whether the method with this number belongs to one of our own services.
-    pub(super) fn is_ours(&self, method: usize) -> bool {
-        method < self.methods.len() - 1
-    }
-
     /// Times a call of a method until it is answered.
-    pub(super) fn time<A>(self: &Arc<Self>, method: usize, answer: A) -> Timed<A> {
+    pub(super) fn time<A>(self: &Arc<Self>, method: &'static Method, answer: A) -> Timed<A> {
         Timed { calls: self.clone(), method, began: Instant::now(), answer, ended: false }
     }
 
     /// Counts a call that was refused before it reached a service.
-    pub(super) fn count_refused(&self, path: &str, code: Code) {
-        let method = &self.methods[self.method(path)];
-        method.durations[code as usize].record_time(Duration::ZERO);
-        method.results.add(error::result_of_code(code));
+    pub(super) fn count_refused(&self, method: &Method, code: Code) {
+        let meter = self.meter(method);
+        meter.durations[code as usize].record_time(Duration::ZERO);
+        meter.results.add(error::result_of_code(code));
     }
 
     /// Counts keys of a `BatchGet`, whose call succeeds even if they fail.
@@ -182,38 +135,30 @@ impl Calls {
 
     /// The calls that read keys, for the console.
     pub(crate) fn reads(&self) -> RequestCounts {
-        self.requests(READS, &self.keys_read, Tally::Read)
+        self.requests(&self.keys_read, Tally::Read)
     }
 
     /// The calls that write keys, for the console.
     pub(crate) fn writes(&self) -> RequestCounts {
-        self.requests(WRITES, &self.keys_written, Tally::Write)
+        self.requests(&self.keys_written, Tally::Write)
     }
 
     /// Adds queries, register calls and Redis commands to the core's counters, which cover only single keys.
     pub(crate) fn add_uncounted_traffic(&self, stats: &mut Stats) {
-        for (names, tally, served) in
-            [(READS, Tally::Read, &mut stats.gets), (WRITES, Tally::Write, &mut stats.puts)]
-        {
-            let methods = self.named(REGISTERS, names).chain(self.named(REGISTER_GROUPS, names));
+        for (tally, served) in [(Tally::Read, &mut stats.gets), (Tally::Write, &mut stats.puts)] {
+            let methods = self.methods(|it| it.tally == tally && it.is(Property::Uncounted));
             for (durations, results) in methods.chain(self.commands(tally)) {
                 *served += durations.count();
                 stats.failures += results.failures();
             }
         }
-        for (durations, results) in self.named(GROUPS, &["Query"]).chain(self.named(LOOKUPS, READS))
-        {
-            stats.gets += durations.count();
-            stats.failures += results.failures();
-        }
         stats.failures += self.commands(Tally::Other).map(|it| it.1.failures()).sum::<u64>();
     }
 
-    fn requests(&self, names: &[&str], keys: &ResultCounts, tally: Tally) -> RequestCounts {
+    fn requests(&self, keys: &ResultCounts, tally: Tally) -> RequestCounts {
         let mut sum =
             RequestCounts { buckets: vec![0; LATENCIES.len() + 1], failed: keys.failures() };
-        let services = [KV, GROUPS, LOOKUPS, REGISTERS, REGISTER_GROUPS];
-        let methods = services.into_iter().flat_map(|it| self.named(it, names));
+        let methods = self.methods(|it| it.tally == tally);
         for (durations, results) in methods.chain(self.commands(tally)) {
             sum.buckets.iter_mut().zip(durations.buckets()).for_each(|(sum, count)| *sum += count);
             sum.failed += results.failures();
@@ -221,19 +166,17 @@ impl Calls {
         sum
     }
 
-    /// The durations of the successful calls, and all results, of these methods of a service.
-    fn named(
+    fn meter(&self, method: &Method) -> &Meter {
+        if method.is_ours() { &self.meters[method.number()] } else { &self.other }
+    }
+
+    /// The durations of the successful calls, and all results, of some methods.
+    fn methods(
         &self,
-        service: &str,
-        names: &[&str],
+        is_included: impl Fn(&Method) -> bool,
     ) -> impl Iterator<Item = (&Histogram, &ResultCounts)> {
-        let is_named = move |method: &&Method| {
-            method.name.strip_prefix(service).is_some_and(|name| names.contains(&name))
-        };
-        self.methods
-            .iter()
-            .filter(is_named)
-            .map(|it| (&it.durations[Code::Ok as usize], &it.results))
+        let meters = METHODS.iter().filter(move |it| is_included(it)).map(|it| self.meter(it));
+        meters.map(|it| (&it.durations[Code::Ok as usize], &it.results))
     }
 
     fn commands(&self, tally: Tally) -> impl Iterator<Item = (&Histogram, &ResultCounts)> {
@@ -245,8 +188,9 @@ impl Calls {
         let help = "Duration of client calls in seconds, by method and status. For streaming calls, the \
              time to the first response.";
         let family = page.family("rpc_server_call_duration_seconds", Kind::Histogram, help);
-        for Method { name, durations, .. } in &self.methods {
-            for (status, durations) in STATUSES.iter().zip(durations) {
+        let ours = METHODS.iter().filter(|it| it.is_ours()).map(|it| (it.name, self.meter(it)));
+        for (name, meter) in ours.chain([(OTHER, &self.other)]) {
+            for (status, durations) in STATUSES.iter().zip(&meter.durations) {
                 if *status != STATUSES[Code::Ok as usize] && durations.count() == 0 {
                     continue;
                 }
@@ -266,28 +210,26 @@ impl Calls {
     }
 
     fn write_results(&self, page: &mut Page) {
-        for (services, metric, help) in [
+        for (category, metric, help) in [
             (
-                &[KV][..],
+                Category::Kv,
                 "coterie_requests_total",
                 "Calls of the Kv service, by method and result. A batch is one call.",
             ),
             (
-                &[GROUPS, LOOKUPS],
+                Category::Groups,
                 "coterie_group_requests_total",
                 "Calls of the Groups and Lookups services, by method and result. A batch is one call.",
             ),
             (
-                &[REGISTERS, REGISTER_GROUPS],
+                Category::Registers,
                 "coterie_register_requests_total",
                 "Calls of the Registers and RegisterGroups services, by method and result.",
             ),
         ] {
             let family = page.family(metric, Kind::Counter, help);
-            for method in &self.methods {
-                if let Some(name) = services.iter().find_map(|it| method.name.strip_prefix(it)) {
-                    method.results.write(name, family);
-                }
+            for method in METHODS.iter().filter(|it| it.category == category) {
+                self.meter(method).results.write(method.short_name(), family);
             }
         }
         let help = "Keys that batches tried to read or write, by method and result.";
@@ -300,18 +242,18 @@ impl Calls {
 /// A call under way.
 pub(super) struct Timed<A> {
     calls: Arc<Calls>,
-    method: usize,
+    method: &'static Method,
     began: Instant,
     answer: A,
     ended: bool,
 }
 
 impl<A> Timed<A> {
-    fn end(&mut self, code: Code) -> &Method {
+    fn end(&mut self, code: Code) -> &Meter {
         self.ended = true;
-        let method = &self.calls.methods[self.method];
-        method.durations[code as usize].record_time(self.began.elapsed());
-        method
+        let meter = self.calls.meter(self.method);
+        meter.durations[code as usize].record_time(self.began.elapsed());
+        meter
     }
 }
 
@@ -322,14 +264,14 @@ impl<A: Future<Output = Result<http::Response<Body>, Infallible>> + Unpin> Futur
         let Ok(answer) = ready!(Pin::new(&mut self.answer).poll(cx));
         // An answer with a message has its status in the trailers. Only a stream's may not be OK.
         let code = code_of(answer.headers());
-        let method = self.end(code);
-        if method.streams && code == Code::Ok {
-            let (calls, method) = (self.calls.clone(), self.method);
-            let result = RequestResult::Cancelled;
+        let method = self.method;
+        let meter = self.end(code);
+        if method.is(Property::Paged) && code == Code::Ok {
+            let (calls, result) = (self.calls.clone(), RequestResult::Cancelled);
             let watch = |body| Body::new(Streamed { body, calls, method, result });
             return Poll::Ready(Ok(answer.map(watch)));
         }
-        method.results.add(error::result_of_call(code, answer.headers()));
+        meter.results.add(error::result_of_call(code, answer.headers()));
         Poll::Ready(Ok(answer))
     }
 }
@@ -346,7 +288,7 @@ impl<A> Drop for Timed<A> {
 struct Streamed {
     body: Body,
     calls: Arc<Calls>,
-    method: usize,
+    method: &'static Method,
     /// Cancelled, until the trailers say otherwise.
     result: RequestResult,
 }
@@ -375,7 +317,7 @@ impl http_body::Body for Streamed {
 
 impl Drop for Streamed {
     fn drop(&mut self) {
-        self.calls.methods[self.method].results.add(self.result);
+        self.calls.meter(self.method).results.add(self.result);
     }
 }
 
@@ -389,16 +331,17 @@ mod tests {
 
     type Call = Pin<Box<dyn Future<Output = Result<http::Response<Body>, Infallible>>>>;
 
-    fn counted(calls: &Calls, method: &str, code: Code) -> u64 {
-        let method = calls.methods.iter().find(|it| it.name == method).expect("a known method");
-        method.durations[code as usize].count()
+    fn counted(calls: &Calls, name: &str, code: Code) -> u64 {
+        let number = || METHODS.iter().position(|it| it.name == name).expect("a known method");
+        let meter = if name == OTHER { &calls.other } else { &calls.meters[number()] };
+        meter.durations[code as usize].count()
     }
 
     #[tokio::test]
     async fn calls_are_counted_by_method_and_status() {
         let calls = Arc::new(Calls::default());
         let ok = Box::pin(async { Ok(http::Response::new(Body::empty())) });
-        let time = |path: &str, answer: Call| calls.time(calls.method(path), answer);
+        let time = |path: &str, answer: Call| calls.time(Method::at(path), answer);
         time("/coterie.v1.Kv/Get", ok).await.unwrap();
         let failed = Box::pin(async { Ok(Status::unavailable("x").into_http()) });
         time("/coterie.v1.Kv/Set", failed).await.unwrap();
@@ -440,7 +383,7 @@ mod tests {
         ] {
             let calls = Arc::new(Calls::default());
             let answer: Call = Box::pin(async { Ok(status.into_http()) });
-            calls.time(calls.method("/coterie.v1.Kv/Scan"), answer).await.unwrap();
+            calls.time(Method::at("/coterie.v1.Kv/Scan"), answer).await.unwrap();
             assert_eq!(results(&calls), [format!("{{method=\"Scan\",result=\"{result}\"}} 1")]);
         }
     }
@@ -448,8 +391,8 @@ mod tests {
     #[tokio::test]
     async fn denied_and_abandoned_calls_are_not_failures() {
         let calls = Arc::new(Calls::default());
-        let time = |path: &str, answer: Call| calls.time(calls.method(path), answer);
-        calls.count_refused("/coterie.v1.Kv/Get", Code::Unauthenticated);
+        let time = |path: &str, answer: Call| calls.time(Method::at(path), answer);
+        calls.count_refused(Method::at("/coterie.v1.Kv/Get"), Code::Unauthenticated);
         drop(time("/coterie.v1.Kv/Get", Box::pin(std::future::pending())));
         let begun = Box::pin(async { Ok(http::Response::new(Body::empty())) });
         drop(time("/coterie.v1.Kv/Scan", begun).await);
@@ -464,8 +407,8 @@ mod tests {
     #[test]
     fn the_console_counts_failed_calls_and_batch_keys_but_no_client_errors() {
         let calls = Calls::default();
-        calls.count_refused("/coterie.v1.Kv/Set", Code::Unavailable);
-        calls.count_refused("/coterie.v1.Kv/Get", Code::PermissionDenied);
+        calls.count_refused(Method::at("/coterie.v1.Kv/Set"), Code::Unavailable);
+        calls.count_refused(Method::at("/coterie.v1.Kv/Get"), Code::PermissionDenied);
         calls.keys_written.add(RequestResult::Overloaded);
         calls.keys_written.add(RequestResult::Ok);
         assert_eq!((calls.reads().failed, calls.writes().failed), (0, 2));

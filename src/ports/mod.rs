@@ -2,6 +2,7 @@
 //!
 //! All three reach the node through the traits in [`node`], and accept connections through `transport`.
 //! `admission` decides whether a call may run, and `scan` pages the scans of gRPC and Redis clients.
+//! `methods` says how each gRPC method is admitted, dispatched and counted.
 
 pub mod grpc;
 pub mod http;
@@ -13,6 +14,7 @@ pub mod calls;
 pub(crate) mod conflict;
 pub(crate) mod error;
 pub mod held_hints;
+mod methods;
 pub mod node;
 pub(crate) mod register_error;
 mod request;

@@ -44,6 +44,7 @@ use crate::ports::grpc::gzip::{self, Decompressed};
 use crate::ports::grpc::request_body::RequestBody;
 use crate::ports::grpc::unary;
 use crate::ports::grpc::unsent::{self, CALL_BYTES};
+use crate::ports::methods::{Category, Handler, Method, Property};
 use crate::ports::node::NodeApi;
 use crate::ports::settings::Settings;
 use crate::ports::transport::stalls::Stalls;
@@ -139,17 +140,17 @@ impl<B: NodeApi> Dispatch<B> {
     /// is cancelled.
     pub(crate) async fn call(
         &self,
+        method: &'static Method,
         request: Request<RequestBody>,
         usage: Arc<Usage>,
         hold: Option<CancellationToken>,
     ) -> Response<Body> {
         let (mut head, body) = request.into_parts();
-        let path = head.uri.path();
-        let (method, is_for_keys) = (self.calls.method(path), is_for_keys(path));
-        let audit = match guard::admit(self.security.as_ref(), &mut head, &usage) {
+        let is_for_keys = method.is_for_keys();
+        let audit = match guard::admit(self.security.as_ref(), method, &mut head, &usage) {
             Ok(audit) => audit,
             Err(status) => {
-                self.calls.count_refused(head.uri.path(), status.code());
+                self.calls.count_refused(method, status.code());
                 return status.into_http();
             }
         };
@@ -164,28 +165,26 @@ impl<B: NodeApi> Dispatch<B> {
         let (_stream, limit) = (usage.wait(), request::client_timeout(&head.headers));
         let answer = pin!(async {
             let routed = pin!(async {
-                if let Err(status) = self.charge_call(&head) {
+                if let Err(status) = self.charge_call(method, &head) {
                     return status.into_http();
                 }
                 if let Some(hold) = hold {
                     hold.cancelled().await;
                 }
-                if head.uri.path().starts_with("/grpc.reflection.") {
+                if method.category == Category::Reflection {
                     return self.reflect(head, body).await;
                 }
-                let is_known =
-                    self.calls.is_ours(method) || head.uri.path().starts_with("/grpc.health.");
-                if !is_known || gzip::is_unsupported(&head.headers) {
+                if !method.is_known() || gzip::is_unsupported(&head.headers) {
                     // tonic produces the error. It gets an empty body, so that it does not wait for the request.
                     return self.call_service(head, Body::empty(), false).await;
                 }
-                let request = match arriving::receive(body, self.limits(&head, is_for_keys)).await {
+                let request = match arriving::receive(body, self.limits(method)).await {
                     Ok(request) => request,
                     Err(status) => return status.into_http(),
                 };
-                let is_write = is_write(head.uri.path());
-                let call = pin!(self.route(head, request));
-                if is_write { self.stalls.guard(call).await } else { call.await }
+                let is_held = method.is(Property::HeldAfterStall);
+                let call = pin!(self.route(method, head, request));
+                if is_held { self.stalls.guard(call).await } else { call.await }
             });
             let routed = pin!(tab::of_call(account, origin.scope(routed)));
             let response = match limit {
@@ -202,58 +201,55 @@ impl<B: NodeApi> Dispatch<B> {
     }
 
     /// Charges the call's own overhead. Watches, and probes without credentials, must leave room for other calls.
-    fn charge_call(&self, head: &Parts) -> Result<(), Status> {
-        let path = head.uri.path();
-        let is_lasting = path.ends_with("/Watch") || self.is_open_probe(path);
+    fn charge_call(&self, method: &Method, head: &Parts) -> Result<(), Status> {
+        let is_lasting = method.is(Property::Lasting) || self.is_open_probe(method);
         let need = if is_lasting { Need::Lasting } else { Need::Urgent };
         let bytes = CALL_BYTES + head.headers.values().map(HeaderValue::len).sum::<usize>();
         if tab::try_resize(bytes, need) { Ok(()) } else { Err(error::no_memory(&self.pool)) }
     }
 
-    async fn route(&self, head: Parts, request: Received) -> Response<Body> {
-        if is_for_keys(head.uri.path()) && !head.headers.contains_key(&gzip::ENCODING) {
+    async fn route(&self, method: &Method, head: Parts, request: Received) -> Response<Body> {
+        if method.handler != Handler::Tonic && !head.headers.contains_key(&gzip::ENCODING) {
             let message = request.only_message();
             macro_rules! unary_methods {
-                ($($path:literal => $service:ident.$method:ident,)+) => {
-                    match head.uri.path() {
-                        $($path => if let Some(message) = unary::decode(message) {
+                ($($handler:ident => $service:ident.$function:ident,)+) => {
+                    match method.handler {
+                        $(Handler::$handler => if let Some(message) = unary::decode(message) {
                             drop(request);
-                            let answer = self.$service.$method(unary::request(head, message));
+                            let answer = self.$service.$function(unary::request(head, message));
                             return unary::response(answer.await);
                         })+
-                        _ => {}
+                        Handler::Tonic => {}
                     }
                 };
             }
-            // A watch is left out, because it would keep the connection's read buffer for long.
             unary_methods! {
-                "/coterie.v1.Kv/Get" => keys.get,
-                "/coterie.v1.Kv/Set" => keys.set,
-                "/coterie.v1.Kv/Delete" => keys.delete,
-                "/coterie.v1.Kv/BatchGet" => keys.batch_get,
-                "/coterie.v1.Kv/BatchSet" => keys.batch_set,
-                "/coterie.v1.Groups/Query" => groups.query,
-                "/coterie.v1.Groups/Get" => groups.get,
-                "/coterie.v1.Groups/Set" => groups.set,
-                "/coterie.v1.Registers/Get" => registers.get,
-                "/coterie.v1.Registers/Set" => registers.set,
-                "/coterie.v1.Registers/Increment" => registers.increment,
-                "/coterie.v1.RegisterGroups/Transact" => register_groups.transact,
-                "/coterie.v1.RegisterGroups/Commit" => register_groups.commit,
-                "/coterie.v1.RegisterGroups/Query" => register_groups.query,
+                KvGet => keys.get,
+                KvSet => keys.set,
+                KvDelete => keys.delete,
+                KvBatchGet => keys.batch_get,
+                KvBatchSet => keys.batch_set,
+                GroupsQuery => groups.query,
+                GroupsGet => groups.get,
+                GroupsSet => groups.set,
+                RegistersGet => registers.get,
+                RegistersSet => registers.set,
+                RegistersIncrement => registers.increment,
+                RegisterGroupsTransact => register_groups.transact,
+                RegisterGroupsCommit => register_groups.commit,
+                RegisterGroupsQuery => register_groups.query,
             }
         }
-        self.route_through_tonic(head, request).await
+        self.route_through_tonic(method, head, request).await
     }
 
-    fn route_through_tonic(&self, mut head: Parts, request: Received) -> Pending {
+    fn route_through_tonic(&self, method: &Method, mut head: Parts, request: Received) -> Pending {
         let mut body = Body::new(request);
         if gzip::take_header(&mut head.headers) {
-            let bytes_max = self.limits(&head, is_for_keys(head.uri.path())).bytes_max;
+            let bytes_max = self.limits(method).bytes_max;
             body = Body::new(Decompressed::new(body, bytes_max, Some(self.pool.clone())));
         }
-        let goes_on = head.uri.path().ends_with("/Scan");
-        self.call_service(head, body, goes_on)
+        self.call_service(head, body, method.is(Property::Paged))
     }
 
     /// A reflection stream can stay open for any time, so its requests are passed on as they arrive.
@@ -297,10 +293,10 @@ impl<B: NodeApi> Dispatch<B> {
         self.keys.settings.request_bytes_max()
     }
 
-    fn limits(&self, head: &Parts, is_for_keys: bool) -> Limits<'_> {
-        let bytes_max = if is_for_keys {
+    fn limits(&self, method: &Method) -> Limits<'_> {
+        let bytes_max = if method.is_for_keys() {
             self.request_bytes_max()
-        } else if self.is_open_probe(head.uri.path()) {
+        } else if self.is_open_probe(method) {
             HEALTH_BYTES_MAX
         } else {
             ADMIN_BYTES_MAX
@@ -309,35 +305,14 @@ impl<B: NodeApi> Dispatch<B> {
     }
 
     /// Whether a call needs no credentials, although others do.
-    fn is_open_probe(&self, path: &str) -> bool {
-        self.security.is_some() && path.starts_with("/grpc.health.")
+    fn is_open_probe(&self, method: &Method) -> bool {
+        self.security.is_some() && method.category == Category::Health
     }
 }
 
 /// Whether a call takes little CPU time, so that it may delay the other calls of its connection.
-pub(crate) fn is_small(request: &Request<RequestBody>) -> bool {
-    let path = request.uri().path();
-    is_for_keys(path)
-        && ["/Get", "/Set", "/Delete", "/Increment"].iter().any(|it| path.ends_with(it))
-        && !request.headers().contains_key(&gzip::ENCODING)
-}
-
-/// Whether a call is for the `Kv`, `Groups`, `Lookups`, `Registers` or `RegisterGroups` service.
-fn is_for_keys(path: &str) -> bool {
-    [
-        "/coterie.v1.Kv/",
-        "/coterie.v1.Groups/",
-        "/coterie.v1.Lookups/",
-        "/coterie.v1.Registers/",
-        "/coterie.v1.RegisterGroups/",
-    ]
-    .iter()
-    .any(|it| path.starts_with(it))
-}
-
-/// Whether a call sets or deletes keys, items or a register.
-fn is_write(path: &str) -> bool {
-    path.ends_with("Set") || path.ends_with("/Delete") || path.ends_with("/DeleteRange")
+pub(crate) fn is_small(method: &Method, request: &Request<RequestBody>) -> bool {
+    method.is(Property::Small) && !request.headers().contains_key(&gzip::ENCODING)
 }
 
 /// Abandons a call at its client's deadline.
