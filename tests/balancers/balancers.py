@@ -6,19 +6,14 @@ Only addresses are replaced. Each host gets its own loopback address, as on the 
 import csv
 import re
 import shutil
-import signal
 import socket
 import ssl
-import subprocess
 import sys
-import tempfile
-import time
-from collections.abc import Callable
 from contextlib import ExitStack, closing, suppress
 from http.client import HTTPConnection
 from pathlib import Path
 
-from failover import PATIENCE, free_base_port, spawn
+from launcher import PATIENCE, Launcher, exit_on_sigterm, free_base_port, frozen, kill, wait_until
 
 MANUAL = Path(__file__).parents[2] / "docs/deploy.md"
 NODES = {"node-0": "127.0.0.10", "node-1": "127.0.0.11", "node-2": "127.0.0.12"}
@@ -38,38 +33,27 @@ http {
 """
 
 
-class Site:
+class Site(Launcher):
     """Three secured nodes and both balancers. `stack` stops them."""
 
     def __init__(self, binary: str, stack: ExitStack) -> None:
-        self.binary, self.stack = binary, stack
-        self.directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        self.security = self.directory / "coterie-security"
         # The probe covers only 127.0.0.1, so this keeps other runs away from these ports.
         base = free_base_port()
         stack.enter_context(socket.create_server(("127.0.0.1", base)))
+        super().__init__(binary)
+        stack.push(self)
+        self.stack, self.security = stack, self.directory / "coterie-security"
         self.ports = {name: base + at for at, name in enumerate(MANUAL_PORTS)}
         hosts = ",".join([*NODES.values(), BALANCER_NAME])
-        self.run(binary, "security", "init", "--nodes", ",".join(NODES), "--host", hosts)
-        self.nodes = {name: self.start_node(name) for name in NODES}
+        self.run(self.binary, "security", "init", "--nodes", ",".join(NODES), "--host", hosts)
+        seeds = f"bootstrap.seeds={NODES['node-0']}:{self.ports['internal']}"
+        settings = [seeds, "security.mode=enforced", f"security.dir={self.security}"]
+        self.nodes = {it: self.start_node(it, NODES[it], self.ports, *settings) for it in NODES}
         self.cli(NODES["node-0"], "init")
         for host in NODES.values():
             self.cli(host, "status", "--exit-when-healthy", f"--timeout={PATIENCE}s")
         self.start_haproxy()
         self.start_nginx()
-
-    def start_node(self, name: str) -> subprocess.Popen[str]:
-        settings = [
-            f"node.name={name}",
-            f"node.data={self.directory / name}",
-            "security.mode=enforced",
-            f"security.dir={self.security}",
-            f"bootstrap.founders={','.join(NODES)}",
-            f"bootstrap.seeds={NODES['node-0']}:{self.ports['internal']}",
-            *(f"listen.{it}={NODES[name]}:{port}" for it, port in self.ports.items()),
-        ]
-        flags = [f"--set={setting}" for setting in settings]
-        return self.start(name, self.binary, "serve", "--exit-with-parent", *flags)
 
     def start_haproxy(self) -> None:
         stats = f"global\n    maxconn 100\n    stats socket {self.directory}/stats\n"
@@ -112,16 +96,6 @@ class Site:
         flags.append("--token-file=coterie-security/clients/admin.token")
         return self.run(self.binary, *arguments, *flags, stdin=stdin)
 
-    def run(self, *command: str, stdin: str = "") -> str:
-        options = {"cwd": self.directory, "timeout": 2 * PATIENCE, "text": True}
-        done = subprocess.run(command, input=stdin, capture_output=True, **options)
-        assert done.returncode == 0, f"{command}: {done.stdout}{done.stderr}"
-        return done.stdout
-
-    def start(self, name: str, *command: str) -> subprocess.Popen[str]:
-        with (self.directory / f"{name}.log").open("w") as log:
-            return spawn(self.stack, command, cwd=self.directory, stdout=log, stderr=log)
-
 
 class Redis:
     """A connection through HAProxy. Unlike a library, it never retries."""
@@ -142,16 +116,6 @@ class Redis:
 
     def close(self) -> None:
         self.stream.close()
-
-
-def wait_until(what: str, condition: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + PATIENCE
-    while time.monotonic() < deadline:
-        with suppress(OSError):
-            if condition():
-                return
-        time.sleep(0.1)
-    raise AssertionError(f"timed out waiting until {what}")
 
 
 def check_haproxy(site: Site, step: str, live_nodes: int) -> None:
@@ -178,8 +142,7 @@ def check_lost_majority(site: Site) -> None:
     wait_until("HAProxy drops node-0", lambda: site.checks()["node-0"].startswith("DOWN"))
     clients = [site.stack.enter_context(closing(Redis(site))) for _ in range(2)]
     assert clients[0].node != clients[1].node
-    site.nodes["node-1"].send_signal(signal.SIGSTOP)
-    try:
+    with frozen(site.nodes["node-1"].pid):
         wait_until("HAProxy drops node-2", lambda: site.checks()["node-2"] == "DOWN 503")
         with closing(HTTPConnection(NODES["node-2"], site.ports["admin"], PATIENCE)) as admin:
             admin.request("GET", "/servingz")
@@ -187,8 +150,6 @@ def check_lost_majority(site: Site) -> None:
         for client in clients:
             with suppress(ConnectionError):
                 assert client.stream.readline() == "", "HAProxy should close the connection"
-    finally:
-        site.nodes["node-1"].send_signal(signal.SIGCONT)
     print("HAProxy drops a node without a majority, and disconnects its clients")
     wait_until("HAProxy takes node-2 back", lambda: site.checks()["node-2"] == "UP 200")
     print("HAProxy takes it back when the majority returns")
@@ -197,22 +158,15 @@ def check_lost_majority(site: Site) -> None:
 def main(binary: str) -> None:
     with ExitStack() as stack:
         site = Site(binary, stack)
-        try:
-            check_haproxy(site, "healthy", live_nodes=3)
-            check_nginx(site, "healthy")
-            site.nodes["node-0"].kill()
-            site.nodes["node-0"].wait()
-            # HAProxy's checks take seconds to notice, so it must redispatch these connections.
-            check_haproxy(site, "killed", live_nodes=2)
-            check_nginx(site, "killed")
-            check_lost_majority(site)
-        except Exception:
-            for log in sorted(site.directory.glob("*.log")):
-                print(f"--- {log.name}\n{log.read_text()[-2000:]}", file=sys.stderr)
-            raise
+        check_haproxy(site, "healthy", live_nodes=3)
+        check_nginx(site, "healthy")
+        kill(site.nodes["node-0"])
+        # HAProxy's checks take seconds to notice, so it must redispatch these connections.
+        check_haproxy(site, "killed", live_nodes=2)
+        check_nginx(site, "killed")
+        check_lost_majority(site)
 
 
 if __name__ == "__main__":
-    # The nodes must also be thawed and stopped if this process is terminated.
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
+    exit_on_sigterm()
     main(sys.argv[1])

@@ -3,7 +3,8 @@
 import json
 import secrets
 
-from stage import HEALTHY, require_free
+from launcher import require_free
+from stage import HEALTHY
 
 # The sections whose commands no scenario runs, as (page, heading): reason.
 NOT_RUN = {}

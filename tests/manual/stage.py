@@ -4,10 +4,10 @@ import contextlib
 import os
 import re
 import signal
-import socket
 import subprocess
 import time
 
+from launcher import Launcher, kill, require_free
 from pages import ROOT, fits
 
 # Far more than a saturated machine needs. Only a failure waits this long.
@@ -50,6 +50,8 @@ class Stage:
         (directory / "bin/coterie").symlink_to(binary)
         path = f"{directory}/bin:{os.environ['PATH']}"
         self.env = {"PATH": path, "HOME": str(directory), **SMALL_AND_QUICK}
+        self.launcher = Launcher(str(binary), directory)
+        self.launcher.env = self.env
 
     def run(self, page, heading=None, before=None):
         """Runs what remains of a page or a section, up to the command that contains `before`."""
@@ -145,16 +147,11 @@ class Stage:
 
     def start(self, *nodes, flags=""):
         for node in nodes:
-            command = f"coterie serve --config etc/node-{node}/coterie.toml {flags}"
-            self.nodes[node] = self.spawn(f"{command} >> node-{node}.log 2>&1")
+            arguments = [f"--config=etc/node-{node}/coterie.toml", *self.localize(flags).split()]
+            self.nodes[node] = self.launcher.serve(f"node-{node}", *arguments)
 
     def kill(self, *nodes):
-        """Freezes them all first, so that none sees another fail."""
-        for number in (signal.SIGSTOP, signal.SIGKILL):
-            for node in nodes:
-                self.nodes[node].send_signal(number)
-        for node in nodes:
-            self.nodes.pop(node).wait()
+        kill(*map(self.nodes.pop, nodes))
 
     def prepare(self, count):
         """Configures secured nodes, and points the commands at them."""
@@ -193,16 +190,9 @@ class Stage:
                 with contextlib.suppress(ProcessLookupError):
                     os.killpg(job.pid, signal.SIGKILL)
                 job.wait()
+        kill(*self.launcher.processes)
 
 
 def replace(text, table):
     pattern = "|".join(map(re.escape, sorted(table, key=len, reverse=True)))
     return re.sub(pattern, lambda match: table[match[0]], text)
-
-
-def require_free(host, port):
-    """The commands must never reach someone's own cluster."""
-    try:
-        socket.create_server((host, port)).close()
-    except OSError as error:
-        raise MismatchError(f"cannot use {host}:{port}: {error}") from error

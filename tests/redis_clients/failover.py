@@ -14,17 +14,13 @@ They print one JSON event for each step, with times from the machine's monotonic
 import contextlib
 import itertools
 import json
-import os
-import random
-import signal
-import socket
 import subprocess
 import sys
-import tempfile
 import threading
 import time
 from collections import Counter
-from pathlib import Path
+
+from launcher import PATIENCE, LocalCluster, exit_on_sigterm, free_base_port, spawn
 
 APPS = {"redis-py": [sys.executable, "app.py"], "ioredis": ["node", "app.js"]}
 WORKLOADS = ("session", "lock", "limiter")
@@ -32,46 +28,6 @@ WORKLOADS = ("session", "lock", "limiter")
 LIMIT = 5
 # The least time, in seconds, that the applications run before, during and after a fault.
 STAGE = 0.5
-# Generous, because the check shares its machine. No passing run waits this long.
-PATIENCE = 60
-
-
-class Cluster:
-    """Three nodes of `coterie local`. `stack` stops them."""
-
-    def __init__(self, binary, stack):
-        self.binary, self.stack = binary, stack
-        self.directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        flags = ["--data", self.directory, "--port", str(free_base_port()), "-o", "json"]
-        local = spawn(stack, [binary, "local", *flags], stdout=subprocess.PIPE)
-        lines = itertools.takewhile(lambda line: line != "]\n", local.stdout)
-        nodes = json.loads("".join(lines) + "]")
-        self.nodes = {int(node["redis"].split(":")[1]): node for node in nodes}
-        self.wait_until_healthy()
-
-    def wait_until_healthy(self):
-        for node in self.nodes.values():
-            flags = ["--exit-when-healthy", "--timeout", f"{PATIENCE}s", "--addr", node["client"]]
-            status = subprocess.run([self.binary, "status", *flags], capture_output=True, text=True)
-            assert status.returncode == 0, status.stdout + status.stderr
-
-    @contextlib.contextmanager
-    def killed(self, port):
-        node = self.nodes[port]
-        os.kill(node["process"], signal.SIGKILL)
-        yield
-        config = self.directory / f"{node['name']}.toml"
-        with config.with_suffix(".log").open("a") as log:
-            command = [self.binary, "serve", "--config", config, "--exit-with-parent"]
-            node["process"] = spawn(self.stack, command, stdout=log, stderr=log).pid
-
-    @contextlib.contextmanager
-    def frozen(self, port):
-        os.kill(self.nodes[port]["process"], signal.SIGSTOP)
-        try:
-            yield
-        finally:
-            os.kill(self.nodes[port]["process"], signal.SIGCONT)
 
 
 class App:
@@ -109,23 +65,6 @@ class App:
             time.sleep(0.05)
 
 
-def spawn(stack, command, **options):
-    process = subprocess.Popen(command, stdin=subprocess.PIPE, text=True, **options)
-    stack.callback(process.wait, PATIENCE)
-    stack.callback(process.terminate)
-    return process
-
-
-def free_base_port():
-    """Finds room for three nodes, below the ranges of other checks and of outgoing connections."""
-    for base in random.sample(range(10_000, 11_970, 30), 50):
-        with contextlib.ExitStack() as sockets, contextlib.suppress(OSError):
-            for port in range(base, base + 24):
-                sockets.enter_context(socket.socket()).bind(("127.0.0.1", port))
-            return base
-    raise AssertionError("no free ports")
-
-
 def wait_for_progress(apps):
     """Waits until each application has completed every workload, and has held the shared lock."""
     since = time.monotonic() + STAGE
@@ -133,13 +72,13 @@ def wait_for_progress(apps):
         app.wait_for(kind, since)
 
 
-def inject(fault, cluster, apps):
+def inject(fault, ports, apps):
     """Applies the fault to the node of each application. They usually share one."""
     pending = list(apps)
     while pending:
         port = pending[0].port()
         affected = [app for app in pending if app.port() == port]
-        with fault(port):
+        with fault(ports.index(port)):
             began = time.monotonic()
             for app in affected:
                 steps = [app.wait_for(kind, began, avoiding=port) for kind in WORKLOADS]
@@ -147,7 +86,6 @@ def inject(fault, cluster, apps):
                 print(f"{app.name} recovered from a {fault.__name__} node in {seconds:.2f} s")
                 pending.remove(app)
             wait_for_progress(apps)
-        cluster.wait_until_healthy()
         wait_for_progress(apps)
 
 
@@ -184,12 +122,13 @@ def check_limiter(apps):
 
 def main(binary):
     with contextlib.ExitStack() as stack:
-        cluster = Cluster(binary, stack)
-        apps = [App(name, cluster.nodes, stack) for name in APPS]
+        cluster = stack.enter_context(LocalCluster(binary, free_base_port()))
+        ports = [int(node["redis"].split(":")[1]) for node in cluster.nodes]
+        apps = [App(name, ports, stack) for name in APPS]
         advance(apps, "leader")
         wait_for_progress(apps)
-        inject(cluster.killed, cluster, apps)
-        inject(cluster.frozen, cluster, apps)
+        inject(cluster.killed, ports, apps)
+        inject(cluster.frozen, ports, apps)
         for app in apps:
             app.proceed()
         advance(apps, "stopped")
@@ -208,6 +147,5 @@ def advance(apps, kind):
 
 
 if __name__ == "__main__":
-    # The nodes must also be thawed and stopped if this process is terminated.
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
+    exit_on_sigterm()
     main(sys.argv[1])

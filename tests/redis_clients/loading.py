@@ -1,52 +1,38 @@
 """Checks that ioredis, started before the cluster exists, holds its command and then succeeds."""
 
-import signal
 import socket
 import subprocess
 import sys
-import tempfile
 import threading
-import time
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
+from functools import partial
 
-from failover import PATIENCE, free_base_port, spawn
+from launcher import PATIENCE, Launcher, exit_on_sigterm, free_base_port, spawn, wait_until
 
 LISTENERS = ("client", "internal", "admin", "redis")
-NAMES = ("node-0", "node-1", "node-2")
 
 
-def start_nodes(binary: str, base: int, stack: ExitStack) -> None:
+def start_nodes(launcher: Launcher, base: int) -> None:
     """The nodes wait for `coterie init`."""
-    directory = stack.enter_context(tempfile.TemporaryDirectory())
-    for node, name in enumerate(NAMES):
-        ports = enumerate(LISTENERS, base + node * len(LISTENERS))
-        settings = [
-            f"node.name={name}",
-            f"node.data={directory}/{name}",
-            f"bootstrap.founders={','.join(NAMES)}",
-            f"bootstrap.seeds=127.0.0.1:{base + LISTENERS.index('internal')}",
-            "log.level=error",
-            *(f"listen.{listener}=127.0.0.1:{port}" for port, listener in ports),
-        ]
-        spawn(stack, [binary, "serve", "--exit-with-parent", *(f"--set={it}" for it in settings)])
+    seeds = f"bootstrap.seeds=127.0.0.1:{base + LISTENERS.index('internal')}"
+    for node in range(3):
+        ports = {name: port for port, name in enumerate(LISTENERS, base + node * len(LISTENERS))}
+        launcher.start_node(f"node-{node}", "127.0.0.1", ports, seeds, "log.level=error")
 
 
 def first_reply(port: int) -> str:
     """Waits for the port to open, and sends a SET."""
-    deadline = time.monotonic() + PATIENCE
-    while time.monotonic() < deadline:
-        address = ("127.0.0.1", port)
-        with suppress(ConnectionRefusedError), socket.create_connection(address, PATIENCE) as node:
-            node.sendall(b"SET probe 1\r\n")
-            return node.makefile().readline()
-        time.sleep(0.05)
-    raise AssertionError("the Redis port did not open")
+    connect = partial(socket.create_connection, ("127.0.0.1", port), PATIENCE)
+    with wait_until("the Redis port opens", connect, ConnectionRefusedError) as node:
+        node.sendall(b"SET probe 1\r\n")
+        return node.makefile().readline()
 
 
 def main(binary: str) -> None:
     with ExitStack() as stack:
+        launcher = stack.enter_context(Launcher(binary))
         base = free_base_port()
-        start_nodes(binary, base, stack)
+        start_nodes(launcher, base)
         port = base + LISTENERS.index("redis")
         assert (reply := first_reply(port)).startswith("-LOADING"), reply
         app = spawn(stack, ["node", "loading.js", str(port)], stdout=subprocess.PIPE)
@@ -54,11 +40,11 @@ def main(binary: str) -> None:
         watchdog.start()
         stack.callback(watchdog.cancel)
         assert (said := app.stdout.readline()) == "waiting\n", f"ioredis did not wait: {said}"
-        subprocess.run([binary, "init", f"--addr=127.0.0.1:{base}"], check=True)
+        launcher.run(launcher.binary, "init", f"--addr=127.0.0.1:{base}")
         assert (said := app.stdout.readline()) == "OK\n", f"ioredis waited, but got: {said}"
         print("ioredis waited for the cluster to form, and its SET succeeded")
 
 
 if __name__ == "__main__":
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
+    exit_on_sigterm()
     main(sys.argv[1])

@@ -1,13 +1,10 @@
 """A real cluster on free loopback ports."""
 
 import contextlib
-import json
 import os
-import random
-import signal
 import socket
-import subprocess
-import time
+
+from launcher import PYTHON_CLIENT_PORTS, LocalCluster, free_base_port, wait_until
 
 from coterie_client import Client, CoterieError, Credentials
 
@@ -17,55 +14,17 @@ PATIENCE = 30
 
 def eventually(condition):
     """Waits until the condition is true and raises no CoterieError."""
-    deadline = time.monotonic() + PATIENCE
-    while time.monotonic() < deadline:
-        with contextlib.suppress(CoterieError):
-            if condition():
-                return
-        time.sleep(0.05)
-    raise AssertionError("the condition did not become true")
+    wait_until("the condition is true", condition, CoterieError, PATIENCE)
 
 
-def free_base_port(nodes):
-    """Finds room for the nodes below the range of outgoing connections."""
-    for base in random.sample(range(12_000, 30_000, 30), 50):
-        with contextlib.ExitStack() as sockets, contextlib.suppress(OSError):
-            for port in range(base, base + 10 * (nodes - 1) + 3):
-                sockets.enter_context(socket.socket()).bind(("127.0.0.1", port))
-            return base
-    raise AssertionError("no free ports")
+class Cluster(LocalCluster):
+    patience = PATIENCE
 
-
-class Cluster:
     def __init__(self, directory, *flags, nodes=3):
-        self.binary = os.environ["COTERIE_BINARY"]
-        self.directory = directory
+        port = free_base_port(PYTHON_CLIENT_PORTS, 10 * (nodes - 1) + 3)
+        flags = [f"--nodes={nodes}", "--durability=buffered", *flags]
+        super().__init__(os.environ["COTERIE_BINARY"], port, *flags, directory=directory)
         self.security = directory / "security"
-        self._flags, self._nodes = flags, nodes
-
-    def __enter__(self):
-        command = [self.binary, "local", "--data", self.directory, "--nodes", str(self._nodes)]
-        command += ["--port", str(free_base_port(self._nodes))]
-        command += ["--durability", "buffered", "-o", "json", *self._flags]
-        self._processes = [subprocess.Popen(command, stdout=subprocess.PIPE, text=True)]
-        try:
-            text = ""
-            while (line := self._processes[0].stdout.readline()) not in ("]\n", ""):
-                text += line
-            nodes = json.loads(text + line)
-            self.addresses = [node["client"] for node in nodes]
-            self._pids = [node["process"] for node in nodes]
-            self.wait_until_healthy()
-        except BaseException:
-            self.__exit__()
-            raise
-        return self
-
-    def __exit__(self, *exception):
-        for process in self._processes:
-            process.terminate()
-        for process in self._processes:
-            process.communicate(timeout=PATIENCE)
 
     def credentials(self, **identity):
         return Credentials(ca_file=self.security / "ca.crt", **identity)
@@ -76,8 +35,7 @@ class Cluster:
         return self.credentials(token_file=self.security / "clients/admin.token")
 
     def secure(self, *arguments):
-        command = [self.binary, "security", "--dir", self.security, *arguments]
-        subprocess.run(command, check=True, capture_output=True)
+        self.run(self.binary, "security", "--dir", self.security, *arguments)
 
     def wait_until_healthy(self):
         for address in self.addresses:
@@ -86,29 +44,10 @@ class Cluster:
 
     @contextlib.contextmanager
     def killed(self, *nodes):
-        """Kills the nodes, and starts them again at the end."""
-        for node in nodes:
-            os.kill(self._pids[node], signal.SIGKILL)
-            eventually(lambda node=node: not self._listens(node))
-        try:
+        """Also waits until the nodes refuse connections."""
+        with super().killed(*nodes):
+            eventually(lambda: not any(map(self._listens, nodes)))
             yield
-        finally:
-            for node in nodes:
-                config = self.directory / f"node-{node}.toml"
-                command = [self.binary, "serve", "--config", config]
-                with config.with_suffix(".log").open("a") as log:
-                    self._processes.append(subprocess.Popen(command, stdout=log, stderr=log))
-                self._pids[node] = self._processes[-1].pid
-            self.wait_until_healthy()
-
-    @contextlib.contextmanager
-    def frozen(self, node):
-        os.kill(self._pids[node], signal.SIGSTOP)
-        try:
-            yield
-        finally:
-            os.kill(self._pids[node], signal.SIGCONT)
-            self.wait_until_healthy()
 
     def _listens(self, node):
         host, port = self.addresses[node].split(":")

@@ -2,7 +2,6 @@
 
 import itertools
 import json
-import signal
 import subprocess
 import sys
 import time
@@ -11,7 +10,7 @@ from contextlib import ExitStack
 
 from redis import Redis
 
-from failover import PATIENCE, spawn
+from launcher import PATIENCE, Process, exit_on_sigterm, spawn
 from membership import wait_for_map
 from nodes import Nodes
 
@@ -22,13 +21,13 @@ OUTAGE, DELIVERY = 3, 1
 MESSAGES = map(str, itertools.count())
 
 
-def arrivals(app: subprocess.Popen[str], message: str) -> Counter[int]:
+def arrivals(app: Process, message: str) -> Counter[int]:
     """How many channels have delivered the message how often."""
     print(message, file=app.stdin, flush=True)
     return Counter(json.loads(app.stdout.readline()))
 
 
-def wait_for_channels(step: str, nodes: Nodes, apps: dict[str, subprocess.Popen[str]]) -> None:
+def wait_for_channels(step: str, nodes: Nodes, apps: dict[str, Process]) -> None:
     """Publishes on every channel, until each client gets each message of one round once."""
     deadline, publisher = time.monotonic() + PATIENCE, Redis(port=nodes.port(0, "redis"))
     for message in MESSAGES:
@@ -64,5 +63,5 @@ def main(binary: str) -> None:
 
 
 if __name__ == "__main__":
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
+    exit_on_sigterm()
     main(sys.argv[1])

@@ -3,9 +3,8 @@
 import re
 import subprocess
 import sys
-import time
 from collections.abc import Callable
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from importlib.metadata import version
 from urllib.request import urlopen
 
@@ -20,7 +19,7 @@ from django.contrib.sessions.backends.cache import SessionStore
 from django.core.cache import caches
 from redis import Redis, ResponseError
 
-from failover import PATIENCE, free_base_port, spawn
+from launcher import free_base_port, spawn, wait_until
 
 URL = f"redis://127.0.0.1:{sys.argv[1]}"
 PREFIX = sys.argv[2]
@@ -247,15 +246,12 @@ def dogpile_create_multi() -> None:
 
 @check("redis_exporter", "basics")
 def exporter() -> str:
-    address, deadline = f"127.0.0.1:{free_base_port()}", time.monotonic() + PATIENCE
+    address = f"127.0.0.1:{free_base_port()}"
     flags = [f"-redis.addr={URL}", f"-web.listen-address={address}"]
     with ExitStack() as stack:
         spawn(stack, ["prometheus-redis-exporter", *flags], stderr=subprocess.DEVNULL)
-        page = ""
-        while not page and time.monotonic() < deadline:
-            time.sleep(0.05)
-            with suppress(OSError), urlopen(f"http://{address}/metrics") as response:
-                page = response.read().decode()
+        url = f"http://{address}/metrics"
+        page = wait_until("the exporter answers", lambda: urlopen(url).read().decode())
     assert "\nredis_up 1\n" in page and "\nredis_connected_clients " in page, page
     return str(re.findall(r'^redis_exporter_build_info.*,version="v?([\d.]+)', page, re.M)[0])
 

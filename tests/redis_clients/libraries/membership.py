@@ -10,7 +10,6 @@ cluster_app.py, .js and .php take the seed ports as arguments. They read one JSO
 
 import itertools
 import json
-import signal
 import subprocess
 import sys
 import threading
@@ -23,7 +22,7 @@ from typing import Any
 
 from redis import Redis
 
-from failover import PATIENCE, spawn
+from launcher import PATIENCE, exit_on_sigterm, spawn
 from nodes import Nodes
 from table import compare
 
@@ -140,5 +139,5 @@ def main(binary: str) -> None:
 
 
 if __name__ == "__main__":
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
+    exit_on_sigterm()
     main(sys.argv[1])

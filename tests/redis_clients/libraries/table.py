@@ -7,7 +7,6 @@ redis.allow_non_atomic. Which of these runs a call passes decides its row.
 """
 
 import re
-import signal
 import subprocess
 import sys
 from collections import defaultdict
@@ -17,7 +16,7 @@ from typing import NamedTuple
 
 from redis import Redis
 
-from failover import PATIENCE
+from launcher import PATIENCE, exit_on_sigterm
 from nodes import Nodes
 
 MANUAL = Path(__file__).parents[3] / "docs/redis.md"
@@ -97,7 +96,7 @@ def compare(row: str, tested: set[str]) -> None:
 
 
 if __name__ == "__main__":
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
+    exit_on_sigterm()
     for row, tested in tested_rows(run_all(sys.argv[1])).items():
         print(f"{row}: {', '.join(sorted(tested))}")
         compare(row, tested)
