@@ -141,18 +141,14 @@ fn data_message(partition: Partition, message: &PeerMessage) -> String {
         PeerMessage::Read(read) => {
             let (name, hint) = (key(&read.key), hint_for(read.hint_for.as_ref()));
             let known = if read.known.is_some() { ", unless equal" } else { "" };
-            format!("Read {name}{hint}{known}, call {}", read.call.0)
+            let form = if read.as_digest { "digest of " } else { "" };
+            format!("Read {form}{name}{hint}{known}, call {}", read.call.0)
         }
-        PeerMessage::Limited(_, message) => data_message(partition, message),
         PeerMessage::Offer(it) => format!("Offer {}", write(&it.write, partition)),
         PeerMessage::Oversized(..)
         | PeerMessage::Deferred(_)
         | PeerMessage::ZoneFailure(..)
         | PeerMessage::OfferReply(..) => format!("{message:?}"),
-        PeerMessage::ReadDigest(read) => {
-            let (name, hint) = (key(&read.key), hint_for(read.hint_for.as_ref()));
-            format!("ReadDigest {name}{hint}, call {}", read.call.0)
-        }
         PeerMessage::ReadReply(call, round, answer, _) => {
             format!("ReadReply {}, round {}, call {}", read_answer(answer), round.0, call.0)
         }
@@ -167,7 +163,7 @@ fn data_message(partition: Partition, message: &PeerMessage) -> String {
         PeerMessage::OpenSessions(_) => "OpenSessions".into(),
         PeerMessage::Sessions(sessions) => format!("{} Sessions", sessions.issued.len()),
         PeerMessage::Session(session) => format!("Session {:04x}", session.nonce & 0xffff),
-        PeerMessage::Forward(forward) | PeerMessage::TwoZoneForward(forward) => format!(
+        PeerMessage::Forward(forward) => format!(
             "Pass {} {} {:?}, session {:04x} sequence {}, call {}",
             key(&forward.key),
             put(&forward.put),
@@ -186,10 +182,7 @@ fn data_message(partition: Partition, message: &PeerMessage) -> String {
             };
             format!("PassReply {said}, call {}", call.0)
         }
-        PeerMessage::Scan(scan) => format!("Scan {partition}, call {}", scan.call.0),
-        PeerMessage::FilteredScan(scan, filter) => {
-            format!("Scan {partition} {filter:?}, call {}", scan.call.0)
-        }
+        PeerMessage::Scan(it) => format!("Scan {partition} {:?}, call {}", it.filter, it.call.0),
         PeerMessage::Range(it) => format!("Range {partition} {:?}, call {}", it.scan, it.call.0),
         PeerMessage::Probe(call, request) => format!("{request:?}, call {}", call.0),
         PeerMessage::List(..) | PeerMessage::ListReply(..) => format!("{message:?} {partition}"),

@@ -8,7 +8,7 @@ use coterie::protocol::model::op::{Op, Outcome, Put};
 use coterie::protocol::model::quorum::Consistency;
 use coterie::protocol::model::record::Seen;
 use coterie::protocol::step::Tuning;
-use coterie::protocol::wire::message::{OfferAnswer, PeerMessage};
+use coterie::protocol::wire::message::{OfferAnswer, PeerMessage, ReadRequest};
 
 use super::support::{values, write};
 use crate::batch::assert_hold;
@@ -227,7 +227,9 @@ fn an_abandoned_offer_ends_its_epoch_unless_the_coordinator_stores_it() {
         assert_eq!((written(&mut s, 0, set(3)).actor, dots(&s, 2)), (actor, 1));
         s.run(100);
         s.intercept(|_, _, message| match message {
-            PeerMessage::Offer(_) | PeerMessage::ReadDigest(_) => Tap::Drop,
+            PeerMessage::Offer(_) | PeerMessage::Read(ReadRequest { as_digest: true, .. }) => {
+                Tap::Drop
+            }
             _ => Tap::Pass,
         });
         written(&mut s, 0, Op { sloppy: true, ..set(4) });

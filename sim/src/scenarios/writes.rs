@@ -104,7 +104,7 @@ fn a_check_that_runs_out_is_reported_also_through_a_forwarding_node() {
     for via in [0, 3] {
         let (mut s, key) = sloppy_cluster_with_key(4);
         s.intercept(|_, _, message| match message {
-            PeerMessage::Read(_) | PeerMessage::ReadDigest(_) => Tap::Drop,
+            PeerMessage::Read(_) => Tap::Drop,
             _ => Tap::Pass,
         });
         let receipt = written(&mut s, via, request(&key, 1, Some("v"), None));
@@ -258,7 +258,6 @@ fn a_half_collected_tombstone_does_not_hide_a_set_whose_clock_was_set_back() {
     s.intercept(|_, to, message| match message {
         PeerMessage::Round(RoundMessage::Close(..) | RoundMessage::Behind(..))
         | PeerMessage::Read(_)
-        | PeerMessage::ReadDigest(_)
             if to == 2 =>
         {
             Tap::Drop

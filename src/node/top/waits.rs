@@ -163,8 +163,8 @@ impl Watch {
 impl Part {
     #[inline]
     pub(super) fn of(message: &PeerMessage) -> Self {
-        match message.without_allowance() {
-            PeerMessage::Read(read) | PeerMessage::ReadDigest(read) => Self::Question(read.call),
+        match message {
+            PeerMessage::Read(read) => Self::Question(read.call),
             PeerMessage::Write(write) => Self::Question(write.call),
             PeerMessage::Offer(offer) => Self::Question(offer.write.call),
             PeerMessage::Range(range) => Self::Question(range.call),
@@ -172,9 +172,7 @@ impl Part {
             PeerMessage::Register(
                 RegisterMessage::Ask(call, ..) | RegisterMessage::Reserve(call, _),
             ) => Self::Question(*call),
-            PeerMessage::Forward(forward) | PeerMessage::TwoZoneForward(forward) => {
-                Self::Forward(forward.call)
-            }
+            PeerMessage::Forward(forward) => Self::Forward(forward.call),
             // A watch is meant to wait.
             PeerMessage::Register(RegisterMessage::Forward(it))
                 if !it.request.operation.is_watch() =>

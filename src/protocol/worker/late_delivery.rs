@@ -82,9 +82,7 @@ impl LateDelivery {
             WriteAnswer::Stored(_) => self.set(ticket, from, Replica::Has, cx),
             WriteAnswer::Refused(Refusal::RoundOver | Refusal::Store) => {
                 let (key, purpose) = (write.key.clone(), Purpose::Late(ticket));
-                let read = |call| {
-                    PeerMessage::Read(ReadRequest { call, key, hint_for: None, known: None })
-                };
+                let read = |call| PeerMessage::Read(ReadRequest::new(call, key));
                 cx.rpc.call(from, purpose, write.partition, None, read, &mut cx.env);
             }
             WriteAnswer::Refused(Refusal::NotMine | Refusal::PlacementOld | Refusal::HintsFull) => {

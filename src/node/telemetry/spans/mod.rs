@@ -111,9 +111,7 @@ impl Spans {
                 self.describe_call(&mut span, from, partition);
                 let own = span.context();
                 let mut deadline = self.default_deadline(now);
-                if let PeerMessage::Forward(forward) | PeerMessage::TwoZoneForward(forward) =
-                    message.without_allowance()
-                {
+                if let PeerMessage::Forward(forward) = message {
                     self.requests
                         .insert(own.span, Request { deadline: forward.deadline, is_read: false });
                     deadline = self.earliest_deadline(forward.deadline.max(now));
@@ -379,19 +377,14 @@ fn with_repair_flag(trace: TraceContext, is_repair: bool) -> TraceContext {
 
 fn part(message: &PeerMessage) -> Part {
     match message {
-        PeerMessage::Read(request) | PeerMessage::ReadDigest(request) => {
-            Part::Question("peer read", request.call)
-        }
+        PeerMessage::Read(request) => Part::Question("peer read", request.call),
         PeerMessage::Write(request) if request.hint_for.is_some() => {
             Part::Question("peer keep hint", request.call)
         }
         PeerMessage::Write(request) => Part::Question("peer write", request.call),
         PeerMessage::Offer(offer) => Part::Question("peer write", offer.write.call),
         PeerMessage::OfferReply(call, answer) if !answer.is_match() => Part::Answer(*call, true),
-        PeerMessage::Limited(_, message) => part(message),
-        PeerMessage::Forward(forward) | PeerMessage::TwoZoneForward(forward) => {
-            Part::Question("peer coordinate", forward.call)
-        }
+        PeerMessage::Forward(forward) => Part::Question("peer coordinate", forward.call),
         PeerMessage::ReadReply(call, ..)
         | PeerMessage::Oversized(call, _)
         | PeerMessage::ZoneFailure(call, ..) => Part::Answer(*call, true),
@@ -408,7 +401,6 @@ fn part(message: &PeerMessage) -> Part {
         | PeerMessage::Sessions(_)
         | PeerMessage::Scan(_)
         | PeerMessage::ScanReply(..)
-        | PeerMessage::FilteredScan(..)
         | PeerMessage::Range(_)
         | PeerMessage::Probe(..)
         | PeerMessage::ProbeReply(..)

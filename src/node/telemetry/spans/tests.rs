@@ -22,7 +22,7 @@ fn ms(millis: u64) -> Mono {
 
 fn question(call: u64) -> PeerMessage {
     let key = Key::new("k").unwrap();
-    PeerMessage::Read(ReadRequest { call: CallId(call), key, hint_for: None, known: None })
+    PeerMessage::Read(ReadRequest::new(CallId(call), key))
 }
 
 fn ask(spans: &mut Spans, at: Mono, call: u64, trace: TraceContext) -> Option<TraceContext> {

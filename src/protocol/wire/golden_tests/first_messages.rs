@@ -8,7 +8,10 @@ use crate::protocol::model::op::{Failure, Outcome, Put, Reason, Receipt};
 use crate::protocol::model::quorum::{Consistency, QuorumKind};
 use crate::protocol::model::record::{Content, Record, Sibling, VersionVector};
 use crate::protocol::model::rounds::{Cut, Ghosts, Missed, PastCut};
+use crate::protocol::model::scan::ScanFilter;
 use crate::protocol::model::tree::{LeafSet, Tree};
+use crate::protocol::ring::zones::MinZones;
+use crate::protocol::wire::allowance::Allowance;
 use crate::protocol::wire::message::{
     CallId, ForwardAnswer, ForwardRequest, Known, OpenSession, PartialRecord, PeerMessage, Reached,
     ReadAnswer, ReadRequest, Refusal, RoundMessage, ScanAnswer, ScanRequest, Session, SyncAnswer,
@@ -59,7 +62,8 @@ pub(super) fn record() -> Record {
 
 /// Every data message of 22ef933, around a record.
 pub(super) fn data_messages(record: &Record) -> Vec<PeerMessage> {
-    [reads_and_writes, forwarding, anti_entropy, tombstone_gc].map(|of| of(record)).concat()
+    let forwarding = [forwarding(record), forward_failures()].concat();
+    [reads_and_writes(record), forwarding, anti_entropy(record), tombstone_gc(record)].concat()
 }
 
 fn reads_and_writes(record: &Record) -> Vec<PeerMessage> {
@@ -67,13 +71,14 @@ fn reads_and_writes(record: &Record) -> Vec<PeerMessage> {
     let dots: Vec<Dot> = record.siblings().iter().map(|sibling| sibling.dot).collect();
     let known = Known { hash: sealed().hash(), dots: dots.clone() };
     let read = |hint_for, known| {
-        PeerMessage::Read(ReadRequest { call: CALL, key: key(), hint_for, known })
+        PeerMessage::Read(ReadRequest { hint_for, known, ..ReadRequest::new(CALL, key()) })
     };
     let write = |hint_for, from_hint| {
         let (call, key, record, round) = (CALL, key(), sealed(), ROUND);
         PeerMessage::Write(WriteRequest { call, key, record, hint_for, round, from_hint })
     };
-    let scan = ScanRequest { call: CALL, after: "cart/1".into(), bytes_max: 1 << 18 };
+    let filter = ScanFilter::default();
+    let scan = ScanRequest { call: CALL, after: "cart/1".into(), bytes_max: 1 << 18, filter };
     let page = ScanAnswer::Page { entries: vec![(key(), sealed())], done: true, round: ROUND };
     let mut all = vec![
         read(Some(name(1)), None),
@@ -126,6 +131,8 @@ fn forwarding(record: &Record) -> Vec<PeerMessage> {
             put,
             consistency,
             quorum,
+            min_zones: MinZones::One,
+            allowance: Allowance::UNLIMITED,
             again,
             start_by: None,
         };
@@ -140,7 +147,7 @@ fn forwarding(record: &Record) -> Vec<PeerMessage> {
         placement: 7,
     };
     let ended = |outcome| PeerMessage::ForwardReply(CALL, ForwardAnswer::Ended(outcome));
-    let mut all = vec![
+    vec![
         PeerMessage::OpenSession(OpenSession { boot: Boot(21) }),
         PeerMessage::Session(Session { boot: Boot(21), nonce: 22, now: Mono(23) }),
         forward(set.clone(), Consistency::One, QuorumKind::Strict, false),
@@ -150,7 +157,10 @@ fn forwarding(record: &Record) -> Vec<PeerMessage> {
         PeerMessage::ForwardReply(CALL, ForwardAnswer::NoSession),
         ended(Outcome::Written(receipt(false))),
         ended(Outcome::Written(receipt(true))),
-    ];
+    ]
+}
+
+fn forward_failures() -> Vec<PeerMessage> {
     let reasons = [
         Reason::NotBootstrapped,
         Reason::QuorumNotReached,
@@ -167,19 +177,17 @@ fn forwarding(record: &Record) -> Vec<PeerMessage> {
         Reason::NotMember,
         Reason::RoundsUnknown,
     ];
-    all.extend(reasons.map(|reason| {
-        let (reached, missing) = (vec![name(0)], vec![name(1), name(2)]);
-        let maybe_applied = reason == Reason::QuorumNotReached;
-        ended(Outcome::Failed(Failure {
-            reason,
+    let failed = |reason| {
+        let failure = Failure {
             needed: 2,
-            reached,
-            missing,
-            maybe_applied,
-            sloppy_would_work: false,
-        }))
-    }));
-    all
+            reached: vec![name(0)],
+            missing: vec![name(1), name(2)],
+            maybe_applied: reason == Reason::QuorumNotReached,
+            ..Failure::before(reason)
+        };
+        PeerMessage::ForwardReply(CALL, ForwardAnswer::Ended(Outcome::Failed(failure)))
+    };
+    reasons.map(failed).into()
 }
 
 fn anti_entropy(record: &Record) -> Vec<PeerMessage> {

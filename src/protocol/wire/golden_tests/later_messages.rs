@@ -12,7 +12,7 @@ use crate::protocol::model::record::digest::Digest;
 use crate::protocol::model::rounds::CutId;
 use crate::protocol::model::scan::{BOUNDED, Direction, RangeScan, ScanFilter};
 use crate::protocol::model::tree::{LeafSet, Tree};
-use crate::protocol::ring::zones::ZoneShortage;
+use crate::protocol::ring::zones::{MinZones, ZoneShortage};
 use crate::protocol::wire::allowance::{Allowance, Oversized};
 use crate::protocol::wire::message::{
     Cursor, ForwardAnswer, ForwardRequest, GcBatch, GcEntry, GcRequest, GcStep, Gossip, Heartbeat,
@@ -31,7 +31,7 @@ pub(super) fn data_messages(record: &Record) -> Vec<PeerMessage> {
 
 fn reads_and_offers(record: &Record) -> Vec<PeerMessage> {
     let digest = || Digest::of(record).seal(PARTITION, &key());
-    let read = ReadRequest { call: CALL, key: key(), hint_for: None, known: None };
+    let read = ReadRequest::new(CALL, key());
     let offer = |ttl_start| {
         let (call, record, round) = (CALL, record.seal(PARTITION, &key()), ROUND);
         let write =
@@ -39,9 +39,9 @@ fn reads_and_offers(record: &Record) -> Vec<PeerMessage> {
         PeerMessage::Offer(Box::new(Offer { write, base: digest(), ttl_start }))
     };
     vec![
-        PeerMessage::ReadDigest(read.clone()),
+        PeerMessage::Read(ReadRequest { as_digest: true, ..read.clone() }),
         PeerMessage::ReadReply(CALL, ROUND, ReadAnswer::Digest(digest()), Some(TIME)),
-        PeerMessage::Read(read).limited(ALLOWANCE),
+        PeerMessage::Read(ReadRequest { allowance: ALLOWANCE, ..read }),
         PeerMessage::Oversized(CALL, Oversized(5000)),
         offer(None),
         offer(Some(Wall(53))),
@@ -52,18 +52,22 @@ fn reads_and_offers(record: &Record) -> Vec<PeerMessage> {
 }
 
 fn forwarding(record: &Record) -> Vec<PeerMessage> {
-    let forward = Box::new(ForwardRequest {
-        call: CALL,
-        session: 11,
-        sequence: 12,
-        deadline: Mono(13),
-        key: key(),
-        put: Put { value: Some("value".into()), ..Put::default() },
-        consistency: Consistency::Quorum,
-        quorum: QuorumKind::Strict,
-        again: false,
-        start_by: None,
-    });
+    let forward = |min_zones, allowance| {
+        PeerMessage::Forward(Box::new(ForwardRequest {
+            call: CALL,
+            session: 11,
+            sequence: 12,
+            deadline: Mono(13),
+            key: key(),
+            put: Put { value: Some("value".into()), ..Put::default() },
+            consistency: Consistency::Quorum,
+            quorum: QuorumKind::Strict,
+            min_zones,
+            allowance,
+            again: false,
+            start_by: None,
+        }))
+    };
     let receipt = Receipt {
         dot: dot(1),
         seen: record.context(),
@@ -79,9 +83,9 @@ fn forwarding(record: &Record) -> Vec<PeerMessage> {
     vec![
         PeerMessage::OpenSessions(OpenSessions { boot, lanes, sent: Mono(240) }),
         PeerMessage::Sessions(Box::new(Sessions { echo: Mono(240), issued, rest, time: TIME })),
-        PeerMessage::Forward(forward.clone()).limited(ALLOWANCE),
-        PeerMessage::TwoZoneForward(forward.clone()),
-        PeerMessage::TwoZoneForward(forward).limited(ALLOWANCE),
+        forward(MinZones::One, ALLOWANCE),
+        forward(MinZones::Two, Allowance::UNLIMITED),
+        forward(MinZones::Two, ALLOWANCE),
         PeerMessage::ForwardReply(CALL, ForwardAnswer::Unchecked(receipt)),
         PeerMessage::ZoneFailure(CALL, ZoneShortage::Layout, failure.clone()),
         PeerMessage::ZoneFailure(CALL, ZoneShortage::Unreachable, failure),
@@ -113,8 +117,9 @@ fn anti_entropy(record: &Record) -> Vec<PeerMessage> {
 fn scans() -> Vec<PeerMessage> {
     let prefix = Bytes::from_static(b"user/");
     let filtered = |omit_values_above| {
-        let scan = ScanRequest { call: CALL, after: "user/1".into(), bytes_max: BOUNDED + 7 };
-        PeerMessage::FilteredScan(scan, ScanFilter { prefix: prefix.clone(), omit_values_above })
+        let filter = ScanFilter { prefix: prefix.clone(), omit_values_above };
+        let (after, bytes_max) = ("user/1".into(), BOUNDED + 7);
+        PeerMessage::Scan(ScanRequest { call: CALL, after, bytes_max, filter })
     };
     let range = |direction| {
         let keys = Bytes::from_static(b"a")..Bytes::from_static(b"b");

@@ -13,6 +13,8 @@ use crate::protocol::model::register::{
     Request, SnapshotId, SortRange, Transaction,
 };
 use crate::protocol::model::scan::{Direction, RangeScan};
+use crate::protocol::ring::zones::MinZones;
+use crate::protocol::wire::allowance::Allowance;
 use crate::protocol::wire::message::{
     Forward, ForwardAnswer, ListAnswer, PeerMessage, RegisterMessage,
 };
@@ -42,7 +44,10 @@ fn with_cutoffs() -> Vec<PeerMessage> {
 fn forwarding() -> Vec<PeerMessage> {
     let changed = super::peer_messages(&record()).into_iter().filter_map(|mut message| {
         match &mut message {
-            PeerMessage::Forward(forward) => {
+            PeerMessage::Forward(forward)
+                if forward.min_zones == MinZones::One
+                    && forward.allowance == Allowance::UNLIMITED =>
+            {
                 (forward.quorum, forward.start_by) = (QuorumKind::Replicas, Some(Mono(14)));
             }
             PeerMessage::ForwardReply(_, ForwardAnswer::Ended(Outcome::Failed(failure))) => {

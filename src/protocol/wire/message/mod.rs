@@ -30,6 +30,7 @@ mod list;
 mod operations;
 mod packet;
 mod peer;
+mod placement_tag;
 mod places;
 mod register;
 mod relay;
@@ -40,8 +41,6 @@ mod sessions;
 mod sync;
 mod wire;
 
-use std::fmt;
-
 use bytes::Bytes;
 
 pub(crate) use self::heartbeat::{Gossip, Heartbeat, Pong, Report};
@@ -49,6 +48,7 @@ pub use self::list::ListAnswer;
 pub use self::packet::{Body, Header, Packet};
 pub(crate) use self::peer::Offer;
 pub use self::peer::{OfferAnswer, PeerMessage};
+pub use self::placement_tag::PlacementTag;
 pub(crate) use self::register::{Confirmation, DiskCondition, Forward, Grant, Vote};
 pub use self::register::{Question, RegisterMessage};
 pub(crate) use self::relay::{GcBatch, GcEntry, GcRequest, GcStep, Hop};
@@ -59,38 +59,17 @@ pub(crate) use self::search::{Cursor, KeyList};
 pub use self::search::{SearchAnswer, SearchAsk};
 pub(crate) use self::sessions::{Lanes, OpenSessions, Sessions};
 pub use self::sync::{SyncAnswer, SyncAsk, SyncDifference, SyncRange};
+use super::allowance::Allowance;
 use super::codec::DecodeError;
 use crate::base::types::{Boot, Dot, Key, Mono, NodeName, Partition, RecordHash, RoundNumber};
 use crate::protocol::model::op::{Outcome, Put, Receipt};
 use crate::protocol::model::quorum::{Consistency, QuorumKind};
 use crate::protocol::model::record::{Content, Record, Sealed, Sibling, VersionVector};
+use crate::protocol::model::scan::ScanFilter;
+use crate::protocol::ring::zones::MinZones;
 
 /// The version of the envelope and of every message in it.
 pub const FORMAT: u8 = 8;
-
-/// A placement version as requests and trackers name it: never a bare number.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
-pub struct PlacementTag {
-    /// Counts up from 1; 0 before the bootstrap.
-    pub number: u32,
-    /// The hash of the whole version.
-    pub hash: u64,
-}
-
-impl PlacementTag {
-    /// Whether a node whose newest version is this one does not know `other`: a later version, or a rival.
-    #[must_use]
-    pub fn lacks(self, other: Self) -> bool {
-        self.number < other.number || (self.number == other.number && self != other)
-    }
-}
-
-/// As people are told of it: `number:hash`.
-impl fmt::Display for PlacementTag {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{:016x}", self.number, self.hash)
-    }
-}
 
 /// Joins an answer to its question; chosen by the asker, unique within its process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -107,6 +86,18 @@ pub struct ReadRequest {
     pub hint_for: Option<NodeName>,
     /// What the asker holds itself.
     pub known: Option<Known>,
+    /// Whether a digest will do, because the asker's write will supersede the record.
+    pub as_digest: bool,
+    /// The receiver refuses to send a larger record. It must be unlimited with `as_digest`.
+    pub allowance: Allowance,
+}
+
+impl ReadRequest {
+    /// Asks for the receiver's own record, whole and of any size.
+    pub fn new(call: CallId, key: Key) -> Self {
+        let allowance = Allowance::UNLIMITED;
+        Self { call, key, hint_for: None, known: None, as_digest: false, allowance }
+    }
 }
 
 /// What an asker holds itself, so that nothing of it need travel.
@@ -239,6 +230,10 @@ pub struct ForwardRequest {
     pub consistency: Consistency,
     /// Who counts toward W.
     pub quorum: QuorumKind,
+    /// How many zones must store the write.
+    pub min_zones: MinZones,
+    /// The receiver refuses the write if the key's record is larger.
+    pub allowance: Allowance,
     /// Whether another replica may have begun it: R replicas are asked for what that has written.
     pub again: bool,
     /// On the same clock: from when the sender may have retried it elsewhere.
@@ -269,6 +264,8 @@ pub struct ScanRequest {
     pub after: Bytes,
     /// About how many bytes the page may have.
     pub bytes_max: u32,
+    /// What the page need not contain.
+    pub filter: ScanFilter,
 }
 
 /// A page of a partition.

@@ -14,19 +14,17 @@ use crate::base::types::{RoundNumber, Wall};
 use crate::protocol::model::expiry::TimeRange;
 use crate::protocol::model::op::Failure;
 use crate::protocol::model::record::Sealed;
-use crate::protocol::model::scan::{RangeScan, ScanFilter};
+use crate::protocol::model::scan::RangeScan;
 use crate::protocol::ring::zones::ZoneShortage;
-use crate::protocol::wire::allowance::{Allowance, Oversized};
+use crate::protocol::wire::allowance::Oversized;
 
 /// What one worker sends to another about a partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerMessage {
     // Replication.
     Read(ReadRequest),
-    /// A read for a write that will supersede the record.
-    ReadDigest(ReadRequest),
     /// Carries the GC round in which the record was read. The answer to a
-    /// `ReadDigest` also carries the sender's cluster time.
+    /// digest read also carries the sender's cluster time.
     ReadReply(CallId, RoundNumber, ReadAnswer, Option<TimeRange>),
     Write(WriteRequest),
     /// Sent after the commit.
@@ -45,20 +43,15 @@ pub enum PeerMessage {
     ForwardReply(CallId, ForwardAnswer),
 
     // Zones.
-    /// A `ForwardRequest` that must reach two zones.
-    TwoZoneForward(Box<ForwardRequest>),
-    /// Fails such a call for lack of a second zone.
+    /// Fails a `Forward` for lack of a second zone.
     ZoneFailure(CallId, ZoneShortage, Failure),
 
     // Admission.
-    /// A `Read` or a `ForwardRequest` with its request's allowance.
-    Limited(Allowance, Box<Self>),
-    /// Refuses such a call, or a bounded page of a scan.
+    /// Refuses a request that exceeds its allowance, or a bounded page of a scan.
     Oversized(CallId, Oversized),
 
     // Scans.
     Scan(ScanRequest),
-    FilteredScan(ScanRequest, ScanFilter),
     Range(Box<RangeRequest>),
     ScanReply(CallId, ScanAnswer),
     Probe(CallId, ProbeRequest),
@@ -106,16 +99,5 @@ pub enum OfferAnswer {
 impl OfferAnswer {
     pub(crate) fn is_match(&self) -> bool {
         *self == Self::Matched
-    }
-}
-
-impl PeerMessage {
-    /// Attaches an allowance to a `Read` or a `ForwardRequest`, unless it is unlimited.
-    pub(crate) fn limited(self, allowance: Allowance) -> Self {
-        if allowance == Allowance::UNLIMITED { self } else { Self::Limited(allowance, self.into()) }
-    }
-
-    pub(crate) fn without_allowance(&self) -> &Self {
-        if let Self::Limited(_, message) = self { message } else { self }
     }
 }

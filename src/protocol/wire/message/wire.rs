@@ -1,4 +1,7 @@
 //! The encoding of messages.
+//!
+//! Some messages have several tags, because a release added a field with a new tag. The encoder picks the tag from the
+//! fields, so that a message which does not use the field keeps its older bytes.
 
 use super::fields::{
     decode_key, decode_records, decode_sealed, encode_records, encode_sealed, list, option,
@@ -25,7 +28,7 @@ use crate::protocol::model::op::{Failure, Outcome, Put, Reason, Receipt};
 use crate::protocol::model::quorum::{Consistency, QuorumKind};
 use crate::protocol::model::record::{Seen, Sibling, VersionVector};
 use crate::protocol::model::scan::ScanFilter;
-use crate::protocol::ring::zones::ZoneShortage;
+use crate::protocol::ring::zones::{MinZones, ZoneShortage};
 use crate::protocol::wire::allowance::{Allowance, Oversized};
 use crate::protocol::wire::codec::{
     DecodeError, Reader, TWO_FLAGS, Write, decode_listed, encode_listed,
@@ -33,14 +36,7 @@ use crate::protocol::wire::codec::{
 
 pub(super) fn encode_data(message: &PeerMessage, out: &mut impl Write) {
     match message {
-        PeerMessage::Read(read) => {
-            out.put_u8(1);
-            encode_read(read, out);
-        }
-        PeerMessage::ReadDigest(read) => {
-            out.put_u8(32);
-            encode_read(read, out);
-        }
+        PeerMessage::Read(read) => encode_read(read, out),
         PeerMessage::ReadReply(call, round, answer, time) => {
             tag_with_time([2, 49], *time, out);
             out.put_u64_le(call.0);
@@ -70,24 +66,19 @@ pub(super) fn encode_data(message: &PeerMessage, out: &mut impl Write) {
         }
         PeerMessage::OpenSessions(open) => open.encode(out),
         PeerMessage::Sessions(sessions) => sessions.encode(out),
-        PeerMessage::Forward(forward) => encode_forward(7, forward, out),
-        PeerMessage::TwoZoneForward(forward) => encode_forward(45, forward, out),
+        PeerMessage::Forward(forward) => encode_forward(forward, out),
         PeerMessage::ZoneFailure(call, why, it) => encode_zone_failure(*call, *why, it, out),
         PeerMessage::ForwardReply(call, answer) => {
             out.put_u8(8);
             out.put_u64_le(call.0);
             encode_forward_answer(answer, out);
         }
-        PeerMessage::Scan(scan) => {
-            out.put_u8(9);
-            encode_scan(scan, out);
-        }
+        PeerMessage::Scan(scan) => encode_scan(scan, out),
         PeerMessage::ScanReply(call, answer) => {
             out.put_u8(10);
             out.put_u64_le(call.0);
             encode_scan_answer(answer, out);
         }
-        PeerMessage::Limited(allowance, message) => encode_limited(*allowance, message, out),
         PeerMessage::Oversized(call, size) => encode_oversized(*call, *size, out),
         PeerMessage::Sync(call, ask) => sync::encode_ask(ask, begin_call(11, *call, out)),
         PeerMessage::SyncReply(call, it) => sync::encode_answer(it, begin_call(12, *call, out)),
@@ -99,7 +90,6 @@ pub(super) fn encode_data(message: &PeerMessage, out: &mut impl Write) {
             round.encode(out);
         }
         PeerMessage::GcBatch(batch) => batch.encode(out),
-        PeerMessage::FilteredScan(scan, filter) => encode_filtered_scan(scan, filter, out),
         PeerMessage::Range(request) => request.encode(out),
         PeerMessage::Probe(call, request) => encode_probe(*call, request, out),
         PeerMessage::ProbeReply(call, answer) => encode_probe_reply(*call, answer, out),
@@ -112,8 +102,7 @@ pub(super) fn encode_data(message: &PeerMessage, out: &mut impl Write) {
 
 pub(super) fn decode_data(tag: u8, r: &mut Reader) -> Result<PeerMessage, DecodeError> {
     Ok(match tag {
-        1 => PeerMessage::Read(decode_read(r)?),
-        32 => PeerMessage::ReadDigest(decode_read(r)?),
+        1 | 32 => PeerMessage::Read(decode_read(tag, Allowance::UNLIMITED, r)?),
         2 | 49 => {
             let (time, call) = (time_if(tag == 49, r)?, CallId(r.u64()?));
             PeerMessage::ReadReply(call, RoundNumber(r.varint()?), decode_read_answer(r)?, time)
@@ -126,15 +115,14 @@ pub(super) fn decode_data(tag: u8, r: &mut Reader) -> Result<PeerMessage, Decode
             nonce: r.u64()?,
             now: Mono(r.u64()?),
         }),
-        7 => PeerMessage::Forward(Box::new(decode_forward(r)?)),
+        7 | 45 => PeerMessage::Forward(Box::new(decode_forward(tag, Allowance::UNLIMITED, r)?)),
         8 => PeerMessage::ForwardReply(CallId(r.u64()?), decode_forward_answer(r)?),
-        9 => PeerMessage::Scan(decode_scan(r)?),
+        9 | 20 => PeerMessage::Scan(decode_scan(tag, r)?),
         10 => PeerMessage::ScanReply(CallId(r.u64()?), decode_scan_answer(r)?),
         11 => PeerMessage::Sync(CallId(r.u64()?), sync::decode_ask(r)?),
         12 => PeerMessage::SyncReply(CallId(r.u64()?), sync::decode_answer(r)?),
         13 => PeerMessage::Round(RoundMessage::decode(r)?),
         GcBatch::TAG => PeerMessage::GcBatch(GcBatch::decode(r)?),
-        20 => PeerMessage::FilteredScan(decode_scan(r)?, decode_filter(r)?),
         RangeRequest::TAG => PeerMessage::Range(Box::new(RangeRequest::decode(r)?)),
         21 => PeerMessage::Probe(CallId(r.u64()?), ProbeRequest::decode(r)?),
         22 => PeerMessage::ProbeReply(CallId(r.u64()?), ProbeAnswer::decode(r)?),
@@ -143,9 +131,8 @@ pub(super) fn decode_data(tag: u8, r: &mut Reader) -> Result<PeerMessage, Decode
         }
         OpenSessions::TAG => PeerMessage::OpenSessions(OpenSessions::decode(r)?),
         Sessions::TAG => PeerMessage::Sessions(Box::new(Sessions::decode(r)?)),
-        43 => PeerMessage::Limited(Allowance(r.u32()?), decode_limited(r)?.into()),
+        43 => decode_limited(r)?,
         44 => PeerMessage::Oversized(CallId(r.u64()?), Oversized(r.u32()?)),
-        45 => PeerMessage::TwoZoneForward(Box::new(decode_forward(r)?)),
         46 => PeerMessage::ZoneFailure(
             CallId(r.u64()?),
             if r.bool()? { ZoneShortage::Layout } else { ZoneShortage::Unreachable },
@@ -173,17 +160,22 @@ fn begin_call<W: Write>(tag: u8, call: CallId, out: &mut W) -> &mut W {
     out
 }
 
-fn encode_limited(allowance: Allowance, message: &PeerMessage, out: &mut impl Write) {
-    out.put_u8(43);
-    out.put_u32_le(allowance.0);
-    encode_data(message, out);
+/// An allowance precedes the tag of its request, unless it is unlimited.
+fn encode_allowance(allowance: Allowance, out: &mut impl Write) {
+    if allowance != Allowance::UNLIMITED {
+        out.put_u8(43);
+        out.put_u32_le(allowance.0);
+    }
 }
 
+/// Reads an allowance, and the request that it precedes.
 fn decode_limited(r: &mut Reader) -> Result<PeerMessage, DecodeError> {
-    match r.u8()? {
-        tag @ (1 | 7 | 45) => decode_data(tag, r),
-        _ => Err(DecodeError::Malformed("limited message")),
-    }
+    let (allowance, tag) = (Allowance(r.u32()?), r.u8()?);
+    Ok(match tag {
+        1 => PeerMessage::Read(decode_read(tag, allowance, r)?),
+        7 | 45 => PeerMessage::Forward(Box::new(decode_forward(tag, allowance, r)?)),
+        _ => return Err(DecodeError::Malformed("limited message")),
+    })
 }
 
 fn encode_oversized(call: CallId, size: Oversized, out: &mut impl Write) {
@@ -200,7 +192,8 @@ fn encode_zone_failure(call: CallId, why: ZoneShortage, failure: &Failure, out: 
 }
 
 fn encode_read(read: &ReadRequest, out: &mut impl Write) {
-    out.put_u64_le(read.call.0);
+    encode_allowance(read.allowance, out);
+    begin_call(if read.as_digest { 32 } else { 1 }, read.call, out);
     out.bytes(read.key.bytes());
     encode_name(read.hint_for.as_ref(), out);
     out.bool(read.known.is_some());
@@ -213,7 +206,7 @@ fn encode_read(read: &ReadRequest, out: &mut impl Write) {
     }
 }
 
-fn decode_read(r: &mut Reader) -> Result<ReadRequest, DecodeError> {
+fn decode_read(tag: u8, allowance: Allowance, r: &mut Reader) -> Result<ReadRequest, DecodeError> {
     Ok(ReadRequest {
         call: CallId(r.u64()?),
         key: decode_key(r)?,
@@ -222,6 +215,8 @@ fn decode_read(r: &mut Reader) -> Result<ReadRequest, DecodeError> {
             let hash = RecordHash(r.u128()?);
             Ok(Known { hash, dots: list(r, 16, decode_dot)? })
         })?,
+        as_digest: tag == 32,
+        allowance,
     })
 }
 
@@ -325,12 +320,6 @@ fn decode_forward_answer(r: &mut Reader) -> Result<ForwardAnswer, DecodeError> {
     })
 }
 
-fn encode_filtered_scan(scan: &ScanRequest, filter: &ScanFilter, out: &mut impl Write) {
-    out.put_u8(20);
-    encode_scan(scan, out);
-    encode_filter(filter, out);
-}
-
 fn encode_probe(call: CallId, request: &ProbeRequest, out: &mut impl Write) {
     out.put_u8(21);
     out.put_u64_le(call.0);
@@ -344,13 +333,22 @@ fn encode_probe_reply(call: CallId, answer: &ProbeAnswer, out: &mut impl Write) 
 }
 
 fn encode_scan(scan: &ScanRequest, out: &mut impl Write) {
-    out.put_u64_le(scan.call.0);
+    let has_filter = scan.filter != ScanFilter::default();
+    begin_call(if has_filter { 20 } else { 9 }, scan.call, out);
     out.bytes(&scan.after);
     out.put_u32_le(scan.bytes_max);
+    if has_filter {
+        encode_filter(&scan.filter, out);
+    }
 }
 
-fn decode_scan(r: &mut Reader) -> Result<ScanRequest, DecodeError> {
-    Ok(ScanRequest { call: CallId(r.u64()?), after: r.bytes()?, bytes_max: r.u32()? })
+fn decode_scan(tag: u8, r: &mut Reader) -> Result<ScanRequest, DecodeError> {
+    Ok(ScanRequest {
+        call: CallId(r.u64()?),
+        after: r.bytes()?,
+        bytes_max: r.u32()?,
+        filter: if tag == 20 { decode_filter(r)? } else { ScanFilter::default() },
+    })
 }
 
 fn encode_scan_answer(answer: &ScanAnswer, out: &mut impl Write) {
@@ -437,9 +435,13 @@ fn decode_read_answer(r: &mut Reader) -> Result<ReadAnswer, DecodeError> {
 
 const QUORUMS: [QuorumKind; 3] = [QuorumKind::Sloppy, QuorumKind::Strict, QuorumKind::Replicas];
 
-fn encode_forward(tag: u8, forward: &ForwardRequest, out: &mut impl Write) {
-    out.put_u8(tag);
-    out.put_u64_le(forward.call.0);
+fn encode_forward(forward: &ForwardRequest, out: &mut impl Write) {
+    encode_allowance(forward.allowance, out);
+    let tag = match forward.min_zones {
+        MinZones::One => 7,
+        MinZones::Two => 45,
+    };
+    begin_call(tag, forward.call, out);
     out.put_u64_le(forward.session);
     out.put_u64_le(forward.sequence);
     out.put_u64_le(forward.deadline.0);
@@ -472,7 +474,11 @@ fn encode_forward(tag: u8, forward: &ForwardRequest, out: &mut impl Write) {
     }
 }
 
-fn decode_forward(r: &mut Reader) -> Result<ForwardRequest, DecodeError> {
+fn decode_forward(
+    tag: u8,
+    allowance: Allowance,
+    r: &mut Reader,
+) -> Result<ForwardRequest, DecodeError> {
     let (call, session, sequence) = (CallId(r.u64()?), r.u64()?, r.u64()?);
     let (deadline, key) = (Mono(r.u64()?), decode_key(r)?);
     let consistency = match r.u8()? {
@@ -491,6 +497,8 @@ fn decode_forward(r: &mut Reader) -> Result<ForwardRequest, DecodeError> {
         key,
         consistency,
         quorum,
+        min_zones: if tag == 45 { MinZones::Two } else { MinZones::One },
+        allowance,
         again,
         start_by: if has_start_by { Some(Mono(r.u64()?)) } else { None },
         put: decode_put(r)?,

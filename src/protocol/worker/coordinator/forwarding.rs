@@ -242,8 +242,7 @@ impl Forwarder {
         &mut self,
         sender: Sender,
         partition: Partition,
-        (forward, min_zones): (ForwardRequest, MinZones),
-        allowance: Allowance,
+        forward: ForwardRequest,
         coordinator: &mut Coordinator,
         cx: &mut Context,
     ) {
@@ -257,6 +256,8 @@ impl Forwarder {
             put,
             consistency,
             quorum,
+            min_zones,
+            allowance,
             again,
             start_by,
         } = forward;
@@ -505,17 +506,13 @@ impl Forwarder {
                 let start_within = forwarded.start_by().map(|it| it.micros_since(now).min(left));
                 let start_by = start_within.map(|it| theirs.after_micros(least_elapsed(it)));
                 forwarded.sent_starts_until = now.after_micros(start_within.unwrap_or(left));
-                let ClientWrite { key, put, consistency, quorum, again, trace, .. } =
+                let ClientWrite { key, put, consistency, quorum, min_zones, again, trace, .. } =
                     forwarded.write.clone();
                 // A refusal would hide that an earlier attempt may have run.
                 let allowance =
                     if again { Allowance::UNLIMITED } else { forwarded.origin.allowance() };
-                let kind = match forwarded.write.min_zones {
-                    MinZones::One => PeerMessage::Forward,
-                    MinZones::Two => PeerMessage::TwoZoneForward,
-                };
                 let message = |call| {
-                    kind(Box::new(ForwardRequest {
+                    PeerMessage::Forward(Box::new(ForwardRequest {
                         call,
                         session,
                         sequence,
@@ -524,10 +521,11 @@ impl Forwarder {
                         put,
                         consistency,
                         quorum,
+                        min_zones,
+                        allowance,
                         again,
                         start_by,
                     }))
-                    .limited(allowance)
                 };
                 let (purpose, env) = (Purpose::Forward { op }, &mut cx.env);
                 let call = cx.rpc.call(to, purpose, partition, trace, message, env);

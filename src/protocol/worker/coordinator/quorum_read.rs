@@ -422,14 +422,16 @@ impl QuorumRead {
             let dots = reusable.iter().map(|sibling| sibling.dot);
             Known { hash: *hash, dots: dots.filter(|&dot| !local.is_freed(dot)).collect() }
         });
-        let kind = if self.as_digest { PeerMessage::ReadDigest } else { PeerMessage::Read };
         // A known copy has passed the check already, and the peer most likely has the same.
         let allowance = match self.allowance.filter(|_| known.is_none()) {
             Some(allowance) if self.is_second_copy(ask, cx) => allowance.min(SECOND_COPY),
             Some(allowance) => allowance,
             None => Allowance::UNLIMITED,
         };
-        let message = |call| kind(ReadRequest { call, key, hint_for, known }).limited(allowance);
+        let as_digest = self.as_digest;
+        let message = |call| {
+            PeerMessage::Read(ReadRequest { call, key, hint_for, known, as_digest, allowance })
+        };
         let (purpose, partition) = (Purpose::Read { op: self.op, ask }, self.route.partition);
         cx.rpc.call(who.node, purpose, partition, self.trace, message, &mut cx.env);
     }

@@ -18,7 +18,7 @@ use crate::protocol::model::op::{Failure, Reason};
 use crate::protocol::model::query::RangeQuery;
 use crate::protocol::model::quorum::Consistency;
 use crate::protocol::model::record::Record;
-use crate::protocol::model::scan::{Direction, ScanFilter, ScanQuery, bound_of, oversized};
+use crate::protocol::model::scan::{Direction, ScanQuery, bound_of, oversized};
 use crate::protocol::step::{MergedPage, Page, ReadFailed, Space, Ticket};
 use crate::protocol::wire::allowance::Oversized;
 use crate::protocol::wire::message::{PeerMessage, RangeRequest, ScanAnswer, ScanRequest};
@@ -376,13 +376,10 @@ impl PageScan {
             );
         } else {
             let message = |call| {
-                let request = ScanRequest { call, after, bytes_max };
                 if let Some(RangeQuery { scan, allowance, .. }) = self.range.clone() {
                     PeerMessage::Range(Box::new(RangeRequest { call, scan, allowance }))
-                } else if filter == ScanFilter::default() {
-                    PeerMessage::Scan(request)
                 } else {
-                    PeerMessage::FilteredScan(request, filter)
+                    PeerMessage::Scan(ScanRequest { call, after, bytes_max, filter })
                 }
             };
             cx.rpc.call(node, Purpose::Scan { op }, partition, None, message, &mut cx.env);

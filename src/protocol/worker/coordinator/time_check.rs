@@ -30,8 +30,9 @@ pub fn ask(op: OpId, write: &ClientWrite, route: &Route, is_late: bool, cx: &mut
     let micros = write.deadline.micros_since(cx.env.now.mono);
     for &node in &nodes {
         let (key, purpose) = (write.key.clone(), Purpose::TimeCheck { op });
-        let message =
-            |call| PeerMessage::ReadDigest(ReadRequest { call, key, hint_for: None, known: None });
+        let message = |call| {
+            PeerMessage::Read(ReadRequest { as_digest: true, ..ReadRequest::new(call, key) })
+        };
         cx.rpc.call_within(
             node,
             micros,

@@ -95,20 +95,14 @@ impl ClockGate {
 }
 
 fn is_forwarded(message: &PeerMessage) -> bool {
-    matches!(
-        message.without_allowance(),
-        PeerMessage::Forward(_)
-            | PeerMessage::TwoZoneForward(_)
-            | PeerMessage::Register(RegisterMessage::Forward(_))
-    )
+    matches!(message, PeerMessage::Forward(_) | PeerMessage::Register(RegisterMessage::Forward(_)))
 }
 
 /// Whether the sender relies on this node's time to check a TTL.
 fn needs_time(partition: Partition, message: &PeerMessage) -> bool {
     match message {
-        PeerMessage::ReadDigest(_)
-        | PeerMessage::Offer(_)
-        | PeerMessage::Register(RegisterMessage::Ask(..)) => true,
+        PeerMessage::Read(read) => read.as_digest,
+        PeerMessage::Offer(_) | PeerMessage::Register(RegisterMessage::Ask(..)) => true,
         PeerMessage::OpenSession(_) | PeerMessage::OpenSessions(_) => partition.holds_registers(),
         _ => false,
     }

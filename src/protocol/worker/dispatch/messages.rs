@@ -2,7 +2,6 @@
 
 use super::Worker;
 use crate::base::types::{NodeId, Partition};
-use crate::protocol::ring::zones::MinZones;
 use crate::protocol::step::Reach;
 use crate::protocol::wire::allowance::Allowance;
 use crate::protocol::wire::message::{
@@ -22,21 +21,21 @@ impl Worker {
         message: PeerMessage,
     ) {
         // Requests from peers are foreground load too: a replica may have no clients of its own.
-        if matches!(
-            message,
-            PeerMessage::Limited(..)
-                | PeerMessage::Read(_)
-                | PeerMessage::ReadDigest(_)
-                | PeerMessage::Write(_)
-                | PeerMessage::Offer(_)
-                | PeerMessage::Register(RegisterMessage::Forward(..))
-        ) {
+        let is_foreground = match &message {
+            PeerMessage::Read(_)
+            | PeerMessage::Write(_)
+            | PeerMessage::Offer(_)
+            | PeerMessage::Register(RegisterMessage::Forward(..)) => true,
+            PeerMessage::Forward(write) => write.allowance != Allowance::UNLIMITED,
+            _ => false,
+        };
+        if is_foreground {
             self.anti_entropy.on_foreground(&self.cx);
         }
         if self.hears(sender.from, Heard::Message)
             && self.cx.trusts_gc_state(sender, partition, &message)
         {
-            self.route_message(sender, partition, message, Allowance::UNLIMITED);
+            self.route_message(sender, partition, message);
         }
     }
 
@@ -61,26 +60,11 @@ impl Worker {
         true
     }
 
-    fn route_message(
-        &mut self,
-        sender: Sender,
-        partition: Partition,
-        message: PeerMessage,
-        allowance: Allowance,
-    ) {
+    fn route_message(&mut self, sender: Sender, partition: Partition, message: PeerMessage) {
         let Self { cx, coordinator, forwarder, anti_entropy, trees, .. } = self;
         let from = sender.from;
-        let is_two_zone = matches!(message, PeerMessage::TwoZoneForward(_));
         match message {
-            PeerMessage::Limited(allowance, inner) => {
-                self.route_message(sender, partition, *inner, allowance);
-            }
-            PeerMessage::Read(read) => {
-                Replica::on_read(sender, partition, read, false, allowance, cx);
-            }
-            PeerMessage::ReadDigest(read) => {
-                Replica::on_read(sender, partition, read, true, allowance, cx);
-            }
+            PeerMessage::Read(read) => Replica::on_read(sender, partition, read, cx),
             PeerMessage::Write(write) => {
                 self.replica.on_write(sender, partition, write, self.rebalance.acked(), cx);
             }
@@ -88,7 +72,6 @@ impl Worker {
                 self.replica.on_offer(sender, partition, *offer, self.rebalance.acked(), cx);
             }
             PeerMessage::Scan(_)
-            | PeerMessage::FilteredScan(..)
             | PeerMessage::Range(_)
             | PeerMessage::Probe(..)
             | PeerMessage::ProbeReply(..)
@@ -103,9 +86,8 @@ impl Worker {
             }
             PeerMessage::OpenSessions(open) => self.on_open_sessions(from, partition, open),
             PeerMessage::Sessions(answer) => self.on_sessions(from, partition, *answer),
-            PeerMessage::Forward(write) | PeerMessage::TwoZoneForward(write) => {
-                let write = (*write, if is_two_zone { MinZones::Two } else { MinZones::One });
-                forwarder.on_forwarded_write(sender, partition, write, allowance, coordinator, cx);
+            PeerMessage::Forward(write) => {
+                forwarder.on_forwarded_write(sender, partition, *write, coordinator, cx);
             }
             PeerMessage::Sync(call, ask) => {
                 // The peer starts to rebuild once it has the answer. Running writes must first stop counting its lost

@@ -3,7 +3,7 @@
 use super::Worker;
 use crate::base::types::{Mono, Partition};
 use crate::protocol::model::names::NameQuery;
-use crate::protocol::model::scan::{RangeScan, ScanFilter};
+use crate::protocol::model::scan::RangeScan;
 use crate::protocol::step::{Page, ReadFailed, Ticket};
 use crate::protocol::wire::message::{PeerMessage, ProbeAnswer};
 use crate::protocol::worker::continuation::{NameAsker, NameRead, Purpose, Sender};
@@ -18,12 +18,7 @@ impl Worker {
     ) {
         let Self { cx, coordinator, .. } = self;
         match message {
-            PeerMessage::Scan(request) => {
-                scan::on_scan(sender, partition, request, ScanFilter::default(), cx);
-            }
-            PeerMessage::FilteredScan(request, filter) => {
-                scan::on_scan(sender, partition, request, filter, cx);
-            }
+            PeerMessage::Scan(request) => scan::on_scan(sender, partition, request, cx),
             PeerMessage::Range(request) => scan::on_range(sender, partition, &request, cx),
             PeerMessage::Probe(call, request) => {
                 scan::on_probe(sender, partition, call, request, cx);

@@ -21,7 +21,6 @@ use crate::protocol::model::record::digest::Digest;
 use crate::protocol::model::record::{Outline, Record, Sealed};
 use crate::protocol::step::{ReadFailed, Space};
 use crate::protocol::stored::demand::Demand;
-use crate::protocol::wire::allowance::Allowance;
 use crate::protocol::wire::message::{
     Known, Offer, OfferAnswer, PartialRecord, PeerMessage, PlacementTag, ReadAnswer, ReadRequest,
     Refusal, WriteAnswer, WriteRequest,
@@ -42,16 +41,9 @@ pub struct Replica {
 }
 
 impl Replica {
-    /// Serves a read from the record cache, or starts reading the store. `as_digest` marks the read before a write.
-    pub fn on_read(
-        sender: Sender,
-        partition: Partition,
-        read: ReadRequest,
-        as_digest: bool,
-        allowance: Allowance,
-        cx: &mut Context,
-    ) {
-        let ReadRequest { call, key, hint_for, known } = read;
+    /// Serves a read from the record cache, or starts reading the store.
+    pub fn on_read(sender: Sender, partition: Partition, read: ReadRequest, cx: &mut Context) {
+        let ReadRequest { call, key, hint_for, known, as_digest, allowance } = read;
         let is_hint = hint_for.is_some();
         // A copy that writes now skip, or that is being rebuilt, may lack acknowledged writes. It must not count.
         let refusal = if is_retired(sender.placement, &cx.env)

@@ -12,14 +12,8 @@ use crate::protocol::worker::continuation::{Reading, ReplicaProbe, ReplicaScan};
 use crate::protocol::worker::services::{Context, RecordId, Sender, page_as_stored, probe_answer};
 
 /// Starts reading a page of a partition.
-pub fn on_scan(
-    sender: Sender,
-    partition: Partition,
-    scan: ScanRequest,
-    filter: ScanFilter,
-    cx: &mut Context,
-) {
-    let ScanRequest { call, after, bytes_max } = scan;
+pub fn on_scan(sender: Sender, partition: Partition, scan: ScanRequest, cx: &mut Context) {
+    let ScanRequest { call, after, bytes_max, filter } = scan;
     if !can_answer(sender, partition, cx) {
         return reply(sender, partition, PeerMessage::ScanReply(call, ScanAnswer::NotMine), cx);
     }

@@ -26,8 +26,8 @@ impl Cluster {
     /// Node 1 asks node 0 for the digest of a key.
     fn asks_for_digest(&mut self, key: &Key) {
         let (call, partition) = (CallId(1), key.partition(64));
-        let read = ReadRequest { call, key: key.clone(), hint_for: None, known: None };
-        self.says(0, id(1), self.placement.tag, partition, PeerMessage::ReadDigest(read));
+        let read = ReadRequest { as_digest: true, ..ReadRequest::new(call, key.clone()) };
+        self.says(0, id(1), self.placement.tag, partition, PeerMessage::Read(read));
     }
 
     fn sent_a_value_in_an_answer(&self) -> bool {
@@ -153,7 +153,11 @@ fn a_set_hedges_only_once_its_replica_is_slower_than_usual() {
         cluster.nodes[peer].down = true;
     }
     let asked = |cluster: &Cluster| {
-        cluster.sent.iter().filter(|it| matches!(it.2, PeerMessage::ReadDigest(_))).count()
+        cluster
+            .sent
+            .iter()
+            .filter(|it| matches!(&it.2, PeerMessage::Read(read) if read.as_digest))
+            .count()
     };
     cluster.start(0, put(&key("k"), "v", None, None));
     cluster.pass(40_000);

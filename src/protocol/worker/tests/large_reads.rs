@@ -17,7 +17,7 @@ fn traffic(cluster: &mut Cluster) -> (usize, usize) {
     let sent = std::mem::take(&mut cluster.sent);
     let count = |is: fn(&PeerMessage) -> bool| sent.iter().filter(|it| is(&it.2)).count();
     (
-        count(|it| matches!(it.without_allowance(), PeerMessage::Read(_))),
+        count(|it| matches!(it, PeerMessage::Read(read) if !read.as_digest)),
         count(|it| matches!(it, PeerMessage::ReadReply(_, _, ReadAnswer::Record(_), _))),
     )
 }

@@ -228,7 +228,7 @@ fn a_running_write_fails_once_its_coordinator_learns_that_it_missed_a_gc_round()
     (1..3).for_each(|node| cluster.nodes[node].down = true);
     let ticket = cluster.start(0, strict(put(&key, "v", None, None)));
     let asked = cluster.sent.iter().rev().find_map(|(_, to, message)| match message {
-        PeerMessage::ReadDigest(read) => Some((*to, read.call)),
+        PeerMessage::Read(read) if read.as_digest => Some((*to, read.call)),
         _ => None,
     });
     let (from, call) = asked.expect("nobody was asked");

@@ -1,5 +1,6 @@
 //! What the optimisations and rules for zones must not break.
 
+use super::forwarding::first_forward;
 use super::*;
 use crate::protocol::model::register::{Ballot, RegisterKey};
 use crate::protocol::model::scan::BOUNDED;
@@ -31,7 +32,8 @@ fn a_sick_node_forwards_a_write_with_its_need_for_two_zones() {
     cx.rpc.peers.set_slow(vec![id(0)], &cx.env);
     cluster.sent.clear();
     cluster.set(0, &key("k"), "sick");
-    assert!(cluster.sent.iter().any(|it| matches!(it, (0, _, PeerMessage::TwoZoneForward(_)))));
+    let (from, _, forward) = first_forward(&cluster);
+    assert_eq!((from, forward.min_zones), (0, MinZones::Two));
 }
 
 #[test]

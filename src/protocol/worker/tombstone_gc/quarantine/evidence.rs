@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 
 use super::job::Outcome;
 use crate::base::types::{NodeId, Partition, RoundNumber};
+use crate::protocol::model::scan::ScanFilter;
 use crate::protocol::wire::message::{PeerMessage, ScanAnswer, ScanRequest};
 use crate::protocol::worker::continuation::{Purpose, QuarantineJob};
 use crate::protocol::worker::services::{Context, RecordId};
@@ -67,8 +68,8 @@ impl Probe {
             return None;
         }
         for node in route.others().flatten() {
-            let after = id.key.bytes().clone();
-            let scan = |call| PeerMessage::Scan(ScanRequest { call, after, bytes_max: 1 });
+            let (after, filter) = (id.key.bytes().clone(), ScanFilter::default());
+            let scan = |call| PeerMessage::Scan(ScanRequest { call, after, bytes_max: 1, filter });
             cx.rpc.call(node, Purpose::Quarantine(job), partition, None, scan, &mut cx.env);
         }
         let unanswered = route.others().count();
