@@ -145,10 +145,9 @@ fn data_message(partition: Partition, message: &PeerMessage) -> String {
             format!("Read {form}{name}{hint}{known}, call {}", read.call.0)
         }
         PeerMessage::Offer(it) => format!("Offer {}", write(&it.write, partition)),
-        PeerMessage::Oversized(..)
-        | PeerMessage::Deferred(_)
-        | PeerMessage::ZoneFailure(..)
-        | PeerMessage::OfferReply(..) => format!("{message:?}"),
+        PeerMessage::Oversized(..) | PeerMessage::ZoneFailure(..) | PeerMessage::OfferReply(..) => {
+            format!("{message:?}")
+        }
         PeerMessage::ReadReply(call, round, answer, _) => {
             format!("ReadReply {}, round {}, call {}", read_answer(answer), round.0, call.0)
         }
@@ -162,7 +161,7 @@ fn data_message(partition: Partition, message: &PeerMessage) -> String {
         PeerMessage::OpenSession(_) => "OpenSession".into(),
         PeerMessage::OpenSessions(_) => "OpenSessions".into(),
         PeerMessage::Sessions(sessions) => format!("{} Sessions", sessions.issued.len()),
-        PeerMessage::Session(session) => format!("Session {:04x}", session.nonce & 0xffff),
+        PeerMessage::Session { session, .. } => format!("Session {:04x}", session.nonce & 0xffff),
         PeerMessage::Forward(forward) => format!(
             "Pass {} {} {:?}, session {:04x} sequence {}, call {}",
             key(&forward.key),
@@ -260,7 +259,11 @@ fn sync_answer(answer: &SyncAnswer) -> String {
         SyncAnswer::Leaves(tree) => format!("root {:08x}", tree.root() >> 96),
         SyncAnswer::Page(page) => difference(page),
         SyncAnswer::Key(_, held) => if held.is_some() { "a record" } else { "nothing" }.into(),
-        SyncAnswer::Equal | SyncAnswer::Stored | SyncAnswer::NotNow | SyncAnswer::NotMine => {
+        SyncAnswer::Equal
+        | SyncAnswer::Stored
+        | SyncAnswer::Deferred
+        | SyncAnswer::NotNow
+        | SyncAnswer::NotMine => {
             format!("{answer:?}")
         }
     }

@@ -22,7 +22,10 @@ fn one_request_warms_every_partition_and_then_all_is_idle() {
     s.world.tap = Some(Box::new(|_, _, message| {
         let is_work = matches!(
             message,
-            PeerMessage::Register(_) | PeerMessage::OpenSession(_) | PeerMessage::OpenSessions(_)
+            PeerMessage::Register(_)
+                | PeerMessage::Session { time: Some(_), .. }
+                | PeerMessage::OpenSession(_)
+                | PeerMessage::OpenSessions(_)
         );
         assert!(!is_work, "{message:?}");
         Tap::Pass

@@ -189,10 +189,9 @@ impl Part {
                 | RegisterMessage::UnknownSession(call, _)
                 | RegisterMessage::Reserved { call, .. },
             ) => Self::Answer(*call),
-            PeerMessage::Session(_)
-            | PeerMessage::Register(
-                RegisterMessage::Session(..) | RegisterMessage::SessionClosed,
-            ) => Self::Answer(SESSION),
+            PeerMessage::Session { .. } | PeerMessage::Register(RegisterMessage::SessionClosed) => {
+                Self::Answer(SESSION)
+            }
             PeerMessage::ForwardReply(call, _)
             | PeerMessage::ZoneFailure(call, ..)
             | PeerMessage::Register(RegisterMessage::Reply(call, _)) => Self::Result(*call),

@@ -396,7 +396,7 @@ fn part(message: &PeerMessage) -> Part {
             matches!(answer, ForwardAnswer::Ended(_) | ForwardAnswer::Unchecked(_)),
         ),
         PeerMessage::OpenSession(_)
-        | PeerMessage::Session(_)
+        | PeerMessage::Session { .. }
         | PeerMessage::OpenSessions(_)
         | PeerMessage::Sessions(_)
         | PeerMessage::Scan(_)
@@ -408,7 +408,6 @@ fn part(message: &PeerMessage) -> Part {
         | PeerMessage::ListReply(..)
         | PeerMessage::Sync(..)
         | PeerMessage::SyncReply(..)
-        | PeerMessage::Deferred(_)
         | PeerMessage::Search(..)
         | PeerMessage::SearchReply(..)
         | PeerMessage::Round(_)

@@ -95,8 +95,7 @@ fn part(message: &RegisterMessage) -> Part {
             Part::Answer(*call, matches!(vote, Vote::Granted(_) | Vote::Deferred(_)))
         }
         RegisterMessage::UnknownSession(call, _) => Part::Answer(*call, false),
-        RegisterMessage::Session(..)
-        | RegisterMessage::SessionClosed
+        RegisterMessage::SessionClosed
         | RegisterMessage::Reserve(..)
         | RegisterMessage::Reserved { .. }
         | RegisterMessage::Release(_) => Part::Other,

@@ -147,9 +147,10 @@ fn forwarding(record: &Record) -> Vec<PeerMessage> {
         placement: 7,
     };
     let ended = |outcome| PeerMessage::ForwardReply(CALL, ForwardAnswer::Ended(outcome));
+    let session = Session { boot: Boot(21), nonce: 22, now: Mono(23) };
     vec![
         PeerMessage::OpenSession(OpenSession { boot: Boot(21) }),
-        PeerMessage::Session(Session { boot: Boot(21), nonce: 22, now: Mono(23) }),
+        PeerMessage::Session { session, time: None },
         forward(set.clone(), Consistency::One, QuorumKind::Strict, false),
         forward(set, Consistency::Quorum, QuorumKind::Sloppy, true),
         forward(delete, Consistency::All, QuorumKind::Sloppy, false),

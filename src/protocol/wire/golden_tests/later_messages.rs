@@ -18,7 +18,7 @@ use crate::protocol::wire::message::{
     Cursor, ForwardAnswer, ForwardRequest, GcBatch, GcEntry, GcRequest, GcStep, Gossip, Heartbeat,
     Hop, KeyList, Offer, OfferAnswer, OpenSessions, PeerMessage, PlacementTag, Pong, ProbeAnswer,
     ProbeRequest, RangeRequest, ReadAnswer, ReadRequest, Report, ScanRequest, SearchAnswer,
-    SearchAsk, Session, Sessions, SyncAsk, SyncDifference, WriteRequest,
+    SearchAsk, Session, Sessions, SyncAnswer, SyncAsk, SyncDifference, WriteRequest,
 };
 
 const TIME: TimeRange = TimeRange { earliest: Wall(51), latest: Wall(52) };
@@ -110,7 +110,7 @@ fn anti_entropy(record: &Record) -> Vec<PeerMessage> {
         PeerMessage::SearchReply(CALL, SearchAnswer::Keys(vec![key()], Cursor(600))),
         PeerMessage::SearchReply(CALL, SearchAnswer::Records(vec![hash, None], difference.into())),
         PeerMessage::Sync(CALL, SyncAsk::loss_notice()),
-        PeerMessage::Deferred(CALL),
+        PeerMessage::SyncReply(CALL, SyncAnswer::Deferred),
     ]
 }
 

@@ -18,9 +18,16 @@ use crate::protocol::wire::message::{
     RegisterMessage, Session, Vote,
 };
 
+const PLACE: Place = Place { proposer: NodeId(1), partition: Partition(2), id: PlaceId(3) };
+
 pub(super) fn all() -> Vec<PeerMessage> {
-    let all = [single_key_samples(), turn_samples(), forward_modes(), failures()].concat();
-    all.into_iter().map(PeerMessage::Register).collect()
+    let session = Session { boot: Boot(1), nonce: 2, now: Mono(3) };
+    let time = Some(TimeRange { earliest: Wall(4), latest: Wall(5) });
+    let rest = [places_and_sessions(), turn_samples(), forward_modes(), failures()].concat();
+    (single_key_samples().into_iter().map(PeerMessage::Register))
+        .chain([PeerMessage::Session { session, time }])
+        .chain(rest.into_iter().map(PeerMessage::Register))
+        .collect()
 }
 
 /// The messages of transactions and queries.
@@ -94,11 +101,10 @@ fn single_key_samples() -> Vec<RegisterMessage> {
         Operation::Write(register::Write::Expire { ttl_ms: Some(1) }, None),
     ];
     let placement = PlacementTag { number: 2, hash: 3 };
-    let place = Place { proposer: NodeId(1), partition: Partition(2), id: PlaceId(3) };
     let forward = |operation: Operation| {
         let confirmation = (operation == Operation::Get)
             .then(|| Box::new(Confirmation { promise: Ballot(4), placement }));
-        let place = matches!(operation, Operation::Run(_)).then(|| Box::new(place));
+        let place = matches!(operation, Operation::Run(_)).then(|| Box::new(PLACE));
         let (start_by, request) =
             (Mono(3), Request { place, ..Request::new(key.clone(), operation) });
         let (session, sequence, timeout, may_relay) = (1, 2, 4, true);
@@ -133,27 +139,31 @@ fn single_key_samples() -> Vec<RegisterMessage> {
         let extras = (status == Status::Changed).then_some(extras);
         Ok(Answer { status, version: 5, value: "v".into(), ttl_ms: Some(1), extras })
     };
-    let claims = [Access::Read, Access::Write, Access::Replace]
-        .map(|access| Claim { key: key.clone(), access });
-    let answers = vec![
-        Reservation::Granted(place),
-        Reservation::Busy,
-        Reservation::TakingOver,
-        Reservation::NoProposer,
-    ];
     let results = Status::ALL.map(answer);
     (operations.map(forward).map(RegisterMessage::Forward).into_iter())
         .chain(questions.map(|it| RegisterMessage::Ask(call, Ballot(4), it)))
         .chain(votes.map(|it| RegisterMessage::Vote(call, DiskCondition::Faulty, it)))
         .chain(results.map(|it| RegisterMessage::Reply(call, it)))
-        .chain([RegisterMessage::Session(
-            Session { boot: Boot(1), nonce: 2, now: Mono(3) },
-            TimeRange { earliest: Wall(4), latest: Wall(5) },
-        )])
-        .chain([RegisterMessage::Reserve(call, claims.into()), RegisterMessage::Release(place.id)])
-        .chain([RegisterMessage::Reserved { call, workers: 2, answers }])
-        .chain([RegisterMessage::SessionClosed, RegisterMessage::UnknownSession(call, 9)])
         .collect()
+}
+
+fn places_and_sessions() -> Vec<RegisterMessage> {
+    let (call, key) = (CallId(7), RegisterKey::new(b"k").unwrap());
+    let claims = [Access::Read, Access::Write, Access::Replace]
+        .map(|access| Claim { key: key.clone(), access });
+    let answers = vec![
+        Reservation::Granted(PLACE),
+        Reservation::Busy,
+        Reservation::TakingOver,
+        Reservation::NoProposer,
+    ];
+    vec![
+        RegisterMessage::Reserve(call, claims.into()),
+        RegisterMessage::Release(PLACE.id),
+        RegisterMessage::Reserved { call, workers: 2, answers },
+        RegisterMessage::SessionClosed,
+        RegisterMessage::UnknownSession(call, 9),
+    ]
 }
 
 /// Forwards with an allowance, in each mode of relaying and zones.

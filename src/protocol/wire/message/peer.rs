@@ -36,7 +36,10 @@ pub enum PeerMessage {
 
     // Forwarding.
     OpenSession(OpenSession),
-    Session(Session),
+    Session {
+        session: Session,
+        time: Option<TimeRange>,
+    },
     OpenSessions(OpenSessions),
     Sessions(Box<Sessions>),
     Forward(Box<ForwardRequest>),
@@ -62,8 +65,6 @@ pub enum PeerMessage {
     // Anti-entropy and tombstone GC.
     Sync(CallId, SyncAsk),
     SyncReply(CallId, SyncAnswer),
-    /// Answers a push: the disk is full, and the partition is durably marked as lost.
-    Deferred(CallId),
     Search(CallId, SearchAsk),
     SearchReply(CallId, SearchAnswer),
     Round(RoundMessage),

@@ -10,8 +10,8 @@
 //! ```
 
 use super::fields::{
-    decode_key, decode_register_key, decode_sealed, decode_time, encode_sealed, encode_time, list,
-    option, tag_with_time, time_if,
+    decode_key, decode_register_key, decode_sealed, encode_sealed, list, option, tag_with_time,
+    time_if,
 };
 use super::operations::{
     decode_listing, decode_operation, decode_ttl, encode_listing, encode_operation, encode_ttl,
@@ -20,8 +20,8 @@ use super::places::{
     decode_claim, decode_place, decode_reservation, encode_claim, encode_place, encode_reservation,
 };
 use super::scan::{decode_range, encode_range};
-use super::{CallId, PlacementTag, Session};
-use crate::base::types::{Boot, Mono, NodeId, RoundNumber, Stamp};
+use super::{CallId, PlacementTag};
+use crate::base::types::{Mono, NodeId, RoundNumber, Stamp};
 use crate::protocol::model::expiry::TimeRange;
 use crate::protocol::model::record::Sealed;
 use crate::protocol::model::register::{
@@ -35,11 +35,12 @@ use crate::protocol::wire::codec::{DecodeError, Reader, Write, decode_listed, en
 
 /// Tags from this one on are those of [`RegisterMessage`]. `PeerMessage` has the lower ones.
 pub(super) const FIRST_TAG: u8 = 64;
+/// The exception: a `PeerMessage::Session` with a time has this tag.
+pub(super) const TIMED_SESSION_TAG: u8 = FIRST_TAG + 21;
 const LIMITED_FORWARD: u8 = 17;
 const OVERSIZED: u8 = 18;
 const CONFIRMING_FORWARD: u8 = 19;
 // Tag 20 was used by earlier releases.
-const SESSION: u8 = 21;
 const RESERVE: u8 = 22;
 const RESERVED: u8 = 23;
 const RELEASE: u8 = 24;
@@ -53,8 +54,6 @@ const RESTORE: u8 = 17;
 pub enum RegisterMessage {
     Forward(Forward),
     Reply(CallId, RegisterResult),
-    /// Replaces `PeerMessage::Session`, and adds the sender's cluster time.
-    Session(Session, TimeRange),
     /// The sender takes no requests in this lane now. The receiver must open a new session.
     /// It is also sent in the lanes of ordinary keys.
     SessionClosed,
@@ -242,11 +241,6 @@ impl RegisterMessage {
                 encode_listed(&DISKS, *disk, out);
                 vote.encode(out);
             }
-            Self::Session(it, time) => {
-                out.put_u8(FIRST_TAG + SESSION);
-                [it.boot.0, it.nonce, it.now.0].into_iter().for_each(|it| out.put_u64_le(it));
-                encode_time(*time, out);
-            }
             Self::Reserve(call, claims) => {
                 begin(RESERVE, call);
                 encode_all(claims, encode_claim, out);
@@ -280,10 +274,6 @@ impl RegisterMessage {
                 forward.confirmation = Some(Box::new(Confirmation { promise, placement }));
                 Self::Forward(forward)
             }
-            SESSION => Self::Session(
-                Session { boot: Boot(r.u64()?), nonce: r.u64()?, now: Mono(r.u64()?) },
-                decode_time(r)?,
-            ),
             OVERSIZED => Self::Reply(call(r)?, Err(Oversized(r.u32()?).into())),
             RESERVE => Self::Reserve(call(r)?, list(r, 2, decode_claim)?),
             RESERVED => Self::Reserved {

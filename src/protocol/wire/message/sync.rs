@@ -80,6 +80,8 @@ pub enum SyncAnswer {
     Page(SyncDifference),
     /// All that was pushed is durable.
     Stored,
+    /// Nothing of the push is stored: my disk is full, and the partition is durably marked as lost.
+    Deferred,
     /// What I hold of the key, and the round that my copy is of; none: nothing.
     Key(RoundNumber, Option<Sealed>),
     /// Not now: my tree is not known yet, I am busy, or my store did not take or tell it.
@@ -151,6 +153,8 @@ pub(super) fn decode_ask(r: &mut Reader) -> Result<SyncAsk, DecodeError> {
 
 pub(super) fn encode_answer(answer: &SyncAnswer, out: &mut impl Write) {
     match answer {
+        // The tag of its message says it all.
+        SyncAnswer::Deferred => {}
         SyncAnswer::Equal => out.put_u8(1),
         SyncAnswer::Roots(roots) => {
             out.put_u8(2);

@@ -4,12 +4,12 @@
 //! fields, so that a message which does not use the field keeps its older bytes.
 
 use super::fields::{
-    decode_key, decode_records, decode_sealed, encode_records, encode_sealed, list, option,
-    tag_with_time, time_if,
+    decode_key, decode_records, decode_sealed, encode_records, encode_sealed, encode_time, list,
+    option, tag_with_time, time_if,
 };
 use super::heartbeat::Heartbeat;
 use super::list::ListAnswer;
-use super::register::{FIRST_TAG, RegisterMessage};
+use super::register::{FIRST_TAG, RegisterMessage, TIMED_SESSION_TAG};
 use super::relay::GcBatch;
 use super::scan::{
     ProbeAnswer, ProbeRequest, decode_filter, decode_range, encode_filter, encode_range,
@@ -18,12 +18,14 @@ use super::sessions::{OpenSessions, Sessions};
 use super::{
     CallId, ForwardAnswer, ForwardRequest, Known, Offer, OfferAnswer, OpenSession, PartialRecord,
     PartialSibling, PeerMessage, RangeRequest, ReadAnswer, ReadRequest, Refusal, RoundMessage,
-    ScanAnswer, ScanRequest, SearchAnswer, SearchAsk, Session, WriteAnswer, WriteRequest, sync,
+    ScanAnswer, ScanRequest, SearchAnswer, SearchAsk, Session, SyncAnswer, WriteAnswer,
+    WriteRequest, sync,
 };
 use crate::base::types::{
     Actor, Boot, Dot, Mono, NodeName, RecordHash, RequestId, RoundNumber, Stamp, Wall,
 };
 use crate::protocol::model::context::ContextError;
+use crate::protocol::model::expiry::TimeRange;
 use crate::protocol::model::op::{Failure, Outcome, Put, Reason, Receipt};
 use crate::protocol::model::quorum::{Consistency, QuorumKind};
 use crate::protocol::model::record::{Seen, Sibling, VersionVector};
@@ -58,12 +60,7 @@ pub(super) fn encode_data(message: &PeerMessage, out: &mut impl Write) {
             out.put_u8(5);
             out.put_u64_le(open.boot.0);
         }
-        PeerMessage::Session(session) => {
-            out.put_u8(6);
-            out.put_u64_le(session.boot.0);
-            out.put_u64_le(session.nonce);
-            out.put_u64_le(session.now.0);
-        }
+        PeerMessage::Session { session, time } => encode_session(*session, *time, out),
         PeerMessage::OpenSessions(open) => open.encode(out),
         PeerMessage::Sessions(sessions) => sessions.encode(out),
         PeerMessage::Forward(forward) => encode_forward(forward, out),
@@ -81,8 +78,10 @@ pub(super) fn encode_data(message: &PeerMessage, out: &mut impl Write) {
         }
         PeerMessage::Oversized(call, size) => encode_oversized(*call, *size, out),
         PeerMessage::Sync(call, ask) => sync::encode_ask(ask, begin_call(11, *call, out)),
-        PeerMessage::SyncReply(call, it) => sync::encode_answer(it, begin_call(12, *call, out)),
-        PeerMessage::Deferred(call) => _ = begin_call(55, *call, out),
+        PeerMessage::SyncReply(call, answer) => {
+            let tag = if matches!(answer, SyncAnswer::Deferred) { 55 } else { 12 };
+            sync::encode_answer(answer, begin_call(tag, *call, out));
+        }
         PeerMessage::Search(call, ask) => ask.encode(begin_call(51, *call, out)),
         PeerMessage::SearchReply(call, answer) => answer.encode(begin_call(52, *call, out)),
         PeerMessage::Round(round) => {
@@ -110,11 +109,10 @@ pub(super) fn decode_data(tag: u8, r: &mut Reader) -> Result<PeerMessage, Decode
         3 => PeerMessage::Write(decode_write(r)?),
         4 => PeerMessage::WriteReply(CallId(r.u64()?), decode_write_answer(r)?),
         5 => PeerMessage::OpenSession(OpenSession { boot: Boot(r.u64()?) }),
-        6 => PeerMessage::Session(Session {
-            boot: Boot(r.u64()?),
-            nonce: r.u64()?,
-            now: Mono(r.u64()?),
-        }),
+        6 | TIMED_SESSION_TAG => PeerMessage::Session {
+            session: Session { boot: Boot(r.u64()?), nonce: r.u64()?, now: Mono(r.u64()?) },
+            time: time_if(tag == TIMED_SESSION_TAG, r)?,
+        },
         7 | 45 => PeerMessage::Forward(Box::new(decode_forward(tag, Allowance::UNLIMITED, r)?)),
         8 => PeerMessage::ForwardReply(CallId(r.u64()?), decode_forward_answer(r)?),
         9 | 20 => PeerMessage::Scan(decode_scan(tag, r)?),
@@ -146,7 +144,7 @@ pub(super) fn decode_data(tag: u8, r: &mut Reader) -> Result<PeerMessage, Decode
         48 => PeerMessage::OfferReply(CallId(r.u64()?), decode_offer_answer(r)?),
         51 => PeerMessage::Search(CallId(r.u64()?), SearchAsk::decode(r)?),
         52 => PeerMessage::SearchReply(CallId(r.u64()?), SearchAnswer::decode(r)?),
-        55 => PeerMessage::Deferred(CallId(r.u64()?)),
+        55 => PeerMessage::SyncReply(CallId(r.u64()?), SyncAnswer::Deferred),
         56 => PeerMessage::List(CallId(r.u64()?), Box::new(decode_range(r)?)),
         57 => PeerMessage::ListReply(CallId(r.u64()?), Box::new(ListAnswer::decode(r)?)),
         FIRST_TAG.. => PeerMessage::Register(RegisterMessage::decode(tag, r)?),
@@ -176,6 +174,16 @@ fn decode_limited(r: &mut Reader) -> Result<PeerMessage, DecodeError> {
         7 | 45 => PeerMessage::Forward(Box::new(decode_forward(tag, allowance, r)?)),
         _ => return Err(DecodeError::Malformed("limited message")),
     })
+}
+
+fn encode_session(session: Session, time: Option<TimeRange>, out: &mut impl Write) {
+    out.put_u8(if time.is_some() { TIMED_SESSION_TAG } else { 6 });
+    out.put_u64_le(session.boot.0);
+    out.put_u64_le(session.nonce);
+    out.put_u64_le(session.now.0);
+    if let Some(time) = time {
+        encode_time(time, out);
+    }
 }
 
 fn encode_oversized(call: CallId, size: Oversized, out: &mut impl Write) {

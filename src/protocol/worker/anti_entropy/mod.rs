@@ -238,6 +238,9 @@ impl AntiEntropy {
         trees: &mut MerkleTrees,
         cx: &mut Context,
     ) {
+        if matches!(answer, SyncAnswer::Deferred) {
+            return self.on_deferred(id, trees, cx);
+        }
         let Some(session) = self.sessions.get_mut(&id) else { return };
         let (before, is_busy) = (cx.env.stats.sync_bytes, matches!(answer, SyncAnswer::NotNow));
         session.time_call(&mut self.congestion, !is_busy, cx);
@@ -263,7 +266,7 @@ impl AntiEntropy {
 
     /// The peer has no room for a push, and will rebuild the partition instead. To anything but a
     /// transfer, that is a refusal like any other.
-    pub fn on_deferred(&mut self, id: SessionId, trees: &mut MerkleTrees, cx: &mut Context) {
+    fn on_deferred(&mut self, id: SessionId, trees: &mut MerkleTrees, cx: &mut Context) {
         let Some(session) = self.sessions.get(&id) else { return };
         let Goal::Transfer(partition) = session.goal() else {
             return self.on_reply(id, SyncAnswer::NotNow, trees, cx);
@@ -280,13 +283,8 @@ impl AntiEntropy {
         durable: bool,
         cx: &mut Context,
     ) {
-        let refusal = PeerMessage::SyncReply(call, SyncAnswer::NotNow);
-        cx.env.send(
-            to,
-            partition,
-            None,
-            if durable { PeerMessage::Deferred(call) } else { refusal },
-        );
+        let answer = if durable { SyncAnswer::Deferred } else { SyncAnswer::NotNow };
+        cx.env.send(to, partition, None, PeerMessage::SyncReply(call, answer));
     }
 
     pub fn on_call_failed(&mut self, id: SessionId, cx: &mut Context) {

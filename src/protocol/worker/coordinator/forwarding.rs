@@ -207,7 +207,7 @@ impl Forwarder {
         cx: &mut Context,
     ) {
         let answer = match self.issue_session((from, partition.lane()), open, &mut cx.env) {
-            Some(session) => PeerMessage::Session(session),
+            Some(session) => PeerMessage::Session { session, time: None },
             None => PeerMessage::Register(RegisterMessage::SessionClosed),
         };
         cx.env.send(from, partition, None, answer);

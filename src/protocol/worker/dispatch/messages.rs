@@ -78,7 +78,12 @@ impl Worker {
             | PeerMessage::List(..)
             | PeerMessage::ListReply(..) => self.route_scan(sender, partition, message),
             PeerMessage::OpenSession(open) => self.on_open_session(from, partition, open),
-            PeerMessage::Session(session) => self.on_session(from, partition, session),
+            PeerMessage::Session { session, time } => {
+                if let Some(time) = time {
+                    self.registers.on_peer_time(time, cx);
+                }
+                self.on_session(from, partition, session);
+            }
             PeerMessage::Register(RegisterMessage::SessionClosed)
                 if !partition.holds_registers() =>
             {
@@ -124,7 +129,6 @@ impl Worker {
             | PeerMessage::ZoneFailure(..)
             | PeerMessage::ScanReply(..)
             | PeerMessage::SearchReply(..)
-            | PeerMessage::Deferred(_)
             | PeerMessage::SyncReply(..) => self.route_reply(sender, message),
         }
     }
@@ -195,11 +199,6 @@ impl Worker {
             PeerMessage::SearchReply(call, answer) => {
                 if let Some(Purpose::Sync { session }) = answered(call) {
                     self.anti_entropy.on_search_reply(session, answer, &self.trees, cx);
-                }
-            }
-            PeerMessage::Deferred(call) => {
-                if let Some(Purpose::Sync { session }) = answered(call) {
-                    self.anti_entropy.on_deferred(session, &mut self.trees, cx);
                 }
             }
             request => unreachable!("not a reply: {request:?}"),

@@ -142,10 +142,6 @@ impl Registers {
             RegisterMessage::UnknownSession(call, uptime) => {
                 router.on_unknown_session(sender, call, uptime, proposer, cx);
             }
-            RegisterMessage::Session(session, time) => {
-                self.on_peer_time(time, cx);
-                return self.on_session(sender.from, partition, session, cx);
-            }
             RegisterMessage::SessionClosed => {
                 router.on_session_closed(sender.from, partition.lane(), proposer, cx);
             }
@@ -198,13 +194,9 @@ impl Registers {
         open: OpenSession,
         cx: &mut Context,
     ) {
-        let session = self.issue_session((from, partition.lane()), open, cx);
-        let answer = match (session, cx.env.time_for_peer()) {
-            (Some(session), Some(time)) => {
-                PeerMessage::Register(RegisterMessage::Session(session, time))
-            }
-            (Some(session), None) => PeerMessage::Session(session),
-            (None, _) => PeerMessage::Register(RegisterMessage::SessionClosed),
+        let answer = match self.issue_session((from, partition.lane()), open, cx) {
+            Some(session) => PeerMessage::Session { session, time: cx.env.time_for_peer() },
+            None => PeerMessage::Register(RegisterMessage::SessionClosed),
         };
         cx.env.send(from, partition, None, answer);
     }

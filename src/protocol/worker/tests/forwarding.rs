@@ -53,7 +53,8 @@ fn a_forwarded_sloppy_write_is_reported_as_unchecked() {
 fn a_session_for_an_earlier_process_is_ignored() {
     let mut cluster = Cluster::new(5, 3);
     let session = Session { boot: Boot(77), nonce: 1, now: Mono(0) };
-    cluster.messages.push_back((0, id(1), Partition(0), PeerMessage::Session(session)));
+    let message = PeerMessage::Session { session, time: None };
+    cluster.messages.push_back((0, id(1), Partition(0), message));
     cluster.deliver();
     assert!(cluster.sent.iter().all(|sent| !matches!(sent.2, PeerMessage::Forward(_))));
 }
