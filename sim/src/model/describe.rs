@@ -145,17 +145,19 @@ fn data_message(partition: Partition, message: &PeerMessage) -> String {
             format!("Read {form}{name}{hint}{known}, call {}", read.call.0)
         }
         PeerMessage::Offer(it) => format!("Offer {}", write(&it.write, partition)),
-        PeerMessage::Oversized(..) | PeerMessage::ZoneFailure(..) | PeerMessage::OfferReply(..) => {
+        PeerMessage::Oversized { .. }
+        | PeerMessage::ZoneFailure(..)
+        | PeerMessage::OfferReply { .. } => {
             format!("{message:?}")
         }
-        PeerMessage::ReadReply(call, round, answer, _) => {
+        PeerMessage::ReadReply { call, round, answer, .. } => {
             format!("ReadReply {}, round {}, call {}", read_answer(answer), round.0, call.0)
         }
         PeerMessage::Write(it) => format!("Write {}", write(it, partition)),
-        PeerMessage::WriteReply(call, WriteAnswer::Stored(_)) => {
+        PeerMessage::WriteReply { call, answer: WriteAnswer::Stored(_) } => {
             format!("WriteReply stored, call {}", call.0)
         }
-        PeerMessage::WriteReply(call, WriteAnswer::Refused(why)) => {
+        PeerMessage::WriteReply { call, answer: WriteAnswer::Refused(why) } => {
             format!("WriteReply refused: {why:?}, call {}", call.0)
         }
         PeerMessage::OpenSession(_) => "OpenSession".into(),
@@ -171,7 +173,7 @@ fn data_message(partition: Partition, message: &PeerMessage) -> String {
             forward.sequence,
             forward.call.0
         ),
-        PeerMessage::ForwardReply(call, answer) => {
+        PeerMessage::ForwardReply { call, answer } => {
             let said = match answer {
                 ForwardAnswer::Ended(end) => outcome(end),
                 ForwardAnswer::Unchecked(receipt) => format!("unchecked {}", dot(receipt.dot)),
@@ -183,25 +185,27 @@ fn data_message(partition: Partition, message: &PeerMessage) -> String {
         }
         PeerMessage::Scan(it) => format!("Scan {partition} {:?}, call {}", it.filter, it.call.0),
         PeerMessage::Range(it) => format!("Range {partition} {:?}, call {}", it.scan, it.call.0),
-        PeerMessage::Probe(call, request) => format!("{request:?}, call {}", call.0),
-        PeerMessage::List(..) | PeerMessage::ListReply(..) => format!("{message:?} {partition}"),
-        PeerMessage::ProbeReply(call, answer) => format!("{answer:?}, call {}", call.0),
-        PeerMessage::ScanReply(call, ScanAnswer::Page { entries, .. }) => {
+        PeerMessage::Probe { call, request } => format!("{request:?}, call {}", call.0),
+        PeerMessage::List { .. } | PeerMessage::ListReply { .. } => {
+            format!("{message:?} {partition}")
+        }
+        PeerMessage::ProbeReply { call, answer } => format!("{answer:?}, call {}", call.0),
+        PeerMessage::ScanReply { call, answer: ScanAnswer::Page { entries, .. } } => {
             format!("ScanReply {} entries, call {}", entries.len(), call.0)
         }
-        PeerMessage::ScanReply(call, ScanAnswer::NotMine) => {
+        PeerMessage::ScanReply { call, answer: ScanAnswer::NotMine } => {
             format!("ScanReply not mine, call {}", call.0)
         }
-        PeerMessage::Sync(call, asked) => {
-            format!("Sync {partition} {}, call {}", ask(asked), call.0)
+        PeerMessage::Sync { call, ask } => {
+            format!("Sync {partition} {}, call {}", sync_ask(ask), call.0)
         }
-        PeerMessage::SyncReply(call, answer) => {
+        PeerMessage::SyncReply { call, answer } => {
             format!("SyncReply {partition} {}, call {}", sync_answer(answer), call.0)
         }
-        PeerMessage::Search(call, asked) => {
-            format!("Search {partition} {}, call {}", search_ask(asked), call.0)
+        PeerMessage::Search { call, ask } => {
+            format!("Search {partition} {}, call {}", search_ask(ask), call.0)
         }
-        PeerMessage::SearchReply(call, answer) => {
+        PeerMessage::SearchReply { call, answer } => {
             format!("SearchReply {partition} {}, call {}", search_answer(answer), call.0)
         }
         PeerMessage::Register(message) => format!("{message:?} in {partition}"),
@@ -240,7 +244,7 @@ fn search_answer(answer: &SearchAnswer) -> String {
     }
 }
 
-fn ask(ask: &SyncAsk) -> String {
+fn sync_ask(ask: &SyncAsk) -> String {
     match ask {
         SyncAsk::Fold(fold) => format!("fold {:08x}", fold >> 96),
         SyncAsk::Leaves => "leaves?".into(),

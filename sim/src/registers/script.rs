@@ -360,7 +360,7 @@ impl Script {
             confirmed: true,
             trace: None,
         };
-        let message = PeerMessage::Sync(CallId(0), ask);
+        let message = PeerMessage::Sync { call: CallId(0), ask };
         self.feed(to, &WorkerInput::Message(sender, self.place().partition, message));
     }
 
@@ -419,27 +419,29 @@ fn message_kind(bytes: &Bytes, marked: Option<&RegisterKey>) -> Option<Kind> {
         return None;
     };
     Some(match message {
-        PeerMessage::Sync(_, SyncAsk::Fold(_)) => Kind::Fold,
-        PeerMessage::Sync(_, ask) if !ask.is_loss_notice() => Kind::Sync,
-        PeerMessage::Search(..) => Kind::Sync,
-        PeerMessage::Register(RegisterMessage::Ask(_, _, Question::Prepare)) => Kind::Prepare,
-        PeerMessage::Register(RegisterMessage::Ask(_, _, Question::Accept { key, state, .. })) => {
-            if RegisterKey::is_journal(key.stored()) {
-                let journal = Journal::of(&state.open(partition, key.stored()).unwrap()).unwrap();
-                if journal.entries.is_empty() { Kind::EmptyJournal } else { Kind::Journal }
-            } else if marked == Some(&key) {
-                Kind::MarkedAccept
-            } else {
-                Kind::Accept
+        PeerMessage::Sync { ask: SyncAsk::Fold(_), .. } => Kind::Fold,
+        PeerMessage::Sync { ask, .. } if !ask.is_loss_notice() => Kind::Sync,
+        PeerMessage::Search { .. } => Kind::Sync,
+        PeerMessage::Register(RegisterMessage::Ask { question, .. }) => match question {
+            Question::Prepare => Kind::Prepare,
+            Question::Accept { key, state, .. } => {
+                if RegisterKey::is_journal(key.stored()) {
+                    let record = state.open(partition, key.stored()).unwrap();
+                    let journal = Journal::of(&record).unwrap();
+                    if journal.entries.is_empty() { Kind::EmptyJournal } else { Kind::Journal }
+                } else if marked == Some(&key) {
+                    Kind::MarkedAccept
+                } else {
+                    Kind::Accept
+                }
             }
-        }
-        PeerMessage::Register(RegisterMessage::Ask(_, _, Question::List(scan))) => {
-            Kind::List(scan.direction)
-        }
-        PeerMessage::Register(RegisterMessage::Ask(_, _, Question::Confirm)) => Kind::Confirm,
-        PeerMessage::Register(RegisterMessage::Ask(_, _, Question::Compare)) => Kind::Compare,
-        PeerMessage::Register(RegisterMessage::Ask(_, _, Question::Read { .. })) => Kind::Read,
-        PeerMessage::Register(RegisterMessage::Vote(..)) => Kind::Vote,
+            Question::List(scan) => Kind::List(scan.direction),
+            Question::Confirm => Kind::Confirm,
+            Question::Compare => Kind::Compare,
+            Question::Read { .. } => Kind::Read,
+            Question::Handover { .. } => Kind::Data,
+        },
+        PeerMessage::Register(RegisterMessage::Vote { .. }) => Kind::Vote,
         _ => Kind::Data,
     })
 }

@@ -84,7 +84,7 @@ fn a_value_that_has_expired_by_one_clock_is_the_same_record_to_all() {
     let (folds, differences) = (Rc::new(Cell::new(0)), Rc::new(Cell::new(0)));
     let counts = (folds.clone(), differences.clone());
     s.intercept(move |_, _, message| {
-        if let PeerMessage::Sync(_, ask) = message {
+        if let PeerMessage::Sync { ask, .. } = message {
             let count = if matches!(ask, SyncAsk::Fold(_)) { &counts.0 } else { &counts.1 };
             count.set(count.get() + 1);
         }

@@ -42,7 +42,7 @@ fn no_answer_of_a_disk_that_is_rebuilt_counts_as_a_read() {
     s.start(1);
     // The rebuilding gets nowhere: what it asks for is lost.
     s.intercept(|from, _, message| match message {
-        PeerMessage::Sync(..) if from == 1 => Tap::Drop,
+        PeerMessage::Sync { .. } if from == 1 => Tap::Drop,
         _ => Tap::Pass,
     });
     assert!(s.wait(REBUILT_MS, |s| is_in_place(s, 1)), "it was not admitted");
@@ -68,7 +68,7 @@ fn no_answer_of_a_disk_that_is_rebuilt_counts_as_a_read() {
 fn late_messages_of_a_fenced_node_id_are_refused_and_its_acknowledgements_do_not_count() {
     let mut s = Scenario::governed(3);
     let stored = |message: &PeerMessage| {
-        matches!(message, PeerMessage::WriteReply(_, WriteAnswer::Stored(_)))
+        matches!(message, PeerMessage::WriteReply { answer: WriteAnswer::Stored(_), .. })
     };
     // Node 1 has stored a write, and its word of it is on its way for a long time; node 2 is away.
     s.kill(2);

@@ -42,7 +42,7 @@ fn hit(s: &Scenario, check: Check) -> bool {
 }
 
 fn is_close(message: &PeerMessage) -> bool {
-    matches!(message, PeerMessage::Round(RoundMessage::Close(..)))
+    matches!(message, PeerMessage::Round(RoundMessage::Close { .. }))
 }
 
 /// Every replica's copy is gone within so many seconds.
@@ -271,7 +271,7 @@ fn a_read_that_still_holds_an_old_copy_pins_collection() {
     let parked = Rc::new(Cell::new(false));
     let seen = Rc::clone(&parked);
     s.intercept(move |from, to, message| match message {
-        PeerMessage::ReadReply(..) if from == 1 && to == 3 && !seen.get() => {
+        PeerMessage::ReadReply { .. } if from == 1 && to == 3 && !seen.get() => {
             seen.set(true);
             Tap::Park
         }

@@ -25,7 +25,7 @@ fn collect_beside(busy: &[String], is_overtaken: fn(&RoundMessage) -> bool) -> u
     busy.iter().map(String::as_str).chain([QUIET]).for_each(|key| write_and_delete(&mut s, key));
     let tap = move |_, _, message: &PeerMessage| match message {
         PeerMessage::Round(
-            message @ (RoundMessage::Survey(_, cut) | RoundMessage::Open { cut, .. }),
+            message @ (RoundMessage::Survey { cut, .. } | RoundMessage::Open { cut, .. }),
         ) if is_overtaken(message) && cut.entries().iter().any(|it| it.0.bytes() != QUIET) => {
             Tap::Park
         }
@@ -58,6 +58,6 @@ fn a_refused_round_is_repeated_at_once_without_the_key_that_changed() {
 fn a_pass_continues_behind_cuts_that_are_full_of_busy_keys() {
     // Seventeen of these fill a cut.
     let busy: Vec<_> = (0..40).map(|number| format!("lock{number:04000}")).collect();
-    assert_eq!(collect_beside(&busy, |it| matches!(it, RoundMessage::Survey(..))), 0);
+    assert_eq!(collect_beside(&busy, |it| matches!(it, RoundMessage::Survey { .. })), 0);
     assert_eq!(collect_beside(&busy, |it| matches!(it, RoundMessage::Open { .. })), 3);
 }

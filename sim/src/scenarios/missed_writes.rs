@@ -54,7 +54,9 @@ fn assert_heals_honestly(s: &mut Scenario, keys: &[String]) {
 
 /// Lets the nodes connect and deliver their hints, but not compare.
 fn block_comparisons(s: &mut Scenario) {
-    s.intercept(|_, _, it| if matches!(it, PeerMessage::Sync(..)) { Tap::Park } else { Tap::Pass });
+    s.intercept(
+        |_, _, it| if matches!(it, PeerMessage::Sync { .. }) { Tap::Park } else { Tap::Pass },
+    );
 }
 
 #[test]

@@ -65,7 +65,7 @@ fn starve(s: &mut Scenario, stale: &'static [usize], tap: Tap) {
     s.intercept(move |_, to, message| match message {
         PeerMessage::Offer(_) => tap,
         PeerMessage::Write(_) if stale.contains(&to) => Tap::Drop,
-        PeerMessage::Sync(..) => Tap::Drop,
+        PeerMessage::Sync { .. } => Tap::Drop,
         _ => Tap::Pass,
     });
 }
@@ -118,7 +118,7 @@ fn an_offer_whose_match_was_lost_never_returns() {
         let mut s = cluster(config(), defect);
         s.intercept(|from, to, message| match message {
             PeerMessage::Write(_) if (from, to) != (0, 1) => Tap::Drop,
-            PeerMessage::Sync(..) => Tap::Drop,
+            PeerMessage::Sync { .. } => Tap::Drop,
             _ if from == 2 => Tap::Drop,
             _ => Tap::Pass,
         });
@@ -183,7 +183,10 @@ fn a_refused_offer_stays_refused_after_a_later_offer_or_gc() {
             s.run(35_000);
             assert_eq!(s.stored(1, KEY).is_some(), value.is_some());
             s.intercept(|_, _, message| {
-                assert!(!matches!(message, PeerMessage::OfferReply(_, OfferAnswer::Matched)));
+                assert!(!matches!(
+                    message,
+                    PeerMessage::OfferReply { answer: OfferAnswer::Matched, .. }
+                ));
                 Tap::Pass
             });
             s.run(5_000);
@@ -214,7 +217,7 @@ fn an_abandoned_offer_ends_its_epoch_unless_the_coordinator_stores_it() {
         let actor = written(&mut s, 0, set(1)).actor;
         s.run(100);
         s.intercept(|_, _, message| match message {
-            PeerMessage::OfferReply(..) | PeerMessage::WriteReply(..) => Tap::Park,
+            PeerMessage::OfferReply { .. } | PeerMessage::WriteReply { .. } => Tap::Park,
             _ => Tap::Pass,
         });
         s.begin(0, set(2));

@@ -238,7 +238,7 @@ fn replicas_that_were_replaced_since_a_quarantine_are_no_evidence() {
 #[test]
 fn a_replica_is_no_evidence_during_or_after_its_rebuild() {
     let mut cluster = Cluster::new(3);
-    let is_sync = |it: &PeerMessage| matches!(it, PeerMessage::Sync(..));
+    let is_sync = |it: &PeerMessage| matches!(it, PeerMessage::Sync { .. });
     cluster.s.intercept(move |_, _, it| if is_sync(it) { Tap::Drop } else { Tap::Pass });
     cluster.s.wipe(2);
     cluster.s.start(2);

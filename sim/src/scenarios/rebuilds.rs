@@ -43,7 +43,7 @@ fn assert_new(read: &Outcome) {
 /// Reads through node 1 without an answer from `other`.
 fn strict_read_without(s: &mut Scenario, k: &str, other: usize) -> Outcome {
     s.intercept(move |from, _, message| match message {
-        PeerMessage::ReadReply(..) if from == other => Tap::Drop,
+        PeerMessage::ReadReply { .. } if from == other => Tap::Drop,
         _ => Tap::Pass,
     });
     s.ask(1, strict(Op::get(key(k), Consistency::Quorum)))
@@ -103,7 +103,7 @@ fn a_strict_read_through_a_non_replica_stays_visible_after_a_rebuild() {
     s.intercept(|from, to, message| match message {
         PeerMessage::Write(_) if from == 1 || to == 0 => Tap::Drop,
         PeerMessage::Write(_) if to == 2 => Tap::Park,
-        PeerMessage::ReadReply(..) if from == 0 => Tap::Drop,
+        PeerMessage::ReadReply { .. } if from == 0 => Tap::Drop,
         _ => Tap::Pass,
     });
     assert!(matches!(s.ask(1, set(&k, "new", Consistency::One)), Outcome::Written(_)));

@@ -73,7 +73,9 @@ fn a_second_empty_replica_waits_until_the_first_is_rebuilt_and_reads_fail() {
     let key = (0..999).map(|n| format!("k{n}")).find(|key| s.replicas(key).contains(&0)).unwrap();
     let [first, second] = s.replicas(&key).try_into().unwrap();
     s.put(0, &key, "v").unwrap();
-    s.intercept(|_, _, it| if matches!(it, PeerMessage::Sync(..)) { Tap::Drop } else { Tap::Pass });
+    s.intercept(
+        |_, _, it| if matches!(it, PeerMessage::Sync { .. }) { Tap::Drop } else { Tap::Pass },
+    );
     s.wipe(first);
     s.start(first);
     assert!(s.wait(RECOVERS_MS, |s| s.not_ready(first).is_none()));

@@ -25,7 +25,7 @@ fn drain(s: &mut Scenario, node: usize) {
 }
 
 fn is_stored_reply(message: &PeerMessage) -> bool {
-    matches!(message, PeerMessage::WriteReply(_, WriteAnswer::Stored(_)))
+    matches!(message, PeerMessage::WriteReply { answer: WriteAnswer::Stored(_), .. })
 }
 
 #[test]

@@ -100,7 +100,7 @@ fn count_repairs(s: &mut Scenario) -> Rc<Cell<u64>> {
     s.intercept(move |_, _, message| {
         let is_repair = matches!(
             message,
-            PeerMessage::Sync(..) | PeerMessage::Search(..) | PeerMessage::Write(_)
+            PeerMessage::Sync { .. } | PeerMessage::Search { .. } | PeerMessage::Write(_)
         );
         counter.set(counter.get() + u64::from(is_repair));
         Tap::Pass

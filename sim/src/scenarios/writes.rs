@@ -46,7 +46,7 @@ fn with_stale_node(mut s: Scenario) -> (Scenario, String) {
     s.intercept(|_, to, message| match message {
         PeerMessage::Write(_) if to == 0 => Tap::Drop,
         // The replicas would compare their data at once.
-        PeerMessage::Sync(..) => Tap::Drop,
+        PeerMessage::Sync { .. } => Tap::Drop,
         _ => Tap::Pass,
     });
     s.start(0);
@@ -85,9 +85,9 @@ fn a_write_through_a_stale_replica_replaces_the_write_that_it_missed() {
 fn the_check_waits_for_a_link_that_is_slower_than_the_hedge_time() {
     let (mut s, key) = with_stale_node(Scenario::new(3));
     s.intercept(|_, to, message| match message {
-        PeerMessage::ReadReply(..) if to == 0 => Tap::Park,
+        PeerMessage::ReadReply { .. } if to == 0 => Tap::Park,
         PeerMessage::Write(_) if to == 0 => Tap::Drop,
-        PeerMessage::Sync(..) => Tap::Drop,
+        PeerMessage::Sync { .. } => Tap::Drop,
         _ => Tap::Pass,
     });
     let delete = s.begin(0, request(&key, 2, DELETE, None));
@@ -256,7 +256,7 @@ fn a_tombstone_from_the_future_is_collected_only_once_the_clocks_have_passed_it(
 fn a_half_collected_tombstone_does_not_hide_a_set_whose_clock_was_set_back() {
     let mut s = collecting();
     s.intercept(|_, to, message| match message {
-        PeerMessage::Round(RoundMessage::Close(..) | RoundMessage::Behind(..))
+        PeerMessage::Round(RoundMessage::Close { .. } | RoundMessage::Behind(..))
         | PeerMessage::Read(_)
             if to == 2 =>
         {

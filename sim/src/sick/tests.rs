@@ -127,7 +127,7 @@ fn a_forwarded_write_moves_on_from_a_replica_that_turns_out_to_be_slow() {
         let sick = replicas[slot];
         run.world.sicken(sick, Sickness::SlowCommits(10 * SECOND));
         run.world.tap = Some(Box::new(move |from, _, message| match message {
-            PeerMessage::ForwardReply(..) if from == sick => Tap::Drop,
+            PeerMessage::ForwardReply { .. } if from == sick => Tap::Drop,
             _ => Tap::Pass,
         }));
         let op = run.world.submit(0, set(1), vec![via], 2 * GRACE);

@@ -442,7 +442,7 @@ async fn messages_go_to_the_worker_of_their_partition_and_others_are_left() {
         packet(Body::Data(Partition(partition), open))
     };
     let control = packet(Body::Control("c".into()));
-    let far = PeerMessage::ScanReply(CallId(1), ScanAnswer::NotMine);
+    let far = PeerMessage::ScanReply { call: CallId(1), answer: ScanAnswer::NotMine };
     let far = packet(Body::Data(Partition(u16::MAX), far));
     let mut batch = vec![data(0), data(4), control.clone(), data(1), far, data(64)];
     host.packets(&mut batch);

@@ -170,7 +170,7 @@ impl Part {
             PeerMessage::Range(range) => Self::Question(range.call),
             PeerMessage::OpenSession(_) => Self::Question(SESSION),
             PeerMessage::Register(
-                RegisterMessage::Ask(call, ..) | RegisterMessage::Reserve(call, _),
+                RegisterMessage::Ask { call, .. } | RegisterMessage::Reserve { call, .. },
             ) => Self::Question(*call),
             PeerMessage::Forward(forward) => Self::Forward(forward.call),
             // A watch is meant to wait.
@@ -179,22 +179,22 @@ impl Part {
             {
                 Self::Forward(it.call)
             }
-            PeerMessage::OfferReply(call, answer) if !answer.is_match() => Self::Answer(*call),
-            PeerMessage::ReadReply(call, ..)
-            | PeerMessage::WriteReply(call, _)
-            | PeerMessage::ScanReply(call, _)
-            | PeerMessage::Oversized(call, _)
+            PeerMessage::OfferReply { call, answer } if !answer.is_match() => Self::Answer(*call),
+            PeerMessage::ReadReply { call, .. }
+            | PeerMessage::WriteReply { call, .. }
+            | PeerMessage::ScanReply { call, .. }
+            | PeerMessage::Oversized { call, .. }
             | PeerMessage::Register(
-                RegisterMessage::Vote(call, ..)
-                | RegisterMessage::UnknownSession(call, _)
+                RegisterMessage::Vote { call, .. }
+                | RegisterMessage::UnknownSession { call, .. }
                 | RegisterMessage::Reserved { call, .. },
             ) => Self::Answer(*call),
             PeerMessage::Session { .. } | PeerMessage::Register(RegisterMessage::SessionClosed) => {
                 Self::Answer(SESSION)
             }
-            PeerMessage::ForwardReply(call, _)
+            PeerMessage::ForwardReply { call, .. }
             | PeerMessage::ZoneFailure(call, ..)
-            | PeerMessage::Register(RegisterMessage::Reply(call, _)) => Self::Result(*call),
+            | PeerMessage::Register(RegisterMessage::Reply { call, .. }) => Self::Result(*call),
             _ => Self::Other,
         }
     }

@@ -22,7 +22,12 @@ fn samples(record: &Record) -> Vec<Packet> {
     let dots: Vec<Dot> = record.siblings().iter().map(|sibling| sibling.dot).collect();
     let crc = record.seal(PARTITION, &key()).crc();
     let partial = ReadAnswer::Partial(PartialRecord::of(record, crc, &dots[dots.len() / 2..]));
-    all.push(PeerMessage::ReadReply(CallId(5), RoundNumber(300), partial, None));
+    all.push(PeerMessage::ReadReply {
+        call: CallId(5),
+        round: RoundNumber(300),
+        answer: partial,
+        time: None,
+    });
     all.into_iter().map(|message| traced(Body::Data(PARTITION, message))).collect()
 }
 

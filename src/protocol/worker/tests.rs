@@ -675,10 +675,6 @@ impl Cluster {
         })
     }
 
-    fn pages_asked(&self) -> usize {
-        self.sent.iter().filter(|it| matches!(it.2, PeerMessage::Sync(_, SyncAsk::Page(_)))).count()
-    }
-
     #[track_caller]
     fn assert_written(&self, ticket: Ticket) -> &Receipt {
         match self.replies.get(&ticket) {

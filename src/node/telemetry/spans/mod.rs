@@ -133,7 +133,8 @@ impl Spans {
                 if let Some(call) = self.asked.close(call) {
                     self.current = call.within;
                     if call.within.is_none()
-                        && let PeerMessage::WriteReply(_, WriteAnswer::Stored(hash)) = message
+                        && let PeerMessage::WriteReply { answer: WriteAnswer::Stored(hash), .. } =
+                            message
                     {
                         self.hinted.remove(*hash);
                     }
@@ -383,15 +384,15 @@ fn part(message: &PeerMessage) -> Part {
         }
         PeerMessage::Write(request) => Part::Question("peer write", request.call),
         PeerMessage::Offer(offer) => Part::Question("peer write", offer.write.call),
-        PeerMessage::OfferReply(call, answer) if !answer.is_match() => Part::Answer(*call, true),
+        PeerMessage::OfferReply { call, answer } if !answer.is_match() => Part::Answer(*call, true),
         PeerMessage::Forward(forward) => Part::Question("peer coordinate", forward.call),
-        PeerMessage::ReadReply(call, ..)
-        | PeerMessage::Oversized(call, _)
+        PeerMessage::ReadReply { call, .. }
+        | PeerMessage::Oversized { call, .. }
         | PeerMessage::ZoneFailure(call, ..) => Part::Answer(*call, true),
-        PeerMessage::WriteReply(call, answer) => {
+        PeerMessage::WriteReply { call, answer } => {
             Part::Answer(*call, matches!(answer, WriteAnswer::Stored(_)))
         }
-        PeerMessage::ForwardReply(call, answer) => Part::Answer(
+        PeerMessage::ForwardReply { call, answer } => Part::Answer(
             *call,
             matches!(answer, ForwardAnswer::Ended(_) | ForwardAnswer::Unchecked(_)),
         ),
@@ -400,19 +401,19 @@ fn part(message: &PeerMessage) -> Part {
         | PeerMessage::OpenSessions(_)
         | PeerMessage::Sessions(_)
         | PeerMessage::Scan(_)
-        | PeerMessage::ScanReply(..)
+        | PeerMessage::ScanReply { .. }
         | PeerMessage::Range(_)
-        | PeerMessage::Probe(..)
-        | PeerMessage::ProbeReply(..)
-        | PeerMessage::List(..)
-        | PeerMessage::ListReply(..)
-        | PeerMessage::Sync(..)
-        | PeerMessage::SyncReply(..)
-        | PeerMessage::Search(..)
-        | PeerMessage::SearchReply(..)
+        | PeerMessage::Probe { .. }
+        | PeerMessage::ProbeReply { .. }
+        | PeerMessage::List { .. }
+        | PeerMessage::ListReply { .. }
+        | PeerMessage::Sync { .. }
+        | PeerMessage::SyncReply { .. }
+        | PeerMessage::Search { .. }
+        | PeerMessage::SearchReply { .. }
         | PeerMessage::Round(_)
         | PeerMessage::GcBatch(_)
-        | PeerMessage::OfferReply(..)
+        | PeerMessage::OfferReply { .. }
         | PeerMessage::Heartbeat(_)
         | PeerMessage::Register(_) => Part::Other,
     }

@@ -78,8 +78,8 @@ fn peer_call(call: CallId, peer: NodeId) -> CallId {
 fn part(message: &RegisterMessage) -> Part {
     match message {
         RegisterMessage::Forward(forward) => Part::Question("register forward", forward.call),
-        RegisterMessage::Reply(call, result) => Part::Answer(*call, result.is_ok()),
-        RegisterMessage::Ask(call, _, question) => {
+        RegisterMessage::Reply { call, result } => Part::Answer(*call, result.is_ok()),
+        RegisterMessage::Ask { call, question, .. } => {
             let name = match question {
                 Question::Handover { .. } => "register handover",
                 Question::Prepare => "register prepare",
@@ -91,12 +91,12 @@ fn part(message: &RegisterMessage) -> Part {
             };
             Part::Question(name, *call)
         }
-        RegisterMessage::Vote(call, _, vote) => {
+        RegisterMessage::Vote { call, vote, .. } => {
             Part::Answer(*call, matches!(vote, Vote::Granted(_) | Vote::Deferred(_)))
         }
-        RegisterMessage::UnknownSession(call, _) => Part::Answer(*call, false),
+        RegisterMessage::UnknownSession { call, .. } => Part::Answer(*call, false),
         RegisterMessage::SessionClosed
-        | RegisterMessage::Reserve(..)
+        | RegisterMessage::Reserve { .. }
         | RegisterMessage::Reserved { .. }
         | RegisterMessage::Release(_) => Part::Other,
     }

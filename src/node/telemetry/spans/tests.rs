@@ -53,7 +53,8 @@ fn a_call_stays_open_until_its_answer_its_deadline_or_the_loss_of_its_peer() {
     assert_eq!(spans.next_deadline(), None);
 
     ask(&mut spans, ms(902), 3, WITHIN);
-    let answer = PeerMessage::WriteReply(CallId(3), WriteAnswer::Stored(RecordHash(0)));
+    let answer =
+        PeerMessage::WriteReply { call: CallId(3), answer: WriteAnswer::Stored(RecordHash(0)) };
     spans.received(ms(903), PEER, None, Partition(0), &answer);
     assert_eq!(spans.next_deadline(), None);
 }

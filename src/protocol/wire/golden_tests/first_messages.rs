@@ -85,10 +85,10 @@ fn reads_and_writes(record: &Record) -> Vec<PeerMessage> {
         read(None, Some(known)),
         write(Some(name(1)), false),
         write(None, true),
-        PeerMessage::WriteReply(CALL, WriteAnswer::Stored(sealed().hash())),
+        PeerMessage::WriteReply { call: CALL, answer: WriteAnswer::Stored(sealed().hash()) },
         PeerMessage::Scan(scan),
-        PeerMessage::ScanReply(CALL, page),
-        PeerMessage::ScanReply(CALL, ScanAnswer::NotMine),
+        PeerMessage::ScanReply { call: CALL, answer: page },
+        PeerMessage::ScanReply { call: CALL, answer: ScanAnswer::NotMine },
     ];
     let answers = [
         ReadAnswer::Equal,
@@ -99,7 +99,12 @@ fn reads_and_writes(record: &Record) -> Vec<PeerMessage> {
         ReadAnswer::NotMine,
         ReadAnswer::Rebuilding,
     ];
-    all.extend(answers.map(|answer| PeerMessage::ReadReply(CALL, ROUND, answer, None)));
+    all.extend(answers.map(|answer| PeerMessage::ReadReply {
+        call: CALL,
+        round: ROUND,
+        answer,
+        time: None,
+    }));
     let refusals = [
         Refusal::NotMine,
         Refusal::HintsFull,
@@ -107,7 +112,10 @@ fn reads_and_writes(record: &Record) -> Vec<PeerMessage> {
         Refusal::Store,
         Refusal::RoundOver,
     ];
-    all.extend(refusals.map(|why| PeerMessage::WriteReply(CALL, WriteAnswer::Refused(why))));
+    all.extend(
+        refusals
+            .map(|why| PeerMessage::WriteReply { call: CALL, answer: WriteAnswer::Refused(why) }),
+    );
     all
 }
 
@@ -146,7 +154,8 @@ fn forwarding(record: &Record) -> Vec<PeerMessage> {
         hints: vec![name(3)],
         placement: 7,
     };
-    let ended = |outcome| PeerMessage::ForwardReply(CALL, ForwardAnswer::Ended(outcome));
+    let ended =
+        |outcome| PeerMessage::ForwardReply { call: CALL, answer: ForwardAnswer::Ended(outcome) };
     let session = Session { boot: Boot(21), nonce: 22, now: Mono(23) };
     vec![
         PeerMessage::OpenSession(OpenSession { boot: Boot(21) }),
@@ -154,8 +163,8 @@ fn forwarding(record: &Record) -> Vec<PeerMessage> {
         forward(set.clone(), Consistency::One, QuorumKind::Strict, false),
         forward(set, Consistency::Quorum, QuorumKind::Sloppy, true),
         forward(delete, Consistency::All, QuorumKind::Sloppy, false),
-        PeerMessage::ForwardReply(CALL, ForwardAnswer::NotBegun),
-        PeerMessage::ForwardReply(CALL, ForwardAnswer::NoSession),
+        PeerMessage::ForwardReply { call: CALL, answer: ForwardAnswer::NotBegun },
+        PeerMessage::ForwardReply { call: CALL, answer: ForwardAnswer::NoSession },
         ended(Outcome::Written(receipt(false))),
         ended(Outcome::Written(receipt(true))),
     ]
@@ -186,7 +195,10 @@ fn forward_failures() -> Vec<PeerMessage> {
             maybe_applied: reason == Reason::QuorumNotReached,
             ..Failure::before(reason)
         };
-        PeerMessage::ForwardReply(CALL, ForwardAnswer::Ended(Outcome::Failed(failure)))
+        PeerMessage::ForwardReply {
+            call: CALL,
+            answer: ForwardAnswer::Ended(Outcome::Failed(failure)),
+        }
     };
     reasons.map(failed).into()
 }
@@ -221,8 +233,8 @@ fn anti_entropy(record: &Record) -> Vec<PeerMessage> {
         SyncAnswer::NotNow,
         SyncAnswer::NotMine,
     ];
-    let asks = asks.into_iter().map(|ask| PeerMessage::Sync(CALL, ask));
-    asks.chain(answers.map(|answer| PeerMessage::SyncReply(CALL, answer))).collect()
+    let asks = asks.into_iter().map(|ask| PeerMessage::Sync { call: CALL, ask });
+    asks.chain(answers.map(|answer| PeerMessage::SyncReply { call: CALL, answer })).collect()
 }
 
 fn tombstone_gc(record: &Record) -> Vec<PeerMessage> {
@@ -232,13 +244,13 @@ fn tombstone_gc(record: &Record) -> Vec<PeerMessage> {
     let reached = Reached { number: ROUND, closed, id };
     let past = PastCut(vec![(key(), Ghosts::of(&self::record()))]);
     let messages = [
-        RoundMessage::Survey(ROUND, cut.clone()),
-        RoundMessage::Surveyed(ROUND, vec![true, false]),
+        RoundMessage::Survey { number: ROUND, cut: cut.clone() },
+        RoundMessage::Surveyed { number: ROUND, held: vec![true, false] },
         RoundMessage::Open { number: ROUND, closed, cut },
-        RoundMessage::Opened(ROUND, id),
-        RoundMessage::Drain(ROUND, id),
-        RoundMessage::Drained(ROUND, id),
-        RoundMessage::Close(ROUND, id),
+        RoundMessage::Opened { number: ROUND, id },
+        RoundMessage::Drain { number: ROUND, id },
+        RoundMessage::Drained { number: ROUND, id },
+        RoundMessage::Close { number: ROUND, id },
         RoundMessage::Closed(ROUND),
         RoundMessage::Over(ROUND),
         RoundMessage::Behind(reached),
@@ -246,9 +258,9 @@ fn tombstone_gc(record: &Record) -> Vec<PeerMessage> {
         RoundMessage::Where(vec![PARTITION, Partition(67)]),
         RoundMessage::There(vec![(PARTITION, Some(reached)), (Partition(67), None)]),
         RoundMessage::Missed { after: RoundNumber(298), closed },
-        RoundMessage::WasCut(closed, Missed::Cut(ROUND, past)),
-        RoundMessage::WasCut(closed, Missed::Nothing(ROUND)),
-        RoundMessage::WasCut(closed, Missed::Unknown),
+        RoundMessage::WasCut { after: closed, missed: Missed::Cut(ROUND, past) },
+        RoundMessage::WasCut { after: closed, missed: Missed::Nothing(ROUND) },
+        RoundMessage::WasCut { after: closed, missed: Missed::Unknown },
     ];
     messages.map(PeerMessage::Round).into()
 }

@@ -40,14 +40,19 @@ fn reads_and_offers(record: &Record) -> Vec<PeerMessage> {
     };
     vec![
         PeerMessage::Read(ReadRequest { as_digest: true, ..read.clone() }),
-        PeerMessage::ReadReply(CALL, ROUND, ReadAnswer::Digest(digest()), Some(TIME)),
+        PeerMessage::ReadReply {
+            call: CALL,
+            round: ROUND,
+            answer: ReadAnswer::Digest(digest()),
+            time: Some(TIME),
+        },
         PeerMessage::Read(ReadRequest { allowance: ALLOWANCE, ..read }),
-        PeerMessage::Oversized(CALL, Oversized(5000)),
+        PeerMessage::Oversized { call: CALL, size: Oversized(5000) },
         offer(None),
         offer(Some(Wall(53))),
-        PeerMessage::OfferReply(CALL, OfferAnswer::Matched),
-        PeerMessage::OfferReply(CALL, OfferAnswer::Declined),
-        PeerMessage::OfferReply(CALL, OfferAnswer::Refused(digest(), ROUND)),
+        PeerMessage::OfferReply { call: CALL, answer: OfferAnswer::Matched },
+        PeerMessage::OfferReply { call: CALL, answer: OfferAnswer::Declined },
+        PeerMessage::OfferReply { call: CALL, answer: OfferAnswer::Refused(digest(), ROUND) },
     ]
 }
 
@@ -86,7 +91,7 @@ fn forwarding(record: &Record) -> Vec<PeerMessage> {
         forward(MinZones::One, ALLOWANCE),
         forward(MinZones::Two, Allowance::UNLIMITED),
         forward(MinZones::Two, ALLOWANCE),
-        PeerMessage::ForwardReply(CALL, ForwardAnswer::Unchecked(receipt)),
+        PeerMessage::ForwardReply { call: CALL, answer: ForwardAnswer::Unchecked(receipt) },
         PeerMessage::ZoneFailure(CALL, ZoneShortage::Layout, failure.clone()),
         PeerMessage::ZoneFailure(CALL, ZoneShortage::Unreachable, failure),
     ]
@@ -100,17 +105,23 @@ fn anti_entropy(record: &Record) -> Vec<PeerMessage> {
     let records = vec![(key(), sealed)];
     let difference = SyncDifference { round: ROUND, end: Some(key()), records, wanted: vec![] };
     vec![
-        PeerMessage::Search(CALL, SearchAsk::Snapshot),
-        PeerMessage::Search(
-            CALL,
-            SearchAsk::Keys { leaves: LeafSet(5), before: Cursor(610), count: 62 },
-        ),
-        PeerMessage::Search(CALL, SearchAsk::Records(Box::new(list))),
-        PeerMessage::SearchReply(CALL, SearchAnswer::Snapshot(tree, Cursor(610))),
-        PeerMessage::SearchReply(CALL, SearchAnswer::Keys(vec![key()], Cursor(600))),
-        PeerMessage::SearchReply(CALL, SearchAnswer::Records(vec![hash, None], difference.into())),
-        PeerMessage::Sync(CALL, SyncAsk::loss_notice()),
-        PeerMessage::SyncReply(CALL, SyncAnswer::Deferred),
+        PeerMessage::Search { call: CALL, ask: SearchAsk::Snapshot },
+        PeerMessage::Search {
+            call: CALL,
+            ask: SearchAsk::Keys { leaves: LeafSet(5), before: Cursor(610), count: 62 },
+        },
+        PeerMessage::Search { call: CALL, ask: SearchAsk::Records(Box::new(list)) },
+        PeerMessage::SearchReply { call: CALL, answer: SearchAnswer::Snapshot(tree, Cursor(610)) },
+        PeerMessage::SearchReply {
+            call: CALL,
+            answer: SearchAnswer::Keys(vec![key()], Cursor(600)),
+        },
+        PeerMessage::SearchReply {
+            call: CALL,
+            answer: SearchAnswer::Records(vec![hash, None], difference.into()),
+        },
+        PeerMessage::Sync { call: CALL, ask: SyncAsk::loss_notice() },
+        PeerMessage::SyncReply { call: CALL, answer: SyncAnswer::Deferred },
     ]
 }
 
@@ -133,8 +144,8 @@ fn scans() -> Vec<PeerMessage> {
         filtered(Some(512)),
         range(Direction::Forward),
         range(Direction::Backward),
-        PeerMessage::Probe(CALL, ProbeRequest { prefix, partitions }),
-        PeerMessage::ProbeReply(CALL, answer),
+        PeerMessage::Probe { call: CALL, request: ProbeRequest { prefix, partitions } },
+        PeerMessage::ProbeReply { call: CALL, answer },
     ]
 }
 

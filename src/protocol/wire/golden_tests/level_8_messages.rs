@@ -50,14 +50,19 @@ fn forwarding() -> Vec<PeerMessage> {
             {
                 (forward.quorum, forward.start_by) = (QuorumKind::Replicas, Some(Mono(14)));
             }
-            PeerMessage::ForwardReply(_, ForwardAnswer::Ended(Outcome::Failed(failure))) => {
+            PeerMessage::ForwardReply {
+                answer: ForwardAnswer::Ended(Outcome::Failed(failure)),
+                ..
+            } => {
                 failure.sloppy_would_work = true;
             }
             _ => return None,
         }
         Some(message)
     });
-    changed.chain([PeerMessage::ForwardReply(CALL, ForwardAnswer::TooLate)]).collect()
+    changed
+        .chain([PeerMessage::ForwardReply { call: CALL, answer: ForwardAnswer::TooLate }])
+        .collect()
 }
 
 fn listings() -> Vec<PeerMessage> {
@@ -67,9 +72,9 @@ fn listings() -> Vec<PeerMessage> {
         NamePage { end: Some(key()), names: vec![Name { key: key(), partition: PARTITION }] };
     let listing = Listing { page, covered: [PARTITION].into_iter().collect() };
     vec![
-        PeerMessage::List(CALL, scan.into()),
-        PeerMessage::ListReply(CALL, ListAnswer { listing, workers: 4 }.into()),
-        PeerMessage::ListReply(CALL, Box::default()),
+        PeerMessage::List { call: CALL, scan: scan.into() },
+        PeerMessage::ListReply { call: CALL, answer: ListAnswer { listing, workers: 4 }.into() },
+        PeerMessage::ListReply { call: CALL, answer: Box::default() },
     ]
 }
 
@@ -115,5 +120,8 @@ fn registers() -> Vec<RegisterMessage> {
         })
     });
     let errors = [RegisterError::SnapshotLost, RegisterError::Restoring];
-    forwards.into_iter().chain(errors.map(|it| RegisterMessage::Reply(CALL, Err(it)))).collect()
+    forwards
+        .into_iter()
+        .chain(errors.map(|it| RegisterMessage::Reply { call: CALL, result: Err(it) }))
+        .collect()
 }

@@ -80,8 +80,12 @@ fn turn_samples() -> Vec<RegisterMessage> {
     let listing = Some(Box::new(Listing { keys, ..Listing::default() }));
     let listed = Vote::Granted(Grant { listing, ..Grant::default() });
     (transactions.into_iter().chain(queries).chain([with_ranges]).map(forward))
-        .chain([Question::List(scan), commit].map(|it| RegisterMessage::Ask(call, Ballot(4), it)))
-        .chain([RegisterMessage::Vote(call, DiskCondition::Good, listed)])
+        .chain([Question::List(scan), commit].map(|question| RegisterMessage::Ask {
+            call,
+            ballot: Ballot(4),
+            question,
+        }))
+        .chain([RegisterMessage::Vote { call, disk: DiskCondition::Good, vote: listed }])
         .collect()
 }
 
@@ -141,9 +145,9 @@ fn single_key_samples() -> Vec<RegisterMessage> {
     };
     let results = Status::ALL.map(answer);
     (operations.map(forward).map(RegisterMessage::Forward).into_iter())
-        .chain(questions.map(|it| RegisterMessage::Ask(call, Ballot(4), it)))
-        .chain(votes.map(|it| RegisterMessage::Vote(call, DiskCondition::Faulty, it)))
-        .chain(results.map(|it| RegisterMessage::Reply(call, it)))
+        .chain(questions.map(|question| RegisterMessage::Ask { call, ballot: Ballot(4), question }))
+        .chain(votes.map(|vote| RegisterMessage::Vote { call, disk: DiskCondition::Faulty, vote }))
+        .chain(results.map(|result| RegisterMessage::Reply { call, result }))
         .collect()
 }
 
@@ -158,11 +162,11 @@ fn places_and_sessions() -> Vec<RegisterMessage> {
         Reservation::NoProposer,
     ];
     vec![
-        RegisterMessage::Reserve(call, claims.into()),
+        RegisterMessage::Reserve { call, claims: claims.into() },
         RegisterMessage::Release(PLACE.id),
         RegisterMessage::Reserved { call, workers: 2, answers },
         RegisterMessage::SessionClosed,
-        RegisterMessage::UnknownSession(call, 9),
+        RegisterMessage::UnknownSession { call, uptime: 9 },
     ]
 }
 
@@ -206,5 +210,5 @@ fn failures() -> Vec<RegisterMessage> {
         Refusal::ShuttingDown,
     ];
     let all = errors.into_iter().chain(refusals.map(RegisterError::NotStarted));
-    all.map(|error| RegisterMessage::Reply(CallId(7), Err(error))).collect()
+    all.map(|error| RegisterMessage::Reply { call: CallId(7), result: Err(error) }).collect()
 }

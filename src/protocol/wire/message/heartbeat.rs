@@ -6,12 +6,9 @@ use crate::protocol::wire::codec::{DecodeError, Reader, Write};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Heartbeat {
-    /// A busy sender makes the receiver measure its peers too.
-    Ping {
-        sent: Mono,
-        is_busy: bool,
-        gossip: Option<Box<Gossip>>,
-    },
+    /// Starts a measurement. A busy sender makes the receiver measure its peers too.
+    Ping { sent: Mono, is_busy: bool, gossip: Option<Box<Gossip>> },
+    /// Answers a `Ping`, and reports how fast the sender's disk and peers are.
     Pong(Pong),
 }
 

@@ -22,58 +22,77 @@ use crate::protocol::wire::allowance::Oversized;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerMessage {
     // Replication.
+    /// Asks a replica for its record, or a fallback for its hint, on behalf of a read or a write.
     Read(ReadRequest),
-    /// Carries the GC round in which the record was read. The answer to a
-    /// digest read also carries the sender's cluster time.
-    ReadReply(CallId, RoundNumber, ReadAnswer, Option<TimeRange>),
+    /// Answers a `Read` with what was read in this GC round. A digest read also gets the sender's cluster time.
+    ReadReply { call: CallId, round: RoundNumber, answer: ReadAnswer, time: Option<TimeRange> },
+    /// Carries a record to a replica or a fallback, for a write, a read repair or hinted handoff.
     Write(WriteRequest),
-    /// Sent after the commit.
-    WriteReply(CallId, WriteAnswer),
+    /// Acknowledges a `Write` or a matched `Offer` after its commit, or refuses it.
+    WriteReply { call: CallId, answer: WriteAnswer },
 
     // Offers.
+    /// Combines the read before a write with the write, to save a round trip to a distant replica.
     Offer(Box<Offer>),
-    OfferReply(CallId, OfferAnswer),
+    /// Says whether an `Offer` has matched, without waiting for its commit.
+    OfferReply { call: CallId, answer: OfferAnswer },
 
     // Forwarding.
+    /// Asks for a session, in which a forwarded request runs at most once. It also tests whether a peer is alive.
     OpenSession(OpenSession),
-    Session {
-        session: Session,
-        time: Option<TimeRange>,
-    },
+    /// Answers an `OpenSession`. In the lanes of registers, it adds the sender's cluster time.
+    Session { session: Session, time: Option<TimeRange> },
+    /// Asks for the sessions of many lanes ahead of time, so that requests need not wait for them.
     OpenSessions(OpenSessions),
+    /// Answers an `OpenSessions` for the lanes of one worker.
     Sessions(Box<Sessions>),
+    /// Hands a write to a better coordinator.
     Forward(Box<ForwardRequest>),
-    ForwardReply(CallId, ForwardAnswer),
-
-    // Zones.
+    /// Says how a `Forward` has ended, or that it was not started.
+    ForwardReply { call: CallId, answer: ForwardAnswer },
     /// Fails a `Forward` for lack of a second zone.
     ZoneFailure(CallId, ZoneShortage, Failure),
 
     // Admission.
-    /// Refuses a request that exceeds its allowance, or a bounded page of a scan.
-    Oversized(CallId, Oversized),
+    /// Refuses a `Read`, `Forward`, `Scan` or `Range` that would move more bytes than its sender has room for.
+    Oversized { call: CallId, size: Oversized },
 
     // Scans.
+    /// Asks a replica for a page of a partition.
     Scan(ScanRequest),
+    /// Asks a replica for a page of a key range, in either direction.
     Range(Box<RangeRequest>),
-    ScanReply(CallId, ScanAnswer),
-    Probe(CallId, ProbeRequest),
-    ProbeReply(CallId, ProbeAnswer),
-    List(CallId, Box<RangeScan>),
-    ListReply(CallId, Box<ListAnswer>),
+    /// Answers a `Scan` or a `Range`.
+    ScanReply { call: CallId, answer: ScanAnswer },
+    /// Asks which partitions hold keys with a prefix, so that a scan can skip the others.
+    Probe { call: CallId, request: ProbeRequest },
+    /// Answers a `Probe`.
+    ProbeReply { call: CallId, answer: ProbeAnswer },
+    /// Asks for the first names of a range in the name index, for a scan in key order.
+    List { call: CallId, scan: Box<RangeScan> },
+    /// Answers a `List` for the partitions of one worker.
+    ListReply { call: CallId, answer: Box<ListAnswer> },
 
     // Anti-entropy and tombstone GC.
-    Sync(CallId, SyncAsk),
-    SyncReply(CallId, SyncAnswer),
-    Search(CallId, SearchAsk),
-    SearchReply(CallId, SearchAnswer),
+    /// Compares two replicas by their Merkle trees, and exchanges the records that differ.
+    Sync { call: CallId, ask: SyncAsk },
+    /// Answers a `Sync`, or refuses a `Search`.
+    SyncReply { call: CallId, answer: SyncAnswer },
+    /// Looks for differences among recently changed keys, which is cheaper than reading the partition.
+    Search { call: CallId, ask: SearchAsk },
+    /// Answers a `Search`.
+    SearchReply { call: CallId, answer: SearchAnswer },
+    /// A step of a partition's GC round, in which the members agree on the tombstones to remove.
     Round(RoundMessage),
+    /// Carries the GC steps of many partitions at once, so that large clusters need fewer messages.
     GcBatch(GcBatch),
 
     // Slow nodes.
+    /// Measures a peer's response time, so that requests can avoid slow nodes.
     Heartbeat(Heartbeat),
 
     // Registers.
+    /// A message of the register protocol.
     Register(RegisterMessage),
 }
 

@@ -52,23 +52,24 @@ const RESTORE: u8 = 17;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RegisterMessage {
+    /// Hands a request to the partition's proposer, or to a replica that can relay it there.
     Forward(Forward),
-    Reply(CallId, RegisterResult),
+    /// Says how a `Forward` has ended.
+    Reply { call: CallId, result: RegisterResult },
     /// The sender takes no requests in this lane now. The receiver must open a new session.
     /// It is also sent in the lanes of ordinary keys.
     SessionClosed,
-    /// The sender does not know the session of a forward. It has run for this many microseconds.
-    UnknownSession(CallId, u64),
-    Ask(CallId, Ballot, Question),
-    Vote(CallId, DiskCondition, Vote),
-    /// Claims for keys of the worker that receives them.
-    Reserve(CallId, Vec<Claim>),
-    /// The answers in their order. The sender has this many workers.
-    Reserved {
-        call: CallId,
-        workers: u8,
-        answers: Vec<Reservation>,
-    },
+    /// The sender does not know the session of a forward. It has run for `uptime` microseconds.
+    UnknownSession { call: CallId, uptime: u64 },
+    /// A proposer's question to a replica, under its ballot.
+    Ask { call: CallId, ballot: Ballot, question: Question },
+    /// Answers an `Ask`, and reports the state of the voter's disk.
+    Vote { call: CallId, disk: DiskCondition, vote: Vote },
+    /// Claims places in the queues of keys, which belong to the worker that receives this.
+    Reserve { call: CallId, claims: Vec<Claim> },
+    /// Answers a `Reserve`, in the order of its claims. The sender has this many workers.
+    Reserved { call: CallId, workers: u8, answers: Vec<Reservation> },
+    /// Gives up a place that no request will fill.
     Release(PlaceId),
 }
 
@@ -213,7 +214,7 @@ impl RegisterMessage {
                 }
                 encode_forward(forward, out);
             }
-            Self::Reply(call, Ok(answer)) => {
+            Self::Reply { call, result: Ok(answer) } => {
                 match answer.extras.as_ref().map(|it| &it.receivers).filter(|it| !it.is_empty()) {
                     Some(receivers) => {
                         begin(PUBLISHED, call);
@@ -223,25 +224,28 @@ impl RegisterMessage {
                 }
                 encode_answer(answer, out);
             }
-            Self::Reply(call, Err(RegisterError::NotStarted(Refusal::Oversized(size)))) => {
+            Self::Reply {
+                call,
+                result: Err(RegisterError::NotStarted(Refusal::Oversized(size))),
+            } => {
                 begin(OVERSIZED, call);
                 out.put_u32_le(size.0);
             }
-            Self::Reply(call, Err(error)) => {
+            Self::Reply { call, result: Err(error) } => {
                 begin(2, call);
                 encode_listed(&ERRORS, *error, out);
             }
-            Self::Ask(call, ballot, question) => {
+            Self::Ask { call, ballot, question } => {
                 begin(3, call);
                 out.put_u32_le(ballot.0);
                 question.encode(out);
             }
-            Self::Vote(call, disk, vote) => {
+            Self::Vote { call, disk, vote } => {
                 begin(4, call);
                 encode_listed(&DISKS, *disk, out);
                 vote.encode(out);
             }
-            Self::Reserve(call, claims) => {
+            Self::Reserve { call, claims } => {
                 begin(RESERVE, call);
                 encode_all(claims, encode_claim, out);
             }
@@ -255,7 +259,7 @@ impl RegisterMessage {
                 out.put_u64_le(id.0);
             }
             Self::SessionClosed => out.put_u8(FIRST_TAG + 5),
-            Self::UnknownSession(call, uptime) => {
+            Self::UnknownSession { call, uptime } => {
                 begin(6, call);
                 out.varint(*uptime);
             }
@@ -274,8 +278,8 @@ impl RegisterMessage {
                 forward.confirmation = Some(Box::new(Confirmation { promise, placement }));
                 Self::Forward(forward)
             }
-            OVERSIZED => Self::Reply(call(r)?, Err(Oversized(r.u32()?).into())),
-            RESERVE => Self::Reserve(call(r)?, list(r, 2, decode_claim)?),
+            OVERSIZED => Self::Reply { call: call(r)?, result: Err(Oversized(r.u32()?).into()) },
+            RESERVE => Self::Reserve { call: call(r)?, claims: list(r, 2, decode_claim)? },
             RESERVED => Self::Reserved {
                 call: call(r)?,
                 workers: r.u8()?,
@@ -286,14 +290,22 @@ impl RegisterMessage {
                 let count = |r: &mut Reader| Ok(usize::try_from(r.varint()?).unwrap_or(usize::MAX));
                 let (call, receivers) = (call(r)?, list(r, 1, count)?);
                 let extras = Some(Box::new(Extras { receivers, ..Extras::default() }));
-                Self::Reply(call, Ok(Answer { extras, ..decode_answer(r)? }))
+                Self::Reply { call, result: Ok(Answer { extras, ..decode_answer(r)? }) }
             }
-            1 => Self::Reply(call(r)?, Ok(decode_answer(r)?)),
-            2 => Self::Reply(call(r)?, Err(decode_listed(&ERRORS, r)?)),
-            3 => Self::Ask(call(r)?, Ballot(r.u32()?), Question::decode(r)?),
-            4 => Self::Vote(call(r)?, decode_listed(&DISKS, r)?, Vote::decode(r)?),
+            1 => Self::Reply { call: call(r)?, result: Ok(decode_answer(r)?) },
+            2 => Self::Reply { call: call(r)?, result: Err(decode_listed(&ERRORS, r)?) },
+            3 => Self::Ask {
+                call: call(r)?,
+                ballot: Ballot(r.u32()?),
+                question: Question::decode(r)?,
+            },
+            4 => Self::Vote {
+                call: call(r)?,
+                disk: decode_listed(&DISKS, r)?,
+                vote: Vote::decode(r)?,
+            },
             5 => Self::SessionClosed,
-            6 => Self::UnknownSession(call(r)?, r.varint()?),
+            6 => Self::UnknownSession { call: call(r)?, uptime: r.varint()? },
             _ => return Err(DecodeError::Malformed("message")),
         })
     }

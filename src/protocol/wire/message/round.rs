@@ -32,10 +32,10 @@ use crate::protocol::wire::codec::{DecodeError, Reader, Write};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RoundMessage {
     /// Which of these do you hold durably, and hold for ripe?
-    Survey(RoundNumber, Cut),
+    Survey { number: RoundNumber, cut: Cut },
     /// The answer, record by record. To an Open, too, if a replica does not hold all of the cut any more: the
     /// number is spent.
-    Surveyed(RoundNumber, Vec<bool>),
+    Surveyed { number: RoundNumber, held: Vec<bool> },
     /// Confirm this cut; `closed` is the last round that was closed.
     Open {
         /// The round to open.
@@ -46,13 +46,13 @@ pub enum RoundMessage {
         cut: Cut,
     },
     /// The cut is confirmed, durably.
-    Opened(RoundNumber, CutId),
+    Opened { number: RoundNumber, id: CutId },
     /// All have opened: do you hold anything older?
-    Drain(RoundNumber, CutId),
+    Drain { number: RoundNumber, id: CutId },
     /// No, and nothing older will be held.
-    Drained(RoundNumber, CutId),
+    Drained { number: RoundNumber, id: CutId },
     /// All have drained: the round is closed.
-    Close(RoundNumber, CutId),
+    Close { number: RoundNumber, id: CutId },
     /// The cut has been applied.
     Closed(RoundNumber),
     /// It has been applied everywhere.
@@ -73,8 +73,8 @@ pub enum RoundMessage {
         /// The one that was closed.
         closed: RoundNumber,
     },
-    /// The answer.
-    WasCut(RoundNumber, Missed),
+    /// The answer to a `Missed`.
+    WasCut { after: RoundNumber, missed: Missed },
 }
 
 /// Where the rounds of a partition are, as a member knows it.
@@ -108,11 +108,11 @@ impl RoundMessage {
             Write::varint(out, number.0);
         };
         match self {
-            Self::Survey(number, cut) => {
+            Self::Survey { number, cut } => {
                 head(out, 0, *number);
                 cut.encode(out);
             }
-            Self::Surveyed(number, held) => {
+            Self::Surveyed { number, held } => {
                 head(out, 1, *number);
                 out.varint(held.len() as u64);
                 held.iter().for_each(|held| out.bool(*held));
@@ -122,19 +122,19 @@ impl RoundMessage {
                 out.varint(closed.0);
                 cut.encode(out);
             }
-            Self::Opened(number, id) => {
+            Self::Opened { number, id } => {
                 head(out, 3, *number);
                 out.put_u128_le(id.0);
             }
-            Self::Drain(number, id) => {
+            Self::Drain { number, id } => {
                 head(out, 4, *number);
                 out.put_u128_le(id.0);
             }
-            Self::Drained(number, id) => {
+            Self::Drained { number, id } => {
                 head(out, 5, *number);
                 out.put_u128_le(id.0);
             }
-            Self::Close(number, id) => {
+            Self::Close { number, id } => {
                 head(out, 6, *number);
                 out.put_u128_le(id.0);
             }
@@ -163,7 +163,7 @@ impl RoundMessage {
                 head(out, 13, *after);
                 out.varint(closed.0);
             }
-            Self::WasCut(after, missed) => {
+            Self::WasCut { after, missed } => {
                 head(out, 14, *after);
                 missed.encode(out);
             }
@@ -191,24 +191,25 @@ impl RoundMessage {
         let number = RoundNumber(r.varint()?);
         let id = |r: &mut Reader| Ok::<_, DecodeError>(CutId(r.u128()?));
         Ok(match kind {
-            0 => Self::Survey(number, Cut::decode(r)?),
+            0 => Self::Survey { number, cut: Cut::decode(r)? },
             1 => {
                 let count = r.count(1)?;
                 if count > CUT_ENTRIES_MAX {
                     return Err(DecodeError::Malformed("answer to a survey"));
                 }
-                Self::Surveyed(number, (0..count).map(|_| r.bool()).collect::<Result<_, _>>()?)
+                let held = (0..count).map(|_| r.bool()).collect::<Result<_, _>>()?;
+                Self::Surveyed { number, held }
             }
             2 => Self::Open { number, closed: RoundNumber(r.varint()?), cut: Cut::decode(r)? },
-            3 => Self::Opened(number, id(r)?),
-            4 => Self::Drain(number, id(r)?),
-            5 => Self::Drained(number, id(r)?),
-            6 => Self::Close(number, id(r)?),
+            3 => Self::Opened { number, id: id(r)? },
+            4 => Self::Drain { number, id: id(r)? },
+            5 => Self::Drained { number, id: id(r)? },
+            6 => Self::Close { number, id: id(r)? },
             7 => Self::Closed(number),
             8 => Self::Over(number),
             10 => Self::Wanted(number),
             13 => Self::Missed { after: number, closed: RoundNumber(r.varint()?) },
-            14 => Self::WasCut(number, Missed::decode(r)?),
+            14 => Self::WasCut { after: number, missed: Missed::decode(r)? },
             _ => return Err(DecodeError::Malformed("message of a round")),
         })
     }

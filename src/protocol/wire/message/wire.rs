@@ -39,7 +39,7 @@ use crate::protocol::wire::codec::{
 pub(super) fn encode_data(message: &PeerMessage, out: &mut impl Write) {
     match message {
         PeerMessage::Read(read) => encode_read(read, out),
-        PeerMessage::ReadReply(call, round, answer, time) => {
+        PeerMessage::ReadReply { call, round, answer, time } => {
             tag_with_time([2, 49], *time, out);
             out.put_u64_le(call.0);
             out.varint(round.0);
@@ -50,11 +50,9 @@ pub(super) fn encode_data(message: &PeerMessage, out: &mut impl Write) {
             encode_write(write, out);
         }
         PeerMessage::Offer(offer) => encode_offer(offer, out),
-        PeerMessage::OfferReply(call, answer) => encode_offer_reply(*call, answer, out),
-        PeerMessage::WriteReply(call, answer) => {
-            out.put_u8(4);
-            out.put_u64_le(call.0);
-            encode_write_answer(*answer, out);
+        PeerMessage::OfferReply { call, answer } => encode_offer_reply(*call, answer, out),
+        PeerMessage::WriteReply { call, answer } => {
+            encode_write_answer(*answer, begin_call(4, *call, out));
         }
         PeerMessage::OpenSession(open) => {
             out.put_u8(5);
@@ -65,35 +63,33 @@ pub(super) fn encode_data(message: &PeerMessage, out: &mut impl Write) {
         PeerMessage::Sessions(sessions) => sessions.encode(out),
         PeerMessage::Forward(forward) => encode_forward(forward, out),
         PeerMessage::ZoneFailure(call, why, it) => encode_zone_failure(*call, *why, it, out),
-        PeerMessage::ForwardReply(call, answer) => {
+        PeerMessage::ForwardReply { call, answer } => {
             out.put_u8(8);
             out.put_u64_le(call.0);
             encode_forward_answer(answer, out);
         }
         PeerMessage::Scan(scan) => encode_scan(scan, out),
-        PeerMessage::ScanReply(call, answer) => {
-            out.put_u8(10);
-            out.put_u64_le(call.0);
-            encode_scan_answer(answer, out);
+        PeerMessage::ScanReply { call, answer } => {
+            encode_scan_answer(answer, begin_call(10, *call, out));
         }
-        PeerMessage::Oversized(call, size) => encode_oversized(*call, *size, out),
-        PeerMessage::Sync(call, ask) => sync::encode_ask(ask, begin_call(11, *call, out)),
-        PeerMessage::SyncReply(call, answer) => {
+        PeerMessage::Oversized { call, size } => begin_call(44, *call, out).put_u32_le(size.0),
+        PeerMessage::Sync { call, ask } => sync::encode_ask(ask, begin_call(11, *call, out)),
+        PeerMessage::SyncReply { call, answer } => {
             let tag = if matches!(answer, SyncAnswer::Deferred) { 55 } else { 12 };
             sync::encode_answer(answer, begin_call(tag, *call, out));
         }
-        PeerMessage::Search(call, ask) => ask.encode(begin_call(51, *call, out)),
-        PeerMessage::SearchReply(call, answer) => answer.encode(begin_call(52, *call, out)),
+        PeerMessage::Search { call, ask } => ask.encode(begin_call(51, *call, out)),
+        PeerMessage::SearchReply { call, answer } => answer.encode(begin_call(52, *call, out)),
         PeerMessage::Round(round) => {
             out.put_u8(13);
             round.encode(out);
         }
         PeerMessage::GcBatch(batch) => batch.encode(out),
         PeerMessage::Range(request) => request.encode(out),
-        PeerMessage::Probe(call, request) => encode_probe(*call, request, out),
-        PeerMessage::ProbeReply(call, answer) => encode_probe_reply(*call, answer, out),
-        PeerMessage::List(call, scan) => encode_range(scan, begin_call(56, *call, out)),
-        PeerMessage::ListReply(call, answer) => answer.encode(begin_call(57, *call, out)),
+        PeerMessage::Probe { call, request } => request.encode(begin_call(21, *call, out)),
+        PeerMessage::ProbeReply { call, answer } => answer.encode(begin_call(22, *call, out)),
+        PeerMessage::List { call, scan } => encode_range(scan, begin_call(56, *call, out)),
+        PeerMessage::ListReply { call, answer } => answer.encode(begin_call(57, *call, out)),
         PeerMessage::Heartbeat(message) => message.encode(out),
         PeerMessage::Register(message) => message.encode(out),
     }
@@ -103,36 +99,37 @@ pub(super) fn decode_data(tag: u8, r: &mut Reader) -> Result<PeerMessage, Decode
     Ok(match tag {
         1 | 32 => PeerMessage::Read(decode_read(tag, Allowance::UNLIMITED, r)?),
         2 | 49 => {
-            let (time, call) = (time_if(tag == 49, r)?, CallId(r.u64()?));
-            PeerMessage::ReadReply(call, RoundNumber(r.varint()?), decode_read_answer(r)?, time)
+            let (time, call) = (time_if(tag == 49, r)?, decode_call(r)?);
+            let (round, answer) = (RoundNumber(r.varint()?), decode_read_answer(r)?);
+            PeerMessage::ReadReply { call, round, answer, time }
         }
         3 => PeerMessage::Write(decode_write(r)?),
-        4 => PeerMessage::WriteReply(CallId(r.u64()?), decode_write_answer(r)?),
+        4 => PeerMessage::WriteReply { call: decode_call(r)?, answer: decode_write_answer(r)? },
         5 => PeerMessage::OpenSession(OpenSession { boot: Boot(r.u64()?) }),
         6 | TIMED_SESSION_TAG => PeerMessage::Session {
             session: Session { boot: Boot(r.u64()?), nonce: r.u64()?, now: Mono(r.u64()?) },
             time: time_if(tag == TIMED_SESSION_TAG, r)?,
         },
         7 | 45 => PeerMessage::Forward(Box::new(decode_forward(tag, Allowance::UNLIMITED, r)?)),
-        8 => PeerMessage::ForwardReply(CallId(r.u64()?), decode_forward_answer(r)?),
+        8 => PeerMessage::ForwardReply { call: decode_call(r)?, answer: decode_forward_answer(r)? },
         9 | 20 => PeerMessage::Scan(decode_scan(tag, r)?),
-        10 => PeerMessage::ScanReply(CallId(r.u64()?), decode_scan_answer(r)?),
-        11 => PeerMessage::Sync(CallId(r.u64()?), sync::decode_ask(r)?),
-        12 => PeerMessage::SyncReply(CallId(r.u64()?), sync::decode_answer(r)?),
+        10 => PeerMessage::ScanReply { call: decode_call(r)?, answer: decode_scan_answer(r)? },
+        11 => PeerMessage::Sync { call: decode_call(r)?, ask: sync::decode_ask(r)? },
+        12 => PeerMessage::SyncReply { call: decode_call(r)?, answer: sync::decode_answer(r)? },
         13 => PeerMessage::Round(RoundMessage::decode(r)?),
         GcBatch::TAG => PeerMessage::GcBatch(GcBatch::decode(r)?),
         RangeRequest::TAG => PeerMessage::Range(Box::new(RangeRequest::decode(r)?)),
-        21 => PeerMessage::Probe(CallId(r.u64()?), ProbeRequest::decode(r)?),
-        22 => PeerMessage::ProbeReply(CallId(r.u64()?), ProbeAnswer::decode(r)?),
+        21 => PeerMessage::Probe { call: decode_call(r)?, request: ProbeRequest::decode(r)? },
+        22 => PeerMessage::ProbeReply { call: decode_call(r)?, answer: ProbeAnswer::decode(r)? },
         Heartbeat::TAG | Heartbeat::GOSSIP_TAG => {
             PeerMessage::Heartbeat(Heartbeat::decode(tag, r)?)
         }
         OpenSessions::TAG => PeerMessage::OpenSessions(OpenSessions::decode(r)?),
         Sessions::TAG => PeerMessage::Sessions(Box::new(Sessions::decode(r)?)),
         43 => decode_limited(r)?,
-        44 => PeerMessage::Oversized(CallId(r.u64()?), Oversized(r.u32()?)),
+        44 => PeerMessage::Oversized { call: decode_call(r)?, size: Oversized(r.u32()?) },
         46 => PeerMessage::ZoneFailure(
-            CallId(r.u64()?),
+            decode_call(r)?,
             if r.bool()? { ZoneShortage::Layout } else { ZoneShortage::Unreachable },
             decode_failure(r)?,
         ),
@@ -141,12 +138,15 @@ pub(super) fn decode_data(tag: u8, r: &mut Reader) -> Result<PeerMessage, Decode
             write: decode_write(r)?,
             base: decode_sealed(r)?,
         })),
-        48 => PeerMessage::OfferReply(CallId(r.u64()?), decode_offer_answer(r)?),
-        51 => PeerMessage::Search(CallId(r.u64()?), SearchAsk::decode(r)?),
-        52 => PeerMessage::SearchReply(CallId(r.u64()?), SearchAnswer::decode(r)?),
-        55 => PeerMessage::SyncReply(CallId(r.u64()?), SyncAnswer::Deferred),
-        56 => PeerMessage::List(CallId(r.u64()?), Box::new(decode_range(r)?)),
-        57 => PeerMessage::ListReply(CallId(r.u64()?), Box::new(ListAnswer::decode(r)?)),
+        48 => PeerMessage::OfferReply { call: decode_call(r)?, answer: decode_offer_answer(r)? },
+        51 => PeerMessage::Search { call: decode_call(r)?, ask: SearchAsk::decode(r)? },
+        52 => PeerMessage::SearchReply { call: decode_call(r)?, answer: SearchAnswer::decode(r)? },
+        55 => PeerMessage::SyncReply { call: decode_call(r)?, answer: SyncAnswer::Deferred },
+        56 => PeerMessage::List { call: decode_call(r)?, scan: Box::new(decode_range(r)?) },
+        57 => PeerMessage::ListReply {
+            call: decode_call(r)?,
+            answer: Box::new(ListAnswer::decode(r)?),
+        },
         FIRST_TAG.. => PeerMessage::Register(RegisterMessage::decode(tag, r)?),
         _ => return Err(DecodeError::Malformed("message")),
     })
@@ -156,6 +156,10 @@ fn begin_call<W: Write>(tag: u8, call: CallId, out: &mut W) -> &mut W {
     out.put_u8(tag);
     out.put_u64_le(call.0);
     out
+}
+
+fn decode_call(r: &mut Reader) -> Result<CallId, DecodeError> {
+    r.u64().map(CallId)
 }
 
 /// An allowance precedes the tag of its request, unless it is unlimited.
@@ -184,12 +188,6 @@ fn encode_session(session: Session, time: Option<TimeRange>, out: &mut impl Writ
     if let Some(time) = time {
         encode_time(time, out);
     }
-}
-
-fn encode_oversized(call: CallId, size: Oversized, out: &mut impl Write) {
-    out.put_u8(44);
-    out.put_u64_le(call.0);
-    out.put_u32_le(size.0);
 }
 
 fn encode_zone_failure(call: CallId, why: ZoneShortage, failure: &Failure, out: &mut impl Write) {
@@ -326,18 +324,6 @@ fn decode_forward_answer(r: &mut Reader) -> Result<ForwardAnswer, DecodeError> {
         5 => ForwardAnswer::TooLate,
         _ => return Err(DecodeError::Malformed("answer to a passed request")),
     })
-}
-
-fn encode_probe(call: CallId, request: &ProbeRequest, out: &mut impl Write) {
-    out.put_u8(21);
-    out.put_u64_le(call.0);
-    request.encode(out);
-}
-
-fn encode_probe_reply(call: CallId, answer: &ProbeAnswer, out: &mut impl Write) {
-    out.put_u8(22);
-    out.put_u64_le(call.0);
-    answer.encode(out);
 }
 
 fn encode_scan(scan: &ScanRequest, out: &mut impl Write) {

@@ -93,7 +93,7 @@ impl Owner {
             Self::Session(session) => Some((session, durable)),
             Self::Peer { to, call, partition } => {
                 let answer = if durable { SyncAnswer::Stored } else { SyncAnswer::NotNow };
-                cx.env.send(to, partition, None, PeerMessage::SyncReply(call, answer));
+                cx.env.send(to, partition, None, PeerMessage::SyncReply { call, answer });
                 None
             }
         }

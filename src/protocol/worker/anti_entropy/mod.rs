@@ -284,7 +284,7 @@ impl AntiEntropy {
         cx: &mut Context,
     ) {
         let answer = if durable { SyncAnswer::Deferred } else { SyncAnswer::NotNow };
-        cx.env.send(to, partition, None, PeerMessage::SyncReply(call, answer));
+        cx.env.send(to, partition, None, PeerMessage::SyncReply { call, answer });
     }
 
     pub fn on_call_failed(&mut self, id: SessionId, cx: &mut Context) {
@@ -386,14 +386,15 @@ impl AntiEntropy {
                 cx.store.read_keys(source, &keys, PAGE_BYTES, reading, &mut cx.env);
             }
             Step::Ask(partition, ask) => {
-                self.call(id, partition, |it| PeerMessage::Sync(it, ask), cx);
+                self.call(id, partition, |call| PeerMessage::Sync { call, ask }, cx);
             }
             Step::Search(partition, ask) => {
-                self.call(id, partition, |it| PeerMessage::Search(it, ask), cx);
+                self.call(id, partition, |call| PeerMessage::Search { call, ask }, cx);
             }
             Step::Exchange { push, fetched } => {
                 if let Some(push) = push {
-                    self.call(id, fetched.partition, |call| PeerMessage::Sync(call, push), cx);
+                    let message = |call| PeerMessage::Sync { call, ask: push };
+                    self.call(id, fetched.partition, message, cx);
                 }
                 if let Some((id, durable)) = self.batches.merge(fetched, Owner::Session(id), cx) {
                     self.on_batch_done(id, durable, cx);

@@ -54,7 +54,7 @@ impl Referrals {
                 room -= 1;
                 referral.is_in_flight = true;
                 referral.is_renewed = false;
-                let notice = |call| PeerMessage::Sync(call, SyncAsk::loss_notice());
+                let notice = |call| PeerMessage::Sync { call, ask: SyncAsk::loss_notice() };
                 let purpose = Purpose::Referral(partition);
                 cx.rpc.call(node, purpose, partition, None, notice, &mut cx.env);
             }

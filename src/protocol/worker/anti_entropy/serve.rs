@@ -193,12 +193,12 @@ impl Request {
     }
 
     fn reply_to_search(self, answer: SearchAnswer, cx: &mut Context) {
-        let message = PeerMessage::SearchReply(self.call, answer);
+        let message = PeerMessage::SearchReply { call: self.call, answer };
         cx.env.send(self.sender.from, self.partition, self.sender.trace, message);
     }
 
     pub(super) fn reply(self, answer: SyncAnswer, cx: &mut Context) {
-        let message = PeerMessage::SyncReply(self.call, answer);
+        let message = PeerMessage::SyncReply { call: self.call, answer };
         cx.env.send(self.sender.from, self.partition, self.sender.trace, message);
     }
 }

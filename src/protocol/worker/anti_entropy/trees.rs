@@ -598,7 +598,8 @@ fn report_correction(partition: Partition, cx: &mut Context) {
         return;
     };
     for node in route.others().flatten() {
-        let notice = PeerMessage::Sync(cx.rpc.next_call(&cx.env), SyncAsk::loss_notice());
+        let notice =
+            PeerMessage::Sync { call: cx.rpc.next_call(&cx.env), ask: SyncAsk::loss_notice() };
         cx.env.send(node, partition, None, notice);
     }
 }

@@ -366,7 +366,7 @@ impl Waiter {
 
 impl PeerWaiter {
     pub fn answer(self, partition: Partition, answer: WriteAnswer) -> WorkerEffect {
-        let message = PeerMessage::WriteReply(self.call, answer);
+        let message = PeerMessage::WriteReply { call: self.call, answer };
         WorkerEffect::Send { to: self.to, trace: self.trace, partition, message }
     }
 }

@@ -153,7 +153,7 @@ impl Forwarder {
         for (origin, write) in coordinator.take_declined() {
             let partition = write.key.partition(partitions);
             if let Origin::Peer { from, call, .. } = origin {
-                let answer = PeerMessage::ForwardReply(call, ForwardAnswer::NotBegun);
+                let answer = PeerMessage::ForwardReply { call, answer: ForwardAnswer::NotBegun };
                 cx.env.send(from, partition, write.trace, answer);
             } else {
                 let candidates = other_replicas(partition, cx);
@@ -288,7 +288,7 @@ impl Forwarder {
                 ForwardAnswer::NotBegun
             }
         };
-        cx.env.send(from, partition, trace, PeerMessage::ForwardReply(call, answer));
+        cx.env.send(from, partition, trace, PeerMessage::ForwardReply { call, answer });
     }
 
     /// A peer has issued a session.

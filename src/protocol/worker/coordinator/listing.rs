@@ -134,7 +134,7 @@ impl Running {
         self.pending += 1;
         let (micros, purpose) =
             (self.deadline.micros_since(cx.env.now.mono), Purpose::List { op: self.op, lane });
-        let message = |call| PeerMessage::List(call, Box::new(self.scan.clone()));
+        let message = |call| PeerMessage::List { call, scan: Box::new(self.scan.clone()) };
         cx.rpc.call_within(node, micros, purpose, lane, None, message, &mut cx.env);
     }
 

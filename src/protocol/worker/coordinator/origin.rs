@@ -38,7 +38,7 @@ impl Origin {
         match self {
             Self::Client(ticket, _) => env.emit(WorkerEffect::Oversized(ticket, size)),
             Self::Peer { from, call, partition, .. } => {
-                env.send(from, partition, None, PeerMessage::Oversized(call, size));
+                env.send(from, partition, None, PeerMessage::Oversized { call, size });
             }
         }
     }
@@ -55,7 +55,8 @@ impl Origin {
         match self {
             Self::Client(ticket, _) => env.emit(WorkerEffect::Reply(ticket, outcome)),
             Self::Peer { from, call, partition, .. } => {
-                let message = PeerMessage::ForwardReply(call, ForwardAnswer::Ended(outcome));
+                let message =
+                    PeerMessage::ForwardReply { call, answer: ForwardAnswer::Ended(outcome) };
                 env.send(from, partition, None, message);
             }
         }
@@ -71,7 +72,7 @@ impl Origin {
         match self {
             Self::Client(..) => self.reject(Reason::OutOfTime, env),
             Self::Peer { from, call, partition, .. } => {
-                let message = PeerMessage::ForwardReply(call, ForwardAnswer::TooLate);
+                let message = PeerMessage::ForwardReply { call, answer: ForwardAnswer::TooLate };
                 env.send(from, partition, None, message);
             }
         }
@@ -93,7 +94,8 @@ impl Origin {
         let effect = match self {
             Self::Client(ticket, _) => WorkerEffect::UncheckedReply(ticket, receipt),
             Self::Peer { from, call, partition, .. } => {
-                let message = PeerMessage::ForwardReply(call, ForwardAnswer::Unchecked(receipt));
+                let message =
+                    PeerMessage::ForwardReply { call, answer: ForwardAnswer::Unchecked(receipt) };
                 WorkerEffect::Send { to: from, trace: None, partition, message }
             }
         };

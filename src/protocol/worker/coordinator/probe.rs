@@ -179,7 +179,7 @@ impl Probe {
         } else {
             let request =
                 ProbeRequest { prefix: self.prefix.clone(), partitions: partitions.clone() };
-            let message = |call| PeerMessage::Probe(call, request);
+            let message = |call| PeerMessage::Probe { call, request };
             let purpose = Purpose::PrefixProbe { op, ask };
             cx.rpc.call(node, purpose, partitions[0], None, message, &mut cx.env);
         }

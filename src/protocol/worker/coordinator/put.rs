@@ -447,7 +447,7 @@ impl PutRequest {
         let replicas: Vec<NodeId> = cx.rpc.peers.to_ask(self.route.replicas()).collect();
         for node in replicas {
             let purpose = Purpose::DiskProbe { op: self.op };
-            let message = |call| PeerMessage::Sync(call, SyncAsk::Key(self.key().clone()));
+            let message = |call| PeerMessage::Sync { call, ask: SyncAsk::Key(self.key().clone()) };
             cx.rpc.call_within(node, micros, purpose, partition, None, message, &mut cx.env);
         }
         Status::Running

@@ -102,7 +102,7 @@ fn is_forwarded(message: &PeerMessage) -> bool {
 fn needs_time(partition: Partition, message: &PeerMessage) -> bool {
     match message {
         PeerMessage::Read(read) => read.as_digest,
-        PeerMessage::Offer(_) | PeerMessage::Register(RegisterMessage::Ask(..)) => true,
+        PeerMessage::Offer(_) | PeerMessage::Register(RegisterMessage::Ask { .. }) => true,
         PeerMessage::OpenSession(_) | PeerMessage::OpenSessions(_) => partition.holds_registers(),
         _ => false,
     }

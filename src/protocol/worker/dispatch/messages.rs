@@ -73,10 +73,10 @@ impl Worker {
             }
             PeerMessage::Scan(_)
             | PeerMessage::Range(_)
-            | PeerMessage::Probe(..)
-            | PeerMessage::ProbeReply(..)
-            | PeerMessage::List(..)
-            | PeerMessage::ListReply(..) => self.route_scan(sender, partition, message),
+            | PeerMessage::Probe { .. }
+            | PeerMessage::ProbeReply { .. }
+            | PeerMessage::List { .. }
+            | PeerMessage::ListReply { .. } => self.route_scan(sender, partition, message),
             PeerMessage::OpenSession(open) => self.on_open_session(from, partition, open),
             PeerMessage::Session { session, time } => {
                 if let Some(time) = time {
@@ -94,7 +94,7 @@ impl Worker {
             PeerMessage::Forward(write) => {
                 forwarder.on_forwarded_write(sender, partition, *write, coordinator, cx);
             }
-            PeerMessage::Sync(call, ask) => {
+            PeerMessage::Sync { call, ask } => {
                 // The peer starts to rebuild once it has the answer. Running writes must first stop counting its lost
                 // copy, or one could be acknowledged with fewer than W.
                 if ask.is_loss_notice() {
@@ -104,7 +104,7 @@ impl Worker {
                 }
                 anti_entropy.on_request(Request { sender, partition, call }, ask, trees, cx);
             }
-            PeerMessage::Search(call, ask) => {
+            PeerMessage::Search { call, ask } => {
                 anti_entropy.on_search(Request { sender, partition, call }, ask, trees, cx);
             }
             PeerMessage::Register(message) => {
@@ -121,15 +121,15 @@ impl Worker {
             PeerMessage::GcBatch(it) => {
                 self.with_gc(|gc, data, cx| gc.on_peer_batch(from, partition, it, data, cx));
             }
-            PeerMessage::Oversized(..)
-            | PeerMessage::ReadReply(..)
-            | PeerMessage::WriteReply(..)
-            | PeerMessage::OfferReply(..)
-            | PeerMessage::ForwardReply(..)
+            PeerMessage::Oversized { .. }
+            | PeerMessage::ReadReply { .. }
+            | PeerMessage::WriteReply { .. }
+            | PeerMessage::OfferReply { .. }
+            | PeerMessage::ForwardReply { .. }
             | PeerMessage::ZoneFailure(..)
-            | PeerMessage::ScanReply(..)
-            | PeerMessage::SearchReply(..)
-            | PeerMessage::SyncReply(..) => self.route_reply(sender, message),
+            | PeerMessage::ScanReply { .. }
+            | PeerMessage::SearchReply { .. }
+            | PeerMessage::SyncReply { .. } => self.route_reply(sender, message),
         }
     }
 
@@ -138,7 +138,7 @@ impl Worker {
         let from = sender.from;
         let mut answered = |call| cx.rpc.on_answer(from, call, &mut cx.env);
         match reply {
-            PeerMessage::Oversized(call, size) => match answered(call) {
+            PeerMessage::Oversized { call, size } => match answered(call) {
                 Some(Purpose::Read { op, ask }) => coordinator.on_read_oversized(op, ask, size, cx),
                 Some(Purpose::Forward { op }) => forwarder.on_oversized(op, size, &mut cx.env),
                 Some(Purpose::Scan { op }) => coordinator.on_scan_oversized(op, size, cx),
@@ -147,7 +147,7 @@ impl Worker {
                 }
                 _ => {}
             },
-            PeerMessage::ReadReply(call, round, answer, time) => {
+            PeerMessage::ReadReply { call, round, answer, time } => {
                 let purpose = answered(call);
                 // Before the write resumes, so that its TTL counts from the corrected time.
                 cx.env.on_peer_time(time);
@@ -159,12 +159,12 @@ impl Worker {
                     self.late.on_read_reply(ticket, from, answer, cx);
                 }
             }
-            PeerMessage::WriteReply(call, answer) => {
+            PeerMessage::WriteReply { call, answer } => {
                 if let Some(purpose) = answered(call) {
                     self.on_write_reply(sender, purpose, answer);
                 }
             }
-            PeerMessage::OfferReply(call, answer) => {
+            PeerMessage::OfferReply { call, answer } => {
                 let purpose = cx.rpc.on_first_answer(from, call, &cx.env);
                 if let Some(&Purpose::Replicate { op, ask }) = purpose {
                     // After a match, the call stays open for the acknowledgement that follows the commit.
@@ -174,7 +174,7 @@ impl Worker {
                     coordinator.on_offer_reply(op, ask, &answer, cx);
                 }
             }
-            PeerMessage::ForwardReply(call, answer) => {
+            PeerMessage::ForwardReply { call, answer } => {
                 if let Some(Purpose::Forward { op }) = answered(call) {
                     forwarder.on_reply(op, answer, coordinator, cx);
                 }
@@ -184,19 +184,19 @@ impl Worker {
                     forwarder.on_zone_failure(op, why, failure, &mut cx.env);
                 }
             }
-            PeerMessage::ScanReply(call, answer) => match answered(call) {
+            PeerMessage::ScanReply { call, answer } => match answered(call) {
                 Some(Purpose::Scan { op }) => coordinator.on_scan_reply(op, sender, answer, cx),
                 Some(Purpose::Quarantine(job)) => {
                     self.gc.resume_quarantine(job, QuarantineOutcome::Probed(sender, answer), cx);
                 }
                 _ => {}
             },
-            PeerMessage::SyncReply(call, answer) => {
+            PeerMessage::SyncReply { call, answer } => {
                 if let Some(purpose) = answered(call) {
                     self.on_sync_reply(from, purpose, answer);
                 }
             }
-            PeerMessage::SearchReply(call, answer) => {
+            PeerMessage::SearchReply { call, answer } => {
                 if let Some(Purpose::Sync { session }) = answered(call) {
                     self.anti_entropy.on_search_reply(session, answer, &self.trees, cx);
                 }

@@ -20,13 +20,13 @@ impl Worker {
         match message {
             PeerMessage::Scan(request) => scan::on_scan(sender, partition, request, cx),
             PeerMessage::Range(request) => scan::on_range(sender, partition, &request, cx),
-            PeerMessage::Probe(call, request) => {
+            PeerMessage::Probe { call, request } => {
                 scan::on_probe(sender, partition, call, request, cx);
             }
-            PeerMessage::List(call, range) => {
-                self.read_names((sender, NameAsker::Peer(call)), partition, &range);
+            PeerMessage::List { call, scan } => {
+                self.read_names((sender, NameAsker::Peer(call)), partition, &scan);
             }
-            PeerMessage::ProbeReply(call, answer) => {
+            PeerMessage::ProbeReply { call, answer } => {
                 if let Some(Purpose::PrefixProbe { op, ask }) =
                     cx.rpc.on_answer(sender.from, call, &mut cx.env)
                 {
@@ -35,7 +35,7 @@ impl Worker {
                     coordinator.probes.on_answer(op, ask, &answer, cx);
                 }
             }
-            PeerMessage::ListReply(call, answer) => {
+            PeerMessage::ListReply { call, answer } => {
                 if let Some(Purpose::List { op, lane }) =
                     cx.rpc.on_answer(sender.from, call, &mut cx.env)
                 {
@@ -67,7 +67,7 @@ impl Worker {
                 self.coordinator.listings.on_answer((op, lane), Some((sender, &answer)), cx);
             }
             NameAsker::Peer(call) => {
-                reply(sender, lane, PeerMessage::ListReply(call, Box::new(answer)), cx);
+                reply(sender, lane, PeerMessage::ListReply { call, answer: Box::new(answer) }, cx);
             }
         }
     }

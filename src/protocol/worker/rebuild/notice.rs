@@ -42,7 +42,7 @@ impl LossNotice {
         cx: &mut Context,
     ) -> bool {
         for node in self.recipients(route, cx) {
-            let message = |call| PeerMessage::Sync(call, SyncAsk::loss_notice());
+            let message = |call| PeerMessage::Sync { call, ask: SyncAsk::loss_notice() };
             cx.rpc.call_within(
                 node,
                 micros,

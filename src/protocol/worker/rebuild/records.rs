@@ -200,7 +200,7 @@ impl RecordRebuild {
         self.fetches.insert(id, fetch);
         for node in route.others() {
             if let Some(node) = node {
-                let message = |call| PeerMessage::Sync(call, SyncAsk::Key(key.clone()));
+                let message = |call| PeerMessage::Sync { call, ask: SyncAsk::Key(key.clone()) };
                 cx.rpc.call(node, Purpose::Rebuild(id), partition, None, message, &mut cx.env);
             } else {
                 self.on_call_failed(id, cx);

@@ -280,7 +280,7 @@ impl Promise {
 }
 
 pub fn vote(asked: &Asked, vote: Vote, disks: &DiskConditions, cx: &mut Context) {
-    let message = RegisterMessage::Vote(asked.call, disks.own(cx), vote);
+    let message = RegisterMessage::Vote { call: asked.call, disk: disks.own(cx), vote };
     cx.env.send_register(asked.sender.from, asked.partition, asked.sender.trace, message);
 }
 

@@ -74,7 +74,7 @@ impl Claims {
                 node,
                 positions[0].1,
                 None,
-                RegisterMessage::Reserve(call, claims),
+                RegisterMessage::Reserve { call, claims },
             );
             self.calls.insert(call, Call { ticket, claims: positions });
             calls.push(call);

@@ -133,19 +133,19 @@ impl Registers {
             RegisterMessage::Forward(forward) => {
                 router.on_forward(sender, partition, forward, acceptor, proposer, cx);
             }
-            RegisterMessage::Reply(call, result) => {
+            RegisterMessage::Reply { call, result } => {
                 if result.is_ok() {
                     acceptor.on_answered_by(partition, sender.from, cx.env.now.mono);
                 }
                 router.on_reply(sender, call, result, proposer, cx);
             }
-            RegisterMessage::UnknownSession(call, uptime) => {
+            RegisterMessage::UnknownSession { call, uptime } => {
                 router.on_unknown_session(sender, call, uptime, proposer, cx);
             }
             RegisterMessage::SessionClosed => {
                 router.on_session_closed(sender.from, partition.lane(), proposer, cx);
             }
-            RegisterMessage::Reserve(call, claims) => {
+            RegisterMessage::Reserve { call, claims } => {
                 let answers =
                     claims.into_iter().map(|it| proposer.reserve(sender.from, it, cx)).collect();
                 let workers = u8::try_from(cx.env.config.workers).unwrap_or(u8::MAX);
@@ -156,7 +156,7 @@ impl Registers {
                 self.claims.on_reply(sender.from, call, workers, answers, &mut cx.env);
             }
             RegisterMessage::Release(id) => proposer.drop_place(partition, id, true, cx),
-            RegisterMessage::Ask(call, ballot, question) => {
+            RegisterMessage::Ask { call, ballot, question } => {
                 if matches!(question, Question::Accept { .. })
                     && cx.env.view().is_some_and(|view| view.me == sender.from)
                 {
@@ -175,7 +175,7 @@ impl Registers {
                     None => acceptor.on_ask(asked, &proposer.disks, cx),
                 }
             }
-            RegisterMessage::Vote(call, disk, vote) => {
+            RegisterMessage::Vote { call, disk, vote } => {
                 if let Vote::Granted(Grant { time: Some(time), .. }) = &vote {
                     self.on_peer_time(*time, cx);
                 }

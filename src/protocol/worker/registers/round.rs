@@ -352,7 +352,11 @@ impl Round {
 
     fn ask(&self, node: NodeId, cx: &mut Context) {
         if cx.rpc.peers.should_send(node) {
-            let message = RegisterMessage::Ask(self.call, self.ballot, self.question.clone());
+            let message = RegisterMessage::Ask {
+                call: self.call,
+                ballot: self.ballot,
+                question: self.question.clone(),
+            };
             cx.env.send_register(node, self.route.partition, self.trace, message);
         }
     }

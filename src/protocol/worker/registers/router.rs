@@ -140,7 +140,7 @@ impl Router {
             Delivery::Duplicate => return,
             Delivery::UnknownSession => {
                 let uptime = cx.rpc.peers.uptime(now);
-                let reply = RegisterMessage::UnknownSession(call, uptime);
+                let reply = RegisterMessage::UnknownSession { call, uptime };
                 return cx.env.send_register(from, partition, trace, reply);
             }
             Delivery::First if now >= start_by => Refusal::Stale,
@@ -165,7 +165,8 @@ impl Router {
                 return self.run_locally(op, proposer, cx);
             }
         };
-        let reply = RegisterMessage::Reply(call, Err(RegisterError::NotStarted(refusal)));
+        let reply =
+            RegisterMessage::Reply { call, result: Err(RegisterError::NotStarted(refusal)) };
         cx.env.send_register(from, partition, trace, reply);
     }
 
@@ -580,7 +581,7 @@ impl Router {
                     from,
                     routed.partition,
                     routed.trace,
-                    RegisterMessage::Reply(call, result),
+                    RegisterMessage::Reply { call, result },
                 );
             }
         }

@@ -57,7 +57,7 @@ impl Settlement {
         let call = cx.rpc.next_call(&cx.env);
         self.state = SettlementState::Comparing(call, Vec::new());
         for node in route.targets.iter().filter_map(|target| target.node) {
-            let message = RegisterMessage::Ask(call, ballot, Question::Compare);
+            let message = RegisterMessage::Ask { call, ballot, question: Question::Compare };
             cx.env.send_register(node, route.partition, None, message);
         }
         true

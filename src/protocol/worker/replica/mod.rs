@@ -58,17 +58,18 @@ impl Replica {
         let round = cx.gc.read_round(partition, is_hint);
         let time = |cx: &Context| as_digest.then(|| cx.env.time_for_peer()).flatten();
         if let Some(answer) = refusal {
-            let answer = PeerMessage::ReadReply(call, round, answer, time(cx));
+            let answer = PeerMessage::ReadReply { call, round, answer, time: time(cx) };
             return reply(sender, partition, answer, cx);
         }
         if let Err(size) = allowance.check(cx.store.cache.size_hint(partition, &key)) {
-            return reply(sender, partition, PeerMessage::Oversized(call, size), cx);
+            return reply(sender, partition, PeerMessage::Oversized { call, size }, cx);
         }
         let version = cx.store.cache.version();
         let id = RecordId { hint_for, partition, key };
         // A copy with the hash of the coordinator's verified one is intact too.
         if !is_hint && known.as_ref().is_some_and(|it| cx.store.cache.hash(&id) == Some(it.hash)) {
-            let answer = PeerMessage::ReadReply(call, round, ReadAnswer::Equal, time(cx));
+            let answer =
+                PeerMessage::ReadReply { call, round, answer: ReadAnswer::Equal, time: time(cx) };
             return reply(sender, partition, answer, cx);
         }
         let cached = if is_hint { None } else { cx.store.cache.get(&id) };
@@ -105,7 +106,7 @@ impl Replica {
     ) {
         let call = write.call;
         let refuse = |refusal, cx: &mut Context| {
-            let answer = PeerMessage::WriteReply(call, WriteAnswer::Refused(refusal));
+            let answer = PeerMessage::WriteReply { call, answer: WriteAnswer::Refused(refusal) };
             reply(sender, partition, answer, cx);
         };
         if cx.env.view().is_none() {
@@ -299,7 +300,7 @@ fn answer_read(read: ReplicaRead, result: Result<Option<Bytes>, ReadFailed>, cx:
     if let Ok(Some(stored)) = &result
         && let Err(size) = allowance.check(stored.len())
     {
-        return reply(sender, id.partition, PeerMessage::Oversized(call, size), cx);
+        return reply(sender, id.partition, PeerMessage::Oversized { call, size }, cx);
     }
     // A new replica's round can fall during the read.
     let round = round.min(cx.gc.read_round(id.partition, id.hint_for.is_some()));
@@ -315,7 +316,7 @@ fn answer_read(read: ReplicaRead, result: Result<Option<Bytes>, ReadFailed>, cx:
             }),
     };
     let time = as_digest.then(|| cx.env.time_for_peer()).flatten();
-    reply(sender, id.partition, PeerMessage::ReadReply(call, round, answer, time), cx);
+    reply(sender, id.partition, PeerMessage::ReadReply { call, round, answer, time }, cx);
 }
 
 /// `Equal`, a digest, or every sibling without the values that the peer has. `None` if the record
@@ -414,8 +415,10 @@ mod tests {
     fn a_write_that_ignores_an_acknowledged_version_is_refused() {
         let mut cx = Context::for_test(3);
         write(1, &mut cx);
-        let refusal =
-            PeerMessage::WriteReply(CallId(1), WriteAnswer::Refused(Refusal::PlacementOld));
+        let refusal = PeerMessage::WriteReply {
+            call: CallId(1),
+            answer: WriteAnswer::Refused(Refusal::PlacementOld),
+        };
         let effects = cx.env.take_effects();
         assert!(
             matches!(&effects[..], [WorkerEffect::Send { message, .. }] if *message == refusal)

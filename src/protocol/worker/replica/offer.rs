@@ -63,7 +63,7 @@ pub fn on_loaded(
         || (has(SeededDefect::CoveredOfferMatches) && held.seen().covers(dot));
     if !is_match {
         let refusal = OfferAnswer::Refused(Digest::of(held).seal(partition, &write.key), round);
-        let reply = Box::new((sender, PeerMessage::OfferReply(call, refusal)));
+        let reply = Box::new((sender, PeerMessage::OfferReply { call, answer: refusal }));
         // Merging an empty record changes nothing, but holds the refusal until the copy is durable.
         return Some((Record::default().into(), Waiter::Refusal(reply)));
     }
@@ -87,5 +87,5 @@ pub fn answer(
     verdict: OfferAnswer,
     cx: &mut Context,
 ) {
-    cx.env.send(to.from, partition, to.trace, PeerMessage::OfferReply(call, verdict));
+    cx.env.send(to.from, partition, to.trace, PeerMessage::OfferReply { call, answer: verdict });
 }

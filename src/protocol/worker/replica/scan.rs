@@ -15,7 +15,8 @@ use crate::protocol::worker::services::{Context, RecordId, Sender, page_as_store
 pub fn on_scan(sender: Sender, partition: Partition, scan: ScanRequest, cx: &mut Context) {
     let ScanRequest { call, after, bytes_max, filter } = scan;
     if !can_answer(sender, partition, cx) {
-        return reply(sender, partition, PeerMessage::ScanReply(call, ScanAnswer::NotMine), cx);
+        let refusal = PeerMessage::ScanReply { call, answer: ScanAnswer::NotMine };
+        return reply(sender, partition, refusal, cx);
     }
     let ScanFilter { prefix, omit_values_above } = filter;
     let round = cx.gc.read_round(partition, false);
@@ -36,7 +37,8 @@ pub fn on_scan(sender: Sender, partition: Partition, scan: ScanRequest, cx: &mut
 pub fn on_range(sender: Sender, partition: Partition, request: &RangeRequest, cx: &mut Context) {
     let &RangeRequest { call, ref scan, allowance } = request;
     if !can_answer(sender, partition, cx) {
-        return reply(sender, partition, PeerMessage::ScanReply(call, ScanAnswer::NotMine), cx);
+        let refusal = PeerMessage::ScanReply { call, answer: ScanAnswer::NotMine };
+        return reply(sender, partition, refusal, cx);
     }
     let (round, bound) = (cx.gc.read_round(partition, false), Some(allowance.0));
     let waiting = ReplicaScan { sender, call, partition, round, omit_values_above: None, bound };
@@ -65,8 +67,8 @@ pub fn on_page_read(scan: &ReplicaScan, result: Result<Page, ReadFailed>, cx: &m
         ScanAnswer::NotMine => None,
     };
     let message = match size {
-        Some(size) => PeerMessage::Oversized(call, size),
-        None => PeerMessage::ScanReply(call, answer),
+        Some(size) => PeerMessage::Oversized { call, size },
+        None => PeerMessage::ScanReply { call, answer },
     };
     reply(sender, partition, message, cx);
 }
@@ -90,7 +92,7 @@ pub fn on_probe_read(probe: ReplicaProbe, result: Result<Page, ReadFailed>, cx: 
     let ReplicaProbe { sender, call, partition, partitions } = probe;
     let valid = partitions.into_iter().filter(|&it| can_answer(sender, it, cx));
     let answer = probe_answer(valid, result);
-    reply(sender, partition, PeerMessage::ProbeReply(call, answer), cx);
+    reply(sender, partition, PeerMessage::ProbeReply { call, answer }, cx);
 }
 
 /// Whether the local copy of a whole partition counts toward the sender's R.

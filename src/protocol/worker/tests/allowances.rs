@@ -21,7 +21,7 @@ fn an_oversized_request_moves_and_changes_nothing_through_any_node() {
         assert_eq!((cluster.oversized.len(), cluster.replies.len()), (12, 0));
         assert_eq!(reads(&cluster) == before, bytes == 50_000);
         let has_value =
-            |it: &PeerMessage| matches!(it, PeerMessage::Write(_) | PeerMessage::ReadReply(..));
+            |it: &PeerMessage| matches!(it, PeerMessage::Write(_) | PeerMessage::ReadReply { .. });
         assert!(!cluster.sent.iter().any(|sent| has_value(&sent.2)));
 
         cluster.allowance = cluster.oversized[0].next_allowance();

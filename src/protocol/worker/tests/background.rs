@@ -206,8 +206,9 @@ fn replicas_find_their_recent_differences_without_reading_other_records() {
     // After a restart both replicas lead comparisons, which overlap now and then.
     let exchanged = cluster.records_exchanged();
     assert!((2_000..2_200).contains(&exchanged), "{exchanged} records were exchanged");
-    let walks =
-        |it: &&(usize, NodeId, PeerMessage)| matches!(it.2, PeerMessage::Sync(_, SyncAsk::Page(_)));
+    let walks = |it: &&(usize, NodeId, PeerMessage)| {
+        matches!(it.2, PeerMessage::Sync { ask: SyncAsk::Page(_), .. })
+    };
     assert_eq!(cluster.sent.iter().filter(walks).count(), 0);
 }
 
@@ -228,8 +229,9 @@ fn writes_in_flight_cause_no_walk() {
     }
     let stats = cluster.stats(0);
     assert!(stats.syncs - stats.syncs_equal >= before + 3, "{stats:?}");
-    let walks =
-        |it: &&(usize, NodeId, PeerMessage)| matches!(it.2, PeerMessage::Sync(_, SyncAsk::Page(_)));
+    let walks = |it: &&(usize, NodeId, PeerMessage)| {
+        matches!(it.2, PeerMessage::Sync { ask: SyncAsk::Page(_), .. })
+    };
     assert_eq!(cluster.sent.iter().filter(walks).count(), 0);
 }
 

@@ -32,7 +32,7 @@ impl Cluster {
 
     fn sent_a_value_in_an_answer(&self) -> bool {
         self.sent.iter().any(|(_, _, message)| {
-            let PeerMessage::ReadReply(_, _, answer, _) = message else { return false };
+            let PeerMessage::ReadReply { answer, .. } = message else { return false };
             matches!(answer, ReadAnswer::Record(_) | ReadAnswer::Partial(_))
         })
     }

@@ -120,7 +120,7 @@ impl Lone {
     /// The other replicas do not know any more what was cut in the rounds that it has missed.
     fn learns_nothing(&mut self) {
         let after = self.state().closed;
-        self.hears_from_both(&RoundMessage::WasCut(after, Missed::Unknown));
+        self.hears_from_both(&RoundMessage::WasCut { after, missed: Missed::Unknown });
     }
 
     /// Lets a quarantine give up waiting for a replica to compare with.
@@ -138,7 +138,7 @@ impl Lone {
             self.input(WorkerInput::Reachability(NodeId(node), Reach::Answers));
         }
         self.hears(1, RoundMessage::Wanted(number));
-        self.hears_from_both(&RoundMessage::Surveyed(number, vec![]));
+        self.hears_from_both(&RoundMessage::Surveyed { number, held: vec![] });
         (number, Cut::default().id())
     }
 
@@ -159,18 +159,18 @@ fn anything() -> impl Strategy<Value = RoundMessage> {
             let (number, closed) = (RoundNumber(number), RoundNumber(closed));
             let (cut, id) = (cut(byte), cut(byte).id());
             match kind {
-                0 => RoundMessage::Survey(number, cut),
-                1 => RoundMessage::Surveyed(number, held),
+                0 => RoundMessage::Survey { number, cut },
+                1 => RoundMessage::Surveyed { number, held },
                 2 => RoundMessage::Open { number, closed, cut },
-                3 => RoundMessage::Opened(number, id),
-                4 => RoundMessage::Drain(number, id),
-                5 => RoundMessage::Drained(number, id),
-                6 => RoundMessage::Close(number, id),
+                3 => RoundMessage::Opened { number, id },
+                4 => RoundMessage::Drain { number, id },
+                5 => RoundMessage::Drained { number, id },
+                6 => RoundMessage::Close { number, id },
                 7 => RoundMessage::Closed(number),
                 8 => RoundMessage::Over(number),
                 9 => RoundMessage::Wanted(number),
                 10 => RoundMessage::Missed { after: number, closed },
-                11 => RoundMessage::WasCut(closed, Missed::Nothing(number)),
+                11 => RoundMessage::WasCut { after: closed, missed: Missed::Nothing(number) },
                 _ => RoundMessage::Behind(Reached { number, closed, id }),
             }
         },
@@ -224,7 +224,7 @@ fn a_copy_that_missed_a_round_that_no_replica_remembers_is_quarantined_and_not_d
     };
     let disk = disk.into_iter().map(ghost).collect();
     let mut lone = Lone::start(disk);
-    lone.hears(1, RoundMessage::Close(RoundNumber(7), cut(1).id()));
+    lone.hears(1, RoundMessage::Close { number: RoundNumber(7), id: cut(1).id() });
     lone.learns_nothing();
     lone.waits_for_replicas();
     let left = lone.disk.keys().filter(|place| place.0 != Space::Meta);
@@ -276,8 +276,8 @@ fn an_empty_new_node_adopts_a_closed_round_and_one_with_old_data_must_catch_up()
 fn a_round_is_opened_again_when_a_members_node_id_is_replaced() {
     let mut lone = Lone::start(BTreeMap::new());
     let (number, id) = lone.opens_a_round();
-    lone.hears_from_both(&RoundMessage::Opened(number, id));
-    assert!(lone.sent.contains(&RoundMessage::Drain(number, id)));
+    lone.hears_from_both(&RoundMessage::Opened { number, id });
+    assert!(lone.sent.contains(&RoundMessage::Drain { number, id }));
     lone.sent.clear();
     let before = view([0, 1, 2]);
     let mut ids = before.ids.clone();
@@ -292,12 +292,12 @@ fn a_round_is_opened_again_when_a_members_node_id_is_replaced() {
 fn a_round_that_a_member_will_never_drain_is_abandoned_and_another_follows() {
     let none = RoundNumber(0);
     let mut lone = Lone::start(BTreeMap::new());
-    lone.hears(1, RoundMessage::Drain(RoundNumber(4), cut(1).id()));
+    lone.hears(1, RoundMessage::Drain { number: RoundNumber(4), id: cut(1).id() });
     let forgotten = |number| Reached { number, closed: none, id: CutId::default() };
     assert_eq!(std::mem::take(&mut lone.sent), [RoundMessage::Behind(forgotten(none))]);
 
     let (number, id) = lone.opens_a_round();
-    lone.hears_from_both(&RoundMessage::Opened(number, id));
+    lone.hears_from_both(&RoundMessage::Opened { number, id });
     // Where its rounds are it may say for any reason.
     lone.hears(2, RoundMessage::Behind(Reached { number, closed: none, id }));
     assert!(lone.worker.gc.driver().is_driving(Partition(1)));
@@ -324,9 +324,9 @@ fn a_survey_for_a_record_of_the_last_cut_ends_that_round() {
     let mut lone = Lone::with_rounds(state);
     assert!(lone.state().applied && lone.state().cut.is_some());
     // Word of the end was lost. What another record is surveyed for tells nothing.
-    lone.hears(1, RoundMessage::Survey(RoundNumber(2), cut(8)));
+    lone.hears(1, RoundMessage::Survey { number: RoundNumber(2), cut: cut(8) });
     assert!(lone.state().cut.is_some());
-    lone.hears(1, RoundMessage::Survey(RoundNumber(2), cut(7)));
+    lone.hears(1, RoundMessage::Survey { number: RoundNumber(2), cut: cut(7) });
     assert_eq!((lone.state().closed, lone.state().cut), (first, None));
 }
 
@@ -338,12 +338,12 @@ fn a_survey_with_a_used_round_number_is_answered_with_the_current_round() {
     let state = Rounds::default().after_opening(first, cut(7).id(), Some(cut(7)));
     let mut lone = Lone::with_rounds(state.encode());
     lone.sent.clear();
-    lone.hears(1, RoundMessage::Survey(first, cut(8)));
+    lone.hears(1, RoundMessage::Survey { number: first, cut: cut(8) });
     let behind =
         RoundMessage::Behind(Reached { number: first, closed: RoundNumber(0), id: cut(7).id() });
     assert_eq!(std::mem::take(&mut lone.sent), [behind]);
-    lone.hears(1, RoundMessage::Survey(RoundNumber(2), cut(8)));
-    assert_eq!(lone.sent, [RoundMessage::Surveyed(RoundNumber(2), vec![false])]);
+    lone.hears(1, RoundMessage::Survey { number: RoundNumber(2), cut: cut(8) });
+    assert_eq!(lone.sent, [RoundMessage::Surveyed { number: RoundNumber(2), held: vec![false] }]);
 }
 
 /// It never looked whether it holds what is to be cut; and while it does not, a ghost can come to it.
@@ -352,7 +352,7 @@ fn a_node_that_opened_a_round_as_a_non_replica_does_not_confirm_it_as_a_replica(
     let (first, closed) = (RoundNumber(1), RoundNumber(0));
     let opened = |kept| Rounds::default().after_opening(first, cut(7).id(), kept).encode();
     let behind = RoundMessage::Behind(Reached { number: first, closed, id: cut(7).id() });
-    let confirmed = RoundMessage::Opened(first, cut(7).id());
+    let confirmed = RoundMessage::Opened { number: first, id: cut(7).id() };
     for (kept, answer) in [(None, behind), (Some(cut(7)), confirmed)] {
         let mut lone = Lone::with_rounds(opened(kept));
         lone.sent.clear();

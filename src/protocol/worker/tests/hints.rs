@@ -205,7 +205,8 @@ fn a_hint_for_a_non_member_is_refused_counted_and_logged_once_per_peer() {
         let write = write_request(1, &key, &Record::default());
         cluster.sends_write(from, 0, WriteRequest { hint_for: Some(target.clone()), ..write });
     }
-    let refused = PeerMessage::WriteReply(CallId(1), WriteAnswer::Refused(Refusal::NotMine));
+    let refused =
+        PeerMessage::WriteReply { call: CallId(1), answer: WriteAnswer::Refused(Refusal::NotMine) };
     assert_eq!(cluster.messages.iter().filter(|sent| sent.3 == refused).count(), 4);
     assert_eq!((cluster.stats(0).hints_unknown, cluster.nodes[0].disk.len()), (4, 0));
     let told = |node| {

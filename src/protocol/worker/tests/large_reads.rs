@@ -18,7 +18,7 @@ fn traffic(cluster: &mut Cluster) -> (usize, usize) {
     let count = |is: fn(&PeerMessage) -> bool| sent.iter().filter(|it| is(&it.2)).count();
     (
         count(|it| matches!(it, PeerMessage::Read(read) if !read.as_digest)),
-        count(|it| matches!(it, PeerMessage::ReadReply(_, _, ReadAnswer::Record(_), _))),
+        count(|it| matches!(it, PeerMessage::ReadReply { answer: ReadAnswer::Record(_), .. })),
     )
 }
 

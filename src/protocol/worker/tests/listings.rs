@@ -61,7 +61,10 @@ fn a_listing_is_sorted_has_no_deleted_key_and_takes_one_message_for_each_peer() 
     cluster.sent.clear();
     let mut expected = ["user/1", "user/10", "user/3"].map(key).to_vec();
     assert_eq!(forward(&mut cluster, Consistency::Quorum), (expected.clone(), vec![]));
-    assert_eq!(cluster.sent.iter().filter(|it| matches!(it.2, PeerMessage::List(..))).count(), 4);
+    assert_eq!(
+        cluster.sent.iter().filter(|it| matches!(it.2, PeerMessage::List { .. })).count(),
+        4
+    );
     expected.reverse();
     assert_eq!(list(&mut cluster, Consistency::All, Direction::Backward), (expected, vec![]));
 }

@@ -235,7 +235,8 @@ fn a_running_write_fails_once_its_coordinator_learns_that_it_missed_a_gc_round()
     let closed = RoundNumber(4);
     let news =
         PeerMessage::Round(RoundMessage::Behind(Reached { number: closed, closed, id: CutId(9) }));
-    let answer = PeerMessage::ReadReply(call, closed, ReadAnswer::Absent, None);
+    let answer =
+        PeerMessage::ReadReply { call, round: closed, answer: ReadAnswer::Absent, time: None };
     for message in [news, answer] {
         cluster.says(0, from, cluster.placement.tag, partition, message);
         cluster.pass(SECOND / 2);
@@ -344,7 +345,7 @@ fn closed_gc_rounds_are_sent_before_merkle_leaves() {
     let partition = Partition(7);
     cluster.has_rounds(&[1], partition, &Rounds::caught_up(RoundNumber(4)));
     cluster.sent.clear();
-    let ask = PeerMessage::Sync(CallId(1), SyncAsk::Leaves);
+    let ask = PeerMessage::Sync { call: CallId(1), ask: SyncAsk::Leaves };
     cluster.says(1, id(0), cluster.placement.tag, partition, ask);
     let PeerMessage::Round(RoundMessage::Behind(reached)) = &cluster.sent[0].2 else {
         panic!("{:?}", cluster.sent);
@@ -491,7 +492,7 @@ fn a_record_that_is_lost_again_during_its_rebuild_gets_a_new_notice() {
     cluster.submit(1, ClientOp::get(k.clone(), Consistency::One), SECOND);
     // The notice is delivered, and node 2's old copy is on its way.
     cluster.deliver_except(|from, _, message| {
-        from == 2 && matches!(message, PeerMessage::SyncReply(_, SyncAnswer::Key(..)))
+        from == 2 && matches!(message, PeerMessage::SyncReply { answer: SyncAnswer::Key(..), .. })
     });
     cluster.nodes[0].held = true;
     let ticket = cluster.submit(0, strict(put(&k, "new", None, None)), SECOND);
@@ -519,7 +520,7 @@ fn records_that_are_lost_together_share_a_notice() {
     }
     cluster.deliver();
     let is_notice =
-        |it: &PeerMessage| matches!(it, PeerMessage::Sync(_, ask) if ask.is_loss_notice());
+        |it: &PeerMessage| matches!(it, PeerMessage::Sync { ask, .. } if ask.is_loss_notice());
     assert_eq!(cluster.sent.iter().filter(|it| it.1 == id(1) && is_notice(&it.2)).count(), 2);
     assert!(!cluster.is_rebuilding(0));
     assert_eq!(cluster.held(0, &keys), 20);

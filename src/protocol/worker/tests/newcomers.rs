@@ -460,12 +460,12 @@ fn a_new_node_answers_with_the_lowest_gc_round_that_it_has_merged() {
         end: None,
         held: vec![],
     };
-    cluster.hears(3, partition, PeerMessage::Sync(CallId(9), SyncAsk::Page(range)));
+    cluster.hears(3, partition, PeerMessage::Sync { call: CallId(9), ask: SyncAsk::Page(range) });
     cluster.bring(&key, 3);
     let late = cluster.nodes[3].late_scans.take().expect("scans are late");
     late.into_iter().for_each(|answer| cluster.input(3, answer));
     let page = cluster.sent.iter().find_map(|(_, _, message)| match message {
-        PeerMessage::SyncReply(CallId(9), SyncAnswer::Page(page)) => Some(page),
+        PeerMessage::SyncReply { call: CallId(9), answer: SyncAnswer::Page(page) } => Some(page),
         _ => None,
     });
     assert_eq!(page.map(|page| page.round), Some(RoundNumber(3)));

@@ -104,8 +104,10 @@ fn a_stale_replica_gets_each_newer_value_once() {
         cluster.pass(2 * ROUND);
         assert_eq!(cluster.stored(stale, &key), cluster.stored(1 - stale, &key));
         let has_record = |it: &PeerMessage| match it {
-            PeerMessage::SyncReply(_, SyncAnswer::Page(page)) => !page.records.is_empty(),
-            PeerMessage::Sync(_, SyncAsk::Push(_, records)) => !records.is_empty(),
+            PeerMessage::SyncReply { answer: SyncAnswer::Page(page), .. } => {
+                !page.records.is_empty()
+            }
+            PeerMessage::Sync { ask: SyncAsk::Push(_, records), .. } => !records.is_empty(),
             _ => false,
         };
         let sent = cluster.sent.iter().filter(|it| it.0 != stale && has_record(&it.2));

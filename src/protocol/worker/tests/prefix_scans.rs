@@ -51,7 +51,7 @@ fn a_probe_sends_one_message_for_each_lane_and_peer() {
     }
     cluster.sent.clear();
     assert_eq!(probe(&mut cluster, "user/", Consistency::All), [key("user/1").partition(512)]);
-    let probes = cluster.sent.iter().filter(|it| matches!(it.2, PeerMessage::Probe(..)));
+    let probes = cluster.sent.iter().filter(|it| matches!(it.2, PeerMessage::Probe { .. }));
     assert_eq!(probes.count(), 64 * 2);
 }
 
@@ -118,7 +118,7 @@ fn replicas_send_neither_other_keys_nor_large_values() {
     assert_eq!(shown.collect::<Vec<_>>(), [(&deleted, 0), (&large, 1)]);
     assert_eq!(page.next, None);
     let sent = cluster.sent.iter().flat_map(|sent| match &sent.2 {
-        PeerMessage::ScanReply(_, ScanAnswer::Page { entries, .. }) => &entries[..],
+        PeerMessage::ScanReply { answer: ScanAnswer::Page { entries, .. }, .. } => &entries[..],
         _ => &[][..],
     });
     let small: Vec<bool> = sent.map(|(_, sealed)| sealed.stored().len() < 100).collect();

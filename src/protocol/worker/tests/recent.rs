@@ -66,7 +66,8 @@ fn anti_entropy_evicts_the_records_that_it_changes_from_the_cache() {
     assert!(cluster.workers[0].remembered(&key).is_some());
     let partition = key.partition(64);
     let records = vec![(key.clone(), sync::record("brought").seal(partition, &key))];
-    let push = PeerMessage::Sync(CallId(1), SyncAsk::Push(RoundNumber::default(), records));
+    let push =
+        PeerMessage::Sync { call: CallId(1), ask: SyncAsk::Push(RoundNumber::default(), records) };
     cluster.says(0, id(1), cluster.placement.tag, partition, push);
     assert_eq!(cluster.workers[0].remembered(&key), None);
     assert_eq!(cluster.get(0, &key, Consistency::One).len(), 2);

@@ -14,10 +14,12 @@ fn damaged(sealed: &Sealed) -> Sealed {
 fn with_damage(mut message: PeerMessage) -> PeerMessage {
     match &mut message {
         PeerMessage::Write(write) => write.record = damaged(&write.record),
-        PeerMessage::ReadReply(_, _, ReadAnswer::Record(record), _)
-        | PeerMessage::SyncReply(_, SyncAnswer::Key(_, Some(record))) => *record = damaged(record),
-        PeerMessage::ReadReply(_, _, ReadAnswer::Partial(partial), _) => partial.crc ^= 1,
-        PeerMessage::ScanReply(_, ScanAnswer::Page { entries, .. }) => {
+        PeerMessage::ReadReply { answer: ReadAnswer::Record(record), .. }
+        | PeerMessage::SyncReply { answer: SyncAnswer::Key(_, Some(record)), .. } => {
+            *record = damaged(record);
+        }
+        PeerMessage::ReadReply { answer: ReadAnswer::Partial(partial), .. } => partial.crc ^= 1,
+        PeerMessage::ScanReply { answer: ScanAnswer::Page { entries, .. }, .. } => {
             entries.iter_mut().for_each(|(_, record)| *record = damaged(record));
         }
         _ => {}
@@ -94,7 +96,12 @@ fn an_equal_answer_to_a_read_without_a_hash_does_not_count() {
     let ticket = cluster.submit(0, ClientOp::get(key.clone(), Consistency::All), 59 * SECOND);
     for (_, to, partition, message) in std::mem::take(&mut cluster.messages) {
         let PeerMessage::Read(read) = message else { continue };
-        let message = PeerMessage::ReadReply(read.call, RoundNumber::MAX, ReadAnswer::Equal, None);
+        let message = PeerMessage::ReadReply {
+            call: read.call,
+            round: RoundNumber::MAX,
+            answer: ReadAnswer::Equal,
+            time: None,
+        };
         cluster.says(0, to, cluster.placement.tag, partition, message);
     }
     cluster.assert_failed(ticket);
@@ -129,7 +136,8 @@ fn a_digest_does_not_count_as_the_answer_to_a_get() {
     for (_, to, partition, message) in std::mem::take(&mut cluster.messages) {
         let PeerMessage::Read(read) = message else { continue };
         let answer = ReadAnswer::Digest(digest.clone());
-        let message = PeerMessage::ReadReply(read.call, RoundNumber::MAX, answer, None);
+        let message =
+            PeerMessage::ReadReply { call: read.call, round: RoundNumber::MAX, answer, time: None };
         cluster.says(0, to, cluster.placement.tag, partition, message);
     }
     cluster.assert_failed(ticket);

@@ -135,7 +135,7 @@ fn a_transfer_resumes_after_all_nodes_restart_and_sends_nothing_again() {
     cluster.pass(10 * SECOND);
     assert!(!left.is_empty() && cluster.held(3, &left) == left.len());
     for (_, _, message) in &cluster.sent {
-        if let PeerMessage::Sync(_, SyncAsk::Push(_, records)) = message {
+        if let PeerMessage::Sync { ask: SyncAsk::Push(_, records), .. } = message {
             assert!(records.iter().all(|(key, _)| !came.contains(key)));
         }
     }
@@ -530,7 +530,10 @@ fn a_sender_that_ignores_an_acknowledged_version_is_refused() {
         let write = PeerMessage::Write(write_request(7, &key, &Record::default()));
         cluster.sent.clear();
         cluster.says(1, id(0), tag, key.partition(64), write);
-        let old = PeerMessage::WriteReply(CallId(7), WriteAnswer::Refused(Refusal::PlacementOld));
+        let old = PeerMessage::WriteReply {
+            call: CallId(7),
+            answer: WriteAnswer::Refused(Refusal::PlacementOld),
+        };
         assert_eq!(cluster.sent.iter().any(|sent| sent.2 == old), refused, "{tag:?}");
     }
 }

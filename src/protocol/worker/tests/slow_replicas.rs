@@ -61,7 +61,7 @@ fn a_full_and_backlogged_replica_refuses_a_hinted_value_but_not_a_delete() {
         let hint = WriteRequest { from_hint: true, ..write_request(1, &key, &record) };
         cluster.says(0, id(1), cluster.placement.tag, key.partition(64), PeerMessage::Write(hint));
         cluster.sent.iter().find_map(|(_, _, message)| match message {
-            PeerMessage::WriteReply(_, answer) => Some(*answer),
+            PeerMessage::WriteReply { answer, .. } => Some(*answer),
             _ => None,
         })
     };

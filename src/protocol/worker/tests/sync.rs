@@ -46,12 +46,17 @@ impl Cluster {
         self.store(node, key, &record(value));
     }
 
+    pub(super) fn pages_asked(&self) -> usize {
+        let sent = self.sent.iter().map(|(_, _, message)| message);
+        sent.filter(|it| matches!(it, PeerMessage::Sync { ask: SyncAsk::Page(_), .. })).count()
+    }
+
     /// Anti-entropy messages, and their bytes with envelopes.
     fn exchanged(&self) -> (usize, usize) {
         let mut out = Vec::new();
         let mut count = 0;
         for (from, _, message) in &self.sent {
-            if matches!(message, PeerMessage::Sync(..) | PeerMessage::SyncReply(..)) {
+            if matches!(message, PeerMessage::Sync { .. } | PeerMessage::SyncReply { .. }) {
                 count += 1;
                 let header = Header {
                     from: id(*from),
@@ -140,8 +145,8 @@ fn each_replica_receives_its_missing_records_in_pages() {
     }
     assert_eq!(cluster.records_exchanged(), keys.len() as u64);
     let pages = cluster.sent.iter().filter_map(|(_, _, message)| match message {
-        PeerMessage::SyncReply(_, SyncAnswer::Page(page)) => Some(page.records.len()),
-        PeerMessage::Sync(_, SyncAsk::Push(_, records)) => Some(records.len()),
+        PeerMessage::SyncReply { answer: SyncAnswer::Page(page), .. } => Some(page.records.len()),
+        PeerMessage::Sync { ask: SyncAsk::Push(_, records), .. } => Some(records.len()),
         _ => None,
     });
     let pages: Vec<usize> = pages.collect();
@@ -212,10 +217,10 @@ fn answered_with(answer: impl Fn(&SyncAsk) -> Option<SyncAnswer>) -> Cluster {
         (0..2).for_each(|node| cluster.input(node, WorkerInput::Tick));
         while let Some((from, to, partition, mut message)) = cluster.messages.pop_front() {
             let (mut from, mut to) = (id(from), index(to));
-            if let PeerMessage::Sync(call, ask) = &message
+            if let PeerMessage::Sync { call, ask } = &message
                 && let Some(answer) = answer(ask)
             {
-                message = PeerMessage::SyncReply(*call, answer);
+                message = PeerMessage::SyncReply { call: *call, answer };
                 (from, to) = (id(to), index(from));
             }
             cluster.says(to, from, cluster.placement.tag, partition, message);
@@ -286,8 +291,10 @@ fn a_push_of_damaged_records_is_refused_and_names_its_sender() {
     let partition = k.partition(64);
     let sealed = record("value").seal(partition, &key("other"));
     let (call, placement) = (CallId(1), cluster.placement.tag);
-    let message =
-        PeerMessage::Sync(call, SyncAsk::Push(RoundNumber::default(), vec![(k.clone(), sealed)]));
+    let message = PeerMessage::Sync {
+        call,
+        ask: SyncAsk::Push(RoundNumber::default(), vec![(k.clone(), sealed)]),
+    };
     cluster.says(0, id(1), placement, partition, message);
     let refused = WorkerEvent::SyncRefused(id(1), "a record is damaged, or of another partition");
     assert!(cluster.events.contains(&(0, refused)));

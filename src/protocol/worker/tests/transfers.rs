@@ -78,7 +78,10 @@ fn an_early_copy_backs_off_from_a_replica_that_lacks_the_version() {
     cluster.sent.clear();
     cluster.pass(60 * SECOND);
     let begins = |message: &PeerMessage| {
-        matches!(message, PeerMessage::Sync(_, SyncAsk::Leaves) | PeerMessage::Search(..))
+        matches!(
+            message,
+            PeerMessage::Sync { ask: SyncAsk::Leaves, .. } | PeerMessage::Search { .. }
+        )
     };
     let asked = cluster.sent.iter().filter(|it| begins(&it.2)).count();
     // Three nodes try each partition at most once in ten seconds.

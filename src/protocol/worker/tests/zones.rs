@@ -46,7 +46,7 @@ fn a_corrected_register_tree_is_reported_to_the_other_replicas() {
     cluster.scrub(0, record.partition);
     cluster.pass(5 * SECOND);
     let is_notice =
-        |it: &PeerMessage| matches!(it, PeerMessage::Sync(_, ask) if ask.is_loss_notice());
+        |it: &PeerMessage| matches!(it, PeerMessage::Sync { ask, .. } if ask.is_loss_notice());
     let notices = cluster.sent.iter().filter(|it| is_notice(&it.2)).count();
     assert_eq!((cluster.stats(0).trees_rebuilt, notices), (1, 1));
 }

@@ -42,6 +42,8 @@ pub fn is_driver(partition: Partition, cx: &Context) -> bool {
 /// Whether a request must be ignored because its sender may know other ring versions. The whole tag
 /// is compared, since a rival version has the same number.
 pub fn crosses_versions(theirs: PlacementTag, message: &RoundMessage, cx: &Context) -> bool {
-    matches!(message, RoundMessage::Open { .. } | RoundMessage::Drain(..) | RoundMessage::Where(_))
-        && cx.env.view().is_some_and(|view| theirs != view.newest().tag())
+    matches!(
+        message,
+        RoundMessage::Open { .. } | RoundMessage::Drain { .. } | RoundMessage::Where(_)
+    ) && cx.env.view().is_some_and(|view| theirs != view.newest().tag())
 }

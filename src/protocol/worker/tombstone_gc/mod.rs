@@ -366,8 +366,8 @@ impl TombstoneGc {
                 cx.ask_sender_for_gc_state(driver, partition);
                 self.on_open(request, Proposal { number, closed, id, cut: None }, data, cx);
             }
-            GcStep::Drain => self.on_message(request, RoundMessage::Drain(number, id), data, cx),
-            GcStep::Close => self.on_message(request, RoundMessage::Close(number, id), data, cx),
+            GcStep::Drain => self.on_message(request, RoundMessage::Drain { number, id }, data, cx),
+            GcStep::Close => self.on_message(request, RoundMessage::Close { number, id }, data, cx),
         }
     }
 
@@ -404,24 +404,24 @@ impl TombstoneGc {
             self.driver.on_ack(from, partition, Ack { stage, number, id }, cx);
         };
         match message {
-            RoundMessage::Opened(number, id) => ack(Stage::Opening, number, Some(id), cx),
-            RoundMessage::Drained(number, id) => ack(Stage::Draining, number, Some(id), cx),
+            RoundMessage::Opened { number, id } => ack(Stage::Opening, number, Some(id), cx),
+            RoundMessage::Drained { number, id } => ack(Stage::Draining, number, Some(id), cx),
             RoundMessage::Closed(number) => ack(Stage::Closing, number, None, cx),
-            RoundMessage::Surveyed(number, held) => {
+            RoundMessage::Surveyed { number, held } => {
                 self.driver.on_surveyed(from, partition, number, &held, cx);
             }
             RoundMessage::Wanted(number) => self.driver.on_round_wanted(partition, number, cx),
-            RoundMessage::Survey(number, cut) => {
+            RoundMessage::Survey { number, cut } => {
                 self.participant.on_survey(request, number, &cut, cx);
             }
             RoundMessage::Open { number, closed, cut } => {
                 let proposal = Proposal { number, closed, id: cut.id(), cut: Some(cut) };
                 self.on_open(request, proposal, data, cx);
             }
-            RoundMessage::Drain(number, id) => {
+            RoundMessage::Drain { number, id } => {
                 self.participant.on_drain(request, number, id, data, cx);
             }
-            RoundMessage::Close(number, id) => {
+            RoundMessage::Close { number, id } => {
                 self.learn_state(partition, number, number, data, cx);
                 if let Some(MissedRound(closed)) =
                     self.participant.on_close(request, number, id, cx)
@@ -433,7 +433,9 @@ impl TombstoneGc {
             RoundMessage::Missed { after, closed } => {
                 self.participant.on_missed(request, after, closed, cx);
             }
-            RoundMessage::WasCut(after, cut) => self.on_was_cut(request, after, cut, data, cx),
+            RoundMessage::WasCut { after, missed } => {
+                self.on_was_cut(request, after, missed, data, cx);
+            }
             RoundMessage::Behind(reached) => match self.catch_ups.get_mut(&partition) {
                 Some(catch_up) => catch_up.on_age_of_copy(from, reached.closed),
                 None => self.on_state(request, reached, data, cx),

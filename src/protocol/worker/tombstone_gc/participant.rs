@@ -151,7 +151,7 @@ impl Participant {
             RoundVerdict::Done if cut.is_some_and(|cut| !cut.is_empty()) && state.lacks_cut() => {
                 request.reply_with_state(cx);
             }
-            RoundVerdict::Done => request.reply(RoundMessage::Opened(number, id), cx),
+            RoundVerdict::Done => request.reply(RoundMessage::Opened { number, id }, cx),
             RoundVerdict::Behind => request.reply_with_state(cx),
         }
         None
@@ -176,7 +176,7 @@ impl Participant {
             return;
         }
         match cx.gc.state(partition).judge_drain(number, id) {
-            RoundVerdict::Done => request.reply(RoundMessage::Drained(number, id), cx),
+            RoundVerdict::Done => request.reply(RoundMessage::Drained { number, id }, cx),
             RoundVerdict::Go => self.drains.start(from, partition, number, data, cx),
             // The replica that opened the round was quarantined, so this node will never drain it.
             RoundVerdict::Behind if !cx.lacks_gc_state(partition) => request.reply_with_state(cx),
@@ -307,7 +307,7 @@ impl Participant {
             // If it has opened a later round, it drained `closed`, even if it never heard it close.
             Missed::Nothing(state.closed.max(closed))
         };
-        request.reply(RoundMessage::WasCut(after, missed), cx);
+        request.reply(RoundMessage::WasCut { after, missed }, cx);
     }
 
     /// Makes `state` durable. The partition is busy until [`Self::on_state_committed`].
@@ -387,7 +387,7 @@ impl Participant {
         let request = Request { from, partition };
         let Some(cut) = to_open.filter(|_| held.iter().all(Option::is_some)) else {
             let held = held.iter().map(Option::is_some).collect();
-            return request.reply(RoundMessage::Surveyed(number, held), cx);
+            return request.reply(RoundMessage::Surveyed { number, held }, cx);
         };
         // Another round may have opened while the records were read. A member confirms only one cut per number.
         if !self.is_busy(partition, cx) && number > cx.gc.state(partition).number {
@@ -412,7 +412,7 @@ impl Participant {
         let state = cx.gc.state(partition).after_opening(number, id, cut);
         let ghosts = ghosts.filter(|ghosts| !ghosts.0.is_empty());
         let ghosts = ghosts.map(|ghosts| past_change(partition, number, Some(&ghosts)));
-        let reply = AfterCommit::Reply(from, RoundMessage::Opened(number, id));
+        let reply = AfterCommit::Reply(from, RoundMessage::Opened { number, id });
         // One commit, so that no replica confirms a cut without storing what a late replica needs to catch up.
         self.commit_with(partition, state, ghosts, reply, cx);
     }
@@ -420,7 +420,7 @@ impl Participant {
     /// The drain's barrier refuses older data until the new state, which does the same, is durable.
     fn finish_drain(&mut self, partition: Partition, drained: Drained, cx: &mut Context) {
         let state = cx.gc.state(partition).after_draining();
-        let reply = RoundMessage::Drained(drained.number, state.id);
+        let reply = RoundMessage::Drained { number: drained.number, id: state.id };
         self.commit(partition, state, AfterCommit::Reply(drained.driver, reply), cx);
     }
 

@@ -105,8 +105,8 @@ impl Relay {
         let Some(&(relay, request)) = self.unanswered.get(&partition) else { return false };
         let GcRequest { driver, number, id, step, .. } = request;
         let confirmation = match step {
-            GcStep::Open(_) => RoundMessage::Opened(number, id),
-            GcStep::Drain => RoundMessage::Drained(number, id),
+            GcStep::Open(_) => RoundMessage::Opened { number, id },
+            GcStep::Drain => RoundMessage::Drained { number, id },
             GcStep::Close => RoundMessage::Closed(number),
         };
         if *reply == confirmation {

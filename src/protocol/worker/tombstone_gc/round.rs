@@ -276,10 +276,10 @@ impl Round {
         let Some(view) = cx.env.view().cloned() else { return };
         let (number, closed) = (self.number, cx.gc.closed(self.partition));
         let message = match self.stage {
-            Stage::Surveying => RoundMessage::Survey(number, self.cut.clone()),
+            Stage::Surveying => RoundMessage::Survey { number, cut: self.cut.clone() },
             Stage::Opening => RoundMessage::Open { number, closed, cut: self.cut.clone() },
-            Stage::Draining => RoundMessage::Drain(number, self.id),
-            Stage::Closing => RoundMessage::Close(number, self.id),
+            Stage::Draining => RoundMessage::Drain { number, id: self.id },
+            Stage::Closing => RoundMessage::Close { number, id: self.id },
         };
         // The driver takes each step first, so that after a restart its own state shows which round to resume.
         let only_self = self.stage != Stage::Surveying && self.waiting.contains(&view.name);

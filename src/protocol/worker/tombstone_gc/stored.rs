@@ -99,5 +99,5 @@ pub fn on_past_cut_read(
     let Ok(stored) = result else { return };
     let cut = stored.and_then(|stored| PastCut::from_stored(stored).ok());
     let missed = cut.map_or(Missed::Unknown, |cut| Missed::Cut(read.round, cut));
-    cx.send_gc(read.to, read.partition, RoundMessage::WasCut(read.after, missed));
+    cx.send_gc(read.to, read.partition, RoundMessage::WasCut { after: read.after, missed });
 }

@@ -195,7 +195,7 @@ impl Sift {
             end: Some(batch.end.clone()),
             held: batch.unmatched.iter().filter_map(hash_of).collect(),
         };
-        let ask = |call| PeerMessage::Sync(call, SyncAsk::Page(range));
+        let ask = |call| PeerMessage::Sync { call, ask: SyncAsk::Page(range) };
         let (purpose, env) = (Purpose::Quarantine(self.job()), &mut cx.env);
         cx.rpc.call(replica, purpose, self.partition, None, ask, env);
         self.stage = Stage::Comparing(batch);
