@@ -42,8 +42,7 @@ use crate::ports::cache::Cache;
 use crate::ports::calls::Calls;
 use crate::ports::held_hints::HintsHeld;
 use crate::ports::node::{
-    Administration, ClusterState, DataPath, NodeApi, PolicyFailure, Readiness, Reply, Scanned,
-    Trace,
+    Administration, ClusterState, DataPath, NodeApi, PolicyFailure, Readiness, Scanned, Trace,
 };
 use crate::proto::{
     AcceptedRollback, ClusterView, CollectRequest, InspectRegisterResponse, MemberStatus,
@@ -385,7 +384,7 @@ impl ClusterState for NodeHandle {
 
 impl DataPath for NodeHandle {
     async fn get(&self, op: Op, timeout: Duration, trace: Trace) -> Outcome {
-        self.requests(timeout).one(op, trace).await.outcome
+        self.requests(timeout).one(op, trace).await
     }
 
     fn get_each(
@@ -397,7 +396,7 @@ impl DataPath for NodeHandle {
         let begun = stream::once(self.requests(timeout).begin(ops, trace));
         begun.flat_map(move |replies| {
             let outcomes = replies.into_iter().enumerate().map(|(at, reply)| async move {
-                let Reply { outcome, .. } = reply.await;
+                let outcome = reply.await;
                 self.0.meters.calls.count_keys_read(std::iter::once(&outcome));
                 (at, outcome)
             });
@@ -405,14 +404,14 @@ impl DataPath for NodeHandle {
         })
     }
 
-    async fn put(&self, op: Op, timeout: Duration, trace: Trace) -> Reply {
+    async fn put(&self, op: Op, timeout: Duration, trace: Trace) -> Outcome {
         self.requests(timeout).one(op, trace).await
     }
 
-    async fn put_many(&self, ops: Vec<Op>, timeout: Duration, trace: Trace) -> Vec<Reply> {
-        let replies = self.requests(timeout).many(ops, trace).await;
-        self.0.meters.calls.count_keys_written(replies.iter().map(|reply| &reply.outcome));
-        replies
+    async fn put_many(&self, ops: Vec<Op>, timeout: Duration, trace: Trace) -> Vec<Outcome> {
+        let outcomes = self.requests(timeout).many(ops, trace).await;
+        self.0.meters.calls.count_keys_written(outcomes.iter());
+        outcomes
     }
 
     async fn registers(

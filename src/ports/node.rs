@@ -30,7 +30,6 @@ use crate::protocol::model::register::{self, RegisterError, RegisterResult};
 use crate::protocol::model::scan::Agreement;
 use crate::protocol::model::scan::{ProbeQuery, RangeScan, ScanQuery};
 use crate::protocol::ring::placement::{Placement, View};
-use crate::protocol::ring::zones::ZoneShortage;
 use crate::protocol::step::{MergedPage, ReadFailed};
 use crate::protocol::worker::inspect::Inspection;
 use crate::security::Security;
@@ -39,23 +38,6 @@ use crate::telemetry::Traces;
 pub type Trace = Option<TraceContext>;
 /// A page of a partition, and how the replicas have served it.
 pub type Scanned = Result<(MergedPage, Agreement), Failure>;
-
-/// How a read or a write of an ordinary key has ended.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Reply {
-    pub(crate) outcome: Outcome,
-    /// Whether a write without a context was acknowledged although it did not read, or was not
-    /// stored by, a majority of its replicas.
-    pub(crate) unchecked: bool,
-    /// The cause of a failure, if it is `replication.min_zones`.
-    pub(crate) zone_shortage: Option<ZoneShortage>,
-}
-
-impl From<Outcome> for Reply {
-    fn from(outcome: Outcome) -> Self {
-        Self { outcome, unchecked: false, zone_shortage: None }
-    }
-}
 
 /// Why a change of the healing policy has not taken effect.
 #[derive(Debug)]
@@ -99,13 +81,13 @@ pub trait DataPath: ClusterState {
         timeout: Duration,
         trace: Trace,
     ) -> impl Stream<Item = (usize, Outcome)> + Send;
-    fn put(&self, op: Op, timeout: Duration, trace: Trace) -> impl Future<Output = Reply> + Send;
+    fn put(&self, op: Op, timeout: Duration, trace: Trace) -> impl Future<Output = Outcome> + Send;
     fn put_many(
         &self,
         ops: Vec<Op>,
         timeout: Duration,
         trace: Trace,
-    ) -> impl Future<Output = Vec<Reply>> + Send;
+    ) -> impl Future<Output = Vec<Outcome>> + Send;
     fn registers(
         &self,
         requests: Vec<(register::Request, Trace)>,

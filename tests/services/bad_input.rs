@@ -153,6 +153,7 @@ async fn failures_say_what_is_known() {
         missing: vec![name("node-1"), name("node-2")],
         maybe_applied,
         sloppy_would_work: false,
+        zone_shortage: None,
     };
     let before = |reason| Failure { maybe_applied: false, ..failure(reason, false) };
     let cases = [

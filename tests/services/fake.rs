@@ -19,8 +19,7 @@ use coterie::health::top::traffic::Traffic;
 use coterie::ports::calls::Calls;
 use coterie::ports::held_hints::{HintsHeld, TargetHints};
 use coterie::ports::node::{
-    Administration, ClusterState, DataPath, NodeApi, PolicyFailure, Readiness, Reply, Scanned,
-    Trace,
+    Administration, ClusterState, DataPath, NodeApi, PolicyFailure, Readiness, Scanned, Trace,
 };
 use coterie::ports::{self, Pool, Settings};
 use coterie::proto::kv_client::KvClient;
@@ -263,6 +262,7 @@ impl State {
             homes: replicas,
             hints,
             placement: 1,
+            unchecked: false,
         })
     }
 }
@@ -332,12 +332,12 @@ impl DataPath for Fake {
         all.flat_map(|outcomes| stream::iter(outcomes.into_iter().enumerate()))
     }
 
-    async fn put(&self, op: Op, timeout: Duration, trace: Trace) -> Reply {
-        self.run(op, timeout, trace).await.into()
+    async fn put(&self, op: Op, timeout: Duration, trace: Trace) -> Outcome {
+        self.run(op, timeout, trace).await
     }
 
-    async fn put_many(&self, ops: Vec<Op>, timeout: Duration, trace: Trace) -> Vec<Reply> {
-        self.run_many(ops, timeout, trace).await.into_iter().map(Reply::from).collect()
+    async fn put_many(&self, ops: Vec<Op>, timeout: Duration, trace: Trace) -> Vec<Outcome> {
+        self.run_many(ops, timeout, trace).await
     }
 
     async fn registers(
@@ -631,6 +631,7 @@ pub fn not_reached(maybe_applied: bool) -> Failure {
         missing: names(&["node-1", "node-2"]),
         maybe_applied,
         sloppy_would_work: false,
+        zone_shortage: None,
     }
 }
 

@@ -140,6 +140,7 @@ mod tests {
             homes: vec![],
             hints: vec![],
             placement: 1,
+            unchecked: false,
         };
         let op = strict(Op::set(key, "v".into(), Consistency::Quorum));
         OpRecord::of_the_past(client, op, when, End::Written(receipt))

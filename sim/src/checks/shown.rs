@@ -279,7 +279,8 @@ mod tests {
         let value = (!deletes).then(|| number.to_string().into());
         let put = Put { value, context: context.map(covering), ..Put::default() };
         let (dot, seen, homes, hints) = (dot(number), covering(&[number]), vec![], vec![]);
-        let receipt = Receipt { dot, seen, partial: false, homes, hints, placement: 1 };
+        let receipt =
+            Receipt { dot, seen, partial: false, homes, hints, placement: 1, unchecked: false };
         let op = Op { action: Action::Put(put), ..get() };
         OpRecord::of_the_past(0, op, (10 * number, 10 * number + 5), End::Written(receipt))
     }

@@ -414,8 +414,15 @@ mod tests {
         let sibling = Sibling { dot: last, content, expiry: None, request: None };
         let record = Record::from_parts(seen.clone(), vec![sibling]).unwrap();
         let (seen, replicas, hints) = (seen.into(), vec![], vec![]);
-        let receipt =
-            Receipt { dot: dot(5), seen, partial: false, homes: replicas, hints, placement: 1 };
+        let receipt = Receipt {
+            dot: dot(5),
+            seen,
+            partial: false,
+            homes: replicas,
+            hints,
+            placement: 1,
+            unchecked: false,
+        };
         let op = Op::set(key.clone(), "v".into(), Consistency::Quorum);
         let op = OpRecord::of_the_past(1, op, (0, 10), End::Written(receipt));
         let mut found = Findings { time: 0, list: vec![], overwritten: 0 };
@@ -431,8 +438,15 @@ mod tests {
             let put = Put { value: Some("v".into()), context, request, ..Put::default() };
             let set = Op::set(Key::new("u0".to_owned()).unwrap(), "v".into(), Consistency::Quorum);
             let (seen, replicas, hints) = (Seen::default(), vec![], vec![]);
-            let receipt =
-                Receipt { dot: dot(5), seen, partial: false, homes: replicas, hints, placement: 1 };
+            let receipt = Receipt {
+                dot: dot(5),
+                seen,
+                partial: false,
+                homes: replicas,
+                hints,
+                placement: 1,
+                unchecked: false,
+            };
             let op = Op { action: Action::Put(put), ..set };
             let op = OpRecord::of_the_past(1, op, (0, 10), End::Written(receipt));
             replaces_offer(sibling, &op, dot(5))

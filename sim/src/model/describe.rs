@@ -101,8 +101,9 @@ pub(crate) fn outcome(outcome: &Outcome) -> String {
             format!("read [{} | seen {}]{conflict}", shown.join(" "), seen(&read.seen))
         }
         Outcome::Written(receipt) => {
+            let unchecked = if receipt.unchecked { ", unchecked" } else { "" };
             format!(
-                "OK {} replicas {:?} hints {:?}",
+                "OK {} replicas {:?} hints {:?}{unchecked}",
                 dot(receipt.dot),
                 receipt.homes,
                 receipt.hints
@@ -115,7 +116,8 @@ pub(crate) fn outcome(outcome: &Outcome) -> String {
 /// A failure.
 pub(crate) fn failure(failed: &Failure) -> String {
     let maybe = if failed.maybe_applied { "maybe applied" } else { "not applied" };
-    format!("failed: {} ({maybe}); missing {:?}", failed.reason, failed.missing)
+    let cause = failed.zone_shortage.map_or_else(|| failed.reason.to_string(), |it| it.to_string());
+    format!("failed: {cause} ({maybe}); missing {:?}", failed.missing)
 }
 
 /// A message between nodes.
@@ -145,9 +147,7 @@ fn data_message(partition: Partition, message: &PeerMessage) -> String {
             format!("Read {form}{name}{hint}{known}, call {}", read.call.0)
         }
         PeerMessage::Offer(it) => format!("Offer {}", write(&it.write, partition)),
-        PeerMessage::Oversized { .. }
-        | PeerMessage::ZoneFailure(..)
-        | PeerMessage::OfferReply { .. } => {
+        PeerMessage::Oversized { .. } | PeerMessage::OfferReply { .. } => {
             format!("{message:?}")
         }
         PeerMessage::ReadReply { call, round, answer, .. } => {
@@ -176,7 +176,6 @@ fn data_message(partition: Partition, message: &PeerMessage) -> String {
         PeerMessage::ForwardReply { call, answer } => {
             let said = match answer {
                 ForwardAnswer::Ended(end) => outcome(end),
-                ForwardAnswer::Unchecked(receipt) => format!("unchecked {}", dot(receipt.dot)),
                 ForwardAnswer::NotBegun => "not started".into(),
                 ForwardAnswer::TooLate => "too late to start".into(),
                 ForwardAnswer::NoSession => "no such session".into(),

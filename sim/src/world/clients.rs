@@ -139,6 +139,11 @@ impl World {
 
     /// A worker has answered.
     pub(crate) fn reply(&mut self, node: usize, ticket: Ticket, mut outcome: Outcome) {
+        if let Outcome::Failed(failure) = &outcome {
+            self.zone_failures.extend(failure.zone_shortage);
+        } else if outcome.is_unchecked() {
+            self.unchecked(ticket);
+        }
         let Ok(attempt) = usize::try_from(ticket.0) else { return };
         let Some(open) = self.history.attempts.get(attempt) else {
             return self.observer.foreign_answer(self.time, node, ticket);

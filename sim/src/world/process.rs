@@ -9,9 +9,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use coterie::base::types::{Boot, NodeId, Stamp, TraceContext};
 use coterie::protocol::control::ControlInput;
-use coterie::protocol::model::op::Outcome;
 use coterie::protocol::model::record::Outline;
-use coterie::protocol::model::scan::Agreement;
 use coterie::protocol::ring::progress::Progresses;
 use coterie::protocol::step::{Change, CommitId, Page, ReadFailed, Space, Token};
 use coterie::protocol::wire::message::{Body, Header, Packet};
@@ -305,27 +303,12 @@ impl World {
     fn carry(&mut self, at: usize, worker: usize, effect: WorkerEffect) {
         self.trace.effect(self.time, at, &effect);
         match effect {
-            WorkerEffect::UncheckedReply(ticket, receipt) => {
-                self.trace.say(self.time, Some(at), || "skips a majority check".into());
-                self.unchecked(ticket);
-                self.reply(at, ticket, Outcome::Written(receipt));
-            }
-            WorkerEffect::ZoneFailure(ticket, why, failure) => {
-                self.zone_failures.push(why);
-                self.reply(at, ticket, Outcome::Failed(failure));
-            }
             WorkerEffect::LateReply(ticket, outcome) => self.on_late_reply(at, ticket, outcome),
             WorkerEffect::RegisterReply(ticket, result) => self.register_reply(at, ticket, result),
             WorkerEffect::Reserved(ticket, answers) => self.reserved(worker, ticket, answers),
             WorkerEffect::Publish(publication) => self.publish(at, worker, publication),
             WorkerEffect::Run(id, job) => self.begin_job(at, id, job),
             WorkerEffect::Oversized(..) => unreachable!("ordinary keys have no allowance here"),
-            WorkerEffect::IncompletePage(ticket, page) => {
-                self.page_leaves(at, ticket, Ok(page), Agreement::Incomplete);
-            }
-            WorkerEffect::DivergentPage(ticket, page) => {
-                self.page_leaves(at, ticket, Ok(page), Agreement::Divergent);
-            }
             WorkerEffect::Read { token, space, key } => {
                 self.begin_read(at, worker, token, space, key);
             }
@@ -359,9 +342,7 @@ impl World {
                 self.send_data(at, to, trace, Body::Data(partition, message));
             }
             WorkerEffect::Reply(ticket, outcome) => self.reply(at, ticket, outcome),
-            WorkerEffect::ScanReply(ticket, page) => {
-                self.page_leaves(at, ticket, page, Agreement::Unanimous);
-            }
+            WorkerEffect::ScanReply(ticket, page) => self.page_leaves(at, ticket, page),
             WorkerEffect::ProbeReply(ticket, empty) => self.probe_leaves(at, ticket, &empty),
             WorkerEffect::ListReply(ticket, listing) => self.listing_leaves(at, ticket, &listing),
             WorkerEffect::Reachable(peer, up) => {

@@ -145,20 +145,21 @@ impl World {
         &mut self,
         node: usize,
         ticket: Ticket,
-        page: Result<MergedPage, Failure>,
-        agreement: Agreement,
+        page: Result<(MergedPage, Agreement), Failure>,
     ) {
         let Some(scan) = self.mark_answered(node, ticket) else { return };
         let line = || match &page {
-            Ok(page) => format!("→ scanner: {} keys, next {:?}", page.entries.len(), page.next),
+            Ok((page, _)) => {
+                format!("→ scanner: {} keys, next {:?}", page.entries.len(), page.next)
+            }
             Err(failure) => format!("→ scanner: {:?}", failure.reason),
         };
         self.trace.say(self.time, Some(node), line);
         if let Some(turn) = scan.turn {
-            self.history.pages.extend(page.ok().map(|page| (turn, page)));
+            self.history.pages.extend(page.ok().map(|(page, _)| (turn, page)));
             return self.schedule(WAY, Event::Planned(turn));
         }
-        let Ok(page) = page else { return };
+        let Ok((page, agreement)) = page else { return };
         if let Some(group) = scan.group {
             return self.advance_group_scan(node, group, page, agreement);
         }

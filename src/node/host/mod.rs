@@ -49,7 +49,7 @@ use crate::base::sync::pool::ThreadPool;
 use crate::base::types::{Mono, NodeId, NodeName, Partition, TraceContext};
 use crate::peers::bus::Bus;
 use crate::peers::quiet::Quiet;
-use crate::ports::node::{Reply, Scanned};
+use crate::ports::node::Scanned;
 use crate::ports::redis;
 use crate::protocol::model::names::{Listing, NameQuery};
 use crate::protocol::model::op::{Failure, Op, Outcome, Reason};
@@ -151,7 +151,7 @@ impl<C: HostedWorker> Host<C> {
         }
         // If the node has failed, the turn did not run. Dropping the sender fails the request.
         drop(request);
-        answered.unwrap_or_else(move |_| -> Attempt { Ok(Outcome::Failed(cut_off(is_put)).into()) })
+        answered.unwrap_or_else(move |_| -> Attempt { Ok(Outcome::Failed(cut_off(is_put))) })
     }
 
     /// Starts requests together, and returns their future replies in order. Those of one worker share
@@ -169,9 +169,10 @@ impl<C: HostedWorker> Host<C> {
         for op in ops {
             let (answer, answered) = oneshot::channel();
             let is_put = op.action.is_write();
-            replies.push(answered.unwrap_or_else(move |_| -> Attempt {
-                Ok(Outcome::Failed(cut_off(is_put)).into())
-            }));
+            replies.push(
+                answered
+                    .unwrap_or_else(move |_| -> Attempt { Ok(Outcome::Failed(cut_off(is_put))) }),
+            );
             match partitions {
                 Some(partitions) => groups[self.index(op.partition(partitions))].push((op, answer)),
                 // The placement may arrive at any moment, so each request finds its own worker.
@@ -644,9 +645,9 @@ impl<C> Host<C> {
     }
 }
 
-/// The reply to a request that got no room.
-pub(super) fn overloaded() -> Reply {
-    Outcome::Failed(Failure::before(Reason::Overloaded)).into()
+/// The outcome of a request that got no room.
+pub(super) fn overloaded() -> Outcome {
+    Outcome::Failed(Failure::before(Reason::Overloaded))
 }
 
 /// The failure of a request that was unanswered when the node stopped. A write may have reached a replica by then,

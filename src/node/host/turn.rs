@@ -31,12 +31,11 @@ use crate::node::top::recorder::Recorder;
 use crate::node::top::slow::SlowRequests;
 use crate::peers::Wake;
 use crate::peers::quiet::Quiet;
-use crate::ports::node::Reply;
+use crate::ports::node::Scanned;
 use crate::protocol::control::ControlInput;
 use crate::protocol::model::names::Listing;
 use crate::protocol::model::op::{Failure, Outcome, Reason};
 use crate::protocol::model::register::{Job, Refusal, RegisterError, RegisterResult, Reservation};
-use crate::protocol::model::scan::Agreement;
 use crate::protocol::ring::placement::View;
 use crate::protocol::ring::progress::{Progresses, RingProgress};
 use crate::protocol::step::{Conditions, MergedPage, Page, ReadFailed, Space, Ticket, Token};
@@ -51,8 +50,8 @@ pub(super) const NEVER: u64 = u64::MAX;
 /// A reader's thread delivers a larger record itself, so that such records do not pile up while the worker is busy.
 const POSTED_BYTES_MAX: usize = 32 << 10;
 
-/// The reply to a request, unless it exceeds its allowance.
-pub(in crate::node) type Attempt = Result<Reply, Oversized>;
+/// The outcome of a request, unless it exceeds its allowance.
+pub(in crate::node) type Attempt = Result<Outcome, Oversized>;
 
 /// The same for a page of a range.
 pub(in crate::node) type RangeAttempt = Result<Result<MergedPage, Failure>, Oversized>;
@@ -215,7 +214,7 @@ pub(super) struct HostedState<C> {
 /// Who waits for an answer.
 pub(super) enum Waiter {
     Op(oneshot::Sender<Attempt>),
-    Scan(oneshot::Sender<Result<(MergedPage, Agreement), Failure>>),
+    Scan(oneshot::Sender<Scanned>),
     Range(oneshot::Sender<RangeAttempt>),
     Probe(oneshot::Sender<Vec<Partition>>),
     List(oneshot::Sender<Box<Listing>>),
@@ -338,15 +337,6 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
         self.record(&effect);
         let around = &self.host.around;
         match effect {
-            WorkerEffect::UncheckedReply(ticket, receipt) => {
-                self.host.unchecked.fetch_add(1, Ordering::Relaxed);
-                let reply = Reply::from(Outcome::Written(receipt));
-                self.reply(ticket, Ok(Reply { unchecked: true, ..reply }));
-            }
-            WorkerEffect::ZoneFailure(ticket, why, failure) => {
-                let reply = Reply::from(Outcome::Failed(failure));
-                self.reply(ticket, Ok(Reply { zone_shortage: Some(why), ..reply }));
-            }
             WorkerEffect::RegisterReply(ticket, result) => self.reply_register(ticket, result),
             WorkerEffect::Reserved(ticket, answers) => {
                 if let Some(Waiter::Reserve(answer)) = self.state.waiting.remove(&ticket) {
@@ -355,12 +345,6 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
             }
             WorkerEffect::LateReply(ticket, outcome) => self.reply_late(ticket, outcome),
             WorkerEffect::Publish(publication) => self.host.publisher.push(*publication),
-            WorkerEffect::IncompletePage(ticket, page) => {
-                self.reply_page(ticket, Ok((page, Agreement::Incomplete)));
-            }
-            WorkerEffect::DivergentPage(ticket, page) => {
-                self.reply_page(ticket, Ok((page, Agreement::Divergent)));
-            }
             WorkerEffect::Oversized(ticket, size) => self.reply(ticket, Err(size)),
             WorkerEffect::Run(id, job) => self.wakeups.jobs.push((id, job)),
             WorkerEffect::Read { token, space, key } => {
@@ -390,14 +374,16 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
             WorkerEffect::Reply(ticket, outcome) => {
                 if let Outcome::Failed(failure) = &outcome {
                     count_overload(failure);
+                } else if outcome.is_unchecked() {
+                    self.host.unchecked.fetch_add(1, Ordering::Relaxed);
                 }
-                self.reply(ticket, Ok(outcome.into()));
+                self.reply(ticket, Ok(outcome));
             }
             WorkerEffect::ScanReply(ticket, page) => {
                 if let Err(failure) = &page {
                     count_overload(failure);
                 }
-                self.reply_page(ticket, page.map(|page| (page, Agreement::Unanimous)));
+                self.reply_page(ticket, page);
             }
             WorkerEffect::ProbeReply(ticket, empty) => self.reply_probe(ticket, empty),
             WorkerEffect::ListReply(ticket, listing) => self.reply_listing(ticket, listing),
@@ -473,7 +459,7 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
         }
     }
 
-    fn reply_page(&mut self, ticket: Ticket, page: Result<(MergedPage, Agreement), Failure>) {
+    fn reply_page(&mut self, ticket: Ticket, page: Scanned) {
         match self.state.waiting.remove(&ticket) {
             Some(Waiter::Scan(answer)) => _ = answer.send(page),
             Some(Waiter::Range(answer)) => _ = answer.send(Ok(page.map(|(page, _)| page))),

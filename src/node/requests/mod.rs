@@ -21,7 +21,7 @@ use self::window::{CALL_BYTES_MAX, Turn, Window};
 use super::host::{Attempt, Host, overloaded};
 use crate::base::types::{Partition, TraceContext};
 use crate::ports::admission::memory::{Charge, Need, SMALL_BYTES, tab};
-use crate::ports::node::{Reply, Scanned};
+use crate::ports::node::Scanned;
 use crate::protocol::model::op::{Action, Failure, Op, Outcome, Reason};
 use crate::protocol::model::query::RangeQuery;
 use crate::protocol::model::quorum::Consistency;
@@ -45,7 +45,7 @@ pub(super) struct Requests<'a> {
 }
 
 impl<'a> Requests<'a> {
-    pub async fn one(self, op: Op, trace: Trace) -> Reply {
+    pub async fn one(self, op: Op, trace: Trace) -> Outcome {
         self.count(std::slice::from_ref(&op));
         let Some(turn) = self.enter(std::slice::from_ref(&op)).await else { return overloaded() };
         let first = self.host.attempt(op.clone(), turn.allowance, micros(self.left()), trace);
@@ -57,8 +57,8 @@ impl<'a> Requests<'a> {
         self.finish(op, first, trace).await
     }
 
-    /// Returns the replies in order.
-    pub async fn many(self, ops: Vec<Op>, trace: Trace) -> Vec<Reply> {
+    /// Returns the outcomes in order.
+    pub async fn many(self, ops: Vec<Op>, trace: Trace) -> Vec<Outcome> {
         join_all(self.begin(ops, trace).await).await
     }
 
@@ -96,12 +96,12 @@ impl<'a> Requests<'a> {
         self.pending(self.host.page(query, micros(self.left())), allowance).await
     }
 
-    /// Starts requests together, and returns their future replies in order.
+    /// Starts requests together, and returns their future outcomes in order.
     pub async fn begin(
         self,
         ops: Vec<Op>,
         trace: Trace,
-    ) -> Vec<impl Future<Output = Reply> + use<'a>> {
+    ) -> Vec<impl Future<Output = Outcome> + use<'a>> {
         self.count(&ops);
         let Some(turn) = self.enter(&ops).await else {
             return ops.iter().map(|_| Either::Right(ready(overloaded()))).collect();
@@ -136,7 +136,7 @@ impl<'a> Requests<'a> {
         begun: Vec<F>,
         turn: Turn<'a>,
         trace: Trace,
-    ) -> impl Iterator<Item = impl Future<Output = Reply> + use<'a, F>> + use<'a, F> {
+    ) -> impl Iterator<Item = impl Future<Output = Outcome> + use<'a, F>> + use<'a, F> {
         let turn = Arc::new(turn);
         ops.into_iter().zip(begun).map(move |(op, first)| {
             let (first, turn) = (self.pending(first, turn.allowance), turn.clone());
@@ -183,9 +183,9 @@ impl<'a> Requests<'a> {
         self.window.enter(ops.len(), writes, self.left()).await
     }
 
-    async fn finish(self, op: Op, first: Attempt, trace: Trace) -> Reply {
+    async fn finish(self, op: Op, first: Attempt, trace: Trace) -> Outcome {
         let size = match first {
-            Ok(reply) => return reply,
+            Ok(outcome) => return outcome,
             Err(size) => size,
         };
         let op = &op;
@@ -284,7 +284,7 @@ pub(super) fn micros(timeout: Duration) -> u64 {
 }
 
 fn keep_read(attempt: &Attempt) {
-    if let Ok(Reply { outcome: Outcome::Read(read), .. }) = attempt {
+    if let Ok(Outcome::Read(read)) = attempt {
         tab::keep(read.visible.iter().map(|it| it.value.len()).sum());
     }
 }

@@ -52,7 +52,7 @@ pub(super) async fn until(what: &str, handles: &[&NodeHandle], is: impl Fn(&Node
 
 pub(super) async fn set(handle: &NodeHandle, key: &str, value: &'static str) -> Outcome {
     let op = Op::set(Key::new(key.to_owned()).unwrap(), value.into(), Consistency::Quorum);
-    handle.put(op, Duration::from_secs(5), None).await.outcome
+    handle.put(op, Duration::from_secs(5), None).await
 }
 
 pub(super) async fn get(handle: &NodeHandle, key: &str) -> Option<Bytes> {

@@ -20,7 +20,7 @@ use crate::peers::{Limits, Peers};
 use crate::protocol::model::op::{Action, Failure, Op, Outcome, ReadOutcome, Reason};
 use crate::protocol::model::quorum::Consistency;
 use crate::protocol::model::record::VersionVector;
-use crate::protocol::model::scan::{ScanFilter, ScanQuery};
+use crate::protocol::model::scan::{Agreement, ScanFilter, ScanQuery};
 use crate::protocol::ring::placement::{Member, Placement, View};
 use crate::protocol::step::{
     Change, CommitId, Conditions, MergedPage, Space, Stats, Ticket, Token,
@@ -116,7 +116,8 @@ impl HostedWorker for Toy {
             }
             WorkerInput::Scanned(token, page) => {
                 assert!(page.is_ok_and(|page| page.done));
-                out.push(WorkerEffect::ScanReply(Ticket(token.0), Ok(MergedPage::default())));
+                let page = (MergedPage::default(), Agreement::Unanimous);
+                out.push(WorkerEffect::ScanReply(Ticket(token.0), Ok(page)));
             }
             WorkerInput::Message(..) => self.stats.passed += 1,
             WorkerInput::Conditions(it) => self.stats.in_flight = u64::from(!it.draining),
@@ -198,13 +199,13 @@ fn set() -> Op {
 }
 
 async fn run(host: &Host<Toy>, op: Op, timeout_micros: u64) -> Outcome {
-    host.attempt(op, Allowance::UNLIMITED, timeout_micros, None).await.unwrap().outcome
+    host.attempt(op, Allowance::UNLIMITED, timeout_micros, None).await.unwrap()
 }
 
 async fn run_many(host: &Host<Toy>, ops: Vec<Op>) -> Vec<Outcome> {
     let mut outcomes = Vec::new();
     for attempt in host.begin_all(ops, Allowance::UNLIMITED, SECOND, None).await {
-        outcomes.push(attempt.await.unwrap().outcome);
+        outcomes.push(attempt.await.unwrap());
     }
     outcomes
 }

@@ -102,13 +102,9 @@ impl SlowRequests {
                 part => self.waits.on_sent(now, *to, &part),
             },
             WorkerEffect::Reply(ticket, _)
-            | WorkerEffect::UncheckedReply(ticket, _)
-            | WorkerEffect::ZoneFailure(ticket, ..)
             | WorkerEffect::Oversized(ticket, _)
             | WorkerEffect::RegisterReply(ticket, _)
-            | WorkerEffect::ScanReply(ticket, _)
-            | WorkerEffect::DivergentPage(ticket, _)
-            | WorkerEffect::IncompletePage(ticket, _) => {
+            | WorkerEffect::ScanReply(ticket, _) => {
                 let own = &mut self.running[slot(ticket.0, RUNNING_SLOTS)];
                 let request = own.take_if(|running| running.ticket == *ticket);
                 if let Some(request) = request.or_else(|| self.displaced.remove(ticket))
@@ -213,7 +209,6 @@ impl Target {
 fn outcome(reply: &WorkerEffect) -> Option<(&'static str, Option<&Failure>)> {
     let name = match reply {
         WorkerEffect::Reply(_, Outcome::Failed(failure))
-        | WorkerEffect::ZoneFailure(_, _, failure)
         | WorkerEffect::ScanReply(_, Err(failure)) => {
             let name = match failure.reason {
                 Reason::QuorumNotReached | Reason::CoordinatorSilent | Reason::HintsFull => {

@@ -193,7 +193,6 @@ impl Part {
                 Self::Answer(SESSION)
             }
             PeerMessage::ForwardReply { call, .. }
-            | PeerMessage::ZoneFailure(call, ..)
             | PeerMessage::Register(RegisterMessage::Reply { call, .. }) => Self::Result(*call),
             _ => Self::Other,
         }

@@ -6,6 +6,7 @@ use super::context::{Context, ContextError};
 use super::quorum::{Consistency, QuorumKind};
 use super::record::{Conflict, Seen};
 use crate::base::types::{ClusterId, Dot, Key, Mono, NodeName, Partition, RequestId, Wall};
+use crate::protocol::ring::zones::ZoneShortage;
 
 /// One request for one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -104,6 +105,8 @@ pub struct Receipt {
     pub hints: Vec<NodeName>,
     /// The placement version that it was written under.
     pub placement: u32,
+    /// Whether it had no context, and did not read, or was not stored by, a majority of its replicas.
+    pub unchecked: bool,
 }
 
 /// Why an op failed, and whether it may have taken effect.
@@ -121,6 +124,8 @@ pub struct Failure {
     pub maybe_applied: bool,
     /// Whether enough nodes were up for the same request with `sloppy`.
     pub sloppy_would_work: bool,
+    /// Set if a write has missed its quorum because of `replication.min_zones`.
+    pub zone_shortage: Option<ZoneShortage>,
 }
 
 /// Why an op failed.
@@ -246,6 +251,13 @@ impl Op {
     }
 }
 
+impl Outcome {
+    /// Whether it acknowledges an [unchecked](Receipt::unchecked) write.
+    pub fn is_unchecked(&self) -> bool {
+        matches!(self, Self::Written(receipt) if receipt.unchecked)
+    }
+}
+
 impl ReadOutcome {
     /// The context to give to the client: partial if `shown_all` is false and siblings are hidden.
     #[must_use]
@@ -276,6 +288,7 @@ impl Failure {
             missing: vec![],
             maybe_applied: false,
             sloppy_would_work: false,
+            zone_shortage: None,
         }
     }
 

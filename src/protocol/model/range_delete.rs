@@ -65,6 +65,7 @@ mod tests {
             homes: vec![],
             hints: vec![],
             placement: 1,
+            unchecked: false,
         });
         let refusal = Failure::before(Reason::Overloaded);
         let refused = Outcome::Failed(refusal.clone());

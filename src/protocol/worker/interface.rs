@@ -19,15 +19,14 @@ use super::continuation::OpId;
 use crate::base::types::{Key, Mono, NodeId, NodeName, Partition, RequestId, Stamp, TraceContext};
 use crate::protocol::broadcast::publish::Message;
 use crate::protocol::model::names::{Listing, NameQuery};
-use crate::protocol::model::op::{Failure, Op, Outcome, Receipt};
+use crate::protocol::model::op::{Failure, Op, Outcome};
 use crate::protocol::model::query::RangeQuery;
 use crate::protocol::model::register::{
     Answer, Claim, Job, Place, RegisterResult, Request, Reservation,
 };
-use crate::protocol::model::scan::{ProbeQuery, RangeScan, ScanQuery};
+use crate::protocol::model::scan::{Agreement, ProbeQuery, RangeScan, ScanQuery};
 use crate::protocol::ring::placement::View;
 use crate::protocol::ring::progress::RingProgress;
-use crate::protocol::ring::zones::ZoneShortage;
 use crate::protocol::step::{
     Change, CommitId, Conditions, MergedPage, Page, Reach, ReadFailed, Space, Ticket, Token,
 };
@@ -152,10 +151,6 @@ pub enum WorkerEffect {
     // Clients.
     /// Answer [`WorkerInput::Client`].
     Reply(Ticket, Outcome),
-    /// Acknowledge a write without a context that did not read, or was not stored by, a majority.
-    UncheckedReply(Ticket, Receipt),
-    /// Fail a write because of `replication.min_zones`.
-    ZoneFailure(Ticket, ZoneShortage, Failure),
     /// Refuse a [`WorkerInput::Client`] or [`WorkerInput::RangePage`] that exceeds its allowance.
     Oversized(Ticket, Oversized),
     /// Answer [`WorkerInput::Late`].
@@ -165,11 +160,7 @@ pub enum WorkerEffect {
     /// Answer [`WorkerInput::Reserve`], in the order of the claims.
     Reserved(Ticket, Vec<Reservation>),
     /// Answer [`WorkerInput::ScanPage`] or [`WorkerInput::RangePage`].
-    ScanReply(Ticket, Result<MergedPage, Failure>),
-    /// Answer a partial scan with a page that fewer than R replicas contributed to.
-    IncompletePage(Ticket, MergedPage),
-    /// Replaces `ScanReply` for a page of registers on which the replicas differ.
-    DivergentPage(Ticket, MergedPage),
+    ScanReply(Ticket, Result<(MergedPage, Agreement), Failure>),
     /// Answer a prefix probe with the partitions in which R replicas hold no record with the prefix.
     ProbeReply(Ticket, Vec<Partition>),
     /// Answer [`WorkerInput::List`]. It covers the partitions for which R replicas have answered.

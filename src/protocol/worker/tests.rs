@@ -52,7 +52,7 @@ use crate::protocol::model::quorum::Consistency;
 use crate::protocol::model::record::{
     Content, Outline, Record, Sealed, Seen, Sibling, VersionVector,
 };
-use crate::protocol::model::scan::{ScanFilter, ScanQuery};
+use crate::protocol::model::scan::{Agreement, ScanFilter, ScanQuery};
 use crate::protocol::ring::placement::{Member, Placement, View};
 use crate::protocol::ring::progress::RingProgress;
 use crate::protocol::ring::zones::ZoneShortage;
@@ -362,21 +362,13 @@ impl Cluster {
                 self.messages.push_back((node, to, partition, message));
             }
             WorkerEffect::Reply(ticket, outcome) => {
+                match &outcome {
+                    Outcome::Written(receipt) if receipt.unchecked => self.unchecked.push(node),
+                    Outcome::Failed(failure) => self.zone_failures.extend(failure.zone_shortage),
+                    Outcome::Written(_) | Outcome::Read(_) => {}
+                }
                 let earlier = self.replies.insert(ticket, outcome);
                 assert!(earlier.is_none(), "{ticket:?} answered twice");
-            }
-            WorkerEffect::UncheckedReply(ticket, receipt) => {
-                self.unchecked.push(node);
-                return self
-                    .carry_out(node, WorkerEffect::Reply(ticket, Outcome::Written(receipt)));
-            }
-            WorkerEffect::ZoneFailure(ticket, why, failure) => {
-                self.zone_failures.push(why);
-                return self.carry_out(node, WorkerEffect::Reply(ticket, Outcome::Failed(failure)));
-            }
-            WorkerEffect::IncompletePage(_, page) => {
-                self.incomplete_pages += 1;
-                self.pages.push(Ok(page));
             }
             WorkerEffect::Oversized(_, size) => self.oversized.push(size),
             WorkerEffect::RegisterReply(..)
@@ -388,8 +380,12 @@ impl Cluster {
             | WorkerEffect::LateReply(..)
             | WorkerEffect::RegistersInUse => {}
             WorkerEffect::Event(event) => self.events.push((node, event)),
-            WorkerEffect::ScanReply(_, page) => self.pages.push(page),
-            WorkerEffect::DivergentPage(_, page) => self.pages.push(Ok(page)),
+            WorkerEffect::ScanReply(_, page) => {
+                if matches!(page, Ok((_, Agreement::Incomplete))) {
+                    self.incomplete_pages += 1;
+                }
+                self.pages.push(page.map(|(page, _)| page));
+            }
             WorkerEffect::ProbeReply(_, empty) => self.probes.push(empty),
             WorkerEffect::ListReply(_, listing) => self.listings.push(*listing),
             WorkerEffect::Progress(progress) => self.progress[node] = progress,

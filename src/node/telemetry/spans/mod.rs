@@ -386,16 +386,15 @@ fn part(message: &PeerMessage) -> Part {
         PeerMessage::Offer(offer) => Part::Question("peer write", offer.write.call),
         PeerMessage::OfferReply { call, answer } if !answer.is_match() => Part::Answer(*call, true),
         PeerMessage::Forward(forward) => Part::Question("peer coordinate", forward.call),
-        PeerMessage::ReadReply { call, .. }
-        | PeerMessage::Oversized { call, .. }
-        | PeerMessage::ZoneFailure(call, ..) => Part::Answer(*call, true),
+        PeerMessage::ReadReply { call, .. } | PeerMessage::Oversized { call, .. } => {
+            Part::Answer(*call, true)
+        }
         PeerMessage::WriteReply { call, answer } => {
             Part::Answer(*call, matches!(answer, WriteAnswer::Stored(_)))
         }
-        PeerMessage::ForwardReply { call, answer } => Part::Answer(
-            *call,
-            matches!(answer, ForwardAnswer::Ended(_) | ForwardAnswer::Unchecked(_)),
-        ),
+        PeerMessage::ForwardReply { call, answer } => {
+            Part::Answer(*call, matches!(answer, ForwardAnswer::Ended(_)))
+        }
         PeerMessage::OpenSession(_)
         | PeerMessage::Session { .. }
         | PeerMessage::OpenSessions(_)

@@ -16,7 +16,6 @@ use super::convert::{self, Answering, Level, Resolution};
 use crate::base::types::{ClusterId, Mono};
 use crate::ports::admission::access::Grant;
 use crate::ports::error;
-use crate::ports::node::Reply;
 use crate::ports::request::Fields;
 use crate::ports::settings::batch_bytes_max;
 use crate::proto;
@@ -152,13 +151,13 @@ impl Batch {
 
     pub(crate) fn written(
         self,
-        replies: Vec<Reply>,
+        outcomes: Vec<Outcome>,
         cluster: ClusterId,
     ) -> Vec<proto::BatchSetResult> {
         use proto::batch_set_result::Result as Is;
         let unanswered = || error::defect("a key of the batch has no result");
-        let written = |asked: Answering, reply| convert::written(reply, cluster, &asked);
-        let results = self.results(replies.into_iter().map(Some), unanswered, written);
+        let written = |asked: Answering, outcome| convert::written(outcome, cluster, &asked);
+        let results = self.results(outcomes.into_iter().map(Some), unanswered, written);
         let result = |result| match result {
             Ok((context, receipt)) => {
                 Is::Ok(proto::SetResponse { context, receipt: Some(receipt), clock: None })

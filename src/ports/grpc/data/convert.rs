@@ -6,7 +6,6 @@ use bytes::Bytes;
 use tonic::Status;
 
 use crate::base::types::{ClusterId, Key, Mono};
-use crate::ports::node::Reply;
 use crate::ports::request::Fields;
 use crate::ports::{conflict, error};
 use crate::proto;
@@ -171,15 +170,15 @@ pub(super) fn shown(
 
 /// The context and the receipt of a write.
 pub(super) fn written(
-    reply: Reply,
+    outcome: Outcome,
     cluster: ClusterId,
     asked: &Answering,
 ) -> Result<(Bytes, proto::Receipt), Status> {
-    match reply.outcome {
+    match outcome {
         Outcome::Written(written) => {
-            Ok((written.context(cluster, &asked.key).encode(), receipt(written, reply.unchecked)))
+            Ok((written.context(cluster, &asked.key).encode(), receipt(written)))
         }
-        Outcome::Failed(failure) => Err(match reply.zone_shortage {
+        Outcome::Failed(failure) => Err(match failure.zone_shortage {
             Some(why) => error::lacks_zones(why, &failure, &asked.action),
             None => error::failed(&failure, &asked.action),
         }),
@@ -193,7 +192,7 @@ pub(super) fn deleted(written: proto::SetResponse) -> proto::DeleteResponse {
     proto::DeleteResponse { context, receipt, clock }
 }
 
-fn receipt(receipt: Receipt, unchecked: bool) -> proto::Receipt {
+fn receipt(receipt: Receipt) -> proto::Receipt {
     let mut dot = String::with_capacity(DOT_BYTES);
     write!(dot, "{:?}", receipt.dot).expect("a string takes any write");
     proto::Receipt {
@@ -201,6 +200,6 @@ fn receipt(receipt: Receipt, unchecked: bool) -> proto::Receipt {
         homes: receipt.homes.into_iter().map(String::from).collect(),
         hints: receipt.hints.into_iter().map(String::from).collect(),
         placement: receipt.placement,
-        unchecked,
+        unchecked: receipt.unchecked,
     }
 }

@@ -186,10 +186,10 @@ impl<B: NodeApi> KvService<B> {
         })?;
         let asked = Answering::of(&op);
         unless_given_up().await;
-        let reply = self.backend.put(op, call.timeout, call.traced.context()).await;
-        call.traced.note_outcomes([&reply.outcome]);
-        call.unchecked = reply.unchecked.then(|| MetadataValue::from_static("true"));
-        let (context, receipt) = written(reply, cluster, &asked)?;
+        let outcome = self.backend.put(op, call.timeout, call.traced.context()).await;
+        call.traced.note_outcomes([&outcome]);
+        call.unchecked = outcome.is_unchecked().then(|| MetadataValue::from_static("true"));
+        let (context, receipt) = written(outcome, cluster, &asked)?;
         Ok(proto::SetResponse { context, receipt: Some(receipt), clock: Some(self.reading()) })
     }
 
@@ -246,11 +246,11 @@ impl<B: NodeApi> KvService<B> {
         let mut batch = Batch::of_sets(entries, common, start_by, &call.grant);
         unless_given_up().await;
         let ops = std::mem::take(&mut batch.ops);
-        let replies = self.backend.put_many(ops, call.timeout, call.traced.context()).await;
-        let unchecked = replies.iter().filter(|reply| reply.unchecked).count();
+        let outcomes = self.backend.put_many(ops, call.timeout, call.traced.context()).await;
+        let unchecked = outcomes.iter().filter(|it| it.is_unchecked()).count();
         call.unchecked = (unchecked > 0).then(|| unchecked.into());
-        call.note_batch(replies.iter().map(|reply| &reply.outcome));
-        let results = batch.written(replies, common.cluster);
+        call.note_batch(outcomes.iter());
+        let results = batch.written(outcomes, common.cluster);
         Ok(proto::BatchSetResponse { results, clock: Some(self.reading()) })
     }
 

@@ -141,13 +141,13 @@ pub(super) async fn delete<B: NodeApi>(
     call.traced.details.batch_size = Some(ops.len());
     unless_given_up().await;
     let action = ops.first().map(|op| op.action.clone());
-    let replies = service.backend.put_many(ops, budget.left(), call.traced.context()).await;
-    call.traced.note_outcomes(replies.iter().map(|reply| &reply.outcome));
-    let failure = range_delete::failure_of(replies.iter().map(|reply| &reply.outcome));
+    let outcomes = service.backend.put_many(ops, budget.left(), call.traced.context()).await;
+    call.traced.note_outcomes(&outcomes);
+    let failure = range_delete::failure_of(&outcomes);
     if let Some((failure, action)) = failure.zip(action) {
         return Err(error::failed(&failure, &action));
     }
-    let deleted = u32::try_from(replies.len()).unwrap_or(u32::MAX);
+    let deleted = u32::try_from(outcomes.len()).unwrap_or(u32::MAX);
     Ok(proto::DeleteRangeResponse { deleted, page_token, clock: Some(service.reading()) })
 }
 

@@ -153,6 +153,7 @@ fn forwarding(record: &Record) -> Vec<PeerMessage> {
         homes: vec![name(0), name(1)],
         hints: vec![name(3)],
         placement: 7,
+        unchecked: false,
     };
     let ended =
         |outcome| PeerMessage::ForwardReply { call: CALL, answer: ForwardAnswer::Ended(outcome) };

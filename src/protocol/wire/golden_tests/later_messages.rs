@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::first_messages::{CALL, PARTITION, ROUND, dot, key, name};
 use crate::base::types::{Boot, Mono, NodeId, Partition, RoundNumber, Wall};
 use crate::protocol::model::expiry::TimeRange;
-use crate::protocol::model::op::{Failure, Put, Reason, Receipt};
+use crate::protocol::model::op::{Failure, Outcome, Put, Reason, Receipt};
 use crate::protocol::model::quorum::{Consistency, QuorumKind};
 use crate::protocol::model::record::Record;
 use crate::protocol::model::record::digest::Digest;
@@ -80,8 +80,14 @@ fn forwarding(record: &Record) -> Vec<PeerMessage> {
         homes: vec![name(0)],
         hints: vec![name(3)],
         placement: 7,
+        unchecked: true,
     };
-    let failure = Failure::before(Reason::QuorumNotReached);
+    let ended =
+        |outcome| PeerMessage::ForwardReply { call: CALL, answer: ForwardAnswer::Ended(outcome) };
+    let failure = |shortage| Failure {
+        zone_shortage: Some(shortage),
+        ..Failure::before(Reason::QuorumNotReached)
+    };
     let (boot, lanes) = (Boot(21), [3, 4, 63].into_iter().collect());
     let issued = vec![(3, Session { boot, nonce: 22, now: Mono(23) })];
     let rest = [4, 63].into_iter().collect();
@@ -91,9 +97,9 @@ fn forwarding(record: &Record) -> Vec<PeerMessage> {
         forward(MinZones::One, ALLOWANCE),
         forward(MinZones::Two, Allowance::UNLIMITED),
         forward(MinZones::Two, ALLOWANCE),
-        PeerMessage::ForwardReply { call: CALL, answer: ForwardAnswer::Unchecked(receipt) },
-        PeerMessage::ZoneFailure(CALL, ZoneShortage::Layout, failure.clone()),
-        PeerMessage::ZoneFailure(CALL, ZoneShortage::Unreachable, failure),
+        ended(Outcome::Written(receipt)),
+        ended(Outcome::Failed(failure(ZoneShortage::Layout))),
+        ended(Outcome::Failed(failure(ZoneShortage::Unreachable))),
     ]
 }
 

@@ -53,7 +53,7 @@ fn forwarding() -> Vec<PeerMessage> {
             PeerMessage::ForwardReply {
                 answer: ForwardAnswer::Ended(Outcome::Failed(failure)),
                 ..
-            } => {
+            } if failure.zone_shortage.is_none() => {
                 failure.sloppy_would_work = true;
             }
             _ => return None,

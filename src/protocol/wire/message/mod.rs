@@ -62,7 +62,7 @@ pub use self::sync::{SyncAnswer, SyncAsk, SyncDifference, SyncRange};
 use super::allowance::Allowance;
 use super::codec::DecodeError;
 use crate::base::types::{Boot, Dot, Key, Mono, NodeName, Partition, RecordHash, RoundNumber};
-use crate::protocol::model::op::{Outcome, Put, Receipt};
+use crate::protocol::model::op::{Outcome, Put};
 use crate::protocol::model::quorum::{Consistency, QuorumKind};
 use crate::protocol::model::record::{Content, Record, Sealed, Sibling, VersionVector};
 use crate::protocol::model::scan::ScanFilter;
@@ -249,8 +249,6 @@ pub enum ForwardAnswer {
     NotBegun,
     /// The session is dead; open another. It certainly was not begun.
     NoSession,
-    /// It was acknowledged, but missed its majority check.
-    Unchecked(Receipt),
     /// It was not ready by [`ForwardRequest::start_by`]. It has changed nothing, and never will.
     TooLate,
 }

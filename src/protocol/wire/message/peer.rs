@@ -12,10 +12,8 @@ use super::{
 };
 use crate::base::types::{RoundNumber, Wall};
 use crate::protocol::model::expiry::TimeRange;
-use crate::protocol::model::op::Failure;
 use crate::protocol::model::record::Sealed;
 use crate::protocol::model::scan::RangeScan;
-use crate::protocol::ring::zones::ZoneShortage;
 use crate::protocol::wire::allowance::Oversized;
 
 /// What one worker sends to another about a partition.
@@ -50,8 +48,6 @@ pub enum PeerMessage {
     Forward(Box<ForwardRequest>),
     /// Says how a `Forward` has ended, or that it was not started.
     ForwardReply { call: CallId, answer: ForwardAnswer },
-    /// Fails a `Forward` for lack of a second zone.
-    ZoneFailure(CallId, ZoneShortage, Failure),
 
     // Admission.
     /// Refuses a `Read`, `Forward`, `Scan` or `Range` that would move more bytes than its sender has room for.

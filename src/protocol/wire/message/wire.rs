@@ -62,12 +62,7 @@ pub(super) fn encode_data(message: &PeerMessage, out: &mut impl Write) {
         PeerMessage::OpenSessions(open) => open.encode(out),
         PeerMessage::Sessions(sessions) => sessions.encode(out),
         PeerMessage::Forward(forward) => encode_forward(forward, out),
-        PeerMessage::ZoneFailure(call, why, it) => encode_zone_failure(*call, *why, it, out),
-        PeerMessage::ForwardReply { call, answer } => {
-            out.put_u8(8);
-            out.put_u64_le(call.0);
-            encode_forward_answer(answer, out);
-        }
+        PeerMessage::ForwardReply { call, answer } => encode_forward_reply(*call, answer, out),
         PeerMessage::Scan(scan) => encode_scan(scan, out),
         PeerMessage::ScanReply { call, answer } => {
             encode_scan_answer(answer, begin_call(10, *call, out));
@@ -128,11 +123,7 @@ pub(super) fn decode_data(tag: u8, r: &mut Reader) -> Result<PeerMessage, Decode
         Sessions::TAG => PeerMessage::Sessions(Box::new(Sessions::decode(r)?)),
         43 => decode_limited(r)?,
         44 => PeerMessage::Oversized { call: decode_call(r)?, size: Oversized(r.u32()?) },
-        46 => PeerMessage::ZoneFailure(
-            decode_call(r)?,
-            if r.bool()? { ZoneShortage::Layout } else { ZoneShortage::Unreachable },
-            decode_failure(r)?,
-        ),
+        46 => PeerMessage::ForwardReply { call: decode_call(r)?, answer: decode_zone_failure(r)? },
         47 | 50 => PeerMessage::Offer(Box::new(Offer {
             ttl_start: (tag == 50).then(|| r.u64().map(Wall)).transpose()?,
             write: decode_write(r)?,
@@ -188,13 +179,6 @@ fn encode_session(session: Session, time: Option<TimeRange>, out: &mut impl Writ
     if let Some(time) = time {
         encode_time(time, out);
     }
-}
-
-fn encode_zone_failure(call: CallId, why: ZoneShortage, failure: &Failure, out: &mut impl Write) {
-    out.put_u8(46);
-    out.put_u64_le(call.0);
-    out.bool(why == ZoneShortage::Layout);
-    encode_failure(failure, out);
 }
 
 fn encode_read(read: &ReadRequest, out: &mut impl Write) {
@@ -293,21 +277,25 @@ fn decode_write_answer(r: &mut Reader) -> Result<WriteAnswer, DecodeError> {
     })
 }
 
-fn encode_forward_answer(answer: &ForwardAnswer, out: &mut impl Write) {
+fn encode_forward_reply(call: CallId, answer: &ForwardAnswer, out: &mut impl Write) {
+    if let ForwardAnswer::Ended(Outcome::Failed(failure)) = answer
+        && let Some(shortage) = failure.zone_shortage
+    {
+        begin_call(46, call, out);
+        out.bool(shortage == ZoneShortage::Layout);
+        return encode_failure(failure, out);
+    }
+    begin_call(8, call, out);
     match answer {
         ForwardAnswer::NotBegun => out.put_u8(0),
         ForwardAnswer::NoSession => out.put_u8(1),
         ForwardAnswer::Ended(Outcome::Written(receipt)) => {
-            out.put_u8(2);
+            out.put_u8(if receipt.unchecked { 4 } else { 2 });
             encode_receipt(receipt, out);
         }
         ForwardAnswer::Ended(Outcome::Failed(failure)) => {
             out.put_u8(3);
             encode_failure(failure, out);
-        }
-        ForwardAnswer::Unchecked(receipt) => {
-            out.put_u8(4);
-            encode_receipt(receipt, out);
         }
         ForwardAnswer::TooLate => out.put_u8(5),
         ForwardAnswer::Ended(Outcome::Read(_)) => unreachable!("only writes are passed"),
@@ -318,12 +306,16 @@ fn decode_forward_answer(r: &mut Reader) -> Result<ForwardAnswer, DecodeError> {
     Ok(match r.u8()? {
         0 => ForwardAnswer::NotBegun,
         1 => ForwardAnswer::NoSession,
-        2 => ForwardAnswer::Ended(Outcome::Written(decode_receipt(r)?)),
-        3 => ForwardAnswer::Ended(Outcome::Failed(decode_failure(r)?)),
-        4 => ForwardAnswer::Unchecked(decode_receipt(r)?),
+        code @ (2 | 4) => ForwardAnswer::Ended(Outcome::Written(decode_receipt(code == 4, r)?)),
+        3 => ForwardAnswer::Ended(Outcome::Failed(decode_failure(None, r)?)),
         5 => ForwardAnswer::TooLate,
         _ => return Err(DecodeError::Malformed("answer to a passed request")),
     })
+}
+
+fn decode_zone_failure(r: &mut Reader) -> Result<ForwardAnswer, DecodeError> {
+    let shortage = if r.bool()? { ZoneShortage::Layout } else { ZoneShortage::Unreachable };
+    Ok(ForwardAnswer::Ended(Outcome::Failed(decode_failure(Some(shortage), r)?)))
 }
 
 fn encode_scan(scan: &ScanRequest, out: &mut impl Write) {
@@ -558,7 +550,7 @@ fn encode_receipt(receipt: &Receipt, out: &mut impl Write) {
     out.put_u32_le(receipt.placement);
 }
 
-fn decode_receipt(r: &mut Reader) -> Result<Receipt, DecodeError> {
+fn decode_receipt(unchecked: bool, r: &mut Reader) -> Result<Receipt, DecodeError> {
     let (dot, dots) = (decode_dot(r)?, VersionVector::decode(r)?);
     let (partial, has_heritage) = decode_listed(&TWO_FLAGS, r)?;
     Ok(Receipt {
@@ -568,6 +560,7 @@ fn decode_receipt(r: &mut Reader) -> Result<Receipt, DecodeError> {
         homes: list(r, 2, decode_name)?,
         hints: list(r, 2, decode_name)?,
         placement: r.u32()?,
+        unchecked,
     })
 }
 
@@ -600,12 +593,23 @@ fn encode_failure(failure: &Failure, out: &mut impl Write) {
     encode_listed(&TWO_FLAGS, (failure.maybe_applied, failure.sloppy_would_work), out);
 }
 
-fn decode_failure(r: &mut Reader) -> Result<Failure, DecodeError> {
+fn decode_failure(
+    zone_shortage: Option<ZoneShortage>,
+    r: &mut Reader,
+) -> Result<Failure, DecodeError> {
     let code = usize::try_from(r.varint()?).unwrap_or(usize::MAX);
     let reason = *REASONS.get(code).ok_or(DecodeError::Malformed("reason"))?;
     let (needed, reached, missing) = (r.u32()?, list(r, 2, decode_name)?, list(r, 2, decode_name)?);
     let (maybe_applied, sloppy_would_work) = decode_listed(&TWO_FLAGS, r)?;
-    Ok(Failure { reason, needed, reached, missing, maybe_applied, sloppy_would_work })
+    Ok(Failure {
+        reason,
+        needed,
+        reached,
+        missing,
+        maybe_applied,
+        sloppy_would_work,
+        zone_shortage,
+    })
 }
 
 fn encode_dot(dot: Dot, out: &mut impl Write) {

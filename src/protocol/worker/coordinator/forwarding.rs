@@ -37,7 +37,7 @@ use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::op::{Action, Failure, Op, Outcome, Reason};
 use crate::protocol::model::quorum::{Consistency, QuorumKind};
 use crate::protocol::ring::placement::Version;
-use crate::protocol::ring::zones::{MinZones, ZoneShortage};
+use crate::protocol::ring::zones::MinZones;
 use crate::protocol::timers::TimerKey;
 use crate::protocol::wire::allowance::{Allowance, Oversized};
 use crate::protocol::wire::feature::FeatureLevel;
@@ -78,8 +78,8 @@ struct ForwardedWrite {
     starts_until: Mono,
     /// The same for the attempt in flight.
     sent_starts_until: Mono,
-    /// An acknowledgement that waits for `starts_until`, and whether the write is unchecked.
-    withheld: Option<(Outcome, bool)>,
+    /// An acknowledgement that waits for `starts_until`.
+    withheld: Option<Outcome>,
     /// Whether a receiver was too late, or would be on a busy link. The next one is then awaited until the deadline.
     was_late: bool,
     /// Nodes that were sent the write and never answered. They may have started it.
@@ -350,9 +350,8 @@ impl Forwarder {
     ) {
         let Some(forwarded) = self.writes.get_mut(&op) else { return };
         let Some((node, _)) = forwarded.sent.take() else { return };
-        let (outcome, unchecked) = match answer {
-            ForwardAnswer::Ended(outcome) => (outcome, false),
-            ForwardAnswer::Unchecked(receipt) => (Outcome::Written(receipt), true),
+        let outcome = match answer {
+            ForwardAnswer::Ended(outcome) => outcome,
             ForwardAnswer::NotBegun => return self.forward_elsewhere(op, node, coordinator, cx),
             ForwardAnswer::TooLate => {
                 forwarded.was_late = true;
@@ -371,23 +370,9 @@ impl Forwarder {
         {
             cx.env.timers.cancel(forwarded.timer);
             forwarded.timer = cx.env.timers.set(forwarded.starts_until, Timer::Forward(op));
-            forwarded.withheld = Some((outcome, unchecked));
+            forwarded.withheld = Some(outcome);
         } else if let Some(forwarded) = self.remove(op, &mut cx.env) {
-            forwarded.relay(outcome, unchecked, &mut cx.env);
-        }
-    }
-
-    /// The receiver could not store the write in two zones.
-    pub fn on_zone_failure(
-        &mut self,
-        op: OpId,
-        why: ZoneShortage,
-        mut failure: Failure,
-        env: &mut Env,
-    ) {
-        if let Some(forwarded) = self.remove(op, env) {
-            failure.maybe_applied |= !forwarded.silent.is_empty();
-            forwarded.origin.fail_for_zones(why, failure, env);
+            forwarded.relay(outcome, &mut cx.env);
         }
     }
 
@@ -427,9 +412,9 @@ impl Forwarder {
     /// The deadline has passed, or the time for which an acknowledgement was withheld.
     pub fn on_timer(&mut self, op: OpId, coordinator: &mut Coordinator, cx: &mut Context) {
         match self.writes.get_mut(&op).and_then(|it| it.withheld.take()) {
-            Some((outcome, unchecked)) => {
+            Some(outcome) => {
                 if let Some(forwarded) = self.remove(op, &mut cx.env) {
-                    forwarded.relay(outcome, unchecked, &mut cx.env);
+                    forwarded.relay(outcome, &mut cx.env);
                 }
             }
             None => self.on_no_reply(op, coordinator, cx),
@@ -621,15 +606,12 @@ impl ForwardedWrite {
     }
 
     /// Relays the coordinator's outcome to the client.
-    fn relay(self, mut outcome: Outcome, unchecked: bool, env: &mut Env) {
+    fn relay(self, mut outcome: Outcome, env: &mut Env) {
         // The last receiver cannot know whether an earlier, silent one has applied the write.
         if let Outcome::Failed(failure) = &mut outcome {
             failure.maybe_applied |= !self.silent.is_empty();
         }
-        match outcome {
-            Outcome::Written(receipt) if unchecked => self.origin.reply_unchecked(receipt, env),
-            outcome => self.origin.reply(outcome, env),
-        }
+        self.origin.reply(outcome, env);
     }
 
     fn fail(self, env: &mut Env) {
@@ -641,6 +623,7 @@ impl ForwardedWrite {
             missing: self.silent.iter().filter_map(name).collect(),
             maybe_applied: !self.silent.is_empty(),
             sloppy_would_work: false,
+            zone_shortage: None,
         };
         self.origin.reply(Outcome::Failed(failure), env);
     }

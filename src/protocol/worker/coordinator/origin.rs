@@ -1,8 +1,7 @@
 //! Sending the outcome of a request to its client, or to the peer that forwarded it.
 
 use crate::base::types::{NodeId, Partition};
-use crate::protocol::model::op::{Failure, Outcome, Reason, Receipt};
-use crate::protocol::ring::zones::ZoneShortage;
+use crate::protocol::model::op::{Failure, Outcome, Reason};
 use crate::protocol::step::Ticket;
 use crate::protocol::wire::allowance::{Allowance, Oversized};
 use crate::protocol::wire::message::{CallId, ForwardAnswer, PeerMessage};
@@ -76,30 +75,5 @@ impl Origin {
                 env.send(from, partition, None, message);
             }
         }
-    }
-
-    /// Fails a write that had to reach two zones.
-    pub fn fail_for_zones(self, why: ZoneShortage, failure: Failure, env: &mut Env) {
-        env.stats.failures += 1;
-        match self {
-            Self::Client(ticket, _) => env.emit(WorkerEffect::ZoneFailure(ticket, why, failure)),
-            Self::Peer { from, call, partition, .. } => {
-                env.send(from, partition, None, PeerMessage::ZoneFailure(call, why, failure));
-            }
-        }
-    }
-
-    /// Acknowledges a write that missed its majority check, and says so.
-    pub fn reply_unchecked(self, receipt: Receipt, env: &mut Env) {
-        let effect = match self {
-            Self::Client(ticket, _) => WorkerEffect::UncheckedReply(ticket, receipt),
-            Self::Peer { from, call, partition, .. } => {
-                let message =
-                    PeerMessage::ForwardReply { call, answer: ForwardAnswer::Unchecked(receipt) };
-                WorkerEffect::Send { to: from, trace: None, partition, message }
-            }
-        };
-        env.stats.puts += 1;
-        env.emit(effect);
     }
 }

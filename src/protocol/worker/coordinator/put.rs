@@ -619,12 +619,9 @@ impl PutRequest {
             homes: acks.holders(|ask| !ask.hint),
             hints: acks.holders(|ask| ask.hint),
             placement: self.route.view.newest().tag().number,
+            unchecked: written.check.is_unchecked(acks.has_majority()),
         };
-        if written.check.is_unchecked(acks.has_majority()) {
-            origin.reply_unchecked(receipt, env);
-        } else {
-            origin.reply(Outcome::Written(receipt), env);
-        }
+        origin.reply(Outcome::Written(receipt), env);
     }
 }
 

@@ -184,6 +184,7 @@ impl Replication {
         };
         let ReplicationPlan { ref route, quorum, min_zones, .. } = self.plan;
         let sloppy_zones = min_zones.max(zones::required(route, QuorumKind::Sloppy, env));
+        let lacks_zone = reason == Reason::QuorumNotReached && self.acks.lacks_zone(env);
         let failure = Failure {
             reason,
             needed: u32::try_from(self.acks.needed()).unwrap_or(u32::MAX),
@@ -192,12 +193,9 @@ impl Replication {
             maybe_applied: true,
             sloppy_would_work: quorum == QuorumKind::Replicas
                 && self.acks.is_sloppy_quorum(sloppy_zones, env),
+            zone_shortage: lacks_zone.then_some(ZoneShortage::Unreachable),
         };
-        if reason == Reason::QuorumNotReached && self.acks.lacks_zone(env) {
-            origin.fail_for_zones(ZoneShortage::Unreachable, failure, env);
-        } else {
-            origin.reply(Outcome::Failed(failure), env);
-        }
+        origin.reply(Outcome::Failed(failure), env);
     }
 
     /// A peer has answered. `theirs` is the newest placement version that it knows.

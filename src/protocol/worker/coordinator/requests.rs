@@ -124,8 +124,8 @@ impl Coordinator {
             cx.ask_members_for_gc_state(partition);
             return origin.reject(Reason::RoundsUnknown, &mut cx.env);
         }
-        if let Some((why, failure)) = write.zone_refusal(&route, cx) {
-            return origin.fail_for_zones(why, failure, &mut cx.env);
+        if let Some(failure) = write.zone_refusal(&route, cx) {
+            return origin.reply(Outcome::Failed(failure), &mut cx.env);
         }
         if write.lacks_replicas(&route, cx) {
             return origin.reply(Outcome::Failed(write.replica_refusal(&route, cx)), &mut cx.env);

@@ -18,7 +18,7 @@ use crate::protocol::model::op::{Failure, Reason};
 use crate::protocol::model::query::RangeQuery;
 use crate::protocol::model::quorum::Consistency;
 use crate::protocol::model::record::Record;
-use crate::protocol::model::scan::{Direction, ScanQuery, bound_of, oversized};
+use crate::protocol::model::scan::{Agreement, Direction, ScanQuery, bound_of, oversized};
 use crate::protocol::step::{MergedPage, Page, ReadFailed, Space, Ticket};
 use crate::protocol::wire::allowance::Oversized;
 use crate::protocol::wire::message::{PeerMessage, RangeRequest, ScanAnswer, ScanRequest};
@@ -268,7 +268,8 @@ impl PageScan {
             match self.merge(&cx.env) {
                 Ok(page) => {
                     self.timer.cancel(&mut cx.env);
-                    cx.env.emit(WorkerEffect::IncompletePage(self.ticket, page));
+                    let page = (page, Agreement::Incomplete);
+                    cx.env.emit(WorkerEffect::ScanReply(self.ticket, Ok(page)));
                     return Status::Done;
                 }
                 Err(corrupt) => self.discard(corrupt, cx),
@@ -403,12 +404,9 @@ impl PageScan {
 
     fn reply(&self, result: Result<MergedPage, Failure>, env: &mut Env) -> Status {
         self.timer.cancel(env);
-        env.emit(match result {
-            Ok(page) if self.is_divergent && self.route.partition.holds_registers() => {
-                WorkerEffect::DivergentPage(self.ticket, page)
-            }
-            result => WorkerEffect::ScanReply(self.ticket, result),
-        });
+        let is_divergent = self.is_divergent && self.route.partition.holds_registers();
+        let agreement = if is_divergent { Agreement::Divergent } else { Agreement::Unanimous };
+        env.emit(WorkerEffect::ScanReply(self.ticket, result.map(|page| (page, agreement))));
         Status::Done
     }
 }

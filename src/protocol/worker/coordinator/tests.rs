@@ -143,7 +143,9 @@ fn a_sloppy_write_that_has_read_an_unconfirmed_replica_supersedes_its_value_and_
         node.coordinator.on_replicate_reply(OP, 1, tag, stored, &mut node.cx);
         let mut effects = Vec::new();
         node.cx.env.swap_effects(&mut effects);
-        let is_unchecked = effects.iter().any(|it| matches!(it, WorkerEffect::UncheckedReply(..)));
+        let is_unchecked = effects
+            .iter()
+            .any(|it| matches!(it, WorkerEffect::Reply(_, outcome) if outcome.is_unchecked()));
         assert_eq!(is_unchecked, !confirmed);
     }
 }

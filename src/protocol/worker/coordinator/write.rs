@@ -72,15 +72,17 @@ impl ClientWrite {
     }
 
     /// Why the write cannot reach enough zones, if that is known before it starts.
-    pub fn zone_refusal(&self, route: &Route, cx: &Context) -> Option<(ZoneShortage, Failure)> {
+    pub fn zone_refusal(&self, route: &Route, cx: &Context) -> Option<Failure> {
         if self.min_zones == MinZones::One || zones::can_reach_two(route, cx) {
             return None;
         }
-        if !zones::span_two(route, |_| true) {
-            return Some((ZoneShortage::Layout, Failure::before(Reason::QuorumNotReached)));
-        }
-        let is_up = |target: &Target| cx.rpc.peers.can_count_on(target, &cx.env);
-        Some((ZoneShortage::Unreachable, self.missed_quorum(route, is_up)))
+        let (shortage, failure) = if zones::span_two(route, |_| true) {
+            let is_up = |target: &Target| cx.rpc.peers.can_count_on(target, &cx.env);
+            (ZoneShortage::Unreachable, self.missed_quorum(route, is_up))
+        } else {
+            (ZoneShortage::Layout, Failure::before(Reason::QuorumNotReached))
+        };
+        Some(Failure { zone_shortage: Some(shortage), ..failure })
     }
 
     /// Whether enough nodes are up for the write's W.

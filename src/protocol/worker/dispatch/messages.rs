@@ -126,7 +126,6 @@ impl Worker {
             | PeerMessage::WriteReply { .. }
             | PeerMessage::OfferReply { .. }
             | PeerMessage::ForwardReply { .. }
-            | PeerMessage::ZoneFailure(..)
             | PeerMessage::ScanReply { .. }
             | PeerMessage::SearchReply { .. }
             | PeerMessage::SyncReply { .. } => self.route_reply(sender, message),
@@ -177,11 +176,6 @@ impl Worker {
             PeerMessage::ForwardReply { call, answer } => {
                 if let Some(Purpose::Forward { op }) = answered(call) {
                     forwarder.on_reply(op, answer, coordinator, cx);
-                }
-            }
-            PeerMessage::ZoneFailure(call, why, failure) => {
-                if let Some(Purpose::Forward { op }) = answered(call) {
-                    forwarder.on_zone_failure(op, why, failure, &mut cx.env);
                 }
             }
             PeerMessage::ScanReply { call, answer } => match answered(call) {
