@@ -22,7 +22,7 @@ use crate::protocol::ring::placement::Placement;
 use crate::protocol::wire::codec::Checked as _;
 use crate::protocol::wire::message::Packet;
 use crate::store::point::{BatchPoint, Secret};
-use crate::store::window::Window;
+use crate::store::window::JournalBuffer;
 use crate::store::{COMMIT_KEY, CommitPoint, journal};
 
 /// The cluster and the partition of the wire fixtures.
@@ -297,7 +297,7 @@ fn journal_batches(bytes: Bytes) -> bool {
         assert!(journal::items(own).count() <= count as usize);
         (rest, sequence) = (after, Some(batch.sequence));
     }
-    let mut window = Window::new(std::io::Cursor::new(rest), rest.len() as u64);
+    let mut window = JournalBuffer::new(std::io::Cursor::new(rest), rest.len() as u64);
     if let Some(at) = journal::promised_behind(&mut window, None, sequence, secret) {
         let at = usize::try_from(at).unwrap();
         assert!(at > 0 && journal::parse(&rest[at..], secret).is_ok());

@@ -28,7 +28,7 @@ pub enum Holds {
 }
 
 /// The part of a backup around the position of a scan.
-struct Window {
+struct BackupCursor {
     batches: mpsc::Receiver<anyhow::Result<Vec<BackupEntry>>>,
     backup_partitions: u16,
     cluster_partitions: u16,
@@ -46,7 +46,7 @@ pub async fn compare(
     mut progress: impl FnMut(u32),
 ) -> anyhow::Result<Holds> {
     let mut scan = Pages::new(&restore.client, restore.patience, &[]);
-    let (mut window, mut holds) = (Window::new(backup, cluster_partitions), Holds::Nothing);
+    let (mut window, mut holds) = (BackupCursor::new(backup, cluster_partitions), Holds::Nothing);
     while let Some(page) = scan.next().await.context("cannot check that the cluster is empty")? {
         let page = page?;
         for entry in page.entries.into_iter().filter(|entry| !Marker::is_one(entry)) {
@@ -61,7 +61,7 @@ pub async fn compare(
     Ok(holds)
 }
 
-impl Window {
+impl BackupCursor {
     fn new(backup: &Backup, cluster_partitions: u16) -> Self {
         Self {
             batches: backup.batches(|_| true),
@@ -111,7 +111,7 @@ mod tests {
         let backup = Backup::open(dir.path()).unwrap();
         for partitions in [1, 7, PARTITIONS, 4_096] {
             entries.sort_by_key(|entry| (entry.partition(partitions), entry.key.clone()));
-            let (mut window, mut held_max) = (Window::new(&backup, partitions), 0);
+            let (mut window, mut held_max) = (BackupCursor::new(&backup, partitions), 0);
             for entry in entries.iter().step_by(3) {
                 assert!(window.contains(entry).await.unwrap(), "{entry:?} of {partitions}");
                 let mut changed = entry.clone();

@@ -18,7 +18,7 @@ use super::health::watched_store::WatchedStore;
 use super::health::{availability, healing, node_reports, own_report, rollback};
 use super::host::Host;
 use super::lifecycle::wires::{Completions, Switchboard};
-use super::requests::window::Window;
+use super::requests::window::Backpressure;
 use super::requests::{Requests, micros};
 use super::requests::{inspect, inspect_register};
 use super::telemetry::capacity;
@@ -87,7 +87,7 @@ struct Shared {
     disk: Mutex<DiskWatch>,
     /// Hints are counted by one at a time: it reads all of them.
     counting: tokio::sync::Mutex<()>,
-    window: Window,
+    window: Backpressure,
     top: Cache<Arc<merge::Reports>>,
     majority: MajorityLatch,
     quorums: QuorumCache,
@@ -106,7 +106,7 @@ impl NodeHandle {
         completions: Arc<Completions>,
         beats: Beats,
         store: Arc<WatchedStore>,
-        window: Window,
+        window: Backpressure,
     ) -> Self {
         let (meters, disk, counting, majority) = Default::default();
         Self(Arc::new(Shared {

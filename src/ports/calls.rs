@@ -329,7 +329,7 @@ fn code_of(headers: &http::HeaderMap) -> Code {
 mod tests {
     use super::*;
 
-    type Call = Pin<Box<dyn Future<Output = Result<http::Response<Body>, Infallible>>>>;
+    type BoxedCall = Pin<Box<dyn Future<Output = Result<http::Response<Body>, Infallible>>>>;
 
     fn counted(calls: &Calls, name: &str, code: Code) -> u64 {
         let number = || METHODS.iter().position(|it| it.name == name).expect("a known method");
@@ -341,7 +341,7 @@ mod tests {
     async fn calls_are_counted_by_method_and_status() {
         let calls = Arc::new(Calls::default());
         let ok = Box::pin(async { Ok(http::Response::new(Body::empty())) });
-        let time = |path: &str, answer: Call| calls.time(Method::at(path), answer);
+        let time = |path: &str, answer: BoxedCall| calls.time(Method::at(path), answer);
         time("/coterie.v1.Kv/Get", ok).await.unwrap();
         let failed = Box::pin(async { Ok(Status::unavailable("x").into_http()) });
         time("/coterie.v1.Kv/Set", failed).await.unwrap();
@@ -382,7 +382,7 @@ mod tests {
             (Status::unimplemented("unknown compression"), "client_error"),
         ] {
             let calls = Arc::new(Calls::default());
-            let answer: Call = Box::pin(async { Ok(status.into_http()) });
+            let answer: BoxedCall = Box::pin(async { Ok(status.into_http()) });
             calls.time(Method::at("/coterie.v1.Kv/Scan"), answer).await.unwrap();
             assert_eq!(results(&calls), [format!("{{method=\"Scan\",result=\"{result}\"}} 1")]);
         }
@@ -391,7 +391,7 @@ mod tests {
     #[tokio::test]
     async fn denied_and_abandoned_calls_are_not_failures() {
         let calls = Arc::new(Calls::default());
-        let time = |path: &str, answer: Call| calls.time(Method::at(path), answer);
+        let time = |path: &str, answer: BoxedCall| calls.time(Method::at(path), answer);
         calls.count_refused(Method::at("/coterie.v1.Kv/Get"), Code::Unauthenticated);
         drop(time("/coterie.v1.Kv/Get", Box::pin(std::future::pending())));
         let begun = Box::pin(async { Ok(http::Response::new(Body::empty())) });

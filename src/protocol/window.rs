@@ -1,6 +1,6 @@
 //! Delay-based congestion control for bulk work, as in TCP Vegas.
 //!
-//! Each kind of work has a fixed number of requests in flight that suits a local network. A [`Window`]
+//! Each kind of work has a fixed number of requests in flight that suits a local network. A [`CongestionWindow`]
 //! adds to it while responses take about the *distance*: the network's round trip, or zero if that is
 //! short. A slow disk or a full link delays the responses, which closes the window again.
 
@@ -9,13 +9,13 @@ pub(crate) const PENALTY: usize = 3;
 
 /// Times are in microseconds.
 #[derive(Debug, Default)]
-pub(crate) struct Window {
+pub(crate) struct CongestionWindow {
     extra: usize,
     /// It does not rise while the window is open, or the work's own queue would pass for distance.
     distance: u64,
 }
 
-impl Window {
+impl CongestionWindow {
     /// The requests that may be in flight beyond the fixed number.
     pub(crate) fn extra(&self) -> usize {
         self.extra

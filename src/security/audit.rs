@@ -48,10 +48,10 @@ pub(crate) struct Attempt<'a> {
 struct Tally {
     reason: &'static str,
     count: AtomicU64,
-    window: Mutex<Window>,
+    window: Mutex<LogPeriod>,
 }
 
-struct Window {
+struct LogPeriod {
     began: Option<Instant>,
     /// Hashes of the attempts that were logged since `began`.
     logged: Vec<u64>,
@@ -113,11 +113,11 @@ pub(crate) fn write_metrics(page: &mut Page) {
 
 impl Tally {
     const fn new(reason: &'static str) -> Self {
-        Self { reason, count: AtomicU64::new(0), window: Mutex::new(Window::new()) }
+        Self { reason, count: AtomicU64::new(0), window: Mutex::new(LogPeriod::new()) }
     }
 }
 
-impl Window {
+impl LogPeriod {
     const fn new() -> Self {
         Self { began: None, logged: Vec::new(), suppressed: 0 }
     }
@@ -142,7 +142,7 @@ mod tests {
 
     #[test]
     fn a_window_logs_each_attempt_once_and_a_bounded_number_in_all() {
-        let (mut window, now) = (Window::new(), Instant::now());
+        let (mut window, now) = (LogPeriod::new(), Instant::now());
         assert_eq!(window.allow(0, now), Some(0));
         assert_eq!(window.allow(0, now), None);
         assert_eq!(window.allow(1, now), Some(1));

@@ -68,7 +68,7 @@ pub(crate) struct Sessions {
 struct SessionEntry {
     session: Arc<Session>,
     sent: u64,
-    received: Window,
+    received: ReplayWindow,
 }
 
 /// Why a datagram was dropped.
@@ -82,7 +82,7 @@ enum Rejected {
 
 /// The counters that were received. A datagram that is more than 63 behind counts as received.
 #[derive(Debug, Default)]
-struct Window {
+struct ReplayWindow {
     highest: u64,
     /// Bit `n` stands for the counter `highest - n`.
     seen: u64,
@@ -132,7 +132,7 @@ impl Sessions {
         entries.push(SessionEntry {
             session: Arc::new(session),
             sent: 0,
-            received: Window::default(),
+            received: ReplayWindow::default(),
         });
     }
 
@@ -245,7 +245,7 @@ impl Rejected {
     }
 }
 
-impl Window {
+impl ReplayWindow {
     /// Records a counter, and returns whether it is new.
     fn insert(&mut self, counter: u64) -> bool {
         let shifted = |bits: u64, by: u64| if by < u64::from(u64::BITS) { bits << by } else { 0 };
@@ -392,7 +392,7 @@ mod tests {
         fn the_window_accepts_each_recent_counter_exactly_once(
             counters in proptest::collection::vec(0u64..200, 0..300),
         ) {
-            let (mut window, mut seen) = (Window::default(), BTreeSet::new());
+            let (mut window, mut seen) = (ReplayWindow::default(), BTreeSet::new());
             for counter in counters {
                 let is_recent = seen.last().is_none_or(|highest| counter + 64 > *highest);
                 prop_assert_eq!(window.insert(counter), seen.insert(counter) && is_recent);

@@ -37,7 +37,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::loss::Loss;
 use super::point::{BatchPoint, COMMIT_KEY, Secret};
-use super::window::Window;
+use super::window::JournalBuffer;
 use crate::base::collections::ColdSort as _;
 use crate::base::types::CommitNumber;
 
@@ -158,7 +158,7 @@ impl Scan {
         let file = File::open(path)?;
         read_from_disk(&file);
         let end = written_len(&file)?;
-        let mut window = Window::new(&file, end);
+        let mut window = JournalBuffer::new(&file, end);
         self.loss = loop {
             let cut = window.offset();
             let damaged = |at| Loss::DamagedJournal { path: path.clone(), cut, whole: at };
@@ -246,7 +246,7 @@ pub(super) fn lost_before(batch: Option<BatchPoint>, newest: Option<CommitNumber
 
 /// Searches past the damage for an intact batch that proves that a lost commit had been synced. Returns its offset.
 pub(crate) fn promised_behind(
-    window: &mut Window<impl Read + Seek>,
+    window: &mut JournalBuffer<impl Read + Seek>,
     newest: Option<CommitNumber>,
     sequence: Option<u64>,
     secret: Secret,
@@ -271,7 +271,10 @@ pub(crate) fn promised_behind(
 }
 
 /// Reads the batch at the window's position, without moving past it.
-fn next_batch(window: &mut Window<impl Read + Seek>, secret: Secret) -> Result<Batch, Fault> {
+fn next_batch(
+    window: &mut JournalBuffer<impl Read + Seek>,
+    secret: Secret,
+) -> Result<Batch, Fault> {
     loop {
         match parse(window.rest(), secret) {
             Err(Fault::Short) if window.extend() => {}

@@ -30,7 +30,7 @@ const DELETING_PREFIX: &str = "deleting-";
 
 /// What a node still has to do with a quarantined engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Stage {
+pub(crate) enum DeliveryState {
     /// Offer its unsent writes to the cluster.
     Undelivered,
     /// Delete it, once the cluster is fully replicated.
@@ -39,7 +39,7 @@ pub(crate) enum Stage {
     Kept,
 }
 
-impl Stage {
+impl DeliveryState {
     pub(crate) fn of(engine: &Path) -> Self {
         if engine.join(UNDELIVERED).exists() {
             Self::Undelivered
@@ -64,7 +64,7 @@ pub(crate) fn note_removal(directory: &Path) -> io::Result<()> {
     sync_directory_of(&marker)
 }
 
-/// Durably moves an undelivered engine to [`Stage::Delivered`], or else to [`Stage::Kept`].
+/// Durably moves an undelivered engine to [`DeliveryState::Delivered`], or else to [`DeliveryState::Kept`].
 pub(crate) fn end_delivery(engine: &Path, may_delete: bool) -> io::Result<()> {
     let marker = engine.join(UNDELIVERED);
     if may_delete {
@@ -75,7 +75,7 @@ pub(crate) fn end_delivery(engine: &Path, may_delete: bool) -> io::Result<()> {
     sync_directory_of(&marker)
 }
 
-/// Durably moves a delivered engine to [`Stage::Kept`].
+/// Durably moves a delivered engine to [`DeliveryState::Kept`].
 pub(crate) fn keep(engine: &Path) -> io::Result<()> {
     let marker = engine.join(DELIVERED);
     fs::remove_file(&marker)?;
@@ -168,13 +168,13 @@ mod tests {
     #[test]
     fn only_the_engine_of_a_removed_node_is_delivered_and_deleted() {
         let [removed, damaged] = [(); 2].map(|()| tempfile::tempdir().unwrap());
-        assert_eq!(Stage::of(&quarantined(damaged.path(), false)), Stage::Kept);
+        assert_eq!(DeliveryState::of(&quarantined(damaged.path(), false)), DeliveryState::Kept);
 
         let engine = quarantined(removed.path(), true);
-        assert_eq!(Stage::of(&engine), Stage::Undelivered);
+        assert_eq!(DeliveryState::of(&engine), DeliveryState::Undelivered);
         assert_eq!(OfflineStore::open_quarantined(&engine).unwrap().problems, [""; 0]);
         end_delivery(&engine, true).unwrap();
-        assert_eq!(Stage::of(&engine), Stage::Delivered);
+        assert_eq!(DeliveryState::of(&engine), DeliveryState::Delivered);
         delete(&engine).unwrap();
         assert!(quarantined_engines(removed.path()).unwrap().is_empty());
         assert!(remains(removed.path()).is_empty());
@@ -192,6 +192,6 @@ mod tests {
         assert_eq!(backups(directory.path()), saved);
 
         end_delivery(&engine, false).unwrap();
-        assert_eq!(Stage::of(&engine), Stage::Kept);
+        assert_eq!(DeliveryState::of(&engine), DeliveryState::Kept);
     }
 }

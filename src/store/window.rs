@@ -10,7 +10,7 @@ const RESERVED_BYTES: usize = 128 << 20;
 const READ_BYTES: usize = 64 << 10;
 
 /// The part of a journal that is in memory: `bytes[at..]` is unread.
-pub(crate) struct Window<R> {
+pub(crate) struct JournalBuffer<R> {
     source: R,
     end: u64,
     /// The file offset of `bytes[0]`.
@@ -20,7 +20,7 @@ pub(crate) struct Window<R> {
     error: Option<io::Error>,
 }
 
-impl<R: Read + Seek> Window<R> {
+impl<R: Read + Seek> JournalBuffer<R> {
     /// A window on the first `end` bytes of `source`.
     pub(crate) fn new(source: R, end: u64) -> Self {
         let reserved = usize::try_from(end).unwrap_or(usize::MAX).min(RESERVED_BYTES);
@@ -82,7 +82,7 @@ mod tests {
     fn a_window_yields_every_byte_and_holds_little_more_than_a_batch() {
         const BATCH: usize = 1_500_000;
         let file = (0..10).map(|number| vec![number; BATCH]).collect::<Vec<_>>().concat();
-        let mut window = Window::new(io::Cursor::new(&file), file.len() as u64);
+        let mut window = JournalBuffer::new(io::Cursor::new(&file), file.len() as u64);
         for batch in file.chunks(BATCH) {
             while window.rest().len() < BATCH {
                 assert!(window.extend());

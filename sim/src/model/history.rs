@@ -10,7 +10,7 @@ use coterie::protocol::model::op::{Failure, Op, ReadOutcome, Receipt};
 use coterie::protocol::model::query::Query;
 use coterie::protocol::model::quorum::Consistency;
 use coterie::protocol::model::register::{
-    Mark, RegisterKey, RegisterResult, RegisterState, Request, SnapshotId,
+    JournalMark, RegisterKey, RegisterResult, RegisterState, Request, SnapshotId,
 };
 use coterie::protocol::model::scan::{Agreement, Direction, RangeScan, ScanFilter};
 use coterie::protocol::step::MergedPage;
@@ -102,8 +102,8 @@ pub(crate) struct GroupScan {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum GroupScanStage {
     FirstJournal,
-    Page(Mark),
-    SecondJournal(Mark, Agreement),
+    Page(JournalMark),
+    SecondJournal(JournalMark, Agreement),
     /// Any page in a snapshot.
     Held(SnapshotId),
 }

@@ -1,7 +1,7 @@
 //! A connection that has sent a pipeline, and what became of its commands.
 
 use coterie::protocol::model::register::multi_read::MultiRead;
-use coterie::protocol::model::register::window::{Candidates, Window};
+use coterie::protocol::model::register::window::{Candidates, PipelineWindow};
 use coterie::protocol::model::register::{Claim, Place, RegisterKey, Reservation};
 
 use super::clock::Time;
@@ -16,7 +16,7 @@ pub(crate) struct Pipeline {
     pub(crate) is_transaction: bool,
     /// Set if its commands are the keys of one MGET, which must show one instant.
     pub(crate) multi_read: Option<MultiRead>,
-    pub(crate) window: Window,
+    pub(crate) window: PipelineWindow,
     pub(crate) state: PipelineState,
 }
 

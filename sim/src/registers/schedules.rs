@@ -5,7 +5,7 @@ use coterie::protocol::defect::SeededDefect;
 use coterie::protocol::model::record::Sealed;
 use coterie::protocol::model::register::{Operation, RegisterError, Status, Write};
 use coterie::protocol::step::{Reach, Tuning};
-use coterie::protocol::stored::lost::Mark;
+use coterie::protocol::stored::lost::LossMarker;
 use coterie::protocol::worker::WorkerInput;
 
 use super::reads::{questions, settle};
@@ -126,7 +126,7 @@ fn lose_partition(s: &mut Script, node: usize) {
     let place = s.place();
     assert!(s.world.nodes[node].disk.forget(&place.stored_key()));
     s.world.observer.vanished(node, place.partition, place.stored_key());
-    s.world.nodes[node].disk.put_meta(Mark::Lost.set(place.partition));
+    s.world.nodes[node].disk.put_meta(LossMarker::Lost.set(place.partition));
     s.world.kill(node);
     s.world.start(node);
 }

@@ -8,7 +8,7 @@ use coterie::base::collections::SmallSet;
 use coterie::base::types::{NodeId, Partition};
 use coterie::protocol::control::{goes_on_as, was_removed};
 use coterie::protocol::step::Space;
-use coterie::protocol::stored::lost::{LOST_PREFIX, LOST_REGISTERS_PREFIX, Mark};
+use coterie::protocol::stored::lost::{LOST_PREFIX, LOST_REGISTERS_PREFIX, LossMarker};
 use rand::RngExt;
 
 use super::state::World;
@@ -124,7 +124,7 @@ impl World {
             marks.extend(
                 node.disk.scan(Space::Meta, LOST_REGISTERS_PREFIX, b"", usize::MAX).entries,
             );
-            let lost = marks.iter().filter(|(_, mark)| Mark::is_loss(mark));
+            let lost = marks.iter().filter(|(_, mark)| LossMarker::is_loss(mark));
             let arc =
                 |key: &Bytes| Some(Partition(u16::from_be_bytes(*key.last_chunk()?)).ordinary());
             lost.map(|(key, _)| arc(key)).collect::<SmallSet<_>>().len()

@@ -8,8 +8,8 @@ use coterie::base::types::Key;
 use coterie::protocol::defect::SeededDefect;
 use coterie::protocol::model::record::Record;
 use coterie::protocol::model::register::{
-    Form, Hold, KeptPage, Mark, Operation, Query, RegisterKey, RegisterState, Request, Rewound,
-    SortRange, is_one_instant,
+    Form, Hold, JournalMark, KeptPage, Operation, Query, RegisterKey, RegisterState, Request,
+    Rewound, SortRange, is_one_instant,
 };
 use coterie::protocol::model::scan::{Agreement, Direction, ScanFilter, just_after};
 use coterie::protocol::step::MergedPage;
@@ -36,7 +36,7 @@ impl World {
         agreement: Agreement,
     ) {
         let journal = page.entries.iter().find(|it| RegisterKey::is_journal(&it.0));
-        let mark = journal.map_or(Mark::ABSENT, |it| Mark::of(&it.1));
+        let mark = journal.map_or(JournalMark::ABSENT, |it| JournalMark::of(&it.1));
         scan.stage = match scan.stage {
             GroupScanStage::FirstJournal => GroupScanStage::Page(mark),
             GroupScanStage::Page(before) => {

@@ -1,7 +1,9 @@
 //! Runs pipelines in rounds with reservations, as the Redis port does by default. Each is a new connection.
 
 use coterie::base::collections::SmallMap;
-use coterie::protocol::model::register::window::{Assignment, Fate, Step, Window, repeat_from};
+use coterie::protocol::model::register::window::{
+    Assignment, Fate, PipelineWindow, Step, repeat_from,
+};
 use coterie::protocol::model::register::{
     Access, Claim, Operation, Place, Refusal, RegisterError, RegisterKey, Request, Reservation,
     Status, Transaction, TransactionBody,
@@ -53,7 +55,7 @@ impl World {
             end: None,
         };
         let commands = commands.into_iter().zip(numbers).map(command).collect();
-        let (index, window) = (self.history.pipelines.len(), Window::default());
+        let (index, window) = (self.history.pipelines.len(), PipelineWindow::default());
         self.history.pipelines.push(Pipeline {
             node,
             begin: self.time,

@@ -8,7 +8,7 @@ use crate::protocol::control::{META_PREFIX, StoredCluster};
 use crate::protocol::model::record::Sealed;
 use crate::protocol::model::register::{Ballot, Journal, RegisterKey, belongs_to};
 use crate::protocol::model::rounds::{PastCut, Rounds};
-use crate::protocol::stored::lost::{Mark, lost_marker};
+use crate::protocol::stored::lost::{LossMarker, lost_marker};
 use crate::protocol::stored::meta::partition_key;
 use crate::protocol::worker::{CUTS_PREFIX, LOST_RECORD_PREFIX, QUARANTINE_PREFIX, ROUNDS_PREFIX};
 use crate::store::Space;
@@ -180,7 +180,8 @@ impl Source {
         let key = partition_key(ROUNDS_PREFIX, partition);
         let rounds = first(&key).filter(|(found, _)| *found == key);
         let rounds = rounds.map_or_else(|| Ok(Rounds::default()), |(_, it)| Rounds::decode(it));
-        let mut is_lost = |it| first(&lost_marker(it)).is_some_and(|(_, it)| Mark::is_loss(&it));
+        let mut is_lost =
+            |it| first(&lost_marker(it)).is_some_and(|(_, it)| LossMarker::is_loss(&it));
         // The marker of an ordinary partition also stands for its registers.
         let is_rebuilding =
             is_lost(partition) || (partition.holds_registers() && is_lost(partition.ordinary()));

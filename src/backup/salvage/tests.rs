@@ -18,7 +18,7 @@ use crate::base::types::{Actor, Dot, Key, NodeName, Partition, RoundNumber, Stam
 use crate::protocol::model::record::{Content, Record, Sealed, Sibling};
 use crate::protocol::model::register::{Ballot, Journal, RegisterKey, RegisterState, Value};
 use crate::protocol::model::rounds::{Cut, Ghosts, Past, PastCut, Rounds};
-use crate::protocol::stored::lost::Mark;
+use crate::protocol::stored::lost::LossMarker;
 use crate::protocol::stored::meta::partition_key;
 use crate::protocol::worker::{CUTS_PREFIX, ROUNDS_PREFIX};
 use crate::store::{Change, Durability, Space, Store, StoreOptions};
@@ -261,8 +261,8 @@ fn the_highest_stamp_of_a_register_wins_and_only_live_values_are_saved() {
 #[test]
 fn a_lost_register_partition_is_reported_whatever_the_stored_level() {
     let (fixture, nodes) = (Fixture::unpack("format-5"), ["node-0", "node-2"]);
-    let lost = |partition| Mark::Lost.set(Partition(partition).registers());
-    fixture.commit("node-0", &[lost(5), lost(6), Mark::Lost.set(Partition(9))]);
+    let lost = |partition| LossMarker::Lost.set(Partition(partition).registers());
+    fixture.commit("node-0", &[lost(5), lost(6), LossMarker::Lost.set(Partition(9))]);
     fixture.commit("node-2", &[lost(6), lost(9)]);
     let Salvaged { minority, warnings, .. } = fixture.salvage(&nodes);
     assert_eq!(minority, [5, 6, 9]);

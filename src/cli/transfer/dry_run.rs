@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use super::precedence::Replaced;
-use super::record::{LineError, Place, Record};
+use super::record::{LineError, Record, SourcePosition};
 use super::sink::is_zero;
 use super::source::{Remarks, Source};
 use super::syntax::ndjson::Line;
@@ -112,7 +112,7 @@ impl Report {
         self.first_records.iter().any(|shown| shown.text.contains('\\'))
     }
 
-    fn add(&mut self, record: &Record, place: Place) {
+    fn add(&mut self, record: &Record, place: SourcePosition) {
         self.records += 1;
         self.deleted += u64::from(record.is_deletion);
         self.bytes += (record.key.len() + record.value.len()) as u64;
@@ -124,7 +124,7 @@ impl Report {
         }
     }
 
-    fn fail(&mut self, error: &LineError, place: Place) {
+    fn fail(&mut self, error: &LineError, place: SourcePosition) {
         self.failed += 1;
         if self.failures.len() < SHOWN_MAX {
             self.failures.push(format!("{place}: {error}"));

@@ -2,7 +2,7 @@
 
 use super::doubt::Doubt;
 use super::options::InputOptions;
-use super::record::{LISTED_MAX, Place, list};
+use super::record::{LISTED_MAX, SourcePosition, list};
 use super::sort_order::SortColumns;
 use super::source::Remarks;
 use crate::base::collections::SmallMap;
@@ -27,8 +27,8 @@ pub struct Findings {
 }
 
 struct Counted {
-    first: Place,
-    last: Place,
+    first: SourcePosition,
+    last: SourcePosition,
     records: u64,
     /// The first few columns that raised the doubt, and one more if there are others.
     columns: Vec<String>,
@@ -84,18 +84,18 @@ impl Findings {
     }
 
     /// Counts a record once, however many of its fields raise the doubt.
-    pub fn count(&mut self, doubt: Doubt, place: Place) {
+    pub fn count(&mut self, doubt: Doubt, place: SourcePosition) {
         self.counted(doubt, place);
     }
 
-    pub fn count_each(&mut self, doubts: Vec<Doubt>, place: Place) {
+    pub fn count_each(&mut self, doubts: Vec<Doubt>, place: SourcePosition) {
         for doubt in doubts {
             self.count(doubt, place);
         }
     }
 
     /// Counts a record, and names the column that raises the doubt.
-    pub fn count_column(&mut self, doubt: Doubt, name: &str, place: Place) {
+    pub fn count_column(&mut self, doubt: Doubt, name: &str, place: SourcePosition) {
         if let Some(Counted { columns, .. }) = self.counted(doubt, place)
             && columns.len() <= LISTED_MAX
             && !columns.iter().any(|known| known == name)
@@ -105,11 +105,11 @@ impl Findings {
     }
 
     /// Counts a record that has a value in a column which is not imported.
-    pub fn count_ignored(&mut self, name: &str, value: &[u8], place: Place) {
+    pub fn count_ignored(&mut self, name: &str, value: &[u8], place: SourcePosition) {
         self.count_column(Doubt::of_ignored(name, value), name, place);
     }
 
-    fn counted(&mut self, doubt: Doubt, place: Place) -> Option<&mut Counted> {
+    fn counted(&mut self, doubt: Doubt, place: SourcePosition) -> Option<&mut Counted> {
         if doubt.is_settled(&self.options) {
             return None;
         }

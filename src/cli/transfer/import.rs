@@ -32,7 +32,7 @@ use self::numbered::Numbered;
 use self::tally::Tally;
 pub use self::tally::{Mode, Summary};
 use super::batches::Batches;
-use super::record::Place;
+use super::record::SourcePosition;
 use super::source::{Remarks, Source};
 use crate::cli::term::ProgressMeter;
 use crate::client::Client;
@@ -150,7 +150,7 @@ fn rounds(mut window: Vec<Numbered>) -> Vec<Vec<Numbered>> {
 impl Sender<'_> {
     /// Sends until the reader ends, or too many records have failed. Returns the first record that
     /// was queued but not sent.
-    async fn run(&self, mut queue: mpsc::UnboundedReceiver<Numbered>) -> Option<Place> {
+    async fn run(&self, mut queue: mpsc::UnboundedReceiver<Numbered>) -> Option<SourcePosition> {
         let mut window = Vec::new();
         while queue.recv_many(&mut window, usize::MAX).await > 0 {
             let mut rounds = rounds(std::mem::take(&mut window)).into_iter();

@@ -152,7 +152,7 @@ impl Record {
 
 /// Where a record starts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place {
+pub struct SourcePosition {
     /// A key of a Redis server has only this.
     pub database: Option<u8>,
     /// The file's name, if a directory is imported.
@@ -163,14 +163,14 @@ pub struct Place {
     pub element: Option<u64>,
 }
 
-impl Place {
+impl SourcePosition {
     /// A line outside any JSON array.
     pub fn line(line: u64) -> Self {
         Self { line, ..Self::default() }
     }
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for SourcePosition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let Some(database) = self.database {
             return write!(f, "database {database}");

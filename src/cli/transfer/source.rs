@@ -4,7 +4,7 @@ use std::io;
 
 use super::clock::Clock;
 use super::precedence::Replaced;
-use super::record::{Parsed, Place};
+use super::record::{Parsed, SourcePosition};
 use super::skipped::Skipped;
 
 /// Where records come from. It is read on a thread of its own.
@@ -16,7 +16,7 @@ pub trait Source: Send + 'static {
     fn next(&mut self) -> io::Result<Option<Parsed>>;
 
     /// Where the last result of [`Self::next`] was found.
-    fn place(&self) -> Place;
+    fn place(&self) -> SourcePosition;
 
     /// The time that decides which records have expired.
     fn clock(&self) -> Clock;

@@ -96,7 +96,7 @@ impl RedisPorts {
 }
 
 /// A call from a peer.
-pub(crate) struct Call {
+pub(crate) struct PeerCall {
     from: NodeId,
     id: u64,
     pub(crate) request: CollectRequest,
@@ -112,8 +112,8 @@ pub(crate) struct PeerCalls {
     redis: Mutex<RedisPorts>,
     state: Mutex<PeerCallsState>,
     probe_answered: Notify,
-    incoming: mpsc::Sender<Call>,
-    queue: tokio::sync::Mutex<mpsc::Receiver<Call>>,
+    incoming: mpsc::Sender<PeerCall>,
+    queue: tokio::sync::Mutex<mpsc::Receiver<PeerCall>>,
 }
 
 #[derive(Default)]
@@ -248,7 +248,7 @@ impl PeerCalls {
         if let Some(request) = frame.request {
             let (register, wants_top) = (frame.register, frame.top.is_some());
             let accepts_rollback = frame.accepts_rollback;
-            let call = Call { from, id, request, register, wants_top, accepts_rollback };
+            let call = PeerCall { from, id, request, register, wants_top, accepts_rollback };
             let _ = self.incoming.try_send(call);
         } else if let Some(caller) = state.waiting.remove(&(from, id)) {
             let _ = caller.send(frame);
@@ -328,12 +328,17 @@ impl PeerCalls {
     }
 
     /// Waits for a call from a peer.
-    pub(crate) async fn next(&self) -> Option<Call> {
+    pub(crate) async fn next(&self) -> Option<PeerCall> {
         self.queue.lock().await.recv().await
     }
 
     /// Answers a call from a peer.
-    pub(crate) fn answer(&self, outlet: &impl Outlet, call: &Call, answer: Result<Answer, String>) {
+    pub(crate) fn answer(
+        &self,
+        outlet: &impl Outlet,
+        call: &PeerCall,
+        answer: Result<Answer, String>,
+    ) {
         let frame = match answer {
             Ok(Answer::Report(report)) => Frame { report: Some(*report), ..Frame::default() },
             Ok(Answer::Register(replica)) => Frame { replica: Some(replica), ..Frame::default() },

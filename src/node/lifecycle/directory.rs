@@ -12,7 +12,7 @@ use crate::config::budget::Budget;
 use crate::gossip::SystemClock;
 use crate::protocol::control::{self, META_PREFIX};
 use crate::store::offline::OfflineStore;
-use crate::store::removed::{self, Stage};
+use crate::store::removed::{self, DeliveryState};
 use crate::store::{self, DataDirectory, Flag, Opened, Resources, StoreOptions};
 
 /// An open data directory.
@@ -152,7 +152,7 @@ impl<'a> Opener<'a> {
 
 fn warn_of_quarantined_engines(directory: &Path) {
     let engines = store::quarantined_engines(directory).unwrap_or_default();
-    for engine in engines.iter().filter(|engine| Stage::of(engine) == Stage::Kept) {
+    for engine in engines.iter().filter(|engine| DeliveryState::of(engine) == DeliveryState::Kept) {
         tracing::warn!(
             "{0} is a quarantined engine, which may hold the last copy of some data. Keep it until \
              you have checked the cluster's data, or move it to another volume to free space. \

@@ -24,7 +24,7 @@ use crate::node::health::directory_watch::DirectoryWatch;
 use crate::node::health::watched_store::WatchedStore;
 use crate::node::host::{Host, Surroundings};
 use crate::node::requests::admin_commands::PendingCommands;
-use crate::node::requests::window::Window;
+use crate::node::requests::window::Backpressure;
 use crate::peers::bus::Bus;
 use crate::peers::{Limits, Peers};
 use crate::ports::{Pool, request_bytes_max};
@@ -349,10 +349,10 @@ fn spawn(
     tokio::spawn(task.boxed());
 }
 
-fn window(budget: &Budget, settings: &Config) -> Window {
+fn window(budget: &Budget, settings: &Config) -> Backpressure {
     let pool_bytes = budget.memory.request_pool(settings.limits.record_bytes);
     let pool = Pool::new(pool_bytes, request_bytes_max(settings.limits.value_bytes));
-    Window::new(budget.memory.write_window(), pool)
+    Backpressure::new(budget.memory.write_window(), pool)
 }
 
 pub(crate) fn seeds(settings: &Config) -> Vec<Seed> {

@@ -1,4 +1,4 @@
-//! Takes the requests of a call through the [`Window`] to the workers, and repeats oversized ones.
+//! Takes the requests of a call through the [`Backpressure`] to the workers, and repeats oversized ones.
 //!
 //! An oversized request has exceeded its allowance before it changed anything, so even a write is safe to repeat.
 
@@ -17,7 +17,7 @@ use futures_util::future::{Either, join_all, ready};
 use smallvec::SmallVec;
 
 use self::pending::Pending;
-use self::window::{CALL_BYTES_MAX, Turn, Window};
+use self::window::{AdmittedTurn, Backpressure, CALL_BYTES_MAX};
 use super::host::{Attempt, Host, overloaded};
 use crate::base::types::{Partition, TraceContext};
 use crate::ports::admission::memory::{Charge, Need, SMALL_BYTES, tab};
@@ -39,7 +39,7 @@ const NO_WRITES: (usize, usize) = (0, 0);
 #[derive(Clone, Copy)]
 pub(super) struct Requests<'a> {
     pub host: &'a Host,
-    pub window: &'a Window,
+    pub window: &'a Backpressure,
     pub deadline: Instant,
     pub start: Instant,
 }
@@ -134,7 +134,7 @@ impl<'a> Requests<'a> {
         self,
         ops: Vec<Op>,
         begun: Vec<F>,
-        turn: Turn<'a>,
+        turn: AdmittedTurn<'a>,
         trace: Trace,
     ) -> impl Iterator<Item = impl Future<Output = Outcome> + use<'a, F>> + use<'a, F> {
         let turn = Arc::new(turn);
@@ -173,7 +173,7 @@ impl<'a> Requests<'a> {
         join_all(chained).await
     }
 
-    async fn enter(self, ops: &[Op]) -> Option<Turn<'a>> {
+    async fn enter(self, ops: &[Op]) -> Option<AdmittedTurn<'a>> {
         let writes = total(ops.iter().filter_map(|op| match &op.action {
             Action::Put(put) => {
                 Some(op.key.bytes().len() + put.value.as_deref().map_or(0, <[u8]>::len))
@@ -204,7 +204,8 @@ impl<'a> Requests<'a> {
     async fn begin_registers(
         self,
         requests: &[(Request, Trace)],
-    ) -> (Option<Turn<'a>>, SmallVec<impl Future<Output = RegisterResult> + use<'a>, 1>) {
+    ) -> (Option<AdmittedTurn<'a>>, SmallVec<impl Future<Output = RegisterResult> + use<'a>, 1>)
+    {
         let count = requests.iter().filter(|it| !it.0.operation.is_watch()).count();
         let writes = total(
             (requests.iter().filter(|it| it.0.operation.is_write()))

@@ -10,7 +10,7 @@ use std::task::{Context, Poll, ready};
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 
-use crate::ports::admission::memory::{Account, Charge, Pool, Stage};
+use crate::ports::admission::memory::{Account, Charge, ChargeStage, Pool};
 use crate::protocol::wire::allowance::Allowance;
 
 /// What a worker holds for any request.
@@ -48,7 +48,7 @@ impl<F: Future + Send + Unpin> Drop for Pending<'_, F> {
 }
 
 fn charge_until(answer: BoxFuture<'static, ()>, pool: &Arc<Pool>, allowance: Allowance) {
-    let mut charge = Charge::new(Account::of_node(pool), Stage::Running);
+    let mut charge = Charge::new(Account::of_node(pool), ChargeStage::Running);
     charge.resize(REQUEST_BYTES + allowance.bytes());
     if let Ok(runtime) = tokio::runtime::Handle::try_current() {
         runtime.spawn(answer.map(move |()| drop(charge)).boxed());

@@ -42,7 +42,7 @@ const ROOM_DIVISOR: usize = 4;
 const COPIES: usize = 2;
 
 /// The requests that a node's clients have in progress.
-pub(crate) struct Window {
+pub(crate) struct Backpressure {
     pool: Arc<Pool>,
     lane_bytes: usize,
     small: Semaphore,
@@ -52,8 +52,8 @@ pub(crate) struct Window {
 }
 
 /// The room that a call holds during its first attempt. It is returned on drop.
-pub(crate) struct Turn<'a> {
-    window: &'a Window,
+pub(crate) struct AdmittedTurn<'a> {
+    window: &'a Backpressure,
     requests: usize,
     _share: Option<SemaphorePermit<'a>>,
     _read_charge: Option<Charge>,
@@ -62,7 +62,7 @@ pub(crate) struct Turn<'a> {
     pub allowance: Allowance,
 }
 
-impl Window {
+impl Backpressure {
     pub fn new(lane_bytes: u64, pool: Arc<Pool>) -> Self {
         let lane_bytes = usize::try_from(lane_bytes).unwrap_or(Semaphore::MAX_PERMITS);
         let (small, large) = (Semaphore::new(lane_bytes), Semaphore::new(lane_bytes));
@@ -87,7 +87,7 @@ impl Window {
         requests: usize,
         (writes, bytes): (usize, usize),
         timeout: Duration,
-    ) -> Option<Turn<'_>> {
+    ) -> Option<AdmittedTurn<'_>> {
         let mut patience = wait_max(timeout, writes > 0);
         // Every read gets at least the smallest allowance, which adds up in a batch.
         let read_bytes = requests.saturating_sub(writes) * ALLOWANCE_MIN;
@@ -149,7 +149,7 @@ impl Window {
         write_bytes: usize,
         share: Option<SemaphorePermit<'a>>,
         read_charge: Option<Charge>,
-    ) -> Turn<'a> {
+    ) -> AdmittedTurn<'a> {
         let running = (self.unsized_requests.fetch_add(requests, Relaxed) + requests).max(1);
         let lane_room = self.large.available_permits().max(self.lane_bytes / FREE_DIVISOR);
         // A client that leaves responses unread gets nothing extra, so its large reads wait in `retry`.
@@ -164,7 +164,7 @@ impl Window {
             if is_lone { lane_part.clamp(ALLOWANCE_MIN, SMALL_BYTES) } else { ALLOWANCE_MIN };
         let allowance = Allowance::of(write_bytes / requests.max(1) + extra.max(least));
         let loan = self.pool.lend(requests * extra + COPIES * write_bytes);
-        Turn {
+        AdmittedTurn {
             window: self,
             requests,
             _share: share,
@@ -180,7 +180,7 @@ impl Window {
     }
 }
 
-impl Drop for Turn<'_> {
+impl Drop for AdmittedTurn<'_> {
     fn drop(&mut self) {
         self.window.unsized_requests.fetch_sub(self.requests, Relaxed);
     }
@@ -204,8 +204,8 @@ mod tests {
 
     const LONG: Duration = Duration::from_secs(60);
 
-    fn window(lane_bytes: u64) -> Window {
-        Window::new(lane_bytes, Pool::new(1 << 30, 0))
+    fn window(lane_bytes: u64) -> Backpressure {
+        Backpressure::new(lane_bytes, Pool::new(1 << 30, 0))
     }
 
     #[tokio::test]

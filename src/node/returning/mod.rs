@@ -36,7 +36,7 @@ use crate::health::for_control;
 use crate::health::from_core;
 use crate::proto;
 use crate::protocol::control::{Departure, StoredCluster};
-use crate::store::removed::{self, Stage};
+use crate::store::removed::{self, DeliveryState};
 use crate::store::{self, DataDirectory};
 
 const POLL_EVERY: Duration = Duration::from_millis(100);
@@ -70,7 +70,7 @@ pub(super) async fn run(handle: NodeHandle) {
         let _ = on_thread(move || delete_remains(&directory)).await;
         let mut deletable = Vec::new();
         for (engine, stage) in progress.unfinished() {
-            if *stage == Stage::Delivered || finish_delivery(&handle, engine).await {
+            if *stage == DeliveryState::Delivered || finish_delivery(&handle, engine).await {
                 deletable.push(engine.clone());
             }
         }

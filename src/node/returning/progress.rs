@@ -8,13 +8,13 @@ use crate::backup::Backup;
 use crate::base::sync::lock;
 use crate::proto::{QuarantinedDirectory, ReturnedData};
 use crate::store::quarantined_engines;
-use crate::store::removed::{self, Stage};
+use crate::store::removed::{self, DeliveryState};
 
 /// Reading it does not touch the disk.
 pub(crate) struct DeliveryProgress {
     directory: PathBuf,
     /// The engines that the node had to deliver or delete when it started, oldest first.
-    unfinished: Vec<(PathBuf, Stage)>,
+    unfinished: Vec<(PathBuf, DeliveryState)>,
     state: Mutex<ReturnedData>,
     /// Held during a refresh, so that an older listing never replaces a newer one.
     listed: tokio::sync::Mutex<Listing>,
@@ -25,7 +25,7 @@ pub(crate) struct DeliveryProgress {
 struct Listing {
     /// With their bytes.
     engines: Vec<(PathBuf, u64)>,
-    /// Those of them at [`Stage::Delivered`].
+    /// Those of them at [`DeliveryState::Delivered`].
     delivered: Vec<PathBuf>,
     /// With their number of keys.
     backups: Vec<(PathBuf, u64)>,
@@ -35,9 +35,12 @@ impl DeliveryProgress {
     /// Lists the data directory. Call it before the node can report to a peer.
     pub(crate) fn new(directory: &Path) -> Self {
         let listing = Listing::default().updated(directory);
-        let staged = listing.engines.iter().rev().map(|(path, _)| (path.clone(), Stage::of(path)));
-        let unfinished: Vec<_> = staged.filter(|(_, stage)| *stage != Stage::Kept).collect();
-        let is_delivering = unfinished.iter().any(|(_, stage)| *stage == Stage::Undelivered);
+        let staged =
+            listing.engines.iter().rev().map(|(path, _)| (path.clone(), DeliveryState::of(path)));
+        let unfinished: Vec<_> =
+            staged.filter(|(_, stage)| *stage != DeliveryState::Kept).collect();
+        let is_delivering =
+            unfinished.iter().any(|(_, stage)| *stage == DeliveryState::Undelivered);
         let holds_join = !unfinished.is_empty() || !removed::remains(directory).is_empty();
         let mut state = ReturnedData { is_delivering, holds_join, ..ReturnedData::default() };
         listing.show_in(&mut state);
@@ -56,7 +59,7 @@ impl DeliveryProgress {
         (state.is_delivering || state.holds_join || has_files).then(|| state.clone())
     }
 
-    pub(super) fn unfinished(&self) -> &[(PathBuf, Stage)] {
+    pub(super) fn unfinished(&self) -> &[(PathBuf, DeliveryState)] {
         &self.unfinished
     }
 
@@ -94,7 +97,7 @@ impl Listing {
         Self {
             delivered: engines
                 .iter()
-                .filter(|it| Stage::of(it) == Stage::Delivered)
+                .filter(|it| DeliveryState::of(it) == DeliveryState::Delivered)
                 .cloned()
                 .collect(),
             engines: measured(engines, &self.engines, removed::bytes_under),

@@ -16,7 +16,7 @@ pub(crate) struct Gate {
 }
 
 /// A share of a gate's limit, which is returned on drop.
-pub(crate) struct Place<G: std::ops::Deref<Target = Gate>>(G, usize);
+pub(crate) struct GatePermit<G: std::ops::Deref<Target = Gate>>(G, usize);
 
 impl Gate {
     pub(crate) fn new(limit: Limit, what: &'static str, most: usize) -> Self {
@@ -27,18 +27,18 @@ impl Gate {
     pub(crate) fn enter<G: std::ops::Deref<Target = Self>>(
         gate: G,
         count: usize,
-    ) -> Result<Place<G>, Status> {
+    ) -> Result<GatePermit<G>, Status> {
         let count = count.min(gate.most).max(1);
         if gate.under_way.fetch_add(count, Ordering::Relaxed) + count > gate.most {
             gate.under_way.fetch_sub(count, Ordering::Relaxed);
             gate.limit.reached(gate.most);
             return Err(error::too_much(gate.what, gate.most));
         }
-        Ok(Place(gate, count))
+        Ok(GatePermit(gate, count))
     }
 }
 
-impl<G: std::ops::Deref<Target = Gate>> Drop for Place<G> {
+impl<G: std::ops::Deref<Target = Gate>> Drop for GatePermit<G> {
     fn drop(&mut self) {
         self.0.under_way.fetch_sub(self.1, Ordering::Relaxed);
     }

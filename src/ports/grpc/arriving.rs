@@ -15,7 +15,7 @@ use http_body_util::BodyExt as _;
 use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 
-use crate::ports::admission::memory::{Need, Pool, SMALL_BYTES, Stage, tab};
+use crate::ports::admission::memory::{ChargeStage, Need, Pool, SMALL_BYTES, tab};
 use crate::ports::error;
 
 /// A gRPC message starts with a compression flag and a 32-bit length.
@@ -61,7 +61,7 @@ where
         let frame = match poll_fn(|cx| Poll::Ready(Pin::new(&mut body).poll_frame(cx))).await {
             Poll::Ready(frame) => frame,
             Poll::Pending => {
-                tab::set_stage(Stage::Arriving);
+                tab::set_stage(ChargeStage::Arriving);
                 // A partial message is copied. As a slice, it would keep the connection's entire read buffer alive.
                 if received.rest.is_empty() && received.only_message().is_none() {
                     received.first = received.first.as_deref().map(Bytes::copy_from_slice);
@@ -83,7 +83,7 @@ where
             received.add(data, limits)?;
         }
     }
-    tab::set_stage(Stage::Running);
+    tab::set_stage(ChargeStage::Running);
     Ok(received)
 }
 

@@ -10,7 +10,7 @@ use http_body_util::{BodyExt as _, Collected};
 
 use super::guard;
 use super::unavailable::unavailable;
-use crate::ports::admission::memory::{Charge, Need, Pool, Stage};
+use crate::ports::admission::memory::{Charge, ChargeStage, Need, Pool};
 
 /// Every response is one piece. It is charged once it exists, because its size is not known before.
 pub(super) async fn charge(
@@ -22,12 +22,12 @@ pub(super) async fn charge(
     let response = next.run(request).await;
     let Some(account) = account else { return response };
     let bytes = usize::try_from(response.body().size_hint().lower()).unwrap_or(usize::MAX);
-    let mut charge = Charge::new(account, Stage::Unsent);
+    let mut charge = Charge::new(account, ChargeStage::Unsent);
     if !charge.try_resize(bytes, Need::Monitoring) {
         pool.note_refusal();
         return unavailable("the node has no memory for this response; try again\n");
     }
     let (head, body) = response.into_parts();
     let data = body.collect().await.map_or_default(Collected::to_bytes);
-    Response::from_parts(head, Body::from(charge.until_sent(Stage::Unsent, data)))
+    Response::from_parts(head, Body::from(charge.until_sent(ChargeStage::Unsent, data)))
 }

@@ -15,7 +15,7 @@ use crate::base::types::Key;
 use crate::ports::admission::memory::Charge;
 use crate::ports::error;
 use crate::protocol::model::op::Failure;
-use crate::protocol::model::register::Mark;
+use crate::protocol::model::register::JournalMark;
 use crate::protocol::model::scan::{Agreement, BOUNDED, ScanQuery};
 use crate::protocol::step::MergedPage;
 
@@ -36,7 +36,7 @@ pub(super) struct Facts {
     /// Whether some register has a hash tag. It may be deleted.
     pub(super) has_tags: bool,
     /// The journal, as the page has shown it or as it was read afterwards.
-    pub(super) journal: Option<Mark>,
+    pub(super) journal: Option<JournalMark>,
     /// Whether a transaction may have run while it was read.
     pub(super) had_transactions: bool,
     /// Whether no register of the rest of the partition depends on another: none has a hash tag, and the partition

@@ -22,7 +22,7 @@ use crate::ports::node::DataPath;
 use crate::protocol::model::op::{Failure, Reason};
 use crate::protocol::model::record::Record;
 use crate::protocol::model::register::{
-    Ballot, Journal, Mark, Operation, Refusal, RegisterError, RegisterKey, Request,
+    Ballot, Journal, JournalMark, Operation, Refusal, RegisterError, RegisterKey, Request,
 };
 use crate::protocol::model::scan::{ScanFilter, ScanQuery};
 
@@ -69,9 +69,13 @@ impl Journals {
 }
 
 /// The present journal in the partition of `page`.
-pub(super) async fn mark(backend: &impl DataPath, page: &ScanQuery, timeout: Duration) -> Mark {
+pub(super) async fn mark(
+    backend: &impl DataPath,
+    page: &ScanQuery,
+    timeout: Duration,
+) -> JournalMark {
     let journal = read(backend, page, Some(EMPTY_BYTES_MAX), timeout).await;
-    journal.map_or(Mark::Busy, |it| Mark::of(&it))
+    journal.map_or(JournalMark::Busy, |it| JournalMark::of(&it))
 }
 
 /// Returns once no transaction that was committed earlier is half applied in the partition of `page`.
@@ -82,24 +86,26 @@ pub(super) async fn replay(
     page: &ScanQuery,
     timeout: Duration,
     due: &CancellationToken,
-) -> Result<Mark, NotReplayed> {
+) -> Result<JournalMark, NotReplayed> {
     let was_due = due.is_cancelled();
-    match read(backend, page, Some(EMPTY_BYTES_MAX), timeout).await.map(|it| Mark::of(&it)) {
-        Ok(empty @ Mark::Empty(_)) => return Ok(empty),
+    match read(backend, page, Some(EMPTY_BYTES_MAX), timeout).await.map(|it| JournalMark::of(&it)) {
+        Ok(empty @ JournalMark::Empty(_)) => return Ok(empty),
         Err(failure) if was_due => return Err(NotReplayed::Unread(failure)),
-        Ok(Mark::Busy) | Err(_) => due.cancelled().await,
+        Ok(JournalMark::Busy) | Err(_) => due.cancelled().await,
     }
     let record = read(backend, page, None, timeout).await.map_err(NotReplayed::Unread)?;
     let journal = Journal::of(&record)
         .map_err(|_| NotReplayed::Failed(error::defect("a journal cannot be decoded")))?;
     // One replay covers all entries.
-    let Some((key, _)) = journal.entries.into_iter().next() else { return Ok(Mark::of(&record)) };
+    let Some((key, _)) = journal.entries.into_iter().next() else {
+        return Ok(JournalMark::of(&record));
+    };
     // Unlike a Get, a fence works on every type, and returns no value.
     let fence = Request::new(key, Operation::Fence(Ballot::default()));
     let results = backend.registers(vec![(fence, None)], timeout).await;
     let finished = results.into_iter().try_for_each(|result| result.map(drop));
     finished.map_err(|error| NotReplayed::Failed(refused(error, "a transaction to finish")))?;
-    Ok(Mark::Busy)
+    Ok(JournalMark::Busy)
 }
 
 /// The newest journal of R replicas. The default record stands for none.

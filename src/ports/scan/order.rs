@@ -15,7 +15,7 @@ use crate::protocol::model::scan::{Direction, just_after, with_prefix};
 
 /// What a scan is reading. A page token belongs to one stage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Stage {
+pub(super) enum ScanStage {
     Partitions,
     Keys,
     /// Like `Keys`, but it has passed over a register with a hash tag, so `Tags` follows.
@@ -33,7 +33,7 @@ pub(super) struct KeyOrder {
     pub(super) direction: Direction,
     /// Whether it shows only the first item of each group.
     pub(super) groups: bool,
-    /// Whether the client has asked for it. Otherwise, registers with a hash tag are left for [`Stage::Tags`].
+    /// Whether the client has asked for it. Otherwise, registers with a hash tag are left for [`ScanStage::Tags`].
     pub(super) is_explicit: bool,
 }
 
@@ -73,25 +73,29 @@ impl KeyOrder {
     }
 
     /// The stage in which a scan starts.
-    pub(super) fn first_stage(&self, selection: &Selection, is_unsorted: bool) -> Stage {
+    pub(super) fn first_stage(&self, selection: &Selection, is_unsorted: bool) -> ScanStage {
         // A register's prefix starts with its database, and one partition is in key order anyway.
         let has_prefix = selection.prefix.len() > usize::from(selection.registers);
         let is_default = has_prefix && !selection.partial && selection.only_partition().is_none();
-        if self.is_explicit || is_default && !is_unsorted { Stage::Keys } else { Stage::Partitions }
+        if self.is_explicit || is_default && !is_unsorted {
+            ScanStage::Keys
+        } else {
+            ScanStage::Partitions
+        }
     }
 
     /// The stages from which a scan can resume.
-    pub(super) fn stages(&self) -> &'static [Stage] {
+    pub(super) fn stages(&self) -> &'static [ScanStage] {
         if self.is_explicit {
-            &[Stage::Keys]
+            &[ScanStage::Keys]
         } else {
-            &[Stage::Partitions, Stage::Keys, Stage::KeysBeforeTags, Stage::Tags]
+            &[ScanStage::Partitions, ScanStage::Keys, ScanStage::KeysBeforeTags, ScanStage::Tags]
         }
     }
 
     /// Ties a page token to its stage and to all that selects keys.
-    pub(super) fn fingerprint(&self, stage: Stage, selection: &Selection) -> u64 {
-        if stage == Stage::Partitions {
+    pub(super) fn fingerprint(&self, stage: ScanStage, selection: &Selection) -> u64 {
+        if stage == ScanStage::Partitions {
             return prefix_hash(&selection.prefix);
         }
         let flags =

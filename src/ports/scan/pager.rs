@@ -26,13 +26,13 @@ use crate::protocol::model::names::{Listing, NameQuery, PartitionSet};
 use crate::protocol::model::op::{Action, Failure, Reason};
 use crate::protocol::model::quorum::Consistency;
 use crate::protocol::model::record::Record;
-use crate::protocol::model::register::{Mark, RegisterKey, is_one_instant};
+use crate::protocol::model::register::{JournalMark, RegisterKey, is_one_instant};
 use crate::protocol::model::scan::{
     Agreement, Direction, ProbeQuery, RangeScan, ScanFilter, ScanQuery, bound_of, just_before,
     with_prefix,
 };
 use crate::protocol::step::MergedPage;
-use crate::protocol::window::Window;
+use crate::protocol::window::CongestionWindow;
 
 /// Fetches that are due at a time.
 const AHEAD: usize = 8;
@@ -106,7 +106,7 @@ enum Before {
     Ignore,
     Replay,
     /// It was like this before the fetch began.
-    Known(Mark),
+    Known(JournalMark),
     /// A snapshot makes it irrelevant. The pages keep their deleted and expired registers.
     Snapshot,
 }
@@ -133,7 +133,7 @@ pub(crate) struct Pager<B> {
     current: Fetched,
     /// At most one for each partition.
     ahead: VecDeque<Fetch>,
-    window: Window,
+    window: CongestionWindow,
     /// The size of the largest recent fetch.
     peak_bytes: u32,
     /// The scan ends before this partition.
@@ -177,7 +177,8 @@ impl<B: DataPath> Pager<B> {
         let is_skipped = plan.position() > position.partition;
         let position = if is_skipped { Position::start_of(plan.position()) } else { position };
         selection.within.clone().into_iter().for_each(|wanted| plan.restrict(wanted));
-        let (current, window, peak_bytes) = (Fetched::default(), Window::default(), PAGE_BYTES / 2);
+        let (current, window, peak_bytes) =
+            (Fetched::default(), CongestionWindow::default(), PAGE_BYTES / 2);
         let journals = None;
         Self {
             backend,
@@ -304,7 +305,7 @@ impl<B: DataPath> Pager<B> {
             let before = match self.journals.as_mut().map(|it| it.take_read(partition)) {
                 None => Before::Ignore,
                 Some(true) => Before::Replay,
-                Some(false) => Before::Known(Mark::ABSENT),
+                Some(false) => Before::Known(JournalMark::ABSENT),
             };
             let at = Position { partition, after };
             let fetch = self.request(at, reserved, room.is_some(), before);
@@ -457,7 +458,7 @@ async fn read_pages<B: DataPath>(
     };
     let (before, is_replayed) = match replayed {
         Ok(mark) => (mark, true),
-        Err(_) if query.partial => (Some(Mark::Busy), false),
+        Err(_) if query.partial => (Some(JournalMark::Busy), false),
         Err(NotReplayed::Unread(failure)) => return Err(refused(&backend, &failure)),
         Err(NotReplayed::Failed(status)) => return Err(status),
     };
@@ -469,7 +470,7 @@ async fn read_pages<B: DataPath>(
     let has_tags = fetched.pages.iter().flatten().any(|it| it.1.has_tags);
     let after = match shown {
         Some(mark) => mark,
-        None if has_tags || before != Mark::ABSENT => {
+        None if has_tags || before != JournalMark::ABSENT => {
             Box::pin(journals::mark(&backend, &query, timeout)).await
         }
         None => before,
@@ -478,7 +479,7 @@ async fn read_pages<B: DataPath>(
     for (_, facts) in fetched.pages.iter_mut().flatten() {
         (facts.journal, facts.had_transactions) =
             (Some(after), after.had_transactions_since(before));
-        facts.is_unrelated = is_last && !has_tags && after == Mark::ABSENT;
+        facts.is_unrelated = is_last && !has_tags && after == JournalMark::ABSENT;
         // Replicas that differ in a register without a tag show no more than a write that is running.
         let agreement = if has_tags { facts.agreement } else { Agreement::Unanimous };
         facts.is_one_instant = facts.is_unrelated
@@ -515,7 +516,7 @@ async fn read_page<B: DataPath>(
         facts.journal = (!has_prefix && page.next.is_none()).then(|| {
             let journal =
                 page.entries.iter().rev().take(2).find(|it| RegisterKey::is_journal(&it.0));
-            journal.map_or(Mark::ABSENT, |it| Mark::of(&it.1))
+            journal.map_or(JournalMark::ABSENT, |it| JournalMark::of(&it.1))
         });
         // A proposer needs a majority, which other scans must not wait for.
         let has_majority = agreement.is_complete() && consistency != Consistency::One;

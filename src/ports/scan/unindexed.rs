@@ -14,7 +14,7 @@ use tonic::Status;
 
 use super::pager::{Selection, refused};
 use crate::base::types::{Key, Partition};
-use crate::ports::admission::memory::{Account, Charge, Need, Pool, Stage};
+use crate::ports::admission::memory::{Account, Charge, ChargeStage, Need, Pool};
 use crate::ports::error;
 use crate::ports::node::DataPath;
 use crate::protocol::model::names::{Listing, Name, NamePage, is_listed};
@@ -43,7 +43,7 @@ pub(super) struct Unindexed {
 
 impl Unindexed {
     pub(super) fn new(pool: &Arc<Pool>) -> Self {
-        let charge = Charge::new(Account::of_node(pool), Stage::Running);
+        let charge = Charge::new(Account::of_node(pool), ChargeStage::Running);
         Self { pages: BTreeMap::new(), is_probed: false, charge, preparing: 0 }
     }
 

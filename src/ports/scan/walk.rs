@@ -15,13 +15,13 @@ use tonic::Status;
 use tonic::metadata::MetadataMap;
 
 use super::instants::Instants;
-use super::order::{KeyOrder, Stage};
+use super::order::{KeyOrder, ScanStage};
 use super::pager::{Gap, Order, Page, Position, Selection};
 use super::show::{Scope, Show};
 use super::sorted::{Sorted, has_tag};
 use super::token::{PageToken, TokenError};
 use crate::base::types::{ClusterId, Key, Partition, Wall};
-use crate::ports::admission::gate::{Gate, Place};
+use crate::ports::admission::gate::{Gate, GatePermit};
 use crate::ports::error;
 use crate::ports::node::DataPath;
 use crate::ports::request::{self, Fields};
@@ -46,7 +46,7 @@ pub(crate) struct Walk {
     show: Show,
     cluster: ClusterId,
     order: KeyOrder,
-    stage: Stage,
+    stage: ScanStage,
     /// How many more entries it may return, if it has a limit.
     left: Option<u32>,
     /// The position after the entries that were gathered. In key order, its partition counts the reads since
@@ -181,7 +181,7 @@ impl Walk {
     pub(crate) fn start<B: DataPath>(
         mut self,
         backend: B,
-        place: Place<Arc<Gate>>,
+        place: GatePermit<Arc<Gate>>,
         traced: Traced,
         timer: Timer,
     ) -> ReceiverStream<Result<proto::ScanResponse, Status>> {
@@ -225,7 +225,7 @@ impl Walk {
         }
     }
 
-    /// It leaves what it has gathered if [`Stage::Tags`] follows.
+    /// It leaves what it has gathered if [`ScanStage::Tags`] follows.
     async fn walk_keys<B: DataPath>(
         &mut self,
         backend: &B,
@@ -251,10 +251,10 @@ impl Walk {
                 self.position = Position { partition, after };
             }
             if keys.has_skipped_tags {
-                self.stage = Stage::KeysBeforeTags;
+                self.stage = ScanStage::KeysBeforeTags;
             }
-            if keys.has_ended() && self.stage == Stage::KeysBeforeTags {
-                (self.stage, self.position) = (Stage::Tags, Position::start_of(Partition(0)));
+            if keys.has_ended() && self.stage == ScanStage::KeysBeforeTags {
+                (self.stage, self.position) = (ScanStage::Tags, Position::start_of(Partition(0)));
                 return Ok(());
             } else if keys.has_ended() {
                 self.position = Position::start_of(Partition(self.selection.partitions));
@@ -326,12 +326,13 @@ impl Walk {
         }
         // The pager has already judged the expiry of registers.
         let now = if self.selection.registers { Wall(0) } else { backend.expiry_time() };
-        let wanted = page.entries.iter().filter(|it| self.stage != Stage::Tags || has_tag(&it.0));
+        let wanted =
+            page.entries.iter().filter(|it| self.stage != ScanStage::Tags || has_tag(&it.0));
         gathered.extend(wanted.filter_map(|(key, record)| self.show.entry(key, record, now)));
     }
 
     fn is_in_key_order(&self) -> bool {
-        matches!(self.stage, Stage::Keys | Stage::KeysBeforeTags)
+        matches!(self.stage, ScanStage::Keys | ScanStage::KeysBeforeTags)
     }
 
     fn is_late(&self) -> bool {
@@ -401,7 +402,7 @@ fn resume(
     cluster: ClusterId,
     order: &KeyOrder,
     selection: &Selection,
-) -> Result<(Stage, Position, Option<SnapshotId>), TokenError> {
+) -> Result<(ScanStage, Position, Option<SnapshotId>), TokenError> {
     for &stage in order.stages() {
         let fingerprint = order.fingerprint(stage, selection);
         match PageToken::decode(token.clone(), cluster, fingerprint, selection.partitions) {

@@ -83,7 +83,7 @@ pub(crate) struct Broadcast<T> {
     peers: SmallMap<NodeId, Peer>,
     links: BTreeSet<NodeId>,
     /// By position.
-    calls: BTreeMap<u64, Call<T>>,
+    calls: BTreeMap<u64, PendingBroadcast<T>>,
     probe_at: Option<Mono>,
     probes_left: u32,
     frontier: Frontier,
@@ -102,7 +102,7 @@ struct Peer {
     seen: Vec<Header>,
 }
 
-struct Call<T> {
+struct PendingBroadcast<T> {
     ticket: T,
     deadline: Mono,
     awaited: Vec<NodeId>,
@@ -195,11 +195,14 @@ impl<T> Broadcast<T> {
             awaited.extend((!peer.is_late).then_some(callee));
         }
         let (deadline, answers) = (now.after_micros(WAIT_MICROS), Vec::new());
-        self.wait_or_end(self.last.position, Call { ticket, deadline, awaited, answers });
+        self.wait_or_end(
+            self.last.position,
+            PendingBroadcast { ticket, deadline, awaited, answers },
+        );
         self.start_probing(now);
     }
 
-    fn wait_or_end(&mut self, position: u64, call: Call<T>) {
+    fn wait_or_end(&mut self, position: u64, call: PendingBroadcast<T>) {
         if call.awaited.is_empty() {
             self.effects.push(Effect::Done(call.ticket, call.answers));
         } else {

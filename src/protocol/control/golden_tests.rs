@@ -9,7 +9,7 @@ use super::wire::admission::{Admission, Ballot, Claim, ClaimVerdict, Ruling};
 use super::wire::features::{Announcement, Requirement, Steps};
 use super::wire::gossip_id::GossipId;
 use super::wire::messages::{
-    Bootstrapped, ControlMessage, Descriptor, Digests, Hello, Mark, MemberState, NodeView,
+    Bootstrapped, CommitMark, ControlMessage, Descriptor, Digests, Hello, MemberState, NodeView,
     PeerRecord, Promise, Push, Said, Sight, Trackers, ViewVersion,
 };
 use super::wire::note::{Note, Policy, Seat};
@@ -119,7 +119,7 @@ fn control_messages_are_encoded_as_in_22ef933() {
             Claim { ballot: BALLOT, admission: admission(), accept, newest: tag(3), commanded };
         ControlMessage::Claim(Box::new(claim))
     };
-    let mark = Mark { generation: Generation(61), boot: 62, number: CommitNumber(63) };
+    let mark = CommitMark { generation: Generation(61), boot: 62, number: CommitNumber(63) };
     let mut messages = vec![
         ControlMessage::Remember(mark),
         ControlMessage::Recalled,

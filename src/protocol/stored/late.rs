@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 
-use super::lost::{LOST_PREFIX, Mark};
+use super::lost::{LOST_PREFIX, LossMarker};
 use super::meta::partition_of;
 use crate::base::types::{Key, Partition, RoundNumber, Stamp, Wall};
 use crate::protocol::control::Departure;
@@ -58,7 +58,7 @@ impl Selection {
             {
                 gc.set(partition, rounds.after_restart());
             } else if let Some(partition) = partition_of(LOST_PREFIX, key) {
-                gc.set_late(partition, matches!(Mark::read(value), Mark::Moving(_)));
+                gc.set_late(partition, matches!(LossMarker::read(value), LossMarker::Moving(_)));
             }
         }
         let last_contact = match departure {

@@ -1,6 +1,6 @@
 //! The durable marker of a partition that this node has lost and must rebuild.
 //!
-//! Its key in [`Space::Meta`] is `lost/` and the partition, big-endian, and its value is a [`Mark`]. A lost partition
+//! Its key in [`Space::Meta`] is `lost/` and the partition, big-endian, and its value is a [`LossMarker`]. A lost partition
 //! accepts writes, but its answers do not count toward R. An emptied or rolled-back directory marks all partitions in
 //! one batch, before it uses its node ID. A marker is removed once all other replicas have been merged.
 //!
@@ -27,7 +27,7 @@ pub fn lost_marker(partition: Partition) -> Bytes {
 
 /// What is wrong with the copy of a marked partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mark {
+pub enum LossMarker {
     /// It is to be rebuilt.
     Lost,
     /// It is being quarantined because it missed this GC round, and is rebuilt afterwards.
@@ -36,7 +36,7 @@ pub enum Mark {
     Elsewhere,
 }
 
-impl Mark {
+impl LossMarker {
     /// The change that stores this marker.
     #[must_use]
     pub fn set(self, partition: Partition) -> Change {
@@ -67,7 +67,7 @@ impl Mark {
 
 /// Marks every partition of the ring as lost.
 pub(crate) fn mark_all(partitions: u16) -> impl Iterator<Item = Change> {
-    (0..partitions).map(|partition| Mark::Lost.set(Partition(partition)))
+    (0..partitions).map(|partition| LossMarker::Lost.set(Partition(partition)))
 }
 
 /// Removes the mark of a partition.
@@ -89,8 +89,8 @@ mod tests {
             assert_eq!(partition_of(LOST_PREFIX, other), None);
         }
         assert_eq!(mark_all(4096).count(), 4096);
-        for mark in [Mark::Lost, Mark::Moving(RoundNumber(7)), Mark::Elsewhere] {
-            assert_eq!(Mark::read(&mark.set(Partition(1)).value.unwrap()), mark);
+        for mark in [LossMarker::Lost, LossMarker::Moving(RoundNumber(7)), LossMarker::Elsewhere] {
+            assert_eq!(LossMarker::read(&mark.set(Partition(1)).value.unwrap()), mark);
         }
     }
 }

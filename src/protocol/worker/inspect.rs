@@ -11,7 +11,7 @@ use crate::base::types::{Key, NodeName, Partition};
 use crate::protocol::model::record::{Record, Sealed};
 use crate::protocol::ring::placement::View;
 use crate::protocol::step::Space;
-use crate::protocol::stored::lost::{Mark, lost_marker};
+use crate::protocol::stored::lost::{LossMarker, lost_marker};
 
 /// A stored record or hint.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -71,7 +71,8 @@ pub(crate) fn inspect<E>(
     let mut rebuilding = get(Space::Meta, &lost_record_marker(partition, key))?.is_some();
     // The marker of an ordinary partition also stands for its registers.
     for marked in SmallSet::from([partition.ordinary(), partition]) {
-        rebuilding |= get(Space::Meta, &lost_marker(marked))?.is_some_and(|it| Mark::is_loss(&it));
+        rebuilding |=
+            get(Space::Meta, &lost_marker(marked))?.is_some_and(|it| LossMarker::is_loss(&it));
     }
     let replica = view.is_replica(partition);
     Ok(Inspection { partition, home: replica, rebuilding, own, hints })

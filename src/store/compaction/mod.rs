@@ -34,7 +34,7 @@ use fjall::{AbstractTree as _, Keyspace};
 pub(super) use self::backlog::{Backlog, Pace, give_way, pace};
 pub(super) use self::filter::{Moved, filters, newest};
 pub(super) use self::levels::{BOTTOM, Levels, bytes_of};
-pub(super) use self::rewrite::Window;
+pub(super) use self::rewrite::TableSpan;
 use self::strategies::LEVEL_0_TABLES;
 pub(super) use self::turn::Turn;
 use super::trees::{Halt, Trees};

@@ -36,7 +36,7 @@ const ATTEMPTS: usize = 4;
 const WINDOW_TABLES_MAX: u64 = 50;
 
 /// Adjacent tables of a sorted level.
-pub struct Window {
+pub struct TableSpan {
     pub level: u8,
     pub first_key: UserKey,
     pub last_key: UserKey,
@@ -55,7 +55,7 @@ impl Turn<'_> {
     /// Rewrites a window of the bottom level, or of one below the top. Returns the bytes that it freed.
     ///
     /// Flushes wait while level 0 is merged, so it should be small.
-    pub fn rewrite(&self, window: &Window) -> Result<u64, Halt> {
+    pub fn rewrite(&self, window: &TableSpan) -> Result<u64, Halt> {
         assert!(!layout::is_values(self.keyspace), "a marker must not copy a pointer to a value");
         let marker_bytes =
             self.marker(window)?.iter().map(|entry| entry.value.len() as u64).sum::<u64>();
@@ -83,7 +83,7 @@ impl Turn<'_> {
         Ok(freed)
     }
 
-    pub(super) fn place_marker(&self, window: &Window, level: u8) -> Result<(), Halt> {
+    pub(super) fn place_marker(&self, window: &TableSpan, level: u8) -> Result<(), Halt> {
         let top = self.levels().top();
         if top < TOP_LEVEL_MIN {
             return Err(Halt::NoLevel);
@@ -112,7 +112,7 @@ impl Turn<'_> {
         Ok(())
     }
 
-    fn marker(&self, window: &Window) -> Result<Vec<InternalValue>, Halt> {
+    fn marker(&self, window: &TableSpan) -> Result<Vec<InternalValue>, Halt> {
         let runs = self.levels().runs_above(BOTTOM + 1);
         let files = self.trees.views.files(self.keyspace);
         let mut keys = vec![&window.first_key, &window.last_key];

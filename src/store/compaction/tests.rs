@@ -1,6 +1,6 @@
 use fjall::AbstractTree as _;
 
-use super::{BOTTOM, Levels, Turn, Window, step};
+use super::{BOTTOM, Levels, TableSpan, Turn, step};
 use crate::store::testing::{MIB, MIN_FREE, Volume, allocated, free_bytes, noise, peak};
 use crate::store::trees::Halt;
 use crate::store::{Store as _, StoreError, journal};
@@ -23,10 +23,10 @@ fn two_levels() -> Volume {
     volume
 }
 
-fn first_window(turn: &Turn<'_>, level: u8) -> Window {
+fn first_window(turn: &Turn<'_>, level: u8) -> TableSpan {
     let levels = turn.levels();
     let tables: Vec<_> = levels.tables(level).take(2).collect();
-    Window {
+    TableSpan {
         level,
         first_key: tables[0].metadata.key_range.min().clone(),
         last_key: tables[1].metadata.key_range.max().clone(),
@@ -94,7 +94,7 @@ fn a_window_of_small_tables_is_rewritten_beside_much_larger_ones() {
     let turn = Turn::take(volume.store.trees(), volume.records()).unwrap();
     let (first_key, last_key) = ("b0000".into(), "b0002".into());
     let window =
-        Window { level: BOTTOM, first_key, last_key, tables: 3, bytes: 750_000, garbage: 0 };
+        TableSpan { level: BOTTOM, first_key, last_key, tables: 3, bytes: 750_000, garbage: 0 };
     turn.rewrite(&window).unwrap();
     assert_eq!((turn.levels().top(), turn.levels().tables(BOTTOM).count()), (BOTTOM, 3));
 }

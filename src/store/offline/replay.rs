@@ -6,7 +6,7 @@ use crate::base::text::count;
 use crate::base::types::CommitNumber;
 use crate::store::journal::{self, Batch, Fault, Item, Journal};
 use crate::store::point::Secret;
-use crate::store::window::Window;
+use crate::store::window::JournalBuffer;
 
 /// A replay in progress.
 pub(super) struct Replay {
@@ -39,7 +39,7 @@ impl Replay {
         for Journal { path, .. } in journals {
             let name = path.file_name().unwrap_or_default().display();
             let problem = match File::open(path).and_then(|it| Ok((it.metadata()?.len(), it))) {
-                Ok((len, file)) => replay.read(Window::new(file, len), &mut apply),
+                Ok((len, file)) => replay.read(JournalBuffer::new(file, len), &mut apply),
                 Err(error) => Some(format!("cannot be read: {error}")),
             };
             replay.problems.extend(problem.map(|problem| format!("the journal {name} {problem}")));
@@ -50,7 +50,7 @@ impl Replay {
     /// Reads one journal and returns its first problem. A torn write at the end is not a problem.
     fn read(
         &mut self,
-        mut window: Window<File>,
+        mut window: JournalBuffer<File>,
         apply: &mut impl FnMut(u64, Item),
     ) -> Option<String> {
         let (mut problem, mut skipped_from) = (None, None);

@@ -6,7 +6,7 @@ use fjall::Keyspace;
 use lsm_tree::{Table, UserKey};
 
 use super::garbage::{self, Scope};
-use crate::store::compaction::{BOTTOM, Turn, Window, bytes_of};
+use crate::store::compaction::{BOTTOM, TableSpan, Turn, bytes_of};
 use crate::store::trees::{Halt, Trees};
 
 /// Ordinary compactions that may come before level 0 is merged out of turn.
@@ -78,7 +78,7 @@ impl<'a> Pass<'a> {
         turn: &Turn<'_>,
         level: u8,
         after: Option<&UserKey>,
-    ) -> Result<Option<Window>, Halt> {
+    ) -> Result<Option<TableSpan>, Halt> {
         let levels = turn.levels();
         if level < BOTTOM && level <= levels.top() {
             return Ok(None);
@@ -93,7 +93,7 @@ impl<'a> Pass<'a> {
         let (Some(first), Some(last)) = (tables.first(), tables.last()) else { return Ok(None) };
         let garbage = self
             .droppable(Scope::Tables, level, |it| tables.iter().any(|own| own.id() == it.id()))?;
-        Ok(Some(Window {
+        Ok(Some(TableSpan {
             level,
             first_key: first.metadata.key_range.min().clone(),
             last_key: last.metadata.key_range.max().clone(),

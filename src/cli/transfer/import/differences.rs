@@ -5,7 +5,7 @@
 use rustc_hash::FxHashMap;
 
 use crate::base::collections::{ColdSort as _, SmallMap};
-use crate::cli::transfer::record::Place;
+use crate::cli::transfer::record::SourcePosition;
 
 /// The keys that a later record can settle. It just fills a hash table of 17 MiB.
 const FOLLOWED_MAX: usize = 900_000;
@@ -17,12 +17,17 @@ pub struct Differences {
     /// By the identity of a key, the digest of the value that the cluster had at first.
     followed: FxHashMap<u64, u64>,
     unfollowed: u64,
-    described: SmallMap<u64, (Place, String)>,
+    described: SmallMap<u64, (SourcePosition, String)>,
 }
 
 impl Differences {
     /// Adds a key, or replaces what is known of it.
-    pub fn add(&mut self, identity: u64, digest: u64, describe: &dyn Fn() -> (Place, String)) {
+    pub fn add(
+        &mut self,
+        identity: u64,
+        digest: u64,
+        describe: &dyn Fn() -> (SourcePosition, String),
+    ) {
         if self.followed.len() >= FOLLOWED_MAX && !self.followed.contains_key(&identity) {
             self.unfollowed += 1;
             return;
@@ -55,7 +60,8 @@ impl Differences {
 
     /// In the order of the input.
     pub fn descriptions(&self) -> Vec<String> {
-        let mut described: Vec<(Place, String)> = self.described.values().cloned().collect();
+        let mut described: Vec<(SourcePosition, String)> =
+            self.described.values().cloned().collect();
         described.cold_sort();
         described.iter().map(|(place, what)| format!("{place}: {what}")).collect()
     }

@@ -2,7 +2,7 @@
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::cli::transfer::record::{Place, Record};
+use crate::cli::transfer::record::{Record, SourcePosition};
 use crate::protocol::model::register::RegisterKey;
 
 /// The memory that a pending record takes besides its key and value.
@@ -11,14 +11,14 @@ const RECORD_OVERHEAD_BYTES: u64 = 128;
 const TAG_SHIFT: u32 = 40;
 
 pub struct Numbered {
-    pub place: Place,
+    pub place: SourcePosition,
     /// The key's position on the ring. Registers with one hash tag are adjacent instead.
     pub hash: u64,
     pub record: Record,
 }
 
 impl Numbered {
-    pub fn new(place: Place, record: Record) -> Self {
+    pub fn new(place: SourcePosition, record: Record) -> Self {
         let hash = xxh3_64(&record.key);
         let hash =
             tag(&record).map_or(hash, |tag| xxh3_64(tag) << TAG_SHIFT | hash >> (64 - TAG_SHIFT));

@@ -14,7 +14,7 @@ use crate::cli::term;
 use crate::cli::transfer::clock::Clock;
 use crate::cli::transfer::dry_run::Report;
 use crate::cli::transfer::precedence::Replaced;
-use crate::cli::transfer::record::{Place, key_label};
+use crate::cli::transfer::record::{SourcePosition, key_label};
 use crate::cli::transfer::sink::is_zero;
 use crate::cli::transfer::skipped::Skipped;
 use crate::cli::transfer::source::Remarks;
@@ -133,7 +133,7 @@ pub struct Tally {
     pub differences: Mutex<Differences>,
     /// Why existing values could not be read.
     pub unchecked: OnceLock<String>,
-    failures: Mutex<Vec<(Place, String)>>,
+    failures: Mutex<Vec<(SourcePosition, String)>>,
 }
 
 impl Tally {
@@ -155,13 +155,13 @@ impl Tally {
         self.fail_at(it.place, name.unwrap_or_default(), error);
     }
 
-    pub fn fail_at(&self, place: Place, name: String, error: &Error) {
+    pub fn fail_at(&self, place: SourcePosition, name: String, error: &Error) {
         self.has_failed_request.store(true, Relaxed);
         self.overloaded.fetch_or(error.is_overload(), Relaxed);
         self.fail(place, format!("{name}{error}"));
     }
 
-    pub fn fail(&self, place: Place, why: String) {
+    pub fn fail(&self, place: SourcePosition, why: String) {
         self.failed.fetch_add(1, Relaxed);
         let mut failures = lock(&self.failures);
         // Records are not written in the order of their lines.
@@ -170,7 +170,7 @@ impl Tally {
         failures.truncate(NAMED_MAX);
     }
 
-    pub fn stopped_at(&self, first_unsent: Place) -> String {
+    pub fn stopped_at(&self, first_unsent: SourcePosition) -> String {
         let why = if self.overloaded.load(Relaxed) {
             "the cluster is overloaded; run the import again later, or raise --timeout"
         } else {

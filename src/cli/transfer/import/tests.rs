@@ -138,8 +138,9 @@ async fn verifying_goes_by_the_last_record_of_a_key_and_writes_nothing() {
 
 #[test]
 fn a_window_is_written_in_ring_order_and_a_repeated_key_in_later_rounds() {
-    let numbered =
-        |line| Numbered::new(Place::line(line), Record::new(format!("k{}", line % 40), "v"));
+    let numbered = |line| {
+        Numbered::new(SourcePosition::line(line), Record::new(format!("k{}", line % 40), "v"))
+    };
     let rounds = rounds((0..100).map(numbered).collect());
     assert_eq!(rounds.iter().map(Vec::len).collect::<Vec<_>>(), [40, 40, 20]);
     for (number, round) in (0..).zip(&rounds) {

@@ -8,8 +8,8 @@ use crate::cli::transfer::doubt::{Doubt, is_expiry};
 use crate::cli::transfer::findings::Findings;
 use crate::cli::transfer::options::InputOptions;
 use crate::cli::transfer::record::{
-    Counter, LineError, Parsed, Place, Record, check_item, check_value_size, excerpt, item_key,
-    list,
+    Counter, LineError, Parsed, Record, SourcePosition, check_item, check_value_size, excerpt,
+    item_key, list,
 };
 
 /// It sorts before all printable text, and every output format shows it as `\t`.
@@ -89,7 +89,7 @@ impl Mapping {
     pub fn record(
         &mut self,
         mut row: Vec<Column>,
-        place: Place,
+        place: SourcePosition,
         findings: &mut Findings,
     ) -> Parsed {
         let described = || self.options.described_columns().map(str::to_owned).collect();
@@ -164,7 +164,13 @@ impl Mapping {
     }
 
     /// Counts the columns that would be lost, and those whose expiry would not apply.
-    fn count_others(&self, row: &[Column], key: &[u8], place: Place, findings: &mut Findings) {
+    fn count_others(
+        &self,
+        row: &[Column],
+        key: &[u8],
+        place: SourcePosition,
+        findings: &mut Findings,
+    ) {
         let mut used = self.required(names(row));
         used.extend(self.options.expires_column.as_deref().into_iter().chain(self.own_expiry));
         // An export names each item twice.
@@ -270,7 +276,7 @@ impl Mapping {
     fn expiry(
         &self,
         row: &[Column],
-        place: Place,
+        place: SourcePosition,
         findings: &mut Findings,
     ) -> Result<Option<u64>, LineError> {
         let Some(name) = &self.options.expires_column else { return Ok(None) };

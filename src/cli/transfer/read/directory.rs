@@ -11,7 +11,7 @@ use crate::cli::transfer::findings::Findings;
 use crate::cli::transfer::input::Input;
 use crate::cli::transfer::options::InputOptions;
 use crate::cli::transfer::precedence::Precedence;
-use crate::cli::transfer::record::{Parsed, Place};
+use crate::cli::transfer::record::{Parsed, SourcePosition};
 
 pub struct Directory {
     files: std::vec::IntoIter<DataFile>,
@@ -91,8 +91,8 @@ impl Records for Directory {
         }
     }
 
-    fn place(&self) -> Place {
-        Place { file: self.name, ..self.items.place() }
+    fn place(&self) -> SourcePosition {
+        SourcePosition { file: self.name, ..self.items.place() }
     }
 
     fn precedence(&self) -> Precedence {

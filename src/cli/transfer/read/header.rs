@@ -15,7 +15,7 @@ use crate::cli::transfer::format::Escapes;
 use crate::cli::transfer::input::Sample;
 use crate::cli::transfer::mapping::{Mapping, position};
 use crate::cli::transfer::options::{InputFormat, InputOptions};
-use crate::cli::transfer::record::{Place, list};
+use crate::cli::transfer::record::{SourcePosition, list};
 
 const DELIMITERS: [u8; 4] = *b",;\t|";
 /// Common headers of a key column and of a value column.
@@ -89,7 +89,7 @@ impl Header {
         dialect.trim |= row.is_padded() && !findings.options().literal;
         dialect.quoted |= row.cell(0).starts_with(b"\"");
         if findings.options().value_json && row.cells().any(|it| str::from_utf8(it).is_err()) {
-            findings.count(Doubt::NotUtf8, Place::line(row.line));
+            findings.count(Doubt::NotUtf8, SourcePosition::line(row.line));
         }
         Self { dialect, names, line: row.line, escapes: declared_escapes(row) }
     }

@@ -12,7 +12,7 @@ use crate::cli::transfer::findings::Findings;
 use crate::cli::transfer::input::Input;
 use crate::cli::transfer::mapping::Mapping;
 use crate::cli::transfer::options::InputOptions;
-use crate::cli::transfer::record::{Parsed, Place, Record};
+use crate::cli::transfer::record::{Parsed, Record, SourcePosition};
 use crate::cli::transfer::syntax::ndjson::{self, Decoded};
 
 /// The records of NDJSON, of JSON arrays, or of objects that span lines.
@@ -27,7 +27,7 @@ pub struct Json {
     lines: u64,
     /// The number of elements so far, while inside an array.
     elements: Option<u64>,
-    place: Place,
+    place: SourcePosition,
     text: Vec<u8>,
 }
 
@@ -36,7 +36,7 @@ impl Json {
         let line_end = lines::line_end(&mut input);
         let head = input.head().bytes.trim_ascii();
         let by_line = !matches!(head, [b'[', ..] | [b'{'] | [b'{', b'\r', ..]);
-        let (place, options) = (Place::default(), options.clone());
+        let (place, options) = (SourcePosition::default(), options.clone());
         Self {
             input,
             mapping: options.needs_mapping().then(|| Mapping::for_json(&options)),
@@ -74,7 +74,7 @@ impl Json {
     fn read_line(&mut self) -> io::Result<bool> {
         loop {
             self.lines += 1;
-            self.place = Place::line(self.lines);
+            self.place = SourcePosition::line(self.lines);
             if !lines::read(&mut self.input, self.line_end, &mut self.text)? {
                 return Ok(false);
             }
@@ -89,7 +89,7 @@ impl Json {
             let between = |byte: u8| byte.is_ascii_whitespace() || byte == b',';
             let (skipped, next) = lines::skip(&mut self.input, self.line_end, between)?;
             self.lines += skipped;
-            self.place = Place::line(self.lines + 1);
+            self.place = SourcePosition::line(self.lines + 1);
             self.elements = match (next, self.elements) {
                 (None, None) => return Ok(false),
                 (None, Some(_)) => return Err(truncated()),
@@ -117,7 +117,7 @@ impl Records for Json {
         if self.by_line { Ok(Some(parsed)) } else { stop_if_invalid(parsed, &self.text).map(Some) }
     }
 
-    fn place(&self) -> Place {
+    fn place(&self) -> SourcePosition {
         self.place
     }
 

@@ -6,7 +6,7 @@ use super::json::{Extent, read_extent, truncated};
 use super::lines;
 use crate::cli::transfer::encoding::BOM;
 use crate::cli::transfer::input::Input;
-use crate::cli::transfer::record::{Place, excerpt};
+use crate::cli::transfer::record::{SourcePosition, excerpt};
 
 /// The objects at the top level, in arrays there, and in the array of one field. An object with that
 /// field follows its elements, and has an empty array in their place.
@@ -23,7 +23,7 @@ pub struct Objects {
     elements_of_object: u64,
     /// The start of the object around that array.
     outer: Option<Vec<u8>>,
-    place: Place,
+    place: SourcePosition,
     text: Vec<u8>,
 }
 
@@ -37,12 +37,12 @@ impl Objects {
             elements: None,
             elements_of_object: 0,
             outer: None,
-            place: Place::default(),
+            place: SourcePosition::default(),
             text: lines::buffer(),
         }
     }
 
-    pub fn place(&self) -> Place {
+    pub fn place(&self) -> SourcePosition {
         self.place
     }
 
@@ -63,7 +63,7 @@ impl Objects {
     pub fn advance(&mut self) -> io::Result<bool> {
         loop {
             let next = self.skip()?;
-            self.place = Place::line(self.lines + 1);
+            self.place = SourcePosition::line(self.lines + 1);
             self.text.clear();
             match (next, self.elements) {
                 (None, None) => return Ok(false),

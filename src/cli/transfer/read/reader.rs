@@ -23,7 +23,7 @@ use crate::cli::transfer::input::Input;
 use crate::cli::transfer::options::{InputFormat, InputOptions};
 use crate::cli::transfer::precedence::{KNOWN_MAX, Occurrence, Occurrences};
 use crate::cli::transfer::prefix::prefixed;
-use crate::cli::transfer::record::{LineError, Parsed, Place, Record, check_value_size};
+use crate::cli::transfer::record::{LineError, Parsed, Record, SourcePosition, check_value_size};
 use crate::cli::transfer::source::{Remarks, Source};
 use crate::ports::TTL_MS_MAX;
 
@@ -172,7 +172,7 @@ impl Source for Reader {
         self.findings.is_in_doubt()
     }
 
-    fn place(&self) -> Place {
+    fn place(&self) -> SourcePosition {
         self.records.place()
     }
 
@@ -221,7 +221,7 @@ fn storable(record: Record) -> Parsed {
     Ok(record)
 }
 
-fn conflict(record: &Record, place: Place) -> String {
+fn conflict(record: &Record, place: SourcePosition) -> String {
     format!(
         "{place} replaces an earlier record of {}; if the rows are distinct, repeat --sort-column or \
          --key-column for each column that tells them apart",

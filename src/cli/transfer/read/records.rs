@@ -4,7 +4,7 @@ use std::io;
 
 use crate::cli::transfer::findings::Findings;
 use crate::cli::transfer::precedence::Precedence;
-use crate::cli::transfer::record::{Parsed, Place};
+use crate::cli::transfer::record::{Parsed, SourcePosition};
 
 pub trait Records: Send {
     /// The next record, or why the next part of the input is not one.
@@ -14,7 +14,7 @@ pub trait Records: Send {
     fn next(&mut self, findings: &mut Findings) -> io::Result<Option<Parsed>>;
 
     /// Where the last record, or the last error, was found.
-    fn place(&self) -> Place;
+    fn place(&self) -> SourcePosition;
 
     /// How the last record relates to another with its key.
     fn precedence(&self) -> Precedence {

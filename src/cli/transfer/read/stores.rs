@@ -12,7 +12,7 @@ use crate::cli::transfer::input::Input;
 use crate::cli::transfer::mapping::Mapping;
 use crate::cli::transfer::options::InputOptions;
 use crate::cli::transfer::precedence::Precedence;
-use crate::cli::transfer::record::{LineError, Parsed, Place, Record, list};
+use crate::cli::transfer::record::{LineError, Parsed, Record, SourcePosition, list};
 use crate::cli::transfer::syntax::Fields;
 use crate::cli::transfer::syntax::base64_pairs::{self, ETCD_RECORDS};
 use crate::cli::transfer::syntax::dynamodb::{self, Change, Document, PageEnd};
@@ -128,7 +128,7 @@ impl Records for DynamoDb {
         Ok(None)
     }
 
-    fn place(&self) -> Place {
+    fn place(&self) -> SourcePosition {
         self.objects.place()
     }
 
@@ -233,7 +233,7 @@ impl Records for Etcd {
         Ok(None)
     }
 
-    fn place(&self) -> Place {
+    fn place(&self) -> SourcePosition {
         self.objects.place()
     }
 
@@ -269,7 +269,7 @@ impl Records for Consul {
         Ok(Some(base64_pairs::consul(&fields, self.place(), findings)))
     }
 
-    fn place(&self) -> Place {
+    fn place(&self) -> SourcePosition {
         self.0.place()
     }
 }

@@ -16,7 +16,7 @@ use crate::cli::transfer::input::Input;
 use crate::cli::transfer::mapping::value::Column;
 use crate::cli::transfer::mapping::{Mapping, position};
 use crate::cli::transfer::options::{InputFormat, InputOptions, Loss};
-use crate::cli::transfer::record::{LineError, Parsed, Place, excerpt};
+use crate::cli::transfer::record::{LineError, Parsed, SourcePosition, excerpt};
 
 const BAD_QUOTE: &str = "a quoted field does not end with a quote; write a quote inside a field as \
                          \"\", or use --format cqlsh if it is written as \\\"";
@@ -164,8 +164,8 @@ impl Records for Table {
         Ok(None)
     }
 
-    fn place(&self) -> Place {
-        Place::line(self.row.line)
+    fn place(&self) -> SourcePosition {
+        SourcePosition::line(self.row.line)
     }
 
     fn finish(&self, findings: &mut Findings) {

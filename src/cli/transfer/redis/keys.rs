@@ -16,7 +16,9 @@ use crate::cli::term;
 use crate::cli::transfer::clock::Clock;
 use crate::cli::transfer::findings::ACCEPT_GAP;
 use crate::cli::transfer::options::{InputOptions, Loss};
-use crate::cli::transfer::record::{LineError, Parsed, Place, Record, Register, key_label};
+use crate::cli::transfer::record::{
+    LineError, Parsed, Record, Register, SourcePosition, key_label,
+};
 use crate::cli::transfer::skipped::Skipped;
 use crate::cli::transfer::source::{Remarks, Source};
 use crate::protocol::model::register::RegisterKey;
@@ -188,8 +190,8 @@ impl Source for Keys {
         self.fetcher.clock
     }
 
-    fn place(&self) -> Place {
-        Place { database: Some(self.database), ..Place::default() }
+    fn place(&self) -> SourcePosition {
+        SourcePosition { database: Some(self.database), ..SourcePosition::default() }
     }
 
     fn total(&self) -> Option<u64> {

@@ -11,7 +11,7 @@ use base64::engine::general_purpose::STANDARD;
 use super::fields::{Fields, text_of};
 use crate::cli::transfer::doubt::Doubt;
 use crate::cli::transfer::findings::Findings;
-use crate::cli::transfer::record::{LineError, Parsed, Place, Record, list};
+use crate::cli::transfer::record::{LineError, Parsed, Record, SourcePosition, list};
 
 /// The field of etcd's response that holds the records.
 pub const ETCD_RECORDS: &str = "kvs";
@@ -37,7 +37,12 @@ pub fn is_etcd_count(fields: &Fields) -> bool {
 
 /// # Errors
 /// If the record is not etcd's, or a field is not base64.
-pub fn etcd(fields: &Fields, is_detected: bool, place: Place, findings: &mut Findings) -> Parsed {
+pub fn etcd(
+    fields: &Fields,
+    is_detected: bool,
+    place: SourcePosition,
+    findings: &mut Findings,
+) -> Parsed {
     require(fields, "key", "etcdctl get -w json")?;
     if fields.has("flags") {
         return Err(LineError::new("this record comes from Consul; use --format consul"));
@@ -59,7 +64,7 @@ pub fn etcd(fields: &Fields, is_detected: bool, place: Place, findings: &mut Fin
 
 /// # Errors
 /// If the key or the value is missing, or the value is not base64.
-pub fn consul(fields: &Fields, place: Place, findings: &mut Findings) -> Parsed {
+pub fn consul(fields: &Fields, place: SourcePosition, findings: &mut Findings) -> Parsed {
     require(fields, "key", "consul kv export")?;
     require(fields, "value", "consul kv export")?;
     if fields.has("mod_revision") {
@@ -111,7 +116,12 @@ fn is_set(fields: &Fields, name: &str) -> bool {
     fields.get(name).is_some_and(|json| !matches!(json.trim_matches('"'), "" | "0"))
 }
 
-fn count_other_fields(fields: &Fields, known: &[&str], place: Place, findings: &mut Findings) {
+fn count_other_fields(
+    fields: &Fields,
+    known: &[&str],
+    place: SourcePosition,
+    findings: &mut Findings,
+) {
     let is_other = |name: &&str| !known.iter().any(|known| known.eq_ignore_ascii_case(name));
     for name in fields.names().filter(is_other) {
         findings.count_ignored(name, fields.get(name).unwrap_or_default().as_bytes(), place);

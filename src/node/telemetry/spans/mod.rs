@@ -27,7 +27,7 @@ use std::time::Duration;
 
 use opentelemetry::trace::SpanKind;
 
-use self::tables::{Call, Calls, ENTRIES_MAX, Recent};
+use self::tables::{CallSpan, Calls, ENTRIES_MAX, Recent};
 use crate::base::types::{Mono, NodeId, Partition, RecordHash, TraceContext};
 use crate::protocol::model::record::Sealed;
 use crate::protocol::ring::placement::View;
@@ -125,7 +125,8 @@ impl Spans {
                         name_repair(&mut span, self.own_name());
                     }
                 }
-                self.serving.open((from, call), Call { span, peer: from, deadline, within: None });
+                self.serving
+                    .open((from, call), CallSpan { span, peer: from, deadline, within: None });
                 self.current = Some(own);
                 Some(own)
             }
@@ -179,7 +180,7 @@ impl Spans {
                 let deadline = request.map_or_else(|| self.default_deadline(now), |it| it.deadline);
                 let deadline = deadline.max(self.earliest_deadline(now));
                 let own = span.context();
-                self.asked.open(call, Call { span, peer: to, deadline, within: Some(within) });
+                self.asked.open(call, CallSpan { span, peer: to, deadline, within: Some(within) });
                 Some(with_repair_flag(own, is_repair))
             }
             (Part::Question(_, call), None) => {
@@ -188,7 +189,7 @@ impl Spans {
                     self.begin_call("hint replay", Origin::After(write), to, partition)?;
                 span.tell(HINT_TARGET, self.name(to));
                 let (own, deadline) = (span.context(), self.default_deadline(now));
-                self.asked.open(call, Call { span, peer: to, deadline, within: None });
+                self.asked.open(call, CallSpan { span, peer: to, deadline, within: None });
                 Some(own)
             }
             (Part::Answer(call, done), _) => {
@@ -360,7 +361,7 @@ fn after(start: Mono, timeout: Duration) -> Mono {
     start.after_micros(u64::try_from(timeout.as_micros()).unwrap_or(u64::MAX))
 }
 
-fn end(call: Call, done: bool) {
+fn end(call: CallSpan, done: bool) {
     if !done {
         call.fail("refused", "refused".to_owned());
     }

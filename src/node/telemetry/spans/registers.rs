@@ -2,7 +2,7 @@
 
 use opentelemetry::trace::SpanKind;
 
-use super::tables::Call;
+use super::tables::CallSpan;
 use super::{Part, Spans, end};
 use crate::base::types::{Mono, NodeId, Partition, TraceContext};
 use crate::protocol::wire::message::{CallId, Question, RegisterMessage, Vote};
@@ -26,7 +26,8 @@ impl Spans {
                 let mut span = self.traces.begin(name, SpanKind::Server, Origin::Within(caller))?;
                 self.describe_call(&mut span, from, partition);
                 let (own, deadline) = (span.context(), self.default_deadline(now));
-                self.serving.open((from, call), Call { span, peer: from, deadline, within: None });
+                self.serving
+                    .open((from, call), CallSpan { span, peer: from, deadline, within: None });
                 self.current = Some(own);
                 return Some(own);
             }
@@ -57,7 +58,7 @@ impl Spans {
             (Part::Question(name, call), Some(within)) => {
                 let span = self.begin_call(name, Origin::Within(within), to, partition)?;
                 let (own, deadline) = (span.context(), self.default_deadline(now));
-                let open = Call { span, peer: to, deadline, within: Some(within) };
+                let open = CallSpan { span, peer: to, deadline, within: Some(within) };
                 self.asked.open(peer_call(call, to), open);
                 return Some(own);
             }

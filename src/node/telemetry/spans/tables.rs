@@ -10,7 +10,7 @@ use crate::telemetry::OpenSpan;
 pub(super) const ENTRIES_MAX: usize = 4096;
 
 /// The span of a call that has not been answered.
-pub(super) struct Call {
+pub(super) struct CallSpan {
     pub span: OpenSpan,
     pub peer: NodeId,
     pub deadline: Mono,
@@ -20,7 +20,7 @@ pub(super) struct Call {
 
 /// Open calls. `deadlines` has exactly one entry for each.
 pub(super) struct Calls<K> {
-    open: HashMap<K, Call>,
+    open: HashMap<K, CallSpan>,
     deadlines: BTreeSet<(Mono, K)>,
 }
 
@@ -31,7 +31,7 @@ pub(super) struct Recent<K, V> {
     order: VecDeque<K>,
 }
 
-impl Call {
+impl CallSpan {
     pub(super) fn fail(mut self, kind: &'static str, why: String) {
         self.span.tell("error.type", kind);
         self.span.fail(why);
@@ -39,7 +39,7 @@ impl Call {
 }
 
 impl<K: Hash + Ord + Copy> Calls<K> {
-    pub(super) fn open(&mut self, key: K, call: Call) {
+    pub(super) fn open(&mut self, key: K, call: CallSpan) {
         self.close(key);
         if self.open.len() >= ENTRIES_MAX
             && let Some(evicted) = self.pop_due(Mono(u64::MAX))
@@ -50,7 +50,7 @@ impl<K: Hash + Ord + Copy> Calls<K> {
         self.open.insert(key, call);
     }
 
-    pub(super) fn close(&mut self, key: K) -> Option<Call> {
+    pub(super) fn close(&mut self, key: K) -> Option<CallSpan> {
         if self.open.is_empty() {
             return None;
         }
@@ -59,7 +59,7 @@ impl<K: Hash + Ord + Copy> Calls<K> {
         Some(call)
     }
 
-    pub(super) fn close_all_of(&mut self, peer: NodeId) -> Vec<Call> {
+    pub(super) fn close_all_of(&mut self, peer: NodeId) -> Vec<CallSpan> {
         let of_peer = self.open.iter().filter(|(_, call)| call.peer == peer);
         let keys: Vec<K> = of_peer.map(|(key, _)| *key).collect();
         keys.into_iter().filter_map(|key| self.close(key)).collect()
@@ -69,7 +69,7 @@ impl<K: Hash + Ord + Copy> Calls<K> {
         self.deadlines.first().map(|(deadline, _)| *deadline)
     }
 
-    pub(super) fn pop_due(&mut self, now: Mono) -> Option<Call> {
+    pub(super) fn pop_due(&mut self, now: Mono) -> Option<CallSpan> {
         let &(_, key) = self.deadlines.first().filter(|(deadline, _)| *deadline <= now)?;
         self.close(key)
     }

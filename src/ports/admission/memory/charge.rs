@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
-use super::holders::{Holder, OWN_BYTES, Stage};
+use super::holders::{ChargeStage, Holder, OWN_BYTES};
 use super::pool::{Need, Pool, SMALL_CHARGE_MAX, Standing};
 use super::queue::Seat;
 use crate::ports::admission::remote::Remote;
@@ -35,7 +35,7 @@ pub(crate) struct Account {
 #[derive(Debug)]
 pub(crate) struct Charge {
     account: Arc<Account>,
-    stage: Stage,
+    stage: ChargeStage,
     bytes: usize,
 }
 
@@ -79,7 +79,7 @@ impl Account {
 
     /// Whether the client must read before it gets more large values.
     pub(super) fn is_behind(&self) -> bool {
-        self.holder.held(Stage::Unsent).load(SeqCst) >= CONNECTION_BYTES as usize
+        self.holder.held(ChargeStage::Unsent).load(SeqCst) >= CONNECTION_BYTES as usize
     }
 
     /// Waits until the connection may queue for so many bytes.
@@ -95,9 +95,9 @@ impl Account {
         }
     }
 
-    fn count(&self, stage: Stage, from: usize, to: usize) {
+    fn count(&self, stage: ChargeStage, from: usize, to: usize) {
         let before = self.holder.held(stage).fetch_add(to.wrapping_sub(from), SeqCst);
-        if stage == Stage::Unsent && to < from && before >= CONNECTION_BYTES as usize {
+        if stage == ChargeStage::Unsent && to < from && before >= CONNECTION_BYTES as usize {
             self.caught_up.notify_waiters();
         }
     }
@@ -105,13 +105,13 @@ impl Account {
 
 impl Charge {
     /// A charge of no bytes.
-    pub(crate) fn new(account: Arc<Account>, stage: Stage) -> Self {
+    pub(crate) fn new(account: Arc<Account>, stage: ChargeStage) -> Self {
         Self { account, stage, bytes: 0 }
     }
 
     /// Charges the node's own account, if there is room.
     pub(crate) fn try_new(pool: &Arc<Pool>, bytes: usize, need: Need) -> Option<Self> {
-        let mut charge = Self::new(Account::of_node(pool), Stage::Running);
+        let mut charge = Self::new(Account::of_node(pool), ChargeStage::Running);
         charge.try_resize(bytes, need).then_some(charge)
     }
 
@@ -151,7 +151,7 @@ impl Charge {
         true
     }
 
-    pub(crate) fn set_stage(&mut self, stage: Stage) {
+    pub(crate) fn set_stage(&mut self, stage: ChargeStage) {
         if stage != self.stage && self.bytes > 0 {
             self.account.count(stage, 0, self.bytes);
             self.account.count(self.stage, self.bytes, 0);
@@ -162,7 +162,7 @@ impl Charge {
     /// Attaches the charge to `data`, so that it lasts until that has been sent or discarded.
     pub(crate) fn until_sent(
         mut self,
-        stage: Stage,
+        stage: ChargeStage,
         data: impl AsRef<[u8]> + Send + 'static,
     ) -> Bytes {
         self.set_stage(stage);

@@ -22,7 +22,7 @@ const SIGHTINGS_MIN: u32 = 3;
 
 /// Who must act before bytes can be released.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Stage {
+pub(crate) enum ChargeStage {
     /// The client, by sending the rest.
     Arriving,
     /// The node.
@@ -37,7 +37,7 @@ pub(crate) enum Stage {
 /// The counters of one connection.
 #[derive(Debug, Default)]
 pub(super) struct Holder {
-    /// The charged bytes, indexed by `Stage`.
+    /// The charged bytes, indexed by `ChargeStage`.
     held: [AtomicUsize; 4],
     /// The bytes that its socket has carried. It wraps around.
     moved: AtomicUsize,
@@ -74,7 +74,7 @@ struct SlowClient<'a> {
 }
 
 impl Holder {
-    pub(super) fn held(&self, stage: Stage) -> &AtomicUsize {
+    pub(super) fn held(&self, stage: ChargeStage) -> &AtomicUsize {
         &self.held[stage as usize]
     }
 
@@ -136,7 +136,7 @@ impl Entry {
     /// Begins, continues or ends the lag. If the client is slow, returns the bytes that it has moved during the lag.
     fn update_lag(&mut self, holder: &Holder, now: Instant) -> Option<usize> {
         // `Running` bytes wait for the node, so they never make a client slow.
-        let stages = [Stage::Arriving, Stage::Unsent, Stage::Streamed];
+        let stages = [ChargeStage::Arriving, ChargeStage::Unsent, ChargeStage::Streamed];
         let awaited: usize = stages.iter().map(|it| holder.held(*it).load(Relaxed)).sum();
         let moved = holder.moved.load(Relaxed);
         self.lag.take_if(|lag| {

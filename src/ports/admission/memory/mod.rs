@@ -17,6 +17,6 @@ pub(crate) mod tab;
 mod tests;
 
 pub(crate) use self::charge::{Account, Charge};
-pub(crate) use self::holders::Stage;
+pub(crate) use self::holders::ChargeStage;
 pub use self::pool::Pool;
 pub(crate) use self::pool::{Loan, Need, SMALL_BYTES, Standing};

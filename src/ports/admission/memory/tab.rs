@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::charge::{Account, Charge};
-use super::holders::Stage;
+use super::holders::ChargeStage;
 use super::pool::{Need, Pool, SMALL_CHARGE_MAX};
 use super::queue::Seat;
 
@@ -101,7 +101,7 @@ pub(crate) async fn gather(pool: &Arc<Pool>, bytes: usize, patience: Duration) -
     true
 }
 
-pub(crate) fn set_stage(stage: Stage) {
+pub(crate) fn set_stage(stage: ChargeStage) {
     with(|tab| tab.charge.set_stage(stage));
 }
 
@@ -119,7 +119,7 @@ pub(crate) fn stays_small(bytes: usize) -> bool {
 pub(crate) fn take() -> Charge {
     let taken = with(|tab| {
         (tab.declared, tab.results) = (0, 0);
-        let empty = Charge::new(tab.charge.account().clone(), Stage::Running);
+        let empty = Charge::new(tab.charge.account().clone(), ChargeStage::Running);
         std::mem::replace(&mut tab.charge, empty)
     });
     taken.expect("a call has a tab")
@@ -128,7 +128,8 @@ pub(crate) fn take() -> Charge {
 /// Waits for a further charge. `None` if the request is refused as overload.
 pub(crate) async fn wait(pool: &Arc<Pool>, bytes: usize, patience: Duration) -> Option<Charge> {
     let account = with(|tab| tab.charge.account().clone());
-    let mut charge = Charge::new(account.unwrap_or_else(|| Account::of_node(pool)), Stage::Running);
+    let mut charge =
+        Charge::new(account.unwrap_or_else(|| Account::of_node(pool)), ChargeStage::Running);
     if stays_small(bytes) && charge.try_resize(bytes, Need::Ordinary) {
         return Some(charge);
     }
@@ -167,7 +168,7 @@ fn with<T>(change: impl FnOnce(&mut Tab) -> T) -> Option<T> {
 
 impl Tab {
     fn new(account: Arc<Account>, takes_turns: bool) -> RefCell<Self> {
-        let charge = Charge::new(account, Stage::Running);
+        let charge = Charge::new(account, ChargeStage::Running);
         RefCell::new(Self { charge, declared: 0, results: 0, seat: None, takes_turns })
     }
 

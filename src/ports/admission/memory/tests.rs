@@ -6,7 +6,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 
 use super::holders::{Holder, Holders};
-use super::{Account, Charge, Need, Pool, SMALL_BYTES, Stage, tab};
+use super::{Account, Charge, ChargeStage, Need, Pool, SMALL_BYTES, tab};
 use crate::ports::admission::remote::Remote;
 
 const MIB: usize = 1 << 20;
@@ -81,7 +81,7 @@ async fn open_connections_shrink_the_pool_but_leave_room_for_requests_of_any_siz
 fn the_largest_upload_fits_beside_any_number_of_connections_and_small_requests() {
     let (pool, remote) = (Pool::new(32 * MIB, 5 * MIB), Remote::unknown());
     let call = |_| {
-        let mut charge = Charge::new(Account::of_client(&pool, &remote), Stage::Running);
+        let mut charge = Charge::new(Account::of_client(&pool, &remote), ChargeStage::Running);
         charge.resize(SMALL_BYTES);
         charge
     };
@@ -92,8 +92,8 @@ fn the_largest_upload_fits_beside_any_number_of_connections_and_small_requests()
 #[test]
 fn only_unread_responses_hold_back_the_reads_of_their_connection() {
     let account = Account::of_node(&Pool::new(32 * MIB, 0));
-    for (stage, is_behind) in [(Stage::Streamed, false), (Stage::Unsent, true)] {
-        let mut charge = Charge::new(account.clone(), Stage::Running);
+    for (stage, is_behind) in [(ChargeStage::Streamed, false), (ChargeStage::Unsent, true)] {
+        let mut charge = Charge::new(account.clone(), ChargeStage::Running);
         charge.resize(5 * MIB);
         let _unread = charge.until_sent(stage, [0]);
         assert_eq!(account.is_behind(), is_behind, "{stage:?}");
@@ -117,7 +117,7 @@ async fn small_requests_pass_those_that_wait_and_a_cancelled_wait_holds_nothing(
 fn a_flood_of_small_requests_keeps_out_neither_large_ones_nor_another_connection() {
     let pool = Pool::new(8 * MIB, 0);
     let call = |account: &Arc<Account>| {
-        let mut charge = Charge::new(account.clone(), Stage::Running);
+        let mut charge = Charge::new(account.clone(), ChargeStage::Running);
         charge.try_resize(SMALL_BYTES, Need::Urgent).then_some(charge)
     };
     let flooder = Account::of_node(&pool);
@@ -134,7 +134,7 @@ async fn an_unsent_response_holds_back_only_its_own_connection() {
         let call = async {
             let _turn = tab::turn(1 << 20).await;
             tab::keep(4 * MIB);
-            tab::take().until_sent(Stage::Unsent, "value")
+            tab::take().until_sent(ChargeStage::Unsent, "value")
         };
         tab::of_call(account.clone(), call).now_or_never()
     };
@@ -150,8 +150,12 @@ async fn an_unsent_response_holds_back_only_its_own_connection() {
 fn stalled_connections_are_closed_first_and_only_until_the_slow_ones_hold_little() {
     let mut holders = Holders::default();
     // What each waits for, and the bytes that it moves between two sweeps.
-    let kinds =
-        [(Stage::Unsent, MIB), (Stage::Running, 0), (Stage::Unsent, 0), (Stage::Arriving, 1000)];
+    let kinds = [
+        (ChargeStage::Unsent, MIB),
+        (ChargeStage::Running, 0),
+        (ChargeStage::Unsent, 0),
+        (ChargeStage::Arriving, 1000),
+    ];
     let connections = kinds.map(|(stage, rate)| {
         let (holder, remote) = (Arc::<Holder>::default(), Remote::unknown());
         holder.held(stage).store(MIB, std::sync::atomic::Ordering::Relaxed);

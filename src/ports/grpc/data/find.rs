@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use tonic::Status;
 
-use super::kv::{Call, KvService};
+use super::kv::{CallContext, KvService};
 use super::register_range::after_all_with;
 use crate::base::types::{Key, Partition};
 use crate::base::{item, register_item};
@@ -37,7 +37,7 @@ enum Holder {
 }
 
 /// The range of stored keys in which one kind of data would be.
-struct Place {
+struct SearchRange {
     holder: Holder,
     /// What roles are checked against.
     name: Bytes,
@@ -53,7 +53,7 @@ enum Finding {
 
 pub(super) async fn find<B: NodeApi>(
     service: &KvService<B>,
-    call: &Call,
+    call: &CallContext,
     message: &proto::FindRequest,
 ) -> Result<proto::FindResponse, Status> {
     let (_, partitions) = service.cluster()?;
@@ -95,13 +95,13 @@ fn report(holder: Holder, record: &Record, response: &mut proto::FindResponse) {
 }
 
 /// Leaves out the kinds of data for which the name is not valid.
-fn places_of_name(name: &Bytes, partitions: u16) -> Vec<Place> {
+fn places_of_name(name: &Bytes, partitions: u16) -> Vec<SearchRange> {
     let mut places = Vec::new();
     if let Ok(key) = Key::new(name.clone()) {
-        places.push(Place::of_key(Holder::Key, &key, partitions));
+        places.push(SearchRange::of_key(Holder::Key, &key, partitions));
     }
     if let Ok(first) = item::encode(name, b"") {
-        places.push(Place {
+        places.push(SearchRange {
             holder: Holder::Group,
             name: item::group_prefix(name).into(),
             partition: first.partition(partitions),
@@ -110,26 +110,26 @@ fn places_of_name(name: &Bytes, partitions: u16) -> Vec<Place> {
     }
     for database in 0..RegisterKey::DATABASES {
         if let Some(key) = RegisterKey::in_database(database, name) {
-            places.push(Place::of_register(Holder::Register { database }, &key, partitions));
+            places.push(SearchRange::of_register(Holder::Register { database }, &key, partitions));
         }
     }
     if let Some(first) = register_of_item(name, b"")
         && let Some(end) = after_all_with(first.stored().bytes())
     {
-        let mut place = Place::of_register(Holder::RegisterGroup, &first, partitions);
+        let mut place = SearchRange::of_register(Holder::RegisterGroup, &first, partitions);
         place.keys.end = end;
         places.push(place);
     }
     places
 }
 
-fn places_of_item(group: &[u8], sort: &[u8], partitions: u16) -> Vec<Place> {
+fn places_of_item(group: &[u8], sort: &[u8], partitions: u16) -> Vec<SearchRange> {
     let mut places = Vec::new();
     if let Ok(key) = item::encode(group, sort) {
-        places.push(Place::of_key(Holder::Group, &key, partitions));
+        places.push(SearchRange::of_key(Holder::Group, &key, partitions));
     }
     if let Some(key) = register_of_item(group, sort) {
-        places.push(Place::of_register(Holder::RegisterGroup, &key, partitions));
+        places.push(SearchRange::of_register(Holder::RegisterGroup, &key, partitions));
     }
     places
 }
@@ -142,7 +142,7 @@ fn only(key: &Key) -> Range<Bytes> {
     key.bytes().clone()..just_after(key.bytes())
 }
 
-impl Place {
+impl SearchRange {
     fn of_key(holder: Holder, key: &Key, partitions: u16) -> Self {
         let partition = key.partition(partitions);
         Self { holder, name: key.bytes().clone(), partition, keys: only(key) }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use tonic::{Request, Response, Status};
 
 use super::convert::{Level, PutParts, deleted};
-use super::kv::{Call, KvService};
+use super::kv::{CallContext, KvService};
 use super::{batch, ranges};
 use crate::ports::node::NodeApi;
 use crate::ports::request::Fields;
@@ -18,7 +18,7 @@ pub(crate) struct GroupService<B>(pub(crate) Arc<KvService<B>>);
 impl<B: NodeApi> GroupService<B> {
     async fn read(
         &self,
-        call: &mut Call,
+        call: &mut CallContext,
         message: proto::GetItemRequest,
     ) -> Result<proto::GetResponse, Status> {
         let proto::GetItemRequest {
@@ -51,7 +51,7 @@ impl<B: NodeApi> GroupService<B> {
     /// Writes `parts`, whose key is the sort key.
     async fn write(
         &self,
-        call: &mut Call,
+        call: &mut CallContext,
         group: &[u8],
         parts: PutParts,
         level: Level,
@@ -64,7 +64,7 @@ impl<B: NodeApi> GroupService<B> {
 
     async fn read_many(
         &self,
-        call: &mut Call,
+        call: &mut CallContext,
         message: proto::BatchGetItemsRequest,
     ) -> Result<proto::BatchGetResponse, Status> {
         let proto::BatchGetItemsRequest {
@@ -92,7 +92,7 @@ impl<B: NodeApi> GroupService<B> {
 
     async fn write_many(
         &self,
-        call: &mut Call,
+        call: &mut CallContext,
         message: proto::BatchSetItemsRequest,
     ) -> Result<proto::BatchSetResponse, Status> {
         let proto::BatchSetItemsRequest { group, entries, consistency, strict, sloppy, deadline } =

@@ -16,7 +16,7 @@ use super::convert::{Answering, Level, PutParts, Resolution, deleted, get, put, 
 use crate::base::metrics::Limit;
 use crate::base::types::ClusterId;
 use crate::ports::admission::access::Grant;
-use crate::ports::admission::gate::{Gate, Place};
+use crate::ports::admission::gate::{Gate, GatePermit};
 use crate::ports::admission::memory::{Need, tab};
 use crate::ports::admission::usage::Usage;
 use crate::ports::conflict::{IN_RESPONSE_BYTES_MAX, IN_STATUS_BYTES_MAX};
@@ -48,8 +48,8 @@ pub(crate) struct KvService<B> {
     sampling: Arc<Sampling>,
 }
 
-/// A call in progress. Errors too must go through `Call::end`, which records them in the span and the slow log.
-pub(crate) struct Call {
+/// A call in progress. Errors too must go through `CallContext::end`, which records them in the span and the slow log.
+pub(crate) struct CallContext {
     pub(crate) metadata: MetadataMap,
     pub(crate) grant: Grant,
     pub(crate) timeout: Duration,
@@ -123,7 +123,7 @@ impl<B: NodeApi> KvService<B> {
         &self,
         method: &'static str,
         request: Request<M>,
-    ) -> (Call, M) {
+    ) -> (CallContext, M) {
         let grant = Grant::of(&request);
         let (metadata, mut extensions, message) = request.into_parts();
         let timeout = request::timeout(&metadata, self.settings.request_timeout);
@@ -136,12 +136,12 @@ impl<B: NodeApi> KvService<B> {
             Some(asked) => Timer::start(self.backend.slow_log(), asked, &grant, timeout),
             None => Timer::default(),
         };
-        (Call { metadata, grant, timeout, traced, timer, unchecked: None }, message)
+        (CallContext { metadata, grant, timeout, traced, timer, unchecked: None }, message)
     }
 
     pub(super) async fn read(
         &self,
-        call: &mut Call,
+        call: &mut CallContext,
         message: proto::GetRequest,
     ) -> Result<proto::GetResponse, Status> {
         call.grant.read(&message.key)?;
@@ -171,7 +171,7 @@ impl<B: NodeApi> KvService<B> {
 
     pub(super) async fn write(
         &self,
-        call: &mut Call,
+        call: &mut CallContext,
         parts: PutParts,
         level: Level,
         deadline: Option<proto::NodeTime>,
@@ -195,7 +195,7 @@ impl<B: NodeApi> KvService<B> {
 
     pub(super) async fn read_many(
         &self,
-        call: &mut Call,
+        call: &mut CallContext,
         message: proto::BatchGetRequest,
     ) -> Result<proto::BatchGetResponse, Status> {
         let proto::BatchGetRequest {
@@ -228,7 +228,7 @@ impl<B: NodeApi> KvService<B> {
     /// `key_field` is what the client's message calls the key of an entry.
     pub(super) async fn write_many(
         &self,
-        call: &mut Call,
+        call: &mut CallContext,
         message: proto::BatchSetRequest,
         key_field: &str,
     ) -> Result<proto::BatchSetResponse, Status> {
@@ -256,7 +256,7 @@ impl<B: NodeApi> KvService<B> {
 
     pub(crate) fn scan_pages(
         &self,
-        call: Call,
+        call: CallContext,
         message: proto::ScanRequest,
         scope: Scope,
     ) -> Result<Response<BoxStream<proto::ScanResponse>>, Status> {
@@ -286,10 +286,10 @@ impl<B: NodeApi> KvService<B> {
 
     fn walk(
         &self,
-        call: &Call,
+        call: &CallContext,
         message: proto::ScanRequest,
         scope: Scope,
-    ) -> Result<(Walk, Place<Arc<Gate>>), Status> {
+    ) -> Result<(Walk, GatePermit<Arc<Gate>>), Status> {
         call.grant.scan(&message.prefix)?;
         let place = Gate::enter(self.scans.clone(), 1)?;
         let (cluster, settings) = (self.cluster()?, &self.settings);
@@ -408,7 +408,7 @@ impl<B: NodeApi> Kv for KvService<B> {
     }
 }
 
-impl Call {
+impl CallContext {
     pub(crate) fn end<T>(mut self, answer: Result<T, Status>) -> Result<Response<T>, Status> {
         self.timer.note(answer.as_ref().err());
         self.traced.end(&answer);

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use tonic::Status;
 
 use super::batch::KEYS_MAX;
-use super::kv::{Call, KvService, places, unless_given_up};
+use super::kv::{CallContext, KvService, places, unless_given_up};
 use super::page_budget::PageBudget;
 use crate::base::item;
 use crate::base::types::{ClusterId, KEY_BYTES_MAX, Key, Partition, RequestId, Wall};
@@ -49,7 +49,7 @@ struct Selection {
 
 pub(super) async fn query<B: NodeApi>(
     service: &KvService<B>,
-    call: &mut Call,
+    call: &mut CallContext,
     message: proto::QueryRequest,
 ) -> Result<proto::QueryResponse, Status> {
     let selection = Selection::new(service, call, &message)?;
@@ -87,7 +87,7 @@ pub(super) async fn query<B: NodeApi>(
 
 pub(super) async fn count<B: NodeApi>(
     service: &KvService<B>,
-    call: &mut Call,
+    call: &mut CallContext,
     message: proto::CountRequest,
 ) -> Result<proto::CountResponse, Status> {
     let proto::CountRequest { group, range, page_token, consistency } = message;
@@ -113,7 +113,7 @@ pub(super) async fn count<B: NodeApi>(
 
 pub(super) async fn delete<B: NodeApi>(
     service: &KvService<B>,
-    call: &mut Call,
+    call: &mut CallContext,
     message: proto::DeleteRangeRequest,
 ) -> Result<proto::DeleteRangeResponse, Status> {
     let proto::DeleteRangeRequest { group, range, page_token, consistency, sloppy, deadline } =
@@ -155,7 +155,7 @@ impl Selection {
     /// The role is checked first, so that no other error reveals anything to a caller without it.
     fn new<B: NodeApi>(
         service: &KvService<B>,
-        call: &Call,
+        call: &CallContext,
         message: &proto::QueryRequest,
     ) -> Result<Self, Status> {
         let (group, mut fields) = (&message.group, Fields::default());

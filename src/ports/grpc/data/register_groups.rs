@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use tonic::{Request, Response, Status};
 
-use super::kv::{Call, KvService, Leveled, leveled, places, unless_given_up};
+use super::kv::{CallContext, KvService, Leveled, leveled, places, unless_given_up};
 use super::page_budget::PageBudget;
 use super::range_steps::OnRange;
 use super::register_range::Selection;
@@ -39,7 +39,7 @@ impl<B: NodeApi> RegisterGroupService<B> {
     /// Returns an answer for each item, and then for each range.
     async fn run_steps(
         &self,
-        call: &Call,
+        call: &CallContext,
         steps: &Steps,
         deadline: Option<proto::NodeTime>,
     ) -> Result<Vec<Answer>, Status> {
@@ -82,7 +82,7 @@ impl<B: NodeApi> RegisterGroupService<B> {
 
     async fn respond(
         &self,
-        call: &Call,
+        call: &CallContext,
         steps: Result<Steps, Status>,
         deadline: Option<proto::NodeTime>,
     ) -> Result<proto::TransactResponse, Status> {
@@ -120,7 +120,7 @@ impl<B: NodeApi> RegisterGroupService<B> {
 
     async fn load_registers(
         &self,
-        call: &Call,
+        call: &CallContext,
         mut message: proto::RegisterGroupLoadRequest,
     ) -> Result<proto::RegisterGroupLoadResponse, Status> {
         for entry in &mut message.registers {
@@ -142,7 +142,7 @@ impl<B: NodeApi> RegisterGroupService<B> {
 
     async fn dump_register(
         &self,
-        call: &Call,
+        call: &CallContext,
         message: proto::RegisterDumpRequest,
     ) -> Result<proto::RegisterDumpResponse, Status> {
         call.grant.read(&message.key)?;
@@ -157,7 +157,7 @@ impl<B: NodeApi> RegisterGroupService<B> {
 
     async fn read_page(
         &self,
-        call: &mut Call,
+        call: &mut CallContext,
         message: proto::RegisterQueryRequest,
         timeout: Duration,
     ) -> Result<proto::RegisterQueryResponse, Status> {
@@ -178,7 +178,7 @@ impl<B: NodeApi> RegisterGroupService<B> {
     /// The proposer is a replica, so the pages of a query for keys move no values between nodes.
     async fn count_items(
         &self,
-        call: &mut Call,
+        call: &mut CallContext,
         message: proto::RegisterCountRequest,
     ) -> Result<proto::CountResponse, Status> {
         let proto::RegisterCountRequest { group, range, page_token, allow_torn } = message;

@@ -9,7 +9,7 @@ use tokio_stream::StreamExt as _;
 use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status};
 
-use super::kv::{Call, KvService, Leveled, leveled, places, unless_given_up};
+use super::kv::{CallContext, KvService, Leveled, leveled, places, unless_given_up};
 use crate::base::metrics::Limit;
 use crate::ports::admission::gate::Gate;
 use crate::ports::error;
@@ -62,7 +62,7 @@ impl<B: NodeApi> RegisterService<B> {
         Self { keys, watches: Gate::new(Limit::RegisterWatches, "watches", WATCHES_MAX) }
     }
 
-    async fn read(&self, call: &Call, name: &Bytes) -> Result<RegisterState, Status> {
+    async fn read(&self, call: &CallContext, name: &Bytes) -> Result<RegisterState, Status> {
         call.grant.read(name)?;
         let _place = Gate::enter(&self.keys.requests, 1)?;
         let mut fields = Fields::default();
@@ -73,7 +73,7 @@ impl<B: NodeApi> RegisterService<B> {
     /// `parse` returns `None` after it has refused a field.
     async fn write(
         &self,
-        call: &Call,
+        call: &CallContext,
         Target { database, name, is_restore, deadline }: Target<'_>,
         condition: Option<proto::RegisterCondition>,
         parse: impl FnOnce(&mut Fields) -> Option<Write>,
@@ -109,7 +109,7 @@ impl<B: NodeApi> RegisterService<B> {
 
     async fn wait(
         &self,
-        call: &Call,
+        call: &CallContext,
         message: proto::RegisterWatchRequest,
     ) -> Result<RegisterState, Status> {
         let proto::RegisterWatchRequest { key: name, version, timeout_ms } = message;
@@ -160,7 +160,7 @@ impl<B: NodeApi> RegisterService<B> {
 
     async fn run(
         &self,
-        call: &Call,
+        call: &CallContext,
         request: register::Request,
         timeout: Duration,
     ) -> Result<Answer, Status> {
@@ -175,7 +175,7 @@ impl<B: NodeApi> RegisterService<B> {
 
     async fn attempt(
         &self,
-        call: &Call,
+        call: &CallContext,
         request: register::Request,
         timeout: Duration,
     ) -> Result<register::RegisterResult, Status> {

@@ -21,7 +21,7 @@ use super::node::{Node, out_of_memory};
 use super::output::{KEPT_BYTES_MAX, Output};
 use super::session::{SMALL_REQUEST_BYTES, Session};
 use crate::base::metrics::{Limit, Reason};
-use crate::ports::admission::memory::{Charge, Need, Pool, SMALL_BYTES, Stage, tab};
+use crate::ports::admission::memory::{Charge, ChargeStage, Need, Pool, SMALL_BYTES, tab};
 use crate::ports::node::NodeApi;
 use crate::ports::redis::parser::{self, Parsed};
 use crate::ports::redis::reply::{Error, ErrorKind};
@@ -108,7 +108,7 @@ impl<B: NodeApi> Connection<'_, B> {
             let is_blocked = self.is_blocked();
             if !is_blocked && !self.session.is_idle() {
                 if !(is_starved && self.top_up(stop)) {
-                    self.settle(Stage::Running);
+                    self.settle(ChargeStage::Running);
                     self.room.waits_since = None;
                     self.output.write_during(self.session.advance()).await;
                     self.input.may_have_more = true;
@@ -117,13 +117,17 @@ impl<B: NodeApi> Connection<'_, B> {
             }
             if !is_blocked && !is_starved {
                 // Its commands have needed no other node, and it has more.
-                self.settle(Stage::Running);
+                self.settle(ChargeStage::Running);
                 self.output.write_during(tokio::task::yield_now()).await;
                 continue;
             }
             let Some(reads) = self.prepare_read(is_blocked) else { continue };
             let wanted = self.room.for_input.max(self.room.for_message);
-            self.settle(if self.room.for_input > 0 { Stage::Running } else { Stage::Arriving });
+            self.settle(if self.room.for_input > 0 {
+                ChargeStage::Running
+            } else {
+                ChargeStage::Arriving
+            });
             let Self { node, session, input, output, room } = self;
             let (is_open, writes) = (!input.has_ended, output.is_pending());
             if !is_open && !writes && wanted == 0 {
@@ -156,7 +160,7 @@ impl<B: NodeApi> Connection<'_, B> {
     }
 
     /// Charges what it holds, and no more.
-    fn settle(&mut self, stage: Stage) {
+    fn settle(&mut self, stage: ChargeStage) {
         tab::resize(self.held_bytes());
         tab::set_stage(stage);
         self.room.granted = None;
@@ -228,7 +232,7 @@ impl<B: NodeApi> Connection<'_, B> {
             return Some(false);
         }
         let has_read = self.input.read(bytes).now_or_never().is_some();
-        self.settle(Stage::Running);
+        self.settle(ChargeStage::Running);
         (!has_read).then_some(true)
     }
 
@@ -279,7 +283,7 @@ impl<B: NodeApi> Connection<'_, B> {
             }
             self.room.is_refused = false;
             if self.room.granted.is_some() {
-                self.settle(Stage::Running);
+                self.settle(ChargeStage::Running);
             }
         }
         false

@@ -8,7 +8,7 @@ use bytes::{Buf as _, BytesMut};
 use tokio::io::{AsyncWriteExt as _, WriteHalf};
 
 use crate::base::metrics::CommandMeters;
-use crate::ports::admission::memory::{Account, Charge, Need, Stage};
+use crate::ports::admission::memory::{Account, Charge, ChargeStage, Need};
 use crate::ports::transport::connection::Connection as Stream;
 
 /// A buffer of this size takes no more, so that it is not copied as it grows, and is freed once it is sent.
@@ -36,7 +36,7 @@ impl<'a> Output<'a> {
         meters: &'a CommandMeters,
     ) -> Self {
         let (chunks, chunk_bytes, buffer, needs_flush, is_abandoned) = Default::default();
-        let charge = Charge::new(account, Stage::Unsent);
+        let charge = Charge::new(account, ChargeStage::Unsent);
         Self { writer, chunks, chunk_bytes, buffer, charge, meters, needs_flush, is_abandoned }
     }
 

@@ -1,4 +1,4 @@
-//! The places that a connection holds. [`Window`] decides which to claim, and which commands use them.
+//! The places that a connection holds. [`PipelineWindow`] decides which to claim, and which commands use them.
 //!
 //! A request that ends early keeps its place, and the next round has only the rest of such requests.
 
@@ -12,7 +12,7 @@ use super::width::{ROUND_BYTES, SCRIPTS_WIDTH_MAX};
 use crate::ports::redis::program;
 use crate::ports::redis::table::Run;
 use crate::protocol::model::register::window::{
-    Assignment, Candidates, Fate, Step, Window, repeat_from,
+    Assignment, Candidates, Fate, PipelineWindow, Step, repeat_from,
 };
 use crate::protocol::model::register::{Access, Place, RegisterKey, Reservation};
 
@@ -21,7 +21,7 @@ const SCRIPTS_MAX: usize = 16;
 
 #[derive(Default)]
 pub(super) struct Reserved {
-    window: Window,
+    window: PipelineWindow,
     /// The places that tasks have yet to fill.
     places: FxHashMap<RegisterKey, Place>,
     /// Those that the proposers may still hold, and that no task needs.

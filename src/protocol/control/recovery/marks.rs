@@ -19,7 +19,7 @@ use bytes::Bytes;
 use crate::base::collections::SmallMap;
 use crate::base::types::{Boot, CommitNumber, Generation, NodeId};
 use crate::protocol::control::wire::encoding::{put, whole};
-use crate::protocol::control::wire::messages::Mark;
+use crate::protocol::control::wire::messages::CommitMark;
 use crate::protocol::step::{Change, Space};
 use crate::protocol::wire::codec::{DecodeError, Reader, Write};
 
@@ -59,7 +59,7 @@ impl Confirmed {
 /// Marks of all peers, and which peers have answered this process.
 #[derive(Default)]
 pub(crate) struct Marks {
-    of: SmallMap<NodeId, Mark>,
+    of: SmallMap<NodeId, CommitMark>,
     /// The boot in each mark that was on the disk at the start.
     stored_boots: SmallMap<NodeId, u64>,
     dirty: BTreeSet<NodeId>,
@@ -94,13 +94,13 @@ impl Poll {
 impl Marks {
     pub(crate) fn restore(&mut self, key: &[u8], value: &Bytes) -> Option<()> {
         let id: [u8; 16] = key.strip_prefix(MARK_PREFIX)?.try_into().ok()?;
-        let (id, mark) = (NodeId(u128::from_be_bytes(id)), whole(value, Mark::decode)?);
+        let (id, mark) = (NodeId(u128::from_be_bytes(id)), whole(value, CommitMark::decode)?);
         self.of.insert(id, mark);
         self.stored_boots.insert(id, mark.boot);
         Some(())
     }
 
-    pub(crate) fn of(&self, id: NodeId) -> Mark {
+    pub(crate) fn of(&self, id: NodeId) -> CommitMark {
         self.of.get(&id).copied().unwrap_or_default()
     }
 
@@ -117,7 +117,7 @@ impl Marks {
         let newer = number > known.number || (number == known.number && known.boot != boot.0);
         let room = self.of.len() < MARKS_MAX || self.of.contains_key(&id);
         if newer && room && number > CommitNumber(0) {
-            self.of.insert(id, Mark { generation, boot: boot.0, number });
+            self.of.insert(id, CommitMark { generation, boot: boot.0, number });
             self.dirty.insert(id);
         }
         !self.dirty.is_empty()
@@ -174,7 +174,7 @@ impl Marks {
 
     /// Records a peer whose mark of this node shows no rollback. The peer attests if the disk knew it when it was last
     /// confirmed, or if the mark is no newer than that confirmed process.
-    pub(crate) fn answered(&mut self, id: NodeId, mark: Mark, boot: Boot) {
+    pub(crate) fn answered(&mut self, id: NodeId, mark: CommitMark, boot: Boot) {
         if self.answered.len() >= MARKS_MAX {
             return;
         }
@@ -228,15 +228,15 @@ mod tests {
 
     const BOOT: Boot = Boot(7);
 
-    fn mark(generation: u64, boot: u64, number: u64) -> Mark {
-        Mark { generation: Generation(generation), boot, number: CommitNumber(number) }
+    fn mark(generation: u64, boot: u64, number: u64) -> CommitMark {
+        CommitMark { generation: Generation(generation), boot, number: CommitNumber(number) }
     }
 
     /// A disk that was rolled back and one that is new would confirm each other, while all who know better are away.
     #[test]
     fn who_is_new_to_a_disk_does_not_attest_to_it_unless_nobody_else_is_left() {
         let [me, old, new] = [1, 2, 3].map(NodeId);
-        let marks = |known: &[NodeId], answers: &[(NodeId, Mark)]| {
+        let marks = |known: &[NodeId], answers: &[(NodeId, CommitMark)]| {
             let mut marks = Marks::default();
             let (generation, members) = (Generation(4), known.to_vec());
             if !known.is_empty() {
@@ -245,7 +245,7 @@ mod tests {
             answers.iter().for_each(|&(id, mark)| marks.answered(id, mark, BOOT));
             marks.confirm(me, [me, old, new].into_iter())
         };
-        let nothing = Mark::default();
+        let nothing = CommitMark::default();
         assert!(!marks(&[me, old], &[(new, nothing)]));
         assert!(!marks(&[me, old], &[(new, mark(5, BOOT.0, 101))]), "of this very process");
         assert!(!marks(&[me, old], &[(new, mark(5, 1, 99))]), "of one that nobody confirmed");
@@ -263,10 +263,10 @@ mod tests {
         let mut marks = Marks::default();
         let members = vec![me, lives, dead];
         marks.was_confirmed(Confirmed { generation: Generation(4), members });
-        marks.answered(new, Mark::default(), BOOT);
+        marks.answered(new, CommitMark::default(), BOOT);
         let present = || [me, lives, dead, new].into_iter();
         assert!(!marks.confirm(me, present()));
-        marks.answered(lives, Mark::default(), BOOT);
+        marks.answered(lives, CommitMark::default(), BOOT);
         assert!(marks.confirm(me, present()));
         let strangers = [me, new, NodeId(9)].into_iter();
         assert!(!marks.confirm(me, strangers), "it alone is no majority of anything");

@@ -21,7 +21,7 @@ use crate::protocol::control::connections::peers::{Peer, Peers};
 use crate::protocol::control::env::{Env, Timer};
 use crate::protocol::control::interface::{ControlEffect, Level};
 use crate::protocol::control::persistence::Pending;
-use crate::protocol::control::wire::messages::{ControlMessage, Mark, MemberState};
+use crate::protocol::control::wire::messages::{CommitMark, ControlMessage, MemberState};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::step::Change;
 
@@ -108,7 +108,7 @@ impl RollbackDetector {
         env: &mut Env,
         peers: &Peers,
         from: NodeId,
-        mark: Mark,
+        mark: CommitMark,
     ) -> Option<Evidence> {
         let Some((generation, recovered)) = self.starts.forgotten(mark, env.identity.boot) else {
             self.marks.answered(from, mark, env.identity.boot);
@@ -132,7 +132,13 @@ impl RollbackDetector {
     }
 
     /// Whether a process was confirmed after the loss that this mark has exposed at the start of `found`.
-    fn has_served_since(&self, env: &Env, found: Generation, from: NodeId, mark: Mark) -> bool {
+    fn has_served_since(
+        &self,
+        env: &Env,
+        found: Generation,
+        from: NodeId,
+        mark: CommitMark,
+    ) -> bool {
         // If only the file GENERATION is old, the stored generations say nothing about this start.
         let earlier = self.marks.last_confirmed().filter(|it| *it < env.identity.generation);
         // A mark of a process that this disk never had does not tell at which start the loss happened.

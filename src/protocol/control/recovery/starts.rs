@@ -18,7 +18,7 @@ use crate::base::collections::SmallMap;
 use crate::base::types::{Boot, CommitNumber, Generation, NodeId};
 use crate::protocol::control::interface::Identity;
 use crate::protocol::control::wire::encoding::{put, put_u64};
-use crate::protocol::control::wire::messages::Mark;
+use crate::protocol::control::wire::messages::CommitMark;
 use crate::protocol::step::Change;
 use crate::protocol::wire::codec::{DecodeError, Reader, Write};
 
@@ -75,7 +75,11 @@ impl Starts {
     }
 
     /// If a mark proves a rollback, returns the generation and the recovered commit of the start that shows it.
-    pub(crate) fn forgotten(&self, mark: Mark, me: Boot) -> Option<(Generation, CommitNumber)> {
+    pub(crate) fn forgotten(
+        &self,
+        mark: CommitMark,
+        me: Boot,
+    ) -> Option<(Generation, CommitNumber)> {
         // This process's own commits are no evidence against it.
         if mark.number == CommitNumber(0) || mark.boot == me.0 {
             return None;
@@ -142,14 +146,14 @@ mod tests {
         starts
     }
 
-    fn mark(generation: u64, boot: u64, number: u64) -> Mark {
-        Mark { generation: Generation(generation), boot, number: CommitNumber(number) }
+    fn mark(generation: u64, boot: u64, number: u64) -> CommitMark {
+        CommitMark { generation: Generation(generation), boot, number: CommitNumber(number) }
     }
 
     #[test]
     fn a_peer_that_remembers_more_than_was_recovered_shows_a_rollback() {
         let rollback = |mark| disk(&[(5, 7, 100)]).forgotten(mark, Boot(7)).is_some();
-        assert!(!rollback(Mark::default()));
+        assert!(!rollback(CommitMark::default()));
         assert!(!rollback(mark(4, 1, 100)));
         assert!(rollback(mark(4, 1, 101)));
         assert!(!rollback(mark(5, 7, 101)), "announced by this very process");

@@ -86,7 +86,7 @@ pub enum Hold {
 }
 
 /// A version that a view takes for passed by all, and which tracker says so.
-type Stage = (PlacementTag, fn(&Trackers) -> PlacementTag);
+type PassedVersion = (PlacementTag, fn(&Trackers) -> PlacementTag);
 
 /// One end of a stream.
 #[derive(Clone, Copy)]
@@ -687,7 +687,7 @@ impl World {
     /// What a node is told of the ring follows from what the members have made durable.
     fn check_view(&self, index: Index, view: &View) {
         let oldest = view.oldest().tag();
-        let stages: [Stage; 3] = [
+        let stages: [PassedVersion; 3] = [
             (oldest, |own| own.sync_ack),
             (view.reads().tag(), |own| own.sync),
             (view.all_acked.unwrap_or(oldest), |own| own.ack),

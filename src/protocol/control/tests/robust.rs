@@ -209,7 +209,7 @@ fn message() -> impl Strategy<Value = ControlMessage> {
     prop_oneof![
         any::<(u64, u64, u64)>().prop_map(|(generation, boot, number)| {
             let (generation, number) = (Generation(generation), CommitNumber(number));
-            ControlMessage::Remember(Mark { generation, boot, number })
+            ControlMessage::Remember(CommitMark { generation, boot, number })
         }),
         Just(ControlMessage::Recalled),
         any::<u64>().prop_map(ControlMessage::WantLog),

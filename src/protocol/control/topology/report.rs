@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::ring::Stage;
+use super::ring::TrackerKind;
 use super::state::Topology;
 use crate::base::collections::SmallSet;
 use crate::base::spelling::distance;
@@ -101,9 +101,9 @@ pub(crate) fn change_report(
         all_acked: live[ring.all_acked(member_ids)].tag.to_string(),
         replicas: live.iter().map(|version| version.replicas).min().unwrap_or_default(),
         members: members.len(),
-        acked: reached(Stage::Ack),
-        synced: reached(Stage::Sync),
-        reading: reached(Stage::SyncAck),
+        acked: reached(TrackerKind::Ack),
+        synced: reached(TrackerKind::Sync),
+        reading: reached(TrackerKind::SyncAck),
         waits: waits.collect(),
         left: ring.progress.waiting,
         gave_way,
@@ -112,7 +112,7 @@ pub(crate) fn change_report(
 
 /// The members that a change waits for, as the end of a sentence.
 pub(crate) fn describe_stragglers(peers: &Peers, topology: &Topology) -> String {
-    let wait = |(name, (_, stage, _)): (&NodeName, &(PlacementTag, Stage, Mono))| {
+    let wait = |(name, (_, stage, _)): (&NodeName, &(PlacementTag, TrackerKind, Mono))| {
         let stage = *stage;
         format!("; waiting for {name}: {}", remedy(name, stage, topology.is_reachable(peers, name)))
     };
@@ -244,28 +244,28 @@ fn check_zone(
     ))
 }
 
-fn in_words(stage: Stage) -> &'static str {
+fn in_words(stage: TrackerKind) -> &'static str {
     match stage {
-        Stage::Ack => "ack",
-        Stage::Sync => "sync",
-        Stage::SyncAck => "sync-ack",
+        TrackerKind::Ack => "ack",
+        TrackerKind::Sync => "sync",
+        TrackerKind::SyncAck => "sync-ack",
     }
 }
 
-fn remedy(name: &NodeName, stage: Stage, reachable: bool) -> String {
+fn remedy(name: &NodeName, stage: TrackerKind, reachable: bool) -> String {
     if !reachable {
         return format!("start {name}; `coterie status` lists the other ways out");
     }
     match stage {
-        Stage::Ack => format!(
+        TrackerKind::Ack => format!(
             "{name} is finishing requests that began before the change; if this takes more than \
              a few seconds, see its log"
         ),
-        Stage::Sync => format!(
+        TrackerKind::Sync => format!(
             "{name} is streaming its data: `coterie status` shows the progress, and \
              anti_entropy.bytes_per_second limits the rate"
         ),
-        Stage::SyncAck => {
+        TrackerKind::SyncAck => {
             format!("{name} is finishing reads of the older version, which takes a few seconds")
         }
     }

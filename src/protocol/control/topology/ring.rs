@@ -16,13 +16,13 @@ use crate::protocol::wire::message::PlacementTag;
 
 /// Which of a member's trackers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Stage {
+pub(super) enum TrackerKind {
     Ack,
     Sync,
     SyncAck,
 }
 
-impl Stage {
+impl TrackerKind {
     pub(super) fn of(self, trackers: &Trackers) -> PlacementTag {
         match self {
             Self::Ack => trackers.ack,
@@ -99,7 +99,7 @@ impl Ring {
     pub(super) fn reached(
         &self,
         name: &NodeName,
-        stage: Stage,
+        stage: TrackerKind,
         member_ids: MemberIds<'_>,
     ) -> usize {
         match member_ids.ids.get(name) {
@@ -120,7 +120,12 @@ impl Ring {
     }
 
     /// The highest place that all members of these versions have reached.
-    fn all_reached(&self, of: &[Arc<Placement>], stage: Stage, member_ids: MemberIds<'_>) -> usize {
+    fn all_reached(
+        &self,
+        of: &[Arc<Placement>],
+        stage: TrackerKind,
+        member_ids: MemberIds<'_>,
+    ) -> usize {
         // This runs after every input, and usually no change is in progress.
         if self.chain.live().len() == 1 {
             return 0;
@@ -137,7 +142,7 @@ impl Ring {
 
     /// The place of the newest version that every member has acked.
     pub(super) fn all_acked(&self, member_ids: MemberIds<'_>) -> usize {
-        self.all_reached(self.chain.live(), Stage::Ack, member_ids)
+        self.all_reached(self.chain.live(), TrackerKind::Ack, member_ids)
     }
 
     /// The place of the version that reads use.
@@ -145,7 +150,7 @@ impl Ring {
         if self.chain.live().len() == 1 {
             return 0;
         }
-        let synced = self.all_reached(self.chain.live(), Stage::Sync, member_ids);
+        let synced = self.all_reached(self.chain.live(), TrackerKind::Sync, member_ids);
         // Members that sync a later version may have skipped this one's replicas with full disks, which then lack data.
         let synced = if synced < self.acked() { 0 } else { synced };
         // Reads never fall below this node's sync-ack: the older version may have retired elsewhere, and miss writes.
@@ -161,8 +166,11 @@ impl Ring {
         let [oldest, next, ..] = self.chain.live() else { return None };
         // The oldest version must get every write until no member reads it, or a running read could miss one.
         let both = [Arc::clone(oldest), Arc::clone(next)];
-        let stage =
-            if self.defects.has(SeededDefect::RetireEarly) { Stage::Sync } else { Stage::SyncAck };
+        let stage = if self.defects.has(SeededDefect::RetireEarly) {
+            TrackerKind::Sync
+        } else {
+            TrackerKind::SyncAck
+        };
         (self.all_reached(&both, stage, member_ids) >= 1).then_some(next.tag)
     }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::chain::{Chain, NotTaken, Taken};
-use super::ring::{MemberIds, Ring, Stage};
+use super::ring::{MemberIds, Ring, TrackerKind};
 use super::situation::{self, Situation};
 use crate::base::collections::{ColdSort as _, SmallMap};
 use crate::base::types::{Mono, NodeId, NodeName};
@@ -101,7 +101,7 @@ pub(crate) struct Topology {
     /// None until the cluster is bootstrapped.
     state: Option<(Cluster, Ring)>,
     /// The members that the current ring change waits for: at which version and stage, since when.
-    stragglers: SmallMap<NodeName, (PlacementTag, Stage, Mono)>,
+    stragglers: SmallMap<NodeName, (PlacementTag, TrackerKind, Mono)>,
     defects: Defects,
 }
 
@@ -133,7 +133,7 @@ impl Topology {
         self.state.as_ref().map(|(cluster, ring)| (ring, member_ids_of(cluster)))
     }
 
-    pub(super) fn stragglers(&self) -> &SmallMap<NodeName, (PlacementTag, Stage, Mono)> {
+    pub(super) fn stragglers(&self) -> &SmallMap<NodeName, (PlacementTag, TrackerKind, Mono)> {
         &self.stragglers
     }
 
@@ -399,11 +399,11 @@ impl Topology {
         let newest = live.len() - 1;
         // A stage begins for all when the one before it is over for all.
         let stage = if ring.all_acked(member_ids) < newest {
-            Stage::Ack
+            TrackerKind::Ack
         } else if ring.reads(member_ids) < newest {
-            Stage::Sync
+            TrackerKind::Sync
         } else {
-            Stage::SyncAck
+            TrackerKind::SyncAck
         };
         let tag = live[newest].tag;
         for name in live.iter().flat_map(|version| &version.members).map(|member| &member.name) {

@@ -102,7 +102,7 @@ pub(crate) struct Said {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ControlMessage {
     /// The sender's mark of the receiver's commits, for rollback detection.
-    Remember(Mark),
+    Remember(CommitMark),
     /// The answer to `Remember` if the mark shows no rollback.
     Recalled,
     /// Asks whether the receiver is alive. It carries the boot of a process that claims the receiver's ID or name, the
@@ -130,7 +130,7 @@ pub(crate) enum ControlMessage {
 
 /// The highest commit that a node was heard to have synced, and by which of its processes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
-pub(crate) struct Mark {
+pub(crate) struct CommitMark {
     pub(crate) generation: Generation,
     pub(crate) boot: u64,
     pub(crate) number: CommitNumber,
@@ -364,7 +364,7 @@ impl Said {
         let cluster = decode_cluster(&mut r)?;
         let wall = Wall(r.u64()?);
         let message = match r.u8()? {
-            1 => ControlMessage::Remember(Mark::decode(&mut r)?),
+            1 => ControlMessage::Remember(CommitMark::decode(&mut r)?),
             2 => ControlMessage::Recalled,
             3 => ControlMessage::Challenge(Boot(r.u64()?)),
             4 => ControlMessage::Alive(Boot(r.u64()?)),
@@ -383,7 +383,7 @@ impl Said {
     }
 }
 
-impl Mark {
+impl CommitMark {
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         put_u64(out, self.generation.0);
         put_u64(out, self.boot);

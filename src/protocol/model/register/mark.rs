@@ -12,14 +12,14 @@ use crate::protocol::model::scan::Agreement;
 
 /// What a scan has seen of a journal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mark {
+pub enum JournalMark {
     /// With its stamp, which is zero if there is no journal.
     Empty(Stamp),
     /// It has entries, or could not be read.
     Busy,
 }
 
-impl Mark {
+impl JournalMark {
     pub const ABSENT: Self = Self::Empty(Stamp(0));
 
     pub fn of(record: &Record) -> Self {

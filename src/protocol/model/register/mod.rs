@@ -31,7 +31,7 @@ pub(crate) use self::evaluation::{Evaluation, Queued, Stamps};
 pub use self::journal::{ClosedUnit, Journal};
 pub use self::key::RegisterKey;
 pub(crate) use self::key::belongs_to;
-pub use self::mark::{Mark, is_one_instant};
+pub use self::mark::{JournalMark, is_one_instant};
 pub use self::operation::Operation;
 pub(crate) use self::operation::REPEATED_BYTES_MAX;
 pub use self::operation::Request;

@@ -53,7 +53,7 @@ pub struct MultiRead {
     required: usize,
     /// The passes that have ended.
     pass: u32,
-    stage: Stage,
+    stage: PassStage,
     /// The entries that this pass claims places for.
     claimed: Vec<usize>,
     pivot: Vec<usize>,
@@ -110,7 +110,7 @@ pub enum Outcome {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Stage {
+enum PassStage {
     Starting,
     /// With the number of times that this pass has sent claims.
     Claiming(u32),
@@ -147,7 +147,7 @@ impl MultiRead {
             entries: keys.into_iter().map(entry).collect(),
             required,
             pass: 0,
-            stage: Stage::Starting,
+            stage: PassStage::Starting,
             claimed: Vec::new(),
             pivot: Vec::new(),
             has_lost_pivot: false,
@@ -162,19 +162,19 @@ impl MultiRead {
     pub fn next(&mut self, width: usize, is_overdue: bool) -> Action {
         loop {
             match self.stage {
-                Stage::Starting => self.start_pass(),
-                Stage::Claiming(sent) => {
+                PassStage::Starting => self.start_pass(),
+                PassStage::Claiming(sent) => {
                     let claims = self.claims(sent);
                     if !claims.is_empty() {
-                        self.stage = Stage::Claiming(sent + 1);
+                        self.stage = PassStage::Claiming(sent + 1);
                         return Action::Claim(claims);
                     }
                     self.end_claims();
                 }
-                Stage::Pivot if self.pivot.is_empty() => self.stage = Stage::Reading,
-                Stage::Pivot => return Action::Pivot(self.pivot.clone()),
-                Stage::Reading if self.unread.is_empty() => return self.end_pass(is_overdue),
-                Stage::Reading => {
+                PassStage::Pivot if self.pivot.is_empty() => self.stage = PassStage::Reading,
+                PassStage::Pivot => return Action::Pivot(self.pivot.clone()),
+                PassStage::Reading if self.unread.is_empty() => return self.end_pass(is_overdue),
+                PassStage::Reading => {
                     let due = self.unread.drain(..width.min(self.unread.len()));
                     return Action::Read(due.map(|at| self.entries[at].read(at)).collect());
                 }
@@ -245,7 +245,7 @@ impl MultiRead {
             claimed.extend(quiet.into_iter().filter(|at| !is_in_slot(at)));
         }
         claimed.truncate(if self.defects.has(SeededDefect::ReadKeyByKey) { 0 } else { HOLDS_MAX });
-        (self.pivot, self.claimed, self.stage) = (pivot, claimed, Stage::Claiming(0));
+        (self.pivot, self.claimed, self.stage) = (pivot, claimed, PassStage::Claiming(0));
         self.entries.iter_mut().for_each(|entry| entry.is_proven = false);
     }
 
@@ -281,13 +281,13 @@ impl MultiRead {
         let held = self.claimed.iter().filter(|&&at| entries.get(at).is_some_and(Entry::is_held));
         let others = (0..entries.len()).filter(|&at| !entries[at].is_held());
         self.unread = held.copied().chain(others).collect();
-        self.stage = Stage::Pivot;
+        self.stage = PassStage::Pivot;
     }
 
     fn end_pass(&mut self, is_overdue: bool) -> Action {
         self.drop_optional_from(|entry| !entry.is_proven);
         self.pass += 1;
-        self.stage = Stage::Starting;
+        self.stage = PassStage::Starting;
         let needs_no_proof = self.defects.has(SeededDefect::ReadKeyByKey);
         if self.entries.iter().all(|entry| entry.is_proven || needs_no_proof) {
             Action::Done(self.entries.len())

@@ -32,7 +32,7 @@ pub struct Step<'a> {
 
 /// How many keys a connection claims in a round, and when it claims none. Both adapt to contention.
 #[derive(Debug)]
-pub struct Window {
+pub struct PipelineWindow {
     width: usize,
     /// The rounds that are still to run without claims, and how many the last pause had.
     pause: u32,
@@ -62,13 +62,13 @@ pub enum Fate {
     MayHaveWritten,
 }
 
-impl Default for Window {
+impl Default for PipelineWindow {
     fn default() -> Self {
         Self { width: WIDTH_MAX, pause: 0, last_pause: 0 }
     }
 }
 
-impl Window {
+impl PipelineWindow {
     /// `None` if the first command should run without places.
     pub fn select<'a>(&mut self, all: impl Iterator<Item = Step<'a>>) -> Option<Candidates> {
         if self.pause > 0 {
@@ -188,7 +188,7 @@ mod tests {
 
     /// Commands are words, and each letter is a key. Capitals write, and `!` may publish.
     /// Returns the claimed keys, the steps of the round with `-` for the tail, and the unused places.
-    fn round(window: &mut Window, commands: &str, busy: &str) -> [String; 3] {
+    fn round(window: &mut PipelineWindow, commands: &str, busy: &str) -> [String; 3] {
         let key = |it: u8| RegisterKey::new(&[it.to_ascii_lowercase()]).unwrap();
         let mut all = Vec::new();
         for (command, word) in commands.split(' ').enumerate() {
@@ -239,20 +239,24 @@ mod tests {
             ("A! b c", "c", ["Abc", "ab", ""]),
             ("a b c d ef", "", ["abc", "abc-", ""]),
         ] {
-            assert_eq!(round(&mut Window::default(), commands, busy), expected, "{commands}");
+            assert_eq!(
+                round(&mut PipelineWindow::default(), commands, busy),
+                expected,
+                "{commands}"
+            );
         }
     }
 
     #[test]
     fn a_connection_claims_less_often_while_its_first_key_is_busy() {
-        let window = &mut Window::default();
+        let window = &mut PipelineWindow::default();
         let claiming = (0..100).filter(|_| !round(window, "A b", "a")[0].is_empty());
         assert_eq!(claiming.collect::<Vec<_>>(), [0, 2, 6, 14, 30, 62, 94]);
     }
 
     #[test]
     fn a_window_that_is_too_narrow_for_two_commands_widens() {
-        let window = &mut Window { width: WIDTH_MIN, ..Window::default() };
+        let window = &mut PipelineWindow { width: WIDTH_MIN, ..PipelineWindow::default() };
         assert_eq!([(); 2].map(|()| round(window, "ABC DE", "")[1].clone()), ["", "abcde"]);
     }
 

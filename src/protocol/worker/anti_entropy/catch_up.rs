@@ -78,7 +78,7 @@ enum KeySpace {
 
 #[derive(Debug, Default)]
 struct Peer {
-    marks: BTreeMap<Partition, Mark>,
+    marks: BTreeMap<Partition, LagMark>,
     /// The lanes that the current pass has not requested yet.
     pass: Vec<u16>,
     /// Whether the last session failed, as on a full disk. One session at a time then probes the peer.
@@ -92,7 +92,7 @@ struct Peer {
 }
 
 #[derive(Debug, Default)]
-struct Mark {
+struct LagMark {
     is_missed: bool,
     /// Whether a comparison has begun since it was last set.
     is_claimed: bool,
@@ -213,7 +213,7 @@ impl CatchUp {
     fn mark(&mut self, node: NodeId, partition: Partition, is_missed: bool) {
         let peer = self.peers.entry((node, KeySpace::of(partition))).or_default();
         let mark = peer.marks.entry(partition).or_default();
-        *mark = Mark { is_missed: mark.is_missed || is_missed, is_claimed: false };
+        *mark = LagMark { is_missed: mark.is_missed || is_missed, is_claimed: false };
     }
 
     fn arm(&mut self, env: &mut Env) {
@@ -352,7 +352,7 @@ impl Peer {
     }
 }
 
-impl Mark {
+impl LagMark {
     fn lag(&self, peer: NodeId, partition: Partition) -> ReplicaLag {
         ReplicaLag { peer, partition, is_missed: self.is_missed }
     }

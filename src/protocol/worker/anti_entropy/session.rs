@@ -52,7 +52,7 @@ pub struct Session {
     pub step_began: Option<Mono>,
     goal: Goal,
     peer: NodeId,
-    stage: Stage,
+    stage: SessionStage,
     /// The remaining partitions, the next one last. While roots are compared, all shared ones.
     todo: Vec<Partition>,
     /// The partitions that a catch-up must repair, and whether each is done.
@@ -61,7 +61,7 @@ pub struct Session {
     /// When the current page or comparison began, and when the rate limit allows the next one.
     began: Mono,
     paid_at: Mono,
-    /// What the current page waits for in [`Stage::Storing`].
+    /// What the current page waits for in [`SessionStage::Storing`].
     storing: Storing,
     failures: u32,
     exchanged: u64,
@@ -101,7 +101,7 @@ pub enum End {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stage {
+enum SessionStage {
     /// Waiting for the rate limit, or to retry.
     Paused,
     Roots,
@@ -134,7 +134,7 @@ impl Session {
             }
             Goal::Rebuild(partition) | Goal::Transfer(partition) => (None, vec![partition]),
         };
-        let (stage, storing) = (Stage::Paused, Storing::default());
+        let (stage, storing) = (SessionStage::Paused, Storing::default());
         Some(Self {
             step_began: None,
             goal,
@@ -179,7 +179,7 @@ impl Session {
     }
 
     pub fn has_page(&self) -> bool {
-        matches!(self.stage, Stage::Reading | Stage::Asking | Stage::Storing)
+        matches!(self.stage, SessionStage::Reading | SessionStage::Asking | SessionStage::Storing)
     }
 
     /// A call has ended. If it was about a page, its duration tells whether the link is congested.
@@ -191,7 +191,7 @@ impl Session {
 
     /// Starts the current step again after a delay.
     pub fn back_off(&mut self, cx: &Context) -> Step {
-        self.stage = Stage::Paused;
+        self.stage = SessionStage::Paused;
         Step::Pause(cx.env.now.mono.after_millis(ATTEMPT_DELAY_MS))
     }
 
@@ -200,12 +200,12 @@ impl Session {
             return self.advance(cx);
         };
         let Some(roots) = trees.roots(&self.todo) else { return Step::End(End::NotReady) };
-        self.stage = Stage::Roots;
+        self.stage = SessionStage::Roots;
         Step::Ask(Partition(lane), SyncAsk::Fold(fold(roots)))
     }
 
     pub fn on_timer(&mut self, cx: &Context) -> Step {
-        if self.stage == Stage::Paused { self.proceed(cx) } else { Step::Wait }
+        if self.stage == SessionStage::Paused { self.proceed(cx) } else { Step::Wait }
     }
 
     pub fn on_reply(
@@ -217,12 +217,12 @@ impl Session {
         cx: &mut Context,
     ) -> Step {
         match (self.stage, answer) {
-            (Stage::Roots, SyncAnswer::Equal) => {
+            (SessionStage::Roots, SyncAnswer::Equal) => {
                 trees.note_agreed(self.peer, &self.todo, cx.env.now.wall);
                 self.claims.values_mut().for_each(|is_done| *is_done = true);
                 Step::End(End::Equal)
             }
-            (Stage::Roots, SyncAnswer::Roots(theirs)) => {
+            (SessionStage::Roots, SyncAnswer::Roots(theirs)) => {
                 let Some(ours) = trees.roots(&self.todo) else { return Step::End(End::NotReady) };
                 let (equal, differing) = compare_roots(ours, &theirs);
                 trees.note_agreed(self.peer, &equal, cx.env.now.wall);
@@ -232,24 +232,24 @@ impl Session {
                 self.plan(differing, schedule, cx);
                 self.advance(cx)
             }
-            (Stage::Leaves(partition), SyncAnswer::Leaves(theirs)) => {
+            (SessionStage::Leaves(partition), SyncAnswer::Leaves(theirs)) => {
                 self.on_leaves(partition, (theirs, None), trees, limit, cx)
             }
             // A rebuild does not wait for the peer to know its tree.
-            (Stage::Leaves(partition), SyncAnswer::NotNow) if self.is_rebuild() => {
+            (SessionStage::Leaves(partition), SyncAnswer::NotNow) if self.is_rebuild() => {
                 self.walk = Some(Box::new(Walk::new(partition, LeafSet::ALL)));
                 self.advance(cx)
             }
-            (Stage::Asking, SyncAnswer::Page(page)) if !self.is_searching() => {
+            (SessionStage::Asking, SyncAnswer::Page(page)) if !self.is_searching() => {
                 let checked = self.walk.as_mut().map_or(Ok(()), |walk| walk.check(&page));
                 checked.and_then(|()| self.exchange(page, limit, cx)).unwrap_or_else(rejected)
             }
-            (Stage::Storing, SyncAnswer::Stored) => self.on_stored(true, cx),
-            (Stage::Storing, SyncAnswer::NotNow) if self.storing.is_push_optional => {
+            (SessionStage::Storing, SyncAnswer::Stored) => self.on_stored(true, cx),
+            (SessionStage::Storing, SyncAnswer::NotNow) if self.storing.is_push_optional => {
                 schedule.owe_comparison(self.peer, cx);
                 self.on_stored(true, cx)
             }
-            (Stage::Storing, _) => self.on_stored(false, cx),
+            (SessionStage::Storing, _) => self.on_stored(false, cx),
             (_, SyncAnswer::NotNow) => {
                 self.retry(self.declined("it was busy, or could not read its disk"), cx)
             }
@@ -270,22 +270,24 @@ impl Session {
         let scope = self.walk.as_ref().map(|walk| (walk.partition(), walk.leaves()));
         let search = self.walk.as_mut().and_then(|walk| walk.search.as_mut()).zip(scope);
         let step = match (self.stage, answer, search) {
-            (Stage::Leaves(partition), SearchAnswer::Snapshot(theirs, cursor), _) => {
+            (SessionStage::Leaves(partition), SearchAnswer::Snapshot(theirs, cursor), _) => {
                 Ok(self.on_leaves(partition, (theirs, Some(cursor)), trees, limit, cx))
             }
-            (Stage::Listing, SearchAnswer::Keys(keys, next), Some((search, scope))) => {
+            (SessionStage::Listing, SearchAnswer::Keys(keys, next), Some((search, scope))) => {
                 search.on_keys((keys, next), scope, trees.recent()).map(|()| self.advance(cx))
             }
-            (Stage::Asking, SearchAnswer::Records(counted, page), Some((search, _))) => search
-                .on_records(counted, page.end.as_ref())
-                .and_then(|()| self.exchange(*page, limit, cx)),
+            (SessionStage::Asking, SearchAnswer::Records(counted, page), Some((search, _))) => {
+                search
+                    .on_records(counted, page.end.as_ref())
+                    .and_then(|()| self.exchange(*page, limit, cx))
+            }
             _ => Err("an answer to another question"),
         };
         step.unwrap_or_else(rejected)
     }
 
     pub fn on_call_failed(&mut self, cx: &Context) -> Step {
-        if self.stage == Stage::Storing {
+        if self.stage == SessionStage::Storing {
             return self.on_stored(false, cx);
         }
         self.retry(End::Stopped("it did not answer"), cx)
@@ -302,7 +304,7 @@ impl Session {
             return self.retry(End::Stopped("this node could not read its own disk"), cx);
         };
         let (partition, round) = (walk.partition(), cx.gc.own_round(walk.partition()));
-        self.stage = Stage::Asking;
+        self.stage = SessionStage::Asking;
         let Some(mut search) = walk.search.take() else {
             let range = walk.describe(LocalPage::verify(partition, page, cx), round);
             return Step::Ask(partition, SyncAsk::Page(range));
@@ -387,7 +389,7 @@ impl Session {
     /// Moves on to the next page or partition, as soon as the rate limit allows.
     fn advance(&mut self, cx: &Context) -> Step {
         if self.paid_at > cx.env.now.mono.after_millis(PAUSE_MS_MIN) {
-            self.stage = Stage::Paused;
+            self.stage = SessionStage::Paused;
             return Step::Pause(self.paid_at);
         }
         self.proceed(cx)
@@ -397,7 +399,7 @@ impl Session {
         self.began = cx.env.now.mono;
         let Some(walk) = &mut self.walk else {
             let Some(partition) = self.todo.pop() else { return Step::End(End::Repaired) };
-            self.stage = Stage::Leaves(partition);
+            self.stage = SessionStage::Leaves(partition);
             if cx.env.config.recent_keys_bytes_max > 0 {
                 return Step::Search(partition, SearchAsk::Snapshot);
             }
@@ -407,11 +409,11 @@ impl Session {
         let after = walk.start_page(cx.gc.own_round(partition));
         walk.search.take_if(|search| search.is_exhausted());
         let source = (Space::of_records(walk.needs_values), partition);
-        self.stage = Stage::Reading;
+        self.stage = SessionStage::Reading;
         match &walk.search {
             None => Step::Read(source, after),
             Some(search) if search.candidates().is_empty() => {
-                self.stage = Stage::Listing;
+                self.stage = SessionStage::Listing;
                 Step::Search(partition, search.ask_keys(walk.leaves()))
             }
             Some(search) => Step::ReadKeys(source, search.candidates().to_vec()),
@@ -436,7 +438,7 @@ impl Session {
         walk.needs_values = !push.is_empty();
         // A transfer only sends. The other replica is responsible for what it holds.
         let records = if matches!(self.goal, Goal::Transfer(_)) { vec![] } else { received };
-        self.stage = Stage::Storing;
+        self.stage = SessionStage::Storing;
         self.storing = Storing {
             pending: 1 + u32::from(!push.is_empty()),
             failed: false,

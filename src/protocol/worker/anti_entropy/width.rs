@@ -5,7 +5,7 @@
 
 use super::page::PAGE_BYTES;
 use crate::base::types::{Mono, NodeId};
-use crate::protocol::window::{PENALTY, Window};
+use crate::protocol::window::{CongestionWindow, PENALTY};
 use crate::protocol::worker::continuation::Signal;
 use crate::protocol::worker::services::Context;
 
@@ -15,7 +15,7 @@ const SESSION_BYTES: usize = 2 * PAGE_BYTES as usize;
 
 #[derive(Debug, Default)]
 pub struct Width {
-    window: Window,
+    window: CongestionWindow,
     /// After a stall, many sessions finish at once. That does not show that there is room for more.
     grows_from: Mono,
 }

@@ -49,14 +49,14 @@ pub struct PutRequest {
     write: ClientWrite,
     route: Arc<Route>,
     timer: RequestTimer,
-    stage: Stage,
+    stage: PutStage,
     /// The lowest GC round of anything that the write is applied to.
     round: RoundNumber,
 }
 
 #[derive(Debug)]
 #[allow(clippy::large_enum_variant, reason = "the request is boxed, and every write replicates")]
-enum Stage {
+enum PutStage {
     /// Waiting for this many local hints.
     ReadingHints(usize, ReadPolicy, Known),
     Reading(QuorumRead, ReadPolicy, Known),
@@ -78,7 +78,7 @@ enum Next {
     Apply(Findings),
 }
 
-impl Stage {
+impl PutStage {
     /// The offer of a write that has not been applied.
     fn offer(&self) -> Option<&SentOffer> {
         match self {
@@ -117,7 +117,8 @@ impl PutRequest {
         cx: &mut Context,
     ) -> (Self, Status) {
         let timer = RequestTimer::start(op, u64::MAX, write.deadline, &mut cx.env);
-        let (stage, round) = (Stage::Loading(Next::ApplyOrRead), cx.gc.own_round(route.partition));
+        let (stage, round) =
+            (PutStage::Loading(Next::ApplyOrRead), cx.gc.own_round(route.partition));
         let mut put = Self { op, origin: Some(origin), write, route, timer, stage, round };
         let status = put.begin(Attempt::First, Known::default(), cx);
         (put, status)
@@ -131,7 +132,7 @@ impl PutRequest {
             (op, RequestTimer::start(op, u64::MAX, self.deadline(), &mut cx.env));
         let mut known = Known::default();
         match &mut self.stage {
-            Stage::Loading(Next::Apply(findings)) if findings.known.offer.is_some() => {
+            PutStage::Loading(Next::Apply(findings)) if findings.known.offer.is_some() => {
                 known = mem::take(&mut findings.known);
             }
             _ => self.round = cx.gc.own_round(self.route.partition),
@@ -168,20 +169,24 @@ impl PutRequest {
 
     /// Until the write is applied, it may still read from replicas.
     pub fn is_applied(&self) -> bool {
-        matches!(self.stage, Stage::Replicating(_))
+        matches!(self.stage, PutStage::Replicating(_))
     }
 
     pub fn read_mut(&mut self) -> Option<&mut QuorumRead> {
-        if let Stage::Reading(read, ..) = &mut self.stage { Some(read) } else { None }
+        if let PutStage::Reading(read, ..) = &mut self.stage { Some(read) } else { None }
     }
 
     pub fn replication_mut(&mut self) -> Option<&mut Replication> {
-        if let Stage::Replicating(it) = &mut self.stage { Some(&mut it.replication) } else { None }
+        if let PutStage::Replicating(it) = &mut self.stage {
+            Some(&mut it.replication)
+        } else {
+            None
+        }
     }
 
     /// The lowest GC round of any record that the request holds.
     pub fn round(&self) -> RoundNumber {
-        if let Stage::Reading(read, ..) = &self.stage {
+        if let PutStage::Reading(read, ..) = &self.stage {
             self.round.min(read.round())
         } else {
             self.round
@@ -191,18 +196,20 @@ impl PutRequest {
     pub fn lower_round(&mut self, round: RoundNumber) {
         self.round = self.round.min(round);
         match &mut self.stage {
-            Stage::Reading(read, ..) => read.lower_round(round),
-            Stage::Replicating(written) => written.replication.lower_round(round),
-            Stage::ReadingHints(..)
-            | Stage::Loading(_)
-            | Stage::CheckingTime(_)
-            | Stage::Offering(_) => {}
+            PutStage::Reading(read, ..) => read.lower_round(round),
+            PutStage::Replicating(written) => written.replication.lower_round(round),
+            PutStage::ReadingHints(..)
+            | PutStage::Loading(_)
+            | PutStage::CheckingTime(_)
+            | PutStage::Offering(_) => {}
         }
     }
 
     /// One of this node's hints for the key has been read. It is empty if there is none.
     pub fn on_local_hint(&mut self, hint: &Record, cx: &mut Context) -> Status {
-        let Stage::ReadingHints(left, _, known) = &mut self.stage else { return Status::Running };
+        let PutStage::ReadingHints(left, _, known) = &mut self.stage else {
+            return Status::Running;
+        };
         if !hint.is_empty() {
             self.round = self.round.min(cx.gc.hint_round(self.route.partition));
         }
@@ -225,14 +232,14 @@ impl PutRequest {
     }
 
     pub fn on_read_progress(&mut self, cx: &mut Context) -> Status {
-        if let Stage::Reading(read, ..) = &mut self.stage {
+        if let PutStage::Reading(read, ..) = &mut self.stage {
             read.ask_enough(cx);
         }
         self.check_quorum(cx)
     }
 
     fn check_quorum(&mut self, cx: &mut Context) -> Status {
-        let Stage::Reading(read, policy, _) = &self.stage else { return Status::Running };
+        let PutStage::Reading(read, policy, _) = &self.stage else { return Status::Running };
         match read.progress() {
             ReadProgress::Waiting => Status::Running,
             ReadProgress::Exhausted if policy.required && !read.is_enough_for_write() => {
@@ -275,18 +282,18 @@ impl PutRequest {
 
     /// Whether it waits for the local copy, and needs none of its values.
     pub fn takes_outline(&self) -> bool {
-        matches!(&self.stage, Stage::Loading(Next::Apply(findings)) if findings.takes_outline())
+        matches!(&self.stage, PutStage::Loading(Next::Apply(findings)) if findings.takes_outline())
     }
 
     /// The outline of the local copy has been read. [`Self::on_local_record`] must follow, with an empty record.
     pub fn on_local_outline(&mut self, local: &Digest) {
-        if let Stage::Loading(Next::Apply(findings)) = &mut self.stage {
+        if let PutStage::Loading(Next::Apply(findings)) = &mut self.stage {
             findings.add_outline(local);
         }
     }
 
     pub fn on_time_checked(&mut self, cx: &mut Context) -> Status {
-        let Stage::CheckingTime(findings) = &mut self.stage else { return Status::Running };
+        let PutStage::CheckingTime(findings) = &mut self.stage else { return Status::Running };
         let findings = Findings { is_time_checked: true, outlined: None, ..mem::take(findings) };
         self.timer.reset(self.write.deadline, &mut cx.env);
         self.load(Next::Apply(findings), None, cx)
@@ -302,7 +309,7 @@ impl PutRequest {
 
     /// Another replica has read the key before the local disk, although it was asked later.
     pub fn on_faster_disk(&self, cx: &Context) -> Status {
-        let is_waiting = matches!(self.stage, Stage::Loading(_));
+        let is_waiting = matches!(self.stage, PutStage::Loading(_));
         if is_waiting && self.may_decline(cx) { Status::Declined } else { Status::Running }
     }
 
@@ -312,7 +319,7 @@ impl PutRequest {
     }
 
     pub fn on_write_progress(&mut self, env: &mut Env) -> Status {
-        let Stage::Replicating(written) = &self.stage else { return Status::Running };
+        let PutStage::Replicating(written) = &self.stage else { return Status::Running };
         let acks = written.replication.acks();
         if let Some(origin) = self.origin {
             match acks.progress(env) {
@@ -342,7 +349,7 @@ impl PutRequest {
     /// is already lost. It therefore has W replicas acknowledge twice. A copy that is lost after that is rebuilt from
     /// one that has the write.
     pub fn verify_copies(&mut self, cx: &mut Context) {
-        if let (Some(_), Stage::Replicating(written)) = (self.origin, &mut self.stage)
+        if let (Some(_), PutStage::Replicating(written)) = (self.origin, &mut self.stage)
             && written.may_miss_loss
             && written.replication.acks().progress(&cx.env) == WriteProgress::Quorum
         {
@@ -354,36 +361,36 @@ impl PutRequest {
     }
 
     pub fn on_replica_loss(&mut self, node: NodeId, cx: &mut Context) {
-        if let Stage::Offering(offer) = &mut self.stage
+        if let PutStage::Offering(offer) = &mut self.stage
             && let Some(target) = self.route.targets.iter().position(|it| it.node == Some(node))
         {
             offer.cancel(target, cx);
         }
-        if let (Some(_), Stage::Replicating(written)) = (self.origin, &mut self.stage) {
+        if let (Some(_), PutStage::Replicating(written)) = (self.origin, &mut self.stage) {
             written.replication.on_replica_loss(node, cx);
         }
     }
 
     /// It is time to hedge or to stop waiting for a majority or the disk, or the deadline has passed.
     pub fn on_timer(&mut self, cx: &mut Context) -> Status {
-        if matches!(self.stage, Stage::Offering(_)) {
+        if matches!(self.stage, PutStage::Offering(_)) {
             return self.give_up_offer(cx);
         }
         if self.timer.has_expired(&cx.env) {
             return self.on_deadline(cx);
         }
         let (now, deadline) = (cx.env.now.mono, self.deadline());
-        let Stage::Reading(read, policy, _) = &mut self.stage else {
+        let PutStage::Reading(read, policy, _) = &mut self.stage else {
             self.timer.reset(deadline, &mut cx.env);
             return match self.stage {
                 // A late hint counts as absent, unless only the hints can show an earlier attempt.
-                Stage::ReadingHints(..)
+                PutStage::ReadingHints(..)
                     if self.write.put.request.is_none() || self.has_live_replica(cx) =>
                 {
                     self.finish_hints(cx)
                 }
-                Stage::CheckingTime(_) => self.check_time(true, cx),
-                Stage::Loading(_) if self.may_decline(cx) => self.probe_disks(cx),
+                PutStage::CheckingTime(_) => self.check_time(true, cx),
+                PutStage::Loading(_) if self.may_decline(cx) => self.probe_disks(cx),
                 _ => self.on_write_progress(&mut cx.env),
             };
         };
@@ -416,14 +423,14 @@ impl PutRequest {
 
     fn on_deadline(&mut self, cx: &mut Context) -> Status {
         match &self.stage {
-            Stage::ReadingHints(..) | Stage::Loading(_) | Stage::Offering(_) => {
+            PutStage::ReadingHints(..) | PutStage::Loading(_) | PutStage::Offering(_) => {
                 self.reject(Reason::QuorumNotReached, &mut cx.env)
             }
-            Stage::Reading(read, ..) => self.abort(self.read_failure(read, cx), &mut cx.env),
-            Stage::CheckingTime(_) => {
+            PutStage::Reading(read, ..) => self.abort(self.read_failure(read, cx), &mut cx.env),
+            PutStage::CheckingTime(_) => {
                 self.abort(time_check::failure(&self.write, &self.route), &mut cx.env)
             }
-            Stage::Replicating(written) => {
+            PutStage::Replicating(written) => {
                 if let Some(origin) = self.origin.take() {
                     written.replication.fail(origin, &mut cx.env);
                 }
@@ -455,7 +462,7 @@ impl PutRequest {
 
     fn read_hints(&mut self, policy: ReadPolicy, cx: &mut Context) -> Status {
         self.start_disk_timer(&mut cx.env);
-        self.stage = Stage::ReadingHints(self.route.targets.len(), policy, Known::default());
+        self.stage = PutStage::ReadingHints(self.route.targets.len(), policy, Known::default());
         for target in &self.route.targets {
             let id = RecordId::hint(&target.name, self.route.partition, self.key());
             cx.store.submit(id, Task::Consult(self.op));
@@ -464,7 +471,9 @@ impl PutRequest {
     }
 
     fn finish_hints(&mut self, cx: &mut Context) -> Status {
-        let Stage::ReadingHints(_, policy, known) = &mut self.stage else { return Status::Running };
+        let PutStage::ReadingHints(_, policy, known) = &mut self.stage else {
+            return Status::Running;
+        };
         let (policy, known) = (*policy, mem::take(known));
         self.start_read(policy, known, cx)
     }
@@ -492,12 +501,12 @@ impl PutRequest {
         let half = until.map_or(0, |until| until.micros_since(now) / 2);
         let delay = read.hedge_delay(cx).min(half).max(cx.env.config.tuning.hedge_min);
         self.timer.reset(now.after_micros(delay), &mut cx.env);
-        self.stage = Stage::Reading(read, policy, known);
+        self.stage = PutStage::Reading(read, policy, known);
         self.check_quorum(cx)
     }
 
     fn finish_read(&mut self, cx: &mut Context) -> Status {
-        let Stage::Reading(read, _, known) = &mut self.stage else { return Status::Running };
+        let PutStage::Reading(read, _, known) = &mut self.stage else { return Status::Running };
         self.round = self.round.min(read.round());
         let check = self.write.check_after_reading(read.meets_every_majority());
         let is_time_checked = self.write.put.ttl_ms.is_some() && read.has_peer_time();
@@ -510,7 +519,7 @@ impl PutRequest {
 
     /// Loads the local copy, which the read may have decoded already. A node that is not a replica has none.
     fn load(&mut self, next: Next, decoded: Option<Decoded>, cx: &mut Context) -> Status {
-        self.stage = Stage::Loading(next);
+        self.stage = PutStage::Loading(next);
         if self.route.own_target.is_none() {
             return self.apply(&Record::default(), cx);
         }
@@ -536,7 +545,7 @@ impl PutRequest {
             self.timer.cancel(&mut cx.env);
             return Status::Done;
         }
-        let Stage::Loading(next) = &mut self.stage else { return Status::Running };
+        let PutStage::Loading(next) = &mut self.stage else { return Status::Running };
         let findings = match next {
             Next::Offer => return self.start_offer(local, cx),
             Next::Apply(findings) => findings,
@@ -548,7 +557,7 @@ impl PutRequest {
         };
         // The check must precede the write: a retry would acknowledge a stored TTL even if it is too short.
         if !findings.is_time_checked && time_check::is_needed(&self.write, &self.route) {
-            self.stage = Stage::CheckingTime(mem::take(findings));
+            self.stage = PutStage::CheckingTime(mem::take(findings));
             return self.check_time(false, cx);
         }
         let has_merged = findings.known.record.is_some() || findings.digest.is_some();
@@ -595,14 +604,14 @@ impl PutRequest {
             trace,
         };
         let replication = match &self.stage {
-            Stage::Offering(offer) => Replication::after_offer(plan, &offer.calls, cx),
+            PutStage::Offering(offer) => Replication::after_offer(plan, &offer.calls, cx),
             _ => Replication::start(plan, &[], cx),
         };
         let offered = self.offered();
         let may_miss_loss = self.route.own_target.is_none() && quorum != QuorumKind::Sloppy;
         let written =
             Written { replication, dot, replaced, check, offered, majority_due, may_miss_loss };
-        self.stage = Stage::Replicating(written);
+        self.stage = PutStage::Replicating(written);
         self.on_write_progress(&mut cx.env)
     }
 
@@ -628,7 +637,7 @@ impl PutRequest {
 /// Offers.
 impl PutRequest {
     pub fn on_offer_reply(&mut self, ask: usize, answer: &OfferAnswer, cx: &mut Context) -> Status {
-        let Stage::Offering(offer) = &mut self.stage else { return Status::Running };
+        let PutStage::Offering(offer) = &mut self.stage else { return Status::Running };
         let partition = self.route.partition;
         if answer.is_match() {
             let applied = offer.sent.applied.clone();
@@ -659,7 +668,7 @@ impl PutRequest {
 
     fn offered(&self) -> Option<Dot> {
         match &self.stage {
-            Stage::Replicating(written) => written.offered,
+            PutStage::Replicating(written) => written.offered,
             stage => stage.offer().map(|offer| offer.applied.dot),
         }
     }
@@ -675,7 +684,7 @@ impl PutRequest {
             && let Some(offer) =
                 OpenOffer::send(self.op, &self.write, local, round, &self.route, cx)
         {
-            (self.stage, self.round) = (Stage::Offering(Box::new(offer)), round);
+            (self.stage, self.round) = (PutStage::Offering(Box::new(offer)), round);
             self.timer.reset(due, &mut cx.env);
             return Status::Running;
         }
@@ -683,7 +692,7 @@ impl PutRequest {
     }
 
     fn give_up_offer(&mut self, cx: &mut Context) -> Status {
-        let Stage::Offering(offer) = &mut self.stage else { return Status::Running };
+        let PutStage::Offering(offer) = &mut self.stage else { return Status::Running };
         (0..offer.calls.len()).for_each(|target| offer.cancel(target, cx));
         let outcome = if offer.sent.may_be_stored() {
             OfferOutcome::Abandoned

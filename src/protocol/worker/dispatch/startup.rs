@@ -20,9 +20,9 @@ use crate::protocol::worker::services::{LOST_RECORD_PREFIX, ROUNDS_PREFIX};
 use crate::protocol::worker::tombstone_gc;
 
 /// A prefix of the metadata, and what loads a page of it.
-type Stage = (&'static [u8], fn(&mut Worker, &Page));
+type MetadataLoader = (&'static [u8], fn(&mut Worker, &Page));
 
-const STAGES: [Stage; 5] = [
+const STAGES: [MetadataLoader; 5] = [
     (LOST_RECORD_PREFIX, |worker, page| RecordRebuild::load(page, &mut worker.cx)),
     (ROUNDS_PREFIX, |worker, page| tombstone_gc::load(page, &mut worker.cx)),
     // After the GC rounds, which decide whether a partition must still be quarantined.

@@ -17,7 +17,7 @@ use crate::base::types::{NodeId, NodeName, Partition};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::record::Sealed;
 use crate::protocol::step::{Page, Space};
-use crate::protocol::window::{PENALTY, Window};
+use crate::protocol::window::{CongestionWindow, PENALTY};
 use crate::protocol::worker::continuation::{Reading, Timer};
 use crate::protocol::worker::interface::WorkerEvent;
 use crate::protocol::worker::services::{Context, Env, RecordId, put_hint_prefix};
@@ -43,7 +43,7 @@ pub struct Replay {
     unsent: VecDeque<(RecordId, Sealed)>,
     is_last_page: bool,
     in_flight: usize,
-    window: Window,
+    window: CongestionWindow,
     delivered: u64,
     /// Whether the target has failed to store a hint, and has stored none since.
     is_probing: bool,
@@ -89,7 +89,7 @@ impl Replay {
             unsent: VecDeque::new(),
             is_last_page: false,
             in_flight: 0,
-            window: Window::default(),
+            window: CongestionWindow::default(),
             delivered: 0,
             is_probing: false,
             resume_after: None,

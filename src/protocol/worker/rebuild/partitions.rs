@@ -18,7 +18,7 @@ use super::notice::LossNotice;
 use crate::base::collections::SmallMap;
 use crate::base::types::{NodeId, Partition, RoundNumber};
 use crate::protocol::step::{Change, Page};
-use crate::protocol::stored::lost::{Mark, unmark};
+use crate::protocol::stored::lost::{LossMarker, unmark};
 use crate::protocol::worker::anti_entropy::{AntiEntropy, MerkleTrees};
 use crate::protocol::worker::continuation::{Goal, Purpose, RebuildId, Timer, Waiter};
 use crate::protocol::worker::interface::WorkerEvent;
@@ -56,14 +56,14 @@ impl PartitionRebuild {
     /// Loads a page of lost-partition markers at startup.
     pub fn load(prefix: &[u8], page: &Page, cx: &mut Context) {
         for (partition, mark) in cx.env.entries(prefix, page) {
-            let mark = Mark::read(&mark);
+            let mark = LossMarker::read(&mark);
             for partition in [partition, partition.registers()] {
                 match mark {
-                    Mark::Elsewhere => cx.losses.note_forgotten_rounds(partition),
-                    Mark::Lost | Mark::Moving(_) => cx.losses.note_lost(partition),
+                    LossMarker::Elsewhere => cx.losses.note_forgotten_rounds(partition),
+                    LossMarker::Lost | LossMarker::Moving(_) => cx.losses.note_lost(partition),
                 }
             }
-            if let Mark::Moving(number) = mark {
+            if let LossMarker::Moving(number) = mark {
                 cx.gc.mark_late(partition, number);
             }
         }
@@ -299,7 +299,7 @@ impl PartitionRebuild {
         if cx.env.route(partition).is_some() && self.stop(partition, sync, cx) {
             let change = if has_past {
                 cx.losses.note_forgotten_rounds(partition);
-                Mark::Elsewhere.set(partition)
+                LossMarker::Elsewhere.set(partition)
             } else {
                 unmark(partition)
             };
@@ -314,9 +314,9 @@ impl PartitionRebuild {
         // A quarantine has stored a marker of its own.
         if partition != registers && !cx.gc.is_quarantined(registers) {
             if cx.losses.is_lost(registers) {
-                changes.push(Mark::Lost.set(registers));
+                changes.push(LossMarker::Lost.set(registers));
             } else if cx.losses.has_forgotten_rounds(registers) {
-                changes.push(Mark::Elsewhere.set(registers));
+                changes.push(LossMarker::Elsewhere.set(registers));
             }
         }
         cx.store.commit(changes, Waiter::PartitionRebuilt(partition), &mut cx.env);

@@ -22,7 +22,7 @@ const PATIENCE_DIVISOR: u64 = 5;
 #[derive(Debug, Default)]
 pub struct Claims {
     requests: FxHashMap<Ticket, Request>,
-    calls: FxHashMap<CallId, Call>,
+    calls: FxHashMap<CallId, ClaimCall>,
     /// The replica that has last denied being a partition's proposer. The next one is asked instead.
     denied_by: FxHashMap<Partition, NodeId>,
     /// The number of workers of each proposer, once it has answered.
@@ -37,7 +37,7 @@ struct Request {
 }
 
 #[derive(Debug)]
-struct Call {
+struct ClaimCall {
     ticket: Ticket,
     /// The position of each of its claims in the request, and its partition.
     claims: Vec<(usize, Partition)>,
@@ -76,7 +76,7 @@ impl Claims {
                 None,
                 RegisterMessage::Reserve { call, claims },
             );
-            self.calls.insert(call, Call { ticket, claims: positions });
+            self.calls.insert(call, ClaimCall { ticket, claims: positions });
             calls.push(call);
         }
         self.requests.insert(ticket, Request { answers, calls, timer });
@@ -91,7 +91,7 @@ impl Claims {
         env: &mut Env,
     ) {
         self.workers.insert(from, workers.max(1).into());
-        let Some(Call { ticket, claims }) = self.calls.remove(&call) else {
+        let Some(ClaimCall { ticket, claims }) = self.calls.remove(&call) else {
             // The answer is too late. Its places would block their keys until they time out.
             return answers.iter().filter_map(|it| it.place()).for_each(|it| release(it, env));
         };

@@ -47,12 +47,12 @@ const APPLIES_MAX: usize = 512;
 pub struct Turn {
     pub duties: Duties,
     pub conditions: Conditions,
-    stage: Stage,
+    stage: TurnStage,
 }
 
 /// Each stage ends when its duties are done.
 #[derive(Debug)]
-enum Stage {
+enum TurnStage {
     Loading(Loading),
     /// Scripts run outside the worker.
     Evaluating(Box<AwaitedJob>),
@@ -95,7 +95,7 @@ pub struct TurnProgress {
 
 impl Turn {
     pub fn new(loading: Loading, conditions: Conditions) -> Self {
-        Self { duties: Duties::default(), conditions, stage: Stage::Loading(loading) }
+        Self { duties: Duties::default(), conditions, stage: TurnStage::Loading(loading) }
     }
 
     /// Stores the journal of an earlier proposer under this ballot, so that no other can surface, and replays it.
@@ -115,25 +115,25 @@ impl Turn {
         };
         let replays = journal.entries.into_iter().map(replay).collect();
         let conditions = Conditions { gc_round, min_zones: MinZones::One, trace: None };
-        Self { duties, conditions, stage: Stage::Committing(replays, Vec::new()) }
+        Self { duties, conditions, stage: TurnStage::Committing(replays, Vec::new()) }
     }
 
     pub fn is_over(&self) -> bool {
-        matches!(self.stage, Stage::Over)
+        matches!(self.stage, TurnStage::Over)
     }
 
     /// Whether it has not sent a commit, so that it may be dropped.
     pub fn has_changed_nothing(&self) -> bool {
-        matches!(self.stage, Stage::Loading(_) | Stage::Evaluating(_))
+        matches!(self.stage, TurnStage::Loading(_) | TurnStage::Evaluating(_))
     }
 
     pub fn loading(&mut self) -> Option<&mut Loading> {
-        if let Stage::Loading(loading) = &mut self.stage { Some(loading) } else { None }
+        if let TurnStage::Loading(loading) = &mut self.stage { Some(loading) } else { None }
     }
 
     /// Takes the result of its job. `None` stands for a timeout. Returns false if that is another call.
     pub fn on_job(&mut self, call: CallId, job: Option<&Job>, env: &Env) -> bool {
-        let Stage::Evaluating(awaited) = &mut self.stage else { return false };
+        let TurnStage::Evaluating(awaited) = &mut self.stage else { return false };
         if awaited.call != call {
             return false;
         }
@@ -155,7 +155,7 @@ impl Turn {
         memory: &mut TurnMemory,
         cx: &mut Context,
     ) -> Result<Option<TurnProgress>, Lost> {
-        if let Stage::Loading(loading) = &mut self.stage {
+        if let TurnStage::Loading(loading) = &mut self.stage {
             let (ballot, is_settled) = (around.term.stamps.ballot, around.term.is_settled);
             let is_changing = &|key: &_| (around.is_running)(key) || memory.runs.was_stored(key);
             loading.tally(Finality { ballot, is_settled, is_changing }, cx)?;
@@ -165,15 +165,15 @@ impl Turn {
             return Ok(None);
         }
         let mut progress = TurnProgress::default();
-        self.stage = match std::mem::replace(&mut self.stage, Stage::Over) {
-            Stage::Loading(mut loading) => {
+        self.stage = match std::mem::replace(&mut self.stage, TurnStage::Over) {
+            TurnStage::Loading(mut loading) => {
                 let Surroundings { term, route, results, .. } = around;
                 let wave = loading.next_wave(term, route, &mut memory.runs, results, cx);
                 if !wave.is_empty() {
                     self.load(wave, &mut loading, around, cx);
-                    Stage::Loading(loading)
+                    TurnStage::Loading(loading)
                 } else if loading.is_listing() || loading.openings().any(around.is_any_running) {
-                    self.stage = Stage::Loading(loading);
+                    self.stage = TurnStage::Loading(loading);
                     return Ok(None);
                 } else {
                     let (partition, term) = (around.route.partition, &mut around.term);
@@ -181,9 +181,9 @@ impl Turn {
                     self.evaluate(loading, &mut progress, around, memory, cx)
                 }
             }
-            Stage::Evaluating(mut job) => {
+            TurnStage::Evaluating(mut job) => {
                 let Some(evaluation) = job.result.take() else {
-                    self.stage = Stage::Evaluating(job);
+                    self.stage = TurnStage::Evaluating(job);
                     return Ok(None);
                 };
                 cx.env.timers.cancel(job.timer);
@@ -191,11 +191,11 @@ impl Turn {
                 self.commit(transactions, evaluation, clock, &mut progress, around, memory, &cx.env)
             }
             // The committed journal has no entries, so there is nothing to apply or clear.
-            Stage::Committing(applies, finished) if applies.is_empty() => {
+            TurnStage::Committing(applies, finished) if applies.is_empty() => {
                 progress.finished = finished;
-                Stage::Over
+                TurnStage::Over
             }
-            Stage::Committing(applies, mut finished) => {
+            TurnStage::Committing(applies, mut finished) => {
                 let rest = self.apply_wave(applies);
                 if cx.env.has(SeededDefect::ClearWithApply) {
                     self.store_empty_journal(&mut around.term, memory);
@@ -203,20 +203,20 @@ impl Turn {
                 if cx.env.has(SeededDefect::AnswerBeforeApply) {
                     progress.finished.append(&mut finished);
                 }
-                Stage::Applying(rest, finished)
+                TurnStage::Applying(rest, finished)
             }
-            Stage::Applying(rest, finished) if !rest.is_empty() => {
-                Stage::Applying(self.apply_wave(rest), finished)
+            TurnStage::Applying(rest, finished) if !rest.is_empty() => {
+                TurnStage::Applying(self.apply_wave(rest), finished)
             }
-            Stage::Applying(_, finished) => {
+            TurnStage::Applying(_, finished) => {
                 // Answer only now, because scans read the registers and not the journal.
                 progress.finished = finished;
                 // The clear needs no second zone. If it is lost, the journal is only replayed again.
                 self.conditions.min_zones = MinZones::One;
                 self.store_empty_journal(&mut around.term, memory);
-                Stage::Clearing
+                TurnStage::Clearing
             }
-            Stage::Clearing | Stage::Over => Stage::Over,
+            TurnStage::Clearing | TurnStage::Over => TurnStage::Over,
         };
         Ok(Some(progress))
     }
@@ -231,20 +231,20 @@ impl Turn {
     pub fn end(self, refusal: Refusal, results: &mut Results, env: &mut Env) {
         let not_started = |op| (op, Err(RegisterError::NotStarted(refusal)));
         match self.stage {
-            Stage::Loading(loading) => {
+            TurnStage::Loading(loading) => {
                 results.extend(loading.abandon(env).into_iter().map(not_started));
             }
-            Stage::Evaluating(job) => {
+            TurnStage::Evaluating(job) => {
                 env.timers.cancel(job.timer);
                 results.extend(job.transactions.iter().map(|(op, _)| not_started(*op)));
             }
-            Stage::Committing(_, finished) if env.has(SeededDefect::CommitCalledNotStarted) => {
+            TurnStage::Committing(_, finished) if env.has(SeededDefect::CommitCalledNotStarted) => {
                 results.extend(finished.iter().map(|(op, ..)| not_started(*op)));
             }
-            Stage::Committing(_, finished) | Stage::Applying(_, finished) => {
+            TurnStage::Committing(_, finished) | TurnStage::Applying(_, finished) => {
                 results.extend(finished.into_iter().map(|it| ended(it, refusal)));
             }
-            Stage::Clearing | Stage::Over => {}
+            TurnStage::Clearing | TurnStage::Over => {}
         }
     }
 
@@ -286,7 +286,7 @@ impl Turn {
         around: &mut Surroundings<'_>,
         memory: &mut TurnMemory,
         cx: &mut Context,
-    ) -> Stage {
+    ) -> TurnStage {
         let Surroundings { term, route, .. } = around;
         let mut evaluation = begin_evaluation(RegisterState::default(), route, term, cx);
         evaluation.workspace = Some(Box::new(Workspace::new(states, memory.restoring.clone())));
@@ -312,7 +312,7 @@ impl Turn {
         cx.env.emit(WorkerEffect::Run(JobId(route.partition, call), job.into()));
         let timer = Timer::Register(RegisterTimer::Round(route.partition, call));
         let timer = cx.env.timers.set(due, timer);
-        Stage::Evaluating(AwaitedJob { call, timer, transactions, clock, result: None }.into())
+        TurnStage::Evaluating(AwaitedJob { call, timer, transactions, clock, result: None }.into())
     }
 
     /// Sends the journal, if the transactions that have a result need one.
@@ -325,7 +325,7 @@ impl Turn {
         around: &mut Surroundings<'_>,
         memory: &mut TurnMemory,
         env: &Env,
-    ) -> Stage {
+    ) -> TurnStage {
         progress.left = transactions.split_off(evaluation.results.len());
         let mut finished = Vec::new();
         for ((op, request), result) in transactions.into_iter().zip(evaluation.results) {
@@ -336,13 +336,13 @@ impl Turn {
             }
         }
         // A job that has timed out has no workspace, and all its requests were refused above.
-        let Some(workspace) = evaluation.workspace else { return Stage::Over };
+        let Some(workspace) = evaluation.workspace else { return TurnStage::Over };
         let journal = workspace.journal();
         // Messages leave only after a commit, so that they keep the order of the commits.
         let publishes = finished.iter().any(|it| it.2.as_ref().is_ok_and(Answer::has_messages));
         if journal.entries.is_empty() && journal.closed == memory.restoring && !publishes {
             progress.unconfirmed.append(&mut finished);
-            return Stage::Over;
+            return TurnStage::Over;
         }
         memory.restoring.clone_from(&journal.closed);
         for (key, before) in workspace.replaced() {
@@ -359,6 +359,6 @@ impl Turn {
         if env.has(SeededDefect::ApplyWithCommit) {
             journal.entries.iter().map(apply).for_each(|(key, duty)| self.duties.add(key, duty));
         }
-        Stage::Committing(journal.entries.iter().map(apply).collect(), finished)
+        TurnStage::Committing(journal.entries.iter().map(apply).collect(), finished)
     }
 }

@@ -6,7 +6,7 @@ use crate::base::types::{Key, Partition};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::record::Record;
 use crate::protocol::step::ReadFailed;
-use crate::protocol::stored::lost::Mark;
+use crate::protocol::stored::lost::LossMarker;
 use crate::protocol::worker::continuation::{RecordId, Signal, Task, Waiter};
 use crate::protocol::worker::interface::WorkerEvent;
 
@@ -90,7 +90,7 @@ impl Context {
         // Start over: a replica that has been merged may have received those records since.
         self.losses.clear_partition(partition);
         self.losses.note_lost(partition);
-        self.store.commit(vec![Mark::Lost.set(partition)], waiter, &mut self.env);
+        self.store.commit(vec![LossMarker::Lost.set(partition)], waiter, &mut self.env);
         self.env.signal(Signal::PartitionDeferred(partition));
     }
 }

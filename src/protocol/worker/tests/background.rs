@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use super::sync::{ROUND, name_of, record};
 use super::*;
 use crate::protocol::stored::change_log::LOG_PREFIX;
-use crate::protocol::stored::lost::Mark;
+use crate::protocol::stored::lost::LossMarker;
 use crate::protocol::stored::meta::partition_key;
 use crate::protocol::wire::codec::Checked as _;
 
@@ -328,7 +328,7 @@ fn a_rebuild_that_ends_before_the_trees_are_loaded_does_not_revive_the_tree_from
     let mut cluster = Cluster::with_old_data(1, None);
     let partition = name_of(0).partition(64);
     cluster.nodes[0].disk.remove(&place(&name_of(0)));
-    apply(&mut cluster.nodes[0].disk, vec![Mark::Lost.set(partition)]);
+    apply(&mut cluster.nodes[0].disk, vec![LossMarker::Lost.set(partition)]);
     // The only replica has nobody to wait for, so its rebuild ends as it starts to serve.
     cluster.crash(0);
     cluster.pass(ROUND);

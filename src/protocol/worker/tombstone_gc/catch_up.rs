@@ -35,7 +35,7 @@ use super::stored::{commit, state_changes};
 use crate::base::collections::SmallMap;
 use crate::base::types::{Mono, NodeId, Partition, RoundNumber};
 use crate::protocol::model::rounds::{Missed, PastCut, Rounds};
-use crate::protocol::stored::lost::Mark;
+use crate::protocol::stored::lost::LossMarker;
 use crate::protocol::wire::message::RoundMessage;
 use crate::protocol::worker::continuation::{Durable, RecordId, Signal, Task, Timer};
 use crate::protocol::worker::interface::WorkerEvent;
@@ -54,7 +54,7 @@ pub struct CatchUp {
     closed: RoundNumber,
     /// The round up to which ghosts have been dropped.
     after: RoundNumber,
-    stage: Stage,
+    stage: CatchUpStage,
     /// Members that do not know the first cut after `after`.
     unaware: BTreeSet<NodeId>,
     /// The last round that each other replica has closed. None if it is late or rolled back too.
@@ -72,7 +72,7 @@ pub struct CatchUp {
 }
 
 #[derive(Debug)]
-enum Stage {
+enum CatchUpStage {
     Asking,
     /// Dropping the ghosts of `round` from `left` more records and hints.
     Burying {
@@ -103,7 +103,7 @@ impl CatchUp {
             cx.env.signal(Signal::GcRoundMissed(partition, after));
         }
         cx.gc.set_late(partition, true);
-        let (stage, unaware, due) = (Stage::Asking, BTreeSet::new(), cx.env.now.mono);
+        let (stage, unaware, due) = (CatchUpStage::Asking, BTreeSet::new(), cx.env.now.mono);
         let (reported, rebuilding) = (SmallMap::new(), SmallMap::new());
         let mut catch_up = Self {
             partition,
@@ -136,16 +136,20 @@ impl CatchUp {
         let in_use = cx.store.in_use().any(|id| id.partition == self.partition)
             || data.is_replaying(self.partition);
         match self.stage {
-            Stage::Burying { .. } | Stage::Quarantining | Stage::Committing => {}
+            CatchUpStage::Burying { .. }
+            | CatchUpStage::Quarantining
+            | CatchUpStage::Committing => {}
             _ if in_use => self.retry_later(cx),
             // A member's cut may be on its way, and the attempts are limited.
-            Stage::Asking if self.attempts > 0 && self.is_link_busy(cx) => self.retry_later(cx),
-            Stage::Asking => {
+            CatchUpStage::Asking if self.attempts > 0 && self.is_link_busy(cx) => {
+                self.retry_later(cx);
+            }
+            CatchUpStage::Asking => {
                 self.asked = cx.env.now.mono;
                 self.ask(quarantine, data, cx);
                 self.retry_later(cx);
             }
-            Stage::Ending => self.commit_end(cx),
+            CatchUpStage::Ending => self.commit_end(cx),
         }
     }
 
@@ -163,8 +167,8 @@ impl CatchUp {
         cx: &mut Context,
     ) {
         let Some(route) = cx.env.route(self.partition) else { return };
-        let is_asked =
-            matches!(self.stage, Stage::Asking) && self.may_know(&route).contains(&Some(from));
+        let is_asked = matches!(self.stage, CatchUpStage::Asking)
+            && self.may_know(&route).contains(&Some(from));
         if self.after != after || !is_asked {
             return;
         }
@@ -207,14 +211,14 @@ impl CatchUp {
 
     /// The ghosts of one record or hint were dropped durably, or that failed.
     pub fn on_buried(&mut self, durable: bool, cx: &mut Context) {
-        let Stage::Burying { round, left, failed } = &mut self.stage else { return };
+        let CatchUpStage::Burying { round, left, failed } = &mut self.stage else { return };
         *left -= 1;
         *failed |= !durable;
         if *left > 0 {
             return;
         }
         let (round, failed) = (*round, *failed);
-        self.stage = Stage::Asking;
+        self.stage = CatchUpStage::Asking;
         if failed {
             return self.retry_later(cx);
         }
@@ -227,12 +231,12 @@ impl CatchUp {
     /// The quarantine has left no ghost. The timer waits for hints that were read for replay before
     /// they were removed. They must go out under their old round number.
     pub fn on_quarantined(&mut self, cx: &mut Context) {
-        self.stage = Stage::Ending;
+        self.stage = CatchUpStage::Ending;
         self.schedule(cx.env.now.mono, cx);
     }
 
     pub fn on_end_refused(&mut self, cx: &mut Context) {
-        self.stage = Stage::Ending;
+        self.stage = CatchUpStage::Ending;
         self.retry_later(cx);
     }
 
@@ -277,7 +281,7 @@ impl CatchUp {
             }
         } else if !has_learned && !self.may_be_newest(&route) {
             // No cut identifies the ghosts, and this disk may be an old snapshot, so its records cannot be trusted.
-            self.stage = Stage::Quarantining;
+            self.stage = CatchUpStage::Quarantining;
             cx.env.event(WorkerEvent::Quarantined(self.partition));
             cx.env.signal(Signal::Quarantined(self.partition));
             let is_newer = |id: &NodeId| {
@@ -319,7 +323,7 @@ impl CatchUp {
         let targets = data.hint_targets();
         // One extra count, which the call below takes back, lets an empty cut complete too.
         let left = cut.0.len() * (targets.len() + 1) + 1;
-        self.stage = Stage::Burying { round, left, failed: false };
+        self.stage = CatchUpStage::Burying { round, left, failed: false };
         for (key, ghosts) in cut.0 {
             let ghosts = Arc::new(ghosts);
             let hints = targets.iter().map(|target| RecordId::hint(target, self.partition, &key));
@@ -332,11 +336,11 @@ impl CatchUp {
 
     /// Restarts the replica at the closed round, and marks it for a rebuild.
     fn commit_end(&mut self, cx: &mut Context) {
-        self.stage = Stage::Committing;
+        self.stage = CatchUpStage::Committing;
         let state = cx.as_learned(Rounds::caught_up(self.closed));
         let mut changes = state_changes(self.partition, &state, cx);
         // One commit: after a crash, the replica must not be at the new round and count as complete without a rebuild.
-        changes.push(Mark::Lost.set(self.partition));
+        changes.push(LossMarker::Lost.set(self.partition));
         commit(self.partition, changes, Durable::CaughtUp, cx);
     }
 

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::members::{all_reachable, is_driver, round_members};
 use super::outage::{Outage, healing_pause, is_ring_changing, pauses};
-use super::round::{Ack, Round, Stage, Surveyed};
+use super::round::{Ack, Round, RoundStage, Surveyed};
 use super::source::Found;
 use super::sweep::{Scan, Sweep};
 use crate::base::collections::SmallMap;
@@ -168,12 +168,12 @@ impl Driver {
             return;
         }
         match ack.stage {
-            Stage::Surveying | Stage::Opening => {
+            RoundStage::Surveying | RoundStage::Opening => {
                 self.abandoned.remove(&partition);
-                round.enter(Stage::Draining, cx);
+                round.enter(RoundStage::Draining, cx);
             }
-            Stage::Draining => round.enter(Stage::Closing, cx),
-            Stage::Closing => self.finish(partition, cx),
+            RoundStage::Draining => round.enter(RoundStage::Closing, cx),
+            RoundStage::Closing => self.finish(partition, cx),
         }
     }
 
@@ -198,10 +198,10 @@ impl Driver {
         for partition in self.rounds.keys().copied().collect::<Vec<_>>() {
             let Some(round) = self.rounds.get_mut(&partition) else { continue };
             match round.stage() {
-                Stage::Surveying => self.abandon(partition),
+                RoundStage::Surveying => self.abandon(partition),
                 // A new member has confirmed nothing, and could keep a ghost if the round went on without it.
-                Stage::Opening | Stage::Draining => round.enter(Stage::Opening, cx),
-                Stage::Closing => {
+                RoundStage::Opening | RoundStage::Draining => round.enter(RoundStage::Opening, cx),
+                RoundStage::Closing => {
                     // Every member had drained the round, and records may already be gone, so it must finish.
                     if round.retain_members(&members) {
                         self.finish(partition, cx);
@@ -215,7 +215,7 @@ impl Driver {
     /// Opens every open round again, because a new node ID has not confirmed what the old one did.
     pub fn on_node_id_replaced(&mut self, cx: &mut Context) {
         for round in self.rounds.values_mut().filter(|round| round.is_open()) {
-            round.enter(Stage::Opening, cx);
+            round.enter(RoundStage::Opening, cx);
         }
     }
 
@@ -254,7 +254,8 @@ impl Driver {
         let refused = self.refused.get(&partition).copied().unwrap_or_default();
         // A member confirms one cut per number, so a number that any member has used would be refused again.
         let number = RoundNumber(cx.gc.state(partition).number.max(refused).0.saturating_add(1));
-        self.rounds.insert(partition, Round::start(partition, number, cut, Stage::Surveying, cx));
+        self.rounds
+            .insert(partition, Round::start(partition, number, cut, RoundStage::Surveying, cx));
     }
 
     /// Drives the rounds that this node has opened, after a restart or a change of driver.
@@ -263,7 +264,8 @@ impl Driver {
             let Rounds { number, closed, cut, .. } = cx.gc.state(partition);
             let is_undriven = is_driver(partition, cx) && !self.is_driving(partition);
             if let Some(cut) = cut.filter(|_| is_undriven) {
-                let stage = if closed == number { Stage::Closing } else { Stage::Opening };
+                let stage =
+                    if closed == number { RoundStage::Closing } else { RoundStage::Opening };
                 self.rounds.insert(partition, Round::start(partition, number, cut, stage, cx));
             }
         }

@@ -49,7 +49,7 @@ use self::quarantine::Quarantine;
 pub use self::quarantine::{Outcome as QuarantineOutcome, QUARANTINE_PREFIX};
 use self::relay::Relay;
 pub use self::removal::leaves_nothing;
-use self::round::{Ack, Stage};
+use self::round::{Ack, RoundStage};
 pub use self::source::indexed_times;
 use self::state_check::StateChecks;
 #[cfg(test)]
@@ -404,9 +404,9 @@ impl TombstoneGc {
             self.driver.on_ack(from, partition, Ack { stage, number, id }, cx);
         };
         match message {
-            RoundMessage::Opened { number, id } => ack(Stage::Opening, number, Some(id), cx),
-            RoundMessage::Drained { number, id } => ack(Stage::Draining, number, Some(id), cx),
-            RoundMessage::Closed(number) => ack(Stage::Closing, number, None, cx),
+            RoundMessage::Opened { number, id } => ack(RoundStage::Opening, number, Some(id), cx),
+            RoundMessage::Drained { number, id } => ack(RoundStage::Draining, number, Some(id), cx),
+            RoundMessage::Closed(number) => ack(RoundStage::Closing, number, None, cx),
             RoundMessage::Surveyed { number, held } => {
                 self.driver.on_surveyed(from, partition, number, &held, cx);
             }

@@ -27,14 +27,14 @@ const RESENDS_PER_WARNING: u32 = 600;
 const SURVEYS_MAX: u32 = 5;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stage {
+pub enum RoundStage {
     Surveying,
     Opening,
     Draining,
     Closing,
 }
 
-impl From<GcStep> for Stage {
+impl From<GcStep> for RoundStage {
     fn from(step: GcStep) -> Self {
         match step {
             GcStep::Open(_) => Self::Opening,
@@ -61,7 +61,7 @@ pub struct Round {
     number: RoundNumber,
     cut: Cut,
     id: CutId,
-    stage: Stage,
+    stage: RoundStage,
     started: Mono,
     /// Resends after a wait of [`RESEND_MS`].
     resends: u32,
@@ -82,7 +82,7 @@ impl Round {
         partition: Partition,
         number: RoundNumber,
         cut: Cut,
-        stage: Stage,
+        stage: RoundStage,
         cx: &mut Context,
     ) -> Self {
         let (id, held) = (cut.id(), vec![true; cut.entries().len()]);
@@ -106,7 +106,7 @@ impl Round {
         round
     }
 
-    pub fn stage(&self) -> Stage {
+    pub fn stage(&self) -> RoundStage {
         self.stage
     }
 
@@ -116,20 +116,20 @@ impl Round {
 
     /// Whether members may have opened the round, and none has been asked to close it.
     pub fn is_open(&self) -> bool {
-        matches!(self.stage, Stage::Opening | Stage::Draining)
+        matches!(self.stage, RoundStage::Opening | RoundStage::Draining)
     }
 
     /// Whether every member has drained the round, and it is later than round `closed`.
     pub fn closes_after(&self, closed: RoundNumber) -> bool {
-        self.stage == Stage::Closing && self.number > closed
+        self.stage == RoundStage::Closing && self.number > closed
     }
 
     /// Starts a stage and sends its request.
-    pub fn enter(&mut self, stage: Stage, cx: &mut Context) {
+    pub fn enter(&mut self, stage: RoundStage, cx: &mut Context) {
         let Some(view) = cx.env.view() else { return };
         (self.stage, self.relay_due) = (stage, cx.env.now.mono);
-        self.wait_ms = if stage == Stage::Surveying { RESEND_MS } else { FIRST_RESEND_MS };
-        self.waiting = if stage == Stage::Surveying {
+        self.wait_ms = if stage == RoundStage::Surveying { RESEND_MS } else { FIRST_RESEND_MS };
+        self.waiting = if stage == RoundStage::Surveying {
             let replicas = view.live().iter().flat_map(|it| it.replica_names(self.partition));
             replicas.filter(|name| !view.is_removed(name)).cloned().collect()
         } else {
@@ -155,7 +155,7 @@ impl Round {
             return true;
         }
         self.resends = self.resends.saturating_add(1);
-        if self.stage == Stage::Surveying && self.resends >= SURVEYS_MAX {
+        if self.stage == RoundStage::Surveying && self.resends >= SURVEYS_MAX {
             return false;
         }
         if self.resends.is_multiple_of(RESENDS_PER_WARNING) {
@@ -172,9 +172,9 @@ impl Round {
     /// opened this or a later number with another cut, or has forgotten the round it should drain.
     pub fn is_refused_by(&self, from: NodeId, reached: Reached, cx: &Context) -> bool {
         let never_will = match self.stage {
-            Stage::Surveying | Stage::Opening => reached.number >= self.number,
-            Stage::Draining => (reached.number, reached.id) != (self.number, self.id),
-            Stage::Closing => false,
+            RoundStage::Surveying | RoundStage::Opening => reached.number >= self.number,
+            RoundStage::Draining => (reached.number, reached.id) != (self.number, self.id),
+            RoundStage::Closing => false,
         };
         let name = cx.env.view().and_then(|view| view.name_of(from));
         never_will && name.is_some_and(|name| self.waiting.contains(name))
@@ -192,10 +192,10 @@ impl Round {
         if self.number != number || self.held.len() != held.len() {
             return Surveyed::Continues;
         }
-        if self.stage == Stage::Opening && held.contains(&false) {
+        if self.stage == RoundStage::Opening && held.contains(&false) {
             return Surveyed::Refused(self.cut.only(held));
         }
-        if self.stage != Stage::Surveying || !self.take_reply(from, cx) {
+        if self.stage != RoundStage::Surveying || !self.take_reply(from, cx) {
             return Surveyed::Continues;
         }
         // A replica that lacks a record may hold its ghosts instead, so the record stays out of the cut.
@@ -211,7 +211,7 @@ impl Round {
         self.held = vec![true; cut.entries().len()];
         self.cut = cut;
         cx.env.stats.rounds_opened += 1;
-        self.enter(Stage::Opening, cx);
+        self.enter(RoundStage::Opening, cx);
         Surveyed::Continues
     }
 
@@ -276,13 +276,13 @@ impl Round {
         let Some(view) = cx.env.view().cloned() else { return };
         let (number, closed) = (self.number, cx.gc.closed(self.partition));
         let message = match self.stage {
-            Stage::Surveying => RoundMessage::Survey { number, cut: self.cut.clone() },
-            Stage::Opening => RoundMessage::Open { number, closed, cut: self.cut.clone() },
-            Stage::Draining => RoundMessage::Drain { number, id: self.id },
-            Stage::Closing => RoundMessage::Close { number, id: self.id },
+            RoundStage::Surveying => RoundMessage::Survey { number, cut: self.cut.clone() },
+            RoundStage::Opening => RoundMessage::Open { number, closed, cut: self.cut.clone() },
+            RoundStage::Draining => RoundMessage::Drain { number, id: self.id },
+            RoundStage::Closing => RoundMessage::Close { number, id: self.id },
         };
         // The driver takes each step first, so that after a restart its own state shows which round to resume.
-        let only_self = self.stage != Stage::Surveying && self.waiting.contains(&view.name);
+        let only_self = self.stage != RoundStage::Surveying && self.waiting.contains(&view.name);
         let asked = self.waiting.iter().filter(|name| !only_self || **name == view.name);
         let mut relayed = Vec::new();
         for (name, &to) in asked.filter_map(|name| view.ids.get_key_value(name)) {
@@ -300,10 +300,10 @@ impl Round {
     fn ask_relay(&mut self, members: Vec<NodeId>, view: &View, cx: &mut Context) {
         let Self { partition, number, id, .. } = *self;
         let step = match self.stage {
-            Stage::Surveying => return,
-            Stage::Opening => GcStep::Open(cx.gc.closed(partition)),
-            Stage::Draining => GcStep::Drain,
-            Stage::Closing => GcStep::Close,
+            RoundStage::Surveying => return,
+            RoundStage::Opening => GcStep::Open(cx.gc.closed(partition)),
+            RoundStage::Draining => GcStep::Drain,
+            RoundStage::Closing => GcStep::Close,
         };
         let (driver, placement) = (view.me, view.newest().tag());
         let is_trusted = cx.env.conditions.confirmed;
@@ -322,7 +322,7 @@ impl Round {
 /// A member's acknowledgement of a stage.
 #[derive(Clone, Copy, Debug)]
 pub struct Ack {
-    pub stage: Stage,
+    pub stage: RoundStage,
     pub number: RoundNumber,
     /// `None` for `Closed`, which does not name the cut.
     pub id: Option<CutId>,

@@ -30,7 +30,7 @@ const REST_MS_MAX: u64 = 600_000;
 
 #[derive(Debug, Default)]
 pub struct Release {
-    stage: Stage,
+    stage: ReleaseStage,
     pass: Pass,
     rest_ms: u64,
     /// The bytes that the last pass has kept.
@@ -38,7 +38,7 @@ pub struct Release {
 }
 
 #[derive(Debug, Default)]
-enum Stage {
+enum ReleaseStage {
     /// Nothing is quarantined.
     #[default]
     Idle,
@@ -88,7 +88,7 @@ impl Release {
     /// More data has been quarantined.
     pub fn on_quarantined(&mut self, env: &mut Env) {
         self.pass.has_new_keys = true;
-        if matches!(self.stage, Stage::Idle) {
+        if matches!(self.stage, ReleaseStage::Idle) {
             self.rest(RETRY_MS, env);
         }
         self.hurry(env);
@@ -97,7 +97,8 @@ impl Release {
     /// Starts the next pass soon, if anything is quarantined.
     pub fn hurry(&mut self, env: &mut Env) {
         self.pass.is_hurried = true;
-        if matches!(self.stage, Stage::Resting(due) if due > env.now.mono.after_millis(RETRY_MS)) {
+        if matches!(self.stage, ReleaseStage::Resting(due) if due > env.now.mono.after_millis(RETRY_MS))
+        {
             self.rest(RETRY_MS, env);
         }
     }
@@ -105,25 +106,25 @@ impl Release {
     pub fn resume(&mut self, outcome: Outcome, witnesses: &Witnesses, cx: &mut Context) {
         let now = cx.env.now.mono;
         match (mem::take(&mut self.stage), outcome) {
-            (Stage::Resting(due), Outcome::Timer) if due <= now => self.start_pass(cx),
-            (Stage::Paused(due), Outcome::Timer) if due <= now => self.read(cx),
+            (ReleaseStage::Resting(due), Outcome::Timer) if due <= now => self.start_pass(cx),
+            (ReleaseStage::Paused(due), Outcome::Timer) if due <= now => self.read(cx),
             (stage, Outcome::Timer) => self.stage = stage,
-            (Stage::Reading, Outcome::Read(Ok(page))) => self.on_page(page, witnesses, cx),
-            (Stage::Probing(entries, mut probe), outcome) => {
+            (ReleaseStage::Reading, Outcome::Read(Ok(page))) => self.on_page(page, witnesses, cx),
+            (ReleaseStage::Probing(entries, mut probe), outcome) => {
                 match probe.on_call_ended(&outcome, cx) {
-                    Evidence::Pending => self.stage = Stage::Probing(entries, probe),
+                    Evidence::Pending => self.stage = ReleaseStage::Probing(entries, probe),
                     Evidence::Found => self.delete(entries.into_iter().map(|it| (it, true)), cx),
                     Evidence::Lacking => self.read_local_records(entries, cx),
                 }
             }
-            (Stage::Comparing(entries), Outcome::Read(Ok(local))) => {
+            (ReleaseStage::Comparing(entries), Outcome::Read(Ok(local))) => {
                 let judge = |(entry, (_, local)): (QuarantinedEntry, _)| {
                     let is_contained = entry.is_contained_in(local);
                     (entry, is_contained)
                 };
                 self.delete(entries.into_iter().zip(local.entries).map(judge), cx);
             }
-            (Stage::Committing(step), Outcome::Committed { is_durable: true }) => {
+            (ReleaseStage::Committing(step), Outcome::Committed { is_durable: true }) => {
                 self.advance(step, &mut cx.env);
             }
             _ => self.pause_until(now.after_millis(RETRY_MS), &mut cx.env),
@@ -131,7 +132,7 @@ impl Release {
     }
 
     fn read(&mut self, cx: &mut Context) {
-        self.stage = Stage::Reading;
+        self.stage = ReleaseStage::Reading;
         let after = self.pass.cursor.clone();
         cx.store.scan_meta(QUARANTINE_PREFIX, after, Reading::Quarantine(JOB), &mut cx.env);
     }
@@ -156,7 +157,7 @@ impl Release {
         };
         let entries = owned.into_iter().take_while(is_alike).map(|(_, entry)| entry).collect();
         match Probe::start(JOB, &id, missed, witnesses, cx) {
-            Some(probe) => self.stage = Stage::Probing(entries, probe),
+            Some(probe) => self.stage = ReleaseStage::Probing(entries, probe),
             None => self.read_local_records(entries, cx),
         }
     }
@@ -171,7 +172,7 @@ impl Release {
             Reading::Quarantine(JOB),
             &mut cx.env,
         );
-        self.stage = Stage::Comparing(entries);
+        self.stage = ReleaseStage::Comparing(entries);
     }
 
     /// Deletes the entries that are paired with `true`, and counts the others as kept.
@@ -192,7 +193,7 @@ impl Release {
             return self.advance(step, &mut cx.env);
         }
         cx.store.commit(changes, Waiter::Quarantine(JOB), &mut cx.env);
-        self.stage = Stage::Committing(step);
+        self.stage = ReleaseStage::Committing(step);
     }
 
     fn advance(&mut self, step: Step, env: &mut Env) {
@@ -217,12 +218,12 @@ impl Release {
     fn rest(&mut self, millis: u64, env: &mut Env) {
         let due = env.now.mono.after_millis(millis);
         self.rest_ms = millis;
-        self.stage = Stage::Resting(due);
+        self.stage = ReleaseStage::Resting(due);
         env.arm(due, Timer::Quarantine(JOB));
     }
 
     fn pause_until(&mut self, due: Mono, env: &mut Env) {
-        self.stage = Stage::Paused(due);
+        self.stage = ReleaseStage::Paused(due);
         env.arm(due, Timer::Quarantine(JOB));
     }
 }

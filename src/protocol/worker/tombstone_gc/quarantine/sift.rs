@@ -20,7 +20,7 @@ use crate::base::types::{Key, NodeId, NodeName, Partition, RecordHash, RoundNumb
 use crate::protocol::model::record::Sealed;
 use crate::protocol::model::tree::LeafSet;
 use crate::protocol::step::{Change, Page, Space};
-use crate::protocol::stored::lost::Mark;
+use crate::protocol::stored::lost::LossMarker;
 use crate::protocol::wire::message::{PeerMessage, SyncAnswer, SyncAsk, SyncDifference, SyncRange};
 use crate::protocol::worker::continuation::{Purpose, QuarantineJob, Reading, Waiter};
 use crate::protocol::worker::services::{Context, RecordId};
@@ -43,7 +43,7 @@ pub struct Sift {
     sources: VecDeque<Option<NodeName>>,
     /// The last key of the first source that is done.
     cursor: Option<Key>,
-    stage: Stage,
+    stage: SiftStage,
     /// Failed comparisons in total, which selects the replica to ask, and since the last success.
     failures: usize,
     failures_in_a_row: usize,
@@ -64,7 +64,7 @@ pub enum SiftProgress {
 }
 
 #[derive(Debug)]
-enum Stage {
+enum SiftStage {
     Marking,
     Reading,
     Comparing(Batch),
@@ -98,7 +98,7 @@ impl Sift {
             newer,
             sources: std::iter::once(None).chain(hints).collect(),
             cursor: None,
-            stage: Stage::Marking,
+            stage: SiftStage::Marking,
             failures: 0,
             failures_in_a_row: 0,
         }
@@ -118,9 +118,9 @@ impl Sift {
 
     /// Marks the partition, or reads its next page.
     pub(super) fn start_turn(&mut self, cx: &mut Context) {
-        if matches!(self.stage, Stage::Marking) {
+        if matches!(self.stage, SiftStage::Marking) {
             cx.gc.set_quarantined(self.partition);
-            let mark = Mark::Moving(self.missed).set(self.partition);
+            let mark = LossMarker::Moving(self.missed).set(self.partition);
             cx.store.commit(vec![mark], Waiter::Quarantine(self.job()), &mut cx.env);
         } else {
             self.read(cx);
@@ -133,35 +133,35 @@ impl Sift {
         witnesses: &Witnesses,
         cx: &mut Context,
     ) -> SiftProgress {
-        match (mem::replace(&mut self.stage, Stage::Reading), outcome) {
-            (Stage::Marking, Outcome::Committed { is_durable: true }) => self.read(cx),
-            (Stage::Marking, _) => {
-                self.stage = Stage::Marking;
+        match (mem::replace(&mut self.stage, SiftStage::Reading), outcome) {
+            (SiftStage::Marking, Outcome::Committed { is_durable: true }) => self.read(cx),
+            (SiftStage::Marking, _) => {
+                self.stage = SiftStage::Marking;
                 SiftProgress::Failed
             }
-            (Stage::Reading, Outcome::Read(Ok(page))) => self.on_page(page, witnesses, cx),
-            (Stage::Comparing(mut batch), Outcome::Compared(SyncAnswer::Page(theirs)))
+            (SiftStage::Reading, Outcome::Read(Ok(page))) => self.on_page(page, witnesses, cx),
+            (SiftStage::Comparing(mut batch), Outcome::Compared(SyncAnswer::Page(theirs)))
                 if self.is_usable(&theirs) =>
             {
                 self.failures_in_a_row = 0;
                 batch.match_with(theirs);
                 self.probe(batch, witnesses, cx)
             }
-            (Stage::Comparing(batch), _) => self.on_not_compared(batch, witnesses, cx),
-            (Stage::Probing(batch, mut probe), outcome) => {
+            (SiftStage::Comparing(batch), _) => self.on_not_compared(batch, witnesses, cx),
+            (SiftStage::Probing(batch, mut probe), outcome) => {
                 match probe.on_call_ended(&outcome, cx) {
                     Evidence::Pending => {
-                        self.stage = Stage::Probing(batch, probe);
+                        self.stage = SiftStage::Probing(batch, probe);
                         SiftProgress::Running
                     }
                     evidence => self.commit(batch, evidence, cx),
                 }
             }
-            (Stage::Committing(batch, progress), Outcome::Committed { is_durable: true }) => {
+            (SiftStage::Committing(batch, progress), Outcome::Committed { is_durable: true }) => {
                 self.cursor = Some(batch.end);
                 progress
             }
-            (Stage::Reading | Stage::Committing(..), _) => SiftProgress::Failed,
+            (SiftStage::Reading | SiftStage::Committing(..), _) => SiftProgress::Failed,
         }
     }
 
@@ -198,7 +198,7 @@ impl Sift {
         let ask = |call| PeerMessage::Sync { call, ask: SyncAsk::Page(range) };
         let (purpose, env) = (Purpose::Quarantine(self.job()), &mut cx.env);
         cx.rpc.call(replica, purpose, self.partition, None, ask, env);
-        self.stage = Stage::Comparing(batch);
+        self.stage = SiftStage::Comparing(batch);
         SiftProgress::Running
     }
 
@@ -237,7 +237,7 @@ impl Sift {
         let start = |(id, _): &(_, _)| Probe::start(self.job(), id, self.missed, witnesses, cx);
         match batch.unmatched.first().and_then(start) {
             Some(probe) => {
-                self.stage = Stage::Probing(batch, probe);
+                self.stage = SiftStage::Probing(batch, probe);
                 SiftProgress::Running
             }
             None => self.commit(batch, Evidence::Lacking, cx),
@@ -267,7 +267,7 @@ impl Sift {
             return progress;
         }
         cx.store.commit(changes, Waiter::Quarantine(self.job()), &mut cx.env);
-        self.stage = Stage::Committing(batch, progress);
+        self.stage = SiftStage::Committing(batch, progress);
         SiftProgress::Running
     }
 
