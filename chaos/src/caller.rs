@@ -533,6 +533,8 @@ fn hex(bytes: &[u8]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[tokio::test]
@@ -562,11 +564,10 @@ mod tests {
         let mut caller = Caller::new(Arc::new(nodes), recorder.clone(), 0);
         let subject = Subject { workload: WorkloadKind::Set, key: "set/a" };
         let change = Change { value: Some("v".to_owned()), ..Change::default() };
-        assert!(matches!(caller.write(&subject, &change).await, Called::Failed));
+        assert_matches!(caller.write(&subject, &change).await, Called::Failed);
         recorder.finish().unwrap();
         let history = crate::history::History::read(&path).unwrap();
-        assert!(
-            matches!(&history.ops[0].outcome, crate::history::Outcome::Fail(f) if f.attempts > 1)
+        assert_matches!(&history.ops[0].outcome, crate::history::Outcome::Fail(f) if f.attempts > 1
         );
         assert!(history.ops[0].second_failed_us() < history.ops[0].ended_us());
         assert!(history.ops[0].second_failed_us().is_some());

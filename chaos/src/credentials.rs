@@ -82,7 +82,7 @@ impl Credentials {
 
     fn roots(&self) -> anyhow::Result<RootCertStore> {
         let (pem, mut roots) = (std::fs::read(&self.ca_file)?, RootCertStore::empty());
-        let pem = pem.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&pem);
+        let pem = pem.trim_prefix("\u{feff}".as_bytes());
         for certificate in CertificateDer::pem_slice_iter(pem) {
             roots.add(certificate?)?;
         }

@@ -198,6 +198,8 @@ fn delete_unless_running(stored: &Stored) -> anyhow::Result<bool> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::backup::format_tests::{entries, source};
     use crate::backup::manifest::{self, Incomplete};
@@ -325,7 +327,7 @@ mod tests {
             let [oldest, kept @ ..] = [(); 4].map(|()| finish(root.path(), source("a")));
             damage(&kept[1]);
             let pruned = prune(root.path(), &source("a"), 2).unwrap();
-            assert!(matches!(&pruned.damaged[..], [(dir, _)] if *dir == kept[1]), "{pruned:?}");
+            assert_matches!(&pruned.damaged[..], [(dir, _)] if *dir == kept[1], "{pruned:?}");
             assert_eq!(dirs(catalog::list(root.path()).unwrap()), kept);
             assert!(!oldest.exists());
         }

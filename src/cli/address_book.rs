@@ -205,7 +205,7 @@ fn without_tokens(message: String, text: &str) -> String {
 /// A sentence, if it is neither.
 pub fn address(text: &str) -> Result<String, String> {
     let kept = text.trim().trim_start_matches("http://").trim_end_matches('/');
-    let bare = kept.strip_prefix("https://").unwrap_or(kept);
+    let bare = kept.trim_prefix("https://");
     let wrong = || format!("`{text}` is not HOST:PORT (such as 127.0.0.1:7400 or [::1]:7400)");
     let (host, port) = bare.rsplit_once(':').ok_or_else(wrong)?;
     let host_is_plain = !host.is_empty() && !host.contains(['/', '@', ' ', '?', '#']);

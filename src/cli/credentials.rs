@@ -1,6 +1,5 @@
 //! The credentials of a command: from flags, the environment or a named context.
 
-use std::convert::Infallible;
 use std::fmt;
 use std::path::PathBuf;
 
@@ -183,7 +182,7 @@ impl Serialize for Secret {
 }
 
 #[expect(clippy::unnecessary_wraps, reason = "clap would quote a value that its parser rejects")]
-fn secret(text: &str) -> Result<Secret, Infallible> {
+fn secret(text: &str) -> Result<Secret, !> {
     Ok(Secret(text.to_owned()))
 }
 

@@ -280,6 +280,8 @@ fn run(cli: Cli) -> anyhow::Result<ExitCode> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -329,7 +331,7 @@ mod tests {
         let manifest = include_str!("../../k8s/components/backup/cron-job.yaml");
         let list = manifest.lines().find_map(|line| line.trim().strip_prefix("args: [")).unwrap();
         let words = ["coterie"].into_iter().chain(list.trim_end_matches(']').split(", "));
-        assert!(matches!(Cli::try_parse_from(words).unwrap().command, Command::Backup(_)));
+        assert_matches!(Cli::try_parse_from(words).unwrap().command, Command::Backup(_));
     }
 
     #[test]
@@ -337,7 +339,7 @@ mod tests {
         let mut lines = include_str!("../../Dockerfile").lines();
         let list = lines.find_map(|line| line.strip_prefix("    CMD ")).unwrap();
         let words: Vec<String> = serde_json::from_str(list).unwrap();
-        assert!(matches!(Cli::try_parse_from(words).unwrap().command, Command::Probe(_)));
+        assert_matches!(Cli::try_parse_from(words).unwrap().command, Command::Probe(_));
     }
 
     #[test]

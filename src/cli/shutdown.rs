@@ -32,7 +32,7 @@ impl Signals {
 
 /// Keeps SIGHUP from ending the process, from the first poll until the process exits. Log rotation
 /// tools and closing terminals send it.
-pub(super) async fn ignore_hangups() -> std::convert::Infallible {
+pub(super) async fn ignore_hangups() -> ! {
     if let Ok(mut hangups) = signal(SignalKind::hangup()) {
         while hangups.recv().await.is_some() {
             tracing::info!("ignoring SIGHUP; restart the node to apply new settings");

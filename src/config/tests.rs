@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::collections::BTreeSet;
 
 use proptest::prelude::*;
@@ -155,7 +156,7 @@ fn text_layers_give_lists_numbers_and_flags() {
     let settings = Config::load(&[], [], &flags).unwrap();
     let seeds: Vec<String> = settings.bootstrap.seeds.iter().map(ToString::to_string).collect();
     assert_eq!(seeds, ["10.0.0.1:7401", "dns:///coterie.default.svc:7401"]);
-    assert!(matches!(settings.bootstrap.seeds[1], Seed::Dns(_)));
+    assert_matches!(settings.bootstrap.seeds[1], Seed::Dns(_));
     assert_eq!(settings.replication.replicas, 5);
     assert_eq!(settings.listen.client.to_string(), "10.0.0.1:7400");
 }
@@ -592,8 +593,8 @@ fn every_setting_is_told_with_the_layer_that_has_set_it() {
 fn variables(manifest: &str) -> Vec<(String, String)> {
     let lines: Vec<&str> = manifest.lines().map(str::trim).collect();
     let pairs = lines.iter().enumerate().filter_map(|(at, line)| {
-        let line = line.strip_prefix("- ").unwrap_or(line);
-        let name = line.strip_prefix("name: ").unwrap_or(line);
+        let line = line.trim_prefix("- ");
+        let name = line.trim_prefix("name: ");
         let name = name.strip_prefix("COTERIE__").filter(|_| !line.starts_with('#'))?;
         let (name, value) = match name.split_once(": ") {
             Some((name, value)) => (name, value),
@@ -628,7 +629,7 @@ fn the_pods_of_the_manifests_have_settings_that_hold() {
     assert_eq!(client, "coterie-2.coterie-gossip.coterie.svc:7400");
     let founders: Vec<&str> = settings.bootstrap.founders.iter().map(NodeName::as_str).collect();
     assert_eq!(founders, ["coterie-0", "coterie-1", "coterie-2"]);
-    assert!(matches!(&settings.bootstrap.seeds[..], [Seed::Dns(at)] if at.port() == 7401));
+    assert_matches!(&settings.bootstrap.seeds[..], [Seed::Dns(at)] if at.port() == 7401);
 }
 
 #[test]

@@ -29,7 +29,7 @@ pub(crate) fn duration(text: &str) -> Option<Duration> {
 /// A number of bytes such as `4096`, `512M` (powers of 1000) or `1.5GiB` (powers of 1024).
 pub fn size(text: &str) -> Option<u64> {
     let text: String = text.split_whitespace().collect();
-    let text = text.strip_prefix('+').unwrap_or(&text);
+    let text = text.trim_prefix('+');
     let digits = text.chars().filter(char::is_ascii_digit).skip_while(|digit| *digit == '0');
     // `1.5` lacks its unit; it does not mean two bytes.
     let bytes = text.trim_end_matches(['b', 'B']).parse::<f64>();

@@ -72,7 +72,7 @@ impl ClusterLevel {
 }
 
 fn is_short_hash(commit: &str) -> bool {
-    let hash = commit.strip_suffix("-dirty").unwrap_or(commit);
+    let hash = commit.trim_suffix("-dirty");
     hash.len() == 7 && hash.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 

@@ -9,7 +9,6 @@
 //! three additions. A histogram has 19 series, so those of errors are exported only once they occur.
 //! Alerts use the counters by result instead, which are all exported from the start.
 
-use std::convert::Infallible;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
@@ -257,8 +256,8 @@ impl<A> Timed<A> {
     }
 }
 
-impl<A: Future<Output = Result<http::Response<Body>, Infallible>> + Unpin> Future for Timed<A> {
-    type Output = Result<http::Response<Body>, Infallible>;
+impl<A: Future<Output = Result<http::Response<Body>, !>> + Unpin> Future for Timed<A> {
+    type Output = Result<http::Response<Body>, !>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let Ok(answer) = ready!(Pin::new(&mut self.answer).poll(cx));
@@ -329,7 +328,7 @@ fn code_of(headers: &http::HeaderMap) -> Code {
 mod tests {
     use super::*;
 
-    type BoxedCall = Pin<Box<dyn Future<Output = Result<http::Response<Body>, Infallible>>>>;
+    type BoxedCall = Pin<Box<dyn Future<Output = Result<http::Response<Body>, !>>>>;
 
     fn counted(calls: &Calls, name: &str, code: Code) -> u64 {
         let number = || METHODS.iter().position(|it| it.name == name).expect("a known method");

@@ -66,7 +66,7 @@ impl Request {
         request.add_hosts(options.hosts.clone());
         request.add_hosts(["localhost", "127.0.0.1", "::1"].map(str::to_owned));
         for host in &request.hosts {
-            if ServerName::try_from(host.strip_prefix("*.").unwrap_or(host)).is_err() {
+            if ServerName::try_from(host.trim_prefix("*.")).is_err() {
                 return Err(Error::new(format!(
                     "{host:?} is not a DNS name or an IP address (without a port)"
                 )));

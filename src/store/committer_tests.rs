@@ -1,5 +1,6 @@
 //! Tests the committer's invariants on a store that can block, fill up and fail.
 
+use std::assert_matches;
 use std::sync::atomic::AtomicUsize;
 use std::sync::mpsc::{Receiver, channel};
 use std::sync::{Condvar, PoisonError};
@@ -290,8 +291,7 @@ fn after_a_failed_write_nothing_is_acknowledged_ever() {
     rig.commit(0, 1);
     rig.store.memory.fail_next();
     let report = rig.commit(0, 2);
-    assert!(
-        matches!(&report[..], [Completion::Failed(text)] if text.contains("injected fault")),
+    assert_matches!(&report[..], [Completion::Failed(text)] if text.contains("injected fault"),
         "{report:?}"
     );
     rig.store.memory.crash_kill();
@@ -311,7 +311,7 @@ fn a_mark_that_cannot_be_written_stops_the_committer() {
     committer.submit(submission(0, 1, 1));
     assert_eq!(reports.recv_timeout(WAIT).unwrap(), [Completion::Done { source: 0, through: 1 }]);
     let failed = reports.recv_timeout(WAIT).unwrap();
-    assert!(matches!(&failed[..], [Completion::Failed(text)] if text.contains("MARK")));
+    assert_matches!(&failed[..], [Completion::Failed(text)] if text.contains("MARK"));
     committer.submit(submission(0, 2, 2));
     committer.stop();
     assert!(reports.try_recv().is_err());
@@ -451,9 +451,9 @@ fn the_health_check_distinguishes_idle_busy_and_stalled() {
     let beat = rig.committer.beat();
     // The time counts from the submission, not from the last commit before the idle period.
     let bound = submitted.elapsed() + Duration::from_millis(1);
-    assert!(matches!(beat, Beat::Working(since) if since <= bound), "{beat:?}");
+    assert_matches!(beat, Beat::Working(since) if since <= bound, "{beat:?}");
     std::thread::sleep(Duration::from_millis(60));
-    assert!(matches!(rig.committer.beat(), Beat::Working(since) if since.as_millis() >= 60));
+    assert_matches!(rig.committer.beat(), Beat::Working(since) if since.as_millis() >= 60);
     rig.store.hold(false);
     rig.report();
     until("idle again", || rig.committer.beat() == Beat::Idle);

@@ -1,5 +1,6 @@
 //! Mixes the files of a data directory from two moments, as copying does.
 
+use std::assert_matches;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -232,9 +233,9 @@ fn a_sealed_journal_with_unflushed_writes_is_neither_left_over_nor_dispensable()
         let journal = copy.path().join("engine/0.jnl");
         assert!(journal.exists());
         fs::write(&journal, first).unwrap();
-        assert!(matches!(loss(&copy), Loss::DamagedJournal { .. }), "{space:?}");
+        assert_matches!(loss(&copy), Loss::DamagedJournal { .. }, "{space:?}");
         fs::remove_file(journal).unwrap();
-        assert!(matches!(loss(&copy), Loss::DamagedManifest { .. }), "{space:?}");
+        assert_matches!(loss(&copy), Loss::DamagedManifest { .. }, "{space:?}");
     }
 }
 
@@ -348,7 +349,7 @@ fn missing_or_older_files_of_separated_values_are_a_loss_and_the_rest_is_recover
     let mut check = |name: &str, harm: &dyn Fn(&TempDir), left: &[&str]| {
         let copy = node.copy();
         harm(&copy);
-        assert!(matches!(reopen(copy.path()), Err(OpenError::RolledBack(_))), "{name}");
+        assert_matches!(reopen(copy.path()), Err(OpenError::RolledBack(_)), "{name}");
         assert!(!OfflineStore::open_all(copy.path()).unwrap()[0].problems.is_empty(), "{name}");
         recover(&copy, true);
         assert_eq!(keys(&reopen(copy.path()).unwrap(), Space::Records), left, "{name}");

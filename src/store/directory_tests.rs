@@ -1,5 +1,6 @@
 //! Directories in every state that an operator or an interrupted start may leave them in.
 
+use std::assert_matches;
 use std::os::unix::fs::PermissionsExt;
 
 use super::*;
@@ -56,7 +57,7 @@ fn a_second_process_is_refused_with_the_pid_of_the_first() {
     let _held = DataDirectory::open(directory.path(), &name("node-0")).unwrap();
     let error = refused(directory.path());
     let pid = std::process::id();
-    assert!(matches!(error, DirectoryError::Locked { holder: Some(holder), .. } if holder == pid));
+    assert_matches!(error, DirectoryError::Locked { holder: Some(holder), .. } if holder == pid);
     let text = error.to_string();
     assert!(text.contains(&pid.to_string()) && text.contains("stop that process"), "{text}");
     assert!(text.contains(directory.path().to_str().unwrap()), "{text}");
@@ -82,10 +83,10 @@ fn a_refused_opening_does_not_raise_the_generation() {
     let held = DataDirectory::open(directory.path(), &name("node-0")).unwrap();
     refused(directory.path());
     drop(held);
-    assert!(matches!(
+    assert_matches!(
         DataDirectory::open(directory.path(), &name("node-1")),
         Err(DirectoryError::OtherNode { .. })
-    ));
+    );
     let next = DataDirectory::open(directory.path(), &name("node-0")).unwrap();
     assert_eq!(next.generation(), Generation(2));
 }
@@ -105,13 +106,13 @@ fn nothing_is_written_into_a_foreign_directory() {
         let path = directory.path().join(file.to_lowercase());
         std::fs::create_dir(&path).unwrap();
         std::fs::write(path.join(file), bytes).unwrap();
-        assert!(matches!(refused(&path), DirectoryError::Foreign { .. }));
+        assert_matches!(refused(&path), DirectoryError::Foreign { .. });
         assert_eq!(std::fs::read_dir(&path).unwrap().count(), 1);
     }
     let file = directory.path().join("file");
     std::fs::write(&file, "x").unwrap();
-    assert!(matches!(refused(&file), DirectoryError::NotADirectory { .. }));
-    assert!(matches!(refused(&file.join("below")), DirectoryError::NotADirectory { .. }));
+    assert_matches!(refused(&file), DirectoryError::NotADirectory { .. });
+    assert_matches!(refused(&file.join("below")), DirectoryError::NotADirectory { .. });
 }
 
 #[test]
@@ -120,7 +121,7 @@ fn a_newer_format_is_refused() {
     drop(DataDirectory::open(directory.path(), &name("node-0")).unwrap());
     std::fs::write(directory.path().join(FORMAT), format!("{FORMAT_TEXT}99\n")).unwrap();
     let error = refused(directory.path());
-    assert!(matches!(error, DirectoryError::Newer { found: 99, .. }));
+    assert_matches!(error, DirectoryError::Newer { found: 99, .. });
     assert!(error.to_string().contains("run the version that wrote it"));
 }
 
@@ -170,7 +171,7 @@ fn a_missing_file_in_a_used_directory_is_reported_and_not_recreated() {
         std::fs::remove_file(directory.path().join(file)).unwrap();
         let missing = directory.path().join(file);
         let error = refused(directory.path());
-        assert!(matches!(&error, DirectoryError::Missing { path } if *path == missing));
+        assert_matches!(&error, DirectoryError::Missing { path } if *path == missing);
         assert!(!missing.exists(), "a new {file} was made");
     }
 }
@@ -225,27 +226,27 @@ fn look_predicts_the_result_of_open_and_writes_nothing() {
     let above = tempfile::tempdir().unwrap();
     let path = above.path().join("data");
     let look = |who: &str| DataDirectory::look(&path, &name(who));
-    assert!(matches!(look("node-0"), Ok(None)));
+    assert_matches!(look("node-0"), Ok(None));
     assert!(!path.exists(), "the look has made it");
     let held = DataDirectory::open(&path, &name("node-0")).unwrap();
-    assert!(matches!(look("node-0"), Err(DirectoryError::Locked { .. })));
+    assert_matches!(look("node-0"), Err(DirectoryError::Locked { .. }));
     let id = held.id();
     drop(held);
     assert_eq!(look("node-0").unwrap(), Some(id));
-    assert!(matches!(look("node-1"), Err(DirectoryError::OtherNode { .. })));
+    assert_matches!(look("node-1"), Err(DirectoryError::OtherNode { .. }));
     // The looks have not counted as openings, and have not kept the lock.
     let next = DataDirectory::open(&path, &name("node-0")).unwrap();
     assert_eq!(next.generation(), Generation(2));
     let file = path.join(FORMAT);
-    assert!(matches!(
+    assert_matches!(
         DataDirectory::look(&file, &name("x")),
         Err(DirectoryError::NotADirectory { .. })
-    ));
+    );
     let foreign = above.path().join("foreign");
     std::fs::create_dir(&foreign).unwrap();
     std::fs::write(foreign.join("letter.txt"), "dear").unwrap();
     let error = DataDirectory::look(&foreign, &name("x")).unwrap_err();
-    assert!(matches!(error, DirectoryError::Foreign { .. }));
+    assert_matches!(error, DirectoryError::Foreign { .. });
 }
 
 #[test]

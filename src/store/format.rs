@@ -78,6 +78,8 @@ impl Store for FormatGuard {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::base::types::NodeName;
     use crate::store::{DataDirectory, MemoryStore};
@@ -130,7 +132,7 @@ mod tests {
         let missing = parent.path().join("missing");
         let store = FormatGuard::new(Arc::new(MemoryStore::default()), &missing);
         let stored = store.commit(&put("control/feature", LEVEL_ONE_PREPARED), Durability::Fsync);
-        assert!(matches!(stored, Err(StoreError::Write(_))), "{stored:?}");
+        assert_matches!(stored, Err(StoreError::Write(_)), "{stored:?}");
         assert_eq!(store.get(Space::Meta, b"control/feature").unwrap(), None);
     }
 }

@@ -157,6 +157,8 @@ fn slot(bytes: &[u8], index: usize) -> Result<CommitPoint, DecodeError> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::base::types::{CommitNumber, Stamp};
     use proptest::prelude::*;
@@ -205,7 +207,7 @@ mod tests {
         let path = directory.path().join("MARK");
         for bytes in [vec![], vec![0; 2 * SLOT_BYTES], vec![0xff; 30]] {
             std::fs::write(&path, bytes).unwrap();
-            assert!(matches!(Mark::open(&path), Err(MarkError::Damaged { .. })));
+            assert_matches!(Mark::open(&path), Err(MarkError::Damaged { .. }));
         }
     }
 

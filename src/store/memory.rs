@@ -155,6 +155,8 @@ impl Store for MemoryStore {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn set(key: &'static str, value: u8) -> Change {
@@ -181,7 +183,7 @@ mod tests {
         let store = MemoryStore::new();
         store.fail_next();
         let failed = store.commit(&[set("a", 1)], Durability::Fsync);
-        assert!(matches!(failed, Err(StoreError::Write(_))));
+        assert_matches!(failed, Err(StoreError::Write(_)));
         assert_eq!(value(&store, "a"), None, "seen although it was not committed");
         assert!(store.commit(&[set("b", 1)], Durability::Fsync).is_err());
         assert!(store.sync().is_err());
@@ -196,7 +198,7 @@ mod tests {
         store.commit(&[set("a", 2)], Durability::Fsync).unwrap();
         store.set_full(true);
         let refused = store.commit(&[set("a", 3)], Durability::Fsync);
-        assert!(matches!(refused, Err(StoreError::Full { .. })));
+        assert_matches!(refused, Err(StoreError::Full { .. }));
         assert_eq!(value(&store, "a"), Some(2));
     }
 }

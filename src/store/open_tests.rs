@@ -3,6 +3,7 @@
 //! Closing the engine syncs it, so a closed directory proves nothing. The tests simulate a kill by copying a directory
 //! in use, and a power loss or a bad disk by changing the copy.
 
+use std::assert_matches;
 use std::fs;
 use std::sync::mpsc::channel;
 use std::time::Duration;
@@ -194,7 +195,7 @@ fn a_kill_while_the_engine_is_created_does_not_affect_later_starts() {
 fn a_directory_in_use_is_not_opened_twice() {
     let node = Node::with(1, Durability::Fsync);
     let refused = reopen(node.directory.path());
-    assert!(matches!(refused, Err(OpenError::Directory(DirectoryError::Locked { .. }))));
+    assert_matches!(refused, Err(OpenError::Directory(DirectoryError::Locked { .. })));
 }
 
 #[test]
@@ -237,7 +238,7 @@ fn damage_in_the_middle_of_the_journal_is_a_rollback_even_before_the_mark_has_fo
         set_mark(directory.path(), 3);
         let (path, bytes) = spoil(directory.path(), 10, offset, damage);
         let found = loss(directory.path());
-        assert!(matches!(found, Loss::DamagedJournal { .. }), "{found}");
+        assert_matches!(found, Loss::DamagedJournal { .. }, "{found}");
         assert_eq!(fs::read(&path).unwrap(), bytes, "the evidence was changed");
         loss(directory.path());
     }
@@ -251,7 +252,7 @@ fn damage_is_found_among_batches_that_exceed_one_read() {
     drop(opened);
     assert_eq!(reopen(directory.path()).unwrap().recovered, point(3));
     spoil(directory.path(), 2, -20, 0xff);
-    assert!(matches!(loss(directory.path()), Loss::DamagedJournal { whole: 3_000_000.., .. }));
+    assert_matches!(loss(directory.path()), Loss::DamagedJournal { whole: 3_000_000.., .. });
 }
 
 #[test]
@@ -262,7 +263,7 @@ fn a_damaged_order_of_batches_is_noticed_although_their_checksums_fit() {
         let directory = node.killed_later();
         spoil(directory.path(), id, -before, flip);
         let found = loss(directory.path());
-        assert!(matches!(found, Loss::DisorderedJournal { .. }), "{found}");
+        assert_matches!(found, Loss::DisorderedJournal { .. }, "{found}");
     }
 }
 
@@ -305,8 +306,7 @@ fn a_journal_that_ends_short_of_the_mark_is_a_rollback() {
     for _ in 0..2 {
         let found = loss(directory.path());
         let (recovered, marked) = (CommitNumber(11), CommitNumber(12));
-        assert!(
-            matches!(found, Loss::Short { recovered: r, marked: m } if (r, m) == (recovered, marked)),
+        assert_matches!(found, Loss::Short { recovered: r, marked: m } if (r, m) == (recovered, marked),
             "{found}"
         );
     }
@@ -329,10 +329,10 @@ fn a_mark_that_is_gone_or_damaged_is_a_rollback() {
     let directory = node.killed_later();
     let mark = directory.path().join("MARK");
     fs::remove_file(&mark).unwrap();
-    assert!(matches!(loss(directory.path()), Loss::NoMark { recovered: CommitNumber(3) }));
+    assert_matches!(loss(directory.path()), Loss::NoMark { recovered: CommitNumber(3) });
     assert!(!mark.exists(), "a new mark was made");
     fs::write(&mark, [7; 9000]).unwrap();
-    assert!(matches!(loss(directory.path()), Loss::DamagedMark(_)));
+    assert_matches!(loss(directory.path()), Loss::DamagedMark(_));
 }
 
 #[test]
@@ -353,7 +353,7 @@ fn a_list_of_tables_that_is_gone_or_damaged_or_not_the_newest_is_a_rollback() {
         damage(&copy.path().join(keyspace));
         let before = fs::read_dir(copy.path().join(keyspace)).unwrap().count();
         let found = loss(copy.path());
-        assert!(matches!(found, Loss::DamagedManifest { .. }), "{what}: {found}");
+        assert_matches!(found, Loss::DamagedManifest { .. }, "{what}: {found}");
         assert!(found.to_string().contains(keyspace), "{what}: {found}");
         let after = fs::read_dir(copy.path().join(keyspace)).unwrap().count();
         assert_eq!(before, after, "{what}: the folder is not as it was");
@@ -375,8 +375,8 @@ fn a_commit_number_that_is_gone_or_damaged_is_a_rollback() {
         node.store.commit(&[change], Durability::Fsync).unwrap();
         let found = loss(node.killed().path());
         match value {
-            None => assert!(matches!(found, Loss::NoNumber), "{found}"),
-            Some(_) => assert!(matches!(found, Loss::DamagedNumber(_)), "{found}"),
+            None => assert_matches!(found, Loss::NoNumber, "{found}"),
+            Some(_) => assert_matches!(found, Loss::DamagedNumber(_), "{found}"),
         }
     }
 }
@@ -568,7 +568,7 @@ fn a_table_that_cannot_be_read_is_found_once_the_engine_has_failed() {
     let begin = |_: &[(Bytes, Bytes)], _, _| (NodeId(7), vec![]);
     let (opened, loss) =
         open_or_rebuild(copy.path(), &name(), &OPTIONS, Resources::default(), &begin).unwrap();
-    assert!(matches!(loss, Some(Loss::DamagedTable(_))), "{loss:?}");
+    assert_matches!(loss, Some(Loss::DamagedTable(_)), "{loss:?}");
     assert_eq!(opened.directory.id(), NodeId(7));
     drop(opened);
     assert!(

@@ -77,7 +77,7 @@ fn metric(family: &Family, span: Span) -> Metric {
 
 /// Empty if the name has none.
 fn unit(name: &str) -> &'static str {
-    let name = name.strip_suffix("_total").unwrap_or(name);
+    let name = name.trim_suffix("_total");
     let found = UNITS.iter().find(|(ending, _)| name.ends_with(ending));
     found.map_or_default(|(_, unit)| *unit)
 }

@@ -96,7 +96,7 @@ async fn a_busy_group_is_queried_and_backed_up_at_one_instant() {
             let said = run(&cluster, &["register", command, "bank"]).await.exits(0);
             let values = said.out.lines().map(|line| line.split('\t').nth(1).unwrap());
             // TSV escapes a padded negative amount like a formula.
-            let values = values.map(|it| it.strip_prefix('\\').unwrap_or(it));
+            let values = values.map(|it| it.trim_prefix('\\'));
             assert_eq!(values.map(|it| amount(it.as_bytes())).sum::<i64>(), 30_000);
         }
         // A stock client does not reopen a scan whose last token is not empty.

@@ -338,7 +338,7 @@ fn label_names(mut rest: &str) -> Result<Vec<&str>, String> {
             ends
         });
         rest = &behind[end.ok_or(format!("the value of {name} does not end"))? + 1..];
-        rest = rest.strip_prefix(',').unwrap_or(rest);
+        rest = rest.trim_prefix(',');
     }
     Ok(names)
 }

@@ -1,5 +1,6 @@
 //! Calls that time out do not affect other calls on the same channel.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -74,7 +75,7 @@ async fn writes_survive_thousands_of_timeouts_during_a_stall() {
         tokio::time::sleep(Duration::from_millis(150)).await;
         cluster.signal(0, Signal::CONT);
         for write in writes.join_all().await {
-            assert!(matches!(write, Ok(true)), "{threads:?}: {write:?}");
+            assert_matches!(write, Ok(true), "{threads:?}: {write:?}");
         }
     }
 }

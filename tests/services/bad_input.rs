@@ -1,5 +1,6 @@
 //! Every bad input has its clear error, and hurts nobody.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -338,7 +339,7 @@ async fn connections_beyond_the_limit_are_closed_at_once_and_room_comes_back() {
     // Accepted, since the kernel does that, and closed. A served connection would get the settings.
     let mut third = TcpStream::connect(&server.address).await.unwrap();
     let read = tokio::time::timeout(PATIENCE, third.read(&mut [0; 8])).await;
-    assert!(matches!(read, Ok(Ok(0) | Err(_))), "{read:?}");
+    assert_matches!(read, Ok(Ok(0) | Err(_)), "{read:?}");
     drop(held);
     let has_room = async || kv(&server).await.set(set("k", "v")).await.is_ok();
     wait_until(PATIENCE, "there is no room again", has_room).await;

@@ -1,5 +1,6 @@
 //! Batches: each key succeeds or fails by itself, with what the call for it alone would have said.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -265,7 +266,7 @@ async fn siblings_contexts_and_expiry_come_through_as_in_the_single_calls() {
     assert!(left > Duration::from_secs(50) && left <= Duration::from_secs(60), "{left:?}");
 
     let delete = BatchSetEntry { delete: true, ..entry("k", "") };
-    assert!(matches!(set(&mut kv, batch([delete])).await[0], Wrote::Ok(_)));
+    assert_matches!(set(&mut kv, batch([delete])).await[0], Wrote::Ok(_));
     assert!(!found(&get(&mut kv, keys(["k"])).await[0]).found);
 }
 

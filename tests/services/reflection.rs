@@ -1,5 +1,7 @@
 //! Health and reflection: what makes grpcurl and every other client work at once.
 
+use std::assert_matches;
+
 use tonic::Code;
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
@@ -64,10 +66,10 @@ async fn both_versions_of_reflection_name_the_services() {
     let mut answers =
         client.server_reflection_info(tokio_stream::once(request)).await.unwrap().into_inner();
     let answer = answers.message().await.unwrap().unwrap().message_response.unwrap();
-    assert!(matches!(
+    assert_matches!(
         answer,
         v1alpha::server_reflection_response::MessageResponse::FileDescriptorResponse(_)
-    ));
+    );
 }
 
 /// Both versions have the same messages in different packages.

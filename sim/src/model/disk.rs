@@ -591,6 +591,8 @@ impl Disk {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use rand::SeedableRng;
     use rand::rngs::ChaCha8Rng;
@@ -609,10 +611,10 @@ mod tests {
     fn a_commit_is_invisible_until_it_is_synced() {
         let (mut disk, mut rng) = disk();
         put(&mut disk, 1);
-        assert!(matches!(disk.step(&mut rng), CommitProgress::Wait(_)));
-        assert!(matches!(disk.step(&mut rng), CommitProgress::Wait(_)));
+        assert_matches!(disk.step(&mut rng), CommitProgress::Wait(_));
+        assert_matches!(disk.step(&mut rng), CommitProgress::Wait(_));
         assert_eq!(disk.read(Space::Records, b"1"), None);
-        assert!(matches!(disk.step(&mut rng), CommitProgress::Synced(group) if group.len() == 1));
+        assert_matches!(disk.step(&mut rng), CommitProgress::Synced(group) if group.len() == 1);
         assert!(disk.read(Space::Records, b"1").is_some());
         assert_eq!(disk.clock(), Stamp(1));
     }
@@ -650,7 +652,7 @@ mod tests {
         put(&mut disk, 1);
         disk.step(&mut rng);
         disk.step(&mut rng);
-        assert!(matches!(disk.step(&mut rng), CommitProgress::Synced(group) if group[0].refused));
+        assert_matches!(disk.step(&mut rng), CommitProgress::Synced(group) if group[0].refused);
         assert_eq!(disk.read(Space::Records, b"1"), None);
     }
 

@@ -1,5 +1,6 @@
 //! What replicas do of their own accord, as stories: they compare, scrub, and mend. No reader helps.
 
+use std::assert_matches;
 use std::cell::Cell;
 use std::rc::Rc;
 
@@ -78,7 +79,7 @@ fn a_value_that_has_expired_by_one_clock_is_the_same_record_to_all() {
     let mut s = Scenario::with_tuning(3, Tuning { collect_interval: 0, ..tuning() });
     let put = Put { value: Some("v".into()), ttl_ms: Some(600_000), ..Put::default() };
     let op = write("k", put, Consistency::All);
-    assert!(matches!(s.ask(0, op), Outcome::Written(_)));
+    assert_matches!(s.ask(0, op), Outcome::Written(_));
     s.run(2 * ROUND);
     s.wall_clock(1, 700_000);
     let (folds, differences) = (Rc::new(Cell::new(0)), Rc::new(Cell::new(0)));

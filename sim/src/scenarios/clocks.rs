@@ -1,6 +1,8 @@
 //! A wrong wall clock neither hides a live value nor shortens a TTL. Most scenarios run the real
 //! control core, which compares the clocks.
 
+use std::assert_matches;
+
 use coterie::base::types::RequestId;
 use coterie::protocol::model::op::{Op, Outcome, Put, Reason};
 use coterie::protocol::model::quorum::Consistency;
@@ -27,7 +29,7 @@ fn try_set(s: &mut Scenario, via: usize, name: &str, ttl_ms: u64, level: Consist
 
 fn set(s: &mut Scenario, via: usize, name: &str, ttl_ms: u64) {
     let outcome = try_set(s, via, name, ttl_ms, Consistency::Quorum);
-    assert!(matches!(outcome, Outcome::Written(_)), "{outcome:?}");
+    assert_matches!(outcome, Outcome::Written(_), "{outcome:?}");
 }
 
 fn is_live(s: &mut Scenario, via: usize, name: &str) -> bool {
@@ -98,7 +100,7 @@ fn a_node_that_loses_its_peers_keeps_its_correction() {
         s.run(NOTICE_MS);
         s.partition(&[&[0, 1], &[2]]);
         s.run(70_000);
-        assert!(matches!(try_set(&mut s, 2, "new", 3_000, Consistency::One), Outcome::Written(_)));
+        assert_matches!(try_set(&mut s, 2, "new", 3_000, Consistency::One), Outcome::Written(_));
         assert_eq!(s.get(2, "new", Consistency::One).unwrap(), ["v"], "skew {skew}");
         s.run(4_000);
         assert_eq!(s.get(2, "new", Consistency::One).unwrap(), [""; 0], "skew {skew}");
@@ -128,7 +130,7 @@ fn a_node_that_starts_alone_does_not_trust_its_clock() {
     let read = s.ask(2, Op::get(key("live"), Consistency::One));
     assert!(is_unconfirmed(&read), "{read:?}");
     let write = try_set(&mut s, 2, "new", HOUR_MS, Consistency::One);
-    assert!(matches!(write, Outcome::Written(_)), "{write:?}");
+    assert_matches!(write, Outcome::Written(_), "{write:?}");
     s.mend();
     s.run(2 * NOTICE_MS);
     assert!(is_live(&mut s, 2, "live") && !is_live(&mut s, 2, "expired"));
@@ -177,7 +179,7 @@ fn two_nodes_that_disagree_lose_no_key() {
             let refused = try_set(&mut s, via, name, HOUR_MS, Consistency::Quorum);
             assert!(is_unconfirmed(&refused), "{refused:?}");
             let written = try_set(&mut s, via, name, HOUR_MS, Consistency::One);
-            assert!(matches!(written, Outcome::Written(_)), "{written:?}");
+            assert_matches!(written, Outcome::Written(_), "{written:?}");
         }
         // The two clocks are on either side of this key's expiry.
         let disputed = if skew > 0 { "live" } else { "expired" };
@@ -342,12 +344,12 @@ fn a_paused_machine_shortens_no_ttl_on_any_path_of_a_write() {
         let op = write("k", Put { context, ..put_long(28_000) }, Consistency::Quorum);
         if path == "retry" {
             s.partition(&[&[via], &replicas[1..]]);
-            assert!(matches!(s.ask(via, op.clone()), Outcome::Failed(_)));
+            assert_matches!(s.ask(via, op.clone()), Outcome::Failed(_));
             s.mend();
             s.run(NOTICE_MS);
         }
         let now = s.world.nodes[replicas[1]].clock.wall(s.world.time);
-        assert!(matches!(s.ask(via, op), Outcome::Written(_)), "{path}");
+        assert_matches!(s.ask(via, op), Outcome::Written(_), "{path}");
         s.run(200);
         let ttl_ms =
             s.stored(via, "k").unwrap().siblings()[0].expiry.unwrap().0.saturating_sub(now.0);
@@ -391,7 +393,7 @@ fn a_replica_without_a_confirmed_time_still_shows_that_its_coordinator_was_pause
     s.start(started);
     s.run(NOTICE_MS);
     let op = Op { sloppy: true, ..write("k", put_long(28_000), Consistency::Quorum) };
-    assert!(matches!(s.ask(paused, op), Outcome::Written(_)));
+    assert_matches!(s.ask(paused, op), Outcome::Written(_));
     (0..5).for_each(|node| s.start(node));
     s.run(25_000);
     assert!(is_live(&mut s, started, "k"));

@@ -1,5 +1,7 @@
 //! Rules about disks that are lost, as stories. A test's name is its rule.
 
+use std::assert_matches;
+
 use coterie::protocol::model::op::{Op, Outcome};
 use coterie::protocol::model::quorum::Consistency;
 use coterie::protocol::wire::message::{PeerMessage, WriteAnswer};
@@ -60,7 +62,7 @@ fn no_answer_of_a_disk_that_is_rebuilt_counts_as_a_read() {
     // A default write must first read a majority. A sloppy one is stored all the same.
     assert_eq!(s.put(0, "other", "w"), None);
     let sloppy = Op { sloppy: true, ..set("other", "w", Consistency::Quorum) };
-    assert!(matches!(s.ask(0, sloppy), Outcome::Written(_)));
+    assert_matches!(s.ask(0, sloppy), Outcome::Written(_));
     s.settle();
 }
 

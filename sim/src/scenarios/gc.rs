@@ -1,5 +1,6 @@
 //! The rules of collection, as stories, each told once as it is and once with the mistake that it is about.
 
+use std::assert_matches;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
@@ -67,7 +68,7 @@ fn what_has_expired_is_collected_after_the_skew_that_clocks_may_have() {
     let (mut s, k) = scenario(None);
     let put = Put { value: Some("brief".into()), ttl_ms: Some(3_000), ..Put::default() };
     let op = write(&k, put, Consistency::All);
-    assert!(matches!(s.ask(0, op), Outcome::Written(_)));
+    assert_matches!(s.ask(0, op), Outcome::Written(_));
     s.run(3_500);
     assert_eq!(holders(&s, &k), 3, "it has expired, but some clock might not say so");
     assert!(is_collected(&mut s, &k, 20), "it is still there");
@@ -102,7 +103,7 @@ fn dead_records_are_collected_without_pauses() {
     for key in &keys {
         let value = Some(vec![7; 8 << 10].into());
         let put = Put { value, ttl_ms: Some(1_000), ..Put::default() };
-        assert!(matches!(s.ask(0, write(key, put, Consistency::All)), Outcome::Written(_)));
+        assert_matches!(s.ask(0, write(key, put, Consistency::All)), Outcome::Written(_));
     }
     let left = |s: &Scenario| keys.iter().filter(|key| s.stored(0, key).is_some()).count();
     assert_eq!(left(&s), 160);

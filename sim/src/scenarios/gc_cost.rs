@@ -1,5 +1,6 @@
 //! What tombstone GC costs in clusters of different sizes, and how it reports a member that is down.
 
+use std::assert_matches;
 use std::cell::Cell;
 use std::rc::Rc;
 
@@ -23,7 +24,7 @@ fn cluster(nodes: usize, trace: TraceMode) -> Scenario {
 
 fn put_expiring(s: &mut Scenario, key: &str, ttl_ms: u64) {
     let put = Put { value: Some("v".into()), ttl_ms: Some(ttl_ms), ..Put::default() };
-    assert!(matches!(s.ask(0, write(key, put, Consistency::All)), Outcome::Written(_)));
+    assert_matches!(s.ask(0, write(key, put, Consistency::All)), Outcome::Written(_));
 }
 
 fn collected(s: &Scenario) -> u64 {

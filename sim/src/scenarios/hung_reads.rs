@@ -1,5 +1,7 @@
 //! The disk of a node stops answering reads, or fails them.
 
+use std::assert_matches;
+
 use coterie::protocol::model::op::{Op, Outcome, Put};
 use coterie::protocol::model::quorum::Consistency;
 use coterie::protocol::step::Tuning;
@@ -11,7 +13,7 @@ use crate::Scenario;
 fn with_value(nodes: usize) -> (Scenario, String) {
     let mut s = Scenario::with_tuning(nodes, Tuning { recent_bytes_max: 0, ..Tuning::default() });
     let k = s.key_of(&[0, 1, 2]);
-    assert!(matches!(s.ask(0, set(&k, "old", Consistency::All)), Outcome::Written(_)));
+    assert_matches!(s.ask(0, set(&k, "old", Consistency::All)), Outcome::Written(_));
     (s, k)
 }
 
@@ -74,7 +76,7 @@ fn requests_do_not_wait_for_a_disk_that_is_known_to_hang() {
     let begun: Vec<_> = ops.map(|op| s.begin(0, op)).collect();
     s.run(100);
     for op in begun {
-        assert!(matches!(s.outcome(op), Some(Outcome::Read(_) | Outcome::Written(_))));
+        assert_matches!(s.outcome(op), Some(Outcome::Read(_) | Outcome::Written(_)));
     }
     s.settle();
 }

@@ -1,5 +1,7 @@
 //! More rules that were each found by a loss, as stories: see `docs/internals/losses.md` for the whole list.
 
+use std::assert_matches;
+
 use coterie::base::collections::ColdSort as _;
 use coterie::base::types::RequestId;
 use coterie::protocol::model::op::{Outcome, Put};
@@ -150,7 +152,7 @@ fn a_recognised_request_is_answered_only_once_its_record_has_reached_w_anew() {
     let ask = |consistency| write("k", put.clone(), consistency);
     let Outcome::Written(first) = s.ask(0, ask(Consistency::One)) else { panic!("one is enough") };
     let again = s.ask(0, ask(Consistency::Quorum));
-    assert!(matches!(again, Outcome::Failed(_)), "one disk is no quorum: {again:?}");
+    assert_matches!(again, Outcome::Failed(_), "one disk is no quorum: {again:?}");
     s.mend();
     s.run(5_000);
     let Outcome::Written(second) = s.ask(0, ask(Consistency::Quorum)) else {

@@ -1,5 +1,6 @@
 //! Offers, between three zones that are 60 ms apart. Node 0 makes them.
 
+use std::assert_matches;
 use std::panic::catch_unwind;
 
 use coterie::base::types::{Dot, RequestId};
@@ -256,7 +257,7 @@ fn a_hot_key_takes_two_round_trips_at_most_and_keeps_a_short_vector() {
         assert!(op.receipt().is_some_and(|it| it.seen.entries().len() <= 6), "{op:?}");
         assert!(op.ended.unwrap() - op.invoked < 150_000 && !op.unchecked, "{op:?}");
     }
-    assert!(matches!(s.world.offers(), [1..=240, 0..=15, 0]), "{:?}", s.world.offers());
+    assert_matches!(s.world.offers(), [1..=240, 0..=15, 0], "{:?}", s.world.offers());
 }
 
 #[test]

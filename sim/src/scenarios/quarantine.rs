@@ -1,6 +1,8 @@
 //! A snapshot that is older than all remembered GC rounds: its ghosts go, its space returns, and no
 //! last copy is destroyed.
 
+use std::assert_matches;
+
 use bytes::Bytes;
 use coterie::base::collections::SmallSet;
 use coterie::base::types::Partition;
@@ -68,10 +70,7 @@ impl Cluster {
         let request = Request::new(register(name), Operation::Write(write, None));
         self.s.world.call_register(0, request, 2 * SECOND);
         self.s.run(1_000);
-        assert!(matches!(
-            self.s.world.history.registers.last().unwrap().end,
-            Some((_, Some(Ok(_))))
-        ));
+        assert_matches!(self.s.world.history.registers.last().unwrap().end, Some((_, Some(Ok(_)))));
     }
 
     fn collect(&mut self, name: usize) {

@@ -1,5 +1,7 @@
 //! A replica loses a record while a request still counts its acknowledgement.
 
+use std::assert_matches;
+
 use coterie::protocol::model::op::{Op, Outcome};
 use coterie::protocol::model::quorum::Consistency;
 use coterie::protocol::step::Tuning;
@@ -12,7 +14,7 @@ use crate::{Begun, Scenario, Tap};
 fn with_old_value(nodes: usize) -> (Scenario, String) {
     let mut s = Scenario::with_tuning(nodes, Tuning { recent_bytes_max: 0, ..Tuning::default() });
     let k = s.key_of(&[0, 1, 2]);
-    assert!(matches!(s.ask(0, set(&k, "old", Consistency::All)), Outcome::Written(_)));
+    assert_matches!(s.ask(0, set(&k, "old", Consistency::All)), Outcome::Written(_));
     (s, k)
 }
 
@@ -60,7 +62,7 @@ fn a_strict_write_survives_a_rebuild_while_its_coordinators_commit_is_queued() {
     let write = s.begin(0, strict(set(&k, "new", Consistency::Quorum)));
     corrupt_new_value(&mut s, &k);
     s.resume_disk(0);
-    assert!(matches!(outcome(&mut s, write), Outcome::Written(_)));
+    assert_matches!(outcome(&mut s, write), Outcome::Written(_));
     assert_new(&strict_read_without(&mut s, &k, 0));
     s.settle();
 }
@@ -76,7 +78,7 @@ fn a_strict_write_survives_a_rebuild_after_its_coordinators_commit_was_refused()
     let write = s.begin(0, strict(set(&k, "new", Consistency::Quorum)));
     corrupt_new_value(&mut s, &k);
     s.release();
-    assert!(matches!(outcome(&mut s, write), Outcome::Written(_)));
+    assert_matches!(outcome(&mut s, write), Outcome::Written(_));
     assert_new(&strict_read_without(&mut s, &k, 2));
     s.settle();
 }
@@ -92,7 +94,7 @@ fn a_strict_write_survives_a_rebuild_of_its_coordinators_own_copy() {
     let write = s.begin(1, strict(set(&k, "new", Consistency::Quorum)));
     corrupt_new_value(&mut s, &k);
     s.release();
-    assert!(matches!(outcome(&mut s, write), Outcome::Written(_)));
+    assert_matches!(outcome(&mut s, write), Outcome::Written(_));
     assert_new(&strict_read_without(&mut s, &k, 2));
     s.settle();
 }
@@ -106,7 +108,7 @@ fn a_strict_read_through_a_non_replica_stays_visible_after_a_rebuild() {
         PeerMessage::ReadReply { .. } if from == 0 => Tap::Drop,
         _ => Tap::Pass,
     });
-    assert!(matches!(s.ask(1, set(&k, "new", Consistency::One)), Outcome::Written(_)));
+    assert_matches!(s.ask(1, set(&k, "new", Consistency::One)), Outcome::Written(_));
     let read = s.begin(3, strict(Op::get(key(&k), Consistency::Quorum)));
     assert!(s.wait(500, |s| s.parked() > 0), "the read did not write back");
     corrupt_new_value(&mut s, &k);

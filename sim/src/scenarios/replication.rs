@@ -1,5 +1,6 @@
 //! Rules that were each found by a loss, as stories. A test's name is its rule.
 
+use std::assert_matches;
 use std::cell::RefCell;
 use std::rc::Rc;
 
@@ -129,7 +130,7 @@ fn forgets_its_write(world: u64) -> bool {
     let put = Put { value: Some("new".into()), context: Some(context), ..Put::default() };
     let op = write("k", put, Consistency::One);
     let held = s.stored(0, "k").unwrap().seen().covers(kept.dot);
-    assert!(matches!(s.ask(0, op), Outcome::Written(_)));
+    assert_matches!(s.ask(0, op), Outcome::Written(_));
     s.settle();
     let end = s.stored(1, "k").unwrap();
     let kept_on = end.siblings().iter().any(|sibling| sibling.dot == kept.dot);
@@ -156,7 +157,7 @@ fn a_merge_that_equals_what_is_queued_is_acknowledged_only_once_that_is_durable(
     assert_eq!(s.outcome(begun), None);
     s.resume_disk(1);
     assert!(s.wait(500, |s| s.outcome(begun).is_some()));
-    assert!(matches!(s.outcome(begun), Some(Outcome::Written(_))));
+    assert_matches!(s.outcome(begun), Some(Outcome::Written(_)));
     assert!(*replies.borrow() >= 1);
     s.settle();
 }
@@ -201,7 +202,7 @@ fn no_write_is_on_its_way_to_a_node_that_exits_after_it_has_drained() {
         s.kill(stopping);
         s.run(6_000);
         for outcome in writes.into_iter().map(|it| s.outcome(it)) {
-            assert!(matches!(outcome, Some(Outcome::Written(_))), "node {stopping}: {outcome:?}");
+            assert_matches!(outcome, Some(Outcome::Written(_)), "node {stopping}: {outcome:?}");
         }
     }
 }
@@ -274,7 +275,7 @@ fn a_node_counts_once_however_many_hints_it_keeps() {
     let outcome = s.ask(0, set("k", "v", Consistency::Quorum));
     let Outcome::Failed(failure) = outcome else { panic!("one disk is no quorum: {outcome:?}") };
     assert!(failure.maybe_applied);
-    assert!(matches!(s.ask(0, set("k", "w", Consistency::One)), Outcome::Written(_)));
+    assert_matches!(s.ask(0, set("k", "w", Consistency::One)), Outcome::Written(_));
     s.settle();
     assert_eq!(s.get(2, "k", Consistency::All).unwrap(), ["w"]);
 }
@@ -287,7 +288,7 @@ fn two_fallbacks_with_hints_of_two_dead_replicas_make_a_quorum_with_none() {
     s.run(200);
     s.put(0, &k, "v").expect("a home and a fallback are two nodes in two slots");
     let strictly = s.ask(0, strict(set(&k, "w", Consistency::Quorum)));
-    assert!(matches!(strictly, Outcome::Failed(_)), "a strict request counts no hint");
+    assert_matches!(strictly, Outcome::Failed(_), "a strict request counts no hint");
     s.settle();
 }
 
@@ -331,7 +332,7 @@ fn concurrent_writes_on_two_sides_of_a_partition_both_live() {
     s.run(100);
     let left = s.ask(0, set(&k, "left", Consistency::One));
     let right = s.ask(1, set(&k, "right", Consistency::One));
-    assert!(matches!((left, right), (Outcome::Written(_), Outcome::Written(_))));
+    assert_matches!((left, right), (Outcome::Written(_), Outcome::Written(_)));
     s.settle();
     let mut shown = s.get(3, &k, Consistency::All).unwrap();
     shown.cold_sort();
@@ -360,7 +361,7 @@ fn what_a_strict_read_has_shown_stays_seen() {
     // The new value reaches one disk only.
     s.partition(&[&[0], &[1, 2]]);
     s.run(50);
-    assert!(matches!(s.ask(0, set("k", "new", Consistency::One)), Outcome::Written(_)));
+    assert_matches!(s.ask(0, set("k", "new", Consistency::One)), Outcome::Written(_));
     s.mend();
     s.run(5_000);
     let read = strict(Op::get(key("k"), Consistency::Quorum));

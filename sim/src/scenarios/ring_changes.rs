@@ -1,5 +1,6 @@
 //! Ring changes that wait for the acknowledgement of a member.
 
+use std::assert_matches;
 use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -240,7 +241,7 @@ fn read_after_slow_write(defect: Option<SeededDefect>) -> (Vec<String>, Vec<Chec
     assert!((3..6).all(|node| s.stored(node, "w").is_some()), "the early copy has not ended");
     (0..3).for_each(|node| s.resume_disk(node));
     assert!(s.wait(20_000, |s| s.world.ring.is_still()));
-    assert!(matches!(s.world.history.ops[write].end, Some(End::Written(_))));
+    assert_matches!(s.world.history.ops[write].end, Some(End::Written(_)));
     s.run(1_000);
     let read = s.get(3, "w", Consistency::All).unwrap();
     let premises = Premises { clock_resolution: None, old_level_until: 0 };

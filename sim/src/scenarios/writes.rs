@@ -1,5 +1,7 @@
 //! Schedules that could undo an acknowledged write: missed writes, orphans and late attempts.
 
+use std::assert_matches;
+
 use coterie::base::types::RequestId;
 use coterie::protocol::model::op::{Action, Op, Outcome, Put, Receipt};
 use coterie::protocol::model::quorum::Consistency;
@@ -227,7 +229,7 @@ fn a_retried_delete_beside_its_unchecked_first_attempt_hides_the_value_and_says_
     let (mut s, key) = with_stale_node(Scenario::sloppy(3, Tuning::default()));
     s.wall_clock(0, 40_000);
     s.intercept(|from, to, _| if from == 0 || to == 0 { Tap::Drop } else { Tap::Pass });
-    assert!(matches!(s.ask(0, request(&key, 2, DELETE, None)), Outcome::Failed(_)));
+    assert_matches!(s.ask(0, request(&key, 2, DELETE, None)), Outcome::Failed(_));
     s.settle();
     assert_eq!(s.stored(1, &key).unwrap().siblings().len(), 2);
     written(&mut s, 1, request(&key, 2, DELETE, None));

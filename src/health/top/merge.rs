@@ -142,6 +142,7 @@ fn with_replicas(key: &TopKey, view: Option<&View>) -> TopKey {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::time::{Duration, Instant};
 
     use super::*;
@@ -169,7 +170,7 @@ mod tests {
     fn a_periodic_key_with_a_twentieth_of_the_traffic_is_found_at_any_rate() {
         for (nodes, rate) in [(1, 20), (97, 20), (3, 50_000)] {
             let found = busy(nodes, rate, 10, |at| if at % 20 == 0 { 0 } else { at });
-            assert!(matches!(found[..], [(0, 0.035..0.065)]), "{nodes} {rate}: {found:?}");
+            assert_matches!(found[..], [(0, 0.035..0.065)], "{nodes} {rate}: {found:?}");
         }
     }
 

@@ -161,6 +161,7 @@ fn newest_journal(directory: &Path) -> io::Result<(u64, WatchedPath)> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::fs::{create_dir_all, remove_dir_all, remove_file, rename, write};
 
     use super::*;
@@ -200,7 +201,7 @@ mod tests {
         let (_parent, path, mut directory) = watched();
         remove_dir_all(&path).unwrap();
         create(&path);
-        assert!(matches!(directory.check(), Err(Lost::Replaced(_))));
+        assert_matches!(directory.check(), Err(Lost::Replaced(_)));
     }
 
     #[test]

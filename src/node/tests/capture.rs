@@ -1,6 +1,7 @@
 //! What an observer of the network sees between real nodes. Each node advertises the address of a
 //! relay that records its TCP and UDP traffic.
 
+use std::assert_matches;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
@@ -106,7 +107,7 @@ async fn observe(modes: [Mode; 2]) -> (Arc<Capture>, usize) {
     until("streams", &handles, |handle| handle.gossip()["streams"]["streams"] == 2).await;
     until("ready", &handles, |handle| handle.not_ready().is_none()).await;
     let written = set(handles[0], KEY, VALUE).await;
-    assert!(matches!(written, Outcome::Written(_)), "{written:?}");
+    assert_matches!(written, Outcome::Written(_), "{written:?}");
     assert_eq!(get(handles[1], KEY).await, Some(VALUE.into()));
     let request = CollectRequest { key: KEY.into(), ..CollectRequest::default() };
     let view = handles[0].cluster_view(request, None).await;

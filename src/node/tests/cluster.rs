@@ -1,5 +1,6 @@
 //! Real nodes, several in one process.
 
+use std::assert_matches;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -72,7 +73,7 @@ async fn three_nodes_find_each_other_serve_lose_one_and_take_it_back() {
     until("ready", &[&a.handle, &b.handle, &c.handle], ready).await;
     for i in 0..50 {
         let written = set(&a.handle, &format!("key {i}"), "before").await;
-        assert!(matches!(written, Outcome::Written(_)), "{written:?}");
+        assert_matches!(written, Outcome::Written(_), "{written:?}");
     }
     for i in 0..50 {
         assert_eq!(get(&c.handle, &format!("key {i}")).await, Some("before".into()));
@@ -87,7 +88,7 @@ async fn three_nodes_find_each_other_serve_lose_one_and_take_it_back() {
     until("noticed", &[&a.handle, &b.handle], unreachable).await;
     for i in 0..50 {
         let written = set(&b.handle, &format!("key {i}"), "after").await;
-        assert!(matches!(written, Outcome::Written(_)), "{written:?}");
+        assert_matches!(written, Outcome::Written(_), "{written:?}");
     }
     until("hints", &[&b.handle], |handle| handle.status().counters.unwrap().hints_held > 0).await;
 

@@ -1,5 +1,6 @@
 //! The host with a toy for a core.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -278,7 +279,7 @@ async fn cold_reads_overlap_and_do_not_delay_a_cached_one() {
     assert!(cold.iter().all(|read| !read.is_finished()));
     drop(slow);
     for read in cold {
-        assert!(matches!(read.await.unwrap(), Outcome::Read(_)));
+        assert_matches!(read.await.unwrap(), Outcome::Read(_));
     }
     assert_eq!(host.deferred_reads(), COLD_READS);
 }
@@ -477,7 +478,7 @@ async fn a_failed_node_acknowledges_nothing_any_more() {
     tokio::time::sleep(Duration::from_millis(20)).await;
     assert!(!waiting.is_finished());
     host.give_up();
-    assert!(matches!(waiting.await.unwrap(), Outcome::Failed(_)));
+    assert_matches!(waiting.await.unwrap(), Outcome::Failed(_));
 }
 
 #[tokio::test]

@@ -150,7 +150,6 @@ impl Body for Received {
 
 #[cfg(test)]
 mod tests {
-    use std::convert::Infallible;
 
     use futures_util::{FutureExt as _, StreamExt as _, stream};
     use http_body_util::StreamBody;
@@ -169,7 +168,7 @@ mod tests {
     ) -> Code {
         let length = u32::try_from(announced).unwrap().to_be_bytes();
         let frames = [vec![0], length.to_vec(), vec![7; sent]];
-        let frames = frames.map(|it| Ok::<_, Infallible>(Frame::data(Bytes::from(it))));
+        let frames = frames.map(|it| Ok::<_, !>(Frame::data(Bytes::from(it))));
         let body = StreamBody::new(stream::iter(frames).chain(stream::pending()));
         let limits = Limits { pool, bytes_max: 5 * MIB, within };
         let received = tab::of_call(Account::of_node(pool), receive(body, limits)).await;
@@ -192,7 +191,7 @@ mod tests {
     async fn a_request_waits_for_its_turn_until_its_connection_stalls() {
         let (pool, within) = (Pool::new(8 * MIB, 0), Duration::from_millis(50));
         let account = Account::of_node(&pool);
-        let body = StreamBody::new(stream::pending::<Result<Frame<Bytes>, Infallible>>());
+        let body = StreamBody::new(stream::pending::<Result<Frame<Bytes>, !>>());
         let limits = Limits { pool: &pool, bytes_max: MIB, within };
         let mut call = Box::pin(tab::of_call(account.clone(), receive(body, limits)));
         for _ in 0..4 {

@@ -6,7 +6,6 @@
 //! 4. Receive the request. Only an admitted caller can therefore make the node buffer one.
 //! 5. Call the service, directly or through tonic. Just after a stall, a Set or Delete waits first.
 
-use std::convert::Infallible;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
@@ -191,7 +190,7 @@ impl<B: NodeApi> Dispatch<B> {
                 Some(limit) => within(limit, routed).await,
                 None => routed.await,
             };
-            Ok::<_, Infallible>(self.explain(response, is_for_keys))
+            Ok::<_, !>(self.explain(response, is_for_keys))
         });
         let Ok(mut response) = self.calls.time(method, answer).await;
         if let Some(fingerprint) = fingerprint {

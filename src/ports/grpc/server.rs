@@ -3,7 +3,6 @@
 //! It uses hyper directly. tonic's own server clones and boxes its whole stack of layers for each
 //! call, which costs about as much as the rest of a cached read.
 
-use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -98,7 +97,7 @@ async fn serve_connection<B: NodeApi>(
         // The future takes kilobytes, and spawning it would copy it several times.
         Box::pin(async move {
             let response = dispatch.call(method, request, usage, hold).await;
-            Ok::<_, Infallible>(response)
+            Ok::<_, !>(response)
         })
     });
     let builder = builder(calls.executor());

@@ -1,5 +1,7 @@
 //! Commands, transactions and scripts on one key, as the proposer runs them.
 
+use std::assert_matches;
+
 use super::*;
 use crate::base::types::{Stamp, Wall};
 use crate::ports::redis::program::{decode_output, encode, encode_plain, messages};
@@ -245,8 +247,7 @@ fn the_output_of_a_program_is_bounded() {
     {
         let commands = [vec![&["EXPIRE", "k", "5"][..]], vec![command; 100]].concat();
         let results = key.try_run(&[block(None, &commands), block(None, &[&["DEL", "k"]])]);
-        assert!(
-            matches!(&results[..], [Err(error)] if error.text().ends_with("nothing was changed"))
+        assert_matches!(&results[..], [Err(error)] if error.text().ends_with("nothing was changed")
         );
         assert_eq!(key.state, before);
     }

@@ -1,5 +1,7 @@
 //! Programs on several keys, as the proposer runs them.
 
+use std::assert_matches;
+
 use super::*;
 use crate::base::metrics::Reason;
 use crate::base::types::{Stamp, Wall};
@@ -140,7 +142,7 @@ fn a_refused_block_undoes_all_its_keys_and_spares_the_other_blocks() {
     let mut keys = Keys::default();
     let blocks = ["INCR a", "INCR a; INCR b; SET c 123456789", "MSET b 1 other 1", "INCR c"];
     let results = keys.run(&blocks.map(|commands| block(&[], commands)));
-    assert!(matches!(results[..], [Ok(_), Err(_), Err(_), Ok(_)]), "{results:?}");
+    assert_matches!(results[..], [Ok(_), Err(_), Err(_), Ok(_)], "{results:?}");
     keys.play("MGET a b c => *3 $1 1 $-1 $1 1");
     assert!(keys.run(&[Block::Dump])[0].is_err());
 }
@@ -189,8 +191,8 @@ fn a_script_that_must_not_publish_is_undone_and_ends_its_program() {
     let blocks = blocks.iter().map(|block| (block, Messages::Forbidden));
     let output = Keys::default().evaluate(&program::encode(LIMITS, Position::default(), blocks));
     let results = program::decode_output(output.bytes).unwrap();
-    assert!(matches!(&results[..], [Ok(_), Err(error)] if error.kind == ErrorKind::NeedsOrder));
-    assert!(matches!(output.step[..], [Step::Store(_), Step::Keep, Step::Keep]));
+    assert_matches!(&results[..], [Ok(_), Err(error)] if error.kind == ErrorKind::NeedsOrder);
+    assert_matches!(output.step[..], [Step::Store(_), Step::Keep, Step::Keep]);
     assert!(output.extras.unwrap().is_partial);
 }
 

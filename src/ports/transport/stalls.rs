@@ -4,7 +4,6 @@
 //! have retried it elsewhere long ago, and written the key many times since. The cancellation follows the
 //! call, but often from the client's own buffers, so reading the socket to its end does not find it.
 
-use std::convert::Infallible;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Mutex;
@@ -34,7 +33,7 @@ struct Beats {
 
 impl Stalls {
     /// Must run while calls are served. Otherwise an idle time counts as a stall.
-    pub(crate) async fn watch(&self) -> Infallible {
+    pub(crate) async fn watch(&self) -> ! {
         loop {
             self.beat(Instant::now());
             sleep(BEAT).await;

@@ -4,7 +4,6 @@
 //! method. Here tonic sees one pair of types for all methods: it sends an [`Outgoing`] message, and
 //! receives bytes that the caller decodes. Neither is copied.
 
-use std::convert::Infallible;
 use std::pin::Pin;
 
 use bytes::{Buf as _, Bytes};
@@ -46,7 +45,7 @@ pub(crate) fn serve<B, M, R, Answer>(
     bytes_max: (Option<usize>, Option<usize>),
     request: http::Request<B>,
     method: impl FnOnce(Request<M>) -> Answer + Send + 'static,
-) -> BoxFuture<http::Response<Body>, Infallible>
+) -> BoxFuture<http::Response<Body>, !>
 where
     B: HttpBody + Send + 'static,
     B::Error: Into<StdError> + Send,
@@ -109,7 +108,7 @@ impl Method {
         compression: (EnabledCompressionEncodings, EnabledCompressionEncodings),
         bytes_max: (Option<usize>, Option<usize>),
         request: http::Request<B>,
-    ) -> BoxFuture<http::Response<Body>, Infallible>
+    ) -> BoxFuture<http::Response<Body>, !>
     where
         B: HttpBody + Send + 'static,
         B::Error: Into<StdError> + Send,

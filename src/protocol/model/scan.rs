@@ -5,7 +5,6 @@
 //! and reads a range of it in either direction.
 
 use std::cmp::Ordering;
-use std::convert::Infallible;
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -109,7 +108,7 @@ impl Direction {
 impl RangeScan {
     /// The page, given all entries of the range in ascending order.
     pub fn page_of(&self, entries: impl DoubleEndedIterator<Item = (Bytes, Bytes)>) -> Page {
-        let entries = entries.map(Ok::<_, Infallible>);
+        let entries = entries.map(Ok::<_, !>);
         let (count_max, bytes_max) = (self.count_max as usize, self.bytes_max as usize);
         let Ok(page) = match self.direction {
             Direction::Forward => Page::fill(entries, count_max, bytes_max),

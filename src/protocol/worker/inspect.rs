@@ -107,7 +107,6 @@ fn open(id: &RecordId, stored: Bytes) -> StoredCopy {
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
-    use std::convert::Infallible;
     use std::sync::Arc;
 
     use super::*;
@@ -140,7 +139,7 @@ mod tests {
         let mut store: BTreeMap<(Space, Bytes), Bytes> = BTreeMap::new();
         let look = |store: &BTreeMap<(Space, Bytes), Bytes>| {
             let get = |space, key: &[u8]| {
-                Ok::<_, Infallible>(store.get(&(space, Bytes::copy_from_slice(key))).cloned())
+                Ok::<_, !>(store.get(&(space, Bytes::copy_from_slice(key))).cloned())
             };
             inspect(&view, partition, &key, get).unwrap()
         };

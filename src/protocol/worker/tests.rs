@@ -32,6 +32,7 @@ mod transfers;
 mod trees;
 mod zones;
 
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
@@ -682,7 +683,7 @@ impl Cluster {
     #[track_caller]
     fn assert_failed(&self, ticket: Ticket) {
         let outcome = self.replies.get(&ticket);
-        assert!(matches!(outcome, Some(Outcome::Failed(_))), "{outcome:?}");
+        assert_matches!(outcome, Some(Outcome::Failed(_)), "{outcome:?}");
     }
 }
 

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use fjall::AbstractTree as _;
 
 use super::{BOTTOM, Levels, TableSpan, Turn, step};
@@ -141,7 +143,7 @@ fn the_ballast_lets_a_store_flush_and_merge_after_another_program_took_the_last_
     let ballast = || allocated(&volume.path().join("ballast"));
     let before = ballast();
     volume.leave_free(0);
-    assert!(matches!(volume.put(0..1, 10, 1), Err(StoreError::Full { .. })));
+    assert_matches!(volume.put(0..1, 10, 1), Err(StoreError::Full { .. }));
     volume.remove(0..1);
     assert!(ballast() < before && free_bytes(volume.path()) > Some(0));
     volume.remove(1..6_000);
@@ -176,7 +178,7 @@ fn no_commit_succeeds_after_compaction_has_failed() {
         std::fs::write(path, b"").unwrap();
     }
     let error = (0..1_000).find_map(|at| volume.put(at * 64..at * 64 + 64, 4_000, 1).err());
-    assert!(matches!(error, Some(StoreError::Write(_))), "{error:?}");
+    assert_matches!(error, Some(StoreError::Write(_)), "{error:?}");
     assert!(std::fs::remove_file(crate::store::fjall::suspect(volume.path())).is_ok());
     assert!(volume.store.reserve().is_some_and(|it| it.reserved == MIN_FREE));
 }

@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
@@ -171,12 +172,12 @@ fn lost_files_are_reported_and_the_rest_is_read() {
 fn running_newer_and_foreign_directories_are_refused() {
     let node = Node::new();
     let refusal = |path: &Path| OfflineStore::open_all(path).err().unwrap();
-    assert!(matches!(refusal(node.directory.path()), OfflineError::Running { .. }));
+    assert_matches!(refusal(node.directory.path()), OfflineError::Running { .. });
     let (directory, _) = node.stop();
-    assert!(matches!(refusal(&directory.path().join("engine")), OfflineError::NotData { .. }));
-    assert!(matches!(refusal(&directory.path().join("absent")), OfflineError::Io { .. }));
+    assert_matches!(refusal(&directory.path().join("engine")), OfflineError::NotData { .. });
+    assert_matches!(refusal(&directory.path().join("absent")), OfflineError::Io { .. });
     std::fs::write(directory.path().join("FORMAT"), "coterie data folder, format 99\n").unwrap();
-    assert!(matches!(refusal(directory.path()), OfflineError::Newer(_)));
+    assert_matches!(refusal(directory.path()), OfflineError::Newer(_));
 }
 
 #[test]

@@ -5,6 +5,7 @@ mod imports;
 mod paths;
 mod purity;
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -161,7 +162,7 @@ fn a_cycle_is_found_through_re_exports_and_macros_but_not_through_tests() {
 
 #[test]
 fn property_tests_have_a_fixed_seed() {
-    assert!(matches!(Config::default().rng_seed, RngSeed::Fixed(_)), "see .cargo/config.toml");
+    assert_matches!(Config::default().rng_seed, RngSeed::Fixed(_), "see .cargo/config.toml");
 }
 
 /// Checks that the type `name` only composes and dispatches, and that no component names it.

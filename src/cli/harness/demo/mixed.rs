@@ -189,6 +189,8 @@ fn interval(rate: u32) -> Duration {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::cli::harness::fake::FakeCluster;
     use crate::cli::harness::load::{Load, Sample};
@@ -200,7 +202,7 @@ mod tests {
         let writer = |number| Writer::new(number, seed, client.clone(), 2_000, Instant::now());
         let mut writers: Vec<Writer> = (0..WRITERS).map(writer).collect();
         for writer in &mut writers {
-            writer.preload(100, |done| assert!(matches!(done, Ok(Done::Wrote(1))))).await;
+            writer.preload(100, |done| assert_matches!(done, Ok(Done::Wrote(1)))).await;
         }
         let load: Load<_, Vec<Sample<Done>>> = Load::closed(writers);
         let began = Instant::now();

@@ -342,7 +342,7 @@ fn is_title(row: &Row) -> bool {
 }
 
 fn is_named(cell: &[u8], name: &str) -> bool {
-    cell.strip_prefix(b"#").unwrap_or(cell).trim_ascii().eq_ignore_ascii_case(name.as_bytes())
+    cell.trim_prefix(b"#").trim_ascii().eq_ignore_ascii_case(name.as_bytes())
 }
 
 fn declared_escapes(row: &Row) -> Option<Escapes> {

@@ -128,7 +128,7 @@ impl Records for Json {
 
 /// Concatenated files have a byte order mark each.
 fn without_bom(text: &[u8]) -> &[u8] {
-    text.strip_prefix(BOM).unwrap_or(text)
+    text.trim_prefix(BOM)
 }
 
 /// After invalid JSON, the split may be wrong, and take part of a value for a record.

@@ -236,7 +236,7 @@ fn read_manifest(export: &Path) -> anyhow::Result<Vec<ManifestEntry>> {
     let path = export.join(MANIFEST);
     let context = || format!("cannot read {}", path.display());
     let text = fs::read(&path).with_context(context)?;
-    let text = text.strip_prefix(BOM).unwrap_or(&text);
+    let text = text.trim_prefix(BOM);
     let entries = serde_json::Deserializer::from_slice(text).into_iter();
     entries.collect::<Result<_, _>>().with_context(context)
 }
@@ -249,7 +249,7 @@ fn summary(export: &Path) -> anyhow::Result<Summary> {
     }
     let context = || format!("cannot read {}", path.display());
     let text = fs::read(&path).with_context(context)?;
-    serde_json::from_slice(text.strip_prefix(BOM).unwrap_or(&text)).with_context(context)
+    serde_json::from_slice(text.trim_prefix(BOM)).with_context(context)
 }
 
 /// The sum, if every count is known.

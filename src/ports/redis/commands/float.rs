@@ -76,7 +76,7 @@ impl Float {
 
 fn split_sign(text: &str) -> (Sign, &str) {
     let sign = if text.starts_with('-') { Sign::Minus } else { Sign::Plus };
-    (sign, text.strip_prefix(['+', '-']).unwrap_or(text))
+    (sign, text.trim_prefix(['+', '-']))
 }
 
 /// The nearest `long double`, unless that is infinite.

@@ -1,5 +1,6 @@
 //! Rounds and replies, with results that a test chooses.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use super::super::plan::Shape;
@@ -396,7 +397,7 @@ fn the_proposer_publishes_for_a_lone_transaction_and_reports_its_receivers() {
             Shape::Transaction(vec![add(&mut plan, "PUBLISH c m"), add(&mut plan, "SET a 1")]);
         it.push(plan);
         let round = reserved_round(&mut it).0;
-        assert!(matches!(it.operation(&round[0], LIMITS), Operation::Run(_)));
+        assert_matches!(it.operation(&round[0], LIMITS), Operation::Run(_));
         let Returned::Output(value) = output(&[":1"]) else { unreachable!() };
         let extras = Some(Extras { receivers, ..Extras::default() }.into());
         let answer = Answer { status: Status::Changed, version: 1, value, ttl_ms: None, extras };

@@ -214,6 +214,7 @@ pub(crate) fn check_ring(
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::collections::BTreeMap;
 
     use super::*;
@@ -359,10 +360,10 @@ mod tests {
     fn the_member_is_removed_only_after_a_copy_that_fills_no_disk() {
         let free =
             |gib| move |report: &mut NodeReport| report.disk.as_mut().unwrap().free = gib * GIB;
-        assert!(matches!(
+        assert_matches!(
             four().with(1, free(20)).verdict(),
             HealingVerdict::Blocked(Guard::WouldFill(_))
-        ));
+        );
         let mut case = four();
         case.live.push(Arc::new(case.live[0].without(vec![name(4)]).unwrap()));
         let copied = Some(case.live[1].tag);

@@ -1,5 +1,7 @@
 //! What an operator is refused, with the reason and with what to do instead.
 
+use std::assert_matches;
+
 use super::net::{Hold, Index, World, name};
 use super::ring::{CHANGE_MS, add, give, newest, settles};
 use super::settled;
@@ -34,13 +36,14 @@ fn apply(world: &World, change: Change) -> AdminCommand {
 fn a_command_that_would_leave_too_few_members_is_refused() {
     let mut world = settled(200, 3);
     let refused = refusal(&mut world, AdminCommand::Decommission(name("node-2")));
-    assert!(
-        matches!(refused, Refusal::Plan(PlanRefused::TooFew { wanted: 3, left: 2 })),
+    assert_matches!(
+        refused,
+        Refusal::Plan(PlanRefused::TooFew { wanted: 3, left: 2 }),
         "{refused}"
     );
     world.kill_for(2, 10_000);
     let refused = refusal(&mut world, remove("node-2", true));
-    assert!(matches!(refused, Refusal::Plan(PlanRefused::TooFew { .. })), "{refused}");
+    assert_matches!(refused, Refusal::Plan(PlanRefused::TooFew { .. }), "{refused}");
     let mut world = settled(201, 1);
     let refused = refusal(&mut world, AdminCommand::Decommission(name("node-0")));
     assert_eq!(refused, Refusal::Plan(PlanRefused::NobodyLeft), "the last copy");
@@ -54,7 +57,7 @@ fn a_stale_plan_and_unknown_names_are_refused() {
     let mut expected = newest(&world, 0);
     expected.hash ^= 1;
     let refused = refusal(&mut world, AdminCommand::Apply { expected, change: change.clone() });
-    assert!(matches!(refused, Refusal::Stale { .. }), "{refused}");
+    assert_matches!(refused, Refusal::Stale { .. }, "{refused}");
     let refused = refusal(&mut world, AdminCommand::Decommission(name("nobody")));
     assert_eq!(refused, Refusal::Plan(PlanRefused::MemberUnknown(name("nobody"))));
     let refused = refusal(&mut world, remove("nobody", true));
@@ -80,8 +83,7 @@ fn a_running_member_is_not_force_removed_and_a_dead_one_is_not_decommissioned() 
     (0..3).for_each(|other| world.cut(4, other));
     world.run_ms(10_000);
     let refused = refusal(&mut world, remove("node-4", true));
-    assert!(
-        matches!(&refused, Refusal::NoAnswer(said) if said.contains("node-3 heard from")),
+    assert_matches!(&refused, Refusal::NoAnswer(said) if said.contains("node-3 heard from"),
         "{refused}"
     );
     world.heal();
@@ -105,7 +107,7 @@ fn a_command_during_a_ring_change_is_refused_and_names_the_awaited_member() {
     world.run_ms(5_000);
     let command = apply(&world, change(3));
     let refused = refusal(&mut world, command);
-    assert!(matches!(&refused, Refusal::UnderWay { newest: 2, .. }), "{refused}");
+    assert_matches!(&refused, Refusal::UnderWay { newest: 2, .. }, "{refused}");
     assert!(refused.to_string().contains("waiting for node-2"), "{refused}");
     world.release(2);
     settles(&mut world, &[0, 1, 2, 3]);
@@ -284,7 +286,7 @@ fn a_command_that_loses_to_a_concurrent_one_finishes_on_top_of_the_winner() {
         let commands = changes.map(|change| apply(&world, change));
         let told = at_once(&mut world, commands);
         let gave_way: Vec<_> = told.iter().filter_map(|(_, gave_way)| gave_way.as_ref()).collect();
-        assert!(matches!(gave_way[..], [GaveWay { over: true, given_up: None, .. }]), "{told:?}");
+        assert_matches!(gave_way[..], [GaveWay { over: true, given_up: None, .. }], "{told:?}");
         let newest = world.view(0).newest().placement.clone();
         assert!(newest.members[2..].iter().all(|member| member.weight == 2), "both are done");
     }

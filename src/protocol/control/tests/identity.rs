@@ -1,5 +1,6 @@
 //! Reused addresses, copied data directories, and twin clusters from the same configuration.
 
+use std::assert_matches;
 use std::net::SocketAddr;
 use std::ops::Range;
 
@@ -270,7 +271,7 @@ fn an_empty_twin_node_at_the_address_of_a_dead_member_is_not_recruited() {
     world.run_ms(10_000);
     // The originals' seeds still list the twin's address, so it keeps hearing of their cluster.
     let answer = attempt(&mut world, 5);
-    assert!(matches!(answer, Err(Refusal::ClusterExists(_))), "{answer:?}");
+    assert_matches!(answer, Err(Refusal::ClusterExists(_)), "{answer:?}");
     for at in ORIGINALS {
         world.step(at, ControlInput::Seeds(vec![address(0), address(1)]));
     }

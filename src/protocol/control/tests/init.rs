@@ -1,5 +1,7 @@
 //! Only `coterie init` creates a cluster, once.
 
+use std::assert_matches;
+
 use super::builds::{Build, stored_steps};
 use super::histories::grown_from_one;
 use super::net::{Index, World, address};
@@ -85,7 +87,7 @@ fn a_failed_attempt_names_what_is_missing_and_creates_nothing_later() {
 
     // This time, the last promise arrives after the attempt.
     world.nodes[2].paused = true;
-    assert!(matches!(attempt(&mut world, 0), Err(Refusal::InitWaits(_))));
+    assert_matches!(attempt(&mut world, 0), Err(Refusal::InitWaits(_)));
     world.nodes[2].paused = false;
     assert_no_cluster(&mut world);
     (0..3).for_each(|node| world.kill(node));
@@ -138,7 +140,7 @@ fn init_is_refused_if_a_seed_or_a_caller_knows_the_cluster() {
             world.reach(3_000, |world| world.control(0).not_ready().is_some_and(has_heard));
         }
         let answer = attempt(&mut world, 0);
-        assert!(matches!(answer, Err(Refusal::ClusterExists(_))), "{seeds:?}: {answer:?}");
+        assert_matches!(answer, Err(Refusal::ClusterExists(_)), "{seeds:?}: {answer:?}");
     }
 }
 

@@ -1,5 +1,7 @@
 //! Claims about disks, processes and clocks that are not what they should be.
 
+use std::assert_matches;
+
 use super::net::{World, address, name};
 use super::{BOOTSTRAP_MS, bootstrapped, settled};
 use crate::base::types::{Boot, NodeId};
@@ -158,16 +160,16 @@ fn a_directory_of_another_name_or_cluster_is_refused_at_the_start() {
     let config = world.nodes[1].config.clone();
     world.nodes[1].config.cluster_name = "other".to_owned();
     world.start(1);
-    assert!(matches!(world.nodes[1].error, Some(ControlError::OtherCluster(_))));
+    assert_matches!(world.nodes[1].error, Some(ControlError::OtherCluster(_)));
     world.nodes[1].config = config;
     world.nodes[1].name = name("node-9");
     world.start(1);
-    assert!(matches!(world.nodes[1].error, Some(ControlError::OtherNode { .. })));
+    assert_matches!(world.nodes[1].error, Some(ControlError::OtherNode { .. }));
     world.nodes[1].name = name("node-1");
     let key = bytes::Bytes::from_static(b"control/founded");
     world.nodes[1].disk.insert(key, bytes::Bytes::from_static(b"rubbish"));
     world.start(1);
-    assert!(matches!(world.nodes[1].error, Some(ControlError::Damaged(_))));
+    assert_matches!(world.nodes[1].error, Some(ControlError::Damaged(_)));
 }
 
 #[test]

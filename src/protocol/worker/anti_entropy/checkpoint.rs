@@ -305,6 +305,8 @@ impl ChangeLog {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::protocol::worker::WorkerEffect;
 
@@ -323,9 +325,8 @@ mod tests {
         };
         let (own, other) = (0x5555_5555_5555_5555, 0xaaaa_aaaa_aaaa_aaaa);
         let is_receipt = |changes: &[Change]| changes == [stream.receipt(own)];
-        assert!(
-            matches!(first_effect(0), WorkerEffect::Commit { changes, .. } if is_receipt(&changes))
+        assert_matches!(first_effect(0), WorkerEffect::Commit { changes, .. } if is_receipt(&changes)
         );
-        assert!(matches!(first_effect(other), WorkerEffect::Scan { .. }));
+        assert_matches!(first_effect(other), WorkerEffect::Scan { .. });
     }
 }

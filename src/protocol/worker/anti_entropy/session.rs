@@ -518,6 +518,8 @@ fn compare_roots(
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::protocol::worker::services::testing::node_id;
 
@@ -525,11 +527,11 @@ mod tests {
     fn a_failing_page_is_retried_a_bounded_number_of_times() {
         let cx = &Context::for_test(3);
         let mut session = Session::new(Goal::Rebuild(Partition(1)), node_id(1), cx).unwrap();
-        assert!(matches!(session.start(&MerkleTrees::new(&cx.env), cx), Step::Read(..)));
+        assert_matches!(session.start(&MerkleTrees::new(&cx.env), cx), Step::Read(..));
         for _ in 1..ATTEMPTS_MAX {
-            assert!(matches!(session.on_call_failed(cx), Step::Pause(_)));
-            assert!(matches!(session.on_timer(cx), Step::Read(..)));
+            assert_matches!(session.on_call_failed(cx), Step::Pause(_));
+            assert_matches!(session.on_timer(cx), Step::Read(..));
         }
-        assert!(matches!(session.on_call_failed(cx), Step::End(End::Stopped(_))));
+        assert_matches!(session.on_call_failed(cx), Step::End(End::Stopped(_)));
     }
 }

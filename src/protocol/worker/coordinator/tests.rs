@@ -1,5 +1,7 @@
 //! The coordinator on its own. Each test plays the replicas and the store.
 
+use std::assert_matches;
+
 use bytes::Bytes;
 
 use super::{Coordinator, Forwarder, Origin};
@@ -93,7 +95,7 @@ fn a_get_repairs_a_replica_that_lacks_the_record() {
     let sender = Sender { from, placement: PlacementTag::default(), confirmed: true, trace: None };
     let round = node.cx.gc.own_round(id.partition);
     node.coordinator.on_read_reply(OP, 1, sender, round, ReadAnswer::Absent, &mut node.cx);
-    assert!(matches!(node.output().1, Some(Outcome::Read(read)) if read.visible.len() == 1));
+    assert_matches!(node.output().1, Some(Outcome::Read(read)) if read.visible.len() == 1);
     let mut calls = node.cx.rpc.calls();
     assert!(
         calls.any(|call| call.to == from && matches!(call.purpose, Purpose::ReadRepair { .. }))
@@ -156,13 +158,12 @@ fn a_forwarded_write_counts_toward_the_in_flight_limit() {
     node.cx.env.config.tuning.in_flight_max = 1;
     node.cx.env.conditions.clock_suspect = true;
     node.request(Consistency::One, put());
-    assert!(matches!(
+    assert_matches!(
         node.output().0[..],
         [(_, PeerMessage::OpenSession(_)), (_, PeerMessage::OpenSessions(_))]
-    ));
+    );
     node.request(Consistency::One, Action::Get);
-    assert!(
-        matches!(node.output().1, Some(Outcome::Failed(it)) if it.reason == Reason::Overloaded)
+    assert_matches!(node.output().1, Some(Outcome::Failed(it)) if it.reason == Reason::Overloaded
     );
 }
 

@@ -373,6 +373,8 @@ fn count_after(after: Bytes, cx: &mut Context) {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::base::types::{Key, RecordHash};
     use crate::protocol::worker::services::testing::{node_id, node_name};
@@ -396,7 +398,7 @@ mod tests {
         let (mut hints, hash, mut cx) = replaying();
         assert!(cx.store.next_task().is_none());
         hints.on_replay_reply(DeliveryId(1), node_id(1), WriteAnswer::Stored(hash), &mut cx);
-        assert!(matches!(cx.store.next_task(), Some((_, Task::DropHint(of))) if of == hash));
+        assert_matches!(cx.store.next_task(), Some((_, Task::DropHint(of))) if of == hash);
     }
 
     #[test]

@@ -67,6 +67,8 @@ impl ProgressTracker {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::protocol::worker::services::Context;
 
@@ -87,6 +89,6 @@ mod tests {
         let (mut tracker, mut cx) = (ProgressTracker::default(), Context::for_test(1));
         tracker.report(RingProgress::default(), &mut cx.env);
         tracker.report(RingProgress::default(), &mut cx.env);
-        assert!(matches!(cx.env.take_effects()[..], [WorkerEffect::Progress(_)]));
+        assert_matches!(cx.env.take_effects()[..], [WorkerEffect::Progress(_)]);
     }
 }

@@ -355,6 +355,8 @@ fn only_missing(id: &RecordId, record: &Record, known: &Known) -> PartialRecord 
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::base::types::{Key, RoundNumber};
     use crate::protocol::step::CommitId;
@@ -381,7 +383,7 @@ mod tests {
         let mut cx = Context::for_test(3);
         write(0, &mut cx);
         assert!(cx.env.take_effects().is_empty());
-        assert!(matches!(cx.store.next_task(), Some((_, Task::Merge(_, Waiter::Peer(_))))));
+        assert_matches!(cx.store.next_task(), Some((_, Task::Merge(_, Waiter::Peer(_)))));
     }
 
     #[test]
@@ -420,8 +422,7 @@ mod tests {
             answer: WriteAnswer::Refused(Refusal::PlacementOld),
         };
         let effects = cx.env.take_effects();
-        assert!(
-            matches!(&effects[..], [WorkerEffect::Send { message, .. }] if *message == refusal)
+        assert_matches!(&effects[..], [WorkerEffect::Send { message, .. }] if *message == refusal
         );
         assert!(cx.store.next_task().is_none());
     }

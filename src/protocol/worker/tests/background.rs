@@ -1,5 +1,7 @@
 //! Restarts, repairs and GC read what has changed, and not the other records.
 
+use std::assert_matches;
+
 use proptest::prelude::*;
 
 use super::sync::{ROUND, name_of, record};
@@ -77,7 +79,7 @@ impl Cluster {
         let put = Put { value: value.map(Bytes::from), ttl_ms, ..Put::default() };
         let op =
             ClientOp { action: Action::Put(put), ..ClientOp::get(key.clone(), Consistency::All) };
-        assert!(matches!(self.run(0, op), Outcome::Written(_)));
+        assert_matches!(self.run(0, op), Outcome::Written(_));
     }
 
     /// A write reaches only this node, and leaves no hint.

@@ -1,5 +1,7 @@
 //! Hints: their bound, and what they answer while their target is away.
 
+use std::assert_matches;
+
 use super::*;
 use crate::protocol::wire::message::{Refusal, WriteAnswer};
 
@@ -138,7 +140,7 @@ fn room_that_a_replay_has_made_is_used_again() {
     cluster.pass(5 * SECOND);
     assert_eq!((cluster.hints(3), cluster.stats(3).hint_bytes), (0, 0));
     cluster.kill_all([1, 2]);
-    assert!(matches!(cluster.run(0, put(&keys[0], "v", None, None)), Outcome::Written(_)));
+    assert_matches!(cluster.run(0, put(&keys[0], "v", None, None)), Outcome::Written(_));
 }
 
 #[test]
@@ -193,7 +195,7 @@ fn a_node_that_keeps_two_hints_counts_once_toward_r() {
     // The other slot's hint lies beside the replica's own copy, which counts already.
     cluster.kill(replicas[0]);
     let read = ClientOp::get(key, Consistency::Quorum);
-    assert!(matches!(cluster.run(fallback, read), Outcome::Failed(_)), "one node is no quorum");
+    assert_matches!(cluster.run(fallback, read), Outcome::Failed(_), "one node is no quorum");
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! Reads of the local store that return late, or never.
 
+use std::assert_matches;
+
 use super::*;
 use crate::protocol::model::scan::ProbeQuery;
 
@@ -31,7 +33,7 @@ fn a_scan_and_a_probe_use_other_replicas_while_local_reads_hang() {
 
     cluster.submit_scan(0, key.partition(64), consistency, SECOND);
     cluster.deliver();
-    assert!(matches!(cluster.pages[..], [Ok(_)]), "the next page waits for the disk again");
+    assert_matches!(cluster.pages[..], [Ok(_)], "the next page waits for the disk again");
 }
 
 #[test]
@@ -132,7 +134,7 @@ fn a_slow_scan_does_not_report_a_lost_record_as_absent() {
         cluster.input(0, WorkerInput::Scanned(token, Ok(Page { entries: vec![], done: true })));
         cluster.deliver();
         cluster.pass(2 * SECOND);
-        assert!(matches!(cluster.pages[..], [Err(_)]), "through node {via}");
+        assert_matches!(cluster.pages[..], [Err(_)], "through node {via}");
     }
 }
 
@@ -192,6 +194,6 @@ fn a_cached_copy_that_is_asked_last_completes_the_quorum() {
             cluster.pass(Tuning::default().replica_timeout / 2);
         }
         let reply = cluster.replies.get(&ticket);
-        assert!(matches!(reply, Some(Outcome::Read(_))), "closed {is_link_closed}: {reply:?}");
+        assert_matches!(reply, Some(Outcome::Read(_)), "closed {is_link_closed}: {reply:?}");
     }
 }

@@ -1,5 +1,7 @@
 //! What a disk has lost is rebuilt from all other replicas, and counts for nothing until then.
 
+use std::assert_matches;
+
 use super::sync::{ROUND, name_of, record};
 use super::*;
 use crate::protocol::model::rounds::{CutId, Rounds};
@@ -63,7 +65,7 @@ fn a_lost_partition_does_not_answer_until_all_other_replicas_are_merged() {
     // It takes writes meanwhile, but only a sloppy one can do without reading a majority.
     let write = put(&k, "three", None, None);
     assert!(failed(cluster.run(0, write.clone())).sloppy_would_work);
-    assert!(matches!(cluster.run(0, sloppy(write)), Outcome::Written(_)));
+    assert_matches!(cluster.run(0, sloppy(write)), Outcome::Written(_));
     assert!(cluster.is_marked(0));
     cluster.restart(2);
     cluster.pass(2 * ROUND);

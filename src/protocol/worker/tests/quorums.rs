@@ -1,5 +1,7 @@
 //! Default requests: only replicas count, and a restarted one only once it is confirmed.
 
+use std::assert_matches;
+
 use super::*;
 use crate::protocol::model::quorum::QuorumKind;
 
@@ -100,7 +102,7 @@ fn a_request_that_needs_an_unconfirmed_replica_fails() {
             assert!(failure.sloppy_would_work);
         }
         assert_eq!(cluster.scan(via, key.partition(64), Consistency::Quorum), None);
-        assert!(matches!(cluster.run(via, sloppy(read(&key))), Outcome::Read(_)));
+        assert_matches!(cluster.run(via, sloppy(read(&key))), Outcome::Read(_));
     }
 }
 
@@ -115,7 +117,7 @@ fn a_request_succeeds_if_the_replica_that_it_needs_is_confirmed_soon() {
         assert!(cluster.replies.is_empty(), "{:?}", cluster.replies);
         cluster.set_confirmed(1, true);
         cluster.pass(100_000);
-        assert!(matches!(cluster.replies.get(&get), Some(Outcome::Read(_))));
+        assert_matches!(cluster.replies.get(&get), Some(Outcome::Read(_)));
         cluster.assert_written(set);
         cluster.assert_over();
     }

@@ -1,5 +1,7 @@
 //! What becomes of a client's request, with replicas that are there, that are dead, and whose copies are damaged.
 
+use std::assert_matches;
+
 use super::*;
 
 #[test]
@@ -25,7 +27,7 @@ fn a_delete_hides_the_value_and_an_absent_key_is_no_error() {
     if let Action::Put(put) = &mut delete.action {
         put.value = None;
     }
-    assert!(matches!(cluster.run(1, delete), Outcome::Written(_)));
+    assert_matches!(cluster.run(1, delete), Outcome::Written(_));
     assert!(cluster.get(2, &key, Consistency::Quorum).is_empty());
 }
 
@@ -60,7 +62,7 @@ fn a_merge_that_changes_nothing_waits_for_the_pending_commit() {
 fn a_request_id_with_another_value_is_refused() {
     let mut cluster = Cluster::new(3, 3);
     let key = key("k");
-    assert!(matches!(cluster.run(0, put(&key, "v", None, Some(1))), Outcome::Written(_)));
+    assert_matches!(cluster.run(0, put(&key, "v", None, Some(1))), Outcome::Written(_));
     let failure = failed(cluster.run(1, put(&key, "w", None, Some(1))));
     assert_eq!(failure.reason, Reason::RequestIdReused);
     assert!(!failure.maybe_applied);
@@ -253,7 +255,7 @@ fn a_context_from_the_future_that_a_replica_bears_out_supersedes_what_it_has_see
     let record = record_at(Dot::new(Actor(7), Stamp::at(Wall(u64::MAX >> 17))), "far");
     (1..3).for_each(|node| cluster.store(node, &key, &record));
     let outcome = cluster.run(0, put(&key, "v", Some(record.context()), None));
-    assert!(matches!(outcome, Outcome::Written(_)), "{outcome:?}");
+    assert_matches!(outcome, Outcome::Written(_), "{outcome:?}");
     assert_eq!(cluster.get(1, &key, Consistency::All), ["v"]);
 }
 
@@ -264,7 +266,7 @@ fn a_context_from_the_future_that_no_replica_bears_out_is_refused() {
     let mut context = VersionVector::default();
     context.add(Dot::new(Actor(7), Stamp::at(Wall(u64::MAX >> 17))));
     let failure = failed(cluster.run(0, put(&key, "v", Some(context.into()), None)));
-    assert!(matches!(failure.reason, Reason::Context(_)));
+    assert_matches!(failure.reason, Reason::Context(_));
 }
 
 #[test]
@@ -280,7 +282,7 @@ fn a_strict_read_makes_durable_what_it_shows() {
     let (mut cluster, key) = Cluster::new(3, 3).with_value("v");
     (1..3).for_each(|node| cluster.erase(node, &key));
     let op = strict(ClientOp::get(key.clone(), Consistency::Quorum));
-    assert!(matches!(cluster.run(0, op), Outcome::Read(_)));
+    assert_matches!(cluster.run(0, op), Outcome::Read(_));
     let holders = (0..3).filter(|&node| cluster.stored(node, &key).is_some()).count();
     assert!(holders >= 2, "shown while {holders} of 3 held it");
 }
@@ -291,9 +293,9 @@ fn a_strict_read_counts_no_replica_that_nobody_has_confirmed() {
     cluster.pass(SECOND);
     cluster.kill(2);
     let read = || strict(ClientOp::get(key.clone(), Consistency::Quorum));
-    assert!(matches!(cluster.run(0, read()), Outcome::Read(_)));
+    assert_matches!(cluster.run(0, read()), Outcome::Read(_));
     cluster.unconfirmed = true;
-    assert!(matches!(cluster.run(0, read()), Outcome::Failed(_)), "it may have been rolled back");
+    assert_matches!(cluster.run(0, read()), Outcome::Failed(_), "it may have been rolled back");
     assert_eq!(cluster.get(0, &key, Consistency::One), ["v"]);
 }
 

@@ -1,5 +1,6 @@
 //! Changes of the ring: a fourth node joins three, or one of four leaves.
 
+use std::assert_matches;
 use std::ops::Range;
 
 use super::*;
@@ -114,7 +115,7 @@ fn a_write_needs_its_quorum_in_every_live_version() {
     // Node 0 and node 3 are two of the three new replicas, and one of the old ones.
     cluster.kill_all([1, 2]);
     let refused = cluster.run(0, strict(put(&key, "new only", None, None)));
-    assert!(matches!(refused, Outcome::Failed(_)), "{refused:?}");
+    assert_matches!(refused, Outcome::Failed(_), "{refused:?}");
 }
 
 #[test]
@@ -352,7 +353,7 @@ fn a_node_that_leaves_keeps_no_more_hints() {
     cluster.live(&[&old, &new], 0, 0);
     cluster.kill_all([1, 2]);
     let outcome = cluster.run(0, sloppy(put(&key, "v", None, None)));
-    assert!(matches!(outcome, Outcome::Failed(_)), "{outcome:?}");
+    assert_matches!(outcome, Outcome::Failed(_), "{outcome:?}");
     assert!(cluster.hint_names(3).is_empty(), "{:?}", cluster.hint_names(3));
 }
 

@@ -1,5 +1,7 @@
 //! Replicas and links that are slow, but not down: requests wait for them, and transfers are not repeated.
 
+use std::assert_matches;
+
 use super::*;
 use crate::protocol::step::BUSY_REPORT_MICROS;
 use crate::protocol::wire::message::{Refusal, WriteAnswer};
@@ -114,7 +116,7 @@ fn a_get_repairs_at_its_deadline_if_a_replica_never_answers() {
     let ticket = cluster.submit(0, ClientOp::get(key.clone(), Consistency::Quorum), SECOND);
     cluster.messages.clear();
     cluster.pass(SECOND / 2);
-    assert!(matches!(cluster.replies.get(&ticket), Some(Outcome::Read(_))), "the hedge answers");
+    assert_matches!(cluster.replies.get(&ticket), Some(Outcome::Read(_)), "the hedge answers");
     assert_eq!(cluster.stats(0).repairs_sent, 0);
     cluster.pass(SECOND);
     assert!(cluster.stats(0).repairs_sent > 0 && cluster.stored(0, &key).is_some());

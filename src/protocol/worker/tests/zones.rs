@@ -1,5 +1,7 @@
 //! What the optimisations and rules for zones must not break.
 
+use std::assert_matches;
+
 use super::forwarding::first_forward;
 use super::*;
 use crate::protocol::model::register::{Ballot, RegisterKey};
@@ -18,7 +20,7 @@ fn a_bounded_page_fails_if_any_replica_that_it_asks_has_a_larger_record() {
         let deadline = cluster.now.mono.after_micros(SECOND);
         cluster.input(replicas[0], WorkerInput::ScanPage { ticket: Ticket(0), query, deadline });
         cluster.deliver();
-        assert!(matches!(cluster.pages[..], [Err(_)]), "slot {slot}: {:?}", cluster.pages);
+        assert_matches!(cluster.pages[..], [Err(_)], "slot {slot}: {:?}", cluster.pages);
     }
 }
 
@@ -115,7 +117,7 @@ fn the_default_refuses_no_write_for_the_loss_of_one_zone() {
         cluster.kill_all(lost);
         for key in numbered("k").take(20) {
             let outcome = cluster.run(0, sloppy(put(&key, "v", None, None)));
-            assert!(matches!(outcome, Outcome::Written(_)), "{zones}: {outcome:?}");
+            assert_matches!(outcome, Outcome::Written(_), "{zones}: {outcome:?}");
         }
     }
 }

@@ -454,6 +454,8 @@ impl Participant {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::super::local_data::Idle;
     use super::*;
     use crate::protocol::worker::WorkerEffect;
@@ -468,7 +470,7 @@ mod tests {
             let proposal = Proposal { number, closed, id: cut.id(), cut: Some(cut) };
             participant.on_open(request, proposal, &Idle, cx);
         }
-        assert!(matches!(cx.env.take_effects()[..], [WorkerEffect::Commit { .. }]));
+        assert_matches!(cx.env.take_effects()[..], [WorkerEffect::Commit { .. }]);
         assert_eq!(cx.gc.own_round(request.partition), RoundNumber(0));
     }
 
