@@ -44,15 +44,13 @@ struct Told {
 
 /// The status of an op that failed.
 pub(crate) fn failed(failure: &Failure, action: &Action) -> Status {
-    failed_as(&told(failure.reason), failure.reason.to_string(), failure, action)
+    match failure.zone_shortage {
+        Some(why) => failed_as(&told_of_zones(why), why.to_string(), failure, action),
+        None => failed_as(&told(failure.reason), failure.reason.to_string(), failure, action),
+    }
 }
 
-/// The status of a write that failed because of `replication.min_zones`.
-pub(super) fn lacks_zones(why: ZoneShortage, failure: &Failure, action: &Action) -> Status {
-    failed_as(&told_of_zones(why), why.to_string(), failure, action)
-}
-
-/// The same for a register write, which was not started.
+/// The status of a register write that was not started because of `replication.min_zones`.
 pub(super) fn refused_for_zones(why: ZoneShortage, message: String) -> Status {
     let Told { name, code, retry_after } = told_of_zones(why);
     status(name, code, message, nothing_begun(), retry_after)
@@ -374,5 +372,18 @@ fn context(error: ContextError) -> (&'static str, Code) {
         ContextError::ForeignCluster(_) => ("CONTEXT_OF_ANOTHER_CLUSTER", Code::FailedPrecondition),
         ContextError::Partial => ("CONTEXT_PARTIAL", Code::FailedPrecondition),
         ContextError::Ahead => ("CONTEXT_AHEAD", Code::FailedPrecondition),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failure_names_its_zone_shortage() {
+        let mut failure = Failure::before(Reason::QuorumNotReached);
+        assert_eq!(failed(&failure, &Action::Get).code(), Code::Unavailable);
+        failure.zone_shortage = Some(ZoneShortage::Layout);
+        assert_eq!(failed(&failure, &Action::Get).code(), Code::FailedPrecondition);
     }
 }

@@ -178,10 +178,7 @@ pub(super) fn written(
         Outcome::Written(written) => {
             Ok((written.context(cluster, &asked.key).encode(), receipt(written)))
         }
-        Outcome::Failed(failure) => Err(match failure.zone_shortage {
-            Some(why) => error::lacks_zones(why, &failure, &asked.action),
-            None => error::failed(&failure, &asked.action),
-        }),
+        Outcome::Failed(failure) => Err(error::failed(&failure, &asked.action)),
         Outcome::Read(_) => Err(error::defect("a write produced the result of a read")),
     }
 }
