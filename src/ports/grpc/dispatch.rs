@@ -139,12 +139,12 @@ impl<B: NodeApi> Dispatch<B> {
     /// is cancelled.
     pub(crate) async fn call(
         &self,
-        method: &'static Method,
         request: Request<RequestBody>,
         usage: Arc<Usage>,
         hold: Option<CancellationToken>,
     ) -> Response<Body> {
         let (mut head, body) = request.into_parts();
+        let method = Method::at(head.uri.path());
         let is_for_keys = method.is_for_keys();
         let audit = match guard::admit(self.security.as_ref(), method, &mut head, &usage) {
             Ok(audit) => audit,
@@ -310,8 +310,9 @@ impl<B: NodeApi> Dispatch<B> {
 }
 
 /// Whether a call takes little CPU time, so that it may delay the other calls of its connection.
-pub(crate) fn is_small(method: &Method, request: &Request<RequestBody>) -> bool {
-    method.is(Property::Small) && !request.headers().contains_key(&gzip::ENCODING)
+pub(crate) fn is_small(request: &Request<RequestBody>) -> bool {
+    Method::at(request.uri().path()).is(Property::Small)
+        && !request.headers().contains_key(&gzip::ENCODING)
 }
 
 /// Abandons a call at its client's deadline.
