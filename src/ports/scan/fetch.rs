@@ -9,11 +9,10 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tokio_util::sync::CancellationToken;
-use tonic::Status;
 
+use super::error::ScanError;
 use crate::base::types::Key;
 use crate::ports::admission::memory::Charge;
-use crate::ports::error;
 use crate::protocol::model::op::Failure;
 use crate::protocol::model::register::JournalMark;
 use crate::protocol::model::scan::{Agreement, BOUNDED, ScanQuery};
@@ -111,10 +110,10 @@ pub(super) fn next_page(
     next: Option<Key>,
     after: &[u8],
     prefix: &[u8],
-) -> Result<Option<Bytes>, Status> {
+) -> Result<Option<Bytes>, ScanError> {
     let Some(next) = next.map(|next| next.bytes().clone()) else { return Ok(None) };
     if *next <= *after {
-        return Err(error::defect("a scan page made no progress"));
+        return Err(ScanError::defect("a scan page made no progress"));
     }
     Ok((*next < *prefix || next.starts_with(prefix)).then_some(next))
 }

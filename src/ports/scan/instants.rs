@@ -7,15 +7,12 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use tonic::Status;
 
+use super::error::ScanError;
+use super::expired;
 use super::pager::{Page, Pager, Position, Selection, group_name, group_prefix};
-use super::{expired, journals};
-use crate::base::item::printable;
 use crate::base::types::{Key, Partition};
-use crate::ports::error;
 use crate::ports::node::DataPath;
-use crate::ports::register_error::{half_restored, snapshot_lost};
 use crate::proto;
 use crate::protocol::model::register::{
     ClosedUnit, Form, Hold, KeptPage, Operation, Query, RegisterKey, Request, Rewound, SnapshotId,
@@ -81,7 +78,7 @@ impl<B: DataPath> Instants<B> {
     }
 
     /// The next page, or `None` at the end. After an error, nothing is valid.
-    pub(crate) async fn next(&mut self) -> Result<Option<Page>, Status> {
+    pub(crate) async fn next(&mut self) -> Result<Option<Page>, ScanError> {
         loop {
             let start = self.pager.position().clone();
             let rest = self.current.as_mut().and_then(|it| it.rest.take());
@@ -125,7 +122,7 @@ impl<B: DataPath> Instants<B> {
         &mut self,
         first: &Page,
         position: &Position,
-    ) -> Result<Option<SnapshotId>, Status> {
+    ) -> Result<Option<SnapshotId>, ScanError> {
         let resumed = self.resumed.take();
         if !position.after.is_empty() {
             // Without a snapshot, it is unknown when the pages before were read.
@@ -139,7 +136,7 @@ impl<B: DataPath> Instants<B> {
         match self.ask(position.partition, nothing, Hold::new(None, keys)).await {
             Ok(opened) => Ok(Some(opened.id)),
             Err(_) if self.selection.partial => Ok(None),
-            Err(status) => Err(status),
+            Err(error) => Err(error),
         }
     }
 
@@ -158,7 +155,7 @@ impl<B: DataPath> Instants<B> {
         mut page: Page,
         id: SnapshotId,
         current: &mut Current,
-    ) -> Result<Page, Status> {
+    ) -> Result<Page, ScanError> {
         let (partition, next) = (page.partition, self.pager.position());
         let keys = self.keys_after(&current.position);
         let end = (next.partition == partition).then(|| just_after(&next.after));
@@ -184,8 +181,7 @@ impl<B: DataPath> Instants<B> {
         let Rewound { mut entries, doubtful } = kept.rewind(before, page.entries);
         let closed = doubtful.iter().find(|key| ClosedUnit::any_has(&kept.kept.closed, key));
         if !self.reports && !doubtful.is_empty() {
-            let tag = closed.and_then(RegisterKey::tag);
-            return Err(tag.map_or_else(snapshot_lost, |tag| half_restored(&printable(tag))));
+            return Err(ScanError::torn(closed.and_then(RegisterKey::tag)));
         }
         self.report.has_closed |= closed.is_some();
         self.report(doubtful, current);
@@ -218,7 +214,7 @@ impl<B: DataPath> Instants<B> {
         partition: Partition,
         keys: Range<Bytes>,
         hold: Hold,
-    ) -> Result<KeptPage, Status> {
+    ) -> Result<KeptPage, ScanError> {
         let query = Query {
             start: keys.start,
             end: Some(keys.end),
@@ -229,12 +225,13 @@ impl<B: DataPath> Instants<B> {
             hold: Some(hold),
         };
         let key = RegisterKey::one_in(partition, self.selection.partitions);
-        let key = key.ok_or_else(|| error::defect("a partition has no slot"))?;
+        let key = key.ok_or_else(|| ScanError::defect("a partition has no slot"))?;
         let request = Request::new(key, Operation::Query(Box::new(query)));
         let result =
             self.backend.registers(vec![(request, None)], self.selection.timeout).await.pop();
-        let answer = result.transpose().map_err(|error| journals::refused(error, "a snapshot"))?;
+        let answer =
+            result.transpose().map_err(|error| ScanError::of_proposer(error, "a snapshot"))?;
         let page = answer.and_then(|it| KeptPage::decode(it.value).ok());
-        page.ok_or_else(|| error::defect("the states of a snapshot cannot be decoded"))
+        page.ok_or_else(|| ScanError::defect("the states of a snapshot cannot be decoded"))
     }
 }

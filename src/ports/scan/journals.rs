@@ -13,16 +13,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio_util::sync::CancellationToken;
-use tonic::Status;
 
+use super::error::ScanError;
 use super::plan::WINDOW;
 use crate::base::types::Partition;
-use crate::ports::error;
 use crate::ports::node::DataPath;
 use crate::protocol::model::op::{Failure, Reason};
 use crate::protocol::model::record::Record;
 use crate::protocol::model::register::{
-    Ballot, Journal, JournalMark, Operation, Refusal, RegisterError, RegisterKey, Request,
+    Ballot, Journal, JournalMark, Operation, RegisterKey, Request,
 };
 use crate::protocol::model::scan::{ScanFilter, ScanQuery};
 
@@ -38,13 +37,6 @@ pub(super) struct Journals {
     /// The end of the last window, and the partitions in it that have no journal.
     probed_until: u16,
     absent: BTreeSet<Partition>,
-}
-
-/// Why a partition may hold half of a transaction.
-pub(super) enum NotReplayed {
-    /// Too few replicas served the journal.
-    Unread(Failure),
-    Failed(Status),
 }
 
 impl Journals {
@@ -86,16 +78,17 @@ pub(super) async fn replay(
     page: &ScanQuery,
     timeout: Duration,
     due: &CancellationToken,
-) -> Result<JournalMark, NotReplayed> {
+) -> Result<JournalMark, ScanError> {
     let was_due = due.is_cancelled();
+    let unread = |failure: Failure| ScanError::unread(backend, &failure);
     match read(backend, page, Some(EMPTY_BYTES_MAX), timeout).await.map(|it| JournalMark::of(&it)) {
         Ok(empty @ JournalMark::Empty(_)) => return Ok(empty),
-        Err(failure) if was_due => return Err(NotReplayed::Unread(failure)),
+        Err(failure) if was_due => return Err(unread(failure)),
         Ok(JournalMark::Busy) | Err(_) => due.cancelled().await,
     }
-    let record = read(backend, page, None, timeout).await.map_err(NotReplayed::Unread)?;
-    let journal = Journal::of(&record)
-        .map_err(|_| NotReplayed::Failed(error::defect("a journal cannot be decoded")))?;
+    let record = read(backend, page, None, timeout).await.map_err(unread)?;
+    let journal =
+        Journal::of(&record).map_err(|_| ScanError::defect("a journal cannot be decoded"))?;
     // One replay covers all entries.
     let Some((key, _)) = journal.entries.into_iter().next() else {
         return Ok(JournalMark::of(&record));
@@ -104,7 +97,7 @@ pub(super) async fn replay(
     let fence = Request::new(key, Operation::Fence(Ballot::default()));
     let results = backend.registers(vec![(fence, None)], timeout).await;
     let finished = results.into_iter().try_for_each(|result| result.map(drop));
-    finished.map_err(|error| NotReplayed::Failed(refused(error, "a transaction to finish")))?;
+    finished.map_err(|error| ScanError::of_proposer(error, "a transaction to finish"))?;
     Ok(JournalMark::Busy)
 }
 
@@ -128,19 +121,6 @@ async fn read(
 /// Selects only the journal.
 pub(super) fn prefix() -> Bytes {
     RegisterKey::journal().stored().bytes().clone()
-}
-
-/// The status of a scan whose request to a proposer has failed.
-pub(super) fn refused(error: RegisterError, needs: &str) -> Status {
-    let (reason, why) = if matches!(
-        error,
-        RegisterError::NotStarted(Refusal::Overloaded | Refusal::Oversized(_))
-    ) {
-        (Reason::Overloaded, "the node or the proposer is overloaded")
-    } else {
-        (Reason::QuorumNotReached, "no proposer has completed it (see `coterie status`)")
-    };
-    error::refused(reason, format!("the scan needs {needs}, but {why}"))
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! Scans of both key spaces.
 
+pub(crate) mod error;
 mod expired;
 mod fetch;
 #[cfg(test)]

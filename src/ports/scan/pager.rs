@@ -11,19 +11,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
-use tonic::Status;
 
+use super::error::ScanError;
 use super::expired;
 use super::fetch::{Facts, Fetched, PAGE_BYTES, Read, fetch, next_page};
-use super::journals::{self, Journals, NotReplayed};
+use super::journals::{self, Journals};
 use super::plan::Plan;
 use crate::base::register_item;
 use crate::base::types::{Key, Partition};
 use crate::ports::admission::memory::{Charge, Need};
-use crate::ports::error;
 use crate::ports::node::DataPath;
 use crate::protocol::model::names::{Listing, NameQuery, PartitionSet};
-use crate::protocol::model::op::{Action, Failure, Reason};
+use crate::protocol::model::op::Reason;
 use crate::protocol::model::quorum::Consistency;
 use crate::protocol::model::record::Record;
 use crate::protocol::model::register::{JournalMark, RegisterKey, is_one_instant};
@@ -145,7 +144,7 @@ struct Fetch {
     due: CancellationToken,
     /// For the page that it may read beyond its reservation.
     room: Option<Charge>,
-    task: AbortOnDropHandle<Result<Fetched, Status>>,
+    task: AbortOnDropHandle<Result<Fetched, ScanError>>,
 }
 
 impl Selection {
@@ -244,7 +243,7 @@ impl<B: DataPath> Pager<B> {
     }
 
     /// The next page, or `None` at the end. After an error, only [`Self::position`] is valid.
-    pub(crate) async fn next(&mut self) -> Result<Option<Page>, Status> {
+    pub(crate) async fn next(&mut self) -> Result<Option<Page>, ScanError> {
         loop {
             if let Some(read) = self.current.pages.pop_front() {
                 return self.advance(self.position.clone(), read).map(Some);
@@ -267,7 +266,7 @@ impl<B: DataPath> Pager<B> {
                 }));
             };
             self.current =
-                task.await.map_err(|_| error::defect("a scan page was never completed"))??;
+                task.await.map_err(|_| ScanError::defect("a scan page was never completed"))??;
             let micros = u64::try_from(self.current.slowest.as_micros()).unwrap_or(u64::MAX);
             self.window.on_response(micros, self.backend.distance_micros(), AHEAD_MAX - AHEAD);
             let decayed = self.peak_bytes - self.peak_bytes / PEAK_DECAY;
@@ -340,7 +339,7 @@ impl<B: DataPath> Pager<B> {
     }
 
     /// Moves past the page at `at`, and requests the next one of its partition.
-    fn advance(&mut self, at: Position, read: Read) -> Result<Page, Status> {
+    fn advance(&mut self, at: Position, read: Read) -> Result<Page, ScanError> {
         if at.after.is_empty() {
             self.plan.note_read(read.as_ref().is_ok_and(|(page, _)| page.entries.is_empty()));
         }
@@ -352,7 +351,7 @@ impl<B: DataPath> Pager<B> {
                 let gap = if at.after.is_empty() { Gap::Missing } else { Gap::Incomplete };
                 (MergedPage::default(), Some(gap))
             }
-            Err(failure) => return Err(refused(&self.backend, &failure)),
+            Err(failure) => return Err(ScanError::unread(&self.backend, &failure)),
         };
         entries.retain(|(key, _)| key.bytes().starts_with(prefix));
         if let Some(after) = next_page(next, &at.after, prefix)? {
@@ -446,7 +445,7 @@ async fn read_pages<B: DataPath>(
     due: CancellationToken,
     timeout: Duration,
     before: Before,
-) -> Result<Fetched, Status> {
+) -> Result<Fetched, ScanError> {
     let is_raw = matches!(before, Before::Snapshot);
     let replayed = match before {
         Before::Ignore | Before::Snapshot => Ok(None),
@@ -459,8 +458,7 @@ async fn read_pages<B: DataPath>(
     let (before, is_replayed) = match replayed {
         Ok(mark) => (mark, true),
         Err(_) if query.partial => (Some(JournalMark::Busy), false),
-        Err(NotReplayed::Unread(failure)) => return Err(refused(&backend, &failure)),
-        Err(NotReplayed::Failed(status)) => return Err(status),
+        Err(error) => return Err(error),
     };
     let reader = backend.clone();
     let read = move |query| read_page(reader.clone(), query, timeout, is_raw);
@@ -542,14 +540,4 @@ pub(in crate::ports) fn group_prefix(stored: &Bytes) -> Option<Bytes> {
 /// The name of the group with this prefix, which is the database and `GROUP{GROUP}`.
 pub(super) fn group_name(prefix: &Bytes) -> Bytes {
     prefix.slice(1..prefix.len() / 2)
-}
-
-/// Why there is no page. A walk begins only where the cluster is known: a worker that then speaks of none does not serve yet, or
-/// no longer.
-pub(super) fn refused(backend: &impl DataPath, failure: &Failure) -> Status {
-    if failure.reason != Reason::NotBootstrapped {
-        return error::failed(failure, &Action::Get);
-    }
-    let because = Some(backend.status().not_ready_because).filter(|it| !it.is_empty());
-    error::not_serving(because.as_deref().unwrap_or("it is starting or stopping"))
 }

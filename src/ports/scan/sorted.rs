@@ -11,9 +11,10 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use tonic::Status;
 
+use super::error::ScanError;
 use super::expired;
 use super::order::{KeyOrder, group_of};
-use super::pager::{Selection, refused};
+use super::pager::Selection;
 use super::show::{Scope, Show};
 use super::unindexed::Unindexed;
 use crate::base::types::{Key, Partition, Wall};
@@ -211,7 +212,7 @@ impl<B: DataPath> Sorted<B> {
             if at >= wanted {
                 continue;
             }
-            let page = result.map_err(|failure| refused(&self.backend, &failure))?;
+            let page = result.map_err(|failure| ScanError::unread(&self.backend, &failure))?;
             bytes += size(&page);
             pages.insert(at, page);
             while bytes > WAVE_BYTES

@@ -12,7 +12,8 @@ use futures_util::future::ready;
 use futures_util::{StreamExt as _, stream};
 use tonic::Status;
 
-use super::pager::{Selection, refused};
+use super::error::ScanError;
+use super::pager::Selection;
 use crate::base::types::{Key, Partition};
 use crate::ports::admission::memory::{Account, Charge, ChargeStage, Need, Pool};
 use crate::ports::error;
@@ -72,7 +73,8 @@ impl Unindexed {
         let in_time = stream::iter(reads).take_while(|_| ready(began.elapsed() < SLICE));
         let (mut results, mut bytes) = (in_time.map(read).buffer_unordered(READS), self.bytes());
         while let Some((partition, result)) = results.next().await {
-            bytes += self.append(partition, result.map_err(|failure| refused(backend, &failure))?);
+            let page = result.map_err(|failure| ScanError::unread(backend, &failure))?;
+            bytes += self.append(partition, page);
             if !self.charge.try_resize(bytes, Need::Lasting) {
                 return Err(error::no_memory(backend.pool()));
             }

@@ -283,7 +283,7 @@ impl Walk {
         let ended = loop {
             let page = match pager.next().await {
                 Ok(Some(page)) => page,
-                ended => break ended.map(drop),
+                ended => break ended.map(drop).map_err(Status::from),
             };
             if self.is_late() {
                 break Err(error::out_of_time("scan"));

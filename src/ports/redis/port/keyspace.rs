@@ -211,8 +211,12 @@ impl<'a, B: NodeApi> Walk<'a, B> {
         first: u16,
         order: Order,
     ) -> Result<Self, Failure> {
-        let refused =
-            |it| unavailable(node, &register_failed(RegisterError::NotStarted(it), &node.backend));
+        let refused = |it| {
+            unavailable(
+                node,
+                register_failed(RegisterError::NotStarted(it), &node.backend).message(),
+            )
+        };
         let view = node.backend.view().ok_or_else(|| refused(Refusal::NotBootstrapped))?;
         let (partitions, place) = (view.partitions(), node.walks.acquire().await.ok());
         let names_group = register_item::is_item(prefix);
@@ -252,7 +256,7 @@ impl<'a, B: NodeApi> Walk<'a, B> {
         if !tab::gather(pool, WALK_BYTES + self.gathered, *timeout).await {
             return Err(Failure::new(Cause::Overloaded, "the node is overloaded"));
         }
-        let page = self.pages.next().await.map_err(|it| unavailable(self.node, &it))?;
+        let page = self.pages.next().await.map_err(|it| unavailable(self.node, it.message()))?;
         let Some(Page { partition, entries, .. }) = page else { return Ok(None) };
         let found = entries.into_iter().filter_map(|(key, record)| {
             let value = RegisterState::of(&record).value?;
@@ -293,7 +297,7 @@ fn memory_of(name: &Reply) -> usize {
     size_of::<Reply>() + name.size()
 }
 
-fn unavailable<B: NodeApi>(node: &Node<B>, status: &tonic::Status) -> Failure {
+fn unavailable<B: NodeApi>(node: &Node<B>, why: &str) -> Failure {
     let cause = if node.is_cut_off() { Cause::CutOff } else { Cause::Unavailable };
-    node.in_mode(Failure::new(cause, status.message()))
+    node.in_mode(Failure::new(cause, why))
 }
