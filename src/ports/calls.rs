@@ -103,12 +103,12 @@ impl Default for Calls {
 
 impl Calls {
     /// Times a call of a method until it is answered.
-    pub(super) fn time<A>(self: &Arc<Self>, method: &'static Method, answer: A) -> Timed<A> {
+    pub(super) fn time<A>(self: &Arc<Self>, method: Method, answer: A) -> Timed<A> {
         Timed { calls: self.clone(), method, began: Instant::now(), answer, ended: false }
     }
 
     /// Counts a call that was refused before it reached a service.
-    pub(super) fn count_refused(&self, method: &Method, code: Code) {
+    pub(super) fn count_refused(&self, method: Method, code: Code) {
         let meter = self.meter(method);
         meter.durations[code as usize].record_time(Duration::ZERO);
         meter.results.add(error::result_of_code(code));
@@ -165,16 +165,16 @@ impl Calls {
         sum
     }
 
-    fn meter(&self, method: &Method) -> &Meter {
+    fn meter(&self, method: Method) -> &Meter {
         if method.is_ours() { &self.meters[method.number()] } else { &self.other }
     }
 
     /// The durations of the successful calls, and all results, of some methods.
     fn methods(
         &self,
-        is_included: impl Fn(&Method) -> bool,
+        is_included: impl Fn(Method) -> bool,
     ) -> impl Iterator<Item = (&Histogram, &ResultCounts)> {
-        let meters = METHODS.iter().filter(move |it| is_included(it)).map(|it| self.meter(it));
+        let meters = Method::all().filter(move |it| is_included(*it)).map(|it| self.meter(it));
         meters.map(|it| (&it.durations[Code::Ok as usize], &it.results))
     }
 
@@ -187,7 +187,7 @@ impl Calls {
         let help = "Duration of client calls in seconds, by method and status. For streaming calls, the \
              time to the first response.";
         let family = page.family("rpc_server_call_duration_seconds", Kind::Histogram, help);
-        let ours = METHODS.iter().filter(|it| it.is_ours()).map(|it| (it.name, self.meter(it)));
+        let ours = Method::all().filter(|it| it.is_ours()).map(|it| (it.name, self.meter(it)));
         for (name, meter) in ours.chain([(OTHER, &self.other)]) {
             for (status, durations) in STATUSES.iter().zip(&meter.durations) {
                 if *status != STATUSES[Code::Ok as usize] && durations.count() == 0 {
@@ -227,7 +227,7 @@ impl Calls {
             ),
         ] {
             let family = page.family(metric, Kind::Counter, help);
-            for method in METHODS.iter().filter(|it| it.category == category) {
+            for method in Method::all().filter(|it| it.category == category) {
                 self.meter(method).results.write(method.short_name(), family);
             }
         }
@@ -241,7 +241,7 @@ impl Calls {
 /// A call under way.
 pub(super) struct Timed<A> {
     calls: Arc<Calls>,
-    method: &'static Method,
+    method: Method,
     began: Instant,
     answer: A,
     ended: bool,
@@ -287,7 +287,7 @@ impl<A> Drop for Timed<A> {
 struct Streamed {
     body: Body,
     calls: Arc<Calls>,
-    method: &'static Method,
+    method: Method,
     /// Cancelled, until the trailers say otherwise.
     result: RequestResult,
 }

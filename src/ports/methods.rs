@@ -6,11 +6,19 @@
 //! - [`Tally`]: does the console count the call as a read or as a write of keys?
 //! - [`Property::HeldAfterStall`]: does the call wait for its cancellation after a stall?
 
+use std::ops::Deref;
+
 use super::admission::access::{Rule, UNKNOWN_ROUTE};
 use crate::base::metrics::Tally;
 
+/// A position in [`METHODS`], or past its end in [`UNKNOWN`]. It dereferences to its [`Row`].
+///
+/// With a reference in its place, the compiler cannot prove that a call's future is `Send`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Method(usize);
+
 #[derive(Debug)]
-pub(crate) struct Method {
+pub(crate) struct Row {
     /// Such as `coterie.v1.Kv/Get`.
     pub(crate) name: &'static str,
     /// The start of the name, such as `coterie.v1.Kv/`.
@@ -80,7 +88,7 @@ macro_rules! table {
     ($($service:literal, $category:ident {
         $($name:literal, $rule:expr, $tally:expr, $handler:ident, [$($property:ident),*];)*
     })*) => {
-        &[$($(Method {
+        &[$($(Row {
             name: concat!($service, "/", $name),
             prefix: concat!($service, "/"),
             category: Category::$category,
@@ -93,7 +101,7 @@ macro_rules! table {
 }
 
 /// Searched in order, so the most frequent calls come first.
-pub(crate) static METHODS: &[Method] = table! {
+pub(crate) static METHODS: &[Row] = table! {
     "coterie.v1.Kv", Kv {
         "Get", Rule::Read, Tally::Read, KvGet, [Small];
         "Set", Rule::Write, Tally::Write, KvSet, [Small, HeldAfterStall];
@@ -186,28 +194,41 @@ pub(crate) static METHODS: &[Method] = table! {
     }
 };
 
-static UNKNOWN: Method = Method::unknown(false);
-/// A node without a cluster refuses this like any call for keys, so that a newer client tries another node.
-static UNKNOWN_FOR_KEYS: Method = Method::unknown(true);
+/// The second is for a service of keys. A node without a cluster refuses it like any call for keys, so that a newer
+/// client tries another node.
+static UNKNOWN: [Row; 2] = [Row::unknown(false), Row::unknown(true)];
 
 impl Method {
     /// The method that a request's path names. Its category says if it is unknown.
-    pub(crate) fn at(path: &str) -> &'static Self {
+    pub(crate) fn at(path: &str) -> Self {
         let name = path.strip_prefix('/').unwrap_or_default();
-        if let Some(method) = METHODS.iter().find(|it| it.name == name) {
-            method
-        } else if METHODS.iter().any(|it| it.is_for_keys() && name.starts_with(it.prefix)) {
-            &UNKNOWN_FOR_KEYS
-        } else {
-            &UNKNOWN
+        if let Some(number) = METHODS.iter().position(|it| it.name == name) {
+            return Self(number);
         }
+        let is_for_keys = METHODS.iter().any(|it| it.is_for_keys() && name.starts_with(it.prefix));
+        Self(METHODS.len() + usize::from(is_for_keys))
+    }
+
+    /// Every known method.
+    pub(crate) fn all() -> impl Iterator<Item = Self> {
+        (0..METHODS.len()).map(Self)
     }
 
     /// The position of a known method in [`METHODS`].
-    pub(crate) fn number(&self) -> usize {
-        (std::ptr::from_ref(self).addr() - METHODS.as_ptr().addr()) / size_of::<Self>()
+    pub(crate) fn number(self) -> usize {
+        self.0
     }
+}
 
+impl Deref for Method {
+    type Target = Row;
+
+    fn deref(&self) -> &Row {
+        METHODS.get(self.0).unwrap_or_else(|| &UNKNOWN[self.0 - METHODS.len()])
+    }
+}
+
+impl Row {
     /// The name of a known method without its service, such as `Get`.
     pub(crate) fn short_name(&self) -> &'static str {
         &self.name[self.prefix.len()..]

@@ -29,7 +29,7 @@ struct Renewing {
 /// Checks a call's credentials, and attaches its [`Grant`]. Without security it admits all calls.
 pub(crate) fn admit(
     security: Option<&Security>,
-    method: &Method,
+    method: Method,
     head: &mut Parts,
     usage: &Usage,
 ) -> Result<Audit, Status> {

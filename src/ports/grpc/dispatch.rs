@@ -139,12 +139,12 @@ impl<B: NodeApi> Dispatch<B> {
     /// is cancelled.
     pub(crate) async fn call(
         &self,
+        method: Method,
         request: Request<RequestBody>,
         usage: Arc<Usage>,
         hold: Option<CancellationToken>,
     ) -> Response<Body> {
         let (mut head, body) = request.into_parts();
-        let method = Method::at(head.uri.path());
         let is_for_keys = method.is_for_keys();
         let audit = match guard::admit(self.security.as_ref(), method, &mut head, &usage) {
             Ok(audit) => audit,
@@ -200,14 +200,14 @@ impl<B: NodeApi> Dispatch<B> {
     }
 
     /// Charges the call's own overhead. Watches, and probes without credentials, must leave room for other calls.
-    fn charge_call(&self, method: &Method, head: &Parts) -> Result<(), Status> {
+    fn charge_call(&self, method: Method, head: &Parts) -> Result<(), Status> {
         let is_lasting = method.is(Property::Lasting) || self.is_open_probe(method);
         let need = if is_lasting { Need::Lasting } else { Need::Urgent };
         let bytes = CALL_BYTES + head.headers.values().map(HeaderValue::len).sum::<usize>();
         if tab::try_resize(bytes, need) { Ok(()) } else { Err(error::no_memory(&self.pool)) }
     }
 
-    async fn route(&self, method: &Method, head: Parts, request: Received) -> Response<Body> {
+    async fn route(&self, method: Method, head: Parts, request: Received) -> Response<Body> {
         if method.handler != Handler::Tonic && !head.headers.contains_key(&gzip::ENCODING) {
             let message = request.only_message();
             macro_rules! unary_methods {
@@ -242,7 +242,7 @@ impl<B: NodeApi> Dispatch<B> {
         self.route_through_tonic(method, head, request).await
     }
 
-    fn route_through_tonic(&self, method: &Method, mut head: Parts, request: Received) -> Pending {
+    fn route_through_tonic(&self, method: Method, mut head: Parts, request: Received) -> Pending {
         let mut body = Body::new(request);
         if gzip::take_header(&mut head.headers) {
             let bytes_max = self.limits(method).bytes_max;
@@ -292,7 +292,7 @@ impl<B: NodeApi> Dispatch<B> {
         self.keys.settings.request_bytes_max()
     }
 
-    fn limits(&self, method: &Method) -> Limits<'_> {
+    fn limits(&self, method: Method) -> Limits<'_> {
         let bytes_max = if method.is_for_keys() {
             self.request_bytes_max()
         } else if self.is_open_probe(method) {
@@ -304,15 +304,14 @@ impl<B: NodeApi> Dispatch<B> {
     }
 
     /// Whether a call needs no credentials, although others do.
-    fn is_open_probe(&self, method: &Method) -> bool {
+    fn is_open_probe(&self, method: Method) -> bool {
         self.security.is_some() && method.category == Category::Health
     }
 }
 
 /// Whether a call takes little CPU time, so that it may delay the other calls of its connection.
-pub(crate) fn is_small(request: &Request<RequestBody>) -> bool {
-    Method::at(request.uri().path()).is(Property::Small)
-        && !request.headers().contains_key(&gzip::ENCODING)
+pub(crate) fn is_small(method: Method, request: &Request<RequestBody>) -> bool {
+    method.is(Property::Small) && !request.headers().contains_key(&gzip::ENCODING)
 }
 
 /// Abandons a call at its client's deadline.

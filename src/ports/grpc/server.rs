@@ -21,6 +21,7 @@ use super::dispatch::{Dispatch, is_small};
 use crate::ports::admission::usage::STREAMS_PER_CONNECTION;
 use crate::ports::grpc::inline::{Executor, SmallCalls};
 use crate::ports::grpc::request_body::RequestBody;
+use crate::ports::methods::Method;
 use crate::ports::node::NodeApi;
 use crate::ports::transport::backlog::Backlog;
 use crate::ports::transport::closing::Closing;
@@ -90,10 +91,11 @@ async fn serve_connection<B: NodeApi>(
     let executor = calls.executor();
     let service = service_fn(move |request: hyper::Request<hyper::body::Incoming>| {
         let request = request.map(RequestBody::new);
-        executor.expect(is_small(&request));
+        let method = Method::at(request.uri().path());
+        executor.expect(is_small(method, &request));
         let (dispatch, usage, hold) = (dispatch.clone(), usage.clone(), backlog.hold());
         // The future takes kilobytes, and spawning it would copy it several times.
-        Box::pin(async move { Ok::<_, !>(dispatch.call(request, usage, hold).await) })
+        Box::pin(async move { Ok::<_, !>(dispatch.call(method, request, usage, hold).await) })
     });
     let builder = builder(calls.executor());
     let stream = TokioIo::new(WithoutEmptyFrames::new(stream));
