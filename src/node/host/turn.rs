@@ -135,15 +135,12 @@ impl<C: HostedWorker> Shared<C> {
 
     /// Reads on a reader's thread.
     fn read_and_wait(self: &Arc<Self>, index: usize, token: Token, space: Space, key: &[u8]) {
-        let around = &self.around;
-        let Ok(found) = catch_unwind(AssertUnwindSafe(|| around.store.get(space, key))) else {
-            return around.ending.defect("a read of the store has panicked");
-        };
+        let Some(found) = self.guard("a read", |store| store.get(space, key)) else { return };
         self.recorder.sizes.note(space, key, found.as_ref().ok().and_then(Option::as_ref));
         let is_large = matches!(&found, Ok(Some(stored)) if stored.len() > POSTED_BYTES_MAX);
         let answer = WorkerInput::ReadDone(token, found.map_err(|error| self.read_failed(&error)));
         if is_large {
-            let _context = around.runtime.enter();
+            let _context = self.around.runtime.enter();
             self.turn(index, |turn| turn.input(answer));
         } else {
             self.post(index, answer);
@@ -176,6 +173,15 @@ impl<C: HostedWorker> Shared<C> {
 }
 
 impl<C> Shared<C> {
+    /// Stops the node if `read` panics, because the worker would wait for its answer for ever.
+    fn guard<T>(&self, what: &str, read: impl FnOnce(&dyn Store) -> T) -> Option<T> {
+        let answer = catch_unwind(AssertUnwindSafe(|| read(&*self.around.store))).ok();
+        if answer.is_none() {
+            self.around.ending.defect(&format!("{what} of the store has panicked"));
+        }
+        answer
+    }
+
     fn read_failed(&self, error: &StoreError) -> ReadFailed {
         if let Some(others) = self.quiet.allow() {
             let source = std::error::Error::source(error).map(ToString::to_string);
@@ -513,10 +519,7 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
     ) {
         let (host, index) = (self.host.clone(), self.index);
         let job: pool::Job = Box::new(move || {
-            let Ok(page) = catch_unwind(AssertUnwindSafe(|| read(&*host.around.store))) else {
-                // The worker would wait for this page for ever.
-                return host.around.ending.defect("a scan of the store has panicked");
-            };
+            let Some(page) = host.guard("a scan", read) else { return };
             for (key, stored) in page.iter().flat_map(|page| &page.entries) {
                 host.recorder.sizes.note(space, key, Some(stored));
             }
