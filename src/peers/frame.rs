@@ -223,34 +223,20 @@ fn seal(frame: &mut [u8], kind: u8) {
 }
 
 /// Reads the frames of one direction of one stream.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Decoder {
     /// Whether the preamble has been seen.
     begun: bool,
-    /// Payload bytes of a frame: small until the peer is known.
-    frame_bytes_max: usize,
-    /// The same for a message in chunks, which is buffered outside the request pool.
-    message_bytes_max: usize,
+    /// Whether the peer's hello has been accepted.
+    is_trusted: bool,
     /// The message that is being reassembled, and its announced length.
     partial: Option<(BytesMut, usize)>,
-}
-
-impl Default for Decoder {
-    fn default() -> Self {
-        Self {
-            begun: false,
-            frame_bytes_max: HELLO_BYTES_MAX,
-            message_bytes_max: HELLO_BYTES_MAX,
-            partial: None,
-        }
-    }
 }
 
 impl Decoder {
     /// Raises the size limits. Call it once the peer's hello is accepted.
     pub fn trust(&mut self) {
-        self.frame_bytes_max = FRAME_BYTES_MAX;
-        self.message_bytes_max = MESSAGE_BYTES_MAX;
+        self.is_trusted = true;
     }
 
     /// Takes the next frame off the front of `read`, if all of it is there.
@@ -279,13 +265,18 @@ impl Decoder {
         let wanted = match read.get(..4) {
             Some(length) if self.begun => {
                 let length = u32::from_le_bytes(length.try_into().unwrap_or_default()) as usize;
-                (HEADER + length.min(self.frame_bytes_max)).saturating_sub(read.len())
+                (HEADER + length.min(self.limit(FRAME_BYTES_MAX))).saturating_sub(read.len())
             }
             _ => 0,
         };
         if read.capacity() - read.len() < wanted.max(READ_BYTES_MIN) {
             read.reserve(wanted.max(READ_BYTES));
         }
+    }
+
+    /// Frames and chunked messages are buffered outside the request pool, so an unknown peer may send only small ones.
+    fn limit(&self, trusted_bytes_max: usize) -> usize {
+        if self.is_trusted { trusted_bytes_max } else { HELLO_BYTES_MAX }
     }
 
     /// Consumes the preamble once it is complete. A foreign protocol fails at its first wrong byte.
@@ -312,7 +303,7 @@ impl Decoder {
         let Some(mut header) = read.get(..HEADER) else { return Ok(None) };
         let (length, crc) = (header.get_u32_le() as usize, header.get_u32_le());
         // The checksum does not cover the length, so bound it before waiting for that many bytes.
-        if length > self.frame_bytes_max {
+        if length > self.limit(FRAME_BYTES_MAX) {
             return Err(FrameError::TooLarge(length as u64));
         }
         if read.len() < HEADER + length {
@@ -362,7 +353,7 @@ impl Decoder {
         let total = payload.try_get_u32_le();
         let total = total.map_err(|_| FrameError::OutOfPlace("a first chunk has no length"))?;
         let total = total as usize;
-        if total > self.message_bytes_max {
+        if total > self.limit(MESSAGE_BYTES_MAX) {
             return Err(FrameError::TooLarge(total as u64));
         }
         if payload.is_empty() || payload.len() >= total {

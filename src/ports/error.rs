@@ -44,19 +44,10 @@ struct Told {
 
 /// The status of an op that failed.
 pub(crate) fn failed(failure: &Failure, action: &Action) -> Status {
-    match failure.zone_shortage {
-        Some(why) => failed_as(&told_of_zones(why), why.to_string(), failure, action),
-        None => failed_as(&told(failure.reason), failure.reason.to_string(), failure, action),
-    }
-}
-
-/// The status of a register write that was not started because of `replication.min_zones`.
-pub(super) fn refused_for_zones(why: ZoneShortage, message: String) -> Status {
-    let Told { name, code, retry_after } = told_of_zones(why);
-    status(name, code, message, nothing_begun(), retry_after)
-}
-
-fn failed_as(told: &Told, cause: String, failure: &Failure, action: &Action) -> Status {
+    let (told, cause) = match failure.zone_shortage {
+        Some(why) => (told_of_zones(why), why.to_string()),
+        None => (told(failure.reason), failure.reason.to_string()),
+    };
     let code = match (failure.maybe_applied, told.code) {
         (true, Code::Unavailable) => Code::DeadlineExceeded,
         (_, code) => code,
@@ -73,6 +64,12 @@ fn failed_as(told: &Told, cause: String, failure: &Failure, action: &Action) -> 
         }
     };
     status(told.name, code, message, metadata(failure, safe), delay)
+}
+
+/// The status of a register write that was not started because of `replication.min_zones`.
+pub(super) fn refused_for_zones(why: ZoneShortage, message: String) -> Status {
+    let Told { name, code, retry_after } = told_of_zones(why);
+    status(name, code, message, nothing_begun(), retry_after)
 }
 
 /// The status of a request that was refused before anything was begun.

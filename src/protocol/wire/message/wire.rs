@@ -198,7 +198,7 @@ fn encode_read(read: &ReadRequest, out: &mut impl Write) {
 
 fn decode_read(tag: u8, allowance: Allowance, r: &mut Reader) -> Result<ReadRequest, DecodeError> {
     Ok(ReadRequest {
-        call: CallId(r.u64()?),
+        call: decode_call(r)?,
         key: decode_key(r)?,
         hint_for: option(r, decode_name)?,
         known: option(r, |r| {
@@ -221,7 +221,7 @@ fn encode_write(write: &WriteRequest, out: &mut impl Write) {
 
 fn decode_write(r: &mut Reader) -> Result<WriteRequest, DecodeError> {
     Ok(WriteRequest {
-        call: CallId(r.u64()?),
+        call: decode_call(r)?,
         key: decode_key(r)?,
         hint_for: option(r, decode_name)?,
         round: RoundNumber(r.varint()?),
@@ -330,7 +330,7 @@ fn encode_scan(scan: &ScanRequest, out: &mut impl Write) {
 
 fn decode_scan(tag: u8, r: &mut Reader) -> Result<ScanRequest, DecodeError> {
     Ok(ScanRequest {
-        call: CallId(r.u64()?),
+        call: decode_call(r)?,
         after: r.bytes()?,
         bytes_max: r.u32()?,
         filter: if tag == 20 { decode_filter(r)? } else { ScanFilter::default() },
@@ -465,7 +465,7 @@ fn decode_forward(
     allowance: Allowance,
     r: &mut Reader,
 ) -> Result<ForwardRequest, DecodeError> {
-    let (call, session, sequence) = (CallId(r.u64()?), r.u64()?, r.u64()?);
+    let (call, session, sequence) = (decode_call(r)?, r.u64()?, r.u64()?);
     let (deadline, key) = (Mono(r.u64()?), decode_key(r)?);
     let consistency = match r.u8()? {
         1 => Consistency::One,
