@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The directories of the workspace's other packages.
+/// The directories of the packages outside `src`.
 pub const MEMBERS: [&str; 3] = ["bench", "chaos", "sim"];
 
 pub fn root() -> &'static Path {

@@ -1,9 +1,7 @@
-//! Checks of the repository's own files: the manual, the layers and the stages of CI.
+//! Checks of the repository's own files: the manual, the structure of the source and the stages of CI.
 
 mod docs;
 mod files;
-mod layers;
 mod losses;
-mod modules;
-mod packages;
 mod stages;
+mod structure;

@@ -28,7 +28,7 @@ fn compiled(root: &Path, files: &[PathBuf]) -> BTreeSet<PathBuf> {
         let name = file.strip_prefix(root).unwrap().to_str().unwrap();
         let parts: Vec<_> = name.split('/').collect();
         let parts = &parts[usize::from(MEMBERS.contains(&parts[0]))..];
-        matches!(parts, ["src", "lib.rs"] | ["tests", _] | ["tests", _, "main.rs"])
+        matches!(parts, ["src", .., "lib.rs"] | ["tests", _] | ["tests", _, "main.rs"])
     };
     let mut pending: Vec<_> = files.iter().filter(is_crate_root).cloned().collect();
     let mut found = BTreeSet::new();
