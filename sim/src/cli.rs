@@ -1,14 +1,14 @@
 //! The command line of `coterie-sim`.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::ops::Range;
 use std::process::ExitCode;
 
 use clap::error::ErrorKind;
 use clap::{CommandFactory as _, Parser};
 use coterie::base::collections::SmallMap;
-use coterie::cli::exit::is_broken_pipe;
-use coterie::cli::term::{self, Output, ProgressMeter};
+use coterie::base::text::{count, grouped};
 use coterie::protocol::defect::SeededDefect;
 use serde::Serialize;
 
@@ -19,6 +19,7 @@ use crate::report::summary::{Report, RunStats};
 use crate::report::totals::{Counters, Levels, Totals};
 use crate::run::draw::{Preset, RunConfig};
 use crate::story::Story;
+use crate::term::{self, Output, Progress};
 use crate::workload::sequential::Judged;
 
 /// Test the protocol in a deterministic simulation with injected faults
@@ -228,16 +229,16 @@ pub fn main() -> ExitCode {
     match simulate(&args) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
-        Err(error) if is_broken_pipe(&error) => ExitCode::SUCCESS,
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => ExitCode::SUCCESS,
         Err(error) => {
-            term::note(format_args!("error: {error:#}"));
+            term::note(format_args!("error: {error}"));
             ExitCode::FAILURE
         }
     }
 }
 
 /// Returns whether all invariants held.
-fn simulate(args: &SimArgs) -> anyhow::Result<bool> {
+fn simulate(args: &SimArgs) -> io::Result<bool> {
     let faults = args.faults.as_ref().map(|list| list.0.clone());
     let options = RunConfig {
         preset: args.preset().map_or(Preset::Mixed, |it| it.0),
@@ -268,7 +269,7 @@ impl SimArgs {
     }
 }
 
-fn one(seed: u64, args: &SimArgs, options: &RunConfig) -> anyhow::Result<bool> {
+fn one(seed: u64, args: &SimArgs, options: &RunConfig) -> io::Result<bool> {
     let (report, totals) = run_and_shrink(seed, options);
     let (good, stats) = (report.violations.is_empty(), report.stats);
     if let Some((_, flag)) = args.preset() {
@@ -282,21 +283,15 @@ fn one(seed: u64, args: &SimArgs, options: &RunConfig) -> anyhow::Result<bool> {
     Ok(good)
 }
 
-fn many(args: &SimArgs, options: &RunConfig) -> anyhow::Result<bool> {
-    let progress = ProgressMeter::start("simulating", Some(args.seeds), "seeds");
-    let show = |done, failed: &[u64]| {
-        let which: Vec<String> = failed.iter().map(u64::to_string).collect();
-        let colon = if failed.is_empty() { "" } else { ": " };
-        let count = failed.len();
-        progress.show(done, &format!("seeds, {count} with violations{colon}{}", which.join(", ")));
-    };
+fn many(args: &SimArgs, options: &RunConfig) -> io::Result<bool> {
+    let progress = Progress::start(args.seeds);
+    let show = |done, failed: &[u64]| progress.show(done, failed);
     let threads = match args.threads {
         0 => std::thread::available_parallelism().map_or(1, std::num::NonZero::get),
         threads => threads,
     };
     let seeds = args.first..args.first.saturating_add(args.seeds);
     let (summary, totals) = run_seeds(seeds, threads, options, &show);
-    progress.finish();
     let (good, seeds) = (summary.failures.is_empty(), summary.seeds);
     if args.hashes {
         for (seed, hash) in totals.hashes {
@@ -377,14 +372,14 @@ impl PresetDocument {
         }
     }
 
-    fn print(&self, args: &SimArgs) -> anyhow::Result<()> {
+    fn print(&self, args: &SimArgs) -> io::Result<()> {
         if args.output == Output::Json {
             term::json(self)?;
             return Ok(());
         }
         self.trace.iter().try_for_each(term::line)?;
         for (case, runs) in &self.covered {
-            term::line(format_args!("{:>7}  {case}", term::grouped(*runs)))?;
+            term::line(format_args!("{:>7}  {case}", grouped(*runs)))?;
         }
         if args.registers {
             term::line(calls(&self.registers))?;
@@ -394,7 +389,7 @@ impl PresetDocument {
         for (seed, failure) in &self.failures {
             term::line(format_args!("seed {seed}: {failure}\n  {}", self.shrunk[seed]))?;
         }
-        let (seeds, failed) = (term::count(self.seeds, "seed"), self.failures.len());
+        let (seeds, failed) = (count(self.seeds, "seed"), self.failures.len());
         term::line(format_args!("{seeds}, {failed} failed"))?;
         Ok(())
     }

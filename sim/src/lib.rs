@@ -54,6 +54,7 @@ mod scenarios;
 mod shrink;
 mod sick;
 mod story;
+mod term;
 mod verdict;
 mod workload;
 mod world;
