@@ -6,5 +6,5 @@ use std::process::ExitCode;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    coterie::cli::main()
+    coterie::cli::main(env!("COTERIE_BUILD_COMMIT"))
 }

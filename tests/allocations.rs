@@ -53,7 +53,7 @@ fn serve(directory: &Path) -> ExitCode {
             write!(stream.unwrap(), "{}", stats.allocations + stats.reallocations).unwrap();
         }
     });
-    coterie::cli::main()
+    coterie::cli::main("")
 }
 
 #[tokio::main(flavor = "current_thread")]

@@ -86,12 +86,12 @@ use std::sync::LazyLock;
 use clap::error::{ContextKind, ContextValue};
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
-use crate::health::OWN_COMMIT;
+use crate::node::COMMIT;
 use exit::Exit;
 use runtime::on_one_thread;
 
 static VERSION: LazyLock<String> = LazyLock::new(|| {
-    let commit = (!OWN_COMMIT.is_empty()).then(|| format!(" ({OWN_COMMIT})"));
+    let commit = COMMIT.get().filter(|hash| !hash.is_empty()).map(|hash| format!(" ({hash})"));
     format!("{}{}", env!("CARGO_PKG_VERSION"), commit.unwrap_or_default())
 });
 
@@ -164,8 +164,11 @@ enum Command {
 }
 
 /// Parses the flags of this process, runs the command and reports how it ended.
-pub fn main() -> ExitCode {
+///
+/// `commit` labels this build in `--version` and in the status of a node.
+pub fn main(commit: &'static str) -> ExitCode {
     crate::config::budget::allocator::start_small();
+    COMMIT.get_or_init(|| commit);
     let words: Vec<OsString> = std::env::args_os().collect();
     if words.get(1).is_some_and(|word| word == "--version") {
         zone_lookup::run_if_asked();

@@ -12,6 +12,7 @@ use futures_util::FutureExt as _;
 use tokio::net::UdpSocket;
 use tokio_util::sync::CancellationToken;
 
+use super::LOG_TARGET;
 use super::clock::SystemClock;
 use super::mailbox::{Letters, Mail, Mailbox};
 use super::seeds::{RESOLVE_EVERY, RESOLVE_EVERY_SETTLED, Resolver, Seed};
@@ -291,8 +292,8 @@ impl<C: ControlCore> Driver<C> {
             ControlEffect::View(view) => self.outlet.view(view),
             ControlEffect::Reachability(peer, is) => self.outlet.reachability(peer, is),
             ControlEffect::Conditions(conditions) => self.outlet.conditions(conditions),
-            ControlEffect::Log(Level::Warn, line) => tracing::warn!("{line}"),
-            ControlEffect::Log(Level::Info, line) => tracing::info!("{line}"),
+            ControlEffect::Log(Level::Warn, line) => tracing::warn!(target: LOG_TARGET, "{line}"),
+            ControlEffect::Log(Level::Info, line) => tracing::info!(target: LOG_TARGET, "{line}"),
             ControlEffect::Stop(reason) => self.outlet.stop(reason),
             ControlEffect::ComeBack(reason) => self.outlet.come_back(reason),
             ControlEffect::Decommissioned(reason) => self.outlet.decommissioned(reason),
@@ -354,7 +355,7 @@ impl<C: ControlCore> Driver<C> {
 
     fn warn(&self, line: std::fmt::Arguments<'_>) {
         if let Some(others) = self.quiet.allow() {
-            tracing::warn!(others, "{line}");
+            tracing::warn!(target: LOG_TARGET, others, "{line}");
         }
     }
 

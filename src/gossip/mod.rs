@@ -27,3 +27,6 @@ pub use clock::SystemClock;
 pub use driver::{ControlCore, Gossip, Options, Outlet};
 pub use mailbox::{Mail, Mailbox, Report};
 pub use seeds::{Seed, SeedError};
+
+/// The manual shows this name for `log.level`.
+const LOG_TARGET: &str = "coterie::gossip";

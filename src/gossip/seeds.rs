@@ -5,6 +5,7 @@ use std::fmt;
 use std::net::{Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
+use super::LOG_TARGET;
 use crate::peers::quiet::Quiet;
 
 /// Between two resolutions while nodes are still missing.
@@ -116,7 +117,7 @@ impl Resolver {
                 Err(error) => {
                     if let Some(others) = self.quiet.allow() {
                         let error = format!("{:#}", anyhow::Error::new(error));
-                        tracing::warn!(%seed, %error, others, "cannot use a seed");
+                        tracing::warn!(target: LOG_TARGET, %seed, %error, others, "cannot use a seed");
                     }
                 }
             }

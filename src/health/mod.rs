@@ -55,7 +55,7 @@ pub(crate) use document::{Grade, Health, Row};
 pub(crate) use judge::has_no_room;
 pub use judge::{Judgement, judge};
 pub(crate) use only_copy::{in_sync_without, removal_risks};
-pub(crate) use report::{OWN_COMMIT, for_control};
+pub(crate) use report::for_control;
 pub use restart::Scope;
 pub(crate) use skew::label as skew_label;
 pub(crate) use under_way::UnderWay;

@@ -7,9 +7,6 @@ use crate::proto::{NodeReport, NotReadyCause, ReplicaState, StatusResponse};
 use crate::protocol::control;
 use crate::protocol::wire::message::PlacementTag;
 
-/// The commit of this build, or an empty text if it is unknown.
-pub(crate) const OWN_COMMIT: &str = env!("COTERIE_BUILD_COMMIT");
-
 /// What the control core decides joins and healing by.
 pub(crate) fn for_control(report: &NodeReport) -> control::NodeReport {
     // A node that is full, joining or leaving still serves its replicas.

@@ -27,8 +27,14 @@ mod telemetry;
 mod tests;
 mod top;
 
+use std::sync::OnceLock;
+
 pub(crate) use lifecycle::ending::{ComesBack, Failed};
 pub(crate) use lifecycle::enforced;
 pub(crate) use lifecycle::ports::Reserved;
 pub(crate) use lifecycle::run::run_server;
 pub(crate) use lifecycle::start::seeds;
+
+/// The commit of this build, which is empty if it is unknown. The binary sets it at its start. As a
+/// constant, it would make every edit recompile this crate.
+pub(crate) static COMMIT: OnceLock<&str> = OnceLock::new();

@@ -38,7 +38,7 @@ pub(super) fn request(
 ) -> ExportMetricsServiceRequest {
     let span = Span { since: nanos(since), now: nanos(now) };
     let scope = InstrumentationScope {
-        name: env!("CARGO_PKG_NAME").to_owned(),
+        name: "coterie".to_owned(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         ..InstrumentationScope::default()
     };

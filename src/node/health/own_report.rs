@@ -9,7 +9,8 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::base::sync::lock;
 use crate::config::Config;
-use crate::health::{OWN_COMMIT, from_core, now_ms};
+use crate::health::{from_core, now_ms};
+use crate::node::COMMIT;
 use crate::node::lifecycle::wires::Switchboard;
 use crate::ports::calls::Calls;
 use crate::proto::{DiskUsage, NodeReport, PeerObservations, PortState, ReplicaState, Workload};
@@ -65,7 +66,7 @@ pub(crate) fn read(
     };
     let mut report = NodeReport {
         wall_ms: now_ms(),
-        commit: OWN_COMMIT.to_owned(),
+        commit: COMMIT.get().copied().unwrap_or_default().to_owned(),
         disk: disk(store, &settings.node.data),
         replica: Some(replica),
         peers: Some(peers),
