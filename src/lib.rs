@@ -69,6 +69,10 @@ pub mod ports;
 #[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod telemetry;
 
+// The thread pool.
+#[cfg(feature = "server")]
+mod pool;
+
 // The settings of a node.
 #[cfg(feature = "server")]
 #[cfg_attr(not(internal_docs), doc(hidden))]
@@ -89,6 +93,7 @@ pub mod peers;
 pub mod store;
 
 // Certificates, keys, users and the audit log.
+#[cfg(feature = "server")]
 #[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod security;
 

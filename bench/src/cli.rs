@@ -4,8 +4,7 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser};
 use coterie::cli::runtime::on_threads;
-use coterie::cli::term;
-use coterie::cli::{args, exit};
+use coterie::cli::{args, exit, term};
 
 use crate::compare::{self, CompareArgs};
 use crate::rows::flags::{self, RunArgs};

@@ -11,13 +11,12 @@ use clap::{Args, Parser, Subcommand};
 use crate::credentials::Credentials;
 use crate::fault::Fault;
 use crate::history::{History, Repairs, faults};
-use crate::report;
 use crate::run::{self, Job};
 use crate::scenario::{Durability, Scenario, TargetKind};
 use crate::sick_node::{self, Way};
 use crate::spelling::parse_span;
 use crate::verdict::{Judged, Verdict};
-use crate::zones;
+use crate::{report, zones};
 
 /// Wrong usage; clap uses the same code.
 const USAGE: u8 = 2;

@@ -13,7 +13,6 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::backups::Operator;
 use crate::caller::Nodes;
 use crate::carts::{self, Shop};
-use crate::compare;
 use crate::credentials::Credentials;
 use crate::fault::Fault;
 use crate::history::backups::Backups;
@@ -23,14 +22,13 @@ use crate::history::{Event, Header, History, Recorder, say};
 use crate::nemesis::{Director, Health, Watch};
 use crate::proxy::Proxy;
 use crate::ranges::RangeClients;
-use crate::registers;
 use crate::repairs::RepairWatch;
-use crate::restore;
 use crate::scenario::{Network, REPLICAS, Scenario, TargetKind};
 use crate::settle::Settle;
 use crate::target::{Docker, Kubernetes, Local, Plan, Target, Valkey};
 use crate::transfers::Banks;
 use crate::workload::{Load, Mix};
+use crate::{compare, registers, restore};
 
 /// How long the load runs before the first and after the last fault at least.
 const CALM: Duration = Duration::from_secs(1);

@@ -59,6 +59,9 @@ mod verdict;
 mod workload;
 mod world;
 
+#[cfg(test)]
+use coterie::protocol::{step::Conditions, worker::WorkerInput};
+
 pub use self::model::tally::{FaultCounts, FaultKind};
 pub use self::model::trace::TraceMode;
 pub use self::observer::violation::{Check, Violation};
@@ -69,8 +72,6 @@ use self::run::draw::{Preset, RunConfig};
 pub use self::scenarios::script::{Begun, KeptDisk, Scenario};
 pub use self::story::Story;
 pub use self::world::state::{Counts, Tap};
-#[cfg(test)]
-use coterie::protocol::{step::Conditions, worker::WorkerInput};
 
 /// Tells a worker that its node has begun a planned shutdown.
 #[cfg(test)]

@@ -6,8 +6,6 @@ pub(crate) mod consistency;
 pub(crate) mod files;
 pub mod item;
 #[cfg(feature = "server")]
-pub(crate) mod keepalive;
-#[cfg(feature = "server")]
 pub mod linearizability;
 #[cfg(feature = "server")]
 pub(crate) mod memory_part;

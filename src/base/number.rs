@@ -103,8 +103,9 @@ impl Decimal {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     fn key(text: &str) -> String {
         Decimal::parse(text.as_bytes()).unwrap().sort_key()

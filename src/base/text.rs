@@ -27,7 +27,7 @@ pub fn coarse(millis: u64) -> String {
 #[cfg(feature = "server")]
 #[must_use]
 pub fn grouped(n: u64) -> String {
-    indicatif::HumanCount(n).to_string()
+    if n < 1000 { n.to_string() } else { format!("{},{:03}", grouped(n / 1000), n % 1000) }
 }
 
 /// The bytes as text if they are UTF-8, else in base64.

@@ -57,7 +57,7 @@ pub struct Credentials {
 pub struct Secret(String);
 
 /// What is shown in place of a [`Secret`].
-pub const REDACTED: &str = crate::security::secrets::REDACTED;
+pub const REDACTED: &str = crate::client::security::secrets::REDACTED;
 
 impl Credentials {
     /// Reads the variables that `variable` returns.

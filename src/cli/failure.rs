@@ -235,8 +235,9 @@ fn credentials_advice(reason: &str) -> Option<&'static str> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use std::io;
+
+    use super::*;
 
     #[test]
     fn causes_are_listed_and_repetitions_are_not() {

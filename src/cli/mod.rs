@@ -85,10 +85,10 @@ use std::sync::LazyLock;
 
 use clap::error::{ContextKind, ContextValue};
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
-
-use crate::node::COMMIT;
 use exit::Exit;
 use runtime::on_one_thread;
+
+use crate::node::COMMIT;
 
 static VERSION: LazyLock<String> = LazyLock::new(|| {
     let commit = COMMIT.get().filter(|hash| !hash.is_empty()).map(|hash| format!(" ({hash})"));
@@ -204,7 +204,9 @@ fn usage_error(error: clap::Error, words: &[OsString]) -> ExitCode {
     let shown = |word: &OsString| term::shown(word.as_encoded_bytes()).into();
     let shown: Vec<OsString> = words.iter().map(shown).collect();
     let text = error.to_string();
-    if (!term::is_watched() || shown == words) && crate::security::secrets::redact(&text) == text {
+    if (!term::is_watched() || shown == words)
+        && crate::client::security::secrets::redact(&text) == text
+    {
         error.exit();
     }
     // clap mixes its own colour codes with the arguments, so let it quote the escaped ones.

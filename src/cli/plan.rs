@@ -10,8 +10,7 @@ use super::args::Show;
 use super::exit::{self, Coded, Exit};
 use super::nodes::{ask_any, client};
 use crate::base::collections::{InsertAll as _, SmallMap};
-use crate::cli::term::table;
-use crate::cli::term::{self, Output};
+use crate::cli::term::{self, Output, table};
 use crate::client::Client;
 use crate::health::capacity;
 use crate::proto::{

@@ -12,9 +12,8 @@ use super::exit::{self, Coded, Exit};
 use super::local_path;
 use crate::backup::salvage::{DirectoryReport, Salvage};
 use crate::backup::{Incomplete, Manifest, Writer, ranges};
-use crate::cli::term::{self, Output, ProgressMeter};
-
 use crate::base::types::Wall;
+use crate::cli::term::{self, Output, ProgressMeter};
 
 /// Make a backup from the data directories that survive a lost majority
 #[derive(Args, Debug)]

@@ -9,10 +9,9 @@ use serde::Serialize;
 use super::address_book::AddressBook;
 use super::credentials::Credentials;
 use super::exit::{Coded, Exit};
-use crate::cli::term::table;
-use crate::cli::term::{self, Output};
+use crate::cli::term::{self, Output, table};
+use crate::client::security::secrets::redact_setting;
 use crate::config::{Config, ConfigError, Effective};
-use crate::security::secrets::redact_setting;
 
 /// How long a starting node waits for DNS. Kubernetes caches a pod's record for up to 30 s.
 const DNS_WAIT: Duration = Duration::from_secs(30);

@@ -83,8 +83,11 @@ pub fn json(value: &impl serde::Serialize) -> anyhow::Result<()> {
 /// Prints a line on standard error, without any secret that it quotes.
 pub fn note(text: impl Display) {
     let text = text.to_string();
-    let _ =
-        writeln!(Escaping::new(io::stderr().lock()), "{}", crate::security::secrets::redact(&text));
+    let _ = writeln!(
+        Escaping::new(io::stderr().lock()),
+        "{}",
+        crate::client::security::secrets::redact(&text)
+    );
 }
 
 /// A key or value as part of a message on standard error. On a terminal, it stays on one line.

@@ -17,8 +17,8 @@ use tokio::net::TcpStream;
 
 use super::runtime::on_one_thread;
 use crate::cli::term;
+use crate::client::security::{Roots, client_config, connect};
 use crate::config::ZONE_FILE;
-use crate::security::{Roots, client_config, connect};
 use crate::store::replace_file;
 
 const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";

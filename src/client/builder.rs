@@ -18,7 +18,7 @@ use super::ring::Router;
 use super::tls::Tls;
 use super::transport::{self, HTTPS, without_scheme};
 use super::zone::Zone;
-use crate::security::{NODE_DOMAIN, node_server_name};
+use crate::client::security::{NODE_DOMAIN, node_server_name};
 
 /// The options and credentials of a [`Client`].
 ///

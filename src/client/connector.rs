@@ -24,7 +24,7 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
 use super::tls::{TLS_WRONG_NAME, Tls};
-use crate::security::Stream;
+use crate::client::security::Stream;
 
 /// The head start of each health check over the next. A healthy node on the same network answers
 /// within it, so most connections need only one check.

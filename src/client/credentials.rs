@@ -12,7 +12,8 @@ use rustls::ClientConfig;
 use tonic::codegen::http::HeaderValue;
 
 use crate::base::sync::lock;
-use crate::security::{self, Identity, Roots, Token};
+use crate::client::security;
+use crate::client::security::{Identity, Roots, Token};
 
 /// The ALPN name of HTTP/2.
 pub(super) const HTTP2: &[u8] = b"h2";

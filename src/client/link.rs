@@ -5,7 +5,8 @@
 //! reading of the node's clock on their connection. An ordinary channel reconnects unnoticed, so a [`Link`]
 //! connects only once, and is then replaced.
 
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 

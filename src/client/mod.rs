@@ -81,13 +81,12 @@ pub mod registers;
 mod results;
 mod ring;
 mod scan;
+pub(crate) mod security;
 mod sending;
 mod sort_key;
 mod stub;
 mod throttle;
 mod tls;
-#[cfg(test)]
-mod tls_tests;
 mod trace;
 pub(crate) mod transport;
 mod update;

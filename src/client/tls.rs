@@ -11,8 +11,9 @@ use tonic::codegen::http::uri::{Authority, Uri};
 
 use super::credentials::{Credentials, HTTP2};
 use crate::base::sync::lock;
+use crate::client::security;
+use crate::client::security::Stream;
 use crate::proto::MemberStatus;
-use crate::security::{self, Stream};
 
 /// The reason of an error if the server's certificate is expired, foreign or malformed.
 pub(crate) const TLS_UNTRUSTED_CERTIFICATE: &str = "TLS_UNTRUSTED_CERTIFICATE";

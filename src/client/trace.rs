@@ -5,8 +5,9 @@
 //! none here, and without a provider of this process the caller's own is what nodes are told.
 
 use opentelemetry::global::{self, BoxedSpan};
-use opentelemetry::trace::{Span, SpanContext, SpanKind, Status as Outcome};
-use opentelemetry::trace::{TraceContextExt, Tracer as _};
+use opentelemetry::trace::{
+    Span, SpanContext, SpanKind, Status as Outcome, TraceContextExt, Tracer as _,
+};
 use opentelemetry::{Context, KeyValue};
 use tonic::Status;
 use tonic::metadata::MetadataMap;

@@ -3,7 +3,8 @@
 //! A node that is cut off from the other zones still answers, with refusals or unchecked writes. Either
 //! demotes it. Only the background refresh restores it, so no call is spent on a probe.
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 
 use futures_util::FutureExt as _;

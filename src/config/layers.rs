@@ -14,7 +14,7 @@ use super::values::{Label, Parse, Raw};
 use super::{file, otel, slips};
 use crate::base::collections::SmallMap;
 use crate::base::spelling::distance;
-use crate::security::secrets::{REDACTED, holds_secret, if_ordinary, redact_setting};
+use crate::client::security::secrets::{REDACTED, holds_secret, if_ordinary, redact_setting};
 use crate::store::DataDirectory;
 
 /// All settings with their meaning, units and defaults.

@@ -53,9 +53,9 @@ pub(crate) use self::values::{HEALING_TIME_MAX, is_heal_after};
 pub use self::values::{LogFormat, Seed};
 use crate::base::collections::ColdSort as _;
 use crate::base::types::NodeName;
+use crate::client::security::secrets::redact_setting;
+pub use crate::client::security::{Mode as SecurityMode, SecuritySettings};
 use crate::protocol::control::Consent;
-use crate::security::secrets::redact_setting;
-pub use crate::security::{Mode as SecurityMode, SecuritySettings};
 
 /// The largest `limits.value_bytes`.
 pub(crate) const VALUE_BYTES_MAX: u64 = 16 << 20;

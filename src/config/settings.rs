@@ -9,8 +9,8 @@ use super::sections::{
     Listen, Log, Membership, NodeSettings, Replication, Runtime, Scrub, Storage, Telemetry,
     Timeouts,
 };
+use crate::client::security::SecuritySettings;
 use crate::protocol::control::Consent;
-use crate::security::SecuritySettings;
 
 /// The settings of one node, by section.
 #[derive(Clone, Debug, PartialEq)]

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use super::units;
 use crate::base::types::{NAME_BYTES_MAX, NodeId, NodeName};
+use crate::client::security::{Mode, node_server_name};
 use crate::protocol::ring::zones::MinZones;
 use crate::protocol::wire::feature::FeatureLevel;
-use crate::security::{Mode, node_server_name};
 use crate::store::Durability;
 
 /// A value as a layer gives it. The environment and flags give only text.

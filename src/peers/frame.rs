@@ -384,8 +384,9 @@ impl Decoder {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     fn message(out: &mut BytesMut, bytes: &[u8]) {
         encode_message(out, |out| out.put_slice(bytes)).unwrap();

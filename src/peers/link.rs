@@ -82,8 +82,8 @@ pub(super) enum Ended {
 
 impl From<std::io::Error> for Ended {
     fn from(error: std::io::Error) -> Self {
-        match security::tls_error(&error) {
-            Some(cause) => Self::Tls(security::describe(cause)),
+        match crate::client::security::tls_error(&error) {
+            Some(cause) => Self::Tls(crate::client::security::describe(cause)),
             None => Self::Io(error),
         }
     }

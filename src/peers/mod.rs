@@ -36,6 +36,7 @@ pub(crate) mod free_ports;
 mod golden_tests;
 mod handshakes;
 mod inbox;
+pub(crate) mod keepalive;
 mod link;
 mod liveness;
 mod pool;

@@ -5,7 +5,8 @@
 //! A queue accepts a message while it is below its bound, so it can exceed that by one message.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 
 use crate::base::memory_part::MemoryPart;
 

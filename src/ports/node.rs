@@ -20,15 +20,15 @@ use crate::proto::{
     AcceptedRollback, ClusterView, CollectRequest, InspectRegisterResponse, NodeReport,
     StatusResponse,
 };
-use crate::protocol::control::PolicyRefused;
-use crate::protocol::control::{AdminCommand, Agreed, FeatureReport, PolicyChange, Refusal};
+use crate::protocol::control::{
+    AdminCommand, Agreed, FeatureReport, PolicyChange, PolicyRefused, Refusal,
+};
 use crate::protocol::model::deadline::Clocks;
 use crate::protocol::model::names::{Listing, NameQuery};
 use crate::protocol::model::op::{Failure, Op, Outcome};
 use crate::protocol::model::quorum::Consistency;
 use crate::protocol::model::register::{self, RegisterError, RegisterResult};
-use crate::protocol::model::scan::Agreement;
-use crate::protocol::model::scan::{ProbeQuery, RangeScan, ScanQuery};
+use crate::protocol::model::scan::{Agreement, ProbeQuery, RangeScan, ScanQuery};
 use crate::protocol::ring::placement::{Placement, View};
 use crate::protocol::step::{MergedPage, ReadFailed};
 use crate::protocol::worker::inspect::Inspection;

@@ -9,8 +9,7 @@ use super::admission::access::Grant;
 use super::error;
 use crate::base::metrics::RequestResult;
 use crate::health::top::origin::Origin;
-use crate::health::top::slow_log::client_details;
-use crate::health::top::slow_log::{Asked, OK, SlowLog};
+use crate::health::top::slow_log::{Asked, OK, SlowLog, client_details};
 
 /// Records its call when it is dropped, if that was slow. The default records nothing.
 #[derive(Default)]

@@ -56,10 +56,6 @@ use std::net::SocketAddr;
 
 use bytes::Bytes;
 
-use self::wire::messages::ControlMessage;
-use super::wire::codec::DecodeError;
-use crate::base::types::{Boot, NodeName, Wall};
-
 pub use self::absences::Departure;
 pub use self::command::{AdminCommand, Agreed, Refusal};
 pub(crate) use self::connections::discovery::{SeedKind, Site};
@@ -99,9 +95,12 @@ pub use self::topology::report::{ChangeReport, GaveWay, Waits};
 pub(crate) use self::topology::situation::{Disks, Outlook, Room, Situation};
 pub use self::upgrade::FeatureReport;
 pub(crate) use self::upgrade::level_to_store;
+use self::wire::messages::ControlMessage;
 pub(crate) use self::wire::messages::{Hello, Said};
 pub use self::wire::messages::{MemberState, Trackers};
 pub(crate) use self::wire::note::Policy;
+use super::wire::codec::DecodeError;
+use crate::base::types::{Boot, NodeName, Wall};
 
 /// A message that asks whether a peer serves calls for its report. A build that serves them intercepts it in its
 /// driver. Older builds drop it without a warning, as a message from an unknown process.

@@ -7,14 +7,14 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use subtle::ConstantTimeEq as _;
 
-use super::certificate::normal_serial;
-use super::error::{Error, Result};
-use super::files;
-use super::revoked::{Issuer, Revoked};
-use super::secrets::TOKEN_PREFIX;
-use super::token::{Hash, sha256};
 use crate::base::collections::SmallMap;
 use crate::base::text::hex;
+use crate::client::security::certificate::normal_serial;
+use crate::client::security::error::{Error, Result};
+use crate::client::security::files;
+use crate::client::security::revoked::{Issuer, Revoked};
+use crate::client::security::secrets::TOKEN_PREFIX;
+use crate::client::security::token::{Hash, sha256};
 
 const HASH_PREFIX: &str = "sha256:";
 const HEADER: &str = "\

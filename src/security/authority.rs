@@ -8,12 +8,12 @@ use rcgen::{
 };
 use rustls::pki_types::ServerName;
 
-use super::certificate::Certificate;
-use super::error::{Error, Result};
-use super::files;
-use super::settings::NODE_DOMAIN;
-use super::token::sha256;
 use crate::base::text::hex;
+use crate::client::security::certificate::Certificate;
+use crate::client::security::error::{Error, Result};
+use crate::client::security::files;
+use crate::client::security::settings::NODE_DOMAIN;
+use crate::client::security::token::sha256;
 
 /// The common name of every CA that this module creates starts with this.
 pub(super) const CA_NAME_PREFIX: &str = "Coterie CA ";

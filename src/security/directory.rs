@@ -19,18 +19,19 @@ use serde::Serialize;
 
 use super::access::{Access, AccessFile, User, hash_text};
 use super::authority::{Authority, CA_NAME_PREFIX, CertificateOptions, Request};
-use super::certificate::{Certificate, normal_serial};
-use super::chain::{Chain, is_ca_expiry};
-use super::error::{Error, Result, date};
-use super::files::{self, Batch, failed};
 use super::keyring::{Keyring, generate_key, key_in};
-use super::pem::{Roots, certificates, leaf, leaf_first};
-use super::settings::{ACCESS_FILE, CA_FILE, KEYRING_FILE, SHARED_STEM};
 use super::shared_names::SharedNames;
-use super::token::Token;
-use super::usage::Usage;
 use crate::base::collections::{SmallMap, SmallSet};
 use crate::base::types::NodeName;
+use crate::client::security::certificate::{Certificate, normal_serial};
+use crate::client::security::chain::{Chain, is_ca_expiry};
+use crate::client::security::error::{Error, Result, date};
+use crate::client::security::files;
+use crate::client::security::files::{Batch, failed};
+use crate::client::security::pem::{Roots, certificates, leaf, leaf_first};
+use crate::client::security::settings::{ACCESS_FILE, CA_FILE, KEYRING_FILE, SHARED_STEM};
+use crate::client::security::token::Token;
+use crate::client::security::usage::Usage;
 
 /// In place of a node's name: one certificate for all nodes.
 pub(crate) const WILDCARD: &str = "*";

@@ -266,9 +266,9 @@ mod tests {
 
     use proptest::prelude::*;
 
-    use super::super::settings::Mode;
     use super::super::testing::Fixture;
     use super::*;
+    use crate::client::security::settings::Mode;
     use crate::security::Step;
 
     const PING: Bytes = Bytes::from_static(b"a ping that is longer than a header");

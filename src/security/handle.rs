@@ -5,17 +5,20 @@ use std::time::Duration;
 use std::{fmt, io, thread};
 
 use rustls::pki_types::UnixTime;
+use tokio::net::TcpStream;
 use tokio::sync::watch;
+use tokio_rustls::TlsAcceptor;
 
 use super::access::Principal;
 use super::caller::{AuthError, Caller};
-use super::error::{Error, Result, date};
 use super::reload::{Contents, Loader};
-use super::settings::{Mode, SecuritySettings};
-use super::snapshot::Snapshot;
+use super::snapshot::{Port, Snapshot};
 use crate::base::metrics::{Kind, Page};
 use crate::base::sync::lock;
 use crate::base::types::NodeName;
+use crate::client::security::error::{Error, Result, date};
+use crate::client::security::settings::{Mode, SecuritySettings};
+use crate::client::security::stream::{Stream, is_tls};
 
 /// Files are polled because Kubernetes replaces them by swapping a symbolic link. A change applies
 /// once two polls agree, so that a half-written file is not used.
@@ -168,4 +171,13 @@ fn poll(shared: &Weak<Shared>) {
         drop(security);
         thread::sleep(POLL_EVERY);
     }
+}
+
+/// Completes the handshake if the other side starts one. The caller decides about plaintext.
+pub(crate) async fn accept(tcp: TcpStream, security: &Security, port: Port) -> io::Result<Stream> {
+    if !is_tls(&tcp).await? {
+        return Ok(Stream::Plain(tcp));
+    }
+    let acceptor = TlsAcceptor::from(security.current().server(port));
+    Ok(Stream::Tls(Box::new(acceptor.accept(tcp).await?.into())))
 }

@@ -7,9 +7,9 @@ use base64::engine::general_purpose::STANDARD;
 use chacha20poly1305::aead::{Aead as _, Payload};
 use chacha20poly1305::{KeyInit as _, XChaCha20Poly1305, XNonce};
 
-use super::error::{Error, Result};
-use super::files;
-use super::token::random_secret;
+use crate::client::security::error::{Error, Result};
+use crate::client::security::files;
+use crate::client::security::token::random_secret;
 
 /// Long enough that random nonces never repeat.
 const NONCE_BYTES: usize = 24;

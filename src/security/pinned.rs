@@ -10,10 +10,10 @@ use rustls::server::ParsedCertificate;
 use rustls::server::danger::ClientCertVerifier as _;
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, SignatureScheme};
 
-use super::certificate::Certificate;
-use super::pem::{Identity, Roots};
-use super::usage::Verified;
-use super::verify::{KeyPossession, NamedServer, client_config};
+use crate::client::security::certificate::Certificate;
+use crate::client::security::pem::{Identity, Roots};
+use crate::client::security::usage::Verified;
+use crate::client::security::verify::{KeyPossession, NamedServer, client_config};
 
 #[derive(Debug)]
 struct PinnedServer(NamedServer);

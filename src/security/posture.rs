@@ -3,7 +3,7 @@
 use rustls::pki_types::UnixTime;
 
 use super::handle::Security;
-use super::settings::Mode;
+use crate::client::security::settings::Mode;
 use crate::proto::{CertificateExpiry, SecurityState};
 
 impl Security {

@@ -6,18 +6,18 @@ use std::sync::Arc;
 use rustls::pki_types::UnixTime;
 
 use super::access::Access;
-use super::chain::Chain;
-use super::error::{Error, Result};
-use super::files;
 use super::keyring::Keyring;
-use super::pem::{Identity, Roots};
-use super::revoked::Revoked;
-use super::settings::Paths;
 use super::snapshot::Material;
-use super::token::{Hash, sha256};
-use super::verify::Trust;
 use crate::base::metrics::{Kind, Page};
 use crate::base::text::hex;
+use crate::client::security::chain::Chain;
+use crate::client::security::error::{Error, Result};
+use crate::client::security::files;
+use crate::client::security::pem::{Identity, Roots};
+use crate::client::security::revoked::Revoked;
+use crate::client::security::settings::Paths;
+use crate::client::security::token::{Hash, sha256};
+use crate::client::security::verify::Trust;
 
 /// Enough of a hash to tell two versions of a file apart.
 const SHOWN_HASH_BYTES: usize = 6;

@@ -6,14 +6,15 @@ use std::path::Path;
 use rustls::pki_types::UnixTime;
 
 use super::access::{Access, AccessFile, RevokedCertificate, User};
-use super::certificate::{Certificate, normal_serial};
 use super::directory::{Directory, check_node_name, check_user_name, client_stem, node_stem};
-use super::error::{Error, Result};
-use super::files::{self, Batch};
-use super::pem::{certificates, leaf};
-use super::revoked::{Issuer, Revoked};
-use super::settings::SHARED_STEM;
 use crate::base::collections::SmallSet;
+use crate::client::security::certificate::{Certificate, normal_serial};
+use crate::client::security::error::{Error, Result};
+use crate::client::security::files;
+use crate::client::security::files::Batch;
+use crate::client::security::pem::{certificates, leaf};
+use crate::client::security::revoked::{Issuer, Revoked};
+use crate::client::security::settings::SHARED_STEM;
 
 /// A serial number of this many digits is random, so no other CA has issued it. It is revoked
 /// without its issuer.

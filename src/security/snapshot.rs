@@ -11,12 +11,12 @@ use rustls::server::danger::ClientCertVerifier;
 use rustls::{ClientConfig, ServerConfig};
 
 use super::access::Access;
-use super::certificate::Certificate;
-use super::chain::Chain;
-use super::error::Result;
 use super::keyring::Keyring;
-use super::pem::{Identity, PROVIDER, Roots, client_builder};
-use super::verify::{KeyPossession, Trust};
+use crate::client::security::certificate::Certificate;
+use crate::client::security::chain::Chain;
+use crate::client::security::error::Result;
+use crate::client::security::pem::{Identity, PROVIDER, Roots, client_builder};
+use crate::client::security::verify::{KeyPossession, Trust};
 
 /// With `h2`, a gRPC client gets far enough to be told that it has the wrong port.
 const ADMIN_PROTOCOLS: &[&[u8]] = &[b"http/1.1", b"http/1.0", b"h2"];

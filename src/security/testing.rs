@@ -4,11 +4,11 @@ use tempfile::TempDir;
 
 use super::authority::CertificateOptions;
 use super::directory::Directory;
-use super::error::Result;
 use super::handle::Security;
 use super::revocation::{Revocation, Target};
-use super::settings::{Mode, SecuritySettings};
 use crate::base::types::NodeName;
+use crate::client::security::error::Result;
+use crate::client::security::settings::{Mode, SecuritySettings};
 
 pub(crate) struct Fixture {
     pub(crate) directory: Directory,

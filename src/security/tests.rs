@@ -18,6 +18,10 @@ use super::testing::Fixture;
 use super::*;
 use crate::base::metrics::{self, Page};
 use crate::base::types::NodeName;
+use crate::client::security::{
+    Error, Identity, Mode, Roots, SecuritySettings, Stream, Token, client_config, connect,
+    describe_io, is_not_tls, pem,
+};
 
 const DAY: Duration = Duration::from_hours(24);
 const STEPS: [Step; 3] = [Step::Add, Step::Use, Step::Remove];
@@ -76,7 +80,7 @@ async fn handshake(
 }
 
 fn version_1_file(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/x509-v1").join(name)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures/x509-v1").join(name)
 }
 
 fn version_1_chain(names: &[&str]) -> Vec<CertificateDer<'static>> {

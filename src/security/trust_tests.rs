@@ -11,12 +11,13 @@ use rcgen::{
 use rustls::client::danger::ServerCertVerifier as _;
 use rustls::pki_types::{CertificateDer, UnixTime, alg_id};
 
-use super::certificate::x509;
-use super::pem::certificates;
 use super::testing::Fixture;
 use super::tests::{assert_contains, metrics_of};
-use super::verify::NamedServer;
 use super::*;
+use crate::client::security::certificate::x509;
+use crate::client::security::pem::certificates;
+use crate::client::security::verify::NamedServer;
+use crate::client::security::{Error, Identity, Mode, Roots, describe, files, pem, version1};
 
 const DAY: u64 = 86_400;
 const USERS: &str = "[users.app]\nroles = ['admin']\ncommon_names = ['app']\n";
@@ -229,7 +230,7 @@ fn with_one_ca_a_revocation_stays_readable_for_older_builds() {
 
 #[test]
 fn an_issuer_matches_with_the_escapes_that_openssl_prints() {
-    use super::revoked::Issuer;
+    use crate::client::security::revoked::Issuer;
     assert!(Issuer::new(r"issuer=O = M\C3\BCller, CN = ca") == Issuer::new("O=Müller, CN=ca"));
 }
 

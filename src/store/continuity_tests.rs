@@ -1,8 +1,7 @@
 //! Mixes the files of a data directory from two moments, as copying does.
 
-use std::assert_matches;
-use std::fs;
 use std::path::{Path, PathBuf};
+use std::{assert_matches, fs};
 
 use bytes::Bytes;
 use rand::{RngExt as _, SeedableRng as _};

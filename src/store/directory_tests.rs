@@ -3,8 +3,9 @@
 use std::assert_matches;
 use std::os::unix::fs::PermissionsExt;
 
-use super::*;
 use proptest::prelude::*;
+
+use super::*;
 
 fn name(text: &str) -> NodeName {
     NodeName::new(text).unwrap()

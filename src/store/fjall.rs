@@ -32,7 +32,6 @@ use super::background::Background;
 use super::block_cache::CacheSize;
 use super::blocks::Reach;
 use super::checkpoint::Checkpoints;
-use super::compaction;
 use super::directory::sync_directory_of;
 use super::engine::{
     Change, DiskReserve, DiskSpace, Durability, Page, Space, Store, StoreError, assert_keys,
@@ -47,7 +46,7 @@ use super::reclaim::Reclaimer;
 use super::tables::is_system_error;
 use super::trees::{ABSENT, Trees};
 use super::values::{ReadFault, Separation, Stub};
-use super::{admission, layout};
+use super::{admission, compaction, layout};
 use crate::base::files::private;
 use crate::base::memory_part::MemoryPart;
 use crate::base::sync::lock;

@@ -3,10 +3,9 @@
 //! Closing the engine syncs it, so a closed directory proves nothing. The tests simulate a kill by copying a directory
 //! in use, and a power loss or a bad disk by changing the copy.
 
-use std::assert_matches;
-use std::fs;
 use std::sync::mpsc::channel;
 use std::time::Duration;
+use std::{assert_matches, fs};
 
 use proptest::prelude::*;
 

@@ -129,8 +129,9 @@ fn checksum(place: &str, secret: Option<Secret>, body: &[u8]) -> u32 {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     fn point(number: u64, clock: u64) -> CommitPoint {
         CommitPoint { number: CommitNumber(number), clock: Stamp(clock) }

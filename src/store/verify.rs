@@ -6,11 +6,10 @@ use std::path::Path;
 use super::continuity::{self, Findings, Unreadable};
 use super::journal::{self, JournalError};
 use super::loss::Loss;
-use super::manifest;
 use super::paths::NAMES_ID;
 use super::point::Secret;
 use super::tables::{TableError, Tables, USUAL_IDS, is_system_error};
-use super::values;
+use super::{manifest, values};
 
 /// The engine's own files. It takes a directory without the first for a new one.
 const VERSION: &str = "version";

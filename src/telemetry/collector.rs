@@ -19,7 +19,8 @@ use tonic::{Request, Status};
 
 use super::variables::{Signal, Variables};
 use crate::base::sync::lock;
-use crate::security::{self, Error, Identity, Roots, Stream};
+use crate::client::security::{Error, Identity, Roots, Stream};
+use crate::security;
 
 const HTTPS_PORT: u16 = 443;
 /// A shorter word of a header is no credential, and hiding it would garble error messages.
@@ -178,7 +179,7 @@ impl TlsConnector {
         let roots = self.ca.as_deref().map_or_else(Roots::system, Roots::from_file);
         let roots = roots.map_err(|error| Error::new(format!("{error}; check {CA_FILE}")))?;
         let identity = self.identity.as_ref().map(|(cert, key)| Identity::from_files(cert, key));
-        Ok(security::client_config(&roots, identity.transpose()?.as_ref(), &[b"h2"]))
+        Ok(crate::client::security::client_config(&roots, identity.transpose()?.as_ref(), &[b"h2"]))
     }
 
     async fn connect(self) -> Result<TokioIo<Stream>, Error> {
@@ -194,8 +195,8 @@ impl TlsConnector {
     }
 
     async fn handshake(&self, tcp: TcpStream) -> Result<Stream, Error> {
-        let stream = security::connect(tcp, self.config()?, self.host.clone()).await;
-        stream.map_err(|error| Error::new(security::describe_io(&error)))
+        let stream = crate::client::security::connect(tcp, self.config()?, self.host.clone()).await;
+        stream.map_err(|error| Error::new(crate::client::security::describe_io(&error)))
     }
 }
 
@@ -220,8 +221,9 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
+    use crate::client::security::Mode;
     use crate::security::testing::Fixture;
-    use crate::security::{Mode, Port, Security};
+    use crate::security::{Port, Security};
 
     fn at(url: &str, variables: &mut Variables) -> Collector {
         Collector::configured(Signal::Metrics, Some(url), variables).unwrap().unwrap()

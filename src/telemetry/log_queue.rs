@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use tracing_appender::non_blocking::{NonBlocking, NonBlockingBuilder};
 
-use crate::security::secrets::redact;
+use crate::client::security::secrets::redact;
 
 /// Absorbs a burst of debug lines in a few MiB.
 const LINES_MAX: usize = 8192;

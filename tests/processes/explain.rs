@@ -1,10 +1,10 @@
 //! `explain` in trouble, held against what the disks hold: it must never call well what is not.
 
-use coterie::proto::StatusResponse;
 use std::path::Path;
 
 use anyhow::ensure;
 use coterie::base::types::{Key, NodeName};
+use coterie::proto::StatusResponse;
 use coterie::protocol::model::record::Sealed;
 use coterie::store::{self, Space, Store as _, StoreOptions};
 use serde_json::Value;

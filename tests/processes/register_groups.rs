@@ -1,6 +1,7 @@
 //! Transactions and queries of register groups, through the Rust client.
 
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use coterie::client::registers::{Change, Condition, Group, Item, Query, Registers, Step};

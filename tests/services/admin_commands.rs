@@ -5,8 +5,9 @@ use std::time::Duration;
 use coterie::base::types::NodeName;
 use coterie::client::{Client, Error, ErrorKind, Options};
 use coterie::health::from_core;
-use coterie::proto::{ApplyRequest, PlanRequest, RemoveRequest, RingChange};
-use coterie::proto::{MemberStatus, StatusResponse};
+use coterie::proto::{
+    ApplyRequest, MemberStatus, PlanRequest, RemoveRequest, RingChange, StatusResponse,
+};
 use coterie::protocol::control::{AdminCommand, Agreed, ChangeReport, GaveWay, Refusal, Waits};
 use coterie::protocol::ring::placement::PlanRefused;
 use coterie::protocol::ring::progress::Waiting;

@@ -8,10 +8,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use coterie::base::metrics::Page;
 use coterie::base::types::{
-    Actor, Boot, ClusterId, Dot, Key, NodeId, NodeName, Partition, RequestId, Stamp, TraceContext,
-    Wall,
+    Actor, Boot, ClusterId, Dot, Key, Mono, NodeId, NodeName, Now, Partition, RequestId, Stamp,
+    TraceContext, Wall,
 };
-use coterie::base::types::{Mono, Now};
 use coterie::client::{Client, Options};
 use coterie::health::top::merge::Reports;
 use coterie::health::top::slow_log::SlowLog;
@@ -23,8 +22,9 @@ use coterie::ports::node::{
 };
 use coterie::ports::{self, Pool, Settings};
 use coterie::proto::kv_client::KvClient;
-use coterie::proto::{ClusterView, CollectRequest, InspectRegisterResponse};
-use coterie::proto::{MemberStatus, NodeReport, StatusResponse};
+use coterie::proto::{
+    ClusterView, CollectRequest, InspectRegisterResponse, MemberStatus, NodeReport, StatusResponse,
+};
 use coterie::protocol::control::{
     AdminCommand, Agreed, FeatureReport, PolicyChange, PolicyRefused, Refusal,
 };

@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use coterie::client::{Client, ErrorKind, Options, ScanOptions, SetEntry};
 use coterie::proto::admin_client::AdminClient;
-use coterie::proto::{MemberStatus, StatusResponse};
-use coterie::proto::{SetRequest, StatusRequest};
+use coterie::proto::{MemberStatus, SetRequest, StatusRequest, StatusResponse};
 use tonic::{Code, Request};
 use tonic_types::StatusExt;
 

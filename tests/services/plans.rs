@@ -1,8 +1,9 @@
 //! What a change of the ring would come to, as one node tells it.
 
 use coterie::client::Error;
-use coterie::proto::{MemberStatus, StatusResponse};
-use coterie::proto::{NewWeight, NewZone, PlanRequest, PlanResponse, RingChange};
+use coterie::proto::{
+    MemberStatus, NewWeight, NewZone, PlanRequest, PlanResponse, RingChange, StatusResponse,
+};
 use tonic::Code;
 
 use crate::fake::{Fake, PARTITIONS};

@@ -72,9 +72,10 @@ fn promise([a, b]: [&Conditions; 2]) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use coterie::cli::harness::bench::request::Workload;
+
     use super::*;
     use crate::testing::shape;
-    use coterie::cli::harness::bench::request::Workload;
 
     #[test]
     fn a_comparison_says_what_it_does_not_prove() {

@@ -136,10 +136,11 @@ fn set_secure(side: &mut Side, secure: bool) {
 
 #[cfg(test)]
 mod tests {
+    use coterie::proto::Consistency;
+
     use super::*;
     use crate::stores::system::Kind;
     use crate::testing::shape;
-    use coterie::proto::Consistency;
 
     fn side() -> Side {
         let own = System::new("coterie", Kind::Coterie, "coterie".into(), 7400);

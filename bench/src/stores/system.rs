@@ -7,19 +7,17 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
 use coterie::cli::harness::bench::clients::Shape;
-use coterie::cli::harness::bench::link::Endpoints;
-use coterie::cli::harness::bench::link::Link as _;
+use coterie::cli::harness::bench::link::{Endpoints, Link as _};
 use coterie::cli::harness::cluster::{Cluster, Durability, POLL_INTERVAL, Place, Plan, Process};
 use coterie::cli::term;
 use coterie::client::Connection;
 use coterie::proto::Consistency;
 
 use super::etcd::{self, Etcd};
-use super::kvrocks;
 use super::link::StoreLink;
 use super::resp::Pool;
 use super::target::Target;
-use super::valkey;
+use super::{kvrocks, valkey};
 use crate::usage::{self, Nodes};
 
 /// The servers of a system, unless a row needs more.

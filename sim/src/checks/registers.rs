@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-pub(crate) use super::observed::Guarantees;
 use coterie::base::collections::{InsertAll as _, SmallMap};
 use coterie::base::linearizability::{self, HistoryVerdict};
 use coterie::protocol::model::register::RegisterKey;
 
+pub(crate) use super::observed::Guarantees;
 use super::observed::Observed;
 use super::{pipelines, slots};
 use crate::model::clock::Time;

@@ -593,9 +593,10 @@ impl Disk {
 mod tests {
     use std::assert_matches;
 
-    use super::*;
     use rand::SeedableRng;
     use rand::rngs::ChaCha8Rng;
+
+    use super::*;
 
     fn put(disk: &mut Disk, id: u64) {
         let key = Bytes::from(id.to_string());

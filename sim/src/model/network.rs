@@ -301,9 +301,10 @@ impl Network {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use rand::SeedableRng;
     use rand::rngs::ChaCha8Rng;
+
+    use super::*;
 
     #[test]
     fn a_cut_link_carries_nothing_and_only_in_its_direction() {

@@ -12,8 +12,7 @@ use coterie::base::collections::{SmallMap, SmallSet};
 use coterie::base::types::{Key, RequestId};
 use coterie::protocol::model::op::{Action, Op, Put};
 use coterie::protocol::model::quorum::Consistency;
-use coterie::protocol::model::record::FREED_BYTES_MIN;
-use coterie::protocol::model::record::REPLACES_MAX;
+use coterie::protocol::model::record::{FREED_BYTES_MIN, REPLACES_MAX};
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
 

@@ -21,13 +21,12 @@ use rand::RngExt;
 use super::state::World;
 use crate::model::brain::Brain;
 use crate::model::clock::Time;
-use crate::model::describe;
 use crate::model::disk::{Applied, CommitProgress, Source};
 use crate::model::event::{Asked, Event};
 use crate::model::node::{Process, Reports, Todo};
-use crate::model::program;
 use crate::model::tally::FaultKind;
 use crate::model::trace::Lane;
+use crate::model::{describe, program};
 
 /// A core that asks for a timer that is due at once is stepped again this much later.
 const TIMER_STEP: Time = 1;

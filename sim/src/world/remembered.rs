@@ -18,8 +18,7 @@ use coterie::protocol::stored::meta::partition_of;
 
 use super::state::World;
 use crate::model::describe;
-use crate::model::disk::Applied;
-use crate::model::disk::Disk;
+use crate::model::disk::{Applied, Disk};
 use crate::model::place::Place;
 use crate::observer::violation::Check;
 

@@ -87,8 +87,9 @@ impl Histogram {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     #[test]
     fn a_value_at_a_bound_is_within_it() {

@@ -92,9 +92,10 @@ impl Display for Number {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
     use crate::base::metrics::Histogram;
-    use std::time::Duration;
 
     #[test]
     fn a_page_is_what_the_format_says() {

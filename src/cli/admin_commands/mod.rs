@@ -16,8 +16,12 @@ mod wait;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use planned::Planned;
 use serde::Serialize;
+use space::SpaceArgs;
+use surplus::Surplus;
 use tokio::task::JoinSet;
+use wait::{Goal, LOOK_EVERY, WaitArgs, Watchers};
 
 use super::args::Show;
 use super::exit::{self, Coded, Exit};
@@ -33,10 +37,6 @@ use crate::proto::{
     Act, ApplyRequest, ClusterView, CollectRequest, MemberStatus, OrderResponse, OutlookRequest,
     PlanRequest, Problem, RemoveRequest, RingChange, StatusResponse,
 };
-use planned::Planned;
-use space::SpaceArgs;
-use surplus::Surplus;
-use wait::{Goal, LOOK_EVERY, WaitArgs, Watchers};
 
 /// A majority of members may have to agree: as long as that is given by the nodes, and a little more.
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);

@@ -4,6 +4,7 @@ mod document;
 mod report;
 
 use clap::Args;
+use document::Document;
 
 use super::exit::{self, Coded, Exit};
 use super::{local, shutdown};
@@ -11,7 +12,6 @@ use crate::cli::harness::cluster::{Cluster, Durability, Plan, temporary_dir};
 use crate::cli::harness::demo::report::Outcome;
 use crate::cli::harness::demo::run::{self, Scenario};
 use crate::cli::term::{self, Output};
-use document::Document;
 
 /// Kill nodes of a temporary cluster under load, and verify that no write is lost
 #[derive(Args, Debug)]

@@ -211,9 +211,10 @@ impl WriteVerdict {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use Fate::{Acknowledged, Refused, Unknown};
     use proptest::prelude::*;
+
+    use super::*;
 
     /// A history whose attempt `i` has the value `i`.
     fn history(fates: &[Fate]) -> History {

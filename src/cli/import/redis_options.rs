@@ -9,7 +9,8 @@ use rustls::ClientConfig;
 
 use crate::cli::exit::{Coded, Exit};
 use crate::cli::transfer::redis::{PASSWORD_VARIABLE, Server, Url};
-use crate::security::{self, Identity, Roots};
+use crate::client::security::{Identity, Roots};
+use crate::security;
 
 const HEADING: &str = "Redis";
 
@@ -98,7 +99,9 @@ impl RedisOptions {
         let identity = identity.transpose()?;
         Ok(match &self.redis_ca_file {
             Some(path) => security::pinning_config(Roots::from_file(path)?, identity.as_ref()),
-            None => security::client_config(&Roots::system()?, identity.as_ref(), &[]),
+            None => {
+                crate::client::security::client_config(&Roots::system()?, identity.as_ref(), &[])
+            }
         })
     }
 }

@@ -7,9 +7,9 @@ use super::args::{Command, Revoke, SecurityArgs};
 use crate::cli::confirm::confirm;
 use crate::cli::exit::Exit;
 use crate::cli::term::{self, Output};
+use crate::client::security::{Error, NODE_DOMAIN};
 use crate::security::{
-    CertificateOptions, Directory, Error, Inventory, NODE_DOMAIN, Revocation, Step, Target,
-    WILDCARD,
+    CertificateOptions, Directory, Inventory, Revocation, Step, Target, WILDCARD,
 };
 
 const COPY_ACCESS: &str = "It applies on each node that has the updated access.toml.";

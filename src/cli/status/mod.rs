@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use indicatif::HumanBytes;
+use rebuild::Rebuild;
 use serde::Serialize;
 
 use super::args::{self, Show};
@@ -15,11 +16,9 @@ use super::nodes::{self, ask_any, client};
 use crate::base::text::some_of;
 use crate::cli::term::{self, Output, coarse, table, yes_no};
 use crate::client::Client;
-use crate::health::headline;
 use crate::health::refusals::LISTED_MAX;
-use crate::health::{Build, Grade, Health, Row, capacity, skew_label};
+use crate::health::{Build, Grade, Health, Row, capacity, headline, skew_label};
 use crate::proto::{Advice, ClusterHealth, GaveWay, MemberStatus, RedisRefusal, StatusResponse};
-use rebuild::Rebuild;
 
 /// Between two looks, where someone waits for the cluster to be well.
 const LOOK_EVERY: Duration = Duration::from_millis(500);

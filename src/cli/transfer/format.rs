@@ -5,9 +5,7 @@ use std::path::Path;
 use clap::ValueEnum;
 
 use super::record::Record;
-use super::syntax::csv;
-use super::syntax::ndjson;
-use super::syntax::tsv;
+use super::syntax::{csv, ndjson, tsv};
 use crate::base::item::item_of;
 
 /// How records are written in a file.

@@ -11,6 +11,7 @@ use super::peer_calls::PeerCalls;
 use super::read_failures::ReadFailures;
 use crate::base::sync::lock;
 use crate::base::types::NodeId;
+use crate::client::security::Mode;
 use crate::client::{Client, Options};
 use crate::config::Config;
 use crate::config::budget::Files;
@@ -25,7 +26,6 @@ use crate::ports::cache::Cache;
 use crate::ports::node::NodeApi;
 use crate::proto::{ClusterView, CollectRequest, MemberStatus, NodeReport, NodeView};
 use crate::protocol::model::expiry::TOLERANCE_MS;
-use crate::security::Mode;
 use crate::store::Store;
 
 /// The node that a collector runs on.

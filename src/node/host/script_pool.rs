@@ -15,10 +15,11 @@ use std::time::Duration;
 
 use crate::base::memory_part::MemoryPart;
 use crate::base::sync::lock;
-use crate::base::sync::pool::{ThreadPool, cpu_time};
 use crate::gossip::SystemClock;
 use crate::node::lifecycle::ending::Ending;
+use crate::pool::ThreadPool;
 use crate::ports::redis;
+use crate::ports::redis::cpu_time;
 use crate::protocol::model::register::{Effort, Interpreter, Job};
 
 /// The jobs that share one hand-off to the quick lane and back.

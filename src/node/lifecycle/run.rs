@@ -15,7 +15,6 @@ use super::ending::{ComesBack, Ending, Failed};
 use super::ports::{PortError, Reserved, ReservedPort};
 use super::shutdown_delay;
 use super::start::{Node, Prepared};
-use crate::base::sync::pool::Job;
 use crate::config::Config;
 use crate::config::budget::{Budget, Threads};
 use crate::node::handle::NodeHandle;
@@ -25,6 +24,7 @@ use crate::node::health::{
 };
 use crate::node::returning;
 use crate::node::telemetry::hint_age;
+use crate::pool::Job;
 use crate::ports;
 use crate::ports::node::NodeApi;
 use crate::ports::{http, redis};

@@ -9,9 +9,8 @@ use crate::base::collections::SmallMap;
 use crate::base::memory_part::MemoryPart;
 use crate::base::metrics::{Kind, Page};
 use crate::base::types::Wall;
-use crate::gossip;
+use crate::client::security::Mode;
 use crate::node::health::gauges::Gauges;
-use crate::peers;
 use crate::ports::calls::Calls;
 use crate::proto::{MemberStatus, ReplicaState, StatusResponse};
 use crate::protocol::control::ChangeReport;
@@ -19,9 +18,9 @@ use crate::protocol::ring::placement::View;
 use crate::protocol::ring::progress::Waiting;
 use crate::protocol::step::{RepairReport, Stats};
 use crate::protocol::worker::RegisterStats;
-use crate::security::{Mode, Security};
+use crate::security::Security;
 use crate::store::{Beat, Committer, Store};
-use crate::telemetry;
+use crate::{gossip, peers, telemetry};
 
 /// The states that gossip knows.
 const STATES: [&str; 4] = ["alive", "suspect", "down", "unknown"];

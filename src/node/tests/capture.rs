@@ -12,6 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::cluster::{get, set, start_node, until};
 use crate::base::sync::lock;
+use crate::client::security::Mode;
 use crate::config::{Config, SecuritySettings};
 use crate::node::handle::NodeHandle;
 use crate::node::health::peer_answers;
@@ -19,7 +20,6 @@ use crate::peers::free_ports::free_address;
 use crate::ports::node::Administration as _;
 use crate::proto::CollectRequest;
 use crate::protocol::model::op::Outcome;
-use crate::security::Mode;
 use crate::security::testing::Fixture;
 
 const KEY: &str = "marker-key-5d41402a";

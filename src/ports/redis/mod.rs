@@ -32,4 +32,4 @@ pub(crate) use self::interpreter::INTERPRETER;
 #[cfg(any(test, fuzzing))]
 pub(crate) use self::interpreter::check_stored;
 pub(crate) use self::port::{Announcement, Host, Server};
-pub(crate) use self::script::script_bytes_held;
+pub(crate) use self::script::{cpu_time, script_bytes_held};

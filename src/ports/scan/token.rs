@@ -96,9 +96,10 @@ impl PageToken {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
     use crate::base::types::Stamp;
-    use proptest::prelude::*;
 
     fn token() -> PageToken {
         let after = Bytes::from_static(b"key");

@@ -20,9 +20,9 @@ use super::capacity::Capacity;
 use super::empty_frames::PREFACE_BYTES;
 use super::stream::Transport;
 use super::vanished::{Lookout, Watched};
-use crate::base::keepalive;
 use crate::base::metrics::Limit;
 use crate::base::metrics::quiet::Quiet;
+use crate::peers::keepalive;
 use crate::ports::admission::memory::Pool;
 use crate::ports::admission::remote::Remote;
 use crate::ports::admission::strangers::Strangers;
@@ -229,7 +229,10 @@ impl Connection {
     fn poll_send(
         &mut self,
         cx: &mut Context<'_>,
-        write: impl Fn(Pin<&mut security::Stream>, &mut Context<'_>) -> Poll<io::Result<usize>>,
+        write: impl Fn(
+            Pin<&mut crate::client::security::Stream>,
+            &mut Context<'_>,
+        ) -> Poll<io::Result<usize>>,
     ) -> Poll<io::Result<usize>> {
         let bytes = ready!(outside_budget(cx, |cx| self.transport.poll(cx, &write)))?;
         self.usage.account.note_traffic(bytes);
@@ -333,8 +336,9 @@ impl Connected for Connection {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    use super::*;
 
     async fn pair(patience: Patience) -> (TcpStream, Connection) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -14,10 +14,12 @@ use std::time::Duration;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 
+use crate::client::security::Stream;
 use crate::ports::admission::access::Denial;
 use crate::ports::admission::remote::Remote;
+use crate::security;
 use crate::security::audit::Attempt;
-use crate::security::{self, Caller, Port, Security, Stream};
+use crate::security::{Caller, Port, Security};
 
 /// From the accept to the end of the handshake.
 const HANDSHAKE_WITHIN: Duration = Duration::from_secs(10);
@@ -86,10 +88,10 @@ async fn handshake(
     let attempt = Attempt { user: None, address: remote.address(), action: "connect" };
     let accept = async {
         // A TCP health check closes without sending anything, so an error here is not audited.
-        if security::is_tls(&tcp).await? {
+        if crate::client::security::is_tls(&tcp).await? {
             let accepted = security::accept(tcp, &security, port).await;
             return accepted.inspect_err(|error| {
-                attempt.denied("tls_handshake", &security::describe_io(error));
+                attempt.denied("tls_handshake", &crate::client::security::describe_io(error));
             });
         }
         if matches!(port, Port::Client) && security.is_enforced() && !is_http2(&tcp).await? {

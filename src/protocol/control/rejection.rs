@@ -3,9 +3,8 @@
 //! The wire format has no field for a [`Detail`], so every release reads it from the sentence. Those
 //! sentences are part of the protocol, and only this file writes and parses them.
 
-use std::net::SocketAddr;
-
 use std::fmt;
+use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 

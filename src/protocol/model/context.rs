@@ -116,9 +116,10 @@ impl Context {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
     use crate::base::types::{Actor, Dot, Stamp};
-    use proptest::prelude::*;
 
     fn context(key: &Key, partial: bool) -> Context {
         let mut seen = VersionVector::default();

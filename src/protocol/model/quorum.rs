@@ -97,8 +97,9 @@ fn are_met_by(count: usize, acks: &[[End; 2]]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     /// The matching by trying everything.
     fn naive(pairs: &[(usize, NodeId)]) -> usize {

@@ -522,8 +522,9 @@ pub(crate) fn checksum(partition: Partition, key: &Key, canonical: &[u8]) -> u32
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     /// Records as the protocol makes them: a history of writes by a few actors over a few
     /// replicas, each write made over some replica's record.

@@ -49,5 +49,4 @@ pub use self::registers::RegisterStats;
 pub(crate) use self::services::{GcState, LOST_RECORD_PREFIX, ROUNDS_PREFIX, RecordId};
 pub use self::services::{Sender, WorkerOptions};
 pub(crate) use self::tombstone_gc::CUTS_PREFIX;
-pub use self::tombstone_gc::GcPause;
-pub use self::tombstone_gc::QUARANTINE_PREFIX;
+pub use self::tombstone_gc::{GcPause, QUARANTINE_PREFIX};

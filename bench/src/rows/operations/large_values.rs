@@ -1,7 +1,6 @@
 //! What large values cost the requests that do not ask for them, and how often bulk reads load them.
 
-use coterie::cli::harness::bench::request::LARGE_ONE_IN;
-use coterie::cli::harness::bench::request::Workload;
+use coterie::cli::harness::bench::request::{LARGE_ONE_IN, Workload};
 use coterie::cli::harness::load::concurrently;
 use coterie::client::Client;
 use coterie::proto::Consistency;

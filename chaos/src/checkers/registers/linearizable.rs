@@ -1,10 +1,11 @@
 //! R1: the history of every register is linearizable.
 
+use coterie::base::linearizability::{self as model, Change, HistoryVerdict, Input, Output};
+
 use super::calls::{Keys, describe};
 use crate::checkers::Judgement;
 use crate::history::registers::{Condition, Op, Outcome, Protocol, Request, Setup};
 use crate::history::{Fault, History, faults};
-use coterie::base::linearizability::{self as model, Change, HistoryVerdict, Input, Output};
 
 /// The run is inconclusive if undecided histories hold more of its calls than this.
 const UNDECIDED_PERCENT_MAX: usize = 1;

@@ -1,7 +1,8 @@
 //! One request: which key, a read or a write, and whether the answer is right.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use clap::ValueEnum;

@@ -4,7 +4,8 @@
 //! see (coordinated omission). An open loop starts requests on a Poisson schedule, and measures
 //! latency from the scheduled time.
 
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 

@@ -1,5 +1,8 @@
 //! Imports into a fake cluster.
 
+use std::io::Cursor;
+use std::path::Path;
+
 use super::*;
 use crate::base::types::Key;
 use crate::cli::harness::fake::FakeCluster;
@@ -8,8 +11,6 @@ use crate::cli::transfer::options::{InputFormat, InputOptions};
 use crate::cli::transfer::read::Reader;
 use crate::cli::transfer::record::Record;
 use crate::client::Options;
-use std::io::Cursor;
-use std::path::Path;
 
 async fn import_text(fake: &FakeCluster, text: &str, format: InputFormat) -> Summary {
     run_text(fake, text, format, Mode::Overwrite).await

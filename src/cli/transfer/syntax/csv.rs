@@ -84,8 +84,9 @@ fn quote(cell: &str, out: &mut Vec<u8>) {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     #[test]
     fn only_formulas_and_binary_data_are_changed() {

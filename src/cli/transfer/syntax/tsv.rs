@@ -93,8 +93,9 @@ pub fn unescape(field: &[u8]) -> Result<Vec<u8>, LineError> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     #[test]
     fn only_an_export_escapes_bytes_that_are_not_utf8() {

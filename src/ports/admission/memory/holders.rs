@@ -7,7 +7,8 @@
 //! 2. The lag ends once its socket has carried a quarter of them. If it lasts for `SLOW_AFTER`, the client is *slow*.
 //! 3. Slow clients are disconnected until the remaining ones hold little of the pool.
 
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 

@@ -5,12 +5,11 @@ use std::sync::Arc;
 use smallvec::SmallVec;
 use tokio::sync::SemaphorePermit;
 
-use super::multi_reads;
 use super::node::Node;
 use super::pipeline::Pipeline;
-use super::pubsub;
 use super::request::{Request, Returned};
 use super::target::Target;
+use super::{multi_reads, pubsub};
 use crate::ports::admission::usage::Usage;
 use crate::ports::node::NodeApi;
 use crate::protocol::model::register::window::Candidates;

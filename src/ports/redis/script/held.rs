@@ -1,6 +1,7 @@
 //! The memory that the process keeps for scripts between runs, for the metric.
 
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 
 static TOTAL: AtomicUsize = AtomicUsize::new(0);
 

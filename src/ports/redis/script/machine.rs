@@ -10,10 +10,9 @@ use mlua::{Function, Lua, LuaOptions, LuaString, MultiValue, StdLib, Table, Valu
 use super::convert::{shortened, to_lua, to_reply};
 use super::held::Held;
 use super::json;
-use super::running::{Allowance, Running, check_limits};
+use super::running::{Allowance, Running, check_limits, cpu_time};
 use super::source::translated;
 use crate::base::metrics::Reason;
-use crate::base::sync::pool::cpu_time;
 use crate::base::text::hex;
 use crate::ports::redis::commands::Keyspace;
 use crate::ports::redis::reply::{Error, Reply, quoted};

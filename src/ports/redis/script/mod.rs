@@ -24,6 +24,7 @@ pub(super) use self::machine::sha1_hex;
 #[cfg(test)]
 pub(super) use self::runner::TEST_WAIT;
 use self::runner::{WAIT_MAX, with_machine};
+pub(crate) use self::running::cpu_time;
 pub(super) use self::running::{Allowance, Permissions};
 use super::commands::{KeyEntry, Keyspace};
 use super::reply::{Error, Reply};

@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use mlua::{Lua, MultiValue, Value};
+use rustix::time::{ClockId, clock_gettime};
 
 use super::convert::to_argument;
 use crate::base::metrics::Reason;
-use crate::base::sync::pool::cpu_time;
 use crate::ports::redis::channels::check_channel;
 use crate::ports::redis::commands::{Keyspace, check_size};
 use crate::ports::redis::reply::{Error, ErrorKind, Outcome, Reply, is};
@@ -175,4 +175,9 @@ impl Timer {
         self.check_at = Instant::now() + left;
         left.is_zero()
     }
+}
+
+/// The CPU time that the calling thread has used.
+pub(crate) fn cpu_time() -> Duration {
+    clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()
 }

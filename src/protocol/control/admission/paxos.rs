@@ -167,10 +167,11 @@ impl Vote {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
     use crate::base::types::NodeName;
     use crate::protocol::wire::message::PlacementTag;
-    use proptest::prelude::*;
 
     const MEMBERS: usize = 5;
 

@@ -392,8 +392,9 @@ impl DatagramHeader {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use std::net::SocketAddr;
+
+    use super::*;
 
     fn who(id: u128, epoch: u64) -> GossipId {
         let addr = SocketAddr::from(([127, 0, 0, 1], 7401));

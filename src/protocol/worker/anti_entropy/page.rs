@@ -178,9 +178,10 @@ pub fn reject(node: NodeId, why: &'static str, cx: &mut Context) {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
     use crate::protocol::model::tree::LeafSet;
-    use proptest::prelude::*;
 
     fn key(number: u8) -> Key {
         Key::new(format!("{number:03}")).unwrap()

@@ -1,9 +1,10 @@
 //! Lines of keys, items and registers.
 
+use proptest::prelude::*;
+
 use super::*;
 use crate::cli::transfer::elements::stored_collection;
 use crate::cli::transfer::syntax::own_fields::EXPIRES_MS_MIN;
-use proptest::prelude::*;
 
 fn encoded(key: &[u8], value: &[u8]) -> String {
     let mut line = Vec::new();

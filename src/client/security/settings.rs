@@ -9,11 +9,11 @@ use super::error::{Error, Result};
 /// The default of `security.node_domain`.
 pub(crate) const NODE_DOMAIN: &str = "node.coterie";
 
-pub(super) const CA_FILE: &str = "ca.crt";
-pub(super) const KEYRING_FILE: &str = "gossip.keys";
-pub(super) const ACCESS_FILE: &str = "access.toml";
+pub(crate) const CA_FILE: &str = "ca.crt";
+pub(crate) const KEYRING_FILE: &str = "gossip.keys";
+pub(crate) const ACCESS_FILE: &str = "access.toml";
 /// The certificate and key of a node that has none under its own name, as Kubernetes names them.
-pub(super) const SHARED_STEM: &str = "tls";
+pub(crate) const SHARED_STEM: &str = "tls";
 
 /// Whether a node requires encryption and credentials.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -52,12 +52,12 @@ pub struct SecuritySettings {
 
 /// The files of one node.
 #[derive(Debug)]
-pub(super) struct Paths {
-    pub(super) ca: PathBuf,
-    pub(super) certificate: PathBuf,
-    pub(super) key: PathBuf,
-    pub(super) keyring: PathBuf,
-    pub(super) access: PathBuf,
+pub(crate) struct Paths {
+    pub(crate) ca: PathBuf,
+    pub(crate) certificate: PathBuf,
+    pub(crate) key: PathBuf,
+    pub(crate) keyring: PathBuf,
+    pub(crate) access: PathBuf,
 }
 
 impl Mode {
@@ -131,7 +131,7 @@ impl SecuritySettings {
     }
 
     /// Looks in the directory to decide between the node's own certificate and a shared one.
-    pub(super) fn paths(&self, node: &str) -> Paths {
+    pub(crate) fn paths(&self, node: &str) -> Paths {
         let dir = self.dir.clone().unwrap_or_default();
         let exists = |stem: &str| dir.join(format!("{stem}.crt")).exists();
         let stem = if !exists(node) && exists(SHARED_STEM) { SHARED_STEM } else { node };

@@ -14,7 +14,7 @@ use super::pem::{Root, Roots, algorithms};
 use super::usage::{Usage, Verified, convert};
 
 /// The CAs of the bundle that have signed `leaf` directly and have no name constraints.
-pub(super) fn signers(
+pub(crate) fn signers(
     roots: &Roots,
     der: &[u8],
     rest: &[CertificateDer<'_>],
@@ -57,7 +57,7 @@ pub(super) fn signers(
 }
 
 /// Checks a signature with those of `candidates` that are for the algorithm of `public_key`.
-pub(super) fn verify_signature(
+pub(crate) fn verify_signature(
     public_key: &[u8],
     candidates: &[&dyn SignatureVerificationAlgorithm],
     message: &[u8],

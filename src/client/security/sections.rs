@@ -16,10 +16,10 @@ const BODY_LINE_MIN: usize = 60;
 
 /// The contents of a PEM text, in order.
 #[derive(Default)]
-pub(super) struct Sections {
-    pub(super) certificates: Vec<CertificateDer<'static>>,
-    pub(super) keys: Vec<PrivateKeyDer<'static>>,
-    pub(super) has_encrypted_key: bool,
+pub(crate) struct Sections {
+    pub(crate) certificates: Vec<CertificateDer<'static>>,
+    pub(crate) keys: Vec<PrivateKeyDer<'static>>,
+    pub(crate) has_encrypted_key: bool,
 }
 
 /// One section, from its first line on.
@@ -31,7 +31,7 @@ struct Section<'a> {
 
 impl Sections {
     /// An error names a line but does not quote it, because it may be part of a key.
-    pub(super) fn parse(pem: &[u8]) -> Result<Self> {
+    pub(crate) fn parse(pem: &[u8]) -> Result<Self> {
         let text = String::from_utf8_lossy(pem).replace('\u{feff}', "").replace("\r\n", "\n");
         if text.contains('\0') {
             return Err(Error::new("the file has binary data: expected PEM (-----BEGIN ...)"));

@@ -4,17 +4,17 @@ use std::sync::Arc;
 
 use rustls::{CertificateError, ExtendedKeyPurpose, OtherError};
 
-pub(super) type Verified<T> = Result<T, rustls::Error>;
+pub(crate) type Verified<T> = Result<T, rustls::Error>;
 
 /// What a certificate is presented as.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Usage {
+pub(crate) enum Usage {
     Client,
     Server,
 }
 
 /// The error that rustls reports for the same cause. Its own conversion is private.
-pub(super) fn convert(error: webpki::Error, usage: Usage) -> rustls::Error {
+pub(crate) fn convert(error: webpki::Error, usage: Usage) -> rustls::Error {
     use webpki::Error as E;
     match error {
         E::BadDer | E::BadDerTime | E::TrailingData(_) => CertificateError::BadEncoding,

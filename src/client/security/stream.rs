@@ -9,10 +9,7 @@ use rustls::ClientConfig;
 use rustls::pki_types::{CertificateDer, ServerName};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
-use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
-
-#[cfg(feature = "server")]
-use super::{handle::Security, snapshot::Port};
+use tokio_rustls::{TlsConnector, TlsStream};
 
 /// The first byte of a TLS handshake. Neither HTTP nor the peer protocol starts with it.
 const HANDSHAKE_RECORD: u8 = 0x16;
@@ -31,16 +28,6 @@ pub(crate) async fn is_tls(tcp: &TcpStream) -> io::Result<bool> {
         0 => Err(io::ErrorKind::UnexpectedEof.into()),
         _ => Ok(first == [HANDSHAKE_RECORD]),
     }
-}
-
-/// Completes the handshake if the other side starts one. The caller decides about plaintext.
-#[cfg(feature = "server")]
-pub(crate) async fn accept(tcp: TcpStream, security: &Security, port: Port) -> io::Result<Stream> {
-    if !is_tls(&tcp).await? {
-        return Ok(Stream::Plain(tcp));
-    }
-    let acceptor = TlsAcceptor::from(security.current().server(port));
-    Ok(Stream::Tls(Box::new(acceptor.accept(tcp).await?.into())))
 }
 
 pub(crate) async fn connect(

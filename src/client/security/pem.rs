@@ -17,22 +17,22 @@ use crate::base::collections::ColdSort as _;
 
 /// Passed explicitly, so that a program that embeds a node or a client may install another default.
 #[expect(deprecated, reason = "ring has no post-quantum key exchange, but builds with gcc alone")]
-pub(super) static PROVIDER: LazyLock<Arc<CryptoProvider>> =
+pub(crate) static PROVIDER: LazyLock<Arc<CryptoProvider>> =
     LazyLock::new(|| Arc::new(rustls::crypto::ring::default_provider()));
 
 /// A CA bundle. It keeps expired CAs, because expiry is judged each time a chain is verified.
 #[derive(Clone, Debug)]
 pub(crate) struct Roots {
-    pub(super) store: Arc<RootCertStore>,
+    pub(crate) store: Arc<RootCertStore>,
     /// In the order of `store`.
-    pub(super) cas: Vec<Arc<Root>>,
+    pub(crate) cas: Vec<Arc<Root>>,
 }
 
 /// A CA of the bundle.
 #[derive(Debug)]
-pub(super) struct Root {
-    pub(super) der: CertificateDer<'static>,
-    pub(super) certificate: Certificate,
+pub(crate) struct Root {
+    pub(crate) der: CertificateDer<'static>,
+    pub(crate) certificate: Certificate,
     is_used: AtomicBool,
 }
 
@@ -40,7 +40,7 @@ pub(super) struct Root {
 #[derive(Clone, Debug)]
 pub(crate) struct Identity {
     certified: Arc<CertifiedKey>,
-    pub(super) leaf: Certificate,
+    pub(crate) leaf: Certificate,
 }
 
 impl Roots {
@@ -54,7 +54,7 @@ impl Roots {
         }
     }
 
-    pub(super) fn parse(pem: &[u8]) -> Result<Self> {
+    pub(crate) fn parse(pem: &[u8]) -> Result<Self> {
         let mut roots = Self::empty();
         for der in certificates(pem)? {
             let has_expired = Certificate::parse(&der)?.not_after < UnixTime::now().as_secs();
@@ -97,11 +97,11 @@ impl Root {
     }
 
     /// Records that a certificate of this CA was accepted.
-    pub(super) fn mark_used(&self) {
+    pub(crate) fn mark_used(&self) {
         self.is_used.store(true, Ordering::Relaxed);
     }
 
-    pub(super) fn is_used(&self) -> bool {
+    pub(crate) fn is_used(&self) -> bool {
         self.is_used.load(Ordering::Relaxed)
     }
 }
@@ -116,7 +116,7 @@ impl Identity {
     }
 
     /// Like [`Identity::from_files`], for files that were read already.
-    pub(super) fn from_contents(certificate: (&Path, &[u8]), key: (&Path, &[u8])) -> Result<Self> {
+    pub(crate) fn from_contents(certificate: (&Path, &[u8]), key: (&Path, &[u8])) -> Result<Self> {
         let chain = certificates(certificate.1).map_err(|error| error.in_file(certificate.0))?;
         let signer = private_key(key.1).map_err(|error| error.in_file(key.0))?;
         Self::new(chain, signer).map_err(|error| {
@@ -129,11 +129,11 @@ impl Identity {
         Ok(self.leaf.check_dates(UnixTime::now())?)
     }
 
-    pub(super) fn chain(&self) -> &[CertificateDer<'static>] {
+    pub(crate) fn chain(&self) -> &[CertificateDer<'static>] {
         &self.certified.cert
     }
 
-    pub(super) fn resolver(&self) -> Arc<SingleCertAndKey> {
+    pub(crate) fn resolver(&self) -> Arc<SingleCertAndKey> {
         Arc::new(self.certified.clone().into())
     }
 
@@ -151,18 +151,18 @@ impl Identity {
     }
 }
 
-pub(super) fn client_builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
+pub(crate) fn client_builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
     ClientConfig::builder_with_provider(PROVIDER.clone())
         .with_safe_default_protocol_versions()
         .expect("ring supports TLS 1.2 and 1.3")
 }
 
-pub(super) fn algorithms() -> &'static WebPkiSupportedAlgorithms {
+pub(crate) fn algorithms() -> &'static WebPkiSupportedAlgorithms {
     &PROVIDER.signature_verification_algorithms
 }
 
 /// Every certificate in a PEM text; at least one.
-pub(super) fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>> {
+pub(crate) fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>> {
     let found = Sections::parse(pem)?.certificates;
     if found.is_empty() {
         return Err(Error::new("found no certificate in PEM format (-----BEGIN ...)"));
@@ -171,7 +171,7 @@ pub(super) fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>> {
 }
 
 /// The certificates of a node's or client's file, with its own first. Some tools write it last.
-pub(super) fn leaf_first(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>> {
+pub(crate) fn leaf_first(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>> {
     let mut found = certificates(pem)?;
     found.cold_sort_by_key(|der| {
         Certificate::parse(der).is_ok_and(|it| it.is_ca || it.subject == it.issuer)
@@ -180,7 +180,7 @@ pub(super) fn leaf_first(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>> {
 }
 
 /// The node's or client's own certificate in its file.
-pub(super) fn leaf(pem: &[u8]) -> Result<Certificate> {
+pub(crate) fn leaf(pem: &[u8]) -> Result<Certificate> {
     Ok(Certificate::parse(&leaf_first(pem)?[0])?)
 }
 

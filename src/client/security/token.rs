@@ -15,7 +15,7 @@ use crate::base::text::hex;
 const TOKEN_BYTES_MAX: usize = 4096;
 
 /// A SHA-256 hash. Tokens are random, so a slow password hash would add nothing.
-pub(super) type Hash = [u8; 32];
+pub(crate) type Hash = [u8; 32];
 
 /// A secret that identifies a user.
 #[derive(Clone)]
@@ -50,7 +50,7 @@ impl Token {
         &self.0
     }
 
-    pub(super) fn hash(&self) -> Hash {
+    pub(crate) fn hash(&self) -> Hash {
         sha256(self.0.as_bytes())
     }
 }
@@ -61,12 +61,12 @@ impl fmt::Debug for Token {
     }
 }
 
-pub(super) fn random_secret() -> [u8; 32] {
+pub(crate) fn random_secret() -> [u8; 32] {
     let random = ring::rand::generate(&SystemRandom::new());
     random.expect("the operating system provides random bytes").expose()
 }
 
-pub(super) fn sha256(bytes: &[u8]) -> Hash {
+pub(crate) fn sha256(bytes: &[u8]) -> Hash {
     let mut hash = Hash::default();
     hash.copy_from_slice(digest(&SHA256, bytes).as_ref());
     hash

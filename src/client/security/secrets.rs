@@ -9,7 +9,7 @@ use std::ops::Range;
 use crate::base::collections::ColdSort as _;
 
 /// Lets secret scanners and people recognise a generated token.
-pub(super) const TOKEN_PREFIX: &str = "cot_";
+pub(crate) const TOKEN_PREFIX: &str = "cot_";
 /// What is shown in place of a secret.
 pub(crate) const REDACTED: &str = "<redacted>";
 /// A generated token has 64 digits. Fewer than this are a name, such as `cot_1`.
@@ -164,7 +164,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::security::Token;
+    use crate::client::security::Token;
 
     #[test]
     fn a_log_line_loses_its_secrets_and_stays_json() {

@@ -1,7 +1,4 @@
-//! Locking that ignores poisoning, and a thread pool.
-
-#[cfg(feature = "server")]
-pub(crate) mod pool;
+//! Locking that ignores poisoning.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

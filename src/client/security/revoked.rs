@@ -7,20 +7,20 @@ use crate::base::collections::SmallSet;
 
 /// Serial numbers, each with its issuer, or with `None` for every issuer.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Revoked(SmallSet<(String, Option<Issuer>)>);
+pub(crate) struct Revoked(SmallSet<(String, Option<Issuer>)>);
 
 /// A distinguished name, in a form that ignores case, spaces, quoting and order. Tools differ in
 /// those, and an entry that did not match would leave its certificate valid.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Issuer(SmallSet<String>);
+pub(crate) struct Issuer(SmallSet<String>);
 
 impl Revoked {
     /// `serial` is in the form of `normal_serial`.
-    pub(super) fn insert(&mut self, serial: String, issuer: Option<Issuer>) {
+    pub(crate) fn insert(&mut self, serial: String, issuer: Option<Issuer>) {
         self.0.insert((serial, issuer));
     }
 
-    pub(super) fn contains(&self, certificate: &Certificate) -> bool {
+    pub(crate) fn contains(&self, certificate: &Certificate) -> bool {
         let mut issuers = [None, Some(Issuer::new(&certificate.issuer))].into_iter();
         issuers.any(|issuer| self.0.contains(&(certificate.serial.clone(), issuer)))
     }
@@ -28,7 +28,7 @@ impl Revoked {
 
 impl Issuer {
     /// Also accepts the output of `openssl x509 -noout -issuer`.
-    pub(super) fn new(name: &str) -> Self {
+    pub(crate) fn new(name: &str) -> Self {
         let name = unescape(name)
             .to_lowercase()
             .replace(|c: char| c.is_whitespace() || "\"\\".contains(c), "");

@@ -10,15 +10,14 @@ use tonic::Status;
 use tonic::codegen::http::header::AUTHORIZATION;
 use tonic::codegen::http::{HeaderMap, HeaderValue, Response};
 
-use super::builder::ClientBuilder;
-use super::error::{Error, ErrorKind};
-use super::handle::Client;
-use super::options::Options;
 use crate::base::sync::lock;
+use crate::client::security::{Mode, Stream};
+use crate::client::{Client, ClientBuilder, Error, ErrorKind, Options};
 use crate::proto::kv_client::KvClient;
 use crate::proto::{GetRequest, MemberStatus};
+use crate::security;
 use crate::security::testing::Fixture;
-use crate::security::{self, AuthError, Caller, Mode, Port, Security, Step, Stream};
+use crate::security::{AuthError, Caller, Port, Security, Step};
 
 const DAY: Duration = Duration::from_hours(24);
 

@@ -10,27 +10,27 @@ use x509_parser::prelude::{ASN1Time, GeneralName, X509Certificate, X509Name, X50
 use crate::base::text::hex;
 
 #[derive(Clone, Debug)]
-pub(super) struct Certificate {
-    pub(super) common_name: Option<String>,
-    pub(super) issuer_name: Option<String>,
+pub(crate) struct Certificate {
+    pub(crate) common_name: Option<String>,
+    pub(crate) issuer_name: Option<String>,
     /// Distinguished names, such as `O=Example, CN=my-ca`.
-    pub(super) subject: String,
-    pub(super) issuer: String,
+    pub(crate) subject: String,
+    pub(crate) issuer: String,
     /// In the form of [`normal_serial`].
-    pub(super) serial: String,
+    pub(crate) serial: String,
     /// The DNS names and IP addresses among its subject alternative names.
-    pub(super) hosts: Vec<String>,
+    pub(crate) hosts: Vec<String>,
     /// Unix seconds.
-    pub(super) not_before: u64,
-    pub(super) not_after: u64,
+    pub(crate) not_before: u64,
+    pub(crate) not_after: u64,
     /// The DER of its `SubjectPublicKeyInfo`.
-    pub(super) public_key: Vec<u8>,
-    pub(super) is_version_1: bool,
-    pub(super) is_ca: bool,
+    pub(crate) public_key: Vec<u8>,
+    pub(crate) is_version_1: bool,
+    pub(crate) is_ca: bool,
 }
 
 impl Certificate {
-    pub(super) fn parse(der: &[u8]) -> Result<Self, rustls::Error> {
+    pub(crate) fn parse(der: &[u8]) -> Result<Self, rustls::Error> {
         let certificate = x509(der)?;
         let seconds = |time: ASN1Time| u64::try_from(time.timestamp()).unwrap_or(0);
         let names = certificate.subject_alternative_name().ok().flatten();
@@ -51,11 +51,11 @@ impl Certificate {
     }
 
     /// What to call it in a message.
-    pub(super) fn name(&self) -> &str {
+    pub(crate) fn name(&self) -> &str {
         self.common_name.as_deref().unwrap_or(&self.subject)
     }
 
-    pub(super) fn check_dates(&self, time: UnixTime) -> Result<(), rustls::Error> {
+    pub(crate) fn check_dates(&self, time: UnixTime) -> Result<(), rustls::Error> {
         let at = |seconds| UnixTime::since_unix_epoch(Duration::from_secs(seconds));
         let (not_before, not_after) = (at(self.not_before), at(self.not_after));
         if time < not_before {
@@ -68,7 +68,7 @@ impl Certificate {
     }
 }
 
-pub(super) fn x509(der: &[u8]) -> Result<X509Certificate<'_>, rustls::Error> {
+pub(crate) fn x509(der: &[u8]) -> Result<X509Certificate<'_>, rustls::Error> {
     match x509_parser::parse_x509_certificate(der) {
         Ok(([], certificate)) => Ok(certificate),
         Ok(_) | Err(_) => Err(CertificateError::BadEncoding.into()),
@@ -76,7 +76,7 @@ pub(super) fn x509(der: &[u8]) -> Result<X509Certificate<'_>, rustls::Error> {
 }
 
 /// A serial number as `openssl x509 -serial` prints it: whole bytes in upper-case hexadecimal.
-pub(super) fn normal_serial(text: &str) -> Option<String> {
+pub(crate) fn normal_serial(text: &str) -> Option<String> {
     let text = text.trim().to_ascii_uppercase().replace(':', "");
     let digits = text.trim_start_matches("SERIAL=").trim_start_matches("0X");
     if digits.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {

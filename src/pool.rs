@@ -9,10 +9,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::oneshot;
 
-use super::lock;
+use crate::base::sync::lock;
 
 /// Two seconds of work for 32 threads and a disk that takes a millisecond. Peers keep sending to a
 /// slow node, so there must be a bound.
@@ -160,11 +159,6 @@ impl Shared {
             }
         }
     }
-}
-
-/// The CPU time that the calling thread has used.
-pub(crate) fn cpu_time() -> Duration {
-    clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()
 }
 
 #[cfg(test)]

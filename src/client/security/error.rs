@@ -18,7 +18,7 @@ const UNSUPPORTED_ALGORITHM: &str =
 #[error("{0}")]
 pub(crate) struct Error(String);
 
-pub(super) type Result<T, E = Error> = std::result::Result<T, E>;
+pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
 
 impl Error {
     pub(crate) fn new(message: impl Into<String>) -> Self {
@@ -26,7 +26,7 @@ impl Error {
     }
 
     /// Prefixes the file that the error is about.
-    pub(super) fn in_file(self, path: &Path) -> Self {
+    pub(crate) fn in_file(self, path: &Path) -> Self {
         Self::new(format!("{}: {}", path.display(), self.0))
     }
 }
@@ -38,7 +38,7 @@ impl From<rustls::Error> for Error {
 }
 
 /// Unix seconds in RFC 3339.
-pub(super) fn date(seconds: u64) -> String {
+pub(crate) fn date(seconds: u64) -> String {
     let time = UNIX_EPOCH + Duration::from_secs(seconds.min(END_OF_9999));
     humantime::format_rfc3339_seconds(time).to_string()
 }
