@@ -4,13 +4,11 @@
 //! with its checksums recomputed.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
+use coterie_base::{Actor, ClusterId, CommitNumber, Dot, Key, Partition, RequestId, Stamp, Wall};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::backup::block::{BlockEncoder, read_block};
 use crate::backup::{BackupEntry, Manifest, manifest};
-use crate::base::types::{
-    Actor, ClusterId, CommitNumber, Dot, Key, Partition, RequestId, Stamp, Wall,
-};
 use crate::peers::frame::{self, Decoder, Frame, PREAMBLE};
 use crate::ports::redis::parser::parse_all;
 use crate::ports::redis::{check_stored, fuzzing};

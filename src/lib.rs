@@ -106,7 +106,3 @@ pub mod health;
 #[cfg(feature = "server")]
 #[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod protocol;
-
-// Types and utilities that know nothing of the protocol.
-#[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod base;

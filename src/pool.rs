@@ -9,9 +9,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use coterie_base::sync::lock;
 use tokio::sync::oneshot;
-
-use crate::base::sync::lock;
 
 /// Two seconds of work for 32 threads and a disk that takes a millisecond. Peers keep sending to a
 /// slow node, so there must be a bound.

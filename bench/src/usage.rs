@@ -7,7 +7,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use coterie::base::metrics;
+use coterie_base::metrics;
 use serde::{Deserialize, Serialize};
 
 /// Idle servers together use less than this share of a core.

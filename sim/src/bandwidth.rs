@@ -6,11 +6,11 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use coterie::base::types::{Key, RequestId};
 use coterie::protocol::model::op::{Action, Op};
 use coterie::protocol::model::quorum::Consistency;
 use coterie::protocol::model::register::{Operation, RegisterKey, Request, Write};
 use coterie::protocol::step::{Space, Tuning};
+use coterie_base::{Key, RequestId};
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
 

@@ -4,8 +4,8 @@ use std::ops::Range;
 use std::sync::Mutex;
 use std::time::Instant;
 
-use coterie::base::collections::ColdSort as _;
-use coterie::base::sync::lock;
+use coterie_base::ColdSort as _;
+use coterie_base::sync::lock;
 
 use super::presets::run;
 use super::report::summary::{FAILURES_MAX, Report, RunStats, Summary};

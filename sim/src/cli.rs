@@ -7,9 +7,9 @@ use std::process::ExitCode;
 
 use clap::error::ErrorKind;
 use clap::{CommandFactory as _, Parser};
-use coterie::base::collections::SmallMap;
-use coterie::base::text::{count, grouped};
 use coterie::protocol::defect::SeededDefect;
+use coterie_base::SmallMap;
+use coterie_base::text::{count, grouped};
 use serde::Serialize;
 
 use crate::batch::{run_and_shrink, run_seeds};

@@ -3,8 +3,8 @@
 
 use std::sync::Mutex;
 
-use coterie::base::collections::ColdSort as _;
 use coterie::protocol::defect::SeededDefect;
+use coterie_base::ColdSort as _;
 
 use super::presets::run;
 use super::registers::{schedules, turns};

@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
-use coterie::base::collections::SmallSet;
-use coterie::base::types::{Key, RequestId};
 use coterie::protocol::model::op::{Action, Op};
 use coterie::protocol::model::quorum::Consistency;
 use coterie::protocol::model::register::{Condition, Operation, RegisterKey, Request, Write};
 use coterie::protocol::wire::message::PeerMessage;
 use coterie::protocol::worker::Worker;
+use coterie_base::{Key, RequestId, SmallSet};
 use rand::RngExt;
 
 use super::faults::sickness::Sickness;

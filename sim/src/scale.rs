@@ -4,11 +4,10 @@
 
 use std::collections::BTreeSet;
 
-use coterie::base::collections::InsertAll as _;
-use coterie::base::types::Key;
 use coterie::protocol::model::op::Op;
 use coterie::protocol::model::quorum::Consistency;
 use coterie::protocol::model::register::{Operation, RegisterKey, Request};
+use coterie_base::{InsertAll as _, Key};
 use rand::RngExt;
 
 use super::faults::sickness::Sickness;

@@ -6,8 +6,8 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
-use coterie::base::sync::lock;
-use coterie::base::text::grouped;
+use coterie_base::sync::lock;
+use coterie_base::text::grouped;
 
 const PROGRESS_EVERY: Duration = Duration::from_secs(5);
 

@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use anyhow::Context as _;
+use coterie_base::ColdSort as _;
 
 use super::manifest::{self, CHECKPOINT, DataFile, MANIFEST, Manifest, Method, Source};
-use crate::base::collections::ColdSort as _;
 
 /// A backup in a subdirectory. Its data files have not been checked.
 pub struct Stored {

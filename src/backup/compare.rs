@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::Context as _;
+use coterie_base::Partition;
 use tokio::sync::mpsc;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -15,7 +16,6 @@ use super::online::Pages;
 use super::reader::Backup;
 use super::restore_marker::Marker;
 use super::restore_target::Restore;
-use crate::base::types::Partition;
 
 /// What a cluster holds before a restore.
 pub enum Holds {

@@ -2,10 +2,10 @@
 
 use anyhow::{Context as _, bail, ensure};
 use bytes::{BufMut as _, Bytes};
+use coterie_base::item::{exact_label, printable};
+use coterie_base::register_item::ItemName;
+use coterie_base::{Key, Partition, Wall, register_item};
 
-use crate::base::item::{exact_label, printable};
-use crate::base::register_item::{self, ItemName};
-use crate::base::types::{Key, Partition, Wall};
 use crate::proto::{RegisterEntry, ScanEntry, Sibling};
 use crate::protocol::model::record::Record;
 use crate::protocol::model::register::{Kind, RegisterKey, RegisterState};

@@ -3,9 +3,10 @@
 //! The answer comes from the manifest alone. All formats record three of the flaws only as warnings, so the
 //! parts of those sentences that are named below belong to the format.
 
+use coterie_base::item::printable;
+
 use super::entry::BackupEntry;
 use super::manifest::Manifest;
-use crate::base::item::printable;
 
 const TORN_TAGS: &str = "Redis keys with hash tags may show half of a transaction";
 const TORN_GROUPS: &str = "register groups may show half of a transaction";

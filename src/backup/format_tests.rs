@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::Path;
 
+use coterie_base::Key;
 use rand::rngs::ChaCha8Rng;
 use rand::{Rng as _, SeedableRng as _};
 
@@ -12,7 +13,6 @@ use super::manifest::{
 };
 use super::reader::Backup;
 use super::writer::Writer;
-use crate::base::types::Key;
 use crate::protocol::model::register::{Kind, encode_elements};
 use crate::protocol::wire::codec::Reader;
 

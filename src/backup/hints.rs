@@ -7,9 +7,10 @@
 //! A scan reads a majority of the replicas, all of which are up. It misses a write only if each of them lacks it,
 //! so hints for fewer nodes than that, or for nodes that are down, hide nothing.
 
+use coterie_base::text::count;
+use coterie_base::{SmallMap, SmallSet};
+
 use super::flaws::LACKS_HINTS;
-use crate::base::collections::{SmallMap, SmallSet};
-use crate::base::text::count;
 use crate::proto::{ClusterView, HintsResponse, NodeView, TargetHints};
 use crate::protocol::model::quorum::majority;
 

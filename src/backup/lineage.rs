@@ -4,11 +4,11 @@
 //! change as disks are replaced. The fingerprint is unique and permanent, but older releases did not
 //! record it. Their backups are recognized by node IDs instead.
 
+use coterie_base::SmallSet;
 use serde::Serialize;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::manifest::{Source, hex};
-use crate::base::collections::SmallSet;
 
 /// Whether a backup is from a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]

@@ -7,14 +7,14 @@ use std::io::{self, Read as _, Seek as _, Write as _};
 use std::path::Path;
 
 use anyhow::{Context as _, bail, ensure};
+use coterie_base::Wall;
+use coterie_base::files::{AtomicFile, DirectorySync, sync_parent};
+use coterie_base::text::{count, grouped};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
 use super::entry::{BackupEntry, KeySpace};
-use crate::base::files::{AtomicFile, DirectorySync, sync_parent};
-use crate::base::text::{count, grouped};
-use crate::base::types::Wall;
 use crate::protocol::model::register::Ballot;
 
 pub(super) const MANIFEST: &str = "manifest.json";

@@ -3,13 +3,13 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use coterie_base::Stamp;
 use tokio::task::spawn_blocking;
 
 use super::entry::BackupEntry;
 use super::fencing::highest_ballot;
 use super::manifest::{Incomplete, Manifest, REGISTERS_POSITION, Totals};
 use super::writer::Writer;
-use crate::base::types::Stamp;
 use crate::client::{
     Client, Consistency, Error, ErrorKind, FullPage, FullScan, Overload as _, ScanOptions,
 };

@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context as _, bail, ensure};
+use coterie_base::{Key, Partition};
 use tokio::sync::mpsc;
 
 use super::block::read_block;
 use super::entry::BackupEntry;
 use super::manifest::{self, CHECKPOINT, DataFile, MANIFEST, Manifest, Totals};
-use crate::base::types::{Key, Partition};
 
 /// A batch ends at this many keys or bytes. Larger ones write no faster.
 pub(super) const BATCH_KEYS: usize = 128;

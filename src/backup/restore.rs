@@ -16,6 +16,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use coterie_base::ClusterId;
+use coterie_base::text::count;
 use tokio::task::JoinSet;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 
@@ -26,8 +28,6 @@ use super::restore_groups::{Batch, restore_unit};
 use super::restore_target::{Restore, Restored, is_oversized};
 use super::units::{self, Work};
 use super::{restore_missing, restore_registers};
-use crate::base::text::count;
-use crate::base::types::ClusterId;
 use crate::client::{BatchOptions, Error, SetEntry};
 use crate::protocol::model::context::Context;
 use crate::protocol::model::record::Seen;

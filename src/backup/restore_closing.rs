@@ -1,11 +1,11 @@
 //! Closes a unit to applications while a restore writes it in several steps.
 
 use bytes::Bytes;
+use coterie_base::register_item;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::restore_target::{Mode, Restore};
 use super::units::Unit;
-use crate::base::register_item;
 use crate::client::Error;
 use crate::protocol::model::register::ClosedUnit;
 

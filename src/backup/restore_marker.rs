@@ -7,12 +7,12 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use coterie_base::{ClusterId, Key};
 use tonic::Code;
 
 use super::entry::{BackupEntry, KeySpace};
 use super::manifest::Manifest;
 use super::online::{RETRY_PAUSE, is_transient};
-use crate::base::types::{ClusterId, Key};
 use crate::client::{Client, Error, ReadOptions, WriteOptions};
 use crate::protocol::model::context::Context;
 

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use coterie_base::ClusterId;
+use coterie_base::text::count;
 use serde::Serialize;
 
 use super::entry::BackupEntry;
 use super::selection::Selection;
-use crate::base::text::count;
-use crate::base::types::ClusterId;
 use crate::client::{Client, Error, ErrorKind};
 use crate::health::now_ms;
 

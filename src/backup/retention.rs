@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context as _, ensure};
+use coterie_base::SmallSet;
 
 use super::catalog::{self, BackupState, Stored};
 use super::flaws::Flaws;
@@ -16,7 +17,6 @@ use super::lineage::{Lineage, Relation};
 use super::manifest::{CHECKPOINT, DataFile, MANIFEST, Manifest, Source, TEMPORARY};
 use super::reader::Backup;
 use super::writer::is_locked;
-use crate::base::collections::SmallSet;
 
 const DAY: Duration = Duration::from_hours(24);
 

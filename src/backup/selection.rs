@@ -1,11 +1,10 @@
 //! The part of a backup that a restore covers.
 
 use bytes::Bytes;
+use coterie_base::item::item_of;
+use coterie_base::{ColdSort as _, register_item};
 
 use super::entry::{BackupEntry, KeySpace};
-use crate::base::collections::ColdSort as _;
-use crate::base::item::item_of;
-use crate::base::register_item;
 
 /// The default selects everything.
 #[derive(Clone, Debug, Default)]

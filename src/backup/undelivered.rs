@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use coterie_base::{Key, Partition, Wall};
+
 use super::entry::BackupEntry;
 use super::manifest::Incomplete;
 use super::salvage::origin;
 use super::writer::Writer;
-use crate::base::types::{Key, Partition, Wall};
 use crate::protocol::control::StoredCluster;
 use crate::protocol::model::record::Record;
 

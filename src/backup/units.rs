@@ -9,15 +9,15 @@ use std::mem::take;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use coterie_base::Partition;
+use coterie_base::item::printable;
+use coterie_base::sync::lock;
 use tokio::sync::mpsc;
 
 use super::entry::BackupEntry;
 use super::manifest::{Incomplete, Manifest};
 use super::reader::{self, BATCH_BYTES, BATCH_KEYS, Backup, Entries};
 use super::selection::Selection;
-use crate::base::item::printable;
-use crate::base::sync::lock;
-use crate::base::types::Partition;
 use crate::protocol::model::register::TurnLimit;
 
 /// The units of a batch are written concurrently.

@@ -10,6 +10,8 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use coterie_base::files::{DirectorySync, private, sync_parent};
+use coterie_base::{ColdSort as _, Key, Partition};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::block::BlockEncoder;
@@ -19,9 +21,6 @@ use super::manifest::{
     self, CHECKPOINT, Checkpoint, DataFile, FORMAT_KEYS, FORMAT_REGISTERS, Incomplete, MANIFEST,
     Manifest, Method, REGISTERS_POSITION, Source, Totals,
 };
-use crate::base::collections::ColdSort as _;
-use crate::base::files::{DirectorySync, private, sync_parent};
-use crate::base::types::{Key, Partition};
 use crate::client::registers::{GroupReport, changed_groups_warning};
 use crate::health::now_ms;
 

@@ -26,7 +26,7 @@ pub fn least_elapsed(elapsed: u64) -> u64 {
 }
 
 /// The most that any other clock counts while this one counts `elapsed`.
-pub(crate) fn most_elapsed(elapsed: u64) -> u64 {
+pub fn most_elapsed(elapsed: u64) -> u64 {
     elapsed.checked_mul(FAST).map_or(u64::MAX, |it| it.div_ceil(SLOW))
 }
 

@@ -29,7 +29,7 @@ use std::ops::{Bound, Range};
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::base::types::Key;
+use crate::types::Key;
 
 /// The bytes of a group and a sort key together, after escaping.
 pub(crate) const NAME_BYTES_MAX: usize = KEY_BYTES_MAX - STEERING_BYTES - 2 * TERMINATOR.len();
@@ -38,8 +38,8 @@ const TERMINATOR: [u8; 2] = [0x00, 0x01];
 const ESCAPED_ZERO: [u8; 2] = [0x00, 0xff];
 const STEERING_BYTES: usize = 16;
 /// In a shorter or longer key, the last word would be part of two products.
-pub(crate) const KEY_BYTES_MIN: usize = 40;
-pub(crate) const KEY_BYTES_MAX: usize = 239;
+pub const KEY_BYTES_MIN: usize = 40;
+pub const KEY_BYTES_MAX: usize = 239;
 /// XXH3 has one routine up to this length, and another above it.
 const SHORT_BYTES_MAX: usize = 128;
 /// The words of XXH3's default secret that the two routines combine with the last 16 bytes.
@@ -112,29 +112,28 @@ pub fn decode(key: &Bytes) -> Option<ItemName> {
 }
 
 /// Like [`decode`], for a borrowed key.
-pub(crate) fn item_of(key: &[u8]) -> Option<ItemName> {
+pub fn item_of(key: &[u8]) -> Option<ItemName> {
     // Most keys have no zero byte, and are not copied.
     key.contains(&0).then(|| decode(&Bytes::copy_from_slice(key)))?
 }
 
 /// The sort key and the group on one line, or `None` if the key names no item.
-pub(crate) fn item_label(key: &[u8]) -> Option<String> {
+pub fn item_label(key: &[u8]) -> Option<String> {
     item_of(key).map(|item| item.to_string())
 }
 
 /// Names an item or any other key on one line.
-pub(crate) fn label(key: &[u8]) -> String {
+pub fn label(key: &[u8]) -> String {
     item_label(key).unwrap_or_else(|| String::from_utf8_lossy(key).escape_debug().to_string())
 }
 
 /// Like [`label`], but shows bytes that are not UTF-8 as escapes instead of replacing them.
-#[cfg(feature = "server")]
-pub(crate) fn exact_label(key: &[u8]) -> String {
+pub fn exact_label(key: &[u8]) -> String {
     item_label(key).unwrap_or_else(|| printable(key))
 }
 
 /// What the keys of all items of a group start with.
-pub(crate) fn group_prefix(group: &[u8]) -> Vec<u8> {
+pub fn group_prefix(group: &[u8]) -> Vec<u8> {
     let mut prefix = Vec::with_capacity(group.len() + TERMINATOR.len());
     escape(group, &mut prefix);
     prefix.extend(TERMINATOR);
@@ -143,7 +142,7 @@ pub(crate) fn group_prefix(group: &[u8]) -> Vec<u8> {
 
 /// The length of an item's [`group_prefix`]. It is cheaper than [`decode`], but also accepts an ordinary
 /// key that starts like an item and has the same word before its last.
-pub(crate) fn group_prefix_len(key: &[u8]) -> Option<usize> {
+pub fn group_prefix_len(key: &[u8]) -> Option<usize> {
     let [first, _] = if key.len() <= SHORT_BYTES_MAX { SHORT_SECRET } else { LONG_SECRET };
     let (name, steering) = key.split_last_chunk::<STEERING_BYTES>()?;
     let end = || name.windows(TERMINATOR.len()).position(|it| it == TERMINATOR);
@@ -180,7 +179,7 @@ pub fn keys_between(group: &[u8], low: Bound<&[u8]>, high: Bound<&[u8]>) -> Rang
 }
 
 /// Any bytes as one line of text, with escapes for what is not printable.
-pub(crate) fn printable(bytes: &[u8]) -> String {
+pub fn printable(bytes: &[u8]) -> String {
     let chunks = bytes.utf8_chunks().flat_map(|it| {
         [it.valid().escape_debug().to_string(), it.invalid().escape_ascii().to_string()]
     });

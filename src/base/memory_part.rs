@@ -2,18 +2,14 @@
 
 /// A cache or a queue, by its own count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct MemoryPart {
-    pub(crate) name: &'static str,
-    pub(crate) bytes: u64,
-    pub(crate) limit: u64,
+pub struct MemoryPart {
+    pub name: &'static str,
+    pub bytes: u64,
+    pub limit: u64,
 }
 
 impl MemoryPart {
-    pub(crate) fn new(
-        name: &'static str,
-        bytes: impl TryInto<u64>,
-        limit: impl TryInto<u64>,
-    ) -> Self {
+    pub fn new(name: &'static str, bytes: impl TryInto<u64>, limit: impl TryInto<u64>) -> Self {
         let (bytes, limit) = (bytes.try_into(), limit.try_into());
         Self { name, bytes: bytes.unwrap_or(u64::MAX), limit: limit.unwrap_or(u64::MAX) }
     }

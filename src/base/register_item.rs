@@ -6,23 +6,23 @@
 
 use bytes::Bytes;
 
-use crate::base::types::KEY_BYTES_MAX;
+use crate::types::KEY_BYTES_MAX;
 
 /// A register's stored key also holds the number of its database.
-pub(crate) const NAME_BYTES_MAX: usize = KEY_BYTES_MAX - 1;
+pub const NAME_BYTES_MAX: usize = KEY_BYTES_MAX - 1;
 /// Redis clients choose among this many databases. Other clients use database 0.
-pub(crate) const DATABASES: u8 = 16;
+pub const DATABASES: u8 = 16;
 /// The name has the group twice, and two braces.
 const GROUP_BYTES_MAX: usize = (NAME_BYTES_MAX - 2) / 2;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct ItemName {
-    pub(crate) group: Bytes,
-    pub(crate) sort: Bytes,
+pub struct ItemName {
+    pub group: Bytes,
+    pub sort: Bytes,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum InvalidName {
+pub enum InvalidName {
     #[error("a register group's name must not be empty")]
     EmptyGroup,
     #[error("a register group's name must not contain a brace")]
@@ -34,7 +34,7 @@ pub(crate) enum InvalidName {
 }
 
 /// The name of an item's register. With an empty sort key, it is the prefix of all items of the group.
-pub(crate) fn encode(group: &[u8], sort: &[u8]) -> Result<Bytes, InvalidName> {
+pub fn encode(group: &[u8], sort: &[u8]) -> Result<Bytes, InvalidName> {
     if group.is_empty() {
         return Err(InvalidName::EmptyGroup);
     } else if group.len() > GROUP_BYTES_MAX {
@@ -50,19 +50,18 @@ pub(crate) fn encode(group: &[u8], sort: &[u8]) -> Result<Bytes, InvalidName> {
 }
 
 /// The name that stands for all items of a group, or else for all other registers with a hash tag.
-#[cfg(feature = "server")]
-pub(crate) fn unit_name(tag: &[u8], is_group: bool) -> Bytes {
+pub fn unit_name(tag: &[u8], is_group: bool) -> Bytes {
     [if is_group { tag } else { &[] }, b"{", tag, b"}"].concat().into()
 }
 
 /// `None` if this register of database 0 is not an item.
-pub(crate) fn decode(name: &Bytes) -> Option<ItemName> {
+pub fn decode(name: &Bytes) -> Option<ItemName> {
     let group = name.iter().position(|&byte| byte == b'{').filter(|_| is_item(name))?;
     Some(ItemName { group: name.slice(..group), sort: name.slice(2 * group + 2..) })
 }
 
 /// Whether this register of database 0 is an item.
-pub(crate) fn is_item(name: &[u8]) -> bool {
+pub fn is_item(name: &[u8]) -> bool {
     let Some(at) = name.iter().position(|&byte| byte == b'{') else { return false };
     let (group, tagged) = (&name[..at], &name[at + 1..]);
     (1..=GROUP_BYTES_MAX).contains(&at)

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 /// Ends the message of an operation on a register that has had no effect, on every port.
-pub(crate) const NOTHING_CHANGED: &str = "; nothing was changed";
+pub const NOTHING_CHANGED: &str = "; nothing was changed";
 
 /// Two lower-case hexadecimal digits for each byte.
 pub fn hex(bytes: &[u8]) -> String {
@@ -24,15 +24,13 @@ pub fn coarse(millis: u64) -> String {
 }
 
 /// `n` with its digits in groups of three.
-#[cfg(feature = "server")]
 #[must_use]
 pub fn grouped(n: u64) -> String {
     if n < 1000 { n.to_string() } else { format!("{},{:03}", grouped(n / 1000), n % 1000) }
 }
 
 /// The bytes as text if they are UTF-8, else in base64.
-#[cfg(feature = "server")]
-pub(crate) fn text_or_base64(bytes: &[u8]) -> (Option<String>, Option<String>) {
+pub fn text_or_base64(bytes: &[u8]) -> (Option<String>, Option<String>) {
     use base64::prelude::{BASE64_STANDARD, Engine as _};
     match str::from_utf8(bytes) {
         Ok(text) => (Some(text.to_owned()), None),
@@ -41,8 +39,7 @@ pub(crate) fn text_or_base64(bytes: &[u8]) -> (Option<String>, Option<String>) {
 }
 
 /// Sets the JSON field `name` to the bytes if they are UTF-8, or else `name_b64` to their base64.
-#[cfg(feature = "server")]
-pub(crate) fn put_bytes(object: &mut serde_json::Value, name: &str, bytes: &[u8]) {
+pub fn put_bytes(object: &mut serde_json::Value, name: &str, bytes: &[u8]) {
     match text_or_base64(bytes) {
         (Some(text), _) => object[name] = text.into(),
         (None, base64) => object[format!("{name}_b64")] = base64.into(),
@@ -50,22 +47,19 @@ pub(crate) fn put_bytes(object: &mut serde_json::Value, name: &str, bytes: &[u8]
 }
 
 /// The start of a name that a client has chosen, with `?` for each byte that is not printable ASCII.
-#[cfg(feature = "server")]
-pub(crate) fn printable(text: &[u8], bytes_max: usize) -> String {
+pub fn printable(text: &[u8], bytes_max: usize) -> String {
     let shown = |byte: &u8| if matches!(byte, b' '..=b'~') { char::from(*byte) } else { '?' };
     text.iter().take(bytes_max).map(shown).collect()
 }
 
 /// `1 record`, `2 records`.
-#[cfg(feature = "server")]
 #[must_use]
 pub fn count(n: u64, noun: &str) -> String {
     format!("{} {noun}{}", grouped(n), if n == 1 { "" } else { "s" })
 }
 
 /// The first ten items, and the number of the others.
-#[cfg(feature = "server")]
-pub(crate) fn some_of(items: &[String], separator: &str) -> String {
+pub fn some_of(items: &[String], separator: &str) -> String {
     match items.split_at_checked(10) {
         Some((first, rest)) if !rest.is_empty() => {
             format!("{}{separator}and {} more", first.join(separator), rest.len())

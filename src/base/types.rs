@@ -191,7 +191,7 @@ impl Partition {
 
     /// The partition of a key with this [hash](Key::hash).
     #[expect(clippy::cast_possible_truncation, reason = "the product's top is below `partitions`")]
-    pub(crate) fn of_hash(hash: u64, partitions: u16) -> Self {
+    pub fn of_hash(hash: u64, partitions: u16) -> Self {
         Self(((u128::from(hash) * u128::from(partitions)) >> 64) as u16)
     }
 
@@ -212,7 +212,7 @@ impl Partition {
     }
 
     /// The size of a set as operators see it: a partition and its register partition count as one.
-    pub(crate) fn count_ordinary(set: &BTreeSet<Self>) -> usize {
+    pub fn count_ordinary(set: &BTreeSet<Self>) -> usize {
         set.iter().filter(|it| !it.holds_registers() || !set.contains(&it.ordinary())).count()
     }
 

@@ -1,12 +1,12 @@
 //! `accept-rollback`: ends the wait for a witness, and accepts a rollback that was found late.
 
 use clap::Args;
+use coterie_base::text::some_of;
 use serde_json::json;
 
 use super::args::Show;
 use super::exit::{self, Exit};
 use super::nodes::{ask_any, client};
-use crate::base::text::some_of;
 use crate::cli::term::{self, Output};
 use crate::client::Client;
 use crate::health::rollback::found_late;

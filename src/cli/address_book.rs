@@ -20,11 +20,11 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use config::{Config, File, FileFormat};
+use coterie_base::SmallMap;
 use serde::Deserialize;
 
 use super::credentials::{Credentials, REDACTED, Secret};
 use super::exit::{Coded, Exit};
-use crate::base::collections::SmallMap;
 
 /// Where commands go if nobody says anything.
 pub const ADDRESS: &str = "127.0.0.1:7400";

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use clap::Args;
+use coterie_base::metrics;
 use serde::Serialize;
 
 use super::args::{self, Consistency, Target};
 use super::exit::{self, Coded, Exit};
-use crate::base::metrics;
 use crate::cli::harness::bench::book::{SEQUENCE_BYTES, Verified};
 use crate::cli::harness::bench::clients::{self, Clients, Shape};
 use crate::cli::harness::bench::conditions::Conditions;

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
+use coterie_base::SmallSet;
 use serde::Serialize;
 
 use super::args::Show;
 use super::exit::{self, Coded, Exit};
 use super::nodes::{ask_any, can_stop, client};
-use crate::base::collections::SmallSet;
 use crate::cli::term::{self, Output};
 use crate::client::Client;
 use crate::proto::{CanRestartRequest, RingResponse};

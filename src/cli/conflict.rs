@@ -1,11 +1,11 @@
 //! How `get`, `scan` and `query` show a key that is in conflict.
 
+use coterie_base::item::printable;
+use coterie_base::text::text_or_base64;
 use serde::Serialize;
 
 use super::args;
 use super::exit::Exit;
-use crate::base::item::printable;
-use crate::base::text::text_or_base64;
 use crate::cli::term;
 use crate::cli::transfer::syntax::tsv;
 use crate::client::Conflict;

@@ -1,8 +1,8 @@
 //! Lists the names with a prefix, in the same way for both key spaces. It fetches no values.
 
 use bytes::Bytes;
+use coterie_base::{item, register_item};
 
-use crate::base::{item, register_item};
 use crate::client::{self, Client, Error, ScanOptions, registers};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

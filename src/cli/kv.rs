@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use bytes::Bytes;
 use clap::{Args, ValueEnum};
+use coterie_base::text::text_or_base64;
 use serde::Serialize;
 
 use super::args::{self, Consistency, Target};
@@ -17,7 +18,6 @@ use super::key_space::KeySpace;
 use super::name::{Name, NameArgs};
 use super::namesakes::{Holder, Intent, Sought};
 use super::value::value_of;
-use crate::base::text::text_or_base64;
 use crate::cli::term::{self, Output};
 use crate::cli::transfer::syntax::tsv;
 use crate::client::{Client, Options, ReadOptions, Reading, UpdateOptions, WriteOptions, Written};

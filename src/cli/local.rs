@@ -5,11 +5,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use coterie_base::text::some_of;
 use serde::Serialize;
 
 use super::exit::{Coded, Exit};
 use super::shutdown;
-use crate::base::text::some_of;
 use crate::cli::harness::cluster::{
     Cluster, Durability, POLL_INTERVAL, Place, Plan, RedisPorts, SecurityFiles,
 };

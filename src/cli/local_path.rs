@@ -3,8 +3,7 @@
 use std::path::PathBuf;
 
 use clap::builder::{PathBufValueParser, TypedValueParser};
-
-use crate::base::files::local_path::check;
+use coterie_base::files::local_path::check;
 
 /// A local directory.
 pub(super) fn directory() -> impl TypedValueParser<Value = PathBuf> {

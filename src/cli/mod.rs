@@ -239,7 +239,7 @@ fn suggest_command(mut error: clap::Error) -> clap::Error {
 fn run(cli: Cli) -> anyhow::Result<ExitCode> {
     // The command that `register lock` runs keeps the user's umask.
     if !matches!(cli.command, Command::Register(_)) {
-        crate::base::files::private::set_umask();
+        coterie_base::files::private::set_umask();
     }
     let exit = match cli.command {
         Command::Serve(args) => serve::serve(&args),

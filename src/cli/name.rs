@@ -4,10 +4,9 @@ use std::ffi::OsString;
 
 use bytes::Bytes;
 use clap::Args;
+use coterie_base::{KEY_BYTES_MAX, item};
 
 use super::exit::{Coded, Exit};
-use crate::base::item;
-use crate::base::types::KEY_BYTES_MAX;
 use crate::cli::term;
 use crate::client::{Target, numeric_sort_key};
 

@@ -6,13 +6,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use coterie_base::register_item;
 
 use super::args::Target;
 use super::exit::{Coded, Exit};
 use super::key_space::KeySpace;
 use super::name::shown_bytes;
 use super::suggestion::Suggestion;
-use crate::base::register_item;
 use crate::cli::term;
 use crate::client::Client;
 use crate::proto::FindResponse;

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
+use coterie_base::{InsertAll as _, SmallMap};
 use serde::{Deserialize, Serialize};
 
 use super::admin_commands::space::{self, OutlookDocument, Space};
 use super::args::Show;
 use super::exit::{self, Coded, Exit};
 use super::nodes::{ask_any, client};
-use crate::base::collections::{InsertAll as _, SmallMap};
 use crate::cli::term::{self, Output, table};
 use crate::client::Client;
 use crate::health::capacity;

@@ -3,12 +3,12 @@
 use std::ffi::OsString;
 
 use bytes::Bytes;
+use coterie_base::register_item;
+use coterie_base::text::text_or_base64;
 use serde::Serialize;
 
 use super::exit::{Coded, Exit};
 use super::name::bytes_of;
-use crate::base::register_item;
-use crate::base::text::text_or_base64;
 use crate::cli::transfer::syntax::ndjson::Line;
 use crate::protocol::model::register::RegisterKey;
 

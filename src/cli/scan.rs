@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use bytes::Bytes;
 use clap::{Args, ValueEnum};
+use coterie_base::item::item_of;
 use serde::Serialize;
 
 use super::args::{self, Consistency, Target};
@@ -15,7 +16,6 @@ use super::exit::{Coded, Exit};
 use super::key_order::OrderArgs;
 use super::key_space::KeySpace;
 use super::namesakes::{not_found, note_on_prefix};
-use crate::base::item::item_of;
 use crate::cli::term::{self, ProgressMeter};
 use crate::cli::transfer::syntax::ndjson::Line;
 use crate::cli::transfer::syntax::tsv;

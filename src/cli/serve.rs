@@ -6,13 +6,13 @@ use std::path::Path;
 use std::process::Command;
 
 use clap::Args;
+use coterie_base::{NodeId, NodeName};
 use serde::Serialize;
 
 use super::exit::{self, Coded, Exit};
 use super::runtime::on_one_thread;
 use super::settings::Layers;
 use super::{dev, failure, local, shutdown};
-use crate::base::types::{NodeId, NodeName};
 use crate::cli::term;
 use crate::cli::term::Output;
 use crate::config::budget::{Budget, allocator};

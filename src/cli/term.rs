@@ -14,12 +14,12 @@ use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
 use comfy_table::{ContentArrangement, Table, presets};
+pub(crate) use coterie_base::text::coarse;
+pub use coterie_base::text::{count, grouped};
 use indicatif::{ProgressBar, ProgressStyle};
 
 pub(crate) use self::escape::Escaping;
 use self::escape::{Layout, escape};
-pub(crate) use crate::base::text::coarse;
-pub use crate::base::text::{count, grouped};
 pub(crate) use crate::health::now_ms;
 
 /// Where there is no terminal, progress is a plain line this often.

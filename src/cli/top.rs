@@ -7,6 +7,7 @@ use anyhow::Context as _;
 use clap::Args;
 use clap::builder::RangedU64ValueParser;
 use comfy_table::Table;
+use coterie_base::item::item_of;
 use indicatif::HumanBytes;
 use serde_json::json;
 
@@ -14,7 +15,6 @@ use super::args::Show;
 use super::exit::{self, Exit};
 use super::name::bytes_of;
 use super::nodes::{ask_any, client};
-use crate::base::item::item_of;
 use crate::cli::term::{self, Output, ProgressMeter, table};
 use crate::client::{Client, FullPage, FullScan, Options, ScanOptions};
 use crate::health::top::report::{DEFAULT_ROWS, ROWS_MAX};

@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
+use coterie_base::sync::lock;
 use futures_util::future::{BoxFuture, Either, MapOk};
 use futures_util::{FutureExt as _, TryFutureExt as _};
 use http_body_util::{BodyExt as _, Full};
@@ -26,7 +27,6 @@ use super::connector::{Check, Connector};
 use super::error::Error;
 use super::proxy;
 use super::tls::{TLS_NOT_OFFERED, Tls, TlsError};
-use crate::base::sync::lock;
 use crate::proto::MemberStatus;
 
 /// How often a node without TLS is offered it again, at the cost of one failed handshake.

@@ -8,10 +8,10 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use coterie_base::sync::lock;
 use rustls::ClientConfig;
 use tonic::codegen::http::HeaderValue;
 
-use crate::base::sync::lock;
 use crate::client::security;
 use crate::client::security::{Identity, Roots, Token};
 

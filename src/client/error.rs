@@ -3,6 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
+use coterie_base::register_item::InvalidName;
 use tonic::{Code, ConnectError, Status};
 use tonic_types::StatusExt;
 
@@ -10,7 +11,6 @@ use super::results::Conflict;
 use super::throttle::Overload;
 use super::tls::{TLS_UNTRUSTED_CERTIFICATE, TLS_WRONG_NAME, TlsError};
 use super::window::Setback;
-use crate::base::register_item::InvalidName;
 use crate::proto::identity::{WRONG_CLUSTER, WRONG_NODE};
 
 /// The reason of a write that has missed its deadline.

@@ -14,6 +14,8 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use coterie_base::ColdSort as _;
+use coterie_base::sync::lock;
 use futures_util::FutureExt as _;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
@@ -23,8 +25,6 @@ use super::nodes::{All, Node, Nodes};
 use super::options::Options;
 use super::ring::Router;
 use super::zone::Zone;
-use crate::base::collections::ColdSort as _;
-use crate::base::sync::lock;
 use crate::proto::StatusResponse;
 
 /// How often the members are asked for: they change when an operator wants it.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use coterie_base::item;
 use tonic::{Request, Response, Status};
 
 use super::batch::SetEntry;
@@ -17,7 +18,6 @@ use super::options::{BatchOptions, ReadOptions, WriteOptions, expires_ms, reques
 use super::results::{Got, Reading, WriteReply, Written};
 use super::stub::RpcClient;
 use super::transport::Effect;
-use crate::base::item;
 use crate::proto;
 use crate::proto::groups_client::GroupsClient;
 

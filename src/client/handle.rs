@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use coterie_base::Consistency;
+
 use super::error::Error;
 use super::follow::{Owner, Shared};
 use super::throttle::{Overload as _, Throttle};
-use crate::base::consistency::Consistency;
 use crate::proto;
 
 /// A client of one cluster. Cheap to clone; clones share their connections.

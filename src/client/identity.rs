@@ -7,6 +7,7 @@ use std::cmp::Reverse;
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use coterie_base::{ColdSort as _, SmallSet};
 use tokio::sync::OnceCell;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
@@ -16,7 +17,6 @@ use super::connection::{Connection, Dialer};
 use super::error::Error;
 use super::options::Options;
 use super::transport::{self, Effect};
-use crate::base::collections::{ColdSort as _, SmallSet};
 use crate::proto::identity::{ANY_CLUSTER, DISCOVERY, EXPECTED_CLUSTER, FINGERPRINT};
 use crate::proto::{StatusRequest, StatusResponse};
 

@@ -4,13 +4,13 @@ use std::fmt;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use coterie_base::sync::lock;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tonic::Status;
 
 use super::batch_kind::{Gets, Kind, Sets};
 use super::node_clock::Limits;
-use crate::base::sync::lock;
 
 /// A queue of this many calls is sent at once, beside the RPCs in flight. A node starts this many
 /// reads of a batch together.

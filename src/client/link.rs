@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use coterie_base::sync::lock;
 use futures_util::FutureExt as _;
 use tonic::transport::Endpoint;
 
@@ -18,7 +19,6 @@ use super::connector::{BoxError, Check};
 use super::node_clock::NodeClock;
 use super::options::Options;
 use super::transport::ANSWER_BYTES_MAX;
-use crate::base::sync::lock;
 use crate::proto::register_groups_client::RegisterGroupsClient;
 use crate::proto::registers_client::RegistersClient;
 

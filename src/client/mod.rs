@@ -93,6 +93,8 @@ mod update;
 mod window;
 mod zone;
 
+pub use coterie_base::Consistency;
+
 pub use self::batch::SetEntry;
 pub use self::builder::ClientBuilder;
 pub use self::connection::Connection;
@@ -115,4 +117,3 @@ pub(crate) use self::tls::{
 pub use self::transport::ANSWER_BYTES_MAX;
 pub(crate) use self::update::Target;
 pub use self::update::UpdateOptions;
-pub use crate::base::consistency::Consistency;

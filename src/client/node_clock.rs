@@ -6,6 +6,8 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
+use coterie_base::clock_rate::least_elapsed;
+use coterie_base::sync::lock;
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Status, Streaming};
@@ -14,8 +16,6 @@ use tonic_types::{ErrorDetails, StatusExt as _};
 use super::connection::Connection;
 use super::error::Error;
 use super::transport::{is_cut_off, silent};
-use crate::base::clock_rate::least_elapsed;
-use crate::base::sync::lock;
 use crate::proto::kv_client::KvClient;
 use crate::proto::{self, NodeTime};
 

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use coterie_base::Consistency;
 
 use super::error::Error;
-use crate::base::consistency::Consistency;
 
 /// Nodes count TTLs and deadlines in milliseconds.
 pub(super) const DURATION_MIN: Duration = Duration::from_millis(1);

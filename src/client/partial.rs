@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use coterie_base::sync::lock;
 use prost::Message as _;
 use tonic::Status;
 use tonic::metadata::{MetadataMap, MetadataValue};
 
-use crate::base::sync::lock;
 use crate::proto::{ALLOW_PARTIAL, PartialScanPage};
 
 /// The partitions that a scan could not read at its consistency level.

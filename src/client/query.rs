@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
+use coterie_base::Consistency;
 
 use super::batch::{self, SetEntry};
 use super::connection::Connection;
@@ -13,7 +14,6 @@ use super::options::BatchOptions;
 use super::results::fill_value;
 use super::throttle::Overload as _;
 use super::transport::Effect;
-use crate::base::consistency::Consistency;
 use crate::proto;
 use crate::proto::groups_client::GroupsClient;
 

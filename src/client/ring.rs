@@ -8,11 +8,11 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
+use coterie_base::{Key, Partition};
 use tonic::metadata::AsciiMetadataValue;
 
 use super::nodes::Node;
 use super::transport::{self, Effect};
-use crate::base::types::{Key, Partition};
 use crate::proto::identity::DISCOVERY;
 use crate::proto::{RingRequest, RingResponse, StatusResponse};
 

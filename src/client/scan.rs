@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use coterie_base::{Consistency, item};
 use tokio::time::{Instant, timeout_at};
 use tonic::{Request, Status, Streaming};
 
@@ -18,8 +19,6 @@ use super::stub::RpcClient as _;
 use super::throttle::Overload as _;
 use super::trace::Attempt;
 use super::transport::silent;
-use crate::base::consistency::Consistency;
-use crate::base::item;
 use crate::proto;
 use crate::proto::kv_client::KvClient;
 

@@ -2,8 +2,9 @@
 
 use std::fmt::Display;
 
+use coterie_base::Decimal;
+
 use super::error::Error;
-use crate::base::number::Decimal;
 
 /// The sort key of a number: text whose byte order is the order of the numbers. `coterie import`, the flag
 /// `--numeric` and the Python client use the same encoding.

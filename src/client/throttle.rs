@@ -7,12 +7,12 @@ use std::collections::VecDeque;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use coterie_base::sync::lock;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use super::window::{KEY_BYTES, Setback, Share, Window};
-use crate::base::sync::lock;
 
 /// The pause after a setback grows with the time without progress, between these bounds.
 const PAUSE_MIN: Duration = Duration::from_millis(20);

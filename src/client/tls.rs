@@ -4,13 +4,13 @@ use std::io;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use coterie_base::sync::lock;
 use rustls::CertificateError;
 use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
 use tonic::codegen::http::uri::{Authority, Uri};
 
 use super::credentials::{Credentials, HTTP2};
-use crate::base::sync::lock;
 use crate::client::security;
 use crate::client::security::Stream;
 use crate::proto::MemberStatus;

@@ -7,13 +7,13 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 
+use coterie_base::sync::lock;
 use futures_util::FutureExt as _;
 
 use super::identity::Report;
 use super::nodes::{Node, Nodes};
 use super::options::Options;
 use super::ring::fetch_ring;
-use crate::base::sync::lock;
 use crate::proto::StatusResponse;
 
 /// Calls that fail within this time share one new connection to a load balancer.

@@ -7,13 +7,13 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use config::{FileFormat, Source, Value, ValueKind};
+use coterie_base::SmallMap;
+use coterie_base::spelling::distance;
 
 use super::error::{Origin, Problem};
 use super::names::{Address, Names};
 use super::values::{Label, Parse, Raw};
 use super::{file, otel, slips};
-use crate::base::collections::SmallMap;
-use crate::base::spelling::distance;
 use crate::client::security::secrets::{REDACTED, holds_secret, if_ordinary, redact_setting};
 use crate::store::DataDirectory;
 

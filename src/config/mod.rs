@@ -31,6 +31,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use coterie_base::{ColdSort as _, NodeName};
+
 pub use self::budget::Memory;
 pub use self::error::ConfigError;
 use self::layers::Layers;
@@ -51,8 +53,6 @@ use self::values::{
 };
 pub(crate) use self::values::{HEALING_TIME_MAX, is_heal_after};
 pub use self::values::{LogFormat, Seed};
-use crate::base::collections::ColdSort as _;
-use crate::base::types::NodeName;
 use crate::client::security::secrets::redact_setting;
 pub use crate::client::security::{Mode as SecurityMode, SecuritySettings};
 use crate::protocol::control::Consent;

@@ -4,8 +4,9 @@
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
 
+use coterie_base::SmallSet;
+
 use super::values::{HostPort, Parse, Raw};
-use crate::base::collections::SmallSet;
 
 /// The value of an address setting.
 pub(super) enum Address {

@@ -4,10 +4,10 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use coterie_base::{ColdSort as _, NodeName};
+
 use super::error::Origin;
 use super::values::{HostPort, LogFormat, Seed};
-use crate::base::collections::ColdSort as _;
-use crate::base::types::NodeName;
 use crate::protocol::ring::zones::MinZones;
 use crate::store::Durability;
 

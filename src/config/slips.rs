@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use crate::base::files::local_path;
-use crate::base::spelling::distance;
+use coterie_base::files::local_path;
+use coterie_base::spelling::distance;
 
 /// Why the text of a setting was probably not meant literally.
 pub(super) fn in_text(text: &str) -> Option<&'static str> {

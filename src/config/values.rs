@@ -5,8 +5,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use coterie_base::{NAME_BYTES_MAX, NodeId, NodeName};
+
 use super::units;
-use crate::base::types::{NAME_BYTES_MAX, NodeId, NodeName};
 use crate::client::security::{Mode, node_server_name};
 use crate::protocol::ring::zones::MinZones;
 use crate::protocol::wire::feature::FeatureLevel;

@@ -1,9 +1,10 @@
 //! The settings as TOML literals, which `coterie config show` prints.
 
+use coterie_base::SmallMap;
+
 use super::sections::derived_founders;
 use super::settings::Config;
 use super::values::{AUTO, LogFormat, duration_text, list, quoted, size_text};
-use crate::base::collections::SmallMap;
 
 /// How many founders are expected if nobody says otherwise; `config/coterie.toml` agrees.
 const EXPECT: usize = 3;

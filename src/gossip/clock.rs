@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use crate::base::types::{Mono, Now, Wall};
+use coterie_base::{Mono, Now, Wall};
 
 /// Monotonic time counts from here at the start of a process, so that no instant of the core
 /// is zero and "an hour ago" is not cut off.

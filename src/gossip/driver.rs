@@ -8,6 +8,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use bytes::Bytes;
+use coterie_base::{Mono, NodeId, Now};
 use futures_util::FutureExt as _;
 use tokio::net::UdpSocket;
 use tokio_util::sync::CancellationToken;
@@ -16,7 +17,6 @@ use super::LOG_TARGET;
 use super::clock::SystemClock;
 use super::mailbox::{Letters, Mail, Mailbox};
 use super::seeds::{RESOLVE_EVERY, RESOLVE_EVERY_SETTLED, Resolver, Seed};
-use crate::base::types::{Mono, NodeId, Now};
 use crate::peers::quiet::Quiet;
 use crate::protocol::control::{
     AdminCommandId, Agreed, ConnId, ControlEffect, ControlInput, Level, Refusal,

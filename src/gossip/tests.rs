@@ -4,10 +4,10 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use coterie_base::{Mono, NodeId, Now};
 
 use super::mailbox::MESSAGES_MAX;
 use super::*;
-use crate::base::types::{Mono, NodeId, Now};
 use crate::protocol::control::{
     AdminCommandId, Agreed, ConnId, ControlEffect, ControlInput, Refusal,
 };

@@ -14,13 +14,13 @@
 //! Hints are ignored. A sloppy request may still succeed.
 //! `coterie-sim --verdict` compares this model with the core.
 
+use coterie_base::{ColdSort as _, SmallMap};
 use rustc_hash::FxHashMap;
 use serde::Serialize;
 
 use super::from_core::narrow;
 use super::lag::{KeySpace, Lag};
 use super::replicas::{Coordinates, Evidence, Layout, Node, Nodes, Serves, Version};
-use crate::base::collections::{ColdSort as _, SmallMap};
 use crate::proto::{ClusterView, PartitionCounts};
 use crate::protocol::model::quorum::majority;
 
@@ -402,11 +402,11 @@ fn alike_coordinators(nodes: &[Node]) -> Vec<Vec<usize>> {
 
 #[cfg(test)]
 mod tests {
+    use coterie_base::NodeName;
     use rand::rngs::ChaCha8Rng;
     use rand::{RngExt as _, SeedableRng as _};
 
     use super::*;
-    use crate::base::types::NodeName;
     use crate::proto::{Change, MemberStatus, NodeReport, ReplicaState, StatusResponse};
     use crate::protocol::ring::placement::{Member, Placement};
 

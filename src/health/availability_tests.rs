@@ -445,7 +445,7 @@ fn a_slow_node_is_named_and_no_restart_relies_on_it() {
 fn the_loss_of_a_zone_is_judged_for_partitions_and_for_membership() {
     assert!(Cluster::new().zones().is_none());
     let zoned = |zones| Cluster::new().zoned(zones, 0);
-    let registers = vec![crate::base::types::Partition(1).registers().0.into()];
+    let registers = vec![coterie_base::Partition(1).registers().0.into()];
     let rebuilding = zoned("wxyz").state(D, |it| it.rebuilding = registers);
     for (cluster, answer, spared) in [
         (zoned("wxyz"), "Yes", "wxyz"),

@@ -1,12 +1,12 @@
 //! A verdict in the form that `coterie status` and the admin port show.
 
+use coterie_base::ColdSort as _;
 use serde::Serialize;
 
 use super::builds::{Build, ClusterLevel};
 use super::capacity::DiskDocument;
 use super::under_way::UnderWay;
 use super::{gc_pauses, json};
-use crate::base::collections::ColdSort as _;
 use crate::proto::{
     ClusterHealth, NodeHealth, NodeView, RedisRefusal, SecurityWarning, StatusResponse,
     ZoneTolerance, node_health,

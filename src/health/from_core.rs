@@ -1,7 +1,7 @@
 //! Builds the parts of a node's report from what its cores know. The simulator uses the same code.
 
-use crate::base::collections::SmallMap;
-use crate::base::types::{NodeName, Now};
+use coterie_base::{NodeName, Now, SmallMap};
+
 use crate::proto;
 use crate::proto::gc_pause::Reason;
 use crate::protocol::control::{

@@ -1,10 +1,10 @@
 //! Why tombstone GC is paused, and until when. A pause does not change the verdict.
 
+use coterie_base::text::{coarse, some_of};
+use coterie_base::{SmallMap, SmallSet};
 use serde_json::{Map, Value, json};
 
 use super::json::{enum_name, without_empty};
-use crate::base::collections::{SmallMap, SmallSet};
-use crate::base::text::{coarse, some_of};
 use crate::proto::gc_pause::Reason;
 use crate::proto::{ClusterHealth, ClusterView, GcPause};
 
@@ -59,8 +59,9 @@ pub(super) fn document(pause: &GcPause) -> Map<String, Value> {
 
 #[cfg(test)]
 mod tests {
+    use coterie_base::{NodeName, Wall};
+
     use super::*;
-    use crate::base::types::{NodeName, Wall};
     use crate::health::{Health, capacity, from_core, judge};
     use crate::proto::{MemberStatus, NodeReport, StatusResponse};
     use crate::protocol::worker;

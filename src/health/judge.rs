@@ -2,14 +2,15 @@
 
 use std::sync::Arc;
 
+use coterie_base::Partition;
+use coterie_base::text::{count, grouped, some_of};
+
 use super::availability::Availability;
 use super::replicas::{Layout, Node, pending_hints, shares_placement};
 use super::tolerance::tolerance;
 use super::under_way::UnderWay;
 use super::verdict::conclude;
 use super::{gc_pauses, ports, refusals, rollback, security, skew, slow, zones};
-use crate::base::text::{count, grouped, some_of};
-use crate::base::types::Partition;
 use crate::proto::node_health::Grade;
 use crate::proto::{
     ClusterHealth, ClusterView, NodeHealth, NodeReport, NodeView, PartitionCounts, Repair,

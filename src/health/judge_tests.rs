@@ -137,7 +137,7 @@ fn only_a_node_that_has_started_and_does_not_wait_for_a_member_can_stand_in_for_
         cluster[at].repair = Some(Repair { partitions, waits_for, ..Repair::default() });
     }
     let in_sync = super::in_sync_without(&view(&cluster), "node-9");
-    assert_eq!(in_sync, [crate::base::types::NodeId(0)].into());
+    assert_eq!(in_sync, [coterie_base::NodeId(0)].into());
 }
 
 /// The health of a cluster whose second node reports this change.

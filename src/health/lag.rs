@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use coterie_base::SmallSet;
+use coterie_base::text::count;
+
 use super::replicas::{Node, Serves};
-use crate::base::collections::SmallSet;
-use crate::base::text::count;
 
 /// The partitions that are not known to be in sync. Nodes are indexes into the members.
 #[derive(Debug, Default)]

@@ -30,8 +30,9 @@ pub(crate) fn risk(view: &ClusterView, ring: &Placement, name: &str) -> Option<S
 
 #[cfg(test)]
 mod tests {
+    use coterie_base::NodeName;
+
     use super::*;
-    use crate::base::types::NodeName;
     use crate::proto::NodeReport;
     use crate::protocol::ring::placement::Member;
 

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use coterie_base::{InsertAll as _, NodeId};
+
 use super::answer::Answer;
-use crate::base::collections::InsertAll as _;
-use crate::base::types::NodeId;
 use crate::proto::{ClusterView, MemberStatus, Repair, StatusResponse};
 
 /// The reasons why the dead member `name` may hold the only copy of some data.

@@ -1,6 +1,7 @@
 //! Ports that refuse clients because they are at their connection limit.
 
-use crate::base::text::count;
+use coterie_base::text::count;
+
 use crate::proto::FullPort;
 
 /// A port for clients. Both Redis listeners share one limit.

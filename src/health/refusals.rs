@@ -3,8 +3,9 @@
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use crate::base::collections::{ColdSort as _, SmallMap};
-use crate::base::sync::lock;
+use coterie_base::sync::lock;
+use coterie_base::{ColdSort as _, SmallMap};
+
 use crate::proto::RedisRefusal;
 
 const RECENT: Duration = Duration::from_secs(3600);

@@ -4,12 +4,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use coterie_base::text::count;
+use coterie_base::{Partition, SmallSet};
 use rustc_hash::FxHashSet;
 
 use super::slow;
-use crate::base::collections::SmallSet;
-use crate::base::text::count;
-use crate::base::types::Partition;
 use crate::proto::{
     ClusterView, NodeReport, NodeView, NotReadyCause, PeerLag, ReplicaState, StatusResponse,
 };

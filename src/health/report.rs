@@ -1,8 +1,8 @@
 //! What the control core needs of a node's report.
 
+use coterie_base::{InsertAll as _, NodeName};
+
 use super::from_core::disk_use;
-use crate::base::collections::InsertAll as _;
-use crate::base::types::NodeName;
 use crate::proto::{NodeReport, NotReadyCause, ReplicaState, StatusResponse};
 use crate::protocol::control;
 use crate::protocol::wire::message::PlacementTag;

@@ -1,12 +1,13 @@
 //! Decides whether a node or a zone can be stopped without any partition losing its quorum.
 
+use coterie_base::Partition;
+use coterie_base::text::count;
+
 use super::from_core::narrow;
 use super::judge::Judgement;
 use super::replicas::{Node, Rebuilding};
 use super::slow;
 use super::under_way::UnderWay;
-use crate::base::text::count;
-use crate::base::types::Partition;
 use crate::proto::{CanRestartResponse, ClusterView, NodeView};
 
 /// What is to be stopped, by name.

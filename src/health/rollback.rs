@@ -2,7 +2,7 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use crate::base::text::some_of;
+use coterie_base::text::some_of;
 
 /// The last second that RFC 3339 can express.
 const SECONDS_MAX: u64 = 253_402_300_799;

@@ -3,9 +3,10 @@
 //! They change neither the verdict nor an exit code: a rolling switch to TLS and a certificate renewal
 //! both wait for a healthy cluster after each restart.
 
+use coterie_base::SmallMap;
+use coterie_base::text::{coarse, some_of};
+
 use super::verdict::conclude;
-use crate::base::collections::SmallMap;
-use crate::base::text::{coarse, some_of};
 use crate::proto::{CertificateExpiry, ClusterHealth, ClusterView, NodeReport, SecurityWarning};
 
 /// As in the alert `CoterieCertificateExpiresSoon`.

@@ -1,7 +1,8 @@
 //! Clock skew: each node's clock against the median clock of the cluster.
 
-use crate::base::collections::ColdSort as _;
-use crate::base::text::coarse;
+use coterie_base::ColdSort as _;
+use coterie_base::text::coarse;
+
 use crate::proto::{ClockProblem, ClusterView};
 
 /// A synchronized clock is never this far off.

@@ -1,7 +1,8 @@
 //! The second line of `coterie status`: can the cluster tolerate a node failure?
 
+use coterie_base::text::{count, some_of};
+
 use super::availability::Availability;
-use crate::base::text::{count, some_of};
 use crate::proto::ClusterView;
 use crate::protocol::model::quorum::majority;
 

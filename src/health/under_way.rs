@@ -2,10 +2,10 @@
 
 use std::fmt;
 
+use coterie_base::text::{coarse, grouped};
 use serde::Serialize;
 
 use super::capacity::{is_remedy_advised, remedy};
-use crate::base::text::{coarse, grouped};
 use crate::proto::{Capacity, ClusterHealth, ClusterView, NodeView, StatusResponse, Wait};
 
 /// A change that is under way.

@@ -1,6 +1,7 @@
 //! The sentences that state a verdict.
 
-use crate::base::text::grouped;
+use coterie_base::text::grouped;
+
 use crate::proto::{ClusterHealth, Verdict};
 
 /// Sets every field that states the verdict.

@@ -1,10 +1,11 @@
 //! Whether the cluster can lose a zone. That is two separate questions: whether the other zones would
 //! keep serving, and whether every node makes its writes reach two zones.
 
+use coterie_base::SmallSet;
+use coterie_base::text::{count, some_of};
+
 use super::availability::Availability;
 use super::replicas::needs_two_zones;
-use crate::base::collections::SmallSet;
-use crate::base::text::{count, some_of};
 use crate::proto::{ClusterView, ZoneLoss, ZoneTolerance};
 
 /// `None` if no member has a zone.

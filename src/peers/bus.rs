@@ -4,10 +4,10 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use coterie_base::{Boot, Mono, NodeId};
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 
-use crate::base::types::{Boot, Mono, NodeId};
 use crate::protocol::broadcast::frame::{self, Body, Counts, Verb};
 use crate::protocol::broadcast::{Asker, Broadcast, Effect, Input, WINDOW, weight};
 

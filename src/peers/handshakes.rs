@@ -7,12 +7,11 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use coterie_base::SmallMap;
+use coterie_base::metrics::Limit;
+use coterie_base::sync::lock;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
-
-use crate::base::collections::SmallMap;
-use crate::base::metrics::Limit;
-use crate::base::sync::lock;
 
 /// A new connection is safe from eviction for this long, so that a peer which shares its IP address
 /// with a flood can finish. With 128 slots, a full listen backlog still drains before that peer

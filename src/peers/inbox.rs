@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 
 use bytes::Bytes;
+use coterie_base::{NodeId, NodeName};
 
-use crate::base::types::{NodeId, NodeName};
 use crate::protocol::control::{ControlInput, hello_sender};
 use crate::protocol::wire::codec::DecodeError;
 use crate::protocol::wire::message::Packet;

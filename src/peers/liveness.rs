@@ -7,9 +7,8 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
+use coterie_base::sync::lock;
 use tokio::time::Instant;
-
-use crate::base::sync::lock;
 
 const ACK_WITHIN: Duration = Duration::from_secs(3);
 /// This leaves the peer and the network five seconds.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::base::memory_part::MemoryPart;
+use coterie_base::MemoryPart;
 
 /// A connection may always queue this much, so that control messages pass when the pool is full.
 const QUEUE_BYTES_MIN: usize = 32 << 10;

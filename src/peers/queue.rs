@@ -56,8 +56,9 @@ impl Queue {
 
 #[cfg(test)]
 mod tests {
+    use coterie_base::{CommitNumber, Key, NodeId, Partition, RoundNumber};
+
     use super::*;
-    use crate::base::types::{CommitNumber, Key, NodeId, Partition, RoundNumber};
     use crate::peers::frame::{Decoder, Frame, PREAMBLE};
     use crate::protocol::model::record::Sealed;
     use crate::protocol::wire::message::{Body, CallId, PeerMessage, PlacementTag, WriteRequest};

@@ -3,10 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 
-use crate::base::collections::SmallMap;
-pub(crate) use crate::base::metrics::quiet::Quiet;
-use crate::base::sync::lock;
-use crate::base::types::NodeId;
+pub(crate) use coterie_base::metrics::quiet::Quiet;
+use coterie_base::sync::lock;
+use coterie_base::{NodeId, SmallMap};
 
 /// The most peers with a limiter of their own. Further peers share one.
 const PEERS_MAX: usize = 256;

@@ -5,12 +5,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use coterie_base::NodeId;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::frame;
 use super::tests::{Received, Toy, next, routes, say, until};
-use crate::base::types::NodeId;
 use crate::client::security::{Identity, Mode, NODE_DOMAIN, Roots};
 use crate::protocol::control::ControlInput;
 use crate::security;

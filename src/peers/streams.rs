@@ -3,12 +3,11 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use coterie_base::{NodeId, SmallMap};
 use tokio::sync::oneshot;
 
 use super::link::Link;
 use super::redial::Redial;
-use crate::base::collections::SmallMap;
-use crate::base::types::NodeId;
 use crate::protocol::control::ConnId;
 use crate::security::gossip::Session;
 

@@ -5,13 +5,13 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use coterie_base::{CommitNumber, NodeId, NodeName};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 
 use super::free_ports::free_address;
 use super::*;
-use crate::base::types::{CommitNumber, NodeId, NodeName};
 use crate::protocol::control::{ConnId, ControlInput};
 use crate::protocol::wire::codec::DecodeError;
 use crate::protocol::wire::message::{Body, Header, Packet, PlacementTag};

@@ -17,6 +17,9 @@ use std::time::{Duration, Instant};
 
 use axum::http;
 use bytes::Bytes;
+use coterie_base::metrics::{
+    CommandMeters, Histogram, Kind, LATENCIES, Limit, Page, RequestResult, ResultCounts, Tally,
+};
 use http_body::Frame;
 use tonic::body::Body;
 use tonic::{Code, Status};
@@ -24,9 +27,6 @@ use tonic::{Code, Status};
 use super::error;
 use super::methods::{Category, METHODS, Method, Property};
 use super::transport::capacity::ClientPorts;
-use crate::base::metrics::{
-    CommandMeters, Histogram, Kind, LATENCIES, Limit, Page, RequestResult, ResultCounts, Tally,
-};
 use crate::proto::RequestCounts;
 use crate::protocol::model::op::Outcome;
 use crate::protocol::step::Stats;
@@ -359,7 +359,7 @@ mod tests {
     fn results(calls: &Calls) -> Vec<String> {
         let mut page = Page::default();
         calls.write(&mut page);
-        let text = crate::base::metrics::text(&page);
+        let text = coterie_base::metrics::text(&page);
         let series = text.lines().filter_map(|line| line.strip_prefix("coterie_requests_total"));
         series.filter(|line| !line.ends_with(" 0")).map(str::to_owned).collect()
     }

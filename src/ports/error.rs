@@ -14,11 +14,11 @@ use std::fmt::Write;
 use std::time::Duration;
 
 use axum::http::HeaderMap;
+use coterie_base::NodeName;
+use coterie_base::metrics::RequestResult;
 use tonic::{Code, Status, TimeoutExpired};
 use tonic_types::{ErrorDetails, FieldViolation, StatusExt};
 
-use crate::base::metrics::RequestResult;
-use crate::base::types::NodeName;
 use crate::ports::admission::memory::Pool;
 use crate::proto::{ERROR_DOMAIN, FAILED_STEP, SLOPPY_WOULD_HELP};
 use crate::protocol::model::context::ContextError;

@@ -1,6 +1,6 @@
 //! The hints that a node has counted on its disk.
 
-use crate::base::types::{NodeName, Wall};
+use coterie_base::{NodeName, Wall};
 
 /// What a node keeps for others.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

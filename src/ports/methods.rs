@@ -8,8 +8,9 @@
 
 use std::ops::Deref;
 
+use coterie_base::metrics::Tally;
+
 use super::admission::access::{Rule, UNKNOWN_ROUTE};
-use crate::base::metrics::Tally;
 
 /// A position in [`METHODS`], or past its end in [`UNKNOWN`]. It dereferences to its [`Row`].
 ///

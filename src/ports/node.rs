@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use coterie_base::metrics::Page;
+use coterie_base::{ClusterId, Key, Partition, TraceContext, Wall};
 use futures_util::Stream;
 use tokio::sync::Notify;
 
 use super::admission::memory::Pool;
 use super::calls::Calls;
 use super::held_hints::HintsHeld;
-use crate::base::metrics::Page;
-use crate::base::types::{ClusterId, Key, Partition, TraceContext, Wall};
 use crate::health::top::merge::Reports;
 use crate::health::top::slow_log::SlowLog;
 use crate::health::top::traffic::Traffic;

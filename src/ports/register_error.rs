@@ -1,10 +1,10 @@
 //! Failures of register operations as gRPC statuses.
 
+use coterie_base::text::NOTHING_CHANGED;
 use tonic::{Code, Status};
 
 use super::error::{self, not_begun};
 use super::node::NodeApi;
-use crate::base::text::NOTHING_CHANGED;
 use crate::protocol::model::op::Reason;
 use crate::protocol::model::register::{Refusal, RegisterError, Transaction, TurnLimit};
 

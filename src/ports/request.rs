@@ -4,15 +4,14 @@ use std::time::Duration;
 
 use axum::http::{HeaderMap, HeaderName};
 use bytes::Bytes;
+use coterie_base::register_item::InvalidName;
+use coterie_base::{KEY_BYTES_MAX, Key, RequestId, TraceContext, Wall, item, register_item};
 use opentelemetry::trace::TraceState;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 use tonic_types::FieldViolation;
 
 use super::error;
-use crate::base::item;
-use crate::base::register_item::{self, InvalidName};
-use crate::base::types::{KEY_BYTES_MAX, Key, RequestId, TraceContext, Wall};
 use crate::proto;
 use crate::proto::register_condition::{Counter, Kind};
 use crate::protocol::model::quorum::Consistency;

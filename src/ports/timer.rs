@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use coterie_base::metrics::RequestResult;
 use tonic::Status;
 
 use super::admission::access::Grant;
 use super::error;
-use crate::base::metrics::RequestResult;
 use crate::health::top::origin::Origin;
 use crate::health::top::slow_log::{Asked, OK, SlowLog, client_details};
 

@@ -9,6 +9,7 @@ mod details;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
+use coterie_base::TraceContext;
 use opentelemetry::trace::{SpanKind, TraceFlags};
 use tonic::{Code, Status};
 
@@ -16,7 +17,6 @@ use self::details::Details;
 use super::admission::usage::Usage;
 use super::calls::status_name;
 use super::error;
-use crate::base::types::TraceContext;
 use crate::protocol::model::op::Outcome;
 use crate::telemetry::{Caller, OpenSpan, Origin, Traces};
 

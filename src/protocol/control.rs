@@ -55,6 +55,7 @@ mod wire;
 use std::net::SocketAddr;
 
 use bytes::Bytes;
+use coterie_base::{Boot, NodeName, Wall};
 
 pub use self::absences::Departure;
 pub use self::command::{AdminCommand, Agreed, Refusal};
@@ -100,7 +101,6 @@ pub(crate) use self::wire::messages::{Hello, Said};
 pub use self::wire::messages::{MemberState, Trackers};
 pub(crate) use self::wire::note::Policy;
 use super::wire::codec::DecodeError;
-use crate::base::types::{Boot, NodeName, Wall};
 
 /// A message that asks whether a peer serves calls for its report. A build that serves them intercepts it in its
 /// driver. Older builds drop it without a warning, as a message from an unknown process.

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use bytes::Bytes;
+use coterie_base::{Key, NodeName, Wall};
 
 use super::model::record::{Outline, Record};
-use crate::base::types::{Key, NodeName, Wall};
 
 /// A driver reports a busy link each time that it has waited this long for the rest of a message, in
 /// microseconds. That is well within the default replica timeout.

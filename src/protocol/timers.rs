@@ -5,7 +5,7 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-use crate::base::types::Mono;
+use coterie_base::Mono;
 
 /// Cancelled keys are purged from the heap once they outnumber the others by this many.
 const CANCELLED_SLACK: usize = 64;

@@ -4,11 +4,11 @@ use std::collections::HashMap;
 use std::fmt::{self, Write as _};
 use std::sync::Arc;
 
+use coterie_base::SmallMap;
+use coterie_base::text::hex;
 use serde::{Deserialize, Serialize};
 use subtle::ConstantTimeEq as _;
 
-use crate::base::collections::SmallMap;
-use crate::base::text::hex;
 use crate::client::security::certificate::normal_serial;
 use crate::client::security::error::{Error, Result};
 use crate::client::security::files;

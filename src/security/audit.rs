@@ -9,10 +9,9 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use coterie_base::metrics::{Kind, Page};
+use coterie_base::sync::lock;
 use rustc_hash::FxHasher;
-
-use crate::base::metrics::{Kind, Page};
-use crate::base::sync::lock;
 
 /// The log target of every audit line.
 pub(crate) const TARGET: &str = "coterie::audit";

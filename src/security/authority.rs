@@ -2,13 +2,13 @@
 
 use std::time::{Duration, SystemTime};
 
+use coterie_base::text::hex;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose,
 };
 use rustls::pki_types::ServerName;
 
-use crate::base::text::hex;
 use crate::client::security::certificate::Certificate;
 use crate::client::security::error::{Error, Result};
 use crate::client::security::files;

@@ -2,11 +2,11 @@
 
 use std::sync::{Arc, Mutex};
 
+use coterie_base::sync::lock;
 use rustls::pki_types::{CertificateDer, UnixTime};
 
 use super::access::Principal;
 use super::snapshot::Snapshot;
-use crate::base::sync::lock;
 
 /// The other end of one connection to the client or admin port.
 #[derive(Debug, Default)]

@@ -4,13 +4,13 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use coterie_base::sync::lock;
 use h2::server::SendResponse;
 use tokio::net::{TcpListener, TcpStream};
 use tonic::Status;
 use tonic::codegen::http::header::AUTHORIZATION;
 use tonic::codegen::http::{HeaderMap, HeaderValue, Response};
 
-use crate::base::sync::lock;
 use crate::client::security::{Mode, Stream};
 use crate::client::{Client, ClientBuilder, Error, ErrorKind, Options};
 use crate::proto::kv_client::KvClient;

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use coterie_base::{NodeName, SmallMap, SmallSet};
 use rustls::pki_types::UnixTime;
 use serde::Serialize;
 
@@ -21,8 +22,6 @@ use super::access::{Access, AccessFile, User, hash_text};
 use super::authority::{Authority, CA_NAME_PREFIX, CertificateOptions, Request};
 use super::keyring::{Keyring, generate_key, key_in};
 use super::shared_names::SharedNames;
-use crate::base::collections::{SmallMap, SmallSet};
-use crate::base::types::NodeName;
 use crate::client::security::certificate::{Certificate, normal_serial};
 use crate::client::security::chain::{Chain, is_ca_expiry};
 use crate::client::security::error::{Error, Result, date};

@@ -17,14 +17,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::{Buf as _, Bytes};
+use coterie_base::NodeName;
+use coterie_base::metrics::quiet::Quiet;
+use coterie_base::metrics::{Kind, Page};
+use coterie_base::sync::lock;
 use rustls::pki_types::CertificateDer;
 use tokio_util::sync::CancellationToken;
 
 use super::handle::Security;
-use crate::base::metrics::quiet::Quiet;
-use crate::base::metrics::{Kind, Page};
-use crate::base::sync::lock;
-use crate::base::types::NodeName;
 
 const MAGIC: &[u8; 4] = b"cotx";
 const HEADER_BYTES: usize = MAGIC.len() + 8 + 8;

@@ -3,13 +3,13 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use coterie_base::metrics::{Kind, Page};
+use coterie_base::text::hex;
 use rustls::pki_types::UnixTime;
 
 use super::access::Access;
 use super::keyring::Keyring;
 use super::snapshot::Material;
-use crate::base::metrics::{Kind, Page};
-use crate::base::text::hex;
 use crate::client::security::chain::Chain;
 use crate::client::security::error::{Error, Result};
 use crate::client::security::files;

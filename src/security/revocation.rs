@@ -3,11 +3,11 @@
 use std::fs::File;
 use std::path::Path;
 
+use coterie_base::SmallSet;
 use rustls::pki_types::UnixTime;
 
 use super::access::{Access, AccessFile, RevokedCertificate, User};
 use super::directory::{Directory, check_node_name, check_user_name, client_stem, node_stem};
-use crate::base::collections::SmallSet;
 use crate::client::security::certificate::{Certificate, normal_serial};
 use crate::client::security::error::{Error, Result};
 use crate::client::security::files;

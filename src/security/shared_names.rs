@@ -2,7 +2,8 @@
 //!
 //! A client that connects through such a name, as of a load balancer, refuses a node that lacks it.
 
-use crate::base::collections::SmallMap;
+use coterie_base::SmallMap;
+
 use crate::client::security::certificate::Certificate;
 
 /// The node certificates in use, by stem. Each was issued here, so its first name is the node's own.

@@ -1,12 +1,12 @@
 //! A temporary security directory for tests.
 
+use coterie_base::NodeName;
 use tempfile::TempDir;
 
 use super::authority::CertificateOptions;
 use super::directory::Directory;
 use super::handle::Security;
 use super::revocation::{Revocation, Target};
-use crate::base::types::NodeName;
 use crate::client::security::error::Result;
 use crate::client::security::settings::{Mode, SecuritySettings};
 

@@ -4,6 +4,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use coterie_base::metrics::Page;
+use coterie_base::{NodeName, metrics};
 use rustls::ClientConfig;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
@@ -16,8 +18,6 @@ use super::authority::{Authority, Request};
 use super::keyring::Keyring;
 use super::testing::Fixture;
 use super::*;
-use crate::base::metrics::{self, Page};
-use crate::base::types::NodeName;
 use crate::client::security::{
     Error, Identity, Mode, Roots, SecuritySettings, Stream, Token, client_config, connect,
     describe_io, is_not_tls, pem,

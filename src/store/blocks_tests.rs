@@ -56,7 +56,7 @@ fn count(volume: &Volume, start: u32, end: u32, direction: Direction) -> usize {
         count += page.entries.len();
         match page.entries.last().filter(|_| !page.done) {
             Some((last, _)) => {
-                scan.skip_through(&crate::base::types::Key::new(last.clone()).unwrap());
+                scan.skip_through(&coterie_base::Key::new(last.clone()).unwrap());
             }
             None => return count,
         }

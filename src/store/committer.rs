@@ -29,13 +29,14 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use coterie_base::CommitNumber;
+use coterie_base::sync::lock;
+
 use super::desk::{Desk, Next};
 use super::engine::{Durability, Store, assert_keys};
 use super::mark::Mark;
 use super::point::{CommitPoint, Secret};
 use super::queue::{Completion, Meters, Phase, Shared, Submission};
-use crate::base::sync::lock;
-use crate::base::types::CommitNumber;
 
 /// Whether the committer is making progress, for health checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

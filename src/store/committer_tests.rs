@@ -8,12 +8,12 @@ use std::thread::ThreadId;
 use std::time::Instant;
 
 use bytes::Bytes;
+use coterie_base::Stamp;
 
 use super::super::desk::{BATCH_BYTES_MAX, BATCH_SUBMISSIONS_MAX, SYNC_EVERY, pause_after};
 use super::super::point::{BatchPoint, COMMIT_KEY};
 use super::super::{Change, MemoryStore, NOTES, Page, Space, StoreError};
 use super::*;
-use crate::base::types::Stamp;
 
 const SECRET: Secret = Secret(7);
 

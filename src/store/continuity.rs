@@ -14,6 +14,7 @@
 //! power cut. A journal counts as left over only on proof, because it is then deleted.
 
 use bytes::Bytes;
+use coterie_base::{CommitNumber, SmallSet};
 use lsm_tree::InternalValue;
 
 use super::engine::Space;
@@ -26,8 +27,6 @@ use super::point::{BatchPoint, COMMIT_KEY, Secret};
 use super::tables::{TableError, Tables};
 use super::trees::ABSENT;
 use super::values::{self, Stub};
-use crate::base::collections::SmallSet;
-use crate::base::types::CommitNumber;
 
 /// What the check has found in an engine without a gap.
 pub(super) struct Findings {

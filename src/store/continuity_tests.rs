@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::{assert_matches, fs};
 
 use bytes::Bytes;
+use coterie_base::{CommitNumber, NodeId, NodeName, Stamp};
 use rand::{RngExt as _, SeedableRng as _};
 use tempfile::TempDir;
 
@@ -17,7 +18,6 @@ use super::point::{BatchPoint, COMMIT_KEY, CommitPoint};
 use super::quarantine::quarantined_engines;
 use super::recover::Recovery;
 use super::tables::Tables;
-use crate::base::types::{CommitNumber, NodeId, NodeName, Stamp};
 
 const OPTIONS: StoreOptions = StoreOptions { cache_bytes: 1 << 20, min_free: 0 };
 const RECORDS: &str = "engine/keyspaces/1";

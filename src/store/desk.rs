@@ -8,14 +8,13 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use coterie_base::sync::lock;
+use coterie_base::{CommitNumber, Partition, SmallMap};
 
 use super::engine::{Change, Durability, Space, Store, StoreError};
 use super::point::{BatchPoint, COMMIT_KEY, CommitPoint, Secret};
 use super::queue::{Completion, NOTES, Phase, Shared, Submission, chain};
 use super::space::{Demand, change_bytes};
-use crate::base::collections::SmallMap;
-use crate::base::sync::lock;
-use crate::base::types::{CommitNumber, Partition};
 use crate::protocol::stored::change_log::Concatenation;
 
 /// Bytes of keys and values after which a batch takes no more submissions: about as much as a disk writes in the time

@@ -29,12 +29,12 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use bytes::{BufMut, Bytes};
+use coterie_base::files::{AtomicFile, DirectorySync, private, sync_parent};
+use coterie_base::{Generation, NodeId, NodeName};
 
 use super::paths::{NAMES_ID, keyspace_directory};
 use super::point::{Secret, seal, unseal};
 use super::space;
-use crate::base::files::{AtomicFile, DirectorySync, private, sync_parent};
-use crate::base::types::{Generation, NodeId, NodeName};
 use crate::protocol::wire::codec::{DecodeError, Write};
 use crate::protocol::wire::feature::FeatureLevel;
 

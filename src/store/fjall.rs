@@ -26,6 +26,9 @@ use ::fjall::{
     OwnedWriteBatch, PersistMode, Slice,
 };
 use bytes::Bytes;
+use coterie_base::MemoryPart;
+use coterie_base::files::private;
+use coterie_base::sync::lock;
 use rustc_hash::{FxBuildHasher, FxHashSet};
 
 use super::background::Background;
@@ -47,9 +50,6 @@ use super::tables::is_system_error;
 use super::trees::{ABSENT, Trees};
 use super::values::{ReadFault, Separation, Stub};
 use super::{admission, compaction, layout};
-use crate::base::files::private;
-use crate::base::memory_part::MemoryPart;
-use crate::base::sync::lock;
 use crate::protocol::model::scan::{Direction, RangeScan};
 
 /// Above this size of the journals, the engine flushes the keyspaces that still need the oldest one. It bounds the

@@ -80,8 +80,9 @@ impl Store for FormatGuard {
 mod tests {
     use std::assert_matches;
 
+    use coterie_base::NodeName;
+
     use super::*;
-    use crate::base::types::NodeName;
     use crate::store::{DataDirectory, MemoryStore};
 
     const LEVEL_ONE_PREPARED: &[u8] = &[1, 0, 0, 0, 0, 0];

@@ -33,13 +33,12 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use coterie_base::{ColdSort as _, CommitNumber};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::loss::Loss;
 use super::point::{BatchPoint, COMMIT_KEY, Secret};
 use super::window::JournalBuffer;
-use crate::base::collections::ColdSort as _;
-use crate::base::types::CommitNumber;
 
 pub(super) const START: u8 = 1;
 const ITEM: u8 = 2;

@@ -9,6 +9,7 @@ use std::fs::File;
 use std::path::Path;
 use std::sync::Arc;
 
+use coterie_base::SmallMap;
 use fjall::compaction::Leveled;
 use fjall::config::{CompressionPolicy, PartitioningPolicy};
 use fjall::{CompressionType, Keyspace, KeyspaceCreateOptions, KvSeparationOptions};
@@ -17,7 +18,6 @@ use lsm_tree::{AbstractTree as _, Config, Guard as _, SeqNo, SequenceNumberCount
 
 use super::engine::Space;
 use super::paths::{NAMES_ID, keyspace_directory};
-use crate::base::collections::SmallMap;
 
 /// With these options the engine never merges tables by itself: no level reaches its size, and the
 /// store stops flushing before level 0 has so many tables. At 30 the engine would block commits, so

@@ -2,8 +2,9 @@
 
 use std::path::PathBuf;
 
+use coterie_base::CommitNumber;
+
 use super::mark::MarkError;
-use crate::base::types::CommitNumber;
 use crate::protocol::wire::codec::DecodeError;
 
 /// Evidence that acknowledged writes are missing.

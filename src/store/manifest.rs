@@ -17,13 +17,13 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use coterie_base::ColdSort as _;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::journal::{JournalError, entries};
 use super::loss::Loss;
 use super::paths::{KEYSPACES_DIRECTORY, keyspace_directory};
 use super::values::blob_file;
-use crate::base::collections::ColdSort as _;
 use crate::protocol::wire::codec::Reader;
 
 const CURRENT: &str = "current";

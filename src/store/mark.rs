@@ -159,10 +159,10 @@ fn slot(bytes: &[u8], index: usize) -> Result<CommitPoint, DecodeError> {
 mod tests {
     use std::assert_matches;
 
+    use coterie_base::{CommitNumber, Stamp};
     use proptest::prelude::*;
 
     use super::*;
-    use crate::base::types::{CommitNumber, Stamp};
 
     fn point(number: u64) -> CommitPoint {
         CommitPoint { number: CommitNumber(number), clock: Stamp(number * 10) }

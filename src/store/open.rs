@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use coterie_base::{CommitNumber, NodeId, NodeName};
 
 use super::directory::repair::repair_files;
 use super::directory::{DataDirectory, DirectoryError, ENGINE, IF_NOT_RESTORED};
@@ -23,7 +24,6 @@ use super::mark::{Mark, MarkError};
 use super::point::{BatchPoint, COMMIT_KEY, CommitPoint, Secret};
 use super::quarantine::quarantine;
 use super::verify::{EngineVerdict, find_unreadable_table, verify};
-use crate::base::types::{CommitNumber, NodeId, NodeName};
 use crate::protocol::control::META_PREFIX;
 use crate::protocol::worker::TREE_PREFIX;
 

@@ -7,11 +7,11 @@ use std::sync::mpsc::channel;
 use std::time::Duration;
 use std::{assert_matches, fs};
 
+use coterie_base::Stamp;
 use proptest::prelude::*;
 
 use super::super::{Change, Committer, Completion, Durability, Submission};
 use super::*;
-use crate::base::types::Stamp;
 
 const OPTIONS: StoreOptions = StoreOptions { cache_bytes: 1 << 20, min_free: 0 };
 

@@ -5,8 +5,8 @@
 //! covers the kind of point, so that the two cannot be confused, and in a batch the directory's [`Secret`].
 
 use bytes::{BufMut, Bytes};
+use coterie_base::{CommitNumber, Stamp};
 
-use crate::base::types::{CommitNumber, Stamp};
 use crate::protocol::wire::codec::{DecodeError, Reader};
 
 /// The key in `Space::Meta` under which every batch carries its point.

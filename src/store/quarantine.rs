@@ -4,11 +4,12 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use coterie_base::ColdSort as _;
+
 use super::directory::{ENGINE, IDENTITY, MARK, QUARANTINED, sync_directory_of};
 use super::fjall::{corrupt, suspect};
 use super::journal::entries;
 use super::space;
-use crate::base::collections::ColdSort as _;
 
 /// In a quarantined engine: it has met a corrupt block, which a scan need not find.
 const CORRUPT: &str = "CORRUPT";

@@ -5,12 +5,13 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use coterie_base::metrics::{COUNTS, Histogram, LATENCIES};
+use coterie_base::sync::lock;
+use coterie_base::{CommitNumber, Stamp};
+
 use super::engine::Change;
 use super::mark::Mark;
 use super::point::CommitPoint;
-use crate::base::metrics::{COUNTS, Histogram, LATENCIES};
-use crate::base::sync::lock;
-use crate::base::types::{CommitNumber, Stamp};
 
 /// The mark follows this long after a commit, and is written at most this often. With the time
 /// of the write itself it stays within 100 ms.

@@ -8,6 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use coterie_base::CommitNumber;
 
 use super::directory::sync_directory_of;
 use super::engine::{Change, Durability, Space, Store as _, StoreError};
@@ -23,7 +24,6 @@ use super::quarantine::has_met_corruption;
 use super::space::change_bytes;
 use super::tables::USUAL_IDS;
 use super::values::{blob_file, create_keyspace};
-use crate::base::types::CommitNumber;
 use crate::protocol::control::META_PREFIX;
 
 /// The size of one commit of copied entries.

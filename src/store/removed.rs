@@ -15,11 +15,12 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use coterie_base::ColdSort as _;
+use coterie_base::files::private;
+
 use super::directory::{ENGINE, IDENTITY, MARK, sync_directory_of};
 use super::journal::entries;
 use super::quarantine::{copy_into, suffix};
-use crate::base::collections::ColdSort as _;
-use crate::base::files::private;
 
 const UNDELIVERED: &str = "UNDELIVERED";
 const DELIVERED: &str = "DELIVERED";
@@ -147,8 +148,9 @@ fn named(directory: &Path, prefix: &str) -> Vec<PathBuf> {
 
 #[cfg(test)]
 mod tests {
+    use coterie_base::NodeName;
+
     use super::*;
-    use crate::base::types::NodeName;
     use crate::store::offline::OfflineStore;
     use crate::store::{StoreOptions, open, quarantine_all, quarantined_engines};
 

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use coterie_base::ColdSort as _;
 use lsm_tree::{Cache, Checksum, DescriptorTable, InternalValue, SeqNo, Slice, Table};
 
 use super::journal::entries;
@@ -16,7 +17,6 @@ use super::layout::{KEYSPACES, VALUES};
 use super::manifest;
 use super::paths::{KEYSPACES_DIRECTORY, NAMES_ID, keyspace_directory};
 use super::values::blob_file;
-use crate::base::collections::ColdSort as _;
 
 /// Scans read each data block once, so the cache only has to hold the indexes in use.
 const CACHE_BYTES: u64 = 4 << 20;

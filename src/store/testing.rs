@@ -7,12 +7,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use coterie_base::sync::lock;
 use fjall::Keyspace;
 use rand::rngs::ChaCha8Rng;
 use rand::{Rng as _, SeedableRng as _};
 
 use super::{Change, Durability, FjallStore, Space, Store as _, StoreError, StoreOptions};
-use crate::base::sync::lock;
 
 pub const MIB: u64 = 1 << 20;
 /// The smallest reserve, which makes tables of 1 MiB.

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, Instant};
 
+use coterie_base::sync::lock;
 use fjall::{AbstractTree as _, Database, Keyspace, OwnedWriteBatch, PersistMode, Slice};
 
 use super::block_cache::CacheSize;
@@ -13,7 +14,6 @@ use super::layout::index;
 use super::range::Gaps;
 use super::space::{Disk, Usage};
 use super::view::Views;
-use crate::base::sync::lock;
 use crate::protocol::step::Space;
 
 /// A key that no keyspace holds, and that sorts before all that one does. Removing it changes nothing.

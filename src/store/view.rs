@@ -17,6 +17,8 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::JoinHandle;
 
 use bytes::Bytes;
+use coterie_base::MemoryPart;
+use coterie_base::sync::lock;
 use fjall::Keyspace;
 use lsm_tree::{
     AbstractTree as _, AnyTree, BlobFile, Cache, InternalValue, Memtable, SeqNo, Slice, Table, Tree,
@@ -29,8 +31,6 @@ use super::lookup::Lookup;
 use super::memtables::Memtables;
 use super::range::Source;
 use super::seek;
-use crate::base::memory_part::MemoryPart;
-use crate::base::sync::lock;
 
 /// Drops values on another thread: freeing a memtable is slow, and a table may delete its file.
 type Disposal = Sender<Box<dyn Send>>;

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use coterie_base::sync::lock;
 use futures_util::future::BoxFuture;
 use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
@@ -18,7 +19,6 @@ use tonic::transport::{Channel, Endpoint, Uri};
 use tonic::{Request, Status};
 
 use super::variables::{Signal, Variables};
-use crate::base::sync::lock;
 use crate::client::security::{Error, Identity, Roots, Stream};
 use crate::security;
 

@@ -12,6 +12,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
+use coterie_base::metrics::Page;
 use opentelemetry_proto::tonic::collector::metrics::v1::ExportMetricsServiceRequest;
 use opentelemetry_proto::tonic::collector::metrics::v1::metrics_service_client::MetricsServiceClient;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
@@ -22,7 +23,6 @@ use tonic::{Request, Status};
 use super::collector::Collector;
 use super::points;
 use super::variables::with_variables;
-use crate::base::metrics::Page;
 
 /// Where and how often a node's metrics are sent.
 #[derive(Clone, Debug)]

@@ -6,6 +6,7 @@
 use std::mem::replace;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use coterie_base::metrics::{Distribution, Family, Kind, Number, Page, Sample, Value};
 use opentelemetry_proto::tonic::collector::metrics::v1::ExportMetricsServiceRequest;
 use opentelemetry_proto::tonic::common::v1::any_value::Value as Any;
 use opentelemetry_proto::tonic::common::v1::{AnyValue, InstrumentationScope, KeyValue};
@@ -16,8 +17,6 @@ use opentelemetry_proto::tonic::metrics::v1::{
     ResourceMetrics, ScopeMetrics, Sum,
 };
 use opentelemetry_proto::tonic::resource::v1::Resource;
-
-use crate::base::metrics::{Distribution, Family, Kind, Number, Page, Sample, Value};
 
 /// How units end a name, and what they are called in UCUM.
 const UNITS: [(&str, &str); 2] = [("_seconds", "s"), ("_bytes", "By")];
@@ -134,8 +133,9 @@ fn nanos(time: SystemTime) -> u64 {
 mod tests {
     use std::time::Duration;
 
+    use coterie_base::metrics;
+
     use super::*;
-    use crate::base::metrics;
 
     #[test]
     fn a_page_is_told_whole() {

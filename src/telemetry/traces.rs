@@ -7,14 +7,13 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use coterie_base::TraceContext;
 use opentelemetry::trace::{
     Link, Span as _, SpanContext, SpanId, SpanKind, Status, TraceContextExt, TraceFlags, TraceId,
     TraceState, Tracer as _,
 };
 use opentelemetry::{Context, KeyValue, Value};
 use opentelemetry_sdk::trace::{SdkTracer, Span};
-
-use crate::base::types::TraceContext;
 
 /// Where a node's spans go. Cheap to clone; by default nowhere, and then none is built.
 #[derive(Clone, Debug, Default)]

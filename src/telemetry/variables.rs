@@ -8,11 +8,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use coterie_base::{InsertAll as _, SmallSet};
 use tonic::codec::CompressionEncoding;
 use tonic::metadata::{AsciiMetadataKey, AsciiMetadataValue, MetadataMap};
 use tonic::transport::Uri;
 
-use crate::base::collections::{InsertAll as _, SmallSet};
 use crate::config::otel::{self, Sampler};
 
 /// How long one export may take, unless a variable sets the limit.

@@ -1,12 +1,12 @@
 //! Calls that no node should carry out: each gets a clear error with details, and changes nothing.
 
 use bytes::Bytes;
-use coterie::base::types::{ClusterId, Dot, Key, Stamp};
 use coterie::client::ANSWER_BYTES_MAX;
 use coterie::proto::kv_client::KvClient;
 use coterie::proto::{DeleteRequest, GetRequest, ScanRequest, SetRequest};
 use coterie::protocol::model::context::Context;
 use coterie::protocol::model::record::{Seen, VersionVector};
+use coterie_base::{ClusterId, Dot, Key, Stamp};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 use tonic_types::StatusExt;

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use coterie::base::types::Key;
 use coterie::client::{
     BatchOptions, Client, Consistency, ErrorKind, Options, ReadOptions, ScanOptions, SetEntry,
     WriteOptions,
@@ -10,6 +9,7 @@ use coterie::client::{
 use coterie::proto::BatchGetRequest;
 use coterie::proto::batch_get_result::Result as Got;
 use coterie::proto::kv_client::KvClient;
+use coterie_base::Key;
 
 use crate::cluster::Cluster;
 use crate::common::{assert_batches_counted, assert_says, scan_keys};

@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use anyhow::ensure;
-use coterie::base::types::{Key, NodeName};
 use coterie::proto::StatusResponse;
 use coterie::protocol::model::record::Sealed;
 use coterie::store::{self, Space, Store as _, StoreOptions};
+use coterie_base::{Key, NodeName};
 use serde_json::Value;
 
 use crate::cluster::{Cluster, FULL_SIZE};

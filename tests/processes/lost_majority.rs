@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use coterie::base::types::Key;
 use coterie::client::{Consistency, WriteOptions};
+use coterie_base::Key;
 use serde_json::Value;
 
 use crate::cluster::{Cluster, FULL_SIZE};

@@ -6,11 +6,11 @@ use std::process::Command;
 use std::time::Instant;
 
 use bytes::Bytes;
-use coterie::base::types::NodeName;
 use coterie::client::{Client, KeyOrder, ScanOptions, WriteOptions};
 use coterie::proto::StoredSibling;
 use coterie::proto::stored_sibling::Kind;
 use coterie::store::{self, StoreOptions};
+use coterie_base::NodeName;
 use serde_json::Value;
 
 use crate::cluster::{Cluster, FULL_SIZE, Place, Threads};

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use coterie::base::types::NodeName;
 use coterie::client::{Client, Error, ErrorKind, Options};
 use coterie::health::from_core;
 use coterie::proto::{
@@ -12,6 +11,7 @@ use coterie::protocol::control::{AdminCommand, Agreed, ChangeReport, GaveWay, Re
 use coterie::protocol::ring::placement::PlanRefused;
 use coterie::protocol::ring::progress::Waiting;
 use coterie::protocol::wire::message::PlacementTag;
+use coterie_base::NodeName;
 use tonic::Code;
 
 use crate::fake::{Fake, Server};

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use coterie::base::types::NodeName;
 use coterie::health::from_core;
 use coterie::ports::http::{self, Hosts};
 use coterie::proto::StatusResponse;
 use coterie::protocol::step::{RepairReport, Stats};
+use coterie_base::NodeName;
 use rand::{Rng, RngExt, SeedableRng};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;

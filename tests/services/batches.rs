@@ -4,7 +4,6 @@ use std::assert_matches;
 use std::time::Duration;
 
 use bytes::Bytes;
-use coterie::base::types::TraceContext;
 use coterie::client::{BatchOptions, Client, ErrorKind, Options, SetEntry};
 use coterie::proto::batch_get_result::Result as Got;
 use coterie::proto::batch_set_result::Result as Wrote;
@@ -13,6 +12,7 @@ use coterie::proto::{
     BatchGetRequest, BatchSetEntry, BatchSetRequest, GetRequest, GetResponse, KeyError, SetRequest,
 };
 use coterie::protocol::model::op::{Failure, Reason};
+use coterie_base::TraceContext;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 use tonic_types::StatusExt;

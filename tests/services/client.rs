@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use coterie::base::types::RequestId;
 use coterie::client::{Client, ErrorKind, Options, ReadOptions, UpdateOptions, WriteOptions};
 use coterie::protocol::model::op::{Failure, Reason};
 use coterie::protocol::model::quorum::Consistency;
+use coterie_base::RequestId;
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 

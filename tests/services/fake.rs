@@ -6,11 +6,6 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use coterie::base::metrics::Page;
-use coterie::base::types::{
-    Actor, Boot, ClusterId, Dot, Key, Mono, NodeId, NodeName, Now, Partition, RequestId, Stamp,
-    TraceContext, Wall,
-};
 use coterie::client::{Client, Options};
 use coterie::health::top::merge::Reports;
 use coterie::health::top::slow_log::SlowLog;
@@ -44,6 +39,11 @@ use coterie::protocol::step::{MergedPage, ReadFailed};
 use coterie::protocol::worker::inspect::{Inspection, StoredCopy};
 use coterie::security::Security;
 use coterie::telemetry::Traces;
+use coterie_base::metrics::Page;
+use coterie_base::{
+    Actor, Boot, ClusterId, Dot, Key, Mono, NodeId, NodeName, Now, Partition, RequestId, Stamp,
+    TraceContext, Wall,
+};
 use futures_util::stream::{self, Stream, StreamExt as _};
 use tokio::net::TcpListener;
 use tokio::sync::{Notify, oneshot};

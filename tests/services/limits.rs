@@ -22,7 +22,7 @@ const WITHIN: Duration = Duration::from_secs(10);
 
 /// The counter of a limit. All tests of this process share it, so only an increase is meaningful.
 pub fn reached(node: &Fake, limit: &str) -> u64 {
-    let text = coterie::base::metrics::text(&node.metrics());
+    let text = coterie_base::metrics::text(&node.metrics());
     let series = format!("coterie_limit_reached_total{{limit=\"{limit}\"}} ");
     let value = text.lines().find_map(|line| line.strip_prefix(&series));
     value.unwrap_or_else(|| panic!("no {series} in:\n{text}")).parse().unwrap()
@@ -30,7 +30,7 @@ pub fn reached(node: &Fake, limit: &str) -> u64 {
 
 /// The series of `coterie_requests_total` that are not zero.
 fn results(node: &Fake) -> Vec<String> {
-    let text = coterie::base::metrics::text(&node.metrics());
+    let text = coterie_base::metrics::text(&node.metrics());
     let series = text.lines().filter_map(|line| line.strip_prefix("coterie_requests_total"));
     series.filter(|line| !line.ends_with(" 0")).map(str::to_owned).collect()
 }

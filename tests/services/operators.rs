@@ -1,11 +1,11 @@
 //! What operators ask of one node: the ring, a key's place, and what is stored.
 
-use coterie::base::types::{Key, NodeName};
 use coterie::health::from_core;
 use coterie::proto::stored_copy::State;
 use coterie::proto::stored_sibling::Kind;
 use coterie::proto::{MemberStatus, StatusResponse};
 use coterie::protocol::step::RepairReport;
+use coterie_base::{Key, NodeName};
 use tonic::Code;
 
 use crate::fake::{Fake, PARTITIONS};

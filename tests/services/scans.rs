@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use coterie::base::types::Key;
 use coterie::client::{Client, Options, ReadOptions, ScanOptions, WriteOptions};
 use coterie::proto::{KeyOrder, ScanRequest};
 use coterie::protocol::model::op::{Failure, Reason};
+use coterie_base::Key;
 use tonic::Code;
 
 use crate::common::{PATIENCE, scan_keys, wait_until};

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use coterie::base::types::{Boot, NodeId, NodeName};
 use coterie::proto::{
     Change, ClusterView, DiskUsage, HealingProgress, MemberStatus, MembershipState, NodeReport,
     NodeView, QuarantinedDirectory, RemovedMember, Repair, ReplicaState, ReturnedData,
     StatusResponse,
 };
 use coterie::protocol::ring::placement::{Member, Placement, View};
+use coterie_base::{Boot, NodeId, NodeName};
 use serde_json::Value;
 
 use crate::common::assert_says;

@@ -6,8 +6,8 @@
 
 use std::collections::{BTreeMap, BinaryHeap};
 
-use coterie::base::collections::ColdSort as _;
-use coterie::base::linearizability::{self, Condition, HistoryVerdict, KnownRegister, Output};
+use coterie_base::linearizability::{Condition, HistoryVerdict, KnownRegister, Output};
+use coterie_base::{ColdSort as _, linearizability};
 
 /// Orders that the search may extend, beyond one for each call, before the history counts as undecided.
 const VISITS_MAX: usize = 10_000;
@@ -199,7 +199,7 @@ fn shown_version(step: &linearizability::Call) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use coterie::base::linearizability::{Change, Input};
+    use coterie_base::linearizability::{Change, Input};
 
     use super::Kind::{Query, Single, Transaction};
     use super::*;

@@ -1,11 +1,10 @@
 //! Healing acts only while one member is down, and fences it only after the copy.
 
-use coterie::base::collections::SmallMap;
-use coterie::base::types::{Key, NodeName, Partition};
 use coterie::protocol::control::{HealingState, HealingStep, healing_step};
 use coterie::protocol::model::quorum::majority;
 use coterie::protocol::model::record::Record;
 use coterie::protocol::step::Space;
+use coterie_base::{Key, NodeName, Partition, SmallMap};
 
 use crate::model::clock::{SECOND, Time};
 use crate::model::describe;

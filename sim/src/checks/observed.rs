@@ -1,7 +1,7 @@
 //! Translates the core's operations and answers into the terms of the linearizability checkers.
 
-use coterie::base::linearizability::{Call, Change, Condition, Input, Output};
 use coterie::protocol::model::register::{self, Answer, Operation, RegisterError, Status, Write};
+use coterie_base::linearizability::{Call, Change, Condition, Input, Output};
 
 use crate::model::clock::Time;
 use crate::model::history::RegisterCall;

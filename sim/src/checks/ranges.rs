@@ -4,9 +4,8 @@
 //! - **C3:** A write in the range is gone if the range delete succeeded, and started after a majority of
 //!   the replicas had stored that write.
 
-use coterie::base::collections::SmallMap;
-use coterie::base::types::{Dot, Key};
 use coterie::protocol::model::op::{Action, Put, ReadOutcome};
+use coterie_base::{Dot, Key, SmallMap};
 
 use crate::model::describe;
 use crate::model::history::{End, OpRecord};

@@ -7,10 +7,10 @@
 //!   for a replica knows only what it was given. What was collected by the time at which the read ended
 //!   need not be known any more. A sloppy read that fewer than R replicas have answered may miss it.
 
-use coterie::base::types::Dot;
 use coterie::protocol::model::op::{Action, Op, ReadOutcome};
 use coterie::protocol::model::quorum::Consistency;
 use coterie::protocol::model::record::VersionVector;
+use coterie_base::Dot;
 
 use crate::model::describe;
 use crate::model::history::{End, OpRecord};

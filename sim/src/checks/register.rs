@@ -17,7 +17,7 @@
 //! A read that shows a higher dot must know the lower one too, or the two stand side by side: unless a round of collection
 //! has made the replicas forget it.
 
-use coterie::base::types::Dot;
+use coterie_base::Dot;
 
 use crate::model::clock::Time;
 use crate::model::describe;
@@ -109,10 +109,10 @@ impl<'a> Event<'a> {
 
 #[cfg(test)]
 mod tests {
-    use coterie::base::types::{Actor, Key, Stamp};
     use coterie::protocol::model::op::{Op, ReadOutcome, Receipt, VisibleSibling};
     use coterie::protocol::model::quorum::Consistency;
     use coterie::protocol::model::record::{Seen, VersionVector};
+    use coterie_base::{Actor, Key, Stamp};
 
     use super::*;
 

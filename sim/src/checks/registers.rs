@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use coterie::base::collections::{InsertAll as _, SmallMap};
-use coterie::base::linearizability::{self, HistoryVerdict};
 use coterie::protocol::model::register::RegisterKey;
+use coterie_base::linearizability::HistoryVerdict;
+use coterie_base::{InsertAll as _, SmallMap, linearizability};
 
 pub(crate) use super::observed::Guarantees;
 use super::observed::Observed;

@@ -11,10 +11,10 @@
 //! not begin after its acknowledgement. The marks that nodes put on writes, such as "unchecked", are ignored.
 
 use bytes::Bytes;
-use coterie::base::types::Dot;
 use coterie::protocol::model::op::{Action, Put, ReadOutcome};
 use coterie::protocol::model::quorum::Consistency;
 use coterie::protocol::model::record::REPLACES_MAX;
+use coterie_base::Dot;
 
 use crate::model::clock::Time;
 use crate::model::describe;
@@ -252,9 +252,9 @@ fn name(op: &OpRecord) -> String {
 
 #[cfg(test)]
 mod tests {
-    use coterie::base::types::{Actor, Key, Stamp};
     use coterie::protocol::model::op::{Op, Receipt, VisibleSibling};
     use coterie::protocol::model::record::{Conflict, Seen, VersionVector};
+    use coterie_base::{Actor, Key, Stamp};
 
     use super::*;
     use crate::model::trace::TraceMode;

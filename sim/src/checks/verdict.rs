@@ -5,13 +5,12 @@
 
 use std::collections::BTreeSet;
 
-use coterie::base::collections::{InsertAll as _, SmallMap, SmallSet};
-use coterie::base::types::{Dot, Key, NodeName, RequestId, Wall};
 use coterie::protocol::model::expiry::TOLERANCE_MS;
 use coterie::protocol::model::op::{Action, Put};
 use coterie::protocol::model::quorum::Consistency;
 use coterie::protocol::model::record::{Record, Sibling};
 use coterie::protocol::step::Space;
+use coterie_base::{Dot, InsertAll as _, Key, NodeName, RequestId, SmallMap, SmallSet, Wall};
 
 use super::shown::Premises;
 use crate::model::clock::Time;
@@ -394,9 +393,9 @@ fn replaces_offer(sibling: &Sibling, op: &OpRecord, acknowledged: Dot) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use coterie::base::types::{Actor, Stamp};
     use coterie::protocol::model::op::{Op, Receipt};
     use coterie::protocol::model::record::{Content, Seen, VersionVector};
+    use coterie_base::{Actor, Stamp};
 
     use super::*;
 

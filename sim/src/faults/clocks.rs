@@ -1,7 +1,7 @@
 //! Slews, and the faults that leave most clocks right and so must not shorten any TTL.
 
-use coterie::base::clock_rate::SLEW_PPM_MAX;
-use coterie::base::collections::ColdSort as _;
+use coterie_base::ColdSort as _;
+use coterie_base::clock_rate::SLEW_PPM_MAX;
 use rand::RngExt;
 use rand::rngs::ChaCha8Rng;
 

@@ -6,7 +6,7 @@
 
 use std::fmt;
 
-use coterie::base::collections::{ColdSort as _, SmallSet};
+use coterie_base::{ColdSort as _, SmallSet};
 use rand::rngs::ChaCha8Rng;
 use rand::seq::SliceRandom;
 use rand::{Rng, RngExt};

@@ -3,10 +3,9 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-use coterie::base::collections::SmallMap;
-use coterie::base::types::{CommitNumber, Mono, NodeId};
 use coterie::protocol::control::{ConnId, Control};
 use coterie::protocol::step::{Conditions, Reach};
+use coterie_base::{CommitNumber, Mono, NodeId, SmallMap};
 
 /// What tells the workers of one process.
 pub(crate) enum Brain {

@@ -10,8 +10,8 @@
 //! that every time-out and interval in them is a twentieth of what it is in production, with not
 //! one constant changed.
 
-use coterie::base::clock_rate::SLEW_PPM_MAX;
-use coterie::base::types::{Mono, Now, Wall};
+use coterie_base::clock_rate::SLEW_PPM_MAX;
+use coterie_base::{Mono, Now, Wall};
 
 use super::tally::FaultKind;
 

@@ -2,8 +2,6 @@
 
 use std::fmt::Write as _;
 
-use coterie::base::item;
-use coterie::base::types::{Dot, Key, Partition};
 use coterie::protocol::model::op::{Action, Failure, Op, Outcome, Put};
 use coterie::protocol::model::record::{Content, Record, Sealed, VersionVector};
 use coterie::protocol::step::{Change, CommitId};
@@ -12,6 +10,7 @@ use coterie::protocol::wire::message::{
     SyncAsk, SyncDifference, WriteAnswer, WriteRequest,
 };
 use coterie::protocol::worker::WorkerEvent;
+use coterie_base::{Dot, Key, Partition, item};
 
 use super::node::SimNode;
 use super::place::Place;
@@ -134,7 +133,7 @@ fn write(write: &WriteRequest, partition: Partition) -> String {
     format!("{name} {what}{hint}, round {}, call {}", write.round.0, write.call.0)
 }
 
-fn hint_for(name: Option<&coterie::base::types::NodeName>) -> String {
+fn hint_for(name: Option<&coterie_base::NodeName>) -> String {
     name.map_or_default(|name| format!(" as hint for {name}"))
 }
 

@@ -16,12 +16,11 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use coterie::base::collections::SmallMap;
-use coterie::base::types::{CommitNumber, Partition, Stamp};
 use coterie::protocol::model::scan::RangeScan;
 use coterie::protocol::ring::capacity::DiskUse;
 use coterie::protocol::step::{Change, CommitId, Page, Space};
 use coterie::protocol::stored::demand::Demand;
+use coterie_base::{CommitNumber, Partition, SmallMap, Stamp};
 use rand::{Rng, RngExt};
 
 use super::clock::Time;

@@ -3,12 +3,12 @@
 use std::net::SocketAddr;
 
 use bytes::Bytes;
-use coterie::base::types::NodeId;
 use coterie::protocol::control::ConnId;
 use coterie::protocol::model::op::Outcome;
 use coterie::protocol::model::register::{Job, RegisterResult};
 use coterie::protocol::step::{Conditions, Page, Reach, ReadFailed, Space, Token};
 use coterie::protocol::worker::{JobId, WorkerInput};
+use coterie_base::NodeId;
 
 /// Something that is going to happen.
 #[derive(Debug)]

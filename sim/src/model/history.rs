@@ -3,8 +3,6 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use coterie::base::collections::SmallMap;
-use coterie::base::types::{Key, Partition};
 use coterie::protocol::model::deadline::NodeTime;
 use coterie::protocol::model::op::{Failure, Op, ReadOutcome, Receipt};
 use coterie::protocol::model::query::Query;
@@ -14,6 +12,7 @@ use coterie::protocol::model::register::{
 };
 use coterie::protocol::model::scan::{Agreement, Direction, RangeScan, ScanFilter};
 use coterie::protocol::step::MergedPage;
+use coterie_base::{Key, Partition, SmallMap};
 
 use super::clock::Time;
 use super::pipeline::Pipeline;

@@ -2,12 +2,11 @@
 
 use std::net::SocketAddr;
 
-use coterie::base::collections::{SmallMap, SmallSet};
-use coterie::base::types::{Key, NodeId, NodeName, Partition};
 use coterie::protocol::model::record::Record;
 use coterie::protocol::ring::placement::Member;
 use coterie::protocol::step::Ticket;
 use coterie::protocol::stored::late::LateWrite;
+use coterie_base::{Key, NodeId, NodeName, Partition, SmallMap, SmallSet};
 
 use super::clock::Time;
 use super::disk::Disk;

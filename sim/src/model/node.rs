@@ -5,14 +5,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use coterie::base::collections::{SmallMap, SmallSet};
-use coterie::base::types::{Boot, CommitNumber, NodeId, NodeName, Stamp};
 use coterie::protocol::control::{Control, ControlInput};
 use coterie::protocol::model::record::Record;
 use coterie::protocol::ring::placement::View;
 use coterie::protocol::ring::progress::Progresses;
 use coterie::protocol::step::{Space, Stats};
 use coterie::protocol::worker::{Worker, WorkerInput};
+use coterie_base::{Boot, CommitNumber, NodeId, NodeName, SmallMap, SmallSet, Stamp};
 use rand::RngExt;
 use rand::rngs::ChaCha8Rng;
 

@@ -3,10 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use coterie::base::collections::{SmallMap, SmallSet};
-use coterie::base::types::{NodeId, NodeName};
 use coterie::protocol::ring::placement::{Change, Member as Named, Placement};
 use coterie::protocol::wire::message::PlacementTag;
+use coterie_base::{NodeId, NodeName, SmallMap, SmallSet};
 
 use super::tally::FaultKind;
 

@@ -1,8 +1,7 @@
 //! C1 for freed values: one wrong clock never frees a live value.
 
-use coterie::base::collections::SmallMap;
-use coterie::base::types::{Dot, Key};
 use coterie::protocol::model::record::Record;
+use coterie_base::{Dot, Key, SmallMap};
 
 use crate::model::clock::Time;
 use crate::model::describe;

@@ -25,8 +25,6 @@ mod zones;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use coterie::base::collections::{SmallMap, SmallSet};
-use coterie::base::types::{Dot, Key, NodeName, Partition, RequestId, Stamp, Wall};
 use coterie::protocol::model::op::{Action, Op, Receipt};
 use coterie::protocol::model::quorum::{Consistency, Tally};
 use coterie::protocol::model::record::{Fingerprint, Record, VersionVector};
@@ -34,6 +32,7 @@ use coterie::protocol::model::rounds::Rounds;
 use coterie::protocol::ring::placement::Placement;
 use coterie::protocol::step::{Change, Space, Ticket};
 use coterie::protocol::stored::meta::partition_key;
+use coterie_base::{Dot, Key, NodeName, Partition, RequestId, SmallMap, SmallSet, Stamp, Wall};
 
 use self::collected::{Collected, is_mortal, revived};
 use self::freed::Freed;

@@ -1,10 +1,9 @@
 //! When disks were rolled back, and when that excuses a wrong answer.
 
-use coterie::base::collections::SmallSet;
-use coterie::base::types::{Dot, Key};
 use coterie::protocol::model::record::Record;
 use coterie::protocol::model::register::RegisterState;
 use coterie::protocol::step::Change;
+use coterie_base::{Dot, Key, SmallSet};
 
 use crate::model::clock::Time;
 use crate::model::place::Place;

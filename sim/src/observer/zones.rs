@@ -1,8 +1,7 @@
 //! Where every partition spans three zones, an acknowledged write survives the loss of any one.
 
-use coterie::base::collections::{SmallMap, SmallSet};
-use coterie::base::types::{NodeName, Partition};
 use coterie::protocol::ring::placement::Placement;
+use coterie_base::{NodeName, Partition, SmallMap, SmallSet};
 
 pub(super) fn spans_three_zones(version: &Placement) -> bool {
     (0..version.partitions).all(|partition| {

@@ -1,6 +1,6 @@
 //! The rules of membership that hold at all times.
 
-use coterie::base::collections::SmallSet;
+use coterie_base::SmallSet;
 
 use super::cluster::{Cluster, HEAL_AFTER};
 use crate::model::clock::{SECOND, Time};

@@ -1,6 +1,6 @@
 //! The state of a run.
 
-use coterie::base::collections::{SmallMap, SmallSet};
+use coterie_base::{SmallMap, SmallSet};
 use rand::rngs::ChaCha8Rng;
 
 use crate::model::clock::{SECOND, Time};

@@ -1,7 +1,6 @@
 //! Scripted runs of one register. A script decides who hears whom, and holds back chosen events.
 
 use bytes::Bytes;
-use coterie::base::types::{Key, RoundNumber};
 use coterie::protocol::defect::SeededDefect;
 use coterie::protocol::model::record::Sealed;
 use coterie::protocol::model::register::{
@@ -14,6 +13,7 @@ use coterie::protocol::wire::message::{
     Body, CallId, Packet, PeerMessage, Question, RegisterMessage, SyncAsk,
 };
 use coterie::protocol::worker::{Sender, WorkerInput};
+use coterie_base::{Key, RoundNumber};
 
 use crate::checks::registers::Guarantees;
 use crate::model::clock::{SECOND, Time};

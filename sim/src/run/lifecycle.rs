@@ -4,13 +4,12 @@
 //! join, and every ring change must end. No disk grows before that, except where the manual says that
 //! nothing else helps.
 
-use coterie::base::collections::SmallMap;
-use coterie::base::types::{Key, NodeName};
 use coterie::protocol::control::{Activity, HealingState};
 use coterie::protocol::model::op::Op;
 use coterie::protocol::model::quorum::{Consistency, majority};
 use coterie::protocol::ring::capacity::{DiskUse, low_receivers, sends_to_all};
 use coterie::protocol::ring::placement::{Change, LIVE_MAX, Member};
+use coterie_base::{Key, NodeName, SmallMap};
 use rand::RngExt;
 
 use super::runner::Runner;

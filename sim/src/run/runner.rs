@@ -10,10 +10,9 @@
 //! All times below are the nodes' own; in most worlds they live at twenty times the world's
 //! pace, so that a run of six hundred of their seconds takes thirty of the world's.
 
-use coterie::base::collections::{SmallMap, SmallSet};
-use coterie::base::types::Key;
 use coterie::protocol::model::op::{Action, Op};
 use coterie::protocol::model::quorum::Consistency;
+use coterie_base::{Key, SmallMap, SmallSet};
 use rand::seq::SliceRandom;
 
 use super::draw::{Preset, ROUND, RunConfig};

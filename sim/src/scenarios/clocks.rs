@@ -3,7 +3,6 @@
 
 use std::assert_matches;
 
-use coterie::base::types::RequestId;
 use coterie::protocol::model::op::{Op, Outcome, Put, Reason};
 use coterie::protocol::model::quorum::Consistency;
 use coterie::protocol::model::record::Seen;
@@ -11,6 +10,7 @@ use coterie::protocol::model::register::{
     Condition, Operation, RegisterKey, Request, Status, Write,
 };
 use coterie::protocol::step::Tuning;
+use coterie_base::RequestId;
 
 use super::support::{key, write};
 use crate::Scenario;

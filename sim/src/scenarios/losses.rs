@@ -2,12 +2,11 @@
 
 use std::assert_matches;
 
-use coterie::base::collections::ColdSort as _;
-use coterie::base::types::RequestId;
 use coterie::protocol::model::op::{Outcome, Put};
 use coterie::protocol::model::quorum::Consistency;
 use coterie::protocol::step::Tuning;
 use coterie::protocol::wire::message::PeerMessage;
+use coterie_base::{ColdSort as _, RequestId};
 
 use super::support::{cluster_with_key, set, sloppy_cluster_with_key, write};
 use crate::{Scenario, Tap};

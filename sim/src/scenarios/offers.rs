@@ -3,13 +3,13 @@
 use std::assert_matches;
 use std::panic::catch_unwind;
 
-use coterie::base::types::{Dot, RequestId};
 use coterie::protocol::defect::SeededDefect;
 use coterie::protocol::model::op::{Op, Outcome, Put};
 use coterie::protocol::model::quorum::Consistency;
 use coterie::protocol::model::record::Seen;
 use coterie::protocol::step::Tuning;
 use coterie::protocol::wire::message::{OfferAnswer, PeerMessage, ReadRequest};
+use coterie_base::{Dot, RequestId};
 
 use super::support::{values, write};
 use crate::batch::assert_hold;

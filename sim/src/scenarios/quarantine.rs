@@ -4,14 +4,13 @@
 use std::assert_matches;
 
 use bytes::Bytes;
-use coterie::base::collections::SmallSet;
-use coterie::base::types::Partition;
 use coterie::protocol::control::Consent;
 use coterie::protocol::model::quorum::Consistency;
 use coterie::protocol::model::register::{Operation, RegisterKey, Request, Write};
 use coterie::protocol::step::{Change, Space, Tuning};
 use coterie::protocol::wire::message::PeerMessage;
 use coterie::protocol::worker::QUARANTINE_PREFIX;
+use coterie_base::{Partition, SmallSet};
 
 use super::support::key;
 use crate::model::clock::SECOND;

@@ -11,14 +11,13 @@
 //! The network is calm and the disks are good unless the script says otherwise; everything that
 //! the observer checks in seeds is checked here, too. A script that fails prints its trace.
 
-use coterie::base::collections::ColdSort as _;
-use coterie::base::types::{Dot, Key, NodeId};
 use coterie::protocol::model::op::{Action, Op, Outcome, Put};
 use coterie::protocol::model::quorum::Consistency;
 use coterie::protocol::model::record::Record;
 use coterie::protocol::model::rounds::Rounds;
 use coterie::protocol::step::{Space, Tuning};
 use coterie::protocol::wire::message::PeerMessage;
+use coterie_base::{ColdSort as _, Dot, Key, NodeId};
 use rand::seq::SliceRandom;
 
 use crate::faults::inject::Fault;

@@ -1,11 +1,11 @@
 //! Helpers that several scenario files share.
 
 use bytes::Bytes;
-use coterie::base::types::Key;
 use coterie::protocol::model::op::{Action, Op, Put};
 use coterie::protocol::model::quorum::Consistency;
 use coterie::protocol::model::record::{Record, Sibling};
 use coterie::protocol::step::Tuning;
+use coterie_base::Key;
 
 use crate::Scenario;
 

@@ -2,11 +2,11 @@
 
 use std::assert_matches;
 
-use coterie::base::types::RequestId;
 use coterie::protocol::model::op::{Action, Op, Outcome, Put, Receipt};
 use coterie::protocol::model::quorum::Consistency;
 use coterie::protocol::step::Tuning;
 use coterie::protocol::wire::message::{PeerMessage, RoundMessage};
+use coterie_base::RequestId;
 
 use super::support::{cluster_with_key, sloppy_cluster_with_key, write};
 use crate::{Scenario, Tap};

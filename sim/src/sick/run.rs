@@ -2,10 +2,10 @@
 
 use std::fmt;
 
-use coterie::base::types::Key;
 use coterie::protocol::model::op::Op;
 use coterie::protocol::model::quorum::Consistency;
 use coterie::protocol::model::register::{Operation, RegisterKey, Request, Write};
+use coterie_base::Key;
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
 

@@ -3,9 +3,9 @@
 //! A complete view must agree in both directions. A node that cannot query every peer must still
 //! report its own failed reads, and must not allow a restart that harms the nodes that it knows of.
 
-use coterie::base::collections::SmallSet;
 use coterie::health::{Judgement, PartitionState, Scope};
 use coterie::proto::Verdict;
+use coterie_base::SmallSet;
 
 use super::probe::{Failures, Kind};
 use super::reports::Collected;

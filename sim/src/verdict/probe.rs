@@ -1,10 +1,9 @@
 //! Finds out which partitions clients can use. It knows nothing of the verdict.
 
-use coterie::base::collections::SmallSet;
-use coterie::base::types::Key;
 use coterie::protocol::model::op::{Op, Reason};
 use coterie::protocol::model::quorum::Consistency;
 use coterie::protocol::model::register::{Operation, RegisterKey, Request};
+use coterie_base::{Key, SmallSet};
 
 use super::reports::Reports;
 use crate::model::clock::{SECOND, Time};

@@ -18,12 +18,10 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use coterie::base::collections::SmallMap;
-use coterie::base::item;
-use coterie::base::types::{Key, RequestId};
 use coterie::protocol::model::op::{Action, Op, Put, ReadOutcome};
 use coterie::protocol::model::quorum::Consistency;
 use coterie::protocol::model::record::{FREED_BYTES_MIN, Seen};
+use coterie_base::{Key, RequestId, SmallMap, item};
 use rand::rngs::ChaCha8Rng;
 use rand::seq::SliceRandom;
 use rand::{Rng, RngExt};

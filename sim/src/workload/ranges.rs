@@ -7,14 +7,13 @@
 use std::ops::{Bound, Range};
 
 use bytes::Bytes;
-use coterie::base::item;
-use coterie::base::types::{Key, Partition, RequestId};
 use coterie::protocol::defect::SeededDefect;
 use coterie::protocol::model::op::{Action, Op, Outcome, Put};
 use coterie::protocol::model::query::Query;
 use coterie::protocol::model::quorum::Consistency;
 use coterie::protocol::model::range_delete;
 use coterie::protocol::model::scan::Direction;
+use coterie_base::{Key, Partition, RequestId, item};
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
 

@@ -8,11 +8,10 @@
 use std::fmt;
 
 use bytes::Bytes;
-use coterie::base::collections::{SmallMap, SmallSet};
-use coterie::base::types::{Key, RequestId};
 use coterie::protocol::model::op::{Action, Op, Put};
 use coterie::protocol::model::quorum::Consistency;
 use coterie::protocol::model::record::{FREED_BYTES_MIN, REPLACES_MAX};
+use coterie_base::{Key, RequestId, SmallMap, SmallSet};
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
 

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use coterie::base::collections::{InsertAll as _, SmallMap};
 use coterie::protocol::model::register::{
     Condition, Form, Hold, Operation, Query, QueryPage, RangeAction, RangeStep, Ranges,
     RegisterKey, Request, SortRange, StepResults, Transaction, TransactionBody, TransactionStep,
@@ -11,6 +10,7 @@ use coterie::protocol::model::register::{
 };
 use coterie::protocol::model::scan::Direction;
 use coterie::protocol::wire::allowance::Allowance;
+use coterie_base::{InsertAll as _, SmallMap};
 use rand::rngs::ChaCha8Rng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use rand::{RngExt, SeedableRng};

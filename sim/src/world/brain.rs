@@ -9,8 +9,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use coterie::base::collections::SmallMap;
-use coterie::base::types::{Boot, Generation, NodeId, Stamp};
 use coterie::protocol::control::{
     Control, ControlConfig, ControlEffect, ControlInput, Identity, Traces,
 };
@@ -18,6 +16,7 @@ use coterie::protocol::ring::placement::View;
 use coterie::protocol::step::{Conditions, Reach, Space};
 use coterie::protocol::wire::feature::FeatureLevel;
 use coterie::protocol::worker::WorkerInput;
+use coterie_base::{Boot, Generation, NodeId, SmallMap, Stamp};
 use rand::RngExt;
 
 use super::state::World;

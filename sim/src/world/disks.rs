@@ -4,11 +4,10 @@
 //! next process has a new node ID in the same place; see the control core's admissions.
 
 use bytes::Bytes;
-use coterie::base::collections::SmallSet;
-use coterie::base::types::{NodeId, Partition};
 use coterie::protocol::control::{goes_on_as, was_removed};
 use coterie::protocol::step::Space;
 use coterie::protocol::stored::lost::{LOST_PREFIX, LOST_REGISTERS_PREFIX, LossMarker};
+use coterie_base::{NodeId, Partition, SmallSet};
 use rand::RngExt;
 
 use super::state::World;

@@ -4,7 +4,6 @@
 //! reads the group again, one record at a time. Those pages join the history together, as of the snapshot's opening.
 
 use bytes::Bytes;
-use coterie::base::types::Key;
 use coterie::protocol::defect::SeededDefect;
 use coterie::protocol::model::record::Record;
 use coterie::protocol::model::register::{
@@ -13,6 +12,7 @@ use coterie::protocol::model::register::{
 };
 use coterie::protocol::model::scan::{Agreement, Direction, ScanFilter, just_after};
 use coterie::protocol::step::MergedPage;
+use coterie_base::Key;
 use rand::RngExt as _;
 
 use super::queries::page_request;

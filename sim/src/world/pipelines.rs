@@ -1,6 +1,5 @@
 //! Runs pipelines in rounds with reservations, as the Redis port does by default. Each is a new connection.
 
-use coterie::base::collections::SmallMap;
 use coterie::protocol::model::register::window::{
     Assignment, Fate, PipelineWindow, Step, repeat_from,
 };
@@ -11,6 +10,7 @@ use coterie::protocol::model::register::{
 use coterie::protocol::step::Ticket;
 use coterie::protocol::wire::allowance::Allowance;
 use coterie::protocol::worker::{Publication, WorkerInput};
+use coterie_base::SmallMap;
 
 use super::registers::WAY;
 use super::state::World;

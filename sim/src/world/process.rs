@@ -7,7 +7,6 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use coterie::base::types::{Boot, NodeId, Stamp, TraceContext};
 use coterie::protocol::control::ControlInput;
 use coterie::protocol::model::record::Outline;
 use coterie::protocol::ring::progress::Progresses;
@@ -16,6 +15,7 @@ use coterie::protocol::wire::message::{Body, Header, Packet};
 use coterie::protocol::worker::{
     Sender, Worker, WorkerEffect, WorkerEvent, WorkerInput, WorkerOptions,
 };
+use coterie_base::{Boot, NodeId, Stamp, TraceContext};
 use rand::RngExt;
 
 use super::state::World;

@@ -10,12 +10,11 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use bytes::Bytes;
-use coterie::base::item;
-use coterie::base::types::{Key, Partition};
 use coterie::protocol::model::query::Query;
 use coterie::protocol::model::quorum::Consistency;
 use coterie::protocol::model::scan::{Direction, ScanFilter, just_after};
 use coterie::protocol::step::MergedPage;
+use coterie_base::{Key, Partition, item};
 use rand::RngExt;
 use rand::seq::IteratorRandom;
 

@@ -9,12 +9,12 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use coterie::base::types::{Key, Partition};
 use coterie::protocol::model::record::Sealed;
 use coterie::protocol::model::register::RegisterKey;
 use coterie::protocol::model::tree::Tree;
 use coterie::protocol::step::Space;
 use coterie::protocol::stored::meta::partition_of;
+use coterie_base::{Key, Partition};
 
 use super::state::World;
 use crate::model::describe;

@@ -11,12 +11,11 @@
 
 use std::sync::Arc;
 
-use coterie::base::collections::InsertAll as _;
-use coterie::base::types::Boot;
 use coterie::protocol::ring::placement::{LIVE_MAX, Placement, View};
 use coterie::protocol::ring::progress::RingProgress;
 use coterie::protocol::wire::feature::FeatureLevel;
 use coterie::protocol::wire::message::PlacementTag;
+use coterie_base::{Boot, InsertAll as _};
 use rand::RngExt;
 
 use super::state::World;
@@ -134,11 +133,7 @@ impl World {
     }
 
     /// What a process is told of the cluster now.
-    pub(crate) fn oracle_view(
-        &self,
-        at: usize,
-        cluster: coterie::base::types::ClusterId,
-    ) -> Arc<View> {
+    pub(crate) fn oracle_view(&self, at: usize, cluster: coterie_base::ClusterId) -> Arc<View> {
         let node = &self.nodes[at];
         let present = self.nodes[..self.config.nodes].iter();
         let present = present.filter(|node| !self.ring.removed.contains(&node.name));

@@ -13,8 +13,6 @@
 //! a prefix probe calls empty.
 
 use bytes::Bytes;
-use coterie::base::item;
-use coterie::base::types::{Key, Partition};
 use coterie::protocol::model::names::NameQuery;
 use coterie::protocol::model::op::{Action, Failure, Put};
 use coterie::protocol::model::query::RangeQuery;
@@ -24,6 +22,7 @@ use coterie::protocol::model::scan::{Agreement, ProbeQuery, RangeScan, ScanFilte
 use coterie::protocol::step::{MergedPage, Ticket};
 use coterie::protocol::wire::allowance::Allowance;
 use coterie::protocol::worker::WorkerInput;
+use coterie_base::{Key, Partition, item};
 use rand::RngExt;
 
 use super::state::World;

@@ -18,8 +18,6 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use coterie::base::collections::{SmallMap, SmallSet};
-use coterie::base::types::{NodeId, NodeName};
 use coterie::protocol::control::{Consent, ControlEffect, Refusal};
 use coterie::protocol::defect::SeededDefect;
 use coterie::protocol::ring::placement::{Member as Named, Placement};
@@ -28,6 +26,7 @@ use coterie::protocol::step::Tuning;
 use coterie::protocol::wire::feature::FeatureLevel;
 use coterie::protocol::wire::message::{Body, Packet, PeerMessage, PlacementTag};
 use coterie::protocol::worker::WorkerEffect;
+use coterie_base::{NodeId, NodeName, SmallMap, SmallSet};
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
 

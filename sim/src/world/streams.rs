@@ -14,11 +14,11 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 
 use bytes::Bytes;
-use coterie::base::types::{CommitNumber, NodeId};
 use coterie::protocol::control::{ConnId, ControlInput};
 use coterie::protocol::step::BUSY_REPORT_MICROS;
 use coterie::protocol::wire::message::{Body, Header, Packet};
 use coterie::protocol::worker::WorkerInput;
+use coterie_base::{CommitNumber, NodeId};
 use rand::RngExt;
 
 use super::state::{End, Stream, World};

@@ -6,8 +6,8 @@
 //! enough, the merge drops exactly those. Otherwise there is a choice between reviving deleted keys
 //! and losing the copy's writes, and the copy is left out only if better ones cover for it.
 
-use crate::base::collections::SmallSet;
-use crate::base::types::{NodeName, RoundNumber};
+use coterie_base::{NodeName, RoundNumber, SmallSet};
+
 use crate::protocol::model::quorum::majority;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

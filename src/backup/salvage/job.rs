@@ -3,6 +3,8 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 
+use coterie_base::text::count;
+use coterie_base::{NodeName, Partition, RoundNumber, SmallSet, Stamp, Wall};
 use serde::Serialize;
 
 use super::coverage::{Coverage, Facts, Use, judge};
@@ -13,9 +15,6 @@ use super::source::{Kind, PartitionState, Source};
 use crate::backup::entry::BackupEntry;
 use crate::backup::manifest::{self, Incomplete, Method, ranges};
 use crate::backup::writer::Writer;
-use crate::base::collections::SmallSet;
-use crate::base::text::count;
-use crate::base::types::{NodeName, Partition, RoundNumber, Stamp, Wall};
 use crate::protocol::control::StoredCluster;
 use crate::protocol::model::register::{Ballot, Journal};
 use crate::protocol::model::rounds::RoundVerdict;

@@ -3,9 +3,8 @@
 use std::collections::BTreeMap;
 use std::iter::Peekable;
 
-use crate::base::collections::InsertAll as _;
-use crate::base::register_item;
-use crate::base::types::Key;
+use coterie_base::{InsertAll as _, Key, register_item};
+
 use crate::client::registers::GroupReport;
 use crate::protocol::model::record::Record;
 use crate::protocol::model::register::{Journal, RegisterState};

@@ -4,9 +4,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::bail;
+use coterie_base::{NodeName, Partition};
 
 use super::source::Source;
-use crate::base::types::{NodeName, Partition};
 use crate::protocol::control::StoredCluster;
 use crate::protocol::ring::placement::Placement;
 

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use coterie_base::{Key, Partition};
+
 use super::source::Records;
-use crate::base::types::{Key, Partition};
 use crate::protocol::model::record::{Record, Sealed};
 use crate::protocol::model::rounds::{Ghosts, PastCut};
 

@@ -1,9 +1,8 @@
 //! One engine of a surviving node, as sorted streams of records.
 
 use bytes::Bytes;
+use coterie_base::{Key, Partition, SmallSet, Stamp};
 
-use crate::base::collections::SmallSet;
-use crate::base::types::{Key, Partition, Stamp};
 use crate::protocol::control::{META_PREFIX, StoredCluster};
 use crate::protocol::model::record::Sealed;
 use crate::protocol::model::register::{Ballot, Journal, RegisterKey, belongs_to};

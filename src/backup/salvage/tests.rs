@@ -8,13 +8,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use coterie_base::{Actor, Dot, Key, NodeName, Partition, RoundNumber, Stamp, Wall};
 use flate2::read::GzDecoder;
 use tempfile::TempDir;
 
 use super::job::Salvage;
 use crate::backup::reader::Backup;
 use crate::backup::writer::Writer;
-use crate::base::types::{Actor, Dot, Key, NodeName, Partition, RoundNumber, Stamp, Wall};
 use crate::protocol::model::record::{Content, Record, Sealed, Sibling};
 use crate::protocol::model::register::{Ballot, Journal, RegisterKey, RegisterState, Value};
 use crate::protocol::model::rounds::{Cut, Ghosts, Past, PastCut, Rounds};

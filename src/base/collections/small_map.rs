@@ -174,7 +174,7 @@ impl<K: Ord, V> SmallMap<K, V> {
 }
 
 impl<'a, K, V> MapEntry<'a, K, V> {
-    pub(crate) fn and_modify(self, change: impl FnOnce(&mut V)) -> Self {
+    pub fn and_modify(self, change: impl FnOnce(&mut V)) -> Self {
         if let Ok(index) = self.position {
             change(&mut self.entries[index].1);
         }

@@ -6,7 +6,7 @@
 use std::path::PathBuf;
 
 /// Returns `path`, or why it probably does not name the local file that was meant.
-pub(crate) fn check(path: PathBuf) -> Result<PathBuf, String> {
+pub fn check(path: PathBuf) -> Result<PathBuf, String> {
     let text = path.to_string_lossy();
     let first = text.split('/').next().unwrap_or_default();
     let problem = if first.starts_with(['~', '$']) {

@@ -1,8 +1,8 @@
 //! Replaces files atomically and durably: write a temporary file, sync it, rename it, and sync the
 //! directory.
 
-pub(crate) mod local_path;
-pub(crate) mod private;
+pub mod local_path;
+pub mod private;
 
 use std::fs::{self, File};
 use std::io;
@@ -10,50 +10,50 @@ use std::io::ErrorKind::{InvalidInput, Unsupported};
 use std::path::{Path, PathBuf};
 
 /// A file that is being written under a temporary name. Dropping it removes the file.
-pub(crate) struct AtomicFile {
-    pub(crate) file: File,
+pub struct AtomicFile {
+    pub file: File,
     name: Staged,
 }
 
 /// A synced file that waits for its final name. Dropping it removes the file.
-pub(crate) struct Staged {
+pub struct Staged {
     temporary: PathBuf,
     is_kept: bool,
 }
 
 /// Whether a directory must support syncing. An I/O error fails in either case.
 #[derive(Clone, Copy)]
-pub(crate) enum DirectorySync {
+pub enum DirectorySync {
     Required,
     /// Some network file systems cannot sync a directory.
     IfSupported,
 }
 
 impl AtomicFile {
-    pub(crate) fn create(temporary: PathBuf) -> io::Result<Self> {
+    pub fn create(temporary: PathBuf) -> io::Result<Self> {
         let file = private::create_file(&temporary)?;
         Ok(Self { file, name: Staged { temporary, is_kept: false } })
     }
 
-    pub(crate) fn sync(self) -> io::Result<Staged> {
+    pub fn sync(self) -> io::Result<Staged> {
         self.file.sync_all().map(|()| self.name)
     }
 }
 
 impl Staged {
     /// Leaves the file under its temporary name if it cannot be renamed.
-    pub(crate) fn keep(&mut self) {
+    pub fn keep(&mut self) {
         self.is_kept = true;
     }
 
     /// Replaces `path`, which must be in the same directory.
-    pub(crate) fn commit(self, path: &Path, sync: DirectorySync) -> io::Result<()> {
+    pub fn commit(self, path: &Path, sync: DirectorySync) -> io::Result<()> {
         self.rename(path)?;
         sync_parent(path, sync)
     }
 
     /// Like [`Self::commit`], but the caller must sync the directory.
-    pub(crate) fn rename(mut self, path: &Path) -> io::Result<()> {
+    pub fn rename(mut self, path: &Path) -> io::Result<()> {
         fs::rename(&self.temporary, path).map(|()| self.keep())
     }
 }
@@ -67,7 +67,7 @@ impl Drop for Staged {
 }
 
 /// Makes the name of `path` durable.
-pub(crate) fn sync_parent(path: &Path, sync: DirectorySync) -> io::Result<()> {
+pub fn sync_parent(path: &Path, sync: DirectorySync) -> io::Result<()> {
     let synced = File::open(parent(path)).and_then(|directory| directory.sync_all());
     synced.or_else(|error| match (sync, error.kind()) {
         (DirectorySync::IfSupported, InvalidInput | Unsupported) => Ok(()),
@@ -75,6 +75,6 @@ pub(crate) fn sync_parent(path: &Path, sync: DirectorySync) -> io::Result<()> {
     })
 }
 
-pub(crate) fn parent(path: &Path) -> &Path {
+pub fn parent(path: &Path) -> &Path {
     path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }

@@ -9,18 +9,17 @@ use std::path::Path;
 const NOT_OWNER: u32 = 0o077;
 
 /// Makes every file that this process or its children create private, including the storage engine's.
-#[cfg(feature = "server")]
-pub(crate) fn set_umask() {
+pub fn set_umask() {
     rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
 }
 
 /// Creates a directory and its missing parents. Existing directories keep their modes.
-pub(crate) fn create_dir_all(path: &Path) -> io::Result<()> {
+pub fn create_dir_all(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
 /// Creates an empty file, in place of any that has its name.
-pub(crate) fn create_file(path: &Path) -> io::Result<File> {
+pub fn create_file(path: &Path) -> io::Result<File> {
     // A leftover file would keep its mode, and another user may already have it open.
     let _ = fs::remove_file(path);
     File::options().write(true).create_new(true).mode(0o600).open(path)
@@ -30,7 +29,7 @@ pub(crate) fn create_file(path: &Path) -> io::Result<File> {
 ///
 /// It skips what this user may not change, such as the root of a Kubernetes volume, which belongs
 /// to root and is writable through `fsGroup`.
-pub(crate) fn restrict_tree(path: &Path) {
+pub fn restrict_tree(path: &Path) {
     let _ = restrict(path);
     for entry in fs::read_dir(path).into_iter().flatten().flatten() {
         if entry.file_type().is_ok_and(|kind| !kind.is_symlink()) {

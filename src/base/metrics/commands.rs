@@ -10,7 +10,7 @@ use super::page::{Kind, Page};
 use super::quiet::Quiet;
 use super::refusals::Reason;
 use super::requests::{RequestResult, ResultCounts};
-use crate::base::sync::lock;
+use crate::sync::lock;
 
 /// Clients choose the names of unsupported commands, so their number and length are bounded.
 const NAMES_MAX: usize = 64;
@@ -19,7 +19,7 @@ const NAME_BYTES_MAX: usize = 32;
 const OTHER: &str = "_OTHER";
 
 #[derive(Debug)]
-pub(crate) struct CommandMeters {
+pub struct CommandMeters {
     commands: Vec<Meter>,
     connections: AtomicU64,
     totals: Totals,
@@ -40,7 +40,7 @@ struct Totals {
 
 /// Which of the console's rates a command adds to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Tally {
+pub enum Tally {
     Read,
     Write,
     Other,
@@ -56,10 +56,10 @@ struct Meter {
 }
 
 /// An open connection, until it is dropped.
-pub(crate) struct Counted<'a>(&'a AtomicU64);
+pub struct Counted<'a>(&'a AtomicU64);
 
 impl CommandMeters {
-    pub(crate) fn new(commands: impl Iterator<Item = (&'static str, Tally)>) -> Self {
+    pub fn new(commands: impl Iterator<Item = (&'static str, Tally)>) -> Self {
         let meter = |(name, tally)| Meter {
             name,
             tally,
@@ -77,7 +77,7 @@ impl CommandMeters {
     }
 
     /// `command` is a position in the list that [`Self::new`] got.
-    pub(crate) fn record(&self, command: usize, result: RequestResult, took: Duration) {
+    pub fn record(&self, command: usize, result: RequestResult, took: Duration) {
         let meter = &self.commands[command];
         meter.results.add(result);
         if result == RequestResult::Ok {
@@ -86,14 +86,14 @@ impl CommandMeters {
     }
 
     /// Counts a refusal. If it may be logged now, returns how many were not.
-    pub(crate) fn refused(&self, reason: Reason) -> Option<u64> {
+    pub fn refused(&self, reason: Reason) -> Option<u64> {
         let (count, quiet) = &self.refusals[reason as usize];
         count.fetch_add(1, Ordering::Relaxed);
         quiet.allow()
     }
 
     /// Counts an unsupported command, and returns its label if it has one of its own.
-    pub(crate) fn unsupported(&self, name: &[u8]) -> Option<String> {
+    pub fn unsupported(&self, name: &[u8]) -> Option<String> {
         let is_name = (1..=NAME_BYTES_MAX).contains(&name.len())
             && name.iter().all(|byte| byte.is_ascii_alphabetic() || b"._-| ".contains(byte));
         let name = String::from_utf8_lossy(name).to_ascii_lowercase();
@@ -105,21 +105,21 @@ impl CommandMeters {
         (label != OTHER).then(|| label.to_owned())
     }
 
-    pub(crate) fn lookup(&self, is_hit: bool) {
+    pub fn lookup(&self, is_hit: bool) {
         let counter = if is_hit { &self.totals.hits } else { &self.totals.misses };
         counter.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(crate) fn received(&self, bytes: usize) {
+    pub fn received(&self, bytes: usize) {
         self.totals.received_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
-    pub(crate) fn sent(&self, bytes: usize) {
+    pub fn sent(&self, bytes: usize) {
         self.totals.sent_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
     /// The counters since the start, under their names in INFO.
-    pub(crate) fn totals(&self) -> [(&'static str, u64); 6] {
+    pub fn totals(&self) -> [(&'static str, u64); 6] {
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         [
             ("total_connections_received", read(&self.totals.connections)),
@@ -132,30 +132,27 @@ impl CommandMeters {
     }
 
     /// The name, durations and results of each command that has been called.
-    pub(crate) fn used(&self) -> impl Iterator<Item = (&'static str, &Histogram, &ResultCounts)> {
+    pub fn used(&self) -> impl Iterator<Item = (&'static str, &Histogram, &ResultCounts)> {
         let used = self.commands.iter().filter(|it| it.results.total() > 0);
         used.map(|it| (it.name, &it.durations, &it.results))
     }
 
-    pub(crate) fn connection(&self) -> Counted<'_> {
+    pub fn connection(&self) -> Counted<'_> {
         self.totals.connections.fetch_add(1, Ordering::Relaxed);
         self.connections.fetch_add(1, Ordering::Relaxed);
         Counted(&self.connections)
     }
 
-    pub(crate) fn connections(&self) -> u64 {
+    pub fn connections(&self) -> u64 {
         self.connections.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn uptime(&self) -> Duration {
+    pub fn uptime(&self) -> Duration {
         self.started.elapsed()
     }
 
     /// The durations and results of the commands with this tally.
-    pub(crate) fn tallied(
-        &self,
-        tally: Tally,
-    ) -> impl Iterator<Item = (&Histogram, &ResultCounts)> {
+    pub fn tallied(&self, tally: Tally) -> impl Iterator<Item = (&Histogram, &ResultCounts)> {
         self.commands
             .iter()
             .filter(move |it| it.tally == tally)
@@ -163,7 +160,7 @@ impl CommandMeters {
     }
 
     /// A command has 25 series, so those of unused commands are left out.
-    pub(crate) fn write(&self, page: &mut Page) {
+    pub fn write(&self, page: &mut Page) {
         page.gauge(
             "coterie_redis_connections",
             "Open connections to the Redis port.",

@@ -60,12 +60,12 @@ impl Histogram {
         self.buckets().sum()
     }
 
-    pub(crate) fn sum(&self) -> u64 {
+    pub fn sum(&self) -> u64 {
         self.sum.load(Ordering::Relaxed)
     }
 
     /// How many values fell in each bucket, and beyond the last bound.
-    pub(crate) fn buckets(&self) -> impl Iterator<Item = u64> {
+    pub fn buckets(&self) -> impl Iterator<Item = u64> {
         self.counts.iter().map(|count| count.load(Ordering::Relaxed))
     }
 

@@ -12,7 +12,7 @@ static TALLIES: [Tally; Limit::ALL.len()] =
 
 /// A limit that rejects or delays callers. `docs/limits.md` lists the values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Limit {
+pub enum Limit {
     ClientConnections,
     ClientHandshakes,
     AdminConnections,
@@ -60,7 +60,7 @@ impl Limit {
 
     /// Counts one occurrence and logs it, at most once every 10 s for each limit. `max` is the
     /// value of the limit, if the caller knows it.
-    pub(crate) fn reached(self, max: impl Into<Option<usize>>) {
+    pub fn reached(self, max: impl Into<Option<usize>>) {
         let tally = &TALLIES[self as usize];
         tally.count.fetch_add(1, Ordering::Relaxed);
         if let Some(suppressed) = tally.quiet.allow() {
@@ -139,7 +139,7 @@ impl Limit {
     }
 
     /// Reports a failed `accept` if the cause is the open files limit, and returns whether it is.
-    pub(crate) fn report_if_out_of_files(error: &std::io::Error) -> bool {
+    pub fn report_if_out_of_files(error: &std::io::Error) -> bool {
         use rustix::io::Errno;
         let out_of_files = matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE));
         if out_of_files {
@@ -149,7 +149,7 @@ impl Limit {
     }
 
     /// Writes a series for every limit, including those that were never reached.
-    pub(crate) fn write_all(page: &mut Page) {
+    pub fn write_all(page: &mut Page) {
         let help = "Connections, requests and messages that reached a limit of this node.";
         let family = page.family("coterie_limit_reached_total", Kind::Counter, help);
         for limit in Self::ALL {

@@ -77,7 +77,7 @@ pub struct Distribution {
 }
 
 /// A label's name and value.
-type Label<'a> = (&'static str, &'a str);
+pub type Label<'a> = (&'static str, &'a str);
 
 impl Page {
     /// Begins a metric, whose samples follow. Each is begun once.

@@ -9,15 +9,15 @@ const TICKS_A_SECOND: f64 = 100.0;
 
 /// What is read of `/proc/self`.
 #[derive(Debug, PartialEq)]
-pub(crate) struct ProcessUsage {
-    pub(crate) user_seconds: f64,
-    pub(crate) system_seconds: f64,
+pub struct ProcessUsage {
+    pub user_seconds: f64,
+    pub system_seconds: f64,
     threads: u64,
-    pub(crate) resident_bytes: u64,
+    pub resident_bytes: u64,
 }
 
 impl ProcessUsage {
-    pub(crate) fn own() -> Option<Self> {
+    pub fn own() -> Option<Self> {
         read("self")
     }
 

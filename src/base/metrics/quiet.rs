@@ -3,22 +3,22 @@
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use crate::base::sync::lock;
+use crate::sync::lock;
 
 /// At most one line in this time; the others are counted and told with the next.
 const EVERY: Duration = Duration::from_secs(10);
 
 /// Lets a line through now and then.
 #[derive(Debug, Default)]
-pub(crate) struct Quiet(Mutex<(Option<Instant>, u64)>);
+pub struct Quiet(Mutex<(Option<Instant>, u64)>);
 
 impl Quiet {
-    pub(crate) const fn new() -> Self {
+    pub const fn new() -> Self {
         Self(Mutex::new((None, 0)))
     }
 
     /// How many lines were kept back since the last one, if one may be written now.
-    pub(crate) fn allow(&self) -> Option<u64> {
+    pub fn allow(&self) -> Option<u64> {
         let mut state = lock(&self.0);
         if state.0.is_some_and(|last| last.elapsed() < EVERY) {
             state.1 += 1;

@@ -1,7 +1,7 @@
 //! Why the Redis port refuses commands.
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Reason {
+pub enum Reason {
     /// A transaction or MSET over several keys, or a read of several that keep changing.
     NonAtomic,
     /// A script or WATCH over several keys.
@@ -40,12 +40,12 @@ impl Reason {
         Self::Other,
     ];
 
-    pub(crate) fn label(self) -> &'static str {
+    pub fn label(self) -> &'static str {
         self.describe().0
     }
 
     /// The setting that would let the command run.
-    pub(crate) fn setting(self) -> Option<&'static str> {
+    pub fn setting(self) -> Option<&'static str> {
         self.describe().1
     }
 

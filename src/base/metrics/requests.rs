@@ -7,7 +7,7 @@ use super::page::Family;
 
 /// How a request ended. The last three are failures of the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum RequestResult {
+pub enum RequestResult {
     Ok,
     ClientError,
     Cancelled,
@@ -18,7 +18,7 @@ pub(crate) enum RequestResult {
 
 /// One counter for each [`RequestResult`].
 #[derive(Debug, Default)]
-pub(crate) struct ResultCounts([AtomicU64; RequestResult::ALL.len()]);
+pub struct ResultCounts([AtomicU64; RequestResult::ALL.len()]);
 
 impl RequestResult {
     const ALL: [Self; 6] = [
@@ -43,12 +43,12 @@ impl RequestResult {
 }
 
 impl ResultCounts {
-    pub(crate) fn add(&self, result: RequestResult) {
+    pub fn add(&self, result: RequestResult) {
         self.0[result as usize].fetch_add(1, Ordering::Relaxed);
     }
 
     /// Counts many results, with one atomic addition for each kind that occurs.
-    pub(crate) fn add_all(&self, results: impl Iterator<Item = RequestResult>) {
+    pub fn add_all(&self, results: impl Iterator<Item = RequestResult>) {
         let mut counts = [0; RequestResult::ALL.len()];
         results.for_each(|result| counts[result as usize] += 1);
         for (counter, count) in self.0.iter().zip(counts).filter(|(_, count)| *count > 0) {
@@ -56,17 +56,17 @@ impl ResultCounts {
         }
     }
 
-    pub(crate) fn total(&self) -> u64 {
+    pub fn total(&self) -> u64 {
         self.sum_from(RequestResult::Ok)
     }
 
     /// How many did not succeed.
-    pub(crate) fn errors(&self) -> u64 {
+    pub fn errors(&self) -> u64 {
         self.sum_from(RequestResult::ClientError)
     }
 
     /// How many failed through no fault of the caller.
-    pub(crate) fn failures(&self) -> u64 {
+    pub fn failures(&self) -> u64 {
         self.sum_from(RequestResult::Overloaded)
     }
 
@@ -75,7 +75,7 @@ impl ResultCounts {
     }
 
     /// Writes a series for every result, including those that never occurred.
-    pub(crate) fn write(&self, method: &str, family: &mut Family) {
+    pub fn write(&self, method: &str, family: &mut Family) {
         for result in RequestResult::ALL {
             let count = self.0[result as usize].load(Ordering::Relaxed);
             family.sample(&[("method", method), ("result", result.label())], count);

@@ -95,7 +95,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::base::metrics::Histogram;
+    use crate::metrics::Histogram;
 
     #[test]
     fn a_page_is_what_the_format_says() {

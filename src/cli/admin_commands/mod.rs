@@ -16,6 +16,8 @@ mod wait;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use coterie_base::ColdSort as _;
+use coterie_base::text::count;
 use planned::Planned;
 use serde::Serialize;
 use space::SpaceArgs;
@@ -28,8 +30,6 @@ use super::exit::{self, Coded, Exit};
 use super::failure::{Advised, is_denial};
 use super::nodes::{ask_any, client, impatient};
 use super::plan::{ChangeArgs, PlanDocument, print as print_plan, running_change};
-use crate::base::collections::ColdSort as _;
-use crate::base::text::count;
 use crate::cli::term::{self, Output};
 use crate::client::{Client, Error, Options};
 use crate::health::{check_identity, removal_risks};

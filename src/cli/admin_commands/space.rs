@@ -1,11 +1,11 @@
 //! Asks a node what a change would do to the disks, and refuses one that may fill any.
 
 use clap::Args;
+use coterie_base::text::some_of;
 use indicatif::HumanBytes;
 use serde::Serialize;
 use tonic::Code;
 
-use crate::base::text::some_of;
 use crate::cli::exit::{Coded, Exit};
 use crate::cli::failure::Advised;
 use crate::cli::term::{self, table};

@@ -73,8 +73,9 @@ impl fmt::Display for Tally {
 
 #[cfg(test)]
 mod tests {
+    use coterie_base::item;
+
     use super::*;
-    use crate::base::item;
 
     #[test]
     fn items_are_counted_apart_from_keys_and_shown_by_their_group() {

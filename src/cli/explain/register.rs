@@ -1,9 +1,9 @@
 //! `explain --register`.
 
 use bytes::Bytes;
+use coterie_base::register_item;
 
 use super::show::{self, expiry};
-use crate::base::register_item;
 use crate::cli::args::Show;
 use crate::cli::exit::Exit;
 use crate::cli::name::NameArgs;

@@ -1,9 +1,9 @@
 //! What was found, for people and for programs.
 
 use comfy_table::Table;
+use coterie_base::item;
 use serde::Serialize;
 
-use crate::base::item;
 use crate::cli::term;
 use crate::cli::term::{coarse, now_ms, table};
 use crate::cli::transfer::syntax::ndjson::Line;

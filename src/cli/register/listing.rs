@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use coterie_base::text::text_or_base64;
 use serde::Serialize;
 
-use crate::base::text::text_or_base64;
 use crate::cli::register_name::NameDocument;
 
 /// A register that was found.

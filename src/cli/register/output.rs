@@ -1,9 +1,9 @@
 //! The output, errors and exit codes that the register commands share.
 
+use coterie_base::text::text_or_base64;
 use serde::Serialize;
 
 use super::args::Subject;
-use crate::base::text::text_or_base64;
 use crate::cli::term;
 use crate::client::Error as CallError;
 use crate::client::registers::{Outcome, Register};

@@ -3,10 +3,10 @@
 use std::process::ExitCode;
 
 use anyhow::Context as _;
+use coterie_base::register_item;
 use serde_json::json;
 
 use super::args::ReopenArgs;
-use crate::base::register_item;
 use crate::cli::exit::{self, Coded, Exit};
 use crate::cli::name;
 use crate::cli::register_name::item_key;

@@ -8,13 +8,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use coterie_base::register_item;
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 
 use super::args::bounds;
 use super::output::Verb;
 use super::query::range_of;
-use crate::base::register_item;
 use crate::cli::args;
 use crate::cli::name::shown_bytes;
 use crate::cli::range::Bound;

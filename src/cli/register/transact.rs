@@ -5,12 +5,12 @@ use std::io::{self, IsTerminal as _, Read as _, Write as _};
 use std::process::ExitCode;
 
 use anyhow::Context as _;
+use coterie_base::text::{some_of, text_or_base64};
 use serde::Serialize;
 
 use super::args::TransactArgs;
 use super::output::{CONDITION_FAILED, Document, Verb, version_of};
 use super::steps::{self, ParsedStep};
-use crate::base::text::{some_of, text_or_base64};
 use crate::cli::exit::{self, Coded, Exit};
 use crate::cli::name::shown_bytes;
 use crate::cli::term::{self, Output};

@@ -2,8 +2,9 @@
 
 use std::cmp::Reverse;
 
-use crate::base::collections::ColdSort as _;
-use crate::base::text::count;
+use coterie_base::ColdSort as _;
+use coterie_base::text::count;
+
 use crate::health::{Grade, Row};
 
 const COLUMNS: usize = 100;

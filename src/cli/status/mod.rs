@@ -6,6 +6,7 @@ mod rebuild;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use coterie_base::text::some_of;
 use indicatif::HumanBytes;
 use rebuild::Rebuild;
 use serde::Serialize;
@@ -13,7 +14,6 @@ use serde::Serialize;
 use super::args::{self, Show};
 use super::exit::{self, Exit};
 use super::nodes::{self, ask_any, client};
-use crate::base::text::some_of;
 use crate::cli::term::{self, Output, coarse, table, yes_no};
 use crate::client::Client;
 use crate::health::refusals::LISTED_MAX;

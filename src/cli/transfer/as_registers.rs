@@ -1,9 +1,10 @@
 //! `--registers`: turns keys into registers, and the items of groups into those of register groups.
 
+use coterie_base::item::item_of;
+use coterie_base::register_item;
+
 use super::options::{InputOptions, Loss};
 use super::record::{Counter, LineError, Record, Register};
-use crate::base::item::item_of;
-use crate::base::register_item;
 use crate::protocol::model::register::Kind;
 
 const STRING: Option<Register> = Some(Register { database: 0, kind: Kind::String });

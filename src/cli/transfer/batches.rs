@@ -1,6 +1,6 @@
 //! Cuts the records of an import into batches, so that one node is a replica of all keys of each.
 
-use crate::base::collections::SmallMap;
+use coterie_base::SmallMap;
 
 /// A batch is closed at this size, so that it usually makes one request.
 const BATCH_BYTES: u64 = 768 << 10;

@@ -1,5 +1,7 @@
 //! Reads an input as an import does, and writes nothing: for `--dry-run`, and before a file is imported.
 
+use coterie_base::Key;
+use coterie_base::item::printable;
 use serde::Serialize;
 
 use super::precedence::Replaced;
@@ -7,8 +9,6 @@ use super::record::{LineError, Record, SourcePosition};
 use super::sink::is_zero;
 use super::source::{Remarks, Source};
 use super::syntax::ndjson::Line;
-use crate::base::item::printable;
-use crate::base::types::Key;
 use crate::cli::term::{self, ProgressMeter};
 use crate::protocol::model::register::{Kind, RegisterKey};
 

@@ -7,12 +7,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use coterie_base::files::{AtomicFile, DirectorySync, parent, sync_parent};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 
 use super::format;
 use super::sink::{Form, Sink, Summary};
-use crate::base::files::{AtomicFile, DirectorySync, parent, sync_parent};
 use crate::cli::term::{self, ProgressMeter};
 use crate::client::{Error as CallError, FullPage, FullScan, Overload as _};
 

@@ -1,11 +1,12 @@
 //! Collects what an import finds in its input, and decides whether that makes it fail.
 
+use coterie_base::SmallMap;
+
 use super::doubt::Doubt;
 use super::options::InputOptions;
 use super::record::{LISTED_MAX, SourcePosition, list};
 use super::sort_order::SortColumns;
 use super::source::Remarks;
-use crate::base::collections::SmallMap;
 use crate::cli::term;
 
 pub const ACCEPT_GAP: &str = "to accept that, use --allow-incomplete";

@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use clap::ValueEnum;
+use coterie_base::item::item_of;
 
 use super::record::Record;
 use super::syntax::{csv, ndjson, tsv};
-use crate::base::item::item_of;
 
 /// How records are written in a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

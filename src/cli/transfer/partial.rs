@@ -2,10 +2,10 @@
 
 use std::sync::{Arc, Mutex};
 
+use coterie_base::sync::lock;
 use serde::Serialize;
 
 use crate::backup::ranges;
-use crate::base::sync::lock;
 use crate::cli::term;
 use crate::client::Gaps;
 

@@ -1,10 +1,10 @@
 //! `--prefix`: keeps the names of one input apart from those of another.
 
 use bytes::Bytes;
+use coterie_base::item::item_of;
+use coterie_base::register_item;
 
 use super::record::{LineError, Parsed, Record, item_key};
-use crate::base::item::item_of;
-use crate::base::register_item;
 
 /// Puts a prefix before a record's key, or before its group if it is an item.
 ///

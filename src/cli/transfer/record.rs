@@ -2,10 +2,10 @@
 
 use std::fmt;
 
+use coterie_base::item::ItemName;
+use coterie_base::{item, register_item};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::base::item::{self, ItemName};
-use crate::base::register_item;
 use crate::config::VALUE_BYTES_MAX;
 use crate::protocol::model::register::Kind;
 

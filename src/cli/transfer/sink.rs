@@ -3,12 +3,12 @@
 use std::io::{self, Write};
 
 use clap::ValueEnum;
+use coterie_base::item::item_of;
 use serde::Serialize;
 
 use super::format::Format;
 use super::record::{Record, Register, Sibling, key_label};
 use super::syntax::spreadsheet;
-use crate::base::item::item_of;
 use crate::cli::term;
 use crate::client::Entry;
 use crate::proto::{self, RegisterEntry};

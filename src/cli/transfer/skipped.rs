@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use coterie_base::SmallMap;
 use serde::Serialize;
 
-use crate::base::collections::SmallMap;
 use crate::cli::term;
 use crate::protocol::model::register::RegisterKey;
 

@@ -1,7 +1,8 @@
 //! Notices sort columns whose text does not sort as their values do.
 
+use coterie_base::Decimal;
+
 use super::record::excerpt;
-use crate::base::number::Decimal;
 
 /// What the values of each sort column without a type have had in common.
 #[derive(Debug, Default)]

@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use coterie_base::register_item;
+use coterie_base::register_item::InvalidName;
 
 use super::Register;
 use super::handle::Registers;
 use super::step::Operation;
 use super::update::Change;
 use super::write::Write;
-use crate::base::register_item::{self, InvalidName};
 use crate::client::error::Error;
 
 /// A group of registers, which can be [changed atomically](Group::transact) and

@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use coterie_base::clock_rate::least_elapsed;
 use futures_util::FutureExt as _;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -15,7 +16,6 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::call::{Answered, Kind};
 use super::wait::{PAUSE_MAX, Wait};
 use super::{Condition, Outcome, Registers};
-use crate::base::clock_rate::least_elapsed;
 use crate::client::call::time_until;
 use crate::client::error::Error;
 

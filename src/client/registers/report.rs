@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use coterie_base::register_item;
 use prost::Message as _;
 use tonic::Status;
 
-use crate::base::register_item;
 use crate::proto::{RegisterScanPage, RegisterScanResponse};
 
 #[derive(Clone, Debug, Default)]
@@ -54,7 +54,7 @@ impl GroupReport {
 impl GroupReport {
     /// The names of the changed groups, for people.
     pub(crate) fn names(&self) -> Vec<String> {
-        self.changed.iter().map(|it| crate::base::item::printable(it)).collect()
+        self.changed.iter().map(|it| coterie_base::item::printable(it)).collect()
     }
 
     pub(crate) fn warnings(&self) -> Vec<String> {
@@ -80,7 +80,7 @@ impl GroupReport {
 pub(crate) fn changed_groups_warning(names: &[String]) -> String {
     format!(
         "{} could not be read at one instant, and may show half of a transaction: {}",
-        crate::base::text::count(names.len() as u64, "register group"),
-        crate::base::text::some_of(names, ", ")
+        coterie_base::text::count(names.len() as u64, "register group"),
+        coterie_base::text::some_of(names, ", ")
     )
 }

@@ -1,13 +1,13 @@
 //! Lists registers.
 
 use bytes::Bytes;
+use coterie_base::register_item;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Response, Status, Streaming};
 
 use super::Registers;
 use super::call::{Call, Kind, Sending};
 use super::report::GroupReport;
-use crate::base::register_item;
 use crate::client::error::Error;
 use crate::client::link::Stub;
 use crate::client::partial::Partial;

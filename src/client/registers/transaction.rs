@@ -1,6 +1,7 @@
 //! Transactions on the items of a register group.
 
 use bytes::Bytes;
+use coterie_base::register_item;
 
 use super::Register;
 use super::commit::commit;
@@ -9,7 +10,6 @@ use super::group::Group;
 use super::query::{Query, RangeVersion};
 use super::step::{OnRange, Step, TransactionOutcome};
 use super::update::{Backoff, Change};
-use crate::base::register_item;
 use crate::client::error::Error;
 use crate::proto::SortRange;
 

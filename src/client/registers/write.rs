@@ -4,13 +4,13 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use bytes::Bytes;
+use coterie_base::register_item::InvalidName;
 use tonic::{Response, Status};
 
 use super::call::{Answered, Call, Kind, Sending};
 use super::condition::Condition;
 use super::step::{Operation, TWO_CONDITIONS};
 use super::{Register, Registers};
-use crate::base::register_item::InvalidName;
 use crate::client::error::Error;
 use crate::client::link::Stub;
 use crate::client::options::{expires_ms, ttl_ms};

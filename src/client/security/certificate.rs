@@ -3,11 +3,10 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use coterie_base::text::hex;
 use rustls::CertificateError;
 use rustls::pki_types::UnixTime;
 use x509_parser::prelude::{ASN1Time, GeneralName, X509Certificate, X509Name, X509Version};
-
-use crate::base::text::hex;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Certificate {

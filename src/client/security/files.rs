@@ -5,9 +5,10 @@ use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{MetadataExt as _, fchown};
 use std::path::{Path, PathBuf};
 
+use coterie_base::SmallMap;
+use coterie_base::files::{AtomicFile, DirectorySync, Staged, parent, private, sync_parent};
+
 use super::error::{Error, Result};
-use crate::base::collections::SmallMap;
-use crate::base::files::{AtomicFile, DirectorySync, Staged, parent, private, sync_parent};
 
 /// Far more than any CA bundle or access file. It keeps a wrong path from exhausting memory.
 const FILE_BYTES_MAX: u64 = 16 << 20;

@@ -2,8 +2,9 @@
 //!
 //! A serial number is unique only among the certificates of one issuer (RFC 5280, 4.1.2.2).
 
+use coterie_base::SmallSet;
+
 use super::certificate::Certificate;
-use crate::base::collections::SmallSet;
 
 /// Serial numbers, each with its issuer, or with `None` for every issuer.
 #[derive(Clone, Debug, Default)]

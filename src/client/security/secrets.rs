@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 use std::ops::Range;
 
-use crate::base::collections::ColdSort as _;
+use coterie_base::ColdSort as _;
 
 /// Lets secret scanners and people recognise a generated token.
 pub(crate) const TOKEN_PREFIX: &str = "cot_";

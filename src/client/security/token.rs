@@ -3,13 +3,13 @@
 use std::fmt;
 use std::path::Path;
 
+use coterie_base::text::hex;
 use ring::digest::{SHA256, digest};
 use ring::rand::SystemRandom;
 
 use super::error::{Error, Result};
 use super::files;
 use super::secrets::TOKEN_PREFIX;
-use crate::base::text::hex;
 
 /// A token must fit in the request headers.
 const TOKEN_BYTES_MAX: usize = 4096;

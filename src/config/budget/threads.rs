@@ -9,9 +9,10 @@
 //! | `security`, `parent`, 2 for DNS | Only if they are needed |
 //! | [`Threads::ADMIN`], [`Threads::ADMIN_BLOCKING`] | The admin port |
 
+use coterie_base::LANES;
+
 use super::machine::Machine;
 use super::memory::Shares;
-use crate::base::types::LANES;
 
 /// On up to this many CPUs, one thread serves requests. The committer, gossip and the engine keep
 /// the others busy, and a multi-threaded runtime costs more than it gains.

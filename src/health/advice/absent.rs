@@ -1,10 +1,10 @@
 //! Advice on members that are down or cut off.
 
+use coterie_base::{NodeName, SmallMap, Wall};
+
 use super::known::Known;
 use super::way_out::{self, listed};
 use super::{growth, space};
-use crate::base::collections::SmallMap;
-use crate::base::types::{NodeName, Wall};
 use crate::health::report::for_control;
 use crate::health::{in_sync_without, lost_hints, removal_risks};
 use crate::proto::{Advice, ClusterView, NodeView, NotReadyCause, Problem, StatusResponse, WayOut};

@@ -1,9 +1,9 @@
 //! Advice on adding nodes.
 
+use coterie_base::{ColdSort as _, NodeName, SmallSet};
+
 use super::known::Known;
 use super::way_out::{self, listed};
-use crate::base::collections::{ColdSort as _, SmallSet};
-use crate::base::types::NodeName;
 use crate::health::from_core::narrow;
 use crate::proto::{Advice, NewNodes, Problem, WayOut};
 use crate::protocol::control::{SPARE_VERSIONS, Situation};

@@ -1,6 +1,7 @@
 //! What the collecting node knows, in the terms of the control core.
 
-use crate::base::types::NodeName;
+use coterie_base::NodeName;
+
 use crate::health::from_core;
 use crate::proto::{
     ClusterView, HealingProgress, MembershipState, NodeReport, NodeView, NotReadyCause,

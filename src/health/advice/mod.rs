@@ -11,10 +11,11 @@ mod rollback;
 mod space;
 pub(crate) mod way_out;
 
+use coterie_base::NodeName;
+
 pub(crate) use self::absent::without_ring;
 pub(crate) use self::known::Known;
 pub(crate) use self::space::{for_change, for_exposure};
-use crate::base::types::NodeName;
 use crate::proto::{Advice, Problem};
 
 /// The advice on what is wrong now, most urgent first.

@@ -1,9 +1,9 @@
 //! Advice on nodes that wait for a witness, or have served from a rolled-back disk.
 
+use coterie_base::{NodeName, SmallSet};
+
 use super::known::Known;
 use super::way_out::{self, listed};
-use crate::base::collections::SmallSet;
-use crate::base::types::NodeName;
 use crate::proto::{Advice, Problem, ReplicaState};
 
 pub(super) fn no_witness(known: &Known<'_>) -> Option<Advice> {

@@ -1,10 +1,10 @@
 //! Advice on disk space, and on what would stop healing.
 
+use coterie_base::{NodeName, SmallSet};
+
 use super::growth;
 use super::known::Known;
 use super::way_out::{self, listed};
-use crate::base::collections::SmallSet;
-use crate::base::types::NodeName;
 use crate::proto::{Advice, Problem, WayOut};
 use crate::protocol::control::guards::{Guard, check_ring};
 use crate::protocol::control::{Outlook, Room, Situation};

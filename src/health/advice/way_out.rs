@@ -1,7 +1,8 @@
 //! One thing that an operator can do: as data for programs, and as a phrase for people.
 
-use crate::base::text::{count, some_of};
-use crate::base::types::{NodeId, NodeName};
+use coterie_base::text::{count, some_of};
+use coterie_base::{NodeId, NodeName};
+
 use crate::proto::{Act, NewNodes, WayOut};
 use crate::protocol::ring::capacity::Forecast;
 use crate::protocol::ring::placement::DEFAULT_WEIGHT;

@@ -3,9 +3,9 @@
 use std::cmp::Reverse;
 use std::sync::{Arc, Mutex};
 
-use crate::base::collections::{ColdSort as _, SmallMap};
-use crate::base::sync::lock;
-use crate::base::types::NodeName;
+use coterie_base::sync::lock;
+use coterie_base::{ColdSort as _, NodeName, SmallMap};
+
 use crate::health::advice::Known;
 use crate::protocol::control::guards::{Guard, check_ring};
 use crate::protocol::control::{Disks, Situation, explain_guard};

@@ -12,6 +12,7 @@ mod outlook;
 #[cfg(test)]
 mod tests;
 
+use coterie_base::text::{coarse, count, some_of};
 use indicatif::HumanBytes;
 use serde::Serialize;
 
@@ -21,7 +22,6 @@ pub(crate) use self::outlook::outlook;
 use super::advice::{self, Known};
 use super::from_core::narrow;
 use super::gc_pauses;
-use crate::base::text::{coarse, count, some_of};
 use crate::proto::{
     Act, Advice, Capacity, ClusterHealth, ClusterView, DiskUsage, HealingProgress, Problem,
     QuarantinedDirectory, RefusedRemoval, RemovedMember, ReturnedData,

@@ -1,7 +1,7 @@
 //! What a change that an operator proposes would do to each disk.
 
-use crate::base::collections::ColdSort as _;
-use crate::base::types::NodeName;
+use coterie_base::{ColdSort as _, NodeName};
+
 use crate::health::advice::{self, Known};
 use crate::health::from_core::disk_usage;
 use crate::proto::{

@@ -1,7 +1,8 @@
 use std::sync::Arc;
 
+use coterie_base::{Boot, ClusterId, NodeId, NodeName};
+
 use super::*;
-use crate::base::types::{Boot, ClusterId, NodeId, NodeName};
 use crate::health::console::ConsoleState;
 use crate::health::from_core::disk_use;
 use crate::health::{Health, judge};

@@ -1,8 +1,8 @@
 //! Who sees whom, and what has changed.
 
+use coterie_base::ColdSort as _;
 use serde::Serialize;
 
-use crate::base::collections::ColdSort as _;
 use crate::proto::{ClusterView, MemberStatus, MembershipEvent, NodeView};
 use crate::protocol::control::{Difference, MemberState};
 

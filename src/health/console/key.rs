@@ -1,9 +1,9 @@
 //! The document of the Key view: what `coterie explain` shows, and what a Get would return.
 
+use coterie_base::Dot;
+use coterie_base::item::item_label;
 use serde::Serialize;
 
-use crate::base::item::item_label;
-use crate::base::types::Dot;
 use crate::health::explain::document::Document;
 use crate::health::explain::held::{Held, HeldRecord, Writes};
 use crate::health::explain::judge::Findings;

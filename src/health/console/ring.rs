@@ -2,10 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use coterie_base::{ColdSort as _, NodeName, Partition, SmallMap};
 use serde::Serialize;
 
-use crate::base::collections::{ColdSort as _, SmallMap};
-use crate::base::types::{NodeName, Partition};
 use crate::health::{Availability, Judgement, PartitionState, UnderWay};
 use crate::proto::ClusterView;
 use crate::protocol::ring::placement::{Placement, View};

@@ -1,8 +1,8 @@
+use coterie_base::{Actor, Dot, Stamp};
 use serde_json::{Value, json};
 
 use super::key::Read;
 use super::*;
-use crate::base::types::{Actor, Dot, Stamp};
 use crate::health::explain::held::{Held, Holding};
 use crate::health::explain::judge::{Elsewhere, Findings, Replica};
 use crate::health::judge;

@@ -1,9 +1,9 @@
 //! What a disk holds of a key, as its node has told it.
 
 use bytes::Bytes;
+use coterie_base::{Actor, Dot, Stamp, Wall};
 use serde::{Serialize, Serializer};
 
-use crate::base::types::{Actor, Dot, Stamp, Wall};
 use crate::proto::stored_copy::State;
 use crate::proto::stored_sibling::Kind;
 use crate::proto::{InspectResponse, StoredCopy, StoredSibling};

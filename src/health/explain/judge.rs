@@ -5,11 +5,10 @@
 //! and stale if it lacks a write of it, or still shows one that it supersedes. A replica that cannot
 //! be asked is unknown, whatever others keep for it.
 
+use coterie_base::{ColdSort as _, Dot};
 use serde::Serialize;
 
 use super::held::{Described, Held, Holding, Inspected, Writes};
-use crate::base::collections::ColdSort as _;
-use crate::base::types::Dot;
 use crate::health::answer::Answer;
 use crate::proto::LocateResponse;
 

@@ -1,9 +1,9 @@
 //! Every verdict, from copies made as replicas make them.
 
 use bytes::Bytes;
+use coterie_base::{Actor, Stamp};
 
 use super::*;
-use crate::base::types::{Actor, Stamp};
 use crate::health::explain::held::HeldRecord;
 use crate::protocol::model::record::{Content, Record, Sibling, VersionVector};
 

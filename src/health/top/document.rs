@@ -1,11 +1,11 @@
 //! The JSON of `coterie top` and of the console's Top view, and the sentences that both show.
 
+use coterie_base::ColdSort as _;
+use coterie_base::text::{count, put_bytes, some_of};
 use serde_json::{Value, json};
 
 use super::keys;
 use super::traffic::WINDOW_SECONDS;
-use crate::base::collections::ColdSort as _;
-use crate::base::text::{count, put_bytes, some_of};
 use crate::proto::top_key::Kind;
 use crate::proto::{BusyKey, LargeKey, SlowRequest, TopKey, TopResponse};
 

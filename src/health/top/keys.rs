@@ -1,10 +1,9 @@
 //! What a row is about: a key, a group, a register or a register group.
 
 use bytes::Bytes;
+use coterie_base::item::ItemName;
+use coterie_base::{Key, Partition, item, register_item};
 
-use crate::base::item::{self, ItemName};
-use crate::base::register_item;
-use crate::base::types::{Key, Partition};
 use crate::proto::top_key::Kind;
 use crate::proto::{LargeKey, TopKey};
 use crate::protocol::model::register::RegisterKey;

@@ -3,9 +3,10 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap};
 
+use coterie_base::ColdSort as _;
+
 use super::keys;
 use super::report::{NodeTop, Sampled};
-use crate::base::collections::ColdSort as _;
 use crate::proto::request_details::Scope;
 use crate::proto::top_key::Kind;
 use crate::proto::{

@@ -9,11 +9,12 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use coterie_base::sync::lock;
+use coterie_base::text::printable;
+
 use super::origin::Origin;
 use super::report::Slow;
 use super::subject::Subject;
-use crate::base::sync::lock;
-use crate::base::text::printable;
 use crate::proto::request_details::Scope;
 use crate::proto::{RequestDetails, SlowRequest};
 

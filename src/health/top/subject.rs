@@ -1,10 +1,9 @@
 //! What a client's request is about. It is cheap to note, because few requests turn out slow.
 
 use bytes::Bytes;
+use coterie_base::{KEY_BYTES_MAX, register_item};
 
 use super::keys;
-use crate::base::register_item;
-use crate::base::types::KEY_BYTES_MAX;
 use crate::proto::TopKey;
 use crate::proto::request_details::Scope;
 use crate::proto::top_key::Kind;

@@ -8,11 +8,11 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
+use coterie_base::sync::lock;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::keys;
 use super::report::{NodeTop, Sampled};
-use crate::base::sync::lock;
 use crate::protocol::model::op::Op;
 use crate::protocol::model::register::RegisterKey;
 

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use coterie_base::NodeId;
+use coterie_base::sync::lock;
 use tokio::sync::Semaphore;
 
 use super::gauges::LastGauges;
 use super::links;
 use super::peer_calls::PeerCalls;
 use super::read_failures::ReadFailures;
-use crate::base::sync::lock;
-use crate::base::types::NodeId;
 use crate::client::security::Mode;
 use crate::client::{Client, Options};
 use crate::config::Config;

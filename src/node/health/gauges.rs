@@ -2,7 +2,8 @@
 
 use std::sync::Mutex;
 
-use crate::base::sync::lock;
+use coterie_base::sync::lock;
+
 use crate::health::Judgement;
 use crate::proto::{PartitionCounts, StatusResponse, ZoneTolerance};
 

@@ -2,7 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use crate::base::sync::lock;
+use coterie_base::sync::lock;
+
 use crate::node::lifecycle::wires::Switchboard;
 use crate::ports::node::PolicyFailure;
 use crate::protocol::control::{Control, ControlInput, PolicyChange};

@@ -4,9 +4,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use crate::base::collections::SmallSet;
-use crate::base::sync::lock;
-use crate::base::types::{NodeId, Partition};
+use coterie_base::sync::lock;
+use coterie_base::{NodeId, Partition, SmallSet};
+
 use crate::proto::{MemberStatus, NodeReport};
 use crate::protocol::control::Control;
 use crate::protocol::model::quorum::majority;
@@ -144,8 +144,9 @@ pub(crate) fn no_majority(live: &[Arc<Placement>], members: &[MemberStatus]) -> 
 
 #[cfg(test)]
 mod tests {
+    use coterie_base::NodeName;
+
     use super::*;
-    use crate::base::types::NodeName;
 
     fn name(at: usize) -> String {
         format!("node-{at}")

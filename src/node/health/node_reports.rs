@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use coterie_base::sync::lock;
+use coterie_base::{NodeId, SmallMap};
+
 use super::collector::{self, LocalNode};
-use crate::base::collections::SmallMap;
-use crate::base::sync::lock;
-use crate::base::types::NodeId;
 use crate::health::for_control;
 use crate::node::lifecycle::wires::Switchboard;
 use crate::proto::{self, NodeView};

@@ -5,9 +5,9 @@ use std::path::Path;
 use std::sync::LazyLock;
 use std::time::Instant;
 
+use coterie_base::sync::lock;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::base::sync::lock;
 use crate::config::Config;
 use crate::health::{from_core, now_ms};
 use crate::node::COMMIT;

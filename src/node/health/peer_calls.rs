@@ -17,13 +17,12 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::Bytes;
+use coterie_base::sync::lock;
+use coterie_base::{NodeId, SmallMap, SmallSet};
 use prost::Message as _;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 
-use crate::base::collections::{SmallMap, SmallSet};
-use crate::base::sync::lock;
-use crate::base::types::NodeId;
 use crate::gossip::Outlet;
 use crate::health::ANSWER_WITHIN;
 use crate::health::top::report::NodeTop;

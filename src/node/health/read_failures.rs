@@ -3,7 +3,7 @@
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use crate::base::sync::lock;
+use coterie_base::sync::lock;
 
 /// A disk counts as unreadable for this long after a read has failed.
 const UNREADABLE_FOR: Duration = Duration::from_secs(60);

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use coterie_base::{NodeId, SmallMap};
+
 use super::collector::LocalNode as _;
-use crate::base::collections::SmallMap;
-use crate::base::types::NodeId;
 use crate::health::refusals::RecentRefusals;
 use crate::node::handle::NodeHandle;
 use crate::ports::redis::{Announcement, Host};

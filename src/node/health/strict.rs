@@ -4,10 +4,10 @@
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use coterie_base::NodeId;
+use coterie_base::sync::lock;
 use tokio::sync::Notify;
 
-use crate::base::sync::lock;
-use crate::base::types::NodeId;
 use crate::proto::{MemberStatus, NodeReport};
 
 /// Longer than a reconnect, so that a brief network fault does not empty a load balancer.

@@ -9,10 +9,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use coterie_base::sync::lock;
+use coterie_base::{MemoryPart, SmallMap};
 
-use crate::base::collections::SmallMap;
-use crate::base::memory_part::MemoryPart;
-use crate::base::sync::lock;
 use crate::protocol::model::scan::RangeScan;
 use crate::store::{
     Change, DiskReserve, DiskSpace, Durability, FjallStore, Page, Space, Store, StoreError,

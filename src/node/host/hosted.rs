@@ -1,6 +1,7 @@
 //! What the host needs to drive a worker.
 
-use crate::base::types::{Mono, Now};
+use coterie_base::{Mono, Now};
+
 use crate::protocol::step::Stats;
 use crate::protocol::worker::{Worker, WorkerEffect, WorkerInput};
 

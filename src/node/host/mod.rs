@@ -31,6 +31,8 @@ use std::sync::{Arc, Mutex, RwLock};
 use std::vec::Drain;
 
 use bytes::Bytes;
+use coterie_base::sync::lock;
+use coterie_base::{MemoryPart, Mono, NodeId, NodeName, Partition, TraceContext};
 use futures_util::TryFutureExt as _;
 use smallvec::SmallVec;
 use tokio::sync::{Notify, oneshot};
@@ -43,9 +45,6 @@ pub(super) use self::turn::Attempt;
 use self::turn::{HostedState, NEVER, Shared, Slot, Turn, Waiter};
 use super::telemetry::slow_nodes::SlowNodes;
 use super::top::recorder::Recorder;
-use crate::base::memory_part::MemoryPart;
-use crate::base::sync::lock;
-use crate::base::types::{Mono, NodeId, NodeName, Partition, TraceContext};
 use crate::peers::bus::Bus;
 use crate::peers::quiet::Quiet;
 use crate::pool::ThreadPool;

@@ -4,9 +4,9 @@
 
 use std::sync::Mutex;
 
+use coterie_base::sync::lock;
 use tokio::sync::Notify;
 
-use crate::base::sync::lock;
 use crate::peers::bus::Bus;
 use crate::protocol::broadcast::frame::Verb;
 use crate::protocol::broadcast::publish::{self, Message};

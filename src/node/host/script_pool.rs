@@ -13,8 +13,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::base::memory_part::MemoryPart;
-use crate::base::sync::lock;
+use coterie_base::MemoryPart;
+use coterie_base::sync::lock;
+
 use crate::gossip::SystemClock;
 use crate::node::lifecycle::ending::Ending;
 use crate::pool::ThreadPool;
@@ -149,8 +150,9 @@ fn key_hash(job: &Job) -> Option<u64> {
 mod tests {
     use std::sync::mpsc::channel;
 
+    use coterie_base::{Mono, Wall};
+
     use super::*;
-    use crate::base::types::{Mono, Wall};
     use crate::protocol::model::register::{Output, Program, Step, Time};
 
     #[test]

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use crate::base::types::{CommitNumber, NodeId, Stamp};
+use coterie_base::{CommitNumber, NodeId, Stamp};
+
 use crate::gossip::{Mailbox, SystemClock};
 use crate::node::lifecycle::ending::Ending;
 use crate::peers::Peers;

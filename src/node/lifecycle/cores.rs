@@ -3,9 +3,9 @@
 use std::os::unix::fs::MetadataExt as _;
 
 use bytes::Bytes;
+use coterie_base::{Mono, Now, Stamp};
 
 use super::recovery::traces_of_past;
-use crate::base::types::{Mono, Now, Stamp};
 use crate::config::{Config, Seed};
 use crate::gossip::ControlCore;
 use crate::ports::redis;

@@ -4,9 +4,9 @@ use std::path::Path;
 
 use anyhow::Context as _;
 use bytes::Bytes;
+use coterie_base::NodeId;
 
 use super::recovery;
-use crate::base::types::NodeId;
 use crate::config::Config;
 use crate::config::budget::Budget;
 use crate::gossip::SystemClock;

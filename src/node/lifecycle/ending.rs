@@ -3,9 +3,8 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
+use coterie_base::sync::lock;
 use tokio_util::sync::CancellationToken;
-
-use crate::base::sync::lock;
 
 /// A node had to stop. Its log has said why when it found out: see [`Ending::fail`].
 #[derive(Debug, thiserror::Error)]

@@ -5,10 +5,9 @@ use std::path::Path;
 
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
+use coterie_base::text::{count, some_of};
+use coterie_base::{Boot, CommitNumber, Generation, Key, NodeId, Partition, SmallSet};
 
-use crate::base::collections::SmallSet;
-use crate::base::text::{count, some_of};
-use crate::base::types::{Boot, CommitNumber, Generation, Key, NodeId, Partition};
 use crate::config::Config;
 use crate::gossip::SystemClock;
 use crate::protocol::control::{

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
+use coterie_base::{Boot, NodeId, NodeName};
 use futures_util::FutureExt as _;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -14,7 +15,6 @@ use super::directory::Directory;
 use super::ending::Ending;
 use super::wires::{Completions, News, Switchboard, tell_news};
 use super::{cores, enforced};
-use crate::base::types::{Boot, NodeId, NodeName};
 use crate::config::budget::Budget;
 use crate::config::{Config, Seed as ConfiguredSeed, units};
 use crate::gossip::{Gossip, Mailbox, Options, Outlet, Seed, SystemClock};

@@ -14,12 +14,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use coterie_base::sync::lock;
+use coterie_base::{CommitNumber, Mono, NodeId, SmallMap, Stamp};
 use tokio::sync::{Notify, mpsc};
 
 use super::ending::Ending;
-use crate::base::collections::SmallMap;
-use crate::base::sync::lock;
-use crate::base::types::{CommitNumber, Mono, NodeId, Stamp};
 use crate::gossip::{Mail, Mailbox, Outlet, SystemClock};
 use crate::node::health::collector::Collector;
 use crate::node::host::{Commits, Host};

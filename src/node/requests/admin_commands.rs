@@ -2,10 +2,10 @@
 
 use std::sync::Mutex;
 
+use coterie_base::SmallMap;
+use coterie_base::sync::lock;
 use tokio::sync::oneshot;
 
-use crate::base::collections::SmallMap;
-use crate::base::sync::lock;
 use crate::gossip::Mailbox;
 use crate::protocol::control::{AdminCommand, AdminCommandId, Agreed, ControlInput, Refusal};
 
@@ -56,8 +56,7 @@ mod tests {
     #[tokio::test]
     async fn each_caller_gets_the_first_answer_to_its_own_command() {
         let (commands, (mailbox, _letters)) = (PendingCommands::default(), Mailbox::new());
-        let command =
-            || AdminCommand::Decommission(crate::base::types::NodeName::new("a").unwrap());
+        let command = || AdminCommand::Decommission(coterie_base::NodeName::new("a").unwrap());
         let answers = async {
             commands.answer(AdminCommandId(2), Err(Refusal::NotReady("x".into())));
             commands.answer(AdminCommandId(1), Err(Refusal::Busy));

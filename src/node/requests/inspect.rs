@@ -6,9 +6,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use coterie_base::{Key, NodeName, Partition, SmallMap};
 
-use crate::base::collections::SmallMap;
-use crate::base::types::{Key, NodeName, Partition};
 use crate::ports::held_hints::{HintsHeld, TargetHints};
 use crate::protocol::ring::placement::View;
 use crate::protocol::step::ReadFailed;
@@ -112,8 +111,9 @@ fn add(targets: &mut SmallMap<NodeName, TargetHints>, key: &Bytes, stored: &Byte
 
 #[cfg(test)]
 mod tests {
+    use coterie_base::{Actor, Dot, Partition, Stamp, Wall};
+
     use super::*;
-    use crate::base::types::{Actor, Dot, Partition, Stamp, Wall};
     use crate::protocol::model::record::{Content, Record, Sibling, VersionVector};
     use crate::store::{Change, Durability, MemoryStore};
 

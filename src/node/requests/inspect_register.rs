@@ -1,7 +1,8 @@
 //! Collects what each replica stores for a register, over the streams between nodes.
 
+use coterie_base::{Key, NodeId, Wall};
+
 use super::inspect;
-use crate::base::types::{Key, NodeId, Wall};
 use crate::node::health::collector::LocalNode;
 use crate::proto::register_replica::Kind;
 use crate::proto::{InspectRegisterResponse, RegisterReplica};

@@ -14,13 +14,13 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use coterie_base::{Partition, TraceContext};
 use futures_util::future::{Either, join_all, ready};
 use smallvec::SmallVec;
 
 use self::pending::Pending;
 use self::window::{AdmittedTurn, Backpressure, CALL_BYTES_MAX};
 use super::host::{Attempt, Host, overloaded};
-use crate::base::types::{Partition, TraceContext};
 use crate::ports::admission::memory::{Charge, Need, SMALL_BYTES, tab};
 use crate::ports::node::Scanned;
 use crate::protocol::model::op::{Action, Failure, Op, Outcome, Reason};

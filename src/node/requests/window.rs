@@ -19,9 +19,9 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
+use coterie_base::metrics::Limit;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use crate::base::metrics::Limit;
 use crate::ports::admission::memory::{Charge, Loan, Need, Pool, SMALL_BYTES, tab};
 use crate::protocol::model::register::Transaction;
 use crate::protocol::wire::allowance::{Allowance, Oversized};

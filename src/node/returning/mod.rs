@@ -24,14 +24,13 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
+use coterie_base::text::count;
+use coterie_base::{NodeId, Wall, majority};
 
 use self::thread::on_thread;
 use super::handle::NodeHandle;
 use super::health::collector::{self, LocalNode as _};
 use crate::backup::undelivered::{self, Undelivered};
-use crate::base::consistency::majority;
-use crate::base::text::count;
-use crate::base::types::{NodeId, Wall};
 use crate::health::{for_control, from_core};
 use crate::proto;
 use crate::protocol::control::{Departure, StoredCluster};

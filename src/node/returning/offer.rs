@@ -77,10 +77,10 @@ mod tests {
     use std::cell::RefCell;
     use std::collections::{BTreeMap, BTreeSet};
 
+    use coterie_base::{Actor, ClusterId, Dot, Key, RoundNumber, SmallMap, Stamp, Wall};
+
     use super::*;
     use crate::backup::{Backup, undelivered};
-    use crate::base::collections::SmallMap;
-    use crate::base::types::{Actor, ClusterId, Dot, Key, RoundNumber, Stamp, Wall};
     use crate::protocol::control::StoredCluster;
     use crate::protocol::model::record::{Content, Record, Sibling};
 

@@ -3,11 +3,11 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
+use coterie_base::NodeId;
+use coterie_base::text::count;
 use tokio::sync::mpsc;
 
 use super::thread::on_thread;
-use crate::base::text::count;
-use crate::base::types::NodeId;
 use crate::protocol::control::{self, Departure, META_PREFIX, StoredCluster};
 use crate::protocol::stored::late::{LateWrite, Selection};
 use crate::protocol::worker::QUARANTINE_PREFIX;

@@ -1,6 +1,7 @@
 //! Metrics about disk headroom and healing. They come from this node's own state.
 
-use crate::base::metrics::{Kind, Page};
+use coterie_base::metrics::{Kind, Page};
+
 use crate::health::capacity::needed_after_loss;
 use crate::health::from_core;
 use crate::proto::NodeReport;
@@ -59,8 +60,9 @@ fn healing(report: &NodeReport, page: &mut Page) {
 
 #[cfg(test)]
 mod tests {
+    use coterie_base::metrics;
+
     use super::*;
-    use crate::base::metrics;
     use crate::proto::{HealingActivity, HealingProgress, ReturnedData};
 
     #[test]

@@ -1,6 +1,7 @@
 //! Log lines for the events that workers report.
 
-use crate::base::types::NodeId;
+use coterie_base::NodeId;
+
 use crate::protocol::worker::WorkerEvent;
 
 /// Logs one event. `name_of` gives the name of a peer.
@@ -71,8 +72,7 @@ pub(crate) fn log(event: &WorkerEvent, name_of: impl Fn(NodeId) -> String) {
             tracing::warn!(%partition, ?members, "tombstone GC is waiting for these members");
         }
         WorkerEvent::GcWaits(members) => {
-            let members: Vec<_> =
-                members.iter().map(crate::base::types::NodeName::as_str).collect();
+            let members: Vec<_> = members.iter().map(coterie_base::NodeName::as_str).collect();
             tracing::warn!(
                 ?members,
                 "tombstone GC is paused until these members are reachable or removed"

@@ -3,9 +3,9 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex};
 
-use crate::base::collections::{SmallMap, SmallSet};
-use crate::base::sync::lock;
-use crate::base::types::{NodeId, NodeName};
+use coterie_base::sync::lock;
+use coterie_base::{NodeId, NodeName, SmallMap, SmallSet};
+
 use crate::health::now_ms;
 use crate::proto::MembershipEvent;
 use crate::protocol::ring::placement::View;

@@ -5,10 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::base::collections::SmallMap;
-use crate::base::memory_part::MemoryPart;
-use crate::base::metrics::{Kind, Page};
-use crate::base::types::Wall;
+use coterie_base::metrics::{Kind, Page};
+use coterie_base::{MemoryPart, SmallMap, Wall};
+
 use crate::client::security::Mode;
 use crate::node::health::gauges::Gauges;
 use crate::ports::calls::Calls;
@@ -415,8 +414,9 @@ pub(crate) fn members(members: &[MemberStatus], own_id: &str, page: &mut Page) {
 
 #[cfg(test)]
 mod tests {
+    use coterie_base::metrics;
+
     use super::*;
-    use crate::base::metrics;
     use crate::protocol::control::Waits;
 
     #[test]
@@ -447,7 +447,7 @@ mod tests {
 
     #[test]
     fn a_rebuild_tells_whom_it_waits_for() {
-        let name = crate::base::types::NodeName::new("node-1").unwrap();
+        let name = coterie_base::NodeName::new("node-1").unwrap();
         let waits_for = std::iter::once((name, 7)).collect();
         let report = RepairReport { waits_for, ..RepairReport::default() };
         let mut page = Page::default();

@@ -2,9 +2,10 @@
 
 use std::sync::Mutex;
 
-use crate::base::metrics::{Kind, Page};
-use crate::base::sync::lock;
-use crate::base::types::NodeId;
+use coterie_base::NodeId;
+use coterie_base::metrics::{Kind, Page};
+use coterie_base::sync::lock;
+
 use crate::protocol::ring::placement::View;
 
 #[derive(Default)]

@@ -5,13 +5,13 @@ use std::assert_matches;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
+use coterie_base::sync::lock;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio_util::sync::CancellationToken;
 
 use super::cluster::{get, set, start_node, until};
-use crate::base::sync::lock;
 use crate::client::security::Mode;
 use crate::config::{Config, SecuritySettings};
 use crate::node::handle::NodeHandle;

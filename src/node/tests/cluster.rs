@@ -6,8 +6,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use coterie_base::Key;
 
-use crate::base::types::Key;
 use crate::config::Config;
 use crate::node::handle::NodeHandle;
 use crate::node::lifecycle::ports::Reserved;

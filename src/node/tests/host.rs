@@ -7,11 +7,11 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use tokio::task::JoinHandle;
-
-use crate::base::types::{
+use coterie_base::{
     Actor, Boot, ClusterId, CommitNumber, Dot, Key, Mono, NodeId, NodeName, Now, Partition, Stamp,
 };
+use tokio::task::JoinHandle;
+
 use crate::config::budget::Threads;
 use crate::gossip::{Mailbox, SystemClock};
 use crate::node::host::hosted::HostedWorker;

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use coterie_base::Key;
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
 
 use super::cluster::{all_settings, start_node, until};
 use crate::backup::online::back_up;
 use crate::backup::{Backup, Method, Source, Writer};
-use crate::base::types::Key;
 use crate::client::{Client, Consistency, FullPage, FullScan, Options, ScanOptions};
 use crate::config::Config;
 use crate::node::handle::NodeHandle;

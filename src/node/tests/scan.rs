@@ -6,11 +6,11 @@ use std::ops::RangeBounds as _;
 use std::time::Duration;
 
 use bytes::Bytes;
+use coterie_base::Key;
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::cluster::{all_settings, start_node, until};
-use crate::base::types::Key;
 use crate::client::{Client, KeyOrder, Options, ScanOptions, registers};
 use crate::node::handle::NodeHandle;
 use crate::ports;
@@ -187,7 +187,7 @@ async fn each_group_with_a_live_item_is_listed_once_in_both_key_spaces() {
             let options = ScanOptions { prefix: "g/".into(), key_order, ..<_>::default() };
             let keys: Vec<_> = scan(client, options).await.0.into_iter().map(|it| it.0).collect();
             let item = |(group, sort): &(&str, &str)| {
-                crate::base::item::encode(group.as_bytes(), sort.as_bytes())
+                coterie_base::item::encode(group.as_bytes(), sort.as_bytes())
                     .unwrap()
                     .bytes()
                     .clone()

@@ -11,13 +11,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use bytes::Bytes;
+use coterie_base::sync::lock;
+use coterie_base::{ColdSort as _, Key, Partition, Wall, item};
 use tokio::sync::Semaphore;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::base::collections::ColdSort as _;
-use crate::base::item;
-use crate::base::sync::lock;
-use crate::base::types::{Key, Partition, Wall};
 use crate::health::top::keys;
 use crate::health::top::report::{LARGE_BYTES_MIN, ROWS_MAX};
 use crate::proto::LargeKey;

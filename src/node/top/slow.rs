@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use coterie_base::{Mono, Partition};
 use rustc_hash::FxHashMap;
 
 use super::waits::{Part, Waits};
-use crate::base::types::{Mono, Partition};
 use crate::health::top::keys;
 use crate::health::top::origin::Origin;
 use crate::health::top::slow_log::{Explanation, OK, SlowLog, THRESHOLD_MICROS};

@@ -5,9 +5,9 @@
 //! ended the request was stalled, the request waited for it. Otherwise it waited for every stalled one
 //! that it could have asked, such as a silent replica that it gave up on.
 
+use coterie_base::{Mono, NodeId, Partition};
 use rustc_hash::FxHashMap;
 
-use crate::base::types::{Mono, NodeId, Partition};
 use crate::protocol::ring::placement::View;
 use crate::protocol::wire::message::{CallId, PeerMessage, RegisterMessage};
 use crate::protocol::worker::{WorkerEffect, WorkerInput};

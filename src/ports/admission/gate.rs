@@ -2,9 +2,9 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use coterie_base::metrics::Limit;
 use tonic::Status;
 
-use crate::base::metrics::Limit;
 use crate::ports::error;
 
 /// A limit on concurrent work. It refuses work beyond the limit, and never queues it.

@@ -7,8 +7,9 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use coterie_base::metrics::Limit;
+
 use super::remote::Remote;
-use crate::base::metrics::Limit;
 
 /// Unfinished handshakes at a time. Each can buffer about 64 KiB.
 const HANDSHAKES_MAX: usize = 1024;

@@ -4,11 +4,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use coterie_base::metrics::Limit;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::memory::{Account, Pool};
 use super::remote::Remote;
-use crate::base::metrics::Limit;
 
 /// The concurrent calls of one connection. A client that needs more must open more connections.
 pub(crate) const STREAMS_PER_CONNECTION: u32 = 1024;

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, Request, Response};
+use coterie_base::metrics::Limit;
 use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 use tonic::codegen::Service as _;
@@ -31,7 +32,6 @@ use super::operator::healing::HealingService;
 use super::operator::health::HealthService;
 use super::operator::register_admin::RegisterAdminService;
 use super::operator::upgrade::UpgradeService;
-use crate::base::metrics::Limit;
 use crate::health::top::origin::Origin;
 use crate::ports::admission::memory::{Need, Pool, tab};
 use crate::ports::admission::usage::Usage;

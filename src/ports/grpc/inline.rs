@@ -11,13 +11,12 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Wake, Waker};
 
+use coterie_base::sync::lock;
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::task::AtomicWaker;
 use tokio::task::coop;
-
-use crate::base::sync::lock;
 
 /// How often the calls and their connection are polled in a row before other tasks get their turn.
 const ROUNDS_MAX: usize = 4;

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
+use coterie_base::{Boot, Mono, Wall};
 use tonic::Status;
 
-use crate::base::types::{Boot, Mono, Wall};
 use crate::ports::error;
 use crate::ports::node::ClusterState;
 use crate::ports::request::Fields;

@@ -9,13 +9,13 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use axum::serve::Listener;
+use coterie_base::metrics::Limit;
+use coterie_base::sync::lock;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep_until};
 use tonic::transport::server::Connected as _;
 
-use crate::base::metrics::Limit;
-use crate::base::sync::lock;
 use crate::ports::admission::memory::Pool;
 use crate::ports::admission::usage::Usage;
 use crate::ports::transport::capacity::Capacity;

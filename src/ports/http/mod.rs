@@ -35,6 +35,7 @@ use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use coterie_base::metrics;
 use tokio::net::TcpListener;
 
 use self::evicting::Evicting;
@@ -42,7 +43,6 @@ use self::guard::Origin;
 pub use self::hosts::Hosts;
 use self::index::INDEX;
 use self::unavailable::{NO_RING, unavailable};
-use crate::base::metrics;
 use crate::config::budget::Files;
 use crate::health::Health;
 use crate::ports::grpc::operator::cluster;

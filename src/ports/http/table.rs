@@ -5,9 +5,8 @@
 
 use std::fmt::Write;
 
+use coterie_base::ColdSort as _;
 use serde_json::{Map, Value};
-
-use crate::base::collections::ColdSort as _;
 
 /// Shown first, and said to be none if it is empty.
 const FIRST: &str = "differences";

@@ -5,9 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-
-use crate::base::metrics::Reason;
-use crate::base::text::NOTHING_CHANGED;
+use coterie_base::metrics::Reason;
+use coterie_base::text::NOTHING_CHANGED;
 
 /// How much of a client's text an error repeats.
 const QUOTED_BYTES_MAX: usize = 128;

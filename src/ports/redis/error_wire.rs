@@ -5,9 +5,9 @@
 //! ```
 
 use bytes::Bytes;
+use coterie_base::metrics::Reason;
 
 use super::error::{Error, ErrorKind};
-use crate::base::metrics::Reason;
 use crate::protocol::wire::codec::{DecodeError, Reader, Write as _};
 
 const FORMAT: u8 = 0;

@@ -268,7 +268,8 @@ fn in_command_order(mut all: Publishes, of_scripts: &[Bytes]) -> impl Iterator<I
 /// For the fuzz target: whether a stored value decodes. If so, it must encode to the same bytes.
 #[cfg(any(test, fuzzing))]
 pub(crate) fn check_stored(kind: u8, bytes: Bytes) -> bool {
-    use crate::base::types::Wall;
+    use coterie_base::Wall;
+
     use crate::protocol::model::register::{Kind, Value};
 
     let is_canonical = Kind::from_number(kind).is_none_or(|it| it.decode(bytes.clone()).is_ok());

@@ -2,8 +2,9 @@
 
 use std::assert_matches;
 
+use coterie_base::{Stamp, Wall};
+
 use super::*;
-use crate::base::types::{Stamp, Wall};
 use crate::ports::redis::program::{decode_output, encode, encode_plain, messages};
 use crate::ports::redis::script::TEST_WAIT;
 use crate::protocol::broadcast::publish::Position;

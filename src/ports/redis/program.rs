@@ -19,10 +19,10 @@
 use std::time::Duration;
 
 use bytes::{BufMut as _, Bytes};
+use coterie_base::Wall;
 
 use super::reply::{Error, Protocol};
 use super::{error_wire, parser};
-use crate::base::types::Wall;
 use crate::protocol::broadcast::publish::{Content, Position};
 use crate::protocol::model::register::Value;
 use crate::protocol::wire::codec::{DecodeError, Reader, Write as _};

@@ -2,9 +2,10 @@
 
 use std::assert_matches;
 
+use coterie_base::metrics::Reason;
+use coterie_base::{Stamp, Wall};
+
 use super::*;
-use crate::base::metrics::Reason;
-use crate::base::types::{Stamp, Wall};
 use crate::ports::redis::script::TEST_WAIT;
 use crate::protocol::broadcast::publish::Position;
 use crate::protocol::model::register::Value;

@@ -1,8 +1,8 @@
 //! Why a scan cannot go on.
 
+use coterie_base::item::printable;
 use tonic::Status;
 
-use crate::base::item::printable;
 use crate::ports::error;
 use crate::ports::node::DataPath;
 use crate::ports::register_error::{half_restored, snapshot_lost};

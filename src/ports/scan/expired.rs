@@ -6,10 +6,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use coterie_base::{ColdSort as _, Key, Wall};
 use tokio::time::Instant;
 
-use crate::base::collections::ColdSort as _;
-use crate::base::types::{Key, Wall};
 use crate::ports::node::DataPath;
 use crate::protocol::model::expiry::TOLERANCE_MS;
 use crate::protocol::model::record::Record;

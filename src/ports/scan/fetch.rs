@@ -8,10 +8,10 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use coterie_base::Key;
 use tokio_util::sync::CancellationToken;
 
 use super::error::ScanError;
-use crate::base::types::Key;
 use crate::ports::admission::memory::Charge;
 use crate::protocol::model::op::Failure;
 use crate::protocol::model::register::JournalMark;
@@ -127,10 +127,10 @@ fn size(page: &MergedPage, limit: u32) -> u32 {
 
 #[cfg(test)]
 mod tests {
+    use coterie_base::Partition;
     use futures_util::FutureExt as _;
 
     use super::*;
-    use crate::base::types::Partition;
     use crate::ports::admission::memory::{Need, Pool};
     use crate::protocol::model::op::Reason;
     use crate::protocol::model::quorum::Consistency;

@@ -1,7 +1,8 @@
 //! Page tokens have the same bytes as in release 22ef933. See `protocol::wire::golden_tests`.
 
+use coterie_base::{ClusterId, Partition};
+
 use super::token::{PageToken, prefix_hash};
-use crate::base::types::{ClusterId, Partition};
 use crate::protocol::wire::golden_tests::assert_same_bytes;
 
 #[test]

@@ -7,11 +7,11 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use coterie_base::{Key, Partition};
 
 use super::error::ScanError;
 use super::expired;
 use super::pager::{Page, Pager, Position, Selection, group_name, group_prefix};
-use crate::base::types::{Key, Partition};
 use crate::ports::node::DataPath;
 use crate::proto;
 use crate::protocol::model::register::{

@@ -12,11 +12,11 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
+use coterie_base::Partition;
 use tokio_util::sync::CancellationToken;
 
 use super::error::ScanError;
 use super::plan::WINDOW;
-use crate::base::types::Partition;
 use crate::ports::node::DataPath;
 use crate::protocol::model::op::{Failure, Reason};
 use crate::protocol::model::record::Record;

@@ -5,8 +5,8 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
+use coterie_base::{Key, Partition};
 
-use crate::base::types::{Key, Partition};
 use crate::ports::node::DataPath;
 use crate::protocol::model::op::Failure;
 use crate::protocol::model::query::{RangeQuery, intersection};

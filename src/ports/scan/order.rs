@@ -3,11 +3,10 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use coterie_base::{KEY_BYTES_MAX, item, register_item};
 
 use super::pager::{Selection, group_prefix};
 use super::token::prefix_hash;
-use crate::base::types::KEY_BYTES_MAX;
-use crate::base::{item, register_item};
 use crate::ports::request::Fields;
 use crate::proto;
 use crate::protocol::model::query::intersection;

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use coterie_base::{Key, Partition, register_item};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -17,8 +18,6 @@ use super::expired;
 use super::fetch::{Facts, Fetched, PAGE_BYTES, Read, fetch, next_page};
 use super::journals::{self, Journals};
 use super::plan::Plan;
-use crate::base::register_item;
-use crate::base::types::{Key, Partition};
 use crate::ports::admission::memory::{Charge, Need};
 use crate::ports::node::DataPath;
 use crate::protocol::model::names::{Listing, NameQuery, PartitionSet};

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
-use crate::base::types::Partition;
+use coterie_base::Partition;
 
 /// After this many empty partitions in a row, a probe is likely to save more than it costs.
 const EMPTY_IN_A_ROW: u8 = 4;

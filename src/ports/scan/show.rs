@@ -1,6 +1,7 @@
 //! Turns a record into the entry of a scan or a query.
 
-use crate::base::types::{ClusterId, Key, Wall};
+use coterie_base::{ClusterId, Key, Wall};
+
 use crate::ports::conflict::{self, IN_RESPONSE_BYTES_MAX};
 use crate::proto;
 use crate::protocol::model::context::Context;

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
 use bytes::Bytes;
+use coterie_base::{Key, Partition, Wall};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use tonic::Status;
@@ -17,7 +18,6 @@ use super::order::{KeyOrder, group_of};
 use super::pager::Selection;
 use super::show::{Scope, Show};
 use super::unindexed::Unindexed;
-use crate::base::types::{Key, Partition, Wall};
 use crate::ports::admission::memory::{Charge, Need};
 use crate::ports::node::DataPath;
 use crate::ports::request::Fields;

@@ -2,8 +2,8 @@
 //! through restarts and on any node.
 
 use bytes::{BufMut, Bytes, BytesMut};
+use coterie_base::{ClusterId, KEY_BYTES_MAX, Partition};
 
-use crate::base::types::{ClusterId, KEY_BYTES_MAX, Partition};
 use crate::protocol::model::register::SnapshotId;
 use crate::protocol::wire::codec::{self, Checked, DecodeError, Reader, Write};
 
@@ -96,10 +96,10 @@ impl PageToken {
 
 #[cfg(test)]
 mod tests {
+    use coterie_base::Stamp;
     use proptest::prelude::*;
 
     use super::*;
-    use crate::base::types::Stamp;
 
     fn token() -> PageToken {
         let after = Bytes::from_static(b"key");

@@ -8,13 +8,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use coterie_base::{Key, Partition};
 use futures_util::future::ready;
 use futures_util::{StreamExt as _, stream};
 use tonic::Status;
 
 use super::error::ScanError;
 use super::pager::Selection;
-use crate::base::types::{Key, Partition};
 use crate::ports::admission::memory::{Account, Charge, ChargeStage, Need, Pool};
 use crate::ports::error;
 use crate::ports::node::DataPath;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use coterie_base::{ClusterId, Key, Partition, Wall};
 use futures_util::FutureExt as _;
 use prost::Message as _;
 use tokio::sync::mpsc::error::SendTimeoutError;
@@ -21,7 +22,6 @@ use super::pager::{Gap, Order, Page, Position, Selection};
 use super::show::{Scope, Show};
 use super::sorted::{Sorted, has_tag};
 use super::token::{PageToken, TokenError};
-use crate::base::types::{ClusterId, Key, Partition, Wall};
 use crate::ports::admission::gate::{Gate, GatePermit};
 use crate::ports::error;
 use crate::ports::node::DataPath;

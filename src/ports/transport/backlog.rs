@@ -9,10 +9,9 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Mutex;
 
+use coterie_base::sync::lock;
 use tokio::task::coop;
 use tokio_util::sync::CancellationToken;
-
-use crate::base::sync::lock;
 
 /// A full portion with fewer calls is an upload of large values, which must not delay other calls.
 const PORTION_CALLS_MIN: usize = 64;

@@ -3,10 +3,10 @@
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use coterie_base::metrics::{Kind, Limit, Page};
+use coterie_base::sync::lock;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::base::metrics::{Kind, Limit, Page};
-use crate::base::sync::lock;
 use crate::health::ports::ClientPort;
 use crate::proto::FullPort;
 

@@ -2,11 +2,10 @@
 
 use std::sync::{Arc, Mutex};
 
+use coterie_base::sync::lock;
 use futures_util::FutureExt as _;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
-
-use crate::base::sync::lock;
 
 /// Gives each connection a token that tells it to finish its requests and close.
 pub(crate) struct Closing(Arc<Mutex<CancellationToken>>);

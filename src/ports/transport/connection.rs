@@ -8,6 +8,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use coterie_base::metrics::Limit;
+use coterie_base::metrics::quiet::Quiet;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::OwnedSemaphorePermit;
@@ -20,8 +22,6 @@ use super::capacity::Capacity;
 use super::empty_frames::PREFACE_BYTES;
 use super::stream::Transport;
 use super::vanished::{Lookout, Watched};
-use crate::base::metrics::Limit;
-use crate::base::metrics::quiet::Quiet;
 use crate::peers::keepalive;
 use crate::ports::admission::memory::Pool;
 use crate::ports::admission::remote::Remote;

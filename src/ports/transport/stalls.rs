@@ -10,9 +10,8 @@ use std::sync::Mutex;
 use std::task::Poll;
 use std::time::Duration;
 
+use coterie_base::sync::lock;
 use tokio::time::{Instant, sleep, sleep_until};
-
-use crate::base::sync::lock;
 
 /// How often the process notes that it runs.
 const BEAT: Duration = Duration::from_millis(200);

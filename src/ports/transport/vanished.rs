@@ -10,11 +10,11 @@ use std::io::{BufRead as _, BufReader};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
+use coterie_base::sync::lock;
 use futures_util::FutureExt as _;
 use rustc_hash::{FxHashMap, FxHashSet};
 use tokio::net::TcpStream;
 
-use crate::base::sync::lock;
 use crate::ports::admission::remote::Remote;
 
 const TABLES: [&str; 2] = ["/proc/net/tcp", "/proc/net/tcp6"];

@@ -11,8 +11,7 @@
 
 use std::collections::VecDeque;
 
-use crate::base::collections::SmallMap;
-use crate::base::types::{Boot, Mono};
+use coterie_base::{Boot, Mono, SmallMap};
 
 /// Waiting is measured in checks, so that a pause of this node does not use it up.
 const CHECK_MICROS: u64 = 100_000;

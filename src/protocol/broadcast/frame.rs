@@ -1,9 +1,9 @@
 //! The frames of a broadcast. They travel as control messages.
 
 use bytes::{BufMut as _, Bytes};
+use coterie_base::{Boot, Mono, NodeId};
 
 use super::causal::{CallId, Cause};
-use crate::base::types::{Boot, Mono, NodeId};
 use crate::protocol::wire::codec::{DecodeError, Reader, Write as _};
 
 /// The first byte of a frame. Messages of the control core start with their format version.

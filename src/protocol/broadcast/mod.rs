@@ -14,11 +14,10 @@ pub mod publish;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use coterie_base::{Boot, Mono, NodeId, SmallMap};
 
 use self::causal::{CallId, Cause, Frontier, HoldQueue};
 use self::frame::{Body, Counts, Header, Verb};
-use crate::base::collections::SmallMap;
-use crate::base::types::{Boot, Mono, NodeId};
 
 /// The weight of the calls that a node runs at a time. Replication shares their streams.
 pub(crate) const WINDOW: u32 = 1 << 20;

@@ -4,9 +4,9 @@
 //! builds ignore it. If a message is sharded, that argument ends with one flag byte for each message.
 
 use bytes::{BufMut as _, Bytes};
+use coterie_base::Key;
 
 use super::frame::Counts;
-use crate::base::types::Key;
 
 /// A call takes no further message once it has this many bytes.
 const CALL_BYTES: usize = 64 << 10;

@@ -2,10 +2,10 @@
 
 use std::ops::Range;
 
+use coterie_base::{NodeName, SmallMap, SmallSet, Wall};
+
 use super::wire::admission::Admission;
 use super::wire::note::{Note, Policy, Seat};
-use crate::base::collections::{SmallMap, SmallSet};
-use crate::base::types::{NodeName, Wall};
 
 /// How a node ID left the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -164,8 +164,9 @@ impl Absences {
 
 #[cfg(test)]
 mod tests {
+    use coterie_base::NodeId;
+
     use super::*;
-    use crate::base::types::NodeId;
     use crate::protocol::control::tests::fixtures::{name, removal};
     use crate::protocol::ring::placement::Member;
 

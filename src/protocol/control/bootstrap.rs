@@ -16,6 +16,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use coterie_base::{NodeId, NodeName, SmallMap, SmallSet};
+
 use super::cluster::Cluster;
 use super::connections::peers::Peers;
 use super::env::Env;
@@ -24,8 +26,6 @@ use super::interface::Level;
 use super::persistence::Pending;
 use super::wire::encoding::put;
 use super::wire::messages::{Bootstrapped, Descriptor, Promise, Push};
-use crate::base::collections::{SmallMap, SmallSet};
-use crate::base::types::{NodeId, NodeName};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::quorum::majority;
 use crate::protocol::ring::placement::Placement;

@@ -4,9 +4,9 @@
 //! holds the time of sending. A delay therefore widens the resulting interval, and cannot make a
 //! right clock look wrong.
 
-use crate::base::clock_rate::most_elapsed;
-use crate::base::collections::SmallMap;
-use crate::base::types::{Boot, Mono, NodeId, Now, Wall};
+use coterie_base::clock_rate::most_elapsed;
+use coterie_base::{Boot, Mono, NodeId, Now, SmallMap, Wall};
+
 use crate::protocol::model::expiry::ClockBase;
 
 /// The least time between two probes of a peer.

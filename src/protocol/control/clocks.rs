@@ -12,14 +12,14 @@
 
 use std::collections::BTreeSet;
 
+use coterie_base::{ColdSort as _, Mono, NodeId, Now, Wall};
+
 use super::clock_probes::{Interval, Probes, Reading};
 use super::cluster::Cluster;
 use super::connections::peers::Peers;
 use super::env::Env;
 use super::interface::Level;
 use super::wire::messages::ControlMessage;
-use crate::base::collections::ColdSort as _;
-use crate::base::types::{Mono, NodeId, Now, Wall};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::expiry::{
     ClockBase, ClockFault, Comparison, ExpiryClock, TOLERANCE_MS,

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use coterie_base::{ClusterId, NodeId, NodeName, SmallMap, SmallSet};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
 use super::absences::{Absences, Departure};
@@ -12,8 +13,6 @@ use super::wire::admission::{ADMISSIONS_PAGE, Admission, NOBODY};
 use super::wire::encoding::{put, whole};
 use super::wire::messages::{Bootstrapped, Push};
 use super::wire::note::Note;
-use crate::base::collections::{SmallMap, SmallSet};
-use crate::base::types::{ClusterId, NodeId, NodeName};
 use crate::protocol::model::quorum::majority;
 use crate::protocol::ring::placement::Placement;
 use crate::protocol::step::Change;

@@ -1,6 +1,7 @@
 //! Admin commands that create the cluster or change its ring, and their results.
 
-use crate::base::types::NodeName;
+use coterie_base::NodeName;
+
 use crate::protocol::ring::placement::{Change, PlanRefused};
 use crate::protocol::wire::message::PlacementTag;
 

@@ -3,6 +3,7 @@
 //! There is one random generator, one timer queue and one list of effects, so a seed and a sequence
 //! of inputs determine the output.
 
+use coterie_base::{ClusterId, Mono, NodeName, Now};
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
 use serde::{Deserialize, Serialize};
@@ -12,7 +13,6 @@ use super::persistence::{Pending, Persistence};
 use super::rejection::Strangers;
 use super::wire::gossip_id::{GossipId, SwimTimer};
 use super::wire::messages::{Descriptor, PeerRecord};
-use crate::base::types::{ClusterId, Mono, NodeName, Now};
 use crate::protocol::defect::Defects;
 use crate::protocol::step::{Change, Conditions};
 use crate::protocol::timers::Timers;

@@ -2,6 +2,7 @@
 //! whose encoding it holds. If a test here fails, fix the encoding and leave the file alone.
 
 use bytes::Bytes;
+use coterie_base::{Boot, ClusterId, CommitNumber, Generation, NodeId, NodeName, Wall};
 use foca::{Codec as _, PostcardCodec};
 
 use super::failure_detection::swim::DatagramHeader;
@@ -13,7 +14,6 @@ use super::wire::messages::{
     PeerRecord, Promise, Push, Said, Sight, Trackers, ViewVersion,
 };
 use super::wire::note::{Note, Policy, Seat};
-use crate::base::types::{Boot, ClusterId, CommitNumber, Generation, NodeId, NodeName, Wall};
 use crate::protocol::wire::feature::FeatureLevel;
 use crate::protocol::wire::golden_tests::assert_same_bytes;
 use crate::protocol::wire::message::PlacementTag;

@@ -3,12 +3,12 @@
 //! An attempt is short, and is neither stored nor sent to a peer. The command repeats it for as long
 //! as the operator waits, so the consent ends with the command.
 
+use coterie_base::{Mono, NodeId, SmallMap, SmallSet};
+
 use super::cluster::Cluster;
 use super::command::{Agreed, Refusal};
 use super::env::{Env, Timer};
 use super::interface::{AdminCommandId, ControlEffect};
-use crate::base::collections::{SmallMap, SmallSet};
-use crate::base::types::{Mono, NodeId};
 
 /// A bootstrap takes four fsyncs, and a rejected node dials again within a second.
 const ATTEMPT_MICROS: u64 = 2_000_000;

@@ -5,10 +5,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use coterie_base::{Boot, CommitNumber, Generation, NodeId, NodeName};
 
 use super::command::{AdminCommand, Agreed, Refusal};
 use super::wire::messages::{ADDRESS_BYTES_MAX, CLUSTER_NAME_BYTES_MAX};
-use crate::base::types::{Boot, CommitNumber, Generation, NodeId, NodeName};
 use crate::protocol::ring::placement::{MEMBERS_MAX, View, ZONE_BYTES_MAX};
 use crate::protocol::ring::progress::RingProgress;
 use crate::protocol::step::{Change, Conditions, Reach};

@@ -9,9 +9,10 @@
 //! wait, the directory is raised. The two sides then refuse each other's hellos, as if a partition
 //! divided them, until the others are upgraded too.
 
+use coterie_base::Mono;
+
 use super::env::{Env, Timer};
 use super::interface::Level;
-use crate::base::types::Mono;
 use crate::protocol::wire::feature::FeatureLevel;
 
 /// Nodes dial each other at least once a second, so a running one is heard within this time.

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
+use coterie_base::{Mono, NodeId, NodeName, SmallMap};
+
 use super::connections::peers::Peers;
 use super::env::Env;
-use crate::base::collections::SmallMap;
-use crate::base::types::{Mono, NodeId, NodeName};
 use crate::protocol::ring::capacity::DiskUse;
 use crate::protocol::wire::message::PlacementTag;
 

@@ -1,6 +1,6 @@
 //! Why a node is not ready: a [`Cause`] for decisions, and a text for people.
 
-use crate::base::types::{NodeId, NodeName};
+use coterie_base::{NodeId, NodeName};
 
 const DISK_FULL: &str = "storage is rejecting writes: the disk is too full";
 const WAITING_TO_REPLACE: &str = "waiting to replace ";

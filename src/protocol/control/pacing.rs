@@ -3,9 +3,10 @@
 //! Reconciling visits every peer. If each message caused it, a node's work would grow with the square of
 //! the members whenever all of them speak, as at a cold start. A delay only postpones progress.
 
+use coterie_base::Mono;
+
 use super::env::{Env, Timer};
 use super::interface::ControlInput;
-use crate::base::types::Mono;
 
 /// With up to this many peers, every input is reconciled at once.
 const UNPACED_PEERS: usize = 4;

@@ -6,12 +6,13 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use coterie_base::{Mono, NodeId};
+
 use super::cluster::Cluster;
 use super::interface::AdminCommandId;
 use super::wire::admission::{Admission, ClaimVerdict};
 use super::wire::features::Steps;
 use super::wire::messages::{Promise, Trackers};
-use crate::base::types::{Mono, NodeId};
 use crate::protocol::ring::placement::Placement;
 use crate::protocol::wire::message::PlacementTag;
 

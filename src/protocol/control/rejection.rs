@@ -6,11 +6,10 @@
 use std::fmt;
 use std::net::SocketAddr;
 
+use coterie_base::{Mono, NodeId, NodeName, SmallMap};
 use serde::{Deserialize, Serialize};
 
 use super::wire::features::Requirement;
-use crate::base::collections::SmallMap;
-use crate::base::types::{Mono, NodeId, NodeName};
 use crate::protocol::wire::feature::FeatureLevel;
 
 pub(crate) const STOP_ONE: &str =

@@ -1,5 +1,6 @@
 //! The gossip page and the member list, as operators see them.
 
+use coterie_base::{ColdSort as _, NodeId, NodeName, Now, SmallSet};
 use serde::{Deserialize, Serialize};
 
 use super::connections::peers::{Peer, Peers};
@@ -10,8 +11,6 @@ use super::topology::report::ChangeReport;
 use super::topology::state::Topology;
 use super::wire::admission::Admission;
 use super::wire::messages::{MemberState, PeerRecord, Trackers};
-use crate::base::collections::{ColdSort as _, SmallSet};
-use crate::base::types::{NodeId, NodeName, Now};
 
 /// One node's view of gossip and membership.
 #[derive(Clone, Debug, Serialize, Deserialize)]

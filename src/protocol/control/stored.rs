@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use coterie_base::{ClusterId, CommitNumber, NodeId, NodeName, SmallMap};
 
 use super::admission::paxos::ADMISSION_PREFIX;
 use super::cluster::{BOOTSTRAPPED_KEY, Cluster};
@@ -12,8 +13,6 @@ use super::topology::state::StoredRing;
 use super::wire::admission::Admission;
 use super::wire::encoding::whole;
 use super::wire::note::Note;
-use crate::base::collections::SmallMap;
-use crate::base::types::{ClusterId, CommitNumber, NodeId, NodeName};
 use crate::protocol::ring::placement::Placement;
 use crate::protocol::step::Change;
 

@@ -20,11 +20,12 @@ mod upgrades;
 mod witnesses;
 mod zones;
 
+use coterie_base::{NodeId, Partition};
+
 use self::net::{World, address, name};
 use super::MemberState;
 use super::bootstrap::PROMISE_KEY;
 use super::cluster::BOOTSTRAPPED_KEY;
-use crate::base::types::{NodeId, Partition};
 use crate::protocol::step::Conditions;
 
 const BOOTSTRAP_MS: u64 = 5_000;
@@ -293,7 +294,7 @@ fn the_mark_of_a_peers_commit_is_durable_within_a_second() {
     let number = world.nodes[0].announced;
     let id = world.nodes[0].id;
     // Every message carries the number; here, one is given directly.
-    world.step(1, super::ControlInput::Synced(id, crate::base::types::CommitNumber(number)));
+    world.step(1, super::ControlInput::Synced(id, coterie_base::CommitNumber(number)));
     let kept = |w: &World| {
         let key = [b"control/mark/".as_slice(), &id.0.to_be_bytes()].concat();
         let mark = w.nodes[1].disk.get(key.as_slice()).map(|mark| mark[16..24].to_vec());
@@ -303,7 +304,7 @@ fn the_mark_of_a_peers_commit_is_durable_within_a_second() {
     let notes = world.nodes[1].notes;
     for _ in 0..100 {
         world.write(0);
-        let number = crate::base::types::CommitNumber(world.nodes[0].announced);
+        let number = coterie_base::CommitNumber(world.nodes[0].announced);
         world.step(1, super::ControlInput::Synced(NodeId(id.0), number));
         world.run_ms(20);
     }

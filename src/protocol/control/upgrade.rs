@@ -29,6 +29,8 @@
 //! *The floor.* Every hello requires at least [`FeatureLevel::OLDEST`]. A directory from below that
 //! level takes all three steps at once: see [`super::level_floor`].
 
+use coterie_base::{Boot, ColdSort as _, Mono, NodeId, NodeName, SmallMap};
+
 use super::cluster::Cluster;
 use super::connections::peers::{PEERS_MAX, Peer, PeerFeatures, Peers};
 use super::env::Env;
@@ -39,8 +41,6 @@ use super::rejection::{Detail, Rejection, RejectionCode};
 use super::wire::encoding::{put, whole};
 use super::wire::features::{Announcement, Requirement, Steps};
 use super::wire::messages::{ControlMessage, Hello};
-use crate::base::collections::{ColdSort as _, SmallMap};
-use crate::base::types::{Boot, Mono, NodeId, NodeName};
 use crate::protocol::step::{Change, Space};
 use crate::protocol::wire::feature::FeatureLevel;
 use crate::protocol::wire::message;

@@ -8,7 +8,7 @@
 //! - A stamp beyond `clock.max_skew` is merged like any other. It raises the stamp of the next write of its key, but
 //!   not the clock, so that one wrong clock does not advance all the others.
 
-use crate::base::types::{Now, Stamp, Wall};
+use coterie_base::{Now, Stamp, Wall};
 
 /// The clock of one worker.
 #[derive(Debug, Clone)]
@@ -55,8 +55,9 @@ impl Clock {
 
 #[cfg(test)]
 mod tests {
+    use coterie_base::Mono;
+
     use super::*;
-    use crate::base::types::Mono;
 
     fn at(wall: u64) -> Now {
         Now { mono: Mono(0), wall: Wall(wall) }

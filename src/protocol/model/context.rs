@@ -5,9 +5,9 @@
 //! siblings that the client never saw. The checksum has no secret, so it detects only accidents.
 
 use bytes::{BufMut, Bytes, BytesMut};
+use coterie_base::{ClusterId, Key};
 
 use super::record::{Seen, VersionVector};
-use crate::base::types::{ClusterId, Key};
 use crate::protocol::wire::codec::{
     self, Checked, DecodeError, Reader, TWO_FLAGS, decode_listed, encode_listed,
 };
@@ -116,10 +116,10 @@ impl Context {
 
 #[cfg(test)]
 mod tests {
+    use coterie_base::{Actor, Dot, Stamp};
     use proptest::prelude::*;
 
     use super::*;
-    use crate::base::types::{Actor, Dot, Stamp};
 
     fn context(key: &Key, partial: bool) -> Context {
         let mut seen = VersionVector::default();

@@ -8,8 +8,9 @@
 //! time, because a proxy may deliver the attempt to another node, or after a restart. Doubt about the cluster time
 //! postpones a deadline, as it does an expiry: a reading uses the latest time, and the earliest time judges.
 
+use coterie_base::{Boot, Mono, Now, Wall};
+
 use super::expiry::ExpiryClock;
-use crate::base::types::{Boot, Mono, Now, Wall};
 use crate::protocol::ring::placement::View;
 
 /// A time on the monotonic clock of one process.

@@ -4,8 +4,9 @@
 //! members has confirmed its earliest end, so only that end expires, frees or collects a value. A new
 //! TTL counts from its latest end. The two are equal while the clocks agree.
 
+use coterie_base::{Mono, Now, Wall};
+
 use super::record::Record;
-use crate::base::types::{Mono, Now, Wall};
 
 /// Clocks this close to each other count as equal. Time synchronization does much better.
 pub const TOLERANCE_MS: u64 = 100;

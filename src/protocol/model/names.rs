@@ -4,12 +4,12 @@
 //! R replicas has a live key, one of them lists it, so the union of their names misses no key. The union can include
 //! deleted keys, so only a read of a key decides.
 
+use coterie_base::{ColdSort as _, Key, Partition};
+
 use super::quorum::Consistency;
 use super::record::Record;
 use super::register::RegisterKey;
 use super::scan::RangeScan;
-use crate::base::collections::ColdSort as _;
-use crate::base::types::{Key, Partition};
 
 /// A request for the first names of a range.
 #[derive(Clone, Debug)]

@@ -1,11 +1,11 @@
 //! Requests for ordinary keys, and their outcomes, as the servers exchange them with a worker.
 
 use bytes::Bytes;
+use coterie_base::{ClusterId, Dot, Key, Mono, NodeName, Partition, RequestId, Wall};
 
 use super::context::{Context, ContextError};
 use super::quorum::{Consistency, QuorumKind};
 use super::record::{Conflict, Seen};
-use crate::base::types::{ClusterId, Dot, Key, Mono, NodeName, Partition, RequestId, Wall};
 use crate::protocol::ring::zones::ZoneShortage;
 
 /// One request for one key.

@@ -10,12 +10,11 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use coterie_base::{Key, Partition, item};
 
 use super::quorum::Consistency;
 use super::record::Record;
 use super::scan::{Direction, RangeScan, ScanFilter, ScanQuery, just_before};
-use crate::base::item;
-use crate::base::types::{Key, Partition};
 use crate::protocol::step::MergedPage;
 use crate::protocol::wire::allowance::Allowance;
 

@@ -7,10 +7,9 @@
 //! up on B. So each acknowledgement is an edge from its node to its replica, and the count is the
 //! size of a minimum vertex cover: the fewest disks that hold the record, whichever hints have moved.
 
+use coterie_base::NodeId;
+pub use coterie_base::{Consistency, majority};
 use smallvec::SmallVec;
-
-pub use crate::base::consistency::{Consistency, majority};
-use crate::base::types::NodeId;
 
 /// Who counts toward the R and W of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,10 +5,11 @@
 //! it therefore removes no write that started after the read. It yields, so such a write causes no conflict.
 //! The client's deadline keeps a delayed read from deleting anything.
 
+use coterie_base::{Key, Mono, RequestId, Wall};
+
 use super::op::{Action, Failure, Op, Outcome, Put};
 use super::quorum::Consistency;
 use super::record::Record;
-use crate::base::types::{Key, Mono, RequestId, Wall};
 
 /// The delete for a record, unless readers see no value in it.
 pub fn delete_of(
@@ -51,8 +52,9 @@ pub fn failure_of<'a>(outcomes: impl IntoIterator<Item = &'a Outcome>) -> Option
 
 #[cfg(test)]
 mod tests {
+    use coterie_base::{Actor, Dot, Stamp};
+
     use super::*;
-    use crate::base::types::{Actor, Dot, Stamp};
     use crate::protocol::model::op::{Reason, Receipt};
     use crate::protocol::model::record::Seen;
 

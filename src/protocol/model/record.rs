@@ -27,6 +27,7 @@ mod stand_in;
 mod vector;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use coterie_base::{Actor, Dot, Key, Partition, RecordHash, RequestId, Stamp, Wall};
 use smallvec::SmallVec;
 
 pub use self::conflict::Conflict;
@@ -39,7 +40,6 @@ pub use self::outline::Outline;
 pub use self::seen::Seen;
 pub use self::sibling::{Content, Sibling};
 pub use self::vector::VersionVector;
-use crate::base::types::{Actor, Dot, Key, Partition, RecordHash, RequestId, Stamp, Wall};
 use crate::protocol::wire::codec::{DecodeError, Reader, Write};
 
 /// The version of the canonical encoding, for a record without write history.

@@ -23,11 +23,11 @@ mod past;
 mod ripe;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use coterie_base::{Key, NodeId, RecordHash, RoundNumber};
 
 pub use self::past::{CUT_ENTRIES_MAX, Ghosts, Missed, Past, PastCut};
 pub use self::ripe::{Ripe, is_dead, may_die, remainder, ripe};
 use super::record::Record;
-use crate::base::types::{Key, NodeId, RecordHash, RoundNumber};
 use crate::protocol::wire::codec::{DecodeError, Reader, Write};
 
 /// The version of the encoding. Version 2 adds `past`, and version 3 adds `told_in`.
@@ -418,10 +418,10 @@ impl Rounds {
 
 #[cfg(test)]
 mod tests {
+    use coterie_base::{Actor, Dot, Stamp, Wall};
     use proptest::prelude::*;
 
     use super::*;
-    use crate::base::types::{Actor, Dot, Stamp, Wall};
     use crate::protocol::model::record::{Content, Sibling, VersionVector};
 
     fn cut(keys: &[Vec<u8>]) -> Option<Cut> {

@@ -8,10 +8,10 @@ use std::cmp::Ordering;
 use std::ops::Range;
 
 use bytes::Bytes;
+use coterie_base::{KEY_BYTES_MAX, Key, Partition};
 
 use super::quorum::Consistency;
 use super::record::Sealed;
-use crate::base::types::{KEY_BYTES_MAX, Key, Partition};
 use crate::protocol::step::Page;
 use crate::protocol::wire::allowance::Oversized;
 

@@ -13,9 +13,9 @@
 //! Changes take constant time and commute. A tree can therefore track new writes before the partition has been read,
 //! and add the older records later ([`Tree::absorb`]).
 
+use coterie_base::{Key, Partition, RecordHash};
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::base::types::{Key, Partition, RecordHash};
 use crate::protocol::wire::codec::{DecodeError, Reader, Write};
 
 /// The leaves of a partition. With a million keys in 4,096 partitions, a leaf has about four keys.

@@ -5,11 +5,10 @@
 
 use std::fmt;
 
+use coterie_base::{NodeName, Partition, SmallMap};
 use serde::{Deserialize, Serialize};
 
 use super::placement::Placement;
-use crate::base::collections::SmallMap;
-use crate::base::types::{NodeName, Partition};
 
 /// Received data is also in the journals for a while. They hold about this much under writes.
 const JOURNAL_BYTES_MAX: u64 = 256 << 20;

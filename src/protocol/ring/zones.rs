@@ -3,11 +3,10 @@
 //! A hint moves from its holder to its target, so it is lost with the zone of either. A member without
 //! a zone could be anywhere, so its copies never count.
 
+use coterie_base::{Partition, majority};
 use smallvec::SmallVec;
 
 use super::placement::{Placement, View};
-use crate::base::consistency::majority;
-use crate::base::types::Partition;
 
 /// How many zones must store a write. The node that the client calls decides.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

@@ -17,8 +17,8 @@
 //! lanes cover the stream. It lets several workers share a stream after their number has grown.
 
 use bytes::{BufMut, Bytes, BytesMut};
+use coterie_base::{Key, LANES, Partition};
 
-use crate::base::types::{Key, LANES, Partition};
 use crate::protocol::step::{Change, Space};
 use crate::protocol::wire::codec::{DecodeError, Reader, Write, checked};
 

@@ -5,10 +5,10 @@
 //! has since closed a later round refuses it, and the driver keeps it for an operator.
 
 use bytes::Bytes;
+use coterie_base::{Key, Partition, RoundNumber, Stamp, Wall};
 
 use super::lost::{LOST_PREFIX, LossMarker};
 use super::meta::partition_of;
-use crate::base::types::{Key, Partition, RoundNumber, Stamp, Wall};
 use crate::protocol::control::Departure;
 use crate::protocol::model::record::Sealed;
 use crate::protocol::model::rounds::Rounds;
@@ -111,8 +111,9 @@ impl Selection {
 
 #[cfg(test)]
 mod tests {
+    use coterie_base::{Actor, Dot, NodeName};
+
     use super::*;
-    use crate::base::types::{Actor, Dot, NodeName};
     use crate::protocol::model::record::{Content, Record, Sibling, VersionVector};
     use crate::protocol::stored::meta::partition_key;
 

@@ -8,9 +8,9 @@
 //! the same commit gives it a marker of its own.
 
 use bytes::Bytes;
+use coterie_base::{Partition, RoundNumber};
 
 use super::meta::partition_key;
-use crate::base::types::{Partition, RoundNumber};
 use crate::protocol::step::{Change, Space};
 
 /// What the keys begin with.

@@ -1,8 +1,7 @@
 //! The keys of per-partition metadata in `Space::Meta`: a prefix, then the partition, big-endian.
 
 use bytes::{BufMut, Bytes, BytesMut};
-
-use crate::base::types::Partition;
+use coterie_base::Partition;
 
 /// The prefix of the due index.
 pub(crate) const DUE_PREFIX: &[u8] = b"due/";

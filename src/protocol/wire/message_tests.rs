@@ -1,11 +1,11 @@
 //! Messages survive a round trip, and damaged input never panics the decoder.
 
 use bytes::Bytes;
+use coterie_base::{Dot, RoundNumber, TraceContext};
 use proptest::prelude::*;
 
 use super::codec::DecodeError;
 use super::message::{Body, CallId, Packet, PartialRecord, PeerMessage, ReadAnswer};
-use crate::base::types::{Dot, RoundNumber, TraceContext};
 use crate::protocol::model::record::Record;
 use crate::protocol::model::record::tests::histories;
 use crate::protocol::wire::golden_tests::{PARTITION, encoded, key, packet, peer_messages};

@@ -4,10 +4,9 @@
 //! reported, but only an ordinary read of the key starts their rebuild.
 
 use bytes::Bytes;
+use coterie_base::{Key, NodeName, Partition, SmallSet};
 
 use super::services::{RecordId, lost_record_marker};
-use crate::base::collections::SmallSet;
-use crate::base::types::{Key, NodeName, Partition};
 use crate::protocol::model::record::{Record, Sealed};
 use crate::protocol::ring::placement::View;
 use crate::protocol::step::Space;
@@ -109,8 +108,9 @@ mod tests {
     use std::collections::BTreeMap;
     use std::sync::Arc;
 
+    use coterie_base::{Actor, Boot, ClusterId, Dot, NodeId, Stamp};
+
     use super::*;
-    use crate::base::types::{Actor, Boot, ClusterId, Dot, NodeId, Stamp};
     use crate::protocol::model::record::{Content, Sibling, VersionVector};
     use crate::protocol::ring::placement::{Member, Placement};
 

@@ -14,9 +14,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use coterie_base::{Key, Mono, NodeId, NodeName, Partition, RequestId, Stamp, TraceContext};
 
 use super::continuation::OpId;
-use crate::base::types::{Key, Mono, NodeId, NodeName, Partition, RequestId, Stamp, TraceContext};
 use crate::protocol::broadcast::publish::Message;
 use crate::protocol::model::names::{Listing, NameQuery};
 use crate::protocol::model::op::{Failure, Op, Outcome};

@@ -9,11 +9,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use coterie_base::{NodeId, RoundNumber, SmallMap};
+
 use super::continuation::Purpose;
 use super::interface::WorkerEffect;
 use super::services::{Context, Route, write_message};
-use crate::base::collections::SmallMap;
-use crate::base::types::{NodeId, RoundNumber};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::quorum::majority;
 use crate::protocol::model::record::Record;

@@ -37,15 +37,15 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use coterie_base::{
+    Actor, Boot, ClusterId, Dot, Key, Mono, NodeId, NodeName, Now, Partition, RequestId,
+    RoundNumber, Stamp, Wall,
+};
 
 use super::continuation::*;
 use super::services::testing::{node_id as id, node_name as name};
 use super::services::*;
 use super::*;
-use crate::base::types::{
-    Actor, Boot, ClusterId, Dot, Key, Mono, NodeId, NodeName, Now, Partition, RequestId,
-    RoundNumber, Stamp, Wall,
-};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::names::Listing;
 use crate::protocol::model::op::{Action, Failure, Op as ClientOp, Outcome, Put, Reason, Receipt};

@@ -6,6 +6,7 @@ use std::io;
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
+use coterie_base::InsertAll as _;
 use fjall::{AbstractTree as _, Keyspace};
 use lsm_tree::compaction::{Choice, MoveDown, PullDown};
 use lsm_tree::{BlobFile, InternalValue, Table};
@@ -13,7 +14,6 @@ use lsm_tree::{BlobFile, InternalValue, Table};
 use super::filter::{Filter, Moved};
 use super::levels::{BOTTOM, Levels, TOP_LEVEL_MIN, bytes_of};
 use super::strategies::{self, LEVEL_0_TABLES, Strategy};
-use crate::base::collections::InsertAll as _;
 use crate::store::space::{Reading, Reserve, is_full};
 use crate::store::trees::{ABSENT, Halt, Trees};
 use crate::store::values::blob_file;

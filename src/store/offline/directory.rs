@@ -6,13 +6,12 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use bytes::Bytes;
+use coterie_base::{ColdSort as _, CommitNumber, NodeId, NodeName, Stamp};
 
 use super::entries::Entries;
 use super::keyspace::Keyspace;
 use super::replay::Replay;
 use super::values::{Found, Values};
-use crate::base::collections::ColdSort as _;
-use crate::base::types::{CommitNumber, NodeId, NodeName, Stamp};
 use crate::store::directory::{self, DirectoryError};
 use crate::store::engine::Space;
 use crate::store::journal::{self, Journal};
@@ -124,7 +123,7 @@ impl OfflineStore {
     /// The readable entries under a prefix of an engine's metadata, in key order. It opens no table of
     /// records or hints.
     pub(crate) fn read_meta(engine: &Path, prefix: &[u8]) -> Vec<(Bytes, Bytes)> {
-        let beside = || directory::stored_identity(crate::base::files::parent(engine));
+        let beside = || directory::stored_identity(coterie_base::files::parent(engine));
         let secret =
             directory::stored_identity(engine).or_else(beside).map(|(_, _, secret)| secret);
         let tables = Tables::new(engine);
@@ -201,7 +200,7 @@ impl OfflineStore {
     /// Opens an engine that was named instead of a data directory.
     fn open_given_engine(path: &Path) -> Result<Self, OfflineError> {
         let engine = path.canonicalize().unwrap_or_else(|_| path.into());
-        let directory = crate::base::files::parent(&engine);
+        let directory = coterie_base::files::parent(&engine);
         if engine.ends_with(directory::ENGINE) && is_data_directory(directory) {
             return Err(OfflineError::NotData {
                 path: path.into(),

@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use bytes::Bytes;
+use coterie_base::{ColdSort as _, InsertAll as _};
 use lsm_tree::merge::Merger;
 use lsm_tree::{InternalValue, SeqNo, Slice, Table, ValueType};
 
-use crate::base::collections::{ColdSort as _, InsertAll as _};
 use crate::store::fjall::behind_prefix;
 use crate::store::manifest;
 use crate::store::reads::to_bytes;

@@ -2,8 +2,9 @@
 
 use std::fs::File;
 
-use crate::base::text::count;
-use crate::base::types::CommitNumber;
+use coterie_base::CommitNumber;
+use coterie_base::text::count;
+
 use crate::store::journal::{self, Batch, Fault, Item, Journal};
 use crate::store::point::Secret;
 use crate::store::window::JournalBuffer;

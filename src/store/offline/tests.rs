@@ -3,10 +3,10 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use coterie_base::{CommitNumber, NodeName, Stamp};
 use tempfile::TempDir;
 
 use super::directory::{OfflineError, OfflineStore};
-use crate::base::types::{CommitNumber, NodeName, Stamp};
 use crate::store::engine::{Change, Durability, Space, Store as _};
 use crate::store::fjall::StoreOptions;
 use crate::store::open::{Opened, open};

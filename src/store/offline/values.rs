@@ -6,11 +6,11 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use coterie_base::ColdSort as _;
 use lsm_tree::InternalValue;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::keyspace::Keyspace;
-use crate::base::collections::ColdSort as _;
 use crate::store::reads::to_bytes;
 use crate::store::tables::{Tables, USUAL_VALUES_ID};
 use crate::store::values::blob_file::{self, FromOffset, Pointer};

@@ -12,12 +12,11 @@ use std::ops::Bound::{Excluded, Unbounded};
 use std::ops::RangeBounds as _;
 use std::sync::{Arc, Mutex};
 
+use coterie_base::sync::lock;
+use coterie_base::{ColdSort as _, MemoryPart, SmallMap};
 use lsm_tree::{SeqNo, Slice};
 
 use super::bounds::Bounds;
-use crate::base::collections::{ColdSort as _, SmallMap};
-use crate::base::memory_part::MemoryPart;
-use crate::base::sync::lock;
 use crate::protocol::model::scan::Direction;
 
 /// The memory for the gaps of a keyspace: about 7,000 with short keys. A forgotten one is found again.

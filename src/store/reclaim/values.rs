@@ -6,12 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use coterie_base::{ColdSort as _, InsertAll as _};
 use fjall::{AbstractTree as _, Keyspace};
 use lsm_tree::merge::Merger;
 use lsm_tree::{InternalValue, SeqNo, Table, UserKey};
 
 use super::garbage::Scope;
-use crate::base::collections::{ColdSort as _, InsertAll as _};
 use crate::store::compaction::{BOTTOM, Levels, Moved, Turn, give_way};
 use crate::store::trees::{Halt, Trees};
 use crate::store::values::blob_file::Pointer;

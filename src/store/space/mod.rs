@@ -18,6 +18,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError, RwLock, RwLockReadGuard};
 use std::time::{Duration, Instant};
 
+use coterie_base::sync::lock;
+
 use self::ballast::Ballast;
 pub(super) use self::ballast::{release_for_startup, remove_ballast};
 use self::free::free_bytes;
@@ -27,7 +29,6 @@ pub use self::quota::allocated;
 pub(super) use self::quota::is_full;
 pub(super) use self::reserve::{Reserve, Usage};
 use super::engine::{Change, StoreError};
-use crate::base::sync::lock;
 pub(super) use crate::protocol::stored::demand::Demand;
 
 /// How often a full disk is logged again.
@@ -342,9 +343,9 @@ fn ballast_bytes(usage: Usage) -> u64 {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use coterie_base::{Actor, Dot, Key, Partition, Stamp, Wall};
 
     use super::*;
-    use crate::base::types::{Actor, Dot, Key, Partition, Stamp, Wall};
     use crate::protocol::model::record::{Content, Record, Sibling, VersionVector};
     use crate::protocol::step::Space;
 

@@ -8,10 +8,10 @@ use std::fs::File;
 use std::io;
 use std::path::PathBuf;
 
+use coterie_base::ColdSort as _;
 use lsm_tree::{Slice, Table};
 
 use super::blob_file::{self, FromOffset};
-use crate::base::collections::ColdSort as _;
 use crate::store::loss::Loss;
 use crate::store::manifest;
 use crate::store::paths::{KEYSPACES_DIRECTORY, NAMES_ID};

@@ -3,11 +3,10 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use coterie_base::{Actor, ColdSort as _, Dot, Key, NodeName, Partition, Stamp};
 use fjall::{AbstractTree as _, Keyspace};
 
 use super::blob_file;
-use crate::base::collections::ColdSort as _;
-use crate::base::types::{Actor, Dot, Key, NodeName, Partition, Stamp};
 use crate::protocol::model::record::{
     Content, Outline, Record, Sealed, Sibling, VersionVector, is_newer_format,
 };

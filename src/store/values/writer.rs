@@ -3,12 +3,12 @@
 use std::io;
 use std::sync::Mutex;
 
+use coterie_base::files::parent;
+use coterie_base::sync::lock;
 use fjall::{Keyspace, OwnedWriteBatch, Slice};
 use lsm_tree::SeqNo;
 
 use super::stub::Stub;
-use crate::base::files::parent;
-use crate::base::sync::lock;
 use crate::protocol::wire::feature::FeatureLevel;
 use crate::store::blocks::{Reach, SMALL_BLOCK_BYTES};
 use crate::store::directory::{FORMAT, has_prepared, raise_format};

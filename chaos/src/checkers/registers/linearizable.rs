@@ -1,6 +1,7 @@
 //! R1: the history of every register is linearizable.
 
-use coterie::base::linearizability::{self as model, Change, HistoryVerdict, Input, Output};
+use coterie_base::linearizability as model;
+use coterie_base::linearizability::{Change, HistoryVerdict, Input, Output};
 
 use super::calls::{Keys, describe};
 use crate::checkers::Judgement;

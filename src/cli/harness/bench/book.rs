@@ -7,12 +7,12 @@
 use std::sync::Mutex;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
+use coterie_base::sync::lock;
 use rand::rngs::SmallRng;
 use rand::{Rng as _, SeedableRng as _};
 use serde::Serialize;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use crate::base::sync::lock;
 use crate::cli::harness::verdict::{Attempt, Fate, Finding, History};
 
 /// Bytes of a sequence within a value.

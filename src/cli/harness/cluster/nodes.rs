@@ -3,11 +3,11 @@
 use std::time::{Duration, Instant};
 
 use anyhow::bail;
+use coterie_base::text::some_of;
 
 use super::place::Place;
 use super::plan::Plan;
 use super::process::{Process, Signal};
-use crate::base::text::some_of;
 use crate::client::{Client, Options};
 use crate::proto::{MemberStatus, StatusResponse};
 

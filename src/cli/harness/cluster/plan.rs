@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
 use clap::ValueEnum;
+use coterie_base::NodeName;
+use coterie_base::text::some_of;
 use tempfile::TempDir;
 
 use super::place::{PORT_STEP, Place, REPLICAS};
 use super::redis::RedisPorts;
 use super::secure::SecurityFiles;
-use crate::base::text::some_of;
-use crate::base::types::NodeName;
 use crate::client::{Client, ClientBuilder};
 use crate::security::Directory;
 use crate::store::DataDirectory;

@@ -4,10 +4,10 @@
 //! bootstrap that is over. Too few have no quorum. Both are refused before anything is written.
 
 use anyhow::bail;
+use coterie_base::SmallSet;
+use coterie_base::text::count;
 
 use super::plan::{NODES_MAX, Plan};
-use crate::base::collections::SmallSet;
-use crate::base::text::count;
 use crate::config::Config;
 use crate::store::DataDirectory;
 

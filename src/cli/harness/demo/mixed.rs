@@ -13,10 +13,10 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use coterie_base::InsertAll as _;
 use rand::rngs::ChaCha8Rng;
 
 use super::text;
-use crate::base::collections::InsertAll as _;
 use crate::cli::harness::load::{Done, Operation};
 use crate::cli::harness::verdict::{Attempt, Fate, Histories};
 use crate::client::{Client, ErrorKind, ReadOptions, WriteOptions};

@@ -4,7 +4,8 @@ use std::fmt::Display;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
-use crate::base::sync::lock;
+use coterie_base::sync::lock;
+
 use crate::cli::term::{self, Output, ProgressMeter};
 
 /// The clock of the demo, and the bar that lines must not tear. Cheap to clone.

@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
+use coterie_base::sync::lock;
 use futures_util::{FutureExt as _, Stream, StreamExt as _, stream};
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
@@ -19,7 +20,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::draw::until_next;
 use super::record::{Recorder, Sample};
-use crate::base::sync::lock;
 
 /// An open loop fails requests beyond this many in flight, because each is a task and a stream.
 const IN_FLIGHT_MAX: usize = 16_384;

@@ -2,9 +2,9 @@
 //!
 //! An input can have a key several times, so a later record can settle an earlier difference.
 
+use coterie_base::{ColdSort as _, SmallMap};
 use rustc_hash::FxHashMap;
 
-use crate::base::collections::{ColdSort as _, SmallMap};
 use crate::cli::transfer::record::SourcePosition;
 
 /// The keys that a later record can settle. It just fills a hash table of 17 MiB.

@@ -5,12 +5,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
+use coterie_base::ColdSort as _;
+use coterie_base::sync::lock;
 use serde::Serialize;
 
 use super::differences::Differences;
 use super::numbered::Numbered;
-use crate::base::collections::ColdSort as _;
-use crate::base::sync::lock;
 use crate::cli::term;
 use crate::cli::transfer::clock::Clock;
 use crate::cli::transfer::dry_run::Report;

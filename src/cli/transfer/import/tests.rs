@@ -3,8 +3,9 @@
 use std::io::Cursor;
 use std::path::Path;
 
+use coterie_base::Key;
+
 use super::*;
-use crate::base::types::Key;
 use crate::cli::harness::fake::FakeCluster;
 use crate::cli::transfer::clock::Clock;
 use crate::cli::transfer::options::{InputFormat, InputOptions};

@@ -3,11 +3,11 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
+use coterie_base::sync::lock;
 
 use super::numbered::Numbered;
 use super::stored::{EXPIRY_SLACK_MS, Found, read_keys, read_register};
 use super::tally::Tally;
-use crate::base::sync::lock;
 use crate::cli::transfer::record::Register;
 use crate::client::Client;
 

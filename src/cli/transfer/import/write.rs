@@ -9,6 +9,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
+use coterie_base::sync::lock;
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
@@ -16,7 +17,6 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 use super::numbered::Numbered;
 use super::stored::{Found, Stored, read_keys, read_register};
 use super::tally::{Mode, Tally};
-use crate::base::sync::lock;
 use crate::cli::transfer::record::{Record, Register};
 use crate::client::registers::Load;
 use crate::client::{BatchOptions, Client, Error, ErrorKind, SetEntry, Written};

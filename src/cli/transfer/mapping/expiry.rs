@@ -1,7 +1,8 @@
 //! The time of expiry in the column that `--expires-column` names.
 
+use coterie_base::Decimal;
+
 use super::value::{Column, Value};
-use crate::base::number::Decimal;
 use crate::cli::transfer::doubt::Doubt;
 use crate::cli::transfer::record::{LineError, excerpt};
 

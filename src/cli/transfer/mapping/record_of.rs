@@ -1,9 +1,10 @@
 //! Chooses the key, the value and the expiry among the columns of a row.
 
+use coterie_base::item::item_of;
+
 use super::expiry;
 use super::join::Join;
 use super::value::{Column, Value, json_object};
-use crate::base::item::item_of;
 use crate::cli::transfer::doubt::{Doubt, is_expiry};
 use crate::cli::transfer::findings::Findings;
 use crate::cli::transfer::options::InputOptions;

@@ -4,9 +4,9 @@ use std::borrow::Cow;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use coterie_base::Decimal;
 use serde::de::IgnoredAny;
 
-use crate::base::number::Decimal;
 use crate::cli::transfer::options::ColumnType;
 use crate::cli::transfer::sort_order::uuid_time;
 use crate::protocol::model::register::integer;

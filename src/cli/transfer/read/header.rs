@@ -5,9 +5,9 @@
 use std::cmp::Reverse;
 
 use anyhow::{bail, ensure};
+use coterie_base::ColdSort as _;
 
 use super::rows::{Dialect, Row, first_rows};
-use crate::base::collections::ColdSort as _;
 use crate::cli::term;
 use crate::cli::transfer::doubt::Doubt;
 use crate::cli::transfer::findings::Findings;

@@ -13,10 +13,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
+use coterie_base::{ColdSort as _, InsertAll as _};
 use serde::Deserialize;
 
 use super::periods::{self, Period};
-use crate::base::collections::{ColdSort as _, InsertAll as _};
 use crate::cli::transfer::encoding::BOM;
 use crate::cli::transfer::findings::Findings;
 use crate::cli::transfer::record::list;

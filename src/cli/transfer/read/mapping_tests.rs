@@ -3,13 +3,13 @@
 use std::io::Cursor;
 use std::path::Path;
 
+use coterie_base::item::item_of;
 use proptest::prelude::*;
 use serde_json::json;
 
 use super::reader::Reader;
 use super::reader_tests::{assert_outcome, assert_reads, parse, read};
 use super::store_tests::item;
-use crate::base::item::item_of;
 use crate::cli::transfer::dry_run::Report;
 use crate::cli::transfer::record::Record;
 

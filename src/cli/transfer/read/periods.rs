@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 use std::time::SystemTime;
 
+use coterie_base::ColdSort as _;
 use humantime::{format_rfc3339_millis, parse_rfc3339};
 
-use crate::base::collections::ColdSort as _;
 use crate::cli::transfer::findings::Findings;
 
 /// An export, and the time whose changes it holds. A full export has no start, and sorts first.

@@ -2,11 +2,11 @@
 
 use std::io;
 
+use coterie_base::SmallMap;
 use serde::Serialize;
 
 use super::info::Info;
 use super::keys::Keys;
-use crate::base::collections::SmallMap;
 use crate::cli::term::{self, ProgressMeter};
 use crate::cli::transfer::record::key_label;
 use crate::cli::transfer::skipped::Skipped;

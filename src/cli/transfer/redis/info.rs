@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::io;
 
 use anyhow::ensure;
+use coterie_base::SmallMap;
 
 use super::resp::{Bounds, Connection, Reply};
-use crate::base::collections::SmallMap;
 
 /// Three times the default interval of a master's pings.
 const SILENCE_SECONDS_MAX: u64 = 30;

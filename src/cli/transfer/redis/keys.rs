@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use bytes::Bytes;
+use coterie_base::SmallMap;
 
 use super::fetch::{Fetcher, Found, Results, Wanted, scan_keys};
 use super::resp::Reply;
 use super::server::Server;
 use super::survey::{Survey, select};
-use crate::base::collections::SmallMap;
 use crate::cli::term;
 use crate::cli::transfer::clock::Clock;
 use crate::cli::transfer::findings::ACCEPT_GAP;

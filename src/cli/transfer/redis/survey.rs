@@ -4,11 +4,11 @@ use std::io;
 
 use anyhow::{bail, ensure};
 use bytes::Bytes;
+use coterie_base::SmallMap;
 
 use super::fetch::scan_keys;
 use super::info::Info;
 use super::resp::{Bounds, Connection, Reply};
-use crate::base::collections::SmallMap;
 use crate::cli::term;
 use crate::protocol::model::register::RegisterKey;
 

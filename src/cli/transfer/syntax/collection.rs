@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use coterie_base::InsertAll as _;
 use serde::Serialize;
 
 use super::fields::{Fields, members, text_of};
-use crate::base::collections::InsertAll as _;
 use crate::cli::transfer::elements::stored_collection;
 use crate::cli::transfer::record::{LineError, Register};
 use crate::protocol::model::register::{Kind, RegisterKey, Score};

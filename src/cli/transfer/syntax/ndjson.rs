@@ -18,6 +18,9 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
+use coterie_base::item::item_of;
+use coterie_base::register_item;
+use coterie_base::text::text_or_base64;
 use serde::Serialize;
 
 use super::base64_pairs::undecoded;
@@ -27,9 +30,6 @@ use super::own_fields::{
     REGISTER, REGISTER_GROUP, RESHAPE, base64_name, expiry, from_base64, take_bytes, take_json,
 };
 use super::siblings::{self, Siblings};
-use crate::base::item::item_of;
-use crate::base::register_item;
-use crate::base::text::text_or_base64;
 use crate::cli::transfer::doubt::Doubt;
 use crate::cli::transfer::mapping::value::{Column, Value};
 use crate::cli::transfer::options::InputOptions;

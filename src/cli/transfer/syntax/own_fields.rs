@@ -2,9 +2,9 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use coterie_base::Decimal;
 
 use super::fields::{Fields, text_of};
-use crate::base::number::Decimal;
 use crate::cli::transfer::record::LineError;
 
 /// The field with the key of a register.

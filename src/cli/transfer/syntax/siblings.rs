@@ -7,11 +7,11 @@
 //! `all` starts with the latest value, which `value` repeats for programs that read only that.
 //! `"concurrent_delete":true` says that a delete is among the siblings.
 
+use coterie_base::text::text_or_base64;
 use serde::Serialize;
 
 use super::fields::{Fields, members};
 use super::own_fields::{expiry, take_bytes};
-use crate::base::text::text_or_base64;
 use crate::cli::transfer::doubt::Doubt;
 use crate::cli::transfer::record::{LineError, Record, Sibling};
 

@@ -1,6 +1,6 @@
 //! Text that a spreadsheet does not keep when it opens a file.
 
-use crate::base::number::Decimal;
+use coterie_base::Decimal;
 
 /// The second four are the full-width forms, which East Asian locales accept.
 pub const FORMULA_STARTS: [char; 8] = ['=', '+', '-', '@', '＝', '＋', '－', '＠'];

@@ -25,10 +25,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use coterie_base::{Mono, NodeId, Partition, RecordHash, TraceContext};
 use opentelemetry::trace::SpanKind;
 
 use self::tables::{CallSpan, Calls, ENTRIES_MAX, Recent};
-use crate::base::types::{Mono, NodeId, Partition, RecordHash, TraceContext};
 use crate::protocol::model::record::Sealed;
 use crate::protocol::ring::placement::View;
 use crate::protocol::step::{Change, CommitId, Reach, Space};

@@ -1,10 +1,10 @@
 //! The spans of register messages: forwarded requests, and a proposer's questions to the replicas.
 
+use coterie_base::{Mono, NodeId, Partition, TraceContext};
 use opentelemetry::trace::SpanKind;
 
 use super::tables::CallSpan;
 use super::{Part, Spans, end};
-use crate::base::types::{Mono, NodeId, Partition, TraceContext};
 use crate::protocol::wire::message::{CallId, Question, RegisterMessage, Vote};
 use crate::telemetry::Origin;
 

@@ -3,7 +3,8 @@
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::hash::Hash;
 
-use crate::base::types::{Mono, NodeId, TraceContext};
+use coterie_base::{Mono, NodeId, TraceContext};
+
 use crate::telemetry::OpenSpan;
 
 /// Entries in one table. At the default ratio, that covers far more requests than are under way.

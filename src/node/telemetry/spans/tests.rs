@@ -1,8 +1,8 @@
+use coterie_base::Key;
 use opentelemetry::trace::TracerProvider;
 use opentelemetry_sdk::trace::SdkTracerProvider;
 
 use super::*;
-use crate::base::types::Key;
 use crate::protocol::model::op::Op;
 use crate::protocol::model::quorum::Consistency;
 use crate::protocol::step::Ticket;

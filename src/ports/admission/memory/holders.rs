@@ -12,7 +12,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use crate::base::collections::ColdSort as _;
+use coterie_base::ColdSort as _;
+
 use crate::ports::admission::remote::Remote;
 
 /// A connection that holds no more than this always gets a small charge, and is never closed.

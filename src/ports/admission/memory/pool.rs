@@ -12,13 +12,13 @@ use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use coterie_base::metrics::{Limit, Page};
+use coterie_base::sync::lock;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::holders::{Holder, Holders};
 use super::queue::{Position, Queue, Seat};
-use crate::base::metrics::{Limit, Page};
-use crate::base::sync::lock;
 use crate::ports::admission::remote::Remote;
 
 /// Values up to this size are *small*.

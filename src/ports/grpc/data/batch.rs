@@ -8,12 +8,12 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use coterie_base::{ClusterId, Mono};
 use prost::Message as _;
 use tonic::{Code, Status};
 use tonic_types::StatusExt;
 
 use super::convert::{self, Answering, Level, Resolution};
-use crate::base::types::{ClusterId, Mono};
 use crate::ports::admission::access::Grant;
 use crate::ports::error;
 use crate::ports::request::Fields;

@@ -9,11 +9,11 @@
 
 use std::time::{Duration, Instant};
 
+use coterie_base::TraceContext;
 use futures_util::StreamExt as _;
 use futures_util::stream::SelectAll;
 
 use super::batch::ANSWER_BYTES_MAX;
-use crate::base::types::TraceContext;
 use crate::ports::node::DataPath;
 use crate::protocol::model::op::{Op, Outcome};
 

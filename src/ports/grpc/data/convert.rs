@@ -3,9 +3,9 @@
 use std::fmt::Write as _;
 
 use bytes::Bytes;
+use coterie_base::{ClusterId, Key, Mono};
 use tonic::Status;
 
-use crate::base::types::{ClusterId, Key, Mono};
 use crate::ports::request::Fields;
 use crate::ports::{conflict, error};
 use crate::proto;

@@ -7,13 +7,12 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use coterie_base::{Key, Partition, item, register_item};
 use futures_util::future::join_all;
 use tonic::Status;
 
 use super::kv::{CallContext, KvService};
 use super::register_range::after_all_with;
-use crate::base::types::{Key, Partition};
-use crate::base::{item, register_item};
 use crate::ports::admission::gate::Gate;
 use crate::ports::node::{DataPath, NodeApi};
 use crate::ports::scan::names::Names;

@@ -4,6 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use coterie_base::ClusterId;
+use coterie_base::metrics::Limit;
 use tokio_stream::StreamExt as _;
 use tonic::codegen::BoxStream;
 use tonic::metadata::{MetadataMap, MetadataValue};
@@ -13,8 +15,6 @@ use super::asked::Described;
 use super::batch::{self, Batch};
 use super::batch_reads::read_until_full;
 use super::convert::{Answering, Level, PutParts, Resolution, deleted, get, put, shown, written};
-use crate::base::metrics::Limit;
-use crate::base::types::ClusterId;
 use crate::ports::admission::access::Grant;
 use crate::ports::admission::gate::{Gate, GatePermit};
 use crate::ports::admission::memory::{Need, tab};

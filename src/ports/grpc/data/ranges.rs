@@ -5,13 +5,12 @@ use std::ops::{Bound, Range};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use coterie_base::{ClusterId, KEY_BYTES_MAX, Key, Partition, RequestId, Wall, item};
 use tonic::Status;
 
 use super::batch::KEYS_MAX;
 use super::kv::{CallContext, KvService, places, unless_given_up};
 use super::page_budget::PageBudget;
-use crate::base::item;
-use crate::base::types::{ClusterId, KEY_BYTES_MAX, Key, Partition, RequestId, Wall};
 use crate::ports::admission::gate::Gate;
 use crate::ports::error;
 use crate::ports::grpc::node_clock;

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use coterie_base::ColdSort as _;
 use tonic::{Request, Response, Status};
 
 use super::kv::{CallContext, KvService, Leveled, leveled, places, unless_given_up};
@@ -13,7 +14,6 @@ use super::register_range::Selection;
 use super::registers::state;
 use super::steps::{self, Steps};
 use super::{register_dump, register_pages};
-use crate::base::collections::ColdSort as _;
 use crate::ports::admission::access::Grant;
 use crate::ports::admission::gate::Gate;
 use crate::ports::error;

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use coterie_base::ClusterId;
 use tonic::Status;
 
 use super::page_budget::PageBudget;
 use super::range_steps::range_version;
 use super::register_range::{Selection, Since};
-use crate::base::types::ClusterId;
 use crate::ports::error;
 use crate::ports::node::{NodeApi, Trace};
 use crate::ports::register_error::register_failed;

@@ -1,10 +1,10 @@
 //! The range of sort keys that a query of a register group reads, and its page tokens.
 
 use bytes::{Buf as _, BufMut as _, Bytes};
+use coterie_base::{ClusterId, KEY_BYTES_MAX, Partition, Wall};
 use tonic::Status;
 
 use super::ranges::refuse_token;
-use crate::base::types::{ClusterId, KEY_BYTES_MAX, Partition, Wall};
 use crate::ports::request::Fields;
 use crate::ports::scan::token::{PageToken, prefix_hash};
 use crate::proto;

@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use coterie_base::metrics::Limit;
 use tokio::time::Instant;
 use tokio_stream::StreamExt as _;
 use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status};
 
 use super::kv::{CallContext, KvService, Leveled, leveled, places, unless_given_up};
-use crate::base::metrics::Limit;
 use crate::ports::admission::gate::Gate;
 use crate::ports::error;
 use crate::ports::grpc::node_clock;

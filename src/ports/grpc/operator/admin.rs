@@ -6,10 +6,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use coterie_base::Key;
 use tonic::{Request, Response, Status};
 
 use super::{admin_commands, changes, discovery, inspection};
-use crate::base::types::Key;
 use crate::health::from_core;
 use crate::ports::admission::access::Grant;
 use crate::ports::error;

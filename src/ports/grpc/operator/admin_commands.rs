@@ -11,9 +11,9 @@
 
 use std::time::Duration;
 
+use coterie_base::NodeName;
 use tonic::{Code, Status};
 
-use crate::base::types::NodeName;
 use crate::health::lost_hints;
 use crate::ports::error;
 use crate::ports::node::Administration;

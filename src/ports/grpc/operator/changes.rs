@@ -6,11 +6,10 @@
 
 use std::collections::BTreeSet;
 
+use coterie_base::{InsertAll as _, NodeName, SmallMap, SmallSet};
 use tonic::{Code, Status};
 
 use super::admin_commands;
-use crate::base::collections::{InsertAll as _, SmallMap, SmallSet};
-use crate::base::types::NodeName;
 use crate::ports::error;
 use crate::ports::request::Fields;
 use crate::proto::{self, MemberStatus, StatusResponse};

@@ -3,10 +3,10 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use coterie_base::Partition;
 use futures_util::future::join_all;
 use tonic::{Request, Response, Status};
 
-use crate::base::types::Partition;
 use crate::ports::admission::access::Grant;
 use crate::ports::error;
 use crate::ports::node::NodeApi;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use coterie_base::majority;
 use tonic::{Code, Request, Response, Status};
 
-use crate::base::consistency::majority;
 use crate::config::{HEALING_TIME_MAX, is_heal_after};
 use crate::ports::admission::access::Grant;
 use crate::ports::error;

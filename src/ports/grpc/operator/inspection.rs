@@ -1,8 +1,8 @@
 //! What is stored of a key, as it is told.
 
 use bytes::Bytes;
+use coterie_base::Wall;
 
-use crate::base::types::Wall;
 use crate::proto;
 use crate::proto::stored_copy::State;
 use crate::proto::stored_sibling::Kind;

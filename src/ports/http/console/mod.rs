@@ -15,11 +15,10 @@ use axum::{Extension, Json, Router, middleware};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use coterie_base::metrics::LATENCIES;
+use coterie_base::{Key, item};
 
 use super::unavailable::{NO_RING, unavailable};
-use crate::base::item;
-use crate::base::metrics::LATENCIES;
-use crate::base::types::Key;
 use crate::health::explain::document::Document;
 use crate::health::explain::register::Explanation;
 use crate::health::{console, explain, top};

@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use coterie_base::Wall;
+use coterie_base::metrics::Reason;
 
 use super::collection::{Collection, Edit};
-use crate::base::metrics::Reason;
-use crate::base::types::Wall;
 use crate::ports::redis::reply::{Error, ErrorKind};
 use crate::protocol::model::register::{Kind, Step, Time, Value};
 

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
+use coterie_base::metrics::Reason;
 
 use super::float::{Float, NOT_A_FLOAT};
 use super::keys::{Unit, invalid_expiry};
 use super::{KeyEntry, Keyspace, add, bulk, from_start, index_range};
-use crate::base::metrics::Reason;
 use crate::ports::redis::reply::{Error, NOT_AN_INTEGER, OK, Outcome, Reply, SYNTAX, integer, is};
 
 /// Beyond this, Redis fails too.

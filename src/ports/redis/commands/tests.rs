@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use coterie_base::Wall;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::{KeyEntry, Keyspace};
-use crate::base::types::Wall;
 use crate::ports::redis::reply::{Protocol, Reply};
 use crate::ports::redis::table::Command;
 use crate::protocol::model::register::{Kind, Step, Time, encode_elements};

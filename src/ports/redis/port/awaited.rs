@@ -7,9 +7,8 @@
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
+use coterie_base::SmallMap;
 use xxhash_rust::xxh3::xxh3_64;
-
-use crate::base::collections::SmallMap;
 
 /// A longer absence is no restart, and keys matter more than channels. Redis fails over after 15 s.
 const WAIT_MAX: Duration = Duration::from_secs(60);

@@ -4,12 +4,11 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use coterie_base::sync::lock;
+use coterie_base::{Partition, SmallMap};
 use futures_util::FutureExt as _;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::base::collections::SmallMap;
-use crate::base::sync::lock;
-use crate::base::types::Partition;
 use crate::ports::node::DataPath;
 use crate::ports::scan::pager::{Order, Pager, Position, Selection, group_prefix};
 use crate::protocol::model::quorum::Consistency;

@@ -8,12 +8,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use coterie_base::metrics::quiet::Quiet;
 
 use super::hello::Client;
 use super::node::Node;
 use super::routing::DOWN;
 use super::slot_map::{Server, SlotMap, Slots, padded};
-use crate::base::metrics::quiet::Quiet;
 use crate::ports::node::NodeApi;
 use crate::ports::redis::reply::{Error, Outcome, Protocol, Reply, is};
 use crate::protocol::model::register::RegisterKey;

@@ -10,6 +10,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use coterie_base::metrics::{Limit, Reason};
 use futures_util::FutureExt as _;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -20,7 +21,6 @@ use super::input::{Input, READ_BYTES};
 use super::node::{Node, out_of_memory};
 use super::output::{KEPT_BYTES_MAX, Output};
 use super::session::{SMALL_REQUEST_BYTES, Session};
-use crate::base::metrics::{Limit, Reason};
 use crate::ports::admission::memory::{Charge, ChargeStage, Need, Pool, SMALL_BYTES, tab};
 use crate::ports::node::NodeApi;
 use crate::ports::redis::parser::{self, Parsed};

@@ -7,12 +7,12 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
 
 use bytes::Bytes;
+use coterie_base::SmallSet;
+use coterie_base::metrics::Limit;
+use coterie_base::sync::lock;
 use tokio::sync::Notify;
 
 use super::awaited::HOSTS_MAX;
-use crate::base::collections::SmallSet;
-use crate::base::metrics::Limit;
-use crate::base::sync::lock;
 use crate::ports::admission::memory::{Pool, Standing};
 use crate::ports::redis::glob::Glob;
 use crate::ports::redis::reply::Error;

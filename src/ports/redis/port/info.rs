@@ -5,12 +5,12 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use coterie_base::metrics::{CommandMeters, ProcessUsage};
 
 use super::census::{Census, Count, Database};
 use super::hello::REDIS_VERSION;
 use super::node::Node;
 use super::plan::Plan;
-use crate::base::metrics::{CommandMeters, ProcessUsage};
 use crate::ports::admission::access::Grant;
 use crate::ports::node::NodeApi;
 use crate::ports::redis::reply::{Reply, integer, is};

@@ -5,10 +5,10 @@
 use std::collections::VecDeque;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
+use coterie_base::metrics::CommandMeters;
 use tokio::io::{AsyncReadExt as _, ReadHalf};
 
 use super::output::{KEPT_BYTES_MAX, release_if_idle};
-use crate::base::metrics::CommandMeters;
 use crate::ports::admission::memory::SMALL_BYTES;
 use crate::ports::redis::parser::{self, Parsed, Parser, ProtocolError};
 use crate::ports::transport::connection::Connection as Stream;

@@ -13,15 +13,14 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use coterie_base::metrics::Reason;
+use coterie_base::{Partition, register_item};
 use tokio::sync::SemaphorePermit;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::node::{Cause, Failure, Node};
 use super::pipeline::too_large;
 use super::routing::Shard;
-use crate::base::metrics::Reason;
-use crate::base::register_item;
-use crate::base::types::Partition;
 use crate::ports::admission::access::Grant;
 use crate::ports::admission::memory::tab;
 use crate::ports::node::NodeApi;

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
+use coterie_base::metrics::Reason;
 use futures_util::future::join_all;
 use tokio::sync::SemaphorePermit;
 
@@ -23,7 +24,6 @@ use super::pipeline::{Pipeline, too_large};
 use super::queue::{Queue, TaskId};
 use super::target::Target;
 use super::width::{WIDTH_MAX, Width};
-use crate::base::metrics::Reason;
 use crate::ports::admission::memory::tab;
 use crate::ports::admission::usage::Usage;
 use crate::ports::node::NodeApi;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use coterie_base::metrics::{CommandMeters, Reason, RequestResult, Tally};
 use smallvec::SmallVec;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
@@ -13,7 +14,6 @@ use super::hub::Hub;
 use super::routing::Routes;
 use super::scripts::Scripts;
 use super::target::Obstacle;
-use crate::base::metrics::{CommandMeters, Reason, RequestResult, Tally};
 use crate::config::budget::Budget;
 use crate::config::{Config, Redis};
 use crate::health::refusals::RecentRefusals;

@@ -5,9 +5,9 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::{Buf as _, BytesMut};
+use coterie_base::metrics::CommandMeters;
 use tokio::io::{AsyncWriteExt as _, WriteHalf};
 
-use crate::base::metrics::CommandMeters;
 use crate::ports::admission::memory::{Account, Charge, ChargeStage, Need};
 use crate::ports::transport::connection::Connection as Stream;
 

@@ -4,6 +4,7 @@
 //! its commands, or else [`Order`] does. A multi-read runs between rounds, after all earlier commands.
 
 use bytes::{Bytes, BytesMut};
+use coterie_base::metrics::RequestResult;
 
 use super::messages::{self, Commit, MessageOrder};
 use super::node::{Cause, Failure, unreadable};
@@ -13,7 +14,6 @@ use super::queue::{Queue, Queued, TaskId};
 use super::request::{Request, Returned, Round, RoundBuilder};
 use super::reserved::Reserved;
 use super::width::{ROUND_BYTES, Width};
-use crate::base::metrics::RequestResult;
 use crate::config::PipelineOrder;
 use crate::ports::redis::program::{self, Limits};
 use crate::ports::redis::reply::{Error, ErrorKind, OK, Reply};

@@ -3,12 +3,13 @@
 use std::assert_matches;
 use std::time::Duration;
 
+use coterie_base::{NodeId, Partition, Wall};
+
 use super::super::plan::Shape;
 use super::super::request::Publisher;
 use super::super::target::KeySet;
 use super::super::width::{WIDTH_FIRST, WIDTH_MAX};
 use super::*;
-use crate::base::types::{NodeId, Partition, Wall};
 use crate::config::PipelineOrder::{Concurrent, Runs, Strict};
 use crate::ports::redis::INTERPRETER;
 use crate::ports::redis::reply::{Protocol, is};

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
+use coterie_base::metrics::RequestResult;
 use smallvec::SmallVec;
 
 use super::node::{Cause, Failure, unreadable};
 use super::target::{KeySet, Target};
-use crate::base::metrics::RequestResult;
 use crate::ports::redis::program::{self, Block, Publishes, Replies};
 use crate::ports::redis::reply::{Error, OK, Protocol, Reply, header};
 use crate::ports::redis::table::{Command, Keys};

@@ -2,12 +2,13 @@
 
 use std::net::SocketAddr;
 
+use coterie_base::metrics::Reason;
+use coterie_base::text::printable;
+
 use super::hello::Client;
 use super::login::Login;
 use super::node::Node;
 use super::plan::{Plan, Shape};
-use crate::base::metrics::Reason;
-use crate::base::text::printable;
 use crate::ports::redis::reply::Error;
 use crate::proto::RedisRefusal;
 

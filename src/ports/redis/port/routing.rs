@@ -7,12 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use coterie_base::metrics::Reason;
 use tokio::sync::watch;
 
 use super::census::Census;
 use super::hello::Client;
 use super::slot_map::{Server, SlotMap};
-use crate::base::metrics::Reason;
 use crate::ports::redis::reply::{Error, ErrorKind};
 use crate::protocol::model::register::RegisterKey;
 

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Mutex;
 
 use bytes::Bytes;
+use coterie_base::sync::lock;
 
-use crate::base::sync::lock;
 use crate::ports::redis::reply::Error;
 use crate::ports::redis::script::{self, Held};
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
+use coterie_base::metrics::{Reason, RequestResult};
 
 use super::awaited::host_tag;
 use super::exclusive::{Exclusive, check_flush_mode};
@@ -20,7 +21,6 @@ use super::target::{KeySet, Obstacle, Target};
 use super::timing::{Timing, subject_of};
 use super::transaction::{self, Transaction, Watch, aborted};
 use super::{cluster, info, refusals, sentinel};
-use crate::base::metrics::{Reason, RequestResult};
 use crate::health::top::subject::Subject;
 use crate::ports::admission::access::{Grant, Rule};
 use crate::ports::admission::memory::SMALL_BYTES;

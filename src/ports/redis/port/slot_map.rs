@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use crate::base::collections::SmallMap;
-use crate::base::types::Partition;
+use coterie_base::{Partition, SmallMap};
+
 use crate::ports::node::NodeApi;
 use crate::protocol::model::register::RegisterKey;
 use crate::protocol::ring::placement::Version;

@@ -3,9 +3,9 @@
 use std::fmt;
 
 use bytes::Bytes;
+use coterie_base::metrics::Reason;
 use rustc_hash::FxHashSet;
 
-use crate::base::metrics::Reason;
 use crate::ports::redis::reply::{Error, ErrorKind};
 use crate::protocol::model::register::{
     Operation, Program, RegisterKey, Request, Transaction, TransactionBody,

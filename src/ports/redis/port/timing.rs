@@ -7,11 +7,11 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
+use coterie_base::metrics::RequestResult;
 
 use super::hello::Client;
 use super::login::Login;
 use super::plan::Plan;
-use crate::base::metrics::RequestResult;
 use crate::health::top::origin::Origin;
 use crate::health::top::slow_log::{Asked, SlowLog, client_details};
 use crate::health::top::subject::Subject;

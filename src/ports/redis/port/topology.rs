@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use coterie_base::{NodeId, SmallMap, SmallSet};
 use futures_util::FutureExt as _;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -17,8 +18,6 @@ use super::census::Census;
 use super::hub::Hub;
 use super::routing::{Routes, Routing, Shard};
 use super::slot_map::{Server, SlotMap, padded};
-use crate::base::collections::{SmallMap, SmallSet};
-use crate::base::types::NodeId;
 use crate::health::refusals::RecentRefusals;
 use crate::ports::node::NodeApi;
 use crate::proto::MemberStatus;

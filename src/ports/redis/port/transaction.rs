@@ -3,11 +3,11 @@
 use std::collections::HashSet;
 
 use bytes::Bytes;
+use coterie_base::metrics::Reason;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::plan::{TASK_BYTES, names_several_keys};
 use super::target::{KeySet, Obstacle, Target};
-use crate::base::metrics::Reason;
 use crate::ports::redis::parser;
 use crate::ports::redis::reply::{Error, ErrorKind};
 use crate::ports::redis::table::{Command, ConnectionCommand, ExclusiveCommand, Run};

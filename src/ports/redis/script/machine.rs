@@ -4,6 +4,8 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use coterie_base::metrics::Reason;
+use coterie_base::text::hex;
 use mlua::chunk::{ChunkMode, Compiler};
 use mlua::{Function, Lua, LuaOptions, LuaString, MultiValue, StdLib, Table, Value, VmState};
 
@@ -12,8 +14,6 @@ use super::held::Held;
 use super::json;
 use super::running::{Allowance, Running, check_limits, cpu_time};
 use super::source::translated;
-use crate::base::metrics::Reason;
-use crate::base::text::hex;
 use crate::ports::redis::commands::Keyspace;
 use crate::ports::redis::reply::{Error, Reply, quoted};
 use crate::ports::redis::table::script_keys;

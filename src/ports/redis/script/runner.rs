@@ -9,8 +9,9 @@ use std::sync::{Mutex, mpsc};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use coterie_base::sync::lock;
+
 use super::machine::Machine;
-use crate::base::sync::lock;
 use crate::ports::redis::reply::{Error, ErrorKind};
 
 /// Only the pages that are used take memory. The longest script needs about a quarter of this.

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use coterie_base::metrics::Reason;
 use mlua::{Lua, MultiValue, Value};
 use rustix::time::{ClockId, clock_gettime};
 
 use super::convert::to_argument;
-use crate::base::metrics::Reason;
 use crate::ports::redis::channels::check_channel;
 use crate::ports::redis::commands::{Keyspace, check_size};
 use crate::ports::redis::reply::{Error, ErrorKind, Outcome, Reply, is};

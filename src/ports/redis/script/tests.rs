@@ -1,8 +1,9 @@
 //! Which errors discard the writes of a script, and what its libraries return.
 
+use coterie_base::Wall;
+
 use super::machine::Machine;
 use super::*;
-use crate::base::types::Wall;
 use crate::ports::redis::reply::Protocol;
 use crate::protocol::model::register::Time;
 

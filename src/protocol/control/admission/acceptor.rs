@@ -2,8 +2,9 @@
 //!
 //! Invariant: a promise or vote is sent only after it is durable.
 
+use coterie_base::{NodeId, NodeName};
+
 use super::paxos::{VOTE_KEY, Vote};
-use crate::base::types::{NodeId, NodeName};
 use crate::protocol::control::cluster::Standing;
 use crate::protocol::control::connections::peers::Peers;
 use crate::protocol::control::env::Env;

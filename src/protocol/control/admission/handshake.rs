@@ -7,8 +7,8 @@
 use std::net::SocketAddr;
 
 use bytes::Bytes;
+use coterie_base::{NodeId, NodeName};
 
-use crate::base::types::{NodeId, NodeName};
 use crate::protocol::control::cluster::{Cluster, why_fenced};
 use crate::protocol::control::connections::peers::{Liveness, Peers, check_cluster_id};
 use crate::protocol::control::env::Env;

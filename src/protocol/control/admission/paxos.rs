@@ -1,7 +1,7 @@
 //! The state of single-decree Paxos: an acceptor's vote and a proposer's round.
 
-use crate::base::collections::SmallMap;
-use crate::base::types::NodeId;
+use coterie_base::{NodeId, SmallMap};
+
 use crate::protocol::control::wire::admission::{
     Admission, Ballot, Claim, Ruling, decode_voted, encode_voted,
 };
@@ -167,10 +167,10 @@ impl Vote {
 
 #[cfg(test)]
 mod tests {
+    use coterie_base::NodeName;
     use proptest::prelude::*;
 
     use super::*;
-    use crate::base::types::NodeName;
     use crate::protocol::wire::message::PlacementTag;
 
     const MEMBERS: usize = 5;

@@ -5,12 +5,11 @@
 
 use std::borrow::Cow;
 
+use coterie_base::{Mono, NodeId, NodeName, SmallMap};
 use rand::seq::IndexedRandom;
 
 use super::acceptor::Acceptor;
 use super::paxos::{ADMISSION_PREFIX, Bid, BidProgress};
-use crate::base::collections::SmallMap;
-use crate::base::types::{Mono, NodeId, NodeName};
 use crate::protocol::control::cluster::{Cluster, Standing};
 use crate::protocol::control::connections::peers::Peers;
 use crate::protocol::control::env::{Env, Timer};

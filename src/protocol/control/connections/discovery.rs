@@ -16,10 +16,10 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
+use coterie_base::{InsertAll as _, NodeId, NodeName, SmallMap, SmallSet};
+
 use super::peers::Peers;
 use super::survey::Survey;
-use crate::base::collections::{InsertAll as _, SmallMap, SmallSet};
-use crate::base::types::{NodeId, NodeName};
 use crate::protocol::control::cluster::Cluster;
 use crate::protocol::control::env::Env;
 use crate::protocol::control::interface::{ControlEffect, Level};

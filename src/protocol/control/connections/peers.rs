@@ -5,9 +5,10 @@
 use std::net::SocketAddr;
 
 use bytes::Bytes;
+use coterie_base::{
+    Boot, ClusterId, CommitNumber, Mono, NodeId, NodeName, SmallMap, SmallSet, Wall,
+};
 
-use crate::base::collections::{SmallMap, SmallSet};
-use crate::base::types::{Boot, ClusterId, CommitNumber, Mono, NodeId, NodeName, Wall};
 use crate::protocol::control::env::Env;
 use crate::protocol::control::interface::{ConnId, ControlEffect};
 use crate::protocol::control::rejection::{Rejection, RejectionCode};

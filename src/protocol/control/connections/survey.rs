@@ -2,8 +2,8 @@
 
 use std::net::SocketAddr;
 
-use crate::base::collections::SmallSet;
-use crate::base::types::Mono;
+use coterie_base::{Mono, SmallSet};
+
 use crate::protocol::control::env::Env;
 use crate::protocol::control::rejection::{Detail, Rejection, RejectionCode};
 use crate::protocol::control::wire::messages::Hello;

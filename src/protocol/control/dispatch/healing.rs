@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use coterie_base::{Mono, NodeId, NodeName, Now, SmallMap, Wall};
+
 use super::Control;
-use crate::base::collections::SmallMap;
-use crate::base::types::{Mono, NodeId, NodeName, Now, Wall};
 use crate::protocol::control::absences::{Absences, Departure};
 use crate::protocol::control::cluster::Cluster;
 use crate::protocol::control::healing::healer::silent_members;

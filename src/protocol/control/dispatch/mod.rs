@@ -13,6 +13,8 @@ mod recovery;
 mod restore;
 mod streams;
 
+use coterie_base::Now;
+
 use super::admission::log_pages::LogPages;
 use super::admission::proposer::Admissions;
 use super::bootstrap::Bootstrap;
@@ -29,7 +31,6 @@ use super::topology::planner::Planner;
 use super::topology::state::Topology;
 use super::topology::view::{LocalState, ViewPublisher};
 use super::upgrade::Upgrade;
-use crate::base::types::Now;
 use crate::protocol::step::Conditions;
 
 /// The control core of one node.

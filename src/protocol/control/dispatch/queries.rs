@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use coterie_base::{ClusterId, Mono, NodeId, NodeName, Now, Wall};
 
 use super::Control;
-use crate::base::types::{ClusterId, Mono, NodeId, NodeName, Now, Wall};
 use crate::protocol::control::clocks::clock_skew_ms;
 use crate::protocol::control::interface::ControlInput;
 use crate::protocol::control::not_ready::{Cause, NotReady};

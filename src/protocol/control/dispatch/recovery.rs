@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use coterie_base::{NodeId, NodeName, Wall};
+
 use super::Control;
-use crate::base::types::{NodeId, NodeName, Wall};
 use crate::protocol::control::cluster::Standing;
 use crate::protocol::control::not_ready::{Cause, NotReady};
 use crate::protocol::control::recovery::Recovery;

@@ -1,10 +1,9 @@
 //! Builds the components from the configuration and the stored entries.
 
 use bytes::Bytes;
+use coterie_base::{ColdSort as _, Now};
 
 use super::Control;
-use crate::base::collections::ColdSort as _;
-use crate::base::types::Now;
 use crate::protocol::control::admission::acceptor::Acceptor;
 use crate::protocol::control::admission::log_pages::LogPages;
 use crate::protocol::control::admission::paxos::{ADMISSION_PREFIX, VOTE_KEY, Vote};

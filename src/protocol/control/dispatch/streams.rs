@@ -3,10 +3,10 @@
 use std::net::SocketAddr;
 
 use bytes::Bytes;
+use coterie_base::{Boot, CommitNumber, NodeId, NodeName, Wall};
 use rand::RngExt;
 
 use super::Control;
-use crate::base::types::{Boot, CommitNumber, NodeId, NodeName, Wall};
 use crate::protocol::control::admission::handshake::{
     check_cluster, check_identity, evict_fenced, read_hello, reject_foreign,
 };

@@ -8,13 +8,12 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
+use coterie_base::{ColdSort as _, Mono, NodeId};
 use rand::RngExt;
 
 use super::link_check::LinkCheck;
 use super::swim::{DatagramHeader, Sighting, Swim, Wish};
 use super::views::Views;
-use crate::base::collections::ColdSort as _;
-use crate::base::types::{Mono, NodeId};
 use crate::protocol::control::connections::peers::{GossipState, Peer, Peers};
 use crate::protocol::control::env::{Env, Timer};
 use crate::protocol::control::interface::ControlEffect;

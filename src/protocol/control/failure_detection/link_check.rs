@@ -3,7 +3,8 @@
 //! The transport closes a stream only if a message goes unanswered. A node that is cut off would
 //! otherwise need one exchange for each peer to notice it.
 
-use crate::base::types::{Mono, NodeId};
+use coterie_base::{Mono, NodeId};
+
 use crate::protocol::control::connections::peers::Peers;
 use crate::protocol::control::env::Env;
 use crate::protocol::control::wire::messages::ControlMessage;

@@ -18,6 +18,7 @@ use std::num::{NonZeroU8, NonZeroU32, NonZeroUsize};
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
+use coterie_base::{Boot, ClusterId, ColdSort as _, NodeId};
 use foca::{
     AccumulatingRuntime, Codec, Config, Foca, Member, NoCustomBroadcast, OwnedNotification,
     PeriodicParams, PostcardCodec, State,
@@ -26,8 +27,6 @@ use rand::SeedableRng;
 use rand::rngs::ChaCha8Rng;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::base::collections::ColdSort as _;
-use crate::base::types::{Boot, ClusterId, NodeId};
 use crate::protocol::control::wire::gossip_id::{GossipId, SwimTimer};
 use crate::protocol::control::wire::messages::MemberState;
 use crate::protocol::wire::codec::{DecodeError, Reader};

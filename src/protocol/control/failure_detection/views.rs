@@ -8,10 +8,9 @@
 
 use std::collections::BTreeSet;
 
+use coterie_base::{ColdSort as _, Generation, InsertAll as _, Mono, NodeId, SmallMap};
 use serde::{Deserialize, Serialize};
 
-use crate::base::collections::{ColdSort as _, InsertAll as _, SmallMap};
-use crate::base::types::{Generation, Mono, NodeId};
 use crate::protocol::control::wire::messages::{
     MemberState, NodeView, Sight, ViewVersion, encode_version, section_hash,
 };

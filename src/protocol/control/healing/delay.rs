@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 
+use coterie_base::{NodeName, SmallMap};
+
 use super::guards::{Facts, Guard, HEARD_MS, check_survivors};
-use crate::base::collections::SmallMap;
-use crate::base::types::NodeName;
 
 /// While the delay runs, the coordinator asks the other members this often whether they object.
 const POLLS_PER_DELAY: u64 = 20;

@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::base::collections::{ColdSort as _, SmallMap, SmallSet};
-use crate::base::types::{NodeName, Wall};
+use coterie_base::{ColdSort as _, NodeName, SmallMap, SmallSet, Wall};
+
 use crate::protocol::control::node_reports::NodeReport;
 use crate::protocol::control::topology::situation::Situation;
 use crate::protocol::control::wire::note::Policy;

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use coterie_base::{InsertAll as _, Mono, NodeName, Wall};
+
 use super::delay::{Delays, Poll};
 use super::guards::{Facts, HealingVerdict, is_exposed, judge, needs_reports};
 use super::policy::PolicyRequests;
 use super::status::{Activity, HealingState};
-use crate::base::collections::InsertAll as _;
-use crate::base::types::{Mono, NodeName, Wall};
 use crate::protocol::control::cluster::Cluster;
 use crate::protocol::control::connections::peers::Peers;
 use crate::protocol::control::env::Env;

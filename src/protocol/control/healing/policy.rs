@@ -1,6 +1,7 @@
 //! Gets a healing policy into the membership log: an operator's, or the first one of a new cluster.
 
-use crate::base::types::{Mono, Wall};
+use coterie_base::{Mono, Wall};
+
 use crate::protocol::control::cluster::Cluster;
 use crate::protocol::control::env::Env;
 use crate::protocol::control::wire::admission::Admission;

@@ -1,7 +1,8 @@
 //! The state of healing, and the reason for each guard, as operators see them.
 
+use coterie_base::NodeName;
+
 use super::guards::{Guard, HealingVerdict};
-use crate::base::types::NodeName;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct HealingStatus {

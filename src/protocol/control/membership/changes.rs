@@ -1,7 +1,8 @@
 //! The state and steps that admin commands, joins and healing share. Each admits or removes names, and then plans
 //! a placement version.
 
-use crate::base::types::{Mono, NodeName};
+use coterie_base::{Mono, NodeName};
+
 use crate::protocol::control::admission::proposer::Admissions;
 use crate::protocol::control::connections::peers::Peers;
 use crate::protocol::control::env::Env;

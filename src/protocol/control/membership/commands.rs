@@ -5,8 +5,9 @@
 
 use std::task::Poll;
 
+use coterie_base::{Mono, NodeId, NodeName};
+
 use super::changes::ChangeContext;
-use crate::base::types::{Mono, NodeId, NodeName};
 use crate::protocol::control::cluster::Cluster;
 use crate::protocol::control::command::{AdminCommand, Agreed, Refusal};
 use crate::protocol::control::connections::peers::Peers;

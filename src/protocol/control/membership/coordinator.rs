@@ -3,9 +3,10 @@
 //!
 //! Safety does not depend on there being only one, because a coordinator only proposes.
 
+use coterie_base::{Mono, NodeId};
+
 use super::changes::ChangeContext;
 use super::joins::Joins;
-use crate::base::types::{Mono, NodeId};
 use crate::protocol::control::connections::peers::Peers;
 use crate::protocol::control::env::Env;
 use crate::protocol::control::wire::admission::NOBODY;

@@ -1,10 +1,9 @@
 //! Anti-entropy for cluster state that is too large or too long-lived for gossip. Random pairs of
 //! nodes compare a digest of each section, and send the sections that differ.
 
+use coterie_base::{ClusterId, ColdSort as _, NodeId};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::base::collections::ColdSort as _;
-use crate::base::types::{ClusterId, NodeId};
 use crate::protocol::control::cluster::Cluster;
 use crate::protocol::control::connections::peers::Peers;
 use crate::protocol::control::failure_detection::views::Views;

@@ -1,8 +1,8 @@
 //! Adds new nodes to the ring, once each has room for its share.
 
+use coterie_base::{Mono, NodeId, NodeName, SmallMap, SmallSet};
+
 use super::changes::ChangeContext;
-use crate::base::collections::{SmallMap, SmallSet};
-use crate::base::types::{Mono, NodeId, NodeName};
 use crate::protocol::control::cluster::Cluster;
 use crate::protocol::control::interface::Level;
 use crate::protocol::control::topology::report::{is_welcome, joins_as};

@@ -1,8 +1,8 @@
 //! The losses that an operator has accepted: the `[recovery]` settings.
 
 use bytes::Bytes;
+use coterie_base::{Mono, NodeId};
 
-use crate::base::types::{Mono, NodeId};
 use crate::protocol::control::env::Env;
 use crate::protocol::control::interface::Level;
 use crate::protocol::control::persistence::Pending;

@@ -12,11 +12,10 @@
 use std::net::SocketAddr;
 
 use bytes::Bytes;
+use coterie_base::{Mono, NodeId, Partition, SmallMap, Wall};
 use rand::RngExt;
 
 use super::marks::Marks;
-use crate::base::collections::SmallMap;
-use crate::base::types::{Mono, NodeId, Partition, Wall};
 use crate::protocol::control::cluster::{Cluster, Standing, why_fenced};
 use crate::protocol::control::connections::discovery::{Discovery, Listing};
 use crate::protocol::control::connections::peers::Peers;

@@ -12,12 +12,12 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
+use coterie_base::text::count;
+use coterie_base::{Mono, NodeId, NodeName, Partition, SmallSet};
+
 use super::consent::Consent;
 use super::fencing::Origin;
 use super::lost_majority::advice_without_majority;
-use crate::base::collections::SmallSet;
-use crate::base::text::count;
-use crate::base::types::{Mono, NodeId, NodeName, Partition};
 use crate::protocol::control::cluster::{Cluster, Standing};
 use crate::protocol::control::connections::peers::Peers;
 use crate::protocol::control::env::Env;

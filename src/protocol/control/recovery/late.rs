@@ -3,7 +3,8 @@
 //! The node may have served old data and voted with it, which no rebuild undoes. The finding is
 //! therefore stored until an operator accepts it. It outlasts the node ID. Release 0.1.5 ignores it.
 
-use crate::base::types::Wall;
+use coterie_base::Wall;
+
 use crate::protocol::control::env::Env;
 use crate::protocol::control::interface::Level;
 use crate::protocol::control::persistence::Pending;

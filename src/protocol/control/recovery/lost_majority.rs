@@ -17,10 +17,11 @@
 //! Caveat: a rolled-back disk may have forgotten a vote. If only members that are down know of an
 //! admission, the others can decide its number again.
 
+use coterie_base::{NodeId, NodeName};
+
 use super::fencing::Origin;
 use super::marks::Marks;
 use super::past::HOW_TO_RECOVER;
-use crate::base::types::{NodeId, NodeName};
 use crate::protocol::control::cluster::Cluster;
 use crate::protocol::control::connections::peers::Peers;
 use crate::protocol::control::env::Env;

@@ -15,9 +15,8 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use coterie_base::{Boot, CommitNumber, Generation, NodeId, SmallMap};
 
-use crate::base::collections::SmallMap;
-use crate::base::types::{Boot, CommitNumber, Generation, NodeId};
 use crate::protocol::control::wire::encoding::{put, whole};
 use crate::protocol::control::wire::messages::CommitMark;
 use crate::protocol::step::{Change, Space};

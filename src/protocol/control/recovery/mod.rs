@@ -11,6 +11,8 @@ pub(super) mod rollback;
 pub(super) mod starts;
 pub(super) mod witnesses;
 
+use coterie_base::NodeId;
+
 use self::consent::{Consent, Expiry};
 use self::fencing::{Fencing, Origin};
 use self::last_copy::LastCopy;
@@ -20,7 +22,6 @@ use self::past::Past;
 use self::rollback::RollbackDetector;
 use self::starts::Starts;
 use super::topology::state::Topology;
-use crate::base::types::NodeId;
 
 /// The parts that decide whether a disk keeps its node ID, and whether it may take another's place.
 pub(crate) struct Recovery {

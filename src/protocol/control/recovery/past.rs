@@ -16,10 +16,10 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use coterie_base::{NodeId, NodeName, Wall};
 
 use super::consent::{Consent, EXPIRED_KEY};
 use super::fencing::{NEW_ID_KEY, REMOVED_KEY, forget, stored_replacement};
-use crate::base::types::{NodeId, NodeName, Wall};
 use crate::protocol::control::bootstrap::Bootstrap;
 use crate::protocol::control::cluster::{BOOTSTRAPPED_KEY, Cluster};
 use crate::protocol::control::connections::peers::{PEERS_MAX, Peers};

@@ -11,11 +11,11 @@
 //! power failure. Unless a peer has kept running, a node therefore waits for its other witnesses too.
 //! That wait is bounded, so a member that stays down cannot block the others.
 
+use coterie_base::{CommitNumber, Generation, Mono, NodeId, NodeName, SmallSet};
+
 use super::marks::Marks;
 use super::starts::Starts;
 use super::witnesses::Witnesses;
-use crate::base::collections::SmallSet;
-use crate::base::types::{CommitNumber, Generation, Mono, NodeId, NodeName};
 use crate::protocol::control::cluster::Cluster;
 use crate::protocol::control::connections::peers::{Peer, Peers};
 use crate::protocol::control::env::{Env, Timer};

@@ -14,8 +14,8 @@
 
 use std::ops::Bound::{Excluded, Unbounded};
 
-use crate::base::collections::SmallMap;
-use crate::base::types::{Boot, CommitNumber, Generation, NodeId};
+use coterie_base::{Boot, CommitNumber, Generation, NodeId, SmallMap};
+
 use crate::protocol::control::interface::Identity;
 use crate::protocol::control::wire::encoding::{put, put_u64};
 use crate::protocol::control::wire::messages::CommitMark;
@@ -121,9 +121,9 @@ impl Starts {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use coterie_base::NodeName;
 
     use super::*;
-    use crate::base::types::NodeName;
 
     fn identity(generation: u64, boot: u64, recovered: u64) -> Identity {
         Identity {

@@ -9,9 +9,9 @@
 //!
 //! Release 0.1.5 ignores the entry, and does not update it.
 
+use coterie_base::{Generation, Mono, NodeId, NodeName, SmallMap, SmallSet};
+
 use super::marks::Marks;
-use crate::base::collections::{SmallMap, SmallSet};
-use crate::base::types::{Generation, Mono, NodeId, NodeName};
 use crate::protocol::control::cluster::Cluster;
 use crate::protocol::control::connections::peers::Peers;
 use crate::protocol::control::env::{Env, Timer};

@@ -2,10 +2,11 @@
 
 use std::assert_matches;
 
+use coterie_base::NodeName;
+
 use super::net::{Hold, Index, World, name};
 use super::ring::{CHANGE_MS, add, give, newest, settles};
 use super::settled;
-use crate::base::types::NodeName;
 use crate::protocol::control::*;
 use crate::protocol::ring::placement::{Change, Member, PlanRefused};
 

@@ -7,10 +7,10 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
+use coterie_base::{Boot, NodeId};
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
 
-use crate::base::types::{Boot, NodeId};
 use crate::protocol::control::MemberState;
 use crate::protocol::control::failure_detection::detector::{
     ANNOUNCE_EVERY_MS, ANNOUNCE_SPREAD_MS, ANNOUNCE_TO,

@@ -1,12 +1,12 @@
 //! Directories that have quarantined their engines never bootstrap an empty cluster, and resume with consent.
 
 use bytes::Bytes;
+use coterie_base::{NodeId, Wall};
 
 use super::net::{Index, World, address};
 use super::recovery::{
     ADMITTED_MS, accept_rollback, all_serve, assert_waits, cluster, is_admitted,
 };
-use crate::base::types::{NodeId, Wall};
 use crate::protocol::control::{
     META_PREFIX, Recovered, expired_consent, forget, is_consent_stale, may_recover, needs_recovery,
     own_fingerprint, recovered_entries,

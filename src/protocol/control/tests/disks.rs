@@ -1,9 +1,10 @@
 //! Claims about disks that were emptied, put back or replaced.
 
+use coterie_base::Wall;
+
 use super::net::{World, address, name};
 use super::ring::{add, settles};
 use super::{BOOTSTRAP_MS, bootstrapped, settled};
-use crate::base::types::Wall;
 use crate::protocol::control::admission::paxos::{ADMISSION_PREFIX, VOTE_KEY};
 use crate::protocol::control::forget;
 use crate::protocol::stored::lost::LOST_PREFIX;

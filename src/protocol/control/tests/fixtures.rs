@@ -1,6 +1,7 @@
 //! Node 1 of a cluster of three, for the components' unit tests.
 
-use crate::base::types::{Boot, CommitNumber, Generation, Mono, NodeId, NodeName, Now, Wall};
+use coterie_base::{Boot, CommitNumber, Generation, Mono, NodeId, NodeName, Now, Wall};
+
 use crate::protocol::control::cluster::Cluster;
 use crate::protocol::control::connections::peers::Peers;
 use crate::protocol::control::env::Env;

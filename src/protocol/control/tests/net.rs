@@ -7,12 +7,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use coterie_base::types::*;
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::builds::{Build, stored_steps};
-use crate::base::types::*;
 use crate::protocol::control::wire::encoding::whole;
 use crate::protocol::control::wire::messages::decode_trackers;
 use crate::protocol::control::*;

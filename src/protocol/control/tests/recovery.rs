@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
+use coterie_base::{NodeId, Partition, Wall};
+
 use super::net::{Index, Snapshot, World, name};
 use super::ring::{give, settles};
-use crate::base::types::{NodeId, Partition, Wall};
 use crate::protocol::control::{AdminCommand, Consent, ControlInput, forget};
 
 /// Long enough for several admissions.

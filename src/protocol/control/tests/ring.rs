@@ -5,10 +5,10 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
+use coterie_base::NodeName;
 
 use super::net::{Hold, Index, World, address, name};
 use super::{BOOTSTRAP_MS, bootstrapped, settled};
-use crate::base::types::NodeName;
 use crate::protocol::control::admission::paxos::{VOTE_KEY, Vote};
 use crate::protocol::control::wire::admission::{Admission, Ballot, NOBODY};
 use crate::protocol::control::wire::note::Note;

@@ -1,11 +1,11 @@
 //! Claims about arbitrary bytes.
 
 use bytes::Bytes;
+use coterie_base::types::*;
 use proptest::prelude::*;
 
 use super::bootstrapped;
 use super::net::address;
-use crate::base::types::*;
 use crate::protocol::control::failure_detection::swim::DatagramHeader;
 use crate::protocol::control::topology::planner::Plan;
 use crate::protocol::control::wire::admission::*;

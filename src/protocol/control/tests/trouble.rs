@@ -2,9 +2,10 @@
 
 use std::assert_matches;
 
+use coterie_base::{Boot, NodeId};
+
 use super::net::{World, address, name};
 use super::{BOOTSTRAP_MS, bootstrapped, settled};
-use crate::base::types::{Boot, NodeId};
 use crate::protocol::control::connections::peers::Challenge;
 use crate::protocol::control::{ConnId, ControlError, ControlInput, MemberState};
 
@@ -280,7 +281,7 @@ fn what_a_forgetful_process_announces_before_it_is_judged_washes_no_evidence_awa
     world.reach(1_000, |w| w.nodes[0].streams.contains_key(&id));
     // The stream breaks before the judgement arrives, and after an announcement did.
     world.cut(0, 1);
-    world.step(0, ControlInput::Synced(id, crate::base::types::CommitNumber(number + 1)));
+    world.step(0, ControlInput::Synced(id, coterie_base::CommitNumber(number + 1)));
     world.run_ms(2_000);
     assert_eq!(world.nodes[1].stopped, None, "nobody has told it yet");
     world.cuts.remove(&(0, 1));

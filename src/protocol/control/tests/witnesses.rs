@@ -1,8 +1,9 @@
 //! A restarted node needs a witness or consent, and a rollback that is found late stays reported.
 
+use coterie_base::CommitNumber;
+
 use super::net::{Index, World, name};
 use super::recovery::{ADMITTED_MS, accept_rollback, all_serve, cluster, restart_with};
-use crate::base::types::CommitNumber;
 use crate::protocol::control::ControlInput;
 use crate::protocol::control::recovery::witnesses::WITNESSES_KEY;
 

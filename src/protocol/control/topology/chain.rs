@@ -3,7 +3,8 @@
 
 use std::sync::Arc;
 
-use crate::base::collections::{SmallMap, SmallSet};
+use coterie_base::{SmallMap, SmallSet};
+
 use crate::protocol::ring::placement::{LIVE_MAX, Placement};
 use crate::protocol::wire::message::PlacementTag;
 
@@ -218,8 +219,9 @@ impl Chain {
 
 #[cfg(test)]
 mod tests {
+    use coterie_base::NodeName;
+
     use super::*;
-    use crate::base::types::NodeName;
     use crate::protocol::ring::placement::{Change, Member};
 
     fn name(text: &str) -> NodeName {

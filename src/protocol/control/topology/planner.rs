@@ -4,9 +4,10 @@
 
 use std::sync::Arc;
 
+use coterie_base::NodeName;
+
 use super::report::GaveWay;
 use super::state::{Topology, put_version};
-use crate::base::types::NodeName;
 use crate::protocol::control::command::Agreed;
 use crate::protocol::control::connections::peers::Peers;
 use crate::protocol::control::env::Env;

@@ -1,12 +1,11 @@
 //! The progress of a ring change, as operators see it.
 
+use coterie_base::spelling::distance;
+use coterie_base::{Mono, NodeName, Now, SmallSet};
 use serde::{Deserialize, Serialize};
 
 use super::ring::TrackerKind;
 use super::state::Topology;
-use crate::base::collections::SmallSet;
-use crate::base::spelling::distance;
-use crate::base::types::{Mono, NodeName, Now};
 use crate::protocol::control::cluster::Cluster;
 use crate::protocol::control::connections::peers::Peers;
 use crate::protocol::control::env::Env;

@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use coterie_base::{NodeId, NodeName, SmallSet};
+
 use super::chain::{Chain, Evidence};
 use super::trackers::Heard;
-use crate::base::collections::SmallSet;
-use crate::base::types::{NodeId, NodeName};
 use crate::protocol::control::wire::messages::Trackers;
 use crate::protocol::defect::{Defects, SeededDefect};
 use crate::protocol::ring::placement::Placement;

@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
-use crate::base::collections::{ColdSort as _, SmallMap};
-use crate::base::types::NodeName;
+use coterie_base::{ColdSort as _, NodeName, SmallMap};
+
 use crate::protocol::control::command::Refusal;
 use crate::protocol::defect::{Defects, SeededDefect};
 use crate::protocol::model::quorum::majority;

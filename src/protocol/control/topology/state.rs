@@ -5,12 +5,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use coterie_base::{ColdSort as _, Mono, NodeId, NodeName, SmallMap};
 
 use super::chain::{Chain, NotTaken, Taken};
 use super::ring::{MemberIds, Ring, TrackerKind};
 use super::situation::{self, Situation};
-use crate::base::collections::{ColdSort as _, SmallMap};
-use crate::base::types::{Mono, NodeId, NodeName};
 use crate::protocol::control::cluster::{Cluster, Standing};
 use crate::protocol::control::command::Refusal;
 use crate::protocol::control::connections::peers::Peers;

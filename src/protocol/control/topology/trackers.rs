@@ -1,7 +1,7 @@
 //! The trackers that the other members have published: their progress through ring changes.
 
-use crate::base::collections::SmallMap;
-use crate::base::types::{NodeId, NodeName};
+use coterie_base::{NodeId, NodeName, SmallMap};
+
 use crate::protocol::control::wire::messages::Trackers;
 use crate::protocol::ring::placement::MEMBERS_MAX;
 

@@ -1,8 +1,9 @@
 //! Entries of the membership log, and the Paxos messages that decide them.
 
+use coterie_base::{NodeId, NodeName};
+
 use super::encoding::{decode_name, decode_option, decode_tag, encode_option, encode_tag, put_u64};
 use super::note::{Note, Policy};
-use crate::base::types::{NodeId, NodeName};
 use crate::protocol::wire::codec::{DecodeError, Reader, Write};
 use crate::protocol::wire::message::PlacementTag;
 

@@ -1,8 +1,8 @@
 //! Encoders and bounded decoders for the values that several formats share.
 
 use bytes::Bytes;
+use coterie_base::NodeName;
 
-use crate::base::types::NodeName;
 use crate::protocol::ring::placement::MEMBERS_MAX;
 use crate::protocol::step::{Change, Space};
 use crate::protocol::wire::codec::{DecodeError, Reader, Write};

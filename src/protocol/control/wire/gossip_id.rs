@@ -2,9 +2,9 @@
 
 use std::net::SocketAddr;
 
+use coterie_base::{Boot, NodeId};
 use serde::{Deserialize, Serialize};
 
-use crate::base::types::{Boot, NodeId};
 use crate::protocol::control::interface::Identity;
 
 /// Bits of an epoch below the generation: rejoins within one start.

@@ -25,6 +25,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use coterie_base::{
+    Boot, ClusterId, CommitNumber, Generation, NAME_BYTES_MAX, NodeId, NodeName, Wall,
+};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::admission::{ADMISSIONS_MAX, Admission, Claim, ClaimVerdict};
@@ -33,9 +36,6 @@ use super::encoding::{
     encode_option, encode_tag, put_u64, short_text,
 };
 use super::features::{Announcement, Requirement};
-use crate::base::types::{
-    Boot, ClusterId, CommitNumber, Generation, NAME_BYTES_MAX, NodeId, NodeName, Wall,
-};
 use crate::protocol::ring::placement::{LIVE_MAX, Member, ZONE_BYTES_MAX};
 use crate::protocol::wire::codec::{DecodeError, Reader, Write};
 use crate::protocol::wire::message::PlacementTag;

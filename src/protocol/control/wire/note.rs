@@ -1,11 +1,11 @@
 //! Notes: the part of a membership log entry that describes healing or a removal. Entries from before release 0.1.4
 //! have none.
 
+use coterie_base::Wall;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::encoding::{decode_option, encode_option, put_u64, short_text};
-use crate::base::types::Wall;
 use crate::protocol::ring::placement::{Member, ZONE_BYTES_MAX};
 use crate::protocol::wire::codec::{DecodeError, Reader, Write};
 

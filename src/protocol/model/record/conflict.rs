@@ -11,10 +11,10 @@
 //! Record format 1 does not say how a sibling was written. Its siblings count as writes with a context,
 //! because a needless conflict loses nothing and a hidden update does.
 
+use coterie_base::{Stamp, Wall};
 use smallvec::SmallVec;
 
 use super::{Content, Record, Sibling, VersionVector};
-use crate::base::types::{Stamp, Wall};
 
 /// Says that the latest value of a key would hide an update.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,10 +80,10 @@ impl Record {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use coterie_base::{Actor, Dot, RequestId};
     use proptest::prelude::*;
 
     use super::*;
-    use crate::base::types::{Actor, Dot, RequestId};
     use crate::protocol::model::record::tests::histories;
 
     const NOW: Wall = Wall(1_000);

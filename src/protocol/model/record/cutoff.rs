@@ -21,7 +21,8 @@
 //!
 //! Cutoffs are fixed when their sibling is written. They only filter reads, so merges are unaffected.
 
-use crate::base::types::Stamp;
+use coterie_base::Stamp;
+
 use crate::protocol::wire::codec::{DecodeError, Reader, Write};
 
 /// The flags in the first byte of the encoding. For each but `IS_SLOPPY_UPDATE`, a stamp follows, in this order.
@@ -129,8 +130,9 @@ impl Cutoffs {
 
 #[cfg(test)]
 mod tests {
+    use coterie_base::{Actor, ClusterId, Dot, Key, RequestId, Wall};
+
     use super::*;
-    use crate::base::types::{Actor, ClusterId, Dot, Key, RequestId, Wall};
     use crate::protocol::model::context::Context;
     use crate::protocol::model::record::{Content, Record, Seen, Sibling};
 

@@ -5,11 +5,11 @@
 //! record in which each value is its fingerprint. It is never stored or shown to a client.
 
 use bytes::Bytes;
+use coterie_base::{Key, Partition, RequestId};
 use smallvec::SmallVec;
 
 use super::history::{Fingerprint, Lineage};
 use super::{Content, Record, Sealed, Sibling, VersionVector};
-use crate::base::types::{Key, Partition, RequestId};
 use crate::protocol::wire::codec::DecodeError;
 
 /// What a write without a context must know of a record.
@@ -90,10 +90,10 @@ fn stored_fingerprint(sibling: &Sibling) -> Option<Fingerprint> {
 
 #[cfg(test)]
 mod tests {
+    use coterie_base::{Actor, Dot, Stamp};
     use proptest::prelude::*;
 
     use super::*;
-    use crate::base::types::{Actor, Dot, Stamp};
     use crate::protocol::model::record::tests::histories;
 
     proptest! {

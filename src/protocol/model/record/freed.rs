@@ -7,9 +7,10 @@
 //! The freed form depends only on the value, and wins over it in a merge. Replicas that free a value
 //! at different times therefore end up with equal bytes.
 
+use coterie_base::Wall;
+
 use super::history::{Fingerprint, History};
 use super::{Content, Record, Sibling};
-use crate::base::types::Wall;
 
 /// A shorter value takes about as much space as its fingerprint would.
 pub const FREED_BYTES_MIN: usize = 16;
@@ -69,10 +70,10 @@ fn freeable_expiry(sibling: &Sibling) -> Option<Wall> {
 
 #[cfg(test)]
 mod tests {
+    use coterie_base::{Actor, Dot, Stamp};
     use proptest::prelude::*;
 
     use super::*;
-    use crate::base::types::{Actor, Dot, Stamp};
     use crate::protocol::model::record::tests::histories;
 
     proptest! {

@@ -21,13 +21,13 @@
 //!   along: dropping listed siblings would make merging depend on its order.
 //! - A record without any history is encoded in format 1, which the first release reads.
 
+use coterie_base::{Actor, Dot, RequestId, Stamp, Wall};
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::cutoff::Cutoffs;
 use super::sibling::Sibling;
 use super::vector::VersionVector;
-use crate::base::types::{Actor, Dot, RequestId, Stamp, Wall};
 use crate::protocol::wire::codec::{DecodeError, Reader, Write};
 
 /// A retry is recognised across this many later writes.

@@ -13,10 +13,10 @@
 //! - The checksum is the complement of a record's, so an outline never passes for a record.
 
 use bytes::{BufMut as _, Bytes};
+use coterie_base::{Key, Partition, RecordHash, Wall};
 
 use super::digest::Digest;
 use super::{CRC_BYTES, Content, FREED_BYTES_MIN, Fingerprint, Record, Sealed, Sibling, checksum};
-use crate::base::types::{Key, Partition, RecordHash, Wall};
 use crate::protocol::wire::codec::Reader;
 
 /// Takes the place of a record's format byte.

@@ -1,8 +1,8 @@
 //! Siblings: the concurrent writes of one key.
 
 use bytes::Bytes;
+use coterie_base::{Actor, Dot, RequestId, Stamp, Wall};
 
-use crate::base::types::{Actor, Dot, RequestId, Stamp, Wall};
 use crate::protocol::wire::codec::{DecodeError, Reader, Write};
 
 const FLAG_TOMBSTONE: u8 = 1;

@@ -5,11 +5,11 @@
 //! the value. Copies with and without stand-ins merge as usual. They are never stored.
 
 use bytes::Bytes;
+use coterie_base::RequestId;
 
 use super::Record;
 use super::history::Fingerprint;
 use super::sibling::Content;
-use crate::base::types::RequestId;
 
 impl Record {
     /// What replaces `value` in a sibling that `request` wrote.
@@ -44,8 +44,9 @@ impl Record {
 
 #[cfg(test)]
 mod tests {
+    use coterie_base::{Actor, Dot, Stamp, Wall};
+
     use super::*;
-    use crate::base::types::{Actor, Dot, Stamp, Wall};
     use crate::protocol::model::record::{Sibling, VersionVector};
 
     fn attempt(request: u8, stamp: u64, content: Content) -> Sibling {

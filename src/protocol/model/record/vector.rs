@@ -1,8 +1,8 @@
 //! Version vectors: the writes that a record or a context has seen, as the highest stamp of each actor.
 
+use coterie_base::{Actor, Dot, Stamp};
 use smallvec::SmallVec;
 
-use crate::base::types::{Actor, Dot, Stamp};
 use crate::protocol::wire::codec::{DecodeError, Reader, Write, varint_len};
 
 /// Which dots are known: for each actor, all up to a stamp.

@@ -1,11 +1,11 @@
 //! Writes and their conditions. Each is a pure function of one register's state and the time.
 
 use bytes::Bytes;
+use coterie_base::Wall;
 
 use super::program::{Step, Time};
 use super::result::RegisterError;
 use super::state::{RegisterState, Value};
-use crate::base::types::Wall;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Write {
@@ -131,8 +131,9 @@ pub fn integer(text: &[u8]) -> Option<i64> {
 
 #[cfg(test)]
 mod tests {
+    use coterie_base::Stamp;
+
     use super::*;
-    use crate::base::types::Stamp;
 
     const TIME: Time = Time { earliest: Wall(1000), latest: Wall(1000) };
 

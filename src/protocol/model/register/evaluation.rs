@@ -3,6 +3,7 @@
 //! An evaluation depends only on its own fields. At the first script it leaves the worker as a [`Job`],
 //! and the worker may drop its result at any time before it has proposed it.
 
+use coterie_base::{Mono, Stamp, TraceContext};
 use smallvec::SmallVec;
 
 use super::key::RegisterKey;
@@ -13,7 +14,6 @@ use super::result::{Answer, Refusal, RegisterError, RegisterResult, Status};
 use super::state::{Ballot, RegisterState, Value};
 use super::transaction::Transaction;
 use super::workspace::Workspace;
-use crate::base::types::{Mono, Stamp, TraceContext};
 use crate::protocol::ring::zones::MinZones;
 use crate::protocol::wire::allowance::Allowance;
 

@@ -16,10 +16,10 @@
 //! no replica has one with entries.
 
 use bytes::BufMut as _;
+use coterie_base::{Key, Stamp, Wall};
 
 use super::key::RegisterKey;
 use super::state::{RegisterState, Value, marker};
-use crate::base::types::{Key, Stamp, Wall};
 use crate::protocol::model::record::Record;
 use crate::protocol::wire::codec::{DecodeError, Reader, Write as _};
 

@@ -3,11 +3,8 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use coterie_base::{Key, Partition, SmallMap, register_item};
 use crc::{CRC_16_XMODEM, Crc};
-
-use crate::base::collections::SmallMap;
-use crate::base::register_item;
-use crate::base::types::{Key, Partition};
 
 /// The whole key of a partition's promise. As a record, the promise is copied by every repair,
 /// rebuild and transfer.

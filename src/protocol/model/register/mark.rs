@@ -5,8 +5,9 @@
 //! transaction was half applied. Writes of single registers bypass the journal. If a majority returns the same records,
 //! and they have such a write, they also have every write that was acknowledged before it began.
 
+use coterie_base::Stamp;
+
 use super::state::RegisterState;
-use crate::base::types::Stamp;
 use crate::protocol::model::record::Record;
 use crate::protocol::model::scan::Agreement;
 

@@ -1,11 +1,11 @@
 //! Reads against a model of proposers, in which other clients act between any two requests.
 
+use coterie_base::{NodeId, Partition};
 use rand::rngs::ChaCha8Rng;
 use rand::seq::SliceRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::*;
-use crate::base::types::{NodeId, Partition};
 use crate::protocol::model::register::PlaceId;
 
 const LARGE: usize = 100_000;

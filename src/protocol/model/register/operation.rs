@@ -1,6 +1,7 @@
 //! Requests, and the operations that they ask for.
 
 use bytes::Bytes;
+use coterie_base::Wall;
 
 use super::change::{Condition, Write};
 use super::key::RegisterKey;
@@ -10,7 +11,6 @@ use super::query::Query;
 use super::result::{Answer, RegisterError, Status};
 use super::state::{Ballot, RegisterState};
 use super::transaction::Transaction;
-use crate::base::types::Wall;
 use crate::protocol::ring::zones::MinZones;
 use crate::protocol::wire::allowance::Allowance;
 

@@ -3,8 +3,9 @@
 //! A proposer grants an empty place from memory. Later requests for the key wait until one request has
 //! filled it, or until it is dropped. Dropping a place is always safe: its request is then refused.
 
+use coterie_base::{NodeId, Partition};
+
 use super::key::RegisterKey;
-use crate::base::types::{NodeId, Partition};
 
 /// A stamp of the proposer's term. A late duplicate of a claim therefore gets another ID, and a lower
 /// version was given before the place was granted.

@@ -6,10 +6,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use coterie_base::Wall;
 
 use super::key::RegisterKey;
 use super::state::{RegisterState, Value};
-use crate::base::types::Wall;
 use crate::protocol::broadcast::publish::{Content, Position};
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -7,12 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use bytes::{BufMut as _, Bytes};
+use coterie_base::Wall;
 
 use super::key::RegisterKey;
 use super::range::{SortRange, TurnLimit};
 use super::snapshot::{Hold, Kept, SnapshotId};
 use super::state::{Ballot, RegisterState};
-use crate::base::types::Wall;
 use crate::protocol::model::scan::{Direction, RangeScan, just_after};
 use crate::protocol::wire::codec::{DecodeError, Reader, Write as _};
 
@@ -334,8 +334,9 @@ impl QueryPage {
 
 #[cfg(test)]
 mod tests {
+    use coterie_base::{RoundNumber, Stamp};
+
     use super::*;
-    use crate::base::types::{RoundNumber, Stamp};
     use crate::protocol::model::register::Value;
 
     fn key(sort: char) -> RegisterKey {

@@ -1,10 +1,10 @@
 //! The results of operations on registers.
 
 use bytes::Bytes;
+use coterie_base::Wall;
 
 use super::program::Extras;
 use super::state::{RegisterState, Value};
-use crate::base::types::Wall;
 use crate::protocol::ring::zones::ZoneShortage;
 use crate::protocol::wire::allowance::Oversized;
 

@@ -18,11 +18,11 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::{BufMut as _, Bytes};
+use coterie_base::{Key, RoundNumber, Stamp, Wall};
 
 use super::journal::{ClosedUnit, Journal};
 use super::key::RegisterKey;
 use super::state::RegisterState;
-use crate::base::types::{Key, RoundNumber, Stamp, Wall};
 use crate::protocol::model::record::Record;
 use crate::protocol::wire::codec::{DecodeError, Reader, Write};
 

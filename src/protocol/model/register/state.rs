@@ -13,8 +13,8 @@
 //! of them has freed, which reads as a tombstone there.
 
 use bytes::Bytes;
+use coterie_base::{Actor, Dot, RequestId, Stamp, Wall};
 
-use crate::base::types::{Actor, Dot, RequestId, Stamp, Wall};
 use crate::protocol::model::expiry::TOLERANCE_MS;
 use crate::protocol::model::record::{Content, Record, Sibling, VersionVector};
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::{BufMut as _, Bytes};
+use coterie_base::{InsertAll as _, Stamp};
 
 use super::change::{Condition, Write};
 use super::key::RegisterKey;
@@ -11,8 +12,6 @@ use super::range::{RangeResults, Ranges, TurnLimit};
 use super::result::{Answer, RegisterError, Status};
 use super::state::RegisterState;
 use super::workspace::Workspace;
-use crate::base::collections::InsertAll as _;
-use crate::base::types::Stamp;
 use crate::protocol::wire::allowance::Allowance;
 use crate::protocol::wire::codec::{DecodeError, Reader, Write as _, decode_listed, encode_listed};
 
@@ -268,8 +267,9 @@ fn evaluate_steps(
 
 #[cfg(test)]
 mod tests {
+    use coterie_base::Wall;
+
     use super::*;
-    use crate::base::types::Wall;
     use crate::protocol::model::register::Value;
 
     const TIME: Time = Time { earliest: Wall(1000), latest: Wall(1000) };

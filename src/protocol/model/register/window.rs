@@ -182,8 +182,9 @@ pub fn repeat_from(fates: impl DoubleEndedIterator<Item = (usize, Fate)>) -> Opt
 
 #[cfg(test)]
 mod tests {
+    use coterie_base::{NodeId, Partition};
+
     use super::*;
-    use crate::base::types::{NodeId, Partition};
     use crate::protocol::model::register::PlaceId;
 
     /// Commands are words, and each letter is a key. Capitals write, and `!` may publish.

@@ -5,11 +5,11 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use coterie_base::{Actor, Dot, Key, Partition, RecordHash, RoundNumber, Stamp, Wall};
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
 
 use super::{Cut, CutId, RoundVerdict, Rounds, remainder, ripe};
-use crate::base::types::{Actor, Dot, Key, Partition, RecordHash, RoundNumber, Stamp, Wall};
 use crate::protocol::model::record::{Content, Record, Sibling};
 
 const REPLICAS: usize = 3;

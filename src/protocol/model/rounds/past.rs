@@ -5,8 +5,8 @@
 //! ghosts (see `docs/internals/collection.md`).
 
 use bytes::{BufMut, Bytes, BytesMut};
+use coterie_base::{Actor, Dot, Key, RoundNumber, Stamp};
 
-use crate::base::types::{Actor, Dot, Key, RoundNumber, Stamp};
 use crate::protocol::model::record::{Record, VersionVector};
 use crate::protocol::wire::codec::{DecodeError, Reader, Write};
 

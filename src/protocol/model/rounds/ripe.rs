@@ -1,6 +1,7 @@
 //! Which records tombstone GC selects, and what remains of them after a round.
 
-use crate::base::types::Wall;
+use coterie_base::Wall;
+
 use crate::protocol::model::record::{Content, Record};
 use crate::protocol::model::register::is_register;
 

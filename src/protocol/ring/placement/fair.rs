@@ -3,8 +3,9 @@
 //! A naive model, for tests: it shares nothing with the code that makes
 //! tables, and nothing is decided by it.
 
+use coterie_base::SmallMap;
+
 use super::table::Placement;
-use crate::base::collections::SmallMap;
 
 /// Halvings of the range in which a water level is sought: more than a float can tell apart.
 const HALVINGS: u32 = 200;

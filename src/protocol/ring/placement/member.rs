@@ -1,6 +1,6 @@
 //! A member of a placement version.
 
-use crate::base::types::NodeName;
+use coterie_base::NodeName;
 
 /// A member of a placement version.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use coterie_base::{NodeName, Partition, SmallMap};
+
 use super::succession::{Change, PlanRefused};
 use super::table::Placement;
-use crate::base::collections::SmallMap;
-use crate::base::types::{NodeName, Partition};
 
 /// The preview of a ring change.
 #[derive(Clone, Debug, PartialEq, Eq)]

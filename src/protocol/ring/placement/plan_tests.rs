@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use coterie_base::{NodeName, Partition};
 use proptest::prelude::*;
 
 use super::tests::{member, plain};
 use super::*;
-use crate::base::types::{NodeName, Partition};
 
 fn name(index: usize) -> NodeName {
     NodeName::new(&format!("node-{index}")).unwrap()

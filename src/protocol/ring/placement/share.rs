@@ -11,8 +11,9 @@
 
 use std::cmp::Reverse;
 
+use coterie_base::ColdSort as _;
+
 use super::ring::Ring;
-use crate::base::collections::ColdSort as _;
 
 /// Fractional bits of a water level: weights have 32 bits.
 const LEVEL_BITS: u32 = 40;

@@ -13,12 +13,12 @@
 use std::cmp::Reverse;
 use std::collections::VecDeque;
 
+use coterie_base::{ColdSort as _, SmallSet};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::member::Member;
 use super::share::Shares;
 use super::zoning::{Zoning, distinct_zones_first};
-use crate::base::collections::{ColdSort as _, SmallSet};
 
 /// The new table: for each partition, `replicas` indexes into `members`, in order of preference. `old` has each
 /// partition's present replicas, with `None` for one that is no longer a member.

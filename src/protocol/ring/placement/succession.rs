@@ -2,11 +2,11 @@
 //!
 //! The result is a pure function of its inputs, so two members that make the same change create the same version.
 
+use coterie_base::{ColdSort as _, NodeName, SmallSet};
+
 use super::member::Member;
 use super::steal::steal;
 use super::table::{MEMBERS_MAX, Placement, REPLICAS_MAX, ZONE_BYTES_MAX, met};
-use crate::base::collections::{ColdSort as _, SmallSet};
-use crate::base::types::NodeName;
 use crate::protocol::wire::message::PlacementTag;
 
 /// The default of `node.weight`, which a plan assumes for a node that has not been discovered.

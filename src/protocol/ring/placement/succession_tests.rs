@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use coterie_base::{NodeName, Partition};
 use proptest::prelude::*;
 
 use super::tests::{assert_sound, member, members, plain};
 use super::*;
-use crate::base::types::{NodeName, Partition};
 
 fn name(index: usize) -> NodeName {
     NodeName::new(&format!("node-{index}")).unwrap()

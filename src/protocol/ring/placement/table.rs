@@ -1,12 +1,11 @@
 //! One placement version: its members, its table of replicas, and its encoding.
 
 use bytes::Bytes;
+use coterie_base::{ClusterId, ColdSort as _, NodeName, Partition};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
 use super::first::first_table;
 use super::member::Member;
-use crate::base::collections::ColdSort as _;
-use crate::base::types::{ClusterId, NodeName, Partition};
 use crate::protocol::wire::codec::{DecodeError, Reader, Write};
 use crate::protocol::wire::message::PlacementTag;
 

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use coterie_base::{Boot, NodeId, NodeName, Partition};
 use proptest::prelude::*;
 
 use super::*;
-use crate::base::types::{Boot, NodeId, NodeName, Partition};
 
 pub(super) fn member(index: usize, zone: &str, weight: u32) -> Member {
     let name = NodeName::new(&format!("node-{index}")).unwrap();

@@ -11,11 +11,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
+use coterie_base::{
+    Boot, ClusterId, InsertAll as _, NodeId, NodeName, Partition, SmallMap, SmallSet, Wall,
+};
+
 use super::member::Member;
 use super::ring::Ring;
 use super::table::Placement;
-use crate::base::collections::{InsertAll as _, SmallMap, SmallSet};
-use crate::base::types::{Boot, ClusterId, NodeId, NodeName, Partition, Wall};
 use crate::protocol::model::expiry::ExpiryClock;
 use crate::protocol::wire::feature::FeatureLevel;
 use crate::protocol::wire::message::PlacementTag;

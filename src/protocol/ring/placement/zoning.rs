@@ -1,8 +1,9 @@
 //! Groups the members by zone, and orders a preference list so that distinct zones come first.
 
+use coterie_base::ColdSort as _;
+
 use super::member::Member;
 use super::share::{Shares, Zone};
-use crate::base::collections::ColdSort as _;
 
 /// Members by zone: zones are numbered in the order of their names.
 pub(super) struct Zoning {

@@ -1,8 +1,9 @@
 //! Samples of records, and of the data messages that every release sends.
 
-use crate::base::types::{
+use coterie_base::{
     Actor, Boot, Dot, Key, Mono, NodeName, Partition, RequestId, RoundNumber, Stamp, Wall,
 };
+
 use crate::protocol::model::context::ContextError;
 use crate::protocol::model::op::{Failure, Outcome, Put, Reason, Receipt};
 use crate::protocol::model::quorum::{Consistency, QuorumKind};

@@ -1,9 +1,9 @@
 //! Samples of the data messages that releases after 22ef933 have added.
 
 use bytes::Bytes;
+use coterie_base::{Boot, Mono, NodeId, Partition, RoundNumber, Wall};
 
 use super::first_messages::{CALL, PARTITION, ROUND, dot, key, name};
-use crate::base::types::{Boot, Mono, NodeId, Partition, RoundNumber, Wall};
 use crate::protocol::model::expiry::TimeRange;
 use crate::protocol::model::op::{Failure, Outcome, Put, Reason, Receipt};
 use crate::protocol::model::quorum::{Consistency, QuorumKind};

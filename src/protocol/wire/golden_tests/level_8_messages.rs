@@ -1,9 +1,9 @@
 //! Samples of what release 0.2.0 has added: cutoffs, default quorums, listings, snapshots and closed units.
 
 use bytes::Bytes;
+use coterie_base::{Mono, RoundNumber, Stamp, Wall};
 
 use super::first_messages::{CALL, PARTITION, key, record, siblings};
-use crate::base::types::{Mono, RoundNumber, Stamp, Wall};
 use crate::protocol::model::names::{Listing, Name, NamePage};
 use crate::protocol::model::op::Outcome;
 use crate::protocol::model::quorum::QuorumKind;

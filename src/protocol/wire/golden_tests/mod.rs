@@ -11,11 +11,11 @@ mod register_messages;
 use std::fmt::Debug;
 
 use bytes::Bytes;
+use coterie_base::{ClusterId, CommitNumber, NodeId, TraceContext};
 
 pub(crate) use self::first_messages::{PARTITION, key};
 use self::first_messages::{name, record, record_of, siblings};
 use super::message::{Body, Header, Packet, PeerMessage, PlacementTag};
-use crate::base::types::{ClusterId, CommitNumber, NodeId, TraceContext};
 use crate::protocol::model::context::Context;
 use crate::protocol::model::record::{Record, Sealed, VersionVector};
 use crate::protocol::ring::placement::{Member, Placement};

@@ -1,8 +1,8 @@
 //! Samples of the messages of register partitions.
 
 use bytes::Bytes;
+use coterie_base::{Boot, Mono, NodeId, Partition, RoundNumber, Stamp, Wall};
 
-use crate::base::types::{Boot, Mono, NodeId, Partition, RoundNumber, Stamp, Wall};
 use crate::protocol::model::expiry::TimeRange;
 use crate::protocol::model::record::Sealed;
 use crate::protocol::model::register::{

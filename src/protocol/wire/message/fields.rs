@@ -1,6 +1,7 @@
 //! Encodings of the fields that several messages share.
 
-use crate::base::types::{Key, NodeId, Wall};
+use coterie_base::{Key, NodeId, Wall};
+
 use crate::protocol::model::expiry::TimeRange;
 use crate::protocol::model::record::Sealed;
 use crate::protocol::model::register::RegisterKey;

@@ -1,7 +1,8 @@
 //! The messages with which nodes measure each other's response time.
 
+use coterie_base::{Boot, Mono, NodeId};
+
 use super::fields::{decode_nodes, encode_nodes, list};
-use crate::base::types::{Boot, Mono, NodeId};
 use crate::protocol::wire::codec::{DecodeError, Reader, Write};
 
 #[derive(Clone, Debug, PartialEq, Eq)]

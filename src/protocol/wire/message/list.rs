@@ -1,7 +1,8 @@
 //! The messages of listings. The partition in their header names the key space and the lane.
 
+use coterie_base::Partition;
+
 use super::fields::{decode_key, list, option};
-use crate::base::types::Partition;
 use crate::protocol::model::names::{Listing, Name, NamePage, PartitionSet};
 use crate::protocol::wire::codec::{DecodeError, Reader, Write};
 

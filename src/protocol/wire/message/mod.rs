@@ -42,6 +42,7 @@ mod sync;
 mod wire;
 
 use bytes::Bytes;
+use coterie_base::{Boot, Dot, Key, Mono, NodeName, Partition, RecordHash, RoundNumber};
 
 pub(crate) use self::heartbeat::{Gossip, Heartbeat, Pong, Report};
 pub use self::list::ListAnswer;
@@ -61,7 +62,6 @@ pub(crate) use self::sessions::{Lanes, OpenSessions, Sessions};
 pub use self::sync::{SyncAnswer, SyncAsk, SyncDifference, SyncRange};
 use super::allowance::Allowance;
 use super::codec::DecodeError;
-use crate::base::types::{Boot, Dot, Key, Mono, NodeName, Partition, RecordHash, RoundNumber};
 use crate::protocol::model::op::{Outcome, Put};
 use crate::protocol::model::quorum::{Consistency, QuorumKind};
 use crate::protocol::model::record::{Content, Record, Sealed, Sibling, VersionVector};

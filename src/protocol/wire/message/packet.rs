@@ -1,11 +1,11 @@
 //! Packets: all that one node sends to another.
 
 use bytes::Bytes;
+use coterie_base::{CommitNumber, NodeId, Partition, TraceContext};
 
 use super::fields::option;
 use super::wire::{decode_data, encode_data};
 use super::{FORMAT, PeerMessage, PlacementTag};
-use crate::base::types::{CommitNumber, NodeId, Partition, TraceContext};
 use crate::protocol::wire::codec::{DecodeError, Reader, Write};
 
 const CONTROL: u8 = 0;

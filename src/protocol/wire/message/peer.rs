@@ -1,5 +1,7 @@
 //! The messages between workers.
 
+use coterie_base::{RoundNumber, Wall};
+
 use super::heartbeat::Heartbeat;
 use super::register::RegisterMessage;
 use super::relay::GcBatch;
@@ -10,7 +12,6 @@ use super::{
     ReadAnswer, ReadRequest, RoundMessage, ScanAnswer, ScanRequest, SearchAnswer, SearchAsk,
     Session, SyncAnswer, SyncAsk, WriteAnswer, WriteRequest,
 };
-use crate::base::types::{RoundNumber, Wall};
 use crate::protocol::model::expiry::TimeRange;
 use crate::protocol::model::record::Sealed;
 use crate::protocol::model::scan::RangeScan;

@@ -1,7 +1,8 @@
 //! The encodings of claims and places.
 
+use coterie_base::{NodeId, Partition};
+
 use super::fields::decode_register_key;
-use crate::base::types::{NodeId, Partition};
 use crate::protocol::model::register::{Access, Claim, Place, PlaceId, Reservation};
 use crate::protocol::wire::codec::{DecodeError, Reader, Write};
 

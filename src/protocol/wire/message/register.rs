@@ -9,6 +9,8 @@
 //!      │◀───────────── Reply │◀──────────────────────── Vote │
 //! ```
 
+use coterie_base::{Mono, NodeId, RoundNumber, Stamp};
+
 use super::fields::{
     decode_key, decode_register_key, decode_sealed, encode_sealed, list, option, tag_with_time,
     time_if,
@@ -21,7 +23,6 @@ use super::places::{
 };
 use super::scan::{decode_range, encode_range};
 use super::{CallId, PlacementTag};
-use crate::base::types::{Mono, NodeId, RoundNumber, Stamp};
 use crate::protocol::model::expiry::TimeRange;
 use crate::protocol::model::record::Sealed;
 use crate::protocol::model::register::{

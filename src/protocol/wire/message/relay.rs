@@ -6,9 +6,10 @@
 //!   driver ◀─ Confirmed{members} ──── relay ◀─ Confirm ─── each member
 //! ```
 
+use coterie_base::{LANES, NodeId, Partition, RoundNumber};
+
 use super::PlacementTag;
 use super::fields::{decode_nodes, encode_nodes, list};
-use crate::base::types::{LANES, NodeId, Partition, RoundNumber};
 use crate::protocol::model::rounds::CutId;
 use crate::protocol::wire::codec::{DecodeError, Reader, Write};
 

@@ -24,7 +24,8 @@
 //! Each may be lost, repeated or late: a question is asked again until it is answered, and what is
 //! over is answered as it was.
 
-use crate::base::types::{Partition, RoundNumber};
+use coterie_base::{Partition, RoundNumber};
+
 use crate::protocol::model::rounds::{CUT_ENTRIES_MAX, Cut, CutId, Missed};
 use crate::protocol::wire::codec::{DecodeError, Reader, Write};
 

@@ -1,10 +1,10 @@
 //! The messages of prefix scans and of queries.
 
 use bytes::Bytes;
+use coterie_base::{KEY_BYTES_MAX, Partition};
 
 use super::CallId;
 use super::fields::{list, option};
-use crate::base::types::{KEY_BYTES_MAX, Partition};
 use crate::protocol::model::scan::{Direction, RangeScan, ScanFilter};
 use crate::protocol::wire::allowance::Allowance;
 use crate::protocol::wire::codec::{DecodeError, Reader, Write};

@@ -11,9 +11,10 @@
 //!     │◀─ Records{hashes in the snapshot, diff}  │
 //! ```
 
+use coterie_base::{Key, RecordHash, RoundNumber};
+
 use super::fields::{decode_key, list, option};
 use super::sync::{SyncDifference, decode_difference, encode_difference};
-use crate::base::types::{Key, RecordHash, RoundNumber};
 use crate::protocol::model::tree::{LeafSet, Tree};
 use crate::protocol::wire::codec::{DecodeError, Reader, Write};
 

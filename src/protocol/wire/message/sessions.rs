@@ -1,8 +1,9 @@
 //! The messages that open the forwarding sessions of many lanes at once.
 
+use coterie_base::{Boot, LANES, Mono};
+
 use super::Session;
 use super::fields::{decode_time, encode_time, list};
-use crate::base::types::{Boot, LANES, Mono};
 use crate::protocol::model::expiry::TimeRange;
 use crate::protocol::wire::codec::{DecodeError, Reader, Write};
 

@@ -16,11 +16,11 @@
 //! at any point. Everything that can be long comes in pages.
 
 use bytes::Bytes;
+use coterie_base::{Key, Partition, RecordHash, RoundNumber};
 
 use super::fields::{
     decode_key, decode_records, decode_sealed, encode_records, encode_sealed, list, option,
 };
-use crate::base::types::{Key, Partition, RecordHash, RoundNumber};
 use crate::protocol::model::record::Sealed;
 use crate::protocol::model::tree::{LeafSet, Tree};
 use crate::protocol::wire::codec::{DecodeError, Reader, Write};

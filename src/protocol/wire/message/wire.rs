@@ -3,6 +3,10 @@
 //! Some messages have several tags, because a release added a field with a new tag. The encoder picks the tag from the
 //! fields, so that a message which does not use the field keeps its older bytes.
 
+use coterie_base::{
+    Actor, Boot, Dot, Mono, NodeName, RecordHash, RequestId, RoundNumber, Stamp, Wall,
+};
+
 use super::fields::{
     decode_key, decode_records, decode_sealed, encode_records, encode_sealed, encode_time, list,
     option, tag_with_time, time_if,
@@ -20,9 +24,6 @@ use super::{
     PartialSibling, PeerMessage, RangeRequest, ReadAnswer, ReadRequest, Refusal, RoundMessage,
     ScanAnswer, ScanRequest, SearchAnswer, SearchAsk, Session, SyncAnswer, WriteAnswer,
     WriteRequest, sync,
-};
-use crate::base::types::{
-    Actor, Boot, Dot, Mono, NodeName, RecordHash, RequestId, RoundNumber, Stamp, Wall,
 };
 use crate::protocol::model::context::ContextError;
 use crate::protocol::model::expiry::TimeRange;

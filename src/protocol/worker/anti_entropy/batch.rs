@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use coterie_base::{NodeId, Partition, RoundNumber, SmallMap};
+
 use super::page::Received;
 use super::room::{Intake, intake};
-use crate::base::collections::SmallMap;
-use crate::base::types::{NodeId, Partition, RoundNumber};
 use crate::protocol::wire::message::{CallId, PeerMessage, SyncAnswer};
 use crate::protocol::worker::continuation::{BatchId, Incoming, RecordId, SessionId, Task, Waiter};
 use crate::protocol::worker::services::Context;

@@ -10,11 +10,11 @@
 
 use std::collections::BTreeMap;
 
+use coterie_base::{Mono, NodeId, Partition, SmallMap, SmallSet};
+
 use super::referrals::Referrals;
 use super::schedule::Schedule;
 use super::trees::MerkleTrees;
-use crate::base::collections::{SmallMap, SmallSet};
-use crate::base::types::{Mono, NodeId, Partition};
 use crate::protocol::step::Reach;
 use crate::protocol::worker::continuation::{Goal, Timer};
 use crate::protocol::worker::services::{Context, Env};

@@ -6,10 +6,9 @@
 use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
+use coterie_base::{ColdSort as _, Mono, Partition};
 use rustc_hash::FxHashMap;
 
-use crate::base::collections::ColdSort as _;
-use crate::base::types::{Mono, Partition};
 use crate::protocol::step::{Change, Page, ReadFailed, Space};
 use crate::protocol::stored::change_log::{ChangeLogEntry, Position, Slot, Stream};
 use crate::protocol::worker::continuation::{Reading, RecordId, Timer, Waiter};

@@ -3,10 +3,10 @@
 //! Pages share a stream with requests. Without this limit, large records would queue there until calls
 //! time out, and every retry would lengthen the queue.
 
+use coterie_base::NodeId;
 use rustc_hash::FxHashMap;
 
 use super::width::SESSIONS_MIN;
-use crate::base::types::NodeId;
 
 /// A slower answer takes one page from the limit, and a faster one adds one. In microseconds.
 const LATE: u64 = 1_000_000;

@@ -45,6 +45,7 @@ mod walk;
 mod width;
 
 use bytes::Bytes;
+use coterie_base::{NodeId, Partition, SmallMap, SmallSet};
 
 use self::batch::{Batches, Owner};
 use self::catch_up::CatchUp;
@@ -68,8 +69,6 @@ use super::continuation::{
     BatchId, Goal, Purpose, Reading, ServedKey, ServedPage, SessionId, Signal, Timer,
 };
 use super::services::{BACKGROUND_TIMEOUT, Context};
-use crate::base::collections::{SmallMap, SmallSet};
-use crate::base::types::{NodeId, Partition};
 use crate::protocol::step::{Page, ReadFailed};
 use crate::protocol::wire::message::{
     CallId, PeerMessage, SearchAnswer, SearchAsk, SyncAnswer, SyncAsk,

@@ -1,6 +1,7 @@
 //! The partitions that this node and one peer both replicate.
 
-use crate::base::types::{LANES, NodeId, Partition};
+use coterie_base::{LANES, NodeId, Partition};
+
 use crate::protocol::ring::placement::{LIVE_MAX, Version, View};
 
 /// The overlap with one peer under one view.

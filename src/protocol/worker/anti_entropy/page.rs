@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use coterie_base::{Key, NodeId, Partition, RecordHash, RoundNumber};
 
-use crate::base::types::{Key, NodeId, Partition, RecordHash, RoundNumber};
 use crate::protocol::model::record::{Outline, Record, Sealed};
 use crate::protocol::model::tree::leaf_of;
 use crate::protocol::step::Page;

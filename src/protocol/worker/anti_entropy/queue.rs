@@ -11,7 +11,8 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 
-use crate::base::types::{LANES, NodeId, Partition};
+use coterie_base::{LANES, NodeId, Partition};
+
 use crate::protocol::worker::continuation::Goal;
 
 /// A goal and a peer.

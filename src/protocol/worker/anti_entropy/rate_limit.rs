@@ -8,7 +8,8 @@
 //! all CPU time within the rate. That *overhead* is limited too. It is fixed for each record and
 //! partition, so a transfer finishes under any load.
 
-use crate::base::types::Mono;
+use coterie_base::Mono;
+
 use crate::protocol::worker::continuation::Goal;
 use crate::protocol::worker::services::Env;
 
@@ -77,8 +78,9 @@ impl RateLimit {
 
 #[cfg(test)]
 mod tests {
+    use coterie_base::Partition;
+
     use super::*;
-    use crate::base::types::Partition;
     use crate::protocol::worker::services::Context;
 
     const TRANSFER: Goal = Goal::Transfer(Partition(1));

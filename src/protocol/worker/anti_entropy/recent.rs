@@ -6,9 +6,9 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use coterie_base::{Key, Partition, RecordHash};
 use rustc_hash::FxHashMap;
 
-use crate::base::types::{Key, Partition, RecordHash};
 use crate::protocol::model::tree::{LeafSet, leaf_of_bytes};
 use crate::protocol::wire::message::Cursor;
 

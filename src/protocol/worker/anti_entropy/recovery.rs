@@ -6,11 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use coterie_base::Partition;
 
 use super::checkpoint::OldStream;
 use super::recent::RecentKeys;
 use super::saved_tree::{Summary, TREE_PREFIX};
-use crate::base::types::Partition;
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::step::Page;
 use crate::protocol::stored::change_log::{ChangeLogEntry, LOG_PREFIX, Position, Slot, Stream};

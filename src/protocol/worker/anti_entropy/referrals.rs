@@ -4,7 +4,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::base::types::{NodeId, Partition};
+use coterie_base::{NodeId, Partition};
+
 use crate::protocol::wire::message::{PeerMessage, SyncAsk};
 use crate::protocol::worker::continuation::Purpose;
 use crate::protocol::worker::services::{Context, Env};

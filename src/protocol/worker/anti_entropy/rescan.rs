@@ -11,11 +11,11 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
+use coterie_base::{Key, Mono, Partition, RecordHash, Wall};
 
 use super::page::{Held, LocalPage};
 use super::rate_limit::duration;
 use super::saved_tree::{Indexed, Summary};
-use crate::base::types::{Key, Mono, Partition, RecordHash, Wall};
 use crate::protocol::model::names::is_listed;
 use crate::protocol::model::tree::Tree;
 use crate::protocol::step::{Page, ReadFailed, Space};

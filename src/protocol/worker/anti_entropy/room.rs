@@ -1,6 +1,7 @@
 //! What a new replica does with the records of a partition when its disk is short of space.
 
-use crate::base::types::Partition;
+use coterie_base::Partition;
+
 use crate::protocol::worker::services::Context;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,8 +6,8 @@
 //! ```
 
 use bytes::{BufMut, Bytes, BytesMut};
+use coterie_base::{Partition, Wall};
 
-use crate::base::types::{Partition, Wall};
 use crate::protocol::model::tree::Tree;
 use crate::protocol::step::{Change, Space};
 use crate::protocol::stored::change_log::Position;

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use coterie_base::{LANES, NodeId, Partition};
+
 use super::overlap::Overlap;
 use super::queue::Queue;
 use super::width::Width;
-use crate::base::types::{LANES, NodeId, Partition};
 use crate::protocol::worker::continuation::{Goal, Signal, Timer};
 use crate::protocol::worker::services::Context;
 

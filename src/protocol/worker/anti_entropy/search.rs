@@ -8,11 +8,11 @@
 //! Invariant: a leaf that has become equal differed only in keys that were exchanged. The trees prove
 //! this, whatever the lists say. A write in flight is among the newest changes, so it costs one read.
 
+use coterie_base::{Key, Partition, RecordHash, RoundNumber};
 use rustc_hash::FxHashSet;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::recent::RecentKeys;
-use crate::base::types::{Key, Partition, RecordHash, RoundNumber};
 use crate::protocol::model::tree::{LeafSet, Tree, leaf_of};
 use crate::protocol::wire::message::{Cursor, KeyList, SearchAsk};
 

@@ -2,13 +2,13 @@
 //! and merges the records that it pushes. No state is kept between requests.
 
 use bytes::Bytes;
+use coterie_base::{Key, LANES, NodeId, Partition, RoundNumber};
 
 use super::batch::{Batch, Batches, Owner};
 use super::overlap::Overlap;
 use super::page::{LocalPage, NeedsValues, PAGE_BYTES, open_records, reject};
 use super::room::{Intake, intake};
 use super::trees::MerkleTrees;
-use crate::base::types::{Key, LANES, NodeId, Partition, RoundNumber};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::record::Sealed;
 use crate::protocol::model::tree::{LeafSet, fold};

@@ -17,6 +17,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use coterie_base::{InsertAll as _, Key, Mono, NodeId, Partition};
 
 use super::batch::Batch;
 use super::congestion::Congestion;
@@ -27,8 +28,6 @@ use super::schedule::Schedule;
 use super::search::Search;
 use super::trees::MerkleTrees;
 use super::walk::{Walk, bytes_of};
-use crate::base::collections::InsertAll as _;
-use crate::base::types::{Key, Mono, NodeId, Partition};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::tree::{LeafSet, Tree, fold};
 use crate::protocol::step::{Page, ReadFailed, Space};

@@ -21,6 +21,7 @@ use std::cell::OnceCell;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
+use coterie_base::{ColdSort as _, Key, MemoryPart, NodeId, Partition, RecordHash, Wall};
 use rustc_hash::FxHashMap;
 
 use super::checkpoint::{ChangeLog, Save};
@@ -28,9 +29,6 @@ use super::recent::RecentKeys;
 use super::recovery::Recovery;
 use super::rescan::{Completed, RescanReason, Rescans};
 use super::saved_tree::{DIRTY_PREFIX, Indexed, Summary, delete_saved, dirty_marker};
-use crate::base::collections::ColdSort as _;
-use crate::base::memory_part::MemoryPart;
-use crate::base::types::{Key, NodeId, Partition, RecordHash, Wall};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::names::PartitionSet;
 use crate::protocol::model::tree::{Tree, delta};

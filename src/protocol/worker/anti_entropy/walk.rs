@@ -2,10 +2,10 @@
 //! starts with a [`Search`] if it can, and reads all keys only for the leaves that are left then.
 
 use bytes::Bytes;
+use coterie_base::{Key, Partition, RoundNumber};
 
 use super::page::{Held, LocalPage, NeedsValues, PAGE_BYTES, Received};
 use super::search::Search;
-use crate::base::types::{Key, Partition, RoundNumber};
 use crate::protocol::model::record::Sealed;
 use crate::protocol::model::tree::{LeafSet, leaf_of};
 use crate::protocol::wire::message::{SyncDifference, SyncRange};
@@ -176,8 +176,9 @@ pub fn bytes_of<'a>(records: impl IntoIterator<Item = &'a (Key, Sealed)>) -> usi
 
 #[cfg(test)]
 mod tests {
+    use coterie_base::{Actor, Dot, Stamp};
+
     use super::*;
-    use crate::base::types::{Actor, Dot, Stamp};
     use crate::protocol::model::record::{Content, Record, Sibling, VersionVector};
 
     fn key(text: &'static str) -> Key {

@@ -3,8 +3,9 @@
 //! Every partition that is finished with a distant peer adds a session. Late steps, refusals and
 //! records that are larger than a page take sessions away.
 
+use coterie_base::{Mono, NodeId};
+
 use super::page::PAGE_BYTES;
-use crate::base::types::{Mono, NodeId};
 use crate::protocol::window::{CongestionWindow, PENALTY};
 use crate::protocol::worker::continuation::Signal;
 use crate::protocol::worker::services::Context;

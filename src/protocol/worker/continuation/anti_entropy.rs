@@ -1,7 +1,8 @@
 //! The state that anti-entropy leaves with a timer, a read, a commit or a call.
 
+use coterie_base::{Key, Partition, RecordHash, RoundNumber};
+
 use super::ids::RecordId;
-use crate::base::types::{Key, Partition, RecordHash, RoundNumber};
 use crate::protocol::wire::message::{CallId, Cursor, SyncRange};
 use crate::protocol::worker::interface::Sender;
 

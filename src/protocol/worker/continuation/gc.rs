@@ -1,8 +1,8 @@
 //! The state that tombstone GC leaves with a timer, a read or a commit.
 
 use bytes::Bytes;
+use coterie_base::{Key, NodeId, Partition, RoundNumber, Wall};
 
-use crate::base::types::{Key, NodeId, Partition, RoundNumber, Wall};
 use crate::protocol::model::rounds::Rounds;
 use crate::protocol::wire::message::RoundMessage;
 

@@ -1,8 +1,8 @@
 //! Identifiers that services and components share.
 
 use bytes::{BufMut, Bytes, BytesMut};
+use coterie_base::{Key, NodeName, Partition};
 
-use crate::base::types::{Key, NodeName, Partition};
 pub(crate) use crate::protocol::model::record::stored_hash;
 use crate::protocol::model::record::{Outline, Record, Sealed, is_newer_format};
 use crate::protocol::step::Space;

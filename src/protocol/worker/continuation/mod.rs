@@ -11,15 +11,14 @@ mod replica;
 
 use std::sync::Arc;
 
+use coterie_base::{Key, NodeId, NodeName, Partition, RecordHash, RoundNumber, TraceContext, Wall};
+
 pub use self::anti_entropy::*;
 pub use self::gc::*;
 pub use self::ids::*;
 pub use self::registers::*;
 pub use self::replica::*;
 pub use super::interface::Sender;
-use crate::base::types::{
-    Key, NodeId, NodeName, Partition, RecordHash, RoundNumber, TraceContext, Wall,
-};
 use crate::protocol::model::record::{Record, Sealed};
 use crate::protocol::model::rounds::Ghosts;
 use crate::protocol::step::Ticket;

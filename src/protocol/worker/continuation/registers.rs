@@ -1,7 +1,8 @@
 //! The state that the register protocol leaves with a timer, a read or a commit.
 
+use coterie_base::Partition;
+
 use super::ids::OpId;
-use crate::base::types::Partition;
 use crate::protocol::model::register::{Ballot, RegisterKey};
 use crate::protocol::step::Ticket;
 use crate::protocol::wire::message::{CallId, Grant, Question};

@@ -1,7 +1,8 @@
 //! Requests from peers that wait for the local store.
 
+use coterie_base::{Partition, RoundNumber};
+
 use super::ids::{CacheVersion, OpId, RecordId};
-use crate::base::types::{Partition, RoundNumber};
 use crate::protocol::model::names::PartitionSet;
 use crate::protocol::model::record::Record;
 use crate::protocol::model::record::digest::Digest;

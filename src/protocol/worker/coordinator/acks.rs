@@ -11,10 +11,9 @@
 use std::ops::{Index, IndexMut};
 use std::sync::Arc;
 
+use coterie_base::{NodeId, NodeName, SmallSet};
 use smallvec::SmallVec;
 
-use crate::base::collections::SmallSet;
-use crate::base::types::{NodeId, NodeName};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::quorum::{Consistency, QuorumKind, Tally};
 use crate::protocol::ring::placement::Versions;

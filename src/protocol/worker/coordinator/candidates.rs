@@ -2,9 +2,9 @@
 //!
 //! In a sloppy read, a fallback that stores a hint answers for an unreachable replica.
 
+use coterie_base::{Key, NodeId};
 use smallvec::SmallVec;
 
-use crate::base::types::{Key, NodeId};
 use crate::protocol::model::quorum::QuorumKind;
 use crate::protocol::worker::services::{Context, Prefer, Route};
 

@@ -25,14 +25,14 @@
 //! the first attempt has expired. No attempt therefore starts after the client has its answer, or after the client's
 //! deadline.
 
+use coterie_base::clock_rate::least_elapsed;
+use coterie_base::{Key, Mono, NodeId, Partition, TraceContext};
 use rustc_hash::FxHashMap;
 
 use super::origin::Origin;
 use super::requests::Coordinator;
 use super::timing::{SILENCE_MAX, forwarded_deadline, silence_ends};
 use super::write::ClientWrite;
-use crate::base::clock_rate::least_elapsed;
-use crate::base::types::{Key, Mono, NodeId, Partition, TraceContext};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::op::{Action, Failure, Op, Outcome, Reason};
 use crate::protocol::model::quorum::{Consistency, QuorumKind};

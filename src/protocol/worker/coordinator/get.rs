@@ -8,12 +8,13 @@
 
 use std::sync::Arc;
 
+use coterie_base::{Key, Mono, NodeId, RoundNumber, TraceContext};
+
 use super::acks::WriteProgress;
 use super::origin::Origin;
 use super::quorum_read::{QuorumRead, ReadProgress};
 use super::replication::{Replication, ReplicationPlan};
 use super::timing::{RequestTimer, SILENCE_MAX, Status, silence_ends};
-use crate::base::types::{Key, Mono, NodeId, RoundNumber, TraceContext};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::op::{Failure, Op, Outcome, ReadOutcome, Reason, VisibleSibling};
 use crate::protocol::model::quorum::{Consistency, QuorumKind};

@@ -9,8 +9,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::base::collections::SmallMap;
-use crate::base::types::{LANES, Mono, NodeId, Partition};
+use coterie_base::{LANES, Mono, NodeId, Partition, SmallMap};
+
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::names::{Listing, NamePage, NameQuery, PartitionSet};
 use crate::protocol::model::scan::RangeScan;

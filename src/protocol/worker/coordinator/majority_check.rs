@@ -5,8 +5,9 @@
 //! key finds it. Without either majority, the write fails, unless it is sloppy. A sloppy write waits
 //! for them for a bounded time, and then succeeds as *unchecked*.
 
+use coterie_base::{Key, Mono};
+
 use super::timing::{SILENCE_MAX, silence_ends};
-use crate::base::types::{Key, Mono};
 use crate::protocol::model::quorum::majority;
 use crate::protocol::worker::services::{Context, Route};
 

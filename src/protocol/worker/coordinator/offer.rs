@@ -14,10 +14,11 @@
 //! In the last case a peer may store the offer. The write keeps that record if the read shows it, or
 //! shows nothing new. Otherwise a checked write supersedes the offer, which then cannot surface later.
 
+use coterie_base::{Mono, RoundNumber};
+
 use super::majority_check::MajorityCheck;
 use super::time_check;
 use super::write::{Applied, ClientWrite, DotKind};
-use crate::base::types::{Mono, RoundNumber};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::quorum::Consistency;
 use crate::protocol::model::record::Record;

@@ -1,6 +1,7 @@
 //! Sending the outcome of a request to its client, or to the peer that forwarded it.
 
-use crate::base::types::{NodeId, Partition};
+use coterie_base::{NodeId, Partition};
+
 use crate::protocol::model::op::{Failure, Outcome, Reason};
 use crate::protocol::step::Ticket;
 use crate::protocol::wire::allowance::{Allowance, Oversized};

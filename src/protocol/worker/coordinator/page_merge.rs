@@ -3,7 +3,8 @@
 //! The merged page ends where the shortest unfinished page ends, so every key in it reflects all of
 //! them. Copies are compared in their stored form, and only one of equal copies is decoded.
 
-use crate::base::types::{Key, NodeId, Partition};
+use coterie_base::{Key, NodeId, Partition};
+
 use crate::protocol::model::record::{Record, Sealed};
 use crate::protocol::model::scan::Direction;
 use crate::protocol::step::MergedPage;
@@ -89,9 +90,9 @@ fn merge_copies<'a>(
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use coterie_base::{Actor, Dot, Stamp};
 
     use super::*;
-    use crate::base::types::{Actor, Dot, Stamp};
     use crate::protocol::model::record::{Content, Sibling, VersionVector};
 
     const PARTITION: Partition = Partition(3);

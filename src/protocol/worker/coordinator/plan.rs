@@ -9,10 +9,11 @@
 //! | has no complete local copy | `Read` | whatever answers at once |
 //! | is any other | `Apply` | a majority, if its context is ahead of the local copy |
 
+use coterie_base::Mono;
+
 use super::majority_check::majority_read_due;
 use super::offer::offer_due;
 use super::write::ClientWrite;
-use crate::base::types::Mono;
 use crate::protocol::model::quorum::{Consistency, QuorumKind};
 use crate::protocol::model::record::{Record, VersionVector};
 use crate::protocol::ring::zones::MinZones;

@@ -9,9 +9,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use coterie_base::{Mono, NodeId, Partition, SmallMap};
 
-use crate::base::collections::SmallMap;
-use crate::base::types::{Mono, NodeId, Partition};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::quorum::Consistency;
 use crate::protocol::model::scan::ProbeQuery;

@@ -18,6 +18,8 @@
 use std::mem;
 use std::sync::Arc;
 
+use coterie_base::{Dot, Key, Mono, NodeId, RoundNumber};
+
 use super::acks::WriteProgress;
 use super::findings::{Findings, Known};
 use super::majority_check::MajorityCheck;
@@ -29,7 +31,6 @@ use super::replication::{Replication, ReplicationPlan};
 use super::time_check;
 use super::timing::{RequestTimer, SILENCE_MAX, Status, silence_ends};
 use super::write::{Applied, ClientWrite};
-use crate::base::types::{Dot, Key, Mono, NodeId, RoundNumber};
 use crate::protocol::model::op::{Failure, Outcome, Reason, Receipt};
 use crate::protocol::model::quorum::{Consistency, QuorumKind};
 use crate::protocol::model::record::Record;

@@ -14,11 +14,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use coterie_base::{Key, Mono, NodeId, NodeName, RoundNumber, TraceContext};
 use smallvec::SmallVec;
 
 use super::candidates::{Candidate, Candidates, candidates};
 use super::timing::SILENCE_MAX;
-use crate::base::types::{Key, Mono, NodeId, NodeName, RoundNumber, TraceContext};
 use crate::protocol::model::op::{Failure, Reason};
 use crate::protocol::model::quorum::{Consistency, QuorumKind, Tally, majority};
 use crate::protocol::model::record::digest::Digest;

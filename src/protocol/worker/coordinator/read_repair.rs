@@ -3,8 +3,9 @@
 
 use std::collections::BTreeSet;
 
+use coterie_base::{Key, NodeId};
+
 use super::quorum_read::QuorumRead;
-use crate::base::types::{Key, NodeId};
 use crate::protocol::worker::continuation::{Incoming, Purpose, RecordId, Task, Waiter};
 use crate::protocol::worker::services::{Context, write_message};
 

@@ -30,10 +30,11 @@
 use std::mem;
 use std::sync::Arc;
 
+use coterie_base::{Key, Mono, NodeId, RecordHash, RoundNumber, TraceContext};
+
 use super::acks::{Acks, Ask, AskState, WriteProgress};
 use super::origin::Origin;
 use super::timing::{SILENCE_MAX, silence_ends};
-use crate::base::types::{Key, Mono, NodeId, RecordHash, RoundNumber, TraceContext};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::op::{Failure, Outcome, Reason};
 use crate::protocol::model::quorum::{Consistency, QuorumKind};

@@ -7,6 +7,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use coterie_base::{ColdSort as _, Key, Mono, NodeId, Partition, RoundNumber, TraceContext};
 use rustc_hash::FxHashMap;
 
 use super::get::GetRequest;
@@ -20,8 +21,6 @@ use super::replication::Replication;
 use super::scan::PageScan;
 use super::timing::Status;
 use super::write::ClientWrite;
-use crate::base::collections::ColdSort as _;
-use crate::base::types::{Key, Mono, NodeId, Partition, RoundNumber, TraceContext};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::op::{Failure, Op, Outcome, Reason};
 use crate::protocol::model::query::RangeQuery;

@@ -9,10 +9,10 @@
 
 use std::sync::Arc;
 
+use coterie_base::{ColdSort as _, Key, Mono, NodeId, Partition, RoundNumber};
+
 use super::page_merge::{Corrupt, ReplicaPage, common_end, is_well_formed, merge_pages};
 use super::timing::{RequestTimer, Status};
-use crate::base::collections::ColdSort as _;
-use crate::base::types::{Key, Mono, NodeId, Partition, RoundNumber};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::op::{Failure, Reason};
 use crate::protocol::model::query::RangeQuery;

@@ -3,9 +3,9 @@
 use std::assert_matches;
 
 use bytes::Bytes;
+use coterie_base::{Key, NodeId};
 
 use super::{Coordinator, Forwarder, Origin};
-use crate::base::types::{Key, NodeId};
 use crate::protocol::model::op::{Action, Op, Outcome, Put, Reason};
 use crate::protocol::model::quorum::Consistency;
 use crate::protocol::model::record::Record;

@@ -3,8 +3,9 @@
 //! The answer carries the peer's time, so a coordinator whose machine was paused counts the TTL from
 //! the right time. Most writes get that answer from their majority read. The others ask here.
 
+use coterie_base::NodeId;
+
 use super::write::ClientWrite;
-use crate::base::types::NodeId;
 use crate::protocol::model::op::Failure;
 use crate::protocol::wire::message::{PeerMessage, ReadRequest};
 use crate::protocol::worker::continuation::{OpId, Purpose};

@@ -1,6 +1,7 @@
 //! The lifetime of a request: its timer, its deadline and how long it waits for a silent node.
 
-use crate::base::types::Mono;
+use coterie_base::Mono;
+
 use crate::protocol::timers::TimerKey;
 use crate::protocol::worker::continuation::{OpId, Timer};
 use crate::protocol::worker::services::Env;

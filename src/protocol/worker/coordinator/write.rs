@@ -3,8 +3,9 @@
 //! A write gets one dot. It gets a second only to supersede its own offer. A retry that finds its first attempt reuses
 //! that attempt's dot.
 
+use coterie_base::{Actor, Dot, Key, Mono, Stamp, TraceContext, Wall};
+
 use super::majority_check::MajorityCheck;
-use crate::base::types::{Actor, Dot, Key, Mono, Stamp, TraceContext, Wall};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::context::ContextError;
 use crate::protocol::model::op::{Failure, Put, Reason};

@@ -6,7 +6,8 @@
 
 use std::collections::VecDeque;
 
-use crate::base::types::{Mono, Now, Partition};
+use coterie_base::{Mono, Now, Partition};
+
 use crate::protocol::model::expiry::ExpiryClock;
 use crate::protocol::model::op::Action;
 use crate::protocol::wire::message::{PeerMessage, RegisterMessage};

@@ -1,7 +1,8 @@
 //! Routes messages from peers, and the failures of calls to them.
 
+use coterie_base::{NodeId, Partition};
+
 use super::Worker;
-use crate::base::types::{NodeId, Partition};
 use crate::protocol::step::Reach;
 use crate::protocol::wire::allowance::Allowance;
 use crate::protocol::wire::message::{

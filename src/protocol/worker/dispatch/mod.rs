@@ -17,6 +17,7 @@ mod views;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use coterie_base::{Mono, Now};
 
 use self::clock_gate::ClockGate;
 use super::anti_entropy::{AntiEntropy, MerkleTrees};
@@ -32,7 +33,6 @@ use super::replica::{self, Replica};
 use super::services::{Context, WorkerOptions};
 use super::slow_nodes::SlowNodes;
 use super::tombstone_gc::{self, QuarantineOutcome, TombstoneGc};
-use crate::base::types::{Mono, Now};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::register::Interpreter;
 use crate::protocol::ring::placement::View;

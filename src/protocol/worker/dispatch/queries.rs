@@ -3,11 +3,9 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use coterie_base::{InsertAll as _, Key, MemoryPart, NodeName, Partition, RoundNumber, SmallSet};
 
 use super::Worker;
-use crate::base::collections::{InsertAll as _, SmallSet};
-use crate::base::memory_part::MemoryPart;
-use crate::base::types::{Key, NodeName, Partition, RoundNumber};
 use crate::protocol::model::tree::Tree;
 use crate::protocol::step::{RepairReport, Stats};
 use crate::protocol::worker::anti_entropy::{MerkleTrees, ReplicaLag};

@@ -1,7 +1,8 @@
 //! Routes the messages of scans. Listings also need the trees, which know where the name index is complete.
 
+use coterie_base::{Mono, Partition};
+
 use super::Worker;
-use crate::base::types::{Mono, Partition};
 use crate::protocol::model::names::NameQuery;
 use crate::protocol::model::scan::RangeScan;
 use crate::protocol::step::{Page, ReadFailed, Ticket};

@@ -1,7 +1,8 @@
 //! Issues and receives forwarding sessions, of one lane or of many at once, in either key space.
 
+use coterie_base::{NodeId, Partition};
+
 use super::Worker;
-use crate::base::types::{NodeId, Partition};
 use crate::protocol::wire::message::{OpenSession, OpenSessions, PeerMessage, Session, Sessions};
 use crate::protocol::worker::services::lane_in;
 

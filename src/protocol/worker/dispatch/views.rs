@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use coterie_base::{NodeId, NodeName};
+
 use super::Worker;
-use crate::base::types::{NodeId, NodeName};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::ring::placement::{Version, View};
 use crate::protocol::step::Reach;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::base::collections::SmallMap;
-use crate::base::types::{Mono, NodeId, NodeName, Partition, RecordHash};
+use coterie_base::{Mono, NodeId, NodeName, Partition, RecordHash, SmallMap};
+
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::quorum::majority;
 use crate::protocol::model::record::Sealed;

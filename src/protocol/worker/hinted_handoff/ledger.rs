@@ -1,7 +1,6 @@
 //! The number and size of the hints that are stored or queued for commit, by target.
 
-use crate::base::collections::{SmallMap, SmallSet};
-use crate::base::types::NodeName;
+use coterie_base::{NodeName, SmallMap, SmallSet};
 
 /// A number of hints and their total size.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

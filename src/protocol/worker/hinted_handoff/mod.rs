@@ -17,6 +17,7 @@ mod replay;
 mod transfer;
 
 use bytes::Bytes;
+use coterie_base::{NodeId, NodeName, Partition, SmallMap, SmallSet};
 
 use self::delivery::{Answer, Deliveries, Delivery};
 use self::ledger::{Ledger, Usage};
@@ -24,8 +25,6 @@ use self::replay::{PAGE_BYTES, Replay};
 use self::transfer::HintTransfer;
 use super::continuation::{DeliveryId, HintChange, Incoming, Reading, Task, Timer};
 use super::services::{Context, RecordId};
-use crate::base::collections::{SmallMap, SmallSet};
-use crate::base::types::{NodeId, NodeName, Partition};
 use crate::protocol::model::record::{Record, Sealed};
 use crate::protocol::step::{Page, ReadFailed, Space};
 use crate::protocol::wire::message::{Refusal, WriteAnswer};
@@ -375,8 +374,9 @@ fn count_after(after: Bytes, cx: &mut Context) {
 mod tests {
     use std::assert_matches;
 
+    use coterie_base::{Key, RecordHash};
+
     use super::*;
-    use crate::base::types::{Key, RecordHash};
     use crate::protocol::worker::services::testing::{node_id, node_name};
 
     /// Sends one hint to node 1, as delivery 1.

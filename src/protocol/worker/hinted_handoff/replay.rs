@@ -10,10 +10,10 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use bytes::{Bytes, BytesMut};
+use coterie_base::{NodeId, NodeName, Partition};
 
 use super::delivery::{Answer, Deliveries, Delivery, is_leaving, must_transfer};
 use super::transfer::TransferId;
-use crate::base::types::{NodeId, NodeName, Partition};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::record::Sealed;
 use crate::protocol::step::{Page, Space};

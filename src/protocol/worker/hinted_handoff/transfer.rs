@@ -1,7 +1,6 @@
 //! Tracks which hints a ring change still waits for. Its transfer needs one full replay pass for each target.
 
-use crate::base::collections::SmallSet;
-use crate::base::types::NodeName;
+use coterie_base::{NodeName, SmallSet};
 
 /// Identifies a transfer within the worker.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

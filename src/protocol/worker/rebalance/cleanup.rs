@@ -16,8 +16,8 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 
 use bytes::Bytes;
+use coterie_base::Partition;
 
-use crate::base::types::Partition;
 use crate::protocol::step::{Change, Page, ReadFailed, Space};
 use crate::protocol::worker::anti_entropy::{MerkleTrees, PAGE_BYTES, duration, weight};
 use crate::protocol::worker::continuation::{Reading, Timer, Waiter};

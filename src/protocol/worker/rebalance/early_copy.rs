@@ -8,8 +8,9 @@
 //!
 //! Each partition is pushed to each replica once. Writes, hints and anti-entropy keep the copy current.
 
+use coterie_base::Mono;
+
 use super::transfer::{Movers, Transfer};
-use crate::base::types::Mono;
 use crate::protocol::ring::placement::View;
 use crate::protocol::wire::message::PlacementTag;
 use crate::protocol::worker::services::Context;

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::base::collections::SmallMap;
-use crate::base::types::{Mono, NodeId, Partition};
+use coterie_base::{Mono, NodeId, Partition, SmallMap};
+
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::rounds::Rounds;
 use crate::protocol::ring::placement::View;

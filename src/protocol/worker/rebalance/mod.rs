@@ -37,6 +37,8 @@ mod progress;
 mod recipients;
 mod transfer;
 
+use coterie_base::{ColdSort as _, Mono, NodeId, Partition};
+
 pub use self::cleanup::Cleanup;
 use self::early_copy::EarlyCopy;
 use self::gc_check::GcCheck;
@@ -49,8 +51,6 @@ use super::continuation::{Purpose, Timer};
 use super::coordinator::Coordinator;
 use super::registers::Registers;
 use super::services::Context;
-use crate::base::collections::ColdSort as _;
-use crate::base::types::{Mono, NodeId, Partition};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::ring::placement::{Version, View};
 use crate::protocol::ring::progress::{RingProgress, Waiting};

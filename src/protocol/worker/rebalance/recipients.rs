@@ -67,8 +67,9 @@ pub fn awaited<'a>(
 mod tests {
     use std::sync::Arc;
 
+    use coterie_base::{Boot, ClusterId, NodeId, NodeName, Partition};
+
     use super::*;
-    use crate::base::types::{Boot, ClusterId, NodeId, NodeName, Partition};
     use crate::protocol::ring::placement::{Member, Placement, View};
     use crate::protocol::worker::services::Context;
 

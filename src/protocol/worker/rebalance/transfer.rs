@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
+use coterie_base::{Mono, NodeId, Partition};
+
 use super::recipients::{Pushed, awaited};
-use crate::base::types::{Mono, NodeId, Partition};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::ring::placement::{Version, View};
 use crate::protocol::wire::message::PlacementTag;

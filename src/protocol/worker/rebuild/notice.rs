@@ -13,8 +13,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::base::collections::{InsertAll as _, SmallMap};
-use crate::base::types::NodeId;
+use coterie_base::{InsertAll as _, NodeId, SmallMap};
+
 use crate::protocol::wire::message::{PeerMessage, SyncAsk};
 use crate::protocol::worker::continuation::Purpose;
 use crate::protocol::worker::services::{Context, Route};

@@ -14,9 +14,9 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
 
+use coterie_base::{NodeId, Partition, RoundNumber, SmallMap};
+
 use super::notice::LossNotice;
-use crate::base::collections::SmallMap;
-use crate::base::types::{NodeId, Partition, RoundNumber};
 use crate::protocol::step::{Change, Page};
 use crate::protocol::stored::lost::{LossMarker, unmark};
 use crate::protocol::worker::anti_entropy::{AntiEntropy, MerkleTrees};

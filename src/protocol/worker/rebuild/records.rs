@@ -9,8 +9,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use coterie_base::{Key, NodeId, Partition, RoundNumber};
+
 use super::notice::LossNotice;
-use crate::base::types::{Key, NodeId, Partition, RoundNumber};
 use crate::protocol::model::record::Record;
 use crate::protocol::step::Page;
 use crate::protocol::wire::message::{PeerMessage, SyncAnswer, SyncAsk};

@@ -4,9 +4,9 @@
 //! each other replica was seen to hold the same data. Hints are not covered, because that requires
 //! asking all nodes. Agreement with other replicas is kept in memory, and resets at each start.
 
+use coterie_base::{NodeName, Partition, SmallSet, Wall};
+
 use super::partitions::{PartitionRebuild, lost_arcs};
-use crate::base::collections::SmallSet;
-use crate::base::types::{NodeName, Partition, Wall};
 use crate::protocol::step::RepairReport;
 use crate::protocol::worker::anti_entropy::MerkleTrees;
 use crate::protocol::worker::services::Context;

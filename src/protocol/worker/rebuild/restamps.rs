@@ -9,8 +9,8 @@
 //! every stamp that a quorum has stored.
 
 use bytes::Bytes;
+use coterie_base::Partition;
 
-use crate::base::types::Partition;
 use crate::protocol::model::register::{RegisterKey, without_restamp};
 use crate::protocol::step::{Change, Page, ReadFailed, Space};
 use crate::protocol::worker::anti_entropy::MerkleTrees;

@@ -11,10 +11,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use coterie_base::{Mono, NodeId, Partition, RoundNumber};
 use rustc_hash::FxHashMap;
 
 use super::disks::DiskConditions;
-use crate::base::types::{Mono, NodeId, Partition, RoundNumber};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::record::Record;
 use crate::protocol::model::register::{

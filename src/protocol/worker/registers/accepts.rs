@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 
+use coterie_base::{Mono, NodeId, Partition};
 use smallvec::SmallVec;
 
-use crate::base::types::{Mono, NodeId, Partition};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::wire::message::{CallId, Vote};
 use crate::protocol::worker::continuation::{RegisterTimer, Signal, Timer};

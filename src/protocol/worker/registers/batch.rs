@@ -16,11 +16,12 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use coterie_base::{Mono, NodeId, Now, RoundNumber, Stamp, TraceContext, Wall};
+
 use super::disks::DiskConditions;
 use super::duty::{Conditions, Done, Duty, Load};
 use super::round::{Round, Tally};
 use super::snapshots::Snapshots;
-use crate::base::types::{Mono, NodeId, Now, RoundNumber, Stamp, TraceContext, Wall};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::expiry::{ClockBase, TOLERANCE_MS};
 use crate::protocol::model::record::Sealed;

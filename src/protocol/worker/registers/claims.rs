@@ -3,10 +3,9 @@
 //! The claims for one worker of a proposer share a message. Nothing is sent again, because a missing
 //! answer only shortens the connection's round.
 
+use coterie_base::{LANES, NodeId, Partition, SmallMap};
 use rustc_hash::FxHashMap;
 
-use crate::base::collections::SmallMap;
-use crate::base::types::{LANES, NodeId, Partition};
 use crate::protocol::model::register::{Claim, Place, Reservation};
 use crate::protocol::step::Ticket;
 use crate::protocol::timers::TimerKey;

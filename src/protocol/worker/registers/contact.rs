@@ -3,7 +3,8 @@
 //! A candidate tells the proposer before it takes over, unless it cannot reach it. The other replicas
 //! then protect the proposer, but only while it is active.
 
-use crate::base::types::Mono;
+use coterie_base::Mono;
+
 use crate::protocol::worker::services::{Context, Route};
 
 #[derive(Debug, Default)]

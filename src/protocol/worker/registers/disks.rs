@@ -3,9 +3,9 @@
 //! It decides which replica should be the proposer, and lets a write to full disks fail with a known
 //! outcome. Safety does not depend on it.
 
+use coterie_base::{Mono, NodeId, SmallMap};
+
 use super::round::{is_majority, is_quorum};
-use crate::base::collections::SmallMap;
-use crate::base::types::{Mono, NodeId};
 use crate::protocol::wire::message::DiskCondition;
 use crate::protocol::worker::services::{Context, Env, Route};
 

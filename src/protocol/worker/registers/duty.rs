@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::base::types::{RoundNumber, TraceContext};
+use coterie_base::{RoundNumber, TraceContext};
+
 use crate::protocol::model::expiry::ClockBase;
 use crate::protocol::model::record::Record;
 use crate::protocol::model::register::{RegisterKey, RegisterState};

@@ -2,10 +2,10 @@
 //!
 //! A deposed proposer cannot have written to them since. Any other replica may hold such a write.
 
+use coterie_base::NodeId;
 use smallvec::SmallVec;
 
 use super::round::Round;
-use crate::base::types::NodeId;
 use crate::protocol::wire::message::{CallId, Vote};
 
 #[derive(Debug, Default)]

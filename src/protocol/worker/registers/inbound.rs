@@ -5,7 +5,8 @@
 //! clock plus the *lost time*. Every forward jump of the cluster time counts as lost. A jump with
 //! another cause only makes senders try again.
 
-use crate::base::types::{Mono, NodeId, Now};
+use coterie_base::{Mono, NodeId, Now};
+
 use crate::protocol::model::expiry::{ClockBase, TOLERANCE_MS};
 use crate::protocol::wire::message::{OpenSession, Session};
 use crate::protocol::worker::services::{Delivery, Env, InboundSessions};

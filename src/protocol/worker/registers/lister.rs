@@ -8,11 +8,11 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use coterie_base::TraceContext;
 
 use super::deleted_runs::{DeletedRuns, Run, hull};
 use super::round::{Round, Tally};
 use super::shared::Lost;
-use crate::base::types::TraceContext;
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::register::{
     Ballot, Listing, LocalCopy, RegisterKey, RegisterState, TurnLimit,

@@ -16,6 +16,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use coterie_base::{ColdSort as _, Partition, SmallMap};
 
 use super::batch::{Proposing, Queued, Requests, time};
 use super::deleted_runs::DeletedRuns;
@@ -25,8 +26,6 @@ use super::round::Round;
 use super::shared::{Finished, Lost, Results};
 use super::snapshots::{OfTerm, Snapshots};
 use super::turn_memory::TurnMemory;
-use crate::base::collections::{ColdSort as _, SmallMap};
-use crate::base::types::Partition;
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::register::{
     Ballot, Condition, Form, Hold, Loaded, Operation, RangeAction, RegisterError, RegisterKey,

@@ -52,6 +52,7 @@ mod warming;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use coterie_base::{Mono, NodeId, Partition, RoundNumber, TraceContext};
 
 use self::acceptor::Acceptor;
 use self::accepts::Accepts;
@@ -64,7 +65,6 @@ use self::warming::Warming;
 use super::continuation::{Asked, Incoming, RegisterTimer, Signal, Waiter};
 use super::interface::{JobId, Publication};
 use super::services::{Context, OutboundSessions, RecordId, Sender};
-use crate::base::types::{Mono, NodeId, Partition, RoundNumber, TraceContext};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::expiry::TimeRange;
 use crate::protocol::model::record::Record;

@@ -4,7 +4,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::base::types::{Mono, Partition};
+use coterie_base::{Mono, Partition};
+
 use crate::protocol::model::register::{PlaceId, RegisterKey};
 use crate::protocol::worker::continuation::{RegisterTimer, Timer};
 use crate::protocol::worker::services::Env;

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use coterie_base::{ColdSort as _, Mono, NodeId, Partition, RoundNumber, SmallSet, TraceContext};
 use rustc_hash::FxHashMap;
 
 use super::acceptor::is_stranded;
@@ -22,8 +23,6 @@ use super::snapshots::Snapshots;
 use super::stats::RegisterStats;
 use super::takeover::{Takeover, TakeoverProgress, rank};
 use super::term::Term;
-use crate::base::collections::{ColdSort as _, SmallSet};
-use crate::base::types::{Mono, NodeId, Partition, RoundNumber, TraceContext};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::register::{
     Access, Ballot, Claim, Interpreter, Job, Operation, Place, PlaceId, Refusal, RegisterError,

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use coterie_base::Partition;
+
 use super::batch::{Batch, Queued, time};
 use super::line::{self, EmptyPlace, Line};
 use super::shared::{Finished, Results, Shared};
-use crate::base::types::Partition;
 use crate::protocol::broadcast::publish::{Message, Position};
 use crate::protocol::model::register::{
     Answer, Operation, Refusal, RegisterError, RegisterKey, RegisterResult, Time,

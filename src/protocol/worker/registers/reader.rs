@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use coterie_base::{Mono, Partition, Stamp};
+
 use super::batch::{Proposing, Queued, time};
 use super::lister::Lister;
 use super::snapshots::{OfTerm, Snapshot, Snapshots};
 use super::turn_memory::TurnMemory;
-use crate::base::types::{Mono, Partition, Stamp};
 use crate::protocol::model::register::{
     Answer, ClosedUnit, Form, Hold, Loaded, Operation, PageInstant, Query, Refusal, RegisterError,
     RegisterKey, RegisterResult, RegisterState, Status,

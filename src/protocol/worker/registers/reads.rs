@@ -8,12 +8,12 @@
 
 use std::sync::Arc;
 
+use coterie_base::{Partition, TraceContext};
 use smallvec::SmallVec;
 
 use super::batch::{Queued, time};
 use super::round::{Round, Tally};
 use super::shared::{Results, Shared};
-use crate::base::types::{Partition, TraceContext};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::register::{
     Answer, Ballot, Effort, Interpreter, Output, Refusal, RegisterError, RegisterKey,

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use coterie_base::{Mono, NodeId, TraceContext};
 use smallvec::SmallVec;
 
-use crate::base::types::{Mono, NodeId, TraceContext};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::quorum::Consistency;
 use crate::protocol::model::register::Ballot;

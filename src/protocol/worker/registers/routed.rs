@@ -1,9 +1,9 @@
 //! A request on its way through the router: its attempts, its deadlines and its zone requirement.
 
+use coterie_base::{Mono, NodeId, Partition, TraceContext};
 use smallvec::SmallVec;
 
 use super::round::is_majority;
-use crate::base::types::{Mono, NodeId, Partition, TraceContext};
 use crate::protocol::model::quorum::QuorumKind;
 use crate::protocol::model::register::{Ballot, Refusal, Request};
 use crate::protocol::ring::zones::{MinZones, ZoneShortage};

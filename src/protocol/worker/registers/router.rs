@@ -11,6 +11,8 @@
 //! - An unknown outcome is reported only after the write has started, or after its start deadline has
 //!   passed on the receiver's clock, however slow that is. It therefore cannot overtake the client's next request.
 
+use coterie_base::clock_rate::most_elapsed;
+use coterie_base::{Mono, NodeId, Partition, TraceContext};
 use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
 
@@ -21,8 +23,6 @@ use super::proposer::Proposer;
 use super::round::is_quorum;
 use super::routed::{Attempt, Origin, PASSES_MIN, Routed, Sent, Votes};
 use super::takeover::rank;
-use crate::base::clock_rate::most_elapsed;
-use crate::base::types::{Mono, NodeId, Partition, TraceContext};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::register::{
     Operation, Refusal, RegisterError, RegisterResult, Request,

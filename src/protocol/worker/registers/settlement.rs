@@ -7,8 +7,9 @@
 //! That lasts while the replicas stay the same, and only this term changes the proposer's copy.
 //! No request waits for a comparison, and one that fails or is lost has no effect.
 
+use coterie_base::{Mono, NodeId};
+
 use super::round::is_quorum;
-use crate::base::types::{Mono, NodeId};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::register::Ballot;
 use crate::protocol::wire::message::{CallId, Question, RegisterMessage};

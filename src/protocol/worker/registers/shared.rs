@@ -2,11 +2,12 @@
 
 use std::collections::VecDeque;
 
+use coterie_base::NodeId;
+
 use super::batch::{Proposing, Queued, Stamps};
 use super::disks::DiskConditions;
 use super::places::Places;
 use super::snapshots::Snapshots;
-use crate::base::types::NodeId;
 use crate::protocol::model::register::{
     Interpreter, Refusal, RegisterError, RegisterResult, Status,
 };

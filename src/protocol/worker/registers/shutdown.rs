@@ -6,8 +6,8 @@
 //! that the peer has read all of that, and that it will forward nothing more, for registers or for
 //! ordinary keys.
 
-use crate::base::collections::SmallSet;
-use crate::base::types::{LANES, Mono, NodeId, Partition};
+use coterie_base::{LANES, Mono, NodeId, Partition, SmallSet};
+
 use crate::protocol::wire::message::{Lanes, Sessions};
 use crate::protocol::worker::services::{Context, OutboundSessions};
 

@@ -10,9 +10,9 @@ use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};
 
 use bytes::Bytes;
+use coterie_base::{Key, Mono, Partition, Stamp, Wall};
 
 use super::turn_memory::TurnMemory;
-use crate::base::types::{Key, Mono, Partition, Stamp, Wall};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::expiry::TOLERANCE_MS;
 use crate::protocol::model::register::{

@@ -8,9 +8,10 @@
 
 use std::sync::Arc;
 
+use coterie_base::{Mono, NodeId, Partition, TraceContext};
+
 use super::disks::DiskConditions;
 use super::round::{Round, Tally};
-use crate::base::types::{Mono, NodeId, Partition, TraceContext};
 use crate::protocol::model::register::{Ballot, Journal, RegisterKey};
 use crate::protocol::wire::message::{DiskCondition, Grant, Question, Vote};
 use crate::protocol::worker::services::{Context, Route};

@@ -10,6 +10,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use coterie_base::{NodeId, RoundNumber};
 use rustc_hash::FxHashMap;
 
 use super::batch::{Batch, Proposing, Queued, Stamps};
@@ -28,7 +29,6 @@ use super::takeover::newest_journal;
 use super::turn::{Surroundings, Turn, TurnProgress};
 use super::turns::Turns;
 use super::vacancy::Vacancy;
-use crate::base::types::{NodeId, RoundNumber};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::register::{
     Access, Ballot, Claim, Job, Operation, PlaceId, Refusal, RegisterError, RegisterKey,

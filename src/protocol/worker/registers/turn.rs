@@ -18,6 +18,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use coterie_base::{Mono, Now, RoundNumber};
 
 use super::batch::{Proposing, Requests, Stamps, begin_evaluation, time};
 use super::duty::{Conditions, Duties, Duty, Load};
@@ -26,7 +27,6 @@ use super::loading::{Loading, Wave, keys_of};
 use super::reads::cached_state;
 use super::shared::{Finished, Lost, Results, ended};
 use super::turn_memory::TurnMemory;
-use crate::base::types::{Mono, Now, RoundNumber};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::expiry::ClockBase;
 use crate::protocol::model::register::{

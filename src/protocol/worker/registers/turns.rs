@@ -9,6 +9,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use coterie_base::{InsertAll as _, RoundNumber, TraceContext};
 
 use super::batch::{Queued, Stamps};
 use super::duty::{Conditions, Done, Duty};
@@ -17,8 +18,6 @@ use super::loading::{Loading, key_of, keys_of};
 use super::shared::{Lost, Results};
 use super::turn::{Surroundings, Turn, TurnProgress};
 use super::turn_memory::TurnMemory;
-use crate::base::collections::InsertAll as _;
-use crate::base::types::{RoundNumber, TraceContext};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::register::{
     ClosedUnit, Form, Journal, Operation, Refusal, RegisterError, RegisterKey, RegisterState,

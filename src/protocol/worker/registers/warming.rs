@@ -5,8 +5,9 @@
 //! partitions of which it is the first replica. Only client requests cause announcements, so all of this
 //! stops in an idle cluster. Safety does not depend on it.
 
+use coterie_base::{Mono, Partition};
+
 use super::proposer::Proposer;
-use crate::base::types::{Mono, Partition};
 use crate::protocol::worker::continuation::{RegisterTimer, Timer};
 use crate::protocol::worker::interface::{Activity, WorkerEffect};
 use crate::protocol::worker::services::{Context, Env};

@@ -1,8 +1,8 @@
 //! What a replica merges into a loaded record, and when it may acknowledge that.
 
 use bytes::Bytes;
+use coterie_base::Partition;
 
-use crate::base::types::Partition;
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::record::{Outline, Record};
 use crate::protocol::model::register::RegisterKey;

@@ -12,10 +12,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use coterie_base::{NodeId, NodeName, Partition, Wall};
 
 use super::continuation::{Incoming, PeerWaiter, Reading, ReplicaOffer, ReplicaRead, Task, Waiter};
 use super::services::{Context, Env, RecordId, Sender};
-use crate::base::types::{NodeId, NodeName, Partition, Wall};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::record::digest::Digest;
 use crate::protocol::model::record::{Outline, Record, Sealed};
@@ -357,8 +357,9 @@ fn only_missing(id: &RecordId, record: &Record, known: &Known) -> PartialRecord 
 mod tests {
     use std::assert_matches;
 
+    use coterie_base::{Key, RoundNumber};
+
     use super::*;
-    use crate::base::types::{Key, RoundNumber};
     use crate::protocol::step::CommitId;
     use crate::protocol::wire::message::CallId;
     use crate::protocol::worker::WorkerEffect;

@@ -1,8 +1,9 @@
 //! The replica's side of listings: reads the name index, and reports the partitions for which it is complete.
 
+use coterie_base::Partition;
+
 use super::is_retired;
 use super::scan::can_answer;
-use crate::base::types::Partition;
 use crate::protocol::model::names::{Listing, PartitionSet};
 use crate::protocol::model::scan::RangeScan;
 use crate::protocol::step::{Page, ReadFailed};

@@ -5,9 +5,9 @@
 
 use std::mem;
 
+use coterie_base::{NodeId, Partition};
 use rustc_hash::FxHashSet;
 
-use crate::base::types::{NodeId, Partition};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::record::Record;
 use crate::protocol::model::record::digest::Digest;

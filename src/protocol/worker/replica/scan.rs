@@ -1,7 +1,8 @@
 //! The replica's side of scans: serves pages and prefix probes to coordinators on other nodes.
 
+use coterie_base::{Key, Partition};
+
 use super::{answers_reads, is_retired, reply};
-use crate::base::types::{Key, Partition};
 use crate::protocol::model::record::Sealed;
 use crate::protocol::model::scan::{ScanFilter, bound_of, oversized};
 use crate::protocol::step::{Page, ReadFailed, Space};

@@ -14,10 +14,10 @@ use std::collections::VecDeque;
 use std::hash::BuildHasher as _;
 use std::ops::Range;
 
+use coterie_base::Partition;
 use rustc_hash::FxHashMap;
 
 use super::hashing::Seeded;
-use crate::base::types::Partition;
 
 const HEADER_BYTES: usize = 11;
 const USED: usize = 6;

@@ -1,6 +1,7 @@
 //! Measures how long commits wait for the disk. It times one commit at a time, which costs the others nothing.
 
-use crate::base::types::Mono;
+use coterie_base::Mono;
+
 use crate::protocol::step::CommitId;
 
 #[derive(Debug, Default)]

@@ -10,10 +10,10 @@
 //! restores the entries that are lost, and the expiry sweep [deletes](refile) those that are stale.
 
 use bytes::Bytes;
+use coterie_base::{Key, Partition, Wall};
 use smallvec::SmallVec;
 
 use super::env::Env;
-use crate::base::types::{Key, Partition, Wall};
 use crate::protocol::model::record::Record;
 use crate::protocol::model::rounds::may_die;
 use crate::protocol::step::{Change, Space};

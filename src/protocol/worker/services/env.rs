@@ -4,13 +4,13 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use coterie_base::{Boot, Key, Mono, NodeId, Now, Partition, Stamp, TraceContext, Wall};
 use rand::rngs::ChaCha8Rng;
 use rand::{Rng, SeedableRng};
 use rustc_hash::FxHashMap;
 
 use super::hashing::Seeded;
 use super::route::Route;
-use crate::base::types::{Boot, Key, Mono, NodeId, Now, Partition, Stamp, TraceContext, Wall};
 use crate::protocol::defect::{Defects, SeededDefect};
 use crate::protocol::model::clock::Clock;
 use crate::protocol::model::expiry::{ClockFault, ExpiryClock, PeerTime, TimeRange};
@@ -33,7 +33,7 @@ pub const RETRY_MS: u64 = 1_000;
 pub struct WorkerOptions {
     /// Which of the node's workers it is.
     pub index: usize,
-    /// How many there are: a power of two, at most [`crate::base::types::LANES`].
+    /// How many there are: a power of two, at most [`coterie_base::LANES`].
     pub workers: usize,
     pub tuning: Tuning,
     /// The memory for recently changed keys. With zero, this worker leads no search among them.

@@ -10,11 +10,11 @@
 //! - a peer knows a later write of the actor than this node stores;
 //! - the node gains or loses the partition.
 
+use coterie_base::{Actor, Dot, Key, Partition};
 use rustc_hash::FxHashMap;
 
 use super::env::Env;
 use super::offer_epochs::OfferEpochs;
-use crate::base::types::{Actor, Dot, Key, Partition};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::record::VersionVector;
 use crate::protocol::worker::interface::WorkerEvent;
@@ -129,8 +129,9 @@ impl ActorEpochs {
 
 #[cfg(test)]
 mod tests {
+    use coterie_base::Stamp;
+
     use super::*;
-    use crate::base::types::Stamp;
     use crate::protocol::worker::services::Context;
 
     fn covering(dot: Dot) -> VersionVector {

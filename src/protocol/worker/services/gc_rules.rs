@@ -3,8 +3,9 @@
 
 use std::sync::Arc;
 
+use coterie_base::{Key, NodeId, Partition, RoundNumber};
+
 use super::context::Context;
-use crate::base::types::{Key, NodeId, Partition, RoundNumber};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::record::{Record, Sealed};
 use crate::protocol::model::rounds::{Rounds, Stay};

@@ -7,9 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{BufMut, Bytes, BytesMut};
+use coterie_base::{NodeId, Partition, RoundNumber};
 use rustc_hash::FxHashMap;
 
-use crate::base::types::{NodeId, Partition, RoundNumber};
 use crate::protocol::model::rounds::{Rounds, Stay};
 use crate::protocol::wire::codec::{DecodeError, Reader, Write};
 use crate::protocol::wire::message::Reached;

@@ -93,8 +93,9 @@ impl KeyReads {
 
 #[cfg(test)]
 mod tests {
+    use coterie_base::{Key, Partition};
+
     use super::*;
-    use crate::base::types::{Key, Partition};
     use crate::protocol::worker::continuation::RecordId;
     use crate::protocol::worker::services::Context;
 

@@ -1,8 +1,9 @@
 //! How components report damaged data, and ask whether a local copy may be read.
 
+use coterie_base::{Key, Partition};
+
 use super::context::Context;
 use super::losses::mark_record_lost;
-use crate::base::types::{Key, Partition};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::record::Record;
 use crate::protocol::step::ReadFailed;

@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{BufMut, Bytes, BytesMut};
+use coterie_base::{Key, NodeId, Partition};
 
-use crate::base::types::{Key, NodeId, Partition};
 use crate::protocol::step::{Change, Space};
 
 /// The marker of a lost record has the key `prefix ‖ partition ‖ key`.

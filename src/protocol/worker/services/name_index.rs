@@ -8,9 +8,9 @@
 //! entries of its partition, which covers older data. An entry too many is harmless, but a missing one hides a key.
 
 use bytes::Bytes;
+use coterie_base::{Key, Partition};
 
 use super::env::Env;
-use crate::base::types::{Key, Partition};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::names::{Name, NamePage, is_listed};
 use crate::protocol::model::record::Record;

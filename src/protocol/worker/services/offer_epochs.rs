@@ -3,10 +3,10 @@
 //! An offer is *open* until the local copy covers its dot. A later dot of the same actor would supersede it unseen.
 //! Offers therefore have an actor of their own, and a key has at most one open offer.
 
+use coterie_base::{Actor, Dot, Key, Mono, Partition};
 use rustc_hash::FxHashMap;
 
 use super::env::Env;
-use crate::base::types::{Actor, Dot, Key, Mono, Partition};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::record::VersionVector;
 

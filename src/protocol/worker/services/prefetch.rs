@@ -10,12 +10,11 @@
 use std::collections::HashMap;
 
 use bytes::Bytes;
+use coterie_base::{MemoryPart, Mono};
 use rustc_hash::FxHashMap;
 
 use super::env::Env;
 use super::hashing::Seeded;
-use crate::base::memory_part::MemoryPart;
-use crate::base::types::Mono;
 use crate::protocol::step::{ReadFailed, Token};
 
 /// The entries may take this fraction of the bytes that may wait for the disk.

@@ -13,8 +13,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use coterie_base::Mono;
+
 use super::env::Env;
-use crate::base::types::Mono;
 use crate::protocol::step::Token;
 use crate::protocol::worker::continuation::RecordId;
 

@@ -14,11 +14,10 @@
 use std::collections::HashMap;
 
 use bytes::{Bytes, BytesMut};
+use coterie_base::{Key, MemoryPart, Partition, RecordHash};
 
 use super::cache_log::CacheLog;
 use super::hashing::Seeded;
-use crate::base::memory_part::MemoryPart;
-use crate::base::types::{Key, Partition, RecordHash};
 use crate::protocol::model::record::Outline;
 use crate::protocol::model::register::Ballot;
 use crate::protocol::worker::continuation::{CacheVersion, RecordId, stored_hash};

@@ -15,9 +15,9 @@
 
 use std::sync::Arc;
 
+use coterie_base::{NodeId, NodeName, Partition};
 use smallvec::SmallVec;
 
-use crate::base::types::{NodeId, NodeName, Partition};
 use crate::protocol::model::quorum::Consistency;
 use crate::protocol::ring::placement::{LIVE_MAX, Versions, View};
 use crate::protocol::ring::zones::{one_has_majority, spans_three};

@@ -5,12 +5,11 @@
 //!
 //! A background call is repeated once it has ended, so its time does not run while the link is busy.
 
+use coterie_base::{ColdSort as _, Mono, NodeId, Partition, TraceContext};
 use rustc_hash::FxHashMap;
 
 use super::env::Env;
 use super::peers::Peers;
-use crate::base::collections::ColdSort as _;
-use crate::base::types::{Mono, NodeId, Partition, TraceContext};
 use crate::protocol::timers::TimerKey;
 use crate::protocol::wire::message::{CallId, PeerMessage};
 use crate::protocol::worker::continuation::{Purpose, Timer};

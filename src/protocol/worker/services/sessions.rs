@@ -16,12 +16,12 @@
 
 use std::collections::VecDeque;
 
+use coterie_base::clock_rate::{least_elapsed, most_elapsed};
+use coterie_base::{Boot, LANES, Mono, NodeId, Partition, SmallMap};
+
 use super::context::Context;
 use super::env::Env;
 use super::peers::{DISTANT_WITNESSES, ping};
-use crate::base::clock_rate::{least_elapsed, most_elapsed};
-use crate::base::collections::SmallMap;
-use crate::base::types::{Boot, LANES, Mono, NodeId, Partition};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::wire::message::{
     Lanes, OpenSession, OpenSessions, PeerMessage, RegisterMessage, Session,

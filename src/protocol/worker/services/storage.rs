@@ -19,6 +19,7 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use coterie_base::{Key, MemoryPart, NodeName, Partition, RecordHash};
 use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
 
@@ -30,8 +31,6 @@ use super::name_index;
 use super::prefetch::{Prefetch, Prefetched};
 use super::read_watch::ReadWatch;
 use super::record_cache::RecordCache;
-use crate::base::memory_part::MemoryPart;
-use crate::base::types::{Key, NodeName, Partition, RecordHash};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::record::{Outline, Record, Sealed};
 use crate::protocol::model::register::Ballot;

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use coterie_base::{Boot, ClusterId, Mono, NodeId, NodeName, Now, Stamp, Wall};
+
 use super::context::Context;
 use super::env::WorkerOptions;
-use crate::base::types::{Boot, ClusterId, Mono, NodeId, NodeName, Now, Stamp, Wall};
 use crate::protocol::ring::placement::{Member, Placement, View};
 use crate::protocol::step::{Reach, Tuning};
 

@@ -1,8 +1,8 @@
 //! Builds the parts of peer messages that carry records: pages, answers to prefix probes, and writes.
 
 use bytes::Bytes;
+use coterie_base::{Key, NodeName, Partition, RoundNumber};
 
-use crate::base::types::{Key, NodeName, Partition, RoundNumber};
 use crate::protocol::model::record::Sealed;
 use crate::protocol::step::{Page, ReadFailed};
 use crate::protocol::wire::message::{CallId, PeerMessage, ProbeAnswer, WriteRequest};

@@ -1,9 +1,10 @@
 //! The zones of a partition's replicas. A member may have another zone in each live placement version.
 
+use coterie_base::{NodeId, NodeName};
+
 use super::context::Context;
 use super::env::Env;
 use super::route::{Route, Target};
-use crate::base::types::{NodeId, NodeName};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::quorum::QuorumKind;
 use crate::protocol::ring::zones::{MinZones, fatal_zone};

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use crate::base::types::Mono;
+use coterie_base::Mono;
 
 const SECOND: u64 = 1_000_000;
 /// For how long a sample counts.

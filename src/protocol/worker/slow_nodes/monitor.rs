@@ -5,12 +5,12 @@
 
 use std::mem;
 
+use coterie_base::{Boot, ColdSort as _, Mono, NodeId, Partition, SmallMap};
+
 use super::history::History;
 use super::reports::Reports;
 use super::verdict::slow_nodes;
 use super::watch_list::WatchList;
-use crate::base::collections::{ColdSort as _, SmallMap};
-use crate::base::types::{Boot, Mono, NodeId, Partition};
 use crate::protocol::ring::placement::View;
 use crate::protocol::wire::message::{Gossip, Heartbeat, PeerMessage, Pong};
 use crate::protocol::worker::continuation::{Timer, Waiter};

@@ -1,8 +1,8 @@
 //! Each member's latest list of suspects. The lists spread by gossip, on pings and their answers.
 
+use coterie_base::{Mono, NodeId, Now, SmallMap};
+
 use super::verdict::Suspicion;
-use crate::base::collections::SmallMap;
-use crate::base::types::{Mono, NodeId, Now};
 use crate::protocol::wire::message::Report;
 
 /// A report counts, and is passed on, for this long after it arrives. Its author renews it meanwhile.
@@ -55,8 +55,9 @@ impl Reports {
 
 #[cfg(test)]
 mod tests {
+    use coterie_base::Wall;
+
     use super::*;
-    use crate::base::types::Wall;
 
     const BY: NodeId = NodeId(1);
 

@@ -1,7 +1,6 @@
 //! Derives the slow nodes from the suspects of all members, so that all reach the same verdict.
 
-use crate::base::collections::ColdSort as _;
-use crate::base::types::NodeId;
+use coterie_base::{ColdSort as _, NodeId};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Suspicion {

@@ -4,8 +4,8 @@
 //! It also *visits* the other peers, one at a time. The visits give every link a baseline, find single bad
 //! links, and carry gossip across the ring.
 
-use crate::base::collections::ColdSort as _;
-use crate::base::types::NodeId;
+use coterie_base::{ColdSort as _, NodeId};
+
 use crate::protocol::ring::placement::View;
 use crate::protocol::worker::services::Peers;
 

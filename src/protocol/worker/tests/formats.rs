@@ -1,7 +1,8 @@
 //! Record formats: which one is written, and what happens to one that this build does not know.
 
+use coterie_base::{Actor, Dot, Stamp, Wall};
+
 use super::*;
-use crate::base::types::{Actor, Dot, Stamp, Wall};
 use crate::protocol::model::record::{Content, Record, Sibling};
 
 /// The position of the format byte in a stored record, after the checksum.

@@ -1,9 +1,9 @@
 //! Tombstone GC on a single member whose peers send arbitrary messages.
 
+use coterie_base::RecordHash;
 use proptest::prelude::*;
 
 use super::*;
-use crate::base::types::RecordHash;
 use crate::protocol::model::rounds::{Cut, CutId, Missed, Rounds};
 use crate::protocol::ring::placement::Change as RingChange;
 use crate::protocol::stored::lost::{lost_marker, mark_all};

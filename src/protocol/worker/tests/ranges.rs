@@ -1,7 +1,8 @@
 //! The pages of queries.
 
+use coterie_base::item;
+
 use super::*;
-use crate::base::item;
 use crate::protocol::model::query::RangeQuery;
 use crate::protocol::model::scan::{Direction, RangeScan};
 

@@ -1,7 +1,8 @@
 //! Replicas compare what they hold: what it costs, what it mends, what it refuses.
 
+use coterie_base::{Actor, CommitNumber};
+
 use super::*;
-use crate::base::types::{Actor, CommitNumber};
 use crate::protocol::wire::message::{Body, Header, Packet, SyncAnswer, SyncDifference};
 
 /// From one round to the next.

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::base::collections::SmallMap;
-use crate::base::types::{Key, RecordHash, Stamp, Wall};
+use coterie_base::{Key, RecordHash, SmallMap, Stamp, Wall};
+
 use crate::protocol::model::record::Record;
 use crate::protocol::model::rounds::{self, CUT_BYTES_MAX, CUT_ENTRIES_MAX, Ripe};
 use crate::protocol::step::Tuning;
@@ -101,8 +101,9 @@ impl Candidates {
 mod tests {
     use std::collections::BTreeSet;
 
+    use coterie_base::{Actor, Dot};
+
     use super::*;
-    use crate::base::types::{Actor, Dot};
     use crate::protocol::model::record::VersionVector;
 
     fn key(number: u64) -> Key {

@@ -28,12 +28,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use coterie_base::{Mono, NodeId, Partition, RoundNumber, SmallMap};
+
 use super::local_data::LocalData;
 use super::members::other_members;
 use super::quarantine::{Quarantine, Sift};
 use super::stored::{commit, state_changes};
-use crate::base::collections::SmallMap;
-use crate::base::types::{Mono, NodeId, Partition, RoundNumber};
 use crate::protocol::model::rounds::{Missed, PastCut, Rounds};
 use crate::protocol::stored::lost::LossMarker;
 use crate::protocol::wire::message::RoundMessage;

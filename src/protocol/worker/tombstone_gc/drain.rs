@@ -8,9 +8,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use coterie_base::{NodeId, Partition, RoundNumber};
 
 use super::local_data::LocalData;
-use crate::base::types::{NodeId, Partition, RoundNumber};
 use crate::protocol::step::{Page, ReadFailed, Space};
 use crate::protocol::worker::continuation::{Reading, Timer};
 use crate::protocol::worker::services::Context;
@@ -177,9 +177,10 @@ mod tests {
     use std::collections::BTreeSet;
     use std::ops::Range;
 
+    use coterie_base::Key;
+
     use super::super::local_data::Idle;
     use super::*;
-    use crate::base::types::Key;
     use crate::protocol::worker::WorkerEffect;
     use crate::protocol::worker::continuation::RecordId;
     use crate::protocol::worker::services::testing::node_name;

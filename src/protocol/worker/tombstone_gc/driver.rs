@@ -10,13 +10,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use coterie_base::{Mono, NodeId, Partition, RoundNumber, SmallMap, Wall};
+
 use super::members::{all_reachable, is_driver, round_members};
 use super::outage::{Outage, healing_pause, is_ring_changing, pauses};
 use super::round::{Ack, Round, RoundStage, Surveyed};
 use super::source::Found;
 use super::sweep::{Scan, Sweep};
-use crate::base::collections::SmallMap;
-use crate::base::types::{Mono, NodeId, Partition, RoundNumber, Wall};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::rounds::{Cut, Rounds};
 use crate::protocol::ring::placement::View;

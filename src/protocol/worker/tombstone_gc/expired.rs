@@ -12,11 +12,11 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use coterie_base::{Mono, Wall};
 
 use super::members::all_reachable;
 use super::source::{self, Found, Item, PAGE_BYTES, Range, indexed_times};
 use super::sweep::{DEAD_CREDIT, rest_after};
-use crate::base::types::{Mono, Wall};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::record::{Outline, Record};
 use crate::protocol::step::{Page, ReadFailed};

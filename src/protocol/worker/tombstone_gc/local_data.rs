@@ -1,7 +1,7 @@
 //! What tombstone GC asks other components about the requests, hints and leftover records that may hold ghosts.
 
-use crate::base::collections::SmallSet;
-use crate::base::types::{NodeName, Partition, RoundNumber};
+use coterie_base::{NodeName, Partition, RoundNumber, SmallSet};
+
 use crate::protocol::worker::services::Context;
 
 /// A read-only view of the places, other than the local replica, that may hold a copy of a record.

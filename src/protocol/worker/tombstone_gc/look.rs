@@ -1,9 +1,9 @@
 //! A *look* reads the records of a cut, and finds those that the local replica holds unchanged, collectable and
 //! durable. A replica runs one to answer a survey, and another before it opens the round.
 
+use coterie_base::{NodeId, Partition, RecordHash, RoundNumber, SmallMap};
+
 use super::candidates::collectable;
-use crate::base::collections::SmallMap;
-use crate::base::types::{NodeId, Partition, RecordHash, RoundNumber};
 use crate::protocol::model::record::Record;
 use crate::protocol::model::rounds::{Cut, Ghosts};
 use crate::protocol::worker::continuation::{LookId, RecordId, Task};

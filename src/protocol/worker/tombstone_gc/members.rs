@@ -9,7 +9,8 @@
 //! without a node that has joined, all other members drained it before any of them had heard of
 //! that node.
 
-use crate::base::types::{NodeId, NodeName, Partition};
+use coterie_base::{NodeId, NodeName, Partition};
+
 use crate::protocol::ring::placement::View;
 use crate::protocol::wire::message::{PlacementTag, RoundMessage};
 use crate::protocol::worker::services::Context;

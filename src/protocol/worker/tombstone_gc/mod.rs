@@ -36,6 +36,8 @@ mod sweep;
 
 use std::collections::BTreeMap;
 
+use coterie_base::{Mono, NodeId, Partition, RecordHash, RoundNumber, Wall};
+
 use self::catch_up::CatchUp;
 use self::driver::Driver;
 pub use self::expired::freed;
@@ -60,7 +62,6 @@ use super::continuation::{
     Sweeper, Waiter,
 };
 use super::services::{Context, Env};
-use crate::base::types::{Mono, NodeId, Partition, RecordHash, RoundNumber, Wall};
 use crate::protocol::model::record::Record;
 use crate::protocol::model::rounds::{Ghosts, Missed, RoundVerdict, Rounds};
 use crate::protocol::ring::placement::View;

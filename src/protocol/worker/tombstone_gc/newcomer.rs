@@ -16,9 +16,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use coterie_base::{Mono, NodeId, Partition, SmallMap};
+
 use super::members::other_members;
-use crate::base::collections::SmallMap;
-use crate::base::types::{Mono, NodeId, Partition};
 use crate::protocol::wire::message::RoundMessage;
 use crate::protocol::worker::continuation::{Signal, Timer};
 use crate::protocol::worker::services::{Context, RETRY_MS};

@@ -1,7 +1,8 @@
 //! Why tombstone GC is paused, for `coterie status`, and the warnings while it waits for an unreachable member.
 
+use coterie_base::{Mono, NodeName, Wall};
+
 use super::members::unreachable_members;
-use crate::base::types::{Mono, NodeName, Wall};
 use crate::protocol::worker::interface::WorkerEvent;
 use crate::protocol::worker::services::Context;
 

@@ -9,12 +9,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use coterie_base::{NodeId, Partition, RoundNumber};
+
 use super::drain::{Drained, Drains};
 use super::local_data::LocalData;
 use super::look::{Look, Looks};
 use super::shared_commit::SharedCommit;
 use super::stored::{self, past_change, past_key, state_changes};
-use crate::base::types::{NodeId, Partition, RoundNumber};
 use crate::protocol::model::rounds::{Cut, CutId, Ghosts, Missed, PastCut, RoundVerdict, Rounds};
 use crate::protocol::step::{Change, Page, ReadFailed, Space};
 use crate::protocol::wire::message::{Reached, RoundMessage};

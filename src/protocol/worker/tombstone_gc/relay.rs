@@ -10,9 +10,9 @@
 
 use std::collections::BTreeMap;
 
+use coterie_base::{NodeId, Partition, SmallMap};
+
 use super::members::round_members;
-use crate::base::collections::SmallMap;
-use crate::base::types::{NodeId, Partition};
 use crate::protocol::wire::message::{
     GcBatch, GcEntry, GcRequest, GcStep, Hop, PeerMessage, RoundMessage,
 };
@@ -189,8 +189,9 @@ pub fn pause(outbox: Outbox, env: &Env) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use coterie_base::RoundNumber;
+
     use super::*;
-    use crate::base::types::RoundNumber;
     use crate::protocol::model::rounds::CutId;
     use crate::protocol::wire::message::PlacementTag;
     use crate::protocol::worker::WorkerEffect;

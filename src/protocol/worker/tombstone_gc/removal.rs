@@ -5,7 +5,8 @@
 //! in part, and again after a refused commit or a restart. A record that has changed since the cut
 //! was made is kept.
 
-use crate::base::types::RecordHash;
+use coterie_base::RecordHash;
+
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::record::Record;
 use crate::protocol::model::rounds::remainder;

@@ -5,10 +5,10 @@
 //! 3. Draining: every member confirms that it has no older hint or request, and accepts none.
 //! 4. Closing: every member stores that the round has closed. The replicas then remove the records.
 
+use coterie_base::{Mono, NodeId, NodeName, Partition, RoundNumber, SmallSet};
+
 use super::members::round_members;
 use super::relay;
-use crate::base::collections::SmallSet;
-use crate::base::types::{Mono, NodeId, NodeName, Partition, RoundNumber};
 use crate::protocol::model::rounds::{Cut, CutId};
 use crate::protocol::ring::placement::View;
 use crate::protocol::wire::message::{GcEntry, GcRequest, GcStep, Hop, Reached, RoundMessage};

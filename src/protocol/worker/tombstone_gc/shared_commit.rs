@@ -1,7 +1,8 @@
 //! One commit for the steps of many rounds, in the partitions that this node does not replicate.
 
+use coterie_base::Partition;
+
 use super::relay;
-use crate::base::types::Partition;
 use crate::protocol::step::Change;
 use crate::protocol::worker::continuation::{Durable, Outbox, Timer, Waiter};
 use crate::protocol::worker::services::{Context, Env};

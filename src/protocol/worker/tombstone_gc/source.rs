@@ -6,9 +6,9 @@
 //! ```
 
 use bytes::Bytes;
+use coterie_base::{NodeName, Partition, RecordHash, Wall};
 
 use super::stored::data_prefix;
-use crate::base::types::{NodeName, Partition, RecordHash, Wall};
 use crate::protocol::model::record::{Record, stored_hash};
 use crate::protocol::step::{Page, Space};
 use crate::protocol::worker::continuation::{

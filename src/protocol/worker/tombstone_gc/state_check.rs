@@ -9,8 +9,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use coterie_base::{NodeId, Partition};
+
 use super::members::other_members;
-use crate::base::types::{NodeId, Partition};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::model::rounds::Rounds;
 use crate::protocol::worker::services::Context;

@@ -2,8 +2,8 @@
 //! that missed those rounds), and the join marker, which records when this node joined the cluster.
 
 use bytes::{BufMut, Bytes, BytesMut};
+use coterie_base::{NodeName, Partition, RoundNumber};
 
-use crate::base::types::{NodeName, Partition, RoundNumber};
 use crate::protocol::model::rounds::{Missed, PastCut, Rounds, Stay};
 use crate::protocol::ring::placement::View;
 use crate::protocol::step::{Change, Page, ReadFailed, Space};

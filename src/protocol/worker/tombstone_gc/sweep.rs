@@ -9,10 +9,10 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
+use coterie_base::{Mono, Partition, Wall};
 
 use super::candidates::{Candidates, after_skew, collectable, collectable_from};
 use super::source::{self, Found, PAGE_BYTES};
-use crate::base::types::{Mono, Partition, Wall};
 use crate::protocol::model::rounds::Ripe;
 use crate::protocol::step::ReadFailed;
 use crate::protocol::worker::continuation::{Sweeper, Timer};
@@ -200,9 +200,10 @@ pub fn rest_after(cost: u64, env: &Env) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use coterie_base::{Actor, Dot, Key, Stamp};
+
     use super::source::Item;
     use super::*;
-    use crate::base::types::{Actor, Dot, Key, Stamp};
     use crate::protocol::model::record::{Content, Record, Sibling, VersionVector};
     use crate::protocol::model::rounds::CUT_ENTRIES_MAX;
     use crate::protocol::worker::continuation::RecordId;

@@ -5,7 +5,8 @@
 
 use std::collections::VecDeque;
 
-use crate::base::types::Mono;
+use coterie_base::Mono;
+
 use crate::protocol::step::BUSY_REPORT_MICROS;
 
 /// The periods that are remembered. A wait that outlasts this many pauses of the link can end.

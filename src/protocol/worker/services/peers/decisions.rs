@@ -1,10 +1,10 @@
 //! Every decision that depends on a node's health or distance. Times are in microseconds.
 
+use coterie_base::{Mono, NodeId};
 use smallvec::SmallVec;
 
 use super::latency::Latency;
 use super::{Health, Peer, Peers};
-use crate::base::types::{Mono, NodeId};
 use crate::protocol::model::quorum::{Consistency, QuorumKind};
 use crate::protocol::step::BUSY_REPORT_MICROS;
 use crate::protocol::worker::services::env::Env;

@@ -1,6 +1,6 @@
 //! The round-trip times to one peer, in microseconds.
 
-use crate::base::types::Mono;
+use coterie_base::Mono;
 
 /// A peer is distant if no round trip is shorter than this.
 const DISTANT_MIN: u64 = 10_000;

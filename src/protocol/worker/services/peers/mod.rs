@@ -8,14 +8,13 @@ mod busy;
 mod decisions;
 mod latency;
 
+use coterie_base::{Mono, NodeId, Partition, SmallSet};
 use rustc_hash::FxHashMap;
 
 use self::busy::BusyPeriods;
 pub use self::decisions::{DISTANT_WITNESSES, Prefer};
 use self::latency::{Latency, OwnDelay};
 use super::env::Env;
-use crate::base::collections::SmallSet;
-use crate::base::types::{Mono, NodeId, Partition};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::step::Reach;
 use crate::protocol::wire::message::{OpenSession, PeerMessage};

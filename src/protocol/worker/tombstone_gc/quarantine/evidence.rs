@@ -9,8 +9,9 @@
 
 use std::collections::BTreeSet;
 
+use coterie_base::{NodeId, Partition, RoundNumber};
+
 use super::job::Outcome;
-use crate::base::types::{NodeId, Partition, RoundNumber};
 use crate::protocol::model::scan::ScanFilter;
 use crate::protocol::wire::message::{PeerMessage, ScanAnswer, ScanRequest};
 use crate::protocol::worker::continuation::{Purpose, QuarantineJob};

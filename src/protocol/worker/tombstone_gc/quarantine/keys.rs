@@ -1,8 +1,8 @@
 //! The metadata keys that hold quarantined records and hints.
 
 use bytes::{BufMut, Bytes, BytesMut};
+use coterie_base::RoundNumber;
 
-use crate::base::types::RoundNumber;
 use crate::protocol::worker::services::RecordId;
 
 /// The start of each key: `prefix ‖ missed round (8 bytes, big-endian) ‖ r or h ‖ original key`.
@@ -37,8 +37,9 @@ pub fn end_of_partition(key: &Bytes) -> Option<Bytes> {
 
 #[cfg(test)]
 mod tests {
+    use coterie_base::{Key, Partition};
+
     use super::*;
-    use crate::base::types::{Key, Partition};
     use crate::protocol::worker::services::testing::node_name;
 
     #[test]

@@ -19,6 +19,8 @@ mod sift;
 
 use std::collections::{BTreeMap, VecDeque};
 
+use coterie_base::{Mono, Partition};
+
 use self::evidence::Witnesses;
 pub use self::job::Outcome;
 use self::job::pause;
@@ -26,7 +28,6 @@ pub use self::keys::QUARANTINE_PREFIX;
 use self::release::Release;
 pub use self::sift::Sift;
 use self::sift::SiftProgress;
-use crate::base::types::{Mono, Partition};
 use crate::protocol::worker::continuation::{QuarantineJob, Timer};
 use crate::protocol::worker::services::{Context, Env};
 

@@ -12,11 +12,11 @@
 use std::mem;
 
 use bytes::Bytes;
+use coterie_base::Mono;
 
 use super::evidence::{Evidence, Probe, Witnesses};
 use super::job::{Outcome, pause};
 use super::keys::{self, QUARANTINE_PREFIX};
-use crate::base::types::Mono;
 use crate::protocol::step::{Change, Page, Space};
 use crate::protocol::worker::continuation::{QuarantineJob, Reading, Timer, Waiter};
 use crate::protocol::worker::interface::WorkerEvent;

@@ -12,11 +12,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::mem;
 
 use bytes::Bytes;
+use coterie_base::{Key, NodeId, NodeName, Partition, RecordHash, RoundNumber};
 
 use super::evidence::{Evidence, Probe, Witnesses};
 use super::job::Outcome;
 use super::keys::quarantine_key;
-use crate::base::types::{Key, NodeId, NodeName, Partition, RecordHash, RoundNumber};
 use crate::protocol::model::record::Sealed;
 use crate::protocol::model::tree::LeafSet;
 use crate::protocol::step::{Change, Page, Space};
