@@ -19,6 +19,7 @@ COPY Cargo.toml Cargo.lock ./
 COPY bench/Cargo.toml bench/
 COPY chaos/Cargo.toml chaos/
 COPY sim/Cargo.toml sim/
+COPY src/proto/Cargo.toml src/proto/
 COPY src/base/Cargo.toml src/base/
 RUN mkdir src bench/src chaos/src sim/src \
     && touch src/lib.rs bench/src/lib.rs chaos/src/lib.rs sim/src/lib.rs \

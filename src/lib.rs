@@ -37,8 +37,8 @@
 
 // The API.
 pub mod client;
-pub mod proto;
-
+#[doc(inline)]
+pub use coterie_proto as proto;
 // The map of the rest, from the top layer down. A module imports only those below it, and ARCHITECTURE.md
 // explains them. Some are public for this workspace's tests and tools, but they are no API.
 

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use coterie::proto::StatusResponse;
+use coterie_proto::StatusResponse;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
@@ -75,7 +75,7 @@ impl Tally {
 
 #[cfg(test)]
 mod tests {
-    use coterie::proto::Counters;
+    use coterie_proto::Counters;
 
     use super::*;
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use coterie::client::ReadOptions;
-use coterie::proto::stored_copy::State;
+use coterie_proto::stored_copy::State;
 use tokio::task::JoinSet;
 
 use crate::caller::{Nodes, all_siblings};

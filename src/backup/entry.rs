@@ -5,8 +5,8 @@ use bytes::{BufMut as _, Bytes};
 use coterie_base::item::{exact_label, printable};
 use coterie_base::register_item::ItemName;
 use coterie_base::{Key, Partition, Wall, register_item};
+use coterie_proto::{RegisterEntry, ScanEntry, Sibling};
 
-use crate::proto::{RegisterEntry, ScanEntry, Sibling};
 use crate::protocol::model::record::Record;
 use crate::protocol::model::register::{Kind, RegisterKey, RegisterState};
 use crate::protocol::wire::codec::{DecodeError, Reader, Write};

@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
+use coterie_proto::BallotsRequest;
 use tonic::Code;
 
 use crate::client::{Client, Error, ErrorKind};
-use crate::proto::BallotsRequest;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 

@@ -9,9 +9,9 @@
 
 use coterie_base::text::count;
 use coterie_base::{SmallMap, SmallSet};
+use coterie_proto::{ClusterView, HintsResponse, NodeView, TargetHints};
 
 use super::flaws::LACKS_HINTS;
-use crate::proto::{ClusterView, HintsResponse, NodeView, TargetHints};
 use crate::protocol::model::quorum::majority;
 
 /// Tracks the hints that existed when a backup began.
@@ -121,8 +121,9 @@ fn hints_of(node: &NodeView) -> Option<&HintsResponse> {
 
 #[cfg(test)]
 mod tests {
+    use coterie_proto::{MemberStatus, NodeReport};
+
     use super::*;
-    use crate::proto::{MemberStatus, NodeReport};
 
     const BEGAN_MS: u64 = 1_000;
 

@@ -2,6 +2,7 @@
 
 use clap::Args;
 use coterie_base::text::some_of;
+use coterie_proto::AcceptedRollback;
 use serde_json::json;
 
 use super::args::Show;
@@ -10,7 +11,6 @@ use super::nodes::{ask_any, client};
 use crate::cli::term::{self, Output};
 use crate::client::Client;
 use crate::health::rollback::found_late;
-use crate::proto::AcceptedRollback;
 
 /// Accept that data directories may have been rolled back
 #[derive(Args, Debug)]
@@ -42,7 +42,7 @@ pub async fn accept_rollback(args: AcceptRollbackArgs) -> anyhow::Result<Exit> {
         client.status(&address).await.map(|_| address)
     };
     let address = ask_any(&client, probe).await?;
-    let request = crate::proto::AcceptRollbackRequest {};
+    let request = coterie_proto::AcceptRollbackRequest {};
     let call = client
         .ask_cluster(&address, request, async |mut it, request| it.accept_rollback(request).await);
     let accepted = call.await?.accepted;

@@ -7,14 +7,15 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use clap::{Arg, Args, Command, ValueEnum};
+use coterie_proto as proto;
 
 pub use super::address_book::address;
 use super::address_book::{AddressBook, Cluster};
 use super::credentials::Credentials;
 use super::exit::{Coded, Exit};
 use crate::cli::term::Output;
+use crate::client;
 use crate::config::units;
-use crate::{client, proto};
 
 /// Which nodes to talk to.
 #[derive(Args, Clone, Debug, Default)]

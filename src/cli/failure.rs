@@ -7,6 +7,7 @@
 use std::borrow::Cow;
 use std::ffi::OsString;
 
+use coterie_proto::Advice;
 use serde::Serialize;
 
 use super::conflict::{self, ConflictDocument};
@@ -15,7 +16,6 @@ use crate::client::{
     Error as CallError, ErrorKind, TLS_HANDSHAKE_FAILED, TLS_NOT_OFFERED,
     TLS_UNTRUSTED_CERTIFICATE, TLS_WRONG_NAME,
 };
-use crate::proto::Advice;
 
 /// What was tried with a request that has a name, as the context of its failure.
 #[derive(Debug, thiserror::Error)]

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
+use coterie_proto::{Advice, HealingReport, Problem, SetPolicyRequest};
 use serde_json::json;
 
 use super::admin_commands::space;
@@ -13,7 +14,6 @@ use crate::cli::term::{self, Output};
 use crate::client::Client;
 use crate::config::{HEALING_TIME_MAX, is_heal_after};
 use crate::health::advice::way_out;
-use crate::proto::{Advice, HealingReport, Problem, SetPolicyRequest};
 
 /// Show or change when the cluster removes a member that is down
 #[derive(Args, Debug)]

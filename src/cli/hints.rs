@@ -1,6 +1,7 @@
 //! `hints`: who keeps how many for whom.
 
 use clap::Args;
+use coterie_proto::{CollectRequest, HintsResponse, TargetHints};
 use serde::Serialize;
 
 use super::args::Show;
@@ -8,7 +9,6 @@ use super::exit::{self, Exit};
 use super::nodes::client;
 use crate::cli::term::{self, Output, coarse, now_ms, table};
 use crate::health::{Answer, has_no_room};
-use crate::proto::{CollectRequest, HintsResponse, TargetHints};
 
 /// Show the hints that are waiting for hinted handoff
 #[derive(Args, Debug)]

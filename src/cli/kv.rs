@@ -7,6 +7,7 @@ use anyhow::Context as _;
 use bytes::Bytes;
 use clap::{Args, ValueEnum};
 use coterie_base::text::text_or_base64;
+use coterie_proto::{EMPTY_CONTEXT, Sibling};
 use serde::Serialize;
 
 use super::args::{self, Consistency, Target};
@@ -21,7 +22,6 @@ use super::value::value_of;
 use crate::cli::term::{self, Output};
 use crate::cli::transfer::syntax::tsv;
 use crate::client::{Client, Options, ReadOptions, Reading, UpdateOptions, WriteOptions, Written};
-use crate::proto::{EMPTY_CONTEXT, Sibling};
 
 const UNCHECKED_WARNING: &str = "warning: this write is unchecked: a majority of the key's replicas \
     did not confirm it, so an earlier value may reappear. Write the key again when `coterie status` \

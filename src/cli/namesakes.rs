@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coterie_base::register_item;
+use coterie_proto::FindResponse;
+use coterie_proto::find_response::Register;
 
 use super::args::Target;
 use super::exit::{Coded, Exit};
@@ -15,8 +17,6 @@ use super::name::shown_bytes;
 use super::suggestion::Suggestion;
 use crate::cli::term;
 use crate::client::Client;
-use crate::proto::FindResponse;
-use crate::proto::find_response::Register;
 
 /// The longest that a look-up delays a command.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);

@@ -4,6 +4,9 @@ use std::any::Any;
 use std::future::Future;
 use std::time::Duration;
 
+use coterie_proto::{
+    CanRestartRequest, CanRestartResponse, ClusterHealth, ClusterView, CollectRequest,
+};
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use tokio::task::JoinSet;
@@ -12,9 +15,6 @@ use tokio::time::timeout;
 use super::args::Target;
 use super::exit::{Coded, Exit};
 use crate::client::{Client, Error, ErrorKind, Options};
-use crate::proto::{
-    CanRestartRequest, CanRestartResponse, ClusterHealth, ClusterView, CollectRequest,
-};
 
 /// A node that does not answer within this is told as not answering.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);

@@ -4,6 +4,10 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use coterie_base::{InsertAll as _, SmallMap};
+use coterie_proto::{
+    Advice, CanRestartRequest, Capacity, MemberStatus, Move, NewWeight, NewZone, PlanRequest,
+    PlanResponse, RingChange, Stage,
+};
 use serde::{Deserialize, Serialize};
 
 use super::admin_commands::space::{self, OutlookDocument, Space};
@@ -13,10 +17,6 @@ use super::nodes::{ask_any, client};
 use crate::cli::term::{self, Output, table};
 use crate::client::Client;
 use crate::health::capacity;
-use crate::proto::{
-    Advice, CanRestartRequest, Capacity, MemberStatus, Move, NewWeight, NewZone, PlanRequest,
-    PlanResponse, RingChange, Stage,
-};
 
 /// A change of the ring, in flags.
 #[derive(Args, Clone, Debug, Default)]

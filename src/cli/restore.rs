@@ -12,6 +12,7 @@ use clap::{Args, ValueEnum};
 use coterie_base::ColdSort as _;
 use coterie_base::item::{exact_label, item_of, printable};
 use coterie_base::text::put_bytes;
+use coterie_proto::{ClusterView, CollectRequest};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -34,7 +35,6 @@ use crate::backup::selection::{Pattern, Selection};
 use crate::backup::{Backup, BackupEntry, KeySpace};
 use crate::cli::term::{self, Output, ProgressMeter};
 use crate::client::Client;
-use crate::proto::{ClusterView, CollectRequest};
 use crate::protocol::model::register::RegisterKey;
 
 /// The conflicts that the text names. JSON has more.
@@ -495,8 +495,9 @@ fn print_conflicts(restored: &Restored) {
 
 #[cfg(test)]
 mod tests {
+    use coterie_proto::{NodeReport, NodeView};
+
     use super::*;
-    use crate::proto::{NodeReport, NodeView};
 
     #[test]
     fn expiry_follows_the_median_clock_of_the_cluster() {

@@ -8,6 +8,9 @@ use clap::Args;
 use clap::builder::RangedU64ValueParser;
 use comfy_table::Table;
 use coterie_base::item::item_of;
+use coterie_proto::request_details::Scope;
+use coterie_proto::top_key::Kind;
+use coterie_proto::{LargeKey, RequestDetails, SlowRequest, TopKey, TopResponse};
 use indicatif::HumanBytes;
 use serde_json::json;
 
@@ -19,9 +22,6 @@ use crate::cli::term::{self, Output, ProgressMeter, table};
 use crate::client::{Client, FullPage, FullScan, Options, ScanOptions};
 use crate::health::top::report::{DEFAULT_ROWS, ROWS_MAX};
 use crate::health::top::{document, keys, merge};
-use crate::proto::request_details::Scope;
-use crate::proto::top_key::Kind;
-use crate::proto::{LargeKey, RequestDetails, SlowRequest, TopKey, TopResponse};
 
 /// A longer name loses its middle in a table, because long keys often share their start.
 const NAME_CHARS_MAX: usize = 60;

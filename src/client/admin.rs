@@ -4,17 +4,17 @@ use std::future::Future;
 use std::time::Duration;
 
 use bytes::Bytes;
+use coterie_proto as proto;
+use coterie_proto::admin_client::AdminClient;
+use coterie_proto::cluster_client::ClusterClient;
+use coterie_proto::register_admin_client::RegisterAdminClient;
+use coterie_proto::upgrade_client::UpgradeClient;
 use tonic::{Request, Response, Status};
 
 use super::connection::Connection;
 use super::error::Error;
 use super::handle::Client;
 use super::transport::{self, Effect};
-use crate::proto;
-use crate::proto::admin_client::AdminClient;
-use crate::proto::cluster_client::ClusterClient;
-use crate::proto::register_admin_client::RegisterAdminClient;
-use crate::proto::upgrade_client::UpgradeClient;
 
 /// A node may wait for one collection to end before it starts its own. Each takes up to 3 s.
 const COLLECTED_WITHIN: Duration = Duration::from_secs(7);

@@ -15,6 +15,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use coterie_proto as proto;
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use tokio::runtime::Handle;
@@ -29,7 +30,6 @@ use super::node_clock::{Limits, Reading, Timed};
 use super::nodes::Node;
 use super::transport::{Effect, silent};
 use super::{call, trace};
-use crate::proto;
 
 /// A larger request gains nothing from a batch. This also keeps every batch within the nodes' limits.
 const CALL_BYTES_MAX: usize = 16 << 10;

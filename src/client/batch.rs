@@ -16,6 +16,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
+use coterie_proto as proto;
 use rustc_hash::FxHashMap;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
@@ -33,7 +34,6 @@ use super::options::{BatchOptions, expires_ms, request_id, ttl_ms};
 use super::results::{Got, Reading, Written};
 use super::ring::{Router, Routes};
 use super::transport::Effect;
-use crate::proto;
 
 /// Keys of a batch. More save little, and fewer spread over more nodes.
 pub(super) const KEYS: usize = 256;

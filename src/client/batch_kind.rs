@@ -4,6 +4,9 @@ use std::future::Future;
 use std::time::Duration;
 
 use bytes::Bytes;
+use coterie_proto as proto;
+use coterie_proto::groups_client::GroupsClient;
+use coterie_proto::kv_client::KvClient;
 use tonic::{Request, Response, Status};
 
 use super::connection::Connection;
@@ -13,9 +16,6 @@ use super::results::{Reading, Written};
 use super::stub::RpcClient;
 use super::throttle::{ALL_BUT_OUTAGES, Outlasts};
 use super::transport::Effect;
-use crate::proto;
-use crate::proto::groups_client::GroupsClient;
-use crate::proto::kv_client::KvClient;
 
 /// What an entry takes beside key, value and context.
 const ENTRY_BYTES: usize = 64;

@@ -7,6 +7,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+use coterie_proto::UNCHECKED;
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tonic::{Request, Response, Status};
 
@@ -22,7 +23,6 @@ use super::throttle::Overload as _;
 use super::trace::Attempt;
 use super::transport::{Effect, is_cut_off, silent};
 use super::window::Setback;
-use crate::proto::UNCHECKED;
 
 /// A further attempt gets this much time, or it is not begun: a node keeps a part of it for its
 /// answer's way back (see `ports::request`), and an attempt that ends in silence turns a failure that

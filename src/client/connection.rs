@@ -10,6 +10,7 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use coterie_base::sync::lock;
+use coterie_proto::MemberStatus;
 use futures_util::future::{BoxFuture, Either, MapOk};
 use futures_util::{FutureExt as _, TryFutureExt as _};
 use http_body_util::{BodyExt as _, Full};
@@ -27,14 +28,13 @@ use super::connector::{Check, Connector};
 use super::error::Error;
 use super::proxy;
 use super::tls::{TLS_NOT_OFFERED, Tls, TlsError};
-use crate::proto::MemberStatus;
 
 /// How often a node without TLS is offered it again, at the cost of one failed handshake.
 const RETRY_TLS_EVERY: Duration = Duration::from_secs(1);
 
 type Answer = Result<Response<Body>, tonic::transport::Error>;
 
-/// A channel to one address, for the generated gRPC clients in [`crate::proto`].
+/// A channel to one address, for the generated gRPC clients in [`coterie_proto`].
 ///
 /// [`ClientBuilder::channel`](super::ClientBuilder::channel) creates it. It connects when it is
 /// needed, and is cheap to clone.

@@ -4,6 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use coterie_base::register_item::InvalidName;
+use coterie_proto::identity::{WRONG_CLUSTER, WRONG_NODE};
 use tonic::{Code, ConnectError, Status};
 use tonic_types::StatusExt;
 
@@ -11,7 +12,6 @@ use super::results::Conflict;
 use super::throttle::Overload;
 use super::tls::{TLS_UNTRUSTED_CERTIFICATE, TLS_WRONG_NAME, TlsError};
 use super::window::Setback;
-use crate::proto::identity::{WRONG_CLUSTER, WRONG_NODE};
 
 /// The reason of a write that has missed its deadline.
 pub(super) const OUT_OF_TIME: &str = "OUT_OF_TIME";
@@ -171,7 +171,7 @@ impl Error {
     #[must_use]
     pub fn step(&self) -> Option<usize> {
         let info = self.inner.status.as_ref()?.get_details_error_info()?;
-        info.metadata.get(crate::proto::FAILED_STEP)?.parse().ok()
+        info.metadata.get(coterie_proto::FAILED_STEP)?.parse().ok()
     }
 
     /// The address of the node that this was heard from, or that did not answer.
@@ -261,7 +261,7 @@ impl Error {
     /// What a status of the node at `address` means. `writes`: the call could change something.
     pub(crate) fn from_status(status: Status, address: &str, writes: bool) -> Self {
         let details = status.get_error_details();
-        let info = details.error_info().filter(|info| info.domain == crate::proto::ERROR_DOMAIN);
+        let info = details.error_info().filter(|info| info.domain == coterie_proto::ERROR_DOMAIN);
         let told = |key: &str| info.and_then(|info| info.metadata.get(key)).map(String::as_str);
         let names = |key| -> Vec<String> {
             let names = told(key).unwrap_or_default().split(',').filter(|name| !name.is_empty());
@@ -278,7 +278,7 @@ impl Error {
                 None if cause.is_some() => was_never_sent(cause),
                 None => code_means_nothing_began(status.code()),
             };
-        let no_node = status.message() == crate::proto::ADMIN_PORT_SPEAKS_HTTP;
+        let no_node = status.message() == coterie_proto::ADMIN_PORT_SPEAKS_HTTP;
         let handshake = TlsError::among(&status).map(|failure| failure.reason);
         let reason = handshake.or(info.map(|info| info.reason.as_str())).unwrap_or_default();
         let inner = Inner {
@@ -293,7 +293,7 @@ impl Error {
             reached: names("reached"),
             missing: names("missing"),
             needed: told("needed").and_then(|needed| needed.parse().ok()).unwrap_or(0),
-            sloppy_would_help: told(crate::proto::SLOPPY_WOULD_HELP) == Some("true"),
+            sloppy_would_help: told(coterie_proto::SLOPPY_WOULD_HELP) == Some("true"),
             conflict: None,
             violations,
             node: address.to_owned(),
@@ -308,7 +308,7 @@ impl Error {
 
     /// What the node at `address` said of one key of a batch.
     pub(super) fn from_key_error(
-        error: crate::proto::KeyError,
+        error: coterie_proto::KeyError,
         address: &str,
         writes: bool,
     ) -> Self {

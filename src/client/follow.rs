@@ -16,6 +16,7 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use coterie_base::ColdSort as _;
 use coterie_base::sync::lock;
+use coterie_proto::StatusResponse;
 use futures_util::FutureExt as _;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
@@ -25,7 +26,6 @@ use super::nodes::{All, Node, Nodes};
 use super::options::Options;
 use super::ring::Router;
 use super::zone::Zone;
-use crate::proto::StatusResponse;
 
 /// How often the members are asked for: they change when an operator wants it.
 const EVERY_MS: u64 = 30_000;

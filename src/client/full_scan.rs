@@ -4,13 +4,13 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use coterie_base::{item, register_item};
+use coterie_proto::RegisterScanResponse;
 
 use super::error::Error;
 use super::handle::Client;
 use super::partial::Gaps;
 use super::registers;
 use super::scan::{Scan, ScanOptions, ScanPage};
-use crate::proto::RegisterScanResponse;
 
 /// Without a prefix, the registers come in the order of their partitions and stored keys. With a
 /// prefix, they come database by database, because a node can seek a prefix only within one.

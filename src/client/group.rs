@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coterie_base::item;
+use coterie_proto as proto;
+use coterie_proto::groups_client::GroupsClient;
 use tonic::{Request, Response, Status};
 
 use super::batch::SetEntry;
@@ -18,8 +20,6 @@ use super::options::{BatchOptions, ReadOptions, WriteOptions, expires_ms, reques
 use super::results::{Got, Reading, WriteReply, Written};
 use super::stub::RpcClient;
 use super::transport::Effect;
-use crate::proto;
-use crate::proto::groups_client::GroupsClient;
 
 /// A group of items, which share a partition and can be [queried](Group::query) in order. It is cheap
 /// to clone.

@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coterie_base::Consistency;
+use coterie_proto as proto;
 
 use super::error::Error;
 use super::follow::{Owner, Shared};
 use super::throttle::{Overload as _, Throttle};
-use crate::proto;
 
 /// A client of one cluster. Cheap to clone; clones share their connections.
 ///

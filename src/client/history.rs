@@ -1,14 +1,14 @@
 //! Asks a node for what identifies its cluster over time. Backups record it.
 
+use coterie_proto::admin_client::AdminClient;
+use coterie_proto::identity::FINGERPRINT;
+use coterie_proto::{StatusRequest, StatusResponse};
 use tonic::Request;
 use tonic::metadata::MetadataMap;
 
 use super::connection::Connection;
 use super::error::Error;
 use super::handle::Client;
-use crate::proto::admin_client::AdminClient;
-use crate::proto::identity::FINGERPRINT;
-use crate::proto::{StatusRequest, StatusResponse};
 
 /// A node's status, and the permanent identity of its cluster as far as the node reports it.
 pub(crate) struct History {

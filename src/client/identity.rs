@@ -8,6 +8,8 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use coterie_base::{ColdSort as _, SmallSet};
+use coterie_proto::identity::{ANY_CLUSTER, DISCOVERY, EXPECTED_CLUSTER, FINGERPRINT};
+use coterie_proto::{StatusRequest, StatusResponse};
 use tokio::sync::OnceCell;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
@@ -17,8 +19,6 @@ use super::connection::{Connection, Dialer};
 use super::error::Error;
 use super::options::Options;
 use super::transport::{self, Effect};
-use crate::proto::identity::{ANY_CLUSTER, DISCOVERY, EXPECTED_CLUSTER, FINGERPRINT};
-use crate::proto::{StatusRequest, StatusResponse};
 
 /// A node that does not report its status within this time is not used.
 const STATUS_WITHIN: Duration = Duration::from_secs(2);

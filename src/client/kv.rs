@@ -4,6 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use coterie_proto as proto;
+use coterie_proto::kv_client::KvClient;
 use tonic::{Request, Response, Status};
 
 use super::auto_batch::{self, Batchable, Joined};
@@ -17,8 +19,6 @@ use super::node_clock::Clocked;
 use super::nodes::Node;
 use super::options::{ReadOptions, WriteOptions, expires_ms, request_id, ttl_ms};
 use super::results::{Got, Reading, WriteReply, Written};
-use crate::proto;
-use crate::proto::kv_client::KvClient;
 
 impl Client {
     /// Reads a key. None if it is absent.

@@ -11,6 +11,8 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use coterie_base::sync::lock;
+use coterie_proto::register_groups_client::RegisterGroupsClient;
+use coterie_proto::registers_client::RegistersClient;
 use futures_util::FutureExt as _;
 use tonic::transport::Endpoint;
 
@@ -19,8 +21,6 @@ use super::connector::{BoxError, Check};
 use super::node_clock::NodeClock;
 use super::options::Options;
 use super::transport::ANSWER_BYTES_MAX;
-use crate::proto::register_groups_client::RegisterGroupsClient;
-use crate::proto::registers_client::RegistersClient;
 
 /// See [`Link::is_new`].
 const NEW_FOR: Duration = Duration::from_millis(50);

@@ -3,6 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use coterie_proto as proto;
+use coterie_proto::kv_client::KvClient;
+use coterie_proto::lookups_client::LookupsClient;
 use tonic::{Code, Request, Response};
 
 use super::call::{self, Preference, within};
@@ -12,9 +15,6 @@ use super::group::Group;
 use super::handle::Client;
 use super::query::Query;
 use super::transport::Effect;
-use crate::proto;
-use crate::proto::kv_client::KvClient;
-use crate::proto::lookups_client::LookupsClient;
 
 type Stub = LookupsClient<Connection>;
 

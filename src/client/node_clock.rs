@@ -8,6 +8,9 @@ use std::time::Duration;
 
 use coterie_base::clock_rate::least_elapsed;
 use coterie_base::sync::lock;
+use coterie_proto as proto;
+use coterie_proto::NodeTime;
+use coterie_proto::kv_client::KvClient;
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Status, Streaming};
@@ -16,8 +19,6 @@ use tonic_types::{ErrorDetails, StatusExt as _};
 use super::connection::Connection;
 use super::error::Error;
 use super::transport::{is_cut_off, silent};
-use crate::proto::kv_client::KvClient;
-use crate::proto::{self, NodeTime};
 
 /// How long a call waits for another's reading. That call's future may not be polled any more.
 const SHARING_MAX: Duration = Duration::from_millis(250);

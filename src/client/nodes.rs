@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
+use coterie_proto::identity::{EXPECTED_NODE, WRONG_NODE};
 use tokio::time::Instant;
 use tonic::metadata::{AsciiMetadataValue, MetadataMap};
 
@@ -23,7 +24,6 @@ use super::node_clock::NodeClock;
 use super::options::Options;
 use super::sending::Sending;
 use super::transport::endpoint;
-use crate::proto::identity::{EXPECTED_NODE, WRONG_NODE};
 
 /// How long a node is left out after a failure: short, for it may have been one connection.
 const LEFT_OUT_MS: u64 = 200;

@@ -5,11 +5,10 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use coterie_base::sync::lock;
+use coterie_proto::{ALLOW_PARTIAL, PartialScanPage};
 use prost::Message as _;
 use tonic::Status;
 use tonic::metadata::{MetadataMap, MetadataValue};
-
-use crate::proto::{ALLOW_PARTIAL, PartialScanPage};
 
 /// The partitions that a scan could not read at its consistency level.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

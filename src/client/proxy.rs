@@ -2,12 +2,11 @@
 
 use std::collections::HashMap;
 
+use coterie_proto::{ERROR_DOMAIN, REQUEST_TOO_LARGE};
 use tonic::body::Body;
 use tonic::codegen::http::{Response, StatusCode};
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt as _};
-
-use crate::proto::{ERROR_DOMAIN, REQUEST_TOO_LARGE};
 
 /// Replaces a proxy's error with a gRPC status.
 pub(super) fn translate(response: Response<Body>) -> Response<Body> {

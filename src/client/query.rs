@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coterie_base::Consistency;
+use coterie_proto as proto;
+use coterie_proto::groups_client::GroupsClient;
 
 use super::batch::{self, SetEntry};
 use super::connection::Connection;
@@ -14,8 +16,6 @@ use super::options::BatchOptions;
 use super::results::fill_value;
 use super::throttle::Overload as _;
 use super::transport::Effect;
-use crate::proto;
-use crate::proto::groups_client::GroupsClient;
 
 /// A range delete's pages shrink by this factor if nodes refuse them. `limits.in_flight` may be too low for
 /// a full batch beside other requests.

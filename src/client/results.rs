@@ -1,8 +1,7 @@
 //! What reads and writes return.
 
 use bytes::Bytes;
-
-use crate::proto;
+use coterie_proto as proto;
 
 /// The siblings of a key that concurrent updates have left in conflict. A write with its `context`
 /// replaces them.

@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coterie_base::{Key, Partition};
+use coterie_proto::identity::DISCOVERY;
+use coterie_proto::{RingRequest, RingResponse, StatusResponse};
 use tonic::metadata::AsciiMetadataValue;
 
 use super::nodes::Node;
 use super::transport::{self, Effect};
-use crate::proto::identity::DISCOVERY;
-use crate::proto::{RingRequest, RingResponse, StatusResponse};
 
 /// If a node does not report the ring within this time, the next refresh asks again.
 const RING_WITHIN: Duration = Duration::from_secs(2);
@@ -179,8 +179,9 @@ impl fmt::Debug for Ring {
 
 #[cfg(test)]
 mod tests {
+    use coterie_proto::RingMember;
+
     use super::*;
-    use crate::proto::RingMember;
 
     #[test]
     fn a_ring_whose_table_does_not_fit_is_ignored() {

@@ -4,7 +4,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use coterie_base::{Consistency, item};
+use coterie_base::Consistency;
+use coterie_proto as proto;
+use coterie_proto::kv_client::KvClient;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Request, Status, Streaming};
 
@@ -19,8 +21,6 @@ use super::stub::RpcClient as _;
 use super::throttle::Overload as _;
 use super::trace::Attempt;
 use super::transport::silent;
-use crate::proto;
-use crate::proto::kv_client::KvClient;
 
 /// What a walk shows, and where it starts.
 #[derive(Clone, Debug, Default)]
@@ -94,15 +94,6 @@ impl Client {
             ended: false,
             partial: None,
         }
-    }
-}
-
-impl Entry {
-    /// Its group and its sort key, if it is an item of a [`Group`](super::Group). Its `key` is then an
-    /// encoding of the two.
-    #[must_use]
-    pub fn item(&self) -> Option<(Bytes, Bytes)> {
-        item::decode(&self.key).map(|name| (name.group, name.sort))
     }
 }
 

@@ -1,10 +1,11 @@
 //! The generated clients that retried calls can use.
 
+use coterie_proto::groups_client::GroupsClient;
+use coterie_proto::kv_client::KvClient;
+use coterie_proto::lookups_client::LookupsClient;
+
 use super::connection::Connection;
 use super::transport::ANSWER_BYTES_MAX;
-use crate::proto::groups_client::GroupsClient;
-use crate::proto::kv_client::KvClient;
-use crate::proto::lookups_client::LookupsClient;
 
 pub(super) trait RpcClient: Send {
     fn on(connection: Connection) -> Self;

@@ -5,6 +5,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use coterie_base::sync::lock;
+use coterie_proto::MemberStatus;
 use rustls::CertificateError;
 use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
@@ -13,7 +14,6 @@ use tonic::codegen::http::uri::{Authority, Uri};
 use super::credentials::{Credentials, HTTP2};
 use crate::client::security;
 use crate::client::security::Stream;
-use crate::proto::MemberStatus;
 
 /// The reason of an error if the server's certificate is expired, foreign or malformed.
 pub(crate) const TLS_UNTRUSTED_CERTIFICATE: &str = "TLS_UNTRUSTED_CERTIFICATE";

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use coterie_proto::admin_client::AdminClient;
 use tokio::time::{Instant, timeout_at};
 use tonic::transport::Endpoint;
 use tonic::{Code, Request, Response, Status};
@@ -10,7 +11,6 @@ use tonic::{Code, Request, Response, Status};
 use super::connection::{Connection, Dialer};
 use super::error::{self, Error};
 use super::options::Options;
-use crate::proto::admin_client::AdminClient;
 
 /// The largest answer that is taken: a record of the default `limits.record_bytes` and more.
 pub const ANSWER_BYTES_MAX: usize = 64 << 20;
@@ -136,12 +136,12 @@ pub(super) fn silent(limit: Duration) -> Status {
 
 #[cfg(test)]
 mod tests {
+    use coterie_proto::StatusRequest;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader};
     use tokio::net::{TcpListener, TcpStream};
     use tokio::task::JoinSet;
 
     use super::*;
-    use crate::proto::StatusRequest;
 
     const DATA: u8 = 0;
     const HEADERS: u8 = 1;

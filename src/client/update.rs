@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coterie_base::Consistency;
+use coterie_proto::EMPTY_CONTEXT;
 
 use super::error::{Error, ErrorKind};
 use super::group::Group;
 use super::handle::Client;
 use super::options::{ReadOptions, WriteOptions, ttl_ms};
 use super::results::{Reading, Written};
-use crate::proto::EMPTY_CONTEXT;
 
 /// The reasons for which a key has no room for another sibling. The next read covers those in the way.
 const NO_ROOM: [&str; 2] = ["TOO_MANY_SIBLINGS", "RECORD_TOO_LARGE"];

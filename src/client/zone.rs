@@ -8,13 +8,13 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 
 use coterie_base::sync::lock;
+use coterie_proto::StatusResponse;
 use futures_util::FutureExt as _;
 
 use super::identity::Report;
 use super::nodes::{Node, Nodes};
 use super::options::Options;
 use super::ring::fetch_ring;
-use crate::proto::StatusResponse;
 
 /// Calls that fail within this time share one new connection to a load balancer.
 const RECONNECT_MS: u64 = 200;

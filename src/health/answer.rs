@@ -1,6 +1,6 @@
 //! What one node of a collected view has answered.
 
-use crate::proto::{ClusterView, NodeReport, NodeView};
+use coterie_proto::{ClusterView, NodeReport, NodeView};
 
 /// What a node answered, or why it did not.
 pub(crate) struct Answer<T> {

@@ -15,13 +15,13 @@
 //! `coterie-sim --verdict` compares this model with the core.
 
 use coterie_base::{ColdSort as _, SmallMap};
+use coterie_proto::{ClusterView, PartitionCounts};
 use rustc_hash::FxHashMap;
 use serde::Serialize;
 
 use super::from_core::narrow;
 use super::lag::{KeySpace, Lag};
 use super::replicas::{Coordinates, Evidence, Layout, Node, Nodes, Serves, Version};
-use crate::proto::{ClusterView, PartitionCounts};
 use crate::protocol::model::quorum::majority;
 
 /// The state of one partition.
@@ -403,11 +403,11 @@ fn alike_coordinators(nodes: &[Node]) -> Vec<Vec<usize>> {
 #[cfg(test)]
 mod tests {
     use coterie_base::NodeName;
+    use coterie_proto::{Change, MemberStatus, NodeReport, ReplicaState, StatusResponse};
     use rand::rngs::ChaCha8Rng;
     use rand::{RngExt as _, SeedableRng as _};
 
     use super::*;
-    use crate::proto::{Change, MemberStatus, NodeReport, ReplicaState, StatusResponse};
     use crate::protocol::ring::placement::{Member, Placement};
 
     /// A cluster in three zones during a ring change. Each link and each node has a fault with this chance.

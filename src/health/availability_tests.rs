@@ -1,13 +1,14 @@
 //! Named states of a cluster. `sim/src/verdict` checks random ones against the core.
 
-use super::judge::{Judgement, judge_layouts};
-use super::replicas::Layout;
-use super::{Availability, Health, PartitionState, Scope};
-use crate::proto::{
+use coterie_proto::{
     CanRestartResponse, Change, ClusterView, Counters, HintsResponse, MemberStatus, NodeReport,
     NotReadyCause, PeerLag, PeerObservations, ReplicaState, RingMember, RingResponse,
     StatusResponse, TargetHints, ZoneTolerance,
 };
+
+use super::judge::{Judgement, judge_layouts};
+use super::replicas::Layout;
+use super::{Availability, Health, PartitionState, Scope};
 
 const NAMES: [&str; 4] = ["a", "b", "c", "d"];
 const A: usize = 0;
@@ -334,7 +335,7 @@ fn while_a_change_waits_for_a_dead_member_only_the_quorums_of_all_versions_forbi
         let mut cluster = Cluster::new().kill(D);
         cluster.rings = vec![ring(1, 3, old), ring(2, 3, new)];
         let (live, reads) = (vec!["1:".to_owned(), "2:".to_owned()], "1:".to_owned());
-        let waits = vec![crate::proto::Wait { name: NAMES[D].to_owned(), ..Default::default() }];
+        let waits = vec![coterie_proto::Wait { name: NAMES[D].to_owned(), ..Default::default() }];
         let change = Some(Change { live, reads, waits, ..Change::default() });
         cluster.statuses.iter_mut().for_each(|status| status.change.clone_from(&change));
         cluster

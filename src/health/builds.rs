@@ -1,8 +1,7 @@
 //! The build of each node and the cluster feature level, for clusters of mixed builds too.
 
+use coterie_proto::{FeatureLevelResponse, NodeReport};
 use serde::Serialize;
-
-use crate::proto::{FeatureLevelResponse, NodeReport};
 
 /// What a node runs.
 #[derive(Clone, Debug, Serialize)]

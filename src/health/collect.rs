@@ -2,11 +2,11 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use coterie_proto::{ClusterView, MemberStatus, NodeReport, NodeView, StatusResponse};
 use futures_util::FutureExt as _;
 use tokio::task::JoinSet;
 
 use super::skew;
-use crate::proto::{ClusterView, MemberStatus, NodeReport, NodeView, StatusResponse};
 
 /// How long a node has to answer one call.
 pub(crate) const ANSWER_WITHIN: Duration = Duration::from_secs(2);
@@ -99,8 +99,9 @@ fn checked(member: &MemberStatus, cluster: &str, report: NodeReport) -> Result<N
 
 #[cfg(test)]
 mod tests {
+    use coterie_proto::HintsResponse;
+
     use super::*;
-    use crate::proto::HintsResponse;
 
     fn report(cluster_id: &str, node_id: &str) -> NodeReport {
         let (cluster_id, node_id, name) = (cluster_id.into(), node_id.into(), "node-2".into());

@@ -1,16 +1,16 @@
 //! A verdict in the form that `coterie status` and the admin port show.
 
 use coterie_base::ColdSort as _;
+use coterie_proto::{
+    ClusterHealth, NodeHealth, NodeView, RedisRefusal, SecurityWarning, StatusResponse,
+    ZoneTolerance, node_health,
+};
 use serde::Serialize;
 
 use super::builds::{Build, ClusterLevel};
 use super::capacity::DiskDocument;
 use super::under_way::UnderWay;
 use super::{gc_pauses, json};
-use crate::proto::{
-    ClusterHealth, NodeHealth, NodeView, RedisRefusal, SecurityWarning, StatusResponse,
-    ZoneTolerance, node_health,
-};
 
 /// The health of a cluster.
 #[derive(Debug, Serialize)]

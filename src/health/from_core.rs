@@ -1,9 +1,9 @@
 //! Builds the parts of a node's report from what its cores know. The simulator uses the same code.
 
 use coterie_base::{NodeName, Now, SmallMap};
+use coterie_proto as proto;
+use coterie_proto::gc_pause::Reason;
 
-use crate::proto;
-use crate::proto::gc_pause::Reason;
 use crate::protocol::control::{
     Cause, ChangeReport, Control, GaveWay, HealingStatus, MemberReport, MemberState,
     MembershipReport, NotReady, Waits,

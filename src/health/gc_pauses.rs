@@ -2,11 +2,11 @@
 
 use coterie_base::text::{coarse, some_of};
 use coterie_base::{SmallMap, SmallSet};
+use coterie_proto::gc_pause::Reason;
+use coterie_proto::{ClusterHealth, ClusterView, GcPause};
 use serde_json::{Map, Value, json};
 
 use super::json::{enum_name, without_empty};
-use crate::proto::gc_pause::Reason;
-use crate::proto::{ClusterHealth, ClusterView, GcPause};
 
 /// One pause for each reason that any node reports.
 pub(super) fn merge(view: &ClusterView) -> Vec<GcPause> {
@@ -60,10 +60,10 @@ pub(super) fn document(pause: &GcPause) -> Map<String, Value> {
 #[cfg(test)]
 mod tests {
     use coterie_base::{NodeName, Wall};
+    use coterie_proto::{MemberStatus, NodeReport, StatusResponse};
 
     use super::*;
     use crate::health::{Health, capacity, from_core, judge};
-    use crate::proto::{MemberStatus, NodeReport, StatusResponse};
     use crate::protocol::worker;
 
     #[test]

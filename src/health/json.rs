@@ -1,8 +1,7 @@
 //! The documented JSON of the messages whose fields cannot be printed as they are.
 
+use coterie_proto::{Advice, ClusterHealth, ReturnedData, WayOut};
 use serde_json::{Map, Value, json};
-
-use crate::proto::{Advice, ClusterHealth, ReturnedData, WayOut};
 
 /// The fields about disk space and healing in the document of `status`.
 pub(super) fn capacity(health: &ClusterHealth) -> Map<String, Value> {

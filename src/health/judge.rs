@@ -4,6 +4,11 @@ use std::sync::Arc;
 
 use coterie_base::Partition;
 use coterie_base::text::{count, grouped, some_of};
+use coterie_proto::node_health::Grade;
+use coterie_proto::{
+    ClusterHealth, ClusterView, NodeHealth, NodeReport, NodeView, PartitionCounts, Repair,
+    StatusResponse, Verdict,
+};
 
 use super::availability::Availability;
 use super::replicas::{Layout, Node, pending_hints, shares_placement};
@@ -11,11 +16,6 @@ use super::tolerance::tolerance;
 use super::under_way::UnderWay;
 use super::verdict::conclude;
 use super::{gc_pauses, ports, refusals, rollback, security, skew, slow, zones};
-use crate::proto::node_health::Grade;
-use crate::proto::{
-    ClusterHealth, ClusterView, NodeHealth, NodeReport, NodeView, PartitionCounts, Repair,
-    StatusResponse, Verdict,
-};
 use crate::protocol::ring::placement::Placement;
 
 /// A write can reach a new replica before the placement version does, and then leaves a hint. Such

@@ -1,9 +1,10 @@
-use super::replicas::Layout;
-use super::{Grade, Health};
-use crate::proto::{
+use coterie_proto::{
     Change, ClusterHealth, ClusterView, Counters, Left, MemberStatus, NodeReport, NotReadyCause,
     Repair, RingMember, RingResponse, SecurityState, StatusResponse, Wait,
 };
+
+use super::replicas::Layout;
+use super::{Grade, Health};
 
 /// The view of the first node, if only these nodes answer.
 fn view(answers: &[StatusResponse]) -> ClusterView {
@@ -68,7 +69,7 @@ fn who_rebuilds_its_copies_counts_as_out() {
 #[test]
 fn a_corrupt_record_that_was_found_before_a_restart_is_a_warning_until_it_is_rebuilt() {
     let mut view = view(&cluster());
-    let replica = crate::proto::ReplicaState {
+    let replica = coterie_proto::ReplicaState {
         rebuilding: vec![0],
         is_confirmed: true,
         ..Default::default()

@@ -3,7 +3,8 @@
 //! While a partition's other replicas are down, one of them can reach a sloppy quorum with a hint on
 //! another. A network partition has the same effect, but leaves no evidence with the survivors.
 
-use crate::proto::{ClusterView, MemberStatus, StatusResponse};
+use coterie_proto::{ClusterView, MemberStatus, StatusResponse};
+
 use crate::protocol::ring::placement::Placement;
 
 /// Why the dead member `name` and those that are being removed may have taken writes alone.
@@ -31,9 +32,9 @@ pub(crate) fn risk(view: &ClusterView, ring: &Placement, name: &str) -> Option<S
 #[cfg(test)]
 mod tests {
     use coterie_base::NodeName;
+    use coterie_proto::NodeReport;
 
     use super::*;
-    use crate::proto::NodeReport;
     use crate::protocol::ring::placement::Member;
 
     /// `c` is dead, and `a` and `b` report these states for it.

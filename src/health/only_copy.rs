@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use coterie_base::{InsertAll as _, NodeId};
+use coterie_proto::{ClusterView, MemberStatus, Repair, StatusResponse};
 
 use super::answer::Answer;
-use crate::proto::{ClusterView, MemberStatus, Repair, StatusResponse};
 
 /// The reasons why the dead member `name` may hold the only copy of some data.
 pub(crate) fn removal_risks(view: &ClusterView, knows: &StatusResponse, name: &str) -> Vec<String> {

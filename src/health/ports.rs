@@ -1,8 +1,7 @@
 //! Ports that refuse clients because they are at their connection limit.
 
 use coterie_base::text::count;
-
-use crate::proto::FullPort;
+use coterie_proto::FullPort;
 
 /// A port for clients. Both Redis listeners share one limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

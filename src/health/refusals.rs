@@ -5,8 +5,7 @@ use std::time::{Duration, Instant};
 
 use coterie_base::sync::lock;
 use coterie_base::{ColdSort as _, SmallMap};
-
-use crate::proto::RedisRefusal;
+use coterie_proto::RedisRefusal;
 
 const RECENT: Duration = Duration::from_secs(3600);
 /// A longer list would push the rest of `status` off the screen.

@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use coterie_base::text::count;
 use coterie_base::{Partition, SmallSet};
+use coterie_proto::{
+    ClusterView, NodeReport, NodeView, NotReadyCause, PeerLag, ReplicaState, StatusResponse,
+};
 use rustc_hash::FxHashSet;
 
 use super::slow;
-use crate::proto::{
-    ClusterView, NodeReport, NodeView, NotReadyCause, PeerLag, ReplicaState, StatusResponse,
-};
 use crate::protocol::ring::placement::Placement;
 
 /// One placement version.
@@ -138,7 +138,7 @@ impl Layout {
 
     /// A version whose replicas a test has chosen.
     #[cfg(test)]
-    pub(super) fn of_ring(ring: &crate::proto::RingResponse) -> Self {
+    pub(super) fn of_ring(ring: &coterie_proto::RingResponse) -> Self {
         let factor = ring.replicas as usize;
         let table: Vec<usize> = ring.homes.iter().map(|&member| member as usize).collect();
         Self {

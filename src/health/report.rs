@@ -1,9 +1,9 @@
 //! What the control core needs of a node's report.
 
 use coterie_base::{InsertAll as _, NodeName};
+use coterie_proto::{NodeReport, NotReadyCause, ReplicaState, StatusResponse};
 
 use super::from_core::disk_use;
-use crate::proto::{NodeReport, NotReadyCause, ReplicaState, StatusResponse};
 use crate::protocol::control;
 use crate::protocol::wire::message::PlacementTag;
 

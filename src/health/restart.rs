@@ -2,13 +2,13 @@
 
 use coterie_base::Partition;
 use coterie_base::text::count;
+use coterie_proto::{CanRestartResponse, ClusterView, NodeView};
 
 use super::from_core::narrow;
 use super::judge::Judgement;
 use super::replicas::{Node, Rebuilding};
 use super::slow;
 use super::under_way::UnderWay;
-use crate::proto::{CanRestartResponse, ClusterView, NodeView};
 
 /// What is to be stopped, by name.
 #[derive(Clone, Copy)]

@@ -5,9 +5,9 @@
 
 use coterie_base::SmallMap;
 use coterie_base::text::{coarse, some_of};
+use coterie_proto::{CertificateExpiry, ClusterHealth, ClusterView, NodeReport, SecurityWarning};
 
 use super::verdict::conclude;
-use crate::proto::{CertificateExpiry, ClusterHealth, ClusterView, NodeReport, SecurityWarning};
 
 /// As in the alert `CoterieCertificateExpiresSoon`.
 const EXPIRY_NOTICE_MS: u64 = 21 * 86_400_000;
@@ -108,8 +108,9 @@ impl Concern {
 
 #[cfg(test)]
 mod tests {
+    use coterie_proto::{NodeHealth, NodeView, SecurityState, Verdict};
+
     use super::*;
-    use crate::proto::{NodeHealth, NodeView, SecurityState, Verdict};
 
     const DAY: i64 = 86_400;
     const NOW: i64 = 1_000 * DAY;

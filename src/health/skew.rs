@@ -2,8 +2,7 @@
 
 use coterie_base::ColdSort as _;
 use coterie_base::text::coarse;
-
-use crate::proto::{ClockProblem, ClusterView};
+use coterie_proto::{ClockProblem, ClusterView};
 
 /// A synchronized clock is never this far off.
 const NAMED_ABOVE_MS: u64 = 1_000;

@@ -1,8 +1,7 @@
 //! Which nodes are slow, according to what each node says about itself and its peers.
 
 use coterie_base::text::some_of;
-
-use crate::proto::{MemberStatus, NodeReport};
+use coterie_proto::{MemberStatus, NodeReport};
 
 /// The names of the nodes whose word makes the node `id` slow. It is not slow if there are none.
 ///

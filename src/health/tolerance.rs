@@ -1,9 +1,9 @@
 //! The second line of `coterie status`: can the cluster tolerate a node failure?
 
 use coterie_base::text::{count, some_of};
+use coterie_proto::ClusterView;
 
 use super::availability::Availability;
-use crate::proto::ClusterView;
 use crate::protocol::model::quorum::majority;
 
 /// The answer as a sentence, and whether it is yes.

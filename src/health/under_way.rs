@@ -3,10 +3,10 @@
 use std::fmt;
 
 use coterie_base::text::{coarse, grouped};
+use coterie_proto::{Capacity, ClusterHealth, ClusterView, NodeView, StatusResponse, Wait};
 use serde::Serialize;
 
 use super::capacity::{is_remedy_advised, remedy};
-use crate::proto::{Capacity, ClusterHealth, ClusterView, NodeView, StatusResponse, Wait};
 
 /// A change that is under way.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]

@@ -1,8 +1,7 @@
 //! The sentences that state a verdict.
 
 use coterie_base::text::grouped;
-
-use crate::proto::{ClusterHealth, Verdict};
+use coterie_proto::{ClusterHealth, Verdict};
 
 /// Sets every field that states the verdict.
 pub(super) fn conclude(health: &mut ClusterHealth, verdict: Verdict, cause: String) {

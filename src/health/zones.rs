@@ -3,10 +3,10 @@
 
 use coterie_base::SmallSet;
 use coterie_base::text::{count, some_of};
+use coterie_proto::{ClusterView, ZoneLoss, ZoneTolerance};
 
 use super::availability::Availability;
 use super::replicas::needs_two_zones;
-use crate::proto::{ClusterView, ZoneLoss, ZoneTolerance};
 
 /// `None` if no member has a zone.
 pub(super) fn tolerance(view: &ClusterView, cluster: &Availability) -> Option<ZoneTolerance> {

@@ -9,6 +9,10 @@ use bytes::Bytes;
 use coterie_base::metrics::{Page, process};
 use coterie_base::sync::lock;
 use coterie_base::{ClusterId, InsertAll as _, Key, Mono, NodeId, Now, Partition, Wall};
+use coterie_proto::{
+    AcceptedRollback, ClusterView, CollectRequest, InspectRegisterResponse, MemberStatus,
+    NodeReport, StatusResponse,
+};
 use futures_util::stream::{self, FuturesUnordered, Stream, StreamExt as _};
 use serde_json::json;
 use tokio::sync::Notify;
@@ -41,10 +45,6 @@ use crate::ports::calls::Calls;
 use crate::ports::held_hints::HintsHeld;
 use crate::ports::node::{
     Administration, ClusterState, DataPath, NodeApi, PolicyFailure, Readiness, Scanned, Trace,
-};
-use crate::proto::{
-    AcceptedRollback, ClusterView, CollectRequest, InspectRegisterResponse, MemberStatus,
-    NodeReport, StatusResponse,
 };
 use crate::protocol::control::{
     AdminCommand, Agreed, Control, ControlInput, FeatureReport, NotReady, PolicyChange, Refusal,

@@ -20,6 +20,7 @@ use bytes::Bytes;
 use coterie_base::metrics::{
     CommandMeters, Histogram, Kind, LATENCIES, Limit, Page, RequestResult, ResultCounts, Tally,
 };
+use coterie_proto::RequestCounts;
 use http_body::Frame;
 use tonic::body::Body;
 use tonic::{Code, Status};
@@ -27,7 +28,6 @@ use tonic::{Code, Status};
 use super::error;
 use super::methods::{Category, METHODS, Method, Property};
 use super::transport::capacity::ClientPorts;
-use crate::proto::RequestCounts;
 use crate::protocol::model::op::Outcome;
 use crate::protocol::step::Stats;
 use crate::security::audit;

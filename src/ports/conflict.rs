@@ -1,10 +1,10 @@
 //! Reports a key that is in conflict, within the size that a stock gRPC client accepts.
 
+use coterie_proto as proto;
 use prost::Message as _;
 use tonic::{Code, Status};
 
 use super::error;
-use crate::proto;
 use crate::protocol::model::context::Context;
 use crate::protocol::model::record::{Conflict, Seen};
 

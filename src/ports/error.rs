@@ -16,11 +16,11 @@ use std::time::Duration;
 use axum::http::HeaderMap;
 use coterie_base::NodeName;
 use coterie_base::metrics::RequestResult;
+use coterie_proto::{ERROR_DOMAIN, FAILED_STEP, SLOPPY_WOULD_HELP};
 use tonic::{Code, Status, TimeoutExpired};
 use tonic_types::{ErrorDetails, FieldViolation, StatusExt};
 
 use crate::ports::admission::memory::Pool;
-use crate::proto::{ERROR_DOMAIN, FAILED_STEP, SLOPPY_WOULD_HELP};
 use crate::protocol::model::context::ContextError;
 use crate::protocol::model::op::{Action, Failure, Outcome, Reason};
 use crate::protocol::ring::placement::PlanRefused;

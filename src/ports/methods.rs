@@ -276,11 +276,11 @@ impl Row {
 
 #[cfg(test)]
 mod tests {
+    use coterie_proto as proto;
     use prost::Message as _;
     use prost_types::FileDescriptorSet;
 
     use super::*;
-    use crate::proto;
 
     /// The name of each method in these descriptor sets, and whether it answers with a stream.
     fn described(sets: &[&[u8]]) -> Vec<(String, bool)> {

@@ -7,6 +7,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use coterie_base::metrics::Page;
 use coterie_base::{ClusterId, Key, Partition, TraceContext, Wall};
+use coterie_proto::{
+    AcceptedRollback, ClusterView, CollectRequest, InspectRegisterResponse, NodeReport,
+    StatusResponse,
+};
 use futures_util::Stream;
 use tokio::sync::Notify;
 
@@ -16,10 +20,6 @@ use super::held_hints::HintsHeld;
 use crate::health::top::merge::Reports;
 use crate::health::top::slow_log::SlowLog;
 use crate::health::top::traffic::Traffic;
-use crate::proto::{
-    AcceptedRollback, ClusterView, CollectRequest, InspectRegisterResponse, NodeReport,
-    StatusResponse,
-};
 use crate::protocol::control::{
     AdminCommand, Agreed, FeatureReport, PolicyChange, PolicyRefused, Refusal,
 };

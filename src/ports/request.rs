@@ -6,14 +6,14 @@ use axum::http::{HeaderMap, HeaderName};
 use bytes::Bytes;
 use coterie_base::register_item::InvalidName;
 use coterie_base::{KEY_BYTES_MAX, Key, RequestId, TraceContext, Wall, item, register_item};
+use coterie_proto as proto;
+use coterie_proto::register_condition::{Counter, Kind};
 use opentelemetry::trace::TraceState;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 use tonic_types::FieldViolation;
 
 use super::error;
-use crate::proto;
-use crate::proto::register_condition::{Counter, Kind};
 use crate::protocol::model::quorum::Consistency;
 use crate::protocol::model::register::{Condition, RegisterKey};
 use crate::telemetry::Caller;

@@ -13,9 +13,9 @@ use super::{
     RingChange, StatusResponse, TopKey, Verdict, WayOut,
 };
 
+#[doc(hidden)]
 impl ClusterView {
     /// The view of the node with this status, before any node has been queried.
-    #[doc(hidden)]
     pub fn pending(status: StatusResponse) -> Self {
         // After bootstrap, a node that is neither in the ring nor running is not missed.
         let is_present = |it: &MemberStatus| it.home || it.reachable || it.state == "alive";
@@ -30,37 +30,34 @@ impl ClusterView {
     }
 
     /// The status of the node that collected the view.
-    #[doc(hidden)]
     pub fn asked(&self) -> &StatusResponse {
         static ABSENT: LazyLock<StatusResponse> = LazyLock::new(StatusResponse::default);
         self.status.as_ref().unwrap_or(&ABSENT)
     }
 
     /// The statuses of the nodes that answered.
-    #[doc(hidden)]
     pub fn statuses(&self) -> impl Iterator<Item = &StatusResponse> {
         self.nodes.iter().filter_map(NodeView::status)
     }
 
     /// The nodes that answered, with their reports.
-    pub(crate) fn reports(&self) -> impl Iterator<Item = (&NodeView, &NodeReport)> {
+    pub fn reports(&self) -> impl Iterator<Item = (&NodeView, &NodeReport)> {
         self.nodes.iter().filter_map(|node| Some((node, node.report.as_ref()?)))
     }
 
     /// The report of the node that collected the view.
-    pub(crate) fn own_report(&self) -> Option<&NodeReport> {
+    pub fn own_report(&self) -> Option<&NodeReport> {
         let own = self.nodes.iter().find(|node| node.member().node_id == self.asked().node_id);
         own?.report.as_ref()
     }
 
     /// The ring member with this name. A replacement that is not admitted yet has the same name.
-    #[doc(hidden)]
     pub fn ring_member(&self, name: &str) -> Option<&NodeView> {
         self.nodes.iter().find(|node| node.member().home && node.member().name == name)
     }
 
     /// The other ring members that answered and know `member`, and whether each can reach it.
-    pub(crate) fn observers<'a>(
+    pub fn observers<'a>(
         &'a self,
         member: &'a MemberStatus,
     ) -> impl Iterator<Item = (&'a str, bool)> {
@@ -76,90 +73,91 @@ impl ClusterView {
     }
 
     /// Whether other members answered and none of them can reach `member`.
-    pub(crate) fn is_isolated(&self, member: &MemberStatus) -> bool {
+    pub fn is_isolated(&self, member: &MemberStatus) -> bool {
         let mut observers = self.observers(member).peekable();
         observers.peek().is_some() && observers.all(|(_, reaches)| !reaches)
     }
 }
 
+#[doc(hidden)]
 impl NodeView {
     /// The node as the collecting node sees it.
-    #[doc(hidden)]
     pub fn member(&self) -> &MemberStatus {
         static ABSENT: LazyLock<MemberStatus> = LazyLock::new(MemberStatus::default);
         self.member.as_ref().unwrap_or(&ABSENT)
     }
 
     /// The node's own status, if it answered.
-    #[doc(hidden)]
     pub fn status(&self) -> Option<&StatusResponse> {
         self.report.as_ref()?.status.as_ref()
     }
 
     /// Whether the node is connected to the collecting node, but was not asked over that connection.
-    pub(crate) fn is_unverified(&self) -> bool {
+    pub fn is_unverified(&self) -> bool {
         self.direct && self.report.is_none() && self.member().reachable
     }
 }
 
+#[doc(hidden)]
 impl CollectRequest {
     /// Asks for everything that shows which replicas are in sync.
-    pub(crate) fn replicas() -> Self {
+    pub fn replicas() -> Self {
         Self { ring: true, hints: true, ..Self::default() }
     }
 }
 
+#[doc(hidden)]
 impl NodeReport {
-    pub(crate) fn peers(&self) -> &PeerObservations {
+    pub fn peers(&self) -> &PeerObservations {
         static ABSENT: LazyLock<PeerObservations> = LazyLock::new(PeerObservations::default);
         self.peers.as_ref().unwrap_or(&ABSENT)
     }
 
     /// Whether the node is ready, or refuses only writes because its disk is full.
-    pub(crate) fn is_up(&self) -> bool {
+    pub fn is_up(&self) -> bool {
         self.status.as_ref().is_some_and(StatusResponse::is_up)
     }
 
-    pub(crate) fn is_rebuilding(&self) -> bool {
+    pub fn is_rebuilding(&self) -> bool {
         self.replica.as_ref().is_some_and(|it| !it.rebuilding.is_empty())
     }
 
     /// The host and port for Redis clients.
-    pub(crate) fn redis_address(&self) -> Option<(String, u16)> {
+    pub fn redis_address(&self) -> Option<(String, u16)> {
         let ports = self.ports.as_ref().filter(|it| !it.redis_host.is_empty())?;
         Some((ports.redis_host.clone(), ports.redis_port.try_into().ok()?))
     }
 
-    pub(crate) fn is_redis_closed(&self) -> bool {
+    pub fn is_redis_closed(&self) -> bool {
         self.ports.as_ref().is_some_and(|it| it.is_redis_closed)
     }
 
     /// Whether the node needs no command to join. `None` unless it waits to join.
-    pub(crate) fn joins_by_itself(&self) -> Option<bool> {
+    pub fn joins_by_itself(&self) -> Option<bool> {
         self.membership.as_ref()?.joins_by_itself
     }
 }
 
+#[doc(hidden)]
 impl StatusResponse {
     /// See [`NodeReport::is_up`].
-    pub(crate) fn is_up(&self) -> bool {
+    pub fn is_up(&self) -> bool {
         self.ready || self.not_ready_cause() == NotReadyCause::DiskFull
     }
 
     /// Whether the node waits to be admitted in place of a member.
-    #[doc(hidden)]
     pub fn is_replacement(&self) -> bool {
         self.not_ready_cause() == NotReadyCause::Replacing || self.needs_consent()
     }
 
     /// Whether it is a replacement that only a `[recovery]` setting lets in.
-    pub(crate) fn needs_consent(&self) -> bool {
+    pub fn needs_consent(&self) -> bool {
         use NotReadyCause::{NeedsLossConsent, NeedsRollbackConsent};
         matches!(self.not_ready_cause(), NeedsRollbackConsent | NeedsLossConsent)
     }
 
     /// Whether the node is not ready only because it is joining or leaving.
-    pub(crate) fn waits_for_ring_change(&self) -> bool {
+    pub fn waits_for_ring_change(&self) -> bool {
         let own = self.members.iter().find(|member| member.node_id == self.node_id);
         let is_relay = self.not_ready_cause() == NotReadyCause::RingChange;
         let is_moving = |own: &MemberStatus| !own.home || (own.relay && is_relay);
@@ -167,16 +165,18 @@ impl StatusResponse {
     }
 }
 
+#[doc(hidden)]
 impl ReplicaState {
     /// Whether its disk is readable, and is known not to have been rolled back.
-    pub(crate) fn is_sound(&self) -> bool {
+    pub fn is_sound(&self) -> bool {
         self.is_confirmed && !self.is_disk_unreadable
     }
 }
 
+#[doc(hidden)]
 impl Verdict {
     /// How a summary starts.
-    pub(crate) fn word(self) -> &'static str {
+    pub fn word(self) -> &'static str {
         match self {
             Self::Ok => "OK",
             Self::Changing => "CHANGING",
@@ -188,33 +188,33 @@ impl Verdict {
     }
 
     /// Its name in JSON.
-    pub(crate) fn name(self) -> String {
+    pub fn name(self) -> String {
         self.word().to_lowercase().replace(' ', "_")
     }
 }
 
+#[doc(hidden)]
 impl ClusterHealth {
-    #[doc(hidden)]
     pub fn view(&self) -> &ClusterView {
         static ABSENT: LazyLock<ClusterView> = LazyLock::new(ClusterView::default);
         self.view.as_ref().unwrap_or(&ABSENT)
     }
 
-    pub(crate) fn capacity(&self) -> &Capacity {
+    pub fn capacity(&self) -> &Capacity {
         static ABSENT: LazyLock<Capacity> = LazyLock::new(Capacity::default);
         self.capacity.as_ref().unwrap_or(&ABSENT)
     }
 
     /// What nodes keep from before their removal, with their names.
-    pub(crate) fn returned(&self) -> impl Iterator<Item = (&str, &ReturnedData)> {
+    pub fn returned(&self) -> impl Iterator<Item = (&str, &ReturnedData)> {
         let reports = self.view().reports();
         reports.filter_map(|(node, own)| Some((&*node.member().name, own.returned.as_ref()?)))
     }
 }
 
+#[doc(hidden)]
 impl Problem {
     /// Whether the cluster works, and commands pass, if it is left alone.
-    #[doc(hidden)]
     pub fn can_wait(self) -> bool {
         matches!(
             self,
@@ -223,13 +223,14 @@ impl Problem {
     }
 }
 
+#[doc(hidden)]
 impl Advice {
-    pub(crate) fn new(problem: Problem, goal: String, ways_out: Vec<WayOut>) -> Option<Self> {
+    pub fn new(problem: Problem, goal: String, ways_out: Vec<WayOut>) -> Option<Self> {
         (!ways_out.is_empty()).then_some(Self { problem: problem.into(), goal, ways_out })
     }
 
     /// A sentence, or a list with a heading.
-    pub(crate) fn lines(&self) -> Vec<String> {
+    pub fn lines(&self) -> Vec<String> {
         if let [only] = &self.ways_out[..] {
             return vec![format!("{}, {}.", self.goal, only.text)];
         }
@@ -238,52 +239,55 @@ impl Advice {
     }
 
     /// The ways out as the end of a sentence.
-    #[doc(hidden)]
     pub fn in_line(&self) -> String {
         self.ways_out.iter().map(|it| it.text.as_str()).collect::<Vec<_>>().join("; or ")
     }
 }
 
+#[doc(hidden)]
 impl WayOut {
     /// Adds to the phrase, where a list of several ways would leave its purpose open.
-    pub(crate) fn followed_by(self, words: &str) -> Self {
+    pub fn followed_by(self, words: &str) -> Self {
         Self { text: format!("{} {words}", self.text), ..self }
     }
 }
 
+#[doc(hidden)]
 impl Scope {
-    pub(crate) fn label(self) -> String {
+    pub fn label(self) -> String {
         self.as_str_name().to_lowercase()
     }
 }
 
+#[doc(hidden)]
 impl Capacity {
-    pub(crate) fn advice_on(&self, problem: Problem) -> Option<&Advice> {
+    pub fn advice_on(&self, problem: Problem) -> Option<&Advice> {
         self.advice.iter().find(|it| it.problem() == problem)
     }
 
     /// Whether the current ring change has a receiver that is low on space.
-    pub(crate) fn is_stalled(&self) -> bool {
+    pub fn is_stalled(&self) -> bool {
         !self.receivers_low_on_space.is_empty()
     }
 
     /// Whether the current ring change is stalled, and another may start before it ends.
-    pub(crate) fn allows_further_change(&self) -> bool {
+    pub fn allows_further_change(&self) -> bool {
         self.further_changes.is_some_and(|count| count > 0)
     }
 
-    pub(crate) fn advice_on_absence(&self) -> Option<&Advice> {
+    pub fn advice_on_absence(&self) -> Option<&Advice> {
         self.advice_on(Problem::Down).or(self.advice_on(Problem::CutOff))
     }
 }
 
+#[doc(hidden)]
 impl TopKey {
-    pub(crate) fn new(kind: Kind, name: Bytes, database: u32) -> Self {
+    pub fn new(kind: Kind, name: Bytes, database: u32) -> Self {
         Self { kind: kind.into(), name, database, replicas: Vec::new() }
     }
 
     /// What tells it from all others.
-    pub(crate) fn id(&self) -> (i32, u32, Bytes) {
+    pub fn id(&self) -> (i32, u32, Bytes) {
         (self.kind, self.database, self.name.clone())
     }
 }

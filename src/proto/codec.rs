@@ -115,8 +115,7 @@ mod tests {
         let empty = |count| [0x0a, 0].repeat(count);
         assert!(!has_too_many_fields(&empty(FIELDS_MAX)));
         assert!(has_too_many_fields(&empty(FIELDS_MAX + 1)));
-        let value =
-            crate::proto::SetRequest { value: empty(FIELDS_MAX * 2).into(), ..Default::default() };
+        let value = crate::SetRequest { value: empty(FIELDS_MAX * 2).into(), ..Default::default() };
         assert!(!has_too_many_fields(&value.encode_to_vec()));
         assert!(!has_too_many_fields(&[0xff; 64]));
     }

@@ -26,7 +26,8 @@ struct Any {
 
 impl Conflict {
     /// Adds it to a status that already has details.
-    pub(crate) fn attach_to(&self, status: &Status) -> Status {
+    #[doc(hidden)]
+    pub fn attach_to(&self, status: &Status) -> Status {
         let any = Any { type_url: TYPE_URL.to_owned(), value: self.encode_to_vec().into() };
         // Concatenated messages merge, which appends to their repeated fields.
         let details = [status.details(), &Details { details: vec![any] }.encode_to_vec()].concat();

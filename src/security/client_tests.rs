@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coterie_base::sync::lock;
+use coterie_proto::kv_client::KvClient;
+use coterie_proto::{GetRequest, MemberStatus};
 use h2::server::SendResponse;
 use tokio::net::{TcpListener, TcpStream};
 use tonic::Status;
@@ -13,8 +15,6 @@ use tonic::codegen::http::{HeaderMap, HeaderValue, Response};
 
 use crate::client::security::{Mode, Stream};
 use crate::client::{Client, ClientBuilder, Error, ErrorKind, Options};
-use crate::proto::kv_client::KvClient;
-use crate::proto::{GetRequest, MemberStatus};
 use crate::security;
 use crate::security::testing::Fixture;
 use crate::security::{AuthError, Caller, Port, Security, Step};

@@ -136,7 +136,7 @@ fn set_secure(side: &mut Side, secure: bool) {
 
 #[cfg(test)]
 mod tests {
-    use coterie::proto::Consistency;
+    use coterie_proto::Consistency;
 
     use super::*;
     use crate::stores::system::Kind;

@@ -2,7 +2,7 @@
 
 use coterie::cli::harness::bench::clients::Shape;
 use coterie::cli::harness::bench::request::Workload;
-use coterie::proto::Consistency;
+use coterie_proto::Consistency;
 
 use crate::stores::system::System;
 

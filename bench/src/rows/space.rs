@@ -9,7 +9,7 @@ use coterie::cli::harness::load::concurrently;
 use coterie::cli::harness::load::draw::Distribution;
 use coterie::cli::term;
 use coterie::client::Client;
-use coterie::proto::Consistency;
+use coterie_proto::Consistency;
 use futures_util::StreamExt as _;
 
 use super::data_set::{self, Input};

@@ -24,7 +24,7 @@ use coterie::cli::harness::bench::link::Link as _;
 use coterie::cli::harness::bench::request::Workload;
 use coterie::cli::harness::load::Measured;
 use coterie::cli::term;
-use coterie::proto::Consistency;
+use coterie_proto::Consistency;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 use tonic::Status;

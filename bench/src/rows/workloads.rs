@@ -9,7 +9,7 @@ use coterie::cli::harness::bench::request::Workload;
 use coterie::cli::harness::bench::row;
 use coterie::cli::harness::load::{Done, Measured};
 use coterie::client::Client;
-use coterie::proto::Consistency;
+use coterie_proto::Consistency;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use super::data_set::{self, DataSet, Input};

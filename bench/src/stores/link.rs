@@ -3,7 +3,8 @@
 use bytes::Bytes;
 use coterie::cli::harness::bench::link::{Grpc, Link};
 use coterie::client::{Client, SetEntry};
-use coterie::proto::{self, Consistency};
+use coterie_proto as proto;
+use coterie_proto::Consistency;
 use tonic::Status;
 
 use super::etcd::Etcd;

@@ -11,7 +11,7 @@ use coterie::cli::harness::bench::link::{Endpoints, Link as _};
 use coterie::cli::harness::cluster::{Cluster, Durability, POLL_INTERVAL, Place, Plan, Process};
 use coterie::cli::term;
 use coterie::client::Connection;
-use coterie::proto::Consistency;
+use coterie_proto::Consistency;
 
 use super::etcd::{self, Etcd};
 use super::link::StoreLink;

@@ -10,7 +10,7 @@ use coterie::cli::harness::bench::link::Endpoints;
 use coterie::cli::harness::bench::request::{Data, Workload};
 use coterie::cli::harness::load::{Done, Measured, Operation};
 use coterie::client::Client;
-use coterie::proto::Consistency;
+use coterie_proto::Consistency;
 use futures_util::future::BoxFuture;
 
 use super::link::StoreLink;

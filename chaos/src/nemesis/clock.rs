@@ -13,7 +13,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::bail;
 use coterie::client::WriteOptions;
-use coterie::proto::stored_sibling::Kind;
+use coterie_proto::stored_sibling::Kind;
 
 use super::Watch;
 use crate::credentials::Credentials;

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use coterie::proto::{ApplyRequest, PlanRequest, RemoveRequest, RingChange};
+use coterie_proto::{ApplyRequest, PlanRequest, RemoveRequest, RingChange};
 use tokio::time::{Instant, sleep_until};
 
 use super::clock::{Probes, reported_skew};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use coterie::client::Client;
-use coterie::proto::StatusResponse;
+use coterie_proto::StatusResponse;
 use tokio::time::{Instant, timeout_at};
 
 use crate::caller::Nodes;
@@ -251,7 +251,7 @@ impl Watch {
 
 #[cfg(test)]
 mod tests {
-    use coterie::proto::{Change, Counters, MemberStatus};
+    use coterie_proto::{Change, Counters, MemberStatus};
 
     use super::*;
 

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use coterie::proto::register_condition::Kind;
-use coterie::proto::{
+use coterie_proto::register_condition::Kind;
+use coterie_proto::{
     RegisterCondition, RegisterDeleteRequest, RegisterExpireRequest, RegisterGetRequest,
     RegisterIncrementRequest, RegisterSetRequest, RegisterState,
 };

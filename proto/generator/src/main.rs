@@ -1,4 +1,4 @@
-//! Compiles the protocol definitions into `proto/generated`. Run it with `proto/generate`.
+//! Compiles the protocol definitions into `src/proto/generated`. Run it with `proto/generate`.
 
 mod stubs;
 
@@ -59,7 +59,7 @@ fn main() -> anyhow::Result<()> {
         builder =
             builder.type_attribute(format!(".coterie.v1.{name}"), "#[derive(serde::Serialize)]");
     }
-    builder.bytes(".").codec_path("crate::proto::codec::SmallBuffers").compile_fds(descriptors)?;
+    builder.bytes(".").codec_path("crate::codec::SmallBuffers").compile_fds(descriptors)?;
 
     let path = out.join("coterie.v1.rs");
     let mut file = syn::parse_file(&fs::read_to_string(&path)?)?;

@@ -57,7 +57,7 @@ impl VisitMut for Stub {
         }
         let path = &self.path;
         function.block = parse_quote!({
-            crate::proto::codec::unary::call(&mut self.inner, request.into_request(), #path).await
+            crate::codec::unary::call(&mut self.inner, request.into_request(), #path).await
         });
         self.found += 1;
     }
@@ -71,7 +71,7 @@ impl VisitMut for Stub {
         }
         arm.body = parse_quote!({
             let inner = self.inner.clone();
-            crate::proto::codec::unary::serve(
+            crate::codec::unary::serve(
                 (self.accept_compression_encodings, self.send_compression_encodings),
                 (self.max_decoding_message_size, self.max_encoding_message_size),
                 req,

@@ -1,10 +1,10 @@
 //! What happens in a cluster's life.
 
-use coterie::proto::Act;
 use coterie::protocol::control::{AdminCommand, PolicyChange};
 use coterie::protocol::model::quorum::majority;
 use coterie::protocol::ring::placement::Change;
 use coterie::protocol::wire::message::PlacementTag;
+use coterie_proto::Act;
 use rand::RngExt;
 use rand::rngs::ChaCha8Rng;
 use rand::seq::{IndexedRandom, SliceRandom};

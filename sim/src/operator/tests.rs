@@ -1,5 +1,5 @@
-use coterie::proto::Act;
 use coterie::protocol::defect::SeededDefect;
+use coterie_proto::Act;
 
 use crate::Preset;
 use crate::batch::assert_hold;

@@ -4,8 +4,8 @@
 //! report its own failed reads, and must not allow a restart that harms the nodes that it knows of.
 
 use coterie::health::{Judgement, PartitionState, Scope};
-use coterie::proto::Verdict;
 use coterie_base::SmallSet;
+use coterie_proto::Verdict;
 
 use super::probe::{Failures, Kind};
 use super::reports::Collected;

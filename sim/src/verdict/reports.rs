@@ -6,10 +6,10 @@
 use std::sync::Arc;
 
 use coterie::health::{Judgement, from_core, judge};
-use coterie::proto::{ClusterView, NodeReport, ReplicaState, StatusResponse};
 use coterie::protocol::control::NotReady;
 use coterie::protocol::ring::placement::Placement;
 use coterie::protocol::worker::Worker;
+use coterie_proto::{ClusterView, NodeReport, ReplicaState, StatusResponse};
 
 use crate::world::state::World;
 

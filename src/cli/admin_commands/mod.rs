@@ -18,6 +18,10 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use coterie_base::ColdSort as _;
 use coterie_base::text::count;
+use coterie_proto::{
+    Act, ApplyRequest, ClusterView, CollectRequest, MemberStatus, OrderResponse, OutlookRequest,
+    PlanRequest, Problem, RemoveRequest, RingChange, StatusResponse,
+};
 use planned::Planned;
 use serde::Serialize;
 use space::SpaceArgs;
@@ -33,10 +37,6 @@ use super::plan::{ChangeArgs, PlanDocument, print as print_plan, running_change}
 use crate::cli::term::{self, Output};
 use crate::client::{Client, Error, Options};
 use crate::health::{check_identity, removal_risks};
-use crate::proto::{
-    Act, ApplyRequest, ClusterView, CollectRequest, MemberStatus, OrderResponse, OutlookRequest,
-    PlanRequest, Problem, RemoveRequest, RingChange, StatusResponse,
-};
 
 /// A majority of members may have to agree: as long as that is given by the nodes, and a little more.
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);

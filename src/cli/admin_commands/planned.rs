@@ -5,11 +5,11 @@ use std::io::{self, Read};
 use std::path::Path;
 
 use anyhow::Context as _;
+use coterie_proto::RingChange;
 use serde::Deserialize;
 
 use crate::cli::exit::{Coded, Exit};
 use crate::cli::plan::{ChangeArgs, ChangeDocument};
-use crate::proto::RingChange;
 
 /// Several times the plan that moves every replica of the largest ring.
 const PLAN_BYTES_MAX: u64 = 64 << 20;

@@ -1,6 +1,6 @@
 //! The nodes that a larger `StatefulSet` has again, of which some run on decommissioned volumes.
 
-use crate::proto::{ClusterView, MemberStatus, NewZone, RingChange};
+use coterie_proto::{ClusterView, MemberStatus, NewZone, RingChange};
 
 /// The node of this name, if it is ready to join and does so only on command.
 pub(super) fn awaiting_command<'a>(view: &'a ClusterView, name: &str) -> Option<&'a MemberStatus> {
@@ -39,10 +39,11 @@ pub(super) fn change(view: &ClusterView, names: &[String]) -> Result<RingChange,
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::proto::{
+    use coterie_proto::{
         MembershipState, NodeReport, NodeView, RingMember, RingResponse, StatusResponse,
     };
+
+    use super::*;
 
     /// The member `a` in `zone`, the decommissioned `b`, and the new `c`. Both are in the zone `west`.
     fn view(zone: &str) -> ClusterView {

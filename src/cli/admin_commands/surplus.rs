@@ -1,7 +1,8 @@
 //! The nodes that a smaller `StatefulSet` no longer has.
 
+use coterie_proto::{MemberStatus, StatusResponse};
+
 use crate::cli::exit::{Coded, Exit};
-use crate::proto::{MemberStatus, StatusResponse};
 
 /// The names `PREFIX-N` whose ordinal `N` is at least `first`.
 pub(super) struct Surplus<'a> {

@@ -3,6 +3,9 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use coterie_proto::{
+    Capacity, CollectRequest, GaveWay, MemberStatus, RingResponse, StatusResponse,
+};
 
 use crate::cli::args;
 use crate::cli::exit::{Coded, Exit};
@@ -11,7 +14,6 @@ use crate::cli::term::{self, Output};
 use crate::client::{Client, Error};
 use crate::health::capacity::stall;
 use crate::health::{UnderWay, check_identity};
-use crate::proto::{Capacity, CollectRequest, GaveWay, MemberStatus, RingResponse, StatusResponse};
 
 /// Between two looks.
 pub(super) const LOOK_EVERY: Duration = Duration::from_millis(500);
@@ -273,8 +275,9 @@ impl Watchers {
 
 #[cfg(test)]
 mod tests {
+    use coterie_proto::{Change, RingMember};
+
     use super::*;
-    use crate::proto::{Change, RingMember};
 
     fn status(live: &[&str]) -> StatusResponse {
         let live = live.iter().map(|tag| (*tag).to_owned()).collect();

@@ -10,6 +10,7 @@ mod register;
 mod show;
 
 use clap::Args;
+use coterie_proto::CollectRequest;
 
 use super::args::Show;
 use super::exit::Exit;
@@ -19,7 +20,6 @@ use super::ring::locate_by;
 use crate::cli::term::Output;
 use crate::health::explain::findings;
 use crate::health::explain::judge::judge;
-use crate::proto::CollectRequest;
 use crate::protocol::model::register::RegisterKey;
 
 /// Compare the replicas of a key and show which are stale

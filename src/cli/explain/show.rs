@@ -2,6 +2,7 @@
 
 use comfy_table::Table;
 use coterie_base::item;
+use coterie_proto::LocateResponse;
 use serde::Serialize;
 
 use crate::cli::term;
@@ -10,7 +11,6 @@ use crate::cli::transfer::syntax::ndjson::Line;
 use crate::health::explain::document::Document;
 use crate::health::explain::held::{Described, Held};
 use crate::health::explain::judge::{CopyState, Findings, KeyVerdict};
-use crate::proto::LocateResponse;
 
 #[derive(Serialize)]
 struct Keyed<K, T> {

@@ -7,13 +7,12 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
+use coterie_proto as proto;
+use coterie_proto::kv_server::{Kv, KvServer};
+use coterie_proto::registers_server::{Registers, RegistersServer};
 use tonic::transport::server::TcpIncoming;
 use tonic::{Code, Request, Response, Status};
 use tonic_types::{ErrorDetails, StatusExt as _};
-
-use crate::proto;
-use crate::proto::kv_server::{Kv, KvServer};
-use crate::proto::registers_server::{Registers, RegistersServer};
 
 /// Entries a page, so that a walk has several.
 const PAGE_ENTRIES: usize = 100;

@@ -79,9 +79,10 @@ pub(super) fn wrapped(paragraph: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use coterie_proto::{ClusterHealth, ClusterView, NodeHealth, NodeView, node_health};
+
     use super::*;
     use crate::health::Health;
-    use crate::proto::{ClusterHealth, ClusterView, NodeHealth, NodeView, node_health};
 
     fn names(count: usize) -> Vec<String> {
         (0..count).map(|at| format!("node-{at}")).collect()

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use coterie_base::text::some_of;
+use coterie_proto::{Advice, ClusterHealth, GaveWay, MemberStatus, RedisRefusal, StatusResponse};
 use indicatif::HumanBytes;
 use rebuild::Rebuild;
 use serde::Serialize;
@@ -18,7 +19,6 @@ use crate::cli::term::{self, Output, coarse, table, yes_no};
 use crate::client::Client;
 use crate::health::refusals::LISTED_MAX;
 use crate::health::{Build, Grade, Health, Row, capacity, headline, skew_label};
-use crate::proto::{Advice, ClusterHealth, GaveWay, MemberStatus, RedisRefusal, StatusResponse};
 
 /// Between two looks, where someone waits for the cluster to be well.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
@@ -319,7 +319,7 @@ fn cells(row: &Row) -> Vec<String> {
     let told = |of: &dyn Fn(&StatusResponse) -> String| {
         row.status.as_ref().map_or_else(|| "-".to_owned(), of)
     };
-    let counted = |of: &dyn Fn(crate::proto::Counters) -> u64| {
+    let counted = |of: &dyn Fn(coterie_proto::Counters) -> u64| {
         told(&|status| term::grouped(of(status.counters.unwrap_or_default())))
     };
     vec![

@@ -2,8 +2,9 @@
 
 use std::fmt::Display;
 
+use coterie_proto::StatusResponse;
+
 use crate::cli::term::{self, ProgressMeter};
-use crate::proto::StatusResponse;
 
 /// Lost partitions of all nodes together, from when most of them were left.
 #[derive(Default)]
@@ -58,8 +59,9 @@ fn left<'a>(nodes: impl Iterator<Item = &'a StatusResponse>) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use coterie_proto::Counters;
+
     use super::*;
-    use crate::proto::Counters;
 
     #[test]
     fn a_rebuild_goes_from_none_to_all_of_what_all_nodes_had_lost() {

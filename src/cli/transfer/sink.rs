@@ -4,6 +4,8 @@ use std::io::{self, Write};
 
 use clap::ValueEnum;
 use coterie_base::item::item_of;
+use coterie_proto as proto;
+use coterie_proto::RegisterEntry;
 use serde::Serialize;
 
 use super::format::Format;
@@ -11,7 +13,6 @@ use super::record::{Record, Register, Sibling, key_label};
 use super::syntax::spreadsheet;
 use crate::cli::term;
 use crate::client::Entry;
-use crate::proto::{self, RegisterEntry};
 use crate::protocol::model::register::Kind;
 
 /// What CSV and TSV cannot hold.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use coterie_proto::NodeTime;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tonic::{Request, Response, Status};
 
@@ -17,7 +18,6 @@ use crate::client::node_clock::{Clocked, Reading};
 use crate::client::nodes::{Node, pause_before_attempt};
 use crate::client::trace::Attempt;
 use crate::client::transport::{is_cut_off, silent, was_refused_by_transport};
-use crate::proto::NodeTime;
 
 /// An attempt that lacks its message. For a write, it has the deadline that the message must carry.
 pub(super) type Sending = Request<Option<NodeTime>>;

@@ -1,13 +1,13 @@
 //! Sends a transaction.
 
 use bytes::Bytes;
+use coterie_proto::{CommitRequest, TransactRequest, TransactResponse};
 
 use super::call::{Answered, Call, Kind};
 use super::condition::Condition;
 use super::handle::Registers;
 use super::step::{OnRange, Step, TransactionOutcome};
 use crate::client::error::Error;
-use crate::proto::{CommitRequest, TransactRequest, TransactResponse};
 
 /// Uses `Transact` if that can carry the steps, and otherwise `Commit`.
 pub(super) async fn commit(
@@ -73,8 +73,9 @@ fn kind(steps: &[Step]) -> Kind {
 
 #[cfg(test)]
 mod tests {
+    use coterie_proto::SortRange;
+
     use super::*;
-    use crate::proto::SortRange;
 
     #[test]
     fn a_transaction_is_resent_only_if_it_cannot_take_effect_twice() {

@@ -1,8 +1,8 @@
 //! The conditions of writes and steps.
 
 use bytes::Bytes;
-
-use crate::proto::{self, register_condition};
+use coterie_proto as proto;
+use coterie_proto::register_condition;
 
 /// What must be true of a register for a write to take effect.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -2,6 +2,10 @@
 //! even after an unknown outcome.
 
 use bytes::Bytes;
+use coterie_proto::{
+    RegisterDeleteRequest, RegisterDumpRequest, RegisterDumpResponse, RegisterGroupLoadRequest,
+    RegisterGroupLoadResponse, RegisterLimitsRequest, RegisterLoadRequest, RegisterWriteResponse,
+};
 use futures_util::TryFutureExt as _;
 
 use super::call::{Call, Kind, Sending};
@@ -11,10 +15,6 @@ use crate::client::link::{GroupStub, Stub};
 use crate::client::options::expires_ms;
 use crate::client::throttle::{Outlasts, Overload as _};
 use crate::client::window::Setback;
-use crate::proto::{
-    RegisterDeleteRequest, RegisterDumpRequest, RegisterDumpResponse, RegisterGroupLoadRequest,
-    RegisterGroupLoadResponse, RegisterLimitsRequest, RegisterLoadRequest, RegisterWriteResponse,
-};
 
 /// A larger transaction is not repeated after a timeout, because the link may be too slow for it.
 const REPEATED_BYTES_MAX: usize = 128 << 10;

@@ -64,6 +64,7 @@ mod write;
 use std::time::Duration;
 
 use bytes::Bytes;
+use coterie_proto::{RegisterGetRequest, RegisterState, RegisterWatchRequest};
 
 use self::call::{Call, Kind};
 pub use self::condition::Condition;
@@ -83,7 +84,6 @@ pub use self::write::{Outcome, Write};
 use super::call::{time_until, within};
 use super::error::Error;
 use super::options::millis;
-use crate::proto::{RegisterGetRequest, RegisterState, RegisterWatchRequest};
 
 /// A watch is a series of calls that each wait this long, so that it soon leaves a frozen node.
 const WATCH_STEP: Duration = Duration::from_secs(2);

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
+use coterie_proto::{RegisterCountRequest, RegisterItem, RegisterQueryRequest, SortRange};
 use tonic::Code;
 
 use super::call::{Call, Kind};
@@ -11,7 +12,6 @@ use super::group::Group;
 use super::scan::type_name;
 use crate::client::error::Error;
 use crate::client::query::EMPTY_BOUND;
-use crate::proto::{RegisterCountRequest, RegisterItem, RegisterQueryRequest, SortRange};
 
 /// Which items of a register group to read. An item must meet every condition, and the conditions do
 /// not depend on the direction. Sort keys are compared byte by byte.

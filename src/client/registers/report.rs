@@ -4,10 +4,9 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use coterie_base::register_item;
+use coterie_proto::{RegisterScanPage, RegisterScanResponse};
 use prost::Message as _;
 use tonic::Status;
-
-use crate::proto::{RegisterScanPage, RegisterScanResponse};
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct GroupReport {

@@ -2,6 +2,10 @@
 
 use bytes::Bytes;
 use coterie_base::register_item;
+use coterie_proto::{
+    GROUP_REPORTS, RegisterEntry, RegisterScanRequest, RegisterScanResponse, RegisterType,
+    SCAN_CONSISTENCY,
+};
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Response, Status, Streaming};
 
@@ -12,10 +16,6 @@ use crate::client::error::Error;
 use crate::client::link::Stub;
 use crate::client::partial::Partial;
 use crate::client::scan::{KeyOrder, spend};
-use crate::proto::{
-    GROUP_REPORTS, RegisterEntry, RegisterScanRequest, RegisterScanResponse, RegisterType,
-    SCAN_CONSISTENCY,
-};
 
 /// A running scan. If it loses its node, it resumes on another.
 #[derive(Debug)]

@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use coterie_proto::commit_step::Kind;
+use coterie_proto::transact_step::Action;
+use coterie_proto::{CommitStep, SortRange, TransactResult, TransactStep, transact_step};
 
 use super::Register;
 use super::condition::Condition;
 use crate::client::error::Error;
 use crate::client::options::{expires_ms, ttl_ms};
-use crate::proto::commit_step::Kind;
-use crate::proto::transact_step::{self, Action};
-use crate::proto::{CommitStep, SortRange, TransactResult, TransactStep};
 
 pub(super) const TWO_CONDITIONS: &str =
     "a write or a step takes at most one condition: call `when` once";

@@ -3,6 +3,10 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 
+use coterie_proto as proto;
+use coterie_proto::register_groups_server::{RegisterGroups, RegisterGroupsServer};
+use coterie_proto::registers_server::RegistersServer;
+use coterie_proto::{RegisterWriteResponse, registers_server};
 use tokio::net::TcpListener;
 use tokio::time::Instant;
 use tokio_stream::wrappers::TcpListenerStream;
@@ -12,9 +16,6 @@ use tonic_types::{ErrorDetails, StatusExt as _};
 
 use super::*;
 use crate::client::{Client, ErrorKind, Options};
-use crate::proto::register_groups_server::{RegisterGroups, RegisterGroupsServer};
-use crate::proto::registers_server::{self, RegistersServer};
-use crate::proto::{self, RegisterWriteResponse};
 
 const LONG: Duration = Duration::from_secs(60);
 

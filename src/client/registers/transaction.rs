@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use coterie_base::register_item;
+use coterie_proto::SortRange;
 
 use super::Register;
 use super::commit::commit;
@@ -11,7 +12,6 @@ use super::query::{Query, RangeVersion};
 use super::step::{OnRange, Step, TransactionOutcome};
 use super::update::{Backoff, Change};
 use crate::client::error::Error;
-use crate::proto::SortRange;
 
 impl Group {
     /// Runs 1 to 256 steps at one instant, or none of them. Each must be for another item or a range. All items

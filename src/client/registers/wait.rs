@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use coterie_proto::identity::WRONG_CLUSTER;
 use tokio::time::{Instant, sleep_until};
 
 use super::handle::Registers;
 use crate::client::call::within;
 use crate::client::error::{Error, ErrorKind};
-use crate::proto::identity::WRONG_CLUSTER;
 
 /// The longest pause after a failed call. It is random, so that waiters do not return together.
 pub(super) const PAUSE_MAX: Duration = Duration::from_millis(500);

@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coterie_base::register_item::InvalidName;
+use coterie_proto as proto;
+use coterie_proto::RegisterWriteResponse;
 use tonic::{Response, Status};
 
 use super::call::{Answered, Call, Kind, Sending};
@@ -14,7 +16,6 @@ use super::{Register, Registers};
 use crate::client::error::Error;
 use crate::client::link::Stub;
 use crate::client::options::{expires_ms, ttl_ms};
-use crate::proto::{self, RegisterWriteResponse};
 
 /// A write to a register, which is sent when it is awaited.
 ///

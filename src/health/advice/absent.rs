@@ -1,13 +1,15 @@
 //! Advice on members that are down or cut off.
 
 use coterie_base::{NodeName, SmallMap, Wall};
+use coterie_proto::{
+    Advice, ClusterView, NodeView, NotReadyCause, Problem, StatusResponse, WayOut,
+};
 
 use super::known::Known;
 use super::way_out::{self, listed};
 use super::{growth, space};
 use crate::health::report::for_control;
 use crate::health::{in_sync_without, lost_hints, removal_risks};
-use crate::proto::{Advice, ClusterView, NodeView, NotReadyCause, Problem, StatusResponse, WayOut};
 use crate::protocol::control::guards::{self, Facts, HealingVerdict};
 use crate::protocol::control::{NodeReport, Policy, Room, Situation, may_be_last_copy};
 use crate::protocol::model::quorum::is_majority_lost;

@@ -1,11 +1,11 @@
 //! Advice on adding nodes.
 
 use coterie_base::{ColdSort as _, NodeName, SmallSet};
+use coterie_proto::{Advice, NewNodes, Problem, WayOut};
 
 use super::known::Known;
 use super::way_out::{self, listed};
 use crate::health::from_core::narrow;
-use crate::proto::{Advice, NewNodes, Problem, WayOut};
 use crate::protocol::control::{SPARE_VERSIONS, Situation};
 use crate::protocol::ring::capacity::{DiskUse, Forecast, forecast};
 use crate::protocol::ring::placement::{Change, Member, Placement};

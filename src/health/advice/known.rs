@@ -1,12 +1,12 @@
 //! What the collecting node knows, in the terms of the control core.
 
 use coterie_base::NodeName;
-
-use crate::health::from_core;
-use crate::proto::{
+use coterie_proto::{
     ClusterView, HealingProgress, MembershipState, NodeReport, NodeView, NotReadyCause,
     StatusResponse,
 };
+
+use crate::health::from_core;
 use crate::protocol::control::{Disks, Situation};
 use crate::protocol::ring::placement::View;
 

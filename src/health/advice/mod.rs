@@ -12,11 +12,11 @@ mod space;
 pub(crate) mod way_out;
 
 use coterie_base::NodeName;
+use coterie_proto::{Advice, Problem};
 
 pub(crate) use self::absent::without_ring;
 pub(crate) use self::known::Known;
 pub(crate) use self::space::{for_change, for_exposure};
-use crate::proto::{Advice, Problem};
 
 /// The advice on what is wrong now, most urgent first.
 pub(crate) fn advise(known: &Known<'_>) -> Vec<Advice> {

@@ -1,10 +1,10 @@
 //! Advice on nodes that wait for a witness, or have served from a rolled-back disk.
 
 use coterie_base::{NodeName, SmallSet};
+use coterie_proto::{Advice, Problem, ReplicaState};
 
 use super::known::Known;
 use super::way_out::{self, listed};
-use crate::proto::{Advice, Problem, ReplicaState};
 
 pub(super) fn no_witness(known: &Known<'_>) -> Option<Advice> {
     let (mut waiting, mut witnesses) = (Vec::new(), SmallSet::new());

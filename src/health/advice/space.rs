@@ -1,11 +1,11 @@
 //! Advice on disk space, and on what would stop healing.
 
 use coterie_base::{NodeName, SmallSet};
+use coterie_proto::{Advice, Problem, WayOut};
 
 use super::growth;
 use super::known::Known;
 use super::way_out::{self, listed};
-use crate::proto::{Advice, Problem, WayOut};
 use crate::protocol::control::guards::{Guard, check_ring};
 use crate::protocol::control::{Outlook, Room, Situation};
 use crate::protocol::ring::capacity::{Forecast, forecast};

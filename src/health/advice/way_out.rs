@@ -2,8 +2,8 @@
 
 use coterie_base::text::{count, some_of};
 use coterie_base::{NodeId, NodeName};
+use coterie_proto::{Act, NewNodes, WayOut};
 
-use crate::proto::{Act, NewNodes, WayOut};
 use crate::protocol::ring::capacity::Forecast;
 use crate::protocol::ring::placement::DEFAULT_WEIGHT;
 

@@ -13,6 +13,10 @@ mod outlook;
 mod tests;
 
 use coterie_base::text::{coarse, count, some_of};
+use coterie_proto::{
+    Act, Advice, Capacity, ClusterHealth, ClusterView, DiskUsage, HealingProgress, Problem,
+    QuarantinedDirectory, RefusedRemoval, RemovedMember, ReturnedData,
+};
 use indicatif::HumanBytes;
 use serde::Serialize;
 
@@ -22,10 +26,6 @@ pub(crate) use self::outlook::outlook;
 use super::advice::{self, Known};
 use super::from_core::narrow;
 use super::gc_pauses;
-use crate::proto::{
-    Act, Advice, Capacity, ClusterHealth, ClusterView, DiskUsage, HealingProgress, Problem,
-    QuarantinedDirectory, RefusedRemoval, RemovedMember, ReturnedData,
-};
 use crate::protocol::ring::placement::{LIVE_MAX, View};
 
 /// Each forecast of a removal costs a placement, so only this many dead members get one.

@@ -1,12 +1,12 @@
 //! What a change that an operator proposes would do to each disk.
 
 use coterie_base::{ColdSort as _, NodeName};
+use coterie_proto::{
+    ClusterView, DiskOutlook, MemberStatus, OutlookRequest, OutlookResponse, RingChange,
+};
 
 use crate::health::advice::{self, Known};
 use crate::health::from_core::disk_usage;
-use crate::proto::{
-    ClusterView, DiskOutlook, MemberStatus, OutlookRequest, OutlookResponse, RingChange,
-};
 use crate::protocol::control::Outlook;
 use crate::protocol::ring::capacity::{receivers, sends_to_all};
 use crate::protocol::ring::placement::{Change, Placement, View};

@@ -1,15 +1,15 @@
 use std::sync::Arc;
 
 use coterie_base::{Boot, ClusterId, NodeId, NodeName};
+use coterie_proto::{
+    HealingActivity, Left, MemberStatus, MembershipState, NewWeight, NodeReport, OutlookRequest,
+    OutlookResponse, Repair, ReplicaState, RingChange, SilentMember, StatusResponse, WayOut,
+};
 
 use super::*;
 use crate::health::console::ConsoleState;
 use crate::health::from_core::disk_use;
 use crate::health::{Health, judge};
-use crate::proto::{
-    HealingActivity, Left, MemberStatus, MembershipState, NewWeight, NodeReport, OutlookRequest,
-    OutlookResponse, Repair, ReplicaState, RingChange, SilentMember, StatusResponse, WayOut,
-};
 use crate::protocol::ring::placement::{Change, Member, Placement};
 use crate::protocol::wire::feature::FeatureLevel;
 
@@ -306,7 +306,7 @@ fn the_console_counts_down_with_status_while_a_dead_member_is_replaced() {
     let ring = cluster.ring();
     let live: Vec<String> = ring.live().iter().map(|it| it.placement.tag.to_string()).collect();
     // The dead member never acknowledges the change.
-    let change = |partitions| crate::proto::Change {
+    let change = |partitions| coterie_proto::Change {
         live: live.clone(),
         all_acked: live[0].clone(),
         left: Some(Left { partitions, ..Left::default() }),

@@ -1,9 +1,9 @@
 //! Who sees whom, and what has changed.
 
 use coterie_base::ColdSort as _;
+use coterie_proto::{ClusterView, MemberStatus, MembershipEvent, NodeView};
 use serde::Serialize;
 
-use crate::proto::{ClusterView, MemberStatus, MembershipEvent, NodeView};
 use crate::protocol::control::{Difference, MemberState};
 
 /// Nodes that see the same change within this time have seen one event.

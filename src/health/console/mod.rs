@@ -6,6 +6,7 @@ mod ring;
 #[cfg(test)]
 mod tests;
 
+use coterie_proto::{NodeHealth, NodeReport, NodeView, Repair, SecurityWarning, ZoneTolerance};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
@@ -18,7 +19,6 @@ use super::capacity::instead_of_removal;
 use super::document::Grade;
 use super::judge::Judgement;
 use super::verdict::headline;
-use crate::proto::{NodeHealth, NodeReport, NodeView, Repair, SecurityWarning, ZoneTolerance};
 use crate::protocol::control::Difference;
 use crate::protocol::ring::placement::View;
 

@@ -1,4 +1,9 @@
 use coterie_base::{Actor, Dot, Stamp};
+use coterie_proto::stored_sibling::Kind;
+use coterie_proto::{
+    ClusterView, MemberStatus, MembershipEvent, NodeReport, StatusResponse, StoredCopy,
+    StoredSibling, Workload, stored_copy,
+};
 use serde_json::{Value, json};
 
 use super::key::Read;
@@ -6,11 +11,6 @@ use super::*;
 use crate::health::explain::held::{Held, Holding};
 use crate::health::explain::judge::{Elsewhere, Findings, Replica};
 use crate::health::judge;
-use crate::proto::stored_sibling::Kind;
-use crate::proto::{
-    ClusterView, MemberStatus, MembershipEvent, NodeReport, StatusResponse, StoredCopy,
-    StoredSibling, Workload, stored_copy,
-};
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
@@ -108,7 +108,7 @@ fn a_get_returns_the_last_live_sibling_of_the_copies_that_a_read_uses() {
         let mut copy =
             StoredCopy { state: stored_copy::State::Record.into(), ..Default::default() };
         for &(actor, stamp, kind) in siblings {
-            copy.seen.push(crate::proto::Seen { actor, stamp });
+            copy.seen.push(coterie_proto::Seen { actor, stamp });
             copy.siblings.push(StoredSibling {
                 actor,
                 stamp,

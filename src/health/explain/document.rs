@@ -1,10 +1,10 @@
 //! The findings in the form that `coterie explain -o json` and the console show.
 
+use coterie_proto::LocateResponse;
 use serde::Serialize;
 
 use super::held::{Described, Held};
 use super::judge::{CopyState, Findings, KeyVerdict};
-use crate::proto::LocateResponse;
 
 /// Everything but the key itself.
 #[derive(Serialize)]

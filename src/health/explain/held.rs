@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 use coterie_base::{Actor, Dot, Stamp, Wall};
+use coterie_proto::stored_copy::State;
+use coterie_proto::stored_sibling::Kind;
+use coterie_proto::{InspectResponse, StoredCopy, StoredSibling};
 use serde::{Serialize, Serializer};
 
-use crate::proto::stored_copy::State;
-use crate::proto::stored_sibling::Kind;
-use crate::proto::{InspectResponse, StoredCopy, StoredSibling};
 use crate::protocol::model::record::{Content, Record, Sibling, VersionVector};
 
 /// A record without the bytes of its values: enough to merge and to compare as replicas do.

@@ -6,11 +6,11 @@
 //! be asked is unknown, whatever others keep for it.
 
 use coterie_base::{ColdSort as _, Dot};
+use coterie_proto::LocateResponse;
 use serde::Serialize;
 
 use super::held::{Described, Held, Holding, Inspected, Writes};
 use crate::health::answer::Answer;
-use crate::proto::LocateResponse;
 
 /// What is known of a replica's own copy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]

@@ -5,10 +5,11 @@ pub(crate) mod held;
 pub(crate) mod judge;
 pub(crate) mod register;
 
+use coterie_proto::{ClusterView, LocateResponse, NodeReport};
+
 use self::held::Inspected;
 use self::judge::Findings;
 use super::Answer;
-use crate::proto::{ClusterView, LocateResponse, NodeReport};
 
 /// What the members store for a key, from a view that was collected with that key.
 pub(crate) fn findings(located: &LocateResponse, view: &ClusterView) -> Findings {

@@ -1,9 +1,9 @@
 //! Compares the replicas of one register. The state with the highest stamp is the newest.
 
+use coterie_proto::register_replica::Kind;
+use coterie_proto::{InspectRegisterResponse, RegisterReplica};
 use serde::Serialize;
 
-use crate::proto::register_replica::Kind;
-use crate::proto::{InspectRegisterResponse, RegisterReplica};
 use crate::protocol::model::register;
 
 /// What `coterie explain --register -o json` and the console show, except for the key.

@@ -2,12 +2,12 @@
 
 use coterie_base::ColdSort as _;
 use coterie_base::text::{count, put_bytes, some_of};
+use coterie_proto::top_key::Kind;
+use coterie_proto::{BusyKey, LargeKey, SlowRequest, TopKey, TopResponse};
 use serde_json::{Value, json};
 
 use super::keys;
 use super::traffic::WINDOW_SECONDS;
-use crate::proto::top_key::Kind;
-use crate::proto::{BusyKey, LargeKey, SlowRequest, TopKey, TopResponse};
 
 pub(crate) fn document(top: &TopResponse) -> Value {
     let missing = top.missing.iter().map(|it| json!({"name": it.name, "reason": it.reason}));

@@ -4,14 +4,14 @@ use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap};
 
 use coterie_base::ColdSort as _;
+use coterie_proto::request_details::Scope;
+use coterie_proto::top_key::Kind;
+use coterie_proto::{
+    BusyKey, LargeKey, MissingNode, RequestDetails, SlowRequest, TopKey, TopResponse,
+};
 
 use super::keys;
 use super::report::{NodeTop, Sampled};
-use crate::proto::request_details::Scope;
-use crate::proto::top_key::Kind;
-use crate::proto::{
-    BusyKey, LargeKey, MissingNode, RequestDetails, SlowRequest, TopKey, TopResponse,
-};
 use crate::protocol::ring::placement::View;
 
 /// Fewer samples of a key may be chance.

@@ -1,8 +1,7 @@
 //! What one node tells the node that was asked. It travels only between nodes.
 
 use coterie_base::ColdSort as _;
-
-use crate::proto::{LargeKey, RequestDetails, SlowRequest, TopKey};
+use coterie_proto::{LargeKey, RequestDetails, SlowRequest, TopKey};
 
 /// The rows of a list, unless the caller asks for another number.
 pub(crate) const DEFAULT_ROWS: usize = 10;

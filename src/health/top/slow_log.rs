@@ -11,12 +11,12 @@ use std::time::{Duration, Instant};
 
 use coterie_base::sync::lock;
 use coterie_base::text::printable;
+use coterie_proto::request_details::Scope;
+use coterie_proto::{RequestDetails, SlowRequest};
 
 use super::origin::Origin;
 use super::report::Slow;
 use super::subject::Subject;
-use crate::proto::request_details::Scope;
-use crate::proto::{RequestDetails, SlowRequest};
 
 /// Well above an fsync, and below the replica timeout.
 pub(crate) const THRESHOLD_MICROS: u64 = 50_000;

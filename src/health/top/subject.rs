@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 use coterie_base::{KEY_BYTES_MAX, register_item};
+use coterie_proto::TopKey;
+use coterie_proto::request_details::Scope;
+use coterie_proto::top_key::Kind;
 
 use super::keys;
-use crate::proto::TopKey;
-use crate::proto::request_details::Scope;
-use crate::proto::top_key::Kind;
 
 /// A batch is about its first key. Numbers are databases.
 #[derive(Clone, Debug)]

@@ -5,13 +5,13 @@
 
 use std::time::{Duration, Instant};
 
+use coterie_proto::{ClusterView, NodeReport};
 use tokio_util::sync::CancellationToken;
 
 use super::collector::{self, LocalNode};
 use super::gauges::Gauges;
 use crate::health::judge;
 use crate::ports::grpc::operator::cluster::HEALTH_POOL;
-use crate::proto::{ClusterView, NodeReport};
 
 /// The time between two collections while a partition is not fully replicated.
 const REST_MIN: Duration = Duration::from_secs(1);

@@ -3,9 +3,9 @@
 use std::sync::Mutex;
 
 use coterie_base::sync::lock;
+use coterie_proto::{PartitionCounts, StatusResponse, ZoneTolerance};
 
 use crate::health::Judgement;
-use crate::proto::{PartitionCounts, StatusResponse, ZoneTolerance};
 
 /// What a scrape exports.
 #[derive(Clone)]

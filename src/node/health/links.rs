@@ -3,11 +3,12 @@
 //! An idle stream sends nothing, so a link can have failed long before either end notices. The report
 //! for `can-restart` therefore counts only the peers that were heard recently or answer a probe.
 
+use coterie_proto::{CollectRequest, NodeReport};
+
 use super::peer_calls::PeerCalls;
 use crate::gossip::Outlet;
 use crate::ports::grpc::operator::cluster;
 use crate::ports::node::NodeApi;
-use crate::proto::{CollectRequest, NodeReport};
 
 /// This node's report.
 pub(super) async fn report(

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use coterie_base::sync::lock;
 use coterie_base::{NodeId, Partition, SmallSet};
+use coterie_proto::{MemberStatus, NodeReport};
 
-use crate::proto::{MemberStatus, NodeReport};
 use crate::protocol::control::Control;
 use crate::protocol::model::quorum::majority;
 use crate::protocol::ring::placement::{Member, Placement};

@@ -19,6 +19,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use coterie_base::sync::lock;
 use coterie_base::{NodeId, SmallMap, SmallSet};
+use coterie_proto::{CollectRequest, NodeReport, RegisterReplica, StatusResponse};
 use prost::Message as _;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
@@ -27,7 +28,6 @@ use crate::gossip::Outlet;
 use crate::health::ANSWER_WITHIN;
 use crate::health::top::report::NodeTop;
 use crate::ports::redis::Announcement;
-use crate::proto::{CollectRequest, NodeReport, RegisterReplica, StatusResponse};
 use crate::protocol::control::peer_call_probe;
 
 /// The first byte of a frame. Messages of the control core start with their format version.

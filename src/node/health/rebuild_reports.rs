@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use coterie_proto::CollectRequest;
+
 use super::collector;
 use crate::health::in_sync_without;
 use crate::node::handle::NodeHandle;
-use crate::proto::CollectRequest;
 
 /// A replacement tries to be admitted about once a second.
 const POLL_EVERY: Duration = Duration::from_millis(500);

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use coterie_base::{NodeId, SmallMap};
+use coterie_proto::MemberStatus;
 
 use super::collector::LocalNode as _;
 use crate::health::refusals::RecentRefusals;
 use crate::node::handle::NodeHandle;
 use crate::ports::redis::{Announcement, Host};
-use crate::proto::MemberStatus;
 
 impl Host for NodeHandle {
     fn members(&self) -> Vec<MemberStatus> {

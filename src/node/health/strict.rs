@@ -6,9 +6,8 @@ use std::time::{Duration, Instant};
 
 use coterie_base::NodeId;
 use coterie_base::sync::lock;
+use coterie_proto::{MemberStatus, NodeReport};
 use tokio::sync::Notify;
-
-use crate::proto::{MemberStatus, NodeReport};
 
 /// Longer than a reconnect, so that a brief network fault does not empty a load balancer.
 const CUT_OFF_AFTER: Duration = Duration::from_secs(5);
@@ -60,8 +59,9 @@ pub(crate) fn has_intact_peer(
 
 #[cfg(test)]
 mod tests {
+    use coterie_proto::ReplicaState;
+
     use super::*;
-    use crate::proto::ReplicaState;
 
     #[test]
     fn only_an_unbroken_cut_counts_and_it_disconnects_clients_repeatedly() {

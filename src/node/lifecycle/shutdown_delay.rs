@@ -5,8 +5,9 @@
 
 use std::time::{Duration, Instant};
 
+use coterie_proto::{ClusterView, NodeView, NotReadyCause};
+
 use crate::node::health::collector::{self, LocalNode};
-use crate::proto::{ClusterView, NodeView, NotReadyCause};
 
 /// The grace period of manifests that do not state theirs.
 const GRACE_DEFAULT: Duration = Duration::from_secs(3630);
@@ -61,8 +62,9 @@ fn rebuilding_peer<'a>(
 
 #[cfg(test)]
 mod tests {
+    use coterie_proto::{MemberStatus, NodeReport, StatusResponse};
+
     use super::*;
-    use crate::proto::{MemberStatus, NodeReport, StatusResponse};
 
     /// The view of the first node. Each is intact (i), rebuilding (r), down (d) or silent (s), or
     /// waits to replace a member (w).

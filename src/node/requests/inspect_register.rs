@@ -1,11 +1,11 @@
 //! Collects what each replica stores for a register, over the streams between nodes.
 
 use coterie_base::{Key, NodeId, Wall};
+use coterie_proto::register_replica::Kind;
+use coterie_proto::{InspectRegisterResponse, RegisterReplica};
 
 use super::inspect;
 use crate::node::health::collector::LocalNode;
-use crate::proto::register_replica::Kind;
-use crate::proto::{InspectRegisterResponse, RegisterReplica};
 use crate::protocol::model::record::{Content, Record, Sibling};
 use crate::protocol::model::register::{
     Ballot, Refusal, RegisterError, RegisterKey, RegisterState,

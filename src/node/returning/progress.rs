@@ -4,10 +4,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use coterie_base::sync::lock;
+use coterie_proto::{QuarantinedDirectory, ReturnedData};
 
 use super::thread::on_thread;
 use crate::backup::Backup;
-use crate::proto::{QuarantinedDirectory, ReturnedData};
 use crate::store::quarantined_engines;
 use crate::store::removed::{self, DeliveryState};
 

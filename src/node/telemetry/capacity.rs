@@ -1,10 +1,10 @@
 //! Metrics about disk headroom and healing. They come from this node's own state.
 
 use coterie_base::metrics::{Kind, Page};
+use coterie_proto::NodeReport;
 
 use crate::health::capacity::needed_after_loss;
 use crate::health::from_core;
-use crate::proto::NodeReport;
 use crate::protocol::ring::placement::View;
 
 /// Exported as the limit of a log that has none, so that existing alert rules stay quiet.
@@ -61,9 +61,9 @@ fn healing(report: &NodeReport, page: &mut Page) {
 #[cfg(test)]
 mod tests {
     use coterie_base::metrics;
+    use coterie_proto::{HealingActivity, HealingProgress, ReturnedData};
 
     use super::*;
-    use crate::proto::{HealingActivity, HealingProgress, ReturnedData};
 
     #[test]
     fn a_guard_a_hold_and_refused_writes_are_exported() {

@@ -5,9 +5,9 @@ use std::sync::{Arc, Mutex};
 
 use coterie_base::sync::lock;
 use coterie_base::{NodeId, NodeName, SmallMap, SmallSet};
+use coterie_proto::MembershipEvent;
 
 use crate::health::now_ms;
-use crate::proto::MembershipEvent;
 use crate::protocol::ring::placement::View;
 use crate::protocol::step::Reach;
 

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use coterie_base::metrics::{Kind, Page};
 use coterie_base::{MemoryPart, SmallMap, Wall};
+use coterie_proto::{MemberStatus, ReplicaState, StatusResponse};
 
 use crate::client::security::Mode;
 use crate::node::health::gauges::Gauges;
 use crate::ports::calls::Calls;
-use crate::proto::{MemberStatus, ReplicaState, StatusResponse};
 use crate::protocol::control::ChangeReport;
 use crate::protocol::ring::placement::View;
 use crate::protocol::ring::progress::Waiting;

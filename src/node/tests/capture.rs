@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
 use coterie_base::sync::lock;
+use coterie_proto::CollectRequest;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
@@ -18,7 +19,6 @@ use crate::node::handle::NodeHandle;
 use crate::node::health::peer_answers;
 use crate::peers::free_ports::free_address;
 use crate::ports::node::Administration as _;
-use crate::proto::CollectRequest;
 use crate::protocol::model::op::Outcome;
 use crate::security::testing::Fixture;
 

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use coterie_base::Key;
+use coterie_proto::BallotsRequest;
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
 
@@ -17,7 +18,6 @@ use crate::node::handle::NodeHandle;
 use crate::node::lifecycle::start::Node;
 use crate::ports;
 use crate::ports::node::ClusterState as _;
-use crate::proto::BallotsRequest;
 use crate::protocol::model::record::Record;
 use crate::protocol::model::register::{Ballot, Journal, RegisterKey, RegisterState, Value};
 use crate::protocol::wire::feature::FeatureLevel;

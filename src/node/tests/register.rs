@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use coterie_proto::BallotsRequest;
 
 use super::cluster::{all_settings, start_node, until};
 use crate::client::{Client, Options};
 use crate::node::handle::NodeHandle;
 use crate::ports;
 use crate::ports::node::{ClusterState as _, DataPath as _};
-use crate::proto::BallotsRequest;
 use crate::protocol::model::quorum::Consistency;
 use crate::protocol::model::register::{Operation, RegisterKey, RegisterState, Request, Write};
 use crate::protocol::model::scan::{ScanFilter, ScanQuery};

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use coterie_proto::{LargeKey, MemberStatus};
 use futures_util::future::join_all;
 use tokio::sync::Semaphore;
 
@@ -10,7 +11,6 @@ use crate::health::top::merge::Reports;
 use crate::health::top::report::NodeTop;
 use crate::node::health::collector::LocalNode;
 use crate::ports::cache::Cache;
-use crate::proto::{LargeKey, MemberStatus};
 
 /// How long a node reads its store for one report.
 const MEASURE_FOR: Duration = Duration::from_millis(800);

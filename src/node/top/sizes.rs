@@ -13,12 +13,12 @@ use std::time::Instant;
 use bytes::Bytes;
 use coterie_base::sync::lock;
 use coterie_base::{ColdSort as _, Key, Partition, Wall, item};
+use coterie_proto::LargeKey;
 use tokio::sync::Semaphore;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::health::top::keys;
 use crate::health::top::report::{LARGE_BYTES_MIN, ROWS_MAX};
-use crate::proto::LargeKey;
 use crate::protocol::model::record::Sealed;
 use crate::protocol::model::register::RegisterKey;
 use crate::protocol::ring::placement::View;

@@ -6,6 +6,7 @@ use std::task::{Context, Poll, ready};
 use axum::http::Response;
 use axum::http::request::Parts;
 use bytes::Bytes;
+use coterie_proto::identity::DISCOVERY;
 use http_body::Frame;
 use tonic::body::Body;
 use tonic::{Code, Status};
@@ -14,7 +15,6 @@ use super::access::{self, Grant, Rule};
 use super::usage::Usage;
 use crate::ports::calls::status_name;
 use crate::ports::methods::{Method, Property};
-use crate::proto::identity::DISCOVERY;
 use crate::security::Security;
 
 /// Holds the grant of an admin action until its audit line is written.

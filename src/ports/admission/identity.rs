@@ -5,13 +5,13 @@
 
 use axum::http::request::Parts;
 use axum::http::{HeaderName, HeaderValue};
+use coterie_proto::identity::{
+    ANY_CLUSTER, EXPECTED_CLUSTER, EXPECTED_NODE, WRONG_CLUSTER, WRONG_NODE,
+};
 use tonic::{Code, Status};
 
 use crate::ports::error;
 use crate::ports::node::ClusterState;
-use crate::proto::identity::{
-    ANY_CLUSTER, EXPECTED_CLUSTER, EXPECTED_NODE, WRONG_CLUSTER, WRONG_NODE,
-};
 use crate::protocol::model::op::{Action, Failure, Reason};
 use crate::protocol::ring::placement::View;
 

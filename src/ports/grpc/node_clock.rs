@@ -4,12 +4,12 @@
 use std::time::Duration;
 
 use coterie_base::{Boot, Mono, Wall};
+use coterie_proto as proto;
 use tonic::Status;
 
 use crate::ports::error;
 use crate::ports::node::ClusterState;
 use crate::ports::request::Fields;
-use crate::proto;
 use crate::protocol::model::deadline::NodeTime;
 use crate::protocol::model::op::{Action, Failure, Reason};
 

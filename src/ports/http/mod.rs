@@ -240,6 +240,6 @@ fn no_grpc() -> impl IntoResponse {
     [
         ("content-type", "application/grpc"),
         ("grpc-status", "12"),
-        ("grpc-message", crate::proto::ADMIN_PORT_SPEAKS_HTTP),
+        ("grpc-message", coterie_proto::ADMIN_PORT_SPEAKS_HTTP),
     ]
 }

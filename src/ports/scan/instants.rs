@@ -8,12 +8,12 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use coterie_base::{Key, Partition};
+use coterie_proto as proto;
 
 use super::error::ScanError;
 use super::expired;
 use super::pager::{Page, Pager, Position, Selection, group_name, group_prefix};
 use crate::ports::node::DataPath;
-use crate::proto;
 use crate::protocol::model::register::{
     ClosedUnit, Form, Hold, KeptPage, Operation, Query, RegisterKey, Request, Rewound, SnapshotId,
     SortRange,

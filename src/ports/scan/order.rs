@@ -4,11 +4,11 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use coterie_base::{KEY_BYTES_MAX, item, register_item};
+use coterie_proto as proto;
 
 use super::pager::{Selection, group_prefix};
 use super::token::prefix_hash;
 use crate::ports::request::Fields;
-use crate::proto;
 use crate::protocol::model::query::intersection;
 use crate::protocol::model::scan::{Direction, just_after, with_prefix};
 

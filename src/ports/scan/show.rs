@@ -1,9 +1,9 @@
 //! Turns a record into the entry of a scan or a query.
 
 use coterie_base::{ClusterId, Key, Wall};
+use coterie_proto as proto;
 
 use crate::ports::conflict::{self, IN_RESPONSE_BYTES_MAX};
-use crate::proto;
 use crate::protocol::model::context::Context;
 use crate::protocol::model::record::{Record, Sibling};
 use crate::protocol::model::register::{RegisterKey, RegisterState};

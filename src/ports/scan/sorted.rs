@@ -8,6 +8,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use coterie_base::{Key, Partition, Wall};
+use coterie_proto::ScanEntry;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use tonic::Status;
@@ -21,7 +22,6 @@ use super::unindexed::Unindexed;
 use crate::ports::admission::memory::{Charge, Need};
 use crate::ports::node::DataPath;
 use crate::ports::request::Fields;
-use crate::proto::ScanEntry;
 use crate::protocol::model::names::{Name, NamePage, NameQuery};
 use crate::protocol::model::quorum::Consistency;
 use crate::protocol::model::register::RegisterKey;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coterie_base::{ClusterId, Key, Partition, Wall};
+use coterie_proto as proto;
 use futures_util::FutureExt as _;
 use prost::Message as _;
 use tokio::sync::mpsc::error::SendTimeoutError;
@@ -29,7 +30,6 @@ use crate::ports::request::{self, Fields};
 use crate::ports::settings::Settings;
 use crate::ports::timer::Timer;
 use crate::ports::trace::Traced;
-use crate::proto;
 use crate::protocol::model::quorum::Consistency;
 use crate::protocol::model::register::SnapshotId;
 

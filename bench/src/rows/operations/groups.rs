@@ -70,7 +70,7 @@ async fn on_three_nodes(lab: &mut Lab<'_>) -> anyhow::Result<()> {
             let ((group, first), mut link) =
                 (start(), target.clients.link(rand::random_range(0..3)));
             let keys = (first..first + RANGE).map(|item| etcd_key(group, item)).collect();
-            link.get_many(keys, coterie::proto::Consistency::Quorum).await?;
+            link.get_many(keys, coterie_proto::Consistency::Quorum).await?;
             Ok(Done::Read(1))
         });
         let sides = [("coterie", store, query), ("etcd", etcd, range)];

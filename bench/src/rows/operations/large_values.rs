@@ -3,7 +3,7 @@
 use coterie::cli::harness::bench::request::{LARGE_ONE_IN, Workload};
 use coterie::cli::harness::load::concurrently;
 use coterie::client::Client;
-use coterie::proto::Consistency;
+use coterie_proto::Consistency;
 use futures_util::TryStreamExt as _;
 
 use super::lab::{self, Lab, MIB, PATIENCE, SMALLEST_BUDGET};

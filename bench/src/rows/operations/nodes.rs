@@ -13,7 +13,7 @@ use coterie::cli::harness::bench::request::Workload;
 use coterie::cli::harness::cluster::Signal;
 use coterie::cli::harness::load::{Done, Load, Operation as _};
 use coterie::cli::term;
-use coterie::proto::Consistency::Quorum;
+use coterie_proto::Consistency::Quorum;
 use tokio::time::sleep;
 
 use super::lab::{self, Lab, MIB, PATIENCE, SMALLEST_BUDGET, Samples};

@@ -7,7 +7,7 @@ use coterie::cli::harness::bench::request::Workload;
 use coterie::cli::harness::cluster::{Cluster, Signal};
 use coterie::cli::harness::load::latencies;
 use coterie::cli::term;
-use coterie::proto::StatusResponse;
+use coterie_proto::StatusResponse;
 use tokio::time::sleep;
 
 use super::lab::{self, Lab, PATIENCE, Samples};

@@ -1,10 +1,10 @@
 //! The conditions of a measurement.
 
+use coterie_proto::{Consistency, StatusResponse};
 use serde::Serialize;
 
 use super::clients::Shape;
 use super::request::Workload;
-use crate::proto::{Consistency, StatusResponse};
 
 /// The conditions that rows must share to be compared.
 #[derive(Clone, Debug, Serialize, PartialEq)]

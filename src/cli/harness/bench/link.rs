@@ -4,6 +4,9 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use bytes::Bytes;
+use coterie_proto as proto;
+use coterie_proto::kv_client::KvClient;
+use coterie_proto::{Consistency, StatusResponse, batch_get_result, batch_set_result};
 use tokio::net::TcpStream;
 use tonic::Status;
 use tonic::transport::Endpoint;
@@ -11,8 +14,6 @@ use tonic::transport::Endpoint;
 use crate::cli::harness::cluster::Cluster;
 use crate::client::transport::was_refused_by_transport;
 use crate::client::{Client, Connection, Dialer, Options};
-use crate::proto::kv_client::KvClient;
-use crate::proto::{self, Consistency, StatusResponse, batch_get_result, batch_set_result};
 
 /// Flow-control windows that never stall small values.
 const WINDOW_BYTES: u32 = 2 << 20;

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use clap::ValueEnum;
+use coterie_proto::Consistency;
 use rand::RngExt as _;
 use rand::rngs::SmallRng;
 use tonic::{Code, Status};
@@ -15,7 +16,6 @@ use super::link::Link;
 use crate::cli::harness::load::draw::Choice;
 use crate::cli::harness::load::{Done, Operation};
 use crate::cli::harness::verdict::Finding;
-use crate::proto::Consistency;
 
 /// What every key begins with.
 const PREFIX: &str = "bench-";

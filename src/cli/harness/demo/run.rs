@@ -259,7 +259,7 @@ impl Acts<'_> {
 
         let now = counters(&client, &others).await;
         let grown =
-            |of: fn(&crate::proto::Counters) -> u64| sum(&now, of).saturating_sub(sum(&start, of));
+            |of: fn(&coterie_proto::Counters) -> u64| sum(&now, of).saturating_sub(sum(&start, of));
         let outage = Outage {
             victim,
             from_ms: killed_ms,

@@ -3,6 +3,8 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
+use coterie_proto as proto;
+use coterie_proto::RegisterState;
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -10,7 +12,6 @@ use crate::cli::term;
 use crate::cli::transfer::clock::Clock;
 use crate::cli::transfer::record::{Record, Register};
 use crate::client::{BatchOptions, Client, Error, Reading};
-use crate::proto::{self, RegisterState};
 
 /// A register and a Redis server report the time that is left, so delays move the expiry that is compared.
 pub const EXPIRY_SLACK_MS: u64 = 20_000;

@@ -4,11 +4,11 @@ use std::fmt::Write as _;
 
 use bytes::Bytes;
 use coterie_base::{ClusterId, Key, Mono};
+use coterie_proto as proto;
 use tonic::Status;
 
 use crate::ports::request::Fields;
 use crate::ports::{conflict, error};
-use crate::proto;
 use crate::protocol::model::context::Context;
 use crate::protocol::model::op::{
     Action, Failure, Op, Outcome, Put, Reason, Receipt, VisibleSibling,

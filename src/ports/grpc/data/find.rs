@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use coterie_base::{Key, Partition, item, register_item};
+use coterie_proto as proto;
 use futures_util::future::join_all;
 use tonic::Status;
 
@@ -16,7 +17,6 @@ use super::register_range::after_all_with;
 use crate::ports::admission::gate::Gate;
 use crate::ports::node::{DataPath, NodeApi};
 use crate::ports::scan::names::Names;
-use crate::proto;
 use crate::protocol::model::quorum::Consistency;
 use crate::protocol::model::record::Record;
 use crate::protocol::model::register::{RegisterKey, RegisterState, Value};

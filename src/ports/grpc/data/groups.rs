@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use coterie_proto as proto;
+use coterie_proto::groups_server::Groups;
 use tonic::{Request, Response, Status};
 
 use super::convert::{Level, PutParts, deleted};
@@ -10,8 +12,6 @@ use super::kv::{CallContext, KvService};
 use super::{batch, ranges};
 use crate::ports::node::NodeApi;
 use crate::ports::request::Fields;
-use crate::proto;
-use crate::proto::groups_server::Groups;
 
 pub(crate) struct GroupService<B>(pub(crate) Arc<KvService<B>>);
 

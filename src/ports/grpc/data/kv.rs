@@ -6,6 +6,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use coterie_base::ClusterId;
 use coterie_base::metrics::Limit;
+use coterie_proto as proto;
+use coterie_proto::kv_server::Kv;
+use coterie_proto::{ALLOW_PARTIAL, UNCHECKED};
 use tokio_stream::StreamExt as _;
 use tonic::codegen::BoxStream;
 use tonic::metadata::{MetadataMap, MetadataValue};
@@ -29,8 +32,6 @@ use crate::ports::scan::walk::Walk;
 use crate::ports::settings::Settings;
 use crate::ports::timer::Timer;
 use crate::ports::trace::{Sampling, Traced};
-use crate::proto::kv_server::Kv;
-use crate::proto::{self, ALLOW_PARTIAL, UNCHECKED};
 use crate::protocol::model::op::{Action, Failure, Outcome, Reason};
 
 /// The scans that a node runs at a time. They are few, because each reads several partitions ahead.

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use coterie_proto as proto;
+use coterie_proto::lookups_server::Lookups;
 use tonic::{Request, Response, Status};
 
 use super::kv::{KvService, Leveled, leveled};
 use super::{find, ranges};
 use crate::ports::node::NodeApi;
-use crate::proto;
-use crate::proto::lookups_server::Lookups;
 
 pub(crate) struct LookupService<B>(pub(crate) Arc<KvService<B>>);
 

@@ -1,11 +1,11 @@
 //! Parses the steps of a `Commit` that cover a range, and encodes range versions.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
+use coterie_proto as proto;
 
 use super::register_range::{Selection, parse_range, truncate};
 use crate::ports::request::Fields;
 use crate::ports::scan::token::prefix_hash;
-use crate::proto;
 use crate::protocol::model::register::{
     Query, QueryPage, RangeAction, RangeStep, RegisterKey, SortRange, digest,
 };

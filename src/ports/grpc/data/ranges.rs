@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use coterie_base::{ClusterId, KEY_BYTES_MAX, Key, Partition, RequestId, Wall, item};
+use coterie_proto as proto;
 use tonic::Status;
 
 use super::batch::KEYS_MAX;
@@ -19,7 +20,6 @@ use crate::ports::request::Fields;
 use crate::ports::scan::names::Names;
 use crate::ports::scan::show::{Scope, Show};
 use crate::ports::scan::token::{PageToken, TokenError, prefix_hash};
-use crate::proto;
 use crate::protocol::model::op::{Action, Op};
 use crate::protocol::model::query::{Query, intersection};
 use crate::protocol::model::quorum::Consistency;

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use coterie_proto::{RegisterDumpResponse, RegisterState, RegisterType};
 use tonic::Status;
 
 use super::registers::state;
@@ -9,7 +10,6 @@ use crate::ports::error;
 use crate::ports::node::{NodeApi, Trace};
 use crate::ports::register_error::register_failed;
 use crate::ports::scan::snapshot;
-use crate::proto::{RegisterDumpResponse, RegisterState, RegisterType};
 use crate::protocol::model::register::{
     Form, Operation, Query, RegisterError, RegisterKey, Request,
 };

@@ -5,6 +5,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use coterie_base::ColdSort as _;
+use coterie_proto as proto;
+use coterie_proto::commit_step::{Bounded, Kind};
+use coterie_proto::register_groups_server::RegisterGroups;
+use coterie_proto::transact_step::Action;
 use tonic::{Request, Response, Status};
 
 use super::kv::{CallContext, KvService, Leveled, leveled, places, unless_given_up};
@@ -21,10 +25,6 @@ use crate::ports::grpc::node_clock;
 use crate::ports::node::NodeApi;
 use crate::ports::register_error::register_failed;
 use crate::ports::request::Fields;
-use crate::proto;
-use crate::proto::commit_step::{Bounded, Kind};
-use crate::proto::register_groups_server::RegisterGroups;
-use crate::proto::transact_step::Action;
 use crate::protocol::model::register::{
     self, Answer, Form, RangeAction, RegisterKey, StepResults, Write, integer,
 };

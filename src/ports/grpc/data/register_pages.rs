@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use coterie_base::ClusterId;
+use coterie_proto as proto;
 use tonic::Status;
 
 use super::page_budget::PageBudget;
@@ -12,7 +13,6 @@ use crate::ports::error;
 use crate::ports::node::{NodeApi, Trace};
 use crate::ports::register_error::register_failed;
 use crate::ports::scan::snapshot;
-use crate::proto;
 use crate::protocol::model::register::{
     Hold, Query, QueryItem, QueryPage, RegisterError, TurnLimit,
 };

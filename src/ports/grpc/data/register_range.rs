@@ -2,12 +2,12 @@
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 use coterie_base::{ClusterId, KEY_BYTES_MAX, Partition, Wall};
+use coterie_proto as proto;
 use tonic::Status;
 
 use super::ranges::refuse_token;
 use crate::ports::request::Fields;
 use crate::ports::scan::token::{PageToken, prefix_hash};
-use crate::proto;
 use crate::protocol::model::register::{
     Form, Hold, PageInstant, Query, QueryPage, RegisterKey, SnapshotId, SortRange,
 };

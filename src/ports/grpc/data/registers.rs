@@ -5,6 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coterie_base::metrics::Limit;
+use coterie_proto as proto;
+use coterie_proto::registers_server::Registers;
+use coterie_proto::{RegisterState, RegisterWriteResponse};
 use tokio::time::Instant;
 use tokio_stream::StreamExt as _;
 use tonic::codegen::BoxStream;
@@ -18,8 +21,6 @@ use crate::ports::node::NodeApi;
 use crate::ports::register_error::register_failed;
 use crate::ports::request::{self, Fields};
 use crate::ports::scan::show::{Scope, register_entry};
-use crate::proto::registers_server::Registers;
-use crate::proto::{self, RegisterState, RegisterWriteResponse};
 use crate::protocol::model::register::{
     self, Answer, Operation, Refusal, RegisterError, RegisterKey, Value, Write,
 };

@@ -2,14 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use coterie_proto as proto;
+use coterie_proto::commit_step::{Bounded, Kind};
+use coterie_proto::transact_step;
+use coterie_proto::transact_step::Action;
 use tonic::Status;
 
 use super::range_steps::OnRange;
 use super::registers::checked_kind;
 use crate::ports::request::Fields;
-use crate::proto;
-use crate::proto::commit_step::{Bounded, Kind};
-use crate::proto::transact_step::{self, Action};
 use crate::protocol::model::register::{
     Condition, RangeAction, RangeStep, Ranges, RegisterKey, SortRange, Transaction,
     TransactionBody, TransactionStep, TurnLimit, Value, Write,

@@ -7,6 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coterie_base::Key;
+use coterie_proto as proto;
+use coterie_proto::admin_server::Admin;
 use tonic::{Request, Response, Status};
 
 use super::{admin_commands, changes, discovery, inspection};
@@ -16,8 +18,6 @@ use crate::ports::error;
 use crate::ports::held_hints::HintsHeld;
 use crate::ports::node::NodeApi;
 use crate::ports::request::{Fields, timeout};
-use crate::proto;
-use crate::proto::admin_server::Admin;
 use crate::protocol::control::AdminCommand;
 use crate::protocol::model::op::{Action, Failure, Reason};
 use crate::protocol::ring::placement::View;

@@ -12,13 +12,13 @@
 use std::time::Duration;
 
 use coterie_base::NodeName;
+use coterie_proto as proto;
 use tonic::{Code, Status};
 
 use crate::health::lost_hints;
 use crate::ports::error;
 use crate::ports::node::Administration;
 use crate::ports::request::Fields;
-use crate::proto;
 use crate::protocol::control::{AdminCommand, Agreed, Refusal};
 use crate::protocol::ring::placement::{Placement, PlanRefused};
 use crate::protocol::wire::message::PlacementTag;

@@ -7,12 +7,13 @@
 use std::collections::BTreeSet;
 
 use coterie_base::{InsertAll as _, NodeName, SmallMap, SmallSet};
+use coterie_proto as proto;
+use coterie_proto::{MemberStatus, StatusResponse};
 use tonic::{Code, Status};
 
 use super::admin_commands;
 use crate::ports::error;
 use crate::ports::request::Fields;
-use crate::proto::{self, MemberStatus, StatusResponse};
 use crate::protocol::control::AdminCommand;
 use crate::protocol::ring::placement::{Change, MEMBERS_MAX, Placement, Plan, Stage, View};
 

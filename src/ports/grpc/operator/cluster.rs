@@ -3,6 +3,11 @@
 use std::sync::LazyLock;
 use std::time::Duration;
 
+use coterie_proto as proto;
+use coterie_proto::admin_server::Admin;
+use coterie_proto::cluster_server::Cluster;
+use coterie_proto::upgrade_server::Upgrade;
+use coterie_proto::{ClusterView, CollectRequest, NodeReport};
 use tonic::{Code, Request, Response, Status};
 
 use super::admin::{self, AdminService};
@@ -13,10 +18,6 @@ use crate::pool::ThreadPool;
 use crate::ports::admission::access::{Grant, Rule};
 use crate::ports::error;
 use crate::ports::node::NodeApi;
-use crate::proto::admin_server::Admin;
-use crate::proto::cluster_server::Cluster;
-use crate::proto::upgrade_server::Upgrade;
-use crate::proto::{self, ClusterView, CollectRequest, NodeReport};
 
 /// The oldest view that a caller can accept.
 const AGE_MAX: Duration = Duration::from_secs(10);

@@ -1,5 +1,7 @@
 //! The `Diagnostics` service, which shows the busiest and largest keys and the slow requests.
 
+use coterie_proto::diagnostics_server::Diagnostics;
+use coterie_proto::{TopRequest, TopResponse};
 use tonic::{Request, Response, Status};
 
 use crate::health::top::merge::merge;
@@ -7,8 +9,6 @@ use crate::health::top::report::{DEFAULT_ROWS, ROWS_MAX};
 use crate::ports::admission::access::Grant;
 use crate::ports::node::NodeApi;
 use crate::ports::request::Fields;
-use crate::proto::diagnostics_server::Diagnostics;
-use crate::proto::{TopRequest, TopResponse};
 
 pub(crate) struct DiagnosticsService<B>(pub(crate) B);
 

@@ -1,6 +1,6 @@
 //! What a user without the monitor role learns about the cluster: enough to reach its nodes.
 
-use crate::proto::{
+use coterie_proto::{
     ClusterView, MemberStatus, NodeReport, NodeView, RingMember, RingResponse, StatusResponse,
 };
 

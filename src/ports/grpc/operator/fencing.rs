@@ -4,6 +4,8 @@ use std::ops::Range;
 use std::time::Duration;
 
 use coterie_base::Partition;
+use coterie_proto::fencing_server::Fencing;
+use coterie_proto::{BallotsRequest, BallotsResponse};
 use futures_util::future::join_all;
 use tonic::{Request, Response, Status};
 
@@ -12,8 +14,6 @@ use crate::ports::error;
 use crate::ports::node::NodeApi;
 use crate::ports::register_error::register_failed;
 use crate::ports::request::Fields;
-use crate::proto::fencing_server::Fencing;
-use crate::proto::{BallotsRequest, BallotsResponse};
 use crate::protocol::model::op::Action;
 use crate::protocol::model::quorum::Consistency;
 use crate::protocol::model::register::{

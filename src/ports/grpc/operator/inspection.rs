@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 use coterie_base::Wall;
+use coterie_proto as proto;
+use coterie_proto::stored_copy::State;
+use coterie_proto::stored_sibling::Kind;
 
-use crate::proto;
-use crate::proto::stored_copy::State;
-use crate::proto::stored_sibling::Kind;
 use crate::protocol::model::record::{Record, Sealed, Sibling};
 use crate::protocol::ring::placement::View;
 use crate::protocol::worker::inspect::{Inspection, StoredCopy};

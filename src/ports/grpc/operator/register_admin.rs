@@ -1,13 +1,13 @@
 //! The `RegisterAdmin` service, which shows what the replicas of a register store.
 
+use coterie_proto::register_admin_server::RegisterAdmin;
+use coterie_proto::{InspectRegisterRequest, InspectRegisterResponse};
 use tonic::{Request, Response, Status};
 
 use crate::ports::admission::access::Grant;
 use crate::ports::node::NodeApi;
 use crate::ports::register_error::register_failed;
 use crate::ports::request::Fields;
-use crate::proto::register_admin_server::RegisterAdmin;
-use crate::proto::{InspectRegisterRequest, InspectRegisterResponse};
 
 pub(crate) struct RegisterAdminService<B>(pub(crate) B);
 

@@ -1,10 +1,10 @@
 //! The service that reports the cluster feature level.
 
+use coterie_proto::upgrade_server::Upgrade;
+use coterie_proto::{FeatureLevelRequest, FeatureLevelResponse};
 use tonic::{Request, Response, Status};
 
 use crate::ports::node::ClusterState;
-use crate::proto::upgrade_server::Upgrade;
-use crate::proto::{FeatureLevelRequest, FeatureLevelResponse};
 
 pub(crate) struct UpgradeService<B>(pub(crate) B);
 

@@ -17,6 +17,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use coterie_base::metrics::LATENCIES;
 use coterie_base::{Key, item};
+use coterie_proto::CollectRequest;
 
 use super::unavailable::{NO_RING, unavailable};
 use crate::health::explain::document::Document;
@@ -28,7 +29,6 @@ use crate::ports::grpc::operator::admin::locate;
 use crate::ports::grpc::operator::cluster::{HEALTH_POOL, judged};
 use crate::ports::grpc::operator::{diagnostics, register_admin};
 use crate::ports::node::NodeApi;
-use crate::proto::CollectRequest;
 use crate::protocol::control::Difference;
 
 const STATE: &str = "/ui/api/state";

@@ -4,13 +4,13 @@ use std::net::SocketAddr;
 
 use coterie_base::metrics::Reason;
 use coterie_base::text::printable;
+use coterie_proto::RedisRefusal;
 
 use super::hello::Client;
 use super::login::Login;
 use super::node::Node;
 use super::plan::{Plan, Shape};
 use crate::ports::redis::reply::Error;
-use crate::proto::RedisRefusal;
 
 /// Bounds what a client can put into the log, and the size of `status` metadata.
 const NAME_BYTES_MAX: usize = 48;

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use coterie_base::{NodeId, SmallMap, SmallSet};
+use coterie_proto::MemberStatus;
 use futures_util::FutureExt as _;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -20,7 +21,6 @@ use super::routing::{Routes, Routing, Shard};
 use super::slot_map::{Server, SlotMap, padded};
 use crate::health::refusals::RecentRefusals;
 use crate::ports::node::NodeApi;
-use crate::proto::MemberStatus;
 use crate::protocol::ring::placement::View;
 use crate::protocol::wire::message::PlacementTag;
 

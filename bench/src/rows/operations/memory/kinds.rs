@@ -5,10 +5,10 @@ use std::io::Write as _;
 use bytes::Bytes;
 use coterie::client::Client;
 use coterie::ports::redis::client::encode;
-use coterie::proto::transact_step::{self, Action};
-use coterie::proto::{
+use coterie_proto::transact_step::Action;
+use coterie_proto::{
     BatchGetRequest, BatchSetEntry, BatchSetRequest, GetRequest, RegisterQueryRequest,
-    RegisterWatchRequest, ScanRequest, SetRequest, TransactRequest, TransactStep,
+    RegisterWatchRequest, ScanRequest, SetRequest, TransactRequest, TransactStep, transact_step,
 };
 use flate2::Compression;
 use flate2::write::GzEncoder;

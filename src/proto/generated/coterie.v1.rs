@@ -614,7 +614,7 @@ pub mod kv_client {
             &mut self,
             request: impl tonic::IntoRequest<super::GetRequest>,
         ) -> std::result::Result<tonic::Response<super::GetResponse>, tonic::Status> {
-            crate::proto::codec::unary::call(
+            crate::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Kv/Get",
@@ -626,7 +626,7 @@ pub mod kv_client {
             &mut self,
             request: impl tonic::IntoRequest<super::SetRequest>,
         ) -> std::result::Result<tonic::Response<super::SetResponse>, tonic::Status> {
-            crate::proto::codec::unary::call(
+            crate::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Kv/Set",
@@ -639,7 +639,7 @@ pub mod kv_client {
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteRequest>,
         ) -> std::result::Result<tonic::Response<super::DeleteResponse>, tonic::Status> {
-            crate::proto::codec::unary::call(
+            crate::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Kv/Delete",
@@ -654,7 +654,7 @@ pub mod kv_client {
             tonic::Response<super::BatchGetResponse>,
             tonic::Status,
         > {
-            crate::proto::codec::unary::call(
+            crate::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Kv/BatchGet",
@@ -670,7 +670,7 @@ pub mod kv_client {
             tonic::Response<super::BatchSetResponse>,
             tonic::Status,
         > {
-            crate::proto::codec::unary::call(
+            crate::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Kv/BatchSet",
@@ -696,7 +696,7 @@ pub mod kv_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::proto::codec::SmallBuffers::default();
+            let codec = crate::codec::SmallBuffers::default();
             let path = http::uri::PathAndQuery::from_static("/coterie.v1.Kv/Scan");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("coterie.v1.Kv", "Scan"));
@@ -707,7 +707,7 @@ pub mod kv_client {
             &mut self,
             request: impl tonic::IntoRequest<super::ClockRequest>,
         ) -> std::result::Result<tonic::Response<super::NodeTime>, tonic::Status> {
-            crate::proto::codec::unary::call(
+            crate::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Kv/Clock",
@@ -862,7 +862,7 @@ pub mod kv_server {
             match req.uri().path() {
                 "/coterie.v1.Kv/Get" => {
                     let inner = self.inner.clone();
-                    crate::proto::codec::unary::serve(
+                    crate::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -876,7 +876,7 @@ pub mod kv_server {
                 }
                 "/coterie.v1.Kv/Set" => {
                     let inner = self.inner.clone();
-                    crate::proto::codec::unary::serve(
+                    crate::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -890,7 +890,7 @@ pub mod kv_server {
                 }
                 "/coterie.v1.Kv/Delete" => {
                     let inner = self.inner.clone();
-                    crate::proto::codec::unary::serve(
+                    crate::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -904,7 +904,7 @@ pub mod kv_server {
                 }
                 "/coterie.v1.Kv/BatchGet" => {
                     let inner = self.inner.clone();
-                    crate::proto::codec::unary::serve(
+                    crate::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -918,7 +918,7 @@ pub mod kv_server {
                 }
                 "/coterie.v1.Kv/BatchSet" => {
                     let inner = self.inner.clone();
-                    crate::proto::codec::unary::serve(
+                    crate::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -959,7 +959,7 @@ pub mod kv_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ScanSvc(inner);
-                        let codec = crate::proto::codec::SmallBuffers::default();
+                        let codec = crate::codec::SmallBuffers::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -976,7 +976,7 @@ pub mod kv_server {
                 }
                 "/coterie.v1.Kv/Clock" => {
                     let inner = self.inner.clone();
-                    crate::proto::codec::unary::serve(
+                    crate::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -1914,7 +1914,7 @@ pub mod admin_client {
             &mut self,
             request: impl tonic::IntoRequest<super::StatusRequest>,
         ) -> std::result::Result<tonic::Response<super::StatusResponse>, tonic::Status> {
-            crate::proto::codec::unary::call(
+            crate::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Admin/Status",
@@ -1929,7 +1929,7 @@ pub mod admin_client {
             tonic::Response<super::MembersResponse>,
             tonic::Status,
         > {
-            crate::proto::codec::unary::call(
+            crate::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Admin/Members",
@@ -1942,7 +1942,7 @@ pub mod admin_client {
             &mut self,
             request: impl tonic::IntoRequest<super::RepairRequest>,
         ) -> std::result::Result<tonic::Response<super::RepairResponse>, tonic::Status> {
-            crate::proto::codec::unary::call(
+            crate::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Admin/Repair",
@@ -1954,7 +1954,7 @@ pub mod admin_client {
             &mut self,
             request: impl tonic::IntoRequest<super::RingRequest>,
         ) -> std::result::Result<tonic::Response<super::RingResponse>, tonic::Status> {
-            crate::proto::codec::unary::call(
+            crate::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Admin/Ring",
@@ -1968,7 +1968,7 @@ pub mod admin_client {
             &mut self,
             request: impl tonic::IntoRequest<super::InitRequest>,
         ) -> std::result::Result<tonic::Response<super::InitResponse>, tonic::Status> {
-            crate::proto::codec::unary::call(
+            crate::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Admin/Init",
@@ -1980,7 +1980,7 @@ pub mod admin_client {
             &mut self,
             request: impl tonic::IntoRequest<super::PlanRequest>,
         ) -> std::result::Result<tonic::Response<super::PlanResponse>, tonic::Status> {
-            crate::proto::codec::unary::call(
+            crate::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Admin/Plan",
@@ -1994,7 +1994,7 @@ pub mod admin_client {
             &mut self,
             request: impl tonic::IntoRequest<super::ApplyRequest>,
         ) -> std::result::Result<tonic::Response<super::OrderResponse>, tonic::Status> {
-            crate::proto::codec::unary::call(
+            crate::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Admin/Apply",
@@ -2007,7 +2007,7 @@ pub mod admin_client {
             &mut self,
             request: impl tonic::IntoRequest<super::DecommissionRequest>,
         ) -> std::result::Result<tonic::Response<super::OrderResponse>, tonic::Status> {
-            crate::proto::codec::unary::call(
+            crate::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Admin/Decommission",
@@ -2019,7 +2019,7 @@ pub mod admin_client {
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveRequest>,
         ) -> std::result::Result<tonic::Response<super::OrderResponse>, tonic::Status> {
-            crate::proto::codec::unary::call(
+            crate::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Admin/Remove",
@@ -2031,7 +2031,7 @@ pub mod admin_client {
             &mut self,
             request: impl tonic::IntoRequest<super::LocateRequest>,
         ) -> std::result::Result<tonic::Response<super::LocateResponse>, tonic::Status> {
-            crate::proto::codec::unary::call(
+            crate::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Admin/Locate",
@@ -2046,7 +2046,7 @@ pub mod admin_client {
             tonic::Response<super::InspectResponse>,
             tonic::Status,
         > {
-            crate::proto::codec::unary::call(
+            crate::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Admin/Inspect",
@@ -2058,7 +2058,7 @@ pub mod admin_client {
             &mut self,
             request: impl tonic::IntoRequest<super::HintsRequest>,
         ) -> std::result::Result<tonic::Response<super::HintsResponse>, tonic::Status> {
-            crate::proto::codec::unary::call(
+            crate::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Admin/Hints",
@@ -2226,7 +2226,7 @@ pub mod admin_server {
             match req.uri().path() {
                 "/coterie.v1.Admin/Status" => {
                     let inner = self.inner.clone();
-                    crate::proto::codec::unary::serve(
+                    crate::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -2240,7 +2240,7 @@ pub mod admin_server {
                 }
                 "/coterie.v1.Admin/Members" => {
                     let inner = self.inner.clone();
-                    crate::proto::codec::unary::serve(
+                    crate::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -2254,7 +2254,7 @@ pub mod admin_server {
                 }
                 "/coterie.v1.Admin/Repair" => {
                     let inner = self.inner.clone();
-                    crate::proto::codec::unary::serve(
+                    crate::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -2268,7 +2268,7 @@ pub mod admin_server {
                 }
                 "/coterie.v1.Admin/Ring" => {
                     let inner = self.inner.clone();
-                    crate::proto::codec::unary::serve(
+                    crate::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -2282,7 +2282,7 @@ pub mod admin_server {
                 }
                 "/coterie.v1.Admin/Init" => {
                     let inner = self.inner.clone();
-                    crate::proto::codec::unary::serve(
+                    crate::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -2296,7 +2296,7 @@ pub mod admin_server {
                 }
                 "/coterie.v1.Admin/Plan" => {
                     let inner = self.inner.clone();
-                    crate::proto::codec::unary::serve(
+                    crate::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -2310,7 +2310,7 @@ pub mod admin_server {
                 }
                 "/coterie.v1.Admin/Apply" => {
                     let inner = self.inner.clone();
-                    crate::proto::codec::unary::serve(
+                    crate::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -2324,7 +2324,7 @@ pub mod admin_server {
                 }
                 "/coterie.v1.Admin/Decommission" => {
                     let inner = self.inner.clone();
-                    crate::proto::codec::unary::serve(
+                    crate::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -2338,7 +2338,7 @@ pub mod admin_server {
                 }
                 "/coterie.v1.Admin/Remove" => {
                     let inner = self.inner.clone();
-                    crate::proto::codec::unary::serve(
+                    crate::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -2352,7 +2352,7 @@ pub mod admin_server {
                 }
                 "/coterie.v1.Admin/Locate" => {
                     let inner = self.inner.clone();
-                    crate::proto::codec::unary::serve(
+                    crate::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -2366,7 +2366,7 @@ pub mod admin_server {
                 }
                 "/coterie.v1.Admin/Inspect" => {
                     let inner = self.inner.clone();
-                    crate::proto::codec::unary::serve(
+                    crate::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -2380,7 +2380,7 @@ pub mod admin_server {
                 }
                 "/coterie.v1.Admin/Hints" => {
                     let inner = self.inner.clone();
-                    crate::proto::codec::unary::serve(
+                    crate::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -2549,7 +2549,7 @@ pub mod upgrade_client {
             tonic::Response<super::FeatureLevelResponse>,
             tonic::Status,
         > {
-            crate::proto::codec::unary::call(
+            crate::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Upgrade/FeatureLevel",
@@ -2659,7 +2659,7 @@ pub mod upgrade_server {
             match req.uri().path() {
                 "/coterie.v1.Upgrade/FeatureLevel" => {
                     let inner = self.inner.clone();
-                    crate::proto::codec::unary::serve(
+                    crate::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -3843,7 +3843,7 @@ pub mod cluster_client {
             &mut self,
             request: impl tonic::IntoRequest<super::ClusterHealthRequest>,
         ) -> std::result::Result<tonic::Response<super::ClusterHealth>, tonic::Status> {
-            crate::proto::codec::unary::call(
+            crate::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Cluster/Health",
@@ -3859,7 +3859,7 @@ pub mod cluster_client {
             tonic::Response<super::CanRestartResponse>,
             tonic::Status,
         > {
-            crate::proto::codec::unary::call(
+            crate::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Cluster/CanRestart",
@@ -3874,7 +3874,7 @@ pub mod cluster_client {
             tonic::Response<super::OutlookResponse>,
             tonic::Status,
         > {
-            crate::proto::codec::unary::call(
+            crate::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Cluster/Outlook",
@@ -3886,7 +3886,7 @@ pub mod cluster_client {
             &mut self,
             request: impl tonic::IntoRequest<super::CollectRequest>,
         ) -> std::result::Result<tonic::Response<super::ClusterView>, tonic::Status> {
-            crate::proto::codec::unary::call(
+            crate::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Cluster/Collect",
@@ -3898,7 +3898,7 @@ pub mod cluster_client {
             &mut self,
             request: impl tonic::IntoRequest<super::CollectRequest>,
         ) -> std::result::Result<tonic::Response<super::NodeReport>, tonic::Status> {
-            crate::proto::codec::unary::call(
+            crate::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Cluster/Report",
@@ -3915,7 +3915,7 @@ pub mod cluster_client {
             tonic::Response<super::AcceptRollbackResponse>,
             tonic::Status,
         > {
-            crate::proto::codec::unary::call(
+            crate::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Cluster/AcceptRollback",
@@ -4056,7 +4056,7 @@ pub mod cluster_server {
             match req.uri().path() {
                 "/coterie.v1.Cluster/Health" => {
                     let inner = self.inner.clone();
-                    crate::proto::codec::unary::serve(
+                    crate::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -4070,7 +4070,7 @@ pub mod cluster_server {
                 }
                 "/coterie.v1.Cluster/CanRestart" => {
                     let inner = self.inner.clone();
-                    crate::proto::codec::unary::serve(
+                    crate::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -4084,7 +4084,7 @@ pub mod cluster_server {
                 }
                 "/coterie.v1.Cluster/Outlook" => {
                     let inner = self.inner.clone();
-                    crate::proto::codec::unary::serve(
+                    crate::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -4098,7 +4098,7 @@ pub mod cluster_server {
                 }
                 "/coterie.v1.Cluster/Collect" => {
                     let inner = self.inner.clone();
-                    crate::proto::codec::unary::serve(
+                    crate::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -4112,7 +4112,7 @@ pub mod cluster_server {
                 }
                 "/coterie.v1.Cluster/Report" => {
                     let inner = self.inner.clone();
-                    crate::proto::codec::unary::serve(
+                    crate::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -4126,7 +4126,7 @@ pub mod cluster_server {
                 }
                 "/coterie.v1.Cluster/AcceptRollback" => {
                     let inner = self.inner.clone();
-                    crate::proto::codec::unary::serve(
+                    crate::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -4572,7 +4572,7 @@ pub mod registers_client {
             &mut self,
             request: impl tonic::IntoRequest<super::RegisterGetRequest>,
         ) -> std::result::Result<tonic::Response<super::RegisterState>, tonic::Status> {
-            crate::proto::codec::unary::call(
+            crate::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Registers/Get",
@@ -4587,7 +4587,7 @@ pub mod registers_client {
             tonic::Response<super::RegisterWriteResponse>,
             tonic::Status,
         > {
-            crate::proto::codec::unary::call(
+            crate::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Registers/Set",
@@ -4602,7 +4602,7 @@ pub mod registers_client {
             tonic::Response<super::RegisterWriteResponse>,
             tonic::Status,
         > {
-            crate::proto::codec::unary::call(
+            crate::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Registers/Delete",
@@ -4618,7 +4618,7 @@ pub mod registers_client {
             tonic::Response<super::RegisterWriteResponse>,
             tonic::Status,
         > {
-            crate::proto::codec::unary::call(
+            crate::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Registers/Increment",
@@ -4633,7 +4633,7 @@ pub mod registers_client {
             tonic::Response<super::RegisterWriteResponse>,
             tonic::Status,
         > {
-            crate::proto::codec::unary::call(
+            crate::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Registers/Expire",
@@ -4646,7 +4646,7 @@ pub mod registers_client {
             &mut self,
             request: impl tonic::IntoRequest<super::RegisterWatchRequest>,
         ) -> std::result::Result<tonic::Response<super::RegisterState>, tonic::Status> {
-            crate::proto::codec::unary::call(
+            crate::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Registers/Watch",
@@ -4674,7 +4674,7 @@ pub mod registers_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::proto::codec::SmallBuffers::default();
+            let codec = crate::codec::SmallBuffers::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/coterie.v1.Registers/Scan",
             );
@@ -4690,7 +4690,7 @@ pub mod registers_client {
             tonic::Response<super::RegisterWriteResponse>,
             tonic::Status,
         > {
-            crate::proto::codec::unary::call(
+            crate::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Registers/Load",
@@ -4702,7 +4702,7 @@ pub mod registers_client {
             &mut self,
             request: impl tonic::IntoRequest<super::RegisterLimitsRequest>,
         ) -> std::result::Result<tonic::Response<super::RegisterLimits>, tonic::Status> {
-            crate::proto::codec::unary::call(
+            crate::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Registers/Limits",
@@ -4877,7 +4877,7 @@ pub mod registers_server {
             match req.uri().path() {
                 "/coterie.v1.Registers/Get" => {
                     let inner = self.inner.clone();
-                    crate::proto::codec::unary::serve(
+                    crate::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -4891,7 +4891,7 @@ pub mod registers_server {
                 }
                 "/coterie.v1.Registers/Set" => {
                     let inner = self.inner.clone();
-                    crate::proto::codec::unary::serve(
+                    crate::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -4905,7 +4905,7 @@ pub mod registers_server {
                 }
                 "/coterie.v1.Registers/Delete" => {
                     let inner = self.inner.clone();
-                    crate::proto::codec::unary::serve(
+                    crate::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -4919,7 +4919,7 @@ pub mod registers_server {
                 }
                 "/coterie.v1.Registers/Increment" => {
                     let inner = self.inner.clone();
-                    crate::proto::codec::unary::serve(
+                    crate::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -4933,7 +4933,7 @@ pub mod registers_server {
                 }
                 "/coterie.v1.Registers/Expire" => {
                     let inner = self.inner.clone();
-                    crate::proto::codec::unary::serve(
+                    crate::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -4947,7 +4947,7 @@ pub mod registers_server {
                 }
                 "/coterie.v1.Registers/Watch" => {
                     let inner = self.inner.clone();
-                    crate::proto::codec::unary::serve(
+                    crate::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -4990,7 +4990,7 @@ pub mod registers_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ScanSvc(inner);
-                        let codec = crate::proto::codec::SmallBuffers::default();
+                        let codec = crate::codec::SmallBuffers::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -5007,7 +5007,7 @@ pub mod registers_server {
                 }
                 "/coterie.v1.Registers/Load" => {
                     let inner = self.inner.clone();
-                    crate::proto::codec::unary::serve(
+                    crate::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -5021,7 +5021,7 @@ pub mod registers_server {
                 }
                 "/coterie.v1.Registers/Limits" => {
                     let inner = self.inner.clone();
-                    crate::proto::codec::unary::serve(
+                    crate::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -5284,7 +5284,7 @@ pub mod register_admin_client {
             tonic::Response<super::InspectRegisterResponse>,
             tonic::Status,
         > {
-            crate::proto::codec::unary::call(
+            crate::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.RegisterAdmin/Inspect",
@@ -5395,7 +5395,7 @@ pub mod register_admin_server {
             match req.uri().path() {
                 "/coterie.v1.RegisterAdmin/Inspect" => {
                     let inner = self.inner.clone();
-                    crate::proto::codec::unary::serve(
+                    crate::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -5564,7 +5564,7 @@ pub mod fencing_client {
             tonic::Response<super::BallotsResponse>,
             tonic::Status,
         > {
-            crate::proto::codec::unary::call(
+            crate::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Fencing/HighestBallot",
@@ -5579,7 +5579,7 @@ pub mod fencing_client {
             tonic::Response<super::BallotsResponse>,
             tonic::Status,
         > {
-            crate::proto::codec::unary::call(
+            crate::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Fencing/RaiseBallots",
@@ -5692,7 +5692,7 @@ pub mod fencing_server {
             match req.uri().path() {
                 "/coterie.v1.Fencing/HighestBallot" => {
                     let inner = self.inner.clone();
-                    crate::proto::codec::unary::serve(
+                    crate::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -5706,7 +5706,7 @@ pub mod fencing_server {
                 }
                 "/coterie.v1.Fencing/RaiseBallots" => {
                     let inner = self.inner.clone();
-                    crate::proto::codec::unary::serve(
+                    crate::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -6101,7 +6101,7 @@ pub mod groups_client {
             &mut self,
             request: impl tonic::IntoRequest<super::GetItemRequest>,
         ) -> std::result::Result<tonic::Response<super::GetResponse>, tonic::Status> {
-            crate::proto::codec::unary::call(
+            crate::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Groups/Get",
@@ -6112,7 +6112,7 @@ pub mod groups_client {
             &mut self,
             request: impl tonic::IntoRequest<super::SetItemRequest>,
         ) -> std::result::Result<tonic::Response<super::SetResponse>, tonic::Status> {
-            crate::proto::codec::unary::call(
+            crate::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Groups/Set",
@@ -6123,7 +6123,7 @@ pub mod groups_client {
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteItemRequest>,
         ) -> std::result::Result<tonic::Response<super::DeleteResponse>, tonic::Status> {
-            crate::proto::codec::unary::call(
+            crate::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Groups/Delete",
@@ -6137,7 +6137,7 @@ pub mod groups_client {
             tonic::Response<super::BatchGetResponse>,
             tonic::Status,
         > {
-            crate::proto::codec::unary::call(
+            crate::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Groups/BatchGet",
@@ -6151,7 +6151,7 @@ pub mod groups_client {
             tonic::Response<super::BatchSetResponse>,
             tonic::Status,
         > {
-            crate::proto::codec::unary::call(
+            crate::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Groups/BatchSet",
@@ -6165,7 +6165,7 @@ pub mod groups_client {
             &mut self,
             request: impl tonic::IntoRequest<super::QueryRequest>,
         ) -> std::result::Result<tonic::Response<super::QueryResponse>, tonic::Status> {
-            crate::proto::codec::unary::call(
+            crate::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Groups/Query",
@@ -6186,7 +6186,7 @@ pub mod groups_client {
             tonic::Response<super::DeleteRangeResponse>,
             tonic::Status,
         > {
-            crate::proto::codec::unary::call(
+            crate::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Groups/DeleteRange",
@@ -6336,7 +6336,7 @@ pub mod groups_server {
             match req.uri().path() {
                 "/coterie.v1.Groups/Get" => {
                     let inner = self.inner.clone();
-                    crate::proto::codec::unary::serve(
+                    crate::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -6350,7 +6350,7 @@ pub mod groups_server {
                 }
                 "/coterie.v1.Groups/Set" => {
                     let inner = self.inner.clone();
-                    crate::proto::codec::unary::serve(
+                    crate::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -6364,7 +6364,7 @@ pub mod groups_server {
                 }
                 "/coterie.v1.Groups/Delete" => {
                     let inner = self.inner.clone();
-                    crate::proto::codec::unary::serve(
+                    crate::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -6378,7 +6378,7 @@ pub mod groups_server {
                 }
                 "/coterie.v1.Groups/BatchGet" => {
                     let inner = self.inner.clone();
-                    crate::proto::codec::unary::serve(
+                    crate::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -6392,7 +6392,7 @@ pub mod groups_server {
                 }
                 "/coterie.v1.Groups/BatchSet" => {
                     let inner = self.inner.clone();
-                    crate::proto::codec::unary::serve(
+                    crate::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -6406,7 +6406,7 @@ pub mod groups_server {
                 }
                 "/coterie.v1.Groups/Query" => {
                     let inner = self.inner.clone();
-                    crate::proto::codec::unary::serve(
+                    crate::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -6420,7 +6420,7 @@ pub mod groups_server {
                 }
                 "/coterie.v1.Groups/DeleteRange" => {
                     let inner = self.inner.clone();
-                    crate::proto::codec::unary::serve(
+                    crate::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -6633,7 +6633,7 @@ pub mod lookups_client {
             &mut self,
             request: impl tonic::IntoRequest<super::CountRequest>,
         ) -> std::result::Result<tonic::Response<super::CountResponse>, tonic::Status> {
-            crate::proto::codec::unary::call(
+            crate::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Lookups/Count",
@@ -6647,7 +6647,7 @@ pub mod lookups_client {
             &mut self,
             request: impl tonic::IntoRequest<super::FindRequest>,
         ) -> std::result::Result<tonic::Response<super::FindResponse>, tonic::Status> {
-            crate::proto::codec::unary::call(
+            crate::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Lookups/Find",
@@ -6762,7 +6762,7 @@ pub mod lookups_server {
             match req.uri().path() {
                 "/coterie.v1.Lookups/Count" => {
                     let inner = self.inner.clone();
-                    crate::proto::codec::unary::serve(
+                    crate::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -6776,7 +6776,7 @@ pub mod lookups_server {
                 }
                 "/coterie.v1.Lookups/Find" => {
                     let inner = self.inner.clone();
-                    crate::proto::codec::unary::serve(
+                    crate::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -7214,7 +7214,7 @@ pub mod register_groups_client {
             tonic::Response<super::TransactResponse>,
             tonic::Status,
         > {
-            crate::proto::codec::unary::call(
+            crate::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.RegisterGroups/Transact",
@@ -7230,7 +7230,7 @@ pub mod register_groups_client {
             tonic::Response<super::TransactResponse>,
             tonic::Status,
         > {
-            crate::proto::codec::unary::call(
+            crate::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.RegisterGroups/Commit",
@@ -7245,7 +7245,7 @@ pub mod register_groups_client {
             tonic::Response<super::RegisterGroupLoadResponse>,
             tonic::Status,
         > {
-            crate::proto::codec::unary::call(
+            crate::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.RegisterGroups/LoadMany",
@@ -7260,7 +7260,7 @@ pub mod register_groups_client {
             tonic::Response<super::RegisterDumpResponse>,
             tonic::Status,
         > {
-            crate::proto::codec::unary::call(
+            crate::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.RegisterGroups/Dump",
@@ -7277,7 +7277,7 @@ pub mod register_groups_client {
             tonic::Response<super::RegisterQueryResponse>,
             tonic::Status,
         > {
-            crate::proto::codec::unary::call(
+            crate::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.RegisterGroups/Query",
@@ -7290,7 +7290,7 @@ pub mod register_groups_client {
             &mut self,
             request: impl tonic::IntoRequest<super::RegisterCountRequest>,
         ) -> std::result::Result<tonic::Response<super::CountResponse>, tonic::Status> {
-            crate::proto::codec::unary::call(
+            crate::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.RegisterGroups/Count",
@@ -7441,7 +7441,7 @@ pub mod register_groups_server {
             match req.uri().path() {
                 "/coterie.v1.RegisterGroups/Transact" => {
                     let inner = self.inner.clone();
-                    crate::proto::codec::unary::serve(
+                    crate::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -7455,7 +7455,7 @@ pub mod register_groups_server {
                 }
                 "/coterie.v1.RegisterGroups/Commit" => {
                     let inner = self.inner.clone();
-                    crate::proto::codec::unary::serve(
+                    crate::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -7469,7 +7469,7 @@ pub mod register_groups_server {
                 }
                 "/coterie.v1.RegisterGroups/LoadMany" => {
                     let inner = self.inner.clone();
-                    crate::proto::codec::unary::serve(
+                    crate::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -7483,7 +7483,7 @@ pub mod register_groups_server {
                 }
                 "/coterie.v1.RegisterGroups/Dump" => {
                     let inner = self.inner.clone();
-                    crate::proto::codec::unary::serve(
+                    crate::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -7497,7 +7497,7 @@ pub mod register_groups_server {
                 }
                 "/coterie.v1.RegisterGroups/Query" => {
                     let inner = self.inner.clone();
-                    crate::proto::codec::unary::serve(
+                    crate::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -7511,7 +7511,7 @@ pub mod register_groups_server {
                 }
                 "/coterie.v1.RegisterGroups/Count" => {
                     let inner = self.inner.clone();
-                    crate::proto::codec::unary::serve(
+                    crate::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -7890,7 +7890,7 @@ pub mod diagnostics_client {
             &mut self,
             request: impl tonic::IntoRequest<super::TopRequest>,
         ) -> std::result::Result<tonic::Response<super::TopResponse>, tonic::Status> {
-            crate::proto::codec::unary::call(
+            crate::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Diagnostics/Top",
@@ -7998,7 +7998,7 @@ pub mod diagnostics_server {
             match req.uri().path() {
                 "/coterie.v1.Diagnostics/Top" => {
                     let inner = self.inner.clone();
-                    crate::proto::codec::unary::serve(
+                    crate::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -8189,7 +8189,7 @@ pub mod healing_client {
             &mut self,
             request: impl tonic::IntoRequest<super::GetPolicyRequest>,
         ) -> std::result::Result<tonic::Response<super::HealingReport>, tonic::Status> {
-            crate::proto::codec::unary::call(
+            crate::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Healing/GetPolicy",
@@ -8202,7 +8202,7 @@ pub mod healing_client {
             &mut self,
             request: impl tonic::IntoRequest<super::SetPolicyRequest>,
         ) -> std::result::Result<tonic::Response<super::HealingReport>, tonic::Status> {
-            crate::proto::codec::unary::call(
+            crate::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Healing/SetPolicy",
@@ -8315,7 +8315,7 @@ pub mod healing_server {
             match req.uri().path() {
                 "/coterie.v1.Healing/GetPolicy" => {
                     let inner = self.inner.clone();
-                    crate::proto::codec::unary::serve(
+                    crate::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
@@ -8329,7 +8329,7 @@ pub mod healing_server {
                 }
                 "/coterie.v1.Healing/SetPolicy" => {
                     let inner = self.inner.clone();
-                    crate::proto::codec::unary::serve(
+                    crate::codec::unary::serve(
                         (
                             self.accept_compression_encodings,
                             self.send_compression_encodings,
