@@ -5,6 +5,11 @@
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use coterie_base::{Actor, ClusterId, CommitNumber, Dot, Key, Partition, RequestId, Stamp, Wall};
+use coterie_protocol::codec::Checked as _;
+use coterie_protocol::control::{Hello, Said};
+use coterie_protocol::model::{Content, Context, Record, Sealed, Sibling};
+use coterie_protocol::ring::Placement;
+use coterie_protocol::wire::Packet;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::backup::block::{BlockEncoder, read_block};
@@ -13,12 +18,6 @@ use crate::peers::frame::{self, Decoder, Frame, PREAMBLE};
 use crate::ports::redis::parser::parse_all;
 use crate::ports::redis::{check_stored, fuzzing};
 use crate::ports::scan::token::{PageToken, prefix_hash};
-use crate::protocol::control::{Hello, Said};
-use crate::protocol::model::context::Context;
-use crate::protocol::model::record::{Content, Record, Sealed, Sibling};
-use crate::protocol::ring::placement::Placement;
-use crate::protocol::wire::codec::Checked as _;
-use crate::protocol::wire::message::Packet;
 use crate::store::point::{BatchPoint, Secret};
 use crate::store::window::JournalBuffer;
 use crate::store::{COMMIT_KEY, CommitPoint, journal};
@@ -255,7 +254,7 @@ fn record_seeds() -> Vec<Vec<u8>> {
 
 fn reseal_record(input: &[u8]) -> Vec<u8> {
     let body = input.get(4..).unwrap_or_default();
-    let crc = crate::protocol::model::record::checksum(PARTITION, &key(), body);
+    let crc = coterie_protocol::model::checksum(PARTITION, &key(), body);
     [&crc.to_le_bytes(), body].concat()
 }
 

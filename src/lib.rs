@@ -101,8 +101,3 @@ pub mod security;
 #[cfg(feature = "server")]
 #[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod health;
-
-// The core, which makes every protocol decision and does no I/O.
-#[cfg(feature = "server")]
-#[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod protocol;

@@ -6,11 +6,10 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use coterie::protocol::model::op::{Action, Op};
-use coterie::protocol::model::quorum::Consistency;
-use coterie::protocol::model::register::{Operation, RegisterKey, Request, Write};
-use coterie::protocol::step::{Space, Tuning};
 use coterie_base::{Key, RequestId};
+use coterie_protocol::model::register::{Operation, RegisterKey, Request, Write};
+use coterie_protocol::model::{Action, Consistency, Op};
+use coterie_protocol::step::{Space, Tuning};
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
 
@@ -260,7 +259,7 @@ impl Script for SlowLink {
 
 #[cfg(test)]
 mod tests {
-    use coterie::protocol::defect::SeededDefect;
+    use coterie_protocol::defect::SeededDefect;
 
     use crate::batch::assert_hold;
     use crate::presets::run;

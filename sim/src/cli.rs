@@ -7,9 +7,9 @@ use std::process::ExitCode;
 
 use clap::error::ErrorKind;
 use clap::{CommandFactory as _, Parser};
-use coterie::protocol::defect::SeededDefect;
 use coterie_base::SmallMap;
 use coterie_base::text::{count, grouped};
+use coterie_protocol::defect::SeededDefect;
 use serde::Serialize;
 
 use crate::batch::{run_and_shrink, run_seeds};

@@ -3,8 +3,8 @@
 
 use std::sync::Mutex;
 
-use coterie::protocol::defect::SeededDefect;
 use coterie_base::ColdSort as _;
+use coterie_protocol::defect::SeededDefect;
 
 use super::presets::run;
 use super::registers::{schedules, turns};

@@ -60,7 +60,9 @@ mod workload;
 mod world;
 
 #[cfg(test)]
-use coterie::protocol::{step::Conditions, worker::WorkerInput};
+use coterie_protocol::step::Conditions;
+#[cfg(test)]
+use coterie_protocol::worker::WorkerInput;
 
 pub use self::model::tally::{FaultCounts, FaultKind};
 pub use self::model::trace::TraceMode;

@@ -2,12 +2,11 @@
 
 use std::time::Duration;
 
-use coterie::protocol::model::op::{Action, Op};
-use coterie::protocol::model::quorum::Consistency;
-use coterie::protocol::model::register::{Condition, Operation, RegisterKey, Request, Write};
-use coterie::protocol::wire::message::PeerMessage;
-use coterie::protocol::worker::Worker;
 use coterie_base::{Key, RequestId, SmallSet};
+use coterie_protocol::model::register::{Condition, Operation, RegisterKey, Request, Write};
+use coterie_protocol::model::{Action, Consistency, Op};
+use coterie_protocol::wire::PeerMessage;
+use coterie_protocol::worker::Worker;
 use rand::RngExt;
 
 use super::faults::sickness::Sickness;

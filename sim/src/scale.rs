@@ -4,10 +4,9 @@
 
 use std::collections::BTreeSet;
 
-use coterie::protocol::model::op::Op;
-use coterie::protocol::model::quorum::Consistency;
-use coterie::protocol::model::register::{Operation, RegisterKey, Request};
 use coterie_base::{InsertAll as _, Key};
+use coterie_protocol::model::register::{Operation, RegisterKey, Request};
+use coterie_protocol::model::{Consistency, Op};
 use rand::RngExt;
 
 use super::faults::sickness::Sickness;

@@ -133,7 +133,7 @@ impl Search<'_> {
 
 #[cfg(test)]
 mod tests {
-    use coterie::protocol::defect::SeededDefect;
+    use coterie_protocol::defect::SeededDefect;
 
     use super::*;
     use crate::Preset;

@@ -3,12 +3,12 @@
 use std::io::{self, BufRead, Read as _, Write as _};
 
 use bytes::Bytes;
+use coterie_protocol::codec::Reader;
 use flate2::Compression;
 use flate2::bufread::DeflateDecoder;
 use flate2::write::DeflateEncoder;
 
 use super::entry::BackupEntry;
-use crate::protocol::wire::codec::Reader;
 
 const STORED: u8 = 0;
 const DEFLATED: u8 = 1;

@@ -99,9 +99,10 @@ fn fingerprint(entry: &BackupEntry, value: &Value) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use coterie_protocol::model::register::Kind;
+
     use super::*;
     use crate::backup::format_tests::{PARTITIONS, entries, registers, write};
-    use crate::protocol::model::register::Kind;
 
     #[tokio::test]
     async fn a_backup_is_recognized_with_any_number_of_partitions() {

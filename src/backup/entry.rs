@@ -6,10 +6,9 @@ use coterie_base::item::{exact_label, printable};
 use coterie_base::register_item::ItemName;
 use coterie_base::{Key, Partition, Wall, register_item};
 use coterie_proto::{RegisterEntry, ScanEntry, Sibling};
-
-use crate::protocol::model::record::Record;
-use crate::protocol::model::register::{Kind, RegisterKey, RegisterState};
-use crate::protocol::wire::codec::{DecodeError, Reader, Write};
+use coterie_protocol::codec::{DecodeError, Reader, Write};
+use coterie_protocol::model::Record;
+use coterie_protocol::model::register::{Kind, RegisterKey, RegisterState};
 
 /// An expiry and a length take at least one byte each.
 const VALUE_BYTES_MIN: usize = 2;

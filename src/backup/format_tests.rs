@@ -4,6 +4,8 @@ use std::fs;
 use std::path::Path;
 
 use coterie_base::Key;
+use coterie_protocol::codec::Reader;
+use coterie_protocol::model::register::{Kind, encode_elements};
 use rand::rngs::ChaCha8Rng;
 use rand::{Rng as _, SeedableRng as _};
 
@@ -13,8 +15,6 @@ use super::manifest::{
 };
 use super::reader::Backup;
 use super::writer::Writer;
-use crate::protocol::model::register::{Kind, encode_elements};
-use crate::protocol::wire::codec::Reader;
 
 pub(super) const PARTITIONS: u16 = 64;
 

@@ -10,9 +10,9 @@
 use coterie_base::text::count;
 use coterie_base::{SmallMap, SmallSet};
 use coterie_proto::{ClusterView, HintsResponse, NodeView, TargetHints};
+use coterie_protocol::model::majority;
 
 use super::flaws::LACKS_HINTS;
-use crate::protocol::model::quorum::majority;
 
 /// Tracks the hints that existed when a backup began.
 #[derive(Debug)]

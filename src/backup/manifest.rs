@@ -10,12 +10,12 @@ use anyhow::{Context as _, bail, ensure};
 use coterie_base::Wall;
 use coterie_base::files::{AtomicFile, DirectorySync, sync_parent};
 use coterie_base::text::{count, grouped};
+use coterie_protocol::model::register::Ballot;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
 use super::entry::{BackupEntry, KeySpace};
-use crate::protocol::model::register::Ballot;
 
 pub(super) const MANIFEST: &str = "manifest.json";
 pub(super) const CHECKPOINT: &str = "checkpoint.json";

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use coterie_base::Stamp;
+use coterie_protocol::model::register::Ballot;
 use tokio::task::spawn_blocking;
 
 use super::entry::BackupEntry;
@@ -13,7 +14,6 @@ use super::writer::Writer;
 use crate::client::{
     Client, Consistency, Error, ErrorKind, FullPage, FullScan, Overload as _, ScanOptions,
 };
-use crate::protocol::model::register::Ballot;
 
 /// The pause between attempts while the cluster is unavailable.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(250);

@@ -4,6 +4,7 @@ use std::iter::Peekable;
 
 use bytes::Bytes;
 use coterie_base::register_item;
+use coterie_protocol::model::register::Kind;
 use futures_util::future::try_join_all;
 use tokio::sync::mpsc;
 
@@ -11,7 +12,6 @@ use super::entry::BackupEntry;
 use super::restore_registers::WRITES_IN_FLIGHT;
 use super::restore_target::Restore;
 use super::units::Unit;
-use crate::protocol::model::register::Kind;
 
 /// How the cluster differs from a unit. All but `newer` count saved entries.
 #[derive(Debug, Default)]

@@ -5,6 +5,7 @@
 //! stays closed, and the same restore completes it. A merge promises no single state, so it closes nothing.
 
 use bytes::Bytes;
+use coterie_protocol::model::register::Ranges;
 use futures_util::future::try_join_all;
 
 use super::entry::BackupEntry;
@@ -15,7 +16,6 @@ use super::restore_target::{Mode, Restore, Restored, is_oversized};
 use super::units::Unit;
 use crate::client::Error;
 use crate::client::registers::GroupLoad;
-use crate::protocol::model::register::Ranges;
 
 /// What a unit has done, and the labels of what a dry run would have written.
 pub(super) type Batch = (Restored, Vec<String>);

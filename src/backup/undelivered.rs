@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use coterie_base::{Key, Partition, Wall};
+use coterie_protocol::control::StoredCluster;
+use coterie_protocol::model::Record;
 
 use super::entry::BackupEntry;
 use super::manifest::Incomplete;
 use super::salvage::origin;
 use super::writer::Writer;
-use crate::protocol::control::StoredCluster;
-use crate::protocol::model::record::Record;
 
 /// A backup must be sorted, so its records wait in memory, beside the node's own budget.
 pub(crate) const BYTES_MAX: usize = 32 << 20;

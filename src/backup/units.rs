@@ -12,13 +12,13 @@ use bytes::Bytes;
 use coterie_base::Partition;
 use coterie_base::item::printable;
 use coterie_base::sync::lock;
+use coterie_protocol::model::register::TurnLimit;
 use tokio::sync::mpsc;
 
 use super::entry::BackupEntry;
 use super::manifest::{Incomplete, Manifest};
 use super::reader::{self, BATCH_BYTES, BATCH_KEYS, Backup, Entries};
 use super::selection::Selection;
-use crate::protocol::model::register::TurnLimit;
 
 /// The units of a batch are written concurrently.
 const BATCH_UNITS: usize = 32;

@@ -5,12 +5,12 @@ use std::ffi::OsString;
 use bytes::Bytes;
 use coterie_base::register_item;
 use coterie_base::text::text_or_base64;
+use coterie_protocol::model::register::RegisterKey;
 use serde::Serialize;
 
 use super::exit::{Coded, Exit};
 use super::name::bytes_of;
 use crate::cli::transfer::syntax::ndjson::Line;
-use crate::protocol::model::register::RegisterKey;
 
 /// The key of a register, and the group and sort key of an item.
 #[derive(Serialize)]

@@ -13,6 +13,7 @@ use coterie_base::ColdSort as _;
 use coterie_base::item::{exact_label, item_of, printable};
 use coterie_base::text::put_bytes;
 use coterie_proto::{ClusterView, CollectRequest};
+use coterie_protocol::model::register::RegisterKey;
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -35,7 +36,6 @@ use crate::backup::selection::{Pattern, Selection};
 use crate::backup::{Backup, BackupEntry, KeySpace};
 use crate::cli::term::{self, Output, ProgressMeter};
 use crate::client::Client;
-use crate::protocol::model::register::RegisterKey;
 
 /// The conflicts that the text names. JSON has more.
 const CONFLICTS_SHOWN_MAX: usize = 100;

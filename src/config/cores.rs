@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use coterie_protocol::control::ControlConfig;
+use coterie_protocol::step::Tuning;
+use coterie_protocol::wire::FeatureLevel;
+
 use super::budget::Budget;
 use super::settings::Config;
-use crate::protocol::control::ControlConfig;
-use crate::protocol::step::Tuning;
-use crate::protocol::wire::feature::FeatureLevel;
 use crate::store::Durability;
 
 impl Config {

@@ -32,6 +32,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use coterie_base::{ColdSort as _, NodeName};
+use coterie_protocol::control::Consent;
 
 pub use self::budget::Memory;
 pub use self::error::ConfigError;
@@ -55,7 +56,6 @@ pub(crate) use self::values::{HEALING_TIME_MAX, is_heal_after};
 pub use self::values::{LogFormat, Seed};
 use crate::client::security::secrets::redact_setting;
 pub use crate::client::security::{Mode as SecurityMode, SecuritySettings};
-use crate::protocol::control::Consent;
 
 /// The largest `limits.value_bytes`.
 pub(crate) const VALUE_BYTES_MAX: u64 = 16 << 20;

@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use coterie_base::{ColdSort as _, NodeName};
+use coterie_protocol::ring::zones::MinZones;
 
 use super::error::Origin;
 use super::values::{HostPort, LogFormat, Seed};
-use crate::protocol::ring::zones::MinZones;
 use crate::store::Durability;
 
 /// A setting as a node runs with it.

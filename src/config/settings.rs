@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use coterie_protocol::control::Consent;
+
 use super::budget::memory::Memory;
 use super::redis::{Redis, RedisListener};
 use super::sections::{
@@ -10,7 +12,6 @@ use super::sections::{
     Timeouts,
 };
 use crate::client::security::SecuritySettings;
-use crate::protocol::control::Consent;
 
 /// The settings of one node, by section.
 #[derive(Clone, Debug, PartialEq)]

@@ -1,13 +1,13 @@
 use std::assert_matches;
 use std::collections::BTreeSet;
 
+use coterie_protocol::step::Tuning;
 use proptest::prelude::*;
 
 use super::error::Origin;
 use super::layers::DEFAULTS;
 use super::values::{Raw, quoted};
 use super::*;
-use crate::protocol::step::Tuning;
 use crate::store::Durability;
 
 fn problems(text: &str) -> String {

@@ -6,11 +6,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use coterie_base::{NAME_BYTES_MAX, NodeId, NodeName};
+use coterie_protocol::ring::zones::MinZones;
+use coterie_protocol::wire::FeatureLevel;
 
 use super::units;
 use crate::client::security::{Mode, node_server_name};
-use crate::protocol::ring::zones::MinZones;
-use crate::protocol::wire::feature::FeatureLevel;
 use crate::store::Durability;
 
 /// A value as a layer gives it. The environment and flags give only text.

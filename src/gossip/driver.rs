@@ -9,6 +9,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coterie_base::{Mono, NodeId, Now};
+use coterie_protocol::control::{
+    AdminCommandId, Agreed, ConnId, ControlEffect, ControlInput, Level, Refusal,
+};
+use coterie_protocol::ring::View;
+use coterie_protocol::step::{Change, Conditions, Reach};
 use futures_util::FutureExt as _;
 use tokio::net::UdpSocket;
 use tokio_util::sync::CancellationToken;
@@ -18,11 +23,6 @@ use super::clock::SystemClock;
 use super::mailbox::{Letters, Mail, Mailbox};
 use super::seeds::{RESOLVE_EVERY, RESOLVE_EVERY_SETTLED, Resolver, Seed};
 use crate::peers::quiet::Quiet;
-use crate::protocol::control::{
-    AdminCommandId, Agreed, ConnId, ControlEffect, ControlInput, Level, Refusal,
-};
-use crate::protocol::ring::placement::View;
-use crate::protocol::step::{Change, Conditions, Reach};
 use crate::security::gossip::Sessions;
 
 /// The largest datagram that UDP can carry.

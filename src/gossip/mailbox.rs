@@ -3,10 +3,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
+use coterie_protocol::control::ControlInput;
 use serde::Serialize;
 use tokio::sync::mpsc;
-
-use crate::protocol::control::ControlInput;
 
 /// Control messages waiting for the core; more are dropped. They are few: thousands mean that
 /// the core stands still, or that a peer has gone mad.

@@ -5,14 +5,14 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use coterie_base::{Mono, NodeId, Now};
+use coterie_protocol::control::{
+    AdminCommandId, Agreed, ConnId, ControlEffect, ControlInput, Refusal,
+};
+use coterie_protocol::ring::View;
+use coterie_protocol::step::{Change, Conditions, Reach, Space};
 
 use super::mailbox::MESSAGES_MAX;
 use super::*;
-use crate::protocol::control::{
-    AdminCommandId, Agreed, ConnId, ControlEffect, ControlInput, Refusal,
-};
-use crate::protocol::ring::placement::View;
-use crate::protocol::step::{Change, Conditions, Reach, Space};
 
 /// Answers "ping" with "pong", ticks every 20 ms, and does what the test tells it.
 #[derive(Default)]

@@ -16,13 +16,13 @@
 
 use coterie_base::{ColdSort as _, SmallMap};
 use coterie_proto::{ClusterView, PartitionCounts};
+use coterie_protocol::model::majority;
 use rustc_hash::FxHashMap;
 use serde::Serialize;
 
 use super::from_core::narrow;
 use super::lag::{KeySpace, Lag};
 use super::replicas::{Coordinates, Evidence, Layout, Node, Nodes, Serves, Version};
-use crate::protocol::model::quorum::majority;
 
 /// The state of one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -404,11 +404,11 @@ fn alike_coordinators(nodes: &[Node]) -> Vec<Vec<usize>> {
 mod tests {
     use coterie_base::NodeName;
     use coterie_proto::{Change, MemberStatus, NodeReport, ReplicaState, StatusResponse};
+    use coterie_protocol::ring::{Member, Placement};
     use rand::rngs::ChaCha8Rng;
     use rand::{RngExt as _, SeedableRng as _};
 
     use super::*;
-    use crate::protocol::ring::placement::{Member, Placement};
 
     /// A cluster in three zones during a ring change. Each link and each node has a fault with this chance.
     fn cluster(size: usize, chance: f64, seed: u64) -> Availability {

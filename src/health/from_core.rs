@@ -3,17 +3,17 @@
 use coterie_base::{NodeName, Now, SmallMap};
 use coterie_proto as proto;
 use coterie_proto::gc_pause::Reason;
-
-use crate::protocol::control::{
+use coterie_protocol::control::{
     Cause, ChangeReport, Control, GaveWay, HealingStatus, MemberReport, MemberState,
     MembershipReport, NotReady, Waits,
 };
-use crate::protocol::model::expiry::ClockFault;
-use crate::protocol::ring::capacity::DiskUse;
-use crate::protocol::ring::placement::Placement;
-use crate::protocol::step::{RepairReport, Stats};
-use crate::protocol::wire::message::PlacementTag;
-use crate::protocol::worker::{self, ReplicaLag};
+use coterie_protocol::model::ClockFault;
+use coterie_protocol::ring::Placement;
+use coterie_protocol::ring::capacity::DiskUse;
+use coterie_protocol::step::{RepairReport, Stats};
+use coterie_protocol::wire::PlacementTag;
+use coterie_protocol::worker;
+use coterie_protocol::worker::ReplicaLag;
 
 /// A status in which only the fields about readiness are set.
 #[must_use]

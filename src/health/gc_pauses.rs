@@ -61,10 +61,10 @@ pub(super) fn document(pause: &GcPause) -> Map<String, Value> {
 mod tests {
     use coterie_base::{NodeName, Wall};
     use coterie_proto::{MemberStatus, NodeReport, StatusResponse};
+    use coterie_protocol::worker;
 
     use super::*;
     use crate::health::{Health, capacity, from_core, judge};
-    use crate::protocol::worker;
 
     #[test]
     fn status_names_each_reason_once_with_its_end() {

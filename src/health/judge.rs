@@ -9,6 +9,7 @@ use coterie_proto::{
     ClusterHealth, ClusterView, NodeHealth, NodeReport, NodeView, PartitionCounts, Repair,
     StatusResponse, Verdict,
 };
+use coterie_protocol::ring::Placement;
 
 use super::availability::Availability;
 use super::replicas::{Layout, Node, pending_hints, shares_placement};
@@ -16,7 +17,6 @@ use super::tolerance::tolerance;
 use super::under_way::UnderWay;
 use super::verdict::conclude;
 use super::{gc_pauses, ports, refusals, rollback, security, skew, slow, zones};
-use crate::protocol::ring::placement::Placement;
 
 /// A write can reach a new replica before the placement version does, and then leaves a hint. Such
 /// hints are expected during a ring change and for this long after it.

@@ -4,8 +4,7 @@
 //! another. A network partition has the same effect, but leaves no evidence with the survivors.
 
 use coterie_proto::{ClusterView, MemberStatus, StatusResponse};
-
-use crate::protocol::ring::placement::Placement;
+use coterie_protocol::ring::Placement;
 
 /// Why the dead member `name` and those that are being removed may have taken writes alone.
 pub(crate) fn risk(view: &ClusterView, ring: &Placement, name: &str) -> Option<String> {
@@ -33,9 +32,9 @@ pub(crate) fn risk(view: &ClusterView, ring: &Placement, name: &str) -> Option<S
 mod tests {
     use coterie_base::NodeName;
     use coterie_proto::NodeReport;
+    use coterie_protocol::ring::Member;
 
     use super::*;
-    use crate::protocol::ring::placement::Member;
 
     /// `c` is dead, and `a` and `b` report these states for it.
     fn is_risky(states: [&str; 2]) -> bool {

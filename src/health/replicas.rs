@@ -9,10 +9,10 @@ use coterie_base::{Partition, SmallSet};
 use coterie_proto::{
     ClusterView, NodeReport, NodeView, NotReadyCause, PeerLag, ReplicaState, StatusResponse,
 };
+use coterie_protocol::ring::Placement;
 use rustc_hash::FxHashSet;
 
 use super::slow;
-use crate::protocol::ring::placement::Placement;
 
 /// One placement version.
 #[derive(Clone, Debug)]

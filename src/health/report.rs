@@ -2,10 +2,10 @@
 
 use coterie_base::{InsertAll as _, NodeName};
 use coterie_proto::{NodeReport, NotReadyCause, ReplicaState, StatusResponse};
+use coterie_protocol::control;
+use coterie_protocol::wire::PlacementTag;
 
 use super::from_core::disk_use;
-use crate::protocol::control;
-use crate::protocol::wire::message::PlacementTag;
 
 /// What the control core decides joins and healing by.
 pub(crate) fn for_control(report: &NodeReport) -> control::NodeReport {

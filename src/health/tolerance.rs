@@ -2,9 +2,9 @@
 
 use coterie_base::text::{count, some_of};
 use coterie_proto::ClusterView;
+use coterie_protocol::model::majority;
 
 use super::availability::Availability;
-use crate::protocol::model::quorum::majority;
 
 /// The answer as a sentence, and whether it is yes.
 pub(super) fn tolerance(view: &ClusterView, availability: &Availability) -> (String, bool) {

@@ -13,6 +13,17 @@ use coterie_proto::{
     AcceptedRollback, ClusterView, CollectRequest, InspectRegisterResponse, MemberStatus,
     NodeReport, StatusResponse,
 };
+use coterie_protocol::control::{
+    AdminCommand, Agreed, Control, ControlInput, FeatureReport, NotReady, PolicyChange, Refusal,
+};
+use coterie_protocol::model::register::{RegisterError, RegisterResult};
+use coterie_protocol::model::{
+    Clocks, Consistency, Failure, Listing, NameQuery, Op, Outcome, ProbeQuery, RangeScan,
+    ScanQuery, register,
+};
+use coterie_protocol::ring::{Placement, View};
+use coterie_protocol::step::{MergedPage, ReadFailed};
+use coterie_protocol::worker::inspect::Inspection;
 use futures_util::stream::{self, FuturesUnordered, Stream, StreamExt as _};
 use serde_json::json;
 use tokio::sync::Notify;
@@ -46,18 +57,6 @@ use crate::ports::held_hints::HintsHeld;
 use crate::ports::node::{
     Administration, ClusterState, DataPath, NodeApi, PolicyFailure, Readiness, Scanned, Trace,
 };
-use crate::protocol::control::{
-    AdminCommand, Agreed, Control, ControlInput, FeatureReport, NotReady, PolicyChange, Refusal,
-};
-use crate::protocol::model::deadline::Clocks;
-use crate::protocol::model::names::{Listing, NameQuery};
-use crate::protocol::model::op::{Failure, Op, Outcome};
-use crate::protocol::model::quorum::Consistency;
-use crate::protocol::model::register::{self, RegisterError, RegisterResult};
-use crate::protocol::model::scan::{ProbeQuery, RangeScan, ScanQuery};
-use crate::protocol::ring::placement::{Placement, View};
-use crate::protocol::step::{MergedPage, ReadFailed};
-use crate::protocol::worker::inspect::Inspection;
 use crate::security::Security;
 use crate::store::{Beat, Store};
 use crate::telemetry::Traces;

@@ -5,11 +5,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coterie_base::{Boot, Mono, NodeId};
+use coterie_protocol::broadcast::frame::{Body, Counts, Verb};
+use coterie_protocol::broadcast::{Asker, Broadcast, Effect, Input, WINDOW, frame, weight};
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
-
-use crate::protocol::broadcast::frame::{self, Body, Counts, Verb};
-use crate::protocol::broadcast::{Asker, Broadcast, Effect, Input, WINDOW, weight};
 
 /// The most inputs that are handled between two checks of the deadlines.
 const BATCH_MAX: usize = 256;

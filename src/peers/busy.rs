@@ -5,9 +5,8 @@
 
 use std::time::Duration;
 
+use coterie_protocol::step::BUSY_REPORT_MICROS;
 use tokio::time::Instant;
-
-use crate::protocol::step::BUSY_REPORT_MICROS;
 
 const REPORT: Duration = Duration::from_micros(BUSY_REPORT_MICROS);
 

@@ -3,10 +3,10 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use coterie_base::NodeId;
+use coterie_protocol::codec::DecodeError;
 
 use super::inbox::Inbox;
 use super::quiet::{OnceByPeer, Quiet, QuietByCause, QuietByPeer};
-use crate::protocol::wire::codec::DecodeError;
 
 /// The counters behind `Report`, and the rate limiters of their log messages.
 #[derive(Debug, Default)]

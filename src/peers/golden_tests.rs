@@ -1,9 +1,9 @@
 //! Golden bytes of the frames on streams between nodes, as release 22ef933 encoded them.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
+use coterie_protocol::wire::assert_same_bytes;
 
 use super::frame::{self, Decoder, Frame};
-use crate::protocol::wire::golden_tests::assert_same_bytes;
 
 fn encode(frames: &[Frame]) -> Bytes {
     let mut out = BytesMut::new();

@@ -4,10 +4,9 @@ use std::net::SocketAddr;
 
 use bytes::Bytes;
 use coterie_base::{NodeId, NodeName};
-
-use crate::protocol::control::{ControlInput, hello_sender};
-use crate::protocol::wire::codec::DecodeError;
-use crate::protocol::wire::message::Packet;
+use coterie_protocol::codec::DecodeError;
+use coterie_protocol::control::{ControlInput, hello_sender};
+use coterie_protocol::wire::Packet;
 
 /// Receives the messages and events of all streams.
 pub(crate) trait Inbox: Send + Sync + 'static {

@@ -10,6 +10,8 @@ use bytes::{Bytes, BytesMut};
 use coterie_base::NodeId;
 use coterie_base::metrics::Limit;
 use coterie_base::sync::lock;
+use coterie_protocol::control::ConnId;
+use coterie_protocol::wire::Packet;
 use rustls::pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::runtime::{Handle, RuntimeFlavor};
@@ -24,8 +26,6 @@ use super::inbox::Inbox;
 use super::liveness::{Liveness, SILENCE_MAX};
 use super::pool::Account;
 use super::queue::Queue;
-use crate::protocol::control::ConnId;
-use crate::protocol::wire::message::Packet;
 use crate::security;
 
 /// How often a blocked write checks that the peer still responds.

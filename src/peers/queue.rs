@@ -5,9 +5,9 @@
 //! writer takes the queue as it is.
 
 use bytes::BytesMut;
+use coterie_protocol::wire::{Header, Packet};
 
 use super::frame::{self, MessageTooLarge};
-use crate::protocol::wire::message::{Header, Packet};
 
 /// A frame of this size takes no more messages. Any one of them keeps all of it in the receiver's
 /// memory.
@@ -57,11 +57,11 @@ impl Queue {
 #[cfg(test)]
 mod tests {
     use coterie_base::{CommitNumber, Key, NodeId, Partition, RoundNumber};
+    use coterie_protocol::model::Sealed;
+    use coterie_protocol::wire::{Body, CallId, PeerMessage, PlacementTag, WriteRequest};
 
     use super::*;
     use crate::peers::frame::{Decoder, Frame, PREAMBLE};
-    use crate::protocol::model::record::Sealed;
-    use crate::protocol::wire::message::{Body, CallId, PeerMessage, PlacementTag, WriteRequest};
 
     fn write(bytes: usize) -> Packet {
         let write = WriteRequest {

@@ -15,6 +15,8 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use coterie_base::metrics::Limit;
 use coterie_base::{MemoryPart, NodeId, SmallMap};
+use coterie_protocol::control::{ConnId, ControlInput};
+use coterie_protocol::wire::Packet;
 use futures_util::FutureExt as _;
 use serde::Serialize;
 use tokio::net::TcpListener;
@@ -31,8 +33,6 @@ use super::pool::Pool;
 use super::redial::{BACKOFF_MAX, BACKOFF_MIN, Redial};
 use super::streams::{Pending, Streams};
 use super::transport::{self, Socket, Tls};
-use crate::protocol::control::{ConnId, ControlInput};
-use crate::protocol::wire::message::Packet;
 use crate::security::Security;
 use crate::security::gossip::{Session, Sessions, TlsPeer};
 

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use coterie_base::NodeId;
+use coterie_protocol::control::ControlInput;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::frame;
 use super::tests::{Received, Toy, next, routes, say, until};
 use crate::client::security::{Identity, Mode, NODE_DOMAIN, Roots};
-use crate::protocol::control::ControlInput;
 use crate::security;
 use crate::security::testing::Fixture;
 use crate::security::{Security, Step};

@@ -4,11 +4,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use coterie_base::{NodeId, SmallMap};
+use coterie_protocol::control::ConnId;
 use tokio::sync::oneshot;
 
 use super::link::Link;
 use super::redial::Redial;
-use crate::protocol::control::ConnId;
 use crate::security::gossip::Session;
 
 /// Streams that one peer may have dialled. One is usual, and more exist while old ones die.

@@ -6,15 +6,15 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use coterie_base::{CommitNumber, NodeId, NodeName};
+use coterie_protocol::codec::DecodeError;
+use coterie_protocol::control::{ConnId, ControlInput};
+use coterie_protocol::wire::{Body, Header, Packet, PlacementTag};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 
 use super::free_ports::free_address;
 use super::*;
-use crate::protocol::control::{ConnId, ControlInput};
-use crate::protocol::wire::codec::DecodeError;
-use crate::protocol::wire::message::{Body, Header, Packet, PlacementTag};
 use crate::security::Security;
 
 /// Accepts every hello that is sixteen bytes of node id, as a control core would.

@@ -21,6 +21,8 @@ use coterie_base::metrics::{
     CommandMeters, Histogram, Kind, LATENCIES, Limit, Page, RequestResult, ResultCounts, Tally,
 };
 use coterie_proto::RequestCounts;
+use coterie_protocol::model::Outcome;
+use coterie_protocol::step::Stats;
 use http_body::Frame;
 use tonic::body::Body;
 use tonic::{Code, Status};
@@ -28,8 +30,6 @@ use tonic::{Code, Status};
 use super::error;
 use super::methods::{Category, METHODS, Method, Property};
 use super::transport::capacity::ClientPorts;
-use crate::protocol::model::op::Outcome;
-use crate::protocol::step::Stats;
 use crate::security::audit;
 
 /// The name of a status of gRPC.

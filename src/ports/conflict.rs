@@ -1,12 +1,11 @@
 //! Reports a key that is in conflict, within the size that a stock gRPC client accepts.
 
 use coterie_proto as proto;
+use coterie_protocol::model::{Conflict, Context, Seen};
 use prost::Message as _;
 use tonic::{Code, Status};
 
 use super::error;
-use crate::protocol::model::context::Context;
-use crate::protocol::model::record::{Conflict, Seen};
 
 /// nginx accepts 4 KiB of headers. Those also hold the error message twice, and base64 adds a third.
 pub(crate) const IN_STATUS_BYTES_MAX: usize = 2 << 10;

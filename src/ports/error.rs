@@ -17,15 +17,14 @@ use axum::http::HeaderMap;
 use coterie_base::NodeName;
 use coterie_base::metrics::RequestResult;
 use coterie_proto::{ERROR_DOMAIN, FAILED_STEP, SLOPPY_WOULD_HELP};
+use coterie_protocol::model::{Action, ContextError, Failure, Outcome, Reason};
+use coterie_protocol::ring::PlanRefused;
+use coterie_protocol::ring::zones::ZoneShortage;
+use coterie_protocol::step::ReadFailed;
 use tonic::{Code, Status, TimeoutExpired};
 use tonic_types::{ErrorDetails, FieldViolation, StatusExt};
 
 use crate::ports::admission::memory::Pool;
-use crate::protocol::model::context::ContextError;
-use crate::protocol::model::op::{Action, Failure, Outcome, Reason};
-use crate::protocol::ring::placement::PlanRefused;
-use crate::protocol::ring::zones::ZoneShortage;
-use crate::protocol::step::ReadFailed;
 
 /// Timeouts that the client causes: it sent or read too slowly, or gave a scan too little time.
 const CLIENT_TIMEOUTS: [&str; 3] = ["REQUEST_NOT_WHOLE", "SCAN_NOT_READ", "OUT_OF_TIME"];

@@ -11,6 +11,17 @@ use coterie_proto::{
     AcceptedRollback, ClusterView, CollectRequest, InspectRegisterResponse, NodeReport,
     StatusResponse,
 };
+use coterie_protocol::control::{
+    AdminCommand, Agreed, FeatureReport, PolicyChange, PolicyRefused, Refusal,
+};
+use coterie_protocol::model::register::{RegisterError, RegisterResult};
+use coterie_protocol::model::{
+    Agreement, Clocks, Consistency, Failure, Listing, NameQuery, Op, Outcome, ProbeQuery,
+    RangeScan, ScanQuery, register,
+};
+use coterie_protocol::ring::{Placement, View};
+use coterie_protocol::step::{MergedPage, ReadFailed};
+use coterie_protocol::worker::inspect::Inspection;
 use futures_util::Stream;
 use tokio::sync::Notify;
 
@@ -20,18 +31,6 @@ use super::held_hints::HintsHeld;
 use crate::health::top::merge::Reports;
 use crate::health::top::slow_log::SlowLog;
 use crate::health::top::traffic::Traffic;
-use crate::protocol::control::{
-    AdminCommand, Agreed, FeatureReport, PolicyChange, PolicyRefused, Refusal,
-};
-use crate::protocol::model::deadline::Clocks;
-use crate::protocol::model::names::{Listing, NameQuery};
-use crate::protocol::model::op::{Failure, Op, Outcome};
-use crate::protocol::model::quorum::Consistency;
-use crate::protocol::model::register::{self, RegisterError, RegisterResult};
-use crate::protocol::model::scan::{Agreement, ProbeQuery, RangeScan, ScanQuery};
-use crate::protocol::ring::placement::{Placement, View};
-use crate::protocol::step::{MergedPage, ReadFailed};
-use crate::protocol::worker::inspect::Inspection;
 use crate::security::Security;
 use crate::telemetry::Traces;
 

@@ -1,12 +1,12 @@
 //! Failures of register operations as gRPC statuses.
 
 use coterie_base::text::NOTHING_CHANGED;
+use coterie_protocol::model::Reason;
+use coterie_protocol::model::register::{Refusal, RegisterError, Transaction, TurnLimit};
 use tonic::{Code, Status};
 
 use super::error::{self, not_begun};
 use super::node::NodeApi;
-use crate::protocol::model::op::Reason;
-use crate::protocol::model::register::{Refusal, RegisterError, Transaction, TurnLimit};
 
 const SNAPSHOT_LOST: &str = "the read cannot go on at the same instant, because its snapshot is lost: \
     the reader paused, the proposer changed, or its memory for snapshots was full; start the read again";

@@ -8,14 +8,14 @@ use coterie_base::register_item::InvalidName;
 use coterie_base::{KEY_BYTES_MAX, Key, RequestId, TraceContext, Wall, item, register_item};
 use coterie_proto as proto;
 use coterie_proto::register_condition::{Counter, Kind};
+use coterie_protocol::model::Consistency;
+use coterie_protocol::model::register::{Condition, RegisterKey};
 use opentelemetry::trace::TraceState;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 use tonic_types::FieldViolation;
 
 use super::error;
-use crate::protocol::model::quorum::Consistency;
-use crate::protocol::model::register::{Condition, RegisterKey};
 use crate::telemetry::Caller;
 
 // A header is looked up faster by its parsed name than by a string.

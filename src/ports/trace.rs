@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use coterie_base::TraceContext;
+use coterie_protocol::model::Outcome;
 use opentelemetry::trace::{SpanKind, TraceFlags};
 use tonic::{Code, Status};
 
@@ -17,7 +18,6 @@ use self::details::Details;
 use super::admission::usage::Usage;
 use super::calls::status_name;
 use super::error;
-use crate::protocol::model::op::Outcome;
 use crate::telemetry::{Caller, OpenSpan, Origin, Traces};
 
 /// A larger batch gets child spans only if its caller traces it. Each key adds about ten spans, and

@@ -59,57 +59,49 @@ use coterie_base::{Boot, NodeName, Wall};
 
 pub use self::absences::Departure;
 pub use self::command::{AdminCommand, Agreed, Refusal};
-pub(crate) use self::connections::discovery::{SeedKind, Site};
+pub use self::connections::discovery::{SeedKind, Site};
 pub use self::dispatch::Control;
 pub use self::env::Traffic;
-#[cfg(test)]
-pub(crate) use self::failure_detection::swim::DATAGRAM_BYTES_MAX;
+pub use self::failure_detection::swim::DATAGRAM_BYTES_MAX;
 pub use self::failure_detection::views::{Difference, Says};
-pub(crate) use self::healing::guards;
+pub use self::healing::guards;
 pub use self::healing::policy::{PolicyChange, PolicyRefused};
-pub use self::healing::status::{Activity, HealingState};
-pub(crate) use self::healing::status::{HealingStatus, explain as explain_guard};
+pub use self::healing::status::{Activity, HealingState, HealingStatus, explain as explain_guard};
 pub use self::interface::{
     AdminCommandId, ConnId, ControlConfig, ControlEffect, ControlError, ControlInput, Identity,
     Level,
 };
-pub(crate) use self::membership::joins::SPARE_VERSIONS;
-pub(crate) use self::membership::report::MembershipReport;
+pub use self::membership::joins::SPARE_VERSIONS;
+pub use self::membership::report::MembershipReport;
 pub use self::node_reports::NodeReport;
-pub(crate) use self::not_ready::Cause;
-pub use self::not_ready::NotReady;
+pub use self::not_ready::{Cause, NotReady};
 pub use self::persistence::META_PREFIX;
-pub use self::recovery::consent::Consent;
-pub(crate) use self::recovery::consent::expired_consent;
+pub use self::recovery::consent::{Consent, expired_consent};
 pub use self::recovery::fencing::{forget, goes_on_as, was_removed};
-pub(crate) use self::recovery::last_copy::may_be_last_copy;
-pub use self::recovery::past::Traces;
-pub(crate) use self::recovery::past::{
-    Recovered, has_consent_expired, is_consent_stale, knows_cluster, may_recover, needs_recovery,
-    own_fingerprint, predecessor, recovered_entries,
+pub use self::recovery::last_copy::may_be_last_copy;
+pub use self::recovery::past::{
+    Recovered, Traces, has_consent_expired, is_consent_stale, knows_cluster, may_recover,
+    needs_recovery, own_fingerprint, predecessor, recovered_entries,
 };
 pub use self::rejection::Stranger;
 pub use self::report::{GossipReport, MemberReport, Queued, TrackersReport};
-pub(crate) use self::stored::StoredCluster;
-pub use self::stored::{HealingStep, healing_step};
+pub use self::stored::{HealingStep, StoredCluster, healing_step};
 pub use self::topology::report::{ChangeReport, GaveWay, Waits};
-pub(crate) use self::topology::situation::{Disks, Outlook, Room, Situation};
-pub use self::upgrade::FeatureReport;
-pub(crate) use self::upgrade::level_to_store;
+pub use self::topology::situation::{Disks, Outlook, Room, Situation};
+pub use self::upgrade::{FeatureReport, level_to_store};
 use self::wire::messages::ControlMessage;
-pub(crate) use self::wire::messages::{Hello, Said};
-pub use self::wire::messages::{MemberState, Trackers};
-pub(crate) use self::wire::note::Policy;
-use super::wire::codec::DecodeError;
+pub use self::wire::messages::{Hello, MemberState, Said, Trackers};
+pub use self::wire::note::Policy;
+use crate::codec::DecodeError;
 
 /// A message that asks whether a peer serves calls for its report. A build that serves them intercepts it in its
 /// driver. Older builds drop it without a warning, as a message from an unknown process.
-pub(crate) fn peer_call_probe() -> Bytes {
+pub fn peer_call_probe() -> Bytes {
     let message = ControlMessage::Alive(Boot(u64::from_le_bytes(*b"peercall")));
     Said { boot: Boot(0), cluster: None, wall: Wall(0), message }.encode()
 }
 
 /// The name and the advertised internal address that a hello claims.
-pub(crate) fn hello_sender(hello: Bytes) -> Result<(NodeName, SocketAddr), DecodeError> {
+pub fn hello_sender(hello: Bytes) -> Result<(NodeName, SocketAddr), DecodeError> {
     Hello::decode(hello).map(|hello| (hello.record.descriptor.name, hello.record.internal))
 }

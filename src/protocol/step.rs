@@ -6,7 +6,7 @@ use std::fmt;
 use bytes::Bytes;
 use coterie_base::{Key, NodeName, Wall};
 
-use super::model::record::{Outline, Record};
+use super::model::{Outline, Record};
 
 /// A driver reports a busy link each time that it has waited this long for the rest of a message, in
 /// microseconds. That is well within the default replica timeout.
@@ -75,7 +75,7 @@ impl Page {
     }
 
     /// Like [`Self::fill`], but does not `load` an entry whose estimated `size` shows that it does not fit.
-    pub(crate) fn fill_lazily<T, E>(
+    pub fn fill_lazily<T, E>(
         space: Space,
         entries: impl Iterator<Item = Result<T, E>>,
         size: impl Fn(&T) -> usize,

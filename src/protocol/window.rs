@@ -9,7 +9,7 @@ pub(crate) const PENALTY: usize = 3;
 
 /// Times are in microseconds.
 #[derive(Debug, Default)]
-pub(crate) struct CongestionWindow {
+pub struct CongestionWindow {
     extra: usize,
     /// It does not rise while the window is open, or the work's own queue would pass for distance.
     distance: u64,
@@ -17,11 +17,11 @@ pub(crate) struct CongestionWindow {
 
 impl CongestionWindow {
     /// The requests that may be in flight beyond the fixed number.
-    pub(crate) fn extra(&self) -> usize {
+    pub fn extra(&self) -> usize {
         self.extra
     }
 
-    pub(crate) fn on_response(&mut self, micros: u64, distance: u64, extra_max: usize) {
+    pub fn on_response(&mut self, micros: u64, distance: u64, extra_max: usize) {
         // A much faster response came from a near node.
         if !self.shrink_if_late(micros, distance) && micros >= self.distance / 2 {
             self.grow(extra_max);
@@ -40,7 +40,7 @@ impl CongestionWindow {
         self.extra = extra_max.min(self.extra + 1);
     }
 
-    pub(crate) fn shrink(&mut self, by: usize) {
+    pub fn shrink(&mut self, by: usize) {
         self.extra = self.extra.saturating_sub(by);
     }
 }

@@ -305,7 +305,7 @@ mod tests {
         let fixture = Fixture::new(&["node-0"]);
         let [a, b] = [(); 2].map(|()| node(&fixture, Mode::Enforced));
         connect(&a, &b);
-        let largest = vec![0; crate::protocol::control::DATAGRAM_BYTES_MAX];
+        let largest = vec![0; coterie_protocol::control::DATAGRAM_BYTES_MAX];
         let sealed = a.seal(address(2), largest.into()).unwrap();
         assert_eq!(IPV6_AND_UDP_BYTES + sealed.len(), 1280);
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use coterie_protocol::model::{Direction, RangeScan};
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt as _, SeedableRng as _};
 
@@ -10,7 +11,6 @@ use rand::{RngExt as _, SeedableRng as _};
 use super::fjall::{FjallStore, Resources, StoreOptions};
 use super::testing::{MIB, Volume, noise};
 use super::{Change, Durability, Space, Store as _};
-use crate::protocol::model::scan::{Direction, RangeScan};
 
 /// The test store's block cache has no room for one.
 const LARGE: usize = 1_000_000;

@@ -10,12 +10,12 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use coterie_base::sync::lock;
 use coterie_base::{CommitNumber, Partition, SmallMap};
+use coterie_protocol::stored::Concatenation;
 
 use super::engine::{Change, Durability, Space, Store, StoreError};
 use super::point::{BatchPoint, COMMIT_KEY, CommitPoint, Secret};
 use super::queue::{Completion, NOTES, Phase, Shared, Submission, chain};
 use super::space::{Demand, change_bytes};
-use crate::protocol::stored::change_log::Concatenation;
 
 /// Bytes of keys and values after which a batch takes no more submissions: about as much as a disk writes in the time
 /// of two or three syncs. A submission is never split.

@@ -31,12 +31,12 @@ use std::time::{Duration, Instant};
 use bytes::{BufMut, Bytes};
 use coterie_base::files::{AtomicFile, DirectorySync, private, sync_parent};
 use coterie_base::{Generation, NodeId, NodeName};
+use coterie_protocol::codec::{DecodeError, Write};
+use coterie_protocol::wire::FeatureLevel;
 
 use super::paths::{NAMES_ID, keyspace_directory};
 use super::point::{Secret, seal, unseal};
 use super::space;
-use crate::protocol::wire::codec::{DecodeError, Write};
-use crate::protocol::wire::feature::FeatureLevel;
 
 pub(super) const LOCK: &str = "LOCK";
 pub(super) const FORMAT: &str = "FORMAT";

@@ -1,9 +1,8 @@
 //! The interface of a storage engine.
 
 use bytes::Bytes;
-
-use crate::protocol::model::scan::RangeScan;
-pub use crate::protocol::step::{Change, Page, Space};
+use coterie_protocol::model::RangeScan;
+pub use coterie_protocol::step::{Change, Page, Space};
 
 /// The longest key that an engine accepts. Keys cannot be empty.
 pub const STORE_KEY_BYTES_MAX: usize = 65_535;

@@ -29,6 +29,7 @@ use bytes::Bytes;
 use coterie_base::MemoryPart;
 use coterie_base::files::private;
 use coterie_base::sync::lock;
+use coterie_protocol::model::{Direction, RangeScan};
 use rustc_hash::{FxBuildHasher, FxHashSet};
 
 use super::background::Background;
@@ -50,7 +51,6 @@ use super::tables::is_system_error;
 use super::trees::{ABSENT, Trees};
 use super::values::{ReadFault, Separation, Stub};
 use super::{admission, compaction, layout};
-use crate::protocol::model::scan::{Direction, RangeScan};
 
 /// Above this size of the journals, the engine flushes the keyspaces that still need the oldest one. It bounds the
 /// replay at startup to well under a second.

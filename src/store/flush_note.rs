@@ -14,13 +14,13 @@
 //! ```
 
 use bytes::{BufMut as _, Bytes};
+use coterie_protocol::codec::Reader;
 use fjall::{AbstractTree as _, Keyspace};
 
 use super::engine::Space;
 use super::journal;
 use super::layout::index;
 use super::trees::{Halt, Trees};
-use crate::protocol::wire::codec::Reader;
 
 /// Where the note is stored in the metadata.
 pub(super) const FLUSH_NOTE_KEY: &[u8] = b"flushed";

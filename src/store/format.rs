@@ -4,11 +4,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use coterie_protocol::control::level_to_store;
+use coterie_protocol::model::RangeScan;
 
 use super::directory::raise_format;
 use super::engine::{Change, DiskReserve, DiskSpace, Durability, Page, Space, Store, StoreError};
-use crate::protocol::control::level_to_store;
-use crate::protocol::model::scan::RangeScan;
 
 /// Wraps a store, so that older builds refuse its directory before it stores a new feature level.
 pub(crate) struct FormatGuard {

@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 
 use coterie_base::CommitNumber;
+use coterie_protocol::codec::DecodeError;
 
 use super::mark::MarkError;
-use crate::protocol::wire::codec::DecodeError;
 
 /// Evidence that acknowledged writes are missing.
 #[derive(Debug, thiserror::Error)]

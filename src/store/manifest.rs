@@ -18,13 +18,13 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use coterie_base::ColdSort as _;
+use coterie_protocol::codec::Reader;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::journal::{JournalError, entries};
 use super::loss::Loss;
 use super::paths::{KEYSPACES_DIRECTORY, keyspace_directory};
 use super::values::blob_file;
-use crate::protocol::wire::codec::Reader;
 
 const CURRENT: &str = "current";
 /// The version, the checksum and the checksum's type.

@@ -18,10 +18,10 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use coterie_protocol::codec::DecodeError;
 
 use super::directory::replace;
 use super::point::{CommitPoint, POINT_BYTES};
-use crate::protocol::wire::codec::DecodeError;
 
 /// The distance between the slots: one page, the most that a torn write is expected to corrupt.
 const SLOT_BYTES: usize = 4096;

@@ -13,6 +13,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use coterie_base::{CommitNumber, NodeId, NodeName};
+use coterie_protocol::control::META_PREFIX;
+use coterie_protocol::worker::TREE_PREFIX;
 
 use super::directory::repair::repair_files;
 use super::directory::{DataDirectory, DirectoryError, ENGINE, IF_NOT_RESTORED};
@@ -24,8 +26,6 @@ use super::mark::{Mark, MarkError};
 use super::point::{BatchPoint, COMMIT_KEY, CommitPoint, Secret};
 use super::quarantine::quarantine;
 use super::verify::{EngineVerdict, find_unreadable_table, verify};
-use crate::protocol::control::META_PREFIX;
-use crate::protocol::worker::TREE_PREFIX;
 
 /// Bytes of one page of [`scan_meta`].
 const META_PAGE_BYTES: usize = 1 << 20;

@@ -6,8 +6,7 @@
 
 use bytes::{BufMut, Bytes};
 use coterie_base::{CommitNumber, Stamp};
-
-use crate::protocol::wire::codec::{DecodeError, Reader};
+use coterie_protocol::codec::{DecodeError, Reader};
 
 /// The key in `Space::Meta` under which every batch carries its point.
 pub const COMMIT_KEY: &[u8] = b"commit";

@@ -6,6 +6,7 @@
 //! record, and knows its key. An I/O error fails the read instead: it may be temporary, and hit all replicas at once.
 
 use bytes::Bytes;
+use coterie_protocol::model::Direction;
 use fjall::{Guard, Readable as _, Slice};
 use lsm_tree::SeqNo;
 
@@ -15,7 +16,6 @@ use super::layout::index;
 use super::range::{self, Bounds, Live, RangeEntry};
 use super::trees::Trees;
 use super::values::{ReadFault, Stub, Values};
-use crate::protocol::model::scan::Direction;
 
 /// One page of a range.
 pub(super) struct PageRead {

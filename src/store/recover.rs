@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use coterie_base::CommitNumber;
+use coterie_protocol::control::META_PREFIX;
 
 use super::directory::sync_directory_of;
 use super::engine::{Change, Durability, Space, Store as _, StoreError};
@@ -24,7 +25,6 @@ use super::quarantine::has_met_corruption;
 use super::space::change_bytes;
 use super::tables::USUAL_IDS;
 use super::values::{blob_file, create_keyspace};
-use crate::protocol::control::META_PREFIX;
 
 /// The size of one commit of copied entries.
 const BATCH_BYTES: usize = 4 << 20;

@@ -7,11 +7,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use coterie_protocol::model::{Direction, RangeScan};
 use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
 
 use super::{Change, Durability, FjallStore, MemoryStore, Space, Store, StoreOptions, scan_meta};
-use crate::protocol::model::scan::{Direction, RangeScan};
 
 const SPACES: [Space; 3] = [Space::Records, Space::Hints, Space::Meta];
 

@@ -7,6 +7,7 @@ use std::sync::{Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, Instant};
 
 use coterie_base::sync::lock;
+use coterie_protocol::step::Space;
 use fjall::{AbstractTree as _, Database, Keyspace, OwnedWriteBatch, PersistMode, Slice};
 
 use super::block_cache::CacheSize;
@@ -14,7 +15,6 @@ use super::layout::index;
 use super::range::Gaps;
 use super::space::{Disk, Usage};
 use super::view::Views;
-use crate::protocol::step::Space;
 
 /// A key that no keyspace holds, and that sorts before all that one does. Removing it changes nothing.
 pub(super) const ABSENT: &[u8] = &[0];

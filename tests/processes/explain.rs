@@ -4,9 +4,9 @@ use std::path::Path;
 
 use anyhow::ensure;
 use coterie::proto::StatusResponse;
-use coterie::protocol::model::record::Sealed;
 use coterie::store::{self, Space, Store as _, StoreOptions};
 use coterie_base::{Key, NodeName};
+use coterie_protocol::model::Sealed;
 use serde_json::Value;
 
 use crate::cluster::{Cluster, FULL_SIZE};

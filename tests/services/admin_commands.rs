@@ -7,11 +7,10 @@ use coterie::health::from_core;
 use coterie::proto::{
     ApplyRequest, MemberStatus, PlanRequest, RemoveRequest, RingChange, StatusResponse,
 };
-use coterie::protocol::control::{AdminCommand, Agreed, ChangeReport, GaveWay, Refusal, Waits};
-use coterie::protocol::ring::placement::PlanRefused;
-use coterie::protocol::ring::progress::Waiting;
-use coterie::protocol::wire::message::PlacementTag;
 use coterie_base::NodeName;
+use coterie_protocol::control::{AdminCommand, Agreed, ChangeReport, GaveWay, Refusal, Waits};
+use coterie_protocol::ring::{PlanRefused, Waiting};
+use coterie_protocol::wire::PlacementTag;
 use tonic::Code;
 
 use crate::fake::{Fake, Server};

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use coterie::client::{Client, Consistency, Error, ErrorKind, Options, WriteOptions, Written};
 use coterie::ports::Settings;
-use coterie::protocol::model::op::{Failure, Reason};
+use coterie_protocol::model::{Failure, Reason};
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use opentelemetry::Context;

@@ -5,10 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coterie::proto::{self, DeleteRequest, GetRequest, ScanRequest, SetRequest};
-use coterie::protocol::model::context::{Context, ContextError};
-use coterie::protocol::model::op::{Failure, Reason};
-use coterie::protocol::model::record::Seen;
 use coterie_base::{ClusterId, Key, NodeName, TraceContext};
+use coterie_protocol::model::{Context, ContextError, Failure, Reason, Seen};
 use rand::{Rng, RngExt, SeedableRng};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;

@@ -11,8 +11,8 @@ use coterie::proto::kv_client::KvClient;
 use coterie::proto::{
     BatchGetRequest, BatchSetEntry, BatchSetRequest, GetRequest, GetResponse, KeyError, SetRequest,
 };
-use coterie::protocol::model::op::{Failure, Reason};
 use coterie_base::TraceContext;
+use coterie_protocol::model::{Failure, Reason};
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 use tonic_types::StatusExt;

@@ -3,9 +3,8 @@
 use std::time::{Duration, Instant};
 
 use coterie::client::{Client, ErrorKind, Options, ReadOptions, UpdateOptions, WriteOptions};
-use coterie::protocol::model::op::{Failure, Reason};
-use coterie::protocol::model::quorum::Consistency;
 use coterie_base::RequestId;
+use coterie_protocol::model::{Consistency, Failure, Reason};
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 

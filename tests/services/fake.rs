@@ -20,23 +20,6 @@ use coterie::proto::kv_client::KvClient;
 use coterie::proto::{
     ClusterView, CollectRequest, InspectRegisterResponse, MemberStatus, NodeReport, StatusResponse,
 };
-use coterie::protocol::control::{
-    AdminCommand, Agreed, FeatureReport, PolicyChange, PolicyRefused, Refusal,
-};
-use coterie::protocol::model::deadline::Clocks;
-use coterie::protocol::model::names::{Listing, NameQuery};
-use coterie::protocol::model::op::{
-    Action, Failure, Op, Outcome, ReadOutcome, Reason, Receipt, VisibleSibling,
-};
-use coterie::protocol::model::quorum::Consistency;
-use coterie::protocol::model::record::{Content, Record, Sibling, VersionVector};
-use coterie::protocol::model::register::{
-    self, Claim, Place, Program, RegisterError, RegisterKey, RegisterResult, Reservation, Time,
-};
-use coterie::protocol::model::scan::{Agreement, ProbeQuery, RangeScan, ScanQuery};
-use coterie::protocol::ring::placement::{Member, Placement, View};
-use coterie::protocol::step::{MergedPage, ReadFailed};
-use coterie::protocol::worker::inspect::{Inspection, StoredCopy};
 use coterie::security::Security;
 use coterie::telemetry::Traces;
 use coterie_base::metrics::Page;
@@ -44,6 +27,20 @@ use coterie_base::{
     Actor, Boot, ClusterId, Dot, Key, Mono, NodeId, NodeName, Now, Partition, RequestId, Stamp,
     TraceContext, Wall,
 };
+use coterie_protocol::control::{
+    AdminCommand, Agreed, FeatureReport, PolicyChange, PolicyRefused, Refusal,
+};
+use coterie_protocol::model::register::{
+    Claim, Place, Program, RegisterError, RegisterKey, RegisterResult, Reservation, Time,
+};
+use coterie_protocol::model::{
+    Action, Agreement, Clocks, Consistency, Content, Failure, Listing, NameQuery, Op, Outcome,
+    ProbeQuery, RangeScan, ReadOutcome, Reason, Receipt, Record, ScanQuery, Sibling, VersionVector,
+    VisibleSibling, register,
+};
+use coterie_protocol::ring::{Member, Placement, View};
+use coterie_protocol::step::{MergedPage, ReadFailed};
+use coterie_protocol::worker::inspect::{Inspection, StoredCopy};
 use futures_util::stream::{self, Stream, StreamExt as _};
 use tokio::net::TcpListener;
 use tokio::sync::{Notify, oneshot};

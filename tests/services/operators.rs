@@ -4,8 +4,8 @@ use coterie::health::from_core;
 use coterie::proto::stored_copy::State;
 use coterie::proto::stored_sibling::Kind;
 use coterie::proto::{MemberStatus, StatusResponse};
-use coterie::protocol::step::RepairReport;
 use coterie_base::{Key, NodeName};
+use coterie_protocol::step::RepairReport;
 use tonic::Code;
 
 use crate::fake::{Fake, PARTITIONS};

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use coterie::client::{Client, Options, ReadOptions, ScanOptions, WriteOptions};
 use coterie::proto::{KeyOrder, ScanRequest};
-use coterie::protocol::model::op::{Failure, Reason};
 use coterie_base::Key;
+use coterie_protocol::model::{Failure, Reason};
 use tonic::Code;
 
 use crate::common::{PATIENCE, scan_keys, wait_until};

@@ -2,7 +2,7 @@
 
 use coterie::client::{BatchOptions, Client, Options, SetEntry, UpdateOptions, WriteOptions};
 use coterie::proto::{BatchGetRequest, GetRequest, SetRequest};
-use coterie::protocol::model::op::Failure;
+use coterie_protocol::model::Failure;
 use tonic::Code;
 
 use crate::common::{assert_says, get, set};

@@ -7,8 +7,8 @@ use coterie::proto::{
     NodeView, QuarantinedDirectory, RemovedMember, Repair, ReplicaState, ReturnedData,
     StatusResponse,
 };
-use coterie::protocol::ring::placement::{Member, Placement, View};
 use coterie_base::{Boot, NodeId, NodeName};
+use coterie_protocol::ring::{Member, Placement, View};
 use serde_json::Value;
 
 use crate::common::assert_says;

@@ -1,12 +1,12 @@
 //! An acknowledged transaction must be stored in its registers, because scans do not read the journal.
 
-use coterie::protocol::model::quorum::majority;
-use coterie::protocol::model::register::{
+use coterie_protocol::model::majority;
+use coterie_protocol::model::register::{
     Answer, Operation, RegisterKey, RegisterState, Status, StepResults, Transaction,
     TransactionBody,
 };
-use coterie::protocol::step::Space;
-use coterie::protocol::stored::lost::lost_marker;
+use coterie_protocol::step::Space;
+use coterie_protocol::stored::lost::lost_marker;
 
 use crate::model::node::held_at;
 use crate::model::place::Place;

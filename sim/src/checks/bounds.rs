@@ -1,7 +1,7 @@
 //! C9: what a node keeps stays within its limits, and is nothing once there is nothing to do.
 
-use coterie::protocol::step::{Space, Stats};
-use coterie::protocol::worker::Worker;
+use coterie_protocol::step::{Space, Stats};
+use coterie_protocol::worker::Worker;
 
 use crate::observer::violation::Check;
 use crate::world::state::World;

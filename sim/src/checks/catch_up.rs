@@ -1,7 +1,7 @@
 //! What nodes report about lagging replicas, and what their disks hold.
 
-use coterie::protocol::model::register::{RegisterState, Status};
-use coterie::protocol::worker::{ReplicaLag, Worker};
+use coterie_protocol::model::register::{RegisterState, Status};
+use coterie_protocol::worker::{ReplicaLag, Worker};
 
 use crate::model::history::End;
 use crate::model::node::held_at;

@@ -1,10 +1,9 @@
 //! Healing acts only while one member is down, and fences it only after the copy.
 
-use coterie::protocol::control::{HealingState, HealingStep, healing_step};
-use coterie::protocol::model::quorum::majority;
-use coterie::protocol::model::record::Record;
-use coterie::protocol::step::Space;
 use coterie_base::{Key, NodeName, Partition, SmallMap};
+use coterie_protocol::control::{HealingState, HealingStep, healing_step};
+use coterie_protocol::model::{Record, majority};
+use coterie_protocol::step::Space;
 
 use crate::model::clock::{SECOND, Time};
 use crate::model::describe;
@@ -136,7 +135,7 @@ impl World {
             return;
         }
         for ((partition, key), record) in records {
-            let names = |version: &coterie::protocol::ring::placement::Placement| -> Vec<NodeName> {
+            let names = |version: &coterie_protocol::ring::Placement| -> Vec<NodeName> {
                 let replicas = version.replicas(partition).iter();
                 replicas.map(|at| version.members[usize::from(*at)].name.clone()).collect()
             };

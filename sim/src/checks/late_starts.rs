@@ -4,7 +4,7 @@
 //! outcome, none starts later than its deadline. An attempt starts when it gets its dot, whose timestamp tells
 //! the time while all clocks are right. With wrong clocks, the other checks see what a late attempt undoes.
 
-use coterie::protocol::model::op::{Action, Put};
+use coterie_protocol::model::{Action, Put};
 
 use crate::model::clock::{Time, WALL_AT_START};
 use crate::model::describe;

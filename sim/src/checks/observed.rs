@@ -1,7 +1,8 @@
 //! Translates the core's operations and answers into the terms of the linearizability checkers.
 
-use coterie::protocol::model::register::{self, Answer, Operation, RegisterError, Status, Write};
 use coterie_base::linearizability::{Call, Change, Condition, Input, Output};
+use coterie_protocol::model::register;
+use coterie_protocol::model::register::{Answer, Operation, RegisterError, Status, Write};
 
 use crate::model::clock::Time;
 use crate::model::history::RegisterCall;

@@ -4,8 +4,8 @@
 //! - **C3:** A write in the range is gone if the range delete succeeded, and started after a majority of
 //!   the replicas had stored that write.
 
-use coterie::protocol::model::op::{Action, Put, ReadOutcome};
 use coterie_base::{Dot, Key, SmallMap};
+use coterie_protocol::model::{Action, Put, ReadOutcome};
 
 use crate::model::describe;
 use crate::model::history::{End, OpRecord};

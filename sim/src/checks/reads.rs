@@ -7,10 +7,8 @@
 //!   for a replica knows only what it was given. What was collected by the time at which the read ended
 //!   need not be known any more. A sloppy read that fewer than R replicas have answered may miss it.
 
-use coterie::protocol::model::op::{Action, Op, ReadOutcome};
-use coterie::protocol::model::quorum::Consistency;
-use coterie::protocol::model::record::VersionVector;
 use coterie_base::Dot;
+use coterie_protocol::model::{Action, Consistency, Op, ReadOutcome, VersionVector};
 
 use crate::model::describe;
 use crate::model::history::{End, OpRecord};

@@ -109,10 +109,10 @@ impl<'a> Event<'a> {
 
 #[cfg(test)]
 mod tests {
-    use coterie::protocol::model::op::{Op, ReadOutcome, Receipt, VisibleSibling};
-    use coterie::protocol::model::quorum::Consistency;
-    use coterie::protocol::model::record::{Seen, VersionVector};
     use coterie_base::{Actor, Key, Stamp};
+    use coterie_protocol::model::{
+        Consistency, Op, ReadOutcome, Receipt, Seen, VersionVector, VisibleSibling,
+    };
 
     use super::*;
 

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use coterie::protocol::model::register::RegisterKey;
 use coterie_base::linearizability::HistoryVerdict;
 use coterie_base::{InsertAll as _, SmallMap, linearizability};
+use coterie_protocol::model::register::RegisterKey;
 
 pub(crate) use super::observed::Guarantees;
 use super::observed::Observed;

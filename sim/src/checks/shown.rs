@@ -11,10 +11,8 @@
 //! not begin after its acknowledgement. The marks that nodes put on writes, such as "unchecked", are ignored.
 
 use bytes::Bytes;
-use coterie::protocol::model::op::{Action, Put, ReadOutcome};
-use coterie::protocol::model::quorum::Consistency;
-use coterie::protocol::model::record::REPLACES_MAX;
 use coterie_base::Dot;
+use coterie_protocol::model::{Action, Consistency, Put, REPLACES_MAX, ReadOutcome};
 
 use crate::model::clock::Time;
 use crate::model::describe;
@@ -252,9 +250,8 @@ fn name(op: &OpRecord) -> String {
 
 #[cfg(test)]
 mod tests {
-    use coterie::protocol::model::op::{Op, Receipt, VisibleSibling};
-    use coterie::protocol::model::record::{Conflict, Seen, VersionVector};
     use coterie_base::{Actor, Key, Stamp};
+    use coterie_protocol::model::{Conflict, Op, Receipt, Seen, VersionVector, VisibleSibling};
 
     use super::*;
     use crate::model::trace::TraceMode;

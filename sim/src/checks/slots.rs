@@ -1,12 +1,12 @@
 //! Splits the transactions, queries and other calls of one slot into steps on its registers, and judges them.
 
-use coterie::protocol::model::register::{
-    self, Answer, Form, Operation, Query, QueryPage, RangeAction, Ranges, RegisterKey, Status,
-    StepResults, Transaction, TransactionBody, TransactionStep, Write,
-};
-use coterie::protocol::model::scan::Direction;
 use coterie_base::linearizability::{Change, Condition, HistoryVerdict, Input, Output};
 use coterie_base::{SmallMap, SmallSet, linearizability};
+use coterie_protocol::model::register::{
+    Answer, Form, Operation, Query, QueryPage, RangeAction, Ranges, RegisterKey, Status,
+    StepResults, Transaction, TransactionBody, TransactionStep, Write,
+};
+use coterie_protocol::model::{Direction, register};
 
 use super::atomicity::{self, Call, Guard, Kind, Test};
 use super::observed::{Observed, condition_of, output};

@@ -1,9 +1,9 @@
 //! When reads move to a placement version, every quorum of it must see every quorum write.
 
-use coterie::protocol::model::quorum::{Consistency, majority};
-use coterie::protocol::ring::placement::Version;
-use coterie::protocol::step::Space;
-use coterie::protocol::stored::lost::lost_marker;
+use coterie_protocol::model::{Consistency, majority};
+use coterie_protocol::ring::Version;
+use coterie_protocol::step::Space;
+use coterie_protocol::stored::lost::lost_marker;
 
 use crate::model::describe;
 use crate::model::history::OpRecord;

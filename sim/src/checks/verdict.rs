@@ -5,12 +5,9 @@
 
 use std::collections::BTreeSet;
 
-use coterie::protocol::model::expiry::TOLERANCE_MS;
-use coterie::protocol::model::op::{Action, Put};
-use coterie::protocol::model::quorum::Consistency;
-use coterie::protocol::model::record::{Record, Sibling};
-use coterie::protocol::step::Space;
 use coterie_base::{Dot, InsertAll as _, Key, NodeName, RequestId, SmallMap, SmallSet, Wall};
+use coterie_protocol::model::{Action, Consistency, Put, Record, Sibling, TOLERANCE_MS};
+use coterie_protocol::step::Space;
 
 use super::shown::Premises;
 use crate::model::clock::Time;
@@ -363,9 +360,7 @@ fn value_of<'a>(op: &'a &OpRecord) -> Option<&'a [u8]> {
     }
 }
 
-fn context_of<'a>(
-    op: &'a &OpRecord,
-) -> Option<&'a coterie::protocol::model::record::VersionVector> {
+fn context_of<'a>(op: &'a &OpRecord) -> Option<&'a coterie_protocol::model::VersionVector> {
     match &op.op.action {
         Action::Put(put) => put.context.as_deref(),
         Action::Get => None,
@@ -393,9 +388,8 @@ fn replaces_offer(sibling: &Sibling, op: &OpRecord, acknowledged: Dot) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use coterie::protocol::model::op::{Op, Receipt};
-    use coterie::protocol::model::record::{Content, Seen, VersionVector};
     use coterie_base::{Actor, Stamp};
+    use coterie_protocol::model::{Content, Op, Receipt, Seen, VersionVector};
 
     use super::*;
 

@@ -1,7 +1,7 @@
 //! The faults, and what each does to the simulated cluster.
 
 use bytes::Bytes;
-use coterie::protocol::step::Space;
+use coterie_protocol::step::Space;
 use rand::RngExt;
 
 use super::sickness::Sickness;

@@ -1,7 +1,7 @@
 //! Draws the slow events of a cluster's life: disks that fill with data, and nodes that die.
 
-use coterie::protocol::defect::SeededDefect;
 use coterie_base::ColdSort as _;
+use coterie_protocol::defect::SeededDefect;
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
 

@@ -3,8 +3,8 @@
 //! Every node starts with `upgrade.max_feature_level` at the drawn level, and an upgrade lifts one node's
 //! limit. Control cores then negotiate the rise. With the oracle, each node learns of it at its own upgrade.
 
-use coterie::protocol::wire::feature::FeatureLevel;
 use coterie_base::ColdSort as _;
+use coterie_protocol::wire::FeatureLevel;
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
 

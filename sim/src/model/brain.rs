@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-use coterie::protocol::control::{ConnId, Control};
-use coterie::protocol::step::{Conditions, Reach};
 use coterie_base::{CommitNumber, Mono, NodeId, SmallMap};
+use coterie_protocol::control::{ConnId, Control};
+use coterie_protocol::step::{Conditions, Reach};
 
 /// What tells the workers of one process.
 pub(crate) enum Brain {

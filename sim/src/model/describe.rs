@@ -2,15 +2,16 @@
 
 use std::fmt::Write as _;
 
-use coterie::protocol::model::op::{Action, Failure, Op, Outcome, Put};
-use coterie::protocol::model::record::{Content, Record, Sealed, VersionVector};
-use coterie::protocol::step::{Change, CommitId};
-use coterie::protocol::wire::message::{
+use coterie_base::{Dot, Key, Partition, item};
+use coterie_protocol::model::{
+    Action, Content, Failure, Op, Outcome, Put, Record, Sealed, VersionVector,
+};
+use coterie_protocol::step::{Change, CommitId};
+use coterie_protocol::wire::{
     Body, ForwardAnswer, PeerMessage, ReadAnswer, ScanAnswer, SearchAnswer, SearchAsk, SyncAnswer,
     SyncAsk, SyncDifference, WriteAnswer, WriteRequest,
 };
-use coterie::protocol::worker::WorkerEvent;
-use coterie_base::{Dot, Key, Partition, item};
+use coterie_protocol::worker::WorkerEvent;
 
 use super::node::SimNode;
 use super::place::Place;

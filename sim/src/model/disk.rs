@@ -16,11 +16,11 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use coterie::protocol::model::scan::RangeScan;
-use coterie::protocol::ring::capacity::DiskUse;
-use coterie::protocol::step::{Change, CommitId, Page, Space};
-use coterie::protocol::stored::demand::Demand;
 use coterie_base::{CommitNumber, Partition, SmallMap, Stamp};
+use coterie_protocol::model::RangeScan;
+use coterie_protocol::ring::capacity::DiskUse;
+use coterie_protocol::step::{Change, CommitId, Page, Space};
+use coterie_protocol::worker::Demand;
 use rand::{Rng, RngExt};
 
 use super::clock::Time;

@@ -3,12 +3,12 @@
 use std::net::SocketAddr;
 
 use bytes::Bytes;
-use coterie::protocol::control::ConnId;
-use coterie::protocol::model::op::Outcome;
-use coterie::protocol::model::register::{Job, RegisterResult};
-use coterie::protocol::step::{Conditions, Page, Reach, ReadFailed, Space, Token};
-use coterie::protocol::worker::{JobId, WorkerInput};
 use coterie_base::NodeId;
+use coterie_protocol::control::ConnId;
+use coterie_protocol::model::Outcome;
+use coterie_protocol::model::register::{Job, RegisterResult};
+use coterie_protocol::step::{Conditions, Page, Reach, ReadFailed, Space, Token};
+use coterie_protocol::worker::{JobId, WorkerInput};
 
 /// Something that is going to happen.
 #[derive(Debug)]

@@ -3,16 +3,15 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use coterie::protocol::model::deadline::NodeTime;
-use coterie::protocol::model::op::{Failure, Op, ReadOutcome, Receipt};
-use coterie::protocol::model::query::Query;
-use coterie::protocol::model::quorum::Consistency;
-use coterie::protocol::model::register::{
+use coterie_base::{Key, Partition, SmallMap};
+use coterie_protocol::model::register::{
     JournalMark, RegisterKey, RegisterResult, RegisterState, Request, SnapshotId,
 };
-use coterie::protocol::model::scan::{Agreement, Direction, RangeScan, ScanFilter};
-use coterie::protocol::step::MergedPage;
-use coterie_base::{Key, Partition, SmallMap};
+use coterie_protocol::model::{
+    Agreement, Consistency, Direction, Failure, NodeTime, Op, Query, RangeScan, ReadOutcome,
+    Receipt, ScanFilter,
+};
+use coterie_protocol::step::MergedPage;
 
 use super::clock::Time;
 use super::pipeline::Pipeline;

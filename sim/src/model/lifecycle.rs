@@ -2,11 +2,11 @@
 
 use std::net::SocketAddr;
 
-use coterie::protocol::model::record::Record;
-use coterie::protocol::ring::placement::Member;
-use coterie::protocol::step::Ticket;
-use coterie::protocol::stored::late::LateWrite;
 use coterie_base::{Key, NodeId, NodeName, Partition, SmallMap, SmallSet};
+use coterie_protocol::model::Record;
+use coterie_protocol::ring::Member;
+use coterie_protocol::step::Ticket;
+use coterie_protocol::worker::LateWrite;
 
 use super::clock::Time;
 use super::disk::Disk;

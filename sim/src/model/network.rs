@@ -10,7 +10,7 @@
 //!
 //! A link with a bandwidth carries one message after the other, and drops what does not fit its queue.
 
-use coterie::protocol::step::BUSY_REPORT_MICROS;
+use coterie_protocol::step::BUSY_REPORT_MICROS;
 use rand::{Rng, RngExt};
 
 use super::clock::{SECOND, Time};

@@ -5,13 +5,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use coterie::protocol::control::{Control, ControlInput};
-use coterie::protocol::model::record::Record;
-use coterie::protocol::ring::placement::View;
-use coterie::protocol::ring::progress::Progresses;
-use coterie::protocol::step::{Space, Stats};
-use coterie::protocol::worker::{Worker, WorkerInput};
 use coterie_base::{Boot, CommitNumber, NodeId, NodeName, SmallMap, SmallSet, Stamp};
+use coterie_protocol::control::{Control, ControlInput};
+use coterie_protocol::model::Record;
+use coterie_protocol::ring::{Progresses, View};
+use coterie_protocol::step::{Space, Stats};
+use coterie_protocol::worker::{Worker, WorkerInput};
 use rand::RngExt;
 use rand::rngs::ChaCha8Rng;
 

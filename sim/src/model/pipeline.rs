@@ -1,8 +1,8 @@
 //! A connection that has sent a pipeline, and what became of its commands.
 
-use coterie::protocol::model::register::multi_read::MultiRead;
-use coterie::protocol::model::register::window::{Candidates, PipelineWindow};
-use coterie::protocol::model::register::{Claim, Place, RegisterKey, Reservation};
+use coterie_protocol::model::register::multi_read::MultiRead;
+use coterie_protocol::model::register::window::{Candidates, PipelineWindow};
+use coterie_protocol::model::register::{Claim, Place, RegisterKey, Reservation};
 
 use super::clock::Time;
 use super::program::Verb;

@@ -1,9 +1,9 @@
 //! Where a record is stored.
 
 use bytes::Bytes;
-use coterie::protocol::model::record::{Record, Sealed};
-use coterie::protocol::step::Space;
 use coterie_base::{Key, NodeName, Partition};
+use coterie_protocol::model::{Record, Sealed};
+use coterie_protocol::step::Space;
 
 /// Where a record is stored, from its key in the store.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -2,8 +2,8 @@
 //! runs the commands of a pipeline on one key. The third is a transaction, which shows its counters and adds one to each.
 
 use bytes::{BufMut as _, Bytes};
-use coterie::protocol::broadcast::publish::Content;
-use coterie::protocol::model::register::{
+use coterie_protocol::broadcast::publish::Content;
+use coterie_protocol::model::register::{
     Effort, Extras, Interpreter, Operation, Output, Program, RegisterState, Step, TransactionBody,
     Value, Write, integer,
 };

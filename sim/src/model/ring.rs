@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use coterie::protocol::ring::placement::{Change, Member as Named, Placement};
-use coterie::protocol::wire::message::PlacementTag;
 use coterie_base::{NodeId, NodeName, SmallMap, SmallSet};
+use coterie_protocol::ring::{Change, Member as Named, Placement};
+use coterie_protocol::wire::PlacementTag;
 
 use super::tally::FaultKind;
 

@@ -18,9 +18,9 @@
 use std::fmt::{Debug, Write as _};
 
 use bytes::Bytes;
-use coterie::protocol::control::ControlEffect;
-use coterie::protocol::step::Change;
-use coterie::protocol::worker::WorkerEffect;
+use coterie_protocol::control::ControlEffect;
+use coterie_protocol::step::Change;
+use coterie_protocol::worker::WorkerEffect;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::clock::Time;

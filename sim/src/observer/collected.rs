@@ -6,8 +6,8 @@
 //! At the end no replica may, and no read that began later may have shown it. What a disk has collected is
 //! remembered here: other checkers ask what a replica *knows*, which is what it holds and what it collected.
 
-use coterie::protocol::model::record::{Content, Record, Sibling};
 use coterie_base::{Dot, Key, SmallMap};
+use coterie_protocol::model::{Content, Record, Sibling};
 
 use crate::model::clock::Time;
 

@@ -1,7 +1,7 @@
 //! C1 for freed values: one wrong clock never frees a live value.
 
-use coterie::protocol::model::record::Record;
 use coterie_base::{Dot, Key, SmallMap};
+use coterie_protocol::model::Record;
 
 use crate::model::clock::Time;
 use crate::model::describe;

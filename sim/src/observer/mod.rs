@@ -25,14 +25,14 @@ mod zones;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use coterie::protocol::model::op::{Action, Op, Receipt};
-use coterie::protocol::model::quorum::{Consistency, Tally};
-use coterie::protocol::model::record::{Fingerprint, Record, VersionVector};
-use coterie::protocol::model::rounds::Rounds;
-use coterie::protocol::ring::placement::Placement;
-use coterie::protocol::step::{Change, Space, Ticket};
-use coterie::protocol::stored::meta::partition_key;
 use coterie_base::{Dot, Key, NodeName, Partition, RequestId, SmallMap, SmallSet, Stamp, Wall};
+use coterie_protocol::model::rounds::Rounds;
+use coterie_protocol::model::{
+    Action, Consistency, Fingerprint, Op, Receipt, Record, Tally, VersionVector,
+};
+use coterie_protocol::ring::Placement;
+use coterie_protocol::step::{Change, Space, Ticket};
+use coterie_protocol::stored::partition_key;
 
 use self::collected::{Collected, is_mortal, revived};
 use self::freed::Freed;

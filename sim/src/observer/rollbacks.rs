@@ -1,9 +1,9 @@
 //! When disks were rolled back, and when that excuses a wrong answer.
 
-use coterie::protocol::model::record::Record;
-use coterie::protocol::model::register::RegisterState;
-use coterie::protocol::step::Change;
 use coterie_base::{Dot, Key, SmallSet};
+use coterie_protocol::model::Record;
+use coterie_protocol::model::register::RegisterState;
+use coterie_protocol::step::Change;
 
 use crate::model::clock::Time;
 use crate::model::place::Place;

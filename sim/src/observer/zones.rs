@@ -1,7 +1,7 @@
 //! Where every partition spans three zones, an acknowledged write survives the loss of any one.
 
-use coterie::protocol::ring::placement::Placement;
 use coterie_base::{NodeName, Partition, SmallMap, SmallSet};
+use coterie_protocol::ring::Placement;
 
 pub(super) fn spans_three_zones(version: &Placement) -> bool {
     (0..version.partitions).all(|partition| {

@@ -1,11 +1,10 @@
 //! The data that a cluster must keep, and the requests that show whether it works.
 
 use bytes::Bytes;
-use coterie::protocol::model::op::Op;
-use coterie::protocol::model::quorum::Consistency;
-use coterie::protocol::model::register::{Operation, RegisterKey, Request, Write};
-use coterie::protocol::step::Space;
 use coterie_base::{Key, Partition};
+use coterie_protocol::model::register::{Operation, RegisterKey, Request, Write};
+use coterie_protocol::model::{Consistency, Op};
+use coterie_protocol::step::Space;
 
 use super::cluster::Cluster;
 use crate::model::clock::{SECOND, Time};

@@ -1,10 +1,10 @@
 //! What happens in a cluster's life.
 
-use coterie::protocol::control::{AdminCommand, PolicyChange};
-use coterie::protocol::model::quorum::majority;
-use coterie::protocol::ring::placement::Change;
-use coterie::protocol::wire::message::PlacementTag;
 use coterie_proto::Act;
+use coterie_protocol::control::{AdminCommand, PolicyChange};
+use coterie_protocol::model::majority;
+use coterie_protocol::ring::Change;
+use coterie_protocol::wire::PlacementTag;
 use rand::RngExt;
 use rand::rngs::ChaCha8Rng;
 use rand::seq::{IndexedRandom, SliceRandom};

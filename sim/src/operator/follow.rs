@@ -1,10 +1,10 @@
 //! The operator. It reads `status`, picks any way out that it has the means for, and does just that.
 
-use coterie::protocol::control::{AdminCommand, Consent, Refusal};
-use coterie::protocol::model::quorum::majority;
-use coterie::protocol::ring::placement::Change;
 use coterie_base::{NodeId, NodeName};
 use coterie_proto::{Act, Advice, Problem, WayOut};
+use coterie_protocol::control::{AdminCommand, Consent, Refusal};
+use coterie_protocol::model::majority;
+use coterie_protocol::ring::Change;
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 

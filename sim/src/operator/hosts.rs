@@ -1,6 +1,6 @@
 //! The machines: which exist, how they are configured, and what has happened to them.
 
-use coterie::protocol::ring::placement::Member;
+use coterie_protocol::ring::Member;
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 

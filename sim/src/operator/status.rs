@@ -1,8 +1,8 @@
 //! `coterie status`, asked of a simulated node. The product's own code judges the nodes' reports.
 
 use coterie::health::{capacity, from_core};
-use coterie::protocol::step::RepairReport;
 use coterie_proto::{Advice, ReturnedData};
+use coterie_protocol::step::RepairReport;
 use rand::seq::IndexedRandom;
 
 use super::cluster::Cluster;

@@ -1,5 +1,5 @@
-use coterie::protocol::defect::SeededDefect;
 use coterie_proto::Act;
+use coterie_protocol::defect::SeededDefect;
 
 use crate::Preset;
 use crate::batch::assert_hold;

@@ -1,6 +1,6 @@
 //! A replica that misses register writes is reported until it has them, and gets them promptly.
 
-use coterie::protocol::step::Tuning;
+use coterie_protocol::step::Tuning;
 
 use super::script::{A, B, C, Kind, Script, add};
 use crate::faults::inject::Fault;

@@ -1,9 +1,9 @@
 //! Scripts that run outside the worker, and requests that exceed their allowance.
 
-use coterie::protocol::model::register::{Operation, RegisterError, Request, Write};
-use coterie::protocol::step::Tuning;
-use coterie::protocol::wire::allowance::Allowance;
 use coterie_base::ColdSort as _;
+use coterie_protocol::allowance::Allowance;
+use coterie_protocol::model::register::{Operation, RegisterError, Request, Write};
+use coterie_protocol::step::Tuning;
 
 use super::script::{A, B, Kind, Script, add, get, set};
 use crate::DRAIN;

@@ -1,11 +1,11 @@
 //! Requests on a group of registers in the partition of a script's key.
 
 use bytes::Bytes;
-use coterie::protocol::model::register::{
+use coterie_protocol::model::Direction;
+use coterie_protocol::model::register::{
     Form, Operation, Query, QueryPage, RegisterKey, RegisterResult, Request, StepResults,
     Transaction, TransactionBody, TransactionStep, Write,
 };
-use coterie::protocol::model::scan::Direction;
 
 use super::script::{A, B, C, Kind, Script};
 use crate::model::node::held_at;

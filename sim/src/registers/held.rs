@@ -1,13 +1,13 @@
 //! Snapshots that span several pages, and groups that are closed for a restore.
 
 use bytes::Bytes;
-use coterie::protocol::defect::SeededDefect;
-use coterie::protocol::model::register::{
+use coterie_protocol::defect::SeededDefect;
+use coterie_protocol::model::Direction;
+use coterie_protocol::model::register::{
     Form, Hold, Operation, Query, QueryPage, RangeAction, RangeStep, Ranges, RegisterError,
     Request, SortRange, Transaction, Write,
 };
-use coterie::protocol::model::scan::Direction;
-use coterie::protocol::step::Tuning;
+use coterie_protocol::step::Tuning;
 
 use super::group::{everything, store};
 use super::script::{A, B, C, D, Script, get};

@@ -1,9 +1,9 @@
 //! Reservations under fixed schedules. B coordinates, and A is the proposer of both keys.
 
-use coterie::protocol::defect::SeededDefect;
-use coterie::protocol::model::register::RegisterKey;
-use coterie::protocol::step::{Reach, Tuning};
-use coterie::protocol::worker::WorkerInput;
+use coterie_protocol::defect::SeededDefect;
+use coterie_protocol::model::register::RegisterKey;
+use coterie_protocol::step::{Reach, Tuning};
+use coterie_protocol::worker::WorkerInput;
 
 use super::script::{A, B, C, Kind, Script};
 use crate::DRAIN;

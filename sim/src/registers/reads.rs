@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use coterie::protocol::step::Tuning;
+use coterie_protocol::step::Tuning;
 
 use super::script::{A, B, C, Kind, Script, add, get};
 use crate::faults::inject::Fault;

@@ -1,6 +1,6 @@
 //! A graceful restart causes no unknown outcome, also beside a late link or a peer that pauses.
 
-use coterie::protocol::step::Tuning;
+use coterie_protocol::step::Tuning;
 
 use super::script::{A, B, C, Kind, Script, add, get, set};
 use crate::DRAIN;

@@ -1,8 +1,8 @@
 //! Registers on disks that are rolled back while the replicas that know better are down.
 
-use coterie::protocol::control::Consent;
-use coterie::protocol::defect::SeededDefect;
-use coterie::protocol::step::Tuning;
+use coterie_protocol::control::Consent;
+use coterie_protocol::defect::SeededDefect;
+use coterie_protocol::step::Tuning;
 
 use super::script::{A, B, C, Script, add, get, set};
 use crate::faults::inject::{Fault, Shape};

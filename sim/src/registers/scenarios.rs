@@ -1,11 +1,11 @@
 //! What clients see of registers under single faults, with the default settings.
 
-use coterie::protocol::control::Consent;
-use coterie::protocol::model::register::{
+use coterie_protocol::control::Consent;
+use coterie_protocol::model::register::{
     Ballot, Operation, Refusal, RegisterError, RegisterResult, Status,
 };
-use coterie::protocol::step::Tuning;
-use coterie::protocol::worker::WorkerInput;
+use coterie_protocol::step::Tuning;
+use coterie_protocol::worker::WorkerInput;
 
 use super::script::{A, B, C, D, Kind, Script, add, delete, get, set};
 use crate::DRAIN;

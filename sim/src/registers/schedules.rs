@@ -1,12 +1,12 @@
 //! One schedule for each seeded defect. It must pass without the defect, and be caught with it.
 
-use coterie::protocol::defect::SeededDefect;
-use coterie::protocol::model::record::Sealed;
-use coterie::protocol::model::register::{Operation, RegisterError, Status, Write};
-use coterie::protocol::step::{Reach, Tuning};
-use coterie::protocol::stored::lost::LossMarker;
-use coterie::protocol::worker::WorkerInput;
 use coterie_base::clock_rate::SLEW_PPM_MAX;
+use coterie_protocol::defect::SeededDefect;
+use coterie_protocol::model::Sealed;
+use coterie_protocol::model::register::{Operation, RegisterError, Status, Write};
+use coterie_protocol::step::{Reach, Tuning};
+use coterie_protocol::stored::lost::LossMarker;
+use coterie_protocol::worker::WorkerInput;
 
 use super::reads::{questions, settle};
 use super::script::{A, B, C, D, E, F, Kind, Script, add, delete, get, replicas, set};

@@ -1,19 +1,18 @@
 //! Scripted runs of one register. A script decides who hears whom, and holds back chosen events.
 
 use bytes::Bytes;
-use coterie::protocol::defect::SeededDefect;
-use coterie::protocol::model::record::Sealed;
-use coterie::protocol::model::register::{
+use coterie_base::{Key, RoundNumber};
+use coterie_protocol::defect::SeededDefect;
+use coterie_protocol::model::register::{
     Answer, Journal, Operation, RegisterKey, RegisterResult, RegisterState, Request, Write,
 };
-use coterie::protocol::model::scan::Direction;
-use coterie::protocol::ring::placement::{Change, Member, Placement};
-use coterie::protocol::step::{Reach, Space, Tuning};
-use coterie::protocol::wire::message::{
+use coterie_protocol::model::{Direction, Sealed};
+use coterie_protocol::ring::{Change, Member, Placement};
+use coterie_protocol::step::{Reach, Space, Tuning};
+use coterie_protocol::wire::{
     Body, CallId, Packet, PeerMessage, Question, RegisterMessage, SyncAsk,
 };
-use coterie::protocol::worker::{Sender, WorkerInput};
-use coterie_base::{Key, RoundNumber};
+use coterie_protocol::worker::{Sender, WorkerInput};
 
 use crate::checks::registers::Guarantees;
 use crate::model::clock::{SECOND, Time};

@@ -1,8 +1,8 @@
 //! Registers on clocks that time synchronization slews.
 
-use coterie::protocol::model::register::RegisterError;
-use coterie::protocol::step::Tuning;
 use coterie_base::clock_rate::SLEW_PPM_MAX;
+use coterie_protocol::model::register::RegisterError;
+use coterie_protocol::step::Tuning;
 
 use super::script::{A, B, C, D, E, F, Kind, Script, add, get};
 use crate::model::clock::{SECOND, Time};

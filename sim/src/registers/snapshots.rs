@@ -1,13 +1,13 @@
 //! Large pages, group versions, deleted items, and transactions with ranges or bounds.
 
-use coterie::protocol::defect::SeededDefect;
-use coterie::protocol::model::register::{
+use coterie_protocol::allowance::Allowance;
+use coterie_protocol::defect::SeededDefect;
+use coterie_protocol::model::Direction;
+use coterie_protocol::model::register::{
     Form, Operation, Query, QueryPage, RangeAction, RangeStep, Ranges, RegisterError, Request,
     SortRange, StepResults, Transaction, Write,
 };
-use coterie::protocol::model::scan::Direction;
-use coterie::protocol::step::Tuning;
-use coterie::protocol::wire::allowance::Allowance;
+use coterie_protocol::step::Tuning;
 
 use super::group::{everything, store};
 use super::script::{A, B, C, Script};

@@ -1,4 +1,4 @@
-use coterie::protocol::defect::SeededDefect;
+use coterie_protocol::defect::SeededDefect;
 
 use crate::Preset;
 use crate::batch::assert_hold;

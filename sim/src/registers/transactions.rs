@@ -4,11 +4,11 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use coterie::protocol::model::register::{
+use coterie_protocol::model::Direction;
+use coterie_protocol::model::register::{
     Operation, Query, QueryPage, Refusal, RegisterError, Request, Status, Transaction, Write,
 };
-use coterie::protocol::model::scan::Direction;
-use coterie::protocol::step::Tuning;
+use coterie_protocol::step::Tuning;
 
 use super::group::{everything, store};
 use super::script::{A, B, C, D, E, F, Kind, Script, add, get, set};

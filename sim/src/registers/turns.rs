@@ -1,10 +1,9 @@
 //! One schedule for each seeded defect of transactions. It must pass without the defect, and be caught with it.
 
-use coterie::protocol::defect::SeededDefect;
-use coterie::protocol::model::expiry::TOLERANCE_MS;
-use coterie::protocol::model::register::{RegisterError, RegisterKey};
-use coterie::protocol::model::scan::Direction;
-use coterie::protocol::step::Tuning;
+use coterie_protocol::defect::SeededDefect;
+use coterie_protocol::model::register::{RegisterError, RegisterKey};
+use coterie_protocol::model::{Direction, TOLERANCE_MS};
+use coterie_protocol::step::Tuning;
 
 use super::group::{everything, store};
 use super::script::{A, B, C, Kind, Script, add, get, set};

@@ -1,6 +1,6 @@
 //! The versions that a reader of several slots compares, for registers without a record.
 
-use coterie::protocol::step::Tuning;
+use coterie_protocol::step::Tuning;
 
 use super::script::{A, B, C, Script, add, delete};
 use crate::model::clock::SECOND;

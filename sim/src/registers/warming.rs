@@ -1,7 +1,7 @@
 //! Terms and sessions over distant links.
 
-use coterie::protocol::step::Tuning;
-use coterie::protocol::wire::message::PeerMessage;
+use coterie_protocol::step::Tuning;
+use coterie_protocol::wire::PeerMessage;
 
 use super::script::{A, B, C, Script, add, get};
 use crate::world::state::Tap;

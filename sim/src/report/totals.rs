@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use coterie::protocol::wire::feature::FeatureLevel;
 use coterie_base::SmallMap;
+use coterie_protocol::wire::FeatureLevel;
 use serde::Serialize;
 
 use crate::workload::sequential::Judged;

@@ -1,8 +1,8 @@
 //! Which world a seed makes, and what it is about.
 
-use coterie::protocol::defect::SeededDefect;
-use coterie::protocol::step::Tuning;
-use coterie::protocol::wire::feature::FeatureLevel;
+use coterie_protocol::defect::SeededDefect;
+use coterie_protocol::step::Tuning;
+use coterie_protocol::wire::FeatureLevel;
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
 

@@ -4,12 +4,11 @@
 //! join, and every ring change must end. No disk grows before that, except where the manual says that
 //! nothing else helps.
 
-use coterie::protocol::control::{Activity, HealingState};
-use coterie::protocol::model::op::Op;
-use coterie::protocol::model::quorum::{Consistency, majority};
-use coterie::protocol::ring::capacity::{DiskUse, low_receivers, sends_to_all};
-use coterie::protocol::ring::placement::{Change, LIVE_MAX, Member};
 use coterie_base::{Key, NodeName, SmallMap};
+use coterie_protocol::control::{Activity, HealingState};
+use coterie_protocol::model::{Consistency, Op, majority};
+use coterie_protocol::ring::capacity::{DiskUse, low_receivers, sends_to_all};
+use coterie_protocol::ring::{Change, LIVE_MAX, Member};
 use rand::RngExt;
 
 use super::runner::Runner;

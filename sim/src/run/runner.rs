@@ -10,9 +10,8 @@
 //! All times below are the nodes' own; in most worlds they live at twenty times the world's
 //! pace, so that a run of six hundred of their seconds takes thirty of the world's.
 
-use coterie::protocol::model::op::{Action, Op};
-use coterie::protocol::model::quorum::Consistency;
 use coterie_base::{Key, SmallMap, SmallSet};
+use coterie_protocol::model::{Action, Consistency, Op};
 use rand::seq::SliceRandom;
 
 use super::draw::{Preset, ROUND, RunConfig};
@@ -404,7 +403,7 @@ impl Runner {
 
     fn violate_hints(&mut self, when: &str) {
         let each = self.world.nodes.iter().map(|node| {
-            let disk = node.disk.len(coterie::protocol::step::Space::Hints);
+            let disk = node.disk.len(coterie_protocol::step::Space::Hints);
             format!("{} {disk} (worker: {})", node.name, node.stats().hints_held)
         });
         let each = each.collect::<Vec<_>>().join(", ");

@@ -2,7 +2,7 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use coterie::protocol::model::register::RegisterError;
+use coterie_protocol::model::register::RegisterError;
 
 use super::draw::{Preset, RunConfig};
 use crate::model::history::End;

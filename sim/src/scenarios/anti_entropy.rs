@@ -4,10 +4,9 @@ use std::assert_matches;
 use std::cell::Cell;
 use std::rc::Rc;
 
-use coterie::protocol::model::op::{Outcome, Put};
-use coterie::protocol::model::quorum::Consistency;
-use coterie::protocol::step::Tuning;
-use coterie::protocol::wire::message::{PeerMessage, SyncAsk};
+use coterie_protocol::model::{Consistency, Outcome, Put};
+use coterie_protocol::step::Tuning;
+use coterie_protocol::wire::{PeerMessage, SyncAsk};
 
 use super::support::{values, write};
 use crate::{Scenario, Tap};

@@ -3,14 +3,12 @@
 
 use std::assert_matches;
 
-use coterie::protocol::model::op::{Op, Outcome, Put, Reason};
-use coterie::protocol::model::quorum::Consistency;
-use coterie::protocol::model::record::Seen;
-use coterie::protocol::model::register::{
+use coterie_base::RequestId;
+use coterie_protocol::model::register::{
     Condition, Operation, RegisterKey, Request, Status, Write,
 };
-use coterie::protocol::step::Tuning;
-use coterie_base::RequestId;
+use coterie_protocol::model::{Consistency, Op, Outcome, Put, Reason, Seen};
+use coterie_protocol::step::Tuning;
 
 use super::support::{key, write};
 use crate::Scenario;

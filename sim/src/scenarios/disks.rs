@@ -2,9 +2,8 @@
 
 use std::assert_matches;
 
-use coterie::protocol::model::op::{Op, Outcome};
-use coterie::protocol::model::quorum::Consistency;
-use coterie::protocol::wire::message::{PeerMessage, WriteAnswer};
+use coterie_protocol::model::{Consistency, Op, Outcome};
+use coterie_protocol::wire::{PeerMessage, WriteAnswer};
 
 use super::support::{set, values};
 use crate::{Scenario, Tap};

@@ -1,9 +1,7 @@
 //! Expired values lose their bytes while GC waits for a member. All settings are the defaults.
 
-use coterie::protocol::model::op::{Outcome, Put, Reason};
-use coterie::protocol::model::quorum::Consistency;
-use coterie::protocol::model::record::Record;
 use coterie_base::{Dot, RequestId};
+use coterie_protocol::model::{Consistency, Outcome, Put, Reason, Record};
 
 use super::support::{values, write};
 use crate::Scenario;

@@ -1,7 +1,7 @@
 //! Ring changes that involve full disks.
 
-use coterie::protocol::model::quorum::Consistency;
-use coterie::protocol::ring::placement::Change;
+use coterie_protocol::model::Consistency;
+use coterie_protocol::ring::Change;
 
 use crate::Scenario;
 use crate::model::lifecycle::Lifecycle;

@@ -4,13 +4,11 @@ use std::assert_matches;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
-use coterie::protocol::defect::SeededDefect;
-use coterie::protocol::model::op::{Op, Outcome, Put};
-use coterie::protocol::model::quorum::Consistency;
-use coterie::protocol::model::record::Sibling;
-use coterie::protocol::step::Tuning;
-use coterie::protocol::wire::message::{PeerMessage, RoundMessage, WriteRequest};
 use coterie_base::Key;
+use coterie_protocol::defect::SeededDefect;
+use coterie_protocol::model::{Consistency, Op, Outcome, Put, Sibling};
+use coterie_protocol::step::Tuning;
+use coterie_protocol::wire::{PeerMessage, RoundMessage, WriteRequest};
 
 use super::support::write;
 use crate::{Check, Scenario, Tap};

@@ -1,7 +1,7 @@
 //! Keys that keep changing do not hold back the tombstone GC of their partition.
 
-use coterie::protocol::step::Tuning;
-use coterie::protocol::wire::message::{PeerMessage, RoundMessage};
+use coterie_protocol::step::Tuning;
+use coterie_protocol::wire::{PeerMessage, RoundMessage};
 
 use crate::model::trace::TraceMode;
 use crate::world::state::WorldConfig;

@@ -1,8 +1,7 @@
 //! The bound on hints, and reading from them, as stories. A test's name is its rule.
 
-use coterie::protocol::model::op::{Outcome, Reason};
-use coterie::protocol::model::quorum::Consistency;
-use coterie::protocol::step::Tuning;
+use coterie_protocol::model::{Consistency, Outcome, Reason};
+use coterie_protocol::step::Tuning;
 
 use super::support::{cluster_with_key, set, sloppy_cluster_with_key};
 use crate::Scenario;

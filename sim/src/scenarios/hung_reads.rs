@@ -2,9 +2,8 @@
 
 use std::assert_matches;
 
-use coterie::protocol::model::op::{Op, Outcome, Put};
-use coterie::protocol::model::quorum::Consistency;
-use coterie::protocol::step::Tuning;
+use coterie_protocol::model::{Consistency, Op, Outcome, Put};
+use coterie_protocol::step::Tuning;
 
 use super::support::{key, set, write};
 use crate::Scenario;

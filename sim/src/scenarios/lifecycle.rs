@@ -1,8 +1,8 @@
 //! Dead members, and a long membership log.
 
-use coterie::protocol::control::{Control, PolicyChange};
-use coterie::protocol::defect::SeededDefect;
-use coterie::protocol::model::quorum::Consistency;
+use coterie_protocol::control::{Control, PolicyChange};
+use coterie_protocol::defect::SeededDefect;
+use coterie_protocol::model::Consistency;
 
 use crate::defects::assert_caught;
 use crate::faults::inject::Fault;

@@ -2,11 +2,10 @@
 
 use std::assert_matches;
 
-use coterie::protocol::model::op::{Outcome, Put};
-use coterie::protocol::model::quorum::Consistency;
-use coterie::protocol::step::Tuning;
-use coterie::protocol::wire::message::PeerMessage;
 use coterie_base::{ColdSort as _, RequestId};
+use coterie_protocol::model::{Consistency, Outcome, Put};
+use coterie_protocol::step::Tuning;
+use coterie_protocol::wire::PeerMessage;
 
 use super::support::{cluster_with_key, set, sloppy_cluster_with_key, write};
 use crate::{Scenario, Tap};

@@ -1,10 +1,9 @@
 //! A replica that lacks a write for which no hint waits is not reported as in sync, and gets it promptly.
 //! Periodic anti-entropy is too rare to help.
 
-use coterie::protocol::model::op::Op;
-use coterie::protocol::model::quorum::Consistency;
-use coterie::protocol::step::Tuning;
-use coterie::protocol::wire::message::PeerMessage;
+use coterie_protocol::model::{Consistency, Op};
+use coterie_protocol::step::Tuning;
+use coterie_protocol::wire::PeerMessage;
 
 use super::support::key;
 use crate::model::clock::SECOND;

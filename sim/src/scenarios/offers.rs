@@ -3,13 +3,11 @@
 use std::assert_matches;
 use std::panic::catch_unwind;
 
-use coterie::protocol::defect::SeededDefect;
-use coterie::protocol::model::op::{Op, Outcome, Put};
-use coterie::protocol::model::quorum::Consistency;
-use coterie::protocol::model::record::Seen;
-use coterie::protocol::step::Tuning;
-use coterie::protocol::wire::message::{OfferAnswer, PeerMessage, ReadRequest};
 use coterie_base::{Dot, RequestId};
+use coterie_protocol::defect::SeededDefect;
+use coterie_protocol::model::{Consistency, Op, Outcome, Put, Seen};
+use coterie_protocol::step::Tuning;
+use coterie_protocol::wire::{OfferAnswer, PeerMessage, ReadRequest};
 
 use super::support::{values, write};
 use crate::batch::assert_hold;

@@ -4,13 +4,13 @@
 use std::assert_matches;
 
 use bytes::Bytes;
-use coterie::protocol::control::Consent;
-use coterie::protocol::model::quorum::Consistency;
-use coterie::protocol::model::register::{Operation, RegisterKey, Request, Write};
-use coterie::protocol::step::{Change, Space, Tuning};
-use coterie::protocol::wire::message::PeerMessage;
-use coterie::protocol::worker::QUARANTINE_PREFIX;
 use coterie_base::{Partition, SmallSet};
+use coterie_protocol::control::Consent;
+use coterie_protocol::model::Consistency;
+use coterie_protocol::model::register::{Operation, RegisterKey, Request, Write};
+use coterie_protocol::step::{Change, Space, Tuning};
+use coterie_protocol::wire::PeerMessage;
+use coterie_protocol::worker::QUARANTINE_PREFIX;
 
 use super::support::key;
 use crate::model::clock::SECOND;

@@ -2,10 +2,9 @@
 
 use std::assert_matches;
 
-use coterie::protocol::model::op::{Op, Outcome};
-use coterie::protocol::model::quorum::Consistency;
-use coterie::protocol::step::Tuning;
-use coterie::protocol::wire::message::PeerMessage;
+use coterie_protocol::model::{Consistency, Op, Outcome};
+use coterie_protocol::step::Tuning;
+use coterie_protocol::wire::PeerMessage;
 
 use super::support::{key, set, values};
 use crate::{Begun, Scenario, Tap};

@@ -1,9 +1,9 @@
 //! What happens to the data when several disks are emptied or rolled back.
 
-use coterie::protocol::control::Consent;
-use coterie::protocol::model::quorum::Consistency;
-use coterie::protocol::step::Tuning;
-use coterie::protocol::wire::message::PeerMessage;
+use coterie_protocol::control::Consent;
+use coterie_protocol::model::Consistency;
+use coterie_protocol::step::Tuning;
+use coterie_protocol::wire::PeerMessage;
 
 use crate::{Scenario, Tap};
 

@@ -4,12 +4,10 @@ use std::assert_matches;
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use coterie::protocol::model::op::{Op, Outcome, Put};
-use coterie::protocol::model::quorum::Consistency;
-use coterie::protocol::model::record::Seen;
-use coterie::protocol::step::Tuning;
-use coterie::protocol::wire::message::{PeerMessage, RegisterMessage, WriteAnswer};
 use coterie_base::{ColdSort as _, RequestId};
+use coterie_protocol::model::{Consistency, Op, Outcome, Put, Seen};
+use coterie_protocol::step::Tuning;
+use coterie_protocol::wire::{PeerMessage, RegisterMessage, WriteAnswer};
 
 use super::support::{cluster_with_key, key, set, sloppy_cluster_with_key, values, write};
 use crate::{DRAIN, Scenario, Tap};

@@ -5,13 +5,13 @@ use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use coterie::protocol::defect::SeededDefect;
-use coterie::protocol::model::quorum::Consistency;
-use coterie::protocol::model::register::{Operation, RegisterKey, Request, Write};
-use coterie::protocol::ring::placement::{Change, Placement, View};
-use coterie::protocol::step::Tuning;
-use coterie::protocol::wire::message::PeerMessage;
 use coterie_base::SmallMap;
+use coterie_protocol::defect::SeededDefect;
+use coterie_protocol::model::Consistency;
+use coterie_protocol::model::register::{Operation, RegisterKey, Request, Write};
+use coterie_protocol::ring::{Change, Placement, View};
+use coterie_protocol::step::Tuning;
+use coterie_protocol::wire::PeerMessage;
 
 use super::support::{key, set};
 use crate::checks::shown::Premises;

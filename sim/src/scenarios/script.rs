@@ -11,13 +11,11 @@
 //! The network is calm and the disks are good unless the script says otherwise; everything that
 //! the observer checks in seeds is checked here, too. A script that fails prints its trace.
 
-use coterie::protocol::model::op::{Action, Op, Outcome, Put};
-use coterie::protocol::model::quorum::Consistency;
-use coterie::protocol::model::record::Record;
-use coterie::protocol::model::rounds::Rounds;
-use coterie::protocol::step::{Space, Tuning};
-use coterie::protocol::wire::message::PeerMessage;
 use coterie_base::{ColdSort as _, Dot, Key, NodeId};
+use coterie_protocol::model::rounds::Rounds;
+use coterie_protocol::model::{Action, Consistency, Op, Outcome, Put, Record};
+use coterie_protocol::step::{Space, Tuning};
+use coterie_protocol::wire::PeerMessage;
 use rand::seq::SliceRandom;
 
 use crate::faults::inject::Fault;
@@ -96,14 +94,14 @@ impl Scenario {
     #[cfg(test)]
     pub(crate) fn sloppy(nodes: usize, tuning: Tuning) -> Self {
         let mut world = World::new(WorldConfig { sloppy: true, ..Self::plan(nodes, tuning) });
-        world.min_zones = vec![coterie::protocol::ring::zones::MinZones::One; nodes];
+        world.min_zones = vec![coterie_protocol::ring::zones::MinZones::One; nodes];
         world.observer.needs_two_zones = false;
         Self::in_made_world(world)
     }
 
     /// Sets the `[recovery]` settings of the nodes that start from now on.
     #[cfg(test)]
-    pub(crate) fn consent(&mut self, consent: coterie::protocol::control::Consent) {
+    pub(crate) fn consent(&mut self, consent: coterie_protocol::control::Consent) {
         self.world.admin_commands.consent = consent;
     }
 
@@ -118,7 +116,7 @@ impl Scenario {
     pub(crate) fn with_defect(
         nodes: usize,
         tuning: Tuning,
-        defect: Option<coterie::protocol::defect::SeededDefect>,
+        defect: Option<coterie_protocol::defect::SeededDefect>,
     ) -> Self {
         Self::made(WorldConfig { defect, ..Self::plan(nodes, tuning) })
     }
@@ -371,8 +369,8 @@ impl Scenario {
             End::Read(read) => Outcome::Read(read.clone()),
             End::Failed(Some(failure)) => Outcome::Failed(failure.clone()),
             End::Failed(None) => {
-                let reason = coterie::protocol::model::op::Reason::CoordinatorSilent;
-                let mut failure = coterie::protocol::model::op::Failure::before(reason);
+                let reason = coterie_protocol::model::Reason::CoordinatorSilent;
+                let mut failure = coterie_protocol::model::Failure::before(reason);
                 failure.maybe_applied = true;
                 Outcome::Failed(failure)
             }

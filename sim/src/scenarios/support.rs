@@ -1,11 +1,9 @@
 //! Helpers that several scenario files share.
 
 use bytes::Bytes;
-use coterie::protocol::model::op::{Action, Op, Put};
-use coterie::protocol::model::quorum::Consistency;
-use coterie::protocol::model::record::{Record, Sibling};
-use coterie::protocol::step::Tuning;
 use coterie_base::Key;
+use coterie_protocol::model::{Action, Consistency, Op, Put, Record, Sibling};
+use coterie_protocol::step::Tuning;
 
 use crate::Scenario;
 

@@ -2,11 +2,10 @@
 
 use std::assert_matches;
 
-use coterie::protocol::model::op::{Action, Op, Outcome, Put, Receipt};
-use coterie::protocol::model::quorum::Consistency;
-use coterie::protocol::step::Tuning;
-use coterie::protocol::wire::message::{PeerMessage, RoundMessage};
 use coterie_base::RequestId;
+use coterie_protocol::model::{Action, Consistency, Op, Outcome, Put, Receipt};
+use coterie_protocol::step::Tuning;
+use coterie_protocol::wire::{PeerMessage, RoundMessage};
 
 use super::support::{cluster_with_key, sloppy_cluster_with_key, write};
 use crate::{Scenario, Tap};

@@ -1,12 +1,11 @@
 //! `replication.min_zones = 2` on six nodes. Node `i` starts in zone `i % zones`.
 
-use coterie::protocol::defect::SeededDefect;
-use coterie::protocol::model::op::Op;
-use coterie::protocol::model::quorum::Consistency;
-use coterie::protocol::model::register::{
+use coterie_protocol::defect::SeededDefect;
+use coterie_protocol::model::register::{
     Operation, Refusal, RegisterError, RegisterKey, Request, Write,
 };
-use coterie::protocol::ring::zones::{MinZones, ZoneShortage};
+use coterie_protocol::model::{Consistency, Op};
+use coterie_protocol::ring::zones::{MinZones, ZoneShortage};
 use rand::seq::SliceRandom;
 
 use super::support::set;

@@ -2,10 +2,9 @@
 
 use std::fmt;
 
-use coterie::protocol::model::op::Op;
-use coterie::protocol::model::quorum::Consistency;
-use coterie::protocol::model::register::{Operation, RegisterKey, Request, Write};
 use coterie_base::Key;
+use coterie_protocol::model::register::{Operation, RegisterKey, Request, Write};
+use coterie_protocol::model::{Consistency, Op};
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
 

@@ -1,11 +1,10 @@
 //! Seeds of the check, and the cases that it does not draw.
 
-use coterie::protocol::defect::SeededDefect;
-use coterie::protocol::model::op::{Action, Op};
-use coterie::protocol::model::quorum::Consistency;
-use coterie::protocol::model::register::{Operation, Refusal, RegisterError, RegisterKey, Request};
-use coterie::protocol::wire::message::PeerMessage;
 use coterie_base::{Key, RequestId};
+use coterie_protocol::defect::SeededDefect;
+use coterie_protocol::model::register::{Operation, Refusal, RegisterError, RegisterKey, Request};
+use coterie_protocol::model::{Action, Consistency, Op};
+use coterie_protocol::wire::PeerMessage;
 
 use super::run::Run;
 use super::{GRACE, MEASURED, NOISE};

@@ -1,9 +1,8 @@
 //! Finds out which partitions clients can use. It knows nothing of the verdict.
 
-use coterie::protocol::model::op::{Op, Reason};
-use coterie::protocol::model::quorum::Consistency;
-use coterie::protocol::model::register::{Operation, RegisterKey, Request};
 use coterie_base::{Key, SmallSet};
+use coterie_protocol::model::register::{Operation, RegisterKey, Request};
+use coterie_protocol::model::{Consistency, Op, Reason};
 
 use super::reports::Reports;
 use crate::model::clock::{SECOND, Time};

@@ -6,10 +6,10 @@
 use std::sync::Arc;
 
 use coterie::health::{Judgement, from_core, judge};
-use coterie::protocol::control::NotReady;
-use coterie::protocol::ring::placement::Placement;
-use coterie::protocol::worker::Worker;
 use coterie_proto::{ClusterView, NodeReport, ReplicaState, StatusResponse};
+use coterie_protocol::control::NotReady;
+use coterie_protocol::ring::Placement;
+use coterie_protocol::worker::Worker;
 
 use crate::world::state::World;
 

@@ -18,10 +18,8 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use coterie::protocol::model::op::{Action, Op, Put, ReadOutcome};
-use coterie::protocol::model::quorum::Consistency;
-use coterie::protocol::model::record::{FREED_BYTES_MIN, Seen};
 use coterie_base::{Key, RequestId, SmallMap, item};
+use coterie_protocol::model::{Action, Consistency, FREED_BYTES_MIN, Op, Put, ReadOutcome, Seen};
 use rand::rngs::ChaCha8Rng;
 use rand::seq::SliceRandom;
 use rand::{Rng, RngExt};

@@ -1,7 +1,7 @@
 //! Connections that send short pipelines over a few shared keys, in bursts, and MGETs of those keys.
 
-use coterie::protocol::defect::SeededDefect;
-use coterie::protocol::model::register::RegisterKey;
+use coterie_protocol::defect::SeededDefect;
+use coterie_protocol::model::register::RegisterKey;
 use rand::rngs::ChaCha8Rng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use rand::{RngExt, SeedableRng};

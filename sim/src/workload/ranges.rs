@@ -7,13 +7,11 @@
 use std::ops::{Bound, Range};
 
 use bytes::Bytes;
-use coterie::protocol::defect::SeededDefect;
-use coterie::protocol::model::op::{Action, Op, Outcome, Put};
-use coterie::protocol::model::query::Query;
-use coterie::protocol::model::quorum::Consistency;
-use coterie::protocol::model::range_delete;
-use coterie::protocol::model::scan::Direction;
 use coterie_base::{Key, Partition, RequestId, item};
+use coterie_protocol::defect::SeededDefect;
+use coterie_protocol::model::{
+    Action, Consistency, Direction, Op, Outcome, Put, Query, range_delete,
+};
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
 

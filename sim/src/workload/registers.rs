@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use coterie::protocol::model::register::{Condition, Operation, RegisterKey, Request, Write};
-use coterie::protocol::wire::allowance::Allowance;
 use coterie_base::InsertAll as _;
+use coterie_protocol::allowance::Allowance;
+use coterie_protocol::model::register::{Condition, Operation, RegisterKey, Request, Write};
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
 

@@ -8,10 +8,8 @@
 use std::fmt;
 
 use bytes::Bytes;
-use coterie::protocol::model::op::{Action, Op, Put};
-use coterie::protocol::model::quorum::Consistency;
-use coterie::protocol::model::record::{FREED_BYTES_MIN, REPLACES_MAX};
 use coterie_base::{Key, RequestId, SmallMap, SmallSet};
+use coterie_protocol::model::{Action, Consistency, FREED_BYTES_MIN, Op, Put, REPLACES_MAX};
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
 

@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use coterie::protocol::model::register::{
+use coterie_base::{InsertAll as _, SmallMap};
+use coterie_protocol::allowance::Allowance;
+use coterie_protocol::model::Direction;
+use coterie_protocol::model::register::{
     Condition, Form, Hold, Operation, Query, QueryPage, RangeAction, RangeStep, Ranges,
     RegisterKey, Request, SortRange, StepResults, Transaction, TransactionBody, TransactionStep,
     Write, digest,
 };
-use coterie::protocol::model::scan::Direction;
-use coterie::protocol::wire::allowance::Allowance;
-use coterie_base::{InsertAll as _, SmallMap};
 use rand::rngs::ChaCha8Rng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use rand::{RngExt, SeedableRng};

@@ -1,11 +1,9 @@
 //! Clients that write each value once with a TTL, in both key spaces, and read it around its expiry.
 
 use bytes::Bytes;
-use coterie::protocol::model::op::{Action, Op, Put};
-use coterie::protocol::model::quorum::Consistency;
-use coterie::protocol::model::record::{FREED_BYTES_MIN, Seen};
-use coterie::protocol::model::register::{Operation, RegisterKey, Request, Write};
 use coterie_base::{Key, RequestId};
+use coterie_protocol::model::register::{Operation, RegisterKey, Request, Write};
+use coterie_protocol::model::{Action, Consistency, FREED_BYTES_MIN, Op, Put, Seen};
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
 

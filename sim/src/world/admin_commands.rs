@@ -4,10 +4,9 @@
 //! gives admin commands to whichever member it meets, now and then two to two members at once, and starts again
 //! who has left. What is live follows from the views that the cores give their workers.
 
-use coterie::protocol::control::{AdminCommand, AdminCommandId, ControlInput, Refusal};
-use coterie::protocol::ring::placement::Change;
-use coterie::protocol::ring::progress::{RingProgress, Waiting};
-use coterie::protocol::step::Space;
+use coterie_protocol::control::{AdminCommand, AdminCommandId, ControlInput, Refusal};
+use coterie_protocol::ring::{Change, RingProgress, Waiting};
+use coterie_protocol::step::Space;
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 

@@ -9,14 +9,14 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use coterie::protocol::control::{
+use coterie_base::{Boot, Generation, NodeId, SmallMap, Stamp};
+use coterie_protocol::control::{
     Control, ControlConfig, ControlEffect, ControlInput, Identity, Traces,
 };
-use coterie::protocol::ring::placement::View;
-use coterie::protocol::step::{Conditions, Reach, Space};
-use coterie::protocol::wire::feature::FeatureLevel;
-use coterie::protocol::worker::WorkerInput;
-use coterie_base::{Boot, Generation, NodeId, SmallMap, Stamp};
+use coterie_protocol::ring::View;
+use coterie_protocol::step::{Conditions, Reach, Space};
+use coterie_protocol::wire::FeatureLevel;
+use coterie_protocol::worker::WorkerInput;
 use rand::RngExt;
 
 use super::state::World;

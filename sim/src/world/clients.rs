@@ -7,13 +7,12 @@
 //! Each attempt of a write has a deadline on its node's clock. After an attempt that may have been applied, the
 //! client reports success only once that deadline has passed.
 
-use coterie::protocol::model::deadline::{Clocks, NodeTime};
-use coterie::protocol::model::op::{Action, Failure, Op, Outcome, Put, Reason};
-use coterie::protocol::step::Ticket;
-use coterie::protocol::wire::allowance::Allowance;
-use coterie::protocol::wire::feature::FeatureLevel;
-use coterie::protocol::worker::WorkerInput;
 use coterie_base::clock_rate::least_elapsed;
+use coterie_protocol::allowance::Allowance;
+use coterie_protocol::model::{Action, Clocks, Failure, NodeTime, Op, Outcome, Put, Reason};
+use coterie_protocol::step::Ticket;
+use coterie_protocol::wire::FeatureLevel;
+use coterie_protocol::worker::WorkerInput;
 
 use super::state::{Notice, World};
 use crate::model::clock::Time;

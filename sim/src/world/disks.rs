@@ -4,10 +4,10 @@
 //! next process has a new node ID in the same place; see the control core's admissions.
 
 use bytes::Bytes;
-use coterie::protocol::control::{goes_on_as, was_removed};
-use coterie::protocol::step::Space;
-use coterie::protocol::stored::lost::{LOST_PREFIX, LOST_REGISTERS_PREFIX, LossMarker};
 use coterie_base::{NodeId, Partition, SmallSet};
+use coterie_protocol::control::{goes_on_as, was_removed};
+use coterie_protocol::step::Space;
+use coterie_protocol::stored::lost::{LOST_PREFIX, LOST_REGISTERS_PREFIX, LossMarker};
 use rand::RngExt;
 
 use super::state::World;

@@ -4,15 +4,14 @@
 //! reads the group again, one record at a time. Those pages join the history together, as of the snapshot's opening.
 
 use bytes::Bytes;
-use coterie::protocol::defect::SeededDefect;
-use coterie::protocol::model::record::Record;
-use coterie::protocol::model::register::{
+use coterie_base::Key;
+use coterie_protocol::defect::SeededDefect;
+use coterie_protocol::model::register::{
     Form, Hold, JournalMark, KeptPage, Operation, Query, RegisterKey, RegisterState, Request,
     Rewound, SortRange, is_one_instant,
 };
-use coterie::protocol::model::scan::{Agreement, Direction, ScanFilter, just_after};
-use coterie::protocol::step::MergedPage;
-use coterie_base::Key;
+use coterie_protocol::model::{Agreement, Direction, Record, ScanFilter, just_after};
+use coterie_protocol::step::MergedPage;
 use rand::RngExt as _;
 
 use super::queries::page_request;

@@ -2,11 +2,10 @@
 //! writes of a quarantined disk.
 
 use bytes::Bytes;
-use coterie::protocol::control::{Control, Departure, NodeReport, goes_on_as};
-use coterie::protocol::ring::placement::Member;
-use coterie::protocol::step::{Space, Ticket};
-use coterie::protocol::stored::late::{LateOutcome, Selection};
-use coterie::protocol::worker::WorkerInput;
+use coterie_protocol::control::{Control, Departure, NodeReport, goes_on_as};
+use coterie_protocol::ring::Member;
+use coterie_protocol::step::{Space, Ticket};
+use coterie_protocol::worker::{LateOutcome, Selection, WorkerInput};
 
 use super::state::World;
 use crate::model::clock::SECOND;

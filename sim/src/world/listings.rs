@@ -3,11 +3,9 @@
 //! Each page is judged when it leaves its node (**S**). Its names are in order and within the range. In the partitions
 //! that it covers, it has every key that a scan would have to show, unless a delete or a TTL may have removed it.
 
-use coterie::protocol::model::names::Listing;
-use coterie::protocol::model::op::{Action, Put};
-use coterie::protocol::model::scan::{Direction, RangeScan};
-use coterie::protocol::step::{MergedPage, Ticket};
 use coterie_base::Key;
+use coterie_protocol::model::{Action, Direction, Listing, Put, RangeScan};
+use coterie_protocol::step::{MergedPage, Ticket};
 use rand::RngExt;
 
 use super::state::World;

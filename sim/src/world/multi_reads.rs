@@ -1,8 +1,8 @@
 //! Runs an MGET over several slots, as the Redis port does. It counts as a pipeline of Gets.
 
-use coterie::protocol::model::register::multi_read::{self, Action, MultiRead, Sighting};
-use coterie::protocol::model::register::{
-    Operation, Place, Refusal, RegisterError, RegisterKey, Request,
+use coterie_protocol::model::register::multi_read::{Action, MultiRead, Sighting};
+use coterie_protocol::model::register::{
+    Operation, Place, Refusal, RegisterError, RegisterKey, Request, multi_read,
 };
 
 use super::state::World;

@@ -1,16 +1,16 @@
 //! Runs pipelines in rounds with reservations, as the Redis port does by default. Each is a new connection.
 
-use coterie::protocol::model::register::window::{
+use coterie_base::SmallMap;
+use coterie_protocol::allowance::Allowance;
+use coterie_protocol::model::register::window::{
     Assignment, Fate, PipelineWindow, Step, repeat_from,
 };
-use coterie::protocol::model::register::{
+use coterie_protocol::model::register::{
     Access, Claim, Operation, Place, Refusal, RegisterError, RegisterKey, Request, Reservation,
     Status, Transaction, TransactionBody,
 };
-use coterie::protocol::step::Ticket;
-use coterie::protocol::wire::allowance::Allowance;
-use coterie::protocol::worker::{Publication, WorkerInput};
-use coterie_base::SmallMap;
+use coterie_protocol::step::Ticket;
+use coterie_protocol::worker::{Publication, WorkerInput};
 
 use super::registers::WAY;
 use super::state::World;

@@ -7,15 +7,15 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use coterie::protocol::control::ControlInput;
-use coterie::protocol::model::record::Outline;
-use coterie::protocol::ring::progress::Progresses;
-use coterie::protocol::step::{Change, CommitId, Page, ReadFailed, Space, Token};
-use coterie::protocol::wire::message::{Body, Header, Packet};
-use coterie::protocol::worker::{
+use coterie_base::{Boot, NodeId, Stamp, TraceContext};
+use coterie_protocol::control::ControlInput;
+use coterie_protocol::model::Outline;
+use coterie_protocol::ring::Progresses;
+use coterie_protocol::step::{Change, CommitId, Page, ReadFailed, Space, Token};
+use coterie_protocol::wire::{Body, Header, Packet};
+use coterie_protocol::worker::{
     Sender, Worker, WorkerEffect, WorkerEvent, WorkerInput, WorkerOptions,
 };
-use coterie_base::{Boot, NodeId, Stamp, TraceContext};
 use rand::RngExt;
 
 use super::state::World;

@@ -10,11 +10,9 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use bytes::Bytes;
-use coterie::protocol::model::query::Query;
-use coterie::protocol::model::quorum::Consistency;
-use coterie::protocol::model::scan::{Direction, ScanFilter, just_after};
-use coterie::protocol::step::MergedPage;
 use coterie_base::{Key, Partition, item};
+use coterie_protocol::model::{Consistency, Direction, Query, ScanFilter, just_after};
+use coterie_protocol::step::MergedPage;
 use rand::RngExt;
 use rand::seq::IteratorRandom;
 

@@ -4,11 +4,11 @@
 use std::collections::VecDeque;
 use std::mem::take;
 
-use coterie::protocol::model::register::{
+use coterie_protocol::model::register::{
     Effort, Job, Refusal, RegisterError, RegisterResult, Request,
 };
-use coterie::protocol::step::Ticket;
-use coterie::protocol::worker::{JobId, RegisterStats, WorkerInput};
+use coterie_protocol::step::Ticket;
+use coterie_protocol::worker::{JobId, RegisterStats, WorkerInput};
 use rand::RngExt;
 
 use super::state::{Notice, World};

@@ -9,12 +9,12 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use coterie::protocol::model::record::Sealed;
-use coterie::protocol::model::register::RegisterKey;
-use coterie::protocol::model::tree::Tree;
-use coterie::protocol::step::Space;
-use coterie::protocol::stored::meta::partition_of;
 use coterie_base::{Key, Partition};
+use coterie_protocol::model::Sealed;
+use coterie_protocol::model::register::RegisterKey;
+use coterie_protocol::model::tree::Tree;
+use coterie_protocol::step::Space;
+use coterie_protocol::stored::partition_of;
 
 use super::state::World;
 use crate::model::describe;

@@ -9,7 +9,7 @@
 //! read returns may be newer than all that was reported. Reports come in order, one group at a time.
 
 use bytes::Bytes;
-use coterie::protocol::step::Space;
+use coterie_protocol::step::Space;
 
 use super::state::World;
 use crate::model::describe;

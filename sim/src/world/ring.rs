@@ -11,11 +11,9 @@
 
 use std::sync::Arc;
 
-use coterie::protocol::ring::placement::{LIVE_MAX, Placement, View};
-use coterie::protocol::ring::progress::RingProgress;
-use coterie::protocol::wire::feature::FeatureLevel;
-use coterie::protocol::wire::message::PlacementTag;
 use coterie_base::{Boot, InsertAll as _};
+use coterie_protocol::ring::{LIVE_MAX, Placement, RingProgress, View};
+use coterie_protocol::wire::{FeatureLevel, PlacementTag};
 use rand::RngExt;
 
 use super::state::World;

@@ -13,16 +13,14 @@
 //! a prefix probe calls empty.
 
 use bytes::Bytes;
-use coterie::protocol::model::names::NameQuery;
-use coterie::protocol::model::op::{Action, Failure, Put};
-use coterie::protocol::model::query::RangeQuery;
-use coterie::protocol::model::quorum::Consistency;
-use coterie::protocol::model::record::{Record, Sibling};
-use coterie::protocol::model::scan::{Agreement, ProbeQuery, RangeScan, ScanFilter, ScanQuery};
-use coterie::protocol::step::{MergedPage, Ticket};
-use coterie::protocol::wire::allowance::Allowance;
-use coterie::protocol::worker::WorkerInput;
 use coterie_base::{Key, Partition, item};
+use coterie_protocol::allowance::Allowance;
+use coterie_protocol::model::{
+    Action, Agreement, Consistency, Failure, NameQuery, ProbeQuery, Put, RangeQuery, RangeScan,
+    Record, ScanFilter, ScanQuery, Sibling,
+};
+use coterie_protocol::step::{MergedPage, Ticket};
+use coterie_protocol::worker::WorkerInput;
 use rand::RngExt;
 
 use super::state::World;

@@ -18,15 +18,14 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use coterie::protocol::control::{Consent, ControlEffect, Refusal};
-use coterie::protocol::defect::SeededDefect;
-use coterie::protocol::ring::placement::{Member as Named, Placement};
-use coterie::protocol::ring::zones::{MinZones, ZoneShortage};
-use coterie::protocol::step::Tuning;
-use coterie::protocol::wire::feature::FeatureLevel;
-use coterie::protocol::wire::message::{Body, Packet, PeerMessage, PlacementTag};
-use coterie::protocol::worker::WorkerEffect;
 use coterie_base::{NodeId, NodeName, SmallMap, SmallSet};
+use coterie_protocol::control::{Consent, ControlEffect, Refusal};
+use coterie_protocol::defect::SeededDefect;
+use coterie_protocol::ring::zones::{MinZones, ZoneShortage};
+use coterie_protocol::ring::{Member as Named, Placement};
+use coterie_protocol::step::Tuning;
+use coterie_protocol::wire::{Body, FeatureLevel, Packet, PeerMessage, PlacementTag};
+use coterie_protocol::worker::WorkerEffect;
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
 

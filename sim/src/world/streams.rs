@@ -14,11 +14,11 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 
 use bytes::Bytes;
-use coterie::protocol::control::{ConnId, ControlInput};
-use coterie::protocol::step::BUSY_REPORT_MICROS;
-use coterie::protocol::wire::message::{Body, Header, Packet};
-use coterie::protocol::worker::WorkerInput;
 use coterie_base::{CommitNumber, NodeId};
+use coterie_protocol::control::{ConnId, ControlInput};
+use coterie_protocol::step::BUSY_REPORT_MICROS;
+use coterie_protocol::wire::{Body, Header, Packet};
+use coterie_protocol::worker::WorkerInput;
 use rand::RngExt;
 
 use super::state::{End, Stream, World};

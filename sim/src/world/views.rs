@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use coterie::protocol::ring::placement::{Placement, View};
 use coterie_base::SmallSet;
+use coterie_protocol::ring::{Placement, View};
 
 use super::state::{Far, Furthest, World};
 use crate::model::tally::FaultKind;

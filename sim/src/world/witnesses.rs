@@ -2,8 +2,8 @@
 //!
 //! The world decides that from what each node has heard, not from the witnesses that the core stores.
 
-use coterie::protocol::control::ControlInput;
 use coterie_base::{CommitNumber, NodeId, NodeName};
+use coterie_protocol::control::ControlInput;
 
 use super::state::World;
 use crate::model::clock::{SECOND, Time};

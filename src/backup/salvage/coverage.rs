@@ -7,8 +7,7 @@
 //! and losing the copy's writes, and the copy is left out only if better ones cover for it.
 
 use coterie_base::{NodeName, RoundNumber, SmallSet};
-
-use crate::protocol::model::quorum::majority;
+use coterie_protocol::model::majority;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Coverage {

@@ -5,6 +5,9 @@ use std::path::PathBuf;
 
 use coterie_base::text::count;
 use coterie_base::{NodeName, Partition, RoundNumber, SmallSet, Stamp, Wall};
+use coterie_protocol::control::StoredCluster;
+use coterie_protocol::model::register::{Ballot, Journal};
+use coterie_protocol::model::rounds::RoundVerdict;
 use serde::Serialize;
 
 use super::coverage::{Coverage, Facts, Use, judge};
@@ -15,9 +18,6 @@ use super::source::{Kind, PartitionState, Source};
 use crate::backup::entry::BackupEntry;
 use crate::backup::manifest::{self, Incomplete, Method, ranges};
 use crate::backup::writer::Writer;
-use crate::protocol::control::StoredCluster;
-use crate::protocol::model::register::{Ballot, Journal};
-use crate::protocol::model::rounds::RoundVerdict;
 use crate::store::offline::OfflineStore;
 
 /// The surviving directories of one cluster.

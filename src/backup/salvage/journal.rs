@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::iter::Peekable;
 
 use coterie_base::{InsertAll as _, Key, register_item};
+use coterie_protocol::model::Record;
+use coterie_protocol::model::register::{Journal, RegisterState};
 
 use crate::client::registers::GroupReport;
-use crate::protocol::model::record::Record;
-use crate::protocol::model::register::{Journal, RegisterState};
 
 /// The records of a partition as a replay of its journal would leave them, in key order.
 pub(super) struct Replay<I: Iterator> {

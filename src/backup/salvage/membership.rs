@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use anyhow::bail;
 use coterie_base::{NodeName, Partition};
+use coterie_protocol::control::StoredCluster;
+use coterie_protocol::ring::Placement;
 
 use super::source::Source;
-use crate::protocol::control::StoredCluster;
-use crate::protocol::ring::placement::Placement;
 
 pub(super) struct Membership {
     /// The description with the longest membership log. `None` if no directory has one.

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use coterie_base::{Key, Partition};
+use coterie_protocol::model::rounds::{Ghosts, PastCut};
+use coterie_protocol::model::{Record, Sealed};
 
 use super::source::Records;
-use crate::protocol::model::record::{Record, Sealed};
-use crate::protocol::model::rounds::{Ghosts, PastCut};
 
 /// The merged records of a partition, in key order.
 pub(super) struct Merge<'a> {

@@ -2,14 +2,14 @@
 
 use bytes::Bytes;
 use coterie_base::{Key, Partition, SmallSet, Stamp};
+use coterie_protocol::control::{META_PREFIX, StoredCluster};
+use coterie_protocol::model::Sealed;
+use coterie_protocol::model::register::{Ballot, Journal, RegisterKey, belongs_to};
+use coterie_protocol::model::rounds::{PastCut, Rounds};
+use coterie_protocol::stored::lost::{LossMarker, lost_marker};
+use coterie_protocol::stored::partition_key;
+use coterie_protocol::worker::{CUTS_PREFIX, LOST_RECORD_PREFIX, QUARANTINE_PREFIX, ROUNDS_PREFIX};
 
-use crate::protocol::control::{META_PREFIX, StoredCluster};
-use crate::protocol::model::record::Sealed;
-use crate::protocol::model::register::{Ballot, Journal, RegisterKey, belongs_to};
-use crate::protocol::model::rounds::{PastCut, Rounds};
-use crate::protocol::stored::lost::{LossMarker, lost_marker};
-use crate::protocol::stored::meta::partition_key;
-use crate::protocol::worker::{CUTS_PREFIX, LOST_RECORD_PREFIX, QUARANTINE_PREFIX, ROUNDS_PREFIX};
 use crate::store::Space;
 use crate::store::offline::{Entries, OfflineStore};
 

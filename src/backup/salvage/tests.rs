@@ -9,18 +9,18 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use coterie_base::{Actor, Dot, Key, NodeName, Partition, RoundNumber, Stamp, Wall};
+use coterie_protocol::model::register::{Ballot, Journal, RegisterKey, RegisterState, Value};
+use coterie_protocol::model::rounds::{Cut, Ghosts, Past, PastCut, Rounds};
+use coterie_protocol::model::{Content, Record, Sealed, Sibling};
+use coterie_protocol::stored::lost::LossMarker;
+use coterie_protocol::stored::partition_key;
+use coterie_protocol::worker::{CUTS_PREFIX, ROUNDS_PREFIX};
 use flate2::read::GzDecoder;
 use tempfile::TempDir;
 
 use super::job::Salvage;
 use crate::backup::reader::Backup;
 use crate::backup::writer::Writer;
-use crate::protocol::model::record::{Content, Record, Sealed, Sibling};
-use crate::protocol::model::register::{Ballot, Journal, RegisterKey, RegisterState, Value};
-use crate::protocol::model::rounds::{Cut, Ghosts, Past, PastCut, Rounds};
-use crate::protocol::stored::lost::LossMarker;
-use crate::protocol::stored::meta::partition_key;
-use crate::protocol::worker::{CUTS_PREFIX, ROUNDS_PREFIX};
 use crate::store::{Change, Durability, Space, Store, StoreOptions};
 
 const PARTITIONS: u16 = 4096;

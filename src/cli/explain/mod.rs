@@ -11,6 +11,7 @@ mod show;
 
 use clap::Args;
 use coterie_proto::CollectRequest;
+use coterie_protocol::model::register::RegisterKey;
 
 use super::args::Show;
 use super::exit::Exit;
@@ -20,7 +21,6 @@ use super::ring::locate_by;
 use crate::cli::term::Output;
 use crate::health::explain::findings;
 use crate::health::explain::judge::judge;
-use crate::protocol::model::register::RegisterKey;
 
 /// Compare the replicas of a key and show which are stale
 #[derive(Args, Debug)]

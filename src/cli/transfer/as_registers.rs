@@ -2,10 +2,10 @@
 
 use coterie_base::item::item_of;
 use coterie_base::register_item;
+use coterie_protocol::model::register::Kind;
 
 use super::options::{InputOptions, Loss};
 use super::record::{Counter, LineError, Record, Register};
-use crate::protocol::model::register::Kind;
 
 const STRING: Option<Register> = Some(Register { database: 0, kind: Kind::String });
 

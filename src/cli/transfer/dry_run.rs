@@ -2,6 +2,7 @@
 
 use coterie_base::Key;
 use coterie_base::item::printable;
+use coterie_protocol::model::register::{Kind, RegisterKey};
 use serde::Serialize;
 
 use super::precedence::Replaced;
@@ -10,7 +11,6 @@ use super::sink::is_zero;
 use super::source::{Remarks, Source};
 use super::syntax::ndjson::Line;
 use crate::cli::term::{self, ProgressMeter};
-use crate::protocol::model::register::{Kind, RegisterKey};
 
 /// Records that are shown, and failures that are named. All are counted.
 const SHOWN_MAX: usize = 10;

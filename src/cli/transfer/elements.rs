@@ -1,9 +1,10 @@
 //! Builds the stored form of a collection. It allocates nothing for each element, and stops at the
 //! first one that makes the value too large.
 
+use coterie_protocol::codec::Write as _;
+use coterie_protocol::model::register::{Kind, Score, element_bytes};
+
 use super::record::{LineError, check_value_size, excerpt};
-use crate::protocol::model::register::{Kind, Score, element_bytes};
-use crate::protocol::wire::codec::Write as _;
 
 /// The elements of a hash are its fields and values in turn, and those of a sorted set its members
 /// and their scores as text.

@@ -6,6 +6,7 @@ use clap::ValueEnum;
 use coterie_base::item::item_of;
 use coterie_proto as proto;
 use coterie_proto::RegisterEntry;
+use coterie_protocol::model::register::Kind;
 use serde::Serialize;
 
 use super::format::Format;
@@ -13,7 +14,6 @@ use super::record::{Record, Register, Sibling, key_label};
 use super::syntax::spreadsheet;
 use crate::cli::term;
 use crate::client::Entry;
-use crate::protocol::model::register::Kind;
 
 /// What CSV and TSV cannot hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

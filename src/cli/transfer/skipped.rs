@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use coterie_base::SmallMap;
+use coterie_protocol::model::register::RegisterKey;
 use serde::Serialize;
 
 use crate::cli::term;
-use crate::protocol::model::register::RegisterKey;
 
 /// Oversized keys that are named. All are counted.
 const NAMED_MAX: usize = 10;

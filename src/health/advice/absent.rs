@@ -4,15 +4,15 @@ use coterie_base::{NodeName, SmallMap, Wall};
 use coterie_proto::{
     Advice, ClusterView, NodeView, NotReadyCause, Problem, StatusResponse, WayOut,
 };
+use coterie_protocol::control::guards::{Facts, HealingVerdict};
+use coterie_protocol::control::{NodeReport, Policy, Room, Situation, guards, may_be_last_copy};
+use coterie_protocol::model::is_majority_lost;
 
 use super::known::Known;
 use super::way_out::{self, listed};
 use super::{growth, space};
 use crate::health::report::for_control;
 use crate::health::{in_sync_without, lost_hints, removal_risks};
-use crate::protocol::control::guards::{self, Facts, HealingVerdict};
-use crate::protocol::control::{NodeReport, Policy, Room, Situation, may_be_last_copy};
-use crate::protocol::model::quorum::is_majority_lost;
 
 /// Each removal that is tried costs placements. The others are offered once these members are dealt with.
 const REMOVALS_MAX: usize = 2;

@@ -2,13 +2,13 @@
 
 use coterie_base::{ColdSort as _, NodeName, SmallSet};
 use coterie_proto::{Advice, NewNodes, Problem, WayOut};
+use coterie_protocol::control::{SPARE_VERSIONS, Situation};
+use coterie_protocol::ring::capacity::{DiskUse, Forecast, forecast};
+use coterie_protocol::ring::{Change, Member, Placement};
 
 use super::known::Known;
 use super::way_out::{self, listed};
 use crate::health::from_core::narrow;
-use crate::protocol::control::{SPARE_VERSIONS, Situation};
-use crate::protocol::ring::capacity::{DiskUse, Forecast, forecast};
-use crate::protocol::ring::placement::{Change, Member, Placement};
 
 /// The numbers of new nodes that are tried, for each twelve members. Each try costs placements.
 const COUNTS: [usize; 8] = [1, 2, 3, 4, 6, 9, 12, 18];

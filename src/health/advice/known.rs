@@ -5,10 +5,10 @@ use coterie_proto::{
     ClusterView, HealingProgress, MembershipState, NodeReport, NodeView, NotReadyCause,
     StatusResponse,
 };
+use coterie_protocol::control::{Disks, Situation};
+use coterie_protocol::ring::View;
 
 use crate::health::from_core;
-use crate::protocol::control::{Disks, Situation};
-use crate::protocol::ring::placement::View;
 
 pub(crate) struct Known<'a> {
     pub view: &'a ClusterView,

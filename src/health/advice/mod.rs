@@ -1,7 +1,7 @@
 //! What an operator can do about each problem of the cluster.
 //!
 //! A way out is offered only if the guards would pass after it. So nothing here has rules of its own: it
-//! tries each act on the [`Situation`](crate::protocol::control::Situation), with the functions that
+//! tries each act on the [`Situation`](coterie_protocol::control::Situation), with the functions that
 //! commands, joins and healing decide by. The simulated operator (`sim/src/operator`) follows this advice.
 
 mod absent;

@@ -2,14 +2,14 @@
 
 use coterie_base::{NodeName, SmallSet};
 use coterie_proto::{Advice, Problem, WayOut};
+use coterie_protocol::control::guards::{Guard, check_ring};
+use coterie_protocol::control::{Outlook, Room, Situation};
+use coterie_protocol::ring::Change;
+use coterie_protocol::ring::capacity::{Forecast, forecast};
 
 use super::growth;
 use super::known::Known;
 use super::way_out::{self, listed};
-use crate::protocol::control::guards::{Guard, check_ring};
-use crate::protocol::control::{Outlook, Room, Situation};
-use crate::protocol::ring::capacity::{Forecast, forecast};
-use crate::protocol::ring::placement::Change;
 
 /// Members that are full, or that a ring change is waiting for.
 pub(super) fn shortage(known: &Known<'_>) -> Option<Advice> {

@@ -3,9 +3,8 @@
 use coterie_base::text::{count, some_of};
 use coterie_base::{NodeId, NodeName};
 use coterie_proto::{Act, NewNodes, WayOut};
-
-use crate::protocol::ring::capacity::Forecast;
-use crate::protocol::ring::placement::DEFAULT_WEIGHT;
+use coterie_protocol::ring::DEFAULT_WEIGHT;
+use coterie_protocol::ring::capacity::Forecast;
 
 /// A way out names at most this many nodes. The others follow once these are dealt with.
 const NODES_MAX: usize = 10;

@@ -5,13 +5,13 @@ use std::sync::{Arc, Mutex};
 
 use coterie_base::sync::lock;
 use coterie_base::{ColdSort as _, NodeName, SmallMap};
+use coterie_protocol::control::guards::{Guard, check_ring};
+use coterie_protocol::control::{Disks, Situation, explain_guard};
+use coterie_protocol::ring::capacity::{DiskUse, forecast};
+use coterie_protocol::ring::{Member, Placement};
+use coterie_protocol::wire::PlacementTag;
 
 use crate::health::advice::Known;
-use crate::protocol::control::guards::{Guard, check_ring};
-use crate::protocol::control::{Disks, Situation, explain_guard};
-use crate::protocol::ring::capacity::{DiskUse, forecast};
-use crate::protocol::ring::placement::{Member, Placement};
-use crate::protocol::wire::message::PlacementTag;
 
 /// How many losses are tried: the two largest members of up to four zones, or all of a small ring.
 const TRIED_MAX: usize = 8;

@@ -17,6 +17,7 @@ use coterie_proto::{
     Act, Advice, Capacity, ClusterHealth, ClusterView, DiskUsage, HealingProgress, Problem,
     QuarantinedDirectory, RefusedRemoval, RemovedMember, ReturnedData,
 };
+use coterie_protocol::ring::{LIVE_MAX, View};
 use indicatif::HumanBytes;
 use serde::Serialize;
 
@@ -26,7 +27,6 @@ pub(crate) use self::outlook::outlook;
 use super::advice::{self, Known};
 use super::from_core::narrow;
 use super::gc_pauses;
-use crate::protocol::ring::placement::{LIVE_MAX, View};
 
 /// Each forecast of a removal costs a placement, so only this many dead members get one.
 const REMOVALS_MAX: usize = 4;

@@ -4,12 +4,12 @@ use coterie_base::{ColdSort as _, NodeName};
 use coterie_proto::{
     ClusterView, DiskOutlook, MemberStatus, OutlookRequest, OutlookResponse, RingChange,
 };
+use coterie_protocol::control::Outlook;
+use coterie_protocol::ring::capacity::{receivers, sends_to_all};
+use coterie_protocol::ring::{Change, Placement, View};
 
 use crate::health::advice::{self, Known};
 use crate::health::from_core::disk_usage;
-use crate::protocol::control::Outlook;
-use crate::protocol::ring::capacity::{receivers, sends_to_all};
-use crate::protocol::ring::placement::{Change, Placement, View};
 
 /// `ring` is that of the collecting node. `None` for an invalid proposal: the command says what is wrong.
 pub(crate) fn outlook(

@@ -5,13 +5,13 @@ use coterie_proto::{
     HealingActivity, Left, MemberStatus, MembershipState, NewWeight, NodeReport, OutlookRequest,
     OutlookResponse, Repair, ReplicaState, RingChange, SilentMember, StatusResponse, WayOut,
 };
+use coterie_protocol::ring::{Change, Member, Placement};
+use coterie_protocol::wire::FeatureLevel;
 
 use super::*;
 use crate::health::console::ConsoleState;
 use crate::health::from_core::disk_use;
 use crate::health::{Health, judge};
-use crate::protocol::ring::placement::{Change, Member, Placement};
-use crate::protocol::wire::feature::FeatureLevel;
 
 const GIB: u64 = 1 << 30;
 

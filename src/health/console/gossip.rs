@@ -2,9 +2,8 @@
 
 use coterie_base::ColdSort as _;
 use coterie_proto::{ClusterView, MemberStatus, MembershipEvent, NodeView};
+use coterie_protocol::control::{Difference, MemberState};
 use serde::Serialize;
-
-use crate::protocol::control::{Difference, MemberState};
 
 /// Nodes that see the same change within this time have seen one event.
 const SAME_EVENT_MS: u64 = 15_000;

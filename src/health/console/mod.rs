@@ -7,6 +7,8 @@ mod ring;
 mod tests;
 
 use coterie_proto::{NodeHealth, NodeReport, NodeView, Repair, SecurityWarning, ZoneTolerance};
+use coterie_protocol::control::Difference;
+use coterie_protocol::ring::View;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
@@ -19,8 +21,6 @@ use super::capacity::instead_of_removal;
 use super::document::Grade;
 use super::judge::Judgement;
 use super::verdict::headline;
-use crate::protocol::control::Difference;
-use crate::protocol::ring::placement::View;
 
 /// The state of the cluster, as one node has collected it.
 #[derive(Debug, Serialize)]

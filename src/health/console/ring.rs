@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use coterie_base::{ColdSort as _, NodeName, Partition, SmallMap};
 use coterie_proto::ClusterView;
+use coterie_protocol::ring::{Placement, View};
 use serde::Serialize;
 
 use crate::health::{Availability, Judgement, PartitionState, UnderWay};
-use crate::protocol::ring::placement::{Placement, View};
 
 /// A large cluster with several failures has hundreds of causes, and the largest tell the story.
 const CAUSES_MAX: usize = 10;

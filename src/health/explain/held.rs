@@ -5,9 +5,8 @@ use coterie_base::{Actor, Dot, Stamp, Wall};
 use coterie_proto::stored_copy::State;
 use coterie_proto::stored_sibling::Kind;
 use coterie_proto::{InspectResponse, StoredCopy, StoredSibling};
+use coterie_protocol::model::{Content, Record, Sibling, VersionVector};
 use serde::{Serialize, Serializer};
-
-use crate::protocol::model::record::{Content, Record, Sibling, VersionVector};
 
 /// A record without the bytes of its values: enough to merge and to compare as replicas do.
 pub type Writes = Record;

@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 use coterie_base::{Actor, Stamp};
+use coterie_protocol::model::{Content, Record, Sibling, VersionVector};
 
 use super::*;
 use crate::health::explain::held::HeldRecord;
-use crate::protocol::model::record::{Content, Record, Sibling, VersionVector};
 
 fn put(record: &Record, stamp: u64) -> Record {
     let content = Content::Value(Bytes::new());

@@ -2,9 +2,8 @@
 
 use coterie_proto::register_replica::Kind;
 use coterie_proto::{InspectRegisterResponse, RegisterReplica};
+use coterie_protocol::model::register;
 use serde::Serialize;
-
-use crate::protocol::model::register;
 
 /// What `coterie explain --register -o json` and the console show, except for the key.
 #[derive(Debug, Serialize)]

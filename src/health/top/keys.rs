@@ -5,8 +5,7 @@ use coterie_base::item::ItemName;
 use coterie_base::{Key, Partition, item, register_item};
 use coterie_proto::top_key::Kind;
 use coterie_proto::{LargeKey, TopKey};
-
-use crate::protocol::model::register::RegisterKey;
+use coterie_protocol::model::register::RegisterKey;
 
 /// The row of the key under which replicas store a record. The name is copied, because it may be a slice of a
 /// large buffer. An item stands for its group.

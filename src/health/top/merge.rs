@@ -9,10 +9,10 @@ use coterie_proto::top_key::Kind;
 use coterie_proto::{
     BusyKey, LargeKey, MissingNode, RequestDetails, SlowRequest, TopKey, TopResponse,
 };
+use coterie_protocol::ring::View;
 
 use super::keys;
 use super::report::{NodeTop, Sampled};
-use crate::protocol::ring::placement::View;
 
 /// Fewer samples of a key may be chance.
 const SAMPLES_MIN: u32 = 5;
@@ -146,9 +146,10 @@ mod tests {
     use std::assert_matches;
     use std::time::{Duration, Instant};
 
+    use coterie_protocol::model::register::RegisterKey;
+
     use super::*;
     use crate::health::top::traffic::Traffic;
-    use crate::protocol::model::register::RegisterKey;
 
     /// The names and shares of the busiest keys, after requests that go to the nodes in turn.
     fn busy(nodes: u32, rate: u32, seconds: u32, key: impl Fn(u32) -> u32) -> Vec<(u32, f64)> {

@@ -9,12 +9,12 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
 use coterie_base::sync::lock;
+use coterie_protocol::model::Op;
+use coterie_protocol::model::register::RegisterKey;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::keys;
 use super::report::{NodeTop, Sampled};
-use crate::protocol::model::op::Op;
-use crate::protocol::model::register::RegisterKey;
 
 /// The whole seconds that a report covers, besides the current one.
 pub(super) const WINDOW_SECONDS: u64 = 10;

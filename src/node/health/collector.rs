@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use coterie_base::NodeId;
 use coterie_base::sync::lock;
 use coterie_proto::{ClusterView, CollectRequest, MemberStatus, NodeReport, NodeView};
+use coterie_protocol::model::TOLERANCE_MS;
 use tokio::sync::Semaphore;
 
 use super::gauges::LastGauges;
@@ -25,7 +26,6 @@ use crate::node::top::recorder::Recorder;
 use crate::peers::Peers;
 use crate::ports::cache::Cache;
 use crate::ports::node::NodeApi;
-use crate::protocol::model::expiry::TOLERANCE_MS;
 use crate::store::Store;
 
 /// The node that a collector runs on.

@@ -3,10 +3,10 @@
 use std::time::{Duration, Instant};
 
 use coterie_base::sync::lock;
+use coterie_protocol::control::{Control, ControlInput, PolicyChange};
 
 use crate::node::lifecycle::wires::Switchboard;
 use crate::ports::node::PolicyFailure;
-use crate::protocol::control::{Control, ControlInput, PolicyChange};
 
 /// A little longer than the control core proposes a policy.
 const AGREED_WITHIN: Duration = Duration::from_secs(21);

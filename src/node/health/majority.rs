@@ -7,11 +7,10 @@ use std::time::{Duration, Instant};
 use coterie_base::sync::lock;
 use coterie_base::{NodeId, Partition, SmallSet};
 use coterie_proto::{MemberStatus, NodeReport};
-
-use crate::protocol::control::Control;
-use crate::protocol::model::quorum::majority;
-use crate::protocol::ring::placement::{Member, Placement};
-use crate::protocol::wire::message::PlacementTag;
+use coterie_protocol::control::Control;
+use coterie_protocol::model::majority;
+use coterie_protocol::ring::{Member, Placement};
+use coterie_protocol::wire::PlacementTag;
 
 /// Reports are collected at most once a second.
 const CACHED_FOR: Duration = Duration::from_millis(250);

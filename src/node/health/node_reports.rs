@@ -6,11 +6,11 @@ use coterie_base::sync::lock;
 use coterie_base::{NodeId, SmallMap};
 use coterie_proto as proto;
 use coterie_proto::NodeView;
+use coterie_protocol::control::{ControlInput, NodeReport};
 
 use super::collector::{self, LocalNode};
 use crate::health::for_control;
 use crate::node::lifecycle::wires::Switchboard;
-use crate::protocol::control::{ControlInput, NodeReport};
 
 /// How often the core is asked whether it needs reports. That sends no message.
 const POLL_EVERY: Duration = Duration::from_millis(500);

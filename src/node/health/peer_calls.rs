@@ -20,6 +20,7 @@ use bytes::Bytes;
 use coterie_base::sync::lock;
 use coterie_base::{NodeId, SmallMap, SmallSet};
 use coterie_proto::{CollectRequest, NodeReport, RegisterReplica, StatusResponse};
+use coterie_protocol::control::peer_call_probe;
 use prost::Message as _;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
@@ -28,7 +29,6 @@ use crate::gossip::Outlet;
 use crate::health::ANSWER_WITHIN;
 use crate::health::top::report::NodeTop;
 use crate::ports::redis::Announcement;
-use crate::protocol::control::peer_call_probe;
 
 /// The first byte of a frame. Messages of the control core start with their format version.
 const TAG: u8 = 0xff;

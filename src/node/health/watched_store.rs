@@ -11,8 +11,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use coterie_base::sync::lock;
 use coterie_base::{MemoryPart, SmallMap};
+use coterie_protocol::model::RangeScan;
 
-use crate::protocol::model::scan::RangeScan;
 use crate::store::{
     Change, DiskReserve, DiskSpace, Durability, FjallStore, Page, Space, Store, StoreError,
 };

@@ -1,12 +1,11 @@
 //! The workers' part in healing: the progress of an early copy, and the late delivery of a removed node's writes.
 
+use coterie_protocol::wire::PlacementTag;
+use coterie_protocol::worker::{LateOutcome, LateWrite, WorkerInput};
 use tokio::sync::oneshot;
 
 use super::Host;
 use super::turn::Waiter;
-use crate::protocol::stored::late::{LateOutcome, LateWrite};
-use crate::protocol::wire::message::PlacementTag;
-use crate::protocol::worker::WorkerInput;
 
 impl Host {
     /// The placement version to which every worker has completed its early copy.

@@ -1,9 +1,8 @@
 //! What the host needs to drive a worker.
 
 use coterie_base::{Mono, Now};
-
-use crate::protocol::step::Stats;
-use crate::protocol::worker::{Worker, WorkerEffect, WorkerInput};
+use coterie_protocol::step::Stats;
+use coterie_protocol::worker::{Worker, WorkerEffect, WorkerInput};
 
 /// A [`Worker`], or a test double for one.
 pub trait HostedWorker: Send + 'static {

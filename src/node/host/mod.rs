@@ -33,6 +33,17 @@ use std::vec::Drain;
 use bytes::Bytes;
 use coterie_base::sync::lock;
 use coterie_base::{MemoryPart, Mono, NodeId, NodeName, Partition, TraceContext};
+use coterie_protocol::allowance::Allowance;
+use coterie_protocol::model::register::{
+    Claim, Job, Place, Program, Refusal, RegisterError, RegisterResult, Request, Reservation, Time,
+};
+use coterie_protocol::model::{
+    Failure, Listing, NameQuery, Op, Outcome, ProbeQuery, RangeQuery, Reason, ScanQuery,
+};
+use coterie_protocol::ring::{Progresses, View};
+use coterie_protocol::step::{Conditions, Reach, RepairReport, Stats, Ticket};
+use coterie_protocol::wire::Packet;
+use coterie_protocol::worker::{GcPause, RegisterStats, ReplicaLag, Worker, WorkerInput};
 use futures_util::TryFutureExt as _;
 use smallvec::SmallVec;
 use tokio::sync::{Notify, oneshot};
@@ -50,19 +61,6 @@ use crate::peers::quiet::Quiet;
 use crate::pool::ThreadPool;
 use crate::ports::node::Scanned;
 use crate::ports::redis;
-use crate::protocol::model::names::{Listing, NameQuery};
-use crate::protocol::model::op::{Failure, Op, Outcome, Reason};
-use crate::protocol::model::query::RangeQuery;
-use crate::protocol::model::register::{
-    Claim, Job, Place, Program, Refusal, RegisterError, RegisterResult, Request, Reservation, Time,
-};
-use crate::protocol::model::scan::{ProbeQuery, ScanQuery};
-use crate::protocol::ring::placement::View;
-use crate::protocol::ring::progress::Progresses;
-use crate::protocol::step::{Conditions, Reach, RepairReport, Stats, Ticket};
-use crate::protocol::wire::allowance::Allowance;
-use crate::protocol::wire::message::Packet;
-use crate::protocol::worker::{GcPause, RegisterStats, ReplicaLag, Worker, WorkerInput};
 use crate::telemetry::Traces;
 
 /// All workers of a node. Cheap to clone.

@@ -5,13 +5,14 @@
 use std::sync::Mutex;
 
 use coterie_base::sync::lock;
+use coterie_protocol::broadcast::frame::Verb;
+use coterie_protocol::broadcast::publish;
+use coterie_protocol::broadcast::publish::Message;
+use coterie_protocol::model::register::Extras;
+use coterie_protocol::worker::Publication;
 use tokio::sync::Notify;
 
 use crate::peers::bus::Bus;
-use crate::protocol::broadcast::frame::Verb;
-use crate::protocol::broadcast::publish::{self, Message};
-use crate::protocol::model::register::Extras;
-use crate::protocol::worker::Publication;
 
 /// The queue needs no bound of its own, because each publication belongs to an admitted request.
 #[derive(Default)]

@@ -15,13 +15,13 @@ use std::time::Duration;
 
 use coterie_base::MemoryPart;
 use coterie_base::sync::lock;
+use coterie_protocol::model::register::{Effort, Interpreter, Job};
 
 use crate::gossip::SystemClock;
 use crate::node::lifecycle::ending::Ending;
 use crate::pool::ThreadPool;
 use crate::ports::redis;
 use crate::ports::redis::cpu_time;
-use crate::protocol::model::register::{Effort, Interpreter, Job};
 
 /// The jobs that share one hand-off to the quick lane and back.
 const GROUP_MAX: usize = 32;
@@ -151,9 +151,9 @@ mod tests {
     use std::sync::mpsc::channel;
 
     use coterie_base::{Mono, Wall};
+    use coterie_protocol::model::register::{Output, Program, Step, Time};
 
     use super::*;
-    use crate::protocol::model::register::{Output, Program, Step, Time};
 
     #[test]
     fn a_quick_script_does_not_wait_for_slow_ones() {

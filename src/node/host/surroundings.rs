@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use coterie_base::{CommitNumber, NodeId, Stamp};
+use coterie_protocol::step::Change;
 
 use crate::gossip::{Mailbox, SystemClock};
 use crate::node::lifecycle::ending::Ending;
 use crate::peers::Peers;
-use crate::protocol::step::Change;
 use crate::store::Store;
 use crate::telemetry::Traces;
 

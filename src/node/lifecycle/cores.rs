@@ -4,15 +4,15 @@ use std::os::unix::fs::MetadataExt as _;
 
 use bytes::Bytes;
 use coterie_base::{Mono, Now, Stamp};
+use coterie_protocol::control::{Control, ControlEffect, ControlInput, Identity, SeedKind, Site};
+use coterie_protocol::defect::SeededDefect;
+use coterie_protocol::wire::FeatureLevel;
+use coterie_protocol::worker::{Worker, WorkerOptions};
 
 use super::recovery::traces_of_past;
 use crate::config::{Config, Seed};
 use crate::gossip::ControlCore;
 use crate::ports::redis;
-use crate::protocol::control::{Control, ControlEffect, ControlInput, Identity, SeedKind, Site};
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::wire::feature::FeatureLevel;
-use crate::protocol::worker::{Worker, WorkerOptions};
 use crate::store::Flag;
 
 pub(crate) fn worker(

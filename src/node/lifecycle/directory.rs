@@ -5,12 +5,13 @@ use std::path::Path;
 use anyhow::Context as _;
 use bytes::Bytes;
 use coterie_base::NodeId;
+use coterie_protocol::control;
+use coterie_protocol::control::META_PREFIX;
 
 use super::recovery;
 use crate::config::Config;
 use crate::config::budget::Budget;
 use crate::gossip::SystemClock;
-use crate::protocol::control::{self, META_PREFIX};
 use crate::store::offline::OfflineStore;
 use crate::store::removed::{self, DeliveryState};
 use crate::store::{self, DataDirectory, Flag, Opened, Resources, StoreOptions};

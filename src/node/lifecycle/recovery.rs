@@ -7,14 +7,15 @@ use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 use coterie_base::text::{count, some_of};
 use coterie_base::{Boot, CommitNumber, Generation, Key, NodeId, Partition, SmallSet};
+use coterie_protocol::control;
+use coterie_protocol::control::{
+    Control, ControlError, Identity, META_PREFIX, Recovered, StoredCluster, Traces,
+};
+use coterie_protocol::model::register::belongs_to;
+use coterie_protocol::stored::partition_key;
 
 use crate::config::Config;
 use crate::gossip::SystemClock;
-use crate::protocol::control::{
-    self, Control, ControlError, Identity, META_PREFIX, Recovered, StoredCluster, Traces,
-};
-use crate::protocol::model::register::belongs_to;
-use crate::protocol::stored::meta::partition_key;
 use crate::store::offline::OfflineStore;
 use crate::store::{
     self, DataDirectory, Flag, Opened, Recovery, Resources, Space, Store as _, StoreOptions,

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use coterie_base::{Boot, NodeId, NodeName};
+use coterie_protocol::control::{ControlInput, Identity};
 use futures_util::FutureExt as _;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -28,7 +29,6 @@ use crate::node::requests::window::Backpressure;
 use crate::peers::bus::Bus;
 use crate::peers::{Limits, Peers};
 use crate::ports::{Pool, request_bytes_max};
-use crate::protocol::control::{ControlInput, Identity};
 use crate::security::Security;
 use crate::store::{self, Committer, DataDirectory, FjallStore, Flag, Opened};
 use crate::telemetry::Traces;

@@ -16,6 +16,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use coterie_base::sync::lock;
 use coterie_base::{CommitNumber, Mono, NodeId, SmallMap, Stamp};
+use coterie_protocol::broadcast;
+use coterie_protocol::control::{AdminCommandId, Agreed, ConnId, Control, ControlInput, Refusal};
+use coterie_protocol::ring::View;
+use coterie_protocol::step::{Change, CommitId, Conditions, Reach};
+use coterie_protocol::wire::{Body, Header, Packet};
+use coterie_protocol::worker::WorkerInput;
 use tokio::sync::{Notify, mpsc};
 
 use super::ending::Ending;
@@ -26,12 +32,6 @@ use crate::node::requests::admin_commands::PendingCommands;
 use crate::node::telemetry::membership_log::{MembershipLog, Timeline};
 use crate::peers::bus::Bus;
 use crate::peers::{Inbox, Peers};
-use crate::protocol::broadcast;
-use crate::protocol::control::{AdminCommandId, Agreed, ConnId, Control, ControlInput, Refusal};
-use crate::protocol::ring::placement::View;
-use crate::protocol::step::{Change, CommitId, Conditions, Reach};
-use crate::protocol::wire::message::{Body, Header, Packet};
-use crate::protocol::worker::WorkerInput;
 use crate::store::{Committer, Completion, NOTES, Submission};
 
 /// The control core's name among the committer's sources, beside [`NOTES`]; workers are numbered

@@ -4,10 +4,10 @@ use std::sync::Mutex;
 
 use coterie_base::SmallMap;
 use coterie_base::sync::lock;
+use coterie_protocol::control::{AdminCommand, AdminCommandId, Agreed, ControlInput, Refusal};
 use tokio::sync::oneshot;
 
 use crate::gossip::Mailbox;
-use crate::protocol::control::{AdminCommand, AdminCommandId, Agreed, ControlInput, Refusal};
 
 /// Admin commands that wait for their answer. They need no limit, because the core runs one at a time and
 /// refuses the others at once.

@@ -7,13 +7,13 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use coterie_base::{Key, NodeName, Partition, SmallMap};
-
-use crate::ports::held_hints::{HintsHeld, TargetHints};
-use crate::protocol::ring::placement::View;
-use crate::protocol::step::ReadFailed;
-use crate::protocol::worker::inspect::{
+use coterie_protocol::ring::View;
+use coterie_protocol::step::ReadFailed;
+use coterie_protocol::worker::inspect::{
     Inspection, StoredCopy, inspect, is_newer_entry, read_hint,
 };
+
+use crate::ports::held_hints::{HintsHeld, TargetHints};
 use crate::store::{Space, Store, StoreError};
 
 /// Bytes of hints that are read at a time.
@@ -112,9 +112,9 @@ fn add(targets: &mut SmallMap<NodeName, TargetHints>, key: &Bytes, stored: &Byte
 #[cfg(test)]
 mod tests {
     use coterie_base::{Actor, Dot, Partition, Stamp, Wall};
+    use coterie_protocol::model::{Content, Record, Sibling, VersionVector};
 
     use super::*;
-    use crate::protocol::model::record::{Content, Record, Sibling, VersionVector};
     use crate::store::{Change, Durability, MemoryStore};
 
     fn hint(target: &str, key: &str, wall: u64) -> Change {

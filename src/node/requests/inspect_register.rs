@@ -3,14 +3,14 @@
 use coterie_base::{Key, NodeId, Wall};
 use coterie_proto::register_replica::Kind;
 use coterie_proto::{InspectRegisterResponse, RegisterReplica};
+use coterie_protocol::model::register::{
+    Ballot, Refusal, RegisterError, RegisterKey, RegisterState,
+};
+use coterie_protocol::model::{Content, Record, Sibling};
+use coterie_protocol::worker::inspect::StoredCopy;
 
 use super::inspect;
 use crate::node::health::collector::LocalNode;
-use crate::protocol::model::record::{Content, Record, Sibling};
-use crate::protocol::model::register::{
-    Ballot, Refusal, RegisterError, RegisterKey, RegisterState,
-};
-use crate::protocol::worker::inspect::StoredCopy;
 
 /// Implements [`Administration::inspect_register`](crate::ports::node::Administration::inspect_register).
 pub(crate) async fn collect(

@@ -15,6 +15,14 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use coterie_base::{Partition, TraceContext};
+use coterie_protocol::allowance::{Allowance, Oversized};
+use coterie_protocol::model::register::{
+    Operation, Program, REPEATED_BYTES_MAX, Refusal, RegisterError, RegisterResult, Request, Time,
+};
+use coterie_protocol::model::{
+    Action, Consistency, Failure, Op, Outcome, RangeQuery, RangeScan, Reason, ScanQuery, bound_of,
+};
+use coterie_protocol::step::MergedPage;
 use futures_util::future::{Either, join_all, ready};
 use smallvec::SmallVec;
 
@@ -23,15 +31,6 @@ use self::window::{AdmittedTurn, Backpressure, CALL_BYTES_MAX};
 use super::host::{Attempt, Host, overloaded};
 use crate::ports::admission::memory::{Charge, Need, SMALL_BYTES, tab};
 use crate::ports::node::Scanned;
-use crate::protocol::model::op::{Action, Failure, Op, Outcome, Reason};
-use crate::protocol::model::query::RangeQuery;
-use crate::protocol::model::quorum::Consistency;
-use crate::protocol::model::register::{
-    Operation, Program, REPEATED_BYTES_MAX, Refusal, RegisterError, RegisterResult, Request, Time,
-};
-use crate::protocol::model::scan::{RangeScan, ScanQuery, bound_of};
-use crate::protocol::step::MergedPage;
-use crate::protocol::wire::allowance::{Allowance, Oversized};
 
 type Trace = Option<TraceContext>;
 

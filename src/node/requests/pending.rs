@@ -7,11 +7,11 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
+use coterie_protocol::allowance::Allowance;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 
 use crate::ports::admission::memory::{Account, Charge, ChargeStage, Pool};
-use crate::protocol::wire::allowance::Allowance;
 
 /// What a worker holds for any request.
 const REQUEST_BYTES: usize = 4 << 10;

@@ -7,7 +7,7 @@
 //! admits in order of arrival. The size of a stored value is not known in advance, so a request takes these steps:
 //!
 //! 1. `enter` takes room in a lane for the values that the request carries. A read carries none, and skips the lanes.
-//! 2. The first attempt runs with an [allowance](crate::protocol::wire::allowance), which is its share of the large
+//! 2. The first attempt runs with an [allowance](coterie_protocol::allowance), which is its share of the large
 //!    lane's free room. A node that finds a larger record refuses the request, and reports the size.
 //! 3. `retry` then waits in the large lane with that size, and repeats the request.
 //!
@@ -20,11 +20,11 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use coterie_base::metrics::Limit;
+use coterie_protocol::allowance::{Allowance, Oversized};
+use coterie_protocol::model::register::Transaction;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::ports::admission::memory::{Charge, Loan, Need, Pool, SMALL_BYTES, tab};
-use crate::protocol::model::register::Transaction;
-use crate::protocol::wire::allowance::{Allowance, Oversized};
 
 /// What a write costs besides its key and value, as bytes.
 const OVERHEAD_BYTES: usize = 2 << 10;

@@ -27,13 +27,13 @@ use anyhow::{Context as _, ensure};
 use coterie_base::text::count;
 use coterie_base::{NodeId, Wall, majority};
 use coterie_proto as proto;
+use coterie_protocol::control::{Departure, StoredCluster};
 
 use self::thread::on_thread;
 use super::handle::NodeHandle;
 use super::health::collector::{self, LocalNode as _};
 use crate::backup::undelivered::{self, Undelivered};
 use crate::health::{for_control, from_core};
-use crate::protocol::control::{Departure, StoredCluster};
 use crate::store::removed::{self, DeliveryState};
 use crate::store::{self, DataDirectory};
 

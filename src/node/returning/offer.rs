@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use coterie_protocol::worker::{LateOutcome, LateWrite};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::mpsc;
 
 use super::progress::DeliveryProgress;
 use crate::backup::undelivered::Undelivered;
-use crate::protocol::stored::late::{LateOutcome, LateWrite};
 
 /// Enough to share the replicas' commits, and few enough to leave them room for clients.
 const WRITES_MAX: usize = 64;
@@ -78,11 +78,11 @@ mod tests {
     use std::collections::{BTreeMap, BTreeSet};
 
     use coterie_base::{Actor, ClusterId, Dot, Key, RoundNumber, SmallMap, Stamp, Wall};
+    use coterie_protocol::control::StoredCluster;
+    use coterie_protocol::model::{Content, Record, Sibling};
 
     use super::*;
     use crate::backup::{Backup, undelivered};
-    use crate::protocol::control::StoredCluster;
-    use crate::protocol::model::record::{Content, Record, Sibling};
 
     const PARTITIONS: u16 = 8;
 

@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, ensure};
 use coterie_base::NodeId;
 use coterie_base::text::count;
+use coterie_protocol::control;
+use coterie_protocol::control::{Departure, META_PREFIX, StoredCluster};
+use coterie_protocol::worker::{LateWrite, QUARANTINE_PREFIX, Selection};
 use tokio::sync::mpsc;
 
 use super::thread::on_thread;
-use crate::protocol::control::{self, Departure, META_PREFIX, StoredCluster};
-use crate::protocol::stored::late::{LateWrite, Selection};
-use crate::protocol::worker::QUARANTINE_PREFIX;
 use crate::store::Space;
 use crate::store::offline::OfflineStore;
 

@@ -2,10 +2,10 @@
 
 use coterie_base::metrics::{Kind, Page};
 use coterie_proto::NodeReport;
+use coterie_protocol::ring::View;
 
 use crate::health::capacity::needed_after_loss;
 use crate::health::from_core;
-use crate::protocol::ring::placement::View;
 
 /// Exported as the limit of a log that has none, so that existing alert rules stay quiet.
 const NO_LIMIT: u64 = 1 << 53;

@@ -1,8 +1,7 @@
 //! Log lines for the events that workers report.
 
 use coterie_base::NodeId;
-
-use crate::protocol::worker::WorkerEvent;
+use coterie_protocol::worker::WorkerEvent;
 
 /// Logs one event. `name_of` gives the name of a peer.
 #[expect(clippy::too_many_lines, reason = "one arm for each event")]

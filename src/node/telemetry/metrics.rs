@@ -8,15 +8,14 @@ use std::time::Duration;
 use coterie_base::metrics::{Kind, Page};
 use coterie_base::{MemoryPart, SmallMap, Wall};
 use coterie_proto::{MemberStatus, ReplicaState, StatusResponse};
+use coterie_protocol::control::ChangeReport;
+use coterie_protocol::ring::{View, Waiting};
+use coterie_protocol::step::{RepairReport, Stats};
+use coterie_protocol::worker::RegisterStats;
 
 use crate::client::security::Mode;
 use crate::node::health::gauges::Gauges;
 use crate::ports::calls::Calls;
-use crate::protocol::control::ChangeReport;
-use crate::protocol::ring::placement::View;
-use crate::protocol::ring::progress::Waiting;
-use crate::protocol::step::{RepairReport, Stats};
-use crate::protocol::worker::RegisterStats;
 use crate::security::Security;
 use crate::store::{Beat, Committer, Store};
 use crate::{gossip, peers, telemetry};
@@ -415,9 +414,9 @@ pub(crate) fn members(members: &[MemberStatus], own_id: &str, page: &mut Page) {
 #[cfg(test)]
 mod tests {
     use coterie_base::metrics;
+    use coterie_protocol::control::Waits;
 
     use super::*;
-    use crate::protocol::control::Waits;
 
     #[test]
     fn a_change_tells_who_holds_it_up_and_what_is_left() {

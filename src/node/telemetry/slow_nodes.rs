@@ -5,8 +5,7 @@ use std::sync::Mutex;
 use coterie_base::NodeId;
 use coterie_base::metrics::{Kind, Page};
 use coterie_base::sync::lock;
-
-use crate::protocol::ring::placement::View;
+use coterie_protocol::ring::View;
 
 #[derive(Default)]
 pub(crate) struct SlowNodes(Mutex<Vec<NodeId>>);

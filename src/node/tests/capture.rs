@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 
 use coterie_base::sync::lock;
 use coterie_proto::CollectRequest;
+use coterie_protocol::model::Outcome;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
@@ -19,7 +20,6 @@ use crate::node::handle::NodeHandle;
 use crate::node::health::peer_answers;
 use crate::peers::free_ports::free_address;
 use crate::ports::node::Administration as _;
-use crate::protocol::model::op::Outcome;
 use crate::security::testing::Fixture;
 
 const KEY: &str = "marker-key-5d41402a";

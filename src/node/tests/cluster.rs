@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use coterie_base::Key;
+use coterie_protocol::model::{Consistency, Op, Outcome};
 
 use crate::config::Config;
 use crate::node::handle::NodeHandle;
@@ -14,8 +15,6 @@ use crate::node::lifecycle::ports::Reserved;
 use crate::node::lifecycle::start::{Node, Prepared};
 use crate::peers::free_ports::free_address;
 use crate::ports::node::{Administration as _, ClusterState as _, DataPath as _};
-use crate::protocol::model::op::{Op, Outcome};
-use crate::protocol::model::quorum::Consistency;
 use crate::telemetry::Traces;
 
 pub(super) fn all_settings(directory: &Path) -> Vec<Config> {

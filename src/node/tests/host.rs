@@ -10,6 +10,19 @@ use bytes::Bytes;
 use coterie_base::{
     Actor, Boot, ClusterId, CommitNumber, Dot, Key, Mono, NodeId, NodeName, Now, Partition, Stamp,
 };
+use coterie_protocol::allowance::Allowance;
+use coterie_protocol::model::{
+    Action, Agreement, Consistency, Failure, Op, Outcome, ReadOutcome, Reason, ScanFilter,
+    ScanQuery, VersionVector,
+};
+use coterie_protocol::ring::{Member, Placement, View};
+use coterie_protocol::step::{
+    Change, CommitId, Conditions, MergedPage, Space, Stats, Ticket, Token,
+};
+use coterie_protocol::wire::{
+    Body, CallId, Header, OpenSession, Packet, PeerMessage, PlacementTag, ScanAnswer,
+};
+use coterie_protocol::worker::{WorkerEffect, WorkerInput};
 use tokio::task::JoinHandle;
 
 use crate::config::budget::Threads;
@@ -18,19 +31,6 @@ use crate::node::host::hosted::HostedWorker;
 use crate::node::host::{Commits, Host, Surroundings};
 use crate::node::lifecycle::ending::Ending;
 use crate::peers::{Limits, Peers};
-use crate::protocol::model::op::{Action, Failure, Op, Outcome, ReadOutcome, Reason};
-use crate::protocol::model::quorum::Consistency;
-use crate::protocol::model::record::VersionVector;
-use crate::protocol::model::scan::{Agreement, ScanFilter, ScanQuery};
-use crate::protocol::ring::placement::{Member, Placement, View};
-use crate::protocol::step::{
-    Change, CommitId, Conditions, MergedPage, Space, Stats, Ticket, Token,
-};
-use crate::protocol::wire::allowance::Allowance;
-use crate::protocol::wire::message::{
-    Body, CallId, Header, OpenSession, Packet, PeerMessage, PlacementTag, ScanAnswer,
-};
-use crate::protocol::worker::{WorkerEffect, WorkerInput};
 use crate::store::{Durability, MemoryStore, Page, Store, StoreError};
 use crate::telemetry::Traces;
 

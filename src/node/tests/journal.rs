@@ -6,6 +6,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use coterie_base::Key;
 use coterie_proto::BallotsRequest;
+use coterie_protocol::model::Record;
+use coterie_protocol::model::register::{Ballot, Journal, RegisterKey, RegisterState, Value};
+use coterie_protocol::wire::FeatureLevel;
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
 
@@ -18,9 +21,6 @@ use crate::node::handle::NodeHandle;
 use crate::node::lifecycle::start::Node;
 use crate::ports;
 use crate::ports::node::ClusterState as _;
-use crate::protocol::model::record::Record;
-use crate::protocol::model::register::{Ballot, Journal, RegisterKey, RegisterState, Value};
-use crate::protocol::wire::feature::FeatureLevel;
 use crate::store::{self, Change, Durability, Space, Store as _, StoreOptions};
 
 const PATIENCE: Duration = Duration::from_secs(60);

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coterie_base::Key;
+use coterie_protocol::model::{Consistency, Direction, NameQuery, ProbeQuery, RangeScan};
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt as _, SeedableRng as _};
 
@@ -15,9 +16,6 @@ use crate::client::{Client, KeyOrder, Options, ScanOptions, registers};
 use crate::node::handle::NodeHandle;
 use crate::ports;
 use crate::ports::node::{ClusterState as _, DataPath as _};
-use crate::protocol::model::names::NameQuery;
-use crate::protocol::model::quorum::Consistency;
-use crate::protocol::model::scan::{Direction, ProbeQuery, RangeScan};
 
 /// Enough for two probes.
 const PARTITIONS: u16 = 2048;

@@ -14,14 +14,14 @@ use bytes::Bytes;
 use coterie_base::sync::lock;
 use coterie_base::{ColdSort as _, Key, Partition, Wall, item};
 use coterie_proto::LargeKey;
+use coterie_protocol::model::Sealed;
+use coterie_protocol::model::register::RegisterKey;
+use coterie_protocol::ring::View;
 use tokio::sync::Semaphore;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::health::top::keys;
 use crate::health::top::report::{LARGE_BYTES_MIN, ROWS_MAX};
-use crate::protocol::model::record::Sealed;
-use crate::protocol::model::register::RegisterKey;
-use crate::protocol::ring::placement::View;
 use crate::store::{Space, Store};
 
 /// With the longest names, the candidates take 1 MiB and 0.5 MiB.

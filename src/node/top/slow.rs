@@ -4,18 +4,18 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use coterie_base::{Mono, Partition};
+use coterie_protocol::model::register::{Refusal, RegisterError};
+use coterie_protocol::model::{Failure, Outcome, Reason};
+use coterie_protocol::ring::View;
+use coterie_protocol::step::Ticket;
+use coterie_protocol::wire::CallId;
+use coterie_protocol::worker::{WorkerEffect, WorkerInput};
 use rustc_hash::FxHashMap;
 
 use super::waits::{Part, Waits};
 use crate::health::top::keys;
 use crate::health::top::origin::Origin;
 use crate::health::top::slow_log::{Explanation, OK, SlowLog, THRESHOLD_MICROS};
-use crate::protocol::model::op::{Failure, Outcome, Reason};
-use crate::protocol::model::register::{Refusal, RegisterError};
-use crate::protocol::ring::placement::View;
-use crate::protocol::step::Ticket;
-use crate::protocol::wire::message::CallId;
-use crate::protocol::worker::{WorkerEffect, WorkerInput};
 
 /// What a worker records each second of successes, of failures, and of requests that it ran for peers.
 /// Under overload every request is slow, and must not get slower for that.

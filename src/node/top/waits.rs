@@ -6,11 +6,10 @@
 //! that it could have asked, such as a silent replica that it gave up on.
 
 use coterie_base::{Mono, NodeId, Partition};
+use coterie_protocol::ring::View;
+use coterie_protocol::wire::{CallId, PeerMessage, RegisterMessage};
+use coterie_protocol::worker::{WorkerEffect, WorkerInput};
 use rustc_hash::FxHashMap;
-
-use crate::protocol::ring::placement::View;
-use crate::protocol::wire::message::{CallId, PeerMessage, RegisterMessage};
-use crate::protocol::worker::{WorkerEffect, WorkerInput};
 
 /// A call is given up as lost if its peer answers another one this much later, in microseconds.
 const LOST_AFTER: u64 = 2_000_000;

@@ -8,12 +8,12 @@ use axum::http::{HeaderName, HeaderValue};
 use coterie_proto::identity::{
     ANY_CLUSTER, EXPECTED_CLUSTER, EXPECTED_NODE, WRONG_CLUSTER, WRONG_NODE,
 };
+use coterie_protocol::model::{Action, Failure, Reason};
+use coterie_protocol::ring::View;
 use tonic::{Code, Status};
 
 use crate::ports::error;
 use crate::ports::node::ClusterState;
-use crate::protocol::model::op::{Action, Failure, Reason};
-use crate::protocol::ring::placement::View;
 
 static CLUSTER_HEADER: HeaderName = HeaderName::from_static(EXPECTED_CLUSTER);
 static NODE_HEADER: HeaderName = HeaderName::from_static(EXPECTED_NODE);

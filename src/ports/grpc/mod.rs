@@ -7,7 +7,7 @@
 //! ```
 //!
 //! - Any invalid request gets a status that names what is wrong.
-//! - The services decide nothing. The core's [`crate::protocol::model::op::Failure`] says what an outcome means.
+//! - The services decide nothing. The core's [`coterie_protocol::model::Failure`] says what an outcome means.
 //! - Connections, requests, scans and the time to stop are all bounded.
 //! - A request builds no tracing span unless it is sampled.
 

@@ -1,17 +1,16 @@
 //! The times in requests and responses: readings of the node's clock, deadlines on it, and points of expiry.
-//! [`deadline`](crate::protocol::model::deadline) has the rules.
+//! `deadline` has the rules.
 
 use std::time::Duration;
 
 use coterie_base::{Boot, Mono, Wall};
 use coterie_proto as proto;
+use coterie_protocol::model::{Action, Failure, NodeTime, Reason};
 use tonic::Status;
 
 use crate::ports::error;
 use crate::ports::node::ClusterState;
 use crate::ports::request::Fields;
-use crate::protocol::model::deadline::NodeTime;
-use crate::protocol::model::op::{Action, Failure, Reason};
 
 /// The current time, for a response.
 pub(crate) fn reading(node: &impl ClusterState) -> proto::NodeTime {

@@ -1,10 +1,10 @@
 //! What a node knows of the ring and keeps for others, as JSON.
 
 use coterie_proto::{Change, StatusResponse};
+use coterie_protocol::ring::View;
 use serde_json::{Map, Value, json};
 
 use crate::ports::held_hints::HintsHeld;
-use crate::protocol::ring::placement::View;
 
 /// The newest placement, with the replicas of each partition, and how far a change of it is, and the rebuilding
 /// of what this node has lost.

@@ -36,6 +36,7 @@ use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use coterie_base::metrics;
+use coterie_protocol::step::ReadFailed;
 use tokio::net::TcpListener;
 
 use self::evicting::Evicting;
@@ -48,7 +49,6 @@ use crate::health::Health;
 use crate::ports::grpc::operator::cluster;
 use crate::ports::node::NodeApi;
 use crate::ports::transport::connection::Patience;
-use crate::protocol::step::ReadFailed;
 use crate::security::Security;
 
 /// A connection that says nothing for this long is closed.

@@ -6,9 +6,9 @@
 
 use bytes::Bytes;
 use coterie_base::metrics::Reason;
+use coterie_protocol::codec::{DecodeError, Reader, Write as _};
 
 use super::error::{Error, ErrorKind};
-use crate::protocol::wire::codec::{DecodeError, Reader, Write as _};
 
 const FORMAT: u8 = 0;
 // A code is a position in one of these tables, so they can only grow. The first row stands for all

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coterie_base::Wall;
+use coterie_protocol::model::register::{Effort, Kind, Output, RegisterState, Step, Time};
 
 use super::interpreter::INTERPRETER;
 use super::program::{self, Block, Limits};
 use super::reply::Protocol;
 use super::table::{Command, Run};
-use crate::protocol::model::register::{Effort, Kind, Output, RegisterState, Step, Time};
 
 const LIMITS: Limits = Limits { value_bytes: 1 << 10, script_time: Duration::from_secs(1) };
 const TIME: Time = Time { earliest: Wall(1), latest: Wall(1) };

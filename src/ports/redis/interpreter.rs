@@ -6,17 +6,17 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use coterie_protocol::broadcast::publish::Content;
+use coterie_protocol::codec::DecodeError;
+use coterie_protocol::model::register::{
+    Effort, Extras, Interpreter, Output, RegisterKey, RegisterState, Step, Time,
+};
 
 use super::commands::{KeyEntry, Keyspace};
 use super::program::{self, Block, Decoder, Limits, Messages, Publishes, Replies};
 use super::reply::{Error, ErrorKind, Protocol, Reply};
 use super::script::{self, Allowance, Permissions};
 use super::table::{Command, Run};
-use crate::protocol::broadcast::publish::Content;
-use crate::protocol::model::register::{
-    Effort, Extras, Interpreter, Output, RegisterKey, RegisterState, Step, Time,
-};
-use crate::protocol::wire::codec::DecodeError;
 
 /// No further block starts once a program has replied or copied this much.
 const WORK_BYTES: usize = 1 << 20;
@@ -269,8 +269,7 @@ fn in_command_order(mut all: Publishes, of_scripts: &[Bytes]) -> impl Iterator<I
 #[cfg(any(test, fuzzing))]
 pub(crate) fn check_stored(kind: u8, bytes: Bytes) -> bool {
     use coterie_base::Wall;
-
-    use crate::protocol::model::register::{Kind, Value};
+    use coterie_protocol::model::register::{Kind, Value};
 
     let is_canonical = Kind::from_number(kind).is_none_or(|it| it.decode(bytes.clone()).is_ok());
     let value = Some(Value { kind, bytes, expiry: None, margin_ms: 0 });

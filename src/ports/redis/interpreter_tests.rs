@@ -3,12 +3,12 @@
 use std::assert_matches;
 
 use coterie_base::{Stamp, Wall};
+use coterie_protocol::broadcast::publish::Position;
+use coterie_protocol::model::register::{Kind, Value};
 
 use super::*;
 use crate::ports::redis::program::{decode_output, encode, encode_plain, messages};
 use crate::ports::redis::script::TEST_WAIT;
-use crate::protocol::broadcast::publish::Position;
-use crate::protocol::model::register::{Kind, Value};
 
 const NOW: u64 = 1_800_000_000_000;
 

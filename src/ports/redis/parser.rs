@@ -4,8 +4,7 @@
 //! header shows that. Its bytes are then skipped as they arrive, so the connection stays usable.
 
 use bytes::{Buf as _, Bytes, BytesMut};
-
-use crate::protocol::model::register::integer;
+use coterie_protocol::model::register::integer;
 
 /// What an argument counts toward the size of a request, besides its bytes.
 pub(crate) const ARGUMENT_BYTES: usize = size_of::<Bytes>();

@@ -20,12 +20,12 @@ use std::time::Duration;
 
 use bytes::{BufMut as _, Bytes};
 use coterie_base::Wall;
+use coterie_protocol::broadcast::publish::{Content, Position};
+use coterie_protocol::codec::{DecodeError, Reader, Write as _};
+use coterie_protocol::model::register::Value;
 
 use super::reply::{Error, Protocol};
 use super::{error_wire, parser};
-use crate::protocol::broadcast::publish::{Content, Position};
-use crate::protocol::model::register::Value;
-use crate::protocol::wire::codec::{DecodeError, Reader, Write as _};
 
 /// What a request, or the replies of a block, may hold besides one value.
 const SLACK_BYTES: usize = 8 << 20;

@@ -1,9 +1,10 @@
 //! The bytes that 0.1.5 sends and expects.
 
+use coterie_protocol::model::register::{Effort, RegisterState, Time};
+
 use super::*;
 use crate::ports::redis::INTERPRETER;
 use crate::ports::redis::script::TEST_WAIT;
-use crate::protocol::model::register::{Effort, RegisterState, Time};
 
 const LIMITS: Limits = Limits { value_bytes: 4, script_time: Duration::from_secs(60) };
 

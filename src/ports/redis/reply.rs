@@ -3,9 +3,9 @@
 use std::io::Write as _;
 
 use bytes::Bytes;
+use coterie_protocol::model::register;
 
 pub(super) use super::error::{Error, ErrorKind, quoted};
-use crate::protocol::model::register;
 
 /// More than the type byte, the length and the line ends of any element.
 const FRAMING_BYTES_MAX: usize = 16;

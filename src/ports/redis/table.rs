@@ -3,6 +3,7 @@
 use std::sync::LazyLock;
 
 use bytes::Bytes;
+use coterie_protocol::model::register::Kind;
 use rustc_hash::FxHashMap;
 
 use self::Access::{Erase, Open, Read, Scan, Update, User, Write};
@@ -17,7 +18,6 @@ use super::commands::{
 };
 use super::reply::{Error, OK, Outcome, Reply, integer};
 use super::unsupported::unknown_command;
-use crate::protocol::model::register::Kind;
 
 /// No command has a longer name.
 const NAME_BYTES_MAX: usize = 16;

@@ -4,11 +4,11 @@ use std::assert_matches;
 
 use coterie_base::metrics::Reason;
 use coterie_base::{Stamp, Wall};
+use coterie_protocol::broadcast::publish::Position;
+use coterie_protocol::model::register::Value;
 
 use super::*;
 use crate::ports::redis::script::TEST_WAIT;
-use crate::protocol::broadcast::publish::Position;
-use crate::protocol::model::register::Value;
 
 const NOW: u64 = 1_800_000_000_000;
 const TIME: Time = Time { earliest: Wall(NOW), latest: Wall(NOW) };

@@ -1,13 +1,13 @@
 //! Why a scan cannot go on.
 
 use coterie_base::item::printable;
+use coterie_protocol::model::register::{Refusal, RegisterError};
+use coterie_protocol::model::{Action, Failure, Reason};
 use tonic::Status;
 
 use crate::ports::error;
 use crate::ports::node::DataPath;
 use crate::ports::register_error::{half_restored, snapshot_lost};
-use crate::protocol::model::op::{Action, Failure, Reason};
-use crate::protocol::model::register::{Refusal, RegisterError};
 
 /// A gRPC client gets the whole status, and a Redis client only its [message](Self::message).
 #[derive(Debug)]

@@ -7,14 +7,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use coterie_base::{ColdSort as _, Key, Wall};
+use coterie_protocol::model::register::{
+    Operation, Refusal, RegisterError, RegisterKey, RegisterState, Request,
+};
+use coterie_protocol::model::{Record, TOLERANCE_MS};
 use tokio::time::Instant;
 
 use crate::ports::node::DataPath;
-use crate::protocol::model::expiry::TOLERANCE_MS;
-use crate::protocol::model::record::Record;
-use crate::protocol::model::register::{
-    Operation, Refusal, RegisterError, RegisterKey, RegisterState, Request,
-};
 
 /// Beyond its margin, a proposer's time is at most this far behind.
 const DISPUTED_MS: u64 = 1_000;

@@ -9,14 +9,13 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use coterie_base::Key;
+use coterie_protocol::model::register::JournalMark;
+use coterie_protocol::model::{Agreement, BOUNDED, Failure, ScanQuery};
+use coterie_protocol::step::MergedPage;
 use tokio_util::sync::CancellationToken;
 
 use super::error::ScanError;
 use crate::ports::admission::memory::Charge;
-use crate::protocol::model::op::Failure;
-use crate::protocol::model::register::JournalMark;
-use crate::protocol::model::scan::{Agreement, BOUNDED, ScanQuery};
-use crate::protocol::step::MergedPage;
 
 /// About how many bytes of records a page has without a reservation.
 pub(super) const PAGE_BYTES: u32 = 256 << 10;
@@ -128,13 +127,11 @@ fn size(page: &MergedPage, limit: u32) -> u32 {
 #[cfg(test)]
 mod tests {
     use coterie_base::Partition;
+    use coterie_protocol::model::{Consistency, Reason, ScanFilter, bound_of};
     use futures_util::FutureExt as _;
 
     use super::*;
     use crate::ports::admission::memory::{Need, Pool};
-    use crate::protocol::model::op::Reason;
-    use crate::protocol::model::quorum::Consistency;
-    use crate::protocol::model::scan::{ScanFilter, bound_of};
 
     #[test]
     fn a_huge_record_is_read_only_once_its_fetch_is_due() {

@@ -1,9 +1,9 @@
 //! Page tokens have the same bytes as in release 22ef933. See `protocol::wire::golden_tests`.
 
 use coterie_base::{ClusterId, Partition};
+use coterie_protocol::wire::assert_same_bytes;
 
 use super::token::{PageToken, prefix_hash};
-use crate::protocol::wire::golden_tests::assert_same_bytes;
 
 #[test]
 fn page_tokens_are_encoded_as_in_22ef933() {

@@ -9,16 +9,16 @@ use std::ops::Range;
 use bytes::Bytes;
 use coterie_base::{Key, Partition};
 use coterie_proto as proto;
+use coterie_protocol::model::register::{
+    ClosedUnit, Form, Hold, KeptPage, Operation, Query, RegisterKey, Request, Rewound, SnapshotId,
+    SortRange,
+};
+use coterie_protocol::model::{Direction, just_after};
 
 use super::error::ScanError;
 use super::expired;
 use super::pager::{Page, Pager, Position, Selection, group_name, group_prefix};
 use crate::ports::node::DataPath;
-use crate::protocol::model::register::{
-    ClosedUnit, Form, Hold, KeptPage, Operation, Query, RegisterKey, Request, Rewound, SnapshotId,
-    SortRange,
-};
-use crate::protocol::model::scan::{Direction, just_after};
 
 pub(crate) struct Instants<B> {
     backend: B,

@@ -13,17 +13,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coterie_base::Partition;
+use coterie_protocol::model::register::{
+    Ballot, Journal, JournalMark, Operation, RegisterKey, Request,
+};
+use coterie_protocol::model::{Failure, Reason, Record, ScanFilter, ScanQuery};
 use tokio_util::sync::CancellationToken;
 
 use super::error::ScanError;
 use super::plan::WINDOW;
 use crate::ports::node::DataPath;
-use crate::protocol::model::op::{Failure, Reason};
-use crate::protocol::model::record::Record;
-use crate::protocol::model::register::{
-    Ballot, Journal, JournalMark, Operation, RegisterKey, Request,
-};
-use crate::protocol::model::scan::{ScanFilter, ScanQuery};
 
 /// Reading this many journals costs about as much as a probe, which a short scan thus avoids.
 const READS_BEFORE_PROBE: usize = 64;

@@ -6,14 +6,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coterie_base::{Key, Partition};
+use coterie_protocol::allowance::Allowance;
+use coterie_protocol::model::{
+    Consistency, Direction, Failure, RangeQuery, RangeScan, Record, intersection,
+};
 
 use crate::ports::node::DataPath;
-use crate::protocol::model::op::Failure;
-use crate::protocol::model::query::{RangeQuery, intersection};
-use crate::protocol::model::quorum::Consistency;
-use crate::protocol::model::record::Record;
-use crate::protocol::model::scan::{Direction, RangeScan};
-use crate::protocol::wire::allowance::Allowance;
 
 /// A forward read in progress.
 pub(crate) struct Names {

@@ -5,12 +5,11 @@ use std::ops::Range;
 use bytes::Bytes;
 use coterie_base::{KEY_BYTES_MAX, item, register_item};
 use coterie_proto as proto;
+use coterie_protocol::model::{Direction, intersection, just_after, with_prefix};
 
 use super::pager::{Selection, group_prefix};
 use super::token::prefix_hash;
 use crate::ports::request::Fields;
-use crate::protocol::model::query::intersection;
-use crate::protocol::model::scan::{Direction, just_after, with_prefix};
 
 /// What a scan is reading. A page token belongs to one stage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -10,6 +10,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coterie_base::{Key, Partition, register_item};
+use coterie_protocol::model::register::{JournalMark, RegisterKey, is_one_instant};
+use coterie_protocol::model::{
+    Agreement, Consistency, Direction, Listing, NameQuery, PartitionSet, ProbeQuery, RangeScan,
+    Reason, Record, ScanFilter, ScanQuery, bound_of, just_before, with_prefix,
+};
+use coterie_protocol::step::MergedPage;
+use coterie_protocol::window::CongestionWindow;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -20,17 +27,6 @@ use super::journals::{self, Journals};
 use super::plan::Plan;
 use crate::ports::admission::memory::{Charge, Need};
 use crate::ports::node::DataPath;
-use crate::protocol::model::names::{Listing, NameQuery, PartitionSet};
-use crate::protocol::model::op::Reason;
-use crate::protocol::model::quorum::Consistency;
-use crate::protocol::model::record::Record;
-use crate::protocol::model::register::{JournalMark, RegisterKey, is_one_instant};
-use crate::protocol::model::scan::{
-    Agreement, Direction, ProbeQuery, RangeScan, ScanFilter, ScanQuery, bound_of, just_before,
-    with_prefix,
-};
-use crate::protocol::step::MergedPage;
-use crate::protocol::window::CongestionWindow;
 
 /// Fetches that are due at a time.
 const AHEAD: usize = 8;

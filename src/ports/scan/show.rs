@@ -2,11 +2,10 @@
 
 use coterie_base::{ClusterId, Key, Wall};
 use coterie_proto as proto;
+use coterie_protocol::model::register::{RegisterKey, RegisterState};
+use coterie_protocol::model::{Context, Record, Sibling};
 
 use crate::ports::conflict::{self, IN_RESPONSE_BYTES_MAX};
-use crate::protocol::model::context::Context;
-use crate::protocol::model::record::{Record, Sibling};
-use crate::protocol::model::register::{RegisterKey, RegisterState};
 
 /// Which keys a scan lists.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -2,10 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use crate::ports::node::{DataPath, Trace};
-use crate::protocol::model::register::{
+use coterie_protocol::model::register::{
     Operation, Query, QueryPage, RegisterError, RegisterKey, Request,
 };
+
+use crate::ports::node::{DataPath, Trace};
 
 /// A proposer stops early if writers wait. What it has loaded is final then, so the next attempt gets further.
 /// With a snapshot, the reader goes on from the short page instead.

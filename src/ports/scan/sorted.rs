@@ -1,6 +1,6 @@
 //! Reads keys in key order.
 //!
-//! A [listing](crate::protocol::model::names) gives the next names that may be live. They are then read from R replicas
+//! A listing gives the next names that may be live. They are then read from R replicas
 //! in *waves*, as a query would read them. Adjacent names of one partition share a read.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -9,6 +9,11 @@ use std::ops::Range;
 use bytes::Bytes;
 use coterie_base::{Key, Partition, Wall};
 use coterie_proto::ScanEntry;
+use coterie_protocol::model::register::RegisterKey;
+use coterie_protocol::model::{
+    Consistency, Direction, Name, NamePage, NameQuery, RangeScan, just_after,
+};
+use coterie_protocol::step::MergedPage;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use tonic::Status;
@@ -22,11 +27,6 @@ use super::unindexed::Unindexed;
 use crate::ports::admission::memory::{Charge, Need};
 use crate::ports::node::DataPath;
 use crate::ports::request::Fields;
-use crate::protocol::model::names::{Name, NamePage, NameQuery};
-use crate::protocol::model::quorum::Consistency;
-use crate::protocol::model::register::RegisterKey;
-use crate::protocol::model::scan::{Direction, RangeScan, just_after};
-use crate::protocol::step::MergedPage;
 
 /// What one listing returns at most.
 const NAMES_MAX: u32 = 2048;

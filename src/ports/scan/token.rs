@@ -3,9 +3,9 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 use coterie_base::{ClusterId, KEY_BYTES_MAX, Partition};
-
-use crate::protocol::model::register::SnapshotId;
-use crate::protocol::wire::codec::{self, Checked, DecodeError, Reader, Write};
+use coterie_protocol::codec;
+use coterie_protocol::codec::{Checked, DecodeError, Reader, Write};
+use coterie_protocol::model::register::SnapshotId;
 
 /// Format 1 did not name the prefix.
 const FORMAT: u8 = 2;

@@ -9,6 +9,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use coterie_base::{Key, Partition};
+use coterie_protocol::model::{Listing, Name, NamePage, ProbeQuery, RangeScan, is_listed};
+use coterie_protocol::step::MergedPage;
 use futures_util::future::ready;
 use futures_util::{StreamExt as _, stream};
 use tonic::Status;
@@ -18,9 +20,6 @@ use super::pager::Selection;
 use crate::ports::admission::memory::{Account, Charge, ChargeStage, Need, Pool};
 use crate::ports::error;
 use crate::ports::node::DataPath;
-use crate::protocol::model::names::{Listing, Name, NamePage, is_listed};
-use crate::protocol::model::scan::{ProbeQuery, RangeScan};
-use crate::protocol::step::MergedPage;
 
 /// The records that are read ahead in all partitions together, and the bounds for each.
 const AHEAD: usize = 32 << 10;

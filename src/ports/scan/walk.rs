@@ -8,6 +8,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use coterie_base::{ClusterId, Key, Partition, Wall};
 use coterie_proto as proto;
+use coterie_protocol::model::Consistency;
+use coterie_protocol::model::register::SnapshotId;
 use futures_util::FutureExt as _;
 use prost::Message as _;
 use tokio::sync::mpsc::error::SendTimeoutError;
@@ -30,8 +32,6 @@ use crate::ports::request::{self, Fields};
 use crate::ports::settings::Settings;
 use crate::ports::timer::Timer;
 use crate::ports::trace::Traced;
-use crate::protocol::model::quorum::Consistency;
-use crate::protocol::model::register::SnapshotId;
 
 /// A message is sent once it has this many bytes, or after this time so that progress can be shown.
 const MESSAGE_DUE: (usize, Duration) = (256 << 10, Duration::from_millis(250));

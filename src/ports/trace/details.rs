@@ -5,10 +5,10 @@
 
 use std::sync::Arc;
 
+use coterie_protocol::model::{Consistency, Outcome};
+
 use crate::ports::admission::usage::Usage;
 use crate::ports::request::Fields;
-use crate::protocol::model::op::Outcome;
-use crate::protocol::model::quorum::Consistency;
 use crate::telemetry::OpenSpan;
 
 #[derive(Default)]

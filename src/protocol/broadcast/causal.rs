@@ -35,7 +35,7 @@ pub(crate) struct CallId {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Cause {
+pub struct Cause {
     pub(super) call: CallId,
     /// How long ago the sender received it. A process that is younger cannot expect the call.
     pub(super) age_micros: u64,

@@ -4,14 +4,14 @@ use bytes::{BufMut as _, Bytes};
 use coterie_base::{Boot, Mono, NodeId};
 
 use super::causal::{CallId, Cause};
-use crate::protocol::wire::codec::{DecodeError, Reader, Write as _};
+use crate::codec::{DecodeError, Reader, Write as _};
 
 /// The first byte of a frame. Messages of the control core start with their format version.
-pub(crate) const TAG: u8 = 90;
+pub const TAG: u8 = 90;
 
 /// What every node is asked to do with the arguments of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verb {
+pub enum Verb {
     /// [`publish`](super::publish) has its arguments.
     Publish = 0,
     CountSubscribers = 1,
@@ -35,11 +35,11 @@ const VERBS: [Verb; 7] = [
 ];
 
 /// One node's answer: counts, with names unless they follow the order of the arguments.
-pub(crate) type Counts = Vec<(Bytes, usize)>;
+pub type Counts = Vec<(Bytes, usize)>;
 
 /// An answer repeats the header of its call or probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Header {
+pub struct Header {
     pub(super) caller: NodeId,
     pub(super) callee: NodeId,
     pub(super) boot: Boot,
@@ -51,7 +51,7 @@ pub(crate) struct Header {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Body {
+pub enum Body {
     /// Only a publish call has causes.
     Call(Verb, Vec<Bytes>, Vec<Cause>),
     Answer(Counts),
@@ -59,7 +59,7 @@ pub(crate) enum Body {
     ProbeAnswer,
 }
 
-pub(crate) fn encode(header: Header, body: &Body) -> Bytes {
+pub fn encode(header: Header, body: &Body) -> Bytes {
     let Header { caller, callee, boot, position, published, sent } = header;
     let mut out = vec![TAG];
     out.put_u128_le(caller.0);
@@ -124,7 +124,7 @@ pub(super) fn decode(frame: Bytes) -> Result<(Header, Body), DecodeError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::wire::golden_tests::assert_same_bytes;
+    use crate::wire::assert_same_bytes;
 
     #[test]
     fn frames_are_encoded_as_in_bd75b339() {

@@ -8,7 +8,7 @@
 //! - Messages are delivered in [causal order](causal). Other calls do not wait for them.
 
 mod causal;
-pub(crate) mod frame;
+pub mod frame;
 pub mod publish;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,7 +20,7 @@ use self::causal::{CallId, Cause, Frontier, HoldQueue};
 use self::frame::{Body, Counts, Header, Verb};
 
 /// The weight of the calls that a node runs at a time. Replication shares their streams.
-pub(crate) const WINDOW: u32 = 1 << 20;
+pub const WINDOW: u32 = 1 << 20;
 /// A late peer still gets this much, so that a short pause loses nothing.
 const BACKLOG_MAX: u64 = 4 << 20;
 /// The deadline of a call, and the time between probes. It covers a round trip between continents.
@@ -33,7 +33,7 @@ const DIRECT_PROBES_MAX: usize = 6;
 /// The processes that are remembered for each peer. Frames of an earlier one may still be under way.
 const BOOTS_MAX: usize = 4;
 
-pub(crate) enum Input<T> {
+pub enum Input<T> {
     /// Calls the other nodes, with any verb but `Publish`.
     Call(T, Verb, Vec<Bytes>),
     /// Publishes on all nodes, this one included, in causal order.
@@ -54,7 +54,7 @@ pub(crate) enum Input<T> {
 }
 
 /// To be carried out in order.
-pub(crate) enum Effect<T> {
+pub enum Effect<T> {
     Send(NodeId, Bytes),
     /// Messages of this peer were lost.
     Gap(NodeId),
@@ -66,7 +66,7 @@ pub(crate) enum Effect<T> {
 }
 
 /// Who gets this node's answer to a call.
-pub(crate) enum Asker<T> {
+pub enum Asker<T> {
     /// The answer goes to `hop`, with this header.
     Peer {
         hop: NodeId,
@@ -76,7 +76,7 @@ pub(crate) enum Asker<T> {
 }
 
 /// One node's state, as caller and as receiver. `T` identifies whoever waits for a call.
-pub(crate) struct Broadcast<T> {
+pub struct Broadcast<T> {
     /// The header of the last call, addressed to this node.
     last: Header,
     peers: SmallMap<NodeId, Peer>,
@@ -92,7 +92,7 @@ pub(crate) struct Broadcast<T> {
 }
 
 #[derive(Default)]
-struct Peer {
+pub struct Peer {
     is_late: bool,
     acked: u64,
     /// Its probes while late, since it last connected or answered directly. Selects the link to use.
@@ -109,14 +109,14 @@ struct PendingBroadcast<T> {
 }
 
 /// About the bytes that a call and its answer take.
-pub(crate) fn weight(verb: Verb, args: &[Bytes]) -> u64 {
+pub fn weight(verb: Verb, args: &[Bytes]) -> u64 {
     let is_list = matches!(verb, Verb::ListChannels | Verb::ListPatterns | Verb::ListShardChannels);
     let base = if is_list { WINDOW / 4 } else { 128 };
     u64::from(base) + args.iter().map(|arg| arg.len() as u64 + 4).sum::<u64>()
 }
 
 impl<T> Broadcast<T> {
-    pub(crate) fn new(me: NodeId, boot: Boot) -> Self {
+    pub fn new(me: NodeId, boot: Boot) -> Self {
         let last =
             Header { caller: me, callee: me, boot, position: 0, published: 0, sent: Mono(0) };
         Self {
@@ -133,12 +133,12 @@ impl<T> Broadcast<T> {
     }
 
     /// When it needs the next tick.
-    pub(crate) fn deadline(&self) -> Option<Mono> {
+    pub fn deadline(&self) -> Option<Mono> {
         let first_call = self.calls.values().next().map(|call| call.deadline);
         [first_call, self.probe_at, self.held.deadline()].into_iter().flatten().min()
     }
 
-    pub(crate) fn step(&mut self, now: Mono, input: Input<T>) -> Vec<Effect<T>> {
+    pub fn step(&mut self, now: Mono, input: Input<T>) -> Vec<Effect<T>> {
         match input {
             Input::Call(ticket, verb, args) => self.call(now, ticket, verb, args, Vec::new()),
             Input::Publish { others, own, args } => {

@@ -30,7 +30,7 @@ pub struct Message {
     /// Among the messages of its connection.
     pub sent: Position,
     /// Among those of its register.
-    pub(crate) committed: Position,
+    pub committed: Position,
 }
 
 /// Where a message stands in a sequence. Several may share a number, and zero means that it has none.
@@ -42,17 +42,17 @@ pub struct Position {
 
 /// Finds messages that a later one has overtaken. That takes a failover, or a node that stalls.
 #[derive(Default)]
-pub(crate) struct LastPositions(Vec<Position>);
+pub struct LastPositions(Vec<Position>);
 
 impl Position {
-    pub(crate) fn of_commit(key: &Key, version: u64) -> Self {
+    pub fn of_commit(key: &Key, version: u64) -> Self {
         Self { sequence: key.hash(), number: version }
     }
 }
 
 impl LastPositions {
     /// Notes a message's position, and returns whether a later one came before.
-    pub(crate) fn is_overtaken(&mut self, position: Position) -> bool {
+    pub fn is_overtaken(&mut self, position: Position) -> bool {
         if position.number == 0 {
             return false;
         }
@@ -68,7 +68,7 @@ impl LastPositions {
 }
 
 /// Splits messages into calls, and returns the number of messages and the arguments of each.
-pub(crate) fn calls(mut messages: &[Message]) -> impl Iterator<Item = (usize, Vec<Bytes>)> {
+pub fn calls(mut messages: &[Message]) -> impl Iterator<Item = (usize, Vec<Bytes>)> {
     std::iter::from_fn(move || {
         let mut args = Vec::new();
         let mut positions = Vec::new();
@@ -98,7 +98,7 @@ pub(crate) fn calls(mut messages: &[Message]) -> impl Iterator<Item = (usize, Ve
 }
 
 /// The messages of a call.
-pub(crate) fn messages(args: &[Bytes]) -> impl Iterator<Item = Message> {
+pub fn messages(args: &[Bytes]) -> impl Iterator<Item = Message> {
     let (pairs, rest) = args.as_chunks::<2>();
     let trailer = rest.first().and_then(|it| it.split_at_checked(pairs.len() * POSITIONS_BYTES));
     let (positions, flags) = trailer.unwrap_or_default();
@@ -115,12 +115,12 @@ pub(crate) fn messages(args: &[Bytes]) -> impl Iterator<Item = Message> {
 
 /// Whether half of the members have answered. A node takes seconds to notice that it is cut off, and must not confirm
 /// messages meanwhile. If it then died, no subscriber would learn that they were lost.
-pub(crate) fn is_confirmed(answers: &[Counts], members: usize) -> bool {
+pub fn is_confirmed(answers: &[Counts], members: usize) -> bool {
     answers.len() >= members.div_ceil(2)
 }
 
 /// The sum of all nodes' counts at this position.
-pub(crate) fn sum(answers: &[Counts], at: usize) -> usize {
+pub fn sum(answers: &[Counts], at: usize) -> usize {
     answers.iter().filter_map(|it| it.get(at)).fold(0, |sum, it| it.1.saturating_add(sum))
 }
 

@@ -34,7 +34,7 @@ pub(crate) struct Absences {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Healed {
+pub struct Healed {
     at: Wall,
     /// Whether an operator has accepted the removal.
     is_accepted: bool,
@@ -167,8 +167,8 @@ mod tests {
     use coterie_base::NodeId;
 
     use super::*;
-    use crate::protocol::control::tests::fixtures::{name, removal};
-    use crate::protocol::ring::placement::Member;
+    use crate::control::tests::fixtures::{name, removal};
+    use crate::ring::Member;
 
     fn heal(absences: &mut Absences, node: u128, at: u64, members: usize) {
         let seat = Seat::new(&Member { name: name(node), zone: String::new(), weight: 2 }, None);

@@ -26,9 +26,9 @@ use super::interface::Level;
 use super::persistence::Pending;
 use super::wire::encoding::put;
 use super::wire::messages::{Bootstrapped, Descriptor, Promise, Push};
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::model::quorum::majority;
-use crate::protocol::ring::placement::Placement;
+use crate::defect::SeededDefect;
+use crate::model::majority;
+use crate::ring::Placement;
 
 pub(crate) const PROMISE_KEY: &[u8] = b"control/promise";
 
@@ -315,7 +315,7 @@ fn conflict_message(name: &NodeName, mine: &Promise, theirs: &Promise) -> String
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::control::tests::fixtures;
+    use crate::control::tests::fixtures;
 
     #[test]
     fn bootstrap_needs_a_matching_promise_from_every_initial_member() {

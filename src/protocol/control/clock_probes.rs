@@ -7,7 +7,7 @@
 use coterie_base::clock_rate::most_elapsed;
 use coterie_base::{Boot, Mono, NodeId, Now, SmallMap, Wall};
 
-use crate::protocol::model::expiry::ClockBase;
+use crate::model::ClockBase;
 
 /// The least time between two probes of a peer.
 const PROBE_EVERY_MS: u64 = 500;

@@ -20,11 +20,8 @@ use super::connections::peers::Peers;
 use super::env::Env;
 use super::interface::Level;
 use super::wire::messages::ControlMessage;
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::model::expiry::{
-    ClockBase, ClockFault, Comparison, ExpiryClock, TOLERANCE_MS,
-};
-use crate::protocol::model::quorum::majority;
+use crate::defect::SeededDefect;
+use crate::model::{ClockBase, ClockFault, Comparison, ExpiryClock, TOLERANCE_MS, majority};
 
 /// A smaller change than this does not justify a new view.
 const JITTER_MS: u64 = 25;

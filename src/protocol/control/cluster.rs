@@ -13,10 +13,10 @@ use super::wire::admission::{ADMISSIONS_PAGE, Admission, NOBODY};
 use super::wire::encoding::{put, whole};
 use super::wire::messages::{Bootstrapped, Push};
 use super::wire::note::Note;
-use crate::protocol::model::quorum::majority;
-use crate::protocol::ring::placement::Placement;
-use crate::protocol::step::Change;
-use crate::protocol::wire::codec::Write;
+use crate::codec::Write;
+use crate::model::majority;
+use crate::ring::Placement;
+use crate::step::Change;
 
 /// Where the cluster's name and bootstrap record are stored.
 pub(crate) const BOOTSTRAPPED_KEY: &[u8] = b"control/founded";

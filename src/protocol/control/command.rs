@@ -2,8 +2,8 @@
 
 use coterie_base::NodeName;
 
-use crate::protocol::ring::placement::{Change, PlanRefused};
-use crate::protocol::wire::message::PlacementTag;
+use crate::ring::{Change, PlanRefused};
+use crate::wire::PlacementTag;
 
 /// An operator's request to create the cluster or change its ring.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -9,7 +9,7 @@ use super::connections::discovery::Discovery;
 use super::connections::peers::Peers;
 use super::env::Env;
 use super::recovery::Recovery;
-use crate::protocol::defect::SeededDefect;
+use crate::defect::SeededDefect;
 
 /// What keeps an initial member out of a bootstrap, although it has consent.
 #[derive(Clone, Copy)]

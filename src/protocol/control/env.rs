@@ -13,9 +13,9 @@ use super::persistence::{Pending, Persistence};
 use super::rejection::Strangers;
 use super::wire::gossip_id::{GossipId, SwimTimer};
 use super::wire::messages::{Descriptor, PeerRecord};
-use crate::protocol::defect::Defects;
-use crate::protocol::step::{Change, Conditions};
-use crate::protocol::timers::Timers;
+use crate::defect::Defects;
+use crate::step::{Change, Conditions};
+use crate::timers::Timers;
 
 /// If the first timer is later than this, the process or its machine was paused.
 const LAG_MAX_MICROS: u64 = 1_000_000;

@@ -14,9 +14,7 @@ use super::wire::messages::{
     PeerRecord, Promise, Push, Said, Sight, Trackers, ViewVersion,
 };
 use super::wire::note::{Note, Policy, Seat};
-use crate::protocol::wire::feature::FeatureLevel;
-use crate::protocol::wire::golden_tests::assert_same_bytes;
-use crate::protocol::wire::message::PlacementTag;
+use crate::wire::{FeatureLevel, PlacementTag, assert_same_bytes};
 
 const CLUSTER: ClusterId = ClusterId(0x0c0d_0e0f);
 const WALL: Wall = Wall(1_790_000_000_000);

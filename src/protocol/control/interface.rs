@@ -9,10 +9,9 @@ use coterie_base::{Boot, CommitNumber, Generation, NodeId, NodeName};
 
 use super::command::{AdminCommand, Agreed, Refusal};
 use super::wire::messages::{ADDRESS_BYTES_MAX, CLUSTER_NAME_BYTES_MAX};
-use crate::protocol::ring::placement::{MEMBERS_MAX, View, ZONE_BYTES_MAX};
-use crate::protocol::ring::progress::RingProgress;
-use crate::protocol::step::{Change, Conditions, Reach};
-use crate::protocol::wire::feature::FeatureLevel;
+use crate::ring::{MEMBERS_MAX, RingProgress, View, ZONE_BYTES_MAX};
+use crate::step::{Change, Conditions, Reach};
+use crate::wire::FeatureLevel;
 
 /// The driver's ID for one admin command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -13,7 +13,7 @@ use coterie_base::Mono;
 
 use super::env::{Env, Timer};
 use super::interface::Level;
-use crate::protocol::wire::feature::FeatureLevel;
+use crate::wire::FeatureLevel;
 
 /// Nodes dial each other at least once a second, so a running one is heard within this time.
 const QUIET_MICROS: u64 = 3_000_000;

@@ -7,8 +7,8 @@ use coterie_base::{Mono, NodeId, NodeName, SmallMap};
 
 use super::connections::peers::Peers;
 use super::env::Env;
-use crate::protocol::ring::capacity::DiskUse;
-use crate::protocol::wire::message::PlacementTag;
+use crate::ring::capacity::DiskUse;
+use crate::wire::PlacementTag;
 
 /// Reports count for this long after their collection began. It may wait some seconds for a dead node.
 const FRESH_MICROS: u64 = 10_000_000;

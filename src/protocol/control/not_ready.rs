@@ -13,13 +13,13 @@ pub(super) const WAS_REMOVED: &str = "was removed";
 /// Why a node is not ready.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NotReady {
-    pub(crate) cause: Cause,
+    pub cause: Cause,
     pub text: String,
 }
 
 /// The causes that decisions depend on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Cause {
+pub enum Cause {
     /// The node has refused a write, and still serves reads.
     DiskFull,
     /// It is joining or leaving.
@@ -39,7 +39,7 @@ impl NotReady {
         Cause::Other.with(text)
     }
 
-    pub(crate) fn disk_full() -> Self {
+    pub fn disk_full() -> Self {
         Cause::DiskFull.with(DISK_FULL)
     }
 
@@ -50,7 +50,7 @@ impl NotReady {
 }
 
 impl Cause {
-    pub(crate) fn with(self, text: impl Into<String>) -> NotReady {
+    pub fn with(self, text: impl Into<String>) -> NotReady {
         NotReady { cause: self, text: text.into() }
     }
 }

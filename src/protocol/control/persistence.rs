@@ -13,8 +13,8 @@ use super::interface::AdminCommandId;
 use super::wire::admission::{Admission, ClaimVerdict};
 use super::wire::features::Steps;
 use super::wire::messages::{Promise, Trackers};
-use crate::protocol::ring::placement::Placement;
-use crate::protocol::wire::message::PlacementTag;
+use crate::ring::Placement;
+use crate::wire::PlacementTag;
 
 /// What the names of everything that the control core stores begin with.
 pub const META_PREFIX: &[u8] = b"control/";

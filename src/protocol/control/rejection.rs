@@ -10,7 +10,7 @@ use coterie_base::{Mono, NodeId, NodeName, SmallMap};
 use serde::{Deserialize, Serialize};
 
 use super::wire::features::Requirement;
-use crate::protocol::wire::feature::FeatureLevel;
+use crate::wire::FeatureLevel;
 
 pub(crate) const STOP_ONE: &str =
     "two nodes have the same name; stop the one that should not run, or give it another node.name";

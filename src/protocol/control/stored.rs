@@ -13,39 +13,36 @@ use super::topology::state::StoredRing;
 use super::wire::admission::Admission;
 use super::wire::encoding::whole;
 use super::wire::note::Note;
-use crate::protocol::ring::placement::Placement;
-use crate::protocol::step::Change;
+use crate::ring::Placement;
+use crate::step::Change;
 
 /// A cluster as one data directory describes it.
 #[derive(Clone, Debug)]
-pub(crate) struct StoredCluster {
-    pub(crate) name: String,
-    pub(crate) id: ClusterId,
+pub struct StoredCluster {
+    pub name: String,
+    pub id: ClusterId,
     /// Tells apart clusters that were bootstrapped from the same configuration.
-    pub(crate) fingerprint: u128,
-    pub(crate) partitions: u16,
+    pub fingerprint: u128,
+    pub partitions: u16,
     /// The length of the membership log.
-    pub(crate) admissions: usize,
+    pub admissions: usize,
     /// The current node ID of each member.
-    pub(crate) ids: BTreeMap<NodeName, NodeId>,
+    pub ids: BTreeMap<NodeName, NodeId>,
     /// Node IDs that were replaced or removed.
-    pub(crate) fenced: BTreeSet<NodeId>,
+    pub fenced: BTreeSet<NodeId>,
     /// The live placement versions, oldest first. Empty if they are unreadable.
-    pub(crate) versions: Vec<Arc<Placement>>,
+    pub versions: Vec<Arc<Placement>>,
     /// The number of the newest version that this node had started to read from, or 0. No older
     /// version retires before every member has.
-    pub(crate) read_version: u32,
+    pub read_version: u32,
     /// The highest commit that this node had heard of from each member.
-    pub(crate) commits: SmallMap<NodeId, CommitNumber>,
+    pub commits: SmallMap<NodeId, CommitNumber>,
 }
 
 impl StoredCluster {
     /// Decodes the entries under [`META_PREFIX`](super::persistence::META_PREFIX), skipping damaged
     /// ones. Returns `None` without a bootstrap record.
-    pub(crate) fn read(
-        entries: &[(Bytes, Bytes)],
-        node: Option<&(NodeId, NodeName)>,
-    ) -> Option<Self> {
+    pub fn read(entries: &[(Bytes, Bytes)], node: Option<&(NodeId, NodeName)>) -> Option<Self> {
         let (_, bootstrapped) = entries.iter().find(|(key, _)| key == BOOTSTRAPPED_KEY)?;
         let (name, record) = Cluster::decode_stored(bootstrapped)?;
         let mut cluster = Cluster::read(record, &name)?;

@@ -26,7 +26,7 @@ use self::net::{World, address, name};
 use super::MemberState;
 use super::bootstrap::PROMISE_KEY;
 use super::cluster::BOOTSTRAPPED_KEY;
-use crate::protocol::step::Conditions;
+use crate::step::Conditions;
 
 const BOOTSTRAP_MS: u64 = 5_000;
 

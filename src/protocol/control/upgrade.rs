@@ -41,9 +41,9 @@ use super::rejection::{Detail, Rejection, RejectionCode};
 use super::wire::encoding::{put, whole};
 use super::wire::features::{Announcement, Requirement, Steps};
 use super::wire::messages::{ControlMessage, Hello};
-use crate::protocol::step::{Change, Space};
-use crate::protocol::wire::feature::FeatureLevel;
-use crate::protocol::wire::message;
+use crate::step::{Change, Space};
+use crate::wire;
+use crate::wire::FeatureLevel;
 
 /// Where a node stores its [`Steps`]. The key is absent in a new directory, and at level 0.
 pub(crate) const FEATURE_KEY: &[u8] = b"control/feature";
@@ -57,7 +57,7 @@ const COMMIT_MICROS: u64 = 3_000_000;
 const CONFLICT_MICROS: u64 = 10_000_000;
 
 /// The feature level that the data directory must be marked with before `changes` are stored.
-pub(crate) fn level_to_store(changes: &[Change]) -> Option<FeatureLevel> {
+pub fn level_to_store(changes: &[Change]) -> Option<FeatureLevel> {
     let is_steps = |change: &&Change| change.space == Space::Meta && change.key == FEATURE_KEY;
     let value = changes.iter().rfind(is_steps)?.value.as_ref()?;
     whole(value, Steps::decode).map(|steps| steps.prepared)
@@ -101,7 +101,7 @@ impl Upgrade {
         Self {
             oldest: FeatureLevel::OLDEST,
             supported,
-            envelope: message::FORMAT,
+            envelope: wire::FORMAT,
             limit: None,
             durable: Steps::NONE,
             requested: Steps::NONE,
@@ -461,14 +461,14 @@ fn speaks_for(cluster: Option<&Cluster>, id: NodeId) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::control::tests::fixtures;
+    use crate::control::tests::fixtures;
 
     const NEXT: FeatureLevel = FeatureLevel(FeatureLevel::NEWEST.0 + 1);
 
     #[test]
     fn only_a_member_can_make_this_node_commit_to_a_level() {
         let (env, cluster) = (&mut fixtures::env(), fixtures::cluster());
-        let requirement = Requirement { level: NEXT, envelope: message::FORMAT };
+        let requirement = Requirement { level: NEXT, envelope: wire::FORMAT };
         for (by, commits) in [(NodeId(9), false), (NodeId(2), true)] {
             let detail = Some(Detail::Level { by, requirement });
             Upgrade::new(NEXT).on_rejection(env, Some(&cluster), detail, true);
@@ -488,7 +488,7 @@ mod tests {
                 record: fixtures::record(9),
                 epoch: 1,
                 wall: env.now.wall,
-                requirement: Some(Requirement { level, envelope: message::FORMAT }),
+                requirement: Some(Requirement { level, envelope: wire::FORMAT }),
             };
             assert!(upgrade.check_hello(env, Some(&fixtures::cluster()), &hello).is_err());
             assert_eq!(upgrade.requested.committed, prepared);

@@ -8,9 +8,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 use coterie_base::{ClusterId, Key};
 
 use super::record::{Seen, VersionVector};
-use crate::protocol::wire::codec::{
-    self, Checked, DecodeError, Reader, TWO_FLAGS, decode_listed, encode_listed,
-};
+use crate::codec;
+use crate::codec::{Checked, DecodeError, Reader, TWO_FLAGS, decode_listed, encode_listed};
 
 const FORMAT: u8 = 1;
 /// The format, the cluster, the key's hash, the flag and the checksum.
@@ -93,8 +92,7 @@ impl Context {
     }
 
     /// Whether the context of a write shows that its key has other values.
-    #[cfg(feature = "server")]
-    pub(crate) fn is_partial(bytes: &Bytes) -> bool {
+    pub fn is_partial(bytes: &Bytes) -> bool {
         codec::checked(bytes.clone()).and_then(Self::decode_body).is_ok_and(|it| it.partial)
     }
 

@@ -11,7 +11,7 @@
 use coterie_base::{Boot, Mono, Now, Wall};
 
 use super::expiry::ExpiryClock;
-use crate::protocol::ring::placement::View;
+use crate::ring::View;
 
 /// A time on the monotonic clock of one process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

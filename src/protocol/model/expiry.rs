@@ -16,11 +16,11 @@ const PEER_TIME_LIFE_MS: u64 = 3_000;
 /// A wall clock, as its reading in milliseconds when the local monotonic clock was zero. It stays
 /// constant until that wall clock is stepped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct ClockBase(i64);
+pub struct ClockBase(i64);
 
 /// The source of time for expiry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum ExpiryClock {
+pub enum ExpiryClock {
     /// The local wall clock, in a view that no control core has published.
     #[default]
     Local,
@@ -31,13 +31,13 @@ pub(crate) enum ExpiryClock {
 
 /// The result of comparing the members' clocks. Invariant: `earliest ≤ latest`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Comparison {
+pub struct Comparison {
     /// [`ClockBase::NEVER`] until a majority has confirmed a time.
-    pub(crate) earliest: ClockBase,
-    pub(crate) latest: ClockBase,
+    pub earliest: ClockBase,
+    pub latest: ClockBase,
     /// The local wall clock, if it is one end of the range. That end reads it until it is stepped.
-    pub(crate) local: Option<ClockBase>,
-    pub(crate) fault: Option<ClockFault>,
+    pub local: Option<ClockBase>,
+    pub fault: Option<ClockFault>,
     /// Whether answers are under way that requests should wait for.
     pub(crate) is_checking: bool,
 }
@@ -56,7 +56,7 @@ pub enum ClockFault {
 /// A node's cluster time, as it sends it with an answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TimeRange {
-    pub(crate) earliest: Wall,
+    pub earliest: Wall,
     /// Without a confirmed time, this is the fastest clock that the node knows.
     pub latest: Wall,
 }
@@ -88,14 +88,14 @@ impl ClockBase {
         self.0.abs_diff(other.0)
     }
 
-    pub(crate) fn read(self, now: Now) -> Wall {
+    pub fn read(self, now: Now) -> Wall {
         Wall((now.mono.0 / 1000).saturating_add_signed(self.0))
     }
 }
 
 impl ExpiryClock {
     /// The time that a majority has confirmed, or zero. Only values that expire by then have expired.
-    pub(crate) fn earliest(&self, now: Now) -> Wall {
+    pub fn earliest(&self, now: Now) -> Wall {
         match self {
             Self::Local => now.wall,
             Self::Unverified => Wall(0),
@@ -104,14 +104,14 @@ impl ExpiryClock {
     }
 
     /// The latest that it can be. Without a comparison, the local clock is all there is.
-    pub(crate) fn latest(&self, now: Now) -> Wall {
+    pub fn latest(&self, now: Now) -> Wall {
         self.comparison().map_or(now.wall, |it| it.read(it.latest, now))
     }
 
     /// The range to send to a peer. While a check of a confirmed time is pending, both ends are the earliest time, so
     /// that a brief doubt lengthens no TTL there. An unconfirmed node sends its latest time, which alone can show the
     /// peer that it is behind.
-    pub(crate) fn range(&self, now: Now) -> TimeRange {
+    pub fn range(&self, now: Now) -> TimeRange {
         let earliest = self.earliest(now);
         let is_in_doubt = self.is_confirmed() && self.awaits_check(now);
         TimeRange { earliest, latest: if is_in_doubt { earliest } else { self.latest(now) } }
@@ -127,7 +127,7 @@ impl ExpiryClock {
     }
 
     /// Replaces the wall clock's reading with the nearest time that may be right.
-    pub(crate) fn correct(&self, now: Now) -> Now {
+    pub fn correct(&self, now: Now) -> Now {
         match self {
             Self::Compared(range) if range.local.is_none() || range.is_stepped(now) => {
                 let wall = now.wall.clamp(range.earliest.read(now), range.latest.read(now));
@@ -137,7 +137,7 @@ impl ExpiryClock {
         }
     }
 
-    pub(crate) fn fault(&self) -> Option<ClockFault> {
+    pub fn fault(&self) -> Option<ClockFault> {
         match self {
             Self::Local => None,
             Self::Unverified => Some(ClockFault::Unconfirmed),
@@ -146,7 +146,7 @@ impl ExpiryClock {
     }
 
     /// Whether other members may go by a very different time.
-    pub(crate) fn is_unknown(&self) -> bool {
+    pub fn is_unknown(&self) -> bool {
         matches!(self.fault(), Some(ClockFault::Unconfirmed | ClockFault::Disputed))
     }
 
@@ -166,7 +166,7 @@ impl ExpiryClock {
         self.comparison().is_some_and(|it| it.is_checking || it.is_stepped(now))
     }
 
-    pub(crate) fn comparison(&self) -> Option<&Comparison> {
+    pub fn comparison(&self) -> Option<&Comparison> {
         if let Self::Compared(it) = self { Some(it) } else { None }
     }
 }
@@ -178,7 +178,7 @@ impl Comparison {
     }
 
     /// Whether both give the same times, to within `ms`.
-    pub(crate) fn is_within(&self, ms: u64, other: &Self) -> bool {
+    pub fn is_within(&self, ms: u64, other: &Self) -> bool {
         let state = |it: &Self| (it.local.is_some(), it.fault, it.is_checking);
         state(self) == state(other)
             && self.earliest.distance_ms(other.earliest) <= ms

@@ -143,7 +143,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::protocol::model::scan::Direction;
+    use crate::model::scan::Direction;
 
     fn page_of(keys: &BTreeSet<u8>, scan: &RangeScan, count_max: u32) -> NamePage {
         let entries = keys.iter().map(|key| (vec![*key].into(), <_>::default()));

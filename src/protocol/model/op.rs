@@ -6,7 +6,7 @@ use coterie_base::{ClusterId, Dot, Key, Mono, NodeName, Partition, RequestId, Wa
 use super::context::{Context, ContextError};
 use super::quorum::{Consistency, QuorumKind};
 use super::record::{Conflict, Seen};
-use crate::protocol::ring::zones::ZoneShortage;
+use crate::ring::zones::ZoneShortage;
 
 /// One request for one key.
 #[derive(Clone, Debug, PartialEq, Eq)]

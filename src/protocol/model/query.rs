@@ -15,8 +15,8 @@ use coterie_base::{Key, Partition, item};
 use super::quorum::Consistency;
 use super::record::Record;
 use super::scan::{Direction, RangeScan, ScanFilter, ScanQuery, just_before};
-use crate::protocol::step::MergedPage;
-use crate::protocol::wire::allowance::Allowance;
+use crate::allowance::Allowance;
+use crate::step::MergedPage;
 
 /// The records that one response covers, unless the first alone is larger. With all siblings, a response
 /// has each value at most twice, which is well below the 4 MiB that gRPC clients accept by default.
@@ -49,7 +49,7 @@ pub struct RangeQuery {
 impl RangeQuery {
     /// The nearest scan of the whole partition. Its page is read forward, and
     /// can have keys on either side of the range.
-    pub(crate) fn as_scan(&self) -> ScanQuery {
+    pub fn as_scan(&self) -> ScanQuery {
         let Self { partition, consistency, ref scan, .. } = *self;
         let filter = ScanFilter { prefix: scan.prefix(), omit_values_above: None };
         // Items before the range could otherwise fill every response.
@@ -100,7 +100,7 @@ impl Query {
 }
 
 /// The keys that are in both ranges.
-pub(crate) fn intersection(a: &Range<Bytes>, b: &Range<Bytes>) -> Range<Bytes> {
+pub fn intersection(a: &Range<Bytes>, b: &Range<Bytes>) -> Range<Bytes> {
     (&a.start).max(&b.start).clone()..(&a.end).min(&b.end).clone()
 }
 

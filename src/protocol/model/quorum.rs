@@ -30,7 +30,7 @@ impl QuorumKind {
 }
 
 /// Whether too few of the `voters` are left without `lost` of them.
-pub(crate) fn is_majority_lost(voters: usize, lost: usize) -> bool {
+pub fn is_majority_lost(voters: usize, lost: usize) -> bool {
     voters > 0 && voters.saturating_sub(lost) < majority(voters)
 }
 

@@ -55,8 +55,8 @@ mod tests {
     use coterie_base::{Actor, Dot, Stamp};
 
     use super::*;
-    use crate::protocol::model::op::{Reason, Receipt};
-    use crate::protocol::model::record::Seen;
+    use crate::model::op::{Reason, Receipt};
+    use crate::model::record::Seen;
 
     #[test]
     fn a_failure_has_a_known_outcome_only_if_no_delete_may_have_been_applied() {

@@ -40,7 +40,7 @@ pub use self::outline::Outline;
 pub use self::seen::Seen;
 pub use self::sibling::{Content, Sibling};
 pub use self::vector::VersionVector;
-use crate::protocol::wire::codec::{DecodeError, Reader, Write};
+use crate::codec::{DecodeError, Reader, Write};
 
 /// The version of the canonical encoding, for a record without write history.
 const FORMAT: u8 = 1;
@@ -228,7 +228,8 @@ impl Record {
 
     /// Like [`Record::write`], and the new sibling lists the requests that it replaces. A write
     /// without a context supersedes every sibling.
-    pub(crate) fn write_with_history(
+    #[must_use]
+    pub fn write_with_history(
         &self,
         context: Option<&VersionVector>,
         read_majority: bool,
@@ -474,7 +475,7 @@ impl Sealed {
     }
 
     /// The record, or an empty one if it cannot be decoded. The checksum is not verified.
-    pub(crate) fn unverified(&self) -> Record {
+    pub fn unverified(&self) -> Record {
         Record::decode(self.stored.slice(CRC_BYTES..)).unwrap_or_default()
     }
 
@@ -504,14 +505,14 @@ pub(crate) fn stored_hash(stored: &[u8]) -> Option<RecordHash> {
 
 /// Whether `stored` is an intact record in a format that only a later release can read. Such a
 /// record is unreadable here, but it is not damaged and must not be dropped or rebuilt.
-pub(crate) fn is_newer_format(partition: Partition, key: &Key, stored: &Bytes) -> bool {
+pub fn is_newer_format(partition: Partition, key: &Key, stored: &Bytes) -> bool {
     stored.get(CRC_BYTES).is_some_and(|&format| format > FORMAT_WITH_CUTOFF)
         && Sealed { stored: stored.clone() }.verify(partition, key).is_ok()
 }
 
 /// CRC32 over the partition, the key and the canonical encoding. A record that was stored or delivered under the wrong
 /// key therefore fails the check.
-pub(crate) fn checksum(partition: Partition, key: &Key, canonical: &[u8]) -> u32 {
+pub fn checksum(partition: Partition, key: &Key, canonical: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     #[expect(clippy::cast_possible_truncation, reason = "a key has at most 4096 bytes")]
     hasher.update(&(u32::from(partition.0) | (key.bytes().len() as u32) << 16).to_le_bytes());

@@ -28,7 +28,7 @@ use coterie_base::{Key, NodeId, RecordHash, RoundNumber};
 pub use self::past::{CUT_ENTRIES_MAX, Ghosts, Missed, Past, PastCut};
 pub use self::ripe::{Ripe, is_dead, may_die, remainder, ripe};
 use super::record::Record;
-use crate::protocol::wire::codec::{DecodeError, Reader, Write};
+use crate::codec::{DecodeError, Reader, Write};
 
 /// The version of the encoding. Version 2 adds `past`, and version 3 adds `told_in`.
 const FORMAT: u8 = 3;
@@ -422,7 +422,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::protocol::model::record::{Content, Sibling, VersionVector};
+    use crate::model::record::{Content, Sibling, VersionVector};
 
     fn cut(keys: &[Vec<u8>]) -> Option<Cut> {
         let entry = |key: &Vec<u8>| Some((Key::new(key.clone()).ok()?, RecordHash(7)));

@@ -12,12 +12,12 @@ use coterie_base::{KEY_BYTES_MAX, Key, Partition};
 
 use super::quorum::Consistency;
 use super::record::Sealed;
-use crate::protocol::step::Page;
-use crate::protocol::wire::allowance::Oversized;
+use crate::allowance::Oversized;
+use crate::step::Page;
 
 /// Added to `bytes_max` for a *bounded* page. Other pages have at least one record
 /// of any size, but a replica declines a bounded page if a record is larger than the page.
-pub(crate) const BOUNDED: u32 = 0xb000_0000;
+pub const BOUNDED: u32 = 0xb000_0000;
 
 /// What replicas may leave out of a page.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -68,7 +68,7 @@ pub enum Agreement {
 }
 
 impl Agreement {
-    pub(crate) fn is_complete(self) -> bool {
+    pub fn is_complete(self) -> bool {
         self != Self::Incomplete
     }
 }
@@ -118,7 +118,7 @@ impl RangeScan {
     }
 
     /// Drops the keys that are read before `key`.
-    pub(crate) fn skip_before(&mut self, key: &Key) {
+    pub fn skip_before(&mut self, key: &Key) {
         match self.direction {
             Direction::Forward => self.keys.start = key.bytes().clone(),
             Direction::Backward => self.keys.end = just_after(key.bytes()),
@@ -134,20 +134,20 @@ impl RangeScan {
     }
 
     /// The key, if the range has room for only one.
-    pub(crate) fn only_key(&self) -> Option<&Bytes> {
+    pub fn only_key(&self) -> Option<&Bytes> {
         let Range { start, end } = &self.keys;
         (end.split_last() == Some((&0, start))).then_some(start)
     }
 
     /// What all keys of the range start with.
-    pub(crate) fn prefix(&self) -> Bytes {
+    pub fn prefix(&self) -> Bytes {
         let Range { start, end } = &self.keys;
         start.slice(..start.iter().zip(end).take_while(|(a, b)| a == b).count())
     }
 }
 
 /// A position before every key with `prefix`, and after all smaller keys that are at most `margin` longer.
-pub(crate) fn just_before(prefix: &[u8], margin: usize) -> Bytes {
+pub fn just_before(prefix: &[u8], margin: usize) -> Bytes {
     let mut position = prefix.to_vec();
     if let Some(smaller) = position.pop().and_then(|last| last.checked_sub(1)) {
         position.push(smaller);
@@ -157,7 +157,7 @@ pub(crate) fn just_before(prefix: &[u8], margin: usize) -> Bytes {
 }
 
 /// All keys that start with `prefix`.
-pub(crate) fn with_prefix(prefix: &Bytes) -> Range<Bytes> {
+pub fn with_prefix(prefix: &Bytes) -> Range<Bytes> {
     let end = match prefix.iter().rposition(|byte| *byte != u8::MAX) {
         Some(last) => [&prefix[..last], &[prefix[last] + 1]].concat(),
         None => vec![u8::MAX; KEY_BYTES_MAX + 1],
@@ -170,7 +170,7 @@ pub fn just_after(key: &[u8]) -> Bytes {
 }
 
 /// The size of a page, if it is bounded.
-pub(crate) fn bound_of(bytes_max: u32) -> Option<u32> {
+pub fn bound_of(bytes_max: u32) -> Option<u32> {
     bytes_max.checked_sub(BOUNDED).filter(|bytes| *bytes < (1 << 24))
 }
 

@@ -16,7 +16,7 @@
 use coterie_base::{Key, Partition, RecordHash};
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::protocol::wire::codec::{DecodeError, Reader, Write};
+use crate::codec::{DecodeError, Reader, Write};
 
 /// The leaves of a partition. With a million keys in 4,096 partitions, a leaf has about four keys.
 pub const LEAVES: usize = 64;

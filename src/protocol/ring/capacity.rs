@@ -30,7 +30,7 @@ pub struct DiskUse {
 
 /// The effect of a ring change on one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Forecast {
+pub struct Forecast {
     pub name: NodeName,
     pub now: DiskUse,
     /// The bytes that it receives.
@@ -42,7 +42,7 @@ pub(crate) struct Forecast {
 
 /// What other nodes receive on the same file system.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Sharing {
+pub struct Sharing {
     pub nodes: u64,
     pub gained: u64,
 }
@@ -61,14 +61,14 @@ impl DiskUse {
     }
 
     /// How much more free space the disk needs, not to be low.
-    pub(crate) fn shortfall(self) -> u64 {
+    pub fn shortfall(self) -> u64 {
         self.min_free.saturating_mul(2).saturating_sub(self.free)
     }
 }
 
 impl Forecast {
     /// The free space that the node needs to keep accepting writes. Zero if it gains nothing.
-    pub(crate) fn needed(&self) -> u64 {
+    pub fn needed(&self) -> u64 {
         if self.gained == 0 {
             return 0;
         }
@@ -78,12 +78,13 @@ impl Forecast {
         gained.saturating_add(overhead).saturating_add(self.now.min_free)
     }
 
-    pub(crate) fn fits(&self) -> bool {
+    pub fn fits(&self) -> bool {
         self.needed() <= self.now.free
     }
 
     /// The forecast with 50% more data, and twice the minimum of free space, so that the disk does not become low.
-    pub(crate) fn with_margin(self) -> Self {
+    #[must_use]
+    pub fn with_margin(self) -> Self {
         let now = DiskUse { min_free: self.now.min_free.saturating_mul(2), ..self.now };
         let raise = |bytes: u64| bytes.saturating_add(bytes / 2);
         let sharing = Sharing { gained: raise(self.sharing.gained), ..self.sharing };
@@ -91,19 +92,19 @@ impl Forecast {
     }
 
     /// How much more free space the node needs, to take its data and not be [low](DiskUse::is_low).
-    pub(crate) fn shortfall(&self) -> u64 {
+    pub fn shortfall(&self) -> u64 {
         self.needed().saturating_sub(self.now.free).max(self.now.shortfall())
     }
 
     /// The disk once the change has ended and moved data is deleted.
-    pub(crate) fn after(&self) -> DiskUse {
+    pub fn after(&self) -> DiskUse {
         let data = self.now.data.saturating_add(self.gained).saturating_sub(self.freed);
         let free = self.now.free.saturating_add(self.freed).saturating_sub(self.gained);
         DiskUse { data, used: self.used_after(), free, ..self.now }
     }
 
     /// The used space once the change has ended and moved data is deleted.
-    pub(crate) fn used_after(&self) -> u64 {
+    pub fn used_after(&self) -> u64 {
         self.now.used.saturating_add(self.gained).saturating_sub(self.freed)
     }
 }
@@ -124,7 +125,7 @@ impl fmt::Display for Forecast {
 }
 
 /// One forecast for each member of either version that has reported its disk, in order of name.
-pub(crate) fn forecast(
+pub fn forecast(
     from: &Placement,
     to: &Placement,
     disks: &SmallMap<NodeName, DiskUse>,
@@ -190,7 +191,7 @@ pub fn sends_to_all<'a>(versions: impl Iterator<Item = &'a Placement> + Clone) -
 }
 
 /// The members that may have to store data before the change from `from` to `to` can end.
-pub(crate) fn receivers<'a>(
+pub fn receivers<'a>(
     from: &'a Placement,
     to: &'a Placement,
     sends_to_all: bool,
@@ -235,7 +236,7 @@ fn size(bytes: u64) -> String {
 mod tests {
 
     use super::*;
-    use crate::protocol::ring::placement::{Change, Member};
+    use crate::ring::placement::{Change, Member};
 
     const GIB: u64 = 1 << 30;
 

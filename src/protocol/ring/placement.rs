@@ -37,8 +37,7 @@ mod view;
 mod zoning;
 
 pub use self::member::Member;
-pub use self::plan::{Move, Plan, Stage};
-pub(crate) use self::succession::DEFAULT_WEIGHT;
-pub use self::succession::{Change, PlanRefused};
-pub use self::table::{Load, MEMBERS_MAX, Placement, ZONE_BYTES_MAX};
+pub use self::plan::{Plan, Stage};
+pub use self::succession::{Change, DEFAULT_WEIGHT, PlanRefused};
+pub use self::table::{MEMBERS_MAX, Placement, ZONE_BYTES_MAX};
 pub use self::view::{LIVE_MAX, Version, Versions, View};

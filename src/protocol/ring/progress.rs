@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 
 use serde::{Deserialize, Serialize};
 
-use crate::protocol::wire::message::PlacementTag;
+use crate::wire::PlacementTag;
 
 /// A worker's progress in a ring change. Each tag covers its version and all older ones. It never goes back, unless a
 /// rival version replaces it.

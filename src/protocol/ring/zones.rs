@@ -58,7 +58,7 @@ pub(crate) fn one_has_majority(view: &View, partition: Partition) -> bool {
 }
 
 /// Whether every quorum write survives the loss of a zone, or fails. A `setting` of `None` is "auto".
-pub(crate) fn is_enforced(setting: Option<MinZones>, view: &View) -> bool {
+pub fn is_enforced(setting: Option<MinZones>, view: &View) -> bool {
     let all_span_three = || (0..view.partitions()).all(|it| spans_three(view, Partition(it)));
     setting.map_or_else(all_span_three, |it| it == MinZones::Two)
 }

@@ -19,8 +19,8 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use coterie_base::{Key, LANES, Partition};
 
-use crate::protocol::step::{Change, Space};
-use crate::protocol::wire::codec::{DecodeError, Reader, Write, checked};
+use crate::codec::{DecodeError, Reader, Write, checked};
+use crate::step::{Change, Space};
 
 pub(crate) const LOG_PREFIX: &[u8] = b"changes/";
 const STREAM_BYTES: usize = LOG_PREFIX.len() + 10;
@@ -69,7 +69,7 @@ pub(crate) struct ChangeLogEntry {
 
 /// The log entries of one batch, as one change for each stream.
 #[derive(Debug, Default)]
-pub(crate) struct Concatenation(Vec<(Bytes, BytesMut)>);
+pub struct Concatenation(Vec<(Bytes, BytesMut)>);
 
 impl Stream {
     /// One bit for each lane that its worker owned.
@@ -159,7 +159,7 @@ impl ChangeLogEntry {
 
 impl Concatenation {
     /// Whether a change stores log entries.
-    pub(crate) fn accepts(change: &Change) -> bool {
+    pub fn accepts(change: &Change) -> bool {
         change.space == Space::Meta
             && change.value.is_some()
             && change.key.len() == STREAM_BYTES + 8
@@ -167,7 +167,7 @@ impl Concatenation {
     }
 
     /// Adds a change that it [accepts](Self::accepts). Those of a stream must come in order.
-    pub(crate) fn add(&mut self, change: &Change) {
+    pub fn add(&mut self, change: &Change) {
         let value = change.value.as_deref().unwrap_or_default();
         let stream = &change.key[..STREAM_BYTES];
         match self.0.iter_mut().find(|(key, _)| key.starts_with(stream)) {
@@ -179,7 +179,7 @@ impl Concatenation {
         }
     }
 
-    pub(crate) fn into_changes(self) -> impl Iterator<Item = Change> {
+    pub fn into_changes(self) -> impl Iterator<Item = Change> {
         let change = |(key, entries): (Bytes, BytesMut)| Change {
             space: Space::Meta,
             key,

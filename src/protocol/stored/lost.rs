@@ -11,7 +11,7 @@ use bytes::Bytes;
 use coterie_base::{Partition, RoundNumber};
 
 use super::meta::partition_key;
-use crate::protocol::step::{Change, Space};
+use crate::step::{Change, Space};
 
 /// What the keys begin with.
 pub const LOST_PREFIX: &[u8] = b"lost/";
@@ -78,7 +78,7 @@ pub(crate) fn unmark(partition: Partition) -> Change {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::stored::meta::partition_of;
+    use crate::stored::meta::partition_of;
 
     #[test]
     fn a_marker_names_its_partition_and_other_keys_are_not_markers() {

@@ -1,7 +1,10 @@
-//! What a worker stores beside records, and which commits a full disk accepts.
+//! What a worker stores beside records.
 
-pub(crate) mod change_log;
-pub mod demand;
-pub mod late;
+mod change_log;
 pub mod lost;
-pub mod meta;
+mod meta;
+
+pub use self::change_log::Concatenation;
+pub(crate) use self::change_log::{ChangeLogEntry, LOG_PREFIX, Position, Slot, Stream};
+pub(crate) use self::meta::DUE_PREFIX;
+pub use self::meta::{partition_key, partition_of};

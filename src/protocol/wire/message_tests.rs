@@ -4,11 +4,10 @@ use bytes::Bytes;
 use coterie_base::{Dot, RoundNumber, TraceContext};
 use proptest::prelude::*;
 
-use super::codec::DecodeError;
 use super::message::{Body, CallId, Packet, PartialRecord, PeerMessage, ReadAnswer};
-use crate::protocol::model::record::Record;
-use crate::protocol::model::record::tests::histories;
-use crate::protocol::wire::golden_tests::{PARTITION, encoded, key, packet, peer_messages};
+use crate::codec::DecodeError;
+use crate::model::{Record, histories};
+use crate::wire::golden_tests::{PARTITION, encoded, key, packet, peer_messages};
 
 fn traced(body: Body) -> Packet {
     let mut packet = packet(body);

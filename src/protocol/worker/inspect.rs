@@ -7,10 +7,10 @@ use bytes::Bytes;
 use coterie_base::{Key, NodeName, Partition, SmallSet};
 
 use super::services::{RecordId, lost_record_marker};
-use crate::protocol::model::record::{Record, Sealed};
-use crate::protocol::ring::placement::View;
-use crate::protocol::step::Space;
-use crate::protocol::stored::lost::{LossMarker, lost_marker};
+use crate::model::{Record, Sealed};
+use crate::ring::View;
+use crate::step::Space;
+use crate::stored::lost::{LossMarker, lost_marker};
 
 /// A stored record or hint.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,7 +49,7 @@ pub struct StoredHint {
 }
 
 /// Looks up everything that a node's store holds for a key. `get` reads the store.
-pub(crate) fn inspect<E>(
+pub fn inspect<E>(
     view: &View,
     partition: Partition,
     key: &Key,
@@ -86,7 +86,7 @@ pub fn read_hint(key: &Bytes, stored: Bytes) -> Option<StoredHint> {
 }
 
 /// Whether an entry of the store is an intact record or hint that only a later release can read.
-pub(crate) fn is_newer_entry(space: Space, key: &[u8], stored: &Bytes) -> bool {
+pub fn is_newer_entry(space: Space, key: &[u8], stored: &Bytes) -> bool {
     let key = Bytes::copy_from_slice(key);
     let id = match space {
         Space::Records => RecordId::from_record_key(&key),
@@ -111,8 +111,8 @@ mod tests {
     use coterie_base::{Actor, Boot, ClusterId, Dot, NodeId, Stamp};
 
     use super::*;
-    use crate::protocol::model::record::{Content, Sibling, VersionVector};
-    use crate::protocol::ring::placement::{Member, Placement};
+    use crate::model::{Content, Sibling, VersionVector};
+    use crate::ring::{Member, Placement};
 
     fn name(name: &str) -> NodeName {
         NodeName::new(name).unwrap()

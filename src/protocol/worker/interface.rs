@@ -17,22 +17,19 @@ use bytes::Bytes;
 use coterie_base::{Key, Mono, NodeId, NodeName, Partition, RequestId, Stamp, TraceContext};
 
 use super::continuation::OpId;
-use crate::protocol::broadcast::publish::Message;
-use crate::protocol::model::names::{Listing, NameQuery};
-use crate::protocol::model::op::{Failure, Op, Outcome};
-use crate::protocol::model::query::RangeQuery;
-use crate::protocol::model::register::{
-    Answer, Claim, Job, Place, RegisterResult, Request, Reservation,
+use crate::allowance::{Allowance, Oversized};
+use crate::broadcast::publish::Message;
+use crate::model::register::{Answer, Claim, Job, Place, RegisterResult, Request, Reservation};
+use crate::model::{
+    Agreement, Failure, Listing, NameQuery, Op, Outcome, ProbeQuery, RangeQuery, RangeScan,
+    ScanQuery,
 };
-use crate::protocol::model::scan::{Agreement, ProbeQuery, RangeScan, ScanQuery};
-use crate::protocol::ring::placement::View;
-use crate::protocol::ring::progress::RingProgress;
-use crate::protocol::step::{
+use crate::ring::{RingProgress, View};
+use crate::step::{
     Change, CommitId, Conditions, MergedPage, Page, Reach, ReadFailed, Space, Ticket, Token,
 };
-use crate::protocol::stored::late::{LateOutcome, LateWrite};
-use crate::protocol::wire::allowance::{Allowance, Oversized};
-use crate::protocol::wire::message::{CallId, PeerMessage, PlacementTag};
+use crate::wire::{CallId, PeerMessage, PlacementTag};
+use crate::worker::late::{LateOutcome, LateWrite};
 
 /// The envelope of a peer's message.
 #[derive(Clone, Copy, Debug)]

@@ -1,4 +1,4 @@
-//! Offers the [late writes](crate::protocol::stored::late) of a returning node to their replicas.
+//! Offers the [late writes](crate::worker::late) of a returning node to their replicas.
 //!
 //! Each write goes to every reachable replica. If one refuses it, a read shows whether that replica has it already. The
 //! write is delivered once a majority has it in every live version, and refused once that is impossible.
@@ -14,12 +14,11 @@ use coterie_base::{NodeId, RoundNumber, SmallMap};
 use super::continuation::Purpose;
 use super::interface::WorkerEffect;
 use super::services::{Context, Route, write_message};
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::model::quorum::majority;
-use crate::protocol::model::record::Record;
-use crate::protocol::step::Ticket;
-use crate::protocol::stored::late::{LateOutcome, LateWrite};
-use crate::protocol::wire::message::{PeerMessage, ReadAnswer, ReadRequest, Refusal, WriteAnswer};
+use crate::defect::SeededDefect;
+use crate::model::{Record, majority};
+use crate::step::Ticket;
+use crate::wire::{PeerMessage, ReadAnswer, ReadRequest, Refusal, WriteAnswer};
+use crate::worker::late::{LateOutcome, LateWrite};
 
 /// The offers in flight. The driver bounds their number.
 #[derive(Debug, Default)]

@@ -46,25 +46,20 @@ use super::continuation::*;
 use super::services::testing::{node_id as id, node_name as name};
 use super::services::*;
 use super::*;
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::model::names::Listing;
-use crate::protocol::model::op::{Action, Failure, Op as ClientOp, Outcome, Put, Reason, Receipt};
-use crate::protocol::model::quorum::Consistency;
-use crate::protocol::model::record::{
-    Content, Outline, Record, Sealed, Seen, Sibling, VersionVector,
+use crate::allowance::{Allowance, Oversized};
+use crate::defect::SeededDefect;
+use crate::model::{
+    Action, Agreement, Consistency, Content, Failure, Listing, Op as ClientOp, Outcome, Outline,
+    Put, Reason, Receipt, Record, ScanFilter, ScanQuery, Sealed, Seen, Sibling, VersionVector,
 };
-use crate::protocol::model::scan::{Agreement, ScanFilter, ScanQuery};
-use crate::protocol::ring::placement::{Member, Placement, View};
-use crate::protocol::ring::progress::RingProgress;
-use crate::protocol::ring::zones::ZoneShortage;
-use crate::protocol::step::{
+use crate::ring::zones::ZoneShortage;
+use crate::ring::{Member, Placement, RingProgress, View};
+use crate::step::{
     Change, CommitId, Conditions, MergedPage, Page, Reach, ReadFailed, Space, Stats, Ticket, Token,
     Tuning,
 };
-use crate::protocol::wire::allowance::{Allowance, Oversized};
-use crate::protocol::wire::feature::FeatureLevel;
-use crate::protocol::wire::message::{
-    CallId, ForwardRequest, PeerMessage, PlacementTag, Session, SyncAsk, WriteRequest,
+use crate::wire::{
+    CallId, FeatureLevel, ForwardRequest, PeerMessage, PlacementTag, Session, SyncAsk, WriteRequest,
 };
 
 const SECOND: u64 = 1_000_000;

@@ -4,13 +4,13 @@ use std::io;
 use std::path::Path;
 
 use coterie_base::{Generation, NodeId, NodeName};
+use coterie_protocol::wire::FeatureLevel;
 
 use super::{
     DirectoryError, FORMAT, GENERATION, IDENTITY, check_not_newer, decode_generation,
     encode_generation, encode_identity, failure, known_identity, lock_in_time, parse_format,
     raise_format, read, write,
 };
-use crate::protocol::wire::feature::FeatureLevel;
 use crate::store::point::Secret;
 
 /// Locks a directory that was refused as damaged, and calls `prepare`. Then it writes new files in

@@ -3,9 +3,8 @@
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
 use std::ops::RangeBounds;
 
+use coterie_protocol::model::Direction;
 use lsm_tree::Slice;
-
-use crate::protocol::model::scan::Direction;
 
 #[derive(Clone, Debug)]
 pub struct Bounds {

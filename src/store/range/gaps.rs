@@ -14,10 +14,10 @@ use std::sync::{Arc, Mutex};
 
 use coterie_base::sync::lock;
 use coterie_base::{ColdSort as _, MemoryPart, SmallMap};
+use coterie_protocol::model::Direction;
 use lsm_tree::{SeqNo, Slice};
 
 use super::bounds::Bounds;
-use crate::protocol::model::scan::Direction;
 
 /// The memory for the gaps of a keyspace: about 7,000 with short keys. A forgotten one is found again.
 const BYTES_MAX: usize = 1 << 20;

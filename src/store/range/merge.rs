@@ -4,12 +4,12 @@ use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;
 
+use coterie_protocol::model::Direction;
 use lsm_tree::{Result, SeqNo};
 
 use super::bounds::Bounds;
 use super::entry::RangeEntry;
 use super::versions::{Newest, Source};
-use crate::protocol::model::scan::Direction;
 
 pub struct Merge<'a> {
     sources: Vec<Newest<'a>>,

@@ -19,6 +19,7 @@ mod table;
 mod tests;
 mod versions;
 
+use coterie_protocol::model::Direction;
 use lsm_tree::{Result, Slice};
 
 pub(super) use self::bounds::Bounds;
@@ -26,7 +27,6 @@ pub(super) use self::entry::{RangeEntry, to_bytes};
 pub(super) use self::gaps::{Gaps, Reading};
 use self::merge::Merge;
 pub(super) use self::versions::Source;
-use crate::protocol::model::scan::Direction;
 
 /// A jump seeks in every source, which costs about as much as stepping over this many markers.
 const JUMP_AFTER: u32 = 8;

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 use bytes::Bytes;
+use coterie_protocol::model::{Direction, RangeScan};
 use fjall::AbstractTree as _;
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use crate::protocol::model::scan::{Direction, RangeScan};
 use crate::store::testing::{MIB, Volume};
 use crate::store::{Change, Durability, Space, Store as _};
 

@@ -3,12 +3,12 @@
 use std::iter::Peekable;
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
 
+use coterie_protocol::model::Direction;
 use lsm_tree::{InternalValue, Memtable, Result, SeqNo, Slice, Table};
 
 use super::bounds::Bounds;
 use super::entry::RangeEntry;
 use super::table;
-use crate::protocol::model::scan::Direction;
 use crate::store::blocks::{Blocks, Files, Reach};
 
 /// Stepping over this many versions of a key costs about as much as seeking past the rest.

@@ -19,6 +19,7 @@ use std::sync::{Mutex, PoisonError, RwLock, RwLockReadGuard};
 use std::time::{Duration, Instant};
 
 use coterie_base::sync::lock;
+pub(super) use coterie_protocol::worker::Demand;
 
 use self::ballast::Ballast;
 pub(super) use self::ballast::{release_for_startup, remove_ballast};
@@ -29,7 +30,6 @@ pub use self::quota::allocated;
 pub(super) use self::quota::is_full;
 pub(super) use self::reserve::{Reserve, Usage};
 use super::engine::{Change, StoreError};
-pub(super) use crate::protocol::stored::demand::Demand;
 
 /// How often a full disk is logged again.
 const LOG_EVERY: Duration = Duration::from_secs(60);
@@ -344,10 +344,10 @@ fn ballast_bytes(usage: Usage) -> u64 {
 mod tests {
     use bytes::Bytes;
     use coterie_base::{Actor, Dot, Key, Partition, Stamp, Wall};
+    use coterie_protocol::model::{Content, Record, Sibling, VersionVector};
+    use coterie_protocol::step::Space;
 
     use super::*;
-    use crate::protocol::model::record::{Content, Record, Sibling, VersionVector};
-    use crate::protocol::step::Space;
 
     /// A change that stores concurrent siblings, oldest first.
     fn stores(space: Space, contents: &[Content]) -> Change {

@@ -11,9 +11,9 @@
 use std::io::Read as _;
 
 use bytes::Bytes;
+use coterie_protocol::model::Outline;
 use lsm_tree::Slice;
 
-use crate::protocol::model::record::Outline;
 use crate::store::engine::Space;
 
 const MAGIC: &[u8] = b"stub\xff";

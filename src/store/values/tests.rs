@@ -4,12 +4,12 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use coterie_base::{Actor, ColdSort as _, Dot, Key, NodeName, Partition, Stamp};
+use coterie_protocol::model::{
+    Content, Outline, Record, Sealed, Sibling, VersionVector, is_newer_format,
+};
 use fjall::{AbstractTree as _, Keyspace};
 
 use super::blob_file;
-use crate::protocol::model::record::{
-    Content, Outline, Record, Sealed, Sibling, VersionVector, is_newer_format,
-};
 use crate::store::compaction::{Moved, Turn};
 use crate::store::fjall::corrupt;
 use crate::store::testing::{MIB, MIN_FREE, Volume, allocated, key, noise, peak};

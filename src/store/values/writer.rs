@@ -5,11 +5,11 @@ use std::sync::Mutex;
 
 use coterie_base::files::parent;
 use coterie_base::sync::lock;
+use coterie_protocol::wire::FeatureLevel;
 use fjall::{Keyspace, OwnedWriteBatch, Slice};
 use lsm_tree::SeqNo;
 
 use super::stub::Stub;
-use crate::protocol::wire::feature::FeatureLevel;
 use crate::store::blocks::{Reach, SMALL_BLOCK_BYTES};
 use crate::store::directory::{FORMAT, has_prepared, raise_format};
 use crate::store::engine::{Change, Space};

@@ -10,7 +10,7 @@ use coterie::cli::harness::load::{Done, Load, Measured, Phases};
 use coterie::client::Client;
 use coterie::client::registers::{Registers, Step};
 use coterie::ports::redis::client::Reply;
-use coterie::protocol::model::register::RegisterKey;
+use coterie_protocol::model::register::RegisterKey;
 use futures_util::future::try_join_all;
 
 use super::lab::Lab;

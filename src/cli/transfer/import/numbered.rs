@@ -1,9 +1,9 @@
 //! A record on its way to the cluster, with its place in the input.
 
+use coterie_protocol::model::register::RegisterKey;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::cli::transfer::record::{Record, SourcePosition};
-use crate::protocol::model::register::RegisterKey;
 
 /// The memory that a pending record takes besides its key and value.
 const RECORD_OVERHEAD_BYTES: u64 = 128;

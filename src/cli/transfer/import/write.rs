@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use coterie_base::sync::lock;
+use coterie_protocol::model::Context;
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
@@ -20,7 +21,6 @@ use super::tally::{Mode, Tally};
 use crate::cli::transfer::record::{Record, Register};
 use crate::client::registers::Load;
 use crate::client::{BatchOptions, Client, Error, ErrorKind, SetEntry, Written};
-use crate::protocol::model::context::Context;
 
 /// A transaction takes three commits, so fewer registers gain nothing from one.
 const TOGETHER_MIN: usize = 4;

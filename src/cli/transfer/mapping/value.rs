@@ -5,11 +5,11 @@ use std::borrow::Cow;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use coterie_base::Decimal;
+use coterie_protocol::model::register::integer;
 use serde::de::IgnoredAny;
 
 use crate::cli::transfer::options::ColumnType;
 use crate::cli::transfer::sort_order::uuid_time;
-use crate::protocol::model::register::integer;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Column<'a> {

@@ -11,12 +11,12 @@ use std::collections::BTreeSet;
 use std::io;
 
 use bytes::Bytes;
+use coterie_protocol::model::register::{Kind, RegisterKey, Score, element_bytes};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::resp::{Bounds, Command, Connection, Reply, malformed};
 use crate::cli::transfer::clock::Clock;
 use crate::cli::transfer::elements::stored_collection;
-use crate::protocol::model::register::{Kind, RegisterKey, Score, element_bytes};
 
 /// A page of this many keys takes the server about a millisecond.
 const PAGE_KEYS: &[u8] = b"1000";

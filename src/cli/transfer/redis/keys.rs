@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use bytes::Bytes;
 use coterie_base::SmallMap;
+use coterie_protocol::model::register::RegisterKey;
 
 use super::fetch::{Fetcher, Found, Results, Wanted, scan_keys};
 use super::resp::Reply;
@@ -21,7 +22,6 @@ use crate::cli::transfer::record::{
 };
 use crate::cli::transfer::skipped::Skipped;
 use crate::cli::transfer::source::{Remarks, Source};
-use crate::protocol::model::register::RegisterKey;
 
 /// How often the keys of a page are read again if they change their type.
 const RETYPES_MAX: u8 = 3;

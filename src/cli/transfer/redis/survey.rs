@@ -5,12 +5,12 @@ use std::io;
 use anyhow::{bail, ensure};
 use bytes::Bytes;
 use coterie_base::SmallMap;
+use coterie_protocol::model::register::RegisterKey;
 
 use super::fetch::scan_keys;
 use super::info::Info;
 use super::resp::{Bounds, Connection, Reply};
 use crate::cli::term;
-use crate::protocol::model::register::RegisterKey;
 
 /// A server that accepts this database probably ignores SELECT, and shows the same keys in each.
 const DATABASES_MAX: u16 = 10_000;

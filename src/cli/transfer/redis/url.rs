@@ -1,6 +1,6 @@
 //! The URL of a Redis server. No message quotes it, because any part may be a misplaced password.
 
-use crate::protocol::model::register::RegisterKey;
+use coterie_protocol::model::register::RegisterKey;
 
 const PORT_DEFAULT: u16 = 6379;
 

@@ -9,12 +9,12 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use coterie_base::InsertAll as _;
+use coterie_protocol::model::register::{Kind, RegisterKey, Score};
 use serde::Serialize;
 
 use super::fields::{Fields, members, text_of};
 use crate::cli::transfer::elements::stored_collection;
 use crate::cli::transfer::record::{LineError, Register};
-use crate::protocol::model::register::{Kind, RegisterKey, Score};
 
 /// What a line has as its value.
 #[derive(Debug, Serialize)]

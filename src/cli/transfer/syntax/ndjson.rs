@@ -21,6 +21,7 @@ use bytes::Bytes;
 use coterie_base::item::item_of;
 use coterie_base::register_item;
 use coterie_base::text::text_or_base64;
+use coterie_protocol::model::register::Kind;
 use serde::Serialize;
 
 use super::base64_pairs::undecoded;
@@ -36,7 +37,6 @@ use crate::cli::transfer::options::InputOptions;
 use crate::cli::transfer::record::{
     LineError, Record, Register, check_item, excerpt, item_key, list,
 };
-use crate::protocol::model::register::Kind;
 
 const ITEM_FLAGS: &str = "--group-column and --sort-column";
 

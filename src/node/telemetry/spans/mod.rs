@@ -26,14 +26,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coterie_base::{Mono, NodeId, Partition, RecordHash, TraceContext};
+use coterie_protocol::model::Sealed;
+use coterie_protocol::ring::View;
+use coterie_protocol::step::{Change, CommitId, Reach, Space};
+use coterie_protocol::wire::{CallId, ForwardAnswer, PeerMessage, WriteAnswer};
+use coterie_protocol::worker::{RecordId, WorkerInput};
 use opentelemetry::trace::SpanKind;
 
 use self::tables::{CallSpan, Calls, ENTRIES_MAX, Recent};
-use crate::protocol::model::record::Sealed;
-use crate::protocol::ring::placement::View;
-use crate::protocol::step::{Change, CommitId, Reach, Space};
-use crate::protocol::wire::message::{CallId, ForwardAnswer, PeerMessage, WriteAnswer};
-use crate::protocol::worker::{RecordId, WorkerInput};
 use crate::telemetry::{OpenSpan, Origin, Traces};
 
 /// Stands in for `timeouts.replica` if the node's settings are unknown.

@@ -1,11 +1,11 @@
 //! The spans of register messages: forwarded requests, and a proposer's questions to the replicas.
 
 use coterie_base::{Mono, NodeId, Partition, TraceContext};
+use coterie_protocol::wire::{CallId, Question, RegisterMessage, Vote};
 use opentelemetry::trace::SpanKind;
 
 use super::tables::CallSpan;
 use super::{Part, Spans, end};
-use crate::protocol::wire::message::{CallId, Question, RegisterMessage, Vote};
 use crate::telemetry::Origin;
 
 impl Spans {

@@ -1,13 +1,12 @@
 use coterie_base::Key;
+use coterie_protocol::allowance::Allowance;
+use coterie_protocol::model::{Consistency, Op};
+use coterie_protocol::step::Ticket;
+use coterie_protocol::wire::ReadRequest;
 use opentelemetry::trace::TracerProvider;
 use opentelemetry_sdk::trace::SdkTracerProvider;
 
 use super::*;
-use crate::protocol::model::op::Op;
-use crate::protocol::model::quorum::Consistency;
-use crate::protocol::step::Ticket;
-use crate::protocol::wire::allowance::Allowance;
-use crate::protocol::wire::message::ReadRequest;
 
 const WITHIN: TraceContext = TraceContext { trace: 7, span: 1, flags: 1 };
 const PEER: NodeId = NodeId(2);

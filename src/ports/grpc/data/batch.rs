@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use coterie_base::{ClusterId, Mono};
 use coterie_proto as proto;
+use coterie_protocol::model::{Op, Outcome};
 use prost::Message as _;
 use tonic::{Code, Status};
 use tonic_types::StatusExt;
@@ -19,7 +20,6 @@ use crate::ports::admission::access::Grant;
 use crate::ports::error;
 use crate::ports::request::Fields;
 use crate::ports::settings::batch_bytes_max;
-use crate::protocol::model::op::{Op, Outcome};
 
 /// A larger batch would be no more efficient, and would delay other requests.
 pub(crate) const KEYS_MAX: usize = 1_000;

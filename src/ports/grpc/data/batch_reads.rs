@@ -10,12 +10,12 @@
 use std::time::{Duration, Instant};
 
 use coterie_base::TraceContext;
+use coterie_protocol::model::{Op, Outcome};
 use futures_util::StreamExt as _;
 use futures_util::stream::SelectAll;
 
 use super::batch::ANSWER_BYTES_MAX;
 use crate::ports::node::DataPath;
-use crate::protocol::model::op::{Op, Outcome};
 
 /// The keys of the first round. With the default value limit, they hold at most 32 MiB.
 const FIRST_ROUND: usize = 32;

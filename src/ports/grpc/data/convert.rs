@@ -5,16 +5,13 @@ use std::fmt::Write as _;
 use bytes::Bytes;
 use coterie_base::{ClusterId, Key, Mono};
 use coterie_proto as proto;
+use coterie_protocol::model::{
+    Action, Consistency, Context, Failure, Op, Outcome, Put, Reason, Receipt, Seen, VisibleSibling,
+};
 use tonic::Status;
 
 use crate::ports::request::Fields;
 use crate::ports::{conflict, error};
-use crate::protocol::model::context::Context;
-use crate::protocol::model::op::{
-    Action, Failure, Op, Outcome, Put, Reason, Receipt, VisibleSibling,
-};
-use crate::protocol::model::quorum::Consistency;
-use crate::protocol::model::record::Seen;
 
 /// Enough for a dot as text.
 const DOT_BYTES: usize = 48;

@@ -9,6 +9,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use coterie_base::{Key, Partition, item, register_item};
 use coterie_proto as proto;
+use coterie_protocol::model::register::{RegisterKey, RegisterState, Value};
+use coterie_protocol::model::{Consistency, Record, just_after};
 use futures_util::future::join_all;
 use tonic::Status;
 
@@ -17,10 +19,6 @@ use super::register_range::after_all_with;
 use crate::ports::admission::gate::Gate;
 use crate::ports::node::{DataPath, NodeApi};
 use crate::ports::scan::names::Names;
-use crate::protocol::model::quorum::Consistency;
-use crate::protocol::model::record::Record;
-use crate::protocol::model::register::{RegisterKey, RegisterState, Value};
-use crate::protocol::model::scan::just_after;
 
 const PAGE_BYTES: u32 = 64 << 10;
 /// A search reads past tombstones for this long, because a command waits for it.

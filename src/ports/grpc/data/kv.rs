@@ -9,6 +9,7 @@ use coterie_base::metrics::Limit;
 use coterie_proto as proto;
 use coterie_proto::kv_server::Kv;
 use coterie_proto::{ALLOW_PARTIAL, UNCHECKED};
+use coterie_protocol::model::{Action, Failure, Outcome, Reason};
 use tokio_stream::StreamExt as _;
 use tonic::codegen::BoxStream;
 use tonic::metadata::{MetadataMap, MetadataValue};
@@ -32,7 +33,6 @@ use crate::ports::scan::walk::Walk;
 use crate::ports::settings::Settings;
 use crate::ports::timer::Timer;
 use crate::ports::trace::{Sampling, Traced};
-use crate::protocol::model::op::{Action, Failure, Outcome, Reason};
 
 /// The scans that a node runs at a time. They are few, because each reads several partitions ahead.
 const SCANS_MAX: usize = 32;

@@ -2,15 +2,16 @@
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use coterie_proto as proto;
+use coterie_protocol::codec;
+use coterie_protocol::codec::{Checked as _, DecodeError, Reader, Write as _};
+use coterie_protocol::model::register::{
+    Query, QueryPage, RangeAction, RangeStep, RegisterKey, SortRange, digest,
+};
+use coterie_protocol::model::{Direction, just_after};
 
 use super::register_range::{Selection, parse_range, truncate};
 use crate::ports::request::Fields;
 use crate::ports::scan::token::prefix_hash;
-use crate::protocol::model::register::{
-    Query, QueryPage, RangeAction, RangeStep, RegisterKey, SortRange, digest,
-};
-use crate::protocol::model::scan::{Direction, just_after};
-use crate::protocol::wire::codec::{self, Checked as _, DecodeError, Reader, Write as _};
 
 pub(super) struct OnRange {
     /// What the names of all its items start with. Roles are checked against it.

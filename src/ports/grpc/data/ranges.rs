@@ -7,6 +7,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use coterie_base::{ClusterId, KEY_BYTES_MAX, Key, Partition, RequestId, Wall, item};
 use coterie_proto as proto;
+use coterie_protocol::model::{
+    Action, Consistency, Direction, Op, Query, Record, intersection, range_delete,
+};
 use tonic::Status;
 
 use super::batch::KEYS_MAX;
@@ -20,12 +23,6 @@ use crate::ports::request::Fields;
 use crate::ports::scan::names::Names;
 use crate::ports::scan::show::{Scope, Show};
 use crate::ports::scan::token::{PageToken, TokenError, prefix_hash};
-use crate::protocol::model::op::{Action, Op};
-use crate::protocol::model::query::{Query, intersection};
-use crate::protocol::model::quorum::Consistency;
-use crate::protocol::model::range_delete;
-use crate::protocol::model::record::Record;
-use crate::protocol::model::scan::Direction;
 
 /// A bound may be longer than any sort key, as when a client appends to the last one.
 const BOUND_BYTES_MAX: usize = 1024;

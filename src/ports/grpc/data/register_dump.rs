@@ -3,6 +3,10 @@
 use std::time::{Duration, Instant};
 
 use coterie_proto::{RegisterDumpResponse, RegisterState, RegisterType};
+use coterie_protocol::model::register::{
+    Form, Operation, Query, RegisterError, RegisterKey, Request,
+};
+use coterie_protocol::model::{Direction, just_after};
 use tonic::Status;
 
 use super::registers::state;
@@ -10,10 +14,6 @@ use crate::ports::error;
 use crate::ports::node::{NodeApi, Trace};
 use crate::ports::register_error::register_failed;
 use crate::ports::scan::snapshot;
-use crate::protocol::model::register::{
-    Form, Operation, Query, RegisterError, RegisterKey, Request,
-};
-use crate::protocol::model::scan::{Direction, just_after};
 
 /// A Get serves strings. Only a query shows a collection, and it briefly holds up the partition's writers.
 pub(super) async fn read(

@@ -9,6 +9,10 @@ use coterie_proto as proto;
 use coterie_proto::commit_step::{Bounded, Kind};
 use coterie_proto::register_groups_server::RegisterGroups;
 use coterie_proto::transact_step::Action;
+use coterie_protocol::model::register;
+use coterie_protocol::model::register::{
+    Answer, Form, RangeAction, RegisterKey, StepResults, Write, integer,
+};
 use tonic::{Request, Response, Status};
 
 use super::kv::{CallContext, KvService, Leveled, leveled, places, unless_given_up};
@@ -25,9 +29,6 @@ use crate::ports::grpc::node_clock;
 use crate::ports::node::NodeApi;
 use crate::ports::register_error::register_failed;
 use crate::ports::request::Fields;
-use crate::protocol::model::register::{
-    self, Answer, Form, RangeAction, RegisterKey, StepResults, Write, integer,
-};
 
 pub(crate) struct RegisterGroupService<B>(pub(crate) Arc<KvService<B>>);
 

@@ -4,6 +4,9 @@ use std::time::Duration;
 
 use coterie_base::ClusterId;
 use coterie_proto as proto;
+use coterie_protocol::model::register::{
+    Hold, Query, QueryItem, QueryPage, RegisterError, TurnLimit,
+};
 use tonic::Status;
 
 use super::page_budget::PageBudget;
@@ -13,9 +16,6 @@ use crate::ports::error;
 use crate::ports::node::{NodeApi, Trace};
 use crate::ports::register_error::register_failed;
 use crate::ports::scan::snapshot;
-use crate::protocol::model::register::{
-    Hold, Query, QueryItem, QueryPage, RegisterError, TurnLimit,
-};
 
 /// Reads the page that follows the message's token. If the proposer returns short pages, it joins several.
 pub(super) async fn read(

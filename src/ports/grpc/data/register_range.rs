@@ -3,16 +3,16 @@
 use bytes::{Buf as _, BufMut as _, Bytes};
 use coterie_base::{ClusterId, KEY_BYTES_MAX, Partition, Wall};
 use coterie_proto as proto;
+use coterie_protocol::codec::Write as _;
+use coterie_protocol::model::register::{
+    Form, Hold, PageInstant, Query, QueryPage, RegisterKey, SnapshotId, SortRange,
+};
+use coterie_protocol::model::{Direction, just_after};
 use tonic::Status;
 
 use super::ranges::refuse_token;
 use crate::ports::request::Fields;
 use crate::ports::scan::token::{PageToken, prefix_hash};
-use crate::protocol::model::register::{
-    Form, Hold, PageInstant, Query, QueryPage, RegisterKey, SnapshotId, SortRange,
-};
-use crate::protocol::model::scan::{Direction, just_after};
-use crate::protocol::wire::codec::Write as _;
 
 /// A bound may be longer than any sort key, as when a client appends to the last one.
 const BOUND_BYTES_MAX: usize = KEY_BYTES_MAX;

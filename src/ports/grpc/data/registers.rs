@@ -8,6 +8,10 @@ use coterie_base::metrics::Limit;
 use coterie_proto as proto;
 use coterie_proto::registers_server::Registers;
 use coterie_proto::{RegisterState, RegisterWriteResponse};
+use coterie_protocol::model::register;
+use coterie_protocol::model::register::{
+    Answer, Operation, Refusal, RegisterError, RegisterKey, Value, Write,
+};
 use tokio::time::Instant;
 use tokio_stream::StreamExt as _;
 use tonic::codegen::BoxStream;
@@ -21,9 +25,6 @@ use crate::ports::node::NodeApi;
 use crate::ports::register_error::register_failed;
 use crate::ports::request::{self, Fields};
 use crate::ports::scan::show::{Scope, register_entry};
-use crate::protocol::model::register::{
-    self, Answer, Operation, Refusal, RegisterError, RegisterKey, Value, Write,
-};
 
 /// Watches that a node serves at a time. Each reads its register about once a second.
 const WATCHES_MAX: usize = 10_000;

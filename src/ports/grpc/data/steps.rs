@@ -6,15 +6,15 @@ use coterie_proto as proto;
 use coterie_proto::commit_step::{Bounded, Kind};
 use coterie_proto::transact_step;
 use coterie_proto::transact_step::Action;
+use coterie_protocol::model::register::{
+    Condition, RangeAction, RangeStep, Ranges, RegisterKey, SortRange, Transaction,
+    TransactionBody, TransactionStep, TurnLimit, Value, Write,
+};
 use tonic::Status;
 
 use super::range_steps::OnRange;
 use super::registers::checked_kind;
 use crate::ports::request::Fields;
-use crate::protocol::model::register::{
-    Condition, RangeAction, RangeStep, Ranges, RegisterKey, SortRange, Transaction,
-    TransactionBody, TransactionStep, TurnLimit, Value, Write,
-};
 
 /// Validated steps. They are within the limits of a [`Transaction`], and name distinct registers of one slot.
 #[derive(Default)]

@@ -9,6 +9,9 @@ use std::time::Duration;
 use coterie_base::Key;
 use coterie_proto as proto;
 use coterie_proto::admin_server::Admin;
+use coterie_protocol::control::AdminCommand;
+use coterie_protocol::model::{Action, Failure, Reason};
+use coterie_protocol::ring::View;
 use tonic::{Request, Response, Status};
 
 use super::{admin_commands, changes, discovery, inspection};
@@ -18,9 +21,6 @@ use crate::ports::error;
 use crate::ports::held_hints::HintsHeld;
 use crate::ports::node::NodeApi;
 use crate::ports::request::{Fields, timeout};
-use crate::protocol::control::AdminCommand;
-use crate::protocol::model::op::{Action, Failure, Reason};
-use crate::protocol::ring::placement::View;
 
 /// Hints are counted for so long at most, and no longer than the caller waits: a count that takes longer is told as incomplete.
 const COUNT_FOR: Duration = Duration::from_secs(2);

@@ -13,15 +13,15 @@ use std::time::Duration;
 
 use coterie_base::NodeName;
 use coterie_proto as proto;
+use coterie_protocol::control::{AdminCommand, Agreed, Refusal};
+use coterie_protocol::ring::{Placement, PlanRefused};
+use coterie_protocol::wire::PlacementTag;
 use tonic::{Code, Status};
 
 use crate::health::lost_hints;
 use crate::ports::error;
 use crate::ports::node::Administration;
 use crate::ports::request::Fields;
-use crate::protocol::control::{AdminCommand, Agreed, Refusal};
-use crate::protocol::ring::placement::{Placement, PlanRefused};
-use crate::protocol::wire::message::PlacementTag;
 
 /// A little longer than the control core works on an admin command: what it has to say is worth waiting for.
 pub(super) const ANSWER_WITHIN: Duration = Duration::from_secs(25);

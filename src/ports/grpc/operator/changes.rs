@@ -9,13 +9,13 @@ use std::collections::BTreeSet;
 use coterie_base::{InsertAll as _, NodeName, SmallMap, SmallSet};
 use coterie_proto as proto;
 use coterie_proto::{MemberStatus, StatusResponse};
+use coterie_protocol::control::AdminCommand;
+use coterie_protocol::ring::{Change, MEMBERS_MAX, Placement, Plan, Stage, View};
 use tonic::{Code, Status};
 
 use super::admin_commands;
 use crate::ports::error;
 use crate::ports::request::Fields;
-use crate::protocol::control::AdminCommand;
-use crate::protocol::ring::placement::{Change, MEMBERS_MAX, Placement, Plan, Stage, View};
 
 /// Names in one change: each member may leave or be changed twice, and as many may join.
 const NAMES_MAX: usize = 4 * MEMBERS_MAX;

@@ -6,6 +6,8 @@ use std::time::Duration;
 use coterie_base::Partition;
 use coterie_proto::fencing_server::Fencing;
 use coterie_proto::{BallotsRequest, BallotsResponse};
+use coterie_protocol::model::register::{Ballot, Operation, Refusal, RegisterError, RegisterKey};
+use coterie_protocol::model::{Action, Consistency, ScanFilter, ScanQuery, register};
 use futures_util::future::join_all;
 use tonic::{Request, Response, Status};
 
@@ -14,12 +16,6 @@ use crate::ports::error;
 use crate::ports::node::NodeApi;
 use crate::ports::register_error::register_failed;
 use crate::ports::request::Fields;
-use crate::protocol::model::op::Action;
-use crate::protocol::model::quorum::Consistency;
-use crate::protocol::model::register::{
-    self, Ballot, Operation, Refusal, RegisterError, RegisterKey,
-};
-use crate::protocol::model::scan::{ScanFilter, ScanQuery};
 
 /// The partitions of one call, which run concurrently.
 const PARTITIONS_PER_CALL: u16 = 128;

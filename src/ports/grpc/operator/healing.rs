@@ -5,6 +5,7 @@ use std::time::Duration;
 use coterie_base::majority;
 use coterie_proto::healing_server::Healing;
 use coterie_proto::{CollectRequest, GetPolicyRequest, HealingReport, SetPolicyRequest};
+use coterie_protocol::control::{PolicyChange, PolicyRefused};
 use tonic::{Code, Request, Response, Status};
 
 use crate::config::{HEALING_TIME_MAX, is_heal_after};
@@ -12,7 +13,6 @@ use crate::ports::admission::access::Grant;
 use crate::ports::error;
 use crate::ports::node::{Administration, ClusterState, PolicyFailure};
 use crate::ports::request::Fields;
-use crate::protocol::control::{PolicyChange, PolicyRefused};
 
 pub(crate) struct HealingService<B>(pub(crate) B);
 

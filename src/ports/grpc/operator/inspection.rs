@@ -5,10 +5,9 @@ use coterie_base::Wall;
 use coterie_proto as proto;
 use coterie_proto::stored_copy::State;
 use coterie_proto::stored_sibling::Kind;
-
-use crate::protocol::model::record::{Record, Sealed, Sibling};
-use crate::protocol::ring::placement::View;
-use crate::protocol::worker::inspect::{Inspection, StoredCopy};
+use coterie_protocol::model::{Record, Sealed, Sibling};
+use coterie_protocol::ring::View;
+use coterie_protocol::worker::inspect::{Inspection, StoredCopy};
 
 /// The answer of the node whose view it is.
 pub(super) fn told(view: &View, found: Inspection, now: Wall) -> proto::InspectResponse {

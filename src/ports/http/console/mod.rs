@@ -18,6 +18,7 @@ use bytes::Bytes;
 use coterie_base::metrics::LATENCIES;
 use coterie_base::{Key, item};
 use coterie_proto::CollectRequest;
+use coterie_protocol::control::Difference;
 
 use super::unavailable::{NO_RING, unavailable};
 use crate::health::explain::document::Document;
@@ -29,7 +30,6 @@ use crate::ports::grpc::operator::admin::locate;
 use crate::ports::grpc::operator::cluster::{HEALTH_POOL, judged};
 use crate::ports::grpc::operator::{diagnostics, register_admin};
 use crate::ports::node::NodeApi;
-use crate::protocol::control::Difference;
 
 const STATE: &str = "/ui/api/state";
 const KEY: &str = "/ui/api/key";

@@ -7,10 +7,10 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use coterie_protocol::codec::Write as _;
+use coterie_protocol::model::register::element_bytes;
 
 use crate::ports::redis::reply::{Error, ErrorKind};
-use crate::protocol::model::register::element_bytes;
-use crate::protocol::wire::codec::Write as _;
 
 /// Balances the walk within a page against the renumbering of all pages after a change.
 const PAGE_BYTES: usize = 512;

@@ -10,10 +10,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use coterie_base::Wall;
 use coterie_base::metrics::Reason;
+use coterie_protocol::model::register::{Kind, Step, Time, Value};
 
 use super::collection::{Collection, Edit};
 use crate::ports::redis::reply::{Error, ErrorKind};
-use crate::protocol::model::register::{Kind, Step, Time, Value};
 
 pub(in crate::ports::redis) const WRONG_TYPE: Error =
     Error::of(ErrorKind::WrongType, "Operation against a key holding the wrong kind of value");

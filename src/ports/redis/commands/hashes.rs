@@ -1,11 +1,11 @@
 //! Commands for hashes.
 
 use bytes::Bytes;
+use coterie_protocol::model::register::Kind;
 
 use super::float::{Float, NOT_A_FLOAT};
 use super::{KeyEntry, add, bulk};
 use crate::ports::redis::reply::{Error, Outcome, Reply, integer, quoted};
-use crate::protocol::model::register::Kind;
 
 pub(in crate::ports::redis) fn length(entry: &mut KeyEntry) -> Outcome {
     Ok(Reply::count(entry.collection(Kind::Hash)?.len()))

@@ -1,10 +1,10 @@
 //! Commands for keys of any type: existence, names and expiry.
 
 use bytes::Bytes;
+use coterie_protocol::model::register::Kind;
 
 use super::{KeyEntry, Keyspace};
 use crate::ports::redis::reply::{Error, OK, Outcome, Reply, integer, is, quoted};
-use crate::protocol::model::register::Kind;
 
 /// How a command states or reports an expiry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

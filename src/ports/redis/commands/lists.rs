@@ -3,10 +3,10 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use coterie_protocol::model::register::Kind::List;
 
 use super::{KeyEntry, Keyspace, directed, index_range, unsigned};
 use crate::ports::redis::reply::{Error, OK, Outcome, Reply, SYNTAX, integer, is, quoted};
-use crate::protocol::model::register::Kind::List;
 
 const ZERO_RANK: Error = Error::fixed(
     "RANK can't be zero: use 1 to start from the first match, 2 from the second ... \

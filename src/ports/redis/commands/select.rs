@@ -1,11 +1,11 @@
 //! Scans and random samples of a hash, a set or a sorted set.
 
 use bytes::Bytes;
+use coterie_protocol::model::register::{Kind, Score};
 
 use super::{KeyEntry, bulk, directed};
 use crate::ports::redis::glob::Glob;
 use crate::ports::redis::reply::{Error, Outcome, Reply, SYNTAX, integer, is};
-use crate::protocol::model::register::{Kind, Score};
 
 /// Bounds a sample with repeats, which the size of the collection does not.
 const DRAWS_MAX: usize = 1 << 18;

@@ -1,11 +1,11 @@
 //! Commands for sets.
 
 use bytes::Bytes;
+use coterie_protocol::model::register::Kind;
 
 use super::select::sample;
 use super::{KeyEntry, Keyspace, bulk, unsigned};
 use crate::ports::redis::reply::{Outcome, Reply, SYNTAX};
-use crate::protocol::model::register::Kind;
 
 pub(in crate::ports::redis) fn length(entry: &mut KeyEntry) -> Outcome {
     Ok(Reply::count(entry.collection(Kind::Set)?.len()))

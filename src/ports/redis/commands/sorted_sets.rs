@@ -8,12 +8,12 @@ use std::collections::BTreeMap;
 use std::ops::{Bound, Range, RangeBounds as _};
 
 use bytes::Bytes;
+use coterie_protocol::model::register::{Kind, Score};
 
 use super::collection::Collection;
 use super::float::NOT_A_FLOAT;
 use super::{KeyEntry, bulk, index_range, select, unsigned};
 use crate::ports::redis::reply::{Error, Outcome, Reply, SYNTAX, integer, is};
-use crate::protocol::model::register::{Kind, Score};
 
 const KIND: Kind = Kind::SortedSet;
 const NOT_A_NUMBER: Error = Error::fixed("resulting score is not a number (NaN)");

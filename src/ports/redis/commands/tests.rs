@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use coterie_base::Wall;
+use coterie_protocol::model::register::{Kind, Step, Time, encode_elements};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::{KeyEntry, Keyspace};
 use crate::ports::redis::reply::{Protocol, Reply};
 use crate::ports::redis::table::Command;
-use crate::protocol::model::register::{Kind, Step, Time, encode_elements};
 
 const TIME: Time = Time { earliest: Wall(0), latest: Wall(0) };
 

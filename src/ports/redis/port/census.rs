@@ -6,13 +6,13 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use coterie_base::sync::lock;
 use coterie_base::{Partition, SmallMap};
+use coterie_protocol::model::Consistency;
+use coterie_protocol::model::register::{RegisterKey, RegisterState};
 use futures_util::FutureExt as _;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::ports::node::DataPath;
 use crate::ports::scan::pager::{Order, Pager, Position, Selection, group_prefix};
-use crate::protocol::model::quorum::Consistency;
-use crate::protocol::model::register::{RegisterKey, RegisterState};
 
 /// After this time, a count starts no further partition and extrapolates.
 const COUNT_TIME: Duration = Duration::from_secs(1);

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use coterie_base::metrics::quiet::Quiet;
+use coterie_protocol::model::register::RegisterKey;
 
 use super::hello::Client;
 use super::node::Node;
@@ -16,7 +17,6 @@ use super::routing::DOWN;
 use super::slot_map::{Server, SlotMap, Slots, padded};
 use crate::ports::node::NodeApi;
 use crate::ports::redis::reply::{Error, Outcome, Protocol, Reply, is};
-use crate::protocol::model::register::RegisterKey;
 
 static POINTER: Quiet = Quiet::new();
 

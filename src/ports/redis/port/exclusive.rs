@@ -5,6 +5,9 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
+use coterie_protocol::model::register::{
+    Answer, Condition, Operation, Program, RegisterKey, Request, Status, Value, Write,
+};
 use futures_util::future::join_all;
 
 use super::keyspace::{self, Scope, Walk};
@@ -21,9 +24,6 @@ use crate::ports::redis::program::{self, Block};
 use crate::ports::redis::reply::{Error, OK, Protocol, Reply, SYNTAX, integer, is};
 use crate::ports::redis::table::{Access, Command, ExclusiveCommand};
 use crate::ports::scan::pager::Order;
-use crate::protocol::model::register::{
-    Answer, Condition, Operation, Program, RegisterKey, Request, Status, Value, Write,
-};
 
 /// How often RENAME copies a source that keeps changing.
 const RENAME_ATTEMPTS: usize = 16;

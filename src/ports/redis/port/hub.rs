@@ -10,13 +10,14 @@ use bytes::Bytes;
 use coterie_base::SmallSet;
 use coterie_base::metrics::Limit;
 use coterie_base::sync::lock;
+use coterie_protocol::broadcast::publish;
+use coterie_protocol::broadcast::publish::{Content, LastPositions};
 use tokio::sync::Notify;
 
 use super::awaited::HOSTS_MAX;
 use crate::ports::admission::memory::{Pool, Standing};
 use crate::ports::redis::glob::Glob;
 use crate::ports::redis::reply::Error;
-use crate::protocol::broadcast::publish::{self, Content, LastPositions};
 
 /// How far a subscriber may fall behind. Redis has the same default.
 const BEHIND_BYTES_MAX: usize = 32 << 20;
@@ -340,8 +341,9 @@ fn cost(name: &Bytes) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use coterie_protocol::broadcast::publish::Position;
+
     use super::*;
-    use crate::protocol::broadcast::publish::Position;
 
     fn news(bytes: usize) -> Content {
         Content { channel: "news".into(), payload: vec![0; bytes].into(), is_sharded: false }
@@ -353,7 +355,7 @@ mod tests {
         let (affected, other) = (hub.join().0, hub.join().0);
         hub.subscribe(affected, Kind::Pattern, b"n*");
         hub.subscribe(other, Kind::Channel, b"sport");
-        let key = crate::protocol::model::register::RegisterKey::new(b"k").unwrap();
+        let key = coterie_protocol::model::register::RegisterKey::new(b"k").unwrap();
         let receivers = [7, 9, 8].map(|version| {
             let committed = Position::of_commit(key.stored(), version);
             hub.publish_in_order(&publish::Message {

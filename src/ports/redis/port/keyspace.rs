@@ -15,6 +15,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use coterie_base::metrics::Reason;
 use coterie_base::{Partition, register_item};
+use coterie_protocol::model::Consistency;
+use coterie_protocol::model::register::{Kind, Refusal, RegisterError, RegisterKey, RegisterState};
 use tokio::sync::SemaphorePermit;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -29,8 +31,6 @@ use crate::ports::redis::reply::{Error, Reply, SYNTAX, integer, is, quoted};
 use crate::ports::register_error::register_failed;
 use crate::ports::scan::instants::Instants;
 use crate::ports::scan::pager::{Order, Page, Position, Selection, group_prefix};
-use crate::protocol::model::quorum::Consistency;
-use crate::protocol::model::register::{Kind, Refusal, RegisterError, RegisterKey, RegisterState};
 
 /// A batch takes no further page once it has this many keys.
 const BATCH_KEYS: usize = 4096;

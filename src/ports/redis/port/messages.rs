@@ -7,13 +7,14 @@
 //! | has scripts of a run, which have not published before | nobody: such a script is undone and repeated |
 //! | is any other | this node, after the round |
 
+use coterie_protocol::broadcast::publish::{Message, Position};
+
 use super::node::{Failure, unconfirmed};
 use super::order::Order;
 use super::plan::Plan;
 use super::queue::{Queue, Queued};
 use super::request::{Publisher, Request};
 use crate::ports::redis::program::Messages;
-use crate::protocol::broadcast::publish::{Message, Position};
 
 pub(super) struct MessageOrder {
     /// The position of the next messages. They can leave from different nodes.

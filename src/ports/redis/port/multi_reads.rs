@@ -16,6 +16,10 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use coterie_base::metrics::Reason;
+use coterie_protocol::model::register::multi_read::{Action, MultiRead, Outcome, Read, Sighting};
+use coterie_protocol::model::register::{
+    Answer, Claim, Program, RegisterKey, Request, Reservation,
+};
 use futures_util::future::join_all;
 use tokio::sync::SemaphorePermit;
 
@@ -29,8 +33,6 @@ use crate::ports::admission::usage::Usage;
 use crate::ports::node::NodeApi;
 use crate::ports::redis::program::{self, Block};
 use crate::ports::redis::reply::{Error, ErrorKind, Protocol};
-use crate::protocol::model::register::multi_read::{Action, MultiRead, Outcome, Read, Sighting};
-use crate::protocol::model::register::{Answer, Claim, Program, RegisterKey, Request, Reservation};
 
 const KEPT_CHANGING: Error = Error::of(
     ErrorKind::Unavailable,

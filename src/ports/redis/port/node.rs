@@ -5,6 +5,9 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use coterie_base::metrics::{CommandMeters, Reason, RequestResult, Tally};
+use coterie_protocol::model::register::{
+    Answer, Program, Refusal, RegisterError, RegisterKey, RegisterResult, Request, Time,
+};
 use smallvec::SmallVec;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
@@ -27,9 +30,6 @@ use crate::ports::redis::reply::{Error, ErrorKind};
 use crate::ports::redis::table::{Access, COMMANDS, Command};
 use crate::ports::register_error::explain;
 use crate::ports::trace::{Sampling, Traced};
-use crate::protocol::model::register::{
-    Answer, Program, Refusal, RegisterError, RegisterKey, RegisterResult, Request, Time,
-};
 use crate::store::Durability;
 
 /// The port starts at most this part of `limits.in_flight` in wide rounds, and as many lone requests. It queues

@@ -5,6 +5,9 @@
 
 use bytes::{Bytes, BytesMut};
 use coterie_base::metrics::RequestResult;
+use coterie_protocol::broadcast::publish::Message;
+use coterie_protocol::model::register::window::Candidates;
+use coterie_protocol::model::register::{Operation, Place, Program, Reservation};
 
 use super::messages::{self, Commit, MessageOrder};
 use super::node::{Cause, Failure, unreadable};
@@ -17,9 +20,6 @@ use super::width::{ROUND_BYTES, Width};
 use crate::config::PipelineOrder;
 use crate::ports::redis::program::{self, Limits};
 use crate::ports::redis::reply::{Error, ErrorKind, OK, Reply};
-use crate::protocol::broadcast::publish::Message;
-use crate::protocol::model::register::window::Candidates;
-use crate::protocol::model::register::{Operation, Place, Program, Reservation};
 
 /// Further commands stay in the socket while so many, or so many bytes of them, wait.
 const DEPTH_MAX: usize = 1024;

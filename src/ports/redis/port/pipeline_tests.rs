@@ -4,6 +4,11 @@ use std::assert_matches;
 use std::time::Duration;
 
 use coterie_base::{NodeId, Partition, Wall};
+use coterie_protocol::broadcast::publish::Content;
+use coterie_protocol::codec::Write as _;
+use coterie_protocol::model::register::{
+    Answer, Effort, Extras, PlaceId, RegisterState, Status, Time,
+};
 
 use super::super::plan::Shape;
 use super::super::request::Publisher;
@@ -14,11 +19,6 @@ use crate::config::PipelineOrder::{Concurrent, Runs, Strict};
 use crate::ports::redis::INTERPRETER;
 use crate::ports::redis::reply::{Protocol, is};
 use crate::ports::redis::table::Command;
-use crate::protocol::broadcast::publish::Content;
-use crate::protocol::model::register::{
-    Answer, Effort, Extras, PlaceId, RegisterState, Status, Time,
-};
-use crate::protocol::wire::codec::Write as _;
 
 const LIMITS: Limits = Limits { value_bytes: 100, script_time: Duration::ZERO };
 

@@ -5,6 +5,8 @@ use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
 use coterie_base::metrics::RequestResult;
+use coterie_protocol::broadcast::publish::{Content, Message, Position};
+use coterie_protocol::model::register::{RegisterKey, integer};
 use smallvec::SmallVec;
 
 use super::node::{Cause, Failure, unreadable};
@@ -13,8 +15,6 @@ use crate::ports::redis::program::{self, Block, Publishes, Replies};
 use crate::ports::redis::reply::{Error, OK, Protocol, Reply, header};
 use crate::ports::redis::table::{Command, Keys};
 use crate::ports::redis::{error_wire, parser};
-use crate::protocol::broadcast::publish::{Content, Message, Position};
-use crate::protocol::model::register::{RegisterKey, integer};
 
 /// What a task takes besides its arguments, with its key, its result and its entry in a multi-read.
 pub(super) const TASK_BYTES: usize = size_of::<Task>() + 384;

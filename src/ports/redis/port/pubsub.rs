@@ -8,6 +8,9 @@ use bytes::{Bytes, BytesMut};
 use coterie_base::NodeId;
 use coterie_base::metrics::Reason;
 use coterie_base::sync::lock;
+use coterie_protocol::broadcast::frame::{Counts, Verb};
+use coterie_protocol::broadcast::publish;
+use coterie_protocol::broadcast::publish::{Message, sum};
 use futures_util::FutureExt as _;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -24,8 +27,6 @@ use crate::ports::redis::channels::{
 use crate::ports::redis::commands::check_size;
 use crate::ports::redis::glob::Glob;
 use crate::ports::redis::reply::{Error, Protocol, Reply, is};
-use crate::protocol::broadcast::frame::{Counts, Verb};
-use crate::protocol::broadcast::publish::{self, Message, sum};
 
 /// The names that one node lists. They share a stream with replication.
 const LIST_BYTES_MAX: usize = 4 << 20;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use coterie_protocol::model::register::{Answer, Operation, Place, RegisterKey, Value, Write};
 use smallvec::SmallVec;
 
 use super::node::{Cause, Failure};
@@ -14,7 +15,6 @@ use crate::ports::redis::commands::strings::as_blind_write;
 use crate::ports::redis::program::Block;
 use crate::ports::redis::reply::is;
 use crate::ports::redis::table::{Command, Run};
-use crate::protocol::model::register::{Answer, Operation, Place, RegisterKey, Value, Write};
 
 /// A request takes no further task once it has this many bytes.
 const REQUEST_BYTES: usize = 256 << 10;

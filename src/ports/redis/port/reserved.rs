@@ -2,6 +2,10 @@
 //!
 //! A request that ends early keeps its place, and the next round has only the rest of such requests.
 
+use coterie_protocol::model::register::window::{
+    Assignment, Candidates, Fate, PipelineWindow, Step, repeat_from,
+};
+use coterie_protocol::model::register::{Access, Place, RegisterKey, Reservation};
 use rustc_hash::FxHashMap;
 
 use super::node::Cause;
@@ -11,10 +15,6 @@ use super::request::Request;
 use super::width::{ROUND_BYTES, SCRIPTS_WIDTH_MAX};
 use crate::ports::redis::program;
 use crate::ports::redis::table::Run;
-use crate::protocol::model::register::window::{
-    Assignment, Candidates, Fate, PipelineWindow, Step, repeat_from,
-};
-use crate::protocol::model::register::{Access, Place, RegisterKey, Reservation};
 
 /// The scripts that may share a place. It blocks its key until all have run, and each can take milliseconds.
 const SCRIPTS_MAX: usize = 16;

@@ -2,6 +2,9 @@
 
 use std::sync::Arc;
 
+use coterie_protocol::model::register;
+use coterie_protocol::model::register::window::Candidates;
+use coterie_protocol::model::register::{Answer, Operation, Time};
 use smallvec::SmallVec;
 use tokio::sync::SemaphorePermit;
 
@@ -12,8 +15,6 @@ use super::target::Target;
 use super::{multi_reads, pubsub};
 use crate::ports::admission::usage::Usage;
 use crate::ports::node::NodeApi;
-use crate::protocol::model::register::window::Candidates;
-use crate::protocol::model::register::{self, Answer, Operation, Time};
 
 pub(super) async fn run<B: NodeApi>(node: &Node<B>, client: &Arc<Usage>, pipeline: &mut Pipeline) {
     if pipeline.starts_with_multi_read() {

@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coterie_base::metrics::Reason;
+use coterie_protocol::model::register::RegisterKey;
 use tokio::sync::watch;
 
 use super::census::Census;
 use super::hello::Client;
 use super::slot_map::{Server, SlotMap};
 use crate::ports::redis::reply::{Error, ErrorKind};
-use crate::protocol::model::register::RegisterKey;
 
 /// A client that comes back this often with one slot cannot reach its master, and is served. phpredis
 /// never reconnects to a node that has restarted, and would follow MOVED forever.

@@ -6,6 +6,8 @@ use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
 use coterie_base::metrics::{Reason, RequestResult};
+use coterie_protocol::broadcast::publish::Content;
+use coterie_protocol::model::register::RegisterKey;
 
 use super::awaited::host_tag;
 use super::exclusive::{Exclusive, check_flush_mode};
@@ -36,8 +38,6 @@ use crate::ports::redis::table::{
     script_keys,
 };
 use crate::ports::redis::unsupported::unknown_command;
-use crate::protocol::broadcast::publish::Content;
-use crate::protocol::model::register::RegisterKey;
 
 /// A request with a small value. It is read and run without regard to the pool.
 pub(super) const SMALL_REQUEST_BYTES: usize = SMALL_BYTES + (4 << 10);

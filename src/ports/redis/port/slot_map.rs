@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use coterie_base::{Partition, SmallMap};
+use coterie_protocol::model::register::RegisterKey;
+use coterie_protocol::ring::Version;
 
 use crate::ports::node::NodeApi;
-use crate::protocol::model::register::RegisterKey;
-use crate::protocol::ring::placement::Version;
 
 pub(super) struct SlotMap {
     pub(super) servers: Vec<Server>,

@@ -4,12 +4,12 @@ use std::fmt;
 
 use bytes::Bytes;
 use coterie_base::metrics::Reason;
+use coterie_protocol::model::register::{
+    Operation, Program, RegisterKey, Request, Transaction, TransactionBody,
+};
 use rustc_hash::FxHashSet;
 
 use crate::ports::redis::reply::{Error, ErrorKind};
-use crate::protocol::model::register::{
-    Operation, Program, RegisterKey, Request, Transaction, TransactionBody,
-};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Target {

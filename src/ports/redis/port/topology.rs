@@ -9,6 +9,8 @@ use std::time::{Duration, Instant};
 
 use coterie_base::{NodeId, SmallMap, SmallSet};
 use coterie_proto::MemberStatus;
+use coterie_protocol::ring::View;
+use coterie_protocol::wire::PlacementTag;
 use futures_util::FutureExt as _;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -21,8 +23,6 @@ use super::routing::{Routes, Routing, Shard};
 use super::slot_map::{Server, SlotMap, padded};
 use crate::health::refusals::RecentRefusals;
 use crate::ports::node::NodeApi;
-use crate::protocol::ring::placement::View;
-use crate::protocol::wire::message::PlacementTag;
 
 /// A check lists the members. The map is computed only if they have changed.
 const CHECK_EVERY: Duration = Duration::from_millis(100);

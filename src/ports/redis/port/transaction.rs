@@ -4,6 +4,7 @@ use std::collections::HashSet;
 
 use bytes::Bytes;
 use coterie_base::metrics::Reason;
+use coterie_protocol::model::register::RegisterKey;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::plan::{TASK_BYTES, names_several_keys};
@@ -11,7 +12,6 @@ use super::target::{KeySet, Obstacle, Target};
 use crate::ports::redis::parser;
 use crate::ports::redis::reply::{Error, ErrorKind};
 use crate::ports::redis::table::{Command, ConnectionCommand, ExclusiveCommand, Run};
-use crate::protocol::model::register::RegisterKey;
 
 /// The size of the queued commands.
 pub(super) const BYTES_MAX: usize = 32 << 20;

@@ -1,10 +1,10 @@
 //! Converts between replies and Lua values, by the rules of Redis for RESP2.
 
 use bytes::Bytes;
+use coterie_protocol::model::register::Score;
 use mlua::{Lua, Table, Value};
 
 use crate::ports::redis::reply::{Error, Reply};
-use crate::protocol::model::register::Score;
 
 /// A table can contain itself.
 const DEPTH_MAX: usize = 32;

@@ -16,6 +16,7 @@ mod tests;
 use std::time::Duration;
 
 use bytes::Bytes;
+use coterie_protocol::broadcast::publish::Content;
 
 pub(super) use self::held::Held;
 pub(crate) use self::held::script_bytes_held;
@@ -29,7 +30,6 @@ pub(super) use self::running::{Allowance, Permissions};
 use super::commands::{KeyEntry, Keyspace};
 use super::reply::{Error, Reply};
 use super::table::script_keys;
-use crate::protocol::broadcast::publish::Content;
 
 /// Runs `EVAL source count key... argument...`. Also returns the CPU time that it took.
 pub(super) fn run(

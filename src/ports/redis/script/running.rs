@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use coterie_base::metrics::Reason;
+use coterie_protocol::broadcast::publish::Content;
 use mlua::{Lua, MultiValue, Value};
 use rustix::time::{ClockId, clock_gettime};
 
@@ -14,7 +15,6 @@ use crate::ports::redis::commands::{Keyspace, check_size};
 use crate::ports::redis::reply::{Error, ErrorKind, Outcome, Reply, is};
 use crate::ports::redis::table::{Command, ConnectionCommand, Run};
 use crate::ports::redis::unsupported::{unknown_command, unknown_data_command};
-use crate::protocol::broadcast::publish::Content;
 
 const TOO_LARGE: Error =
     Error::of(ErrorKind::Refused, "a command or its reply is too large for a script");

@@ -1,11 +1,11 @@
 //! Which errors discard the writes of a script, and what its libraries return.
 
 use coterie_base::Wall;
+use coterie_protocol::model::register::Time;
 
 use super::machine::Machine;
 use super::*;
 use crate::ports::redis::reply::Protocol;
-use crate::protocol::model::register::Time;
 
 fn eval(source: &str) -> Result<(Reply, running::Running), Error> {
     let entry = KeyEntry::new(None, Time { earliest: Wall(0), latest: Wall(0) }, 1 << 20);

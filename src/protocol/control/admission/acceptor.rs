@@ -5,15 +5,15 @@
 use coterie_base::{NodeId, NodeName};
 
 use super::paxos::{VOTE_KEY, Vote};
-use crate::protocol::control::cluster::Standing;
-use crate::protocol::control::connections::peers::Peers;
-use crate::protocol::control::env::Env;
-use crate::protocol::control::persistence::Pending;
-use crate::protocol::control::topology::state::Topology;
-use crate::protocol::control::wire::admission::{Admission, Claim, ClaimVerdict, Ruling};
-use crate::protocol::control::wire::encoding::put;
-use crate::protocol::control::wire::messages::Push;
-use crate::protocol::control::wire::note::Note;
+use crate::control::cluster::Standing;
+use crate::control::connections::peers::Peers;
+use crate::control::env::Env;
+use crate::control::persistence::Pending;
+use crate::control::topology::state::Topology;
+use crate::control::wire::admission::{Admission, Claim, ClaimVerdict, Ruling};
+use crate::control::wire::encoding::put;
+use crate::control::wire::messages::Push;
+use crate::control::wire::note::Note;
 
 #[derive(Default)]
 pub(crate) struct Acceptor {
@@ -145,8 +145,8 @@ impl Acceptor {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::control::tests::fixtures;
-    use crate::protocol::control::wire::admission::Ballot;
+    use crate::control::tests::fixtures;
+    use crate::control::wire::admission::Ballot;
 
     #[test]
     fn a_ring_member_is_removed_only_if_it_is_down_and_an_admin_asks() {

@@ -9,14 +9,14 @@ use std::net::SocketAddr;
 use bytes::Bytes;
 use coterie_base::{NodeId, NodeName};
 
-use crate::protocol::control::cluster::{Cluster, why_fenced};
-use crate::protocol::control::connections::peers::{Liveness, Peers, check_cluster_id};
-use crate::protocol::control::env::Env;
-use crate::protocol::control::interface::{ConnId, ControlEffect, Level};
-use crate::protocol::control::rejection::{Rejection, RejectionCode};
-use crate::protocol::control::wire::admission::Admission;
-use crate::protocol::control::wire::messages::{Hello, PeerRecord};
-use crate::protocol::wire::codec::DecodeError;
+use crate::codec::DecodeError;
+use crate::control::cluster::{Cluster, why_fenced};
+use crate::control::connections::peers::{Liveness, Peers, check_cluster_id};
+use crate::control::env::Env;
+use crate::control::interface::{ConnId, ControlEffect, Level};
+use crate::control::rejection::{Rejection, RejectionCode};
+use crate::control::wire::admission::Admission;
+use crate::control::wire::messages::{Hello, PeerRecord};
 
 /// A challenged process that is silent for this long is dead.
 const CHALLENGE_MICROS: u64 = 2_000_000;

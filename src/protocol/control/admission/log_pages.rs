@@ -3,9 +3,9 @@
 //! A peer pushes only the end of a long log. A node that lacks what precedes it asks for the rest,
 //! and acts on it only when it has all pages: an old prefix could name a predecessor that is long gone.
 
-use crate::protocol::control::cluster::Cluster;
-use crate::protocol::control::wire::admission::{ADMISSIONS_PAGE, Admission};
-use crate::protocol::control::wire::messages::ControlMessage;
+use crate::control::cluster::Cluster;
+use crate::control::wire::admission::{ADMISSIONS_PAGE, Admission};
+use crate::control::wire::messages::ControlMessage;
 
 #[derive(Default)]
 pub(crate) struct LogPages {

@@ -2,12 +2,12 @@
 
 use coterie_base::{NodeId, SmallMap};
 
-use crate::protocol::control::wire::admission::{
+use crate::codec::{DecodeError, Reader};
+use crate::control::wire::admission::{
     Admission, Ballot, Claim, Ruling, decode_voted, encode_voted,
 };
-use crate::protocol::control::wire::encoding::put_u64;
-use crate::protocol::model::quorum::majority;
-use crate::protocol::wire::codec::{DecodeError, Reader};
+use crate::control::wire::encoding::put_u64;
+use crate::model::majority;
 
 /// The key prefix of the stored admissions. The number follows, big-endian.
 pub(crate) const ADMISSION_PREFIX: &[u8] = b"control/admission/";
@@ -171,7 +171,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::protocol::wire::message::PlacementTag;
+    use crate::wire::PlacementTag;
 
     const MEMBERS: usize = 5;
 

@@ -10,22 +10,20 @@ use rand::seq::IndexedRandom;
 
 use super::acceptor::Acceptor;
 use super::paxos::{ADMISSION_PREFIX, Bid, BidProgress};
-use crate::protocol::control::cluster::{Cluster, Standing};
-use crate::protocol::control::connections::peers::Peers;
-use crate::protocol::control::env::{Env, Timer};
-use crate::protocol::control::interface::{ControlEffect, Level};
-use crate::protocol::control::not_ready::{Cause, NotReady};
-use crate::protocol::control::persistence::Pending;
-use crate::protocol::control::recovery::fencing::Origin;
-use crate::protocol::control::recovery::lost_majority::advice_without_majority;
-use crate::protocol::control::rejection::STOP_ONE;
-use crate::protocol::control::topology::state::Topology;
-use crate::protocol::control::wire::admission::{
-    Admission, Ballot, Claim, ClaimVerdict, NOBODY, Ruling,
-};
-use crate::protocol::control::wire::encoding::put;
-use crate::protocol::control::wire::messages::ControlMessage;
-use crate::protocol::control::wire::note::Note;
+use crate::control::cluster::{Cluster, Standing};
+use crate::control::connections::peers::Peers;
+use crate::control::env::{Env, Timer};
+use crate::control::interface::{ControlEffect, Level};
+use crate::control::not_ready::{Cause, NotReady};
+use crate::control::persistence::Pending;
+use crate::control::recovery::fencing::Origin;
+use crate::control::recovery::lost_majority::advice_without_majority;
+use crate::control::rejection::STOP_ONE;
+use crate::control::topology::state::Topology;
+use crate::control::wire::admission::{Admission, Ballot, Claim, ClaimVerdict, NOBODY, Ruling};
+use crate::control::wire::encoding::put;
+use crate::control::wire::messages::ControlMessage;
+use crate::control::wire::note::Note;
 
 /// The interval between attempts. A random part of the spread keeps proposers from duelling.
 const PROPOSE_EVERY_MS: u64 = 700;
@@ -596,8 +594,8 @@ fn recent<'a, T>(env: &Env, entry: Option<&'a (T, Mono)>) -> Option<&'a T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::control::tests::fixtures;
-    use crate::protocol::control::topology::state::StoredRing;
+    use crate::control::tests::fixtures;
+    use crate::control::topology::state::StoredRing;
 
     #[test]
     fn a_late_vote_does_not_overwrite_an_admission_that_was_learned_meanwhile() {

@@ -20,16 +20,16 @@ use coterie_base::{InsertAll as _, NodeId, NodeName, SmallMap, SmallSet};
 
 use super::peers::Peers;
 use super::survey::Survey;
-use crate::protocol::control::cluster::Cluster;
-use crate::protocol::control::env::Env;
-use crate::protocol::control::interface::{ControlEffect, Level};
-use crate::protocol::control::rejection::{Rejection, RejectionCode};
-use crate::protocol::control::wire::encoding::{delete, put, put_u64};
-use crate::protocol::control::wire::gossip_id::GossipId;
-use crate::protocol::control::wire::messages::{Hello, PeerRecord, encode_record};
-use crate::protocol::ring::placement::MEMBERS_MAX;
-use crate::protocol::step::Change;
-use crate::protocol::wire::codec::{DecodeError, Reader, Write};
+use crate::codec::{DecodeError, Reader, Write};
+use crate::control::cluster::Cluster;
+use crate::control::env::Env;
+use crate::control::interface::{ControlEffect, Level};
+use crate::control::rejection::{Rejection, RejectionCode};
+use crate::control::wire::encoding::{delete, put, put_u64};
+use crate::control::wire::gossip_id::GossipId;
+use crate::control::wire::messages::{Hello, PeerRecord, encode_record};
+use crate::ring::MEMBERS_MAX;
+use crate::step::Change;
 
 /// Where a node stores its [`Location`]. Older releases ignore the key.
 pub(crate) const LOCATION_KEY: &[u8] = b"control/location";
@@ -41,7 +41,7 @@ const RESOLVE_MICROS: u64 = 10_000_000;
 
 /// What `bootstrap.seeds` contains.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum SeedKind {
+pub enum SeedKind {
     /// Nothing.
     #[default]
     None,
@@ -70,7 +70,7 @@ impl Listing {
 
 /// What a copy of a data directory is unlikely to share with its original.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Site {
+pub struct Site {
     /// A hash of `bootstrap.seeds`.
     pub seeds: u64,
     /// A hash of the inode number and path of the data directory, and of `listen.internal`.
@@ -395,7 +395,7 @@ impl Discovery {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::control::tests::fixtures;
+    use crate::control::tests::fixtures;
 
     #[test]
     fn init_waits_for_dns_and_for_a_seed_that_refuses_without_naming_another_cluster() {

@@ -9,15 +9,15 @@ use coterie_base::{
     Boot, ClusterId, CommitNumber, Mono, NodeId, NodeName, SmallMap, SmallSet, Wall,
 };
 
-use crate::protocol::control::env::Env;
-use crate::protocol::control::interface::{ConnId, ControlEffect};
-use crate::protocol::control::rejection::{Rejection, RejectionCode};
-use crate::protocol::control::wire::features::Announcement;
-use crate::protocol::control::wire::messages::{
+use crate::control::env::Env;
+use crate::control::interface::{ConnId, ControlEffect};
+use crate::control::rejection::{Rejection, RejectionCode};
+use crate::control::wire::features::Announcement;
+use crate::control::wire::messages::{
     ControlMessage, Descriptor, Hello, MemberState, PeerRecord, Push, Said,
 };
-use crate::protocol::ring::placement::MEMBERS_MAX;
-use crate::protocol::step::Reach;
+use crate::ring::MEMBERS_MAX;
+use crate::step::Reach;
 
 /// Bounds the memory that peers can make this node use.
 pub(crate) const PEERS_MAX: usize = 1024;
@@ -520,7 +520,7 @@ pub(crate) fn check_cluster_id(env: &Env, theirs: Option<ClusterId>) -> Result<(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::control::tests::fixtures;
+    use crate::control::tests::fixtures;
 
     #[test]
     fn a_step_of_our_own_clock_shows_at_once() {

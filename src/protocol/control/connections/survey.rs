@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 
 use coterie_base::{Mono, SmallSet};
 
-use crate::protocol::control::env::Env;
-use crate::protocol::control::rejection::{Detail, Rejection, RejectionCode};
-use crate::protocol::control::wire::messages::Hello;
+use crate::control::env::Env;
+use crate::control::rejection::{Detail, Rejection, RejectionCode};
+use crate::control::wire::messages::Hello;
 
 /// Nodes dial each other at least once a second, so one that is silent for this long is gone.
 const HEARD_MICROS: u64 = 10_000_000;

@@ -1,13 +1,13 @@
 //! Advances the bootstrap, and answers `coterie init`.
 
 use super::Control;
-use crate::protocol::control::admission::handshake::disconnect_misnamed;
-use crate::protocol::control::cluster::Cluster;
-use crate::protocol::control::creation::Creation;
-use crate::protocol::control::interface::Level;
-use crate::protocol::control::persistence::Pending;
-use crate::protocol::control::topology::state::StoredRing;
-use crate::protocol::control::wire::messages::Push;
+use crate::control::admission::handshake::disconnect_misnamed;
+use crate::control::cluster::Cluster;
+use crate::control::creation::Creation;
+use crate::control::interface::Level;
+use crate::control::persistence::Pending;
+use crate::control::topology::state::StoredRing;
+use crate::control::wire::messages::Push;
 
 impl Control {
     pub(super) fn creation(&self) -> Creation<'_> {

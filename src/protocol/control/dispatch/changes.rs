@@ -1,14 +1,14 @@
 //! Dispatches durable writes, admin commands and ring changes.
 
 use super::Control;
-use crate::protocol::control::cluster::Cluster;
-use crate::protocol::control::command::{AdminCommand, Refusal};
-use crate::protocol::control::interface::{AdminCommandId, ControlEffect};
-use crate::protocol::control::membership::changes::ChangeContext;
-use crate::protocol::control::persistence::Pending;
-use crate::protocol::control::recovery::fencing::AfterLeaving;
-use crate::protocol::control::wire::admission::{Admission, NOBODY};
-use crate::protocol::control::wire::note::Note;
+use crate::control::cluster::Cluster;
+use crate::control::command::{AdminCommand, Refusal};
+use crate::control::interface::{AdminCommandId, ControlEffect};
+use crate::control::membership::changes::ChangeContext;
+use crate::control::persistence::Pending;
+use crate::control::recovery::fencing::AfterLeaving;
+use crate::control::wire::admission::{Admission, NOBODY};
+use crate::control::wire::note::Note;
 
 impl Control {
     /// Votes, versions and trackers are announced only from here, so a crash cannot undo what a peer has heard.

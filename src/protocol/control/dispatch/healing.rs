@@ -5,16 +5,16 @@ use std::collections::BTreeMap;
 use coterie_base::{Mono, NodeId, NodeName, Now, SmallMap, Wall};
 
 use super::Control;
-use crate::protocol::control::absences::{Absences, Departure};
-use crate::protocol::control::cluster::Cluster;
-use crate::protocol::control::healing::healer::silent_members;
-use crate::protocol::control::healing::policy::{PolicyChange, PolicyRefused};
-use crate::protocol::control::healing::status::{HealingStatus, Removal};
-use crate::protocol::control::membership::report::MembershipReport;
-use crate::protocol::control::node_reports::NodeReport;
-use crate::protocol::control::topology::report::joins_by_itself;
-use crate::protocol::control::wire::note::Policy;
-use crate::protocol::defect::SeededDefect;
+use crate::control::absences::{Absences, Departure};
+use crate::control::cluster::Cluster;
+use crate::control::healing::healer::silent_members;
+use crate::control::healing::policy::{PolicyChange, PolicyRefused};
+use crate::control::healing::status::{HealingStatus, Removal};
+use crate::control::membership::report::MembershipReport;
+use crate::control::node_reports::NodeReport;
+use crate::control::topology::report::joins_by_itself;
+use crate::control::wire::note::Policy;
+use crate::defect::SeededDefect;
 
 impl Control {
     /// Takes `membership.heal_after`, where zero is off. Call it before the first step. The caller
@@ -67,7 +67,7 @@ impl Control {
         }
     }
 
-    pub(crate) fn membership_report(&self) -> Option<MembershipReport> {
+    pub fn membership_report(&self) -> Option<MembershipReport> {
         let Cluster { absences, ids, .. } = self.topology.cluster()?;
         let blocking = self.removal_to_command();
         Some(MembershipReport {
@@ -81,12 +81,12 @@ impl Control {
     }
 
     /// The number of the last log entry with a policy, which may equal the one before.
-    pub(crate) fn policy_entry(&self) -> u64 {
+    pub fn policy_entry(&self) -> u64 {
         self.topology.cluster().map_or(0, |cluster| cluster.absences.policy_entry())
     }
 
     /// The steps in which to pass a change to [`Self::request_policy`].
-    pub(crate) fn policy_steps(&self, change: PolicyChange) -> Vec<PolicyChange> {
+    pub fn policy_steps(&self, change: PolicyChange) -> Vec<PolicyChange> {
         // Without a majority, the known policy may be out of date, and the request is refused.
         let cluster =
             self.topology.cluster().filter(|_| self.topology.reaches_majority(&self.peers));

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use super::Control;
-use crate::protocol::control::level_floor::LevelFloor;
+use crate::control::level_floor::LevelFloor;
 
 impl Control {
     /// A directory that no older build has used for a cluster has nothing to go back to.

@@ -31,7 +31,7 @@ use super::topology::planner::Planner;
 use super::topology::state::Topology;
 use super::topology::view::{LocalState, ViewPublisher};
 use super::upgrade::Upgrade;
-use crate::protocol::step::Conditions;
+use crate::step::Conditions;
 
 /// The control core of one node.
 pub struct Control {

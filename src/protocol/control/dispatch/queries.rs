@@ -6,15 +6,15 @@ use bytes::Bytes;
 use coterie_base::{ClusterId, Mono, NodeId, NodeName, Now, Wall};
 
 use super::Control;
-use crate::protocol::control::clocks::clock_skew_ms;
-use crate::protocol::control::interface::ControlInput;
-use crate::protocol::control::not_ready::{Cause, NotReady};
-use crate::protocol::control::report::{GossipReport, MemberReport, Queued, Roster};
-use crate::protocol::control::topology::report::{ChangeReport, change_report, why_not_in_ring};
-use crate::protocol::control::upgrade::FeatureReport;
-use crate::protocol::control::wire::messages::Hello;
-use crate::protocol::ring::placement::{Placement, View};
-use crate::protocol::step::Conditions;
+use crate::control::clocks::clock_skew_ms;
+use crate::control::interface::ControlInput;
+use crate::control::not_ready::{Cause, NotReady};
+use crate::control::report::{GossipReport, MemberReport, Queued, Roster};
+use crate::control::topology::report::{ChangeReport, change_report, why_not_in_ring};
+use crate::control::upgrade::FeatureReport;
+use crate::control::wire::messages::Hello;
+use crate::ring::{Placement, View};
+use crate::step::Conditions;
 
 impl Control {
     /// When to step with `ControlInput::Tick` at the latest.
@@ -89,7 +89,7 @@ impl Control {
         self.not_ready().is_none() && self.topology.reaches_majority(&self.peers)
     }
 
-    pub(crate) fn reaches_all_members(&self) -> bool {
+    pub fn reaches_all_members(&self) -> bool {
         let mut ring = self.topology.live().iter().flat_map(|version| &version.members);
         self.topology.cluster().is_some()
             && ring.all(|member| self.topology.is_reachable(&self.peers, &member.name))
@@ -115,18 +115,18 @@ impl Control {
         self.admissions.acceptor().is_blocked_by(&self.topology, name)
     }
 
-    pub(crate) fn clock_skew_ms(&self, now: Now) -> u64 {
+    pub fn clock_skew_ms(&self, now: Now) -> u64 {
         self.topology.cluster().map_or(0, |it| clock_skew_ms(&self.env, &self.peers, it, now))
     }
 
     /// The names of the peers whose gossip arrives although they are not connected.
-    pub(crate) fn only_heard(&self, now: Now) -> Vec<String> {
+    pub fn only_heard(&self, now: Now) -> Vec<String> {
         let heard = self.peers.iter().filter(|(_, peer)| peer.is_only_heard(now.mono));
         heard.map(|(_, peer)| peer.record.descriptor.name.to_string()).collect()
     }
 
     /// The address of a node of another cluster with the same name, if one was met recently.
-    pub(crate) fn namesake(&self, now: Now) -> Option<std::net::SocketAddr> {
+    pub fn namesake(&self, now: Now) -> Option<std::net::SocketAddr> {
         self.env.strangers.namesake(now.mono)
     }
 

@@ -5,14 +5,14 @@ use std::collections::BTreeSet;
 use coterie_base::{NodeId, NodeName, Wall};
 
 use super::Control;
-use crate::protocol::control::cluster::Standing;
-use crate::protocol::control::not_ready::{Cause, NotReady};
-use crate::protocol::control::recovery::Recovery;
-use crate::protocol::control::recovery::consent::Consent;
-use crate::protocol::control::recovery::fencing::Origin;
-use crate::protocol::control::recovery::last_copy::needs_reports;
-use crate::protocol::control::recovery::lost_majority::LostMajority;
-use crate::protocol::control::recovery::past::{HOW_TO_RECOVER, Past, Traces};
+use crate::control::cluster::Standing;
+use crate::control::not_ready::{Cause, NotReady};
+use crate::control::recovery::Recovery;
+use crate::control::recovery::consent::Consent;
+use crate::control::recovery::fencing::Origin;
+use crate::control::recovery::last_copy::needs_reports;
+use crate::control::recovery::lost_majority::LostMajority;
+use crate::control::recovery::past::{HOW_TO_RECOVER, Past, Traces};
 
 impl Control {
     /// Takes the `[recovery]` settings. Call it before the first step. The caller must then answer

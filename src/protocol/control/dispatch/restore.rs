@@ -4,43 +4,43 @@ use bytes::Bytes;
 use coterie_base::{ColdSort as _, Now};
 
 use super::Control;
-use crate::protocol::control::admission::acceptor::Acceptor;
-use crate::protocol::control::admission::log_pages::LogPages;
-use crate::protocol::control::admission::paxos::{ADMISSION_PREFIX, VOTE_KEY, Vote};
-use crate::protocol::control::admission::proposer::Admissions;
-use crate::protocol::control::bootstrap::{Bootstrap, PROMISE_KEY};
-use crate::protocol::control::clocks::Clocks;
-use crate::protocol::control::cluster::{BOOTSTRAPPED_KEY, Cluster};
-use crate::protocol::control::connections::discovery::{
+use crate::control::admission::acceptor::Acceptor;
+use crate::control::admission::log_pages::LogPages;
+use crate::control::admission::paxos::{ADMISSION_PREFIX, VOTE_KEY, Vote};
+use crate::control::admission::proposer::Admissions;
+use crate::control::bootstrap::{Bootstrap, PROMISE_KEY};
+use crate::control::clocks::Clocks;
+use crate::control::cluster::{BOOTSTRAPPED_KEY, Cluster};
+use crate::control::connections::discovery::{
     Discovery, LOCATION_KEY, Location, PEER_PREFIX, SeedKind, Site,
 };
-use crate::protocol::control::connections::peers::Peers;
-use crate::protocol::control::env::Env;
-use crate::protocol::control::failure_detection::detector::FailureDetector;
-use crate::protocol::control::healing::policy::HEALS_KEY;
-use crate::protocol::control::interface::{ControlConfig, ControlError, Identity, check_config};
-use crate::protocol::control::membership::Membership;
-use crate::protocol::control::pacing::Pacing;
-use crate::protocol::control::recovery::Recovery;
-use crate::protocol::control::recovery::consent::EXPIRED_KEY;
-use crate::protocol::control::recovery::fencing::{NEW_ID_KEY, Replacement};
-use crate::protocol::control::recovery::late::{LATE_KEY, LateRollback};
-use crate::protocol::control::recovery::marks::{CONFIRMED_KEY, Confirmed, MARK_PREFIX, Marks};
-use crate::protocol::control::recovery::rollback::RollbackDetector;
-use crate::protocol::control::recovery::starts::{STARTS_KEY, Starts};
-use crate::protocol::control::recovery::witnesses::{WITNESSES_KEY, Witnesses};
-use crate::protocol::control::topology::planner::{PLAN_KEY, Plan, Planner};
-use crate::protocol::control::topology::state::{StoredRing, Topology};
-use crate::protocol::control::topology::view::ViewPublisher;
-use crate::protocol::control::upgrade::{FEATURE_KEY, Upgrade};
-use crate::protocol::control::wire::admission::Admission;
-use crate::protocol::control::wire::encoding::whole;
-use crate::protocol::control::wire::features::Steps;
-use crate::protocol::control::wire::messages::{Promise, decode_record};
-use crate::protocol::wire::feature::FeatureLevel;
+use crate::control::connections::peers::Peers;
+use crate::control::env::Env;
+use crate::control::failure_detection::detector::FailureDetector;
+use crate::control::healing::policy::HEALS_KEY;
+use crate::control::interface::{ControlConfig, ControlError, Identity, check_config};
+use crate::control::membership::Membership;
+use crate::control::pacing::Pacing;
+use crate::control::recovery::Recovery;
+use crate::control::recovery::consent::EXPIRED_KEY;
+use crate::control::recovery::fencing::{NEW_ID_KEY, Replacement};
+use crate::control::recovery::late::{LATE_KEY, LateRollback};
+use crate::control::recovery::marks::{CONFIRMED_KEY, Confirmed, MARK_PREFIX, Marks};
+use crate::control::recovery::rollback::RollbackDetector;
+use crate::control::recovery::starts::{STARTS_KEY, Starts};
+use crate::control::recovery::witnesses::{WITNESSES_KEY, Witnesses};
+use crate::control::topology::planner::{PLAN_KEY, Plan, Planner};
+use crate::control::topology::state::{StoredRing, Topology};
+use crate::control::topology::view::ViewPublisher;
+use crate::control::upgrade::{FEATURE_KEY, Upgrade};
+use crate::control::wire::admission::Admission;
+use crate::control::wire::encoding::whole;
+use crate::control::wire::features::Steps;
+use crate::control::wire::messages::{Promise, decode_record};
+use crate::wire::FeatureLevel;
 
 impl Control {
-    /// Restores a core from `durable`: the entries of [`Meta`](crate::protocol::step::Space::Meta) whose keys
+    /// Restores a core from `durable`: the entries of [`Meta`](crate::step::Space::Meta) whose keys
     /// begin with `control/`.
     ///
     /// # Errors
@@ -80,14 +80,14 @@ impl Control {
 
     /// Describes the configured seeds and the data directory. Call it before the first step.
     /// `was_removed` says that an earlier node ID of that directory was removed from its cluster.
-    pub(crate) fn describe_start(&mut self, seeds: SeedKind, site: Site, was_removed: bool) {
+    pub fn describe_start(&mut self, seeds: SeedKind, site: Site, was_removed: bool) {
         self.env.was_removed = was_removed;
         self.discovery.describe_start(seeds, site);
     }
 
     /// Detected zones have no typos, so a new one needs no confirmation. But nobody has asked for
     /// them, so a ring without zones stays that way when nodes join.
-    pub(crate) fn use_detected_zones(&mut self) {
+    pub fn use_detected_zones(&mut self) {
         self.env.zones_are_detected = true;
     }
 
@@ -98,7 +98,7 @@ impl Control {
     }
 
     /// Enables a seeded defect from now on.
-    pub fn seed_defect(&mut self, defect: crate::protocol::defect::SeededDefect) {
+    pub fn seed_defect(&mut self, defect: crate::defect::SeededDefect) {
         self.env.defects.insert(defect);
         self.topology.seed_defect(defect);
     }

@@ -7,23 +7,21 @@ use coterie_base::{Boot, CommitNumber, NodeId, NodeName, Wall};
 use rand::RngExt;
 
 use super::Control;
-use crate::protocol::control::admission::handshake::{
+use crate::control::admission::handshake::{
     check_cluster, check_identity, evict_fenced, read_hello, reject_foreign,
 };
-use crate::protocol::control::admission::log_pages::{Fetch, page_of};
-use crate::protocol::control::bootstrap::Adoption;
-use crate::protocol::control::clock_probes::sent_at;
-use crate::protocol::control::env::Timer;
-use crate::protocol::control::interface::{ConnId, ControlEffect};
-use crate::protocol::control::membership::changes::ChangeContext;
-use crate::protocol::control::membership::coordinator::Coordinator;
-use crate::protocol::control::membership::exchange::{
-    EXCHANGE_EVERY_MS, EXCHANGE_SPREAD_MS, Sections,
-};
-use crate::protocol::control::recovery::fencing::{Rejecter, concerns_other_predecessor};
-use crate::protocol::control::rejection::{Detail, Rejection, RejectionCode};
-use crate::protocol::control::upgrade::PROBE;
-use crate::protocol::control::wire::messages::{ControlMessage, Hello, Push};
+use crate::control::admission::log_pages::{Fetch, page_of};
+use crate::control::bootstrap::Adoption;
+use crate::control::clock_probes::sent_at;
+use crate::control::env::Timer;
+use crate::control::interface::{ConnId, ControlEffect};
+use crate::control::membership::changes::ChangeContext;
+use crate::control::membership::coordinator::Coordinator;
+use crate::control::membership::exchange::{EXCHANGE_EVERY_MS, EXCHANGE_SPREAD_MS, Sections};
+use crate::control::recovery::fencing::{Rejecter, concerns_other_predecessor};
+use crate::control::rejection::{Detail, Rejection, RejectionCode};
+use crate::control::upgrade::PROBE;
+use crate::control::wire::messages::{ControlMessage, Hello, Push};
 
 impl Control {
     pub(super) fn on_hello(&mut self, conn: ConnId, from: SocketAddr, bytes: Bytes) {

@@ -14,11 +14,11 @@ use rand::RngExt;
 use super::link_check::LinkCheck;
 use super::swim::{DatagramHeader, Sighting, Swim, Wish};
 use super::views::Views;
-use crate::protocol::control::connections::peers::{GossipState, Peer, Peers};
-use crate::protocol::control::env::{Env, Timer};
-use crate::protocol::control::interface::ControlEffect;
-use crate::protocol::control::wire::gossip_id::{GossipId, SwimTimer};
-use crate::protocol::control::wire::messages::{Digests, MemberState, NodeView, PeerRecord, Sight};
+use crate::control::connections::peers::{GossipState, Peer, Peers};
+use crate::control::env::{Env, Timer};
+use crate::control::interface::ControlEffect;
+use crate::control::wire::gossip_id::{GossipId, SwimTimer};
+use crate::control::wire::messages::{Digests, MemberState, NodeView, PeerRecord, Sight};
 
 /// A node announces itself after this interval, plus a random part of the spread.
 pub(crate) const ANNOUNCE_EVERY_MS: u64 = 4500;
@@ -280,8 +280,8 @@ fn open_datagram(env: &Env, bytes: Bytes) -> Result<(DatagramHeader, Bytes), Str
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::control::interface::ConnId;
-    use crate::protocol::control::tests::fixtures;
+    use crate::control::interface::ConnId;
+    use crate::control::tests::fixtures;
 
     #[test]
     fn a_failed_dial_makes_a_peer_suspect_only_after_its_stream_broke() {

@@ -5,9 +5,9 @@
 
 use coterie_base::{Mono, NodeId};
 
-use crate::protocol::control::connections::peers::Peers;
-use crate::protocol::control::env::Env;
-use crate::protocol::control::wire::messages::ControlMessage;
+use crate::control::connections::peers::Peers;
+use crate::control::env::Env;
+use crate::control::wire::messages::ControlMessage;
 
 /// The pause after a check, for each peer. One frozen peer therefore causes few of them.
 const PAUSE_PER_PEER_MS: u64 = 250;

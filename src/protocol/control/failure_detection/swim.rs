@@ -27,9 +27,9 @@ use rand::SeedableRng;
 use rand::rngs::ChaCha8Rng;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::protocol::control::wire::gossip_id::{GossipId, SwimTimer};
-use crate::protocol::control::wire::messages::MemberState;
-use crate::protocol::wire::codec::{DecodeError, Reader};
+use crate::codec::{DecodeError, Reader};
+use crate::control::wire::gossip_id::{GossipId, SwimTimer};
+use crate::control::wire::messages::MemberState;
 
 /// The first bytes of every datagram.
 const MAGIC: [u8; 4] = *b"cotg";
@@ -39,7 +39,7 @@ const FORMAT: u8 = 1;
 const HEADER_BYTES: usize = 4 + 1 + 8 + 16 + 16 + 8 + 8;
 /// No network fragments a datagram that fits the smallest MTU of IPv6, which is 1,280 bytes. The IPv6
 /// and UDP headers take 48 of them, and encryption 60.
-pub(crate) const DATAGRAM_BYTES_MAX: usize = 1280 - 48 - 60;
+pub const DATAGRAM_BYTES_MAX: usize = 1280 - 48 - 60;
 const PAYLOAD_BYTES_MAX: usize = DATAGRAM_BYTES_MAX - HEADER_BYTES;
 /// Each update is transmitted at least this often. foca's default is 2 for three nodes.
 const TRANSMISSIONS_MIN: u8 = 5;

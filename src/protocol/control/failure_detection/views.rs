@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use coterie_base::{ColdSort as _, Generation, InsertAll as _, Mono, NodeId, SmallMap};
 use serde::{Deserialize, Serialize};
 
-use crate::protocol::control::wire::messages::{
+use crate::control::wire::messages::{
     MemberState, NodeView, Sight, ViewVersion, encode_version, section_hash,
 };
 

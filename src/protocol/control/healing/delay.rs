@@ -74,7 +74,7 @@ impl Delays {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::control::tests::fixtures::name;
+    use crate::control::tests::fixtures::name;
 
     #[test]
     fn the_delay_pauses_while_a_guard_blocks_and_restarts_when_the_member_is_heard() {

@@ -8,13 +8,13 @@ use std::sync::Arc;
 
 use coterie_base::{ColdSort as _, NodeName, SmallMap, SmallSet, Wall};
 
-use crate::protocol::control::node_reports::NodeReport;
-use crate::protocol::control::topology::situation::Situation;
-use crate::protocol::control::wire::note::Policy;
-use crate::protocol::defect::{Defects, SeededDefect};
-use crate::protocol::model::quorum::majority;
-use crate::protocol::ring::capacity::{Forecast, low_copy_receiver};
-use crate::protocol::ring::placement::{LIVE_MAX, Placement};
+use crate::control::node_reports::NodeReport;
+use crate::control::topology::situation::Situation;
+use crate::control::wire::note::Policy;
+use crate::defect::{Defects, SeededDefect};
+use crate::model::majority;
+use crate::ring::capacity::{Forecast, low_copy_receiver};
+use crate::ring::{LIVE_MAX, Placement};
 
 /// With fewer replicas, a dead member may hold the only copy of a quorum write.
 const REPLICAS_MIN: u8 = 3;
@@ -22,7 +22,7 @@ const REPLICAS_MIN: u8 = 3;
 pub(super) const HEARD_MS: u64 = 3_000;
 
 /// What the membership coordinator knows while a member is down.
-pub(crate) struct Facts<'a> {
+pub struct Facts<'a> {
     pub policy: Policy,
     /// The cluster time, if it is known.
     pub time: Option<Wall>,
@@ -43,7 +43,7 @@ pub(crate) struct Facts<'a> {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum HealingVerdict {
+pub enum HealingVerdict {
     Off,
     /// The delay has so many milliseconds left.
     Wait(u64),
@@ -59,7 +59,7 @@ pub(crate) enum HealingVerdict {
 
 /// Why healing does nothing.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Guard {
+pub enum Guard {
     Hold,
     /// This member is down too, or cannot be reached by another, or has not reported.
     SecondMember(NodeName),
@@ -81,7 +81,7 @@ pub(crate) enum Guard {
     UnknownSpace(NodeName),
 }
 
-pub(crate) fn judge(facts: &Facts<'_>) -> HealingVerdict {
+pub fn judge(facts: &Facts<'_>) -> HealingVerdict {
     let verdict = judge_locally(facts).and_then(|verdict| match (verdict, &facts.reports) {
         (HealingVerdict::NeedsReports, Some(reports)) => judge_reports(facts, reports),
         (verdict, _) => Ok(verdict),
@@ -185,11 +185,7 @@ pub(crate) fn check_survivors(
 }
 
 /// The guards on the ring that would remain.
-pub(crate) fn check_ring(
-    live: &[Arc<Placement>],
-    dead: &NodeName,
-    baseline: usize,
-) -> Result<(), Guard> {
+pub fn check_ring(live: &[Arc<Placement>], dead: &NodeName, baseline: usize) -> Result<(), Guard> {
     let newest = &live[live.len() - 1];
     let remaining = || newest.members.iter().filter(|member| member.name != *dead);
     let has_few_copies = live.iter().any(|version| version.replicas < REPLICAS_MIN);
@@ -218,9 +214,9 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::protocol::control::tests::fixtures::name;
-    use crate::protocol::ring::capacity::DiskUse;
-    use crate::protocol::ring::placement::Member;
+    use crate::control::tests::fixtures::name;
+    use crate::ring::Member;
+    use crate::ring::capacity::DiskUse;
 
     const DELAY_MS: u64 = 60_000;
     const GIB: u64 = 1 << 30;

@@ -8,15 +8,15 @@ use super::delay::{Delays, Poll};
 use super::guards::{Facts, HealingVerdict, is_exposed, judge, needs_reports};
 use super::policy::PolicyRequests;
 use super::status::{Activity, HealingState};
-use crate::protocol::control::cluster::Cluster;
-use crate::protocol::control::connections::peers::Peers;
-use crate::protocol::control::env::Env;
-use crate::protocol::control::interface::Level;
-use crate::protocol::control::membership::changes::ChangeContext;
-use crate::protocol::control::topology::state::Topology;
-use crate::protocol::control::wire::admission::{Admission, NOBODY};
-use crate::protocol::control::wire::note::Note;
-use crate::protocol::defect::SeededDefect;
+use crate::control::cluster::Cluster;
+use crate::control::connections::peers::Peers;
+use crate::control::env::Env;
+use crate::control::interface::Level;
+use crate::control::membership::changes::ChangeContext;
+use crate::control::topology::state::Topology;
+use crate::control::wire::admission::{Admission, NOBODY};
+use crate::control::wire::note::Note;
+use crate::defect::SeededDefect;
 
 /// For how long tombstone GC waits for a removed member: a night, or a working day.
 const GC_PAUSE_MS: u64 = 12 * 3_600_000;

@@ -11,7 +11,7 @@
 //! fresh reports of all other members.
 
 mod delay;
-pub(crate) mod guards;
+pub mod guards;
 pub(super) mod healer;
 pub(super) mod policy;
 pub(super) mod status;

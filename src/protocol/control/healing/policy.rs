@@ -2,12 +2,12 @@
 
 use coterie_base::{Mono, Wall};
 
-use crate::protocol::control::cluster::Cluster;
-use crate::protocol::control::env::Env;
-use crate::protocol::control::wire::admission::Admission;
-use crate::protocol::control::wire::encoding::put;
-use crate::protocol::control::wire::note::{Note, Policy};
-use crate::protocol::step::Change;
+use crate::control::cluster::Cluster;
+use crate::control::env::Env;
+use crate::control::wire::admission::Admission;
+use crate::control::wire::encoding::put;
+use crate::control::wire::note::{Note, Policy};
+use crate::step::Change;
 
 /// Present on the initial members of a cluster that was bootstrapped at a level with healing. An older
 /// cluster was promised that a member can return after any time, so it never heals until it is told to.

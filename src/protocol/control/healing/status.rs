@@ -13,7 +13,7 @@ pub struct HealingStatus {
     /// Only the membership coordinator has one, while a member is down or out.
     pub activity: Option<Activity>,
     /// Why new nodes do not join yet, a sentence for each. Only the membership coordinator knows.
-    pub(crate) waiting_joins: Vec<String>,
+    pub waiting_joins: Vec<String>,
     /// The members that healing has removed, until they return or an operator accepts it.
     pub removed: Vec<Removal>,
     /// How much longer tombstone GC waits for removed members.
@@ -23,7 +23,7 @@ pub struct HealingStatus {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Removal {
     pub name: String,
-    pub(crate) ago_ms: u64,
+    pub ago_ms: u64,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -106,7 +106,7 @@ impl Activity {
 }
 
 /// The name of a guard, and its reason.
-pub(crate) fn explain(guard: &Guard, dead: &NodeName) -> (&'static str, String) {
+pub fn explain(guard: &Guard, dead: &NodeName) -> (&'static str, String) {
     match guard {
         Guard::Hold => ("hold", "healing is on hold".into()),
         Guard::SecondMember(other) => (

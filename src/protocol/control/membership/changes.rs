@@ -3,15 +3,15 @@
 
 use coterie_base::{Mono, NodeName};
 
-use crate::protocol::control::admission::proposer::Admissions;
-use crate::protocol::control::connections::peers::Peers;
-use crate::protocol::control::env::Env;
-use crate::protocol::control::node_reports::NodeReports;
-use crate::protocol::control::topology::planner::Planner;
-use crate::protocol::control::topology::situation::Situation;
-use crate::protocol::control::topology::state::Topology;
-use crate::protocol::control::wire::note::Seat;
-use crate::protocol::ring::placement::{Change, LIVE_MAX};
+use crate::control::admission::proposer::Admissions;
+use crate::control::connections::peers::Peers;
+use crate::control::env::Env;
+use crate::control::node_reports::NodeReports;
+use crate::control::topology::planner::Planner;
+use crate::control::topology::situation::Situation;
+use crate::control::topology::state::Topology;
+use crate::control::wire::note::Seat;
+use crate::ring::{Change, LIVE_MAX};
 
 pub(crate) struct ChangeContext<'a> {
     pub(crate) env: &'a mut Env,

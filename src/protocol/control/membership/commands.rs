@@ -8,15 +8,15 @@ use std::task::Poll;
 use coterie_base::{Mono, NodeId, NodeName};
 
 use super::changes::ChangeContext;
-use crate::protocol::control::cluster::Cluster;
-use crate::protocol::control::command::{AdminCommand, Agreed, Refusal};
-use crate::protocol::control::connections::peers::Peers;
-use crate::protocol::control::interface::{AdminCommandId, ControlEffect};
-use crate::protocol::control::topology::report::describe_stragglers;
-use crate::protocol::control::wire::admission::NOBODY;
-use crate::protocol::control::wire::note::Note;
-use crate::protocol::ring::placement::{Change, Member, Placement, PlanRefused};
-use crate::protocol::wire::message::PlacementTag;
+use crate::control::cluster::Cluster;
+use crate::control::command::{AdminCommand, Agreed, Refusal};
+use crate::control::connections::peers::Peers;
+use crate::control::interface::{AdminCommandId, ControlEffect};
+use crate::control::topology::report::describe_stragglers;
+use crate::control::wire::admission::NOBODY;
+use crate::control::wire::note::Note;
+use crate::ring::{Change, Member, Placement, PlanRefused};
+use crate::wire::PlacementTag;
 
 /// An admission takes a few round trips, and a dead node counts as running for a few seconds.
 const TIMEOUT_MICROS: u64 = 20_000_000;
@@ -240,10 +240,10 @@ fn remove_member(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::control::admission::proposer::Admissions;
-    use crate::protocol::control::node_reports::NodeReports;
-    use crate::protocol::control::tests::fixtures;
-    use crate::protocol::control::topology::planner::Planner;
+    use crate::control::admission::proposer::Admissions;
+    use crate::control::node_reports::NodeReports;
+    use crate::control::tests::fixtures;
+    use crate::control::topology::planner::Planner;
 
     #[test]
     fn a_running_member_can_be_decommissioned_but_not_force_removed() {

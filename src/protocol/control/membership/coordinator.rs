@@ -7,10 +7,10 @@ use coterie_base::{Mono, NodeId};
 
 use super::changes::ChangeContext;
 use super::joins::Joins;
-use crate::protocol::control::connections::peers::Peers;
-use crate::protocol::control::env::Env;
-use crate::protocol::control::wire::admission::NOBODY;
-use crate::protocol::step::Conditions;
+use crate::control::connections::peers::Peers;
+use crate::control::env::Env;
+use crate::control::wire::admission::NOBODY;
+use crate::step::Conditions;
 
 #[derive(Default)]
 pub(crate) struct Coordinator {
@@ -66,8 +66,8 @@ impl Coordinator {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::control::interface::ConnId;
-    use crate::protocol::control::tests::fixtures;
+    use crate::control::interface::ConnId;
+    use crate::control::tests::fixtures;
 
     #[test]
     fn a_disconnection_restarts_the_settle_time() {

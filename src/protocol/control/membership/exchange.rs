@@ -4,12 +4,12 @@
 use coterie_base::{ClusterId, ColdSort as _, NodeId};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::protocol::control::cluster::Cluster;
-use crate::protocol::control::connections::peers::Peers;
-use crate::protocol::control::failure_detection::views::Views;
-use crate::protocol::control::topology::state::Topology;
-use crate::protocol::control::wire::encoding::encode_tag;
-use crate::protocol::control::wire::messages::{
+use crate::control::cluster::Cluster;
+use crate::control::connections::peers::Peers;
+use crate::control::failure_detection::views::Views;
+use crate::control::topology::state::Topology;
+use crate::control::wire::encoding::encode_tag;
+use crate::control::wire::messages::{
     Digests, PeerRecord, Promise, Push, encode_record, encode_trackers, section_hash,
 };
 

@@ -3,19 +3,19 @@
 use coterie_base::{Mono, NodeId, NodeName, SmallMap, SmallSet};
 
 use super::changes::ChangeContext;
-use crate::protocol::control::cluster::Cluster;
-use crate::protocol::control::interface::Level;
-use crate::protocol::control::topology::report::{is_welcome, joins_as};
-use crate::protocol::control::wire::admission::NOBODY;
-use crate::protocol::control::wire::messages::Descriptor;
-use crate::protocol::ring::placement::{Change, Member};
+use crate::control::cluster::Cluster;
+use crate::control::interface::Level;
+use crate::control::topology::report::{is_welcome, joins_as};
+use crate::control::wire::admission::NOBODY;
+use crate::control::wire::messages::Descriptor;
+use crate::ring::{Change, Member};
 
 /// A new node that sends no report for this long after it has connected joins unchecked, unless its
 /// name was decommissioned.
 const REPORT_MICROS: u64 = 30_000_000;
 
 /// Automatic joins leave the last live version to a removal, or to an operator.
-pub(crate) const SPARE_VERSIONS: usize = 1;
+pub const SPARE_VERSIONS: usize = 1;
 
 #[derive(Default)]
 pub(crate) struct Joins {

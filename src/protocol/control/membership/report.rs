@@ -1,7 +1,7 @@
 //! The membership facts that `coterie status` needs to advise an operator.
 
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct MembershipReport {
+pub struct MembershipReport {
     /// How many nodes vote on the membership log, and whether this node reaches a majority of them.
     pub voters: usize,
     pub has_majority: bool,

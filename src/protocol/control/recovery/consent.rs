@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use coterie_base::{Mono, NodeId};
 
-use crate::protocol::control::env::Env;
-use crate::protocol::control::interface::Level;
-use crate::protocol::control::persistence::Pending;
-use crate::protocol::control::wire::encoding::put;
-use crate::protocol::step::{Change, Space};
+use crate::control::env::Env;
+use crate::control::interface::Level;
+use crate::control::persistence::Pending;
+use crate::control::wire::encoding::put;
+use crate::step::{Change, Space};
 
 /// Present if `recovery.accept_rollback` has expired on this disk.
 pub(crate) const EXPIRED_KEY: &[u8] = b"control/consent-expired";
@@ -63,6 +63,6 @@ impl Expiry {
 }
 
 /// Stores that `recovery.accept_rollback` has expired.
-pub(crate) fn expired_consent() -> Change {
+pub fn expired_consent() -> Change {
     put(EXPIRED_KEY, |out| out.push(1))
 }

@@ -16,22 +16,22 @@ use coterie_base::{Mono, NodeId, Partition, SmallMap, Wall};
 use rand::RngExt;
 
 use super::marks::Marks;
-use crate::protocol::control::cluster::{Cluster, Standing, why_fenced};
-use crate::protocol::control::connections::discovery::{Discovery, Listing};
-use crate::protocol::control::connections::peers::Peers;
-use crate::protocol::control::env::Env;
-use crate::protocol::control::interface::{ControlEffect, Identity, Level};
-use crate::protocol::control::persistence::Pending;
-use crate::protocol::control::rejection::{Detail, Rejection, RejectionCode};
-use crate::protocol::control::stored::StoredCluster;
-use crate::protocol::control::topology::state::Topology;
-use crate::protocol::control::wire::encoding::{delete, put, put_u64, whole};
-use crate::protocol::control::wire::messages::MemberState;
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::model::quorum::majority;
-use crate::protocol::step::Change;
-use crate::protocol::stored::lost;
-use crate::protocol::wire::codec::{DecodeError, Reader};
+use crate::codec::{DecodeError, Reader};
+use crate::control::cluster::{Cluster, Standing, why_fenced};
+use crate::control::connections::discovery::{Discovery, Listing};
+use crate::control::connections::peers::Peers;
+use crate::control::env::Env;
+use crate::control::interface::{ControlEffect, Identity, Level};
+use crate::control::persistence::Pending;
+use crate::control::rejection::{Detail, Rejection, RejectionCode};
+use crate::control::stored::StoredCluster;
+use crate::control::topology::state::Topology;
+use crate::control::wire::encoding::{delete, put, put_u64, whole};
+use crate::control::wire::messages::MemberState;
+use crate::defect::SeededDefect;
+use crate::model::majority;
+use crate::step::Change;
+use crate::stored::lost;
 
 /// Where a [`Replacement`] is stored.
 pub(crate) const NEW_ID_KEY: &[u8] = b"control/anew";
@@ -419,7 +419,7 @@ pub(crate) fn concerns_other_predecessor(topology: &Topology, rejection: &Reject
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::control::tests::fixtures;
+    use crate::control::tests::fixtures;
 
     #[test]
     fn a_member_stops_only_when_a_majority_rejects_it() {

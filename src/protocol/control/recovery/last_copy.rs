@@ -18,13 +18,13 @@ use coterie_base::{Mono, NodeId, NodeName, Partition, SmallSet};
 use super::consent::Consent;
 use super::fencing::Origin;
 use super::lost_majority::advice_without_majority;
-use crate::protocol::control::cluster::{Cluster, Standing};
-use crate::protocol::control::connections::peers::Peers;
-use crate::protocol::control::env::Env;
-use crate::protocol::control::interface::Level;
-use crate::protocol::control::not_ready::{Cause, NotReady};
-use crate::protocol::control::topology::state::Topology;
-use crate::protocol::ring::placement::Placement;
+use crate::control::cluster::{Cluster, Standing};
+use crate::control::connections::peers::Peers;
+use crate::control::env::Env;
+use crate::control::interface::Level;
+use crate::control::not_ready::{Cause, NotReady};
+use crate::control::topology::state::Topology;
+use crate::ring::Placement;
 
 /// A shorter wait is not reported: every replacement waits until it has connected to its peers.
 const REPORT_AFTER_MICROS: u64 = 2_500_000;
@@ -155,7 +155,7 @@ fn way_out(
 }
 
 /// Whether some partition of the member `name` has no other replica that `has_copy`.
-pub(crate) fn may_be_last_copy(
+pub fn may_be_last_copy(
     live: &[Arc<Placement>],
     name: &NodeName,
     has_copy: impl Fn(&NodeName) -> bool,

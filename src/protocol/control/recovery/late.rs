@@ -5,11 +5,11 @@
 
 use coterie_base::Wall;
 
-use crate::protocol::control::env::Env;
-use crate::protocol::control::interface::Level;
-use crate::protocol::control::persistence::Pending;
-use crate::protocol::control::wire::encoding::{delete, put, put_u64};
-use crate::protocol::wire::codec::{DecodeError, Reader};
+use crate::codec::{DecodeError, Reader};
+use crate::control::env::Env;
+use crate::control::interface::Level;
+use crate::control::persistence::Pending;
+use crate::control::wire::encoding::{delete, put, put_u64};
 
 pub(crate) const LATE_KEY: &[u8] = b"control/late-rollback";
 

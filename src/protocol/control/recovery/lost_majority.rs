@@ -22,13 +22,13 @@ use coterie_base::{NodeId, NodeName};
 use super::fencing::Origin;
 use super::marks::Marks;
 use super::past::HOW_TO_RECOVER;
-use crate::protocol::control::cluster::Cluster;
-use crate::protocol::control::connections::peers::Peers;
-use crate::protocol::control::env::Env;
-use crate::protocol::control::interface::Level;
-use crate::protocol::control::not_ready::{Cause, NotReady};
-use crate::protocol::control::wire::admission::Admission;
-use crate::protocol::model::quorum::is_majority_lost;
+use crate::control::cluster::Cluster;
+use crate::control::connections::peers::Peers;
+use crate::control::env::Env;
+use crate::control::interface::Level;
+use crate::control::not_ready::{Cause, NotReady};
+use crate::control::wire::admission::Admission;
+use crate::model::is_majority_lost;
 
 /// What a rolled-back node advises while it reaches too few members to tell whether a majority is lost.
 const IF_A_DISK_IS_LOST: &str = "If a member's disk is lost, start that member with an \

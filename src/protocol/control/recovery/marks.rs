@@ -17,10 +17,10 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use coterie_base::{Boot, CommitNumber, Generation, NodeId, SmallMap};
 
-use crate::protocol::control::wire::encoding::{put, whole};
-use crate::protocol::control::wire::messages::CommitMark;
-use crate::protocol::step::{Change, Space};
-use crate::protocol::wire::codec::{DecodeError, Reader, Write};
+use crate::codec::{DecodeError, Reader, Write};
+use crate::control::wire::encoding::{put, whole};
+use crate::control::wire::messages::CommitMark;
+use crate::step::{Change, Space};
 
 /// The key prefix of the stored marks. The node ID follows.
 pub(crate) const MARK_PREFIX: &[u8] = b"control/mark/";

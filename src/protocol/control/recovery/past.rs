@@ -20,15 +20,15 @@ use coterie_base::{NodeId, NodeName, Wall};
 
 use super::consent::{Consent, EXPIRED_KEY};
 use super::fencing::{NEW_ID_KEY, REMOVED_KEY, forget, stored_replacement};
-use crate::protocol::control::bootstrap::Bootstrap;
-use crate::protocol::control::cluster::{BOOTSTRAPPED_KEY, Cluster};
-use crate::protocol::control::connections::peers::{PEERS_MAX, Peers};
-use crate::protocol::control::env::Env;
-use crate::protocol::control::not_ready::{Cause, NotReady};
-use crate::protocol::control::rejection::{Rejection, RejectionCode};
-use crate::protocol::control::stored::StoredCluster;
-use crate::protocol::control::wire::messages::Bootstrapped;
-use crate::protocol::step::{Change, Space};
+use crate::control::bootstrap::Bootstrap;
+use crate::control::cluster::{BOOTSTRAPPED_KEY, Cluster};
+use crate::control::connections::peers::{PEERS_MAX, Peers};
+use crate::control::env::Env;
+use crate::control::not_ready::{Cause, NotReady};
+use crate::control::rejection::{Rejection, RejectionCode};
+use crate::control::stored::StoredCluster;
+use crate::control::wire::messages::Bootstrapped;
+use crate::step::{Change, Space};
 
 /// How long a recovered node looks for a member that knows the cluster before it may bootstrap.
 const SEARCH_MICROS: u64 = 5_000_000;
@@ -39,7 +39,7 @@ pub(crate) const HOW_TO_RECOVER: &str = "keep the data directories as they are, 
     logs what is missing";
 
 /// The control entries of a disk, sorted by key.
-type Entries = [(Bytes, Bytes)];
+pub type Entries = [(Bytes, Bytes)];
 
 /// What is known about a data directory's former cluster, apart from its control entries.
 #[derive(Clone, Copy, Debug, Default)]
@@ -166,14 +166,14 @@ impl Past {
 }
 
 /// The fingerprint of the cluster in these entries, unless the node was removed from it.
-pub(crate) fn own_fingerprint(entries: &Entries) -> Option<u128> {
+pub fn own_fingerprint(entries: &Entries) -> Option<u128> {
     let cluster = StoredCluster::read(entries, None).filter(|_| !has(entries, REMOVED_KEY))?;
     Some(cluster.fingerprint)
 }
 
 /// Whether a directory with a past waits for a cluster or for its admission, without the data that
 /// it had.
-pub(crate) fn needs_recovery(entries: &Entries, name: &NodeName, id: NodeId) -> bool {
+pub fn needs_recovery(entries: &Entries, name: &NodeName, id: NodeId) -> bool {
     let Some(cluster) = StoredCluster::read(entries, None) else { return true };
     let is_waiting = cluster.ids.get(name).is_some_and(|member| *member != id);
     is_waiting && stored_replacement(entries).is_some_and(|it| !it.has_past)
@@ -181,14 +181,14 @@ pub(crate) fn needs_recovery(entries: &Entries, name: &NodeName, id: NodeId) -> 
 
 /// Whether a quarantined engine with the control entries `old` may be recovered into a directory
 /// that has `current`. That of a removed node or of another cluster may not.
-pub(crate) fn may_recover(old: &Entries, current: &Entries) -> bool {
+pub fn may_recover(old: &Entries, current: &Entries) -> bool {
     let is_foreign =
         own_fingerprint(old).zip(own_fingerprint(current)).is_some_and(|(a, b)| a != b);
     !is_foreign && !has(old, REMOVED_KEY)
 }
 
 /// The node that a recovered directory becomes.
-pub(crate) struct Recovered<'a> {
+pub struct Recovered<'a> {
     pub name: &'a NodeName,
     /// The node ID that it has waited under.
     pub waiting: NodeId,
@@ -200,7 +200,7 @@ pub(crate) struct Recovered<'a> {
 
 /// The control entries and lost-partition markers of a recovered directory. `old` are the entries of
 /// the quarantined engine, if they are usable, and `current` those that the node has stored since.
-pub(crate) fn recovered_entries(old: &Entries, current: &Entries, node: &Recovered) -> Vec<Change> {
+pub fn recovered_entries(old: &Entries, current: &Entries, node: &Recovered) -> Vec<Change> {
     // The old entries also have the node's vote, and what it remembers of its peers' commits.
     let source = if knows_cluster(old) { old } else { current };
     let mut kept = source.to_vec();
@@ -214,24 +214,24 @@ pub(crate) fn recovered_entries(old: &Entries, current: &Entries, node: &Recover
 }
 
 /// Whether `recovery.accept_rollback` has expired on a disk with these entries.
-pub(crate) fn has_consent_expired(entries: &Entries) -> bool {
+pub fn has_consent_expired(entries: &Entries) -> bool {
     has(entries, EXPIRED_KEY)
 }
 
 /// Whether `recovery.accept_rollback` may have been left on, and so must not accept a new loss.
 /// `entries` are those that are readable, and `was_set` says that the last start had the setting too.
-pub(crate) fn is_consent_stale(entries: &Entries, was_set: bool) -> bool {
+pub fn is_consent_stale(entries: &Entries, was_set: bool) -> bool {
     let is_readable = knows_cluster(entries) || has(entries, NEW_ID_KEY);
     has_consent_expired(entries) || (was_set && !is_readable)
 }
 
 /// The node ID that a waiting directory had before its loss.
-pub(crate) fn predecessor(entries: &Entries) -> Option<NodeId> {
+pub fn predecessor(entries: &Entries) -> Option<NodeId> {
     stored_replacement(entries).map(|it| it.before)
 }
 
 /// Whether control entries include a bootstrap record.
-pub(crate) fn knows_cluster(entries: &Entries) -> bool {
+pub fn knows_cluster(entries: &Entries) -> bool {
     has(entries, BOOTSTRAPPED_KEY)
 }
 

@@ -16,14 +16,14 @@ use coterie_base::{CommitNumber, Generation, Mono, NodeId, NodeName, SmallSet};
 use super::marks::Marks;
 use super::starts::Starts;
 use super::witnesses::Witnesses;
-use crate::protocol::control::cluster::Cluster;
-use crate::protocol::control::connections::peers::{Peer, Peers};
-use crate::protocol::control::env::{Env, Timer};
-use crate::protocol::control::interface::{ControlEffect, Level};
-use crate::protocol::control::persistence::Pending;
-use crate::protocol::control::wire::messages::{CommitMark, ControlMessage, MemberState};
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::step::Change;
+use crate::control::cluster::Cluster;
+use crate::control::connections::peers::{Peer, Peers};
+use crate::control::env::{Env, Timer};
+use crate::control::interface::{ControlEffect, Level};
+use crate::control::persistence::Pending;
+use crate::control::wire::messages::{CommitMark, ControlMessage, MemberState};
+use crate::defect::SeededDefect;
+use crate::step::Change;
 
 /// Up to this many members ping each other all the time, so any witness knows of a node's last commits.
 const ALL_INFORMED_MAX: usize = 5;
@@ -292,7 +292,7 @@ impl RollbackDetector {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::control::tests::fixtures;
+    use crate::control::tests::fixtures;
 
     #[test]
     fn a_peers_commits_count_only_after_it_has_checked_its_mark() {

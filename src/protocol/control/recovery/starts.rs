@@ -16,11 +16,11 @@ use std::ops::Bound::{Excluded, Unbounded};
 
 use coterie_base::{Boot, CommitNumber, Generation, NodeId, SmallMap};
 
-use crate::protocol::control::interface::Identity;
-use crate::protocol::control::wire::encoding::{put, put_u64};
-use crate::protocol::control::wire::messages::CommitMark;
-use crate::protocol::step::Change;
-use crate::protocol::wire::codec::{DecodeError, Reader, Write};
+use crate::codec::{DecodeError, Reader, Write};
+use crate::control::interface::Identity;
+use crate::control::wire::encoding::{put, put_u64};
+use crate::control::wire::messages::CommitMark;
+use crate::step::Change;
 
 pub(crate) const STARTS_KEY: &[u8] = b"control/starts";
 const STARTS_MAX: usize = 64;

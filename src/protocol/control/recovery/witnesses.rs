@@ -12,12 +12,12 @@
 use coterie_base::{Generation, Mono, NodeId, NodeName, SmallMap, SmallSet};
 
 use super::marks::Marks;
-use crate::protocol::control::cluster::Cluster;
-use crate::protocol::control::connections::peers::Peers;
-use crate::protocol::control::env::{Env, Timer};
-use crate::protocol::control::wire::encoding::{decode_list, encode_list, put, put_u64};
-use crate::protocol::step::Change;
-use crate::protocol::wire::codec::{DecodeError, Reader};
+use crate::codec::{DecodeError, Reader};
+use crate::control::cluster::Cluster;
+use crate::control::connections::peers::Peers;
+use crate::control::env::{Env, Timer};
+use crate::control::wire::encoding::{decode_list, encode_list, put, put_u64};
+use crate::step::Change;
 
 pub(crate) const WITNESSES_KEY: &[u8] = b"control/witnesses";
 /// A witness is dropped after this long. Nodes that fail together thus remain each other's witnesses.

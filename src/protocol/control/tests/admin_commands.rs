@@ -7,8 +7,8 @@ use coterie_base::NodeName;
 use super::net::{Hold, Index, World, name};
 use super::ring::{CHANGE_MS, add, give, newest, settles};
 use super::settled;
-use crate::protocol::control::*;
-use crate::protocol::ring::placement::{Change, Member, PlanRefused};
+use crate::control::*;
+use crate::ring::{Change, Member, PlanRefused};
 
 fn remove(node: &str, force: bool) -> AdminCommand {
     AdminCommand::Remove { name: name(node), force, accept_loss: false }

@@ -2,12 +2,11 @@
 
 use bytes::Bytes;
 
-use crate::protocol::control::Control;
-use crate::protocol::control::upgrade::FEATURE_KEY;
-use crate::protocol::control::wire::encoding::whole;
-use crate::protocol::control::wire::features::Steps;
-use crate::protocol::wire::feature::FeatureLevel;
-use crate::protocol::wire::message::FORMAT;
+use crate::control::Control;
+use crate::control::upgrade::FEATURE_KEY;
+use crate::control::wire::encoding::whole;
+use crate::control::wire::features::Steps;
+use crate::wire::{FORMAT, FeatureLevel};
 
 /// The highest level at which this build does not serve.
 pub const BELOW_FLOOR: FeatureLevel = FeatureLevel(FeatureLevel::OLDEST.0 - 1);

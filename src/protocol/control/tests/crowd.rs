@@ -11,12 +11,12 @@ use coterie_base::{Boot, NodeId};
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
 
-use crate::protocol::control::MemberState;
-use crate::protocol::control::failure_detection::detector::{
+use crate::control::MemberState;
+use crate::control::failure_detection::detector::{
     ANNOUNCE_EVERY_MS, ANNOUNCE_SPREAD_MS, ANNOUNCE_TO,
 };
-use crate::protocol::control::failure_detection::swim::{DatagramHeader, Swim, Wish};
-use crate::protocol::control::wire::gossip_id::{GossipId, SwimTimer};
+use crate::control::failure_detection::swim::{DatagramHeader, Swim, Wish};
+use crate::control::wire::gossip_id::{GossipId, SwimTimer};
 
 const MEMBERS: usize = 1_000;
 const SECOND: u64 = 1_000_000;

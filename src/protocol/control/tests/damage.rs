@@ -7,11 +7,11 @@ use super::net::{Index, World, address};
 use super::recovery::{
     ADMITTED_MS, accept_rollback, all_serve, assert_waits, cluster, is_admitted,
 };
-use crate::protocol::control::{
+use crate::control::{
     META_PREFIX, Recovered, expired_consent, forget, is_consent_stale, may_recover, needs_recovery,
     own_fingerprint, recovered_entries,
 };
-use crate::protocol::step::Change;
+use crate::step::Change;
 
 type Entries = Vec<(Bytes, Bytes)>;
 

@@ -3,8 +3,8 @@
 use super::net::{Hold, World, name};
 use super::ring::{CHANGE_MS, command_removal, give, newest, settles};
 use super::settled;
-use crate::protocol::control::{AdminCommand, NodeReport};
-use crate::protocol::ring::placement::{Change, Member};
+use crate::control::{AdminCommand, NodeReport};
+use crate::ring::{Change, Member};
 
 const STAYING: [usize; 3] = [0, 1, 2];
 

@@ -5,9 +5,9 @@ use coterie_base::Wall;
 use super::net::{World, address, name};
 use super::ring::{add, settles};
 use super::{BOOTSTRAP_MS, bootstrapped, settled};
-use crate::protocol::control::admission::paxos::{ADMISSION_PREFIX, VOTE_KEY};
-use crate::protocol::control::forget;
-use crate::protocol::stored::lost::LOST_PREFIX;
+use crate::control::admission::paxos::{ADMISSION_PREFIX, VOTE_KEY};
+use crate::control::forget;
+use crate::stored::lost::LOST_PREFIX;
 
 /// A replacement is in its place within this: the old one was not heard for a while, and a few
 /// attempts may cross.

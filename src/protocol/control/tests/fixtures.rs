@@ -2,16 +2,16 @@
 
 use coterie_base::{Boot, CommitNumber, Generation, Mono, NodeId, NodeName, Now, Wall};
 
-use crate::protocol::control::cluster::Cluster;
-use crate::protocol::control::connections::peers::Peers;
-use crate::protocol::control::env::Env;
-use crate::protocol::control::interface::{ConnId, ControlConfig, Identity};
-use crate::protocol::control::topology::state::{StoredRing, Topology};
-use crate::protocol::control::wire::admission::{Admission, NOBODY};
-use crate::protocol::control::wire::messages::{Bootstrapped, Descriptor, Hello, PeerRecord};
-use crate::protocol::ring::placement::Placement;
-use crate::protocol::step::Conditions;
-use crate::protocol::wire::feature::FeatureLevel;
+use crate::control::cluster::Cluster;
+use crate::control::connections::peers::Peers;
+use crate::control::env::Env;
+use crate::control::interface::{ConnId, ControlConfig, Identity};
+use crate::control::topology::state::{StoredRing, Topology};
+use crate::control::wire::admission::{Admission, NOBODY};
+use crate::control::wire::messages::{Bootstrapped, Descriptor, Hello, PeerRecord};
+use crate::ring::Placement;
+use crate::step::Conditions;
+use crate::wire::FeatureLevel;
 
 pub fn name(node: u128) -> NodeName {
     NodeName::new(&format!("n{node}")).unwrap()

@@ -3,7 +3,7 @@
 use super::net::{Index, World, address, name};
 use super::ring::{CHANGE_MS, settles};
 use super::settled;
-use crate::protocol::stored::lost::LOST_PREFIX;
+use crate::stored::lost::LOST_PREFIX;
 
 /// Kills a member, and has node 0 remove it.
 fn remove(world: &mut World, node: Index, rest: &[Index]) {

@@ -7,8 +7,8 @@ use std::ops::Range;
 use super::init::attempt;
 use super::net::{Index, World, address, name};
 use super::settled;
-use crate::protocol::control::connections::discovery::LOCATION_KEY;
-use crate::protocol::control::{ConnId, ControlInput, Refusal};
+use crate::control::connections::discovery::LOCATION_KEY;
+use crate::control::{ConnId, ControlInput, Refusal};
 
 const ORIGINALS: Range<Index> = 0..3;
 const OTHERS: Range<Index> = 3..6;

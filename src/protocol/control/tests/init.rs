@@ -7,8 +7,8 @@ use super::histories::grown_from_one;
 use super::net::{Index, World, address};
 use super::ring::CHANGE_MS;
 use super::{BOOTSTRAP_MS, settled};
-use crate::protocol::control::{AdminCommand, AdminCommandId, ControlInput, Refusal};
-use crate::protocol::wire::feature::FeatureLevel;
+use crate::control::{AdminCommand, AdminCommandId, ControlInput, Refusal};
+use crate::wire::FeatureLevel;
 
 /// Long enough for every wait of the core to end.
 const LONG_MS: u64 = 60_000;

@@ -3,12 +3,10 @@
 use super::builds::{BELOW_FLOOR, Build, stored_steps};
 use super::net::{Hold, Index, World, address, name};
 use super::upgrades::{assert_connected, assert_reaches, cluster_of, join, levels, restart_as};
-use crate::protocol::control::upgrade::FEATURE_KEY;
-use crate::protocol::control::wire::messages::Hello;
-use crate::protocol::control::{
-    AdminCommand, AdminCommandId, ConnId, ControlInput, SeedKind, Site,
-};
-use crate::protocol::wire::feature::FeatureLevel;
+use crate::control::upgrade::FEATURE_KEY;
+use crate::control::wire::messages::Hello;
+use crate::control::{AdminCommand, AdminCommandId, ConnId, ControlInput, SeedKind, Site};
+use crate::wire::FeatureLevel;
 
 const OLDEST: u16 = FeatureLevel::OLDEST.0;
 const OLDER: &str = "runs below feature level 8";

@@ -7,20 +7,18 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use coterie_base::types::*;
+use coterie_base::*;
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::builds::{Build, stored_steps};
-use crate::protocol::control::wire::encoding::whole;
-use crate::protocol::control::wire::messages::decode_trackers;
-use crate::protocol::control::*;
-use crate::protocol::ring::placement::View;
-use crate::protocol::ring::progress::{RingProgress, Waiting};
-use crate::protocol::step::Conditions;
-use crate::protocol::wire::feature::FeatureLevel;
-use crate::protocol::wire::message::PlacementTag;
+use crate::control::wire::encoding::whole;
+use crate::control::wire::messages::decode_trackers;
+use crate::control::*;
+use crate::ring::{RingProgress, View, Waiting};
+use crate::step::Conditions;
+use crate::wire::{FeatureLevel, PlacementTag};
 
 /// 2026, in milliseconds.
 const EPOCH_MS: u64 = 1_800_000_000_000;
@@ -103,7 +101,7 @@ enum Event {
     Input(Index, Boot, ControlInput),
     /// To an end of a stream, if it is still open, with the sender's announced commit.
     Frame(ConnId, ControlInput, u64),
-    Durable(Index, Boot, u64, Vec<crate::protocol::step::Change>),
+    Durable(Index, Boot, u64, Vec<crate::step::Change>),
     Dial(Index, Boot),
 }
 
@@ -311,12 +309,8 @@ impl World {
             Ok(mut control) => {
                 node.build.configure(&mut control);
                 let seeds = xxhash_rust::xxh3::xxh3_64(format!("{:?}", node.seeds).as_bytes());
-                let site = crate::protocol::control::Site { seeds, directory: index as u64 };
-                control.describe_start(
-                    crate::protocol::control::SeedKind::None,
-                    site,
-                    node.was_removed,
-                );
+                let site = crate::control::Site { seeds, directory: index as u64 };
+                control.describe_start(crate::control::SeedKind::None, site, node.was_removed);
                 // Without workers, nothing is rebuilt and nobody reports.
                 if node.consent != Consent::default() {
                     control.configure_recovery(node.consent.clone());
@@ -491,7 +485,7 @@ impl World {
         }
     }
 
-    fn keep(&mut self, index: Index, changes: Vec<crate::protocol::step::Change>) {
+    fn keep(&mut self, index: Index, changes: Vec<crate::step::Change>) {
         let node = &mut self.nodes[index];
         node.commits += 1;
         for change in changes {

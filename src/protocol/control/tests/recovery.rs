@@ -7,7 +7,7 @@ use coterie_base::{NodeId, Partition, Wall};
 
 use super::net::{Index, Snapshot, World, name};
 use super::ring::{give, settles};
-use crate::protocol::control::{AdminCommand, Consent, ControlInput, forget};
+use crate::control::{AdminCommand, Consent, ControlInput, forget};
 
 /// Long enough for several admissions.
 pub(super) const ADMITTED_MS: u64 = 40_000;

@@ -9,13 +9,13 @@ use coterie_base::NodeName;
 
 use super::net::{Hold, Index, World, address, name};
 use super::{BOOTSTRAP_MS, bootstrapped, settled};
-use crate::protocol::control::admission::paxos::{VOTE_KEY, Vote};
-use crate::protocol::control::wire::admission::{Admission, Ballot, NOBODY};
-use crate::protocol::control::wire::note::Note;
-use crate::protocol::control::*;
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::ring::placement;
-use crate::protocol::wire::message::PlacementTag;
+use crate::control::admission::paxos::{VOTE_KEY, Vote};
+use crate::control::wire::admission::{Admission, Ballot, NOBODY};
+use crate::control::wire::note::Note;
+use crate::control::*;
+use crate::defect::SeededDefect;
+use crate::ring;
+use crate::wire::PlacementTag;
 
 /// A change comes to its end within this: the settle time, admissions one after the other, three rounds of
 /// trackers by push and, where one was lost, by exchanges between random pairs.
@@ -76,7 +76,7 @@ pub fn settles(world: &mut World, members: &[Index]) {
 
 fn reweigh(world: &World, at: Index) -> AdminCommand {
     let name = world.nodes[at].name.clone();
-    let change = placement::Change { reweighed: vec![(name, 3)], ..placement::Change::default() };
+    let change = ring::Change { reweighed: vec![(name, 3)], ..ring::Change::default() };
     AdminCommand::Apply { expected: newest(world, at), change }
 }
 
@@ -150,8 +150,8 @@ fn with_automatic_joining_off_a_node_waits_for_an_operator() {
     let d = add(&mut world, "node-3");
     world.run_ms(20_000);
     assert_eq!(newest(&world, 0).number, 1);
-    let member = placement::Member { name: name("node-3"), zone: String::new(), weight: 1 };
-    let change = placement::Change { joins: vec![member], ..placement::Change::default() };
+    let member = ring::Member { name: name("node-3"), zone: String::new(), weight: 1 };
+    let change = ring::Change { joins: vec![member], ..ring::Change::default() };
     let command = AdminCommand::Apply { expected: newest(&world, 1), change };
     let id = give(&mut world, 1, command);
     settles(&mut world, &[0, 1, 2, d]);

@@ -1,22 +1,21 @@
 //! Claims about arbitrary bytes.
 
 use bytes::Bytes;
-use coterie_base::types::*;
+use coterie_base::*;
 use proptest::prelude::*;
 
 use super::bootstrapped;
 use super::net::address;
-use crate::protocol::control::failure_detection::swim::DatagramHeader;
-use crate::protocol::control::topology::planner::Plan;
-use crate::protocol::control::wire::admission::*;
-use crate::protocol::control::wire::encoding::whole;
-use crate::protocol::control::wire::features::{Announcement, Requirement, Steps};
-use crate::protocol::control::wire::messages::*;
-use crate::protocol::control::wire::note::{Note, Policy, Seat};
-use crate::protocol::control::{ConnId, ControlInput, MemberState};
-use crate::protocol::ring::placement::{Change, Member};
-use crate::protocol::wire::feature::FeatureLevel;
-use crate::protocol::wire::message::PlacementTag;
+use crate::control::failure_detection::swim::DatagramHeader;
+use crate::control::topology::planner::Plan;
+use crate::control::wire::admission::*;
+use crate::control::wire::encoding::whole;
+use crate::control::wire::features::{Announcement, Requirement, Steps};
+use crate::control::wire::messages::*;
+use crate::control::wire::note::{Note, Policy, Seat};
+use crate::control::{ConnId, ControlInput, MemberState};
+use crate::ring::{Change, Member};
+use crate::wire::{FeatureLevel, PlacementTag};
 
 fn text() -> impl Strategy<Value = String> {
     "[a-z0-9:.]{0,20}"

@@ -6,8 +6,8 @@ use coterie_base::{Boot, NodeId};
 
 use super::net::{World, address, name};
 use super::{BOOTSTRAP_MS, bootstrapped, settled};
-use crate::protocol::control::connections::peers::Challenge;
-use crate::protocol::control::{ConnId, ControlError, ControlInput, MemberState};
+use crate::control::connections::peers::Challenge;
+use crate::control::{ConnId, ControlError, ControlInput, MemberState};
 
 #[test]
 fn a_process_on_a_copied_directory_is_refused_and_stops_and_the_first_lives_on() {

@@ -6,8 +6,8 @@ use rand::{RngExt, SeedableRng};
 
 use super::builds::{Build, stored_steps};
 use super::net::{Index, Node, World, address, name};
-use crate::protocol::control::{AdminCommand, AdminCommandId};
-use crate::protocol::wire::feature::FeatureLevel;
+use crate::control::{AdminCommand, AdminCommandId};
+use crate::wire::FeatureLevel;
 
 /// Long enough for any step that can be taken.
 const SETTLE_MS: u64 = 15_000;
@@ -229,7 +229,7 @@ fn a_member_that_is_down_throughout_stops_holding_the_level_once_it_is_removed()
     world.run_ms(SETTLE_MS);
     assert_eq!(levels(&world), [OLD; 3]);
     let command = AdminCommand::Remove { name: name("node-3"), force: true, accept_loss: false };
-    world.step(0, crate::protocol::control::ControlInput::AdminCommand(AdminCommandId(1), command));
+    world.step(0, crate::control::ControlInput::AdminCommand(AdminCommandId(1), command));
     assert_reaches(&mut world, &[NEW; 3]);
 }
 

@@ -4,8 +4,8 @@ use coterie_base::CommitNumber;
 
 use super::net::{Index, World, name};
 use super::recovery::{ADMITTED_MS, accept_rollback, all_serve, cluster, restart_with};
-use crate::protocol::control::ControlInput;
-use crate::protocol::control::recovery::witnesses::WITNESSES_KEY;
+use crate::control::ControlInput;
+use crate::control::recovery::witnesses::WITNESSES_KEY;
 
 /// Less than any wait for a member that is down.
 const AT_ONCE_MS: u64 = 2_000;

@@ -3,8 +3,8 @@
 use super::BOOTSTRAP_MS;
 use super::net::{Index, World, name};
 use super::ring::{add, give, newest, settles};
-use crate::protocol::control::*;
-use crate::protocol::ring::placement::{Change, Member};
+use crate::control::*;
+use crate::ring::{Change, Member};
 
 /// Longer than a node needs to become a member.
 const JOINED_MS: u64 = 20_000;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use coterie_base::{SmallMap, SmallSet};
 
-use crate::protocol::ring::placement::{LIVE_MAX, Placement};
-use crate::protocol::wire::message::PlacementTag;
+use crate::ring::{LIVE_MAX, Placement};
+use crate::wire::PlacementTag;
 
 /// The most successors of one version that are kept. Each takes a node that starts a change unaware of the others.
 const RIVALS_MAX: usize = 32;
@@ -222,7 +222,7 @@ mod tests {
     use coterie_base::NodeName;
 
     use super::*;
-    use crate::protocol::ring::placement::{Change, Member};
+    use crate::ring::{Change, Member};
 
     fn name(text: &str) -> NodeName {
         NodeName::new(text).unwrap()

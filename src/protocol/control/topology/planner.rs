@@ -8,19 +8,19 @@ use coterie_base::NodeName;
 
 use super::report::GaveWay;
 use super::state::{Topology, put_version};
-use crate::protocol::control::command::Agreed;
-use crate::protocol::control::connections::peers::Peers;
-use crate::protocol::control::env::Env;
-use crate::protocol::control::interface::{AdminCommandId, ControlEffect, Level};
-use crate::protocol::control::persistence::Pending;
-use crate::protocol::control::wire::encoding::{
+use crate::codec::{DecodeError, Reader, Write};
+use crate::control::command::Agreed;
+use crate::control::connections::peers::Peers;
+use crate::control::env::Env;
+use crate::control::interface::{AdminCommandId, ControlEffect, Level};
+use crate::control::persistence::Pending;
+use crate::control::wire::encoding::{
     decode_list, decode_name, decode_option, decode_tag, delete, encode_list, encode_option,
     encode_tag, put, short_text,
 };
-use crate::protocol::control::wire::messages::Push;
-use crate::protocol::ring::placement::{Change, Member, Placement, PlanRefused, ZONE_BYTES_MAX};
-use crate::protocol::wire::codec::{DecodeError, Reader, Write};
-use crate::protocol::wire::message::PlacementTag;
+use crate::control::wire::messages::Push;
+use crate::ring::{Change, Member, Placement, PlanRefused, ZONE_BYTES_MAX};
+use crate::wire::PlacementTag;
 
 /// Where the plan of the last version that this node has made is stored.
 pub(crate) const PLAN_KEY: &[u8] = b"control/plan";
@@ -212,7 +212,7 @@ impl Planner {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::control::tests::fixtures;
+    use crate::control::tests::fixtures;
 
     #[test]
     fn a_version_becomes_live_only_once_it_is_durable() {

@@ -6,13 +6,12 @@ use serde::{Deserialize, Serialize};
 
 use super::ring::TrackerKind;
 use super::state::Topology;
-use crate::protocol::control::cluster::Cluster;
-use crate::protocol::control::connections::peers::Peers;
-use crate::protocol::control::env::Env;
-use crate::protocol::control::not_ready::{HAS_LEFT, JOINING, NOT_A_MEMBER, WAS_REMOVED};
-use crate::protocol::ring::placement::Member;
-use crate::protocol::ring::progress::Waiting;
-use crate::protocol::wire::message::PlacementTag;
+use crate::control::cluster::Cluster;
+use crate::control::connections::peers::Peers;
+use crate::control::env::Env;
+use crate::control::not_ready::{HAS_LEFT, JOINING, NOT_A_MEMBER, WAS_REMOVED};
+use crate::ring::{Member, Waiting};
+use crate::wire::PlacementTag;
 
 /// The ring change in progress. Versions are `number:hash`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -8,11 +8,10 @@ use coterie_base::{NodeId, NodeName, SmallSet};
 
 use super::chain::{Chain, Evidence};
 use super::trackers::Heard;
-use crate::protocol::control::wire::messages::Trackers;
-use crate::protocol::defect::{Defects, SeededDefect};
-use crate::protocol::ring::placement::Placement;
-use crate::protocol::ring::progress::RingProgress;
-use crate::protocol::wire::message::PlacementTag;
+use crate::control::wire::messages::Trackers;
+use crate::defect::{Defects, SeededDefect};
+use crate::ring::{Placement, RingProgress};
+use crate::wire::PlacementTag;
 
 /// Which of a member's trackers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -243,7 +242,7 @@ impl Ring {
 mod tests {
 
     use super::*;
-    use crate::protocol::ring::placement::{Change, Member};
+    use crate::ring::{Change, Member};
 
     fn name(text: &str) -> NodeName {
         NodeName::new(text).unwrap()

@@ -7,19 +7,19 @@ use std::sync::Arc;
 
 use coterie_base::{ColdSort as _, NodeName, SmallMap};
 
-use crate::protocol::control::command::Refusal;
-use crate::protocol::defect::{Defects, SeededDefect};
-use crate::protocol::model::quorum::majority;
-use crate::protocol::ring::capacity::{
+use crate::control::command::Refusal;
+use crate::defect::{Defects, SeededDefect};
+use crate::model::majority;
+use crate::ring::capacity::{
     DiskUse, Forecast, forecast, low_copy_receiver, low_receivers, sends_to_all,
 };
-use crate::protocol::ring::placement::{Change, LIVE_MAX, Placement, PlanRefused};
+use crate::ring::{Change, LIVE_MAX, Placement, PlanRefused};
 
-pub(crate) type Disks = SmallMap<NodeName, DiskUse>;
+pub type Disks = SmallMap<NodeName, DiskUse>;
 
 /// The ring, its absent members and the disks, as one node knows them.
 #[derive(Clone)]
-pub(crate) struct Situation {
+pub struct Situation {
     /// The live placement versions, oldest first, and the one that is read.
     pub live: Vec<Arc<Placement>>,
     pub reads: Arc<Placement>,
@@ -34,7 +34,7 @@ pub(crate) struct Situation {
 
 /// One node's disk after a change.
 #[derive(Clone, Debug)]
-pub(crate) struct Outlook {
+pub struct Outlook {
     pub forecast: Forecast,
     /// Whether the change would fill this disk.
     pub is_refused: bool,
@@ -42,7 +42,7 @@ pub(crate) struct Outlook {
 
 /// Whether the other members can take over from some.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Room {
+pub enum Room {
     Short,
     /// For `coterie remove`.
     Enough,
@@ -52,16 +52,16 @@ pub(crate) enum Room {
 
 impl Situation {
     /// A ring whose members are all up.
-    pub(crate) fn new(live: Vec<Arc<Placement>>, reads: Arc<Placement>, disks: Disks) -> Self {
+    pub fn new(live: Vec<Arc<Placement>>, reads: Arc<Placement>, disks: Disks) -> Self {
         let (down, removed, defects) = Default::default();
         Self { live, reads, disks, down, removed, defects }
     }
 
-    pub(crate) fn newest(&self) -> &Arc<Placement> {
+    pub fn newest(&self) -> &Arc<Placement> {
         self.live.last().unwrap_or(&self.reads)
     }
 
-    pub(crate) fn is_changing(&self) -> bool {
+    pub fn is_changing(&self) -> bool {
         self.live.len() > 1
     }
 
@@ -71,14 +71,15 @@ impl Situation {
 
     /// The situation once a change has started. On top of an unfinished one, it takes back the moves that
     /// it can.
-    pub(crate) fn after(&self, change: &Change) -> Result<Self, PlanRefused> {
+    pub fn after(&self, change: &Change) -> Result<Self, PlanRefused> {
         let mut next = self.clone();
         next.live.push(Arc::new(self.newest().next_from(&self.reads, change)?));
         Ok(next)
     }
 
     /// The situation once all changes have ended, and the moved data is deleted.
-    pub(crate) fn settled(&self) -> Self {
+    #[must_use]
+    pub fn settled(&self) -> Self {
         let newest = self.newest();
         let after = |it: Forecast| (it.name.clone(), it.after());
         let disks = forecast(&self.reads, newest, &self.disks).into_iter().map(after).collect();
@@ -86,25 +87,25 @@ impl Situation {
     }
 
     /// Whether any member may have to store data before the running change can end.
-    pub(crate) fn sends_to_all(&self) -> bool {
+    pub fn sends_to_all(&self) -> bool {
         sends_to_all(self.live.iter().map(AsRef::as_ref))
     }
 
     /// The members that are low on space, and may have to store data before the running change can end.
-    pub(crate) fn low_receivers(&self) -> impl Iterator<Item = &NodeName> {
+    pub fn low_receivers(&self) -> impl Iterator<Item = &NodeName> {
         let low = low_receivers(&self.reads, self.newest(), self.sends_to_all(), &self.disks);
         low.filter(|_| self.reads.tag != self.newest().tag)
     }
 
     /// Whether some change may start, with `spare` more versions left for later. It computes no placement.
-    pub(crate) fn may_allow_change(&self, spare: usize) -> bool {
+    pub fn may_allow_change(&self, spare: usize) -> bool {
         let is_held_up = || !self.down.is_empty() || self.low_receivers().next().is_some();
         !self.is_changing() || (self.live.len() + spare < LIVE_MAX && is_held_up())
     }
 
     /// Changes run one at a time, unless the running one may never end. It may lack room on a receiver, or
     /// wait for dead members that cannot be removed without this change.
-    pub(crate) fn allows(&self, change: &Change, spare: usize) -> bool {
+    pub fn allows(&self, change: &Change, spare: usize) -> bool {
         let makes_room = || {
             !self.defects.has(SeededDefect::JoinsWaitForDeadMember)
                 && self
@@ -117,7 +118,7 @@ impl Situation {
 
     /// Drops the joining nodes that have no room for their shares, and returns their forecasts. Members are
     /// not checked, because a join is how a full one gets room.
-    pub(crate) fn drop_those_without_room(&self, change: &mut Change) -> Vec<Forecast> {
+    pub fn drop_those_without_room(&self, change: &mut Change) -> Vec<Forecast> {
         let mut dropped = Vec::new();
         while let Ok(next) = self.newest().next_from(&self.reads, change) {
             let mut short = forecast(&self.reads, &next, &self.disks);
@@ -133,7 +134,7 @@ impl Situation {
     }
 
     /// What the version `next` would do to each disk.
-    pub(crate) fn outlook(&self, next: &Placement) -> Vec<Outlook> {
+    pub fn outlook(&self, next: &Placement) -> Vec<Outlook> {
         self.judge(forecast(&self.reads, next, &self.disks))
     }
 
@@ -156,7 +157,7 @@ impl Situation {
     ///
     /// Usually all members share their partitions. If that would fill a disk, the nodes that are joining
     /// take their place instead, so that full members need receive nothing.
-    pub(crate) fn without(&self, names: &[NodeName]) -> Option<Placement> {
+    pub fn without(&self, names: &[NodeName]) -> Option<Placement> {
         let (newest, leaves) = (self.newest(), self.in_newest(names));
         let shared = newest.without(leaves.clone()).ok()?;
         if !self.has_joining_member() || self.defects.has(SeededDefect::JoinsWaitForDeadMember) {
@@ -181,13 +182,13 @@ impl Situation {
     }
 
     /// The disks that would keep healing from starting the version `next`.
-    pub(crate) fn short_of_margin(&self, next: &Placement) -> Vec<Forecast> {
+    pub fn short_of_margin(&self, next: &Placement) -> Vec<Forecast> {
         let forecasts = self.removal_forecast(next).into_iter().map(Forecast::with_margin);
         forecasts.filter(|it| !it.fits()).collect()
     }
 
     /// What removing these members would do to each disk.
-    pub(crate) fn removal_outlook(&self, names: &[NodeName]) -> Vec<Outlook> {
+    pub fn removal_outlook(&self, names: &[NodeName]) -> Vec<Outlook> {
         if let Some(next) = self.without(names) {
             return self.judge(self.removal_forecast(&next));
         }
@@ -197,7 +198,7 @@ impl Situation {
         forecast(&self.reads, self.newest(), &self.disks).into_iter().map(judge).collect()
     }
 
-    pub(crate) fn room_without(&self, names: &[NodeName]) -> Room {
+    pub fn room_without(&self, names: &[NodeName]) -> Room {
         match self.without(names) {
             Some(next) if next.replicas < self.newest().replicas => Room::Short,
             Some(next) => self.room_in(&next),
@@ -220,7 +221,7 @@ impl Situation {
 
     /// Whether enough replicas would remain without the member `name`. No node can join before a removal
     /// that `is_blocking`, so that one may leave too few.
-    pub(crate) fn check_removal(
+    pub fn check_removal(
         &self,
         name: &NodeName,
         accept_loss: bool,
@@ -268,8 +269,8 @@ fn form_a_quorum(version: &Placement, is_selected: impl Fn(&NodeName) -> bool) -
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::control::tests::fixtures::name;
-    use crate::protocol::ring::placement::Member;
+    use crate::control::tests::fixtures::name;
+    use crate::ring::Member;
 
     const GIB: u64 = 1 << 30;
 

@@ -10,20 +10,20 @@ use coterie_base::{ColdSort as _, Mono, NodeId, NodeName, SmallMap};
 use super::chain::{Chain, NotTaken, Taken};
 use super::ring::{MemberIds, Ring, TrackerKind};
 use super::situation::{self, Situation};
-use crate::protocol::control::cluster::{Cluster, Standing};
-use crate::protocol::control::command::Refusal;
-use crate::protocol::control::connections::peers::Peers;
-use crate::protocol::control::env::Env;
-use crate::protocol::control::interface::Level;
-use crate::protocol::control::persistence::Pending;
-use crate::protocol::control::wire::admission::Admission;
-use crate::protocol::control::wire::encoding::{decode_tag, delete, encode_tag, put, whole};
-use crate::protocol::control::wire::messages::{Push, Trackers, decode_trackers, encode_trackers};
-use crate::protocol::defect::{Defects, SeededDefect};
-use crate::protocol::ring::placement::{self, LIVE_MAX, Placement, PlanRefused};
-use crate::protocol::ring::progress::{RingProgress, Waiting};
-use crate::protocol::step::Change;
-use crate::protocol::wire::message::PlacementTag;
+use crate::control::cluster::{Cluster, Standing};
+use crate::control::command::Refusal;
+use crate::control::connections::peers::Peers;
+use crate::control::env::Env;
+use crate::control::interface::Level;
+use crate::control::persistence::Pending;
+use crate::control::wire::admission::Admission;
+use crate::control::wire::encoding::{decode_tag, delete, encode_tag, put, whole};
+use crate::control::wire::messages::{Push, Trackers, decode_trackers, encode_trackers};
+use crate::defect::{Defects, SeededDefect};
+use crate::ring;
+use crate::ring::{LIVE_MAX, Placement, PlanRefused, RingProgress, Waiting};
+use crate::step::Change;
+use crate::wire::PlacementTag;
 
 /// The key prefix of all versions but the first. The number and the hash follow, big-endian.
 pub(crate) const VERSION_PREFIX: &[u8] = b"control/placement/";
@@ -168,7 +168,7 @@ impl Topology {
 
     /// The version that a change would create. On top of an unfinished one, it takes back the moves
     /// that it can, because those may lead to a full disk.
-    pub(crate) fn successor(&self, change: &placement::Change) -> Result<Placement, PlanRefused> {
+    pub(crate) fn successor(&self, change: &ring::Change) -> Result<Placement, PlanRefused> {
         let (newest, reads) =
             self.newest().zip(self.read_version()).ok_or(PlanRefused::NothingChanges)?;
         newest.next_from(reads, change)
@@ -501,8 +501,8 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::protocol::control::interface::ControlEffect;
-    use crate::protocol::control::tests::fixtures;
+    use crate::control::interface::ControlEffect;
+    use crate::control::tests::fixtures;
 
     /// A node that holds the first two of four versions, and its disk.
     struct Sleeper {
@@ -518,7 +518,7 @@ mod tests {
             let mut versions = topology.live().to_vec();
             for weight in 2..5 {
                 let reweighed = vec![(fixtures::name(1), weight)];
-                let change = placement::Change { reweighed, ..Default::default() };
+                let change = ring::Change { reweighed, ..Default::default() };
                 versions.push(Arc::new(versions.last().unwrap().next(&change).unwrap()));
             }
             let mut node = Self { topology, env, versions, disk: BTreeMap::new() };

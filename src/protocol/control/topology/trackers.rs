@@ -2,8 +2,8 @@
 
 use coterie_base::{NodeId, NodeName, SmallMap};
 
-use crate::protocol::control::wire::messages::Trackers;
-use crate::protocol::ring::placement::MEMBERS_MAX;
+use crate::control::wire::messages::Trackers;
+use crate::ring::MEMBERS_MAX;
 
 /// The newest trackers of each name, from the node ID that it had when they arrived.
 #[derive(Clone, Debug, Default)]

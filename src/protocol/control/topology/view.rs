@@ -5,13 +5,13 @@
 use std::sync::Arc;
 
 use super::state::Topology;
-use crate::protocol::control::cluster::Standing;
-use crate::protocol::control::connections::peers::Peers;
-use crate::protocol::control::env::Env;
-use crate::protocol::control::interface::ControlEffect;
-use crate::protocol::model::expiry::ExpiryClock;
-use crate::protocol::ring::placement::{Version, View};
-use crate::protocol::wire::feature::FeatureLevel;
+use crate::control::cluster::Standing;
+use crate::control::connections::peers::Peers;
+use crate::control::env::Env;
+use crate::control::interface::ControlEffect;
+use crate::model::ExpiryClock;
+use crate::ring::{Version, View};
+use crate::wire::FeatureLevel;
 
 /// The parts of a view that describe this node.
 #[derive(Clone, Copy)]
@@ -113,7 +113,7 @@ impl ViewPublisher {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::control::tests::fixtures;
+    use crate::control::tests::fixtures;
 
     #[test]
     fn a_view_is_published_only_when_it_changes() {

@@ -4,8 +4,8 @@ use coterie_base::{NodeId, NodeName};
 
 use super::encoding::{decode_name, decode_option, decode_tag, encode_option, encode_tag, put_u64};
 use super::note::{Note, Policy};
-use crate::protocol::wire::codec::{DecodeError, Reader, Write};
-use crate::protocol::wire::message::PlacementTag;
+use crate::codec::{DecodeError, Reader, Write};
+use crate::wire::PlacementTag;
 
 /// The most entries in a message.
 pub(crate) const ADMISSIONS_MAX: usize = 4096;
@@ -19,19 +19,19 @@ pub(crate) const NOBODY: NodeId = NodeId(0);
 
 /// An entry of the membership log. It gives a name a node ID, removes the name, or reaffirms its ID.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Admission {
+pub struct Admission {
     /// From 1.
-    pub(crate) number: u64,
-    pub(crate) name: NodeName,
+    pub number: u64,
+    pub name: NodeName,
     /// The node ID that the name has from now on, or [`NOBODY`].
-    pub(crate) id: NodeId,
+    pub id: NodeId,
     /// The node ID that it had, or [`NOBODY`]; it is fenced, unless it is the same.
     pub(crate) predecessor: NodeId,
-    pub(crate) note: Option<Note>,
+    pub note: Option<Note>,
 }
 
 impl Admission {
-    pub(crate) fn removes(&self) -> bool {
+    pub fn removes(&self) -> bool {
         self.id == NOBODY
     }
 
@@ -51,7 +51,7 @@ impl Admission {
     }
 
     /// The line that the node with ID `me` logs.
-    pub(crate) fn describe(&self, me: NodeId) -> String {
+    pub fn describe(&self, me: NodeId) -> String {
         let Self { number, name, id, predecessor, note } = self;
         let change = format!("(membership change {number})");
         match note {
@@ -81,21 +81,21 @@ impl Admission {
 
 /// A Paxos ballot. None is used twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub(crate) struct Ballot {
-    pub(crate) round: u64,
+pub struct Ballot {
+    pub round: u64,
     /// The boot of the proposing process, which makes the ballot unique.
-    pub(crate) boot: u64,
+    pub boot: u64,
 }
 
 /// A Paxos prepare or accept request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Claim {
-    pub(crate) ballot: Ballot,
+pub struct Claim {
+    pub ballot: Ballot,
     pub(crate) admission: Admission,
     /// False for a prepare, and true for an accept.
     pub(crate) accept: bool,
     /// The newest placement version that the proposer knows.
-    pub(crate) newest: PlacementTag,
+    pub newest: PlacementTag,
     /// For a removal: an operator has recently asked the proposer to force it, whoever proposed it first.
     /// For a step that takes a member out: the proposer could not rule out that it was chosen.
     pub(crate) commanded: bool,
@@ -103,9 +103,9 @@ pub(crate) struct Claim {
 
 /// A member's answer to a claim.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct ClaimVerdict {
-    pub(crate) number: u64,
-    pub(crate) ballot: Ballot,
+pub struct ClaimVerdict {
+    pub number: u64,
+    pub ballot: Ballot,
     pub(crate) ruling: Ruling,
 }
 
@@ -136,7 +136,7 @@ impl Ruling {
 }
 
 impl Admission {
-    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+    pub fn encode(&self, out: &mut Vec<u8>) {
         put_u64(out, if self.note.is_some() { self.number | HAS_NOTE } else { self.number });
         out.bytes(self.name.as_str().as_bytes());
         out.extend_from_slice(&self.id.0.to_le_bytes());
@@ -159,7 +159,7 @@ impl Admission {
 }
 
 impl Ballot {
-    pub(crate) fn encode(self, out: &mut Vec<u8>) {
+    pub fn encode(self, out: &mut Vec<u8>) {
         put_u64(out, self.round);
         put_u64(out, self.boot);
     }
@@ -181,7 +181,7 @@ pub(crate) fn decode_voted(r: &mut Reader) -> Result<Option<(Ballot, Admission)>
 }
 
 impl Claim {
-    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+    pub fn encode(&self, out: &mut Vec<u8>) {
         self.ballot.encode(out);
         self.admission.encode(out);
         out.bool(self.accept);
@@ -197,7 +197,7 @@ impl Claim {
 }
 
 impl ClaimVerdict {
-    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+    pub fn encode(&self, out: &mut Vec<u8>) {
         put_u64(out, self.number);
         self.ballot.encode(out);
         match &self.ruling {

@@ -3,10 +3,10 @@
 use bytes::Bytes;
 use coterie_base::NodeName;
 
-use crate::protocol::ring::placement::MEMBERS_MAX;
-use crate::protocol::step::{Change, Space};
-use crate::protocol::wire::codec::{DecodeError, Reader, Write};
-use crate::protocol::wire::message::PlacementTag;
+use crate::codec::{DecodeError, Reader, Write};
+use crate::ring::MEMBERS_MAX;
+use crate::step::{Change, Space};
+use crate::wire::PlacementTag;
 
 /// Stores the bytes that `encode` appends.
 pub(crate) fn put(key: impl Into<Bytes>, encode: impl FnOnce(&mut Vec<u8>)) -> Change {

@@ -1,24 +1,24 @@
 //! What nodes store and send about feature levels.
 
-use crate::protocol::wire::codec::{DecodeError, Reader};
-use crate::protocol::wire::feature::FeatureLevel;
+use crate::codec::{DecodeError, Reader};
+use crate::wire::FeatureLevel;
 
 /// The highest level for which a node has taken each step: `prepared ≥ committed ≥ active`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Steps {
+pub struct Steps {
     pub(crate) prepared: FeatureLevel,
-    pub(crate) committed: FeatureLevel,
-    pub(crate) active: FeatureLevel,
+    pub committed: FeatureLevel,
+    pub active: FeatureLevel,
 }
 
 /// What a process says about its own feature levels.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Announcement {
+pub struct Announcement {
     /// The highest level of its build.
-    pub(crate) supported: FeatureLevel,
+    pub supported: FeatureLevel,
     /// The highest level that its configuration allows.
-    pub(crate) offered: FeatureLevel,
-    pub(crate) steps: Steps,
+    pub offered: FeatureLevel,
+    pub steps: Steps,
 }
 
 /// What a committed node requires of its peers.
@@ -37,7 +37,7 @@ impl Steps {
     }
 
     /// The steps that either has taken.
-    pub(crate) fn join(self, other: Self) -> Self {
+    pub fn join(self, other: Self) -> Self {
         self.combine(other, Ord::max)
     }
 
@@ -54,7 +54,7 @@ impl Steps {
         }
     }
 
-    pub(crate) fn encode(self, out: &mut Vec<u8>) {
+    pub fn encode(self, out: &mut Vec<u8>) {
         for level in [self.prepared, self.committed, self.active] {
             encode_level(level, out);
         }
@@ -70,7 +70,7 @@ impl Steps {
 }
 
 impl Announcement {
-    pub(crate) fn encode(self, out: &mut Vec<u8>) {
+    pub fn encode(self, out: &mut Vec<u8>) {
         encode_level(self.supported, out);
         encode_level(self.offered, out);
         self.steps.encode(out);

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use coterie_base::{Boot, NodeId};
 use serde::{Deserialize, Serialize};
 
-use crate::protocol::control::interface::Identity;
+use crate::control::interface::Identity;
 
 /// Bits of an epoch below the generation: rejoins within one start.
 const REJOIN_BITS: u32 = 16;

@@ -36,9 +36,9 @@ use super::encoding::{
     encode_option, encode_tag, put_u64, short_text,
 };
 use super::features::{Announcement, Requirement};
-use crate::protocol::ring::placement::{LIVE_MAX, Member, ZONE_BYTES_MAX};
-use crate::protocol::wire::codec::{DecodeError, Reader, Write};
-use crate::protocol::wire::message::PlacementTag;
+use crate::codec::{DecodeError, Reader, Write};
+use crate::ring::{LIVE_MAX, Member, ZONE_BYTES_MAX};
+use crate::wire::PlacementTag;
 
 /// The version of the hello and of control messages.
 pub(crate) const FORMAT: u8 = 3;
@@ -53,13 +53,13 @@ pub(crate) const CLUSTER_NAME_BYTES_MAX: usize = NAME_BYTES_MAX;
 
 /// A node's identity and addresses, which its peers relay.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct PeerRecord {
+pub struct PeerRecord {
     pub(crate) descriptor: Descriptor,
-    pub(crate) generation: Generation,
-    pub(crate) boot: Boot,
-    pub(crate) internal: SocketAddr,
-    pub(crate) client: String,
-    pub(crate) admin: String,
+    pub generation: Generation,
+    pub boot: Boot,
+    pub internal: SocketAddr,
+    pub client: String,
+    pub admin: String,
 }
 
 /// What bootstrap needs to know of a node.
@@ -79,28 +79,28 @@ impl Descriptor {
 
 /// The first frame of a stream, in both directions.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Hello {
-    pub(crate) cluster_name: String,
-    pub(crate) cluster: Option<ClusterId>,
-    pub(crate) record: PeerRecord,
+pub struct Hello {
+    pub cluster_name: String,
+    pub cluster: Option<ClusterId>,
+    pub record: PeerRecord,
     /// Orders the sender's gossip identities.
-    pub(crate) epoch: u64,
-    pub(crate) wall: Wall,
+    pub epoch: u64,
+    pub wall: Wall,
     /// Absent from an older release that has committed to no feature level.
     pub(crate) requirement: Option<Requirement>,
 }
 
 /// The envelope of a control message: the sender's process, cluster and wall clock.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Said {
-    pub(crate) boot: Boot,
-    pub(crate) cluster: Option<ClusterId>,
-    pub(crate) wall: Wall,
-    pub(crate) message: ControlMessage,
+pub struct Said {
+    pub boot: Boot,
+    pub cluster: Option<ClusterId>,
+    pub wall: Wall,
+    pub message: ControlMessage,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum ControlMessage {
+pub enum ControlMessage {
     /// The sender's mark of the receiver's commits, for rollback detection.
     Remember(CommitMark),
     /// The answer to `Remember` if the mark shows no rollback.
@@ -130,43 +130,43 @@ pub(crate) enum ControlMessage {
 
 /// The highest commit that a node was heard to have synced, and by which of its processes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
-pub(crate) struct CommitMark {
-    pub(crate) generation: Generation,
-    pub(crate) boot: u64,
-    pub(crate) number: CommitNumber,
+pub struct CommitMark {
+    pub generation: Generation,
+    pub boot: u64,
+    pub number: CommitNumber,
 }
 
 /// A hash of each section of what nodes exchange.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
-pub(crate) struct Digests {
-    pub(crate) records: u64,
-    pub(crate) bootstrapped: u64,
+pub struct Digests {
+    pub records: u64,
+    pub bootstrapped: u64,
     pub(crate) promises: u64,
     pub(crate) trackers: u64,
-    pub(crate) views: u64,
-    pub(crate) placements: u64,
+    pub views: u64,
+    pub placements: u64,
 }
 
 /// Sections that differ, or are new.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
-pub(crate) struct Push {
+pub struct Push {
     /// If set, an answer is wanted with what differs from these.
-    pub(crate) digests: Option<Digests>,
-    pub(crate) records: Option<Vec<PeerRecord>>,
-    pub(crate) bootstrapped: Option<Bootstrapped>,
+    pub digests: Option<Digests>,
+    pub records: Option<Vec<PeerRecord>>,
+    pub bootstrapped: Option<Bootstrapped>,
     /// In order of number. A long log has only its last entries here.
-    pub(crate) admissions: Option<Vec<Admission>>,
+    pub admissions: Option<Vec<Admission>>,
     pub(crate) promises: Option<Vec<Promise>>,
     pub(crate) trackers: Option<Vec<Trackers>>,
-    pub(crate) views: Vec<NodeView>,
+    pub views: Vec<NodeView>,
     /// If set, views newer than these are wanted.
-    pub(crate) versions: Option<Vec<ViewVersion>>,
+    pub versions: Option<Vec<ViewVersion>>,
     /// The sender's live placement versions, oldest first: all before the first have retired.
-    pub(crate) placements: Vec<PlacementTag>,
+    pub placements: Vec<PlacementTag>,
     /// The placement versions whose tables the sender wants.
-    pub(crate) wanted: Vec<PlacementTag>,
+    pub wanted: Vec<PlacementTag>,
     /// Encoded placement versions, each after its parent.
-    pub(crate) tables: Vec<Bytes>,
+    pub tables: Vec<Bytes>,
 }
 
 /// An initial member's promise to bootstrap the cluster only with this placement and these node IDs.
@@ -184,11 +184,11 @@ pub(crate) struct Promise {
 
 /// What every member learns of the bootstrap.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Bootstrapped {
+pub struct Bootstrapped {
     /// The encoding of the first placement version.
-    pub(crate) placement: Bytes,
+    pub placement: Bytes,
     /// The node ID of each member at the bootstrap, sorted by name.
-    pub(crate) ids: Vec<(NodeName, NodeId)>,
+    pub ids: Vec<(NodeName, NodeId)>,
 }
 
 /// A member's progress through ring changes. Each tracker names a placement version by number and hash.
@@ -219,27 +219,27 @@ impl Trackers {
 
 /// How one node sees the members: for the page that shows where views differ.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct NodeView {
-    pub(crate) version: ViewVersion,
+pub struct NodeView {
+    pub version: ViewVersion,
     /// Sorted by id.
-    pub(crate) entries: Vec<Sight>,
+    pub entries: Vec<Sight>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct ViewVersion {
-    pub(crate) observer: NodeId,
-    pub(crate) generation: Generation,
-    pub(crate) count: u64,
+pub struct ViewVersion {
+    pub observer: NodeId,
+    pub generation: Generation,
+    pub count: u64,
 }
 
 /// How a node sees one member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Sight {
-    pub(crate) id: NodeId,
-    pub(crate) state: MemberState,
-    pub(crate) incarnation: u16,
-    pub(crate) epoch: u64,
-    pub(crate) reachable: bool,
+pub struct Sight {
+    pub id: NodeId,
+    pub state: MemberState,
+    pub incarnation: u16,
+    pub epoch: u64,
+    pub reachable: bool,
 }
 
 /// What gossip says of a member.
@@ -259,7 +259,7 @@ pub enum MemberState {
 }
 
 impl Hello {
-    pub(crate) fn encode(&self) -> Bytes {
+    pub fn encode(&self) -> Bytes {
         let mut out = HELLO_MAGIC.to_vec();
         out.push(if self.requirement.is_some() { REQUIRING_FORMAT } else { FORMAT });
         out.bytes(self.cluster_name.as_bytes());
@@ -273,7 +273,7 @@ impl Hello {
         out.into()
     }
 
-    pub(crate) fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
+    pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
         let mut r = Reader::new(bytes);
         for byte in HELLO_MAGIC {
             if r.u8()? != byte {
@@ -299,7 +299,7 @@ impl Hello {
 }
 
 impl Said {
-    pub(crate) fn encode(&self) -> Bytes {
+    pub fn encode(&self) -> Bytes {
         let mut out = Vec::with_capacity(128);
         out.push(FORMAT);
         put_u64(&mut out, self.boot.0);
@@ -357,7 +357,7 @@ impl Said {
         out.into()
     }
 
-    pub(crate) fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
+    pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
         let mut r = Reader::new(bytes);
         check_format(&mut r)?;
         let boot = Boot(r.u64()?);
@@ -384,7 +384,7 @@ impl Said {
 }
 
 impl CommitMark {
-    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+    pub fn encode(&self, out: &mut Vec<u8>) {
         put_u64(out, self.generation.0);
         put_u64(out, self.boot);
         put_u64(out, self.number.0);
@@ -417,7 +417,7 @@ impl Promise {
 }
 
 impl Bootstrapped {
-    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+    pub fn encode(&self, out: &mut Vec<u8>) {
         out.bytes(&self.placement);
         encode_list(&self.ids, out, |(name, id), out| {
             out.bytes(name.as_str().as_bytes());

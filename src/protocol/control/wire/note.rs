@@ -6,11 +6,11 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::encoding::{decode_option, encode_option, put_u64, short_text};
-use crate::protocol::ring::placement::{Member, ZONE_BYTES_MAX};
-use crate::protocol::wire::codec::{DecodeError, Reader, Write};
+use crate::codec::{DecodeError, Reader, Write};
+use crate::ring::{Member, ZONE_BYTES_MAX};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Note {
+pub enum Note {
     /// On a reaffirmation: the healing policy from now on.
     Policy(Policy),
     /// On a reaffirmation: the member is dead, and the next placement version omits it. It has no
@@ -42,7 +42,7 @@ impl Policy {
 
 /// The zone and weight that a member had, for its return.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Seat {
+pub struct Seat {
     zone: String,
     weight: u32,
     /// A hash of its `node.zone` and `node.weight`, if they were known.
@@ -55,7 +55,7 @@ impl Seat {
     }
 
     /// The member that `node` becomes again, unless its configuration has changed.
-    pub(crate) fn restore(&self, node: &Member) -> Option<Member> {
+    pub fn restore(&self, node: &Member) -> Option<Member> {
         let member =
             || Member { name: node.name.clone(), zone: self.zone.clone(), weight: self.weight };
         self.configured.is_none_or(|before| before == hash(node)).then(member)
@@ -74,7 +74,7 @@ impl Seat {
 }
 
 impl Note {
-    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+    pub fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Self::Policy(policy) => {
                 out.push(1);
@@ -117,8 +117,8 @@ fn hash(node: &Member) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::control::tests::fixtures;
-    use crate::protocol::control::wire::encoding::whole;
+    use crate::control::tests::fixtures;
+    use crate::control::wire::encoding::whole;
 
     #[test]
     fn notes_keep_their_stored_encoding() {

@@ -39,7 +39,7 @@ impl Record {
 
     /// The visible values, without the plain writes that lost to a later one. Copying these as siblings therefore
     /// creates no new conflict.
-    pub(crate) fn competing_values(&self, wall: Wall) -> SmallVec<&Sibling, 1> {
+    pub fn competing_values(&self, wall: Wall) -> SmallVec<&Sibling, 1> {
         if self.siblings.len() < 2 {
             return self.shown(wall);
         }
@@ -58,7 +58,7 @@ impl Record {
     }
 
     /// Whether it takes the bytes of the values to decide [`Self::conflict`].
-    pub(crate) fn conflict_depends_on_values(&self, wall: Wall) -> bool {
+    pub fn conflict_depends_on_values(&self, wall: Wall) -> bool {
         self.siblings.len() > 1 && self.competing_values(wall).len() > 1
     }
 
@@ -84,7 +84,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::protocol::model::record::tests::histories;
+    use crate::model::record::tests::histories;
 
     const NOW: Wall = Wall(1_000);
     const VALUES: Option<Conflict> = Some(Conflict { deleted: false });

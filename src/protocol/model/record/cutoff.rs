@@ -23,7 +23,7 @@
 
 use coterie_base::Stamp;
 
-use crate::protocol::wire::codec::{DecodeError, Reader, Write};
+use crate::codec::{DecodeError, Reader, Write};
 
 /// The flags in the first byte of the encoding. For each but `IS_SLOPPY_UPDATE`, a stamp follows, in this order.
 const HAS_SLOPPY_WRITE: u8 = 1;
@@ -133,8 +133,8 @@ mod tests {
     use coterie_base::{Actor, ClusterId, Dot, Key, RequestId, Wall};
 
     use super::*;
-    use crate::protocol::model::context::Context;
-    use crate::protocol::model::record::{Content, Record, Seen, Sibling};
+    use crate::model::context::Context;
+    use crate::model::record::{Content, Record, Seen, Sibling};
 
     /// Request `id`, written at `stamp`. An empty value stands for a delete.
     fn attempt(id: u8, stamp: u64, value: &'static str) -> Sibling {

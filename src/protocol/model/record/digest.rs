@@ -10,7 +10,7 @@ use smallvec::SmallVec;
 
 use super::history::{Fingerprint, Lineage};
 use super::{Content, Record, Sealed, Sibling, VersionVector};
-use crate::protocol::wire::codec::DecodeError;
+use crate::codec::DecodeError;
 
 /// What a write without a context must know of a record.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -94,7 +94,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::protocol::model::record::tests::histories;
+    use crate::model::record::tests::histories;
 
     proptest! {
         #[test]

@@ -37,7 +37,8 @@ impl Record {
     }
 
     /// The record without the bytes of the values that expired at or before `cutoff`.
-    pub(crate) fn free_expired(&self, cutoff: Wall) -> Self {
+    #[must_use]
+    pub fn free_expired(&self, cutoff: Wall) -> Self {
         self.free_with(cutoff, Fingerprint::of_content)
     }
 
@@ -74,7 +75,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::protocol::model::record::tests::histories;
+    use crate::model::record::tests::histories;
 
     proptest! {
         #[test]

@@ -28,7 +28,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 use super::cutoff::Cutoffs;
 use super::sibling::Sibling;
 use super::vector::VersionVector;
-use crate::protocol::wire::codec::{DecodeError, Reader, Write};
+use crate::codec::{DecodeError, Reader, Write};
 
 /// A retry is recognised across this many later writes.
 pub const REPLACES_MAX: usize = 8;
@@ -432,7 +432,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::protocol::model::record::{Content, Record};
+    use crate::model::record::{Content, Record};
 
     const NOW: Wall = Wall(1_000);
 

@@ -17,7 +17,7 @@ use coterie_base::{Key, Partition, RecordHash, Wall};
 
 use super::digest::Digest;
 use super::{CRC_BYTES, Content, FREED_BYTES_MIN, Fingerprint, Record, Sealed, Sibling, checksum};
-use crate::protocol::wire::codec::Reader;
+use crate::codec::Reader;
 
 /// Takes the place of a record's format byte.
 const MARK: u8 = 254;
@@ -116,8 +116,8 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::protocol::model::record::is_newer_format;
-    use crate::protocol::model::record::tests::histories;
+    use crate::model::record::is_newer_format;
+    use crate::model::record::tests::histories;
 
     const PARTITION: Partition = Partition(1);
 

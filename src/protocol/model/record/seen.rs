@@ -3,7 +3,7 @@
 use std::ops::Deref;
 
 use super::{Heritage, Record, VersionVector};
-use crate::protocol::wire::codec::{DecodeError, Reader, Write};
+use crate::codec::{DecodeError, Reader, Write};
 
 /// The dots that a write supersedes, and what it inherits from those siblings.
 ///

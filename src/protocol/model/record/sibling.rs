@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use coterie_base::{Actor, Dot, RequestId, Stamp, Wall};
 
-use crate::protocol::wire::codec::{DecodeError, Reader, Write};
+use crate::codec::{DecodeError, Reader, Write};
 
 const FLAG_TOMBSTONE: u8 = 1;
 const FLAG_EXPIRY: u8 = 2;

@@ -47,7 +47,7 @@ mod tests {
     use coterie_base::{Actor, Dot, Stamp, Wall};
 
     use super::*;
-    use crate::protocol::model::record::{Sibling, VersionVector};
+    use crate::model::record::{Sibling, VersionVector};
 
     fn attempt(request: u8, stamp: u64, content: Content) -> Sibling {
         let (dot, request) = (Dot::new(Actor(stamp), Stamp(stamp)), Some(RequestId([request; 16])));

@@ -3,7 +3,7 @@
 use coterie_base::{Actor, Dot, Stamp};
 use smallvec::SmallVec;
 
-use crate::protocol::wire::codec::{DecodeError, Reader, Write, varint_len};
+use crate::codec::{DecodeError, Reader, Write, varint_len};
 
 /// Which dots are known: for each actor, all up to a stamp.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -67,7 +67,7 @@ impl VersionVector {
         &self.entries
     }
 
-    pub(crate) fn encoded_len(&self) -> usize {
+    pub fn encoded_len(&self) -> usize {
         varint_len(self.entries.len()) + 16 * self.entries.len()
     }
 

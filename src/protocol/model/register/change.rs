@@ -44,7 +44,7 @@ pub enum Condition {
 }
 
 impl Condition {
-    pub(crate) fn within(least: Option<i64>, most: Option<i64>) -> Self {
+    pub fn within(least: Option<i64>, most: Option<i64>) -> Self {
         Self::Within(least.unwrap_or(i64::MIN), most.unwrap_or(i64::MAX))
     }
 

@@ -7,11 +7,11 @@
 use bytes::Bytes;
 
 use super::score::Score;
-use crate::protocol::wire::codec::{DecodeError, Reader};
+use crate::codec::{DecodeError, Reader};
 
 /// The type of a register. The numbers are stored in records and backups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub enum Kind {
     String = 0,
     Hash = 1,
     Set = 2,
@@ -20,20 +20,19 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    pub(crate) const ALL: [Self; 5] =
-        [Self::String, Self::Hash, Self::Set, Self::List, Self::SortedSet];
+    pub const ALL: [Self; 5] = [Self::String, Self::Hash, Self::Set, Self::List, Self::SortedSet];
 
     /// `None` for a type that this build does not know.
-    pub(crate) fn from_number(number: u8) -> Option<Self> {
+    pub fn from_number(number: u8) -> Option<Self> {
         Self::ALL.get(usize::from(number)).copied()
     }
 
     /// The same for a `RegisterType` of the API.
-    pub(crate) fn from_wire(number: i32) -> Option<Self> {
+    pub fn from_wire(number: i32) -> Option<Self> {
         Self::from_number(number.try_into().ok()?)
     }
 
-    pub(crate) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Self::String => "string",
             Self::Hash => "hash",
@@ -44,12 +43,12 @@ impl Kind {
     }
 
     /// Whether each name is followed by a value.
-    pub(crate) fn has_pairs(self) -> bool {
+    pub fn has_pairs(self) -> bool {
         matches!(self, Self::Hash | Self::SortedSet)
     }
 
     /// The elements of a stored value. A string is its own only element.
-    pub(crate) fn decode(self, stored: Bytes) -> Result<Vec<Bytes>, DecodeError> {
+    pub fn decode(self, stored: Bytes) -> Result<Vec<Bytes>, DecodeError> {
         if self == Self::String {
             return Ok(vec![stored]);
         }
@@ -71,9 +70,8 @@ impl Kind {
 }
 
 /// The stored form of a collection. The elements must be in their stored order.
-#[cfg(test)]
-pub(crate) fn encode_elements<'a>(elements: impl IntoIterator<Item = &'a Bytes>) -> Bytes {
-    use crate::protocol::wire::codec::Write as _;
+pub fn encode_elements<'a>(elements: impl IntoIterator<Item = &'a Bytes>) -> Bytes {
+    use crate::codec::Write as _;
 
     let mut stored = Vec::new();
     elements.into_iter().for_each(|element| stored.bytes(element));
@@ -81,7 +79,7 @@ pub(crate) fn encode_elements<'a>(elements: impl IntoIterator<Item = &'a Bytes>)
 }
 
 /// The bytes that an element adds to a stored collection.
-pub(crate) fn element_bytes(element: &[u8]) -> usize {
+pub fn element_bytes(element: &[u8]) -> usize {
     (element.len() | 1).ilog2() as usize / 7 + 1 + element.len()
 }
 

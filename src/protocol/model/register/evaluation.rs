@@ -14,15 +14,15 @@ use super::result::{Answer, Refusal, RegisterError, RegisterResult, Status};
 use super::state::{Ballot, RegisterState, Value};
 use super::transaction::Transaction;
 use super::workspace::Workspace;
-use crate::protocol::ring::zones::MinZones;
-use crate::protocol::wire::allowance::Allowance;
+use crate::allowance::Allowance;
+use crate::ring::zones::MinZones;
 
 /// A job starts no further operation after this many microseconds, so that other keys get their turn.
 const QUANTUM: u64 = 50_000;
 
 /// A request that the proposer has taken.
 #[derive(Clone, Debug)]
-pub(crate) struct Queued {
+pub struct Queued {
     pub operation: Operation,
     pub allowance: Allowance,
     pub min_zones: MinZones,
@@ -41,7 +41,7 @@ pub(crate) struct Queued {
 
 /// Hands out the stamps of a ballot.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Stamps {
+pub struct Stamps {
     pub ballot: Ballot,
     pub used: u32,
 }
@@ -68,17 +68,17 @@ pub struct Evaluation {
     /// Whether the register of `state` is closed for a restore.
     pub(crate) is_restoring: bool,
     /// Whether the other requests must wait, because the last has kept its place or has filled the journal.
-    pub(crate) is_closed: bool,
+    pub is_closed: bool,
 }
 
 /// An evaluation that continues outside the worker.
 #[derive(Clone, Debug)]
 pub struct Job {
     /// `None` for scripts without a key.
-    pub(crate) key: Option<RegisterKey>,
+    pub key: Option<RegisterKey>,
     pub evaluation: Evaluation,
     /// All requests of the batch, including those that have a result.
-    pub(crate) requests: Vec<Queued>,
+    pub requests: Vec<Queued>,
     /// One is reserved for each request.
     pub(crate) stamps: Stamps,
 }
@@ -86,7 +86,7 @@ pub struct Job {
 impl Queued {
     /// Refuses the request if it would work on a stored value that exceeds its allowance. A blind Set
     /// and a fence ignore that value, and a watch moves it only after a change.
-    pub(crate) fn admit(&self, stored_bytes: usize) -> Result<(), RegisterError> {
+    pub fn admit(&self, stored_bytes: usize) -> Result<(), RegisterError> {
         let is_exempt = self.operation.is_blind()
             || matches!(self.operation, Operation::Watch { .. } | Operation::Fence(_));
         if is_exempt { Ok(()) } else { Ok(self.allowance.check(stored_bytes)?) }
@@ -104,13 +104,13 @@ impl Queued {
 }
 
 impl Stamps {
-    pub(crate) fn next(&mut self) -> Stamp {
+    pub fn next(&mut self) -> Stamp {
         self.used = self.used.checked_add(1).expect("a term yields before its stamps run out");
         self.ballot.stamp(self.used)
     }
 
     /// Splits off the next `count` stamps.
-    pub(crate) fn reserve(&mut self, count: usize) -> Self {
+    pub fn reserve(&mut self, count: usize) -> Self {
         let reserved = self.clone();
         (0..count).for_each(|_| _ = self.next());
         reserved
@@ -136,7 +136,7 @@ impl Evaluation {
     }
 
     /// Adds the result of the next request. Returns false, and changes nothing, if it needs more effort.
-    pub(crate) fn apply(
+    pub fn apply(
         &mut self,
         request: &Queued,
         stamps: &mut Stamps,
@@ -296,14 +296,14 @@ impl Evaluation {
     }
 
     /// Whether the evaluation is finished, given the number of its requests.
-    pub(crate) fn is_over(&self, requests: usize) -> bool {
+    pub fn is_over(&self, requests: usize) -> bool {
         self.is_closed || self.results.len() == requests
     }
 }
 
 impl Job {
     /// Runs a program on an empty state that is never stored.
-    pub(crate) fn keyless(program: Program, time: Time, start_by: Mono) -> Self {
+    pub fn keyless(program: Program, time: Time, start_by: Mono) -> Self {
         let (operation, allowance) = (Operation::Run(program), Allowance::UNLIMITED);
         let request = Queued {
             min_zones: MinZones::One,

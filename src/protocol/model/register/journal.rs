@@ -20,8 +20,8 @@ use coterie_base::{Key, Stamp, Wall};
 
 use super::key::RegisterKey;
 use super::state::{RegisterState, Value, marker};
-use crate::protocol::model::record::Record;
-use crate::protocol::wire::codec::{DecodeError, Reader, Write as _};
+use crate::codec::{DecodeError, Reader, Write as _};
+use crate::model::record::Record;
 
 const TOMBSTONE: u8 = 0;
 const VALUE: u8 = 1;
@@ -45,7 +45,7 @@ impl ClosedUnit {
     /// The owner that may take over from any other, because it replaces the whole unit.
     pub const ANY_OWNER: u64 = 0;
 
-    pub(crate) fn any_has(closed: &[Self], key: &RegisterKey) -> bool {
+    pub fn any_has(closed: &[Self], key: &RegisterKey) -> bool {
         !closed.is_empty() && key.unit().is_some_and(|unit| closed.iter().any(|it| it.unit == unit))
     }
 }
@@ -95,13 +95,13 @@ impl Journal {
     }
 
     /// The record that commits the entries. A full disk refuses it if it has a new value.
-    pub(crate) fn to_commit(&self, stamp: Stamp) -> Record {
+    pub fn to_commit(&self, stamp: Stamp) -> Record {
         let grows = self.entries.iter().any(|(_, state)| state.value.is_some());
         self.encode(stamp, if grows { stamp } else { Stamp::default() })
     }
 
     /// The record with which a new proposer stores the journal again. It may use the disk's reserve.
-    pub(crate) fn to_record(&self, stamp: Stamp) -> Record {
+    pub fn to_record(&self, stamp: Stamp) -> Record {
         self.encode(stamp, Stamp::default())
     }
 
@@ -128,7 +128,7 @@ fn decode_value(r: &mut Reader) -> Result<Value, DecodeError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::stored::demand::Demand;
+    use crate::worker::Demand;
 
     fn journal(values: &[Option<&'static str>]) -> Journal {
         let entry = |(index, bytes): (usize, Option<&'static str>)| {

@@ -18,10 +18,10 @@ static SLOT_HASH: Crc<u16> = Crc::<u16>::new(&CRC_16_XMODEM);
 pub struct RegisterKey(Key);
 
 impl RegisterKey {
-    pub(crate) const NAME_BYTES_MAX: usize = register_item::NAME_BYTES_MAX;
-    pub(crate) const DATABASES: u8 = register_item::DATABASES;
+    pub const NAME_BYTES_MAX: usize = register_item::NAME_BYTES_MAX;
+    pub const DATABASES: u8 = register_item::DATABASES;
     /// Names are hashed to Redis Cluster's key slots, so that its clients can find a key's replicas.
-    pub(crate) const SLOTS: u32 = 16_384;
+    pub const SLOTS: u32 = 16_384;
 
     /// If the name has text between its first `{` and the next `}`, only that text is hashed.
     pub fn slot(name: &[u8]) -> u32 {
@@ -29,7 +29,7 @@ impl RegisterKey {
     }
 
     /// The partition of every register whose name starts with `prefix`, if that has a complete hash tag.
-    pub(crate) fn only_partition(prefix: &[u8], partitions: u16) -> Option<Partition> {
+    pub fn only_partition(prefix: &[u8], partitions: u16) -> Option<Partition> {
         tag(prefix).map(|_| partition_of(prefix, partitions))
     }
 
@@ -39,7 +39,7 @@ impl RegisterKey {
     }
 
     /// `None` if the name is too long, or if there is no such database.
-    pub(crate) fn in_database(database: u8, name: &[u8]) -> Option<Self> {
+    pub fn in_database(database: u8, name: &[u8]) -> Option<Self> {
         Self::from_stored(Key::new([&[database], name].concat()).ok()?)
     }
 
@@ -49,7 +49,7 @@ impl RegisterKey {
     }
 
     /// Some register in each partition of `window`. Names of two bytes cover all slots.
-    pub(crate) fn one_in_each(window: &Range<u16>, partitions: u16) -> Vec<Self> {
+    pub fn one_in_each(window: &Range<u16>, partitions: u16) -> Vec<Self> {
         let names = (0..=u16::MAX).map(u16::to_be_bytes);
         let placed = names.map(|name| (partition_of(&name, partitions).ordinary().0, name));
         let found: SmallMap<_, _> = placed.filter(|(index, _)| window.contains(index)).collect();
@@ -57,17 +57,17 @@ impl RegisterKey {
     }
 
     /// The same for one partition, which is found sooner. `None` if no slot belongs to it.
-    pub(crate) fn one_in(partition: Partition, partitions: u16) -> Option<Self> {
+    pub fn one_in(partition: Partition, partitions: u16) -> Option<Self> {
         let mut names = (0..=u16::MAX).map(u16::to_be_bytes);
         Self::new(&names.find(|name| partition_of(name, partitions) == partition.registers())?)
     }
 
     /// The key under which each register partition stores its promise.
-    pub(crate) fn promise() -> Key {
+    pub fn promise() -> Key {
         Key::new(Bytes::from_static(PROMISE)).expect("one byte is a valid key")
     }
 
-    pub(crate) fn is_promise(key: &Key) -> bool {
+    pub fn is_promise(key: &Key) -> bool {
         key.bytes() == PROMISE
     }
 
@@ -91,7 +91,7 @@ impl RegisterKey {
         &self.0
     }
 
-    pub(crate) fn database(&self) -> u8 {
+    pub fn database(&self) -> u8 {
         self.0.bytes()[0]
     }
 
@@ -100,7 +100,7 @@ impl RegisterKey {
     }
 
     /// The hash tag of a name, if it has one.
-    pub(crate) fn tag_of(name: &[u8]) -> Option<&[u8]> {
+    pub fn tag_of(name: &[u8]) -> Option<&[u8]> {
         tag(name)
     }
 
@@ -138,7 +138,7 @@ fn partition_of(name: &[u8], partitions: u16) -> Partition {
 }
 
 /// Whether a ring with this many `partitions` stores a key, of either key space, in `partition`.
-pub(crate) fn belongs_to(key: &Key, partition: Partition, partitions: u16) -> bool {
+pub fn belongs_to(key: &Key, partition: Partition, partitions: u16) -> bool {
     if partition.holds_registers() {
         RegisterKey::belongs_to(key, partition, partitions)
     } else {

@@ -8,8 +8,8 @@
 use coterie_base::Stamp;
 
 use super::state::RegisterState;
-use crate::protocol::model::record::Record;
-use crate::protocol::model::scan::Agreement;
+use crate::model::record::Record;
+use crate::model::scan::Agreement;
 
 /// What a scan has seen of a journal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

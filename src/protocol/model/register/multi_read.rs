@@ -25,7 +25,7 @@ use std::time::Duration;
 use super::key::RegisterKey;
 use super::place::{Access, Claim, Place, Reservation};
 use super::transaction::Transaction;
-use crate::protocol::defect::{Defects, SeededDefect};
+use crate::defect::{Defects, SeededDefect};
 
 /// A longer read would block writers for many rounds, so at first it holds only restless registers.
 const EAGER_HOLDS_MAX: usize = 1024;

@@ -6,7 +6,7 @@ use rand::seq::SliceRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::*;
-use crate::protocol::model::register::PlaceId;
+use crate::model::register::PlaceId;
 
 const LARGE: usize = 100_000;
 

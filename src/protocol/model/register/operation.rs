@@ -11,11 +11,11 @@ use super::query::Query;
 use super::result::{Answer, RegisterError, Status};
 use super::state::{Ballot, RegisterState};
 use super::transaction::Transaction;
-use crate::protocol::ring::zones::MinZones;
-use crate::protocol::wire::allowance::Allowance;
+use crate::allowance::Allowance;
+use crate::ring::zones::MinZones;
 
 /// A watch that sees no change leaves out a larger value. Idle watches would otherwise fill the links.
-pub(crate) const REPEATED_BYTES_MAX: usize = 1024;
+pub const REPEATED_BYTES_MAX: usize = 1024;
 
 /// A client's request for one register, or for several of its slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -71,12 +71,12 @@ impl Operation {
         }
     }
 
-    pub(crate) fn is_watch(&self) -> bool {
+    pub fn is_watch(&self) -> bool {
         matches!(self, Self::Watch { .. })
     }
 
     /// Whether neither its effect nor its answer depends on the register's state.
-    pub(crate) fn is_blind(&self) -> bool {
+    pub fn is_blind(&self) -> bool {
         matches!(self, Self::Write(Write::Set { keep_ttl: false, .. }, None))
     }
 
@@ -86,7 +86,7 @@ impl Operation {
     }
 
     /// The bytes of the values that it carries.
-    pub(crate) fn value_bytes(&self) -> usize {
+    pub fn value_bytes(&self) -> usize {
         match self {
             Self::Get | Self::Watch { .. } | Self::Fence(_) | Self::Query(_) => 0,
             Self::Run(program) => program.code.len(),
@@ -103,7 +103,7 @@ impl Operation {
     }
 
     /// Returns `None` if a program needs more effort. `state` must not have expired.
-    pub(crate) fn evaluate(
+    pub fn evaluate(
         &self,
         state: &RegisterState,
         time: Time,

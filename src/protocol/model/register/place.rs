@@ -10,11 +10,11 @@ use super::key::RegisterKey;
 /// A stamp of the proposer's term. A late duplicate of a claim therefore gets another ID, and a lower
 /// version was given before the place was granted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct PlaceId(pub(crate) u64);
+pub struct PlaceId(pub u64);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Place {
-    pub(crate) proposer: NodeId,
+    pub proposer: NodeId,
     pub partition: Partition,
     pub id: PlaceId,
 }

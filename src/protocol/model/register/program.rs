@@ -10,7 +10,7 @@ use coterie_base::Wall;
 
 use super::key::RegisterKey;
 use super::state::{RegisterState, Value};
-use crate::protocol::broadcast::publish::{Content, Position};
+use crate::broadcast::publish::{Content, Position};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Program {
@@ -48,7 +48,7 @@ pub struct Extras {
     pub sent: Position,
     /// How many subscriptions each has reached, if the proposer has published them and most nodes have
     /// confirmed that. Only this is sent to the coordinator.
-    pub(crate) receivers: Vec<usize>,
+    pub receivers: Vec<usize>,
 }
 
 /// How much CPU time and memory a program may take.
@@ -69,7 +69,7 @@ pub enum Effort {
 #[derive(Clone, Copy, Debug)]
 pub struct Time {
     /// Values that expire by then have expired.
-    pub(crate) earliest: Wall,
+    pub earliest: Wall,
     /// A TTL counts from then.
     pub latest: Wall,
 }
@@ -93,11 +93,11 @@ impl<S> Output<S> {
 impl Effort {
     /// The most that any node allows.
     pub const FULL: Self = Self::Full { script_bytes: Self::FULL_BYTES_MAX };
-    pub(crate) const FULL_BYTES_MAX: usize = 64 << 20;
+    pub const FULL_BYTES_MAX: usize = 64 << 20;
     /// Enough for a script that reads or writes a value of the default size limit.
-    pub(crate) const QUICK_BYTES: usize = 2 << 20;
+    pub const QUICK_BYTES: usize = 2 << 20;
     /// A script for a lock or a rate limit takes a few percent of this.
-    pub(crate) const SLICE: Duration = Duration::from_millis(1);
+    pub const SLICE: Duration = Duration::from_millis(1);
 }
 
 impl Default for Interpreter {

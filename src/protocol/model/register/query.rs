@@ -13,8 +13,8 @@ use super::key::RegisterKey;
 use super::range::{SortRange, TurnLimit};
 use super::snapshot::{Hold, Kept, SnapshotId};
 use super::state::{Ballot, RegisterState};
-use crate::protocol::model::scan::{Direction, RangeScan, just_after};
-use crate::protocol::wire::codec::{DecodeError, Reader, Write as _};
+use crate::codec::{DecodeError, Reader, Write as _};
+use crate::model::scan::{Direction, RangeScan, just_after};
 
 /// The size of a page that stock gRPC clients accept, even with one more value.
 const PAGE_BYTES: usize = 1 << 20;
@@ -60,22 +60,22 @@ pub struct Listing {
     /// Whether they reach the end of the range.
     pub is_complete: bool,
     /// One for each key, in the proposer's own listing. They are never sent.
-    pub(crate) copies: Vec<Option<LocalCopy>>,
+    pub copies: Vec<Option<LocalCopy>>,
 }
 
 /// What the proposer stores under a name, unless it can expire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct LocalCopy {
-    pub(crate) ballot: Ballot,
-    pub(crate) exists: bool,
+pub struct LocalCopy {
+    pub ballot: Ballot,
+    pub exists: bool,
 }
 
 /// The registers that a turn has loaded, as a reader sees them.
 #[derive(Clone, Copy)]
-pub(crate) struct Loaded<'a> {
-    pub(crate) present: &'a BTreeMap<RegisterKey, RegisterState>,
+pub struct Loaded<'a> {
+    pub present: &'a BTreeMap<RegisterKey, RegisterState>,
     /// Set if it continues a snapshot.
-    pub(crate) kept: Option<&'a Kept>,
+    pub kept: Option<&'a Kept>,
 }
 
 /// What the value of a query's answer holds.
@@ -95,7 +95,7 @@ pub struct PageInstant {
     /// What the TTLs count from.
     pub time: Wall,
     /// Whether the page has ended early, because writers were waiting.
-    pub(crate) is_hurried: bool,
+    pub is_hurried: bool,
     /// The snapshot that serves the next page, if the query has opened or continued one and has not ended.
     pub snapshot: Option<SnapshotId>,
 }
@@ -130,7 +130,7 @@ impl Form {
     pub(crate) const HELD: [Self; 3] = [Self::Page, Self::LargePage, Self::Kept];
 
     /// A page takes no further register once it has this many bytes.
-    pub(crate) fn bytes_max(self) -> usize {
+    pub fn bytes_max(self) -> usize {
         match self {
             Self::Kept => PAGE_BYTES / 4,
             Self::Basic | Self::Page => PAGE_BYTES,
@@ -140,7 +140,7 @@ impl Form {
 }
 
 impl<'a> Loaded<'a> {
-    pub(crate) fn get(self, key: &RegisterKey) -> Option<&'a RegisterState> {
+    pub fn get(self, key: &RegisterKey) -> Option<&'a RegisterState> {
         let present = self.present.get(key)?;
         Some(self.kept.map_or(present, |kept| kept.state_of(key, present)))
     }
@@ -174,7 +174,7 @@ impl Query {
     }
 
     /// A page ends after this many items, or after as many tombstones that had to be loaded.
-    pub(crate) fn items_max(&self) -> usize {
+    pub fn items_max(&self) -> usize {
         let most = if self.form == Form::Basic { BASIC_RECORDS_MAX } else { TurnLimit::ITEMS_MAX };
         self.hold.as_ref().map_or(most, |hold| (hold.page_items as usize).clamp(1, most))
     }
@@ -198,7 +198,7 @@ impl Query {
     }
 
     /// The page of the covered records at the time `now`. `key` is that of the request.
-    pub(crate) fn page(
+    pub fn page(
         &self,
         key: &RegisterKey,
         listing: &Listing,
@@ -256,7 +256,7 @@ impl Listing {
     }
 
     /// The part of the range that it covers.
-    pub(crate) fn reach(&self, scan: &RangeScan) -> Range<Bytes> {
+    pub fn reach(&self, scan: &RangeScan) -> Range<Bytes> {
         let Range { start, end } = scan.keys.clone();
         let last = self.keys.last().map(|it| it.stored().bytes());
         match (last, scan.direction) {
@@ -337,7 +337,7 @@ mod tests {
     use coterie_base::{RoundNumber, Stamp};
 
     use super::*;
-    use crate::protocol::model::register::Value;
+    use crate::model::register::Value;
 
     fn key(sort: char) -> RegisterKey {
         RegisterKey::new(format!("{{g}}{sort}").as_bytes()).unwrap()
@@ -374,7 +374,7 @@ mod tests {
         };
         let instant =
             Some(PageInstant { group_version: 4, time: Wall(5), is_hurried: true, snapshot: None });
-        crate::protocol::wire::golden_tests::assert_same_bytes(
+        crate::wire::assert_same_bytes(
             include_str!("../../../../tests/fixtures/bd75b339/wire/query-pages.hex"),
             &[
                 QueryPage::default(),
@@ -390,7 +390,7 @@ mod tests {
         let snapshot = Some(SnapshotId { stamp: Stamp(300), round: RoundNumber(6), time: Wall(7) });
         let instant =
             Some(PageInstant { group_version: 4, time: Wall(5), is_hurried: false, snapshot });
-        crate::protocol::wire::golden_tests::assert_same_bytes(
+        crate::wire::assert_same_bytes(
             include_str!("../../../../tests/fixtures/b6b42fbb/wire/query-pages.hex"),
             &[QueryPage { items: vec![], last: Some("b".into()), instant }],
             QueryPage::encode,

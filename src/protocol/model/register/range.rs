@@ -11,7 +11,7 @@ use super::result::{Answer, Status};
 use super::state::RegisterState;
 
 /// The most that a proposer reads for one request. It holds all of it in memory, and writers wait meanwhile.
-pub(crate) struct TurnLimit;
+pub struct TurnLimit;
 
 /// Sort keys, which follow the group's prefix in the names of its items.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -58,9 +58,9 @@ pub(super) struct RangeResults {
 
 impl TurnLimit {
     /// Deleted items do not count.
-    pub(crate) const ITEMS_MAX: usize = 10_000;
+    pub const ITEMS_MAX: usize = 10_000;
     /// Counts keys and values.
-    pub(crate) const BYTES_MAX: usize = 4 << 20;
+    pub const BYTES_MAX: usize = 4 << 20;
 }
 
 impl SortRange {
@@ -83,7 +83,7 @@ impl RangeAction {
 
 impl Ranges {
     /// Each costs a listing.
-    pub(crate) const STEPS_MAX: usize = 16;
+    pub const STEPS_MAX: usize = 16;
 
     pub fn keys_of(&self, step: &RangeStep) -> Range<Bytes> {
         step.range.stored(self.group.stored().bytes())

@@ -5,8 +5,8 @@ use coterie_base::Wall;
 
 use super::program::Extras;
 use super::state::{RegisterState, Value};
-use crate::protocol::ring::zones::ZoneShortage;
-use crate::protocol::wire::allowance::Oversized;
+use crate::allowance::Oversized;
+use crate::ring::zones::ZoneShortage;
 
 pub type RegisterResult = Result<Answer, RegisterError>;
 

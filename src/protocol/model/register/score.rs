@@ -11,39 +11,39 @@ const EXACT_MAX: f64 = 4_611_686_018_427_387_904.0;
 
 /// Any `f64` but NaN. The two zeros are equal.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) struct Score(f64);
+pub struct Score(f64);
 
 impl Score {
-    pub(crate) const BYTES: usize = 8;
-    pub(crate) const ZERO: Self = Self(0.0);
+    pub const BYTES: usize = 8;
+    pub const ZERO: Self = Self(0.0);
 
     /// Refuses a number that would round to infinity or to zero.
-    pub(crate) fn parse(text: &[u8]) -> Option<Self> {
+    pub fn parse(text: &[u8]) -> Option<Self> {
         let mut mantissa = text.iter().take_while(|byte| !byte.eq_ignore_ascii_case(&b'e'));
         let is_nonzero = mantissa.any(|byte| matches!(byte, b'1'..=b'9'));
         Self::nearest(text).filter(|it| !is_nonzero || it.0.is_normal() || it.0.is_subnormal())
     }
 
     /// Accepts a number of any magnitude.
-    pub(crate) fn nearest(text: &[u8]) -> Option<Self> {
+    pub fn nearest(text: &[u8]) -> Option<Self> {
         Self::new(str::from_utf8(text).ok()?.parse().ok()?)
     }
 
-    pub(crate) fn decode(stored: &[u8]) -> Option<Self> {
+    pub fn decode(stored: &[u8]) -> Option<Self> {
         Self::new(f64::from_be_bytes(stored.try_into().ok()?))
     }
 
     /// Zero is stored without its sign.
-    pub(crate) fn encode(self) -> Bytes {
+    pub fn encode(self) -> Bytes {
         Bytes::copy_from_slice(&(self.0 + 0.0).to_be_bytes())
     }
 
     /// `None` for opposite infinities.
-    pub(crate) fn checked_add(self, other: Self) -> Option<Self> {
+    pub fn checked_add(self, other: Self) -> Option<Self> {
         Self::new(self.0 + other.0)
     }
 
-    pub(crate) fn new(number: f64) -> Option<Self> {
+    pub fn new(number: f64) -> Option<Self> {
         (!number.is_nan()).then_some(Self(number))
     }
 }

@@ -23,8 +23,8 @@ use coterie_base::{Key, RoundNumber, Stamp, Wall};
 use super::journal::{ClosedUnit, Journal};
 use super::key::RegisterKey;
 use super::state::RegisterState;
-use crate::protocol::model::record::Record;
-use crate::protocol::wire::codec::{DecodeError, Reader, Write};
+use crate::codec::{DecodeError, Reader, Write};
+use crate::model::record::Record;
 
 /// The size of each page after the first. Loading it blocks writers for a few milliseconds.
 const LATER_PAGE_ITEMS: u32 = 1_000;
@@ -53,25 +53,25 @@ pub struct Hold {
 
 /// The earlier states of the registers that have changed since a stamp, by their stored keys.
 #[derive(Debug)]
-pub(crate) struct Kept {
+pub struct Kept {
     /// It is above the snapshot's stamp if there is a gap.
-    pub(crate) since: Stamp,
-    pub(crate) states: BTreeMap<Bytes, RegisterState>,
+    pub since: Stamp,
+    pub states: BTreeMap<Bytes, RegisterState>,
 }
 
 /// What a proposer has kept in a range. A scan reads the range from the replicas first, and then asks for this.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeptPage {
     pub id: SnapshotId,
-    pub(crate) since: Stamp,
+    pub since: Stamp,
     /// Whether GC may have removed a tombstone from the gap.
     pub(crate) has_collected: bool,
     /// Whether any transaction has written in the partition.
     pub(crate) has_transactions: bool,
     /// The kept states, and the units that were closed for a restore when the snapshot began.
-    pub(crate) kept: Journal,
+    pub kept: Journal,
     /// Whether the range has further kept states.
-    pub(crate) has_more: bool,
+    pub has_more: bool,
 }
 
 /// A page of a scan, as it was at the snapshot's instant.
@@ -90,11 +90,11 @@ impl Hold {
 }
 
 impl SnapshotId {
-    pub(crate) fn encode(&self, out: &mut impl Write) {
+    pub fn encode(&self, out: &mut impl Write) {
         [self.stamp.0, self.round.0, self.time.0].into_iter().for_each(|it| out.varint(it));
     }
 
-    pub(crate) fn decode(r: &mut Reader) -> Result<Self, DecodeError> {
+    pub fn decode(r: &mut Reader) -> Result<Self, DecodeError> {
         let (stamp, round) = (Stamp(r.varint()?), RoundNumber(r.varint()?));
         Ok(Self { stamp, round, time: Wall(r.varint()?) })
     }
@@ -118,7 +118,7 @@ impl KeptPage {
         self.kept.entries.last().filter(|_| self.has_more).map(|it| it.0.stored().bytes())
     }
 
-    pub(crate) fn has_gap(&self) -> bool {
+    pub fn has_gap(&self) -> bool {
         self.since != self.id.stamp
     }
 
@@ -155,7 +155,7 @@ impl KeptPage {
         Rewound { entries, doubtful }
     }
 
-    pub(crate) fn encode(&self) -> Bytes {
+    pub fn encode(&self) -> Bytes {
         let mut out = Vec::new();
         self.id.encode(&mut out);
         out.put_u64_le(self.since.0);
@@ -182,7 +182,7 @@ impl KeptPage {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::model::register::Value;
+    use crate::model::register::Value;
 
     fn key(name: &str) -> RegisterKey {
         RegisterKey::new(name.as_bytes()).unwrap()
@@ -219,7 +219,7 @@ mod tests {
     fn kept_pages_are_encoded_as_in_b6b42fbb() {
         let mut closed = KeptPage { has_more: true, ..page(20, &[("{t}b", 12)]) };
         closed.kept.closed.push(ClosedUnit { unit: key("g{g}"), owner: 7 });
-        crate::protocol::wire::golden_tests::assert_same_bytes(
+        crate::wire::assert_same_bytes(
             include_str!("../../../../tests/fixtures/b6b42fbb/wire/kept-pages.hex"),
             &[
                 KeptPage { has_collected: true, ..page(10, &[]) },

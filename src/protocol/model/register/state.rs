@@ -15,8 +15,8 @@
 use bytes::Bytes;
 use coterie_base::{Actor, Dot, RequestId, Stamp, Wall};
 
-use crate::protocol::model::expiry::TOLERANCE_MS;
-use crate::protocol::model::record::{Content, Record, Sibling, VersionVector};
+use crate::model::expiry::TOLERANCE_MS;
+use crate::model::record::{Content, Record, Sibling, VersionVector};
 
 const ACTOR: Actor = Actor(u64::from_le_bytes(*b"register"));
 const FORMAT: u8 = 1;
@@ -62,19 +62,19 @@ pub(crate) enum Purpose {
 
 impl Ballot {
     /// The highest ballot that a restore may ask to exceed. A quarter of all ballots remains.
-    pub(crate) const FLOOR_MAX: Self = Self(3 << 29);
+    pub const FLOOR_MAX: Self = Self(3 << 29);
 
     /// The ballot of a takeover, or `None` if all are used up.
     ///
     /// It is above `self`, and at least the clock's time in seconds. Versions therefore keep rising
     /// even if all replicas have lost their promises.
-    pub(crate) fn next(self, now: Wall) -> Option<Self> {
+    pub fn next(self, now: Wall) -> Option<Self> {
         let seconds = u32::try_from((now.0 / 1000).saturating_sub(BALLOT_EPOCH)).ok();
         let floor = seconds.filter(|&seconds| seconds <= CLOCK_BALLOT_MAX).unwrap_or(0);
         (self.0 < BALLOT_MAX).then(|| Self(floor.max(self.0 + 1)))
     }
 
-    pub(crate) fn of(stamp: Stamp) -> Self {
+    pub fn of(stamp: Stamp) -> Self {
         Self(u32::try_from(stamp.0 >> 32).expect("32 bits are left"))
     }
 
@@ -83,7 +83,7 @@ impl Ballot {
     }
 
     /// The record that stores this ballot as a promise.
-    pub(crate) fn promise(self) -> Record {
+    pub fn promise(self) -> Record {
         marker(self.stamp(0))
     }
 }
@@ -93,7 +93,7 @@ impl Value {
     pub const PLAIN: u8 = super::Kind::String as u8;
 
     /// Postpones the expiry until it includes at least this margin.
-    pub(crate) fn extend_margin(&mut self, margin_ms: u64) {
+    pub fn extend_margin(&mut self, margin_ms: u64) {
         let margin_ms = u32::try_from(margin_ms).unwrap_or(u32::MAX).max(self.margin_ms);
         if let Some(expiry) = &mut self.expiry {
             expiry.0 = expiry.0.saturating_add((margin_ms - self.margin_ms).into());
@@ -113,7 +113,7 @@ impl RegisterState {
 
     /// Judges expiry for the proposer of `ballot`. It first adds a margin to an expiry that an earlier proposer has
     /// stored, because that proposer's clock may have been behind.
-    pub(crate) fn has_expired(&mut self, ballot: Ballot, now: Wall) -> bool {
+    pub fn has_expired(&mut self, ballot: Ballot, now: Wall) -> bool {
         let is_inherited = Ballot::of(self.stamp) < ballot;
         let Some(value) = &mut self.value else { return false };
         if is_inherited {
@@ -128,7 +128,7 @@ impl RegisterState {
     }
 
     /// The size of its value.
-    pub(crate) fn size(&self) -> usize {
+    pub fn size(&self) -> usize {
         self.value.as_ref().map_or(0, |value| value.bytes.len())
     }
 
@@ -149,7 +149,7 @@ impl RegisterState {
         }
     }
 
-    pub(crate) fn to_record(&self) -> Record {
+    pub fn to_record(&self) -> Record {
         let mut header = [0; 16];
         let (kind, margin_ms) = self.value.as_ref().map_or((0, 0), |it| (it.kind, it.margin_ms));
         header[..2].copy_from_slice(&[FORMAT, kind]);

@@ -12,8 +12,8 @@ use super::range::{RangeResults, Ranges, TurnLimit};
 use super::result::{Answer, RegisterError, Status};
 use super::state::RegisterState;
 use super::workspace::Workspace;
-use crate::protocol::wire::allowance::Allowance;
-use crate::protocol::wire::codec::{DecodeError, Reader, Write as _, decode_listed, encode_listed};
+use crate::allowance::Allowance;
+use crate::codec::{DecodeError, Reader, Write as _, decode_listed, encode_listed};
 
 /// Invariant: it has distinct keys of one slot. Without ranges, they are 1 to [`Self::KEYS_MAX`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -113,7 +113,7 @@ impl Transaction {
     }
 
     /// The bytes of the values that it carries.
-    pub(crate) fn value_bytes(&self) -> usize {
+    pub fn value_bytes(&self) -> usize {
         match &self.body {
             TransactionBody::Steps(steps) => steps.iter().map(TransactionStep::value_bytes).sum(),
             TransactionBody::Program(program) => program.code.len(),
@@ -166,7 +166,7 @@ impl Transaction {
 }
 
 impl TransactionStep {
-    pub(crate) fn value_bytes(&self) -> usize {
+    pub fn value_bytes(&self) -> usize {
         self.write.as_ref().map_or(0, Write::value_bytes)
             + self.condition.as_ref().map_or(0, Condition::value_bytes)
     }
@@ -270,7 +270,7 @@ mod tests {
     use coterie_base::Wall;
 
     use super::*;
-    use crate::protocol::model::register::Value;
+    use crate::model::register::Value;
 
     const TIME: Time = Time { earliest: Wall(1000), latest: Wall(1000) };
     const ADD: Write = Write::Increment { delta: 1, ttl_ms: None };
@@ -307,7 +307,7 @@ mod tests {
     fn results_are_encoded_as_in_bd75b339() {
         let answer =
             |status| Answer { ttl_ms: Some(300), ..Answer::with_output(status, 5, "v".into()) };
-        crate::protocol::wire::golden_tests::assert_same_bytes(
+        crate::wire::assert_same_bytes(
             include_str!("../../../../tests/fixtures/bd75b339/wire/step-results.hex"),
             &[
                 StepResults::Answers(Status::ALL.map(answer).into()),

@@ -185,7 +185,7 @@ mod tests {
     use coterie_base::{NodeId, Partition};
 
     use super::*;
-    use crate::protocol::model::register::PlaceId;
+    use crate::model::register::PlaceId;
 
     /// Commands are words, and each letter is a key. Capitals write, and `!` may publish.
     /// Returns the claimed keys, the steps of the round with `-` for the tail, and the unused places.

@@ -10,7 +10,7 @@ use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
 
 use super::{Cut, CutId, RoundVerdict, Rounds, remainder, ripe};
-use crate::protocol::model::record::{Content, Record, Sibling};
+use crate::model::record::{Content, Record, Sibling};
 
 const REPLICAS: usize = 3;
 /// The node that is not a replica and keeps hints.

@@ -7,8 +7,8 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use coterie_base::{Actor, Dot, Key, RoundNumber, Stamp};
 
-use crate::protocol::model::record::{Record, VersionVector};
-use crate::protocol::wire::codec::{DecodeError, Reader, Write};
+use crate::codec::{DecodeError, Reader, Write};
+use crate::model::record::{Record, VersionVector};
 
 /// The version of the encoding.
 const FORMAT: u8 = 1;
@@ -174,7 +174,7 @@ impl PastCut {
 }
 
 impl Missed {
-    pub(in crate::protocol) fn encode(&self, out: &mut impl Write) {
+    pub fn encode(&self, out: &mut impl Write) {
         match self {
             Self::Cut(round, cut) => {
                 out.varint(0);
@@ -189,7 +189,7 @@ impl Missed {
         }
     }
 
-    pub(in crate::protocol) fn decode(r: &mut Reader) -> Result<Self, DecodeError> {
+    pub(crate) fn decode(r: &mut Reader) -> Result<Self, DecodeError> {
         Ok(match r.varint()? {
             0 => Self::Cut(RoundNumber(r.varint()?), PastCut::decode(r)?),
             1 => Self::Nothing(RoundNumber(r.varint()?)),
@@ -204,7 +204,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::protocol::model::record::{Content, Sibling};
+    use crate::model::record::{Content, Sibling};
 
     fn write(over: &Record, actor: u64, stamp: u64, content: Content) -> Record {
         let dot = Dot::new(Actor(actor), Stamp(stamp));

@@ -2,8 +2,8 @@
 
 use coterie_base::Wall;
 
-use crate::protocol::model::record::{Content, Record};
-use crate::protocol::model::register::is_register;
+use crate::model::record::{Content, Record};
+use crate::model::register::is_register;
 
 /// Whether nothing in a record can ever be read again: every sibling is a tombstone, or has been expired
 /// for longer than clocks may differ.

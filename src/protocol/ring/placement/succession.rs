@@ -7,10 +7,10 @@ use coterie_base::{ColdSort as _, NodeName, SmallSet};
 use super::member::Member;
 use super::steal::steal;
 use super::table::{MEMBERS_MAX, Placement, REPLICAS_MAX, ZONE_BYTES_MAX, met};
-use crate::protocol::wire::message::PlacementTag;
+use crate::wire::PlacementTag;
 
 /// The default of `node.weight`, which a plan assumes for a node that has not been discovered.
-pub(crate) const DEFAULT_WEIGHT: u32 = 100;
+pub const DEFAULT_WEIGHT: u32 = 100;
 
 /// The difference between a version and its successor. Lists may be in any order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -30,7 +30,7 @@ pub struct Change {
 impl Change {
     /// Adds a joining node, with the zone and weight that it has `reported` unless this change
     /// already gives it others. If it gives two, the second stays listed, and the plan is refused.
-    pub(crate) fn add_join(&mut self, name: NodeName, reported: Option<(&str, u32)>) {
+    pub fn add_join(&mut self, name: NodeName, reported: Option<(&str, u32)>) {
         fn take<T>(list: &mut Vec<(NodeName, T)>, name: &NodeName) -> Option<T> {
             list.extract_if(.., |(other, _)| other == name).next().map(|(_, value)| value)
         }

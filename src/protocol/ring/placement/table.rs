@@ -6,8 +6,8 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
 use super::first::first_table;
 use super::member::Member;
-use crate::protocol::wire::codec::{DecodeError, Reader, Write};
-use crate::protocol::wire::message::PlacementTag;
+use crate::codec::{DecodeError, Reader, Write};
+use crate::wire::PlacementTag;
 
 /// The version of the encoding.
 const FORMAT: u8 = 2;

@@ -180,5 +180,5 @@ fn a_table_longer_than_its_input_is_rejected_before_it_is_read() {
     bytes[14..16].fill(0xff);
     *bytes.last_mut().unwrap() = 0xff;
     let error = Placement::decode(&bytes.into()).err();
-    assert_eq!(error, Some(crate::protocol::wire::codec::DecodeError::Truncated));
+    assert_eq!(error, Some(crate::codec::DecodeError::Truncated));
 }

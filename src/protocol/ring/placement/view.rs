@@ -18,9 +18,8 @@ use coterie_base::{
 use super::member::Member;
 use super::ring::Ring;
 use super::table::Placement;
-use crate::protocol::model::expiry::ExpiryClock;
-use crate::protocol::wire::feature::FeatureLevel;
-use crate::protocol::wire::message::PlacementTag;
+use crate::model::ExpiryClock;
+use crate::wire::{FeatureLevel, PlacementTag};
 
 /// Placement versions that may be live at a time: one change under way, removals of members
 /// that died in the midst of it, and changes that relieve its full disks. Each costs a quorum of every write.
@@ -278,7 +277,7 @@ impl View {
     }
 
     /// The fingerprint as clients see it.
-    pub(crate) fn fingerprint_text(&self) -> Option<String> {
+    pub fn fingerprint_text(&self) -> Option<String> {
         self.fingerprint.map(|it| format!("{it:032x}"))
     }
 
@@ -289,7 +288,7 @@ impl View {
     }
 
     /// The source of time for expiry. The local wall clock must not be used in its place.
-    pub(crate) fn expiry_clock(&self) -> &ExpiryClock {
+    pub fn expiry_clock(&self) -> &ExpiryClock {
         &self.expiry_clock
     }
 

@@ -4,16 +4,15 @@ use coterie_base::{
     Actor, Boot, Dot, Key, Mono, NodeName, Partition, RequestId, RoundNumber, Stamp, Wall,
 };
 
-use crate::protocol::model::context::ContextError;
-use crate::protocol::model::op::{Failure, Outcome, Put, Reason, Receipt};
-use crate::protocol::model::quorum::{Consistency, QuorumKind};
-use crate::protocol::model::record::{Content, Record, Sibling, VersionVector};
-use crate::protocol::model::rounds::{Cut, Ghosts, Missed, PastCut};
-use crate::protocol::model::scan::ScanFilter;
-use crate::protocol::model::tree::{LeafSet, Tree};
-use crate::protocol::ring::zones::MinZones;
-use crate::protocol::wire::allowance::Allowance;
-use crate::protocol::wire::message::{
+use crate::allowance::Allowance;
+use crate::model::rounds::{Cut, Ghosts, Missed, PastCut};
+use crate::model::tree::{LeafSet, Tree};
+use crate::model::{
+    Consistency, Content, ContextError, Failure, Outcome, Put, QuorumKind, Reason, Receipt, Record,
+    ScanFilter, Sibling, VersionVector,
+};
+use crate::ring::zones::MinZones;
+use crate::wire::message::{
     CallId, ForwardAnswer, ForwardRequest, Known, OpenSession, PartialRecord, PeerMessage, Reached,
     ReadAnswer, ReadRequest, Refusal, RoundMessage, ScanAnswer, ScanRequest, Session, SyncAnswer,
     SyncAsk, SyncDifference, SyncRange, WriteAnswer, WriteRequest,

@@ -4,17 +4,15 @@ use bytes::Bytes;
 use coterie_base::{Boot, Mono, NodeId, Partition, RoundNumber, Wall};
 
 use super::first_messages::{CALL, PARTITION, ROUND, dot, key, name};
-use crate::protocol::model::expiry::TimeRange;
-use crate::protocol::model::op::{Failure, Outcome, Put, Reason, Receipt};
-use crate::protocol::model::quorum::{Consistency, QuorumKind};
-use crate::protocol::model::record::Record;
-use crate::protocol::model::record::digest::Digest;
-use crate::protocol::model::rounds::CutId;
-use crate::protocol::model::scan::{BOUNDED, Direction, RangeScan, ScanFilter};
-use crate::protocol::model::tree::{LeafSet, Tree};
-use crate::protocol::ring::zones::{MinZones, ZoneShortage};
-use crate::protocol::wire::allowance::{Allowance, Oversized};
-use crate::protocol::wire::message::{
+use crate::allowance::{Allowance, Oversized};
+use crate::model::rounds::CutId;
+use crate::model::tree::{LeafSet, Tree};
+use crate::model::{
+    BOUNDED, Consistency, Digest, Direction, Failure, Outcome, Put, QuorumKind, RangeScan, Reason,
+    Receipt, Record, ScanFilter, TimeRange,
+};
+use crate::ring::zones::{MinZones, ZoneShortage};
+use crate::wire::message::{
     Cursor, ForwardAnswer, ForwardRequest, GcBatch, GcEntry, GcRequest, GcStep, Gossip, Heartbeat,
     Hop, KeyList, Offer, OfferAnswer, OpenSessions, PeerMessage, PlacementTag, Pong, ProbeAnswer,
     ProbeRequest, RangeRequest, ReadAnswer, ReadRequest, Report, ScanRequest, SearchAnswer,

@@ -4,20 +4,14 @@ use bytes::Bytes;
 use coterie_base::{Mono, RoundNumber, Stamp, Wall};
 
 use super::first_messages::{CALL, PARTITION, key, record, siblings};
-use crate::protocol::model::names::{Listing, Name, NamePage};
-use crate::protocol::model::op::Outcome;
-use crate::protocol::model::quorum::QuorumKind;
-use crate::protocol::model::record::Record;
-use crate::protocol::model::register::{
+use crate::allowance::Allowance;
+use crate::model::register::{
     Form, Hold, Operation, Query, RangeAction, RangeStep, Ranges, RegisterError, RegisterKey,
     Request, SnapshotId, SortRange, Transaction,
 };
-use crate::protocol::model::scan::{Direction, RangeScan};
-use crate::protocol::ring::zones::MinZones;
-use crate::protocol::wire::allowance::Allowance;
-use crate::protocol::wire::message::{
-    Forward, ForwardAnswer, ListAnswer, PeerMessage, RegisterMessage,
-};
+use crate::model::{Direction, Listing, Name, NamePage, Outcome, QuorumKind, RangeScan, Record};
+use crate::ring::zones::MinZones;
+use crate::wire::message::{Forward, ForwardAnswer, ListAnswer, PeerMessage, RegisterMessage};
 
 pub(super) fn all() -> Vec<PeerMessage> {
     let registers = registers().into_iter().map(PeerMessage::Register).collect();

@@ -8,37 +8,15 @@ mod later_messages;
 mod level_8_messages;
 mod register_messages;
 
-use std::fmt::Debug;
-
 use bytes::Bytes;
 use coterie_base::{ClusterId, CommitNumber, NodeId, TraceContext};
 
 pub(crate) use self::first_messages::{PARTITION, key};
 use self::first_messages::{name, record, record_of, siblings};
+use super::assert_same_bytes;
 use super::message::{Body, Header, Packet, PeerMessage, PlacementTag};
-use crate::protocol::model::context::Context;
-use crate::protocol::model::record::{Record, Sealed, VersionVector};
-use crate::protocol::ring::placement::{Member, Placement};
-
-/// Checks each sample against its line of `fixture`, which is hexadecimal, in both directions.
-pub(crate) fn assert_same_bytes<T: Debug + PartialEq>(
-    fixture: &str,
-    samples: &[T],
-    encode: impl Fn(&T) -> Bytes,
-    decode: impl Fn(Bytes) -> T,
-) {
-    let hex = |sample| format!("{:x}", encode(sample));
-    let all = || samples.iter().map(hex).collect::<Vec<_>>().join("\n");
-    assert_eq!(fixture.lines().count(), samples.len(), "one line per sample:\n{}\n", all());
-    for (line, sample) in fixture.lines().zip(samples) {
-        let byte = |at| u8::from_str_radix(&line[at..at + 2], 16).unwrap();
-        let released: Bytes = (0..line.len()).step_by(2).map(byte).collect();
-        assert_eq!(encode(sample), released, "the encoding of {sample:?}");
-        let decoded = decode(released.clone());
-        assert_eq!(&decoded, sample);
-        assert_eq!(encode(&decoded), released, "the re-encoding of {sample:?}");
-    }
-}
+use crate::model::{Context, Record, Sealed, VersionVector};
+use crate::ring::{Member, Placement};
 
 /// A sample of every message between workers. Those that carry a record carry this one.
 pub(crate) fn peer_messages(record: &Record) -> Vec<PeerMessage> {

@@ -3,17 +3,15 @@
 use bytes::Bytes;
 use coterie_base::{Boot, Mono, NodeId, Partition, RoundNumber, Stamp, Wall};
 
-use crate::protocol::model::expiry::TimeRange;
-use crate::protocol::model::record::Sealed;
-use crate::protocol::model::register::{
-    self, Access, Answer, Ballot, Claim, Condition, Extras, Listing, Operation, Place, PlaceId,
-    Program, Query, RangeAction, Refusal, RegisterError, RegisterKey, Request, Reservation, Status,
+use crate::allowance::{Allowance, Oversized};
+use crate::model::register::{
+    Access, Answer, Ballot, Claim, Condition, Extras, Listing, Operation, Place, PlaceId, Program,
+    Query, RangeAction, Refusal, RegisterError, RegisterKey, Request, Reservation, Status,
     Transaction, TransactionBody, TransactionStep,
 };
-use crate::protocol::model::scan::Direction;
-use crate::protocol::ring::zones::{MinZones, ZoneShortage};
-use crate::protocol::wire::allowance::{Allowance, Oversized};
-use crate::protocol::wire::message::{
+use crate::model::{Direction, Sealed, TimeRange, register};
+use crate::ring::zones::{MinZones, ZoneShortage};
+use crate::wire::message::{
     CallId, Confirmation, DiskCondition, Forward, Grant, PeerMessage, PlacementTag, Question,
     RegisterMessage, Session, Vote,
 };

@@ -2,10 +2,9 @@
 
 use coterie_base::{Key, NodeId, Wall};
 
-use crate::protocol::model::expiry::TimeRange;
-use crate::protocol::model::record::Sealed;
-use crate::protocol::model::register::RegisterKey;
-use crate::protocol::wire::codec::{DecodeError, Reader, Write};
+use crate::codec::{DecodeError, Reader, Write};
+use crate::model::register::RegisterKey;
+use crate::model::{Sealed, TimeRange};
 
 pub(super) fn encode_sealed(record: &Sealed, out: &mut impl Write) {
     out.bytes(record.stored());

@@ -3,7 +3,7 @@
 use coterie_base::{Boot, Mono, NodeId};
 
 use super::fields::{decode_nodes, encode_nodes, list};
-use crate::protocol::wire::codec::{DecodeError, Reader, Write};
+use crate::codec::{DecodeError, Reader, Write};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Heartbeat {
@@ -22,7 +22,7 @@ pub struct Pong {
     pub(crate) disk_micros: u64,
     /// The nodes that the sender finds slower than the others.
     pub(crate) suspects: Vec<NodeId>,
-    pub(crate) gossip: Option<Box<Gossip>>,
+    pub gossip: Option<Box<Gossip>>,
 }
 
 /// What every monitor must learn, although it pings only a few peers.

@@ -3,8 +3,8 @@
 use coterie_base::Partition;
 
 use super::fields::{decode_key, list, option};
-use crate::protocol::model::names::{Listing, Name, NamePage, PartitionSet};
-use crate::protocol::wire::codec::{DecodeError, Reader, Write};
+use crate::codec::{DecodeError, Reader, Write};
+use crate::model::{Listing, Name, NamePage, PartitionSet};
 
 /// What one worker of a replica has found in the name index.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

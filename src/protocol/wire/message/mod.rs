@@ -20,7 +20,7 @@
 //!
 //! A message is lost, duplicated, delayed or reordered at will: nothing here relies on the
 //! stream it travels on. Records travel sealed, whole, each with the lowest round of collection that it
-//! was formed from (see [`crate::protocol::model::rounds`]). The envelope carries a format version,
+//! was formed from (see [`crate::model::rounds`]). The envelope carries a format version,
 //! the sender's placement, its highest synced commit number and a trace context; a node that
 //! cannot read an envelope drops it and counts it.
 
@@ -50,8 +50,8 @@ pub use self::packet::{Body, Header, Packet};
 pub(crate) use self::peer::Offer;
 pub use self::peer::{OfferAnswer, PeerMessage};
 pub use self::placement_tag::PlacementTag;
-pub(crate) use self::register::{Confirmation, DiskCondition, Forward, Grant, Vote};
-pub use self::register::{Question, RegisterMessage};
+pub(crate) use self::register::{Confirmation, DiskCondition, Forward, Grant};
+pub use self::register::{Question, RegisterMessage, Vote};
 pub(crate) use self::relay::{GcBatch, GcEntry, GcRequest, GcStep, Hop};
 pub use self::round::{Reached, RoundMessage};
 pub(crate) use self::scan::RangeRequest;
@@ -60,13 +60,13 @@ pub(crate) use self::search::{Cursor, KeyList};
 pub use self::search::{SearchAnswer, SearchAsk};
 pub(crate) use self::sessions::{Lanes, OpenSessions, Sessions};
 pub use self::sync::{SyncAnswer, SyncAsk, SyncDifference, SyncRange};
-use super::allowance::Allowance;
-use super::codec::DecodeError;
-use crate::protocol::model::op::{Outcome, Put};
-use crate::protocol::model::quorum::{Consistency, QuorumKind};
-use crate::protocol::model::record::{Content, Record, Sealed, Sibling, VersionVector};
-use crate::protocol::model::scan::ScanFilter;
-use crate::protocol::ring::zones::MinZones;
+use crate::allowance::Allowance;
+use crate::codec::DecodeError;
+use crate::model::{
+    Consistency, Content, Outcome, Put, QuorumKind, Record, ScanFilter, Sealed, Sibling,
+    VersionVector,
+};
+use crate::ring::zones::MinZones;
 
 /// The version of the envelope and of every message in it.
 pub const FORMAT: u8 = 8;

@@ -2,13 +2,12 @@
 
 use super::fields::{decode_register_key, list, option};
 use super::scan::decode_direction;
-use crate::protocol::model::register::{
-    self, Ballot, Condition, Form, Hold, Listing, Operation, Program, Query, RangeAction,
-    RangeStep, Ranges, RegisterKey, SnapshotId, SortRange, Transaction, TransactionBody,
-    TransactionStep,
+use crate::codec::{DecodeError, Reader, Write, decode_listed, encode_listed};
+use crate::model::register::{
+    Ballot, Condition, Form, Hold, Listing, Operation, Program, Query, RangeAction, RangeStep,
+    Ranges, RegisterKey, SnapshotId, SortRange, Transaction, TransactionBody, TransactionStep,
 };
-use crate::protocol::model::scan::Direction;
-use crate::protocol::wire::codec::{DecodeError, Reader, Write, decode_listed, encode_listed};
+use crate::model::{Direction, register};
 
 const GET: u8 = 0;
 const PROGRAM: u8 = 6;

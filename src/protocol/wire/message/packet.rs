@@ -6,7 +6,7 @@ use coterie_base::{CommitNumber, NodeId, Partition, TraceContext};
 use super::fields::option;
 use super::wire::{decode_data, encode_data};
 use super::{FORMAT, PeerMessage, PlacementTag};
-use crate::protocol::wire::codec::{DecodeError, Reader, Write};
+use crate::codec::{DecodeError, Reader, Write};
 
 const CONTROL: u8 = 0;
 const DATA: u8 = 1;
@@ -55,7 +55,7 @@ impl Packet {
 
     /// Appends the message alone. A worker's message may follow another with
     /// the same header in this way.
-    pub(crate) fn encode_body(&self, out: &mut impl Write) {
+    pub fn encode_body(&self, out: &mut impl Write) {
         match &self.body {
             Body::Control(bytes) => out.put_slice(bytes),
             Body::Data(partition, message) => {
@@ -73,7 +73,7 @@ impl Packet {
 
     /// Appends a packet, and the messages that share its header, to `out`. After an error, `out` may
     /// hold some of them.
-    pub(crate) fn decode_all(bytes: Bytes, out: &mut Vec<Self>) -> Result<(), DecodeError> {
+    pub fn decode_all(bytes: Bytes, out: &mut Vec<Self>) -> Result<(), DecodeError> {
         let (first, mut rest) = Self::decode_first(bytes)?;
         let header = first.header;
         out.push(first);

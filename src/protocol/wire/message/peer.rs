@@ -12,10 +12,8 @@ use super::{
     ReadAnswer, ReadRequest, RoundMessage, ScanAnswer, ScanRequest, SearchAnswer, SearchAsk,
     Session, SyncAnswer, SyncAsk, WriteAnswer, WriteRequest,
 };
-use crate::protocol::model::expiry::TimeRange;
-use crate::protocol::model::record::Sealed;
-use crate::protocol::model::scan::RangeScan;
-use crate::protocol::wire::allowance::Oversized;
+use crate::allowance::Oversized;
+use crate::model::{RangeScan, Sealed, TimeRange};
 
 /// What one worker sends to another about a partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -114,7 +112,7 @@ pub enum OfferAnswer {
 }
 
 impl OfferAnswer {
-    pub(crate) fn is_match(&self) -> bool {
+    pub fn is_match(&self) -> bool {
         *self == Self::Matched
     }
 }

@@ -3,8 +3,8 @@
 use coterie_base::{NodeId, Partition};
 
 use super::fields::decode_register_key;
-use crate::protocol::model::register::{Access, Claim, Place, PlaceId, Reservation};
-use crate::protocol::wire::codec::{DecodeError, Reader, Write};
+use crate::codec::{DecodeError, Reader, Write};
+use crate::model::register::{Access, Claim, Place, PlaceId, Reservation};
 
 pub(super) fn encode_claim(claim: &Claim, out: &mut impl Write) {
     out.put_u8(match claim.access {

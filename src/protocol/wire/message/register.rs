@@ -23,16 +23,14 @@ use super::places::{
 };
 use super::scan::{decode_range, encode_range};
 use super::{CallId, PlacementTag};
-use crate::protocol::model::expiry::TimeRange;
-use crate::protocol::model::record::Sealed;
-use crate::protocol::model::register::{
+use crate::allowance::{Allowance, Oversized};
+use crate::codec::{DecodeError, Reader, Write, decode_listed, encode_listed};
+use crate::model::register::{
     Answer, Ballot, Claim, Extras, Listing, PlaceId, Refusal, RegisterError, RegisterKey,
     RegisterResult, Request, Reservation, Status,
 };
-use crate::protocol::model::scan::RangeScan;
-use crate::protocol::ring::zones::{MinZones, ZoneShortage};
-use crate::protocol::wire::allowance::{Allowance, Oversized};
-use crate::protocol::wire::codec::{DecodeError, Reader, Write, decode_listed, encode_listed};
+use crate::model::{RangeScan, Sealed, TimeRange};
+use crate::ring::zones::{MinZones, ZoneShortage};
 
 /// Tags from this one on are those of [`RegisterMessage`]. `PeerMessage` has the lower ones.
 pub(super) const FIRST_TAG: u8 = 64;
@@ -81,7 +79,7 @@ pub struct Forward {
     pub session: u64,
     pub sequence: u64,
     /// The start deadline, on the receiver's clock.
-    pub(crate) start_by: Mono,
+    pub start_by: Mono,
     /// For how many microseconds the sender waits.
     pub timeout: u64,
     /// Whether the receiver may forward it to the proposer.
@@ -152,7 +150,7 @@ pub struct Grant {
     /// The voter's cluster time, for a Prepare or an Accept with a TTL.
     pub time: Option<TimeRange>,
     /// The answer to a List, which has no other field.
-    pub(crate) listing: Option<Box<Listing>>,
+    pub listing: Option<Box<Listing>>,
 }
 
 /// The state of a replica's disk, best first.

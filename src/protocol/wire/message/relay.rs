@@ -10,8 +10,8 @@ use coterie_base::{LANES, NodeId, Partition, RoundNumber};
 
 use super::PlacementTag;
 use super::fields::{decode_nodes, encode_nodes, list};
-use crate::protocol::model::rounds::CutId;
-use crate::protocol::wire::codec::{DecodeError, Reader, Write};
+use crate::codec::{DecodeError, Reader, Write};
+use crate::model::rounds::CutId;
 
 /// The fewest bytes that an entry takes.
 const ENTRY_BYTES_MIN: usize = 51;

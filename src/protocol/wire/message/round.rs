@@ -1,4 +1,4 @@
-//! The messages of a round of collection: see [`crate::protocol::model::rounds`].
+//! The messages of a round of collection: see [`crate::model::rounds`].
 //!
 //! ```text
 //!  driver (a replica)           every replica    every member
@@ -26,8 +26,8 @@
 
 use coterie_base::{Partition, RoundNumber};
 
-use crate::protocol::model::rounds::{CUT_ENTRIES_MAX, Cut, CutId, Missed};
-use crate::protocol::wire::codec::{DecodeError, Reader, Write};
+use crate::codec::{DecodeError, Reader, Write};
+use crate::model::rounds::{CUT_ENTRIES_MAX, Cut, CutId, Missed};
 
 /// What members say to each other of a round.
 #[derive(Clone, Debug, PartialEq, Eq)]

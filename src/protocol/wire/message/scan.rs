@@ -5,9 +5,9 @@ use coterie_base::{KEY_BYTES_MAX, Partition};
 
 use super::CallId;
 use super::fields::{list, option};
-use crate::protocol::model::scan::{Direction, RangeScan, ScanFilter};
-use crate::protocol::wire::allowance::Allowance;
-use crate::protocol::wire::codec::{DecodeError, Reader, Write};
+use crate::allowance::Allowance;
+use crate::codec::{DecodeError, Reader, Write};
+use crate::model::{Direction, RangeScan, ScanFilter};
 
 /// Asks a replica which partitions hold a record with a prefix.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -15,8 +15,8 @@ use coterie_base::{Key, RecordHash, RoundNumber};
 
 use super::fields::{decode_key, list, option};
 use super::sync::{SyncDifference, decode_difference, encode_difference};
-use crate::protocol::model::tree::{LeafSet, Tree};
-use crate::protocol::wire::codec::{DecodeError, Reader, Write};
+use crate::codec::{DecodeError, Reader, Write};
+use crate::model::tree::{LeafSet, Tree};
 
 /// A place in a replica's list of the recent changes of a partition. Zero is its beginning.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

@@ -4,8 +4,8 @@ use coterie_base::{Boot, LANES, Mono};
 
 use super::Session;
 use super::fields::{decode_time, encode_time, list};
-use crate::protocol::model::expiry::TimeRange;
-use crate::protocol::wire::codec::{DecodeError, Reader, Write};
+use crate::codec::{DecodeError, Reader, Write};
+use crate::model::TimeRange;
 
 /// A set of lanes, one bit for each.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -21,9 +21,9 @@ use coterie_base::{Key, Partition, RecordHash, RoundNumber};
 use super::fields::{
     decode_key, decode_records, decode_sealed, encode_records, encode_sealed, list, option,
 };
-use crate::protocol::model::record::Sealed;
-use crate::protocol::model::tree::{LeafSet, Tree};
-use crate::protocol::wire::codec::{DecodeError, Reader, Write};
+use crate::codec::{DecodeError, Reader, Write};
+use crate::model::Sealed;
+use crate::model::tree::{LeafSet, Tree};
 
 /// A question of one replica to another, about the envelope's partition.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -25,17 +25,13 @@ use super::{
     ScanAnswer, ScanRequest, SearchAnswer, SearchAsk, Session, SyncAnswer, WriteAnswer,
     WriteRequest, sync,
 };
-use crate::protocol::model::context::ContextError;
-use crate::protocol::model::expiry::TimeRange;
-use crate::protocol::model::op::{Failure, Outcome, Put, Reason, Receipt};
-use crate::protocol::model::quorum::{Consistency, QuorumKind};
-use crate::protocol::model::record::{Seen, Sibling, VersionVector};
-use crate::protocol::model::scan::ScanFilter;
-use crate::protocol::ring::zones::{MinZones, ZoneShortage};
-use crate::protocol::wire::allowance::{Allowance, Oversized};
-use crate::protocol::wire::codec::{
-    DecodeError, Reader, TWO_FLAGS, Write, decode_listed, encode_listed,
+use crate::allowance::{Allowance, Oversized};
+use crate::codec::{DecodeError, Reader, TWO_FLAGS, Write, decode_listed, encode_listed};
+use crate::model::{
+    Consistency, ContextError, Failure, Outcome, Put, QuorumKind, Reason, Receipt, ScanFilter,
+    Seen, Sibling, TimeRange, VersionVector,
 };
+use crate::ring::zones::{MinZones, ZoneShortage};
 
 pub(super) fn encode_data(message: &PeerMessage, out: &mut impl Write) {
     match message {

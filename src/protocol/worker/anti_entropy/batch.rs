@@ -6,9 +6,9 @@ use coterie_base::{NodeId, Partition, RoundNumber, SmallMap};
 
 use super::page::Received;
 use super::room::{Intake, intake};
-use crate::protocol::wire::message::{CallId, PeerMessage, SyncAnswer};
-use crate::protocol::worker::continuation::{BatchId, Incoming, RecordId, SessionId, Task, Waiter};
-use crate::protocol::worker::services::Context;
+use crate::wire::{CallId, PeerMessage, SyncAnswer};
+use crate::worker::continuation::{BatchId, Incoming, RecordId, SessionId, Task, Waiter};
+use crate::worker::services::Context;
 
 /// The batches in progress: at most one for each session, and one for each push being served.
 #[derive(Debug, Default)]

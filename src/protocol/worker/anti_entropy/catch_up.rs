@@ -15,9 +15,9 @@ use coterie_base::{Mono, NodeId, Partition, SmallMap, SmallSet};
 use super::referrals::Referrals;
 use super::schedule::Schedule;
 use super::trees::MerkleTrees;
-use crate::protocol::step::Reach;
-use crate::protocol::worker::continuation::{Goal, Timer};
-use crate::protocol::worker::services::{Context, Env};
+use crate::step::Reach;
+use crate::worker::continuation::{Goal, Timer};
+use crate::worker::services::{Context, Env};
 
 /// The interval at which passes over the marked lanes start, in milliseconds.
 const PASS_EVERY_MS: u64 = 250;

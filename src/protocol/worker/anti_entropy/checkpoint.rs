@@ -9,10 +9,10 @@ use bytes::{Bytes, BytesMut};
 use coterie_base::{ColdSort as _, Mono, Partition};
 use rustc_hash::FxHashMap;
 
-use crate::protocol::step::{Change, Page, ReadFailed, Space};
-use crate::protocol::stored::change_log::{ChangeLogEntry, Position, Slot, Stream};
-use crate::protocol::worker::continuation::{Reading, RecordId, Timer, Waiter};
-use crate::protocol::worker::services::{Context, Env};
+use crate::step::{Change, Page, ReadFailed, Space};
+use crate::stored::{ChangeLogEntry, Position, Slot, Stream};
+use crate::worker::continuation::{Reading, RecordId, Timer, Waiter};
+use crate::worker::services::{Context, Env};
 
 /// A checkpoint starts every `sync_interval / INTERVAL_DIVISOR`: a minute by default.
 const INTERVAL_DIVISOR: u64 = 10;
@@ -307,7 +307,7 @@ mod tests {
     use std::assert_matches;
 
     use super::*;
-    use crate::protocol::worker::WorkerEffect;
+    use crate::worker::WorkerEffect;
 
     #[test]
     fn a_shared_change_log_is_deleted_only_after_the_other_worker_has_left_its_receipt() {

@@ -69,11 +69,9 @@ use super::continuation::{
     BatchId, Goal, Purpose, Reading, ServedKey, ServedPage, SessionId, Signal, Timer,
 };
 use super::services::{BACKGROUND_TIMEOUT, Context};
-use crate::protocol::step::{Page, ReadFailed};
-use crate::protocol::wire::message::{
-    CallId, PeerMessage, SearchAnswer, SearchAsk, SyncAnswer, SyncAsk,
-};
-use crate::protocol::worker::interface::WorkerEvent;
+use crate::step::{Page, ReadFailed};
+use crate::wire::{CallId, PeerMessage, SearchAnswer, SearchAsk, SyncAnswer, SyncAsk};
+use crate::worker::interface::WorkerEvent;
 
 /// The exchanges that one worker leads or serves.
 #[derive(Debug, Default)]

@@ -2,7 +2,7 @@
 
 use coterie_base::{LANES, NodeId, Partition};
 
-use crate::protocol::ring::placement::{LIVE_MAX, Version, View};
+use crate::ring::{LIVE_MAX, Version, View};
 
 /// The overlap with one peer under one view.
 pub struct Overlap<'a> {

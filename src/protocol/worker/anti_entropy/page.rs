@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use coterie_base::{Key, NodeId, Partition, RecordHash, RoundNumber};
 
-use crate::protocol::model::record::{Outline, Record, Sealed};
-use crate::protocol::model::tree::leaf_of;
-use crate::protocol::step::Page;
-use crate::protocol::wire::message::{SyncDifference, SyncRange};
-use crate::protocol::worker::interface::WorkerEvent;
-use crate::protocol::worker::services::{Context, RecordId, stored_name};
+use crate::model::tree::leaf_of;
+use crate::model::{Outline, Record, Sealed};
+use crate::step::Page;
+use crate::wire::{SyncDifference, SyncRange};
+use crate::worker::interface::WorkerEvent;
+use crate::worker::services::{Context, RecordId, stored_name};
 
 /// The most bytes that are read for a page. Only what differs is sent. A worker merges a page in
 /// one step, which delays requests by about a millisecond unless the values are small.
@@ -181,7 +181,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::protocol::model::tree::LeafSet;
+    use crate::model::tree::LeafSet;
 
     fn key(number: u8) -> Key {
         Key::new(format!("{number:03}")).unwrap()

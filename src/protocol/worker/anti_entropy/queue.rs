@@ -13,7 +13,7 @@ use std::ops::Bound;
 
 use coterie_base::{LANES, NodeId, Partition};
 
-use crate::protocol::worker::continuation::Goal;
+use crate::worker::continuation::Goal;
 
 /// A goal and a peer.
 type Exchange = (Goal, NodeId);

@@ -10,8 +10,8 @@
 
 use coterie_base::Mono;
 
-use crate::protocol::worker::continuation::Goal;
-use crate::protocol::worker::services::Env;
+use crate::worker::continuation::Goal;
+use crate::worker::services::Env;
 
 /// The overhead of a record, in bytes.
 const RECORD_BYTES_MIN: u64 = 1 << 10;
@@ -81,7 +81,7 @@ mod tests {
     use coterie_base::Partition;
 
     use super::*;
-    use crate::protocol::worker::services::Context;
+    use crate::worker::services::Context;
 
     const TRANSFER: Goal = Goal::Transfer(Partition(1));
     const REBUILD: Goal = Goal::Rebuild(Partition(1));

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use coterie_base::{Key, Partition, RecordHash};
 use rustc_hash::FxHashMap;
 
-use crate::protocol::model::tree::{LeafSet, leaf_of_bytes};
-use crate::protocol::wire::message::Cursor;
+use crate::model::tree::{LeafSet, leaf_of_bytes};
+use crate::wire::Cursor;
 
 /// Each written partition has an open block, so they are small: 2 MiB for all of them.
 const BLOCK_BYTES: usize = 256;

@@ -11,11 +11,11 @@ use coterie_base::Partition;
 use super::checkpoint::OldStream;
 use super::recent::RecentKeys;
 use super::saved_tree::{Summary, TREE_PREFIX};
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::step::Page;
-use crate::protocol::stored::change_log::{ChangeLogEntry, LOG_PREFIX, Position, Slot, Stream};
-use crate::protocol::worker::continuation::Reading;
-use crate::protocol::worker::services::{Context, Env};
+use crate::defect::SeededDefect;
+use crate::step::Page;
+use crate::stored::{ChangeLogEntry, LOG_PREFIX, Position, Slot, Stream};
+use crate::worker::continuation::Reading;
+use crate::worker::services::{Context, Env};
 
 #[derive(Debug, Default)]
 pub struct Recovery {

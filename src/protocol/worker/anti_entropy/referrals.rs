@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 
 use coterie_base::{NodeId, Partition};
 
-use crate::protocol::wire::message::{PeerMessage, SyncAsk};
-use crate::protocol::worker::continuation::Purpose;
-use crate::protocol::worker::services::{Context, Env};
+use crate::wire::{PeerMessage, SyncAsk};
+use crate::worker::continuation::Purpose;
+use crate::worker::services::{Context, Env};
 
 /// Notices that are sent at a time.
 const NOTICES_MAX: usize = 256;

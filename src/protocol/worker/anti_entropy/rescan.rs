@@ -16,11 +16,11 @@ use coterie_base::{Key, Mono, Partition, RecordHash, Wall};
 use super::page::{Held, LocalPage};
 use super::rate_limit::duration;
 use super::saved_tree::{Indexed, Summary};
-use crate::protocol::model::names::is_listed;
-use crate::protocol::model::tree::Tree;
-use crate::protocol::step::{Page, ReadFailed, Space};
-use crate::protocol::worker::continuation::{Reading, RecordId, Signal, Timer, TreeChange, Waiter};
-use crate::protocol::worker::services::{Context, Env, RETRY_MS, due_index, name_index};
+use crate::model::is_listed;
+use crate::model::tree::Tree;
+use crate::step::{Page, ReadFailed, Space};
+use crate::worker::continuation::{Reading, RecordId, Signal, Timer, TreeChange, Waiter};
+use crate::worker::services::{Context, Env, RETRY_MS, due_index, name_index};
 
 /// Bytes that are read at a time: a few milliseconds of disk time.
 const PAGE_BYTES: u32 = 256 << 10;

@@ -2,7 +2,7 @@
 
 use coterie_base::Partition;
 
-use crate::protocol::worker::services::Context;
+use crate::worker::services::Context;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Intake {

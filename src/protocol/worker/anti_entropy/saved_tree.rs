@@ -8,15 +8,12 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use coterie_base::{Partition, Wall};
 
-use crate::protocol::model::tree::Tree;
-use crate::protocol::step::{Change, Space};
-use crate::protocol::stored::change_log::Position;
-use crate::protocol::stored::meta::partition_key;
-use crate::protocol::wire::codec::{
-    Checked, DecodeError, Reader, checked, decode_listed, encode_listed,
-};
-use crate::protocol::wire::feature::FeatureLevel;
-use crate::protocol::worker::services::{Context, Env};
+use crate::codec::{Checked, DecodeError, Reader, checked, decode_listed, encode_listed};
+use crate::model::tree::Tree;
+use crate::step::{Change, Space};
+use crate::stored::{Position, partition_key};
+use crate::wire::FeatureLevel;
+use crate::worker::services::{Context, Env};
 
 /// Keys in [`Space::Meta`] are `prefix ‖ partition (2 bytes, big-endian)`.
 pub const TREE_PREFIX: &[u8] = b"tree/";

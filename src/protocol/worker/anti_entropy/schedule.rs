@@ -7,8 +7,8 @@ use coterie_base::{LANES, NodeId, Partition};
 use super::overlap::Overlap;
 use super::queue::Queue;
 use super::width::Width;
-use crate::protocol::worker::continuation::{Goal, Signal, Timer};
-use crate::protocol::worker::services::Context;
+use crate::worker::continuation::{Goal, Signal, Timer};
+use crate::worker::services::Context;
 
 /// A returning peer gets `sync_interval / DELAY_DIVISOR` for hint replay before it is compared: 30
 /// seconds by default. A failed comparison is retried after the same delay.
@@ -144,8 +144,8 @@ fn delay(cx: &Context) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::worker::services::Heard;
-    use crate::protocol::worker::services::testing::node_id;
+    use crate::worker::services::Heard;
+    use crate::worker::services::testing::node_id;
 
     #[test]
     fn a_returning_peer_is_compared_only_after_its_hints_are_replayed() {

@@ -13,8 +13,8 @@ use rustc_hash::FxHashSet;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::recent::RecentKeys;
-use crate::protocol::model::tree::{LeafSet, Tree, leaf_of};
-use crate::protocol::wire::message::{Cursor, KeyList, SearchAsk};
+use crate::model::tree::{LeafSet, Tree, leaf_of};
+use crate::wire::{Cursor, KeyList, SearchAsk};
 
 /// The keys that each side lists at a time, at most. A cold disk must read both lists within a call.
 const LISTED_MAX: u16 = 128;

@@ -9,17 +9,15 @@ use super::overlap::Overlap;
 use super::page::{LocalPage, NeedsValues, PAGE_BYTES, open_records, reject};
 use super::room::{Intake, intake};
 use super::trees::MerkleTrees;
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::model::record::Sealed;
-use crate::protocol::model::tree::{LeafSet, fold};
-use crate::protocol::step::{Page, ReadFailed, Space};
-use crate::protocol::wire::message::{
+use crate::defect::SeededDefect;
+use crate::model::Sealed;
+use crate::model::tree::{LeafSet, fold};
+use crate::step::{Page, ReadFailed, Space};
+use crate::wire::{
     CallId, Cursor, KeyList, PeerMessage, SearchAnswer, SearchAsk, SyncAnswer, SyncAsk, SyncRange,
 };
-use crate::protocol::worker::continuation::{
-    Reading, RecordId, Sender, ServedKey, ServedPage, Task, Waiter,
-};
-use crate::protocol::worker::services::Context;
+use crate::worker::continuation::{Reading, RecordId, Sender, ServedKey, ServedPage, Task, Waiter};
+use crate::worker::services::Context;
 
 /// Page reads and pushes that are served at a time. Beyond that, peers must ask again.
 pub const SERVED_MAX: usize = 32;

@@ -28,14 +28,12 @@ use super::schedule::Schedule;
 use super::search::Search;
 use super::trees::MerkleTrees;
 use super::walk::{Walk, bytes_of};
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::model::tree::{LeafSet, Tree, fold};
-use crate::protocol::step::{Page, ReadFailed, Space};
-use crate::protocol::wire::message::{
-    Cursor, SearchAnswer, SearchAsk, SyncAnswer, SyncAsk, SyncDifference,
-};
-use crate::protocol::worker::continuation::Goal;
-use crate::protocol::worker::services::Context;
+use crate::defect::SeededDefect;
+use crate::model::tree::{LeafSet, Tree, fold};
+use crate::step::{Page, ReadFailed, Space};
+use crate::wire::{Cursor, SearchAnswer, SearchAsk, SyncAnswer, SyncAsk, SyncDifference};
+use crate::worker::continuation::Goal;
+use crate::worker::services::Context;
 
 /// Consecutive attempts at one page.
 const ATTEMPTS_MAX: u32 = 4;
@@ -520,7 +518,7 @@ mod tests {
     use std::assert_matches;
 
     use super::*;
-    use crate::protocol::worker::services::testing::node_id;
+    use crate::worker::services::testing::node_id;
 
     #[test]
     fn a_failing_page_is_retried_a_bounded_number_of_times() {

@@ -29,15 +29,15 @@ use super::recent::RecentKeys;
 use super::recovery::Recovery;
 use super::rescan::{Completed, RescanReason, Rescans};
 use super::saved_tree::{DIRTY_PREFIX, Indexed, Summary, delete_saved, dirty_marker};
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::model::names::PartitionSet;
-use crate::protocol::model::tree::{Tree, delta};
-use crate::protocol::step::{Change, Page, ReadFailed};
-use crate::protocol::stored::change_log::Position;
-use crate::protocol::wire::message::{Cursor, PeerMessage, SyncAsk};
-use crate::protocol::worker::continuation::{RecordId, Signal, Timer, TreeChange, Waiter};
-use crate::protocol::worker::interface::WorkerEvent;
-use crate::protocol::worker::services::{Context, Env};
+use crate::defect::SeededDefect;
+use crate::model::PartitionSet;
+use crate::model::tree::{Tree, delta};
+use crate::step::{Change, Page, ReadFailed};
+use crate::stored::Position;
+use crate::wire::{Cursor, PeerMessage, SyncAsk};
+use crate::worker::continuation::{RecordId, Signal, Timer, TreeChange, Waiter};
+use crate::worker::interface::WorkerEvent;
+use crate::worker::services::{Context, Env};
 
 /// How many times, at least, each scrub interval checks whether a scrub is due.
 const SCRUB_CHECKS: u64 = 32;

@@ -6,9 +6,9 @@ use coterie_base::{Key, Partition, RoundNumber};
 
 use super::page::{Held, LocalPage, NeedsValues, PAGE_BYTES, Received};
 use super::search::Search;
-use crate::protocol::model::record::Sealed;
-use crate::protocol::model::tree::{LeafSet, leaf_of};
-use crate::protocol::wire::message::{SyncDifference, SyncRange};
+use crate::model::Sealed;
+use crate::model::tree::{LeafSet, leaf_of};
+use crate::wire::{SyncDifference, SyncRange};
 
 /// The progress that each short answer must make on average. An answer that ends before the
 /// requested range does is a full page on the peer. Two in a row cover more than a page of records,
@@ -179,7 +179,7 @@ mod tests {
     use coterie_base::{Actor, Dot, Stamp};
 
     use super::*;
-    use crate::protocol::model::record::{Content, Record, Sibling, VersionVector};
+    use crate::model::{Content, Record, Sibling, VersionVector};
 
     fn key(text: &'static str) -> Key {
         Key::new(text).unwrap()

@@ -6,9 +6,9 @@
 use coterie_base::{Mono, NodeId};
 
 use super::page::PAGE_BYTES;
-use crate::protocol::window::{CongestionWindow, PENALTY};
-use crate::protocol::worker::continuation::Signal;
-use crate::protocol::worker::services::Context;
+use crate::window::{CongestionWindow, PENALTY};
+use crate::worker::continuation::Signal;
+use crate::worker::services::Context;
 
 pub const SESSIONS_MIN: usize = 16;
 pub const SESSIONS_MAX: usize = 128;

@@ -3,8 +3,8 @@
 use coterie_base::{Key, Partition, RecordHash, RoundNumber};
 
 use super::ids::RecordId;
-use crate::protocol::wire::message::{CallId, Cursor, SyncRange};
-use crate::protocol::worker::interface::Sender;
+use crate::wire::{CallId, Cursor, SyncRange};
+use crate::worker::interface::Sender;
 
 /// What holds once an anti-entropy session has succeeded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

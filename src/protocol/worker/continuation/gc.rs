@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use coterie_base::{Key, NodeId, Partition, RoundNumber, Wall};
 
-use crate::protocol::model::rounds::Rounds;
-use crate::protocol::wire::message::RoundMessage;
+use crate::model::rounds::Rounds;
+use crate::wire::RoundMessage;
 
 /// Identifies a running check of a cut against the local records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

@@ -3,10 +3,10 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use coterie_base::{Key, NodeName, Partition};
 
-pub(crate) use crate::protocol::model::record::stored_hash;
-use crate::protocol::model::record::{Outline, Record, Sealed, is_newer_format};
-use crate::protocol::step::Space;
-use crate::protocol::wire::codec::DecodeError;
+use crate::codec::DecodeError;
+pub(crate) use crate::model::stored_hash;
+use crate::model::{Outline, Record, Sealed, is_newer_format};
+use crate::step::Space;
 
 /// Identifies a client request that this node coordinates or forwards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -19,13 +19,11 @@ pub use self::ids::*;
 pub use self::registers::*;
 pub use self::replica::*;
 pub use super::interface::Sender;
-use crate::protocol::model::record::{Record, Sealed};
-use crate::protocol::model::rounds::Ghosts;
-use crate::protocol::step::Ticket;
-use crate::protocol::wire::message::{
-    CallId, GcEntry, PeerMessage, RegisterMessage, RoundMessage, WriteAnswer,
-};
-use crate::protocol::worker::interface::WorkerEffect;
+use crate::model::rounds::Ghosts;
+use crate::model::{Record, Sealed};
+use crate::step::Ticket;
+use crate::wire::{CallId, GcEntry, PeerMessage, RegisterMessage, RoundMessage, WriteAnswer};
+use crate::worker::interface::WorkerEffect;
 
 /// What a timer is for. Timers of requests and calls are cancelled when these end, which bounds
 /// their number by the work in flight.

@@ -3,10 +3,10 @@
 use coterie_base::Partition;
 
 use super::ids::OpId;
-use crate::protocol::model::register::{Ballot, RegisterKey};
-use crate::protocol::step::Ticket;
-use crate::protocol::wire::message::{CallId, Grant, Question};
-use crate::protocol::worker::interface::Sender;
+use crate::model::register::{Ballot, RegisterKey};
+use crate::step::Ticket;
+use crate::wire::{CallId, Grant, Question};
+use crate::worker::interface::Sender;
 
 #[derive(Debug)]
 pub enum RegisterTimer {

@@ -3,12 +3,10 @@
 use coterie_base::{Partition, RoundNumber};
 
 use super::ids::{CacheVersion, OpId, RecordId};
-use crate::protocol::model::names::PartitionSet;
-use crate::protocol::model::record::Record;
-use crate::protocol::model::record::digest::Digest;
-use crate::protocol::wire::allowance::Allowance;
-use crate::protocol::wire::message::{CallId, Known, WriteRequest};
-use crate::protocol::worker::interface::Sender;
+use crate::allowance::Allowance;
+use crate::model::{Digest, PartitionSet, Record};
+use crate::wire::{CallId, Known, WriteRequest};
+use crate::worker::interface::Sender;
 
 /// A peer's read that waits for the store.
 #[derive(Debug)]

@@ -14,12 +14,12 @@ use std::sync::Arc;
 use coterie_base::{NodeId, NodeName, SmallSet};
 use smallvec::SmallVec;
 
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::model::quorum::{Consistency, QuorumKind, Tally};
-use crate::protocol::ring::placement::Versions;
-use crate::protocol::ring::zones::{MinZones, fatal_zone};
-use crate::protocol::wire::message::PlacementTag;
-use crate::protocol::worker::services::{Env, Needed, Route, zones};
+use crate::defect::SeededDefect;
+use crate::model::{Consistency, QuorumKind, Tally};
+use crate::ring::Versions;
+use crate::ring::zones::{MinZones, fatal_zone};
+use crate::wire::PlacementTag;
+use crate::worker::services::{Env, Needed, Route, zones};
 
 /// Who was asked to store a record, and who has. It is indexed by ask number.
 #[derive(Debug)]

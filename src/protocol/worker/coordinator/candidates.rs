@@ -5,8 +5,8 @@
 use coterie_base::{Key, NodeId};
 use smallvec::SmallVec;
 
-use crate::protocol::model::quorum::QuorumKind;
-use crate::protocol::worker::services::{Context, Prefer, Route};
+use crate::model::QuorumKind;
+use crate::worker::services::{Context, Prefer, Route};
 
 /// A node that can answer for a slot of the preference list.
 #[derive(Debug, Clone, Copy)]

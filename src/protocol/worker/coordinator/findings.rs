@@ -7,12 +7,10 @@ use std::sync::Arc;
 use super::majority_check::MajorityCheck;
 use super::offer::SentOffer;
 use super::write::{Applied, ClientWrite, DotKind};
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::model::op::Reason;
-use crate::protocol::model::record::digest::Digest;
-use crate::protocol::model::record::{Record, VersionVector};
-use crate::protocol::worker::interface::WorkerEvent;
-use crate::protocol::worker::services::{Context, Route};
+use crate::defect::SeededDefect;
+use crate::model::{Digest, Reason, Record, VersionVector};
+use crate::worker::interface::WorkerEvent;
+use crate::worker::services::{Context, Route};
 
 /// What a write carries from one stage to the next until it is applied.
 #[derive(Debug, Default)]

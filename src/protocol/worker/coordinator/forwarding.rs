@@ -33,20 +33,19 @@ use super::origin::Origin;
 use super::requests::Coordinator;
 use super::timing::{SILENCE_MAX, forwarded_deadline, silence_ends};
 use super::write::ClientWrite;
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::model::op::{Action, Failure, Op, Outcome, Reason};
-use crate::protocol::model::quorum::{Consistency, QuorumKind};
-use crate::protocol::ring::placement::Version;
-use crate::protocol::ring::zones::MinZones;
-use crate::protocol::timers::TimerKey;
-use crate::protocol::wire::allowance::{Allowance, Oversized};
-use crate::protocol::wire::feature::FeatureLevel;
-use crate::protocol::wire::message::{
-    CallId, ForwardAnswer, ForwardRequest, OpenSession, PeerMessage, RegisterMessage, Session,
+use crate::allowance::{Allowance, Oversized};
+use crate::defect::SeededDefect;
+use crate::model::{Action, Consistency, Failure, Op, Outcome, QuorumKind, Reason};
+use crate::ring::Version;
+use crate::ring::zones::MinZones;
+use crate::timers::TimerKey;
+use crate::wire::{
+    CallId, FeatureLevel, ForwardAnswer, ForwardRequest, OpenSession, PeerMessage, RegisterMessage,
+    Session,
 };
-use crate::protocol::worker::continuation::{OpId, Purpose, Sender, Timer};
-use crate::protocol::worker::interface::WorkerEvent;
-use crate::protocol::worker::services::{
+use crate::worker::continuation::{OpId, Purpose, Sender, Timer};
+use crate::worker::interface::WorkerEvent;
+use crate::worker::services::{
     Context, Delivery, Env, InboundSessions, OutboundSessions, Permit, Prefer, SMALL_VALUE_BYTES,
     zones,
 };

@@ -15,14 +15,15 @@ use super::origin::Origin;
 use super::quorum_read::{QuorumRead, ReadProgress};
 use super::replication::{Replication, ReplicationPlan};
 use super::timing::{RequestTimer, SILENCE_MAX, Status, silence_ends};
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::model::op::{Failure, Op, Outcome, ReadOutcome, Reason, VisibleSibling};
-use crate::protocol::model::quorum::{Consistency, QuorumKind};
-use crate::protocol::model::record::{Record, Sibling};
-use crate::protocol::ring::zones::MinZones;
-use crate::protocol::worker::continuation::{OpId, RecordId, Task};
-use crate::protocol::worker::interface::WorkerEvent;
-use crate::protocol::worker::services::{Context, Env, Route};
+use crate::defect::SeededDefect;
+use crate::model::{
+    Consistency, Failure, Op, Outcome, QuorumKind, ReadOutcome, Reason, Record, Sibling,
+    VisibleSibling,
+};
+use crate::ring::zones::MinZones;
+use crate::worker::continuation::{OpId, RecordId, Task};
+use crate::worker::interface::WorkerEvent;
+use crate::worker::services::{Context, Env, Route};
 
 /// How long a read for repair waits for the replicas.
 const REPAIR_MS: u64 = 1_000;

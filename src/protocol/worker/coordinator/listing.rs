@@ -11,16 +11,15 @@ use std::sync::Arc;
 
 use coterie_base::{LANES, Mono, NodeId, Partition, SmallMap};
 
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::model::names::{Listing, NamePage, NameQuery, PartitionSet};
-use crate::protocol::model::scan::RangeScan;
-use crate::protocol::ring::placement::View;
-use crate::protocol::step::Ticket;
-use crate::protocol::timers::TimerKey;
-use crate::protocol::wire::message::{ListAnswer, PeerMessage, PlacementTag};
-use crate::protocol::worker::continuation::{OpId, Purpose, Sender, Timer};
-use crate::protocol::worker::interface::WorkerEffect;
-use crate::protocol::worker::services::{Context, Env};
+use crate::defect::SeededDefect;
+use crate::model::{Listing, NamePage, NameQuery, PartitionSet, RangeScan};
+use crate::ring::View;
+use crate::step::Ticket;
+use crate::timers::TimerKey;
+use crate::wire::{ListAnswer, PeerMessage, PlacementTag};
+use crate::worker::continuation::{OpId, Purpose, Sender, Timer};
+use crate::worker::interface::WorkerEffect;
+use crate::worker::services::{Context, Env};
 
 /// The most bytes of names that all members together may send. A scan is charged for them.
 const ANSWER_BYTES: u32 = 768 << 10;

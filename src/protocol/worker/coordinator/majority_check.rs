@@ -8,8 +8,8 @@
 use coterie_base::{Key, Mono};
 
 use super::timing::{SILENCE_MAX, silence_ends};
-use crate::protocol::model::quorum::majority;
-use crate::protocol::worker::services::{Context, Route};
+use crate::model::majority;
+use crate::worker::services::{Context, Route};
 
 /// How far the majority check of one write has come.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -19,13 +19,11 @@ use coterie_base::{Mono, RoundNumber};
 use super::majority_check::MajorityCheck;
 use super::time_check;
 use super::write::{Applied, ClientWrite, DotKind};
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::model::quorum::Consistency;
-use crate::protocol::model::record::Record;
-use crate::protocol::model::record::digest::Digest;
-use crate::protocol::wire::message::{CallId, Offer, PeerMessage, WriteRequest};
-use crate::protocol::worker::continuation::{OpId, Purpose, RecordId, Task, Waiter};
-use crate::protocol::worker::services::{Context, Route};
+use crate::defect::SeededDefect;
+use crate::model::{Consistency, Digest, Record};
+use crate::wire::{CallId, Offer, PeerMessage, WriteRequest};
+use crate::worker::continuation::{OpId, Purpose, RecordId, Task, Waiter};
+use crate::worker::services::{Context, Route};
 
 const REPLICAS: usize = 3;
 /// A refused value is sent twice, which for a larger one can cost more than a round trip.

@@ -2,12 +2,12 @@
 
 use coterie_base::{NodeId, Partition};
 
-use crate::protocol::model::op::{Failure, Outcome, Reason};
-use crate::protocol::step::Ticket;
-use crate::protocol::wire::allowance::{Allowance, Oversized};
-use crate::protocol::wire::message::{CallId, ForwardAnswer, PeerMessage};
-use crate::protocol::worker::interface::WorkerEffect;
-use crate::protocol::worker::services::Env;
+use crate::allowance::{Allowance, Oversized};
+use crate::model::{Failure, Outcome, Reason};
+use crate::step::Ticket;
+use crate::wire::{CallId, ForwardAnswer, PeerMessage};
+use crate::worker::interface::WorkerEffect;
+use crate::worker::services::Env;
 
 /// Who receives the outcome of a request, and the largest record that they have reserved memory for.
 #[derive(Clone, Copy, Debug)]

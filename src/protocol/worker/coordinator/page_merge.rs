@@ -5,9 +5,8 @@
 
 use coterie_base::{Key, NodeId, Partition};
 
-use crate::protocol::model::record::{Record, Sealed};
-use crate::protocol::model::scan::Direction;
-use crate::protocol::step::MergedPage;
+use crate::model::{Direction, Record, Sealed};
+use crate::step::MergedPage;
 
 #[derive(Debug)]
 pub struct ReplicaPage {
@@ -93,7 +92,7 @@ mod tests {
     use coterie_base::{Actor, Dot, Stamp};
 
     use super::*;
-    use crate::protocol::model::record::{Content, Sibling, VersionVector};
+    use crate::model::{Content, Sibling, VersionVector};
 
     const PARTITION: Partition = Partition(3);
 

@@ -14,10 +14,9 @@ use coterie_base::Mono;
 use super::majority_check::majority_read_due;
 use super::offer::offer_due;
 use super::write::ClientWrite;
-use crate::protocol::model::quorum::{Consistency, QuorumKind};
-use crate::protocol::model::record::{Record, VersionVector};
-use crate::protocol::ring::zones::MinZones;
-use crate::protocol::worker::services::{Context, Route};
+use crate::model::{Consistency, QuorumKind, Record, VersionVector};
+use crate::ring::zones::MinZones;
+use crate::worker::services::{Context, Route};
 
 #[derive(Clone, Copy, Debug)]
 pub enum Plan {

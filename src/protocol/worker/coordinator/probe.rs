@@ -11,16 +11,15 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use coterie_base::{Mono, NodeId, Partition, SmallMap};
 
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::model::quorum::Consistency;
-use crate::protocol::model::scan::ProbeQuery;
-use crate::protocol::ring::placement::View;
-use crate::protocol::step::{Page, ReadFailed, Ticket};
-use crate::protocol::timers::TimerKey;
-use crate::protocol::wire::message::{PeerMessage, PlacementTag, ProbeAnswer, ProbeRequest};
-use crate::protocol::worker::continuation::{OpId, Purpose, Reading, Timer};
-use crate::protocol::worker::interface::WorkerEffect;
-use crate::protocol::worker::services::{Context, Env, Prefer, probe_answer};
+use crate::defect::SeededDefect;
+use crate::model::{Consistency, ProbeQuery};
+use crate::ring::View;
+use crate::step::{Page, ReadFailed, Ticket};
+use crate::timers::TimerKey;
+use crate::wire::{PeerMessage, PlacementTag, ProbeAnswer, ProbeRequest};
+use crate::worker::continuation::{OpId, Purpose, Reading, Timer};
+use crate::worker::interface::WorkerEffect;
+use crate::worker::services::{Context, Env, Prefer, probe_answer};
 
 /// The probes in progress: at most one for each scan that the node serves. An event for a probe
 /// that has ended is ignored.

@@ -31,15 +31,10 @@ use super::replication::{Replication, ReplicationPlan};
 use super::time_check;
 use super::timing::{RequestTimer, SILENCE_MAX, Status, silence_ends};
 use super::write::{Applied, ClientWrite};
-use crate::protocol::model::op::{Failure, Outcome, Reason, Receipt};
-use crate::protocol::model::quorum::{Consistency, QuorumKind};
-use crate::protocol::model::record::Record;
-use crate::protocol::model::record::digest::Digest;
-use crate::protocol::wire::message::{OfferAnswer, PeerMessage, SyncAsk};
-use crate::protocol::worker::continuation::{
-    Decoded, Incoming, OpId, Purpose, RecordId, Task, Waiter,
-};
-use crate::protocol::worker::services::{Context, Env, OfferOutcome, Route, Target};
+use crate::model::{Consistency, Digest, Failure, Outcome, QuorumKind, Reason, Receipt, Record};
+use crate::wire::{OfferAnswer, PeerMessage, SyncAsk};
+use crate::worker::continuation::{Decoded, Incoming, OpId, Purpose, RecordId, Task, Waiter};
+use crate::worker::services::{Context, Env, OfferOutcome, Route, Target};
 
 /// A put request in progress.
 #[derive(Debug)]

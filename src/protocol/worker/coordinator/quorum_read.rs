@@ -19,17 +19,14 @@ use smallvec::SmallVec;
 
 use super::candidates::{Candidate, Candidates, candidates};
 use super::timing::SILENCE_MAX;
-use crate::protocol::model::op::{Failure, Reason};
-use crate::protocol::model::quorum::{Consistency, QuorumKind, Tally, majority};
-use crate::protocol::model::record::digest::Digest;
-use crate::protocol::model::record::{Record, Sealed};
-use crate::protocol::step::ReadFailed;
-use crate::protocol::wire::allowance::{Allowance, Oversized};
-use crate::protocol::wire::message::{Known, PeerMessage, ReadAnswer, ReadRequest};
-use crate::protocol::worker::continuation::{
-    Decoded, OpId, Purpose, Reading, RecordId, Sender, Timer,
+use crate::allowance::{Allowance, Oversized};
+use crate::model::{
+    Consistency, Digest, Failure, QuorumKind, Reason, Record, Sealed, Tally, majority,
 };
-use crate::protocol::worker::services::{Context, Env, Route, Target, stored_hash};
+use crate::step::ReadFailed;
+use crate::wire::{Known, PeerMessage, ReadAnswer, ReadRequest};
+use crate::worker::continuation::{Decoded, OpId, Purpose, Reading, RecordId, Sender, Timer};
+use crate::worker::services::{Context, Env, Route, Target, stored_hash};
 
 /// A second copy of a record up to this size costs less than a second request.
 const SECOND_COPY: Allowance = Allowance(32 << 10);

@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use coterie_base::{Key, NodeId};
 
 use super::quorum_read::QuorumRead;
-use crate::protocol::worker::continuation::{Incoming, Purpose, RecordId, Task, Waiter};
-use crate::protocol::worker::services::{Context, write_message};
+use crate::worker::continuation::{Incoming, Purpose, RecordId, Task, Waiter};
+use crate::worker::services::{Context, write_message};
 
 /// Repairs in flight at a time. Beyond that, the repair is left to a later read.
 const REPAIRS_MAX: usize = 4096;

@@ -35,17 +35,15 @@ use coterie_base::{Key, Mono, NodeId, RecordHash, RoundNumber, TraceContext};
 use super::acks::{Acks, Ask, AskState, WriteProgress};
 use super::origin::Origin;
 use super::timing::{SILENCE_MAX, silence_ends};
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::model::op::{Failure, Outcome, Reason};
-use crate::protocol::model::quorum::{Consistency, QuorumKind};
-use crate::protocol::model::record::{Record, Sealed, VersionVector};
-use crate::protocol::ring::placement::Versions;
-use crate::protocol::ring::zones::{MinZones, ZoneShortage};
-use crate::protocol::wire::message::{CallId, PlacementTag, Refusal, WriteAnswer};
-use crate::protocol::worker::continuation::{
-    Incoming, OpId, Purpose, RecordId, Signal, Task, Timer, Waiter,
+use crate::defect::SeededDefect;
+use crate::model::{
+    Consistency, Failure, Outcome, QuorumKind, Reason, Record, Sealed, VersionVector,
 };
-use crate::protocol::worker::services::{Context, Env, Route, write_message, zones};
+use crate::ring::Versions;
+use crate::ring::zones::{MinZones, ZoneShortage};
+use crate::wire::{CallId, PlacementTag, Refusal, WriteAnswer};
+use crate::worker::continuation::{Incoming, OpId, Purpose, RecordId, Signal, Task, Timer, Waiter};
+use crate::worker::services::{Context, Env, Route, write_message, zones};
 
 /// A replica learns of a new placement version within one or two disk syncs. Until then it is asked
 /// again after this fraction of a replica timeout, then after two such steps, and so on.

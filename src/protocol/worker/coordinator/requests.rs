@@ -21,20 +21,14 @@ use super::replication::Replication;
 use super::scan::PageScan;
 use super::timing::Status;
 use super::write::ClientWrite;
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::model::op::{Failure, Op, Outcome, Reason};
-use crate::protocol::model::query::RangeQuery;
-use crate::protocol::model::record::Record;
-use crate::protocol::model::record::digest::Digest;
-use crate::protocol::model::scan::ScanQuery;
-use crate::protocol::step::{Page, ReadFailed, Ticket};
-use crate::protocol::wire::allowance::Oversized;
-use crate::protocol::wire::message::{
-    OfferAnswer, PlacementTag, ReadAnswer, ScanAnswer, SyncAnswer, WriteAnswer,
-};
-use crate::protocol::worker::continuation::{Incoming, OpId, RecordId, Sender, Signal, Waiter};
-use crate::protocol::worker::interface::WorkerEffect;
-use crate::protocol::worker::services::{Context, Env, Route, Seeded};
+use crate::allowance::Oversized;
+use crate::defect::SeededDefect;
+use crate::model::{Digest, Failure, Op, Outcome, RangeQuery, Reason, Record, ScanQuery};
+use crate::step::{Page, ReadFailed, Ticket};
+use crate::wire::{OfferAnswer, PlacementTag, ReadAnswer, ScanAnswer, SyncAnswer, WriteAnswer};
+use crate::worker::continuation::{Incoming, OpId, RecordId, Sender, Signal, Waiter};
+use crate::worker::interface::WorkerEffect;
+use crate::worker::services::{Context, Env, Route, Seeded};
 
 /// Queries repair only while a worker has fewer requests than this, so they add nothing to an overload.
 const REPAIR_BELOW_IN_FLIGHT: usize = 128;

@@ -13,18 +13,17 @@ use coterie_base::{ColdSort as _, Key, Mono, NodeId, Partition, RoundNumber};
 
 use super::page_merge::{Corrupt, ReplicaPage, common_end, is_well_formed, merge_pages};
 use super::timing::{RequestTimer, Status};
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::model::op::{Failure, Reason};
-use crate::protocol::model::query::RangeQuery;
-use crate::protocol::model::quorum::Consistency;
-use crate::protocol::model::record::Record;
-use crate::protocol::model::scan::{Agreement, Direction, ScanQuery, bound_of, oversized};
-use crate::protocol::step::{MergedPage, Page, ReadFailed, Space, Ticket};
-use crate::protocol::wire::allowance::Oversized;
-use crate::protocol::wire::message::{PeerMessage, RangeRequest, ScanAnswer, ScanRequest};
-use crate::protocol::worker::continuation::{OpId, Purpose, Reading, RecordId, Sender};
-use crate::protocol::worker::interface::WorkerEffect;
-use crate::protocol::worker::services::{Context, Env, Prefer, Route, page_as_stored};
+use crate::allowance::Oversized;
+use crate::defect::SeededDefect;
+use crate::model::{
+    Agreement, Consistency, Direction, Failure, RangeQuery, Reason, Record, ScanQuery, bound_of,
+    oversized,
+};
+use crate::step::{MergedPage, Page, ReadFailed, Space, Ticket};
+use crate::wire::{PeerMessage, RangeRequest, ScanAnswer, ScanRequest};
+use crate::worker::continuation::{OpId, Purpose, Reading, RecordId, Sender};
+use crate::worker::interface::WorkerEffect;
+use crate::worker::services::{Context, Env, Prefer, Route, page_as_stored};
 
 /// Names a malformed page in the warning about its sender.
 const SCAN_PAGE: &str = "a page of a scan";

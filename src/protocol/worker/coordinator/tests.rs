@@ -6,16 +6,14 @@ use bytes::Bytes;
 use coterie_base::{Key, NodeId};
 
 use super::{Coordinator, Forwarder, Origin};
-use crate::protocol::model::op::{Action, Op, Outcome, Put, Reason};
-use crate::protocol::model::quorum::Consistency;
-use crate::protocol::model::record::Record;
-use crate::protocol::step::{Reach, Ticket};
-use crate::protocol::wire::allowance::Allowance;
-use crate::protocol::wire::message::{PeerMessage, PlacementTag, ReadAnswer, WriteAnswer};
-use crate::protocol::worker::continuation::{OpId, Purpose, RecordId, Sender};
-use crate::protocol::worker::interface::WorkerEffect;
-use crate::protocol::worker::services::Context;
-use crate::protocol::worker::services::testing::node_id;
+use crate::allowance::Allowance;
+use crate::model::{Action, Consistency, Op, Outcome, Put, Reason, Record};
+use crate::step::{Reach, Ticket};
+use crate::wire::{PeerMessage, PlacementTag, ReadAnswer, WriteAnswer};
+use crate::worker::continuation::{OpId, Purpose, RecordId, Sender};
+use crate::worker::interface::WorkerEffect;
+use crate::worker::services::Context;
+use crate::worker::services::testing::node_id;
 
 const OP: OpId = OpId(1);
 

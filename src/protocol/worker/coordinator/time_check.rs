@@ -6,10 +6,10 @@
 use coterie_base::NodeId;
 
 use super::write::ClientWrite;
-use crate::protocol::model::op::Failure;
-use crate::protocol::wire::message::{PeerMessage, ReadRequest};
-use crate::protocol::worker::continuation::{OpId, Purpose};
-use crate::protocol::worker::services::{Context, Route};
+use crate::model::Failure;
+use crate::wire::{PeerMessage, ReadRequest};
+use crate::worker::continuation::{OpId, Purpose};
+use crate::worker::services::{Context, Route};
 
 /// A write that needs no peer's acknowledgement must not wait for a peer's time either.
 pub fn is_needed(write: &ClientWrite, route: &Route) -> bool {

@@ -2,9 +2,9 @@
 
 use coterie_base::Mono;
 
-use crate::protocol::timers::TimerKey;
-use crate::protocol::worker::continuation::{OpId, Timer};
-use crate::protocol::worker::services::Env;
+use crate::timers::TimerKey;
+use crate::worker::continuation::{OpId, Timer};
+use crate::worker::services::Env;
 
 /// Replica timeouts that a write waits for a silent node. With one, a brief stall of a node would
 /// fail every write forwarded to it, and make every hint stored for it count toward W.

@@ -6,15 +6,14 @@
 use coterie_base::{Actor, Dot, Key, Mono, Stamp, TraceContext, Wall};
 
 use super::majority_check::MajorityCheck;
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::model::context::ContextError;
-use crate::protocol::model::op::{Failure, Put, Reason};
-use crate::protocol::model::quorum::{Consistency, QuorumKind};
-use crate::protocol::model::record::digest::Digest;
-use crate::protocol::model::record::{Content, Fingerprint, Record, Sibling, VersionVector};
-use crate::protocol::ring::zones::{MinZones, ZoneShortage};
-use crate::protocol::step::Tuning;
-use crate::protocol::worker::services::{Context, Env, Route, Target, zones};
+use crate::defect::SeededDefect;
+use crate::model::{
+    Consistency, Content, ContextError, Digest, Failure, Fingerprint, Put, QuorumKind, Reason,
+    Record, Sibling, VersionVector,
+};
+use crate::ring::zones::{MinZones, ZoneShortage};
+use crate::step::Tuning;
+use crate::worker::services::{Context, Env, Route, Target, zones};
 
 /// The siblings and the bytes of a restored key. Merges are never refused, so a saved key can exceed the configured
 /// limits, but not the largest response that a client reads.

@@ -8,10 +8,9 @@ use std::collections::VecDeque;
 
 use coterie_base::{Mono, Now, Partition};
 
-use crate::protocol::model::expiry::ExpiryClock;
-use crate::protocol::model::op::Action;
-use crate::protocol::wire::message::{PeerMessage, RegisterMessage};
-use crate::protocol::worker::interface::WorkerInput;
+use crate::model::{Action, ExpiryClock};
+use crate::wire::{PeerMessage, RegisterMessage};
+use crate::worker::interface::WorkerInput;
 
 /// The control core notices a jump within half of this. Afterwards, requests run on the last known time.
 const HOLD_MS_MAX: u64 = 1_000;

@@ -3,16 +3,14 @@
 use coterie_base::{NodeId, Partition};
 
 use super::Worker;
-use crate::protocol::step::Reach;
-use crate::protocol::wire::allowance::Allowance;
-use crate::protocol::wire::message::{
-    CallId, PeerMessage, ProbeAnswer, RegisterMessage, SyncAnswer, WriteAnswer,
-};
-use crate::protocol::worker::anti_entropy::Request;
-use crate::protocol::worker::continuation::{Purpose, Sender};
-use crate::protocol::worker::replica::Replica;
-use crate::protocol::worker::services::Heard;
-use crate::protocol::worker::tombstone_gc::QuarantineOutcome;
+use crate::allowance::Allowance;
+use crate::step::Reach;
+use crate::wire::{CallId, PeerMessage, ProbeAnswer, RegisterMessage, SyncAnswer, WriteAnswer};
+use crate::worker::anti_entropy::Request;
+use crate::worker::continuation::{Purpose, Sender};
+use crate::worker::replica::Replica;
+use crate::worker::services::Heard;
+use crate::worker::tombstone_gc::QuarantineOutcome;
 
 impl Worker {
     pub(super) fn on_message(

@@ -33,12 +33,12 @@ use super::replica::{self, Replica};
 use super::services::{Context, WorkerOptions};
 use super::slow_nodes::SlowNodes;
 use super::tombstone_gc::{self, QuarantineOutcome, TombstoneGc};
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::model::register::Interpreter;
-use crate::protocol::ring::placement::View;
-use crate::protocol::ring::zones::MinZones;
-use crate::protocol::step::{Page, Reach, ReadFailed, Token};
-use crate::protocol::wire::message::PlacementTag;
+use crate::defect::SeededDefect;
+use crate::model::register::Interpreter;
+use crate::ring::View;
+use crate::ring::zones::MinZones;
+use crate::step::{Page, Reach, ReadFailed, Token};
+use crate::wire::PlacementTag;
 
 /// The data path for some of a node's partitions.
 #[derive(Debug)]

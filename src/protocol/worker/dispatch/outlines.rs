@@ -1,10 +1,10 @@
 //! Runs the tasks that need none of a large record's values on its [`Outline`].
 
 use super::Worker;
-use crate::protocol::model::record::Outline;
-use crate::protocol::worker::continuation::{RecordId, Task, Waiter};
-use crate::protocol::worker::replica::merge;
-use crate::protocol::worker::tombstone_gc;
+use crate::model::Outline;
+use crate::worker::continuation::{RecordId, Task, Waiter};
+use crate::worker::replica::merge;
+use crate::worker::tombstone_gc;
 
 impl Worker {
     /// Whether a task is known to need the values, before its record is read.

@@ -6,16 +6,17 @@ use bytes::Bytes;
 use coterie_base::{InsertAll as _, Key, MemoryPart, NodeName, Partition, RoundNumber, SmallSet};
 
 use super::Worker;
-use crate::protocol::model::tree::Tree;
-use crate::protocol::step::{RepairReport, Stats};
-use crate::protocol::worker::anti_entropy::{MerkleTrees, ReplicaLag};
-use crate::protocol::worker::coordinator::Coordinator;
-use crate::protocol::worker::hinted_handoff::HintedHandoff;
-use crate::protocol::worker::rebalance::Cleanup;
-use crate::protocol::worker::rebuild::{self, Rebuild};
-use crate::protocol::worker::registers::{RegisterStats, Registers};
-use crate::protocol::worker::services::{Context, RecordId};
-use crate::protocol::worker::tombstone_gc::{self, GcPause, LocalData, TombstoneGc};
+use crate::model::tree::Tree;
+use crate::step::{RepairReport, Stats};
+use crate::worker::anti_entropy::{MerkleTrees, ReplicaLag};
+use crate::worker::coordinator::Coordinator;
+use crate::worker::hinted_handoff::HintedHandoff;
+use crate::worker::rebalance::Cleanup;
+use crate::worker::rebuild::Rebuild;
+use crate::worker::registers::{RegisterStats, Registers};
+use crate::worker::services::{Context, RecordId};
+use crate::worker::tombstone_gc::{GcPause, LocalData, TombstoneGc};
+use crate::worker::{rebuild, tombstone_gc};
 
 impl Worker {
     /// Whether startup has finished.
@@ -51,7 +52,7 @@ impl Worker {
     }
 
     /// What its caches and queues hold.
-    pub(crate) fn memory(&self) -> Vec<MemoryPart> {
+    pub fn memory(&self) -> Vec<MemoryPart> {
         [&self.cx.store.memory(&self.cx.env)[..], &self.trees.memory(&self.cx.env)].concat()
     }
 
@@ -85,7 +86,7 @@ impl Worker {
     }
 
     /// The round trip to the farthest reachable member, or zero if all are near.
-    pub(crate) fn distance_micros(&self) -> u64 {
+    pub fn distance_micros(&self) -> u64 {
         self.cx.rpc.peers.farthest(&self.cx.env)
     }
 

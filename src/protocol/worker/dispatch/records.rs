@@ -6,19 +6,20 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::Worker;
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::model::record::Record;
-use crate::protocol::step::{Change, CommitId, ReadFailed};
-use crate::protocol::wire::message::{OfferAnswer, Refusal, WriteAnswer};
-use crate::protocol::worker::anti_entropy::AntiEntropy;
-use crate::protocol::worker::continuation::{
+use crate::defect::SeededDefect;
+use crate::model::Record;
+use crate::step::{Change, CommitId, ReadFailed};
+use crate::wire::{OfferAnswer, Refusal, WriteAnswer};
+use crate::worker::anti_entropy::AntiEntropy;
+use crate::worker::continuation::{
     CacheVersion, Durable, HintChange, Incoming, RecordId, Task, Waiter,
 };
-use crate::protocol::worker::interface::WorkerEvent;
-use crate::protocol::worker::replica::merge::{self, Staged};
-use crate::protocol::worker::replica::{offer, reply};
-use crate::protocol::worker::services::{Commit, Opened, due_index, mark_record_lost, name_index};
-use crate::protocol::worker::tombstone_gc::{self, QuarantineOutcome};
+use crate::worker::interface::WorkerEvent;
+use crate::worker::replica::merge::Staged;
+use crate::worker::replica::{merge, offer, reply};
+use crate::worker::services::{Commit, Opened, due_index, mark_record_lost, name_index};
+use crate::worker::tombstone_gc;
+use crate::worker::tombstone_gc::QuarantineOutcome;
 
 impl Worker {
     pub(super) fn start_task(&mut self, id: &RecordId, task: Task) {

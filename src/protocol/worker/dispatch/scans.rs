@@ -3,12 +3,11 @@
 use coterie_base::{Mono, Partition};
 
 use super::Worker;
-use crate::protocol::model::names::NameQuery;
-use crate::protocol::model::scan::RangeScan;
-use crate::protocol::step::{Page, ReadFailed, Ticket};
-use crate::protocol::wire::message::{PeerMessage, ProbeAnswer};
-use crate::protocol::worker::continuation::{NameAsker, NameRead, Purpose, Sender};
-use crate::protocol::worker::replica::{names, reply, scan};
+use crate::model::{NameQuery, RangeScan};
+use crate::step::{Page, ReadFailed, Ticket};
+use crate::wire::{PeerMessage, ProbeAnswer};
+use crate::worker::continuation::{NameAsker, NameRead, Purpose, Sender};
+use crate::worker::replica::{names, reply, scan};
 
 impl Worker {
     pub(super) fn route_scan(

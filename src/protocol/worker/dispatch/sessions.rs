@@ -3,8 +3,8 @@
 use coterie_base::{NodeId, Partition};
 
 use super::Worker;
-use crate::protocol::wire::message::{OpenSession, OpenSessions, PeerMessage, Session, Sessions};
-use crate::protocol::worker::services::lane_in;
+use crate::wire::{OpenSession, OpenSessions, PeerMessage, Session, Sessions};
+use crate::worker::services::lane_in;
 
 impl Worker {
     pub(super) fn on_open_session(&mut self, from: NodeId, lane: Partition, open: OpenSession) {

@@ -11,13 +11,13 @@
 use bytes::Bytes;
 
 use super::Worker;
-use crate::protocol::step::{Page, ReadFailed};
-use crate::protocol::stored::lost::{LOST_PREFIX, LOST_REGISTERS_PREFIX};
-use crate::protocol::worker::anti_entropy::{AntiEntropy, DIRTY_PREFIX};
-use crate::protocol::worker::continuation::{Reading, Timer};
-use crate::protocol::worker::rebuild::{PartitionRebuild, RecordRebuild, Restamps};
-use crate::protocol::worker::services::{LOST_RECORD_PREFIX, ROUNDS_PREFIX};
-use crate::protocol::worker::tombstone_gc;
+use crate::step::{Page, ReadFailed};
+use crate::stored::lost::{LOST_PREFIX, LOST_REGISTERS_PREFIX};
+use crate::worker::anti_entropy::{AntiEntropy, DIRTY_PREFIX};
+use crate::worker::continuation::{Reading, Timer};
+use crate::worker::rebuild::{PartitionRebuild, RecordRebuild, Restamps};
+use crate::worker::services::{LOST_RECORD_PREFIX, ROUNDS_PREFIX};
+use crate::worker::tombstone_gc;
 
 /// A prefix of the metadata, and what loads a page of it.
 type MetadataLoader = (&'static [u8], fn(&mut Worker, &Page));

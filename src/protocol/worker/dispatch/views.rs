@@ -5,10 +5,10 @@ use std::sync::Arc;
 use coterie_base::{NodeId, NodeName};
 
 use super::Worker;
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::ring::placement::{Version, View};
-use crate::protocol::step::Reach;
-use crate::protocol::worker::rebalance::{InFlight, Movers, Rebalance};
+use crate::defect::SeededDefect;
+use crate::ring::{Version, View};
+use crate::step::Reach;
+use crate::worker::rebalance::{InFlight, Movers, Rebalance};
 
 impl Worker {
     pub(super) fn on_view(&mut self, view: Arc<View>) {

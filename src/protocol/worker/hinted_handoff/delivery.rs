@@ -4,12 +4,11 @@ use std::collections::BTreeSet;
 
 use coterie_base::{Mono, NodeId, NodeName, Partition, RecordHash, SmallMap};
 
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::model::quorum::majority;
-use crate::protocol::model::record::Sealed;
-use crate::protocol::ring::placement::{Versions, View};
-use crate::protocol::worker::continuation::{DeliveryId, Incoming, Purpose, Task, Waiter};
-use crate::protocol::worker::services::{Context, Env, RecordId, Route, write_message};
+use crate::defect::SeededDefect;
+use crate::model::{Sealed, majority};
+use crate::ring::{Versions, View};
+use crate::worker::continuation::{DeliveryId, Incoming, Purpose, Task, Waiter};
+use crate::worker::services::{Context, Env, RecordId, Route, write_message};
 
 /// A hint that has been sent to its recipients.
 #[derive(Debug)]

@@ -25,10 +25,10 @@ use self::replay::{PAGE_BYTES, Replay};
 use self::transfer::HintTransfer;
 use super::continuation::{DeliveryId, HintChange, Incoming, Reading, Task, Timer};
 use super::services::{Context, RecordId};
-use crate::protocol::model::record::{Record, Sealed};
-use crate::protocol::step::{Page, ReadFailed, Space};
-use crate::protocol::wire::message::{Refusal, WriteAnswer};
-use crate::protocol::worker::interface::WorkerEvent;
+use crate::model::{Record, Sealed};
+use crate::step::{Page, ReadFailed, Space};
+use crate::wire::{Refusal, WriteAnswer};
+use crate::worker::interface::WorkerEvent;
 
 /// The hints that this worker stores for other nodes.
 #[derive(Debug, Default)]
@@ -377,7 +377,7 @@ mod tests {
     use coterie_base::{Key, RecordHash};
 
     use super::*;
-    use crate::protocol::worker::services::testing::{node_id, node_name};
+    use crate::worker::services::testing::{node_id, node_name};
 
     /// Sends one hint to node 1, as delivery 1.
     fn replaying() -> (HintedHandoff, RecordHash, Context) {

@@ -14,13 +14,13 @@ use coterie_base::{NodeId, NodeName, Partition};
 
 use super::delivery::{Answer, Deliveries, Delivery, is_leaving, must_transfer};
 use super::transfer::TransferId;
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::model::record::Sealed;
-use crate::protocol::step::{Page, Space};
-use crate::protocol::window::{CongestionWindow, PENALTY};
-use crate::protocol::worker::continuation::{Reading, Timer};
-use crate::protocol::worker::interface::WorkerEvent;
-use crate::protocol::worker::services::{Context, Env, RecordId, put_hint_prefix};
+use crate::defect::SeededDefect;
+use crate::model::Sealed;
+use crate::step::{Page, Space};
+use crate::window::{CongestionWindow, PENALTY};
+use crate::worker::continuation::{Reading, Timer};
+use crate::worker::interface::WorkerEvent;
+use crate::worker::services::{Context, Env, RecordId, put_hint_prefix};
 
 /// Bytes of hints that are read at a time.
 pub const PAGE_BYTES: usize = 256 << 10;

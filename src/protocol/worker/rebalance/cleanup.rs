@@ -18,10 +18,10 @@ use std::ops::Bound;
 use bytes::Bytes;
 use coterie_base::Partition;
 
-use crate::protocol::step::{Change, Page, ReadFailed, Space};
-use crate::protocol::worker::anti_entropy::{MerkleTrees, PAGE_BYTES, duration, weight};
-use crate::protocol::worker::continuation::{Reading, Timer, Waiter};
-use crate::protocol::worker::services::{Context, Env, RETRY_MS, RecordId, due_index, stored_name};
+use crate::step::{Change, Page, ReadFailed, Space};
+use crate::worker::anti_entropy::{MerkleTrees, PAGE_BYTES, duration, weight};
+use crate::worker::continuation::{Reading, Timer, Waiter};
+use crate::worker::services::{Context, Env, RETRY_MS, RecordId, due_index, stored_name};
 
 const RETRY_MICROS: u64 = RETRY_MS * 1_000;
 

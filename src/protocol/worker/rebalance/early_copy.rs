@@ -11,9 +11,9 @@
 use coterie_base::Mono;
 
 use super::transfer::{Movers, Transfer};
-use crate::protocol::ring::placement::View;
-use crate::protocol::wire::message::PlacementTag;
-use crate::protocol::worker::services::Context;
+use crate::ring::View;
+use crate::wire::PlacementTag;
+use crate::worker::services::Context;
 
 /// Members that are up acknowledge a version within this time. Their change then needs only one pass.
 const DELAY_MS: u64 = 1_000;

@@ -7,11 +7,11 @@ use std::collections::BTreeSet;
 
 use coterie_base::{Mono, NodeId, Partition, SmallMap};
 
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::model::rounds::Rounds;
-use crate::protocol::ring::placement::View;
-use crate::protocol::wire::message::RoundMessage;
-use crate::protocol::worker::services::{Context, RETRY_MS};
+use crate::defect::SeededDefect;
+use crate::model::rounds::Rounds;
+use crate::ring::View;
+use crate::wire::RoundMessage;
+use crate::worker::services::{Context, RETRY_MS};
 
 /// Every member is asked each time, so the pause between queries doubles up to this.
 const PAUSE_MS_MAX: u64 = 16 * RETRY_MS;

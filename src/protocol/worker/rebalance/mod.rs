@@ -51,10 +51,9 @@ use super::continuation::{Purpose, Timer};
 use super::coordinator::Coordinator;
 use super::registers::Registers;
 use super::services::Context;
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::ring::placement::{Version, View};
-use crate::protocol::ring::progress::{RingProgress, Waiting};
-use crate::protocol::wire::message::PlacementTag;
+use crate::defect::SeededDefect;
+use crate::ring::{RingProgress, Version, View, Waiting};
+use crate::wire::PlacementTag;
 
 /// The interval between progress checks during a ring change, in milliseconds.
 const POLL_MS: u64 = 50;

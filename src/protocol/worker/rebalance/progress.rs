@@ -3,11 +3,10 @@
 //! Every view raises the view epoch. A request carries the epoch of its route, and a call the epoch
 //! in which it started. Nothing is counted while the placement is stable.
 
-use crate::protocol::ring::placement::View;
-use crate::protocol::ring::progress::RingProgress;
-use crate::protocol::wire::message::PlacementTag;
-use crate::protocol::worker::interface::WorkerEffect;
-use crate::protocol::worker::services::Env;
+use crate::ring::{RingProgress, View};
+use crate::wire::PlacementTag;
+use crate::worker::interface::WorkerEffect;
+use crate::worker::services::Env;
 
 /// This worker's progress through a ring change.
 #[derive(Debug, Default)]
@@ -70,7 +69,7 @@ mod tests {
     use std::assert_matches;
 
     use super::*;
-    use crate::protocol::worker::services::Context;
+    use crate::worker::services::Context;
 
     #[test]
     fn a_version_is_acknowledged_once_all_earlier_work_has_ended() {

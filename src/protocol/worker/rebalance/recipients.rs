@@ -12,9 +12,9 @@
 
 use std::ops::RangeInclusive;
 
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::model::quorum::majority;
-use crate::protocol::worker::services::{Env, Route, Target};
+use crate::defect::SeededDefect;
+use crate::model::majority;
+use crate::worker::services::{Env, Route, Target};
 
 /// How a replica has answered a push.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,8 +70,8 @@ mod tests {
     use coterie_base::{Boot, ClusterId, NodeId, NodeName, Partition};
 
     use super::*;
-    use crate::protocol::ring::placement::{Member, Placement, View};
-    use crate::protocol::worker::services::Context;
+    use crate::ring::{Member, Placement, View};
+    use crate::worker::services::Context;
 
     /// Whom node `a` waits for, if the live versions have these replicas and `deferring` have deferred.
     fn waits(live: &[&str], deferring: &str) -> String {

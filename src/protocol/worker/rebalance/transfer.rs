@@ -6,13 +6,13 @@ use std::ops::Bound;
 use coterie_base::{Mono, NodeId, Partition};
 
 use super::recipients::{Pushed, awaited};
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::ring::placement::{Version, View};
-use crate::protocol::wire::message::PlacementTag;
-use crate::protocol::worker::anti_entropy::{AntiEntropy, MerkleTrees};
-use crate::protocol::worker::continuation::Goal;
-use crate::protocol::worker::hinted_handoff::HintedHandoff;
-use crate::protocol::worker::services::{Context, Target};
+use crate::defect::SeededDefect;
+use crate::ring::{Version, View};
+use crate::wire::PlacementTag;
+use crate::worker::anti_entropy::{AntiEntropy, MerkleTrees};
+use crate::worker::continuation::Goal;
+use crate::worker::hinted_handoff::HintedHandoff;
+use crate::worker::services::{Context, Target};
 
 /// The most sessions to keep queued: more than can run until the next poll. The limit bounds the
 /// partitions that one poll visits.

@@ -15,9 +15,9 @@ use std::collections::BTreeSet;
 
 use coterie_base::{InsertAll as _, NodeId, SmallMap};
 
-use crate::protocol::wire::message::{PeerMessage, SyncAsk};
-use crate::protocol::worker::continuation::Purpose;
-use crate::protocol::worker::services::{Context, Route};
+use crate::wire::{PeerMessage, SyncAsk};
+use crate::worker::continuation::Purpose;
+use crate::worker::services::{Context, Route};
 
 /// Unanswered calls after which a member that is not a replica counts as unreachable.
 const CALLS_MAX: u32 = 3;

@@ -17,12 +17,12 @@ use std::mem;
 use coterie_base::{NodeId, Partition, RoundNumber, SmallMap};
 
 use super::notice::LossNotice;
-use crate::protocol::step::{Change, Page};
-use crate::protocol::stored::lost::{LossMarker, unmark};
-use crate::protocol::worker::anti_entropy::{AntiEntropy, MerkleTrees};
-use crate::protocol::worker::continuation::{Goal, Purpose, RebuildId, Timer, Waiter};
-use crate::protocol::worker::interface::WorkerEvent;
-use crate::protocol::worker::services::{BACKGROUND_TIMEOUT, Context};
+use crate::step::{Change, Page};
+use crate::stored::lost::{LossMarker, unmark};
+use crate::worker::anti_entropy::{AntiEntropy, MerkleTrees};
+use crate::worker::continuation::{Goal, Purpose, RebuildId, Timer, Waiter};
+use crate::worker::interface::WorkerEvent;
+use crate::worker::services::{BACKGROUND_TIMEOUT, Context};
 
 /// Loss notices in flight at a time. A new node needs thousands, and a busy node that sent them all
 /// at once would not get to their answers before they timed out.
@@ -372,7 +372,7 @@ fn unmerged(partition: Partition, cx: &mut Context) -> Option<Vec<Option<NodeId>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::worker::services::testing::node_id;
+    use crate::worker::services::testing::node_id;
 
     #[test]
     fn a_partition_is_lost_until_every_replica_is_merged_and_its_marker_is_removed() {

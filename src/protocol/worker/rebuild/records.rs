@@ -12,14 +12,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use coterie_base::{Key, NodeId, Partition, RoundNumber};
 
 use super::notice::LossNotice;
-use crate::protocol::model::record::Record;
-use crate::protocol::step::Page;
-use crate::protocol::wire::message::{PeerMessage, SyncAnswer, SyncAsk};
-use crate::protocol::worker::continuation::{
-    Incoming, Purpose, RebuildId, RecordId, Task, Timer, Waiter,
-};
-use crate::protocol::worker::interface::WorkerEvent;
-use crate::protocol::worker::services::{Context, lost_record_marker, parse_lost_record_marker};
+use crate::model::Record;
+use crate::step::Page;
+use crate::wire::{PeerMessage, SyncAnswer, SyncAsk};
+use crate::worker::continuation::{Incoming, Purpose, RebuildId, RecordId, Task, Timer, Waiter};
+use crate::worker::interface::WorkerEvent;
+use crate::worker::services::{Context, lost_record_marker, parse_lost_record_marker};
 
 /// Replica timeouts that the members have to answer a loss notice.
 const NOTICE_TIMEOUTS: u64 = 4;
@@ -290,7 +288,7 @@ fn unmark(record: &RecordId, cx: &mut Context) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::worker::services::testing::node_id;
+    use crate::worker::services::testing::node_id;
 
     #[test]
     fn a_record_is_rebuilt_only_when_every_replica_has_answered() {

@@ -7,9 +7,9 @@
 use coterie_base::{NodeName, Partition, SmallSet, Wall};
 
 use super::partitions::{PartitionRebuild, lost_arcs};
-use crate::protocol::step::RepairReport;
-use crate::protocol::worker::anti_entropy::MerkleTrees;
-use crate::protocol::worker::services::Context;
+use crate::step::RepairReport;
+use crate::worker::anti_entropy::MerkleTrees;
+use crate::worker::services::Context;
 
 /// The repair state of one worker's partitions.
 pub fn repair_report(

@@ -11,11 +11,11 @@
 use bytes::Bytes;
 use coterie_base::Partition;
 
-use crate::protocol::model::register::{RegisterKey, without_restamp};
-use crate::protocol::step::{Change, Page, ReadFailed, Space};
-use crate::protocol::worker::anti_entropy::MerkleTrees;
-use crate::protocol::worker::continuation::{Reading, RecordId, Waiter};
-use crate::protocol::worker::services::Context;
+use crate::model::register::{RegisterKey, without_restamp};
+use crate::step::{Change, Page, ReadFailed, Space};
+use crate::worker::anti_entropy::MerkleTrees;
+use crate::worker::continuation::{Reading, RecordId, Waiter};
+use crate::worker::services::Context;
 
 /// Bounds a read, and the commit that follows it.
 const PAGE_BYTES: u32 = 256 << 10;

@@ -15,15 +15,13 @@ use coterie_base::{Mono, NodeId, Partition, RoundNumber};
 use rustc_hash::FxHashMap;
 
 use super::disks::DiskConditions;
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::model::record::Record;
-use crate::protocol::model::register::{
-    Ballot, Listing, LocalCopy, Operation, RegisterKey, RegisterState,
-};
-use crate::protocol::step::{Page, ReadFailed};
-use crate::protocol::wire::message::{Confirmation, Grant, Question, RegisterMessage, Vote};
-use crate::protocol::worker::continuation::{Asked, Incoming, Reading, Signal, Task, Waiter};
-use crate::protocol::worker::services::{Context, RecordId, stored_name};
+use crate::defect::SeededDefect;
+use crate::model::Record;
+use crate::model::register::{Ballot, Listing, LocalCopy, Operation, RegisterKey, RegisterState};
+use crate::step::{Page, ReadFailed};
+use crate::wire::{Confirmation, Grant, Question, RegisterMessage, Vote};
+use crate::worker::continuation::{Asked, Incoming, Reading, Signal, Task, Waiter};
+use crate::worker::services::{Context, RecordId, stored_name};
 
 /// For how many replica timeouts after its last question a proposer counts as active.
 const ACTIVE_TIMEOUTS: u64 = 2;

@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 use coterie_base::{Mono, NodeId, Partition};
 use smallvec::SmallVec;
 
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::wire::message::{CallId, Vote};
-use crate::protocol::worker::continuation::{RegisterTimer, Signal, Timer};
-use crate::protocol::worker::services::{Context, Env};
+use crate::defect::SeededDefect;
+use crate::wire::{CallId, Vote};
+use crate::worker::continuation::{RegisterTimer, Signal, Timer};
+use crate::worker::services::{Context, Env};
 
 /// By how many replica timeouts a vote may trail the proposer's own: one second by default.
 const GRACE_TIMEOUTS: u64 = 4;

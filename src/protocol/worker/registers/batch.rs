@@ -22,19 +22,18 @@ use super::disks::DiskConditions;
 use super::duty::{Conditions, Done, Duty, Load};
 use super::round::{Round, Tally};
 use super::snapshots::Snapshots;
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::model::expiry::{ClockBase, TOLERANCE_MS};
-use crate::protocol::model::record::Sealed;
-use crate::protocol::model::register::{
+use crate::defect::SeededDefect;
+use crate::model::register::{
     Ballot, Effort, Evaluation, Interpreter, Job, Refusal, RegisterError, RegisterKey,
     RegisterResult, RegisterState, Status, Time, expiry_of,
 };
-pub(super) use crate::protocol::model::register::{Queued, Stamps};
-use crate::protocol::ring::zones::MinZones;
-use crate::protocol::wire::message::{Grant, Question, Vote};
-use crate::protocol::worker::continuation::OpId;
-use crate::protocol::worker::interface::{JobId, WorkerEffect};
-use crate::protocol::worker::services::{Context, Env, RecordId, Route};
+pub(super) use crate::model::register::{Queued, Stamps};
+use crate::model::{ClockBase, Sealed, TOLERANCE_MS};
+use crate::ring::zones::MinZones;
+use crate::wire::{Grant, Question, Vote};
+use crate::worker::continuation::OpId;
+use crate::worker::interface::{JobId, WorkerEffect};
+use crate::worker::services::{Context, Env, RecordId, Route};
 
 /// Requests in the order in which they run.
 pub type Requests = VecDeque<(OpId, Queued)>;

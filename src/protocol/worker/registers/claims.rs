@@ -6,13 +6,13 @@
 use coterie_base::{LANES, NodeId, Partition, SmallMap};
 use rustc_hash::FxHashMap;
 
-use crate::protocol::model::register::{Claim, Place, Reservation};
-use crate::protocol::step::Ticket;
-use crate::protocol::timers::TimerKey;
-use crate::protocol::wire::message::{CallId, RegisterMessage};
-use crate::protocol::worker::continuation::{RegisterTimer, Timer};
-use crate::protocol::worker::interface::WorkerEffect;
-use crate::protocol::worker::services::{Context, Env};
+use crate::model::register::{Claim, Place, Reservation};
+use crate::step::Ticket;
+use crate::timers::TimerKey;
+use crate::wire::{CallId, RegisterMessage};
+use crate::worker::continuation::{RegisterTimer, Timer};
+use crate::worker::interface::WorkerEffect;
+use crate::worker::services::{Context, Env};
 
 /// Answers are awaited for the usual round trip plus the replica timeout divided by this, and for one replica
 /// timeout at most. The places that were granted block their keys meanwhile.

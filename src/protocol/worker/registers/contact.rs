@@ -5,7 +5,7 @@
 
 use coterie_base::Mono;
 
-use crate::protocol::worker::services::{Context, Route};
+use crate::worker::services::{Context, Route};
 
 #[derive(Debug, Default)]
 pub struct Contact {

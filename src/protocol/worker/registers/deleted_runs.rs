@@ -8,8 +8,8 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use crate::protocol::model::register::RegisterKey;
-use crate::protocol::model::scan::{Direction, RangeScan, just_after};
+use crate::model::register::RegisterKey;
+use crate::model::{Direction, RangeScan, just_after};
 
 const RUNS_MAX: usize = 32;
 

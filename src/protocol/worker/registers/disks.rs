@@ -6,8 +6,8 @@
 use coterie_base::{Mono, NodeId, SmallMap};
 
 use super::round::{is_majority, is_quorum};
-use crate::protocol::wire::message::DiskCondition;
-use crate::protocol::worker::services::{Context, Env, Route};
+use crate::wire::DiskCondition;
+use crate::worker::services::{Context, Env, Route};
 
 /// For how long a disk counts as faulty after it has stalled or failed a read, in milliseconds.
 const FAULTY_MS: u64 = 10_000;

@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 
 use coterie_base::{RoundNumber, TraceContext};
 
-use crate::protocol::model::expiry::ClockBase;
-use crate::protocol::model::record::Record;
-use crate::protocol::model::register::{RegisterKey, RegisterState};
-use crate::protocol::ring::zones::MinZones;
+use crate::model::register::{RegisterKey, RegisterState};
+use crate::model::{ClockBase, Record};
+use crate::ring::zones::MinZones;
 
 #[derive(Debug)]
 pub enum Duty {

@@ -6,7 +6,7 @@ use coterie_base::NodeId;
 use smallvec::SmallVec;
 
 use super::round::Round;
-use crate::protocol::wire::message::{CallId, Vote};
+use crate::wire::{CallId, Vote};
 
 #[derive(Debug, Default)]
 pub struct Electors {

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::batch::Stamps;
-use crate::protocol::model::register::RegisterKey;
+use crate::model::register::RegisterKey;
 
 /// The limit for one partition. Only groups that are being paged through have a version.
 const VERSIONS_MAX: usize = 256;

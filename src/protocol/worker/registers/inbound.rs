@@ -7,9 +7,9 @@
 
 use coterie_base::{Mono, NodeId, Now};
 
-use crate::protocol::model::expiry::{ClockBase, TOLERANCE_MS};
-use crate::protocol::wire::message::{OpenSession, Session};
-use crate::protocol::worker::services::{Delivery, Env, InboundSessions};
+use crate::model::{ClockBase, TOLERANCE_MS};
+use crate::wire::{OpenSession, Session};
+use crate::worker::services::{Delivery, Env, InboundSessions};
 
 /// This outlasts every deadline, and keeps the sum from overflowing.
 const JUMP_MS_MAX: u64 = 3_600_000;

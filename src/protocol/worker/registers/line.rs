@@ -5,8 +5,8 @@
 use std::collections::VecDeque;
 
 use super::batch::{Queued, Requests};
-use crate::protocol::model::register::PlaceId;
-use crate::protocol::worker::continuation::OpId;
+use crate::model::register::PlaceId;
+use crate::worker::continuation::OpId;
 
 #[derive(Debug, Default)]
 pub struct Line {

@@ -13,13 +13,11 @@ use coterie_base::TraceContext;
 use super::deleted_runs::{DeletedRuns, Run, hull};
 use super::round::{Round, Tally};
 use super::shared::Lost;
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::model::register::{
-    Ballot, Listing, LocalCopy, RegisterKey, RegisterState, TurnLimit,
-};
-use crate::protocol::model::scan::{Direction, RangeScan, just_after};
-use crate::protocol::wire::message::Question;
-use crate::protocol::worker::services::{Context, Env, Route};
+use crate::defect::SeededDefect;
+use crate::model::register::{Ballot, Listing, LocalCopy, RegisterKey, RegisterState, TurnLimit};
+use crate::model::{Direction, RangeScan, just_after};
+use crate::wire::Question;
+use crate::worker::services::{Context, Env, Route};
 
 /// A round asks for this many times the names that are listed, so that tombstones cost few rounds.
 const GROWTH: usize = 8;

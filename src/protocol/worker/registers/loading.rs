@@ -26,17 +26,17 @@ use super::round::Round;
 use super::shared::{Finished, Lost, Results};
 use super::snapshots::{OfTerm, Snapshots};
 use super::turn_memory::TurnMemory;
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::model::register::{
+use crate::allowance::{Allowance, Oversized};
+use crate::defect::SeededDefect;
+use crate::model::register::{
     Ballot, Condition, Form, Hold, Loaded, Operation, RangeAction, RegisterError, RegisterKey,
     RegisterState, Transaction, TurnLimit,
 };
-use crate::protocol::model::scan::{Direction, RangeScan};
-use crate::protocol::ring::zones::MinZones;
-use crate::protocol::wire::allowance::{Allowance, Oversized};
-use crate::protocol::wire::message::CallId;
-use crate::protocol::worker::continuation::OpId;
-use crate::protocol::worker::services::{Context, Env, Route};
+use crate::model::{Direction, RangeScan};
+use crate::ring::zones::MinZones;
+use crate::wire::CallId;
+use crate::worker::continuation::OpId;
+use crate::worker::services::{Context, Env, Route};
 
 /// The most registers that a wave loads for one request.
 const WAVE_KEYS: usize = 512;

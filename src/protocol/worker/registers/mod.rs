@@ -65,16 +65,11 @@ use self::warming::Warming;
 use super::continuation::{Asked, Incoming, RegisterTimer, Signal, Waiter};
 use super::interface::{JobId, Publication};
 use super::services::{Context, OutboundSessions, RecordId, Sender};
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::model::expiry::TimeRange;
-use crate::protocol::model::record::Record;
-use crate::protocol::model::register::{
-    Ballot, Claim, Interpreter, Job, Place, Request, expiry_of,
-};
-use crate::protocol::step::{Page, Reach, ReadFailed, Ticket};
-use crate::protocol::wire::message::{
-    Grant, OpenSession, PeerMessage, Question, RegisterMessage, Session, Vote,
-};
+use crate::defect::SeededDefect;
+use crate::model::register::{Ballot, Claim, Interpreter, Job, Place, Request, expiry_of};
+use crate::model::{Record, TimeRange};
+use crate::step::{Page, Reach, ReadFailed, Ticket};
+use crate::wire::{Grant, OpenSession, PeerMessage, Question, RegisterMessage, Session, Vote};
 
 #[derive(Debug, Default)]
 pub struct Registers {

@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 
 use coterie_base::{Mono, Partition};
 
-use crate::protocol::model::register::{PlaceId, RegisterKey};
-use crate::protocol::worker::continuation::{RegisterTimer, Timer};
-use crate::protocol::worker::services::Env;
+use crate::model::register::{PlaceId, RegisterKey};
+use crate::worker::continuation::{RegisterTimer, Timer};
+use crate::worker::services::Env;
 
 /// A place that blocks a request is dropped after this many replica timeouts. That exceeds a
 /// coordinator's wait for its other claims, and precedes the start deadline of the blocked request.

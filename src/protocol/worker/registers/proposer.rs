@@ -23,16 +23,16 @@ use super::snapshots::Snapshots;
 use super::stats::RegisterStats;
 use super::takeover::{Takeover, TakeoverProgress, rank};
 use super::term::Term;
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::model::register::{
+use crate::defect::SeededDefect;
+use crate::model::register::{
     Access, Ballot, Claim, Interpreter, Job, Operation, Place, PlaceId, Refusal, RegisterError,
     RegisterKey, RegisterResult, Reservation,
 };
-use crate::protocol::ring::placement::Version;
-use crate::protocol::wire::message::{CallId, DiskCondition, Vote};
-use crate::protocol::worker::continuation::OpId;
-use crate::protocol::worker::interface::Publication;
-use crate::protocol::worker::services::{Context, Env, RecordId, Route, Sender};
+use crate::ring::Version;
+use crate::wire::{CallId, DiskCondition, Vote};
+use crate::worker::continuation::OpId;
+use crate::worker::interface::Publication;
+use crate::worker::services::{Context, Env, RecordId, Route, Sender};
 
 /// A failed takeover is repeated after this long, or up to twice as long, in microseconds. At that
 /// rate, the ballots last for years of continuous failure.

@@ -7,14 +7,14 @@ use coterie_base::Partition;
 use super::batch::{Batch, Queued, time};
 use super::line::{self, EmptyPlace, Line};
 use super::shared::{Finished, Results, Shared};
-use crate::protocol::broadcast::publish::{Message, Position};
-use crate::protocol::model::register::{
+use crate::broadcast::publish::{Message, Position};
+use crate::model::register::{
     Answer, Operation, Refusal, RegisterError, RegisterKey, RegisterResult, Time,
 };
-use crate::protocol::timers::TimerKey;
-use crate::protocol::worker::continuation::{OpId, RegisterTimer, Timer};
-use crate::protocol::worker::interface::{Publication, WorkerEffect};
-use crate::protocol::worker::services::Env;
+use crate::timers::TimerKey;
+use crate::worker::continuation::{OpId, RegisterTimer, Timer};
+use crate::worker::interface::{Publication, WorkerEffect};
+use crate::worker::services::Env;
 
 #[derive(Debug, Default)]
 pub struct KeyQueue {

@@ -8,12 +8,12 @@ use super::batch::{Proposing, Queued, time};
 use super::lister::Lister;
 use super::snapshots::{OfTerm, Snapshot, Snapshots};
 use super::turn_memory::TurnMemory;
-use crate::protocol::model::register::{
+use crate::model::register::{
     Answer, ClosedUnit, Form, Hold, Loaded, Operation, PageInstant, Query, Refusal, RegisterError,
     RegisterKey, RegisterResult, RegisterState, Status,
 };
-use crate::protocol::worker::continuation::OpId;
-use crate::protocol::worker::services::Context;
+use crate::worker::continuation::OpId;
+use crate::worker::services::Context;
 
 #[derive(Debug)]
 pub struct Reader {

@@ -14,14 +14,14 @@ use smallvec::SmallVec;
 use super::batch::{Queued, time};
 use super::round::{Round, Tally};
 use super::shared::{Results, Shared};
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::model::register::{
+use crate::defect::SeededDefect;
+use crate::model::register::{
     Answer, Ballot, Effort, Interpreter, Output, Refusal, RegisterError, RegisterKey,
     RegisterResult, RegisterState, Status,
 };
-use crate::protocol::wire::message::{CallId, Question};
-use crate::protocol::worker::continuation::OpId;
-use crate::protocol::worker::services::{Context, Env, RecordId, Route};
+use crate::wire::{CallId, Question};
+use crate::worker::continuation::OpId;
+use crate::worker::services::{Context, Env, RecordId, Route};
 
 /// A running check, and the answers that wait for it or for the next one.
 #[derive(Debug)]

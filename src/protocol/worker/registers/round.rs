@@ -5,13 +5,13 @@ use std::sync::Arc;
 use coterie_base::{Mono, NodeId, TraceContext};
 use smallvec::SmallVec;
 
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::model::quorum::Consistency;
-use crate::protocol::model::register::Ballot;
-use crate::protocol::timers::TimerKey;
-use crate::protocol::wire::message::{CallId, Grant, Question, RegisterMessage, Vote};
-use crate::protocol::worker::continuation::{RegisterTimer, Signal, Timer};
-use crate::protocol::worker::services::{Context, Env, Prefer, Route, zones};
+use crate::defect::SeededDefect;
+use crate::model::Consistency;
+use crate::model::register::Ballot;
+use crate::timers::TimerKey;
+use crate::wire::{CallId, Grant, Question, RegisterMessage, Vote};
+use crate::worker::continuation::{RegisterTimer, Signal, Timer};
+use crate::worker::services::{Context, Env, Prefer, Route, zones};
 
 /// For how many microseconds a busy link can postpone a round's timeout. It can stay busy with other traffic after
 /// it has dropped the question, and the partition's registers wait meanwhile.

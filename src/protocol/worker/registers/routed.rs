@@ -4,14 +4,14 @@ use coterie_base::{Mono, NodeId, Partition, TraceContext};
 use smallvec::SmallVec;
 
 use super::round::is_majority;
-use crate::protocol::model::quorum::QuorumKind;
-use crate::protocol::model::register::{Ballot, Refusal, Request};
-use crate::protocol::ring::zones::{MinZones, ZoneShortage};
-use crate::protocol::step::Ticket;
-use crate::protocol::timers::TimerKey;
-use crate::protocol::wire::message::{CallId, Confirmation};
-use crate::protocol::worker::continuation::{OpId, RegisterTimer, Timer};
-use crate::protocol::worker::services::{Context, Env, SMALL_VALUE_BYTES, zones};
+use crate::model::QuorumKind;
+use crate::model::register::{Ballot, Refusal, Request};
+use crate::ring::zones::{MinZones, ZoneShortage};
+use crate::step::Ticket;
+use crate::timers::TimerKey;
+use crate::wire::{CallId, Confirmation};
+use crate::worker::continuation::{OpId, RegisterTimer, Timer};
+use crate::worker::services::{Context, Env, SMALL_VALUE_BYTES, zones};
 
 /// The replica timeouts from an attempt to its start deadline. A silent node is awaited as long.
 const START_TIMEOUTS: u64 = 3;

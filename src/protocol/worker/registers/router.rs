@@ -23,18 +23,14 @@ use super::proposer::Proposer;
 use super::round::is_quorum;
 use super::routed::{Attempt, Origin, PASSES_MIN, Routed, Sent, Votes};
 use super::takeover::rank;
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::model::register::{
-    Operation, Refusal, RegisterError, RegisterResult, Request,
-};
-use crate::protocol::ring::zones::{MinZones, ZoneShortage};
-use crate::protocol::step::{Reach, Ticket};
-use crate::protocol::wire::message::{CallId, Forward, RegisterMessage, Session};
-use crate::protocol::worker::continuation::{OpId, Signal};
-use crate::protocol::worker::interface::WorkerEffect;
-use crate::protocol::worker::services::{
-    Context, Delivery, Env, OutboundSessions, Permit, Sender, zones,
-};
+use crate::defect::SeededDefect;
+use crate::model::register::{Operation, Refusal, RegisterError, RegisterResult, Request};
+use crate::ring::zones::{MinZones, ZoneShortage};
+use crate::step::{Reach, Ticket};
+use crate::wire::{CallId, Forward, RegisterMessage, Session};
+use crate::worker::continuation::{OpId, Signal};
+use crate::worker::interface::WorkerEffect;
+use crate::worker::services::{Context, Delivery, Env, OutboundSessions, Permit, Sender, zones};
 
 /// The last start deadline leaves the request's time divided by this, so that a refusal still arrives in time. A
 /// clock that is slewed slow also reaches it within the deadline in true time.

@@ -10,10 +10,10 @@
 use coterie_base::{Mono, NodeId};
 
 use super::round::is_quorum;
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::model::register::Ballot;
-use crate::protocol::wire::message::{CallId, Question, RegisterMessage};
-use crate::protocol::worker::services::{Context, Env, Route};
+use crate::defect::SeededDefect;
+use crate::model::register::Ballot;
+use crate::wire::{CallId, Question, RegisterMessage};
+use crate::worker::services::{Context, Env, Route};
 
 /// The replica timeouts between two comparisons, and how often that doubles: 1 to 32 s by default.
 const RETRY_TIMEOUTS: u64 = 4;

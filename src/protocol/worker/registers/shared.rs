@@ -8,10 +8,8 @@ use super::batch::{Proposing, Queued, Stamps};
 use super::disks::DiskConditions;
 use super::places::Places;
 use super::snapshots::Snapshots;
-use crate::protocol::model::register::{
-    Interpreter, Refusal, RegisterError, RegisterResult, Status,
-};
-use crate::protocol::worker::continuation::OpId;
+use crate::model::register::{Interpreter, Refusal, RegisterError, RegisterResult, Status};
+use crate::worker::continuation::OpId;
 
 /// The results that the router has yet to take.
 pub type Results = VecDeque<(OpId, RegisterResult)>;

@@ -8,8 +8,8 @@
 
 use coterie_base::{LANES, Mono, NodeId, Partition, SmallSet};
 
-use crate::protocol::wire::message::{Lanes, Sessions};
-use crate::protocol::worker::services::{Context, OutboundSessions};
+use crate::wire::{Lanes, Sessions};
+use crate::worker::services::{Context, OutboundSessions};
 
 #[derive(Debug, Default)]
 pub struct Shutdown {

@@ -1,6 +1,6 @@
 //! The open snapshots of all terms of a worker, and the earlier states that they keep.
 //!
-//! Forgetting a snapshot is always safe, because its reader then finds a [gap](crate::protocol::model::register::Kept).
+//! Forgetting a snapshot is always safe, because its reader then finds a [gap](crate::model::register::Kept).
 //! So writers never wait for a reader. When a limit is reached, the snapshot that has been idle longest is evicted.
 //!
 //! A value that expires ahead of a reader can also go without a write. GC leaves it for as long as it is
@@ -13,15 +13,15 @@ use bytes::Bytes;
 use coterie_base::{Key, Mono, Partition, Stamp, Wall};
 
 use super::turn_memory::TurnMemory;
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::model::expiry::TOLERANCE_MS;
-use crate::protocol::model::register::{
+use crate::allowance::Allowance;
+use crate::defect::SeededDefect;
+use crate::model::TOLERANCE_MS;
+use crate::model::register::{
     Answer, Ballot, ClosedUnit, Form, Hold, Journal, Kept, KeptPage, Query, RegisterKey,
     RegisterResult, RegisterState, SnapshotId, Stamps, Status,
 };
-use crate::protocol::wire::allowance::Allowance;
-use crate::protocol::worker::continuation::{RegisterTimer, Timer};
-use crate::protocol::worker::services::{Context, Env};
+use crate::worker::continuation::{RegisterTimer, Timer};
+use crate::worker::services::{Context, Env};
 
 /// This also bounds the cost of a write, which checks all snapshots of its partition.
 const SNAPSHOTS_MAX: usize = 256;

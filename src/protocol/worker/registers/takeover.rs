@@ -12,9 +12,9 @@ use coterie_base::{Mono, NodeId, Partition, TraceContext};
 
 use super::disks::DiskConditions;
 use super::round::{Round, Tally};
-use crate::protocol::model::register::{Ballot, Journal, RegisterKey};
-use crate::protocol::wire::message::{DiskCondition, Grant, Question, Vote};
-use crate::protocol::worker::services::{Context, Route};
+use crate::model::register::{Ballot, Journal, RegisterKey};
+use crate::wire::{DiskCondition, Grant, Question, Vote};
+use crate::worker::services::{Context, Route};
 
 #[derive(Debug)]
 pub struct Takeover {

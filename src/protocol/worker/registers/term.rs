@@ -29,14 +29,14 @@ use super::takeover::newest_journal;
 use super::turn::{Surroundings, Turn, TurnProgress};
 use super::turns::Turns;
 use super::vacancy::Vacancy;
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::model::register::{
+use crate::defect::SeededDefect;
+use crate::model::register::{
     Access, Ballot, Claim, Job, Operation, PlaceId, Refusal, RegisterError, RegisterKey,
     RegisterResult,
 };
-use crate::protocol::wire::message::{CallId, Question, Vote};
-use crate::protocol::worker::continuation::OpId;
-use crate::protocol::worker::services::{Context, Env, RecordId, Route};
+use crate::wire::{CallId, Question, Vote};
+use crate::worker::continuation::OpId;
+use crate::worker::services::{Context, Env, RecordId, Route};
 
 /// A term yields after half of its stamps. Its running batches cannot use up the other half.
 const STAMPS_MAX: u32 = 1 << 31;

@@ -27,18 +27,18 @@ use super::loading::{Loading, Wave, keys_of};
 use super::reads::cached_state;
 use super::shared::{Finished, Lost, Results, ended};
 use super::turn_memory::TurnMemory;
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::model::expiry::ClockBase;
-use crate::protocol::model::register::{
+use crate::defect::SeededDefect;
+use crate::model::ClockBase;
+use crate::model::register::{
     Answer, Effort, Evaluation, Job, Journal, Refusal, RegisterError, RegisterKey, RegisterState,
     Workspace,
 };
-use crate::protocol::ring::zones::MinZones;
-use crate::protocol::timers::TimerKey;
-use crate::protocol::wire::message::CallId;
-use crate::protocol::worker::continuation::{RegisterTimer, Timer};
-use crate::protocol::worker::interface::{JobId, WorkerEffect};
-use crate::protocol::worker::services::{Context, Env, Route};
+use crate::ring::zones::MinZones;
+use crate::timers::TimerKey;
+use crate::wire::CallId;
+use crate::worker::continuation::{RegisterTimer, Timer};
+use crate::worker::interface::{JobId, WorkerEffect};
+use crate::worker::services::{Context, Env, Route};
 
 /// The entries of a journal that are applied at a time, so that a large one does not flood the replicas.
 const APPLIES_MAX: usize = 512;

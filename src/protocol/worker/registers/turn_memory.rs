@@ -2,7 +2,7 @@
 
 use super::deleted_runs::DeletedRuns;
 use super::group_versions::GroupVersions;
-use crate::protocol::model::register::ClosedUnit;
+use crate::model::register::ClosedUnit;
 
 #[derive(Debug, Default)]
 pub struct TurnMemory {

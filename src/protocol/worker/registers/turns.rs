@@ -18,14 +18,14 @@ use super::loading::{Loading, key_of, keys_of};
 use super::shared::{Lost, Results};
 use super::turn::{Surroundings, Turn, TurnProgress};
 use super::turn_memory::TurnMemory;
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::model::register::{
+use crate::defect::SeededDefect;
+use crate::model::register::{
     ClosedUnit, Form, Journal, Operation, Refusal, RegisterError, RegisterKey, RegisterState,
     Transaction,
 };
-use crate::protocol::ring::zones::MinZones;
-use crate::protocol::worker::continuation::OpId;
-use crate::protocol::worker::services::{Context, Env, RecordId};
+use crate::ring::zones::MinZones;
+use crate::worker::continuation::OpId;
+use crate::worker::services::{Context, Env, RecordId};
 
 /// The most queries and transactions with ranges in one turn. Each can hold a large page in memory.
 const QUERIES_MAX: usize = 16;

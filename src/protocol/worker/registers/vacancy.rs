@@ -1,11 +1,11 @@
 //! The version of the registers that have no record.
 //!
 //! A register can be created, deleted and collected between two reads, which then both find no record.
-//! So that a [reader](crate::protocol::model::register::multi_read) can tell, such registers share a version
+//! So that a [reader](crate::model::register::multi_read) can tell, such registers share a version
 //! that rises whenever the proposer's copy loses a record, and with each term.
 
 use super::batch::Stamps;
-use crate::protocol::model::register::{Operation, RegisterResult};
+use crate::model::register::{Operation, RegisterResult};
 
 /// Invariant: no register without a record has changed under a higher stamp.
 #[derive(Debug, Default)]

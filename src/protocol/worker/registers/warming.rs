@@ -8,9 +8,9 @@
 use coterie_base::{Mono, Partition};
 
 use super::proposer::Proposer;
-use crate::protocol::worker::continuation::{RegisterTimer, Timer};
-use crate::protocol::worker::interface::{Activity, WorkerEffect};
-use crate::protocol::worker::services::{Context, Env};
+use crate::worker::continuation::{RegisterTimer, Timer};
+use crate::worker::interface::{Activity, WorkerEffect};
+use crate::worker::services::{Context, Env};
 
 /// For how long a request or an announcement counts.
 const ACTIVE_MS: u64 = 30_000;

@@ -3,13 +3,13 @@
 use bytes::Bytes;
 use coterie_base::Partition;
 
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::model::record::{Outline, Record};
-use crate::protocol::model::register::RegisterKey;
-use crate::protocol::step::{Change, Space};
-use crate::protocol::wire::message::{Refusal, WriteAnswer};
-use crate::protocol::worker::continuation::{Incoming, PeerWaiter, Waiter};
-use crate::protocol::worker::services::{Context, RecordId, Update};
+use crate::defect::SeededDefect;
+use crate::model::register::RegisterKey;
+use crate::model::{Outline, Record};
+use crate::step::{Change, Space};
+use crate::wire::{Refusal, WriteAnswer};
+use crate::worker::continuation::{Incoming, PeerWaiter, Waiter};
+use crate::worker::services::{Context, RecordId, Update};
 
 /// A metadata key that never exists. Deleting it costs only an fsync, because a commit that holds
 /// only metadata is always synced, together with all earlier commits.

@@ -16,16 +16,15 @@ use coterie_base::{NodeId, NodeName, Partition, Wall};
 
 use super::continuation::{Incoming, PeerWaiter, Reading, ReplicaOffer, ReplicaRead, Task, Waiter};
 use super::services::{Context, Env, RecordId, Sender};
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::model::record::digest::Digest;
-use crate::protocol::model::record::{Outline, Record, Sealed};
-use crate::protocol::step::{ReadFailed, Space};
-use crate::protocol::stored::demand::Demand;
-use crate::protocol::wire::message::{
+use crate::defect::SeededDefect;
+use crate::model::{Digest, Outline, Record, Sealed};
+use crate::step::{ReadFailed, Space};
+use crate::wire::{
     Known, Offer, OfferAnswer, PartialRecord, PeerMessage, PlacementTag, ReadAnswer, ReadRequest,
     Refusal, WriteAnswer, WriteRequest,
 };
-use crate::protocol::worker::interface::WorkerEvent;
+use crate::worker::demand::Demand;
+use crate::worker::interface::WorkerEvent;
 
 /// The most peers that are reported for sending hints for a non-member. No cluster has as many.
 const MISLED_BY_MAX: usize = 256;
@@ -360,11 +359,11 @@ mod tests {
     use coterie_base::{Key, RoundNumber};
 
     use super::*;
-    use crate::protocol::step::CommitId;
-    use crate::protocol::wire::message::CallId;
-    use crate::protocol::worker::WorkerEffect;
-    use crate::protocol::worker::services::Commit;
-    use crate::protocol::worker::services::testing::node_id;
+    use crate::step::CommitId;
+    use crate::wire::CallId;
+    use crate::worker::WorkerEffect;
+    use crate::worker::services::Commit;
+    use crate::worker::services::testing::node_id;
 
     /// Sends a write from node 1, which knows the current placement version. This node has
     /// acknowledged a version that is `acked_ahead` newer.

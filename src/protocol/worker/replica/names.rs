@@ -4,12 +4,11 @@ use coterie_base::Partition;
 
 use super::is_retired;
 use super::scan::can_answer;
-use crate::protocol::model::names::{Listing, PartitionSet};
-use crate::protocol::model::scan::RangeScan;
-use crate::protocol::step::{Page, ReadFailed};
-use crate::protocol::wire::message::ListAnswer;
-use crate::protocol::worker::continuation::{NameAsker, NameRead, Reading};
-use crate::protocol::worker::services::{Context, Sender, name_index};
+use crate::model::{Listing, PartitionSet, RangeScan};
+use crate::step::{Page, ReadFailed};
+use crate::wire::ListAnswer;
+use crate::worker::continuation::{NameAsker, NameRead, Reading};
+use crate::worker::services::{Context, Sender, name_index};
 
 /// Starts reading a range of the key space of `lane`. The name index has all keys of the partitions `indexed`.
 pub fn on_list(

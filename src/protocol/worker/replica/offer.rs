@@ -8,12 +8,11 @@ use std::mem;
 use coterie_base::{NodeId, Partition};
 use rustc_hash::FxHashSet;
 
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::model::record::Record;
-use crate::protocol::model::record::digest::Digest;
-use crate::protocol::wire::message::{CallId, OfferAnswer, PeerMessage};
-use crate::protocol::worker::continuation::{Incoming, PeerWaiter, ReplicaOffer, Waiter};
-use crate::protocol::worker::services::{Context, Sender};
+use crate::defect::SeededDefect;
+use crate::model::{Digest, Record};
+use crate::wire::{CallId, OfferAnswer, PeerMessage};
+use crate::worker::continuation::{Incoming, PeerWaiter, ReplicaOffer, Waiter};
+use crate::worker::services::{Context, Sender};
 
 /// The calls in one generation of [`RecentOffers`].
 const GENERATION: usize = 1024;

@@ -3,14 +3,11 @@
 use coterie_base::{Key, Partition};
 
 use super::{answers_reads, is_retired, reply};
-use crate::protocol::model::record::Sealed;
-use crate::protocol::model::scan::{ScanFilter, bound_of, oversized};
-use crate::protocol::step::{Page, ReadFailed, Space};
-use crate::protocol::wire::message::{
-    CallId, PeerMessage, ProbeRequest, RangeRequest, ScanAnswer, ScanRequest,
-};
-use crate::protocol::worker::continuation::{Reading, ReplicaProbe, ReplicaScan};
-use crate::protocol::worker::services::{Context, RecordId, Sender, page_as_stored, probe_answer};
+use crate::model::{ScanFilter, Sealed, bound_of, oversized};
+use crate::step::{Page, ReadFailed, Space};
+use crate::wire::{CallId, PeerMessage, ProbeRequest, RangeRequest, ScanAnswer, ScanRequest};
+use crate::worker::continuation::{Reading, ReplicaProbe, ReplicaScan};
+use crate::worker::services::{Context, RecordId, Sender, page_as_stored, probe_answer};
 
 /// Starts reading a page of a partition.
 pub fn on_scan(sender: Sender, partition: Partition, scan: ScanRequest, cx: &mut Context) {

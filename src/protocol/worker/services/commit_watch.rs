@@ -2,7 +2,7 @@
 
 use coterie_base::Mono;
 
-use crate::protocol::step::CommitId;
+use crate::step::CommitId;
 
 #[derive(Debug, Default)]
 pub struct CommitWatch {

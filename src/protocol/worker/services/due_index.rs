@@ -14,11 +14,11 @@ use coterie_base::{Key, Partition, Wall};
 use smallvec::SmallVec;
 
 use super::env::Env;
-use crate::protocol::model::record::Record;
-use crate::protocol::model::rounds::may_die;
-use crate::protocol::step::{Change, Space};
-use crate::protocol::stored::meta::{DUE_PREFIX, partition_key};
-use crate::protocol::worker::continuation::RecordId;
+use crate::model::Record;
+use crate::model::rounds::may_die;
+use crate::step::{Change, Space};
+use crate::stored::{DUE_PREFIX, partition_key};
+use crate::worker::continuation::RecordId;
 
 pub type DueTimes = SmallVec<Wall, 2>;
 

@@ -11,19 +11,17 @@ use rustc_hash::FxHashMap;
 
 use super::hashing::Seeded;
 use super::route::Route;
-use crate::protocol::defect::{Defects, SeededDefect};
-use crate::protocol::model::clock::Clock;
-use crate::protocol::model::expiry::{ClockFault, ExpiryClock, PeerTime, TimeRange};
-use crate::protocol::model::register::RegisterKey;
-use crate::protocol::ring::placement::View;
-use crate::protocol::ring::zones::MinZones;
-use crate::protocol::step::{Conditions, Page, Stats, Tuning};
-use crate::protocol::stored::meta::partition_of;
-use crate::protocol::timers::Timers;
-use crate::protocol::wire::feature::FeatureLevel;
-use crate::protocol::wire::message::{PeerMessage, RegisterMessage};
-use crate::protocol::worker::continuation::{Signal, Timer};
-use crate::protocol::worker::interface::{WorkerEffect, WorkerEvent};
+use crate::defect::{Defects, SeededDefect};
+use crate::model::register::RegisterKey;
+use crate::model::{Clock, ClockFault, ExpiryClock, PeerTime, TimeRange};
+use crate::ring::View;
+use crate::ring::zones::MinZones;
+use crate::step::{Conditions, Page, Stats, Tuning};
+use crate::stored::partition_of;
+use crate::timers::Timers;
+use crate::wire::{FeatureLevel, PeerMessage, RegisterMessage};
+use crate::worker::continuation::{Signal, Timer};
+use crate::worker::interface::{WorkerEffect, WorkerEvent};
 
 /// The delay before retrying work that was refused, unanswered or unreadable, in milliseconds.
 pub const RETRY_MS: u64 = 1_000;
@@ -75,7 +73,7 @@ pub struct Env {
 
 impl WorkerOptions {
     /// A stamp that is higher in each process on this directory, because every commit carries it or a later one.
-    pub(crate) fn generation(&self) -> Stamp {
+    pub fn generation(&self) -> Stamp {
         self.clock.next().unwrap_or(self.clock)
     }
 }

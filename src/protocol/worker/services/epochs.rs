@@ -15,9 +15,9 @@ use rustc_hash::FxHashMap;
 
 use super::env::Env;
 use super::offer_epochs::OfferEpochs;
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::model::record::VersionVector;
-use crate::protocol::worker::interface::WorkerEvent;
+use crate::defect::SeededDefect;
+use crate::model::VersionVector;
+use crate::worker::interface::WorkerEvent;
 
 /// Keys whose last fallback write is remembered. At the limit, all are forgotten.
 const FALLBACK_KEYS_MAX: usize = 4096;
@@ -132,7 +132,7 @@ mod tests {
     use coterie_base::Stamp;
 
     use super::*;
-    use crate::protocol::worker::services::Context;
+    use crate::worker::services::Context;
 
     fn covering(dot: Dot) -> VersionVector {
         let mut seen = VersionVector::default();

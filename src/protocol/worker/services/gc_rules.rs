@@ -6,11 +6,11 @@ use std::sync::Arc;
 use coterie_base::{Key, NodeId, Partition, RoundNumber};
 
 use super::context::Context;
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::model::record::{Record, Sealed};
-use crate::protocol::model::rounds::{Rounds, Stay};
-use crate::protocol::wire::message::{PeerMessage, RoundMessage};
-use crate::protocol::worker::continuation::{Incoming, RecordId, Sender, Signal};
+use crate::defect::SeededDefect;
+use crate::model::rounds::{Rounds, Stay};
+use crate::model::{Record, Sealed};
+use crate::wire::{PeerMessage, RoundMessage};
+use crate::worker::continuation::{Incoming, RecordId, Sender, Signal};
 
 /// Where a directory's data comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,7 +1,7 @@
 //! The part of the tombstone GC state that other components read.
 //!
 //! Every copy of a record carries the lowest GC round that it was formed from (see
-//! [`crate::protocol::model::rounds`]). This state supplies those numbers, and the floors below which a
+//! [`crate::model::rounds`]). This state supplies those numbers, and the floors below which a
 //! copy is refused.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,9 +10,9 @@ use bytes::{BufMut, Bytes, BytesMut};
 use coterie_base::{NodeId, Partition, RoundNumber};
 use rustc_hash::FxHashMap;
 
-use crate::protocol::model::rounds::{Rounds, Stay};
-use crate::protocol::wire::codec::{DecodeError, Reader, Write};
-use crate::protocol::wire::message::Reached;
+use crate::codec::{DecodeError, Reader, Write};
+use crate::model::rounds::{Rounds, Stay};
+use crate::wire::Reached;
 
 /// Metadata keys that hold a partition's GC state: `prefix ‖ partition`.
 pub const ROUNDS_PREFIX: &[u8] = b"rounds/";

@@ -5,8 +5,8 @@
 
 use bytes::Bytes;
 
-use crate::protocol::step::{Page, ReadFailed, Space};
-use crate::protocol::worker::continuation::Reading;
+use crate::step::{Page, ReadFailed, Space};
+use crate::worker::continuation::Reading;
 
 /// Concurrent reads of one list: enough to hide a network disk's latency, and few beside requests.
 const WAVE_MAX: usize = 8;
@@ -96,8 +96,8 @@ mod tests {
     use coterie_base::{Key, Partition};
 
     use super::*;
-    use crate::protocol::worker::continuation::RecordId;
-    use crate::protocol::worker::services::Context;
+    use crate::worker::continuation::RecordId;
+    use crate::worker::services::Context;
 
     /// Returns the sizes of the waves, and the length of the page and whether it has every key.
     fn read(sizes: &[usize]) -> (Vec<usize>, usize, bool) {

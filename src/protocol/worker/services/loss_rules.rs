@@ -4,12 +4,12 @@ use coterie_base::{Key, Partition};
 
 use super::context::Context;
 use super::losses::mark_record_lost;
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::model::record::Record;
-use crate::protocol::step::ReadFailed;
-use crate::protocol::stored::lost::LossMarker;
-use crate::protocol::worker::continuation::{RecordId, Signal, Task, Waiter};
-use crate::protocol::worker::interface::WorkerEvent;
+use crate::defect::SeededDefect;
+use crate::model::Record;
+use crate::step::ReadFailed;
+use crate::stored::lost::LossMarker;
+use crate::worker::continuation::{RecordId, Signal, Task, Waiter};
+use crate::worker::interface::WorkerEvent;
 
 impl Context {
     /// Whether the local copy of a key may be incomplete.

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::{BufMut, Bytes, BytesMut};
 use coterie_base::{Key, NodeId, Partition};
 
-use crate::protocol::step::{Change, Space};
+use crate::step::{Change, Space};
 
 /// The marker of a lost record has the key `prefix ‖ partition ‖ key`.
 pub const LOST_RECORD_PREFIX: &[u8] = b"rebuilding/";

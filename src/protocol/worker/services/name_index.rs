@@ -11,12 +11,10 @@ use bytes::Bytes;
 use coterie_base::{Key, Partition};
 
 use super::env::Env;
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::model::names::{Name, NamePage, is_listed};
-use crate::protocol::model::record::Record;
-use crate::protocol::model::scan::RangeScan;
-use crate::protocol::step::{Change, Page, Space};
-use crate::protocol::worker::continuation::RecordId;
+use crate::defect::SeededDefect;
+use crate::model::{Name, NamePage, RangeScan, Record, is_listed};
+use crate::step::{Change, Page, Space};
+use crate::worker::continuation::RecordId;
 
 const PREFIX: &[u8] = b"name/";
 

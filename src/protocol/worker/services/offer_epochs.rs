@@ -7,8 +7,8 @@ use coterie_base::{Actor, Dot, Key, Mono, Partition};
 use rustc_hash::FxHashMap;
 
 use super::env::Env;
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::model::record::VersionVector;
+use crate::defect::SeededDefect;
+use crate::model::VersionVector;
 
 /// Replica timeouts without offers in a partition after one has not matched, because its key may be hot.
 const PAUSE_TIMEOUTS: u64 = 4;

@@ -15,7 +15,7 @@ use rustc_hash::FxHashMap;
 
 use super::env::Env;
 use super::hashing::Seeded;
-use crate::protocol::step::{ReadFailed, Token};
+use crate::step::{ReadFailed, Token};
 
 /// The entries may take this fraction of the bytes that may wait for the disk.
 const SHARE_OF_BACKLOG: usize = 8;

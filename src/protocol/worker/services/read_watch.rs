@@ -16,8 +16,8 @@ use std::collections::{BTreeMap, VecDeque};
 use coterie_base::Mono;
 
 use super::env::Env;
-use crate::protocol::step::Token;
-use crate::protocol::worker::continuation::RecordId;
+use crate::step::Token;
+use crate::worker::continuation::RecordId;
 
 /// Twice the default request timeout, so that a disk that is merely slow fails no request.
 const HUNG_MICROS_MIN: u64 = 10_000_000;

@@ -18,9 +18,9 @@ use coterie_base::{Key, MemoryPart, Partition, RecordHash};
 
 use super::cache_log::CacheLog;
 use super::hashing::Seeded;
-use crate::protocol::model::record::Outline;
-use crate::protocol::model::register::Ballot;
-use crate::protocol::worker::continuation::{CacheVersion, RecordId, stored_hash};
+use crate::model::Outline;
+use crate::model::register::Ballot;
+use crate::worker::continuation::{CacheVersion, RecordId, stored_hash};
 
 /// A larger record is not cached: copying it costs more than finding it.
 const RECORD_BYTES_MAX: usize = 16 << 10;

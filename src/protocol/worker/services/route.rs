@@ -18,10 +18,10 @@ use std::sync::Arc;
 use coterie_base::{NodeId, NodeName, Partition};
 use smallvec::SmallVec;
 
-use crate::protocol::model::quorum::Consistency;
-use crate::protocol::ring::placement::{LIVE_MAX, Versions, View};
-use crate::protocol::ring::zones::{one_has_majority, spans_three};
-use crate::protocol::wire::message::PlacementTag;
+use crate::model::Consistency;
+use crate::ring::zones::{one_has_majority, spans_three};
+use crate::ring::{LIVE_MAX, Versions, View};
+use crate::wire::PlacementTag;
 
 /// The replicas of a partition in the view under which an operation began.
 #[derive(Debug)]

@@ -10,9 +10,9 @@ use rustc_hash::FxHashMap;
 
 use super::env::Env;
 use super::peers::Peers;
-use crate::protocol::timers::TimerKey;
-use crate::protocol::wire::message::{CallId, PeerMessage};
-use crate::protocol::worker::continuation::{Purpose, Timer};
+use crate::timers::TimerKey;
+use crate::wire::{CallId, PeerMessage};
+use crate::worker::continuation::{Purpose, Timer};
 
 /// How long a late answer is accepted, in milliseconds, unless its request has a later deadline.
 const LATE_MS: u64 = 10_000;

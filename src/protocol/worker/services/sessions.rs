@@ -22,11 +22,9 @@ use coterie_base::{Boot, LANES, Mono, NodeId, Partition, SmallMap};
 use super::context::Context;
 use super::env::Env;
 use super::peers::{DISTANT_WITNESSES, ping};
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::wire::message::{
-    Lanes, OpenSession, OpenSessions, PeerMessage, RegisterMessage, Session,
-};
-use crate::protocol::worker::continuation::{OpId, Timer};
+use crate::defect::SeededDefect;
+use crate::wire::{Lanes, OpenSession, OpenSessions, PeerMessage, RegisterMessage, Session};
+use crate::worker::continuation::{OpId, Timer};
 
 /// Sequence numbers that are remembered individually. All older ones are rejected.
 const SEEN_MAX: usize = 8192;

@@ -31,17 +31,16 @@ use super::name_index;
 use super::prefetch::{Prefetch, Prefetched};
 use super::read_watch::ReadWatch;
 use super::record_cache::RecordCache;
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::model::record::{Outline, Record, Sealed};
-use crate::protocol::model::register::Ballot;
-use crate::protocol::model::scan::RangeScan;
-use crate::protocol::step::{Change, CommitId, Page, ReadFailed, Space, Token};
-use crate::protocol::wire::message::Question;
-use crate::protocol::worker::continuation::{
+use crate::defect::SeededDefect;
+use crate::model::register::Ballot;
+use crate::model::{Outline, RangeScan, Record, Sealed};
+use crate::step::{Change, CommitId, Page, ReadFailed, Space, Token};
+use crate::wire::Question;
+use crate::worker::continuation::{
     CacheVersion, Decoded, HintChange, Incoming, Reading, RecordId, Task, TreeChange, Waiter,
     stored_hash,
 };
-use crate::protocol::worker::interface::WorkerEffect;
+use crate::worker::interface::WorkerEffect;
 
 /// The largest page of records, whatever size a peer asks for.
 const PAGE_BYTES_MAX: usize = 4 << 20;

@@ -6,8 +6,8 @@ use coterie_base::{Boot, ClusterId, Mono, NodeId, NodeName, Now, Stamp, Wall};
 
 use super::context::Context;
 use super::env::WorkerOptions;
-use crate::protocol::ring::placement::{Member, Placement, View};
-use crate::protocol::step::{Reach, Tuning};
+use crate::ring::{Member, Placement, View};
+use crate::step::{Reach, Tuning};
 
 pub fn node_id(node: usize) -> NodeId {
     NodeId(node as u128 + 1)

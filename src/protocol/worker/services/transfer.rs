@@ -3,10 +3,10 @@
 use bytes::Bytes;
 use coterie_base::{Key, NodeName, Partition, RoundNumber};
 
-use crate::protocol::model::record::Sealed;
-use crate::protocol::step::{Page, ReadFailed};
-use crate::protocol::wire::message::{CallId, PeerMessage, ProbeAnswer, WriteRequest};
-use crate::protocol::worker::continuation::stored_name;
+use crate::model::Sealed;
+use crate::step::{Page, ReadFailed};
+use crate::wire::{CallId, PeerMessage, ProbeAnswer, WriteRequest};
+use crate::worker::continuation::stored_name;
 
 /// The keys and encoded records of a page, and whether it is the last. `None` if an entry cannot
 /// be a record.

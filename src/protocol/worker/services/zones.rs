@@ -5,9 +5,9 @@ use coterie_base::{NodeId, NodeName};
 use super::context::Context;
 use super::env::Env;
 use super::route::{Route, Target};
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::model::quorum::QuorumKind;
-use crate::protocol::ring::zones::{MinZones, fatal_zone};
+use crate::defect::SeededDefect;
+use crate::model::QuorumKind;
+use crate::ring::zones::{MinZones, fatal_zone};
 
 /// The zone of a member in a live version. It is empty if there is none.
 pub fn of_name<'a>(route: &'a Route, place: usize, name: &NodeName) -> &'a str {

@@ -11,11 +11,11 @@ use super::history::History;
 use super::reports::Reports;
 use super::verdict::slow_nodes;
 use super::watch_list::WatchList;
-use crate::protocol::ring::placement::View;
-use crate::protocol::wire::message::{Gossip, Heartbeat, PeerMessage, Pong};
-use crate::protocol::worker::continuation::{Timer, Waiter};
-use crate::protocol::worker::interface::{Activity, WorkerEffect};
-use crate::protocol::worker::services::{Context, Env, Peers};
+use crate::ring::View;
+use crate::wire::{Gossip, Heartbeat, PeerMessage, Pong};
+use crate::worker::continuation::{Timer, Waiter};
+use crate::worker::interface::{Activity, WorkerEffect};
+use crate::worker::services::{Context, Env, Peers};
 
 /// The time between two samples.
 pub const INTERVAL_MS: u64 = 250;

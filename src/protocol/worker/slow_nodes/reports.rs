@@ -3,7 +3,7 @@
 use coterie_base::{Mono, NodeId, Now, SmallMap};
 
 use super::verdict::Suspicion;
-use crate::protocol::wire::message::Report;
+use crate::wire::Report;
 
 /// A report counts, and is passed on, for this long after it arrives. Its author renews it meanwhile.
 const LIFE_MS: u64 = 8_000;

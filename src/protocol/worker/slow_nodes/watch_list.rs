@@ -6,8 +6,8 @@
 
 use coterie_base::{ColdSort as _, NodeId};
 
-use crate::protocol::ring::placement::View;
-use crate::protocol::worker::services::Peers;
+use crate::ring::View;
+use crate::worker::services::Peers;
 
 /// A verdict needs reports from two watchers, and a third may itself be slow.
 const SUCCESSORS: usize = 3;

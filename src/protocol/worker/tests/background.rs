@@ -6,10 +6,9 @@ use proptest::prelude::*;
 
 use super::sync::{ROUND, name_of, record};
 use super::*;
-use crate::protocol::stored::change_log::LOG_PREFIX;
-use crate::protocol::stored::lost::LossMarker;
-use crate::protocol::stored::meta::partition_key;
-use crate::protocol::wire::codec::Checked as _;
+use crate::codec::Checked as _;
+use crate::stored::lost::LossMarker;
+use crate::stored::{LOG_PREFIX, partition_key};
 
 /// The size of the records that stay as they are. Reading one of them exceeds every bound below.
 const LARGE_BYTES: usize = 20_000;

@@ -1,7 +1,7 @@
 //! Bulk work between distant nodes.
 
 use super::*;
-use crate::protocol::model::scan::BOUNDED;
+use crate::model::BOUNDED;
 
 /// The most concurrent sessions in a rebuild whose disk answers once in `disk_hops` network delays.
 fn widest_rebuild(hop_ms: u64, disk_hops: u64) -> usize {

@@ -1,7 +1,7 @@
 //! What a request costs: messages, bytes and reads of the store.
 
 use super::*;
-use crate::protocol::wire::message::{ReadAnswer, ReadRequest};
+use crate::wire::{ReadAnswer, ReadRequest};
 
 impl Cluster {
     /// Runs a request on node 0. Returns its messages and each node's reads of the store.

@@ -1,7 +1,7 @@
 //! Writes that name a time of expiry, keep the present one, or yield.
 
 use super::*;
-use crate::protocol::model::op::ReadOutcome;
+use crate::model::ReadOutcome;
 
 const LATER: Wall = Wall(4_000_000_000_000);
 

@@ -3,7 +3,7 @@
 use coterie_base::{Actor, Dot, Stamp, Wall};
 
 use super::*;
-use crate::protocol::model::record::{Content, Record, Sibling};
+use crate::model::{Content, Record, Sibling};
 
 /// The position of the format byte in a stored record, after the checksum.
 const FORMAT_AT: usize = 4;

@@ -1,7 +1,7 @@
 //! Writes that another node coordinates.
 
 use super::*;
-use crate::protocol::ring::zones::MinZones;
+use crate::ring::zones::MinZones;
 
 /// The first forwarded write, with its sender and its receiver.
 pub(super) fn first_forward(cluster: &Cluster) -> (usize, NodeId, Box<ForwardRequest>) {

@@ -4,13 +4,11 @@ use coterie_base::RecordHash;
 use proptest::prelude::*;
 
 use super::*;
-use crate::protocol::model::rounds::{Cut, CutId, Missed, Rounds};
-use crate::protocol::ring::placement::Change as RingChange;
-use crate::protocol::stored::lost::{lost_marker, mark_all};
-use crate::protocol::stored::meta::partition_key;
-use crate::protocol::wire::message::{
-    GcBatch, GcEntry, GcRequest, GcStep, Hop, PlacementTag, Reached, RoundMessage,
-};
+use crate::model::rounds::{Cut, CutId, Missed, Rounds};
+use crate::ring::Change as RingChange;
+use crate::stored::lost::{lost_marker, mark_all};
+use crate::stored::partition_key;
+use crate::wire::{GcBatch, GcEntry, GcRequest, GcStep, Hop, PlacementTag, Reached, RoundMessage};
 
 const NOW: Now = Now { mono: Mono(1_000_000), wall: Wall(1_000_000) };
 

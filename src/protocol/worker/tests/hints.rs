@@ -3,7 +3,7 @@
 use std::assert_matches;
 
 use super::*;
-use crate::protocol::wire::message::{Refusal, WriteAnswer};
+use crate::wire::{Refusal, WriteAnswer};
 
 impl Cluster {
     /// Gives a node that restarts so much room for hints.

@@ -3,7 +3,7 @@
 use std::assert_matches;
 
 use super::*;
-use crate::protocol::model::scan::ProbeQuery;
+use crate::model::ProbeQuery;
 
 impl Cluster {
     fn hang_reads(&mut self, node: usize) {

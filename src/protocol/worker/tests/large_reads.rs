@@ -1,7 +1,7 @@
 //! Gets of a large value through a node that is not a replica.
 
 use super::*;
-use crate::protocol::wire::message::ReadAnswer;
+use crate::wire::ReadAnswer;
 
 const LARGE: usize = 50_000;
 

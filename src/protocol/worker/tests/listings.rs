@@ -1,10 +1,9 @@
 //! The name index, and listings.
 
 use super::*;
-use crate::protocol::model::names::NameQuery;
-use crate::protocol::model::scan::{Direction, RangeScan};
-use crate::protocol::stored::meta::partition_key;
-use crate::protocol::worker::anti_entropy::{Indexed, Summary, TREE_PREFIX};
+use crate::model::{Direction, NameQuery, RangeScan};
+use crate::stored::partition_key;
+use crate::worker::anti_entropy::{Indexed, Summary, TREE_PREFIX};
 
 /// The names under `user/`, and the partitions that the listing does not cover.
 fn list(cluster: &mut Cluster, r: Consistency, direction: Direction) -> (Vec<Key>, Vec<Partition>) {

@@ -4,8 +4,8 @@ use std::assert_matches;
 
 use super::sync::{ROUND, name_of, record};
 use super::*;
-use crate::protocol::model::rounds::{CutId, Rounds};
-use crate::protocol::wire::message::{Reached, ReadAnswer, RoundMessage, SyncAnswer};
+use crate::model::rounds::{CutId, Rounds};
+use crate::wire::{Reached, ReadAnswer, RoundMessage, SyncAnswer};
 
 impl Cluster {
     /// A node's disk loses a partition and says so.

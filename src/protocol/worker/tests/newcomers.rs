@@ -2,12 +2,12 @@
 
 use super::ring::{moved, moving, next};
 use super::*;
-use crate::protocol::model::rounds::{Cut, CutId, Ghosts, PastCut, Rounds};
-use crate::protocol::model::tree::LeafSet;
-use crate::protocol::stored::lost::mark_all;
-use crate::protocol::stored::meta::partition_key;
-use crate::protocol::wire::message::{Reached, RoundMessage, SyncAnswer, SyncRange};
-use crate::protocol::worker::tombstone_gc::past_change;
+use crate::model::rounds::{Cut, CutId, Ghosts, PastCut, Rounds};
+use crate::model::tree::LeafSet;
+use crate::stored::lost::mark_all;
+use crate::stored::partition_key;
+use crate::wire::{Reached, RoundMessage, SyncAnswer, SyncRange};
+use crate::worker::tombstone_gc::past_change;
 
 /// The round that has been opened, or closed, without whoever is new.
 const ROUND: RoundNumber = RoundNumber(4);

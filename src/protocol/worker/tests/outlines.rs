@@ -2,7 +2,7 @@
 
 use super::sync::{ROUND, name_of};
 use super::*;
-use crate::protocol::wire::message::SyncAnswer;
+use crate::wire::SyncAnswer;
 
 const LARGE: usize = 50_000;
 

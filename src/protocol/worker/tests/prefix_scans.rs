@@ -1,8 +1,8 @@
 //! Prefix probes, and pages that replicas filter.
 
 use super::*;
-use crate::protocol::model::scan::ProbeQuery;
-use crate::protocol::wire::message::ScanAnswer;
+use crate::model::ProbeQuery;
+use crate::wire::ScanAnswer;
 
 fn start_probe(cluster: &mut Cluster, node: usize, prefix: &'static str, r: Consistency) {
     let partitions = 0..cluster.placement.partitions;

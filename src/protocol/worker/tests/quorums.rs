@@ -3,7 +3,7 @@
 use std::assert_matches;
 
 use super::*;
-use crate::protocol::model::quorum::QuorumKind;
+use crate::model::QuorumKind;
 
 fn read(key: &Key) -> ClientOp {
     ClientOp::get(key.clone(), Consistency::Quorum)

@@ -3,8 +3,7 @@
 use coterie_base::item;
 
 use super::*;
-use crate::protocol::model::query::RangeQuery;
-use crate::protocol::model::scan::{Direction, RangeScan};
+use crate::model::{Direction, RangeQuery, RangeScan};
 
 /// What a store would answer.
 pub(super) fn read(disk: &Disk, space: Space, scan: &RangeScan) -> Page {

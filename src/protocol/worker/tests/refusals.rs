@@ -1,8 +1,8 @@
 //! What is refused: damaged records of peers, and writes that the coordinator's own store does not take.
 
 use super::*;
-use crate::protocol::model::record::digest::Digest;
-use crate::protocol::wire::message::{ReadAnswer, ScanAnswer, SyncAnswer};
+use crate::model::Digest;
+use crate::wire::{ReadAnswer, ScanAnswer, SyncAnswer};
 
 fn damaged(sealed: &Sealed) -> Sealed {
     let mut bytes = sealed.stored().to_vec();
@@ -151,7 +151,7 @@ fn a_scan_of_a_value_with_a_ttl_fails_whatever_an_unverified_clock_says() {
     let action = Action::Put(put);
     cluster.run(0, ClientOp { action, ..ClientOp::get(key.clone(), Consistency::All) });
     let view = View::clone(cluster.workers[0].cx.env.view().unwrap());
-    let view = view.with_expiry_clock(crate::protocol::model::expiry::ExpiryClock::Unverified);
+    let view = view.with_expiry_clock(crate::model::ExpiryClock::Unverified);
     cluster.input(0, WorkerInput::View(Arc::new(view)));
     assert_eq!(cluster.scan(0, key.partition(64), Consistency::One), None);
     cluster.pass(2 * SECOND);

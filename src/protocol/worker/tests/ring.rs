@@ -4,7 +4,7 @@ use std::assert_matches;
 use std::ops::Range;
 
 use super::*;
-use crate::protocol::wire::message::{Refusal, WriteAnswer};
+use crate::wire::{Refusal, WriteAnswer};
 
 /// A cluster, its old and new placement, and a key.
 type Changing = (Cluster, Arc<Placement>, Arc<Placement>, Key);

@@ -3,8 +3,8 @@
 use std::assert_matches;
 
 use super::*;
-use crate::protocol::step::BUSY_REPORT_MICROS;
-use crate::protocol::wire::message::{Refusal, WriteAnswer};
+use crate::step::BUSY_REPORT_MICROS;
+use crate::wire::{Refusal, WriteAnswer};
 
 #[test]
 fn a_write_waits_for_replicas_that_were_silent_when_it_began() {

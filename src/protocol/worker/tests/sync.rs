@@ -3,7 +3,7 @@
 use coterie_base::{Actor, CommitNumber};
 
 use super::*;
-use crate::protocol::wire::message::{Body, Header, Packet, SyncAnswer, SyncDifference};
+use crate::wire::{Body, Header, Packet, SyncAnswer, SyncDifference};
 
 /// From one round to the next.
 pub(super) const ROUND: u64 = 4 * SECOND;

@@ -5,9 +5,9 @@ use proptest::prelude::*;
 use super::ring::joining;
 use super::sync::{ROUND, name_of};
 use super::*;
-use crate::protocol::model::tree::Tree;
-use crate::protocol::stored::meta::partition_key;
-use crate::protocol::worker::anti_entropy::{DIRTY_PREFIX, RescanReason};
+use crate::model::tree::Tree;
+use crate::stored::partition_key;
+use crate::worker::anti_entropy::{DIRTY_PREFIX, RescanReason};
 
 impl Cluster {
     pub(super) fn scrub(&mut self, node: usize, partition: Partition) {

@@ -4,9 +4,9 @@ use std::assert_matches;
 
 use super::forwarding::first_forward;
 use super::*;
-use crate::protocol::model::register::{Ballot, RegisterKey};
-use crate::protocol::model::scan::BOUNDED;
-use crate::protocol::ring::zones::MinZones;
+use crate::model::BOUNDED;
+use crate::model::register::{Ballot, RegisterKey};
+use crate::ring::zones::MinZones;
 
 #[test]
 fn a_bounded_page_fails_if_any_replica_that_it_asks_has_a_larger_record() {

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 
 use coterie_base::{Key, RecordHash, SmallMap, Stamp, Wall};
 
-use crate::protocol::model::record::Record;
-use crate::protocol::model::rounds::{self, CUT_BYTES_MAX, CUT_ENTRIES_MAX, Ripe};
-use crate::protocol::step::Tuning;
-use crate::protocol::worker::services::{Env, due_index};
+use crate::model::rounds::{CUT_BYTES_MAX, CUT_ENTRIES_MAX, Ripe};
+use crate::model::{Record, rounds};
+use crate::step::Tuning;
+use crate::worker::services::{Env, due_index};
 
 /// Live records pruned in one round. A write to any of them aborts the round, so they are few.
 const LIVE_MAX: usize = 16;
@@ -104,7 +104,7 @@ mod tests {
     use coterie_base::{Actor, Dot};
 
     use super::*;
-    use crate::protocol::model::record::VersionVector;
+    use crate::model::VersionVector;
 
     fn key(number: u64) -> Key {
         Key::new(format!("k{number}")).unwrap()

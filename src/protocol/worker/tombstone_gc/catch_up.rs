@@ -34,12 +34,12 @@ use super::local_data::LocalData;
 use super::members::other_members;
 use super::quarantine::{Quarantine, Sift};
 use super::stored::{commit, state_changes};
-use crate::protocol::model::rounds::{Missed, PastCut, Rounds};
-use crate::protocol::stored::lost::LossMarker;
-use crate::protocol::wire::message::RoundMessage;
-use crate::protocol::worker::continuation::{Durable, RecordId, Signal, Task, Timer};
-use crate::protocol::worker::interface::WorkerEvent;
-use crate::protocol::worker::services::{Context, RETRY_MS, Route};
+use crate::model::rounds::{Missed, PastCut, Rounds};
+use crate::stored::lost::LossMarker;
+use crate::wire::RoundMessage;
+use crate::worker::continuation::{Durable, RecordId, Signal, Task, Timer};
+use crate::worker::interface::WorkerEvent;
+use crate::worker::services::{Context, RETRY_MS, Route};
 
 /// How many times members that do not reply are asked.
 const ATTEMPTS_MAX: u32 = 30;

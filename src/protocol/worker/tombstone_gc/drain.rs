@@ -11,9 +11,9 @@ use bytes::Bytes;
 use coterie_base::{NodeId, Partition, RoundNumber};
 
 use super::local_data::LocalData;
-use crate::protocol::step::{Page, ReadFailed, Space};
-use crate::protocol::worker::continuation::{Reading, Timer};
-use crate::protocol::worker::services::Context;
+use crate::step::{Page, ReadFailed, Space};
+use crate::worker::continuation::{Reading, Timer};
+use crate::worker::services::Context;
 
 /// The running drains. Each has raised its partition's drain floor.
 #[derive(Debug, Default)]
@@ -181,9 +181,9 @@ mod tests {
 
     use super::super::local_data::Idle;
     use super::*;
-    use crate::protocol::worker::WorkerEffect;
-    use crate::protocol::worker::continuation::RecordId;
-    use crate::protocol::worker::services::testing::node_name;
+    use crate::worker::WorkerEffect;
+    use crate::worker::continuation::RecordId;
+    use crate::worker::services::testing::node_name;
 
     const ROUND: RoundNumber = RoundNumber(2);
 

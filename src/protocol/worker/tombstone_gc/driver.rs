@@ -17,13 +17,13 @@ use super::outage::{Outage, healing_pause, is_ring_changing, pauses};
 use super::round::{Ack, Round, RoundStage, Surveyed};
 use super::source::Found;
 use super::sweep::{Scan, Sweep};
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::model::rounds::{Cut, Rounds};
-use crate::protocol::ring::placement::View;
-use crate::protocol::step::ReadFailed;
-use crate::protocol::wire::message::Reached;
-use crate::protocol::worker::continuation::{RecordId, Task};
-use crate::protocol::worker::services::Context;
+use crate::defect::SeededDefect;
+use crate::model::rounds::{Cut, Rounds};
+use crate::ring::View;
+use crate::step::ReadFailed;
+use crate::wire::Reached;
+use crate::worker::continuation::{RecordId, Task};
+use crate::worker::services::Context;
 
 /// Rounds that a worker drives at a time. Each keeps a cut in the memory of every replica.
 const ROUNDS_MAX: usize = 16;

@@ -17,11 +17,11 @@ use coterie_base::{Mono, Wall};
 use super::members::all_reachable;
 use super::source::{self, Found, Item, PAGE_BYTES, Range, indexed_times};
 use super::sweep::{DEAD_CREDIT, rest_after};
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::model::record::{Outline, Record};
-use crate::protocol::step::{Page, ReadFailed};
-use crate::protocol::worker::continuation::{RecordId, Sweeper, Task, Timer, Waiter};
-use crate::protocol::worker::services::{Context, Env, due_index};
+use crate::defect::SeededDefect;
+use crate::model::{Outline, Record};
+use crate::step::{Page, ReadFailed};
+use crate::worker::continuation::{RecordId, Sweeper, Task, Timer, Waiter};
+use crate::worker::services::{Context, Env, due_index};
 
 /// The due index lists tombstones before this time. They have nothing to free.
 pub const FIRST_EXPIRY: Wall = Wall(1);

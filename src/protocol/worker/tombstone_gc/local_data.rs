@@ -2,7 +2,7 @@
 
 use coterie_base::{NodeName, Partition, RoundNumber, SmallSet};
 
-use crate::protocol::worker::services::Context;
+use crate::worker::services::Context;
 
 /// A read-only view of the places, other than the local replica, that may hold a copy of a record.
 pub trait LocalData {

@@ -4,10 +4,10 @@
 use coterie_base::{NodeId, Partition, RecordHash, RoundNumber, SmallMap};
 
 use super::candidates::collectable;
-use crate::protocol::model::record::Record;
-use crate::protocol::model::rounds::{Cut, Ghosts};
-use crate::protocol::worker::continuation::{LookId, RecordId, Task};
-use crate::protocol::worker::services::Context;
+use crate::model::Record;
+use crate::model::rounds::{Cut, Ghosts};
+use crate::worker::continuation::{LookId, RecordId, Task};
+use crate::worker::services::Context;
 
 /// Concurrent looks, one for each round that a replica drives. Further requests are ignored, and
 /// their drivers resend them.

@@ -11,9 +11,9 @@
 
 use coterie_base::{NodeId, NodeName, Partition};
 
-use crate::protocol::ring::placement::View;
-use crate::protocol::wire::message::{PlacementTag, RoundMessage};
-use crate::protocol::worker::services::Context;
+use crate::ring::View;
+use crate::wire::{PlacementTag, RoundMessage};
+use crate::worker::services::Context;
 
 /// The members of every round. A force-removed node is not one, because its node ID is fenced.
 pub fn round_members(view: &View) -> impl Iterator<Item = &NodeName> {

@@ -1,5 +1,5 @@
 //! Tombstone garbage collection (GC): removes dead records for good, in rounds that every member
-//! confirms. [`crate::protocol::model::rounds`] has the arithmetic, and `docs/internals/collection.md` the proof.
+//! confirms. [`crate::model::rounds`] has the arithmetic, and `docs/internals/collection.md` the proof.
 //!
 //! ```text
 //!   sweep ── candidates ──▶ driver ── survey, open, drain, close ──▶ participant (every member)
@@ -62,13 +62,11 @@ use super::continuation::{
     Sweeper, Waiter,
 };
 use super::services::{Context, Env};
-use crate::protocol::model::record::Record;
-use crate::protocol::model::rounds::{Ghosts, Missed, RoundVerdict, Rounds};
-use crate::protocol::ring::placement::View;
-use crate::protocol::step::{Page, ReadFailed};
-use crate::protocol::wire::message::{
-    GcBatch, GcEntry, GcRequest, GcStep, Hop, Reached, RoundMessage,
-};
+use crate::model::Record;
+use crate::model::rounds::{Ghosts, Missed, RoundVerdict, Rounds};
+use crate::ring::View;
+use crate::step::{Page, ReadFailed};
+use crate::wire::{GcBatch, GcEntry, GcRequest, GcStep, Hop, Reached, RoundMessage};
 
 /// This node's part in tombstone GC.
 #[derive(Debug, Default)]

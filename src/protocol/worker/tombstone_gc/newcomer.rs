@@ -19,9 +19,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use coterie_base::{Mono, NodeId, Partition, SmallMap};
 
 use super::members::other_members;
-use crate::protocol::wire::message::RoundMessage;
-use crate::protocol::worker::continuation::{Signal, Timer};
-use crate::protocol::worker::services::{Context, RETRY_MS};
+use crate::wire::RoundMessage;
+use crate::worker::continuation::{Signal, Timer};
+use crate::worker::services::{Context, RETRY_MS};
 
 /// A newcomer's queries for the GC state.
 #[derive(Debug, Default)]

@@ -3,8 +3,8 @@
 use coterie_base::{Mono, NodeName, Wall};
 
 use super::members::unreachable_members;
-use crate::protocol::worker::interface::WorkerEvent;
-use crate::protocol::worker::services::Context;
+use crate::worker::interface::WorkerEvent;
+use crate::worker::services::Context;
 
 /// The first warning comes after this long, so that a quick restart causes none.
 const FIRST_WARNING_MS: u64 = 20_000;

@@ -16,13 +16,13 @@ use super::local_data::LocalData;
 use super::look::{Look, Looks};
 use super::shared_commit::SharedCommit;
 use super::stored::{self, past_change, past_key, state_changes};
-use crate::protocol::model::rounds::{Cut, CutId, Ghosts, Missed, PastCut, RoundVerdict, Rounds};
-use crate::protocol::step::{Change, Page, ReadFailed, Space};
-use crate::protocol::wire::message::{Reached, RoundMessage};
-use crate::protocol::worker::continuation::{
+use crate::model::rounds::{Cut, CutId, Ghosts, Missed, PastCut, RoundVerdict, Rounds};
+use crate::step::{Change, Page, ReadFailed, Space};
+use crate::wire::{Reached, RoundMessage};
+use crate::worker::continuation::{
     AfterCommit, Durable, LookId, PastRead, Reading, RecordId, Task,
 };
-use crate::protocol::worker::services::Context;
+use crate::worker::services::Context;
 
 #[derive(Debug, Default)]
 pub struct Participant {
@@ -459,8 +459,8 @@ mod tests {
 
     use super::super::local_data::Idle;
     use super::*;
-    use crate::protocol::worker::WorkerEffect;
-    use crate::protocol::worker::services::testing::node_id;
+    use crate::worker::WorkerEffect;
+    use crate::worker::services::testing::node_id;
 
     #[test]
     fn a_request_gets_no_reply_until_the_new_state_is_durable() {

@@ -13,11 +13,9 @@ use std::collections::BTreeMap;
 use coterie_base::{NodeId, Partition, SmallMap};
 
 use super::members::round_members;
-use crate::protocol::wire::message::{
-    GcBatch, GcEntry, GcRequest, GcStep, Hop, PeerMessage, RoundMessage,
-};
-use crate::protocol::worker::continuation::{Outbox, Timer};
-use crate::protocol::worker::services::{Context, Env};
+use crate::wire::{GcBatch, GcEntry, GcRequest, GcStep, Hop, PeerMessage, RoundMessage};
+use crate::worker::continuation::{Outbox, Timer};
+use crate::worker::services::{Context, Env};
 
 /// How long the relay collects entries, for each member. It sends about 100 messages a second.
 const RELAY_PAUSE_MS: u64 = 10;
@@ -192,10 +190,10 @@ mod tests {
     use coterie_base::RoundNumber;
 
     use super::*;
-    use crate::protocol::model::rounds::CutId;
-    use crate::protocol::wire::message::PlacementTag;
-    use crate::protocol::worker::WorkerEffect;
-    use crate::protocol::worker::services::testing::node_id;
+    use crate::model::rounds::CutId;
+    use crate::wire::PlacementTag;
+    use crate::worker::WorkerEffect;
+    use crate::worker::services::testing::node_id;
 
     /// Node 2 asks node 1 to drain partitions 0 to 7. Returns what the relay sends.
     fn relay_requests(relay: &mut Relay, env: &mut Env) -> Vec<(Partition, GcBatch)> {

@@ -7,11 +7,11 @@
 
 use coterie_base::RecordHash;
 
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::model::record::Record;
-use crate::protocol::model::rounds::remainder;
-use crate::protocol::worker::continuation::RecordId;
-use crate::protocol::worker::services::{Context, Env};
+use crate::defect::SeededDefect;
+use crate::model::Record;
+use crate::model::rounds::remainder;
+use crate::worker::continuation::RecordId;
+use crate::worker::services::{Context, Env};
 
 /// Whether a cut removes all of a record.
 pub fn leaves_nothing(record: &Record, env: &Env) -> bool {

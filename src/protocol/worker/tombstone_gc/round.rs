@@ -9,12 +9,12 @@ use coterie_base::{Mono, NodeId, NodeName, Partition, RoundNumber, SmallSet};
 
 use super::members::round_members;
 use super::relay;
-use crate::protocol::model::rounds::{Cut, CutId};
-use crate::protocol::ring::placement::View;
-use crate::protocol::wire::message::{GcEntry, GcRequest, GcStep, Hop, Reached, RoundMessage};
-use crate::protocol::worker::continuation::{Signal, Timer};
-use crate::protocol::worker::interface::WorkerEvent;
-use crate::protocol::worker::services::Context;
+use crate::model::rounds::{Cut, CutId};
+use crate::ring::View;
+use crate::wire::{GcEntry, GcRequest, GcStep, Hop, Reached, RoundMessage};
+use crate::worker::continuation::{Signal, Timer};
+use crate::worker::interface::WorkerEvent;
+use crate::worker::services::Context;
 
 /// How long to wait, beyond the round trip, before a request is sent again.
 const RESEND_MS: u64 = 1_000;

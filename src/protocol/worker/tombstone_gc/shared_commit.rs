@@ -3,9 +3,9 @@
 use coterie_base::Partition;
 
 use super::relay;
-use crate::protocol::step::Change;
-use crate::protocol::worker::continuation::{Durable, Outbox, Timer, Waiter};
-use crate::protocol::worker::services::{Context, Env};
+use crate::step::Change;
+use crate::worker::continuation::{Durable, Outbox, Timer, Waiter};
+use crate::worker::services::{Context, Env};
 
 /// The steps of the next commit. A timer is armed unless there are none.
 #[derive(Debug, Default)]

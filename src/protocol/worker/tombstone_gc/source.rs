@@ -9,13 +9,11 @@ use bytes::Bytes;
 use coterie_base::{NodeName, Partition, RecordHash, Wall};
 
 use super::stored::data_prefix;
-use crate::protocol::model::record::{Record, stored_hash};
-use crate::protocol::step::{Page, Space};
-use crate::protocol::worker::continuation::{
-    DuePage, Reading, RecordId, SweepRead, SweepStage, Sweeper,
-};
-use crate::protocol::worker::services::Context;
-use crate::protocol::worker::services::due_index::{self, DueTimes};
+use crate::model::{Record, stored_hash};
+use crate::step::{Page, Space};
+use crate::worker::continuation::{DuePage, Reading, RecordId, SweepRead, SweepStage, Sweeper};
+use crate::worker::services::due_index::DueTimes;
+use crate::worker::services::{Context, due_index};
 
 /// Bytes of records read at a time.
 pub const PAGE_BYTES: u32 = 256 << 10;

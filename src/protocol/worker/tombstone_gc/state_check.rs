@@ -12,9 +12,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use coterie_base::{NodeId, Partition};
 
 use super::members::other_members;
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::model::rounds::Rounds;
-use crate::protocol::worker::services::Context;
+use crate::defect::SeededDefect;
+use crate::model::rounds::Rounds;
+use crate::worker::services::Context;
 
 /// For each unchecked partition, the members whose reports the replica has acted on.
 #[derive(Debug, Default)]

@@ -4,13 +4,13 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use coterie_base::{NodeName, Partition, RoundNumber};
 
-use crate::protocol::model::rounds::{Missed, PastCut, Rounds, Stay};
-use crate::protocol::ring::placement::View;
-use crate::protocol::step::{Change, Page, ReadFailed, Space};
-use crate::protocol::stored::meta::partition_key;
-use crate::protocol::wire::message::RoundMessage;
-use crate::protocol::worker::continuation::{Durable, PastRead, Waiter};
-use crate::protocol::worker::services::{Context, Joined, ROUNDS_PREFIX, put_hint_prefix};
+use crate::model::rounds::{Missed, PastCut, Rounds, Stay};
+use crate::ring::View;
+use crate::step::{Change, Page, ReadFailed, Space};
+use crate::stored::partition_key;
+use crate::wire::RoundMessage;
+use crate::worker::continuation::{Durable, PastRead, Waiter};
+use crate::worker::services::{Context, Joined, ROUNDS_PREFIX, put_hint_prefix};
 
 /// Metadata keys that hold the ghosts of a cut: `prefix ‖ partition ‖ round (8 bytes, big-endian)`.
 pub const CUTS_PREFIX: &[u8] = b"cuts/";

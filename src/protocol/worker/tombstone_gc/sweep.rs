@@ -13,10 +13,10 @@ use coterie_base::{Mono, Partition, Wall};
 
 use super::candidates::{Candidates, after_skew, collectable, collectable_from};
 use super::source::{self, Found, PAGE_BYTES};
-use crate::protocol::model::rounds::Ripe;
-use crate::protocol::step::ReadFailed;
-use crate::protocol::worker::continuation::{Sweeper, Timer};
-use crate::protocol::worker::services::{Context, Env};
+use crate::model::rounds::Ripe;
+use crate::step::ReadFailed;
+use crate::worker::continuation::{Sweeper, Timer};
+use crate::worker::services::{Context, Env};
 
 /// What a page costs besides its bytes. It spreads out the rounds of nearly empty partitions.
 const PAGE_OVERHEAD_BYTES: u64 = 16 << 10;
@@ -204,9 +204,9 @@ mod tests {
 
     use super::source::Item;
     use super::*;
-    use crate::protocol::model::record::{Content, Record, Sibling, VersionVector};
-    use crate::protocol::model::rounds::CUT_ENTRIES_MAX;
-    use crate::protocol::worker::continuation::RecordId;
+    use crate::model::rounds::CUT_ENTRIES_MAX;
+    use crate::model::{Content, Record, Sibling, VersionVector};
+    use crate::worker::continuation::RecordId;
 
     const PARTITION: Partition = Partition(0);
     const EXPIRED: Option<Wall> = Some(Wall(1));

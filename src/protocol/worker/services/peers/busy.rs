@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 
 use coterie_base::Mono;
 
-use crate::protocol::step::BUSY_REPORT_MICROS;
+use crate::step::BUSY_REPORT_MICROS;
 
 /// The periods that are remembered. A wait that outlasts this many pauses of the link can end.
 const PERIODS_MAX: usize = 64;

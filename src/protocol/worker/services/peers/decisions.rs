@@ -5,10 +5,10 @@ use smallvec::SmallVec;
 
 use super::latency::Latency;
 use super::{Health, Peer, Peers};
-use crate::protocol::model::quorum::{Consistency, QuorumKind};
-use crate::protocol::step::BUSY_REPORT_MICROS;
-use crate::protocol::worker::services::env::Env;
-use crate::protocol::worker::services::route::{Route, Target};
+use crate::model::{Consistency, QuorumKind};
+use crate::step::BUSY_REPORT_MICROS;
+use crate::worker::services::env::Env;
+use crate::worker::services::route::{Route, Target};
 
 /// The replica timeouts for which requests wait for a peer whose stream has broken, and for one that is
 /// silent or has never connected. They outlast a reconnect or a short pause.

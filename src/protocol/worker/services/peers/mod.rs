@@ -15,11 +15,11 @@ use self::busy::BusyPeriods;
 pub use self::decisions::{DISTANT_WITNESSES, Prefer};
 use self::latency::{Latency, OwnDelay};
 use super::env::Env;
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::step::Reach;
-use crate::protocol::wire::message::{OpenSession, PeerMessage};
-use crate::protocol::worker::continuation::{Signal, Timer};
-use crate::protocol::worker::interface::{WorkerEffect, WorkerEvent};
+use crate::defect::SeededDefect;
+use crate::step::Reach;
+use crate::wire::{OpenSession, PeerMessage};
+use crate::worker::continuation::{Signal, Timer};
+use crate::worker::interface::{WorkerEffect, WorkerEvent};
 
 /// Consecutive timeouts after which a peer is silent.
 const TIMEOUTS_MAX: u32 = 3;
@@ -305,8 +305,8 @@ pub fn ping(node: NodeId, env: &mut Env) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::worker::services::Context;
-    use crate::protocol::worker::services::testing::node_id;
+    use crate::worker::services::Context;
+    use crate::worker::services::testing::node_id;
 
     #[test]
     fn a_round_trip_that_overload_explains_is_no_distance() {

@@ -12,10 +12,10 @@ use std::collections::BTreeSet;
 use coterie_base::{NodeId, Partition, RoundNumber};
 
 use super::job::Outcome;
-use crate::protocol::model::scan::ScanFilter;
-use crate::protocol::wire::message::{PeerMessage, ScanAnswer, ScanRequest};
-use crate::protocol::worker::continuation::{Purpose, QuarantineJob};
-use crate::protocol::worker::services::{Context, RecordId};
+use crate::model::ScanFilter;
+use crate::wire::{PeerMessage, ScanAnswer, ScanRequest};
+use crate::worker::continuation::{Purpose, QuarantineJob};
+use crate::worker::services::{Context, RecordId};
 
 /// The replicas that had a newer copy when this process quarantined a partition. They are not stored,
 /// so after a restart there are witnesses only if the cluster has never lost another disk.

@@ -1,9 +1,9 @@
 //! The inputs and the rate limit that both kinds of quarantine job use: sifting a partition, and releasing its keys.
 
-use crate::protocol::step::{Page, ReadFailed};
-use crate::protocol::wire::message::{ScanAnswer, SyncAnswer};
-use crate::protocol::worker::continuation::Sender;
-use crate::protocol::worker::services::Env;
+use crate::step::{Page, ReadFailed};
+use crate::wire::{ScanAnswer, SyncAnswer};
+use crate::worker::continuation::Sender;
+use crate::worker::services::Env;
 
 /// What resumes a job.
 #[derive(Debug)]

@@ -3,7 +3,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use coterie_base::RoundNumber;
 
-use crate::protocol::worker::services::RecordId;
+use crate::worker::services::RecordId;
 
 /// The start of each key: `prefix ‖ missed round (8 bytes, big-endian) ‖ r or h ‖ original key`.
 pub const QUARANTINE_PREFIX: &[u8] = b"aside/";
@@ -40,7 +40,7 @@ mod tests {
     use coterie_base::{Key, Partition};
 
     use super::*;
-    use crate::protocol::worker::services::testing::node_name;
+    use crate::worker::services::testing::node_name;
 
     #[test]
     fn keys_keep_their_released_form_and_a_partition_can_be_skipped() {

@@ -28,8 +28,8 @@ pub use self::keys::QUARANTINE_PREFIX;
 use self::release::Release;
 pub use self::sift::Sift;
 use self::sift::SiftProgress;
-use crate::protocol::worker::continuation::{QuarantineJob, Timer};
-use crate::protocol::worker::services::{Context, Env};
+use crate::worker::continuation::{QuarantineJob, Timer};
+use crate::worker::services::{Context, Env};
 
 /// Pages that are sifted at a time. A peer serves 32, and must have room for rebuilds too.
 const PAGES_MAX: usize = 16;

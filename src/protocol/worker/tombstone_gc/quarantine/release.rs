@@ -17,10 +17,10 @@ use coterie_base::Mono;
 use super::evidence::{Evidence, Probe, Witnesses};
 use super::job::{Outcome, pause};
 use super::keys::{self, QUARANTINE_PREFIX};
-use crate::protocol::step::{Change, Page, Space};
-use crate::protocol::worker::continuation::{QuarantineJob, Reading, Timer, Waiter};
-use crate::protocol::worker::interface::WorkerEvent;
-use crate::protocol::worker::services::{Context, Env, RETRY_MS, RecordId};
+use crate::step::{Change, Page, Space};
+use crate::worker::continuation::{QuarantineJob, Reading, Timer, Waiter};
+use crate::worker::interface::WorkerEvent;
+use crate::worker::services::{Context, Env, RETRY_MS, RecordId};
 
 const JOB: QuarantineJob = QuarantineJob::Release;
 /// Bytes of local records that are read at a time.

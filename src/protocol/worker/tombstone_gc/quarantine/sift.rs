@@ -17,15 +17,15 @@ use coterie_base::{Key, NodeId, NodeName, Partition, RecordHash, RoundNumber};
 use super::evidence::{Evidence, Probe, Witnesses};
 use super::job::Outcome;
 use super::keys::quarantine_key;
-use crate::protocol::model::record::Sealed;
-use crate::protocol::model::tree::LeafSet;
-use crate::protocol::step::{Change, Page, Space};
-use crate::protocol::stored::lost::LossMarker;
-use crate::protocol::wire::message::{PeerMessage, SyncAnswer, SyncAsk, SyncDifference, SyncRange};
-use crate::protocol::worker::continuation::{Purpose, QuarantineJob, Reading, Waiter};
-use crate::protocol::worker::services::{Context, RecordId};
-use crate::protocol::worker::tombstone_gc::local_data::{LocalData, possible_hint_targets};
-use crate::protocol::worker::tombstone_gc::stored::data_prefix;
+use crate::model::Sealed;
+use crate::model::tree::LeafSet;
+use crate::step::{Change, Page, Space};
+use crate::stored::lost::LossMarker;
+use crate::wire::{PeerMessage, SyncAnswer, SyncAsk, SyncDifference, SyncRange};
+use crate::worker::continuation::{Purpose, QuarantineJob, Reading, Waiter};
+use crate::worker::services::{Context, RecordId};
+use crate::worker::tombstone_gc::local_data::{LocalData, possible_hint_targets};
+use crate::worker::tombstone_gc::stored::data_prefix;
 
 /// As much as a peer compares at a time.
 const PAGE_BYTES: usize = 64 << 10;

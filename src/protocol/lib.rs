@@ -5,16 +5,24 @@
 //!   worker      reads, writes, hints, repair and GC for a share of the partitions
 //!   broadcast   messages to all nodes, for publish/subscribe; one on each node
 //!
-//!   model       records, registers and requests
-//!   ring        placement and ring changes
+//!   wire        peer messages
 //!   stored      what is stored beside records
-//!   wire        peer messages and their encoding
 //!   step        what the inputs and effects of a machine carry
+//!   ring        placement and ring changes
+//!   model       records, registers and requests
+//!   allowance   the memory that the answer to a request may take
+//!   codec       the binary encoding of messages and records
+//!   defect      deliberate bugs, which the simulator must catch
 //! ```
 //!
-//! Start with `worker/interface.rs`, then [`worker::Worker`]. `node` and the simulator carry out the effects.
+//! Start with `worker/interface.rs`, then [`worker::Worker`]. A node and the simulator carry out the effects.
 
+// Tests may print and measure time, which clippy.toml forbids.
+#![cfg_attr(test, allow(clippy::disallowed_macros, clippy::disallowed_types))]
+
+pub mod allowance;
 pub mod broadcast;
+pub mod codec;
 pub mod control;
 pub mod defect;
 pub mod model;
@@ -22,6 +30,6 @@ pub mod ring;
 pub mod step;
 pub mod stored;
 mod timers;
-pub(crate) mod window;
+pub mod window;
 pub mod wire;
 pub mod worker;

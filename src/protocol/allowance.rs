@@ -3,7 +3,7 @@
 //! The node that a client calls does not know the size of the key's record. It therefore gives each
 //! request an *allowance*, which travels with it. A node that finds a larger record or result refuses
 //! the request before it has changed anything, and reports the size. The first node waits until it has
-//! room for that size, and sends the request again: see `node/requests/window.rs`.
+//! room for that size, and sends the request again: see `node/server/requests/window.rs`.
 
 /// The size of the largest record or result that a request may handle, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -16,7 +16,7 @@ pub struct Oversized(pub u32);
 impl Allowance {
     pub const UNLIMITED: Self = Self(u32::MAX);
 
-    pub(crate) fn of(bytes: usize) -> Self {
+    pub fn of(bytes: usize) -> Self {
         Self(u32::try_from(bytes).unwrap_or(u32::MAX))
     }
 

@@ -1,10 +1,10 @@
 //! Which commits a full disk still accepts. The store and the simulator apply the same rule.
 
-use super::meta::DUE_PREFIX;
-use crate::protocol::model::record::{Record, Sealed};
-use crate::protocol::model::register::{Purpose, is_register};
-use crate::protocol::step::{Change, Space};
-use crate::protocol::worker::QUARANTINE_PREFIX;
+use crate::model::register::{Purpose, is_register};
+use crate::model::{Record, Sealed};
+use crate::step::{Change, Space};
+use crate::stored::DUE_PREFIX;
+use crate::worker::QUARANTINE_PREFIX;
 
 /// How much room a set of changes needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -32,7 +32,7 @@ impl Demand {
     }
 
     /// A Paxos promise needs no room. Otherwise no proposer could take over on a full disk, and delete registers.
-    pub(crate) fn of_record(record: &Record) -> Self {
+    pub fn of_record(record: &Record) -> Self {
         if is_register(record) {
             return match Purpose::of(record) {
                 Purpose::Promise => Self::Nothing,

@@ -145,7 +145,7 @@ impl Reader {
     }
 
     /// Whether nothing is left.
-    pub(crate) fn is_at_end(&self) -> bool {
+    pub fn is_at_end(&self) -> bool {
         self.bytes.is_empty()
     }
 

@@ -7,12 +7,12 @@
 use bytes::Bytes;
 use coterie_base::{Key, Partition, RoundNumber, Stamp, Wall};
 
-use super::lost::{LOST_PREFIX, LossMarker};
-use super::meta::partition_of;
-use crate::protocol::control::Departure;
-use crate::protocol::model::record::Sealed;
-use crate::protocol::model::rounds::Rounds;
-use crate::protocol::worker::{GcState, ROUNDS_PREFIX, RecordId};
+use crate::control::Departure;
+use crate::model::Sealed;
+use crate::model::rounds::Rounds;
+use crate::stored::lost::{LOST_PREFIX, LossMarker};
+use crate::stored::partition_of;
+use crate::worker::{GcState, ROUNDS_PREFIX, RecordId};
 
 /// Anti-entropy has replicated a record that is this much older than the node's last contact.
 const RECENT_MS: u64 = 600_000;
@@ -69,7 +69,7 @@ impl Selection {
     }
 
     /// How many entries it has skipped because they are damaged.
-    pub(crate) fn corrupt(&self) -> u64 {
+    pub fn corrupt(&self) -> u64 {
         self.corrupt
     }
 
@@ -114,8 +114,8 @@ mod tests {
     use coterie_base::{Actor, Dot, NodeName};
 
     use super::*;
-    use crate::protocol::model::record::{Content, Record, Sibling, VersionVector};
-    use crate::protocol::stored::meta::partition_key;
+    use crate::model::{Content, Record, Sibling, VersionVector};
+    use crate::stored::partition_key;
 
     const HOUR: u64 = 3_600_000;
 
@@ -147,7 +147,7 @@ mod tests {
     #[test]
     fn a_record_carries_the_last_drained_round_and_not_the_last_opened_one() {
         let [closed, drained, number] = [3, 3, 4].map(RoundNumber);
-        let cut = crate::protocol::model::rounds::Cut::default();
+        let cut = crate::model::rounds::Cut::default();
         let rounds =
             Rounds { number, drained, closed, id: cut.id(), cut: Some(cut), ..Rounds::default() };
         let meta = [(partition_key(ROUNDS_PREFIX, Partition(1)), rounds.encode())];
