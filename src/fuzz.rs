@@ -10,6 +10,7 @@ use coterie_protocol::control::{Hello, Said};
 use coterie_protocol::model::{Content, Context, Record, Sealed, Sibling};
 use coterie_protocol::ring::Placement;
 use coterie_protocol::wire::Packet;
+use coterie_store::{BatchPoint, COMMIT_KEY, CommitPoint, JournalBuffer, Secret, journal};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::backup::block::{BlockEncoder, read_block};
@@ -18,9 +19,6 @@ use crate::peers::frame::{self, Decoder, Frame, PREAMBLE};
 use crate::ports::redis::parser::parse_all;
 use crate::ports::redis::{check_stored, fuzzing};
 use crate::ports::scan::token::{PageToken, prefix_hash};
-use crate::store::point::{BatchPoint, Secret};
-use crate::store::window::JournalBuffer;
-use crate::store::{COMMIT_KEY, CommitPoint, journal};
 
 /// The cluster and the partition of the wire fixtures.
 const CLUSTER: ClusterId = ClusterId(0x0c0d_0e0f);

@@ -87,11 +87,6 @@ mod gossip;
 #[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod peers;
 
-// The driver for the storage engine.
-#[cfg(feature = "server")]
-#[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod store;
-
 // Certificates, keys, users and the audit log.
 #[cfg(feature = "server")]
 #[cfg_attr(not(internal_docs), doc(hidden))]

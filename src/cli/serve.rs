@@ -7,6 +7,7 @@ use std::process::Command;
 
 use clap::Args;
 use coterie_base::{NodeId, NodeName};
+use coterie_store::DataDirectory;
 use serde::Serialize;
 
 use super::exit::{self, Coded, Exit};
@@ -20,7 +21,6 @@ use crate::config::{Config, LogFormat, Redis, SecurityMode};
 use crate::gossip::SeedError;
 use crate::node::{self, Reserved};
 use crate::security::{self, Security};
-use crate::store::DataDirectory;
 use crate::telemetry::{self, log_queue};
 
 const FIRST_STEPS: &str = "To try Coterie without a configuration, run one of:

@@ -5,10 +5,10 @@ use std::time::Duration;
 use coterie_protocol::control::ControlConfig;
 use coterie_protocol::step::Tuning;
 use coterie_protocol::wire::FeatureLevel;
+use coterie_store::Durability;
 
 use super::budget::Budget;
 use super::settings::Config;
-use crate::store::Durability;
 
 impl Config {
     /// The memory for recently changed keys, for all workers together.

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use coterie_base::{ColdSort as _, NodeName};
 use coterie_protocol::ring::zones::MinZones;
+use coterie_store::Durability;
 
 use super::error::Origin;
 use super::values::{HostPort, LogFormat, Seed};
-use crate::store::Durability;
 
 /// A setting as a node runs with it.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -2,13 +2,13 @@ use std::assert_matches;
 use std::collections::BTreeSet;
 
 use coterie_protocol::step::Tuning;
+use coterie_store::Durability;
 use proptest::prelude::*;
 
 use super::error::Origin;
 use super::layers::DEFAULTS;
 use super::values::{Raw, quoted};
 use super::*;
-use crate::store::Durability;
 
 fn problems(text: &str) -> String {
     Config::from_text(text, "test.toml").expect_err("the text is wrong").to_string()

@@ -24,6 +24,7 @@ use coterie_protocol::model::{
 use coterie_protocol::ring::{Placement, View};
 use coterie_protocol::step::{MergedPage, ReadFailed};
 use coterie_protocol::worker::inspect::Inspection;
+use coterie_store::{Beat, Store};
 use futures_util::stream::{self, FuturesUnordered, Stream, StreamExt as _};
 use serde_json::json;
 use tokio::sync::Notify;
@@ -58,7 +59,6 @@ use crate::ports::node::{
     Administration, ClusterState, DataPath, NodeApi, PolicyFailure, Readiness, Scanned, Trace,
 };
 use crate::security::Security;
-use crate::store::{Beat, Store};
 use crate::telemetry::Traces;
 
 /// So long after the store has refused something the node calls itself ready again.

@@ -64,7 +64,7 @@ const SMALL_FILE_BYTES_MAX: u64 = 4096;
 const HARMLESS: [&str; 3] = [LOCK, "FORMAT.tmp", "lost+found"];
 
 /// The advice for a damaged directory that the node does not open.
-pub(crate) const IF_NOT_RESTORED: &str = "If the other replicas are healthy, you can move the data \
+pub const IF_NOT_RESTORED: &str = "If the other replicas are healthy, you can move the data \
     directory away and start with an empty one. If it may hold the last copy, start with `--set \
     recovery.accept_rollback=true` to recover what is still readable";
 
@@ -216,7 +216,7 @@ impl DataDirectory {
 
     /// Whether the files beside the engine show that the directory has belonged to a cluster, or has lost writes. A
     /// directory that cannot be listed counts as having a past.
-    pub(crate) fn has_past(path: &Path) -> bool {
+    pub fn has_past(path: &Path) -> bool {
         let is_trace = |entry: io::Result<std::fs::DirEntry>| {
             let name = entry.map(|entry| entry.file_name().to_string_lossy().into_owned());
             name.ok().is_none_or(|name| name == CLUSTER || name.starts_with(QUARANTINED))
@@ -225,7 +225,7 @@ impl DataDirectory {
     }
 
     /// Whether builds from below the oldest feature level can open the directory at `path`.
-    pub(crate) fn has_older_format(path: &Path) -> bool {
+    pub fn has_older_format(path: &Path) -> bool {
         stored_format(path).is_some_and(|format| format < format_of(FeatureLevel::OLDEST))
     }
 
@@ -236,7 +236,7 @@ impl DataDirectory {
     }
 
     /// Whether a node has run in the directory at `path`, even if it has been damaged since.
-    pub(crate) fn holds_a_node(path: &Path) -> bool {
+    pub fn holds_a_node(path: &Path) -> bool {
         holds_an_engine(path)
     }
 
@@ -336,7 +336,7 @@ impl DataDirectory {
     }
 
     /// Where the data directory at `path` has its current engine.
-    pub(crate) fn engine_in(path: &Path) -> PathBuf {
+    pub fn engine_in(path: &Path) -> PathBuf {
         path.join(ENGINE)
     }
 
@@ -388,7 +388,7 @@ pub(super) fn stored_identity(path: &Path) -> Option<(NodeId, NodeName, Secret)>
 ///
 /// # Errors
 /// If the file system refuses: the file is then as it was, or new, but never half.
-pub(crate) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
+pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(".tmp");
     let mut new = AtomicFile::create(temporary.into())?;

@@ -20,7 +20,7 @@ pub enum Durability {
 
 impl Durability {
     /// The value of `storage.durability`.
-    pub(crate) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Self::Fsync => "fsync",
             Self::Buffered => "buffered",
@@ -66,11 +66,11 @@ pub struct DiskReserve {
     /// Estimated bytes of garbage that the last attempt failed to reclaim.
     pub unreclaimable: u64,
     /// Whether values are refused for lack of space.
-    pub(crate) is_full: bool,
+    pub is_full: bool,
     /// The free space below which they are refused. It can exceed `storage.min_free`.
-    pub(crate) min_free: u64,
+    pub min_free: u64,
     /// Bytes that are not in tables yet.
-    pub(crate) unflushed: u64,
+    pub unflushed: u64,
 }
 
 /// An ordered, atomic, durable set of maps.

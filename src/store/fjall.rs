@@ -90,7 +90,7 @@ impl Default for StoreOptions {
 
 /// The store's shares of the process's budgets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Resources {
+pub struct Resources {
     /// The size of all memtables together, including flushed ones that are not freed yet.
     pub memtable_bytes: u64,
     /// What the block cache may add to its size, for filters and indexes.
@@ -171,24 +171,24 @@ impl FjallStore {
 
     /// Simulates a slow disk and an empty page cache: a point read sleeps for each block that is not
     /// in the block cache. Only the first call counts.
-    pub(crate) fn delay_reads(&self, delay: Duration) {
+    pub fn delay_reads(&self, delay: Duration) {
         self.read_delay.get_or_init(|| delay);
     }
 
     /// The bytes by which the block cache exceeds its configured size. The record cache makes way for them.
-    pub(crate) fn cache_growth(&self) -> u64 {
+    pub fn cache_growth(&self) -> u64 {
         self.trees.views.cache_growth()
     }
 
     /// What the memtables and the caches hold. It never waits for the disk.
-    pub(crate) fn memory(&self) -> Vec<MemoryPart> {
+    pub fn memory(&self) -> Vec<MemoryPart> {
         let Trees { views, gaps, .. } = &*self.trees;
         let memtables = MemoryPart::new("memtables", views.memtable_bytes(), self.memtable_bytes);
         [&[memtables][..], &views.cache_memory(), &gaps.each_ref().map(Gaps::memory)].concat()
     }
 
     /// Records which tables the journal relies on: see [`super::flush_note`].
-    pub(crate) fn note_flushes(&self) {
+    pub fn note_flushes(&self) {
         if let Err(reason) = lock(&self.flush_notes).maintain(&self.trees) {
             tracing::debug!(%reason, "postponed a flush note");
         }

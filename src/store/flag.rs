@@ -7,7 +7,7 @@ use super::directory::replace;
 
 /// A fact that is known without the engine, because an empty file stands for it.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Flag {
+pub enum Flag {
     /// The node last ran with security enforced.
     Secured,
     /// The cluster has other members than the initial ones, or more members than replicas.
@@ -19,11 +19,11 @@ pub(crate) enum Flag {
 }
 
 impl Flag {
-    pub(crate) fn is_set(self, directory: &Path) -> bool {
+    pub fn is_set(self, directory: &Path) -> bool {
         directory.join(self.name()).exists()
     }
 
-    pub(crate) fn set(self, directory: &Path, is_true: bool) -> io::Result<()> {
+    pub fn set(self, directory: &Path, is_true: bool) -> io::Result<()> {
         let file = directory.join(self.name());
         match (self.is_set(directory), is_true) {
             (false, true) => replace(&file, b""),

@@ -11,13 +11,13 @@ use super::directory::raise_format;
 use super::engine::{Change, DiskReserve, DiskSpace, Durability, Page, Space, Store, StoreError};
 
 /// Wraps a store, so that older builds refuse its directory before it stores a new feature level.
-pub(crate) struct FormatGuard {
+pub struct FormatGuard {
     store: Arc<dyn Store>,
     directory: PathBuf,
 }
 
 impl FormatGuard {
-    pub(crate) fn new(store: Arc<dyn Store>, directory: &Path) -> Self {
+    pub fn new(store: Arc<dyn Store>, directory: &Path) -> Self {
         Self { store, directory: directory.to_owned() }
     }
 }
@@ -83,7 +83,7 @@ mod tests {
     use coterie_base::NodeName;
 
     use super::*;
-    use crate::store::{DataDirectory, MemoryStore};
+    use crate::{DataDirectory, MemoryStore};
 
     const LEVEL_ONE_PREPARED: &[u8] = &[1, 0, 0, 0, 0, 0];
 

@@ -193,7 +193,7 @@ impl Scan {
 
 /// Why the bytes are not a valid batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fault {
+pub enum Fault {
     /// The bytes end before the batch does: the engine drops it.
     Short,
     /// The batch is torn: the engine drops it.
@@ -203,16 +203,16 @@ pub(crate) enum Fault {
 }
 
 /// A batch with a valid checksum.
-pub(crate) struct Batch {
-    pub(crate) len: usize,
+pub struct Batch {
+    pub len: usize,
     /// Orders the writes of a key. The checksum does not cover it.
-    pub(crate) sequence: u64,
+    pub sequence: u64,
     /// Its commit point, if the committer wrote it.
     pub(super) point: Option<BatchPoint>,
 }
 
 /// One write of a batch.
-pub(crate) struct Item<'a> {
+pub struct Item<'a> {
     pub(super) keyspace: u64,
     pub(super) key: &'a [u8],
     /// `None` removes the key.
@@ -244,7 +244,7 @@ pub(super) fn lost_before(batch: Option<BatchPoint>, newest: Option<CommitNumber
 }
 
 /// Searches past the damage for an intact batch that proves that a lost commit had been synced. Returns its offset.
-pub(crate) fn promised_behind(
+pub fn promised_behind(
     window: &mut JournalBuffer<impl Read + Seek>,
     newest: Option<CommitNumber>,
     sequence: Option<u64>,
@@ -283,7 +283,7 @@ fn next_batch(
 }
 
 /// Reads the batch that `bytes` begin with.
-pub(crate) fn parse(bytes: &[u8], secret: Secret) -> Result<Batch, Fault> {
+pub fn parse(bytes: &[u8], secret: Secret) -> Result<Batch, Fault> {
     let mut rest = bytes;
     if take(&mut rest, 1)? != [START] {
         return Err(Fault::Torn);
@@ -316,7 +316,7 @@ pub(crate) fn parse(bytes: &[u8], secret: Secret) -> Result<Batch, Fault> {
 
 /// The items of a batch that [`parse`] has accepted. The store never clears a keyspace, so every
 /// entry is one.
-pub(crate) fn items(batch: &[u8]) -> impl Iterator<Item = Item<'_>> {
+pub fn items(batch: &[u8]) -> impl Iterator<Item = Item<'_>> {
     let mut rest = &batch[HEAD_BYTES..];
     std::iter::from_fn(move || {
         take(&mut rest, 1).ok().filter(|tag| tag[0] == ITEM)?;

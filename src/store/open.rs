@@ -116,7 +116,7 @@ pub type Begin<'a> = &'a dyn Fn(&[(Bytes, Bytes)], bool, NodeId) -> (NodeId, Vec
 ///
 /// # Errors
 /// Any [`OpenError`] except `RolledBack`.
-pub(crate) fn open_or_rebuild(
+pub fn open_or_rebuild(
     path: &Path,
     name: &NodeName,
     options: &StoreOptions,
@@ -186,7 +186,7 @@ pub fn quarantine_all(opened: Opened) -> Result<PathBuf, OpenError> {
 
 /// As [`open_or_rebuild`], for an operator who has asked for a recovery. It also quarantines an engine
 /// that does not open or has a corrupt block, and replaces damaged files beside it.
-pub(crate) fn open_for_recovery(
+pub fn open_for_recovery(
     path: &Path,
     name: &NodeName,
     options: &StoreOptions,
@@ -212,7 +212,7 @@ pub(crate) fn open_for_recovery(
 }
 
 /// Forgets that a read has met a corrupt block, so that [`open_for_recovery`] keeps the engine.
-pub(crate) fn forget_corrupt_block(directory: &Path) {
+pub fn forget_corrupt_block(directory: &Path) {
     let _ = std::fs::remove_file(corrupt(&directory.join(ENGINE)));
 }
 

@@ -37,7 +37,7 @@ pub struct CommitPoint {
 
 /// The commit point that a batch stores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct BatchPoint {
+pub struct BatchPoint {
     pub point: CommitPoint,
     /// The last synced commit when the batch was written. If the batch survives, that commit must too.
     pub synced: CommitNumber,
@@ -72,7 +72,7 @@ impl CommitPoint {
 
 impl BatchPoint {
     /// The value under [`COMMIT_KEY`].
-    pub(crate) fn encode(self, secret: Secret) -> Bytes {
+    pub fn encode(self, secret: Secret) -> Bytes {
         let mut body = self.point.body();
         body.put_u64_le(self.synced.0);
         seal(body, IN_BATCH, Some(secret))

@@ -15,7 +15,7 @@ use super::space;
 const CORRUPT: &str = "CORRUPT";
 
 /// The quarantined engines of a data directory, newest first.
-pub(crate) fn quarantined_engines(directory: &Path) -> io::Result<Vec<PathBuf>> {
+pub fn quarantined_engines(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let mut engines = entries(directory)?;
     engines.retain(|path| is_quarantined_engine(path));
     engines.cold_sort_by_key(|path| (std::cmp::Reverse(number(path)), path.clone()));

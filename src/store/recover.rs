@@ -31,7 +31,7 @@ const BATCH_BYTES: usize = 4 << 20;
 
 /// Why an engine was not recovered. The quarantined engine is unchanged.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum RecoveryError {
+pub enum RecoveryError {
     #[error(
         "the volume has no room for a second copy of the data that cannot be shared: \
          enlarge it, or save the data to another disk with `coterie salvage`"
@@ -44,7 +44,7 @@ pub(crate) enum RecoveryError {
 }
 
 /// The input of a recovery.
-pub(crate) struct Recovery<'a> {
+pub struct Recovery<'a> {
     /// `None` if nothing is left.
     pub source: Option<&'a OfflineStore>,
     /// Whether every block of the source's records has been read without an error.

@@ -31,7 +31,7 @@ const DELETING_PREFIX: &str = "deleting-";
 
 /// What a node still has to do with a quarantined engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum DeliveryState {
+pub enum DeliveryState {
     /// Offer its unsent writes to the cluster.
     Undelivered,
     /// Delete it, once the cluster is fully replicated.
@@ -41,7 +41,7 @@ pub(crate) enum DeliveryState {
 }
 
 impl DeliveryState {
-    pub(crate) fn of(engine: &Path) -> Self {
+    pub fn of(engine: &Path) -> Self {
         if engine.join(UNDELIVERED).exists() {
             Self::Undelivered
         } else if engine.join(DELIVERED).exists() {
@@ -53,7 +53,7 @@ impl DeliveryState {
 }
 
 /// Marks the current engine of a data directory as undelivered. Call it before the engine is quarantined.
-pub(crate) fn note_removal(directory: &Path) -> io::Result<()> {
+pub fn note_removal(directory: &Path) -> io::Result<()> {
     let engine = directory.join(ENGINE);
     // A quarantine copies them only after its rename, and without them the engine counts as damaged.
     [IDENTITY, MARK].iter().try_for_each(|name| copy_into(&engine, directory, name))?;
@@ -66,7 +66,7 @@ pub(crate) fn note_removal(directory: &Path) -> io::Result<()> {
 }
 
 /// Durably moves an undelivered engine to [`DeliveryState::Delivered`], or else to [`DeliveryState::Kept`].
-pub(crate) fn end_delivery(engine: &Path, may_delete: bool) -> io::Result<()> {
+pub fn end_delivery(engine: &Path, may_delete: bool) -> io::Result<()> {
     let marker = engine.join(UNDELIVERED);
     if may_delete {
         fs::rename(&marker, engine.join(DELIVERED))?;
@@ -77,7 +77,7 @@ pub(crate) fn end_delivery(engine: &Path, may_delete: bool) -> io::Result<()> {
 }
 
 /// Durably moves a delivered engine to [`DeliveryState::Kept`].
-pub(crate) fn keep(engine: &Path) -> io::Result<()> {
+pub fn keep(engine: &Path) -> io::Result<()> {
     let marker = engine.join(DELIVERED);
     fs::remove_file(&marker)?;
     sync_directory_of(&marker)
@@ -85,7 +85,7 @@ pub(crate) fn keep(engine: &Path) -> io::Result<()> {
 
 /// Has `write` fill a new directory with the engine's refused writes, and then durably moves that
 /// directory beside the engine. It replaces no earlier backup.
-pub(crate) fn save_backup(
+pub fn save_backup(
     engine: &Path,
     write: impl FnOnce(&Path) -> anyhow::Result<()>,
 ) -> anyhow::Result<PathBuf> {
@@ -104,12 +104,12 @@ pub(crate) fn save_backup(
 }
 
 /// The backups of refused writes in a data directory, sorted.
-pub(crate) fn backups(directory: &Path) -> Vec<PathBuf> {
+pub fn backups(directory: &Path) -> Vec<PathBuf> {
     named(directory, BACKUP_PREFIX)
 }
 
 /// Deletes a quarantined engine. It is renamed first, so that nothing reads a partly deleted one.
-pub(crate) fn delete(engine: &Path) -> io::Result<()> {
+pub fn delete(engine: &Path) -> io::Result<()> {
     let doomed = sibling(engine, DELETING_PREFIX);
     fs::rename(engine, &doomed)?;
     sync_directory_of(&doomed)?;
@@ -117,12 +117,12 @@ pub(crate) fn delete(engine: &Path) -> io::Result<()> {
 }
 
 /// What interrupted deletions have left in a data directory.
-pub(crate) fn remains(directory: &Path) -> Vec<PathBuf> {
+pub fn remains(directory: &Path) -> Vec<PathBuf> {
     named(directory, DELETING_PREFIX)
 }
 
 /// The size of the readable files under a path. It follows no symbolic link.
-pub(crate) fn bytes_under(path: &Path) -> u64 {
+pub fn bytes_under(path: &Path) -> u64 {
     match fs::symlink_metadata(path) {
         Ok(found) if found.is_dir() => {
             entries(path).unwrap_or_default().iter().map(|child| bytes_under(child)).sum()
@@ -151,8 +151,8 @@ mod tests {
     use coterie_base::NodeName;
 
     use super::*;
-    use crate::store::offline::OfflineStore;
-    use crate::store::{StoreOptions, open, quarantine_all, quarantined_engines};
+    use crate::offline::OfflineStore;
+    use crate::{StoreOptions, open, quarantine_all, quarantined_engines};
 
     fn quarantined(directory: &Path, is_removed: bool) -> PathBuf {
         let options = StoreOptions { cache_bytes: 1 << 20, min_free: 0 };

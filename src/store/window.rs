@@ -10,7 +10,7 @@ const RESERVED_BYTES: usize = 128 << 20;
 const READ_BYTES: usize = 64 << 10;
 
 /// The part of a journal that is in memory: `bytes[at..]` is unread.
-pub(crate) struct JournalBuffer<R> {
+pub struct JournalBuffer<R> {
     source: R,
     end: u64,
     /// The file offset of `bytes[0]`.
@@ -22,7 +22,7 @@ pub(crate) struct JournalBuffer<R> {
 
 impl<R: Read + Seek> JournalBuffer<R> {
     /// A window on the first `end` bytes of `source`.
-    pub(crate) fn new(source: R, end: u64) -> Self {
+    pub fn new(source: R, end: u64) -> Self {
         let reserved = usize::try_from(end).unwrap_or(usize::MAX).min(RESERVED_BYTES);
         Self { source, end, start: 0, bytes: Vec::with_capacity(reserved), at: 0, error: None }
     }

@@ -4,9 +4,10 @@ use std::path::Path;
 
 use anyhow::ensure;
 use coterie::proto::StatusResponse;
-use coterie::store::{self, Space, Store as _, StoreOptions};
 use coterie_base::{Key, NodeName};
 use coterie_protocol::model::Sealed;
+use coterie_store as store;
+use coterie_store::{Space, Store as _, StoreOptions};
 use serde_json::Value;
 
 use crate::cluster::{Cluster, FULL_SIZE};

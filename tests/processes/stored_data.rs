@@ -9,8 +9,9 @@ use bytes::Bytes;
 use coterie::client::{Client, KeyOrder, ScanOptions, WriteOptions};
 use coterie::proto::StoredSibling;
 use coterie::proto::stored_sibling::Kind;
-use coterie::store::{self, StoreOptions};
 use coterie_base::NodeName;
+use coterie_store as store;
+use coterie_store::StoreOptions;
 use serde_json::Value;
 
 use crate::cluster::{Cluster, FULL_SIZE, Place, Threads};

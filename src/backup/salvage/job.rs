@@ -8,6 +8,7 @@ use coterie_base::{NodeName, Partition, RoundNumber, SmallSet, Stamp, Wall};
 use coterie_protocol::control::StoredCluster;
 use coterie_protocol::model::register::{Ballot, Journal};
 use coterie_protocol::model::rounds::RoundVerdict;
+use coterie_store::OfflineStore;
 use serde::Serialize;
 
 use super::coverage::{Coverage, Facts, Use, judge};
@@ -18,7 +19,6 @@ use super::source::{Kind, PartitionState, Source};
 use crate::backup::entry::BackupEntry;
 use crate::backup::manifest::{self, Incomplete, Method, ranges};
 use crate::backup::writer::Writer;
-use crate::store::offline::OfflineStore;
 
 /// The surviving directories of one cluster.
 pub(crate) struct Salvage {

@@ -9,9 +9,7 @@ use coterie_protocol::model::rounds::{PastCut, Rounds};
 use coterie_protocol::stored::lost::{LossMarker, lost_marker};
 use coterie_protocol::stored::partition_key;
 use coterie_protocol::worker::{CUTS_PREFIX, LOST_RECORD_PREFIX, QUARANTINE_PREFIX, ROUNDS_PREFIX};
-
-use crate::store::Space;
-use crate::store::offline::{Entries, OfflineStore};
+use coterie_store::{Entries, OfflineStore, Space};
 
 /// The default, which is assumed if the records fit it and no directory names the cluster.
 const USUAL_PARTITIONS: u16 = 4096;

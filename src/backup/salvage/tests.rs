@@ -15,13 +15,13 @@ use coterie_protocol::model::{Content, Record, Sealed, Sibling};
 use coterie_protocol::stored::lost::LossMarker;
 use coterie_protocol::stored::partition_key;
 use coterie_protocol::worker::{CUTS_PREFIX, ROUNDS_PREFIX};
+use coterie_store::{Change, Durability, Space, Store, StoreOptions};
 use flate2::read::GzDecoder;
 use tempfile::TempDir;
 
 use super::job::Salvage;
 use crate::backup::reader::Backup;
 use crate::backup::writer::Writer;
-use crate::store::{Change, Durability, Space, Store, StoreOptions};
 
 const PARTITIONS: u16 = 4096;
 
@@ -88,7 +88,7 @@ impl Fixture {
     fn open(&self, node: &str) -> Arc<dyn Store> {
         let options = StoreOptions { cache_bytes: 1 << 20, min_free: 0 };
         let name = NodeName::new(node).unwrap();
-        crate::store::open(&self.path(node), &name, &options).unwrap().store
+        coterie_store::open(&self.path(node), &name, &options).unwrap().store
     }
 
     fn commit(&self, node: &str, changes: &[Change]) {

@@ -7,6 +7,7 @@ use coterie_base::NodeId;
 use coterie_base::sync::lock;
 use coterie_proto::{ClusterView, CollectRequest, MemberStatus, NodeReport, NodeView};
 use coterie_protocol::model::TOLERANCE_MS;
+use coterie_store::Store;
 use tokio::sync::Semaphore;
 
 use super::gauges::LastGauges;
@@ -26,7 +27,6 @@ use crate::node::top::recorder::Recorder;
 use crate::peers::Peers;
 use crate::ports::cache::Cache;
 use crate::ports::node::NodeApi;
-use crate::store::Store;
 
 /// The node that a collector runs on.
 pub(crate) trait LocalNode: NodeApi {

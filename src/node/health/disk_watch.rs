@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::store::Beat;
+use coterie_store::Beat;
 
 /// The time between two checks.
 pub(crate) const CHECK_EVERY: Duration = Duration::from_secs(1);

@@ -12,8 +12,7 @@ use bytes::Bytes;
 use coterie_base::sync::lock;
 use coterie_base::{MemoryPart, SmallMap};
 use coterie_protocol::model::RangeScan;
-
-use crate::store::{
+use coterie_store::{
     Change, DiskReserve, DiskSpace, Durability, FjallStore, Page, Space, Store, StoreError,
 };
 

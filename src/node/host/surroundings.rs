@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use coterie_base::{CommitNumber, NodeId, Stamp};
 use coterie_protocol::step::Change;
+use coterie_store::Store;
 
 use crate::gossip::{Mailbox, SystemClock};
 use crate::node::lifecycle::ending::Ending;
 use crate::peers::Peers;
-use crate::store::Store;
 use crate::telemetry::Traces;
 
 /// What the host needs of the committer.

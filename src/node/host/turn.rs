@@ -22,6 +22,7 @@ use coterie_protocol::ring::{Progresses, RingProgress, View};
 use coterie_protocol::step::{Conditions, MergedPage, Page, ReadFailed, Space, Ticket, Token};
 use coterie_protocol::wire::{Body, Header, Packet, PlacementTag};
 use coterie_protocol::worker::{JobId, LateOutcome, Sender, WorkerEffect, WorkerInput};
+use coterie_store::{Store, StoreError};
 use futures_util::FutureExt as _;
 use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
@@ -41,7 +42,6 @@ use crate::peers::quiet::Quiet;
 use crate::pool;
 use crate::pool::ThreadPool;
 use crate::ports::node::Scanned;
-use crate::store::{Store, StoreError};
 use crate::telemetry::Traces;
 
 pub(super) const NEVER: u64 = u64::MAX;

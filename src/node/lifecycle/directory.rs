@@ -7,14 +7,14 @@ use bytes::Bytes;
 use coterie_base::NodeId;
 use coterie_protocol::control;
 use coterie_protocol::control::META_PREFIX;
+use coterie_store as store;
+use coterie_store::removed::DeliveryState;
+use coterie_store::{DataDirectory, Flag, OfflineStore, Opened, Resources, StoreOptions, removed};
 
 use super::recovery;
 use crate::config::Config;
 use crate::config::budget::Budget;
 use crate::gossip::SystemClock;
-use crate::store::offline::OfflineStore;
-use crate::store::removed::{self, DeliveryState};
-use crate::store::{self, DataDirectory, Flag, Opened, Resources, StoreOptions};
 
 /// An open data directory.
 pub(super) struct Directory {

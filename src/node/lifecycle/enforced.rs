@@ -1,9 +1,9 @@
 //! Keeps a node that ran with security enforced from starting open because its settings went missing.
 
 use anyhow::Context as _;
+use coterie_store::Flag;
 
 use crate::config::{Config, SecurityMode};
-use crate::store::Flag;
 
 /// Refuses to go from enforced to off without the permissive stage. It writes nothing.
 pub(crate) fn check(settings: &Config) -> anyhow::Result<()> {

@@ -13,13 +13,13 @@ use coterie_protocol::control::{
 };
 use coterie_protocol::model::register::belongs_to;
 use coterie_protocol::stored::partition_key;
+use coterie_store as store;
+use coterie_store::{
+    DataDirectory, Flag, OfflineStore, Opened, Recovery, Resources, Space, Store as _, StoreOptions,
+};
 
 use crate::config::Config;
 use crate::gossip::SystemClock;
-use crate::store::offline::OfflineStore;
-use crate::store::{
-    self, DataDirectory, Flag, Opened, Recovery, Resources, Space, Store as _, StoreOptions,
-};
 
 /// How much of the records is checked against the configured number of partitions.
 const SAMPLE_BYTES: usize = 16 << 20;

@@ -8,6 +8,8 @@ use std::time::{Duration, Instant};
 use anyhow::Context as _;
 use coterie_base::{Boot, NodeId, NodeName};
 use coterie_protocol::control::{ControlInput, Identity};
+use coterie_store as store;
+use coterie_store::{Committer, DataDirectory, FjallStore, Flag, Opened};
 use futures_util::FutureExt as _;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -30,7 +32,6 @@ use crate::peers::bus::Bus;
 use crate::peers::{Limits, Peers};
 use crate::ports::{Pool, request_bytes_max};
 use crate::security::Security;
-use crate::store::{self, Committer, DataDirectory, FjallStore, Flag, Opened};
 use crate::telemetry::Traces;
 
 /// The data path's loop turns at least this often, so that one can see that it does.

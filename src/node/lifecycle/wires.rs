@@ -22,6 +22,7 @@ use coterie_protocol::ring::View;
 use coterie_protocol::step::{Change, CommitId, Conditions, Reach};
 use coterie_protocol::wire::{Body, Header, Packet};
 use coterie_protocol::worker::WorkerInput;
+use coterie_store::{Committer, Completion, NOTES, Submission};
 use tokio::sync::{Notify, mpsc};
 
 use super::ending::Ending;
@@ -32,7 +33,6 @@ use crate::node::requests::admin_commands::PendingCommands;
 use crate::node::telemetry::membership_log::{MembershipLog, Timeline};
 use crate::peers::bus::Bus;
 use crate::peers::{Inbox, Peers};
-use crate::store::{Committer, Completion, NOTES, Submission};
 
 /// The control core's name among the committer's sources, beside [`NOTES`]; workers are numbered
 /// from 0.

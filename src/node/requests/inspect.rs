@@ -12,9 +12,9 @@ use coterie_protocol::step::ReadFailed;
 use coterie_protocol::worker::inspect::{
     Inspection, StoredCopy, inspect, is_newer_entry, read_hint,
 };
+use coterie_store::{Space, Store, StoreError};
 
 use crate::ports::held_hints::{HintsHeld, TargetHints};
-use crate::store::{Space, Store, StoreError};
 
 /// Bytes of hints that are read at a time.
 const PAGE_BYTES: usize = 1 << 20;
@@ -113,9 +113,9 @@ fn add(targets: &mut SmallMap<NodeName, TargetHints>, key: &Bytes, stored: &Byte
 mod tests {
     use coterie_base::{Actor, Dot, Partition, Stamp, Wall};
     use coterie_protocol::model::{Content, Record, Sibling, VersionVector};
+    use coterie_store::{Change, Durability, MemoryStore};
 
     use super::*;
-    use crate::store::{Change, Durability, MemoryStore};
 
     fn hint(target: &str, key: &str, wall: u64) -> Change {
         let dot = Dot::new(Actor(1), Stamp::at(Wall(wall)));

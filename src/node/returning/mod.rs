@@ -28,14 +28,15 @@ use coterie_base::text::count;
 use coterie_base::{NodeId, Wall, majority};
 use coterie_proto as proto;
 use coterie_protocol::control::{Departure, StoredCluster};
+use coterie_store as store;
+use coterie_store::removed::DeliveryState;
+use coterie_store::{DataDirectory, removed};
 
 use self::thread::on_thread;
 use super::handle::NodeHandle;
 use super::health::collector::{self, LocalNode as _};
 use crate::backup::undelivered::{self, Undelivered};
 use crate::health::{for_control, from_core};
-use crate::store::removed::{self, DeliveryState};
-use crate::store::{self, DataDirectory};
 
 const POLL_EVERY: Duration = Duration::from_millis(100);
 /// A node that knows its cluster receives the rest of the membership log within this.

@@ -5,11 +5,11 @@ use std::sync::Mutex;
 
 use coterie_base::sync::lock;
 use coterie_proto::{QuarantinedDirectory, ReturnedData};
+use coterie_store::removed::DeliveryState;
+use coterie_store::{quarantined_engines, removed};
 
 use super::thread::on_thread;
 use crate::backup::Backup;
-use crate::store::quarantined_engines;
-use crate::store::removed::{self, DeliveryState};
 
 /// Reading it does not touch the disk.
 pub(crate) struct DeliveryProgress {

@@ -8,11 +8,10 @@ use coterie_base::text::count;
 use coterie_protocol::control;
 use coterie_protocol::control::{Departure, META_PREFIX, StoredCluster};
 use coterie_protocol::worker::{LateWrite, QUARANTINE_PREFIX, Selection};
+use coterie_store::{OfflineStore, Space};
 use tokio::sync::mpsc;
 
 use super::thread::on_thread;
-use crate::store::Space;
-use crate::store::offline::OfflineStore;
 
 /// The node ID that the engine had, and the cluster that removed it.
 pub(super) fn identify(engine: &Path) -> anyhow::Result<(NodeId, StoredCluster)> {

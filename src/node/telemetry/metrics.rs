@@ -12,12 +12,12 @@ use coterie_protocol::control::ChangeReport;
 use coterie_protocol::ring::{View, Waiting};
 use coterie_protocol::step::{RepairReport, Stats};
 use coterie_protocol::worker::RegisterStats;
+use coterie_store::{Beat, Committer, Store};
 
 use crate::client::security::Mode;
 use crate::node::health::gauges::Gauges;
 use crate::ports::calls::Calls;
 use crate::security::Security;
-use crate::store::{Beat, Committer, Store};
 use crate::{gossip, peers, telemetry};
 
 /// The states that gossip knows.

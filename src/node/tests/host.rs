@@ -23,6 +23,7 @@ use coterie_protocol::wire::{
     Body, CallId, Header, OpenSession, Packet, PeerMessage, PlacementTag, ScanAnswer,
 };
 use coterie_protocol::worker::{WorkerEffect, WorkerInput};
+use coterie_store::{Durability, MemoryStore, Page, Store, StoreError};
 use tokio::task::JoinHandle;
 
 use crate::config::budget::Threads;
@@ -31,7 +32,6 @@ use crate::node::host::hosted::HostedWorker;
 use crate::node::host::{Commits, Host, Surroundings};
 use crate::node::lifecycle::ending::Ending;
 use crate::peers::{Limits, Peers};
-use crate::store::{Durability, MemoryStore, Page, Store, StoreError};
 use crate::telemetry::Traces;
 
 /// Gets read the store and answer how often they did; puts commit; everything has a deadline.

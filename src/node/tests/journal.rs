@@ -9,6 +9,8 @@ use coterie_proto::BallotsRequest;
 use coterie_protocol::model::Record;
 use coterie_protocol::model::register::{Ballot, Journal, RegisterKey, RegisterState, Value};
 use coterie_protocol::wire::FeatureLevel;
+use coterie_store as store;
+use coterie_store::{Change, Durability, Space, Store as _, StoreOptions};
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
 
@@ -21,7 +23,6 @@ use crate::node::handle::NodeHandle;
 use crate::node::lifecycle::start::Node;
 use crate::ports;
 use crate::ports::node::ClusterState as _;
-use crate::store::{self, Change, Durability, Space, Store as _, StoreOptions};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 /// Enough for a full scan to probe for journals.

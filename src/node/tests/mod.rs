@@ -125,7 +125,8 @@ fn a_node_refuses_connections_while_it_opens_its_directory() {
     let directory = tempfile::tempdir().unwrap();
     let settings = settings(&directory.path().join("data"), "");
     // The start waits for as long as a process in another container seems to hold the lock.
-    let held = crate::store::DataDirectory::open(&settings.node.data, &settings.node.name).unwrap();
+    let held =
+        coterie_store::DataDirectory::open(&settings.node.data, &settings.node.name).unwrap();
     std::fs::write(settings.node.data.join("LOCK"), "1\n").unwrap();
     let ((bound, is_bound), listen) = (std::sync::mpsc::channel(), &settings.listen);
     let node = start_and(&settings, move || bound.send(()).unwrap());

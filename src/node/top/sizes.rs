@@ -17,12 +17,12 @@ use coterie_proto::LargeKey;
 use coterie_protocol::model::Sealed;
 use coterie_protocol::model::register::RegisterKey;
 use coterie_protocol::ring::View;
+use coterie_store::{Space, Store};
 use tokio::sync::Semaphore;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::health::top::keys;
 use crate::health::top::report::{LARGE_BYTES_MIN, ROWS_MAX};
-use crate::store::{Space, Store};
 
 /// With the longest names, the candidates take 1 MiB and 0.5 MiB.
 const KEYS_MAX: usize = 256;

@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 use fjall::{AbstractTree as _, Keyspace};
 
 use super::strategies::LEVEL_0_TABLES;
-use crate::store::engine::{Change, StoreError};
-use crate::store::space::{Demand, Reading, Reserve};
-use crate::store::trees::{Halt, LEVEL_0_TABLES_MAX, Trees};
+use crate::engine::{Change, StoreError};
+use crate::space::{Demand, Reading, Reserve};
+use crate::trees::{Halt, LEVEL_0_TABLES_MAX, Trees};
 
 /// The delay for each KiB just before commits stop. It allows 8 MB/s.
 const DELAY_PER_KIB_MAX: Duration = Duration::from_micros(120);

@@ -11,10 +11,10 @@ use fjall::compaction::filter::{
 };
 use lsm_tree::{InternalValue, Table, UserKey};
 
-use crate::store::blocks::{Files, Reach};
-use crate::store::lookup::Lookup;
-use crate::store::tables::is_system_error;
-use crate::store::trees::Trees;
+use crate::blocks::{Files, Reach};
+use crate::lookup::Lookup;
+use crate::tables::is_system_error;
+use crate::trees::Trees;
 
 thread_local! {
     /// The filter for the merge that this thread is about to run.

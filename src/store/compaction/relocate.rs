@@ -12,7 +12,7 @@ use lsm_tree::compaction::PullDown;
 use super::filter::Moved;
 use super::levels::{BOTTOM, bytes_of};
 use super::turn::{Plan, Turn};
-use crate::store::trees::Halt;
+use crate::trees::Halt;
 
 impl Turn<'_> {
     /// The size of the keyspace's tables. A relocation needs that much room, besides the values.

@@ -27,8 +27,8 @@ use super::filter::newest;
 use super::levels::{BOTTOM, TOP_LEVEL_MIN};
 use super::strategies::{self, LEVEL_0_TABLES};
 use super::turn::{Plan, Turn};
-use crate::store::layout;
-use crate::store::trees::Halt;
+use crate::layout;
+use crate::trees::Halt;
 
 /// The strategy may first move a new flush out of level 0.
 const ATTEMPTS: usize = 4;

@@ -3,9 +3,9 @@ use std::assert_matches;
 use fjall::AbstractTree as _;
 
 use super::{BOTTOM, Levels, TableSpan, Turn, step};
-use crate::store::testing::{MIB, MIN_FREE, Volume, allocated, free_bytes, noise, peak};
-use crate::store::trees::Halt;
-use crate::store::{Store as _, StoreError, journal};
+use crate::testing::{MIB, MIN_FREE, Volume, allocated, free_bytes, noise, peak};
+use crate::trees::Halt;
+use crate::{Store as _, StoreError, journal};
 
 /// A volume on which tables have 1 MiB, with 24 MiB of data in two sorted levels.
 fn two_levels() -> Volume {
@@ -179,6 +179,6 @@ fn no_commit_succeeds_after_compaction_has_failed() {
     }
     let error = (0..1_000).find_map(|at| volume.put(at * 64..at * 64 + 64, 4_000, 1).err());
     assert_matches!(error, Some(StoreError::Write(_)), "{error:?}");
-    assert!(std::fs::remove_file(crate::store::fjall::suspect(volume.path())).is_ok());
+    assert!(std::fs::remove_file(crate::fjall::suspect(volume.path())).is_ok());
     assert!(volume.store.reserve().is_some_and(|it| it.reserved == MIN_FREE));
 }

@@ -14,10 +14,10 @@ use lsm_tree::{BlobFile, InternalValue, Table};
 use super::filter::{Filter, Moved};
 use super::levels::{BOTTOM, Levels, TOP_LEVEL_MIN, bytes_of};
 use super::strategies::{self, LEVEL_0_TABLES, Strategy};
-use crate::store::space::{Reading, Reserve, is_full};
-use crate::store::trees::{ABSENT, Halt, Trees};
-use crate::store::values::blob_file;
-use crate::store::{journal, layout, manifest};
+use crate::space::{Reading, Reserve, is_full};
+use crate::trees::{ABSENT, Halt, Trees};
+use crate::values::blob_file;
+use crate::{journal, layout, manifest};
 
 /// How long a merge waits for its input files to go, in steps that double. A scan may still read them.
 const RELEASE_WAITS: std::ops::Range<u32> = 0..8;

@@ -11,11 +11,11 @@ use super::{
     encode_generation, encode_identity, failure, known_identity, lock_in_time, parse_format,
     raise_format, read, write,
 };
-use crate::store::point::Secret;
+use crate::point::Secret;
 
 /// Locks a directory that was refused as damaged, and calls `prepare`. Then it writes new files in
 /// place of the unusable ones. The node must not keep its ID afterwards.
-pub(in crate::store) fn repair_files(
+pub(crate) fn repair_files(
     path: &Path,
     name: &NodeName,
     prepare: impl FnOnce() -> io::Result<()>,

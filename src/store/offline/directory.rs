@@ -12,21 +12,21 @@ use super::entries::Entries;
 use super::keyspace::Keyspace;
 use super::replay::Replay;
 use super::values::{Found, Values};
-use crate::store::directory::{self, DirectoryError};
-use crate::store::engine::Space;
-use crate::store::journal::{self, Journal};
-use crate::store::layout::index;
-use crate::store::paths::KEYSPACES_DIRECTORY;
-use crate::store::point::{BatchPoint, COMMIT_KEY, Secret};
-use crate::store::quarantine::is_quarantined_engine;
-use crate::store::reads::to_bytes;
-use crate::store::tables::{Tables, USUAL_IDS};
-use crate::store::values::Stub;
-use crate::store::{continuity, mark};
+use crate::directory::DirectoryError;
+use crate::engine::Space;
+use crate::journal::Journal;
+use crate::layout::index;
+use crate::paths::KEYSPACES_DIRECTORY;
+use crate::point::{BatchPoint, COMMIT_KEY, Secret};
+use crate::quarantine::is_quarantined_engine;
+use crate::reads::to_bytes;
+use crate::tables::{Tables, USUAL_IDS};
+use crate::values::Stub;
+use crate::{continuity, directory, journal, mark};
 
 /// Why a directory cannot be read.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum OfflineError {
+pub enum OfflineError {
     #[error("cannot read {path}")]
     Io { path: PathBuf, source: io::Error },
     #[error("no permission to read {path}: run this command as the user that ran the node")]
@@ -46,21 +46,21 @@ pub(crate) enum OfflineError {
 }
 
 /// One engine of a stopped node. No node can start on its directory while it is open.
-pub(crate) struct OfflineStore {
+pub struct OfflineStore {
     /// The data directory, or the quarantined engine inside it.
-    pub(crate) path: PathBuf,
+    pub path: PathBuf,
     /// Whose current engine this is. `None` if it is quarantined or the identity is unreadable.
-    pub(crate) node: Option<(NodeId, NodeName)>,
+    pub node: Option<(NodeId, NodeName)>,
     /// The node that had quarantined it, if that is known.
-    pub(crate) former_node: Option<NodeName>,
+    pub former_node: Option<NodeName>,
     /// The node ID that it had then, if the engine has its own copy of `IDENTITY`.
-    pub(crate) former_id: Option<NodeId>,
-    pub(crate) is_quarantined: bool,
-    pub(crate) last_commit: CommitNumber,
+    pub former_id: Option<NodeId>,
+    pub is_quarantined: bool,
+    pub last_commit: CommitNumber,
     /// The node's clock at that commit.
-    pub(crate) clock: Stamp,
+    pub clock: Stamp,
     /// The damage that was found when it was opened. Scans can find more.
-    pub(crate) problems: Vec<String>,
+    pub problems: Vec<String>,
     has_lost_writes: bool,
     keyspaces: [Keyspace; 3],
     values: Values,
@@ -70,7 +70,7 @@ pub(crate) struct OfflineStore {
 impl OfflineStore {
     /// Opens the current engine of the data directory at `path`, and then its quarantined engines.
     /// `path` may also be one quarantined engine.
-    pub(crate) fn open_all(path: &Path) -> Result<Vec<Self>, OfflineError> {
+    pub fn open_all(path: &Path) -> Result<Vec<Self>, OfflineError> {
         let children = list(path)?;
         if is_engine(path) {
             return Self::open_given_engine(path).map(|engine| vec![engine]);
@@ -102,7 +102,7 @@ impl OfflineStore {
     }
 
     /// Opens a quarantined engine. No node uses it, so it needs no lock.
-    pub(crate) fn open_quarantined(engine: &Path) -> Result<Self, OfflineError> {
+    pub fn open_quarantined(engine: &Path) -> Result<Self, OfflineError> {
         check_permissions(engine)?;
         // Earlier releases did not copy IDENTITY and MARK into it. A node keeps its secret.
         let own = directory::stored_identity(engine);
@@ -122,7 +122,7 @@ impl OfflineStore {
 
     /// The readable entries under a prefix of an engine's metadata, in key order. It opens no table of
     /// records or hints.
-    pub(crate) fn read_meta(engine: &Path, prefix: &[u8]) -> Vec<(Bytes, Bytes)> {
+    pub fn read_meta(engine: &Path, prefix: &[u8]) -> Vec<(Bytes, Bytes)> {
         let beside = || directory::stored_identity(coterie_base::files::parent(engine));
         let secret =
             directory::stored_identity(engine).or_else(beside).map(|(_, _, secret)| secret);
@@ -138,27 +138,27 @@ impl OfflineStore {
     }
 
     /// The node ID that a quarantined engine had, if it has its own copy of `IDENTITY`.
-    pub(crate) fn former_id(engine: &Path) -> Option<NodeId> {
+    pub fn former_id(engine: &Path) -> Option<NodeId> {
         directory::stored_identity(engine).map(|(id, ..)| id)
     }
 
     /// The readable entries under `prefix`, in key order.
-    pub(crate) fn scan(&self, space: Space, prefix: &[u8]) -> Entries<'_> {
+    pub fn scan(&self, space: Space, prefix: &[u8]) -> Entries<'_> {
         let stored = self.keyspaces[index(space)].scan(prefix, self.has_lost_writes);
         Entries::new(space, stored, &self.values)
     }
 
     /// The directory of the records' tables, if its list is right and all of them open.
-    pub(in crate::store) fn intact_records(&self) -> Option<&Path> {
+    pub(crate) fn intact_records(&self) -> Option<&Path> {
         self.keyspaces[index(Space::Records)].as_listed()
     }
 
     /// The directory of the separated values, if an engine can use it as it is.
-    pub(in crate::store) fn intact_values(&self) -> Option<&Path> {
+    pub(crate) fn intact_values(&self) -> Option<&Path> {
         self.values.intact()
     }
 
-    pub(in crate::store) fn has_separated_values(&self) -> bool {
+    pub(crate) fn has_separated_values(&self) -> bool {
         let mut stored = self.keyspaces[index(Space::Records)].scan(b"", false);
         stored.any(|(_, stored)| Stub::decode(Space::Records, &stored).is_some())
     }
@@ -168,7 +168,7 @@ impl OfflineStore {
     ///
     /// The two keyspaces are flushed at different times. If the journal is damaged, either can
     /// therefore have a write that the other lacks.
-    pub(in crate::store) fn missing_from_shared(
+    pub(crate) fn missing_from_shared(
         &self,
         has_values: bool,
     ) -> impl Iterator<Item = (Bytes, Option<Bytes>)> {

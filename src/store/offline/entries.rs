@@ -4,11 +4,11 @@ use bytes::Bytes;
 
 use super::keyspace::Stored;
 use super::values::{Found, Values};
-use crate::store::engine::Space;
-use crate::store::values::Stub;
+use crate::engine::Space;
+use crate::values::Stub;
 
 /// The readable entries under a prefix, in key order.
-pub(crate) struct Entries<'a> {
+pub struct Entries<'a> {
     space: Space,
     stored: Stored<'a>,
     values: &'a Values,
@@ -21,12 +21,12 @@ impl<'a> Entries<'a> {
     }
 
     /// Whether an entry so far may be missing, or differ from what was last stored under its key.
-    pub(crate) fn is_damaged(&self) -> bool {
+    pub fn is_damaged(&self) -> bool {
         self.stored.was_damaged || self.has_skipped_blocks()
     }
 
     /// Whether the scan has met an unreadable block or value so far.
-    pub(crate) fn has_skipped_blocks(&self) -> bool {
+    pub fn has_skipped_blocks(&self) -> bool {
         self.has_skipped_values || self.stored.has_skipped_blocks()
     }
 }

@@ -11,10 +11,10 @@ use coterie_base::{ColdSort as _, InsertAll as _};
 use lsm_tree::merge::Merger;
 use lsm_tree::{InternalValue, SeqNo, Slice, Table, ValueType};
 
-use crate::store::fjall::behind_prefix;
-use crate::store::manifest;
-use crate::store::reads::to_bytes;
-use crate::store::tables::Tables;
+use crate::fjall::behind_prefix;
+use crate::manifest;
+use crate::reads::to_bytes;
+use crate::tables::Tables;
 
 /// Consecutive unreadable blocks after which a scan leaves a table. A failing disk can take seconds
 /// for each.

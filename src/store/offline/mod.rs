@@ -21,5 +21,5 @@ mod replay;
 mod tests;
 mod values;
 
-pub(crate) use self::directory::OfflineStore;
-pub(crate) use self::entries::Entries;
+pub use self::directory::OfflineStore;
+pub use self::entries::Entries;

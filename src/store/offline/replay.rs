@@ -5,9 +5,10 @@ use std::fs::File;
 use coterie_base::CommitNumber;
 use coterie_base::text::count;
 
-use crate::store::journal::{self, Batch, Fault, Item, Journal};
-use crate::store::point::Secret;
-use crate::store::window::JournalBuffer;
+use crate::journal;
+use crate::journal::{Batch, Fault, Item, Journal};
+use crate::point::Secret;
+use crate::window::JournalBuffer;
 
 /// A replay in progress.
 pub(super) struct Replay {

@@ -7,10 +7,10 @@ use coterie_base::{CommitNumber, NodeName, Stamp};
 use tempfile::TempDir;
 
 use super::directory::{OfflineError, OfflineStore};
-use crate::store::engine::{Change, Durability, Space, Store as _};
-use crate::store::fjall::StoreOptions;
-use crate::store::open::{Opened, open};
-use crate::store::point::{BatchPoint, COMMIT_KEY, CommitPoint};
+use crate::engine::{Change, Durability, Space, Store as _};
+use crate::fjall::StoreOptions;
+use crate::open::{Opened, open};
+use crate::point::{BatchPoint, COMMIT_KEY, CommitPoint};
 
 type Contents = BTreeMap<Bytes, Bytes>;
 

@@ -11,10 +11,10 @@ use lsm_tree::InternalValue;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::keyspace::Keyspace;
-use crate::store::reads::to_bytes;
-use crate::store::tables::{Tables, USUAL_VALUES_ID};
-use crate::store::values::blob_file::{self, FromOffset, Pointer};
-use crate::store::values::{Stub, find_damaged_blob_file, find_loss};
+use crate::reads::to_bytes;
+use crate::tables::{Tables, USUAL_VALUES_ID};
+use crate::values::blob_file::{FromOffset, Pointer};
+use crate::values::{Stub, blob_file, find_damaged_blob_file, find_loss};
 
 pub(super) struct Values {
     /// The value index, and the values that only a journal holds.

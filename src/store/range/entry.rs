@@ -6,7 +6,7 @@ use bytes::Bytes;
 use lsm_tree::table::BlockHandle;
 use lsm_tree::{InternalValue, Result, SeqNo, Slice};
 
-use crate::store::blocks::{Blocks, Keep, decoded};
+use crate::blocks::{Blocks, Keep, decoded};
 
 /// A longer value is shared with the engine: copying it would cost more than the block that it may keep
 /// alive, most of which it fills.

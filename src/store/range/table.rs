@@ -8,9 +8,7 @@ use lsm_tree::{Result, Slice, ValueType};
 
 use super::bounds::Bounds;
 use super::entry::{RangeEntry, Value};
-use crate::store::blocks::{
-    Blocks, Decoded, Entries, Keep, Listed, SMALL_BLOCK_BYTES, decoded, listed,
-};
+use crate::blocks::{Blocks, Decoded, Entries, Keep, Listed, SMALL_BLOCK_BYTES, decoded, listed};
 
 /// The entries within the bounds. A block is read when either end of the iterator reaches it.
 pub fn entries<'a>(

@@ -10,8 +10,8 @@ use fjall::AbstractTree as _;
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use crate::store::testing::{MIB, Volume};
-use crate::store::{Change, Durability, Space, Store as _};
+use crate::testing::{MIB, Volume};
+use crate::{Change, Durability, Space, Store as _};
 
 const DIRECTIONS: [Direction; 2] = [Direction::Forward, Direction::Backward];
 

@@ -9,7 +9,7 @@ use lsm_tree::{InternalValue, Memtable, Result, SeqNo, Slice, Table};
 use super::bounds::Bounds;
 use super::entry::RangeEntry;
 use super::table;
-use crate::store::blocks::{Blocks, Files, Reach};
+use crate::blocks::{Blocks, Files, Reach};
 
 /// Stepping over this many versions of a key costs about as much as seeking past the rest.
 const SEEK_AFTER: usize = 8;

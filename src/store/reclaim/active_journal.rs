@@ -6,10 +6,10 @@
 
 use std::os::unix::fs::MetadataExt as _;
 
-use crate::store::compaction::{Backlog, Pace};
-use crate::store::journal::journals;
-use crate::store::space::Reading;
-use crate::store::trees::{Halt, Trees};
+use crate::compaction::{Backlog, Pace};
+use crate::journal::journals;
+use crate::space::Reading;
+use crate::trees::{Halt, Trees};
 
 /// The size above which the engine seals a journal.
 const SEALED_AT: u64 = 64_000_000;

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use fjall::AbstractTree as _;
 
-use crate::store::trees::Trees;
+use crate::trees::Trees;
 
 /// Bytes a second that count as quiet: a few hundred small writes.
 const QUIET_RATE: u128 = 64 << 10;

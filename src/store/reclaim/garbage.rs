@@ -11,9 +11,9 @@ use fjall::{AbstractTree as _, Keyspace, SeqNo};
 use lsm_tree::table::{Block, BlockHandle, IndexBlock};
 use lsm_tree::{Memtable, Table};
 
-use crate::store::blocks::{Files, SMALL_BLOCK_BYTES};
-use crate::store::compaction::{BOTTOM, Levels, bytes_of, newest};
-use crate::store::trees::Trees;
+use crate::blocks::{Files, SMALL_BLOCK_BYTES};
+use crate::compaction::{BOTTOM, Levels, bytes_of, newest};
+use crate::trees::Trees;
 
 /// If this many times `n` samples are all live, one byte in `n` is garbage with a probability below 1 %.
 const FIRST_SAMPLES: u64 = 5;

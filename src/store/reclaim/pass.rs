@@ -6,8 +6,8 @@ use fjall::Keyspace;
 use lsm_tree::{Table, UserKey};
 
 use super::garbage::{self, Scope};
-use crate::store::compaction::{BOTTOM, TableSpan, Turn, bytes_of};
-use crate::store::trees::{Halt, Trees};
+use crate::compaction::{BOTTOM, TableSpan, Turn, bytes_of};
+use crate::trees::{Halt, Trees};
 
 /// Ordinary compactions that may come before level 0 is merged out of turn.
 const COMPACTIONS_FIRST_MAX: usize = 16;

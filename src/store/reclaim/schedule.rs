@@ -10,9 +10,9 @@ use super::activity::Load;
 use super::garbage::{self, Scope};
 use super::pass::Pass;
 use super::values::{self, ValuesPass};
-use crate::store::compaction::{BOTTOM, Levels};
-use crate::store::layout;
-use crate::store::trees::{Halt, Trees};
+use crate::compaction::{BOTTOM, Levels};
+use crate::layout;
+use crate::trees::{Halt, Trees};
 
 /// Under load, ordinary compaction removes most garbage. A pass then rewrites about two bytes for each
 /// that it frees.

@@ -6,9 +6,9 @@ use super::activity::Load;
 use super::garbage::{Scope, estimate};
 use super::pass::Pass;
 use super::schedule::Schedule;
-use crate::store::Store as _;
-use crate::store::compaction::Turn;
-use crate::store::testing::{MIB, MIN_FREE, Volume, allocated, peak};
+use crate::Store as _;
+use crate::compaction::Turn;
+use crate::testing::{MIB, MIN_FREE, Volume, allocated, peak};
 
 fn step(volume: &Volume, load: Load) -> Schedule {
     let mut schedule = Schedule::default();

@@ -12,9 +12,9 @@ use lsm_tree::merge::Merger;
 use lsm_tree::{InternalValue, SeqNo, Table, UserKey};
 
 use super::garbage::Scope;
-use crate::store::compaction::{BOTTOM, Levels, Moved, Turn, give_way};
-use crate::store::trees::{Halt, Trees};
-use crate::store::values::blob_file::Pointer;
+use crate::compaction::{BOTTOM, Levels, Moved, Turn, give_way};
+use crate::trees::{Halt, Trees};
+use crate::values::blob_file::Pointer;
 
 /// A step rewrites the index twice, so it moves at least this many times its size, if there is room.
 const STEP_INDEXES: u64 = 8;

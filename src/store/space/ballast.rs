@@ -8,7 +8,7 @@ use rustix::fs::{FallocateFlags, fallocate};
 
 use super::free::free_bytes;
 use super::quota::{self, Quota};
-use crate::store::paths::BALLAST;
+use crate::paths::BALLAST;
 
 pub struct Ballast {
     /// `None` if the file system cannot allocate space in advance.

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use rustix::fs::{FallocateFlags, fallocate};
 
 use super::free::free_bytes;
-use crate::store::paths::BALLAST;
+use crate::paths::BALLAST;
 
 /// Holds the limit in bytes, as text. It may be missing or damaged.
 const NOTE: &str = "quota";

@@ -17,7 +17,7 @@ use lsm_tree::table::Block;
 use lsm_tree::{CompressionType, Error, InternalValue, Result, Slice, ValueType};
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::store::journal::entries;
+use crate::journal::entries;
 
 /// In the directory of the values' keyspace.
 pub const DIRECTORY: &str = "blobs";

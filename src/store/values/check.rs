@@ -12,10 +12,10 @@ use coterie_base::ColdSort as _;
 use lsm_tree::{Slice, Table};
 
 use super::blob_file::{self, FromOffset};
-use crate::store::loss::Loss;
-use crate::store::manifest;
-use crate::store::paths::{KEYSPACES_DIRECTORY, NAMES_ID};
-use crate::store::tables::{TableError, Tables};
+use crate::loss::Loss;
+use crate::manifest;
+use crate::paths::{KEYSPACES_DIRECTORY, NAMES_ID};
+use crate::tables::{TableError, Tables};
 
 /// A table lists each blob file that it points into with its ID and three counts.
 const LINK_BYTES: usize = 32;

@@ -12,9 +12,9 @@ use lsm_tree::{Checksum, GlobalTableId, SeqNo, Slice};
 
 use super::blob_file::{FromOffset, Pointer};
 use super::stub::Stub;
-use crate::store::blocks::{Keep, PageCache, Reach};
-use crate::store::range::to_bytes;
-use crate::store::view::View;
+use crate::blocks::{Keep, PageCache, Reach};
+use crate::range::to_bytes;
+use crate::view::View;
 
 /// Tells blob files from tables in the block cache.
 const BLOB_FILE_BIT: u64 = 1 << 63;

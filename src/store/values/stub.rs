@@ -14,7 +14,7 @@ use bytes::Bytes;
 use coterie_protocol::model::Outline;
 use lsm_tree::Slice;
 
-use crate::store::engine::Space;
+use crate::engine::Space;
 
 const MAGIC: &[u8] = b"stub\xff";
 const TAG_BYTES: usize = 8;

@@ -10,10 +10,10 @@ use coterie_protocol::model::{
 use fjall::{AbstractTree as _, Keyspace};
 
 use super::blob_file;
-use crate::store::compaction::{Moved, Turn};
-use crate::store::fjall::corrupt;
-use crate::store::testing::{MIB, MIN_FREE, Volume, allocated, key, noise, peak};
-use crate::store::{Change, Durability, Space, Store as _, StoreOptions, open};
+use crate::compaction::{Moved, Turn};
+use crate::fjall::corrupt;
+use crate::testing::{MIB, MIN_FREE, Volume, allocated, key, noise, peak};
+use crate::{Change, Durability, Space, Store as _, StoreOptions, open};
 
 const LARGE: usize = 64 << 10;
 

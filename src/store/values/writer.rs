@@ -10,13 +10,13 @@ use fjall::{Keyspace, OwnedWriteBatch, Slice};
 use lsm_tree::SeqNo;
 
 use super::stub::Stub;
-use crate::store::blocks::{Reach, SMALL_BLOCK_BYTES};
-use crate::store::directory::{FORMAT, has_prepared, raise_format};
-use crate::store::engine::{Change, Space};
-use crate::store::flush_note::FlushNotes;
-use crate::store::layout;
-use crate::store::paths::sync_keyspace_names;
-use crate::store::trees::{Halt, Trees};
+use crate::blocks::{Reach, SMALL_BLOCK_BYTES};
+use crate::directory::{FORMAT, has_prepared, raise_format};
+use crate::engine::{Change, Space};
+use crate::flush_note::FlushNotes;
+use crate::layout;
+use crate::paths::sync_keyspace_names;
+use crate::trees::{Halt, Trees};
 
 /// Longer records are separated. They would not share a cached block with others anyway.
 const INLINE_BYTES_MAX: usize = SMALL_BLOCK_BYTES;

@@ -7,6 +7,7 @@ use anyhow::{Context as _, bail};
 use clap::ValueEnum;
 use coterie_base::NodeName;
 use coterie_base::text::some_of;
+use coterie_store::DataDirectory;
 use tempfile::TempDir;
 
 use super::place::{PORT_STEP, Place, REPLICAS};
@@ -14,7 +15,6 @@ use super::redis::RedisPorts;
 use super::secure::SecurityFiles;
 use crate::client::{Client, ClientBuilder};
 use crate::security::Directory;
-use crate::store::DataDirectory;
 
 /// The limit of `bootstrap.expect`, because all nodes are initial members.
 pub const NODES_MAX: u16 = 100;
@@ -267,7 +267,7 @@ mod tests {
             assert_eq!(settings.replication.replicas, 3);
             let fifth = Config::from_text("node.name = \"node-0\"\nmemory.nodes = 5", "test");
             assert_eq!(settings.memory.bytes(), fifth.unwrap().memory.bytes());
-            assert_eq!(settings.storage.durability, crate::store::Durability::Buffered);
+            assert_eq!(settings.storage.durability, coterie_store::Durability::Buffered);
         }
     }
 

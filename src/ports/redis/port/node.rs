@@ -8,6 +8,7 @@ use coterie_base::metrics::{CommandMeters, Reason, RequestResult, Tally};
 use coterie_protocol::model::register::{
     Answer, Program, Refusal, RegisterError, RegisterKey, RegisterResult, Request, Time,
 };
+use coterie_store::Durability;
 use smallvec::SmallVec;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
@@ -30,7 +31,6 @@ use crate::ports::redis::reply::{Error, ErrorKind};
 use crate::ports::redis::table::{Access, COMMANDS, Command};
 use crate::ports::register_error::explain;
 use crate::ports::trace::{Sampling, Traced};
-use crate::store::Durability;
 
 /// The port starts at most this part of `limits.in_flight` in wide rounds, and as many lone requests. It queues
 /// the rest. The core refuses requests at that limit, and also counts those of gRPC clients and of other nodes.

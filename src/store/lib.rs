@@ -39,26 +39,25 @@ mod fjall_tests;
 mod flag;
 mod flush_note;
 mod format;
-pub(crate) mod journal;
+pub mod journal;
 mod layout;
 mod lookup;
 mod loss;
 mod manifest;
 mod mark;
-#[cfg(test)]
 mod memory;
 mod memtables;
-pub(crate) mod offline;
+mod offline;
 mod open;
 mod paths;
-pub(crate) mod point;
+mod point;
 mod quarantine;
 mod queue;
 mod range;
 mod reads;
 mod reclaim;
 mod recover;
-pub(crate) mod removed;
+pub mod removed;
 mod seek;
 mod space;
 #[cfg(test)]
@@ -70,24 +69,25 @@ mod trees;
 mod values;
 mod verify;
 mod view;
-pub(crate) mod window;
+mod window;
 
 pub use self::committer::{Beat, Committer};
-pub use self::directory::DataDirectory;
-pub(crate) use self::directory::{IF_NOT_RESTORED, replace as replace_file};
+pub use self::directory::{DataDirectory, IF_NOT_RESTORED, replace as replace_file};
 pub use self::engine::{
     Change, DiskReserve, DiskSpace, Durability, Page, Space, Store, StoreError,
 };
-pub(crate) use self::fjall::Resources;
-pub use self::fjall::{FjallStore, StoreOptions};
-pub(crate) use self::flag::Flag;
-pub(crate) use self::format::FormatGuard;
+pub use self::fjall::{FjallStore, Resources, StoreOptions};
+pub use self::flag::Flag;
+pub use self::format::FormatGuard;
 pub use self::loss::Loss;
-#[cfg(test)]
-pub(crate) use self::memory::MemoryStore;
-pub use self::open::{Opened, open, quarantine_all, scan_meta};
-pub(crate) use self::open::{forget_corrupt_block, open_for_recovery, open_or_rebuild};
-pub use self::point::{COMMIT_KEY, CommitPoint};
-pub(crate) use self::quarantine::quarantined_engines;
+pub use self::memory::MemoryStore;
+pub use self::offline::{Entries, OfflineStore};
+pub use self::open::{
+    Opened, forget_corrupt_block, open, open_for_recovery, open_or_rebuild, quarantine_all,
+    scan_meta,
+};
+pub use self::point::{BatchPoint, COMMIT_KEY, CommitPoint, Secret};
+pub use self::quarantine::quarantined_engines;
 pub use self::queue::{Completion, NOTES, Submission};
-pub(crate) use self::recover::Recovery;
+pub use self::recover::Recovery;
+pub use self::window::JournalBuffer;
