@@ -10,14 +10,14 @@ use coterie_protocol::control::{Hello, Said};
 use coterie_protocol::model::{Content, Context, Record, Sealed, Sibling};
 use coterie_protocol::ring::Placement;
 use coterie_protocol::wire::Packet;
+use coterie_redis::parser::parse_all;
+use coterie_redis::{check_stored, fuzzing};
 use coterie_store::{BatchPoint, COMMIT_KEY, CommitPoint, JournalBuffer, Secret, journal};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::backup::block::{BlockEncoder, read_block};
 use crate::backup::{BackupEntry, Manifest, manifest};
 use crate::peers::frame::{self, Decoder, Frame, PREAMBLE};
-use crate::ports::redis::parser::parse_all;
-use crate::ports::redis::{check_stored, fuzzing};
 use crate::ports::scan::token::{PageToken, prefix_hash};
 
 /// The cluster and the partition of the wire fixtures.

@@ -4,7 +4,7 @@
 
 use std::path::Path;
 
-use coterie::ports::redis::client::Reply;
+use coterie_redis::client::Reply;
 use tonic::Status;
 
 use super::resp::Pool;

@@ -4,8 +4,8 @@ use std::io;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use coterie::ports::redis::client::{Bounds, Parser, Reply, encode};
 use coterie_base::sync::lock;
+use coterie_redis::client::{Bounds, Parser, Reply, encode};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tonic::Status;

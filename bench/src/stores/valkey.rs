@@ -6,7 +6,7 @@
 use std::path::Path;
 
 use bytes::Bytes;
-use coterie::ports::redis::client::{Reply, malformed};
+use coterie_redis::client::{Reply, malformed};
 use tonic::Status;
 
 use super::resp::Pool;

@@ -44,6 +44,7 @@ use coterie_protocol::ring::{Progresses, View};
 use coterie_protocol::step::{Conditions, Reach, RepairReport, Stats, Ticket};
 use coterie_protocol::wire::Packet;
 use coterie_protocol::worker::{GcPause, RegisterStats, ReplicaLag, Worker, WorkerInput};
+use coterie_redis as redis;
 use futures_util::TryFutureExt as _;
 use smallvec::SmallVec;
 use tokio::sync::{Notify, oneshot};
@@ -60,7 +61,6 @@ use crate::peers::bus::Bus;
 use crate::peers::quiet::Quiet;
 use crate::pool::ThreadPool;
 use crate::ports::node::Scanned;
-use crate::ports::redis;
 use crate::telemetry::Traces;
 
 /// All workers of a node. Cheap to clone.

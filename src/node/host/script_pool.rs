@@ -16,12 +16,12 @@ use std::time::Duration;
 use coterie_base::MemoryPart;
 use coterie_base::sync::lock;
 use coterie_protocol::model::register::{Effort, Interpreter, Job};
+use coterie_redis as redis;
+use coterie_redis::cpu_time;
 
 use crate::gossip::SystemClock;
 use crate::node::lifecycle::ending::Ending;
 use crate::pool::ThreadPool;
-use crate::ports::redis;
-use crate::ports::redis::cpu_time;
 
 /// The jobs that share one hand-off to the quick lane and back.
 const GROUP_MAX: usize = 32;

@@ -8,12 +8,12 @@ use coterie_protocol::control::{Control, ControlEffect, ControlInput, Identity, 
 use coterie_protocol::defect::SeededDefect;
 use coterie_protocol::wire::FeatureLevel;
 use coterie_protocol::worker::{Worker, WorkerOptions};
+use coterie_redis as redis;
 use coterie_store::Flag;
 
 use super::recovery::traces_of_past;
 use crate::config::{Config, Seed};
 use crate::gossip::ControlCore;
-use crate::ports::redis;
 
 pub(crate) fn worker(
     settings: &Config,

@@ -4,6 +4,7 @@ use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
+use coterie_redis as redis;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use tokio::net::TcpListener;
@@ -26,8 +27,8 @@ use crate::node::returning;
 use crate::node::telemetry::hint_age;
 use crate::pool::Job;
 use crate::ports;
+use crate::ports::http;
 use crate::ports::node::NodeApi;
-use crate::ports::{http, redis};
 use crate::telemetry::{self, TelemetryError};
 
 /// Requests under way may end for so long after the node was told to stop.
@@ -225,16 +226,22 @@ fn serve_redis(
     ports: [Option<ReservedPort>; 2],
     node: &Node,
     settings: &Config,
-) -> Option<redis::Server> {
+) -> Option<crate::ports::redis::Server> {
     let listen = |port: ReservedPort| anyhow::Ok(TcpListener::from_std(port.listen()?)?);
     let fail = |error| node.ending().fail(format!("cannot serve the Redis port: {error:#}"));
     let listeners = ports.map(|port| listen(port?).map_err(fail).ok());
     let is_open = listeners.iter().any(Option::is_some);
-    is_open.then(|| redis::Server::start(listeners, node.handle.clone(), node.bus(), settings))
+    is_open.then(|| {
+        crate::ports::redis::Server::start(listeners, node.handle.clone(), node.bus(), settings)
+    })
 }
 
 /// Waits until the node is told to stop, has left or must not go on, and then closes the Redis port.
-async fn until_told(node: &Node, redis: Option<redis::Server>, shutdown: impl Future<Output = ()>) {
+async fn until_told(
+    node: &Node,
+    redis: Option<crate::ports::redis::Server>,
+    shutdown: impl Future<Output = ()>,
+) {
     let ready = tokio::spawn(readiness::watch(node.handle.clone()).boxed());
     let reports = tokio::spawn(rebuild_reports::collect(node.handle.clone()).boxed());
     let shutdown = async {

@@ -9,8 +9,8 @@ use coterie::cli::harness::bench::clients::Shape;
 use coterie::cli::harness::load::{Done, Load, Measured, Phases};
 use coterie::client::Client;
 use coterie::client::registers::{Registers, Step};
-use coterie::ports::redis::client::Reply;
 use coterie_protocol::model::register::RegisterKey;
+use coterie_redis::client::Reply;
 use futures_util::future::try_join_all;
 
 use super::lab::Lab;

@@ -4,6 +4,7 @@ use std::io;
 
 use coterie_base::SmallMap;
 use coterie_protocol::model::register::Kind;
+use coterie_redis::Support;
 use serde::Serialize;
 
 use super::info::Info;
@@ -12,7 +13,6 @@ use crate::cli::term::{self, ProgressMeter};
 use crate::cli::transfer::record::key_label;
 use crate::cli::transfer::skipped::Skipped;
 use crate::cli::transfer::source::Source as _;
-use crate::ports::redis::support::Support;
 
 /// Calls by the name of their command.
 type Calls = SmallMap<String, u64>;

@@ -2,8 +2,9 @@
 
 use std::io::{self, BufReader, Read, Write};
 
-pub use crate::ports::redis::client::{Bounds, Reply, malformed};
-use crate::ports::redis::client::{Parser, encode};
+pub use coterie_redis::client::{Bounds, Reply, malformed};
+use coterie_redis::client::{Parser, encode};
+
 use crate::security;
 
 /// Commands are sent in pieces of about this size. The socket's buffers hold a piece, so sending does

@@ -4,12 +4,12 @@ use std::io::Write as _;
 
 use bytes::Bytes;
 use coterie::client::Client;
-use coterie::ports::redis::client::encode;
 use coterie_proto::transact_step::Action;
 use coterie_proto::{
     BatchGetRequest, BatchSetEntry, BatchSetRequest, GetRequest, RegisterQueryRequest,
     RegisterWatchRequest, ScanRequest, SetRequest, TransactRequest, TransactStep, transact_step,
 };
+use coterie_redis::client::encode;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use prost::Message;
