@@ -91,8 +91,3 @@ pub mod peers;
 #[cfg(feature = "server")]
 #[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod security;
-
-// Judges the cluster from the reports of its nodes.
-#[cfg(feature = "server")]
-#[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod health;

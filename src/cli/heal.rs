@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
+use coterie_health::advice::way_out;
 use coterie_proto::{Advice, HealingReport, Problem, SetPolicyRequest};
 use serde_json::json;
 
@@ -13,7 +14,6 @@ use super::nodes::{ask_any, client};
 use crate::cli::term::{self, Output};
 use crate::client::Client;
 use crate::config::{HEALING_TIME_MAX, is_heal_after};
-use crate::health::advice::way_out;
 
 /// Show or change when the cluster removes a member that is down
 #[derive(Args, Debug)]
@@ -103,7 +103,7 @@ fn document(report: &HealingReport, advice: &[Advice]) -> serde_json::Value {
         "activity": activity,
         "removed": report.removed,
         "waiting_joins": report.waiting_joins,
-        "advice": crate::health::json::advice(advice),
+        "advice": coterie_health::json::advice(advice),
     })
 }
 

@@ -1,6 +1,7 @@
 //! `hints`: who keeps how many for whom.
 
 use clap::Args;
+use coterie_health::{Answer, has_no_room};
 use coterie_proto::{CollectRequest, HintsResponse, TargetHints};
 use serde::Serialize;
 
@@ -8,7 +9,6 @@ use super::args::Show;
 use super::exit::{self, Exit};
 use super::nodes::client;
 use crate::cli::term::{self, Output, coarse, now_ms, table};
-use crate::health::{Answer, has_no_room};
 
 /// Show the hints that are waiting for hinted handoff
 #[derive(Args, Debug)]

@@ -16,11 +16,11 @@ use clap::ValueEnum;
 use comfy_table::{ContentArrangement, Table, presets};
 pub(crate) use coterie_base::text::coarse;
 pub use coterie_base::text::{count, grouped};
+pub(crate) use coterie_health::now_ms;
 use indicatif::{ProgressBar, ProgressStyle};
 
 pub(crate) use self::escape::Escaping;
 use self::escape::{Layout, escape};
-pub(crate) use crate::health::now_ms;
 
 /// Where there is no terminal, progress is a plain line this often.
 const PLAIN_EVERY: Duration = Duration::from_secs(5);

@@ -8,6 +8,8 @@ use clap::Args;
 use clap::builder::RangedU64ValueParser;
 use comfy_table::Table;
 use coterie_base::item::item_of;
+use coterie_health::top::report::{DEFAULT_ROWS, ROWS_MAX};
+use coterie_health::top::{document, keys, merge};
 use coterie_proto::request_details::Scope;
 use coterie_proto::top_key::Kind;
 use coterie_proto::{LargeKey, RequestDetails, SlowRequest, TopKey, TopResponse};
@@ -20,8 +22,6 @@ use super::name::bytes_of;
 use super::nodes::{ask_any, client};
 use crate::cli::term::{self, Output, ProgressMeter, table};
 use crate::client::{Client, FullPage, FullScan, Options, ScanOptions};
-use crate::health::top::report::{DEFAULT_ROWS, ROWS_MAX};
-use crate::health::top::{document, keys, merge};
 
 /// A longer name loses its middle in a table, because long keys often share their start.
 const NAME_CHARS_MAX: usize = 60;

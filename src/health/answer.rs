@@ -3,14 +3,14 @@
 use coterie_proto::{ClusterView, NodeReport, NodeView};
 
 /// What a node answered, or why it did not.
-pub(crate) struct Answer<T> {
-    pub(crate) name: String,
-    pub(crate) said: Result<T, String>,
+pub struct Answer<T> {
+    pub name: String,
+    pub said: Result<T, String>,
 }
 
 impl<T> Answer<T> {
     /// One part of a node's report.
-    pub(crate) fn of(node: &NodeView, part: impl FnOnce(&NodeReport) -> Option<T>) -> Self {
+    pub fn of(node: &NodeView, part: impl FnOnce(&NodeReport) -> Option<T>) -> Self {
         let said = match &node.report {
             Some(report) => part(report).ok_or_else(|| "its report is incomplete".to_owned()),
             None => Err(node.error.clone()),

@@ -95,7 +95,7 @@ impl Availability {
     }
 
     /// `None` if the placement is unknown, as before bootstrap.
-    pub(crate) fn counts(&self) -> Option<PartitionCounts> {
+    pub fn counts(&self) -> Option<PartitionCounts> {
         let count = |state| narrow(self.states.iter().filter(|it| **it == state).count());
         (!self.states.is_empty()).then(|| PartitionCounts {
             under_replicated: count(PartitionState::UnderReplicated),
@@ -106,7 +106,7 @@ impl Availability {
 
     /// The names of a partition's replicas, in any live version, that are not known to be in sync or
     /// that another of its replicas cannot reach. They are sorted.
-    pub(crate) fn missing(&self, partition: usize) -> Vec<&str> {
+    pub fn missing(&self, partition: usize) -> Vec<&str> {
         let replicas = self.versions.iter().flat_map(|version| version.replicas(partition));
         let mut replicas: Vec<usize> = replicas.copied().collect();
         replicas.cold_sort();

@@ -20,7 +20,7 @@ pub struct Build {
 
 /// The cluster feature level, from the answers of all nodes.
 #[derive(Debug, PartialEq, Eq, Serialize)]
-pub(crate) struct ClusterLevel {
+pub struct ClusterLevel {
     /// None if no node answered.
     feature_level: Option<u32>,
     /// Why the level is below what the newest build supports.
@@ -44,7 +44,7 @@ impl Build {
         }
     }
 
-    pub(crate) fn label(&self) -> String {
+    pub fn label(&self) -> String {
         let version = &self.version;
         self.commit.as_ref().map_or_else(|| version.clone(), |it| format!("{version} ({it})"))
     }
@@ -61,11 +61,11 @@ impl ClusterLevel {
         }
     }
 
-    pub(crate) fn label(&self) -> String {
+    pub fn label(&self) -> String {
         self.feature_level.map_or_else(|| "unknown".to_owned(), |level| level.to_string())
     }
 
-    pub(crate) fn blockers(&self) -> &[String] {
+    pub fn blockers(&self) -> &[String] {
         &self.feature_level_blockers
     }
 }

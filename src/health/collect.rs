@@ -9,19 +9,19 @@ use tokio::task::JoinSet;
 use super::skew;
 
 /// How long a node has to answer one call.
-pub(crate) const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+pub const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 /// Bounds a collection. A query at a client address must connect first.
 const COLLECT_WITHIN: Duration = Duration::from_secs(3);
 
 /// The result of querying one node.
-pub(crate) struct Reply {
+pub struct Reply {
     /// Whether it was queried at a client address.
-    pub(crate) direct: bool,
-    pub(crate) report: Result<NodeReport, String>,
+    pub direct: bool,
+    pub report: Result<NodeReport, String>,
 }
 
 /// Queries the nodes that `wanted` selects, and stores the results in `view`.
-pub(crate) async fn collect<Call>(
+pub async fn collect<Call>(
     view: &mut ClusterView,
     wanted: impl Fn(&NodeView) -> bool,
     ask: impl Fn(MemberStatus) -> Call,
@@ -59,7 +59,7 @@ pub(crate) async fn collect<Call>(
 ///
 /// # Errors
 /// Who responded instead.
-pub(crate) fn check_identity(
+pub fn check_identity(
     member: &MemberStatus,
     cluster_id: &str,
     status: &StatusResponse,
@@ -77,7 +77,7 @@ pub(crate) fn check_identity(
 }
 
 /// The wall clock in Unix milliseconds.
-pub(crate) fn now_ms() -> u64 {
+pub fn now_ms() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }

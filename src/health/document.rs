@@ -18,7 +18,7 @@ pub struct Health {
     pub cluster_id: String,
     /// Unlike the ID, it differs between clusters with the same configuration.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) cluster_fingerprint: Option<String>,
+    pub cluster_fingerprint: Option<String>,
     pub cluster_name: String,
     pub placement_number: u32,
     pub placement_hash: String,
@@ -42,7 +42,7 @@ pub struct Health {
     pub tolerance: String,
     /// `None` if no member has a zone.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) zones: Option<ZoneTolerance>,
+    pub zones: Option<ZoneTolerance>,
     /// The change of the ring that is under way.
     pub change: Option<UnderWay>,
     /// The members whose `security.mode` is permissive.
@@ -50,10 +50,10 @@ pub struct Health {
     pub permissive: Vec<String>,
     /// They change neither the verdict nor an exit code.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) security_warnings: Vec<SecurityWarning>,
+    pub security_warnings: Vec<SecurityWarning>,
     /// They change neither the verdict nor an exit code.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) redis_refusals: Vec<RedisRefusal>,
+    pub redis_refusals: Vec<RedisRefusal>,
     /// They change neither the verdict nor an exit code.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     gc_pauses: Vec<serde_json::Map<String, serde_json::Value>>,
@@ -98,7 +98,7 @@ pub struct Row {
     pub clock_skew_ms: Option<i64>,
     /// `None` if it has not reported its disk.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) disk: Option<DiskDocument>,
+    pub disk: Option<DiskDocument>,
     /// A normal effect of joining, leaving or a ring change.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub note: String,
@@ -161,7 +161,7 @@ fn serialize_says<S: serde::Serializer>(
 }
 
 impl Health {
-    pub(crate) fn new(health: &ClusterHealth) -> Self {
+    pub fn new(health: &ClusterHealth) -> Self {
         let (view, asked) = (health.view(), health.view().asked());
         let nodes = health.nodes.iter().zip(&view.nodes);
         let mut members: Vec<Row> = nodes.map(|(it, node)| row(it, node)).collect();

@@ -86,7 +86,7 @@ pub fn add_control(report: &mut proto::NodeReport, control: &Control, now: Now) 
     report.membership = control.membership_report().map(membership);
 }
 
-pub(crate) fn awaited_witnesses(control: &Control) -> Vec<String> {
+pub fn awaited_witnesses(control: &Control) -> Vec<String> {
     control.awaited_witnesses().iter().map(ToString::to_string).collect()
 }
 
@@ -121,7 +121,7 @@ pub(crate) fn narrow(number: impl TryInto<u32>) -> u32 {
     number.try_into().unwrap_or(u32::MAX)
 }
 
-pub(crate) fn clock_problem(fault: Option<ClockFault>) -> proto::ClockProblem {
+pub fn clock_problem(fault: Option<ClockFault>) -> proto::ClockProblem {
     match fault {
         None => proto::ClockProblem::None,
         Some(ClockFault::Unconfirmed) => proto::ClockProblem::Unconfirmed,
@@ -135,7 +135,7 @@ pub fn placement_version(PlacementTag { number, hash }: PlacementTag) -> proto::
     proto::PlacementVersion { number, hash }
 }
 
-pub(crate) fn disk_use(disk: proto::DiskUsage) -> DiskUse {
+pub fn disk_use(disk: proto::DiskUsage) -> DiskUse {
     let proto::DiskUsage { used, free, data, min_free, file_system, .. } = disk;
     DiskUse { data, used, free, min_free, file_system }
 }
@@ -243,7 +243,7 @@ pub fn counters(stats: &Stats) -> proto::Counters {
     }
 }
 
-pub(crate) fn gc_pause(pause: worker::GcPause) -> proto::GcPause {
+pub fn gc_pause(pause: worker::GcPause) -> proto::GcPause {
     let of = |reason: Reason| proto::GcPause { reason: reason.into(), ..proto::GcPause::default() };
     match pause {
         worker::GcPause::Disabled => of(Reason::Disabled),

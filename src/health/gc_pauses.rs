@@ -64,7 +64,7 @@ mod tests {
     use coterie_protocol::worker;
 
     use super::*;
-    use crate::health::{Health, capacity, from_core, judge};
+    use crate::{Health, capacity, from_core, judge};
 
     #[test]
     fn status_names_each_reason_once_with_its_end() {

@@ -26,7 +26,7 @@ pub(super) fn enum_name(protobuf_name: &str, prefix: &str) -> String {
     protobuf_name.trim_start_matches(prefix).to_lowercase()
 }
 
-pub(crate) fn advice(all: &[Advice]) -> Value {
+pub fn advice(all: &[Advice]) -> Value {
     let document = |advice: &Advice| {
         let problem = enum_name(advice.problem().as_str_name(), "PROBLEM_");
         let ways_out: Vec<Value> = advice.ways_out.iter().map(way_out).collect();

@@ -7,7 +7,7 @@ use coterie_proto::{ClusterView, MemberStatus, StatusResponse};
 use coterie_protocol::ring::Placement;
 
 /// Why the dead member `name` and those that are being removed may have taken writes alone.
-pub(crate) fn risk(view: &ClusterView, ring: &Placement, name: &str) -> Option<String> {
+pub fn risk(view: &ClusterView, ring: &Placement, name: &str) -> Option<String> {
     // A name that is already removed is no longer listed.
     view.asked().members.iter().find(|member| member.home && member.name == name)?;
     let is_seen = |member: &MemberStatus| member.name == name && member.state != "unknown";

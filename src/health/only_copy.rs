@@ -8,7 +8,7 @@ use coterie_proto::{ClusterView, MemberStatus, Repair, StatusResponse};
 use super::answer::Answer;
 
 /// The reasons why the dead member `name` may hold the only copy of some data.
-pub(crate) fn removal_risks(view: &ClusterView, knows: &StatusResponse, name: &str) -> Vec<String> {
+pub fn removal_risks(view: &ClusterView, knows: &StatusResponse, name: &str) -> Vec<String> {
     let others = knows.members.iter().filter(|member| member.home && member.reachable);
     let answers =
         others.map(|member| Answer::of_member(view, &member.name, |it| it.status.clone()));
@@ -17,7 +17,7 @@ pub(crate) fn removal_risks(view: &ClusterView, knows: &StatusResponse, name: &s
 }
 
 /// The nodes that report that they hold replicas, and need no data from the member `name`.
-pub(crate) fn in_sync_without(view: &ClusterView, name: &str) -> BTreeSet<NodeId> {
+pub fn in_sync_without(view: &ClusterView, name: &str) -> BTreeSet<NodeId> {
     // A node that is still starting reports no partitions, and waits for nobody.
     let is_in_sync = |repair: &Repair| repair.partitions > 0 && !waits_for(repair, name);
     let in_sync = view.statuses().filter(|status| status.repair.as_ref().is_some_and(is_in_sync));

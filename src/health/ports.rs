@@ -5,14 +5,14 @@ use coterie_proto::FullPort;
 
 /// A port for clients. Both Redis listeners share one limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ClientPort {
+pub enum ClientPort {
     Grpc,
     Redis,
 }
 
 impl ClientPort {
     /// As in its setting under `listen`.
-    pub(crate) fn label(self) -> &'static str {
+    pub fn label(self) -> &'static str {
         match self {
             Self::Grpc => "client",
             Self::Redis => "redis",
@@ -20,7 +20,7 @@ impl ClientPort {
     }
 
     /// The report that it is at this limit.
-    pub(crate) fn full(self, connections_max: usize) -> FullPort {
+    pub fn full(self, connections_max: usize) -> FullPort {
         FullPort { port: self.label().to_owned(), connections_max: connections_max as u64 }
     }
 }

@@ -9,15 +9,15 @@ use coterie_proto::RedisRefusal;
 
 const RECENT: Duration = Duration::from_secs(3600);
 /// A longer list would push the rest of `status` off the screen.
-pub(crate) const LISTED_MAX: usize = 8;
+pub const LISTED_MAX: usize = 8;
 
 /// One node's refusals by reason and command. Both have a bounded number of values.
 #[derive(Default)]
-pub(crate) struct RecentRefusals(Mutex<SmallMap<(String, String), (Instant, RedisRefusal)>>);
+pub struct RecentRefusals(Mutex<SmallMap<(String, String), (Instant, RedisRefusal)>>);
 
 impl RecentRefusals {
     /// Returns whether it starts a count.
-    pub(crate) fn add(&self, refusal: RedisRefusal) -> bool {
+    pub fn add(&self, refusal: RedisRefusal) -> bool {
         let (key, mut all) = ((refusal.reason.clone(), refusal.command.clone()), lock(&self.0));
         let count =
             all.get(&key).filter(|it| it.0.elapsed() < RECENT).map_or(0, |it| it.1.count) + 1;
@@ -25,7 +25,7 @@ impl RecentRefusals {
         count == 1
     }
 
-    pub(crate) fn list(&self) -> Vec<RedisRefusal> {
+    pub fn list(&self) -> Vec<RedisRefusal> {
         let all = lock(&self.0);
         merge(all.values().filter(|it| it.0.elapsed() < RECENT).map(|(at, refusal)| RedisRefusal {
             age_ms: u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX),

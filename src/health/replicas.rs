@@ -54,7 +54,7 @@ pub(super) enum Evidence {
 
 /// A member of the ring. A replacement that has not been admitted is not the member.
 #[derive(Debug, Default)]
-pub(super) struct Node {
+pub struct Node {
     pub(super) name: String,
     /// From the newest version that has it. `coterie apply` can override what the node reports.
     pub(super) zone: String,

@@ -8,7 +8,7 @@ use coterie_protocol::wire::PlacementTag;
 use super::from_core::disk_use;
 
 /// What the control core decides joins and healing by.
-pub(crate) fn for_control(report: &NodeReport) -> control::NodeReport {
+pub fn for_control(report: &NodeReport) -> control::NodeReport {
     // A node that is full, joining or leaving still serves its replicas.
     let is_moving = |it: &StatusResponse| it.not_ready_cause() == NotReadyCause::RingChange;
     let is_serving = report.is_up() || report.status.as_ref().is_some_and(is_moving);

@@ -8,7 +8,7 @@ use coterie_base::text::some_of;
 const SECONDS_MAX: u64 = 253_402_300_799;
 
 /// Why a node is not confirmed, and the ways out. It follows the node's name.
-pub(crate) fn awaits_witness(witnesses: &[String]) -> String {
+pub fn awaits_witness(witnesses: &[String]) -> String {
     format!(
         "waits for a witness to confirm that its data directory was not rolled back, and does not \
          count toward quorums until then: start {}, or run `coterie accept-rollback`, which can \
@@ -18,7 +18,7 @@ pub(crate) fn awaits_witness(witnesses: &[String]) -> String {
 }
 
 /// A rollback that was found late, at this Unix time. It follows the node's name.
-pub(crate) fn found_late(at_ms: u64) -> String {
+pub fn found_late(at_ms: u64) -> String {
     let at = UNIX_EPOCH + Duration::from_secs((at_ms / 1000).min(SECONDS_MAX));
     format!(
         "served from a rolled-back data directory until {}, so acknowledged writes may be lost",

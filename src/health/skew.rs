@@ -45,7 +45,7 @@ pub(super) fn refusal(problem: ClockProblem) -> Option<&'static str> {
 }
 
 /// Formats a skew for a table: `0ms`, `+350ms`, `-90s`.
-pub(crate) fn label(skew_ms: i64) -> String {
+pub fn label(skew_ms: i64) -> String {
     let sign = match skew_ms {
         0 => "",
         1.. => "+",

@@ -95,7 +95,8 @@ impl UnderWay {
     }
 
     /// The same, with remedies that take disk space and healing into account.
-    pub(crate) fn explained_by(mut self, capacity: &Capacity) -> Self {
+    #[must_use]
+    pub fn explained_by(mut self, capacity: &Capacity) -> Self {
         for held in &mut self.waits {
             if let Some(remedy) = remedy(capacity, &held.stage, held.reachable) {
                 held.remedy = remedy;
@@ -150,7 +151,7 @@ impl UnderWay {
     }
 
     /// What happens while an unreachable member has not acknowledged the change, a line each.
-    pub(crate) fn meanwhile(&self) -> Vec<String> {
+    pub fn meanwhile(&self) -> Vec<String> {
         let is_awaited = |held: &&Held| !held.reachable && held.stage == "ack";
         let awaited: Vec<&str> = self.waits.iter().filter(is_awaited).map(|it| &*it.name).collect();
         let who = match awaited[..] {
@@ -180,7 +181,7 @@ impl UnderWay {
     }
 
     /// The same with the unreachable members first, and without the remedies that the advice repeats.
-    pub(crate) fn waits_beside_advice(&self) -> Vec<String> {
+    pub fn waits_beside_advice(&self) -> Vec<String> {
         let (near, away): (Vec<&Held>, Vec<&Held>) =
             self.waits.iter().partition(|held| held.reachable);
         let line = |held: &Held| if held.is_advised { held.heading() } else { held.to_string() };

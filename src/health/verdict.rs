@@ -12,7 +12,7 @@ pub(super) fn conclude(health: &mut ClusterHealth, verdict: Verdict, cause: Stri
 }
 
 /// The first line of `coterie status`: the summary, with the counts of partitions.
-pub(crate) fn headline(health: &ClusterHealth) -> String {
+pub fn headline(health: &ClusterHealth) -> String {
     let Some(counts) = health.partitions else { return health.summary.clone() };
     format!(
         "{}: {} under-replicated and {} unavailable partitions; {}",

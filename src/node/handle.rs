@@ -9,6 +9,10 @@ use bytes::Bytes;
 use coterie_base::metrics::{Page, process};
 use coterie_base::sync::lock;
 use coterie_base::{ClusterId, InsertAll as _, Key, Mono, NodeId, Now, Partition, Wall};
+use coterie_health::top::merge;
+use coterie_health::top::slow_log::SlowLog;
+use coterie_health::top::traffic::Traffic;
+use coterie_health::{awaits_witness, from_core};
 use coterie_proto::{
     AcceptedRollback, ClusterView, CollectRequest, InspectRegisterResponse, MemberStatus,
     NodeReport, StatusResponse,
@@ -46,11 +50,6 @@ use super::top::recorder::Recorder;
 use crate::config::budget::Budget;
 use crate::config::{Config, Seed};
 use crate::gossip::Outlet;
-use crate::health::from_core;
-use crate::health::rollback::awaits_witness;
-use crate::health::top::merge;
-use crate::health::top::slow_log::SlowLog;
-use crate::health::top::traffic::Traffic;
 use crate::ports::Pool;
 use crate::ports::cache::Cache;
 use crate::ports::calls::Calls;

@@ -7,6 +7,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use coterie_base::metrics::Page;
 use coterie_base::{ClusterId, Key, Partition, TraceContext, Wall};
+use coterie_health::top::merge::Reports;
+use coterie_health::top::slow_log::SlowLog;
+use coterie_health::top::traffic::Traffic;
 use coterie_proto::{
     AcceptedRollback, ClusterView, CollectRequest, InspectRegisterResponse, NodeReport,
     StatusResponse,
@@ -28,9 +31,6 @@ use tokio::sync::Notify;
 use super::admission::memory::Pool;
 use super::calls::Calls;
 use super::held_hints::HintsHeld;
-use crate::health::top::merge::Reports;
-use crate::health::top::slow_log::SlowLog;
-use crate::health::top::traffic::Traffic;
 use crate::security::Security;
 use crate::telemetry::Traces;
 

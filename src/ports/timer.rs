@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use coterie_base::metrics::RequestResult;
+use coterie_health::top::origin::Origin;
+use coterie_health::top::slow_log::{Asked, OK, SlowLog, client_details};
 use tonic::Status;
 
 use super::admission::access::Grant;
 use super::error;
-use crate::health::top::origin::Origin;
-use crate::health::top::slow_log::{Asked, OK, SlowLog, client_details};
 
 /// Records its call when it is dropped, if that was slow. The default records nothing.
 #[derive(Default)]
@@ -96,8 +96,9 @@ pub(crate) fn outcome(result: RequestResult) -> &'static str {
 
 #[cfg(test)]
 mod tests {
+    use coterie_health::top::subject::Subject;
+
     use super::*;
-    use crate::health::top::subject::Subject;
 
     /// The outcomes that are recorded for a call with this timeout.
     async fn recorded(timeout: Duration, call: impl AsyncFnOnce(&mut Timer)) -> Vec<String> {

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use coterie::client::{Client, Error, ErrorKind, Options};
-use coterie::health::from_core;
 use coterie::proto::{
     ApplyRequest, MemberStatus, PlanRequest, RemoveRequest, RingChange, StatusResponse,
 };
 use coterie_base::NodeName;
+use coterie_health::from_core;
 use coterie_protocol::control::{AdminCommand, Agreed, ChangeReport, GaveWay, Refusal, Waits};
 use coterie_protocol::ring::{PlanRefused, Waiting};
 use coterie_protocol::wire::PlacementTag;

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use coterie::health::from_core;
 use coterie::ports::http::{self, Hosts};
 use coterie::proto::StatusResponse;
 use coterie_base::NodeName;
+use coterie_health::from_core;
 use coterie_protocol::step::{RepairReport, Stats};
 use rand::{Rng, RngExt, SeedableRng};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -7,9 +7,6 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use coterie::client::{Client, Options};
-use coterie::health::top::merge::Reports;
-use coterie::health::top::slow_log::SlowLog;
-use coterie::health::top::traffic::Traffic;
 use coterie::ports::calls::Calls;
 use coterie::ports::held_hints::{HintsHeld, TargetHints};
 use coterie::ports::node::{
@@ -27,6 +24,9 @@ use coterie_base::{
     Actor, Boot, ClusterId, Dot, Key, Mono, NodeId, NodeName, Now, Partition, RequestId, Stamp,
     TraceContext, Wall,
 };
+use coterie_health::top::merge::Reports;
+use coterie_health::top::slow_log::SlowLog;
+use coterie_health::top::traffic::Traffic;
 use coterie_protocol::control::{
     AdminCommand, Agreed, FeatureReport, PolicyChange, PolicyRefused, Refusal,
 };

@@ -1,10 +1,10 @@
 //! What operators ask of one node: the ring, a key's place, and what is stored.
 
-use coterie::health::from_core;
 use coterie::proto::stored_copy::State;
 use coterie::proto::stored_sibling::Kind;
 use coterie::proto::{MemberStatus, StatusResponse};
 use coterie_base::{Key, NodeName};
+use coterie_health::from_core;
 use coterie_protocol::step::RepairReport;
 use tonic::Code;
 

@@ -1,6 +1,6 @@
 //! `coterie status`, asked of a simulated node. The product's own code judges the nodes' reports.
 
-use coterie::health::{capacity, from_core};
+use coterie_health::{capacity, from_core};
 use coterie_proto::{Advice, ReturnedData};
 use coterie_protocol::step::RepairReport;
 use rand::seq::IndexedRandom;

@@ -1,6 +1,6 @@
 //! What `coterie status` and `coterie can-restart` answer, for scripted scenarios.
 
-use coterie::health::Scope;
+use coterie_health::Scope;
 
 use super::reports::{Access, Collected, Reports};
 use crate::world::state::World;

@@ -3,8 +3,8 @@
 //! A complete view must agree in both directions. A node that cannot query every peer must still
 //! report its own failed reads, and must not allow a restart that harms the nodes that it knows of.
 
-use coterie::health::{Judgement, PartitionState, Scope};
 use coterie_base::SmallSet;
+use coterie_health::{Judgement, PartitionState, Scope};
 use coterie_proto::Verdict;
 
 use super::probe::{Failures, Kind};

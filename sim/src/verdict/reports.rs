@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use coterie::health::{Judgement, from_core, judge};
+use coterie_health::{Judgement, from_core, judge};
 use coterie_proto::{ClusterView, NodeReport, ReplicaState, StatusResponse};
 use coterie_protocol::control::NotReady;
 use coterie_protocol::ring::Placement;

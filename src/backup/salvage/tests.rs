@@ -70,7 +70,7 @@ impl Fixture {
         let (mut salvage, to) = (Salvage::open(&paths).unwrap(), tempfile::tempdir().unwrap());
         salvage.survey(|_| {});
         let mut writer = Writer::create(to.path(), salvage.origin()).unwrap();
-        salvage.write(&mut writer, Wall(crate::health::now_ms()), |_| {}).unwrap();
+        salvage.write(&mut writer, Wall(coterie_health::now_ms()), |_| {}).unwrap();
         writer.finish(salvage.incomplete()).unwrap();
         let backup = Backup::open(to.path()).unwrap();
         let values = backup.entries().map(Result::unwrap).map(|entry| {

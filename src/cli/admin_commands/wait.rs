@@ -3,6 +3,8 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use coterie_health::capacity::stall;
+use coterie_health::{UnderWay, check_identity};
 use coterie_proto::{
     Capacity, CollectRequest, GaveWay, MemberStatus, RingResponse, StatusResponse,
 };
@@ -12,8 +14,6 @@ use crate::cli::exit::{Coded, Exit};
 use crate::cli::nodes::{ask_any, health};
 use crate::cli::term::{self, Output};
 use crate::client::{Client, Error};
-use crate::health::capacity::stall;
-use crate::health::{UnderWay, check_identity};
 
 /// Between two looks.
 pub(super) const LOOK_EVERY: Duration = Duration::from_millis(500);

@@ -10,6 +10,8 @@ mod register;
 mod show;
 
 use clap::Args;
+use coterie_health::explain::findings;
+use coterie_health::explain::judge::judge;
 use coterie_proto::CollectRequest;
 use coterie_protocol::model::register::RegisterKey;
 
@@ -19,8 +21,6 @@ use super::name::NameArgs;
 use super::nodes::client;
 use super::ring::locate_by;
 use crate::cli::term::Output;
-use crate::health::explain::findings;
-use crate::health::explain::judge::judge;
 
 /// Compare the replicas of a key and show which are stale
 #[derive(Args, Debug)]

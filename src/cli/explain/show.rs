@@ -2,15 +2,15 @@
 
 use comfy_table::Table;
 use coterie_base::item;
+use coterie_health::explain::document::Document;
+use coterie_health::explain::held::{Described, Held};
+use coterie_health::explain::judge::{CopyState, Findings, KeyVerdict};
 use coterie_proto::LocateResponse;
 use serde::Serialize;
 
 use crate::cli::term;
 use crate::cli::term::{coarse, now_ms, table};
 use crate::cli::transfer::syntax::ndjson::Line;
-use crate::health::explain::document::Document;
-use crate::health::explain::held::{Described, Held};
-use crate::health::explain::judge::{CopyState, Findings, KeyVerdict};
 
 #[derive(Serialize)]
 struct Keyed<K, T> {

@@ -4,8 +4,7 @@ use std::cmp::Reverse;
 
 use coterie_base::ColdSort as _;
 use coterie_base::text::count;
-
-use crate::health::{Grade, Row};
+use coterie_health::{Grade, Row};
 
 const COLUMNS: usize = 100;
 /// With more nodes, the table has only those that need attention, and no more than this.
@@ -79,10 +78,10 @@ pub(super) fn wrapped(paragraph: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use coterie_health::Health;
     use coterie_proto::{ClusterHealth, ClusterView, NodeHealth, NodeView, node_health};
 
     use super::*;
-    use crate::health::Health;
 
     fn names(count: usize) -> Vec<String> {
         (0..count).map(|at| format!("node-{at}")).collect()

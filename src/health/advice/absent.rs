@@ -11,8 +11,8 @@ use coterie_protocol::model::is_majority_lost;
 use super::known::Known;
 use super::way_out::{self, listed};
 use super::{growth, space};
-use crate::health::report::for_control;
-use crate::health::{in_sync_without, lost_hints, removal_risks};
+use crate::report::for_control;
+use crate::{in_sync_without, lost_hints, removal_risks};
 
 /// Each removal that is tried costs placements. The others are offered once these members are dealt with.
 const REMOVALS_MAX: usize = 2;

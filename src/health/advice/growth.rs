@@ -8,7 +8,7 @@ use coterie_protocol::ring::{Change, Member, Placement};
 
 use super::known::Known;
 use super::way_out::{self, listed};
-use crate::health::from_core::narrow;
+use crate::from_core::narrow;
 
 /// The numbers of new nodes that are tried, for each twelve members. Each try costs placements.
 const COUNTS: [usize; 8] = [1, 2, 3, 4, 6, 9, 12, 18];

@@ -8,7 +8,7 @@ use coterie_proto::{
 use coterie_protocol::control::{Disks, Situation};
 use coterie_protocol::ring::View;
 
-use crate::health::from_core;
+use crate::from_core;
 
 pub(crate) struct Known<'a> {
     pub view: &'a ClusterView,

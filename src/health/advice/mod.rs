@@ -9,7 +9,7 @@ mod growth;
 mod known;
 mod rollback;
 mod space;
-pub(crate) mod way_out;
+pub mod way_out;
 
 use coterie_base::NodeName;
 use coterie_proto::{Advice, Problem};

@@ -44,7 +44,7 @@ pub(super) fn wait_for_change() -> WayOut {
     plain(Act::Wait, &[], "wait until the ring change has ended".to_owned())
 }
 
-pub(crate) fn enable_healing() -> WayOut {
+pub fn enable_healing() -> WayOut {
     run(Act::EnableHealing, &[], "", "coterie heal --after 30m".to_owned(), "")
 }
 

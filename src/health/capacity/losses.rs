@@ -11,7 +11,7 @@ use coterie_protocol::ring::capacity::{DiskUse, forecast};
 use coterie_protocol::ring::{Member, Placement};
 use coterie_protocol::wire::PlacementTag;
 
-use crate::health::advice::Known;
+use crate::advice::Known;
 
 /// How many losses are tried: the two largest members of up to four zones, or all of a small ring.
 const TRIED_MAX: usize = 8;
@@ -64,7 +64,7 @@ impl Exposure {
 
 /// The free space that the member `name` would need if another one failed. It uses no peer's report,
 /// so it does not know of nodes that share its file system.
-pub(crate) fn needed_after_loss(ring: &Placement, name: &NodeName, disk: DiskUse) -> u64 {
+pub fn needed_after_loss(ring: &Placement, name: &NodeName, disk: DiskUse) -> u64 {
     let disks = Disks::from([(name.clone(), disk)]);
     let others = worst_losses(ring).into_iter().filter(|lost| lost.name != *name);
     let successors = others.filter_map(|lost| without(ring, &lost.name));

@@ -22,8 +22,8 @@ use indicatif::HumanBytes;
 use serde::Serialize;
 
 use self::losses::Exposure;
-pub(crate) use self::losses::needed_after_loss;
-pub(crate) use self::outlook::outlook;
+pub use self::losses::needed_after_loss;
+pub use self::outlook::outlook;
 use super::advice::{self, Known};
 use super::from_core::narrow;
 use super::gc_pauses;
@@ -33,10 +33,9 @@ const REMOVALS_MAX: usize = 4;
 
 /// A node's disk, for programs.
 #[derive(Clone, Copy, Debug, Serialize)]
-#[expect(clippy::struct_field_names, reason = "JSON fields carry their unit")]
-pub(crate) struct DiskDocument {
-    pub(crate) data_bytes: u64,
-    pub(crate) used_bytes: u64,
+pub struct DiskDocument {
+    pub data_bytes: u64,
+    pub used_bytes: u64,
     pub(crate) free_bytes: u64,
     min_free_bytes: u64,
 }
@@ -114,7 +113,7 @@ pub(super) fn remedy(capacity: &Capacity, stage: &str, is_reachable: bool) -> Op
 }
 
 /// Why the current ring change is slow or stalled, if disk space is the cause.
-pub(crate) fn stall(capacity: &Capacity) -> Option<String> {
+pub fn stall(capacity: &Capacity) -> Option<String> {
     capacity.is_stalled().then(|| {
         let low = some_of(&capacity.receivers_low_on_space, ", ");
         let ways = capacity.advice_on(Problem::DiskSpace).map(|it| format!(": {}", it.in_line()));
@@ -158,7 +157,7 @@ impl From<DiskUsage> for DiskDocument {
 
 impl DiskDocument {
     /// How full the disk would be with `used` bytes, rounded up as by `df`.
-    pub(crate) fn percent(self, used: u64) -> String {
+    pub fn percent(self, used: u64) -> String {
         let size = (u128::from(self.used_bytes) + u128::from(self.free_bytes)).max(1);
         format!("{}%", (u128::from(used) * 100).div_ceil(size))
     }

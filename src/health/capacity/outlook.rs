@@ -8,11 +8,12 @@ use coterie_protocol::control::Outlook;
 use coterie_protocol::ring::capacity::{receivers, sends_to_all};
 use coterie_protocol::ring::{Change, Placement, View};
 
-use crate::health::advice::{self, Known};
-use crate::health::from_core::disk_usage;
+use crate::advice;
+use crate::advice::Known;
+use crate::from_core::disk_usage;
 
 /// `ring` is that of the collecting node. `None` for an invalid proposal: the command says what is wrong.
-pub(crate) fn outlook(
+pub fn outlook(
     request: &OutlookRequest,
     view: &ClusterView,
     ring: &View,

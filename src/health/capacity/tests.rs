@@ -9,9 +9,9 @@ use coterie_protocol::ring::{Change, Member, Placement};
 use coterie_protocol::wire::FeatureLevel;
 
 use super::*;
-use crate::health::console::ConsoleState;
-use crate::health::from_core::disk_use;
-use crate::health::{Health, judge};
+use crate::console::ConsoleState;
+use crate::from_core::disk_use;
+use crate::{Health, judge};
 
 const GIB: u64 = 1 << 30;
 

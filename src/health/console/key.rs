@@ -4,12 +4,12 @@ use coterie_base::Dot;
 use coterie_base::item::item_label;
 use serde::Serialize;
 
-use crate::health::explain::document::Document;
-use crate::health::explain::held::{Held, HeldRecord, Writes};
-use crate::health::explain::judge::Findings;
+use crate::explain::document::Document;
+use crate::explain::held::{Held, HeldRecord, Writes};
+use crate::explain::judge::Findings;
 
 #[derive(Serialize)]
-pub(crate) struct KeyDocument<'a> {
+pub struct KeyDocument<'a> {
     #[serde(flatten)]
     explanation: Document<'a>,
     /// The group and the sort key, if the key names an item.
@@ -30,7 +30,7 @@ pub(super) struct Read {
 }
 
 impl<'a> KeyDocument<'a> {
-    pub(crate) fn new(key: &[u8], explanation: Document<'a>, findings: &Findings) -> Self {
+    pub fn new(key: &[u8], explanation: Document<'a>, findings: &Findings) -> Self {
         Self {
             explanation: explanation.redacted(),
             item: item_label(key),

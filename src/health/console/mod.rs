@@ -13,7 +13,7 @@ use serde::Serialize;
 use serde_json::{Map, Value, json};
 
 use self::gossip::{Downtime, Sight, TimelineEntry};
-pub(crate) use self::key::KeyDocument;
+pub use self::key::KeyDocument;
 use self::ring::Ring;
 use super::builds::Build;
 use super::capacity;
@@ -24,7 +24,7 @@ use super::verdict::headline;
 
 /// The state of the cluster, as one node has collected it.
 #[derive(Debug, Serialize)]
-pub(crate) struct ConsoleState {
+pub struct ConsoleState {
     served_by: String,
     cluster: String,
     /// As in the JSON of `coterie status`.
@@ -87,7 +87,7 @@ struct Report {
 
 impl ConsoleState {
     /// `differences` and `ring` are those of the collecting node.
-    pub(crate) fn new(
+    pub fn new(
         judgement: &Judgement,
         differences: &[Difference],
         ring: Option<&View>,

@@ -7,7 +7,7 @@ use coterie_proto::ClusterView;
 use coterie_protocol::ring::{Placement, View};
 use serde::Serialize;
 
-use crate::health::{Availability, Judgement, PartitionState, UnderWay};
+use crate::{Availability, Judgement, PartitionState, UnderWay};
 
 /// A large cluster with several failures has hundreds of causes, and the largest tell the story.
 const CAUSES_MAX: usize = 10;

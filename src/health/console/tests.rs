@@ -8,9 +8,9 @@ use serde_json::{Value, json};
 
 use super::key::Read;
 use super::*;
-use crate::health::explain::held::{Held, Holding};
-use crate::health::explain::judge::{Elsewhere, Findings, Replica};
-use crate::health::judge;
+use crate::explain::held::{Held, Holding};
+use crate::explain::judge::{Elsewhere, Findings, Replica};
+use crate::judge;
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 

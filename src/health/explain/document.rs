@@ -8,7 +8,7 @@ use super::judge::{CopyState, Findings, KeyVerdict};
 
 /// Everything but the key itself.
 #[derive(Serialize)]
-pub(crate) struct Document<'a> {
+pub struct Document<'a> {
     verdict: &'a str,
     agree: bool,
     partition: u32,
@@ -47,7 +47,7 @@ struct CopyDocument<'a> {
 }
 
 impl<'a> Document<'a> {
-    pub(crate) fn new(
+    pub fn new(
         located: &'a LocateResponse,
         findings: &'a Findings,
         verdict: &'a KeyVerdict,

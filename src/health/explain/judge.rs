@@ -10,7 +10,7 @@ use coterie_proto::LocateResponse;
 use serde::Serialize;
 
 use super::held::{Described, Held, Holding, Inspected, Writes};
-use crate::health::answer::Answer;
+use crate::answer::Answer;
 
 /// What is known of a replica's own copy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]

@@ -5,7 +5,7 @@ use coterie_base::{Actor, Stamp};
 use coterie_protocol::model::{Content, Record, Sibling, VersionVector};
 
 use super::*;
-use crate::health::explain::held::HeldRecord;
+use crate::explain::held::HeldRecord;
 
 fn put(record: &Record, stamp: u64) -> Record {
     let content = Content::Value(Bytes::new());

@@ -1,9 +1,9 @@
 //! Compares the replicas of one key.
 
-pub(crate) mod document;
-pub(crate) mod held;
-pub(crate) mod judge;
-pub(crate) mod register;
+pub mod document;
+pub mod held;
+pub mod judge;
+pub mod register;
 
 use coterie_proto::{ClusterView, LocateResponse, NodeReport};
 
@@ -12,7 +12,7 @@ use self::judge::Findings;
 use super::Answer;
 
 /// What the members store for a key, from a view that was collected with that key.
-pub(crate) fn findings(located: &LocateResponse, view: &ClusterView) -> Findings {
+pub fn findings(located: &LocateResponse, view: &ClusterView) -> Findings {
     let inspected = |report: &NodeReport| {
         let hidden = report.hidden.iter().filter_map(|&at| usize::try_from(at).ok());
         Some((report.inspect.clone()?, hidden.collect()))

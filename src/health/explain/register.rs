@@ -7,33 +7,33 @@ use serde::Serialize;
 
 /// What `coterie explain --register -o json` and the console show, except for the key.
 #[derive(Debug, Serialize)]
-pub(crate) struct Explanation {
-    pub(crate) verdict: String,
+pub struct Explanation {
+    pub verdict: String,
     /// Whether all replicas responded, store the same state and are not being rebuilt.
-    pub(crate) agree: bool,
-    pub(crate) partition: u32,
-    pub(crate) placement_number: u32,
-    pub(crate) located_by: String,
-    pub(crate) replicas: Vec<Replica>,
+    pub agree: bool,
+    pub partition: u32,
+    pub placement_number: u32,
+    pub located_by: String,
+    pub replicas: Vec<Replica>,
 }
 
 #[derive(Debug, Serialize)]
-pub(crate) struct Replica {
-    pub(crate) name: String,
-    pub(crate) state: RegisterCopyState,
+pub struct Replica {
+    pub name: String,
+    pub state: RegisterCopyState,
     /// Why it did not respond.
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) because: String,
-    pub(crate) rebuilding: bool,
+    pub because: String,
+    pub rebuilding: bool,
     /// `None` if the replica did not respond, or its promise is corrupt.
-    pub(crate) promise: Option<u32>,
-    pub(crate) stored: Option<Stored>,
+    pub promise: Option<u32>,
+    pub stored: Option<Stored>,
 }
 
 /// The names are those of an ordinary key's explanation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum RegisterCopyState {
+pub enum RegisterCopyState {
     Current,
     /// No replica that responded has a record.
     Nothing,
@@ -46,23 +46,23 @@ pub(crate) enum RegisterCopyState {
 
 /// An intact record.
 #[derive(Debug, Serialize)]
-pub(crate) struct Stored {
+pub struct Stored {
     /// `value`, `tombstone` or `expired`.
-    pub(crate) kind: &'static str,
+    pub kind: &'static str,
     /// `string`, `hash`, `set`, `list`, `zset` or `unknown`. A tombstone has none.
     #[serde(rename = "type", skip_serializing_if = "Option::is_none")]
-    pub(crate) type_name: Option<&'static str>,
+    pub type_name: Option<&'static str>,
     /// A string, because versions exceed the integers that JSON readers keep exact.
-    pub(crate) version: String,
+    pub version: String,
     /// The ballot and the sequence number, such as `7.2`.
-    pub(crate) stamp: String,
-    pub(crate) value_bytes: u64,
+    pub stamp: String,
+    pub value_bytes: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) expires_ms: Option<u64>,
+    pub expires_ms: Option<u64>,
 }
 
 impl Explanation {
-    pub(crate) fn of(found: &InspectRegisterResponse) -> Self {
+    pub fn of(found: &InspectRegisterResponse) -> Self {
         let judged = |replica| Replica::of(replica, &found.replicas);
         let replicas: Vec<Replica> = found.replicas.iter().map(judged).collect();
         let troubles: Vec<String> = replicas.iter().flat_map(Replica::troubles).collect();
@@ -78,7 +78,7 @@ impl Explanation {
     }
 
     /// Whether all replicas responded, and none has a record.
-    pub(crate) fn is_absent(&self) -> bool {
+    pub fn is_absent(&self) -> bool {
         self.agree
             && self.replicas.iter().all(|replica| replica.state == RegisterCopyState::Nothing)
     }

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::keys;
 use super::traffic::WINDOW_SECONDS;
 
-pub(crate) fn document(top: &TopResponse) -> Value {
+pub fn document(top: &TopResponse) -> Value {
     let missing = top.missing.iter().map(|it| json!({"name": it.name, "reason": it.reason}));
     json!({
         "summary": summary(top),
@@ -26,7 +26,7 @@ pub(crate) fn document(top: &TopResponse) -> Value {
     })
 }
 
-pub(crate) fn summary(top: &TopResponse) -> String {
+pub fn summary(top: &TopResponse) -> String {
     let (rate, all) = (top.requests_per_second, count(top.nodes.into(), "node"));
     let nodes = match top.missing.len() {
         0 => all,
@@ -37,7 +37,7 @@ pub(crate) fn summary(top: &TopResponse) -> String {
 }
 
 /// What the figures leave out.
-pub(crate) fn warnings(top: &TopResponse) -> Vec<String> {
+pub fn warnings(top: &TopResponse) -> Vec<String> {
     let mut missing: Vec<_> = top.missing.iter().collect();
     missing.cold_sort_by_key(|it| &it.reason);
     let by_reason = missing.chunk_by(|a, b| a.reason == b.reason).map(|nodes| {
@@ -53,7 +53,7 @@ pub(crate) fn warnings(top: &TopResponse) -> Vec<String> {
     by_reason.chain(unmeasured).collect()
 }
 
-pub(crate) fn kind(key: Option<&TopKey>) -> &'static str {
+pub fn kind(key: Option<&TopKey>) -> &'static str {
     match key.map(TopKey::kind) {
         Some(Kind::Key) => "key",
         Some(Kind::Group) => "group",
@@ -62,7 +62,7 @@ pub(crate) fn kind(key: Option<&TopKey>) -> &'static str {
     }
 }
 
-pub(crate) fn large(row: &LargeKey) -> Value {
+pub fn large(row: &LargeKey) -> Value {
     let mut fields = json!({"bytes": row.bytes, "at_least": row.at_least});
     if row.items > 0 {
         fields["items"] = row.items.into();

@@ -9,7 +9,7 @@ use coterie_protocol::model::register::RegisterKey;
 
 /// The row of the key under which replicas store a record. The name is copied, because it may be a slice of a
 /// large buffer. An item stands for its group.
-pub(crate) fn of_stored(is_register: bool, stored: &[u8]) -> TopKey {
+pub fn of_stored(is_register: bool, stored: &[u8]) -> TopKey {
     if is_register && let Some((&database, name)) = stored.split_first() {
         of_register_group(database.into(), name).unwrap_or_else(|| {
             TopKey::new(Kind::Register, Bytes::copy_from_slice(name), database.into())
@@ -22,7 +22,7 @@ pub(crate) fn of_stored(is_register: bool, stored: &[u8]) -> TopKey {
 }
 
 /// The group of a register, if that is an item. Its name is the prefix of all its items.
-pub(crate) fn of_register_group(database: u32, name: &[u8]) -> Option<TopKey> {
+pub fn of_register_group(database: u32, name: &[u8]) -> Option<TopKey> {
     let mut key = TopKey::new(Kind::Register, Bytes::copy_from_slice(name), database);
     let sort_bytes = register_item(&key)?.sort.len();
     key.name.truncate(name.len() - sort_bytes);
@@ -31,7 +31,7 @@ pub(crate) fn of_register_group(database: u32, name: &[u8]) -> Option<TopKey> {
 
 /// The group and the sort key, if it is an item of a register group. The group itself has the
 /// empty sort key.
-pub(crate) fn register_item(key: &TopKey) -> Option<register_item::ItemName> {
+pub fn register_item(key: &TopKey) -> Option<register_item::ItemName> {
     let may_be_item = key.kind() == Kind::Register && key.database == 0;
     register_item::decode(&key.name).filter(|_| may_be_item)
 }
@@ -44,7 +44,7 @@ pub(super) fn guarded_name(key: &TopKey) -> Bytes {
     }
 }
 
-pub(crate) fn partition(key: &TopKey, partitions: u16) -> Option<Partition> {
+pub fn partition(key: &TopKey, partitions: u16) -> Option<Partition> {
     Some(match key.kind() {
         Kind::Key => Key::new(key.name.clone()).ok()?.partition(partitions),
         Kind::Group => item::encode(&key.name, b"").ok()?.partition(partitions),
@@ -54,14 +54,14 @@ pub(crate) fn partition(key: &TopKey, partitions: u16) -> Option<Partition> {
 }
 
 /// Adds an item, whose values have this many bytes, to the row of its group.
-pub(crate) fn add_item(row: &mut LargeKey, item: ItemName, bytes: u64) {
+pub fn add_item(row: &mut LargeKey, item: ItemName, bytes: u64) {
     row.key.get_or_insert_with(|| TopKey::new(Kind::Group, item.group, 0));
     row.bytes += bytes + item.sort.len() as u64;
     row.items += 1;
 }
 
 /// Like [`add_item`], for the register `name` of a register group.
-pub(crate) fn add_register_item(row: &mut LargeKey, group: TopKey, name: &[u8], bytes: u64) {
+pub fn add_register_item(row: &mut LargeKey, group: TopKey, name: &[u8], bytes: u64) {
     row.bytes += bytes + (name.len() - group.name.len()) as u64;
     row.items += 1;
     row.key.get_or_insert(group);

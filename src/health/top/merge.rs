@@ -24,7 +24,7 @@ const SHARE_MIN: f64 = 0.01;
 /// The name of each node, and its report or why it has none.
 pub type Reports = Vec<(String, Result<NodeTop, String>)>;
 
-pub(crate) fn merge(
+pub fn merge(
     all: &Reports,
     limit: usize,
     view: Option<&View>,
@@ -70,7 +70,7 @@ pub(crate) fn merge(
 }
 
 /// The largest `limit` keys and as many groups. Of several copies, the largest counts.
-pub(crate) fn largest(mut all: Vec<LargeKey>, limit: usize) -> Vec<LargeKey> {
+pub fn largest(mut all: Vec<LargeKey>, limit: usize) -> Vec<LargeKey> {
     all.sort_by_cached_key(|it| (Reverse(it.bytes), it.at_least, it.key.as_ref().map(TopKey::id)));
     let (mut seen, mut counts) = (BTreeSet::new(), [0; 2]);
     all.retain(|row| {
@@ -149,7 +149,7 @@ mod tests {
     use coterie_protocol::model::register::RegisterKey;
 
     use super::*;
-    use crate::health::top::traffic::Traffic;
+    use crate::top::traffic::Traffic;
 
     /// The names and shares of the busiest keys, after requests that go to the nodes in turn.
     fn busy(nodes: u32, rate: u32, seconds: u32, key: impl Fn(u32) -> u32) -> Vec<(u32, f64)> {

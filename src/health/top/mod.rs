@@ -7,11 +7,11 @@
 //!
 //! Keys can be secrets, so nothing here is logged, and `merge` removes those that the caller may not read.
 
-pub(crate) mod document;
-pub(crate) mod keys;
+pub mod document;
+pub mod keys;
 pub mod merge;
-pub(crate) mod origin;
-pub(crate) mod report;
+pub mod origin;
+pub mod report;
 pub mod slow_log;
-pub(crate) mod subject;
+pub mod subject;
 pub mod traffic;

@@ -14,23 +14,23 @@ tokio::task_local! {
 
 /// A gRPC call, or the Redis commands of a connection that end together.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Origin {
+pub struct Origin {
     /// Unique in this process.
-    pub(crate) number: u64,
-    pub(crate) client: SocketAddr,
+    pub number: u64,
+    pub client: SocketAddr,
 }
 
 impl Origin {
-    pub(crate) fn new(client: SocketAddr) -> Self {
+    pub fn new(client: SocketAddr) -> Self {
         Self { number: LAST_NUMBER.fetch_add(1, Ordering::Relaxed), client }
     }
 
     /// `None` in background work.
-    pub(crate) fn current() -> Option<Self> {
+    pub fn current() -> Option<Self> {
         CURRENT.try_with(|origin| *origin).ok()
     }
 
-    pub(crate) fn scope<F: Future>(self, work: F) -> impl Future<Output = F::Output> {
+    pub fn scope<F: Future>(self, work: F) -> impl Future<Output = F::Output> {
         CURRENT.scope(self, work)
     }
 }

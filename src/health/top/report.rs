@@ -4,11 +4,11 @@ use coterie_base::ColdSort as _;
 use coterie_proto::{LargeKey, RequestDetails, SlowRequest, TopKey};
 
 /// The rows of a list, unless the caller asks for another number.
-pub(crate) const DEFAULT_ROWS: usize = 10;
+pub const DEFAULT_ROWS: usize = 10;
 /// The most rows that a caller can get of a list.
-pub(crate) const ROWS_MAX: usize = 30;
+pub const ROWS_MAX: usize = 30;
 /// Smaller keys and groups are never listed as large.
-pub(crate) const LARGE_BYTES_MIN: u64 = 1 << 10;
+pub const LARGE_BYTES_MIN: u64 = 1 << 10;
 /// What all nodes together send of each list, and the bounds of one node's part.
 const LIST_BYTES: usize = 2 << 20;
 const PART_BYTES_MIN: usize = 32 << 10;
@@ -19,28 +19,28 @@ const PART_BYTES_MAX: usize = 256 << 10;
 pub struct NodeTop {
     /// Of the requests that name a key.
     #[prost(double, tag = "1")]
-    pub(crate) requests_per_second: f64,
+    pub requests_per_second: f64,
     #[prost(message, repeated, tag = "2")]
-    pub(crate) sampled: Vec<Sampled>,
+    pub sampled: Vec<Sampled>,
     #[prost(message, repeated, tag = "3")]
-    pub(crate) largest: Vec<LargeKey>,
+    pub largest: Vec<LargeKey>,
     /// Whether it has measured every candidate that matters.
     #[prost(bool, tag = "4")]
-    pub(crate) is_measured: bool,
+    pub is_measured: bool,
     #[prost(message, repeated, tag = "5")]
-    pub(crate) slow: Vec<Slow>,
+    pub slow: Vec<Slow>,
     /// The slow requests that it ran for other nodes. They have only an age and `waited_for`.
     #[prost(message, repeated, tag = "6")]
-    pub(crate) served: Vec<Slow>,
+    pub served: Vec<Slow>,
     #[prost(uint64, tag = "7")]
-    pub(crate) slow_threshold_micros: u64,
+    pub slow_threshold_micros: u64,
     #[prost(double, tag = "8")]
-    pub(crate) keyless_per_second: f64,
+    pub keyless_per_second: f64,
 }
 
 /// The estimated traffic of one key.
 #[derive(Clone, PartialEq, prost::Message)]
-pub(crate) struct Sampled {
+pub struct Sampled {
     #[prost(message, required, tag = "1")]
     pub(crate) key: TopKey,
     #[prost(double, tag = "2")]
@@ -53,19 +53,20 @@ pub(crate) struct Sampled {
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-pub(crate) struct Slow {
+pub struct Slow {
     #[prost(message, required, tag = "1")]
-    pub(crate) request: SlowRequest,
+    pub request: SlowRequest,
     /// The call that forwarded it, by which both ends know it.
     #[prost(fixed64, optional, tag = "2")]
-    pub(crate) call: Option<u64>,
+    pub call: Option<u64>,
     #[prost(message, optional, tag = "3")]
-    pub(crate) details: Option<RequestDetails>,
+    pub details: Option<RequestDetails>,
 }
 
 impl NodeTop {
     /// Cuts the lists to one node's part in a cluster of this size.
-    pub(crate) fn cut(mut self, nodes: usize) -> Self {
+    #[must_use]
+    pub fn cut(mut self, nodes: usize) -> Self {
         let bytes_max = (LIST_BYTES / nodes.max(1)).clamp(PART_BYTES_MIN, PART_BYTES_MAX);
         cut(&mut self.sampled, bytes_max);
         cut(&mut self.largest, bytes_max);

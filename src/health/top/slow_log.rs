@@ -19,7 +19,7 @@ use super::report::Slow;
 use super::subject::Subject;
 
 /// Well above an fsync, and below the replica timeout.
-pub(crate) const THRESHOLD_MICROS: u64 = 50_000;
+pub const THRESHOLD_MICROS: u64 = 50_000;
 /// A forwarded register write that needs a takeover makes this many round trips.
 const ROUND_TRIPS: u64 = 4;
 const KEPT_MAX: usize = 128;
@@ -28,7 +28,7 @@ const KEPT_FOR: Duration = Duration::from_secs(600);
 /// request is slow, and must not get slower for that.
 const ALIKE_PER_SECOND: usize = 5;
 
-pub(crate) const OK: &str = "ok";
+pub const OK: &str = "ok";
 
 pub struct SlowLog {
     threshold_micros: AtomicU64,
@@ -37,22 +37,22 @@ pub struct SlowLog {
 
 /// A request as its client has sent it.
 #[derive(Clone, Debug)]
-pub(crate) struct Asked {
-    pub(crate) operation: &'static str,
-    pub(crate) subject: Subject,
-    pub(crate) batch_size: usize,
+pub struct Asked {
+    pub operation: &'static str,
+    pub subject: Subject,
+    pub batch_size: usize,
 }
 
 /// What a worker knows about a slow part of a request.
 #[derive(Default)]
-pub(crate) struct Explanation {
+pub struct Explanation {
     /// The number of the request's [`Origin`].
-    pub(crate) origin: u64,
-    pub(crate) failure: Option<&'static str>,
-    pub(crate) forwarded_to: String,
-    pub(crate) waited_for: Vec<String>,
+    pub origin: u64,
+    pub failure: Option<&'static str>,
+    pub forwarded_to: String,
+    pub waited_for: Vec<String>,
     /// The call that forwarded it.
-    pub(crate) call: Option<u64>,
+    pub call: Option<u64>,
 }
 
 /// Each list has its newest entry first.
@@ -74,7 +74,7 @@ struct Row {
 }
 
 /// Clients choose their names, so only some printable ASCII is kept.
-pub(crate) fn client_details(
+pub fn client_details(
     address: std::net::SocketAddr,
     user: Option<&str>,
     [name, library]: [&[u8]; 2],
@@ -96,23 +96,23 @@ impl Default for SlowLog {
 }
 
 impl SlowLog {
-    pub(crate) fn threshold_micros(&self) -> u64 {
+    pub fn threshold_micros(&self) -> u64 {
         self.threshold_micros.load(Ordering::Relaxed)
     }
 
     /// Takes the round trip to the farthest member.
-    pub(crate) fn set_distance(&self, micros: u64) {
+    pub fn set_distance(&self, micros: u64) {
         self.threshold_micros.store(THRESHOLD_MICROS + ROUND_TRIPS * micros, Ordering::Relaxed);
     }
 
     /// A request that has used most of a short timeout is slow too.
-    pub(crate) fn is_slow(&self, took: Duration, timeout: Duration) -> bool {
+    pub fn is_slow(&self, took: Duration, timeout: Duration) -> bool {
         took >= Duration::from_micros(self.threshold_micros()).min(timeout / 5 * 4)
     }
 
     /// Takes a slow request that has just ended. `client` is called only if it is sampled.
     #[cold]
-    pub(crate) fn record(
+    pub fn record(
         &self,
         origin: Origin,
         asked: &Asked,
@@ -143,7 +143,7 @@ impl SlowLog {
     }
 
     /// Of the parts of one request, the first that has failed explains it, or else the last.
-    pub(crate) fn explain(&self, new: Explanation) {
+    pub fn explain(&self, new: Explanation) {
         let SlowLogState { rows, explanations, .. } = &mut *lock(&self.state);
         let known = match rows.iter_mut().find(|row| row.origin == new.origin) {
             Some(row) => Some(row.explanation.get_or_insert_default()),
@@ -157,14 +157,14 @@ impl SlowLog {
     }
 
     /// Takes a slow request that a peer has forwarded in this call.
-    pub(crate) fn record_served(&self, call: u64, waited_for: Vec<String>) {
+    pub fn record_served(&self, call: u64, waited_for: Vec<String>) {
         let request = SlowRequest { waited_for, ..SlowRequest::default() };
         let slow = Slow { request, call: Some(call), details: None };
         push(&mut lock(&self.state).served, (Instant::now(), slow));
     }
 
     /// The requests of this node's clients, and those that it ran for peers. The newest come first.
-    pub(crate) fn recent(&self, now: Instant, node: &str) -> (Vec<Slow>, Vec<Slow>) {
+    pub fn recent(&self, now: Instant, node: &str) -> (Vec<Slow>, Vec<Slow>) {
         let state = lock(&self.state);
         let own = state.rows.iter().filter_map(|row| aged(row.slow(node), row.ended, now));
         let served = state.served.iter().filter_map(|(at, slow)| aged(slow.clone(), *at, now));

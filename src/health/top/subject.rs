@@ -10,7 +10,7 @@ use super::keys;
 
 /// A batch is about its first key. Numbers are databases.
 #[derive(Clone, Debug)]
-pub(crate) enum Subject {
+pub enum Subject {
     None,
     Key(Bytes),
     Group(Bytes),

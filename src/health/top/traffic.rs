@@ -56,22 +56,22 @@ impl Traffic {
         Self { start, seed: rand::random(), seconds: Default::default() }
     }
 
-    pub(crate) fn count_ops(&self, now: Instant, ops: &[Op]) {
+    pub fn count_ops(&self, now: Instant, ops: &[Op]) {
         let number = self.number(now);
         ops.iter().for_each(|op| self.count(number, op.key.bytes(), false, op.action.is_write()));
     }
 
-    pub(crate) fn count_register(&self, now: Instant, key: &RegisterKey, is_write: bool) {
+    pub fn count_register(&self, now: Instant, key: &RegisterKey, is_write: bool) {
         self.count(self.number(now), key.stored().bytes(), true, is_write);
     }
 
     /// Counts a scan, or a command without a key.
-    pub(crate) fn count_keyless(&self, now: Instant) {
+    pub fn count_keyless(&self, now: Instant) {
         self.second(self.number(now)).keyless.fetch_add(1, Relaxed);
     }
 
     /// A report that has only the traffic.
-    pub(crate) fn report(&self, now: Instant) -> NodeTop {
+    pub fn report(&self, now: Instant) -> NodeTop {
         let first = self.number(now).saturating_sub(WINDOW_SECONDS);
         let span = (now.duration_since(self.start).as_secs_f64() - first as f64).max(1.0);
         let (mut requests_per_second, mut all) = (0.0, Vec::new());

@@ -5,12 +5,12 @@
 
 use std::time::{Duration, Instant};
 
+use coterie_health::judge;
 use coterie_proto::{ClusterView, NodeReport};
 use tokio_util::sync::CancellationToken;
 
 use super::collector::{self, LocalNode};
 use super::gauges::Gauges;
-use crate::health::judge;
 use crate::ports::grpc::operator::cluster::HEALTH_POOL;
 
 /// The time between two collections while a partition is not fully replicated.

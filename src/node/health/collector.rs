@@ -5,6 +5,8 @@ use std::time::{Duration, Instant};
 
 use coterie_base::NodeId;
 use coterie_base::sync::lock;
+use coterie_health as health;
+use coterie_health::{ANSWER_WITHIN, RecentRefusals, Reply};
 use coterie_proto::{ClusterView, CollectRequest, MemberStatus, NodeReport, NodeView};
 use coterie_protocol::model::TOLERANCE_MS;
 use coterie_store::Store;
@@ -19,8 +21,6 @@ use crate::client::{Client, Options};
 use crate::config::Config;
 use crate::config::budget::Files;
 use crate::gossip::Outlet;
-use crate::health::refusals::RecentRefusals;
-use crate::health::{self, ANSWER_WITHIN, Reply};
 use crate::node::returning::progress::DeliveryProgress;
 use crate::node::telemetry::membership_log::Timeline;
 use crate::node::top::recorder::Recorder;

@@ -3,9 +3,8 @@
 use std::sync::Mutex;
 
 use coterie_base::sync::lock;
+use coterie_health::Judgement;
 use coterie_proto::{PartitionCounts, StatusResponse, ZoneTolerance};
-
-use crate::health::Judgement;
 
 /// What a scrape exports.
 #[derive(Clone)]

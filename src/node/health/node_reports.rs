@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use coterie_base::sync::lock;
 use coterie_base::{NodeId, SmallMap};
+use coterie_health::for_control;
 use coterie_proto as proto;
 use coterie_proto::NodeView;
 use coterie_protocol::control::{ControlInput, NodeReport};
 
 use super::collector::{self, LocalNode};
-use crate::health::for_control;
 use crate::node::lifecycle::wires::Switchboard;
 
 /// How often the core is asked whether it needs reports. That sends no message.

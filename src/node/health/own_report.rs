@@ -6,13 +6,13 @@ use std::sync::LazyLock;
 use std::time::Instant;
 
 use coterie_base::sync::lock;
+use coterie_health::{from_core, now_ms};
 use coterie_proto::{DiskUsage, NodeReport, PeerObservations, PortState, ReplicaState, Workload};
 use coterie_protocol::ring::zones;
 use coterie_store::{DiskSpace, Store};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::config::Config;
-use crate::health::{from_core, now_ms};
 use crate::node::COMMIT;
 use crate::node::lifecycle::wires::Switchboard;
 use crate::ports::calls::Calls;

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use coterie_health::ANSWER_WITHIN;
 use futures_util::FutureExt as _;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
@@ -9,7 +10,6 @@ use tokio_util::sync::CancellationToken;
 use super::collector::LocalNode;
 use super::links;
 use super::peer_calls::Answer;
-use crate::health::ANSWER_WITHIN;
 use crate::node::requests::inspect_register;
 use crate::node::top::collect;
 

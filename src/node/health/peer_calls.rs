@@ -19,6 +19,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use coterie_base::sync::lock;
 use coterie_base::{NodeId, SmallMap, SmallSet};
+use coterie_health::ANSWER_WITHIN;
+use coterie_health::top::report::NodeTop;
 use coterie_proto::{CollectRequest, NodeReport, RegisterReplica, StatusResponse};
 use coterie_protocol::control::peer_call_probe;
 use prost::Message as _;
@@ -26,8 +28,6 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 
 use crate::gossip::Outlet;
-use crate::health::ANSWER_WITHIN;
-use crate::health::top::report::NodeTop;
 use crate::ports::redis::Announcement;
 
 /// The first byte of a frame. Messages of the control core start with their format version.

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use coterie_health::in_sync_without;
 use coterie_proto::CollectRequest;
 
 use super::collector;
-use crate::health::in_sync_without;
 use crate::node::handle::NodeHandle;
 
 /// A replacement tries to be admitted about once a second.

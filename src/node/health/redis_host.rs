@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use coterie_base::{NodeId, SmallMap};
+use coterie_health::RecentRefusals;
 use coterie_proto::MemberStatus;
 
 use super::collector::LocalNode as _;
-use crate::health::refusals::RecentRefusals;
 use crate::node::handle::NodeHandle;
 use crate::ports::redis::{Announcement, Host};
 

@@ -1,10 +1,10 @@
 //! Reports the wait for a witness, and takes an operator's consent to the nodes that need it.
 
+use coterie_health::awaits_witness;
 use coterie_proto::{AcceptedRollback, NodeReport, NodeView};
 use futures_util::future::try_join_all;
 
 use super::collector::{self, LocalNode};
-use crate::health::rollback::awaits_witness;
 
 /// Why a peer waits for a witness, if its last report says that it does.
 pub(crate) fn waiting_peer(node: &impl LocalNode) -> Option<String> {

@@ -26,6 +26,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, ensure};
 use coterie_base::text::count;
 use coterie_base::{NodeId, Wall, majority};
+use coterie_health::{for_control, from_core};
 use coterie_proto as proto;
 use coterie_protocol::control::{Departure, StoredCluster};
 use coterie_store as store;
@@ -36,7 +37,6 @@ use self::thread::on_thread;
 use super::handle::NodeHandle;
 use super::health::collector::{self, LocalNode as _};
 use crate::backup::undelivered::{self, Undelivered};
-use crate::health::{for_control, from_core};
 
 const POLL_EVERY: Duration = Duration::from_millis(100);
 /// A node that knows its cluster receives the rest of the membership log within this.

@@ -1,11 +1,10 @@
 //! Metrics about disk headroom and healing. They come from this node's own state.
 
 use coterie_base::metrics::{Kind, Page};
+use coterie_health::capacity::needed_after_loss;
+use coterie_health::from_core;
 use coterie_proto::NodeReport;
 use coterie_protocol::ring::View;
-
-use crate::health::capacity::needed_after_loss;
-use crate::health::from_core;
 
 /// Exported as the limit of a log that has none, so that existing alert rules stay quiet.
 const NO_LIMIT: u64 = 1 << 53;

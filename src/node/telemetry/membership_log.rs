@@ -5,11 +5,10 @@ use std::sync::{Arc, Mutex};
 
 use coterie_base::sync::lock;
 use coterie_base::{NodeId, NodeName, SmallMap, SmallSet};
+use coterie_health::now_ms;
 use coterie_proto::MembershipEvent;
 use coterie_protocol::ring::View;
 use coterie_protocol::step::Reach;
-
-use crate::health::now_ms;
 
 /// Enough for a rolling restart of 30 nodes.
 const EVENTS_MAX: usize = 64;

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use coterie_health::top::merge::Reports;
+use coterie_health::top::report::NodeTop;
 use coterie_proto::{LargeKey, MemberStatus};
 use futures_util::future::join_all;
 use tokio::sync::Semaphore;
 
-use crate::health::top::merge::Reports;
-use crate::health::top::report::NodeTop;
 use crate::node::health::collector::LocalNode;
 use crate::ports::cache::Cache;
 

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use coterie_health::top::slow_log::SlowLog;
+use coterie_health::top::traffic::Traffic;
+
 use super::sizes::Sizes;
-use crate::health::top::slow_log::SlowLog;
-use crate::health::top::traffic::Traffic;
 
 pub(crate) struct Recorder {
     pub(crate) traffic: Traffic,

@@ -13,6 +13,8 @@ use std::time::Instant;
 use bytes::Bytes;
 use coterie_base::sync::lock;
 use coterie_base::{ColdSort as _, Key, Partition, Wall, item};
+use coterie_health::top::keys;
+use coterie_health::top::report::{LARGE_BYTES_MIN, ROWS_MAX};
 use coterie_proto::LargeKey;
 use coterie_protocol::model::Sealed;
 use coterie_protocol::model::register::RegisterKey;
@@ -20,9 +22,6 @@ use coterie_protocol::ring::View;
 use coterie_store::{Space, Store};
 use tokio::sync::Semaphore;
 use xxhash_rust::xxh3::xxh3_64;
-
-use crate::health::top::keys;
-use crate::health::top::report::{LARGE_BYTES_MIN, ROWS_MAX};
 
 /// With the longest names, the candidates take 1 MiB and 0.5 MiB.
 const KEYS_MAX: usize = 256;

@@ -4,6 +4,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use coterie_base::{Mono, Partition};
+use coterie_health::top::keys;
+use coterie_health::top::origin::Origin;
+use coterie_health::top::slow_log::{Explanation, OK, SlowLog, THRESHOLD_MICROS};
 use coterie_protocol::model::register::{Refusal, RegisterError};
 use coterie_protocol::model::{Failure, Outcome, Reason};
 use coterie_protocol::ring::View;
@@ -13,9 +16,6 @@ use coterie_protocol::worker::{WorkerEffect, WorkerInput};
 use rustc_hash::FxHashMap;
 
 use super::waits::{Part, Waits};
-use crate::health::top::keys;
-use crate::health::top::origin::Origin;
-use crate::health::top::slow_log::{Explanation, OK, SlowLog, THRESHOLD_MICROS};
 
 /// What a worker records each second of successes, of failures, and of requests that it ran for peers.
 /// Under overload every request is slow, and must not get slower for that.

@@ -25,13 +25,13 @@ mod unsent;
 
 use std::time::Duration;
 
+use coterie_health::ClientPort;
 use tokio::net::TcpListener;
 
 use self::dispatch::Dispatch;
 use super::Settings;
 use super::node::NodeApi;
 use super::transport::connection::{Incoming, Patience};
-use crate::health::ports::ClientPort;
 use crate::security::Port;
 
 /// A client must send the HTTP/2 preface within this time. After that, keepalive pings detect a dead client.

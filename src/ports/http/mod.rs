@@ -36,6 +36,7 @@ use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use coterie_base::metrics;
+use coterie_health::Health;
 use coterie_protocol::step::ReadFailed;
 use tokio::net::TcpListener;
 
@@ -45,7 +46,6 @@ pub use self::hosts::Hosts;
 use self::index::INDEX;
 use self::unavailable::{NO_RING, unavailable};
 use crate::config::budget::Files;
-use crate::health::Health;
 use crate::ports::grpc::operator::cluster;
 use crate::ports::node::NodeApi;
 use crate::ports::transport::connection::Patience;

@@ -52,6 +52,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::serve::Listener as _;
+use coterie_health::ClientPort;
 use futures_util::FutureExt as _;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
@@ -61,7 +62,6 @@ use self::node::Node;
 pub(crate) use self::topology::{Announcement, Host};
 use crate::config::Config;
 use crate::config::budget::Budget;
-use crate::health::ports::ClientPort;
 use crate::peers::bus::Bus;
 use crate::ports::node::NodeApi;
 use crate::ports::transport::closing::Closing;

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use coterie_base::metrics::{CommandMeters, Reason, RequestResult, Tally};
+use coterie_health::RecentRefusals;
 use coterie_protocol::model::register::{
     Answer, Program, Refusal, RegisterError, RegisterKey, RegisterResult, Request, Time,
 };
@@ -22,7 +23,6 @@ use super::scripts::Scripts;
 use super::target::Obstacle;
 use crate::config::budget::Budget;
 use crate::config::{Config, Redis};
-use crate::health::refusals::RecentRefusals;
 use crate::peers::bus::Bus;
 use crate::ports::admission::memory::{Pool, tab};
 use crate::ports::admission::usage::Usage;

@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
 use coterie_base::metrics::{Reason, RequestResult};
+use coterie_health::top::subject::Subject;
 use coterie_protocol::broadcast::publish::Content;
 use coterie_protocol::model::register::RegisterKey;
 use coterie_redis::{
@@ -28,7 +29,6 @@ use super::target::{KeySet, Obstacle, Target};
 use super::timing::{Timing, subject_of};
 use super::transaction::{self, Transaction, Watch, aborted};
 use super::{cluster, info, refusals, sentinel};
-use crate::health::top::subject::Subject;
 use crate::ports::admission::access::{Grant, Rule};
 use crate::ports::admission::memory::SMALL_BYTES;
 use crate::ports::admission::usage::Usage;

@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coterie_base::metrics::RequestResult;
+use coterie_health::top::origin::Origin;
+use coterie_health::top::slow_log::{Asked, SlowLog, client_details};
+use coterie_health::top::subject::Subject;
 use coterie_redis::{Command, Run, is};
 
 use super::hello::Client;
 use super::login::Login;
 use super::plan::Plan;
-use crate::health::top::origin::Origin;
-use crate::health::top::slow_log::{Asked, SlowLog, client_details};
-use crate::health::top::subject::Subject;
 use crate::ports::timer::outcome;
 
 /// The work of a connection since its last reply.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use coterie_base::{NodeId, SmallMap, SmallSet};
+use coterie_health::RecentRefusals;
 use coterie_proto::MemberStatus;
 use coterie_protocol::ring::View;
 use coterie_protocol::wire::PlacementTag;
@@ -21,7 +22,6 @@ use super::census::Census;
 use super::hub::Hub;
 use super::routing::{Routes, Routing, Shard};
 use super::slot_map::{Server, SlotMap, padded};
-use crate::health::refusals::RecentRefusals;
 use crate::ports::node::NodeApi;
 
 /// A check lists the members. The map is computed only if they have changed.

@@ -5,10 +5,9 @@ use std::time::{Duration, Instant};
 
 use coterie_base::metrics::{Kind, Limit, Page};
 use coterie_base::sync::lock;
+use coterie_health::ClientPort;
 use coterie_proto::FullPort;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-
-use crate::health::ports::ClientPort;
 
 /// A port whose clients come and go can have room whenever it is checked, and still refuse many of them.
 const REFUSAL_COUNTS_FOR: Duration = Duration::from_secs(10);

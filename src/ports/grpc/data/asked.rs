@@ -1,12 +1,12 @@
 //! How `coterie top` describes each request.
 
 use bytes::Bytes;
-use coterie_proto as proto;
-
-use crate::health::top::slow_log::Asked;
-use crate::health::top::subject::Subject::{
-    self, Group, Key, KeyPrefix, Register, RegisterItem, RegisterPrefix,
+use coterie_health::top::slow_log::Asked;
+use coterie_health::top::subject::Subject;
+use coterie_health::top::subject::Subject::{
+    Group, Key, KeyPrefix, Register, RegisterItem, RegisterPrefix,
 };
+use coterie_proto as proto;
 
 pub(crate) trait Described {
     /// `None` for a watch, which waits on purpose and so is never a slow request.

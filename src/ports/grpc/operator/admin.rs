@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coterie_base::Key;
+use coterie_health::from_core;
 use coterie_proto as proto;
 use coterie_proto::admin_server::Admin;
 use coterie_protocol::control::AdminCommand;
@@ -15,7 +16,6 @@ use coterie_protocol::ring::View;
 use tonic::{Request, Response, Status};
 
 use super::{admin_commands, changes, discovery, inspection};
-use crate::health::from_core;
 use crate::ports::admission::access::Grant;
 use crate::ports::error;
 use crate::ports::held_hints::HintsHeld;

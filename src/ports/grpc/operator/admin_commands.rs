@@ -12,13 +12,13 @@
 use std::time::Duration;
 
 use coterie_base::NodeName;
+use coterie_health::lost_hints;
 use coterie_proto as proto;
 use coterie_protocol::control::{AdminCommand, Agreed, Refusal};
 use coterie_protocol::ring::{Placement, PlanRefused};
 use coterie_protocol::wire::PlacementTag;
 use tonic::{Code, Status};
 
-use crate::health::lost_hints;
 use crate::ports::error;
 use crate::ports::node::Administration;
 use crate::ports::request::Fields;

@@ -3,6 +3,8 @@
 use std::sync::LazyLock;
 use std::time::Duration;
 
+use coterie_health as health;
+use coterie_health::{Judgement, Scope, capacity};
 use coterie_proto as proto;
 use coterie_proto::admin_server::Admin;
 use coterie_proto::cluster_server::Cluster;
@@ -13,7 +15,6 @@ use tonic::{Code, Request, Response, Status};
 use super::admin::{self, AdminService};
 use super::discovery;
 use super::upgrade::UpgradeService;
-use crate::health::{self, Judgement, Scope, capacity};
 use crate::pool::ThreadPool;
 use crate::ports::admission::access::{Grant, Rule};
 use crate::ports::error;

@@ -1,11 +1,11 @@
 //! The `Diagnostics` service, which shows the busiest and largest keys and the slow requests.
 
+use coterie_health::top::merge::merge;
+use coterie_health::top::report::{DEFAULT_ROWS, ROWS_MAX};
 use coterie_proto::diagnostics_server::Diagnostics;
 use coterie_proto::{TopRequest, TopResponse};
 use tonic::{Request, Response, Status};
 
-use crate::health::top::merge::merge;
-use crate::health::top::report::{DEFAULT_ROWS, ROWS_MAX};
 use crate::ports::admission::access::Grant;
 use crate::ports::node::NodeApi;
 use crate::ports::request::Fields;

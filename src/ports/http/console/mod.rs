@@ -17,13 +17,13 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use coterie_base::metrics::LATENCIES;
 use coterie_base::{Key, item};
+use coterie_health::explain::document::Document;
+use coterie_health::explain::register::Explanation;
+use coterie_health::{console, explain, top};
 use coterie_proto::CollectRequest;
 use coterie_protocol::control::Difference;
 
 use super::unavailable::{NO_RING, unavailable};
-use crate::health::explain::document::Document;
-use crate::health::explain::register::Explanation;
-use crate::health::{console, explain, top};
 use crate::ports::admission::access::{Grant, Route, Rule};
 use crate::ports::cache::Cache;
 use crate::ports::grpc::operator::admin::locate;

@@ -11,7 +11,7 @@
 //! The node that receives a request judges. A CLI only renders the result.
 //! Everything except `collect` is pure, apart from a cache in `capacity`.
 
-pub(crate) mod advice;
+pub mod advice;
 mod answer;
 mod availability;
 #[cfg(test)]
@@ -19,24 +19,24 @@ mod availability_tests;
 mod builds;
 pub mod capacity;
 mod collect;
-pub(crate) mod console;
+pub mod console;
 mod document;
-pub(crate) mod explain;
+pub mod explain;
 pub mod from_core;
 mod gc_pauses;
-pub(crate) mod json;
+pub mod json;
 mod judge;
 #[cfg(test)]
 mod judge_tests;
 mod lag;
-pub(crate) mod lost_hints;
+pub mod lost_hints;
 mod only_copy;
-pub(crate) mod ports;
-pub(crate) mod refusals;
+mod ports;
+mod refusals;
 mod replicas;
 mod report;
 mod restart;
-pub(crate) mod rollback;
+mod rollback;
 mod security;
 mod skew;
 mod slow;
@@ -46,17 +46,20 @@ mod under_way;
 mod verdict;
 mod zones;
 
-pub(crate) use answer::Answer;
+pub use answer::Answer;
 pub(crate) use availability::Availability;
 pub use availability::PartitionState;
-pub(crate) use builds::Build;
-pub(crate) use collect::{ANSWER_WITHIN, Reply, check_identity, collect, now_ms};
-pub(crate) use document::{Grade, Health, Row};
-pub(crate) use judge::has_no_room;
-pub use judge::{Judgement, judge};
-pub(crate) use only_copy::{in_sync_without, removal_risks};
-pub(crate) use report::for_control;
+pub use builds::Build;
+pub use collect::{ANSWER_WITHIN, Reply, check_identity, collect, now_ms};
+pub use document::{Grade, Health, Row};
+pub use judge::{Judgement, has_no_room, judge};
+pub use only_copy::{in_sync_without, removal_risks};
+pub use report::for_control;
 pub use restart::Scope;
-pub(crate) use skew::label as skew_label;
-pub(crate) use under_way::UnderWay;
-pub(crate) use verdict::headline;
+pub use skew::label as skew_label;
+pub use under_way::UnderWay;
+pub use verdict::headline;
+
+pub use self::ports::ClientPort;
+pub use self::refusals::{LISTED_MAX, RecentRefusals};
+pub use self::rollback::{awaits_witness, found_late};
