@@ -21,8 +21,8 @@
 //! }
 //! ```
 //!
-//! [`client`] describes retries, batches and scans, [`client::Group`] sorted items, and
-//! [`client::registers`] compare-and-set, transactions, locks and watches. [`proto`] has
+//! [`client`] describes retries, batches and scans, [`coterie_client::Group`] sorted items, and
+//! [`coterie_client::registers`] compare-and-set, transactions, locks and watches. [`proto`] has
 //! the generated gRPC messages and stubs.
 //!
 //! # Features
@@ -36,7 +36,8 @@
 #![cfg_attr(internal_docs, allow(missing_docs, rustdoc::private_intra_doc_links))]
 
 // The API.
-pub mod client;
+#[doc(inline)]
+pub use coterie_client as client;
 #[doc(inline)]
 pub use coterie_proto as proto;
 // The map of the rest, from the top layer down. A module imports only those below it, and ARCHITECTURE.md

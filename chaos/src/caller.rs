@@ -10,7 +10,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use coterie::client::{Client, Error, ErrorKind, Options, ReadOptions, Reading, WriteOptions};
+use coterie_client::{Client, Error, ErrorKind, Options, ReadOptions, Reading, WriteOptions};
 
 use crate::bulk_value;
 use crate::credentials::Credentials;

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
-use coterie::client::{Consistency, Error, Group, Item, Query, WriteOptions, WriteReply};
+use coterie_client::{Consistency, Error, Group, Item, Query, WriteOptions, WriteReply};
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::task::JoinSet;

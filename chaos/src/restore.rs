@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context as _, bail};
-use coterie::client::{Client, ScanOptions};
+use coterie_client::{Client, ScanOptions};
 
 use crate::caller::Nodes;
 use crate::history::backups::Restore;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use coterie::client::ReadOptions;
+use coterie_client::ReadOptions;
 use coterie_proto::stored_copy::State;
 use tokio::task::JoinSet;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use bytes::Bytes;
-use coterie::client::ErrorKind;
+use coterie_client::ErrorKind;
 use coterie_proto as proto;
 use coterie_proto::kv_client::KvClient;
 use coterie_proto::registers_client::RegistersClient;

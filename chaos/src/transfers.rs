@@ -9,8 +9,8 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use coterie::client::registers::{Condition, Group, Item, Query, Step};
-use coterie::client::{Client, Error};
+use coterie_client::registers::{Condition, Group, Item, Query, Step};
+use coterie_client::{Client, Error};
 use rand::rngs::ChaCha8Rng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};

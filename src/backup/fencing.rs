@@ -2,10 +2,9 @@
 
 use std::time::{Duration, Instant};
 
+use coterie_client::{Client, Error, ErrorKind};
 use coterie_proto::BallotsRequest;
 use tonic::Code;
-
-use crate::client::{Client, Error, ErrorKind};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 

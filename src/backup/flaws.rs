@@ -74,11 +74,12 @@ impl<'a> Flaws<'a> {
 
 #[cfg(test)]
 mod tests {
+    use coterie_client::registers::GroupReport;
+
     use super::*;
     use crate::backup::entry::Value;
     use crate::backup::format_tests::source;
     use crate::backup::{Incomplete, Writer};
-    use crate::client::registers::GroupReport;
 
     fn written(change: impl FnOnce(&mut Writer), incomplete: Incomplete) -> Manifest {
         let dir = tempfile::tempdir().unwrap();

@@ -4,6 +4,9 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use coterie_base::Stamp;
+use coterie_client::{
+    Client, Consistency, Error, ErrorKind, FullPage, FullScan, Overload as _, ScanOptions,
+};
 use coterie_protocol::model::register::Ballot;
 use tokio::task::spawn_blocking;
 
@@ -11,9 +14,6 @@ use super::entry::BackupEntry;
 use super::fencing::highest_ballot;
 use super::manifest::{Incomplete, Manifest, REGISTERS_POSITION, Totals};
 use super::writer::Writer;
-use crate::client::{
-    Client, Consistency, Error, ErrorKind, FullPage, FullScan, Overload as _, ScanOptions,
-};
 
 /// The pause between attempts while the cluster is unavailable.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(250);

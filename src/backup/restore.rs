@@ -18,6 +18,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use coterie_base::ClusterId;
 use coterie_base::text::count;
+use coterie_client::{BatchOptions, Error, SetEntry};
 use coterie_protocol::model::{Context, Seen};
 use tokio::task::JoinSet;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
@@ -29,7 +30,6 @@ use super::restore_groups::{Batch, restore_unit};
 use super::restore_target::{Restore, Restored, is_oversized};
 use super::units::{self, Work};
 use super::{restore_missing, restore_registers};
-use crate::client::{BatchOptions, Error, SetEntry};
 
 /// The batches that are under way. Between these bounds, there are enough to fill the client's window.
 const BATCHES_MIN: usize = 2;

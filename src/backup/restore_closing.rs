@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 use coterie_base::register_item;
+use coterie_client::Error;
 use coterie_protocol::model::register::ClosedUnit;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::restore_target::{Mode, Restore};
 use super::units::Unit;
-use crate::client::Error;
 
 /// A dry run changes nothing, and finds every unit open.
 pub(super) struct Closing<'a> {

@@ -5,6 +5,8 @@
 //! stays closed, and the same restore completes it. A merge promises no single state, so it closes nothing.
 
 use bytes::Bytes;
+use coterie_client::Error;
+use coterie_client::registers::GroupLoad;
 use coterie_protocol::model::register::Ranges;
 use futures_util::future::try_join_all;
 
@@ -14,8 +16,6 @@ use super::restore_difference::{self, Difference};
 use super::restore_registers::{self, WRITES_IN_FLIGHT, load_of};
 use super::restore_target::{Mode, Restore, Restored, is_oversized};
 use super::units::Unit;
-use crate::client::Error;
-use crate::client::registers::GroupLoad;
 
 /// What a unit has done, and the labels of what a dry run would have written.
 pub(super) type Batch = (Restored, Vec<String>);

@@ -8,13 +8,13 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use coterie_base::{ClusterId, Key};
+use coterie_client::{Client, Error, ReadOptions, WriteOptions};
 use coterie_protocol::model::Context;
 use tonic::Code;
 
 use super::entry::{BackupEntry, KeySpace};
 use super::manifest::Manifest;
 use super::online::{RETRY_PAUSE, is_transient};
-use crate::client::{Client, Error, ReadOptions, WriteOptions};
 
 const PREFIX: &str = "coterie/unfinished-restore/";
 

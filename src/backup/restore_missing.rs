@@ -5,11 +5,11 @@
 //! Otherwise the key is in conflict. Such keys are found by reading back, and by any later run.
 
 use bytes::Bytes;
+use coterie_client::{BatchOptions, Error, Reading};
 use coterie_proto::Sibling;
 
 use super::entry::{BackupEntry, Value};
 use super::restore_target::{Conflict, Restore, Restored};
-use crate::client::{BatchOptions, Error, Reading};
 
 /// Returns the entries to write, each with the context of its read. The others are counted.
 pub(super) async fn find_missing(

@@ -5,12 +5,12 @@
 //! A restore of missing registers only ever requires version 0, or the version of its own write.
 
 use bytes::Bytes;
+use coterie_client::Error;
+use coterie_client::registers::Load;
 use coterie_protocol::model::register::Kind;
 
 use super::entry::BackupEntry;
 use super::restore_target::{Restore, Restored, is_oversized};
-use crate::client::Error;
-use crate::client::registers::Load;
 
 /// Concurrent writes of one batch. The API has no batch call for registers.
 pub(super) const WRITES_IN_FLIGHT: usize = 32;

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use coterie_base::ClusterId;
 use coterie_base::text::count;
+use coterie_client::{Client, Error, ErrorKind};
 use coterie_health::now_ms;
 use serde::Serialize;
 
 use super::entry::BackupEntry;
 use super::selection::Selection;
-use crate::client::{Client, Error, ErrorKind};
 
 /// Oversized keys that are named. All are counted.
 const OVERSIZED_NAMED_MAX: usize = 10;

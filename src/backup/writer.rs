@@ -12,6 +12,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use coterie_base::files::{DirectorySync, private, sync_parent};
 use coterie_base::{ColdSort as _, Key, Partition};
+use coterie_client::registers::{GroupReport, changed_groups_warning};
 use coterie_health::now_ms;
 use xxhash_rust::xxh3::Xxh3;
 
@@ -22,7 +23,6 @@ use super::manifest::{
     self, CHECKPOINT, Checkpoint, DataFile, FORMAT_KEYS, FORMAT_REGISTERS, Incomplete, MANIFEST,
     Manifest, Method, REGISTERS_POSITION, Source, Totals,
 };
-use crate::client::registers::{GroupReport, changed_groups_warning};
 
 /// A file holds a quarter as much data as all files before it, within these bounds. A kill then
 /// loses little work, and a large backup has few files.

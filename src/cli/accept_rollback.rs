@@ -2,6 +2,7 @@
 
 use clap::Args;
 use coterie_base::text::some_of;
+use coterie_client::Client;
 use coterie_health::found_late;
 use coterie_proto::AcceptedRollback;
 use serde_json::json;
@@ -10,7 +11,6 @@ use super::args::Show;
 use super::exit::{self, Exit};
 use super::nodes::{ask_any, client};
 use crate::cli::term::{self, Output};
-use crate::client::Client;
 
 /// Accept that data directories may have been rolled back
 #[derive(Args, Debug)]

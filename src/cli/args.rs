@@ -7,6 +7,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use clap::{Arg, Args, Command, ValueEnum};
+use coterie_client as client;
 use coterie_proto as proto;
 
 pub use super::address_book::address;
@@ -14,7 +15,6 @@ use super::address_book::{AddressBook, Cluster};
 use super::credentials::Credentials;
 use super::exit::{Coded, Exit};
 use crate::cli::term::Output;
-use crate::client;
 use crate::config::units;
 
 /// Which nodes to talk to.

@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use clap::Args;
+use coterie_client::{Client, Options};
 use coterie_proto::{ClusterView, CollectRequest, StatusResponse};
 use serde::Serialize;
 
@@ -20,7 +21,6 @@ use crate::backup::hints::{HintWait, Pending};
 use crate::backup::manifest::Totals;
 use crate::backup::{Backup, BackupEntry, Manifest, Method, Source, Writer, online, retention};
 use crate::cli::term::{self, Output, ProgressMeter};
-use crate::client::{Client, Options};
 
 /// The longest that one call may take. A call that fails is retried until `--timeout`.
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);

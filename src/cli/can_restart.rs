@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use coterie_base::SmallSet;
+use coterie_client::Client;
 use coterie_proto::{CanRestartRequest, RingResponse};
 use serde::Serialize;
 
@@ -11,7 +12,6 @@ use super::args::Show;
 use super::exit::{self, Coded, Exit};
 use super::nodes::{ask_any, can_stop, client};
 use crate::cli::term::{self, Output};
-use crate::client::Client;
 
 /// Check whether a node or zone can stop without any partition losing its quorum
 #[derive(Args, Debug)]

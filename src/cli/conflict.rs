@@ -2,6 +2,7 @@
 
 use coterie_base::item::printable;
 use coterie_base::text::text_or_base64;
+use coterie_client::Conflict;
 use coterie_proto::Sibling;
 use serde::Serialize;
 
@@ -9,7 +10,6 @@ use super::args;
 use super::exit::Exit;
 use crate::cli::term;
 use crate::cli::transfer::syntax::tsv;
-use crate::client::Conflict;
 
 /// How much of a conflict an error message quotes.
 const QUOTED_VALUES_MAX: usize = 5;

@@ -4,10 +4,10 @@ use std::fmt;
 use std::path::PathBuf;
 
 use clap::Args;
+use coterie_client::{Client, ClientBuilder};
 use serde::{Deserialize, Serialize, Serializer};
 
 use super::exit::{Coded, Exit};
-use crate::client::{Client, ClientBuilder};
 
 const HEADING: &str = "Credentials";
 
@@ -57,7 +57,7 @@ pub struct Credentials {
 pub struct Secret(String);
 
 /// What is shown in place of a [`Secret`].
-pub const REDACTED: &str = crate::client::security::secrets::REDACTED;
+pub const REDACTED: &str = coterie_client::security::secrets::REDACTED;
 
 impl Credentials {
     /// Reads the variables that `variable` returns.

@@ -6,7 +6,7 @@
 use std::io;
 use std::process::ExitCode;
 
-use crate::client::{Error as CallError, ErrorKind};
+use coterie_client::{Error as CallError, ErrorKind};
 
 /// What a process ends with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

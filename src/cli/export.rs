@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
+use coterie_client::{Error as CallError, FullScan, Options, ScanOptions};
 use serde::Serialize;
 
 use super::args::{self, Consistency, Target};
@@ -18,7 +19,6 @@ use crate::cli::transfer::export::{Discarded, Replace, run, to_file};
 use crate::cli::transfer::format::Format;
 use crate::cli::transfer::partial::Report;
 use crate::cli::transfer::sink::{Form, Loss, Summary, including};
-use crate::client::{Error as CallError, FullScan, Options, ScanOptions};
 
 /// Export records to a file
 #[derive(Args, Debug)]

@@ -7,15 +7,15 @@
 use std::borrow::Cow;
 use std::ffi::OsString;
 
+use coterie_client::{
+    Error as CallError, ErrorKind, TLS_HANDSHAKE_FAILED, TLS_NOT_OFFERED,
+    TLS_UNTRUSTED_CERTIFICATE, TLS_WRONG_NAME,
+};
 use coterie_proto::Advice;
 use serde::Serialize;
 
 use super::conflict::{self, ConflictDocument};
 use super::exit::{self, Exit};
-use crate::client::{
-    Error as CallError, ErrorKind, TLS_HANDSHAKE_FAILED, TLS_NOT_OFFERED,
-    TLS_UNTRUSTED_CERTIFICATE, TLS_WRONG_NAME,
-};
 
 /// What was tried with a request that has a name, as the context of its failure.
 #[derive(Debug, thiserror::Error)]

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
+use coterie_client::Client;
 use coterie_health::advice::way_out;
 use coterie_proto::{Advice, HealingReport, Problem, SetPolicyRequest};
 use serde_json::json;
@@ -12,7 +13,6 @@ use super::args::{Show, duration, some_time};
 use super::exit::{self, Exit};
 use super::nodes::{ask_any, client};
 use crate::cli::term::{self, Output};
-use crate::client::Client;
 use crate::config::{HEALING_TIME_MAX, is_heal_after};
 
 /// Show or change when the cluster removes a member that is down

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
 use clap::Args;
+use coterie_client::{Client, Error, ErrorKind};
 use coterie_proto::{InitResponse, StatusResponse};
 use futures_util::future::join_all;
 use serde_json::json;
@@ -15,7 +16,6 @@ use super::args::{Show, some_time};
 use super::exit::{self, Coded, Exit};
 use super::nodes::client;
 use super::term::{self, Output};
-use crate::client::{Client, Error, ErrorKind};
 
 /// The pause between two attempts.
 const RETRY_AFTER: Duration = Duration::from_millis(100);

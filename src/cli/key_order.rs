@@ -4,10 +4,10 @@ use std::ffi::OsString;
 
 use bytes::Bytes;
 use clap::Args;
+use coterie_client::KeyOrder;
 
 use super::args;
 use super::name::bytes_of;
-use crate::client::KeyOrder;
 
 #[derive(Args, Debug)]
 #[command(next_help_heading = "Order and range")]

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use coterie_base::{item, register_item};
-
-use crate::client::{self, Client, Error, ScanOptions, registers};
+use coterie_client as client;
+use coterie_client::{Client, Error, ScanOptions, registers};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum KeySpace {

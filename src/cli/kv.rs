@@ -7,6 +7,7 @@ use anyhow::Context as _;
 use bytes::Bytes;
 use clap::{Args, ValueEnum};
 use coterie_base::text::text_or_base64;
+use coterie_client::{Client, Options, ReadOptions, Reading, UpdateOptions, WriteOptions, Written};
 use coterie_proto::{EMPTY_CONTEXT, Sibling};
 use serde::Serialize;
 
@@ -21,7 +22,6 @@ use super::namesakes::{Holder, Intent, Sought};
 use super::value::value_of;
 use crate::cli::term::{self, Output};
 use crate::cli::transfer::syntax::tsv;
-use crate::client::{Client, Options, ReadOptions, Reading, UpdateOptions, WriteOptions, Written};
 
 const UNCHECKED_WARNING: &str = "warning: this write is unchecked: a majority of the key's replicas \
     did not confirm it, so an earlier value may reappear. Write the key again when `coterie status` \
@@ -344,7 +344,8 @@ impl Write {
         name: &Name,
         is_delete: bool,
     ) -> anyhow::Result<(WriteOptions, u128)> {
-        let options = UpdateOptions { allow_stale: self.allow_stale, ..Default::default() };
+        let mut options = UpdateOptions::default();
+        options.allow_stale = self.allow_stale;
         let mut expiry = WriteOptions::default();
         let context = match &self.causal_context {
             Some(context) => context.clone(),
@@ -372,7 +373,7 @@ impl Write {
 
     fn report(
         &self,
-        written: Result<Written, crate::client::Error>,
+        written: Result<Written, coterie_client::Error>,
         tried: &str,
         id: u128,
     ) -> anyhow::Result<Exit> {
@@ -444,7 +445,7 @@ impl WrittenDocument {
 }
 
 /// The node's message says what a sloppy quorum costs. This names the flag.
-fn sloppy_hint(error: &crate::client::Error) -> &'static str {
+fn sloppy_hint(error: &coterie_client::Error) -> &'static str {
     if error.sloppy_would_help() { " without --sloppy" } else { "" }
 }
 

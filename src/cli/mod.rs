@@ -205,7 +205,7 @@ fn usage_error(error: clap::Error, words: &[OsString]) -> ExitCode {
     let shown: Vec<OsString> = words.iter().map(shown).collect();
     let text = error.to_string();
     if (!term::is_watched() || shown == words)
-        && crate::client::security::secrets::redact(&text) == text
+        && coterie_client::security::secrets::redact(&text) == text
     {
         error.exit();
     }

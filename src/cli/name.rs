@@ -5,10 +5,10 @@ use std::ffi::OsString;
 use bytes::Bytes;
 use clap::Args;
 use coterie_base::{KEY_BYTES_MAX, item};
+use coterie_client::{Target, numeric_sort_key};
 
 use super::exit::{Coded, Exit};
 use crate::cli::term;
-use crate::client::{Target, numeric_sort_key};
 
 /// A key or an item, as it was typed.
 #[derive(Args, Debug)]

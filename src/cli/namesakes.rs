@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coterie_base::register_item;
+use coterie_client::Client;
 use coterie_proto::FindResponse;
 use coterie_proto::find_response::Register;
 
@@ -16,7 +17,6 @@ use super::key_space::KeySpace;
 use super::name::shown_bytes;
 use super::suggestion::Suggestion;
 use crate::cli::term;
-use crate::client::Client;
 
 /// The longest that a look-up delays a command.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);

@@ -4,6 +4,7 @@ use std::any::Any;
 use std::future::Future;
 use std::time::Duration;
 
+use coterie_client::{Client, Error, ErrorKind, Options};
 use coterie_proto::{
     CanRestartRequest, CanRestartResponse, ClusterHealth, ClusterView, CollectRequest,
 };
@@ -14,7 +15,6 @@ use tokio::time::timeout;
 
 use super::args::Target;
 use super::exit::{Coded, Exit};
-use crate::client::{Client, Error, ErrorKind, Options};
 
 /// A node that does not answer within this is told as not answering.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);

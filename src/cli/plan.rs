@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use coterie_base::{InsertAll as _, SmallMap};
+use coterie_client::Client;
 use coterie_health::capacity;
 use coterie_proto::{
     Advice, CanRestartRequest, Capacity, MemberStatus, Move, NewWeight, NewZone, PlanRequest,
@@ -16,7 +17,6 @@ use super::args::Show;
 use super::exit::{self, Coded, Exit};
 use super::nodes::{ask_any, client};
 use crate::cli::term::{self, Output, table};
-use crate::client::Client;
 
 /// A change of the ring, in flags.
 #[derive(Args, Clone, Debug, Default)]

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
+use coterie_client::Client;
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
@@ -10,7 +11,6 @@ use tonic_health::pb::health_client::HealthClient;
 use super::args::{self, Target};
 use super::exit::{Coded, Exit};
 use crate::cli::term;
-use crate::client::Client;
 
 /// Shorter than the timeout of the image's health check, so that Docker records the cause.
 const TIMEOUT: Duration = Duration::from_secs(3);

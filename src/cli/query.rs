@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use clap::Args;
+use coterie_client::{Client, Entry, Item, Options, Query};
 use serde_json::json;
 
 use super::args::{self, Consistency, Target};
@@ -15,7 +16,6 @@ use super::namesakes::{Holder, Intent, Sought, not_found};
 use super::range::{Bound, Paging, SortRange, print_count};
 use super::scan::{Printer, ScanOutput, Shown, note_page_token};
 use crate::cli::term::{self, Output};
-use crate::client::{Client, Entry, Item, Options, Query};
 
 /// List the items of a group, in the order of their sort keys
 #[derive(Args, Debug)]

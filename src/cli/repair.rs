@@ -6,6 +6,7 @@ use anyhow::Context as _;
 use bytes::Bytes;
 use clap::Args;
 use coterie_base::{SmallMap, item};
+use coterie_client::{Client, Error, Options, ScanOptions};
 use coterie_proto::{CollectRequest, Counters, NodeView};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
@@ -16,7 +17,6 @@ use super::exit::{self, Exit};
 use super::nodes;
 use crate::cli::term::{self, Output, ProgressMeter};
 use crate::cli::transfer::syntax::ndjson::Line;
-use crate::client::{Client, Error, Options, ScanOptions};
 
 /// The keys in flight are read in this many batches.
 const BATCHES_MAX: usize = 4;

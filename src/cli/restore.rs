@@ -12,6 +12,7 @@ use clap::{Args, ValueEnum};
 use coterie_base::ColdSort as _;
 use coterie_base::item::{exact_label, item_of, printable};
 use coterie_base::text::put_bytes;
+use coterie_client::Client;
 use coterie_proto::{ClusterView, CollectRequest};
 use coterie_protocol::model::register::RegisterKey;
 use serde::Serialize;
@@ -35,7 +36,6 @@ use crate::backup::restore_target::{Conflict, Mode, Named, Restore, Restored};
 use crate::backup::selection::{Pattern, Selection};
 use crate::backup::{Backup, BackupEntry, KeySpace};
 use crate::cli::term::{self, Output, ProgressMeter};
-use crate::client::Client;
 
 /// The conflicts that the text names. JSON has more.
 const CONFLICTS_SHOWN_MAX: usize = 100;

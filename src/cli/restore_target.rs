@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use coterie_client::Client;
 use coterie_proto::StatusResponse;
 
 use super::backup::wait_for_hints;
@@ -13,7 +14,6 @@ use crate::backup::restore_marker::Mark;
 use crate::backup::restore_target::Restore;
 use crate::backup::{Backup, BackupEntry, KeySpace};
 use crate::cli::term::{self, ProgressMeter};
-use crate::client::Client;
 
 /// Without a flag, a restore goes into a new cluster, or resumes there. A scan does not show which keys were
 /// deleted, so it cannot find the danger in the backup's own cluster, or after a finished restore.

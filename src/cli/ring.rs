@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use clap::Args;
+use coterie_client::Client;
 use coterie_proto::{LocateResponse, Place, RingMember, RingResponse};
 use serde::Serialize;
 
@@ -11,7 +12,6 @@ use super::name::{Name, NameArgs};
 use super::nodes::{ask_any, client};
 use crate::cli::term::{self, Output, table, yes_no};
 use crate::cli::transfer::syntax::ndjson::Line;
-use crate::client::Client;
 
 /// Show how partitions are distributed across the nodes
 #[derive(Args, Debug)]

@@ -8,6 +8,7 @@ use anyhow::Context as _;
 use bytes::Bytes;
 use clap::{Args, ValueEnum};
 use coterie_base::item::item_of;
+use coterie_client::{Entry, Options, Scan, ScanOptions};
 use serde::Serialize;
 
 use super::args::{self, Consistency, Target};
@@ -19,7 +20,6 @@ use super::namesakes::{not_found, note_on_prefix};
 use crate::cli::term::{self, ProgressMeter};
 use crate::cli::transfer::syntax::ndjson::Line;
 use crate::cli::transfer::syntax::tsv;
-use crate::client::{Entry, Options, Scan, ScanOptions};
 
 /// How entries are printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Default)]
@@ -315,9 +315,10 @@ impl EntryDocument {
 
 #[cfg(test)]
 mod tests {
+    use coterie_client::Client;
+
     use super::*;
     use crate::cli::harness::fake::FakeCluster;
-    use crate::client::Client;
 
     async fn printed(
         fake: &FakeCluster,

@@ -139,7 +139,7 @@ fn announce(settings: &Config, text: &str) {
 
 /// A security file that cannot be used is a configuration error.
 fn as_usage_error(error: anyhow::Error) -> anyhow::Error {
-    let Some(cause) = error.downcast_ref::<crate::client::security::Error>() else { return error };
+    let Some(cause) = error.downcast_ref::<coterie_client::security::Error>() else { return error };
     let source = Some(cause.clone().into());
     Coded { exit: Exit::Usage, message: error.to_string(), source }.into()
 }

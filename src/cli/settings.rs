@@ -4,13 +4,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use coterie_client::security::secrets::redact_setting;
 use serde::Serialize;
 
 use super::address_book::AddressBook;
 use super::credentials::Credentials;
 use super::exit::{Coded, Exit};
 use crate::cli::term::{self, Output, table};
-use crate::client::security::secrets::redact_setting;
 use crate::config::{Config, ConfigError, Effective};
 
 /// How long a starting node waits for DNS. Kubernetes caches a pod's record for up to 30 s.

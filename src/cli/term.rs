@@ -86,7 +86,7 @@ pub fn note(text: impl Display) {
     let _ = writeln!(
         Escaping::new(io::stderr().lock()),
         "{}",
-        crate::client::security::secrets::redact(&text)
+        coterie_client::security::secrets::redact(&text)
     );
 }
 

@@ -8,6 +8,7 @@ use clap::Args;
 use clap::builder::RangedU64ValueParser;
 use comfy_table::Table;
 use coterie_base::item::item_of;
+use coterie_client::{Client, FullPage, FullScan, Options, ScanOptions};
 use coterie_health::top::report::{DEFAULT_ROWS, ROWS_MAX};
 use coterie_health::top::{document, keys, merge};
 use coterie_proto::request_details::Scope;
@@ -21,7 +22,6 @@ use super::exit::{self, Exit};
 use super::name::bytes_of;
 use super::nodes::{ask_any, client};
 use crate::cli::term::{self, Output, ProgressMeter, table};
-use crate::client::{Client, FullPage, FullScan, Options, ScanOptions};
 
 /// A longer name loses its middle in a table, because long keys often share their start.
 const NAME_CHARS_MAX: usize = 60;

@@ -5,9 +5,9 @@ use std::io::{self, Read as _};
 use std::time::Duration;
 
 use anyhow::Context as _;
+use coterie_client::{Error as CallError, Options};
 
 use super::args::Target;
-use crate::client::{Error as CallError, Options};
 use crate::config::VALUE_BYTES_MAX;
 
 /// Up to this size, a value is sent without asking for the limit, which would cost a round trip.

@@ -7,6 +7,7 @@ use std::env::var;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
+use coterie_client::security::{Roots, client_config, connect};
 use coterie_store::replace_file;
 use futures_util::FutureExt as _;
 use http_body_util::BodyExt as _;
@@ -18,7 +19,6 @@ use tokio::net::TcpStream;
 
 use super::runtime::on_one_thread;
 use crate::cli::term;
-use crate::client::security::{Roots, client_config, connect};
 use crate::config::ZONE_FILE;
 
 const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";

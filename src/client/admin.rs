@@ -176,7 +176,8 @@ impl Client {
     }
 
     /// The verdict of the node at `address` on its cluster.
-    pub(crate) async fn health(&self, address: &str) -> Result<proto::ClusterHealth, Error> {
+    #[doc(hidden)]
+    pub async fn health(&self, address: &str) -> Result<proto::ClusterHealth, Error> {
         let message = proto::ClusterHealthRequest::default();
         self.ask_cluster(
             address,
@@ -187,7 +188,8 @@ impl Client {
     }
 
     /// Calls the `Cluster` service at `address`.
-    pub(crate) async fn ask_cluster<M, R, Called>(
+    #[doc(hidden)]
+    pub async fn ask_cluster<M, R, Called>(
         &self,
         address: &str,
         message: M,
@@ -203,7 +205,8 @@ impl Client {
     }
 
     /// The report of the node at `address` alone, within this client's timeout.
-    pub(crate) async fn report(
+    #[doc(hidden)]
+    pub async fn report(
         &self,
         address: &str,
         message: proto::CollectRequest,
@@ -213,7 +216,8 @@ impl Client {
     }
 
     /// The report of every node, through the node at `address`.
-    pub(crate) async fn collect(
+    #[doc(hidden)]
+    pub async fn collect(
         &self,
         address: &str,
         request: proto::CollectRequest,
@@ -222,8 +226,8 @@ impl Client {
     }
 
     /// Reads or raises the ballots of some partitions. `node` counts through the known nodes.
-    #[cfg(feature = "server")]
-    pub(crate) async fn ballots(
+    #[doc(hidden)]
+    pub async fn ballots(
         &self,
         node: usize,
         raise: bool,
@@ -245,7 +249,8 @@ impl Client {
     }
 
     /// Asks the node at `address` for the cluster's busiest and largest keys and its slow requests.
-    pub(crate) async fn top(&self, address: &str, limit: u32) -> Result<proto::TopResponse, Error> {
+    #[doc(hidden)]
+    pub async fn top(&self, address: &str, limit: u32) -> Result<proto::TopResponse, Error> {
         let channel = self.channel_to(address)?;
         let mut stub = proto::diagnostics_client::DiagnosticsClient::new(channel.clone());
         let rpc = |_, request| async move { stub.top(request).await };
@@ -254,8 +259,8 @@ impl Client {
     }
 
     /// Asks the node at `address` for the healing policy, after making `change` if there is one.
-    #[cfg(feature = "server")]
-    pub(crate) async fn healing(
+    #[doc(hidden)]
+    pub async fn healing(
         &self,
         address: &str,
         change: Option<proto::SetPolicyRequest>,
@@ -273,7 +278,8 @@ impl Client {
     }
 
     /// Asks the node at `address` what the replicas of a register store.
-    pub(crate) async fn inspect_register(
+    #[doc(hidden)]
+    pub async fn inspect_register(
         &self,
         address: &str,
         database: u8,

@@ -168,8 +168,8 @@ impl Client {
     }
 
     /// Reads keys from all their replicas, which repairs them. Returns the error of each, if any. A conflict is not an error.
-    #[cfg(feature = "server")]
-    pub(crate) async fn check_many(&self, keys: Vec<Bytes>) -> Vec<Option<Error>> {
+    #[doc(hidden)]
+    pub async fn check_many(&self, keys: Vec<Bytes>) -> Vec<Option<Error>> {
         let consistency = Some(super::Consistency::All);
         let options = BatchOptions { consistency, latest: true, ..BatchOptions::default() };
         let kind = Gets { is_check: true, ..Gets::new(self, &options) };
@@ -178,8 +178,8 @@ impl Client {
 
     /// Identifies a replica of the key with this hash. A batch whose keys have the same ID needs no extra
     /// hop. Equal turns choose the same replica for the keys of one partition.
-    #[cfg(feature = "server")]
-    pub(crate) fn replica_id(&self, hash: u64, turn: u16) -> Option<usize> {
+    #[doc(hidden)]
+    pub fn replica_id(&self, hash: u64, turn: u16) -> Option<usize> {
         let routes = self.shared.router.as_ref()?.routes();
         let replica = routes.as_ref()?.replica_of_hash(hash, turn, self.shared.nodes.now())?;
         Some(Arc::as_ptr(&replica).addr())

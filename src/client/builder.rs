@@ -18,7 +18,7 @@ use super::ring::Router;
 use super::tls::Tls;
 use super::transport::{self, HTTPS, without_scheme};
 use super::zone::Zone;
-use crate::client::security::{NODE_DOMAIN, node_server_name};
+use crate::security::{NODE_DOMAIN, node_server_name};
 
 /// The options and credentials of a [`Client`].
 ///
@@ -78,15 +78,13 @@ impl Client {
     }
 
     /// A client that shares credentials that are already loaded.
-    pub(crate) fn dial(
-        dialer: Dialer,
-        addresses: Vec<String>,
-        options: Options,
-    ) -> Result<Self, Error> {
+    #[doc(hidden)]
+    pub fn dial(dialer: Dialer, addresses: Vec<String>, options: Options) -> Result<Self, Error> {
         Self::builder().options(options).build(dialer, addresses)
     }
 
-    pub(crate) fn dialer(&self) -> &Dialer {
+    #[doc(hidden)]
+    pub fn dialer(&self) -> &Dialer {
         &self.shared.nodes.dialer
     }
 }
@@ -229,7 +227,8 @@ impl ClientBuilder {
     }
 
     /// Loads the credentials for the addresses that the caller gave.
-    pub(crate) fn dialer(&self, given: &[String]) -> Result<Dialer, Error> {
+    #[doc(hidden)]
+    pub fn dialer(&self, given: &[String]) -> Result<Dialer, Error> {
         let asks_for_tls = given.iter().any(|address| without_scheme(address, HTTPS).is_some());
         if self.sources.is_empty() && self.server_name.is_none() && !asks_for_tls {
             return Ok(Dialer::default());

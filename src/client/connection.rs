@@ -43,15 +43,18 @@ pub struct Connection(Kind);
 
 /// Creates connections that share one set of credentials. The default uses plaintext.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Dialer(Option<Arc<Tls>>);
+#[doc(hidden)]
+pub struct Dialer(Option<Arc<Tls>>);
 
 #[derive(Clone)]
-enum Kind {
+#[doc(hidden)]
+pub enum Kind {
     Plain(Channel),
     Secured(Arc<Secured>),
 }
 
-struct Secured {
+#[doc(hidden)]
+pub struct Secured {
     tls: Arc<Tls>,
     endpoint: Endpoint,
     connector: Connector,
@@ -72,13 +75,15 @@ impl Dialer {
         Self(Some(Arc::new(tls)))
     }
 
-    pub(crate) fn uses_tls(&self) -> bool {
+    #[doc(hidden)]
+    pub fn uses_tls(&self) -> bool {
         self.0.is_some()
     }
 
     /// The scheme of `endpoint` must be `http`. For `https`, tonic adds TLS of its own if the
     /// program enables that feature.
-    pub(crate) fn connection(&self, endpoint: Endpoint, timeout: Duration) -> Connection {
+    #[doc(hidden)]
+    pub fn connection(&self, endpoint: Endpoint, timeout: Duration) -> Connection {
         self.checked_connection(endpoint, timeout, None)
     }
 
@@ -108,7 +113,8 @@ impl Dialer {
     }
 
     /// Takes note of which node's certificate to expect at which address.
-    pub(super) fn learn(&self, members: &[MemberStatus]) {
+    #[doc(hidden)]
+    pub fn learn(&self, members: &[MemberStatus]) {
         if let Some(tls) = &self.0 {
             tls.learn(members);
         }

@@ -24,7 +24,7 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
 use super::tls::{TLS_WRONG_NAME, Tls};
-use crate::client::security::Stream;
+use crate::security::Stream;
 
 /// The head start of each health check over the next. A healthy node on the same network answers
 /// within it, so most connections need only one check.
@@ -176,7 +176,7 @@ impl Service<Uri> for Connector {
     }
 }
 
-#[cfg(all(test, feature = "server"))]
+#[cfg(test)]
 mod tests {
     use tokio::net::{TcpListener, TcpSocket};
     use tonic::transport::Server;

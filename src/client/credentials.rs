@@ -12,8 +12,8 @@ use coterie_base::sync::lock;
 use rustls::ClientConfig;
 use tonic::codegen::http::HeaderValue;
 
-use crate::client::security;
-use crate::client::security::{Identity, Roots, Token};
+use crate::security;
+use crate::security::{Identity, Roots, Token};
 
 /// The ALPN name of HTTP/2.
 pub(super) const HTTP2: &[u8] = b"h2";

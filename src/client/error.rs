@@ -201,12 +201,14 @@ impl Error {
     }
 
     /// Whether the call failed in the TLS handshake.
-    pub(crate) fn is_tls_failure(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_tls_failure(&self) -> bool {
         self.inner.status.as_ref().is_some_and(|status| TlsError::among(status).is_some())
     }
 
     /// Whether either side rejected the other's credentials, which waiting does not change.
-    pub(crate) fn is_denial(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_denial(&self) -> bool {
         matches!(self.code(), Code::Unauthenticated | Code::PermissionDenied)
             || [TLS_UNTRUSTED_CERTIFICATE, TLS_WRONG_NAME].contains(&self.reason())
     }
@@ -251,7 +253,8 @@ impl Error {
     }
 
     /// A failure that the client has concluded itself. Nothing was changed.
-    pub(crate) fn concluded(code: Code, reason: &str, message: String) -> Self {
+    #[doc(hidden)]
+    pub fn concluded(code: Code, reason: &str, message: String) -> Self {
         let status = Some(Status::new(code, &message));
         let Self { inner } = Self::invalid(message);
         let (kind, reason) = (kind(code, None), reason.to_owned());
@@ -259,7 +262,8 @@ impl Error {
     }
 
     /// What a status of the node at `address` means. `writes`: the call could change something.
-    pub(crate) fn from_status(status: Status, address: &str, writes: bool) -> Self {
+    #[doc(hidden)]
+    pub fn from_status(status: Status, address: &str, writes: bool) -> Self {
         let details = status.get_error_details();
         let info = details.error_info().filter(|info| info.domain == coterie_proto::ERROR_DOMAIN);
         let told = |key: &str| info.and_then(|info| info.metadata.get(key)).map(String::as_str);

@@ -215,7 +215,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::client::Client;
+    use crate::Client;
 
     #[test]
     fn it_is_time_once_in_a_while_and_sooner_after_a_failure() {

@@ -14,7 +14,8 @@ use super::scan::{Scan, ScanOptions, ScanPage};
 
 /// Without a prefix, the registers come in the order of their partitions and stored keys. With a
 /// prefix, they come database by database, because a node can seek a prefix only within one.
-pub(crate) struct FullScan {
+#[doc(hidden)]
+pub struct FullScan {
     /// `None` once all ordinary keys have been read.
     keys: Option<Scan>,
     /// `None` if no register can match the prefix.
@@ -24,7 +25,8 @@ pub(crate) struct FullScan {
 }
 
 /// One page of a [`FullScan`]. The progress starts from 0 again with the registers.
-pub(crate) enum FullPage {
+#[doc(hidden)]
+pub enum FullPage {
     Keys(ScanPage),
     /// Its values are in their stored form.
     Registers(RegisterScanResponse),
@@ -32,14 +34,14 @@ pub(crate) enum FullPage {
 
 impl FullScan {
     /// Only the prefix and the consistency level apply to registers too.
-    pub(crate) fn new(client: &Client, options: ScanOptions) -> Self {
+    pub fn new(client: &Client, options: ScanOptions) -> Self {
         let prefix = Some(options.prefix.clone());
         let prefix = prefix.filter(|it| it.len() <= register_item::NAME_BYTES_MAX);
         Self::with_registers(client, options, prefix, register_item::DATABASES)
     }
 
     /// The items of the group and of the register group with this name, whatever prefix `options` has.
-    pub(crate) fn of_group(client: &Client, group: &[u8], options: ScanOptions) -> Self {
+    pub fn of_group(client: &Client, group: &[u8], options: ScanOptions) -> Self {
         let options = ScanOptions { prefix: item::group_prefix(group).into(), ..options };
         Self::with_registers(client, options, register_item::encode(group, b"").ok(), 1)
     }
@@ -63,7 +65,8 @@ impl FullScan {
     }
 
     /// Skips the ordinary keys, and continues after a page of registers. It needs an empty prefix.
-    pub(crate) fn resume_registers(mut self, page_token: Bytes) -> Self {
+    #[must_use]
+    pub fn resume_registers(mut self, page_token: Bytes) -> Self {
         self.keys = None;
         if let Some(scan) = &mut self.registers {
             scan.request.page_token = page_token;
@@ -71,12 +74,13 @@ impl FullScan {
         self
     }
 
-    pub(crate) fn omit_register_values(&mut self) {
+    pub fn omit_register_values(&mut self) {
         self.registers = self.registers.take().map(registers::Scan::keys_only);
     }
 
     /// Makes both scans skip what is unreadable. Returns the gaps of each, which grow with each page.
-    pub(crate) fn allow_partial(&mut self) -> [Arc<Mutex<Gaps>>; 2] {
+    #[doc(hidden)]
+    pub fn allow_partial(&mut self) -> [Arc<Mutex<Gaps>>; 2] {
         let keys = self.keys.as_mut().map(Scan::allow_partial);
         let registers =
             self.registers.as_mut().map(|it| it.partial.get_or_insert_default().gaps.clone());
@@ -84,12 +88,13 @@ impl FullScan {
     }
 
     /// What the scan has said about register groups since the last call.
-    pub(crate) fn take_group_report(&mut self) -> registers::GroupReport {
+    pub fn take_group_report(&mut self) -> registers::GroupReport {
         self.registers.as_mut().map_or_default(|it| std::mem::take(&mut it.report))
     }
 
     /// The next page, or `None` at the end. After an error, another call continues the scan.
-    pub(crate) async fn next(&mut self) -> Result<Option<FullPage>, Error> {
+    #[doc(hidden)]
+    pub async fn next(&mut self) -> Result<Option<FullPage>, Error> {
         if let Some(keys) = &mut self.keys
             && let Some(page) = keys.next().await?
         {

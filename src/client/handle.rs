@@ -43,12 +43,15 @@ impl Client {
     /// A client for a bulk command. Its calls slow down for an overloaded cluster or a slow link, and
     /// fail for those only after `patience` without any progress. Its batches and register loads also
     /// outlast an outage. Time spent waiting does not count against their timeouts.
-    pub(crate) fn throttled(self, patience: Duration) -> Self {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn throttled(self, patience: Duration) -> Self {
         Self { throttle: Some(Arc::new(Throttle::new(patience))), ..self }
     }
 
     /// Whether the window of a bulk command has room for so many keys, of `bytes` in all.
-    pub(crate) fn window_holds(&self, keys: usize, bytes: usize) -> bool {
+    #[doc(hidden)]
+    pub fn window_holds(&self, keys: usize, bytes: usize) -> bool {
         self.throttle.as_ref().is_some_and(|throttle| throttle.holds(keys, bytes))
     }
 

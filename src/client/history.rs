@@ -11,16 +11,21 @@ use super::error::Error;
 use super::handle::Client;
 
 /// A node's status, and the permanent identity of its cluster as far as the node reports it.
-pub(crate) struct History {
-    pub(crate) status: StatusResponse,
-    pub(crate) fingerprint: Option<String>,
+#[doc(hidden)]
+pub struct History {
+    #[doc(hidden)]
+    pub status: StatusResponse,
+    #[doc(hidden)]
+    pub fingerprint: Option<String>,
     /// The node IDs of all current and former members.
-    pub(crate) all_node_ids: Option<Vec<String>>,
+    #[doc(hidden)]
+    pub all_node_ids: Option<Vec<String>>,
 }
 
 impl Client {
     /// Asks the node at `address`.
-    pub(crate) async fn history(&self, address: &str) -> Result<History, Error> {
+    #[doc(hidden)]
+    pub async fn history(&self, address: &str) -> Result<History, Error> {
         let rpc = async |mut admin: AdminClient<Connection>, request: Request<_>| {
             let response = admin.status(request).await?;
             let metadata = response.metadata().clone();

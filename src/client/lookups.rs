@@ -53,7 +53,8 @@ impl Group {
 
 impl Client {
     /// The cluster time in Unix milliseconds, or `None` from a node of release 0.2.
-    pub(crate) async fn cluster_time_ms(&self) -> Result<Option<u64>, Error> {
+    #[doc(hidden)]
+    pub async fn cluster_time_ms(&self) -> Result<Option<u64>, Error> {
         let send = |mut stub: KvClient<Connection>, request: Request<proto::ClockRequest>| async move {
             stub.clock(request).await.or_else(|status| match status.code() {
                 Code::Unimplemented => Ok(Response::new(proto::NodeTime::default())),
@@ -73,7 +74,8 @@ impl Client {
     }
 
     /// What has this name in either key space, or with `sort`, which groups have that item.
-    pub(crate) async fn find(
+    #[doc(hidden)]
+    pub async fn find(
         &self,
         name: Bytes,
         sort: Option<Bytes>,

@@ -12,13 +12,14 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 
 /// The partitions that a scan could not read at its consistency level.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Gaps {
+#[doc(hidden)]
+pub struct Gaps {
     /// How many partitions the ring has.
-    pub(crate) partitions: u32,
+    pub partitions: u32,
     /// Read from too few replicas, or only in part.
-    pub(crate) incomplete: BTreeSet<u32>,
+    pub incomplete: BTreeSet<u32>,
     /// Not read at all.
-    pub(crate) missing: BTreeSet<u32>,
+    pub missing: BTreeSet<u32>,
 }
 
 #[derive(Debug, Default)]

@@ -25,14 +25,17 @@ pub(crate) type Outlasts = fn(Setback) -> bool;
 pub(crate) const ALL_BUT_OUTAGES: Outlasts = |setback| setback != Setback::Outage;
 
 /// An error after which a request may be sent again.
-pub(crate) trait Overload: Sized {
+#[doc(hidden)]
+pub trait Overload: Sized {
     /// `None` if sending the request again is unsafe or useless.
     fn setback(&self) -> Option<Setback>;
 
     /// Puts `context` before the error's message.
+    #[must_use]
     fn with_prefix(self, context: &str) -> Self;
 
     /// Takes in that an earlier request for the same key may have been applied.
+    #[must_use]
     fn after(self, _earlier: Option<Self>) -> Self {
         self
     }
@@ -54,7 +57,8 @@ impl Overload for Status {
 
 /// Shared by all requests of one command.
 #[derive(Debug)]
-pub(crate) struct Throttle {
+#[doc(hidden)]
+pub struct Throttle {
     patience: Duration,
     window: Mutex<Window>,
     /// Admits requests in order, so that small ones cannot starve a large one.
@@ -69,7 +73,7 @@ pub(super) struct Permit<'a> {
 }
 
 impl Throttle {
-    pub(crate) fn new(patience: Duration) -> Self {
+    pub fn new(patience: Duration) -> Self {
         let window = Mutex::new(Window::new(patience));
         Self { patience, window, queue: tokio::sync::Mutex::default(), released: Notify::new() }
     }
@@ -85,7 +89,8 @@ impl Throttle {
     }
 
     /// Sends a small request until it gets through. An outage is left to the caller.
-    pub(crate) async fn one<R, E: Overload, Sent>(&self, send: impl Fn() -> Sent) -> Result<R, E>
+    #[doc(hidden)]
+    pub async fn one<R, E: Overload, Sent>(&self, send: impl Fn() -> Sent) -> Result<R, E>
     where
         Sent: Future<Output = Result<R, E>>,
     {
@@ -108,7 +113,8 @@ impl Throttle {
 
     /// Sends `keys` in requests that fit the window, and returns their results in order. `send`
     /// returns a result for each key that it is given.
-    pub(crate) async fn many<K: Clone, R, E: Overload, Sent>(
+    #[doc(hidden)]
+    pub async fn many<K: Clone, R, E: Overload, Sent>(
         &self,
         keys: Vec<K>,
         bytes: impl Fn(&K) -> usize,

@@ -12,21 +12,26 @@ use tokio::net::TcpStream;
 use tonic::codegen::http::uri::{Authority, Uri};
 
 use super::credentials::{Credentials, HTTP2};
-use crate::client::security;
-use crate::client::security::Stream;
+use crate::security;
+use crate::security::Stream;
 
 /// The reason of an error if the server's certificate is expired, foreign or malformed.
-pub(crate) const TLS_UNTRUSTED_CERTIFICATE: &str = "TLS_UNTRUSTED_CERTIFICATE";
+#[doc(hidden)]
+pub const TLS_UNTRUSTED_CERTIFICATE: &str = "TLS_UNTRUSTED_CERTIFICATE";
 /// The reason of an error if the server's certificate is for another name.
-pub(crate) const TLS_WRONG_NAME: &str = "TLS_WRONG_NAME";
+#[doc(hidden)]
+pub const TLS_WRONG_NAME: &str = "TLS_WRONG_NAME";
 /// The reason of an error if the server answered in plaintext or closed the connection.
-pub(crate) const TLS_NOT_OFFERED: &str = "TLS_NOT_OFFERED";
+#[doc(hidden)]
+pub const TLS_NOT_OFFERED: &str = "TLS_NOT_OFFERED";
 /// The reason of any other failed handshake.
-pub(crate) const TLS_HANDSHAKE_FAILED: &str = "TLS_HANDSHAKE_FAILED";
+#[doc(hidden)]
+pub const TLS_HANDSHAKE_FAILED: &str = "TLS_HANDSHAKE_FAILED";
 
 /// The TLS settings that all connections of a client share.
 #[derive(Debug)]
-pub(super) struct Tls {
+#[doc(hidden)]
+pub struct Tls {
     pub(super) credentials: Credentials,
     /// Expected instead of the host of an address.
     pub(super) server_name: Option<ServerName<'static>>,

@@ -109,7 +109,8 @@ pub(super) fn is_cut_off(status: &Status) -> bool {
 
 /// Whether HTTP/2 guarantees that the server has not processed the request (RFC 9113, section 8.7),
 /// or the request never left hyper's queue. Both happen when a node or a proxy closes a connection gracefully.
-pub(crate) fn was_refused_by_transport(status: &Status) -> bool {
+#[doc(hidden)]
+pub fn was_refused_by_transport(status: &Status) -> bool {
     anyhow::Chain::new(status).any(|cause| {
         let is_unprocessed = |error: &h2::Error| match error.reason() {
             Some(h2::Reason::NO_ERROR) => error.is_remote() && error.is_go_away(),

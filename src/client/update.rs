@@ -42,10 +42,11 @@ pub struct UpdateOptions {
 }
 
 /// A key, or an item of a group.
-pub(crate) struct Target {
+#[doc(hidden)]
+pub struct Target {
     /// With `sort`, this is the group.
-    pub(crate) key: Bytes,
-    pub(crate) sort: Option<Bytes>,
+    pub key: Bytes,
+    pub sort: Option<Bytes>,
 }
 
 impl UpdateOptions {
@@ -56,12 +57,14 @@ impl UpdateOptions {
     }
 
     /// Whether an update goes on after its read has failed like this.
-    pub(crate) fn may_go_on(&self, error: &Error) -> bool {
+    #[doc(hidden)]
+    pub fn may_go_on(&self, error: &Error) -> bool {
         self.allow_stale && error.lacks_quorum()
     }
 
     /// Whether the update's read and write are sloppy, if it says so.
-    pub(crate) fn sloppy(&self, client: &Client) -> Option<bool> {
+    #[doc(hidden)]
+    pub fn sloppy(&self, client: &Client) -> Option<bool> {
         self.sloppy.or((self.allow_stale && !client.shared.options.strict).then_some(true))
     }
 
@@ -79,7 +82,8 @@ impl UpdateOptions {
 
 impl Reading {
     /// Options that give a write the expiry of what was read. Of a conflict, the node keeps the longest one.
-    pub(crate) fn keeping_expiry(&self) -> WriteOptions {
+    #[doc(hidden)]
+    pub fn keeping_expiry(&self) -> WriteOptions {
         let has_expiry = self.expires_ms.is_some() || self.all.iter().any(|it| it.expires_ms != 0);
         let keep_ttl = (self.in_conflict && has_expiry).then_some(true);
         WriteOptions { expires_ms: self.expires_ms, keep_ttl, ..WriteOptions::default() }
@@ -158,11 +162,8 @@ impl Target {
     }
 
     /// The siblings and their context. If that is allowed, one replica stands in for a quorum.
-    pub(crate) async fn read(
-        &self,
-        client: &Client,
-        options: &UpdateOptions,
-    ) -> Result<Reading, Error> {
+    #[doc(hidden)]
+    pub async fn read(&self, client: &Client, options: &UpdateOptions) -> Result<Reading, Error> {
         let UpdateOptions { consistency, timeout, allow_stale, .. } = *options;
         let client = &Client { waits_for_quorum: !allow_stale, ..client.clone() };
         let sloppy = options.sloppy(client);
@@ -179,11 +180,8 @@ impl Target {
         read
     }
 
-    pub(crate) async fn get(
-        &self,
-        client: &Client,
-        options: &ReadOptions,
-    ) -> Result<Reading, Error> {
+    #[doc(hidden)]
+    pub async fn get(&self, client: &Client, options: &ReadOptions) -> Result<Reading, Error> {
         let key = self.key.clone();
         match self.sort.clone() {
             None => client.get_with(key, options).await,
@@ -192,7 +190,8 @@ impl Target {
     }
 
     /// Sets a value, or deletes without one.
-    pub(crate) async fn write(
+    #[doc(hidden)]
+    pub async fn write(
         &self,
         client: &Client,
         value: Option<Bytes>,

@@ -26,7 +26,8 @@ const CAUTION: usize = 16;
 
 /// Why a request is sent again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Setback {
+#[doc(hidden)]
+pub enum Setback {
     /// The cluster has refused it.
     Overload,
     /// It or its response did not arrive in time.

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 
-use crate::client::security::secrets::{if_ordinary, redact_setting};
+use coterie_client::security::secrets::{if_ordinary, redact_setting};
 
 /// The text of a file: UTF-8, unless its byte order mark says UTF-16.
 pub(crate) fn read(path: &Path) -> io::Result<String> {

@@ -9,13 +9,13 @@ use std::time::Duration;
 use config::{FileFormat, Source, Value, ValueKind};
 use coterie_base::SmallMap;
 use coterie_base::spelling::distance;
+use coterie_client::security::secrets::{REDACTED, holds_secret, if_ordinary, redact_setting};
 use coterie_store::DataDirectory;
 
 use super::error::{Origin, Problem};
 use super::names::{Address, Names};
 use super::values::{Label, Parse, Raw};
 use super::{file, otel, slips};
-use crate::client::security::secrets::{REDACTED, holds_secret, if_ordinary, redact_setting};
 
 /// All settings with their meaning, units and defaults.
 pub const DEFAULTS: &str = include_str!("../../config/coterie.toml");

@@ -32,6 +32,8 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use coterie_base::{ColdSort as _, NodeName};
+use coterie_client::security::secrets::redact_setting;
+pub use coterie_client::security::{Mode as SecurityMode, SecuritySettings};
 use coterie_protocol::control::Consent;
 
 pub use self::budget::Memory;
@@ -54,13 +56,11 @@ use self::values::{
 };
 pub(crate) use self::values::{HEALING_TIME_MAX, is_heal_after};
 pub use self::values::{LogFormat, Seed};
-use crate::client::security::secrets::redact_setting;
-pub use crate::client::security::{Mode as SecurityMode, SecuritySettings};
 
 /// The largest `limits.value_bytes`.
 pub(crate) const VALUE_BYTES_MAX: u64 = 16 << 20;
 /// The largest `limits.record_bytes`: an answer that shows all siblings still fits a client's
-/// [`crate::client::ANSWER_BYTES_MAX`].
+/// [`coterie_client::ANSWER_BYTES_MAX`].
 const RECORD_BYTES_MAX: u64 = 48 << 20;
 /// What a record holds beside one value: its version vector and the sibling's own fields.
 const RECORD_BYTES_BESIDE: u64 = 64 << 10;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use coterie_client::security::SecuritySettings;
 use coterie_protocol::control::Consent;
 
 use super::budget::memory::Memory;
@@ -11,7 +12,6 @@ use super::sections::{
     Listen, Log, Membership, NodeSettings, Replication, Runtime, Scrub, Storage, Telemetry,
     Timeouts,
 };
-use crate::client::security::SecuritySettings;
 
 /// The settings of one node, by section.
 #[derive(Clone, Debug, PartialEq)]

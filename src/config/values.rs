@@ -6,12 +6,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use coterie_base::{NAME_BYTES_MAX, NodeId, NodeName};
+use coterie_client::security::{Mode, node_server_name};
 use coterie_protocol::ring::zones::MinZones;
 use coterie_protocol::wire::FeatureLevel;
 use coterie_store::Durability;
 
 use super::units;
-use crate::client::security::{Mode, node_server_name};
 
 /// A value as a layer gives it. The environment and flags give only text.
 #[derive(Clone, Debug, PartialEq)]

@@ -82,8 +82,8 @@ pub(super) enum Ended {
 
 impl From<std::io::Error> for Ended {
     fn from(error: std::io::Error) -> Self {
-        match crate::client::security::tls_error(&error) {
-            Some(cause) => Self::Tls(crate::client::security::describe(cause)),
+        match coterie_client::security::tls_error(&error) {
+            Some(cause) => Self::Tls(coterie_client::security::describe(cause)),
             None => Self::Io(error),
         }
     }

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use coterie_base::NodeId;
+use coterie_client::security::{Identity, Mode, NODE_DOMAIN, Roots};
 use coterie_protocol::control::ControlInput;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::frame;
 use super::tests::{Received, Toy, next, routes, say, until};
-use crate::client::security::{Identity, Mode, NODE_DOMAIN, Roots};
 use crate::security;
 use crate::security::testing::Fixture;
 use crate::security::{Security, Step};
@@ -93,10 +93,10 @@ async fn a_client_certificate_cannot_act_as_a_peer() {
         (identity(directory.client_files("node-2")), false),
         (identity(directory.node_files("node-2")), true),
     ] {
-        let config = crate::client::security::client_config(&roots, identity.as_ref(), &[]);
-        let name = crate::client::security::node_server_name("node-1", NODE_DOMAIN).unwrap();
+        let config = coterie_client::security::client_config(&roots, identity.as_ref(), &[]);
+        let name = coterie_client::security::node_server_name("node-1", NODE_DOMAIN).unwrap();
         let tcp = TcpStream::connect(a.address).await.unwrap();
-        let mut stream = crate::client::security::connect(tcp, config, name).await.unwrap();
+        let mut stream = coterie_client::security::connect(tcp, config, name).await.unwrap();
         let _ = stream.write_all(&hello(2)).await;
         let _ = stream.flush().await;
         assert_eq!(stream.read_u8().await.is_ok(), is_peer);

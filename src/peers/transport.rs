@@ -62,7 +62,7 @@ pub(super) async fn accept(tcp: TcpStream, security: Option<&Security>) -> Resul
     configure(&tcp)?;
     let Some(security) = security else { return Ok(Socket::plain(tcp)) };
     let handshake = async {
-        if !crate::client::security::is_tls(&tcp).await? {
+        if !coterie_client::security::is_tls(&tcp).await? {
             return io::Result::Ok(Socket::plain(tcp));
         }
         let snapshot = security.current();
@@ -102,7 +102,7 @@ async fn dial_tls(address: SocketAddr, security: &Security) -> Result<Option<Soc
             let peer = TlsPeer::of(stream.get_ref().1, true).map_err(io::Error::other)?;
             Ok(Some(Socket::encrypted(stream, &snapshot, peer)))
         }
-        Err(error) if crate::client::security::is_not_tls(&error) => Ok(None),
+        Err(error) if coterie_client::security::is_not_tls(&error) => Ok(None),
         Err(error) => Err(error.into()),
     }
 }

@@ -6,15 +6,12 @@ use std::sync::Arc;
 
 use coterie_base::SmallMap;
 use coterie_base::text::hex;
+use coterie_client::security::secrets::TOKEN_PREFIX;
+use coterie_client::security::{
+    Error, Hash, Issuer, Result, Revoked, files, normal_serial, sha256,
+};
 use serde::{Deserialize, Serialize};
 use subtle::ConstantTimeEq as _;
-
-use crate::client::security::certificate::normal_serial;
-use crate::client::security::error::{Error, Result};
-use crate::client::security::files;
-use crate::client::security::revoked::{Issuer, Revoked};
-use crate::client::security::secrets::TOKEN_PREFIX;
-use crate::client::security::token::{Hash, sha256};
 
 const HASH_PREFIX: &str = "sha256:";
 const HEADER: &str = "\

@@ -3,17 +3,12 @@
 use std::time::{Duration, SystemTime};
 
 use coterie_base::text::hex;
+use coterie_client::security::{Certificate, Error, NODE_DOMAIN, Result, files, sha256};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose,
 };
 use rustls::pki_types::ServerName;
-
-use crate::client::security::certificate::Certificate;
-use crate::client::security::error::{Error, Result};
-use crate::client::security::files;
-use crate::client::security::settings::NODE_DOMAIN;
-use crate::client::security::token::sha256;
 
 /// The common name of every CA that this module creates starts with this.
 pub(super) const CA_NAME_PREFIX: &str = "Coterie CA ";

@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coterie_base::sync::lock;
+use coterie_client::security::{Mode, Stream};
+use coterie_client::{Client, ClientBuilder, Error, ErrorKind, Options};
 use coterie_proto::kv_client::KvClient;
 use coterie_proto::{GetRequest, MemberStatus};
 use h2::server::SendResponse;
@@ -13,8 +15,6 @@ use tonic::Status;
 use tonic::codegen::http::header::AUTHORIZATION;
 use tonic::codegen::http::{HeaderMap, HeaderValue, Response};
 
-use crate::client::security::{Mode, Stream};
-use crate::client::{Client, ClientBuilder, Error, ErrorKind, Options};
 use crate::security;
 use crate::security::testing::Fixture;
 use crate::security::{AuthError, Caller, Port, Security, Step};

@@ -15,6 +15,11 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use coterie_base::{NodeName, SmallMap, SmallSet};
+use coterie_client::security::files::{Batch, failed};
+use coterie_client::security::{
+    ACCESS_FILE, CA_FILE, Certificate, Chain, Error, KEYRING_FILE, Result, Roots, SHARED_STEM,
+    Token, Usage, certificates, date, files, is_ca_expiry, leaf, leaf_first, normal_serial,
+};
 use rustls::pki_types::UnixTime;
 use serde::Serialize;
 
@@ -22,15 +27,6 @@ use super::access::{Access, AccessFile, User, hash_text};
 use super::authority::{Authority, CA_NAME_PREFIX, CertificateOptions, Request};
 use super::keyring::{Keyring, generate_key, key_in};
 use super::shared_names::SharedNames;
-use crate::client::security::certificate::{Certificate, normal_serial};
-use crate::client::security::chain::{Chain, is_ca_expiry};
-use crate::client::security::error::{Error, Result, date};
-use crate::client::security::files;
-use crate::client::security::files::{Batch, failed};
-use crate::client::security::pem::{Roots, certificates, leaf, leaf_first};
-use crate::client::security::settings::{ACCESS_FILE, CA_FILE, KEYRING_FILE, SHARED_STEM};
-use crate::client::security::token::Token;
-use crate::client::security::usage::Usage;
 
 /// In place of a node's name: one certificate for all nodes.
 pub(crate) const WILDCARD: &str = "*";

@@ -264,11 +264,11 @@ impl ReplayWindow {
 mod tests {
     use std::collections::BTreeSet;
 
+    use coterie_client::security::Mode;
     use proptest::prelude::*;
 
     use super::super::testing::Fixture;
     use super::*;
-    use crate::client::security::settings::Mode;
     use crate::security::Step;
 
     const PING: Bytes = Bytes::from_static(b"a ping that is longer than a header");

@@ -7,6 +7,7 @@ use std::{fmt, io, thread};
 use coterie_base::NodeName;
 use coterie_base::metrics::{Kind, Page};
 use coterie_base::sync::lock;
+use coterie_client::security::{Error, Mode, Result, SecuritySettings, Stream, date, is_tls};
 use rustls::pki_types::UnixTime;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
@@ -16,9 +17,6 @@ use super::access::Principal;
 use super::caller::{AuthError, Caller};
 use super::reload::{Contents, Loader};
 use super::snapshot::{Port, Snapshot};
-use crate::client::security::error::{Error, Result, date};
-use crate::client::security::settings::{Mode, SecuritySettings};
-use crate::client::security::stream::{Stream, is_tls};
 
 /// Files are polled because Kubernetes replaces them by swapping a symbolic link. A change applies
 /// once two polls agree, so that a half-written file is not used.

@@ -6,10 +6,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use chacha20poly1305::aead::{Aead as _, Payload};
 use chacha20poly1305::{KeyInit as _, XChaCha20Poly1305, XNonce};
-
-use crate::client::security::error::{Error, Result};
-use crate::client::security::files;
-use crate::client::security::token::random_secret;
+use coterie_client::security::{Error, Result, files, random_secret};
 
 /// Long enough that random nonces never repeat.
 const NONCE_BYTES: usize = 24;

@@ -3,17 +3,15 @@
 
 use std::sync::Arc;
 
+use coterie_client::security::{
+    Certificate, Identity, KeyPossession, NamedServer, Roots, Verified, client_config,
+};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_name;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::server::danger::ClientCertVerifier as _;
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, SignatureScheme};
-
-use crate::client::security::certificate::Certificate;
-use crate::client::security::pem::{Identity, Roots};
-use crate::client::security::usage::Verified;
-use crate::client::security::verify::{KeyPossession, NamedServer, client_config};
 
 #[derive(Debug)]
 struct PinnedServer(NamedServer);

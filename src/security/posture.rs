@@ -1,10 +1,10 @@
 //! What an operator must watch on a secured node.
 
+use coterie_client::security::Mode;
 use coterie_proto::{CertificateExpiry, SecurityState};
 use rustls::pki_types::UnixTime;
 
 use super::handle::Security;
-use crate::client::security::settings::Mode;
 
 impl Security {
     pub(crate) fn posture(&self) -> SecurityState {

@@ -5,19 +5,14 @@ use std::sync::Arc;
 
 use coterie_base::metrics::{Kind, Page};
 use coterie_base::text::hex;
+use coterie_client::security::{
+    Chain, Error, Hash, Identity, Paths, Result, Revoked, Roots, Trust, files, sha256,
+};
 use rustls::pki_types::UnixTime;
 
 use super::access::Access;
 use super::keyring::Keyring;
 use super::snapshot::Material;
-use crate::client::security::chain::Chain;
-use crate::client::security::error::{Error, Result};
-use crate::client::security::files;
-use crate::client::security::pem::{Identity, Roots};
-use crate::client::security::revoked::Revoked;
-use crate::client::security::settings::Paths;
-use crate::client::security::token::{Hash, sha256};
-use crate::client::security::verify::Trust;
 
 /// Enough of a hash to tell two versions of a file apart.
 const SHOWN_HASH_BYTES: usize = 6;

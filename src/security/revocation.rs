@@ -4,17 +4,15 @@ use std::fs::File;
 use std::path::Path;
 
 use coterie_base::SmallSet;
+use coterie_client::security::files::Batch;
+use coterie_client::security::{
+    Certificate, Error, Issuer, Result, Revoked, SHARED_STEM, certificates, files, leaf,
+    normal_serial,
+};
 use rustls::pki_types::UnixTime;
 
 use super::access::{Access, AccessFile, RevokedCertificate, User};
 use super::directory::{Directory, check_node_name, check_user_name, client_stem, node_stem};
-use crate::client::security::certificate::{Certificate, normal_serial};
-use crate::client::security::error::{Error, Result};
-use crate::client::security::files;
-use crate::client::security::files::Batch;
-use crate::client::security::pem::{certificates, leaf};
-use crate::client::security::revoked::{Issuer, Revoked};
-use crate::client::security::settings::SHARED_STEM;
 
 /// A serial number of this many digits is random, so no other CA has issued it. It is revoked
 /// without its issuer.

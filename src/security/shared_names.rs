@@ -3,8 +3,7 @@
 //! A client that connects through such a name, as of a load balancer, refuses a node that lacks it.
 
 use coterie_base::SmallMap;
-
-use crate::client::security::certificate::Certificate;
+use coterie_client::security::Certificate;
 
 /// The node certificates in use, by stem. Each was issued here, so its first name is the node's own.
 pub(super) struct SharedNames(pub(super) SmallMap<String, Certificate>);

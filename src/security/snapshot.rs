@@ -4,6 +4,9 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use coterie_client::security::{
+    Certificate, Chain, Identity, KeyPossession, PROVIDER, Result, Roots, Trust, client_builder,
+};
 use rustls::client::Resumption;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::NoServerSessionStorage;
@@ -12,11 +15,6 @@ use rustls::{ClientConfig, ServerConfig};
 
 use super::access::Access;
 use super::keyring::Keyring;
-use crate::client::security::certificate::Certificate;
-use crate::client::security::chain::Chain;
-use crate::client::security::error::Result;
-use crate::client::security::pem::{Identity, PROVIDER, Roots, client_builder};
-use crate::client::security::verify::{KeyPossession, Trust};
 
 /// With `h2`, a gRPC client gets far enough to be told that it has the wrong port.
 const ADMIN_PROTOCOLS: &[&[u8]] = &[b"http/1.1", b"http/1.0", b"h2"];

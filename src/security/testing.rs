@@ -1,14 +1,13 @@
 //! A temporary security directory for tests.
 
 use coterie_base::NodeName;
+use coterie_client::security::{Mode, Result, SecuritySettings};
 use tempfile::TempDir;
 
 use super::authority::CertificateOptions;
 use super::directory::Directory;
 use super::handle::Security;
 use super::revocation::{Revocation, Target};
-use crate::client::security::error::Result;
-use crate::client::security::settings::{Mode, SecuritySettings};
 
 pub(crate) struct Fixture {
     pub(crate) directory: Directory,

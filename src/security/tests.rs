@@ -6,6 +6,10 @@ use std::time::{Duration, SystemTime};
 
 use coterie_base::metrics::Page;
 use coterie_base::{NodeName, metrics};
+use coterie_client::security::{
+    Error, Identity, Mode, PROVIDER, Roots, SecuritySettings, Stream, Token, client_config,
+    connect, describe_io, is_not_tls,
+};
 use rustls::ClientConfig;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
@@ -18,10 +22,6 @@ use super::authority::{Authority, Request};
 use super::keyring::Keyring;
 use super::testing::Fixture;
 use super::*;
-use crate::client::security::{
-    Error, Identity, Mode, Roots, SecuritySettings, Stream, Token, client_config, connect,
-    describe_io, is_not_tls, pem,
-};
 
 const DAY: Duration = Duration::from_hours(24);
 const STEPS: [Step; 3] = [Step::Add, Step::Use, Step::Remove];
@@ -140,9 +140,9 @@ async fn a_version_1_certificate_needs_its_private_key_in_both_tls_versions() {
     for version in rustls::ALL_VERSIONS {
         for (key, is_own) in &keys {
             let key = PrivateKeyDer::from_pem_file(key).unwrap();
-            let key = pem::PROVIDER.key_provider.load_private_key(key).unwrap();
+            let key = PROVIDER.key_provider.load_private_key(key).unwrap();
             let certified = CertifiedKey::new(version_1_chain(&["client.crt"]), key);
-            let config = ClientConfig::builder_with_provider(pem::PROVIDER.clone())
+            let config = ClientConfig::builder_with_provider(PROVIDER.clone())
                 .with_protocol_versions(&[*version])
                 .unwrap()
                 .with_root_certificates(roots.store.clone())

@@ -4,6 +4,10 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
+use coterie_client::security::{
+    Error, Identity, Mode, NamedServer, Roots, algorithms, certificates, describe, files,
+    verify_signature, x509,
+};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, SerialNumber,
     SigningKey as _,
@@ -14,10 +18,6 @@ use rustls::pki_types::{CertificateDer, UnixTime, alg_id};
 use super::testing::Fixture;
 use super::tests::{assert_contains, metrics_of};
 use super::*;
-use crate::client::security::certificate::x509;
-use crate::client::security::pem::certificates;
-use crate::client::security::verify::NamedServer;
-use crate::client::security::{Error, Identity, Mode, Roots, describe, files, pem, version1};
 
 const DAY: u64 = 86_400;
 const USERS: &str = "[users.app]\nroles = ['admin']\ncommon_names = ['app']\n";
@@ -230,7 +230,7 @@ fn with_one_ca_a_revocation_stays_readable_for_older_builds() {
 
 #[test]
 fn an_issuer_matches_with_the_escapes_that_openssl_prints() {
-    use crate::client::security::revoked::Issuer;
+    use coterie_client::security::Issuer;
     assert!(Issuer::new(r"issuer=O = M\C3\BCller, CN = ca") == Issuer::new("O=Müller, CN=ca"));
 }
 
@@ -373,7 +373,7 @@ fn a_version_1_certificate_gets_the_checks_of_webpki() {
         (ca.key.sign(b"text").unwrap(), der(3, &[&[0], ca.key.public_key_raw()]));
     for (curve, is_right) in [(alg_id::ECDSA_P256, true), (alg_id::ECDSA_P384, false)] {
         let key = der(0x30, &[&der(0x30, &[&curve]), &point]);
-        let verified = version1::verify_signature(&key, pem::algorithms().all, b"text", &signature);
+        let verified = verify_signature(&key, algorithms().all, b"text", &signature);
         assert_eq!(verified.is_ok(), is_right);
     }
 }

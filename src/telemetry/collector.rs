@@ -7,6 +7,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use coterie_base::sync::lock;
+use coterie_client::security::{Error, Identity, Roots, Stream};
 use futures_util::future::BoxFuture;
 use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
@@ -19,7 +20,6 @@ use tonic::transport::{Channel, Endpoint, Uri};
 use tonic::{Request, Status};
 
 use super::variables::{Signal, Variables};
-use crate::client::security::{Error, Identity, Roots, Stream};
 use crate::security;
 
 const HTTPS_PORT: u16 = 443;
@@ -179,7 +179,11 @@ impl TlsConnector {
         let roots = self.ca.as_deref().map_or_else(Roots::system, Roots::from_file);
         let roots = roots.map_err(|error| Error::new(format!("{error}; check {CA_FILE}")))?;
         let identity = self.identity.as_ref().map(|(cert, key)| Identity::from_files(cert, key));
-        Ok(crate::client::security::client_config(&roots, identity.transpose()?.as_ref(), &[b"h2"]))
+        Ok(coterie_client::security::client_config(
+            &roots,
+            identity.transpose()?.as_ref(),
+            &[b"h2"],
+        ))
     }
 
     async fn connect(self) -> Result<TokioIo<Stream>, Error> {
@@ -195,8 +199,9 @@ impl TlsConnector {
     }
 
     async fn handshake(&self, tcp: TcpStream) -> Result<Stream, Error> {
-        let stream = crate::client::security::connect(tcp, self.config()?, self.host.clone()).await;
-        stream.map_err(|error| Error::new(crate::client::security::describe_io(&error)))
+        let stream =
+            coterie_client::security::connect(tcp, self.config()?, self.host.clone()).await;
+        stream.map_err(|error| Error::new(coterie_client::security::describe_io(&error)))
     }
 }
 
@@ -216,12 +221,12 @@ impl Service<Uri> for TlsConnector {
 
 #[cfg(test)]
 mod tests {
+    use coterie_client::security::Mode;
     use opentelemetry_proto::tonic::collector::metrics::v1::ExportMetricsServiceRequest;
     use opentelemetry_proto::tonic::collector::metrics::v1::metrics_service_client::MetricsServiceClient;
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::client::security::Mode;
     use crate::security::testing::Fixture;
     use crate::security::{Port, Security};
 

@@ -9,9 +9,8 @@ use std::sync::LazyLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use coterie_client::security::secrets::redact;
 use tracing_appender::non_blocking::{NonBlocking, NonBlockingBuilder};
-
-use crate::client::security::secrets::redact;
 
 /// Absorbs a burst of debug lines in a few MiB.
 const LINES_MAX: usize = 8192;

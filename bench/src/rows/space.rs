@@ -8,7 +8,7 @@ use coterie::cli::harness::bench::request::{Data, Workload};
 use coterie::cli::harness::load::concurrently;
 use coterie::cli::harness::load::draw::Distribution;
 use coterie::cli::term;
-use coterie::client::Client;
+use coterie_client::Client;
 use coterie_proto::Consistency;
 use futures_util::StreamExt as _;
 

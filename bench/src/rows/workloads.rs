@@ -8,7 +8,7 @@ use coterie::cli::harness::bench::clients::Shape;
 use coterie::cli::harness::bench::request::Workload;
 use coterie::cli::harness::bench::row;
 use coterie::cli::harness::load::{Done, Measured};
-use coterie::client::Client;
+use coterie_client::Client;
 use coterie_proto::Consistency;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 

@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use bytes::Bytes;
-use coterie::client::{ANSWER_BYTES_MAX, Connection};
+use coterie_client::{ANSWER_BYTES_MAX, Connection};
 use prost::Message;
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use coterie::cli::harness::bench::link::{Grpc, Link};
-use coterie::client::{Client, SetEntry};
+use coterie_client::{Client, SetEntry};
 use coterie_proto as proto;
 use coterie_proto::Consistency;
 use tonic::Status;
@@ -28,7 +28,7 @@ pub enum StoreLink {
 
 impl StoreLink {
     /// The generated client on a connection.
-    pub fn grpc(connection: coterie::client::Connection) -> Self {
+    pub fn grpc(connection: coterie_client::Connection) -> Self {
         Self::Grpc(Grpc::new(connection))
     }
 
@@ -123,6 +123,6 @@ impl Link for StoreLink {
     }
 }
 
-fn failed(error: coterie::client::Error) -> Status {
+fn failed(error: coterie_client::Error) -> Status {
     Status::new(error.code(), error.to_string())
 }

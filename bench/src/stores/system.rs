@@ -10,7 +10,7 @@ use coterie::cli::harness::bench::clients::Shape;
 use coterie::cli::harness::bench::link::{Endpoints, Link as _};
 use coterie::cli::harness::cluster::{Cluster, Durability, POLL_INTERVAL, Place, Plan, Process};
 use coterie::cli::term;
-use coterie::client::Connection;
+use coterie_client::Connection;
 use coterie_proto::Consistency;
 
 use super::etcd::{self, Etcd};

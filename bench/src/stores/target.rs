@@ -9,7 +9,7 @@ use coterie::cli::harness::bench::clients::{self, Clients, Shape};
 use coterie::cli::harness::bench::link::Endpoints;
 use coterie::cli::harness::bench::request::{Data, Workload};
 use coterie::cli::harness::load::{Done, Measured, Operation};
-use coterie::client::Client;
+use coterie_client::Client;
 use coterie_proto::Consistency;
 use futures_util::future::BoxFuture;
 

@@ -12,7 +12,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::bail;
-use coterie::client::WriteOptions;
+use coterie_client::WriteOptions;
 use coterie_proto::stored_sibling::Kind;
 
 use super::Watch;

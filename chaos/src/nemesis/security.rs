@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use coterie::client::{Client, ClientBuilder, Options};
+use coterie_client::{Client, ClientBuilder, Options};
 use tokio::time::{Instant, sleep};
 
 use super::{Director, Strike};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use coterie::client::Client;
+use coterie_client::Client;
 use coterie_proto::StatusResponse;
 use tokio::time::{Instant, timeout_at};
 
@@ -126,7 +126,7 @@ impl Watch {
     ///
     /// # Errors
     /// If it does not answer.
-    pub async fn status(&self, node: usize) -> Result<StatusResponse, coterie::client::Error> {
+    pub async fn status(&self, node: usize) -> Result<StatusResponse, coterie_client::Error> {
         let (client, address) = self.client(node);
         client.status(address).await
     }

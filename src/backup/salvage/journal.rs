@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 use std::iter::Peekable;
 
 use coterie_base::{InsertAll as _, Key, register_item};
+use coterie_client::registers::GroupReport;
 use coterie_protocol::model::Record;
 use coterie_protocol::model::register::{Journal, RegisterState};
-
-use crate::client::registers::GroupReport;
 
 /// The records of a partition as a replay of its journal would leave them, in key order.
 pub(super) struct Replay<I: Iterator> {

@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use coterie_base::ColdSort as _;
 use coterie_base::text::count;
+use coterie_client::{Client, Error, Options};
 use coterie_health::{check_identity, removal_risks};
 use coterie_proto::{
     Act, ApplyRequest, ClusterView, CollectRequest, MemberStatus, OrderResponse, OutlookRequest,
@@ -36,7 +37,6 @@ use super::failure::{Advised, is_denial};
 use super::nodes::{ask_any, client, impatient};
 use super::plan::{ChangeArgs, PlanDocument, print as print_plan, running_change};
 use crate::cli::term::{self, Output};
-use crate::client::{Client, Error, Options};
 
 /// A majority of members may have to agree: as long as that is given by the nodes, and a little more.
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);

@@ -2,6 +2,7 @@
 
 use clap::Args;
 use coterie_base::text::some_of;
+use coterie_client::{Client, Error};
 use coterie_health::capacity::DiskDocument;
 use coterie_proto::{Advice, Capacity, DiskOutlook, OutlookRequest, OutlookResponse};
 use indicatif::HumanBytes;
@@ -11,7 +12,6 @@ use tonic::Code;
 use crate::cli::exit::{Coded, Exit};
 use crate::cli::failure::Advised;
 use crate::cli::term::{self, table};
-use crate::client::{Client, Error};
 
 #[derive(Args, Debug)]
 pub(super) struct SpaceArgs {

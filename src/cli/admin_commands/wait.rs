@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use coterie_client::{Client, Error};
 use coterie_health::capacity::stall;
 use coterie_health::{UnderWay, check_identity};
 use coterie_proto::{
@@ -13,7 +14,6 @@ use crate::cli::args;
 use crate::cli::exit::{Coded, Exit};
 use crate::cli::nodes::{ask_any, health};
 use crate::cli::term::{self, Output};
-use crate::client::{Client, Error};
 
 /// Between two looks.
 pub(super) const LOOK_EVERY: Duration = Duration::from_millis(500);

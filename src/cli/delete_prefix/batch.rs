@@ -1,11 +1,11 @@
 //! Deletes keys or registers in the state in which a scan saw them. A later write survives, even if an
 //! attempt of the delete arrives after it.
 
+use coterie_client::registers::{Condition, Registers};
+use coterie_client::{Client, Error, SetEntry};
 use futures_util::future::join_all;
 
 use crate::cli::key_space::{KeySpace, Seen};
-use crate::client::registers::{Condition, Registers};
-use crate::client::{Client, Error, SetEntry};
 
 /// Registers have no batches, so this many are deleted at a time.
 const REGISTERS_IN_FLIGHT: usize = 64;

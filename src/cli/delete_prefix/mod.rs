@@ -14,6 +14,7 @@ use anyhow::Context as _;
 use bytes::Bytes;
 use clap::builder::ArgPredicate;
 use clap::{Arg, Args};
+use coterie_client::{Client, Error as CallError, Options};
 use coterie_protocol::model::register::RegisterKey;
 use serde::Serialize;
 
@@ -27,7 +28,6 @@ use super::name::{bytes_of, shown_whole};
 use super::shutdown::Signals;
 use super::suggestion::Suggestion;
 use crate::cli::term::{self, Output, ProgressMeter};
-use crate::client::{Client, Error as CallError, Options};
 
 /// The deletes that share one timeout.
 const BATCH_KEYS: usize = 1024;

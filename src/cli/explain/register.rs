@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use coterie_base::register_item;
+use coterie_client::Client;
 use coterie_health::explain::register::{Explanation, RegisterCopyState, Replica};
 
 use super::show::{self, expiry};
@@ -11,7 +12,6 @@ use crate::cli::name::NameArgs;
 use crate::cli::nodes::{ask_any, client};
 use crate::cli::register_name::{NameDocument, register_key};
 use crate::cli::term::{self, Output};
-use crate::client::Client;
 
 pub(super) async fn explain(database: u8, name: &NameArgs, show: &Show) -> anyhow::Result<Exit> {
     let name = register_key(&name.key, name.sort()?)?;

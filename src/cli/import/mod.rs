@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use clap::Args;
+use coterie_client::{Error as CallError, Options};
 
 use self::redis_options::RedisOptions;
 use crate::cli::args::{self, Consistency, Target};
@@ -22,7 +23,6 @@ use crate::cli::transfer::options::InputOptions;
 use crate::cli::transfer::read::Reader;
 use crate::cli::transfer::source::Source;
 use crate::cli::transfer::{dry_run, redis};
-use crate::client::{Error as CallError, Options};
 
 /// Import records from a file, or from a Redis server
 #[derive(Args, Debug)]

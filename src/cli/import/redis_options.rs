@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use anyhow::Context as _;
 use clap::Args;
+use coterie_client::security::{Identity, Roots};
 use rustls::ClientConfig;
 
 use crate::cli::exit::{Coded, Exit};
 use crate::cli::transfer::redis::{PASSWORD_VARIABLE, Server, Url};
-use crate::client::security::{Identity, Roots};
 use crate::security;
 
 const HEADING: &str = "Redis";
@@ -100,7 +100,7 @@ impl RedisOptions {
         Ok(match &self.redis_ca_file {
             Some(path) => security::pinning_config(Roots::from_file(path)?, identity.as_ref()),
             None => {
-                crate::client::security::client_config(&Roots::system()?, identity.as_ref(), &[])
+                coterie_client::security::client_config(&Roots::system()?, identity.as_ref(), &[])
             }
         })
     }

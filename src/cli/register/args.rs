@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::{Args, Subcommand};
+use coterie_client::Options;
+use coterie_client::registers::{Condition, Group, Registers};
 
 use crate::cli::args::{self, Target};
 use crate::cli::delete_prefix::PrefixArgs;
@@ -15,8 +17,6 @@ use crate::cli::range::{Paging, SortRange};
 use crate::cli::register_name::{item_key, register_key};
 use crate::cli::scan::ScanOutput;
 use crate::cli::term::Output;
-use crate::client::Options;
-use crate::client::registers::{Condition, Group, Registers};
 
 /// The conditions that exclude all others.
 const CONDITION: &str = "one-condition";

@@ -5,6 +5,7 @@ use std::process::{ExitCode, ExitStatus};
 use std::time::Duration;
 
 use anyhow::Context as _;
+use coterie_client::registers::Lock;
 use rustix::process::{Signal, kill_process};
 use tokio::process::Child;
 
@@ -13,7 +14,6 @@ use super::descendants::{Descendants, pid_of};
 use super::output::{CONDITION_FAILED, LOCK_LOST, cannot};
 use super::supervise::{self, code_of, handle};
 use crate::cli::term;
-use crate::client::registers::Lock;
 
 /// A command has a sixth of the TTL between SIGTERM and SIGKILL, and at most this.
 const GRACE_MAX: Duration = Duration::from_secs(10);

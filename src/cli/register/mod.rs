@@ -17,6 +17,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use coterie_client::registers::{Outcome, Register, Write};
 
 pub use self::args::RegisterArgs;
 use self::args::{Command, Common, ConditionArgs, Subject};
@@ -28,7 +29,6 @@ use super::key_space::KeySpace;
 use super::namesakes::Intent;
 use super::value::value_of;
 use crate::cli::term::{self, Output};
-use crate::client::registers::{Outcome, Register, Write};
 
 /// Runs the command.
 ///

@@ -1,12 +1,12 @@
 //! The output, errors and exit codes that the register commands share.
 
 use coterie_base::text::text_or_base64;
+use coterie_client::Error as CallError;
+use coterie_client::registers::{Outcome, Register};
 use serde::Serialize;
 
 use super::args::Subject;
 use crate::cli::term;
-use crate::client::Error as CallError;
-use crate::client::registers::{Outcome, Register};
 
 /// The exit code if a condition did not hold, a lock stayed taken or a watch saw no change.
 pub(super) const CONDITION_FAILED: u8 = 6;

@@ -5,6 +5,7 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use bytes::Bytes;
+use coterie_client::registers::{Item, Query};
 use serde_json::json;
 
 use super::args::{DeleteRangeArgs, QueryArgs};
@@ -17,7 +18,6 @@ use crate::cli::register_name::item_key;
 use crate::cli::scan::{ScanOutput, note_page_token};
 use crate::cli::term::{self, Output};
 use crate::cli::transfer::syntax::tsv;
-use crate::client::registers::{Item, Query};
 
 pub(super) async fn query(args: &QueryArgs) -> anyhow::Result<ExitCode> {
     let group = args.group.open()?;

@@ -4,6 +4,7 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use coterie_base::register_item;
+use coterie_client::Options;
 use coterie_protocol::model::register::ClosedUnit;
 use serde_json::json;
 
@@ -12,7 +13,6 @@ use crate::cli::exit::{self, Coded, Exit};
 use crate::cli::name;
 use crate::cli::register_name::item_key;
 use crate::cli::term::{self, Output};
-use crate::client::Options;
 
 pub(super) async fn reopen(args: &ReopenArgs) -> anyhow::Result<ExitCode> {
     let (noun, tag) =

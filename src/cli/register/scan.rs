@@ -4,6 +4,8 @@ use std::io::{self, BufWriter, Write as _};
 use std::process::ExitCode;
 
 use anyhow::Context as _;
+use coterie_client::Options;
+use coterie_client::registers::Entry;
 
 use super::args::ScanArgs;
 use super::listing::Listed;
@@ -15,8 +17,6 @@ use crate::cli::scan::{ScanOutput, note_page_token, print_group};
 use crate::cli::term;
 use crate::cli::torn::Torn;
 use crate::cli::transfer::syntax::tsv;
-use crate::client::Options;
-use crate::client::registers::Entry;
 
 pub(super) async fn scan(args: ScanArgs) -> anyhow::Result<ExitCode> {
     let client = args.target.client(Options { timeout: args.timeout, ..Options::default() })?;

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coterie_base::register_item;
+use coterie_client::registers::{Condition, Query, Step};
 use coterie_protocol::model::register::Transaction;
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
@@ -20,7 +21,6 @@ use crate::cli::args;
 use crate::cli::name::shown_bytes;
 use crate::cli::range::Bound;
 use crate::cli::transfer::syntax::Fields;
-use crate::client::registers::{Condition, Query, Step};
 
 /// Programs such as jq round a JSON number from this size on.
 const INEXACT_MIN: u64 = 1 << 53;

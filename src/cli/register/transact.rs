@@ -6,6 +6,8 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use coterie_base::text::{some_of, text_or_base64};
+use coterie_client::Error as CallError;
+use coterie_client::registers::{StepOutcome, TransactionOutcome};
 use serde::Serialize;
 
 use super::args::TransactArgs;
@@ -15,8 +17,6 @@ use crate::cli::exit::{self, Coded, Exit};
 use crate::cli::name::shown_bytes;
 use crate::cli::term::{self, Output};
 use crate::cli::transfer::syntax::tsv;
-use crate::client::Error as CallError;
-use crate::client::registers::{StepOutcome, TransactionOutcome};
 
 /// The largest transaction fits, even if JSON spends six characters on each of its bytes.
 const INPUT_BYTES_MAX: u64 = 64 << 20;

@@ -3,6 +3,7 @@
 use std::process::{ExitCode, Stdio};
 
 use anyhow::{Context as _, ensure};
+use coterie_client::registers::{Change, Register};
 use futures_util::FutureExt as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::Command;
@@ -13,7 +14,6 @@ use crate::cli::exit::Exit;
 use crate::cli::name::shown;
 use crate::cli::term::{self, Output};
 use crate::cli::value;
-use crate::client::registers::{Change, Register};
 
 pub(super) async fn update(args: &UpdateArgs) -> anyhow::Result<ExitCode> {
     let subject = &args.common.subject;

@@ -3,11 +3,12 @@
 use std::fmt::Write as _;
 use std::io::{IsTerminal as _, stdin};
 
+use coterie_client::security::{Error, NODE_DOMAIN};
+
 use super::args::{Command, Revoke, SecurityArgs};
 use crate::cli::confirm::confirm;
 use crate::cli::exit::Exit;
 use crate::cli::term::{self, Output};
-use crate::client::security::{Error, NODE_DOMAIN};
 use crate::security::{
     CertificateOptions, Directory, Inventory, Revocation, Step, Target, WILDCARD,
 };

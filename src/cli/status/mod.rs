@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use coterie_base::text::some_of;
+use coterie_client::Client;
 use coterie_health::{Build, Grade, Health, LISTED_MAX, Row, capacity, headline, skew_label};
 use coterie_proto::{Advice, ClusterHealth, GaveWay, MemberStatus, RedisRefusal, StatusResponse};
 use indicatif::HumanBytes;
@@ -17,7 +18,6 @@ use super::args::{self, Show};
 use super::exit::{self, Exit};
 use super::nodes::{self, ask_any, client};
 use crate::cli::term::{self, Output, coarse, table, yes_no};
-use crate::client::Client;
 
 /// Between two looks, where someone waits for the cluster to be well.
 const LOOK_EVERY: Duration = Duration::from_millis(500);

@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use coterie_base::files::{AtomicFile, DirectorySync, parent, sync_parent};
+use coterie_client::{Error as CallError, FullPage, FullScan, Overload as _};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 
 use super::format;
 use super::sink::{Form, Sink, Summary};
 use crate::cli::term::{self, ProgressMeter};
-use crate::client::{Error as CallError, FullPage, FullScan, Overload as _};
 
 /// Walks that fail this often in a row, without a page between, are given up.
 const FAILURES_MAX: u32 = 5;
@@ -183,6 +183,8 @@ fn is_transient(error: &CallError) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use coterie_client::{Client, Options, ScanOptions};
+
     use super::*;
     use crate::cli::harness::fake::FakeCluster;
     use crate::cli::transfer::format::Format;
@@ -190,7 +192,6 @@ mod tests {
     use crate::cli::transfer::options::InputOptions;
     use crate::cli::transfer::read::Reader;
     use crate::cli::transfer::record::Record;
-    use crate::client::{Client, Options, ScanOptions};
 
     #[tokio::test]
     async fn the_sorted_export_of_what_was_imported_is_the_sorted_input() {

@@ -25,6 +25,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
+use coterie_client::Client;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use tokio::sync::mpsc;
@@ -36,7 +37,6 @@ use super::batches::Batches;
 use super::record::SourcePosition;
 use super::source::{Remarks, Source};
 use crate::cli::term::ProgressMeter;
-use crate::client::Client;
 
 /// Batches under way at a time. The client's window decides how much of them is in flight.
 const BATCHES_MAX: usize = 8;

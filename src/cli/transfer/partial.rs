@@ -3,11 +3,11 @@
 use std::sync::{Arc, Mutex};
 
 use coterie_base::sync::lock;
+use coterie_client::Gaps;
 use serde::Serialize;
 
 use crate::backup::ranges;
 use crate::cli::term;
-use crate::client::Gaps;
 
 /// How much of the ring a finished export covers.
 #[derive(Debug, PartialEq, Eq, Serialize)]

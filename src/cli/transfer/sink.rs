@@ -4,6 +4,7 @@ use std::io::{self, Write};
 
 use clap::ValueEnum;
 use coterie_base::item::item_of;
+use coterie_client::Entry;
 use coterie_proto as proto;
 use coterie_proto::RegisterEntry;
 use coterie_protocol::model::register::Kind;
@@ -13,7 +14,6 @@ use super::format::Format;
 use super::record::{Record, Register, Sibling, key_label};
 use super::syntax::spreadsheet;
 use crate::cli::term;
-use crate::client::Entry;
 
 /// What CSV and TSV cannot hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

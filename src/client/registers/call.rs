@@ -7,17 +7,16 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tonic::{Request, Response, Status};
 
 use super::handle::Registers;
-use crate::client::call::{
-    FURTHER_MIN, FURTHER_MIN_PART, QUORUM_PAUSE_MAX, time_until, waits_out, within,
-};
-use crate::client::error::{Error, ErrorKind};
-use crate::client::follow::{self, Shared};
-use crate::client::handle::Client;
-use crate::client::link::{GroupStub, Link, Stub};
-use crate::client::node_clock::{Clocked, Reading};
-use crate::client::nodes::{Node, pause_before_attempt};
-use crate::client::trace::Attempt;
-use crate::client::transport::{is_cut_off, silent, was_refused_by_transport};
+use crate::call::{FURTHER_MIN, FURTHER_MIN_PART, QUORUM_PAUSE_MAX, time_until, waits_out, within};
+use crate::error::{Error, ErrorKind};
+use crate::follow;
+use crate::follow::Shared;
+use crate::handle::Client;
+use crate::link::{GroupStub, Link, Stub};
+use crate::node_clock::{Clocked, Reading};
+use crate::nodes::{Node, pause_before_attempt};
+use crate::trace::Attempt;
+use crate::transport::{is_cut_off, silent, was_refused_by_transport};
 
 /// An attempt that lacks its message. For a write, it has the deadline that the message must carry.
 pub(super) type Sending = Request<Option<NodeTime>>;

@@ -7,7 +7,7 @@ use super::call::{Answered, Call, Kind};
 use super::condition::Condition;
 use super::handle::Registers;
 use super::step::{OnRange, Step, TransactionOutcome};
-use crate::client::error::Error;
+use crate::error::Error;
 
 /// Uses `Transact` if that can carry the steps, and otherwise `Commit`.
 pub(super) async fn commit(

@@ -11,7 +11,7 @@ use super::handle::Registers;
 use super::step::Operation;
 use super::update::Change;
 use super::write::Write;
-use crate::client::error::Error;
+use crate::error::Error;
 
 /// A group of registers, which can be [changed atomically](Group::transact) and
 /// [queried](Group::query) in order. It is cheap to clone.
@@ -111,7 +111,8 @@ impl Group {
         self.registers.update(self.key(sort).map_err(Error::from_name)?, change).await
     }
 
-    pub(crate) fn registers(&self) -> &Registers {
+    #[doc(hidden)]
+    pub fn registers(&self) -> &Registers {
         &self.registers
     }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::client::handle::Client;
+use crate::handle::Client;
 
 /// The registers of a cluster. It is cheap to clone, and shares the client's nodes and credentials.
 #[derive(Clone, Debug)]
@@ -20,13 +20,14 @@ impl Client {
 }
 
 impl Registers {
-    /// The same registers, with another [timeout](crate::client::Options::timeout) for each call.
+    /// The same registers, with another [timeout](crate::Options::timeout) for each call.
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Self {
         Self { client: self.client.clone(), timeout }
     }
 
-    pub(crate) fn client(&self) -> &Client {
+    #[doc(hidden)]
+    pub fn client(&self) -> &Client {
         &self.client
     }
 }

@@ -10,35 +10,37 @@ use futures_util::TryFutureExt as _;
 
 use super::call::{Call, Kind, Sending};
 use super::{Condition, Registers};
-use crate::client::error::Error;
-use crate::client::link::{GroupStub, Stub};
-use crate::client::options::expires_ms;
-use crate::client::throttle::{Outlasts, Overload as _};
-use crate::client::window::Setback;
+use crate::error::Error;
+use crate::link::{GroupStub, Stub};
+use crate::options::expires_ms;
+use crate::throttle::{Outlasts, Overload as _};
+use crate::window::Setback;
 
 /// A larger transaction is not repeated after a timeout, because the link may be too slow for it.
 const REPEATED_BYTES_MAX: usize = 128 << 10;
 
 /// A value to store in a register.
-pub(crate) struct Load {
-    pub(crate) database: u8,
-    pub(crate) name: Bytes,
+#[doc(hidden)]
+pub struct Load {
+    pub database: u8,
+    pub name: Bytes,
     /// The number of a `RegisterType`.
-    pub(crate) kind: u8,
+    pub kind: u8,
     /// In its stored form.
-    pub(crate) value: Bytes,
+    pub value: Bytes,
     /// In Unix milliseconds. The node judges it, and stores a value that has expired as such.
-    pub(crate) expires_ms: Option<u64>,
+    pub expires_ms: Option<u64>,
     /// The version that the register must have.
-    pub(crate) version: Option<u64>,
+    pub version: Option<u64>,
 }
 
 /// Registers of one slot to store at one instant. The fields are those of [`RegisterGroupLoadRequest`].
-pub(crate) struct GroupLoad {
-    pub(crate) registers: Vec<Load>,
-    pub(crate) group: Bytes,
-    pub(crate) sort_prefixes: Vec<Bytes>,
-    pub(crate) missing_only: bool,
+#[doc(hidden)]
+pub struct GroupLoad {
+    pub registers: Vec<Load>,
+    pub group: Bytes,
+    pub sort_prefixes: Vec<Bytes>,
+    pub missing_only: bool,
 }
 
 impl Load {
@@ -62,7 +64,7 @@ impl Load {
 
 impl GroupLoad {
     /// Whether the error shows that the registers need smaller calls on this link.
-    pub(crate) fn is_too_slow(&self, error: &Error) -> bool {
+    pub fn is_too_slow(&self, error: &Error) -> bool {
         error.setback().is_some_and(|setback| !self.outlasts()(setback))
     }
 
@@ -79,7 +81,8 @@ impl GroupLoad {
 impl Registers {
     /// Creates those registers of one slot that do not exist, in transactions that fit the window. Returns for
     /// each whether its transaction has created all of its registers.
-    pub(crate) async fn create_many(&self, loads: &[Load]) -> Vec<bool> {
+    #[doc(hidden)]
+    pub async fn create_many(&self, loads: &[Load]) -> Vec<bool> {
         let create = async |places: Vec<usize>| {
             let message = || RegisterGroupLoadRequest {
                 registers: places.iter().map(|at| loads[*at].to_proto()).collect(),
@@ -99,10 +102,8 @@ impl Registers {
         results.into_iter().map(|it| it.unwrap_or(false)).collect()
     }
 
-    pub(crate) async fn load_group(
-        &self,
-        load: &GroupLoad,
-    ) -> Result<RegisterGroupLoadResponse, Error> {
+    #[doc(hidden)]
+    pub async fn load_group(&self, load: &GroupLoad) -> Result<RegisterGroupLoadResponse, Error> {
         let message = || RegisterGroupLoadRequest {
             registers: load.registers.iter().map(Load::to_proto).collect(),
             group: load.group.clone(),
@@ -115,12 +116,8 @@ impl Registers {
     }
 
     /// Closes or reopens the group or hash tag of a register, for a restore.
-    pub(crate) async fn set_closed(
-        &self,
-        name: &Bytes,
-        is_closed: bool,
-        owner: u64,
-    ) -> Result<(), Error> {
+    #[doc(hidden)]
+    pub async fn set_closed(&self, name: &Bytes, is_closed: bool, owner: u64) -> Result<(), Error> {
         let message = || RegisterGroupLoadRequest {
             close: is_closed.then(|| name.clone()),
             reopen: (!is_closed).then(|| name.clone()),
@@ -131,13 +128,15 @@ impl Registers {
     }
 
     /// Whether a read of this register is refused because of a restore.
-    pub(crate) async fn is_closed(&self, name: &Bytes) -> bool {
+    #[doc(hidden)]
+    pub async fn is_closed(&self, name: &Bytes) -> bool {
         self.get(name.clone()).await.is_err_and(|error| error.reason() == "GROUP_RESTORING")
     }
 
     /// Deletes a register, `during_restore` even if its group is closed. Returns false if it lacks the `version`.
     /// It is not repeated after an unknown outcome, because an attempt could then take effect after a later write.
-    pub(crate) async fn unload(
+    #[doc(hidden)]
+    pub async fn unload(
         &self,
         name: &Bytes,
         version: Option<u64>,
@@ -173,7 +172,8 @@ impl Registers {
     }
 
     /// Stores a value. A failed condition does not prove that no attempt took effect.
-    pub(crate) async fn load(&self, load: &Load) -> Result<RegisterWriteResponse, Error> {
+    #[doc(hidden)]
+    pub async fn load(&self, load: &Load) -> Result<RegisterWriteResponse, Error> {
         let send = |mut stub: Stub, request: Sending| {
             let request =
                 request.map(|deadline| RegisterLoadRequest { deadline, ..load.to_proto() });
@@ -187,11 +187,8 @@ impl Registers {
     }
 
     /// Reads a register of any database and type.
-    pub(crate) async fn dump(
-        &self,
-        database: u8,
-        name: &Bytes,
-    ) -> Result<RegisterDumpResponse, Error> {
+    #[doc(hidden)]
+    pub async fn dump(&self, database: u8, name: &Bytes) -> Result<RegisterDumpResponse, Error> {
         let send = |mut stub: GroupStub, request: Sending| {
             let message = RegisterDumpRequest { key: name.clone(), database: database.into() };
             async move { stub.dump(request.map(|_| message)).await }
@@ -201,7 +198,8 @@ impl Registers {
     }
 
     /// A node's `limits.value_bytes`.
-    pub(crate) async fn value_bytes_max(&self) -> Result<usize, Error> {
+    #[doc(hidden)]
+    pub async fn value_bytes_max(&self) -> Result<usize, Error> {
         let send = |mut stub: Stub, request: Sending| async move {
             stub.limits(request.map(|_| RegisterLimitsRequest {})).await
         };

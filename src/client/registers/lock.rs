@@ -16,8 +16,8 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::call::{Answered, Kind};
 use super::wait::{PAUSE_MAX, Wait};
 use super::{Condition, Outcome, Registers};
-use crate::client::call::time_until;
-use crate::client::error::Error;
+use crate::call::time_until;
+use crate::error::Error;
 
 /// Renewals per TTL. After one that fails, over 60% of the TTL is left for retries.
 const RENEWALS_PER_TTL: u32 = 6;
@@ -121,7 +121,8 @@ impl Lock {
     }
 
     /// Completes when the lock is valid for no more than `margin`.
-    pub(crate) async fn lost_within(&self, margin: Duration) {
+    #[doc(hidden)]
+    pub async fn lost_within(&self, margin: Duration) {
         let mut valid_until = self.valid_until.clone();
         loop {
             let left = time_until(*valid_until.borrow_and_update()).saturating_sub(margin);

@@ -47,7 +47,6 @@ mod commit;
 mod condition;
 mod group;
 mod handle;
-#[cfg(feature = "server")]
 mod load;
 mod lock;
 mod query;
@@ -70,12 +69,10 @@ use self::call::{Call, Kind};
 pub use self::condition::Condition;
 pub use self::group::Group;
 pub use self::handle::Registers;
-#[cfg(feature = "server")]
-pub(crate) use self::load::{GroupLoad, Load};
+pub use self::load::{GroupLoad, Load};
 pub use self::lock::Lock;
 pub use self::query::{Item, Items, Query, RangeVersion};
-#[cfg(feature = "server")]
-pub(crate) use self::report::{GroupReport, changed_groups_warning};
+pub use self::report::{GroupReport, changed_groups_warning};
 pub use self::scan::{Entry, Scan};
 pub use self::step::{Step, StepOutcome, TransactionOutcome};
 pub use self::update::Change;
@@ -134,7 +131,8 @@ impl Registers {
     }
 
     /// Like [`Registers::watch`], by default from the current version. Also returns that version.
-    pub(crate) async fn watch_from(
+    #[doc(hidden)]
+    pub async fn watch_from(
         &self,
         key: Bytes,
         version: Option<u64>,

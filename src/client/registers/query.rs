@@ -10,8 +10,8 @@ use tonic::Code;
 use super::call::{Call, Kind};
 use super::group::Group;
 use super::scan::type_name;
-use crate::client::error::Error;
-use crate::client::query::EMPTY_BOUND;
+use crate::error::Error;
+use crate::query::EMPTY_BOUND;
 
 /// Which items of a register group to read. An item must meet every condition, and the conditions do
 /// not depend on the direction. Sort keys are compared byte by byte.
@@ -205,7 +205,8 @@ impl Group {
     }
 
     /// Also returns whether the group may have changed between pages.
-    pub(crate) async fn count_checked(&self, query: Query) -> Result<(u64, bool), Error> {
+    #[doc(hidden)]
+    pub async fn count_checked(&self, query: Query) -> Result<(u64, bool), Error> {
         if query.limit.is_some() {
             return Err(Error::invalid("a count has no limit".to_owned()));
         }

@@ -9,21 +9,23 @@ use prost::Message as _;
 use tonic::Status;
 
 #[derive(Clone, Debug, Default)]
-pub(crate) struct GroupReport {
-    pub(crate) changed: BTreeSet<Bytes>,
+#[doc(hidden)]
+pub struct GroupReport {
+    pub changed: BTreeSet<Bytes>,
     /// The partitions in which other keys with a hash tag may show half of a transaction.
-    pub(crate) split_partitions: u32,
+    pub split_partitions: u32,
     /// Whether a scan without reports, which is one at ONE, has shown an item.
-    pub(crate) is_unchecked: bool,
+    pub is_unchecked: bool,
     /// Whether an unfinished restore is among the reasons.
-    pub(crate) has_closed: bool,
+    pub has_closed: bool,
     /// Whether a scan that resumes after the last page depends on a snapshot.
-    pub(crate) is_inside_snapshot: bool,
+    pub is_inside_snapshot: bool,
 }
 
 impl GroupReport {
     /// Whether a node has reported a group or a partition.
-    pub(crate) fn is_torn(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_torn(&self) -> bool {
         !self.changed.is_empty() || self.split_partitions > 0
     }
 
@@ -49,14 +51,15 @@ impl GroupReport {
     }
 }
 
-#[cfg(feature = "server")]
 impl GroupReport {
     /// The names of the changed groups, for people.
-    pub(crate) fn names(&self) -> Vec<String> {
+    #[doc(hidden)]
+    pub fn names(&self) -> Vec<String> {
         self.changed.iter().map(|it| coterie_base::item::printable(it)).collect()
     }
 
-    pub(crate) fn warnings(&self) -> Vec<String> {
+    #[doc(hidden)]
+    pub fn warnings(&self) -> Vec<String> {
         let changed = (!self.changed.is_empty()).then(|| changed_groups_warning(&self.names()));
         let split = (self.split_partitions > 0).then(|| {
             "Redis keys with hash tags may show half of a transaction, because their \
@@ -75,8 +78,8 @@ impl GroupReport {
     }
 }
 
-#[cfg(feature = "server")]
-pub(crate) fn changed_groups_warning(names: &[String]) -> String {
+#[doc(hidden)]
+pub fn changed_groups_warning(names: &[String]) -> String {
     format!(
         "{} could not be read at one instant, and may show half of a transaction: {}",
         coterie_base::text::count(names.len() as u64, "register group"),

@@ -12,23 +12,24 @@ use tonic::{Code, Response, Status, Streaming};
 use super::Registers;
 use super::call::{Call, Kind, Sending};
 use super::report::GroupReport;
-use crate::client::error::Error;
-use crate::client::link::Stub;
-use crate::client::partial::Partial;
-use crate::client::scan::{KeyOrder, spend};
+use crate::error::Error;
+use crate::link::Stub;
+use crate::partial::Partial;
+use crate::scan::{KeyOrder, spend};
 
 /// A running scan. If it loses its node, it resumes on another.
 #[derive(Debug)]
 pub struct Scan {
     registers: Registers,
     /// Its page token is the position.
-    pub(in crate::client) request: RegisterScanRequest,
+    pub(crate) request: RegisterScanRequest,
     /// The number of a consistency level. 0 is QUORUM.
-    pub(in crate::client) consistency: i32,
-    pub(in crate::client) partial: Option<Partial>,
+    pub(crate) consistency: i32,
+    pub(crate) partial: Option<Partial>,
     stream: Option<Streaming<RegisterScanResponse>>,
     has_ended: bool,
-    pub(crate) report: GroupReport,
+    #[doc(hidden)]
+    pub report: GroupReport,
     /// Whether the node of `stream` reports on groups.
     gets_reports: bool,
 }
@@ -143,14 +144,17 @@ impl Scan {
     }
 
     /// Includes the values of collections. Call it before the first page.
-    #[cfg(feature = "server")]
-    pub(crate) fn stored_values(mut self) -> Self {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn stored_values(mut self) -> Self {
         self.request.stored_values = true;
         self
     }
 
     /// Lists another Redis database than 0. Call it before the first page.
-    pub(crate) fn in_database(mut self, database: u8) -> Self {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn in_database(mut self, database: u8) -> Self {
         self.request.database = database.into();
         self
     }
@@ -184,9 +188,7 @@ impl Scan {
         Ok(page.map(|page| page.entries.into_iter().map(entry).collect()))
     }
 
-    pub(in crate::client) async fn next_response(
-        &mut self,
-    ) -> Result<Option<RegisterScanResponse>, Error> {
+    pub(crate) async fn next_response(&mut self) -> Result<Option<RegisterScanResponse>, Error> {
         if self.has_ended {
             return Ok(None);
         }
@@ -208,7 +210,7 @@ impl Scan {
     }
 
     /// After the end, starts again in the next database.
-    pub(in crate::client) fn start_next_database(&mut self) {
+    pub(crate) fn start_next_database(&mut self) {
         self.request.database += 1;
         (self.stream, self.has_ended) = (None, false);
     }

@@ -9,8 +9,8 @@ use coterie_proto::{CommitStep, SortRange, TransactResult, TransactStep, transac
 
 use super::Register;
 use super::condition::Condition;
-use crate::client::error::Error;
-use crate::client::options::{expires_ms, ttl_ms};
+use crate::error::Error;
+use crate::options::{expires_ms, ttl_ms};
 
 pub(super) const TWO_CONDITIONS: &str =
     "a write or a step takes at most one condition: call `when` once";

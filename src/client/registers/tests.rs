@@ -15,7 +15,7 @@ use tonic::{Code, Request, Response, Status};
 use tonic_types::{ErrorDetails, StatusExt as _};
 
 use super::*;
-use crate::client::{Client, ErrorKind, Options};
+use crate::{Client, ErrorKind, Options};
 
 const LONG: Duration = Duration::from_secs(60);
 

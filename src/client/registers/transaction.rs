@@ -11,7 +11,7 @@ use super::group::Group;
 use super::query::{Query, RangeVersion};
 use super::step::{OnRange, Step, TransactionOutcome};
 use super::update::{Backoff, Change};
-use crate::client::error::Error;
+use crate::error::Error;
 
 impl Group {
     /// Runs 1 to 256 steps at one instant, or none of them. Each must be for another item or a range. All items

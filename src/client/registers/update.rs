@@ -6,7 +6,7 @@ use bytes::Bytes;
 use tonic::Code;
 
 use super::{Condition, Register, Registers};
-use crate::client::error::Error;
+use crate::error::Error;
 
 /// The pause after a conflict is random. Its limit doubles between these bounds.
 const PAUSE_MIN: Duration = Duration::from_millis(4);
@@ -78,7 +78,8 @@ impl Registers {
     }
 
     /// Like [`Registers::update`], with a function that can wait and fail.
-    pub(crate) async fn try_update<E: From<Error>, Changed: Future<Output = Result<Change, E>>>(
+    #[doc(hidden)]
+    pub async fn try_update<E: From<Error>, Changed: Future<Output = Result<Change, E>>>(
         &self,
         key: Bytes,
         mut change: impl FnMut(Option<Register>) -> Changed,

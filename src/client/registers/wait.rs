@@ -6,8 +6,8 @@ use coterie_proto::identity::WRONG_CLUSTER;
 use tokio::time::{Instant, sleep_until};
 
 use super::handle::Registers;
-use crate::client::call::within;
-use crate::client::error::{Error, ErrorKind};
+use crate::call::within;
+use crate::error::{Error, ErrorKind};
 
 /// The longest pause after a failed call. It is random, so that waiters do not return together.
 pub(super) const PAUSE_MAX: Duration = Duration::from_millis(500);

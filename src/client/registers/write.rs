@@ -13,9 +13,9 @@ use super::call::{Answered, Call, Kind, Sending};
 use super::condition::Condition;
 use super::step::{Operation, TWO_CONDITIONS};
 use super::{Register, Registers};
-use crate::client::error::Error;
-use crate::client::link::Stub;
-use crate::client::options::{expires_ms, ttl_ms};
+use crate::error::Error;
+use crate::link::Stub;
+use crate::options::{expires_ms, ttl_ms};
 
 /// A write to a register, which is sent when it is awaited.
 ///
@@ -116,7 +116,8 @@ impl Write {
         }
     }
 
-    pub(crate) fn registers(&self) -> &Registers {
+    #[doc(hidden)]
+    pub fn registers(&self) -> &Registers {
         &self.registers
     }
 

@@ -9,27 +9,27 @@ use rustls::pki_types::UnixTime;
 use x509_parser::prelude::{ASN1Time, GeneralName, X509Certificate, X509Name, X509Version};
 
 #[derive(Clone, Debug)]
-pub(crate) struct Certificate {
-    pub(crate) common_name: Option<String>,
-    pub(crate) issuer_name: Option<String>,
+pub struct Certificate {
+    pub common_name: Option<String>,
+    pub issuer_name: Option<String>,
     /// Distinguished names, such as `O=Example, CN=my-ca`.
-    pub(crate) subject: String,
-    pub(crate) issuer: String,
+    pub subject: String,
+    pub issuer: String,
     /// In the form of [`normal_serial`].
-    pub(crate) serial: String,
+    pub serial: String,
     /// The DNS names and IP addresses among its subject alternative names.
-    pub(crate) hosts: Vec<String>,
+    pub hosts: Vec<String>,
     /// Unix seconds.
-    pub(crate) not_before: u64,
-    pub(crate) not_after: u64,
+    pub not_before: u64,
+    pub not_after: u64,
     /// The DER of its `SubjectPublicKeyInfo`.
     pub(crate) public_key: Vec<u8>,
     pub(crate) is_version_1: bool,
-    pub(crate) is_ca: bool,
+    pub is_ca: bool,
 }
 
 impl Certificate {
-    pub(crate) fn parse(der: &[u8]) -> Result<Self, rustls::Error> {
+    pub fn parse(der: &[u8]) -> Result<Self, rustls::Error> {
         let certificate = x509(der)?;
         let seconds = |time: ASN1Time| u64::try_from(time.timestamp()).unwrap_or(0);
         let names = certificate.subject_alternative_name().ok().flatten();
@@ -50,11 +50,11 @@ impl Certificate {
     }
 
     /// What to call it in a message.
-    pub(crate) fn name(&self) -> &str {
+    pub fn name(&self) -> &str {
         self.common_name.as_deref().unwrap_or(&self.subject)
     }
 
-    pub(crate) fn check_dates(&self, time: UnixTime) -> Result<(), rustls::Error> {
+    pub fn check_dates(&self, time: UnixTime) -> Result<(), rustls::Error> {
         let at = |seconds| UnixTime::since_unix_epoch(Duration::from_secs(seconds));
         let (not_before, not_after) = (at(self.not_before), at(self.not_after));
         if time < not_before {
@@ -67,7 +67,7 @@ impl Certificate {
     }
 }
 
-pub(crate) fn x509(der: &[u8]) -> Result<X509Certificate<'_>, rustls::Error> {
+pub fn x509(der: &[u8]) -> Result<X509Certificate<'_>, rustls::Error> {
     match x509_parser::parse_x509_certificate(der) {
         Ok(([], certificate)) => Ok(certificate),
         Ok(_) | Err(_) => Err(CertificateError::BadEncoding.into()),
@@ -75,7 +75,7 @@ pub(crate) fn x509(der: &[u8]) -> Result<X509Certificate<'_>, rustls::Error> {
 }
 
 /// A serial number as `openssl x509 -serial` prints it: whole bytes in upper-case hexadecimal.
-pub(crate) fn normal_serial(text: &str) -> Option<String> {
+pub fn normal_serial(text: &str) -> Option<String> {
     let text = text.trim().to_ascii_uppercase().replace(':', "");
     let digits = text.trim_start_matches("SERIAL=").trim_start_matches("0X");
     if digits.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {

@@ -18,10 +18,10 @@ use super::version1;
 
 /// A verified chain.
 #[derive(Clone, Debug)]
-pub(crate) struct Chain {
-    pub(crate) leaf: Certificate,
-    pub(crate) intermediates: Vec<Certificate>,
-    pub(crate) root: Arc<Root>,
+pub struct Chain {
+    pub leaf: Certificate,
+    pub intermediates: Vec<Certificate>,
+    pub root: Arc<Root>,
 }
 
 /// rustls reports expiry without saying which certificate of the chain has expired.
@@ -34,7 +34,7 @@ struct CaExpired {
 
 impl Chain {
     /// Of several valid chains, as with a renewed or cross-signed CA, takes the one that lasts longest.
-    pub(crate) fn verify(
+    pub fn verify(
         roots: &Roots,
         leaf: &CertificateDer<'_>,
         rest: &[CertificateDer<'_>],
@@ -62,12 +62,12 @@ impl Chain {
     }
 
     /// The intermediate CAs, and then the root.
-    pub(crate) fn cas(&self) -> impl Iterator<Item = &Certificate> {
+    pub fn cas(&self) -> impl Iterator<Item = &Certificate> {
         self.intermediates.iter().chain([&self.root.certificate])
     }
 
     /// The last second in which the whole chain is valid.
-    pub(crate) fn expiry(&self) -> u64 {
+    pub fn expiry(&self) -> u64 {
         self.cas().map(|ca| ca.not_after).fold(self.leaf.not_after, u64::min)
     }
 
@@ -111,7 +111,7 @@ impl Chain {
 }
 
 /// Whether [`Chain::verify`] failed because a CA of the chain has expired.
-pub(crate) fn is_ca_expiry(error: &rustls::Error) -> bool {
+pub fn is_ca_expiry(error: &rustls::Error) -> bool {
     matches!(error, rustls::Error::InvalidCertificate(CertificateError::Other(other))
         if other.0.is::<CaExpired>())
 }

@@ -16,17 +16,18 @@ const UNSUPPORTED_ALGORITHM: &str =
 /// Why a file, certificate or credential cannot be used. It never contains a secret.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub(crate) struct Error(String);
+pub struct Error(String);
 
-pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
+pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 impl Error {
-    pub(crate) fn new(message: impl Into<String>) -> Self {
+    pub fn new(message: impl Into<String>) -> Self {
         Self(redact_setting(&message.into()).into_owned())
     }
 
     /// Prefixes the file that the error is about.
-    pub(crate) fn in_file(self, path: &Path) -> Self {
+    #[must_use]
+    pub fn in_file(self, path: &Path) -> Self {
         Self::new(format!("{}: {}", path.display(), self.0))
     }
 }
@@ -38,23 +39,23 @@ impl From<rustls::Error> for Error {
 }
 
 /// Unix seconds in RFC 3339.
-pub(crate) fn date(seconds: u64) -> String {
+pub fn date(seconds: u64) -> String {
     let time = UNIX_EPOCH + Duration::from_secs(seconds.min(END_OF_9999));
     humantime::format_rfc3339_seconds(time).to_string()
 }
 
 /// The TLS error inside an I/O error of `tokio_rustls`.
-pub(crate) fn tls_error(error: &io::Error) -> Option<&rustls::Error> {
+pub fn tls_error(error: &io::Error) -> Option<&rustls::Error> {
     error.get_ref()?.downcast_ref()
 }
 
 /// Whether a handshake failed in the way that it does with a plaintext server.
-pub(crate) fn is_not_tls(error: &io::Error) -> bool {
+pub fn is_not_tls(error: &io::Error) -> bool {
     tls_error(error).map_or_else(|| is_closed(error), is_plaintext)
 }
 
 /// A sentence that names the cause of a failed handshake.
-pub(crate) fn describe_io(error: &io::Error) -> String {
+pub fn describe_io(error: &io::Error) -> String {
     match tls_error(error) {
         Some(error) => describe(error),
         None if is_closed(error) => {
@@ -66,7 +67,7 @@ pub(crate) fn describe_io(error: &io::Error) -> String {
 }
 
 /// A sentence that names the cause of a TLS error.
-pub(crate) fn describe(error: &rustls::Error) -> String {
+pub fn describe(error: &rustls::Error) -> String {
     match error {
         rustls::Error::InvalidCertificate(error) => describe_certificate(error),
         rustls::Error::AlertReceived(alert) => describe_alert(*alert),

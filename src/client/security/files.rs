@@ -15,9 +15,9 @@ const FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// Files to write together. All are written in full before the first replaces its predecessor.
 #[derive(Default)]
-pub(crate) struct Batch(Vec<(PathBuf, String)>);
+pub struct Batch(Vec<(PathBuf, String)>);
 
-pub(crate) fn read(path: &Path) -> Result<Vec<u8>> {
+pub fn read(path: &Path) -> Result<Vec<u8>> {
     let mut bytes = Vec::new();
     File::open(path)
         .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
@@ -29,36 +29,36 @@ pub(crate) fn read(path: &Path) -> Result<Vec<u8>> {
 }
 
 /// Reads and parses a file. An error names the file.
-pub(crate) fn parse<T>(path: &Path, parse: impl FnOnce(&[u8]) -> Result<T>) -> Result<T> {
+pub fn parse<T>(path: &Path, parse: impl FnOnce(&[u8]) -> Result<T>) -> Result<T> {
     parse(&read(path)?).map_err(|error| error.in_file(path))
 }
 
 /// The text of a file, without a byte order mark.
-pub(crate) fn text(bytes: &[u8]) -> Result<&str> {
+pub fn text(bytes: &[u8]) -> Result<&str> {
     let text = str::from_utf8(bytes).map_err(|_| Error::new("the file is not UTF-8 text"))?;
     Ok(text.trim_start_matches('\u{feff}'))
 }
 
-pub(crate) fn create_directory(path: &Path) -> Result<()> {
+pub fn create_directory(path: &Path) -> Result<()> {
     private::create_dir_all(path).map_err(failed("create", path))
 }
 
-pub(crate) fn failed<'a>(verb: &'a str, path: &'a Path) -> impl Fn(io::Error) -> Error + 'a {
+pub fn failed<'a>(verb: &'a str, path: &'a Path) -> impl Fn(io::Error) -> Error + 'a {
     move |error| Error::new(format!("cannot {verb} {}: {error}", path.display()))
 }
 
 impl Batch {
-    pub(crate) fn add(&mut self, path: PathBuf, text: String) {
+    pub fn add(&mut self, path: PathBuf, text: String) {
         self.0.push((path, text));
     }
 
     /// The first of the files that exists already.
-    pub(crate) fn existing(&self) -> Option<&Path> {
+    pub fn existing(&self) -> Option<&Path> {
         self.0.iter().map(|(path, _)| path.as_path()).find(|path| path.symlink_metadata().is_ok())
     }
 
     /// Creates or replaces the files, in the order in which they were added.
-    pub(crate) fn commit(self) -> Result<()> {
+    pub fn commit(self) -> Result<()> {
         let mut staged = Vec::new();
         for (path, text) in self.0 {
             // A symbolic link keeps pointing at the file.
@@ -78,7 +78,7 @@ impl Batch {
 }
 
 /// Renames a file durably, within its directory.
-pub(crate) fn rename(from: &Path, to: &Path) -> Result<()> {
+pub fn rename(from: &Path, to: &Path) -> Result<()> {
     fs::rename(from, to).map_err(failed("rename", from))?;
     sync_name(to)
 }

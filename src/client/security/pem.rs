@@ -17,35 +17,35 @@ use super::sections::Sections;
 
 /// Passed explicitly, so that a program that embeds a node or a client may install another default.
 #[expect(deprecated, reason = "ring has no post-quantum key exchange, but builds with gcc alone")]
-pub(crate) static PROVIDER: LazyLock<Arc<CryptoProvider>> =
+pub static PROVIDER: LazyLock<Arc<CryptoProvider>> =
     LazyLock::new(|| Arc::new(rustls::crypto::ring::default_provider()));
 
 /// A CA bundle. It keeps expired CAs, because expiry is judged each time a chain is verified.
 #[derive(Clone, Debug)]
-pub(crate) struct Roots {
-    pub(crate) store: Arc<RootCertStore>,
+pub struct Roots {
+    pub store: Arc<RootCertStore>,
     /// In the order of `store`.
-    pub(crate) cas: Vec<Arc<Root>>,
+    pub cas: Vec<Arc<Root>>,
 }
 
 /// A CA of the bundle.
 #[derive(Debug)]
-pub(crate) struct Root {
-    pub(crate) der: CertificateDer<'static>,
-    pub(crate) certificate: Certificate,
+pub struct Root {
+    pub der: CertificateDer<'static>,
+    pub certificate: Certificate,
     is_used: AtomicBool,
 }
 
 /// A certificate chain, and the private key of its first certificate.
 #[derive(Clone, Debug)]
-pub(crate) struct Identity {
+pub struct Identity {
     certified: Arc<CertifiedKey>,
     pub(crate) leaf: Certificate,
 }
 
 impl Roots {
     /// Fails if every CA has expired.
-    pub(crate) fn from_pem(pem: &[u8]) -> Result<Self> {
+    pub fn from_pem(pem: &[u8]) -> Result<Self> {
         let (roots, now) = (Self::parse(pem)?, UnixTime::now().as_secs());
         match roots.cas.iter().map(|ca| ca.certificate.not_after).max() {
             Some(end) if end >= now => Ok(roots),
@@ -54,7 +54,7 @@ impl Roots {
         }
     }
 
-    pub(crate) fn parse(pem: &[u8]) -> Result<Self> {
+    pub fn parse(pem: &[u8]) -> Result<Self> {
         let mut roots = Self::empty();
         for der in certificates(pem)? {
             let has_expired = Certificate::parse(&der)?.not_after < UnixTime::now().as_secs();
@@ -64,12 +64,12 @@ impl Roots {
         Ok(roots)
     }
 
-    pub(crate) fn from_file(path: &Path) -> Result<Self> {
+    pub fn from_file(path: &Path) -> Result<Self> {
         files::parse(path, Self::from_pem)
     }
 
     /// The CAs that the operating system trusts, or those in `SSL_CERT_FILE` and `SSL_CERT_DIR`.
-    pub(crate) fn system() -> Result<Self> {
+    pub fn system() -> Result<Self> {
         let found = rustls_native_certs::load_native_certs();
         let mut roots = Self::empty();
         if found.certs.into_iter().filter_map(|der| roots.add(der).ok()).count() == 0 {
@@ -101,22 +101,22 @@ impl Root {
         self.is_used.store(true, Ordering::Relaxed);
     }
 
-    pub(crate) fn is_used(&self) -> bool {
+    pub fn is_used(&self) -> bool {
         self.is_used.load(Ordering::Relaxed)
     }
 }
 
 impl Identity {
-    pub(crate) fn from_pem(certificate: &[u8], key: &[u8]) -> Result<Self> {
+    pub fn from_pem(certificate: &[u8], key: &[u8]) -> Result<Self> {
         Self::new(certificates(certificate)?, private_key(key)?)
     }
 
-    pub(crate) fn from_files(certificate: &Path, key: &Path) -> Result<Self> {
+    pub fn from_files(certificate: &Path, key: &Path) -> Result<Self> {
         Self::from_contents((certificate, &files::read(certificate)?), (key, &files::read(key)?))
     }
 
     /// Like [`Identity::from_files`], for files that were read already.
-    pub(crate) fn from_contents(certificate: (&Path, &[u8]), key: (&Path, &[u8])) -> Result<Self> {
+    pub fn from_contents(certificate: (&Path, &[u8]), key: (&Path, &[u8])) -> Result<Self> {
         let chain = certificates(certificate.1).map_err(|error| error.in_file(certificate.0))?;
         let signer = private_key(key.1).map_err(|error| error.in_file(key.0))?;
         Self::new(chain, signer).map_err(|error| {
@@ -125,15 +125,15 @@ impl Identity {
     }
 
     /// Fails if the certificate has expired or is not valid yet.
-    pub(crate) fn check_dates(&self) -> Result<()> {
+    pub fn check_dates(&self) -> Result<()> {
         Ok(self.leaf.check_dates(UnixTime::now())?)
     }
 
-    pub(crate) fn chain(&self) -> &[CertificateDer<'static>] {
+    pub fn chain(&self) -> &[CertificateDer<'static>] {
         &self.certified.cert
     }
 
-    pub(crate) fn resolver(&self) -> Arc<SingleCertAndKey> {
+    pub fn resolver(&self) -> Arc<SingleCertAndKey> {
         Arc::new(self.certified.clone().into())
     }
 
@@ -151,18 +151,18 @@ impl Identity {
     }
 }
 
-pub(crate) fn client_builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
+pub fn client_builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
     ClientConfig::builder_with_provider(PROVIDER.clone())
         .with_safe_default_protocol_versions()
         .expect("ring supports TLS 1.2 and 1.3")
 }
 
-pub(crate) fn algorithms() -> &'static WebPkiSupportedAlgorithms {
+pub fn algorithms() -> &'static WebPkiSupportedAlgorithms {
     &PROVIDER.signature_verification_algorithms
 }
 
 /// Every certificate in a PEM text; at least one.
-pub(crate) fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>> {
+pub fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>> {
     let found = Sections::parse(pem)?.certificates;
     if found.is_empty() {
         return Err(Error::new("found no certificate in PEM format (-----BEGIN ...)"));
@@ -171,7 +171,7 @@ pub(crate) fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>> {
 }
 
 /// The certificates of a node's or client's file, with its own first. Some tools write it last.
-pub(crate) fn leaf_first(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>> {
+pub fn leaf_first(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>> {
     let mut found = certificates(pem)?;
     found.cold_sort_by_key(|der| {
         Certificate::parse(der).is_ok_and(|it| it.is_ca || it.subject == it.issuer)
@@ -180,7 +180,7 @@ pub(crate) fn leaf_first(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>> {
 }
 
 /// The node's or client's own certificate in its file.
-pub(crate) fn leaf(pem: &[u8]) -> Result<Certificate> {
+pub fn leaf(pem: &[u8]) -> Result<Certificate> {
     Ok(Certificate::parse(&leaf_first(pem)?[0])?)
 }
 

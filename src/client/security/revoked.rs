@@ -8,20 +8,20 @@ use super::certificate::Certificate;
 
 /// Serial numbers, each with its issuer, or with `None` for every issuer.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Revoked(SmallSet<(String, Option<Issuer>)>);
+pub struct Revoked(SmallSet<(String, Option<Issuer>)>);
 
 /// A distinguished name, in a form that ignores case, spaces, quoting and order. Tools differ in
 /// those, and an entry that did not match would leave its certificate valid.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Issuer(SmallSet<String>);
+pub struct Issuer(SmallSet<String>);
 
 impl Revoked {
     /// `serial` is in the form of `normal_serial`.
-    pub(crate) fn insert(&mut self, serial: String, issuer: Option<Issuer>) {
+    pub fn insert(&mut self, serial: String, issuer: Option<Issuer>) {
         self.0.insert((serial, issuer));
     }
 
-    pub(crate) fn contains(&self, certificate: &Certificate) -> bool {
+    pub fn contains(&self, certificate: &Certificate) -> bool {
         let mut issuers = [None, Some(Issuer::new(&certificate.issuer))].into_iter();
         issuers.any(|issuer| self.0.contains(&(certificate.serial.clone(), issuer)))
     }
@@ -29,7 +29,7 @@ impl Revoked {
 
 impl Issuer {
     /// Also accepts the output of `openssl x509 -noout -issuer`.
-    pub(crate) fn new(name: &str) -> Self {
+    pub fn new(name: &str) -> Self {
         let name = unescape(name)
             .to_lowercase()
             .replace(|c: char| c.is_whitespace() || "\"\\".contains(c), "");

@@ -9,9 +9,9 @@ use std::ops::Range;
 use coterie_base::ColdSort as _;
 
 /// Lets secret scanners and people recognise a generated token.
-pub(crate) const TOKEN_PREFIX: &str = "cot_";
+pub const TOKEN_PREFIX: &str = "cot_";
 /// What is shown in place of a secret.
-pub(crate) const REDACTED: &str = "<redacted>";
+pub const REDACTED: &str = "<redacted>";
 /// A generated token has 64 digits. Fewer than this are a name, such as `cot_1`.
 const TOKEN_DIGITS_MIN: usize = 16;
 /// 32 bytes in base64, without the padding.
@@ -26,13 +26,13 @@ const HEADER_STARTS: [&str; 5] =
 
 /// Removes what is certainly secret: generated tokens, private keys and passwords in URLs. It is
 /// safe for any text, such as a message that quotes a user's key, and keeps JSON valid.
-pub(crate) fn redact(text: &str) -> Cow<'_, str> {
+pub fn redact(text: &str) -> Cow<'_, str> {
     hide(text, certain(text))
 }
 
 /// Like [`redact`], and also removes what is secret if it stands in a setting or a security file:
 /// random strings, gossip keys, authorization headers, and the path and query of an HTTP URL.
-pub(crate) fn redact_setting(text: &str) -> Cow<'_, str> {
+pub fn redact_setting(text: &str) -> Cow<'_, str> {
     let mut secrets = certain(text);
     for (at, word) in words(text, is_delimiter) {
         secrets.extend(url_suffix(word).map(|start| at + start..at + word.len()));
@@ -53,13 +53,13 @@ pub(crate) fn redact_setting(text: &str) -> Cow<'_, str> {
 }
 
 /// Whether [`redact_setting`] would remove something.
-pub(crate) fn holds_secret(text: &str) -> bool {
+pub fn holds_secret(text: &str) -> bool {
     matches!(redact_setting(text), Cow::Owned(_))
 }
 
 /// For text that was not understood, and so may be any password: returns it only if it consists of
 /// ordinary words and quantities, as a typing mistake does.
-pub(crate) fn if_ordinary(text: &str) -> &str {
+pub fn if_ordinary(text: &str) -> &str {
     let is_ordinary = |word: &str| {
         let letters = word.trim_start_matches(|c: char| c.is_ascii_digit());
         word.len() <= 5 || (word.len() <= 16 && letters.chars().all(char::is_alphabetic))
@@ -164,7 +164,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::client::security::Token;
+    use crate::security::Token;
 
     #[test]
     fn a_log_line_loses_its_secrets_and_stays_json() {

@@ -7,13 +7,13 @@ use rustls::pki_types::{DnsName, ServerName};
 use super::error::{Error, Result};
 
 /// The default of `security.node_domain`.
-pub(crate) const NODE_DOMAIN: &str = "node.coterie";
+pub const NODE_DOMAIN: &str = "node.coterie";
 
-pub(crate) const CA_FILE: &str = "ca.crt";
-pub(crate) const KEYRING_FILE: &str = "gossip.keys";
-pub(crate) const ACCESS_FILE: &str = "access.toml";
+pub const CA_FILE: &str = "ca.crt";
+pub const KEYRING_FILE: &str = "gossip.keys";
+pub const ACCESS_FILE: &str = "access.toml";
 /// The certificate and key of a node that has none under its own name, as Kubernetes names them.
-pub(crate) const SHARED_STEM: &str = "tls";
+pub const SHARED_STEM: &str = "tls";
 
 /// Whether a node requires encryption and credentials.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -47,17 +47,17 @@ pub struct SecuritySettings {
     /// A node's certificate has the DNS name `<node name>.<node_domain>`.
     pub node_domain: String,
     /// The hosts to which an unsecured admin port on loopback answers, besides loopback.
-    pub(crate) admin_hosts: Vec<String>,
+    pub admin_hosts: Vec<String>,
 }
 
 /// The files of one node.
 #[derive(Debug)]
-pub(crate) struct Paths {
-    pub(crate) ca: PathBuf,
-    pub(crate) certificate: PathBuf,
-    pub(crate) key: PathBuf,
-    pub(crate) keyring: PathBuf,
-    pub(crate) access: PathBuf,
+pub struct Paths {
+    pub ca: PathBuf,
+    pub certificate: PathBuf,
+    pub key: PathBuf,
+    pub keyring: PathBuf,
+    pub access: PathBuf,
 }
 
 impl Mode {
@@ -90,13 +90,12 @@ impl Default for SecuritySettings {
 
 impl SecuritySettings {
     /// Takes every file from `dir`.
-    #[cfg(test)]
-    pub(crate) fn in_dir(mode: Mode, dir: impl Into<PathBuf>) -> Self {
+    pub fn in_dir(mode: Mode, dir: impl Into<PathBuf>) -> Self {
         Self { mode, dir: Some(dir.into()), ..Self::default() }
     }
 
     /// The settings that name single files, with their keys.
-    pub(crate) fn files(&self) -> [(&'static str, Option<&PathBuf>); 5] {
+    pub fn files(&self) -> [(&'static str, Option<&PathBuf>); 5] {
         [
             ("security.ca_file", self.ca_file.as_ref()),
             ("security.cert_file", self.cert_file.as_ref()),
@@ -106,12 +105,12 @@ impl SecuritySettings {
         ]
     }
 
-    pub(crate) fn names_files(&self) -> bool {
+    pub fn names_files(&self) -> bool {
         self.dir.is_some() || self.files().iter().any(|(_, path)| path.is_some())
     }
 
     /// Why the mode and the files do not fit together.
-    pub(crate) fn conflict(&self) -> Option<String> {
+    pub fn conflict(&self) -> Option<String> {
         let unset = self.files().into_iter().filter(|(_, path)| path.is_none());
         let unset: Vec<&str> = unset.map(|(key, _)| key).collect();
         match self.mode {
@@ -131,7 +130,7 @@ impl SecuritySettings {
     }
 
     /// Looks in the directory to decide between the node's own certificate and a shared one.
-    pub(crate) fn paths(&self, node: &str) -> Paths {
+    pub fn paths(&self, node: &str) -> Paths {
         let dir = self.dir.clone().unwrap_or_default();
         let exists = |stem: &str| dir.join(format!("{stem}.crt")).exists();
         let stem = if !exists(node) && exists(SHARED_STEM) { SHARED_STEM } else { node };
@@ -147,7 +146,7 @@ impl SecuritySettings {
 }
 
 /// The DNS name in the certificate of `node`.
-pub(crate) fn node_server_name(node: &str, domain: &str) -> Result<ServerName<'static>> {
+pub fn node_server_name(node: &str, domain: &str) -> Result<ServerName<'static>> {
     let name = format!("{node}.{domain}");
     let invalid = Error::new(format!(
         "{name:?} is not a valid DNS name, so a certificate cannot name the node {node:?}"

@@ -16,13 +16,13 @@ const HANDSHAKE_RECORD: u8 = 0x16;
 
 /// A connection. With TLS, written bytes may stay in a buffer until it is flushed.
 #[derive(Debug)]
-pub(crate) enum Stream {
+pub enum Stream {
     Plain(TcpStream),
     Tls(Box<TlsStream<TcpStream>>),
 }
 
 /// Waits for the first byte, and leaves it unread.
-pub(crate) async fn is_tls(tcp: &TcpStream) -> io::Result<bool> {
+pub async fn is_tls(tcp: &TcpStream) -> io::Result<bool> {
     let mut first = [0];
     match tcp.peek(&mut first).await? {
         0 => Err(io::ErrorKind::UnexpectedEof.into()),
@@ -30,7 +30,7 @@ pub(crate) async fn is_tls(tcp: &TcpStream) -> io::Result<bool> {
     }
 }
 
-pub(crate) async fn connect(
+pub async fn connect(
     tcp: TcpStream,
     config: Arc<ClientConfig>,
     name: ServerName<'static>,
@@ -39,12 +39,12 @@ pub(crate) async fn connect(
 }
 
 impl Stream {
-    pub(crate) fn is_tls(&self) -> bool {
+    pub fn is_tls(&self) -> bool {
         matches!(self, Self::Tls(_))
     }
 
     /// The certificates that the other side presented. See `Snapshot::server` for what is verified.
-    pub(crate) fn peer_chain(&self) -> &[CertificateDer<'static>] {
+    pub fn peer_chain(&self) -> &[CertificateDer<'static>] {
         match self {
             Self::Plain(_) => &[],
             Self::Tls(tls) => tls.get_ref().1.peer_certificates().unwrap_or_default(),

@@ -15,11 +15,11 @@ use super::secrets::TOKEN_PREFIX;
 const TOKEN_BYTES_MAX: usize = 4096;
 
 /// A SHA-256 hash. Tokens are random, so a slow password hash would add nothing.
-pub(crate) type Hash = [u8; 32];
+pub type Hash = [u8; 32];
 
 /// A secret that identifies a user.
 #[derive(Clone)]
-pub(crate) struct Token(String);
+pub struct Token(String);
 
 impl Token {
     /// Ignores surrounding white space.
@@ -37,20 +37,20 @@ impl Token {
         Ok(Self(text.to_owned()))
     }
 
-    pub(crate) fn from_file(path: &Path) -> Result<Self> {
+    pub fn from_file(path: &Path) -> Result<Self> {
         files::parse(path, |bytes| Self::new(files::text(bytes)?))
     }
 
-    pub(crate) fn generate() -> Self {
+    pub fn generate() -> Self {
         Self(format!("{TOKEN_PREFIX}{}", hex(&random_secret())))
     }
 
     /// The secret itself.
-    pub(crate) fn expose(&self) -> &str {
+    pub fn expose(&self) -> &str {
         &self.0
     }
 
-    pub(crate) fn hash(&self) -> Hash {
+    pub fn hash(&self) -> Hash {
         sha256(self.0.as_bytes())
     }
 }
@@ -61,12 +61,12 @@ impl fmt::Debug for Token {
     }
 }
 
-pub(crate) fn random_secret() -> [u8; 32] {
+pub fn random_secret() -> [u8; 32] {
     let random = ring::rand::generate(&SystemRandom::new());
     random.expect("the operating system provides random bytes").expose()
 }
 
-pub(crate) fn sha256(bytes: &[u8]) -> Hash {
+pub fn sha256(bytes: &[u8]) -> Hash {
     let mut hash = Hash::default();
     hash.copy_from_slice(digest(&SHA256, bytes).as_ref());
     hash

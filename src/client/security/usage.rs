@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use rustls::{CertificateError, ExtendedKeyPurpose, OtherError};
 
-pub(crate) type Verified<T> = Result<T, rustls::Error>;
+pub type Verified<T> = Result<T, rustls::Error>;
 
 /// What a certificate is presented as.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Usage {
+pub enum Usage {
     Client,
     Server,
 }

@@ -26,7 +26,7 @@ use super::version1;
 
 /// The rules for certificates. As a verifier of handshakes, it accepts only nodes.
 #[derive(Debug)]
-pub(crate) struct Trust {
+pub struct Trust {
     roots: Roots,
     domain: String,
     revoked: Revoked,
@@ -34,17 +34,17 @@ pub(crate) struct Trust {
 
 /// How a client verifies a server: by its chain, and by the name that the client has dialled.
 #[derive(Debug)]
-pub(crate) struct NamedServer(pub(crate) Roots);
+pub struct NamedServer(pub Roots);
 
 /// Asks for an optional client certificate, and verifies only that the client has its private key.
 ///
 /// Every request is then subject to [`Trust::client`]. That applies a reload to open connections,
 /// and gives the client a readable error where most clients would hide a TLS alert.
 #[derive(Debug)]
-pub(crate) struct KeyPossession;
+pub struct KeyPossession;
 
 /// A configuration that verifies the server's name in the usual way.
-pub(crate) fn client_config(
+pub fn client_config(
     roots: &Roots,
     identity: Option<&Identity>,
     alpn: &[&[u8]],
@@ -61,18 +61,13 @@ pub(crate) fn client_config(
 }
 
 impl Trust {
-    pub(crate) fn new(roots: Roots, domain: &str, revoked: Revoked) -> Self {
+    pub fn new(roots: Roots, domain: &str, revoked: Revoked) -> Self {
         Self { roots, domain: domain.to_ascii_lowercase(), revoked }
     }
 
     /// Checks that the chain is the certificate of `node`. Peers need serverAuth in both directions,
     /// which client certificates do not allow.
-    pub(crate) fn peer(
-        &self,
-        chain: &[CertificateDer<'_>],
-        node: &str,
-        now: UnixTime,
-    ) -> Result<Chain> {
+    pub fn peer(&self, chain: &[CertificateDer<'_>], node: &str, now: UnixTime) -> Result<Chain> {
         let (leaf, rest) = chain.split_first().ok_or(rustls::Error::NoCertificatesPresented)?;
         let verified = self.verify(leaf, rest, Usage::Server, now)?;
         let name = node_server_name(node, &self.domain)?;
@@ -81,7 +76,7 @@ impl Trust {
     }
 
     /// Checks that the chain is a client's certificate.
-    pub(crate) fn client(&self, chain: &[CertificateDer<'_>], now: UnixTime) -> Result<Chain> {
+    pub fn client(&self, chain: &[CertificateDer<'_>], now: UnixTime) -> Result<Chain> {
         let (leaf, rest) = chain.split_first().ok_or(rustls::Error::NoCertificatesPresented)?;
         Ok(self.verify(leaf, rest, Usage::Client, now)?)
     }

@@ -57,7 +57,7 @@ pub(crate) fn signers(
 }
 
 /// Checks a signature with those of `candidates` that are for the algorithm of `public_key`.
-pub(crate) fn verify_signature(
+pub fn verify_signature(
     public_key: &[u8],
     candidates: &[&dyn SignatureVerificationAlgorithm],
     message: &[u8],

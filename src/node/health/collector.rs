@@ -5,6 +5,8 @@ use std::time::{Duration, Instant};
 
 use coterie_base::NodeId;
 use coterie_base::sync::lock;
+use coterie_client::security::Mode;
+use coterie_client::{Client, Options};
 use coterie_health as health;
 use coterie_health::{ANSWER_WITHIN, RecentRefusals, Reply};
 use coterie_proto::{ClusterView, CollectRequest, MemberStatus, NodeReport, NodeView};
@@ -16,8 +18,6 @@ use super::gauges::LastGauges;
 use super::links;
 use super::peer_calls::PeerCalls;
 use super::read_failures::ReadFailures;
-use crate::client::security::Mode;
-use crate::client::{Client, Options};
 use crate::config::Config;
 use crate::config::budget::Files;
 use crate::gossip::Outlet;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use coterie_base::metrics::{Kind, Page};
 use coterie_base::{MemoryPart, SmallMap, Wall};
+use coterie_client::security::Mode;
 use coterie_proto::{MemberStatus, ReplicaState, StatusResponse};
 use coterie_protocol::control::ChangeReport;
 use coterie_protocol::ring::{View, Waiting};
@@ -14,7 +15,6 @@ use coterie_protocol::step::{RepairReport, Stats};
 use coterie_protocol::worker::RegisterStats;
 use coterie_store::{Beat, Committer, Store};
 
-use crate::client::security::Mode;
 use crate::node::health::gauges::Gauges;
 use crate::ports::calls::Calls;
 use crate::security::Security;

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
 use coterie_base::sync::lock;
+use coterie_client::security::Mode;
 use coterie_proto::CollectRequest;
 use coterie_protocol::model::Outcome;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -14,7 +15,6 @@ use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio_util::sync::CancellationToken;
 
 use super::cluster::{get, set, start_node, until};
-use crate::client::security::Mode;
 use crate::config::{Config, SecuritySettings};
 use crate::node::handle::NodeHandle;
 use crate::node::health::peer_answers;

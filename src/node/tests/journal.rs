@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use coterie_base::Key;
+use coterie_client::{Client, Consistency, FullPage, FullScan, Options, ScanOptions};
 use coterie_proto::BallotsRequest;
 use coterie_protocol::model::Record;
 use coterie_protocol::model::register::{Ballot, Journal, RegisterKey, RegisterState, Value};
@@ -17,7 +18,6 @@ use tokio::task::JoinHandle;
 use super::cluster::{all_settings, start_node, until};
 use crate::backup::online::back_up;
 use crate::backup::{Backup, Method, Source, Writer};
-use crate::client::{Client, Consistency, FullPage, FullScan, Options, ScanOptions};
 use crate::config::Config;
 use crate::node::handle::NodeHandle;
 use crate::node::lifecycle::start::Node;

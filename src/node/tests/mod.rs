@@ -12,10 +12,10 @@ use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use coterie_client::{Client, Options};
 use tokio::sync::oneshot;
 
 use super::run_server;
-use crate::client::{Client, Options};
 use crate::config::Config;
 use crate::peers::free_ports::free_address;
 

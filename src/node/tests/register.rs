@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use coterie_client::{Client, Options};
 use coterie_proto::BallotsRequest;
 use coterie_protocol::model::register::{Operation, RegisterKey, RegisterState, Request, Write};
 use coterie_protocol::model::{Consistency, ScanFilter, ScanQuery};
 use coterie_protocol::wire::FeatureLevel;
 
 use super::cluster::{all_settings, start_node, until};
-use crate::client::{Client, Options};
 use crate::node::handle::NodeHandle;
 use crate::ports;
 use crate::ports::node::{ClusterState as _, DataPath as _};

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coterie_base::Key;
+use coterie_client::{Client, KeyOrder, Options, ScanOptions, registers};
 use coterie_protocol::model::{Consistency, Direction, NameQuery, ProbeQuery, RangeScan};
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::cluster::{all_settings, start_node, until};
-use crate::client::{Client, KeyOrder, Options, ScanOptions, registers};
 use crate::node::handle::NodeHandle;
 use crate::ports;
 use crate::ports::node::{ClusterState as _, DataPath as _};

@@ -230,7 +230,7 @@ impl Connection {
         &mut self,
         cx: &mut Context<'_>,
         write: impl Fn(
-            Pin<&mut crate::client::security::Stream>,
+            Pin<&mut coterie_client::security::Stream>,
             &mut Context<'_>,
         ) -> Poll<io::Result<usize>>,
     ) -> Poll<io::Result<usize>> {

@@ -11,10 +11,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use coterie_client::security::Stream;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 
-use crate::client::security::Stream;
 use crate::ports::admission::access::Denial;
 use crate::ports::admission::remote::Remote;
 use crate::security;
@@ -88,10 +88,10 @@ async fn handshake(
     let attempt = Attempt { user: None, address: remote.address(), action: "connect" };
     let accept = async {
         // A TCP health check closes without sending anything, so an error here is not audited.
-        if crate::client::security::is_tls(&tcp).await? {
+        if coterie_client::security::is_tls(&tcp).await? {
             let accepted = security::accept(tcp, &security, port).await;
             return accepted.inspect_err(|error| {
-                attempt.denied("tls_handshake", &crate::client::security::describe_io(error));
+                attempt.denied("tls_handshake", &coterie_client::security::describe_io(error));
             });
         }
         if matches!(port, Port::Client) && security.is_enforced() && !is_http2(&tcp).await? {

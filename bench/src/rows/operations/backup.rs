@@ -1,6 +1,6 @@
 //! Backup and restore beside export and import: their rates, and their memory as the data grows.
 
-use coterie::client::Client;
+use coterie_client::Client;
 
 use super::lab::{self, Lab};
 use crate::report::outcome::Bound::{AtLeast, AtMost};

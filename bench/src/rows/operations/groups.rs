@@ -7,7 +7,7 @@ use bytes::Bytes;
 use coterie::cli::harness::bench::clients::Shape;
 use coterie::cli::harness::bench::link::Link as _;
 use coterie::cli::harness::load::{Done, concurrently};
-use coterie::client::{BatchOptions, Client, Query, SetEntry};
+use coterie_client::{BatchOptions, Client, Query, SetEntry};
 use futures_util::TryStreamExt as _;
 
 use super::lab::{self, Lab};

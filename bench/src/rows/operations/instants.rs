@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use coterie::cli::harness::load::{Done, concurrently};
-use coterie::client::registers::{Group, Query, Step};
+use coterie_client::registers::{Group, Query, Step};
 use futures_util::TryStreamExt as _;
 
 use super::lab::{self, Lab};

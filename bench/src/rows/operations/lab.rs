@@ -8,7 +8,7 @@ use coterie::cli::harness::bench::clients::Shape;
 use coterie::cli::harness::bench::request::{Data, Requests, Workload};
 use coterie::cli::harness::cluster::{Cluster, POLL_INTERVAL, Signal};
 use coterie::cli::harness::load::{Done, Load, Sample};
-use coterie::client::{Client, Options};
+use coterie_client::{Client, Options};
 use coterie_proto::{Consistency, StatusResponse};
 use tokio::process::Command;
 use tokio::time::sleep;

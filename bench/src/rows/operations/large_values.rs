@@ -2,7 +2,7 @@
 
 use coterie::cli::harness::bench::request::{LARGE_ONE_IN, Workload};
 use coterie::cli::harness::load::concurrently;
-use coterie::client::Client;
+use coterie_client::Client;
 use coterie_proto::Consistency;
 use futures_util::TryStreamExt as _;
 

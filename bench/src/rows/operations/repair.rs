@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use coterie::cli::harness::cluster::Signal;
 use coterie::cli::term;
-use coterie::client::{Client, Consistency, Options};
+use coterie_client::{Client, Consistency, Options};
 
 use super::lab::{self, Lab, PATIENCE};
 use crate::report::outcome::Bound::{AtLeast, AtMost};

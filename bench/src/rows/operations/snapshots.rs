@@ -10,8 +10,8 @@ use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 use coterie::cli::harness::bench::clients::Shape;
 use coterie::cli::harness::load::{Done, Measured, concurrently};
-use coterie::client::Client;
-use coterie::client::registers::{Condition, Group, Query, Registers, Step};
+use coterie_client::Client;
+use coterie_client::registers::{Condition, Group, Query, Registers, Step};
 use futures_util::TryStreamExt as _;
 use futures_util::future::try_join_all;
 

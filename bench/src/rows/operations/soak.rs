@@ -6,7 +6,7 @@ use coterie::cli::harness::bench::request::Workload;
 use coterie::cli::harness::cluster::{Cluster, Signal};
 use coterie::cli::harness::load::{Done, Load};
 use coterie::cli::term;
-use coterie::client::{Client, Options, WriteOptions};
+use coterie_client::{Client, Options, WriteOptions};
 
 use super::lab::{self, Lab, MIB, PATIENCE, Samples};
 use crate::report::outcome::Bound::AtMost;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use bytes::Bytes;
+use coterie_client::{Overload as _, Throttle};
 use coterie_proto as proto;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use rand::SeedableRng as _;
@@ -17,7 +18,6 @@ use super::request::{Data, Requests, Workload};
 use crate::cli::harness::load::draw::{Choice, Distribution};
 use crate::cli::harness::load::{Done, Load, Measured, Operation, Phases, concurrently};
 use crate::cli::harness::verdict::Finding;
-use crate::client::{Overload as _, Throttle};
 
 /// Requests that are still not answered so long after the measurement count as failed.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(10);

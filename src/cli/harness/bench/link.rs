@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use bytes::Bytes;
+use coterie_client::{Client, Connection, Dialer, Options, was_refused_by_transport};
 use coterie_proto as proto;
 use coterie_proto::kv_client::KvClient;
 use coterie_proto::{Consistency, StatusResponse, batch_get_result, batch_set_result};
@@ -12,8 +13,6 @@ use tonic::Status;
 use tonic::transport::Endpoint;
 
 use crate::cli::harness::cluster::Cluster;
-use crate::client::transport::was_refused_by_transport;
-use crate::client::{Client, Connection, Dialer, Options};
 
 /// Flow-control windows that never stall small values.
 const WINDOW_BYTES: u32 = 2 << 20;

@@ -4,12 +4,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::bail;
 use coterie_base::text::some_of;
+use coterie_client::{Client, Options};
 use coterie_proto::{MemberStatus, StatusResponse};
 
 use super::place::Place;
 use super::plan::Plan;
 use super::process::{Process, Signal};
-use crate::client::{Client, Options};
 
 /// How often a condition is polled.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(50);

@@ -7,13 +7,13 @@ use anyhow::{Context as _, bail};
 use clap::ValueEnum;
 use coterie_base::NodeName;
 use coterie_base::text::some_of;
+use coterie_client::{Client, ClientBuilder};
 use coterie_store::DataDirectory;
 use tempfile::TempDir;
 
 use super::place::{PORT_STEP, Place, REPLICAS};
 use super::redis::RedisPorts;
 use super::secure::SecurityFiles;
-use crate::client::{Client, ClientBuilder};
 use crate::security::Directory;
 
 /// The limit of `bootstrap.expect`, because all nodes are initial members.

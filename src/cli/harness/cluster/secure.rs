@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use anyhow::Context as _;
+use coterie_client::{Client, ClientBuilder};
 
-use crate::client::{Client, ClientBuilder};
 use crate::security::{CertificateOptions, Directory};
 
 /// The user that `Directory::init` creates.

@@ -6,13 +6,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use coterie_client::registers::{Change, Register, Registers};
+use coterie_client::{Client, Error, Options};
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
-
-use crate::client::registers::{Change, Register, Registers};
-use crate::client::{Client, Error, Options};
 
 /// Enough that the killed node is the proposer of some of them.
 const COUNTERS: usize = 16;

@@ -14,12 +14,12 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use coterie_base::InsertAll as _;
+use coterie_client::{Client, ErrorKind, ReadOptions, WriteOptions};
 use rand::rngs::ChaCha8Rng;
 
 use super::text;
 use crate::cli::harness::load::{Done, Operation};
 use crate::cli::harness::verdict::{Attempt, Fate, Histories};
-use crate::client::{Client, ErrorKind, ReadOptions, WriteOptions};
 
 /// Writers, and so requests under way at a time: enough for overlap, few enough for two cores.
 pub const WRITERS: usize = 32;
@@ -191,10 +191,11 @@ fn interval(rate: u32) -> Duration {
 mod tests {
     use std::assert_matches;
 
+    use coterie_client::Options;
+
     use super::*;
     use crate::cli::harness::fake::FakeCluster;
     use crate::cli::harness::load::{Load, Sample};
-    use crate::client::Options;
 
     async fn run(seed: u64) -> Histories {
         let fake = FakeCluster::start(2).await;

@@ -4,6 +4,7 @@ use std::cell::{Cell, OnceCell};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
+use coterie_client::{Client, Options};
 use futures_util::future::join_all;
 
 use super::counters::Counting;
@@ -17,7 +18,6 @@ use crate::cli::harness::cluster::{Cluster, Signal};
 use crate::cli::harness::load::{Done, Load, Phases};
 use crate::cli::harness::verdict::{Fate, Histories, History};
 use crate::cli::term::{self, Output, ProgressMeter};
-use crate::client::{Client, Options};
 
 /// Bootstrap takes a second or two; a loaded machine may need longer.
 const READY_WITHIN: Duration = Duration::from_secs(60);

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use coterie_client::{Client, Consistency, Options, ReadOptions};
 use futures_util::StreamExt as _;
 
 use super::mixed::WRITERS;
 use super::story::Story;
 use crate::cli::harness::load::concurrently;
 use crate::cli::harness::verdict::{Checker, Histories, WriteVerdict};
-use crate::client::{Client, Consistency, Options, ReadOptions};
 
 /// A read of one key from one node may take this long, retries included.
 const READ_WITHIN: Duration = Duration::from_secs(10);
@@ -51,7 +51,7 @@ pub async fn verify(
 }
 
 /// The hashes of all values that a node shows.
-async fn read(client: &Client, key: &[u8]) -> Result<Vec<u64>, crate::client::Error> {
+async fn read(client: &Client, key: &[u8]) -> Result<Vec<u64>, coterie_client::Error> {
     let all = ReadOptions { all_siblings: true, ..ReadOptions::default() };
     let reading = client.get_with(key.to_vec(), &all).await?;
     let hash = |value: &[u8]| xxhash_rust::xxh3::xxh3_64(value);

@@ -2,10 +2,9 @@
 
 use std::time::{Duration, Instant};
 
+use coterie_client::Client;
 use coterie_proto::{Counters, MemberStatus};
 use futures_util::future::join_all;
-
-use crate::client::Client;
 
 /// How often nodes are asked whether they have noticed: finer than what is to be seen, and little
 /// work for them.

@@ -3,6 +3,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
+use coterie_client::{BatchOptions, Client, Error, Reading};
 use coterie_proto as proto;
 use coterie_proto::RegisterState;
 use smallvec::SmallVec;
@@ -11,7 +12,6 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::cli::term;
 use crate::cli::transfer::clock::Clock;
 use crate::cli::transfer::record::{Record, Register};
-use crate::client::{BatchOptions, Client, Error, Reading};
 
 /// A register and a Redis server report the time that is left, so delays move the expiry that is compared.
 pub const EXPIRY_SLACK_MS: u64 = 20_000;

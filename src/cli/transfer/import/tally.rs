@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use coterie_base::ColdSort as _;
 use coterie_base::sync::lock;
+use coterie_client::{Error, Overload as _};
 use serde::Serialize;
 
 use super::differences::Differences;
@@ -19,7 +20,6 @@ use crate::cli::transfer::record::{SourcePosition, key_label};
 use crate::cli::transfer::sink::is_zero;
 use crate::cli::transfer::skipped::Skipped;
 use crate::cli::transfer::source::Remarks;
-use crate::client::{Error, Overload as _};
 
 /// Failures that are named at the end; all are counted.
 const NAMED_MAX: usize = 10;

@@ -4,6 +4,7 @@ use std::io::Cursor;
 use std::path::Path;
 
 use coterie_base::Key;
+use coterie_client::Options;
 
 use super::*;
 use crate::cli::harness::fake::FakeCluster;
@@ -11,7 +12,6 @@ use crate::cli::transfer::clock::Clock;
 use crate::cli::transfer::options::{InputFormat, InputOptions};
 use crate::cli::transfer::read::Reader;
 use crate::cli::transfer::record::Record;
-use crate::client::Options;
 
 async fn import_text(fake: &FakeCluster, text: &str, format: InputFormat) -> Summary {
     run_text(fake, text, format, Mode::Overwrite).await

@@ -4,12 +4,12 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use coterie_base::sync::lock;
+use coterie_client::Client;
 
 use super::numbered::Numbered;
 use super::stored::{EXPIRY_SLACK_MS, Found, read_keys, read_register};
 use super::tally::Tally;
 use crate::cli::transfer::record::Register;
-use crate::client::Client;
 
 pub async fn keys(client: &Client, tally: &Tally, batch: Vec<Numbered>) {
     let names = batch.iter().map(|it| Bytes::copy_from_slice(&it.record.key)).collect();

@@ -10,6 +10,8 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use coterie_base::sync::lock;
+use coterie_client::registers::Load;
+use coterie_client::{BatchOptions, Client, Error, ErrorKind, SetEntry, Written};
 use coterie_protocol::model::Context;
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
@@ -19,8 +21,6 @@ use super::numbered::Numbered;
 use super::stored::{Found, Stored, read_keys, read_register};
 use super::tally::{Mode, Tally};
 use crate::cli::transfer::record::{Record, Register};
-use crate::client::registers::Load;
-use crate::client::{BatchOptions, Client, Error, ErrorKind, SetEntry, Written};
 
 /// A transaction takes three commits, so fewer registers gain nothing from one.
 const TOGETHER_MIN: usize = 4;

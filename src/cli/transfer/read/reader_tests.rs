@@ -4,6 +4,7 @@ use std::io::{self, Cursor, Read, Write as _};
 use std::path::Path;
 
 use clap::Parser;
+use coterie_client::Entry;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use proptest::prelude::*;
@@ -14,7 +15,6 @@ use crate::cli::transfer::options::InputOptions;
 use crate::cli::transfer::record::{Record, Sibling};
 use crate::cli::transfer::sink::{Form, Sink};
 use crate::cli::transfer::source::Source as _;
-use crate::client::Entry;
 
 #[derive(Parser)]
 struct Command {

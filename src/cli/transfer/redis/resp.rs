@@ -62,13 +62,13 @@ fn described(error: io::Error) -> io::Error {
     let no_certificate =
         rustls::Error::AlertReceived(rustls::AlertDescription::CertificateRequired);
     io::Error::other(match error.kind() {
-        _ if crate::client::security::tls_error(&error) == Some(&no_certificate) => {
+        _ if coterie_client::security::tls_error(&error) == Some(&no_certificate) => {
             "the server requires a client certificate (--redis-cert-file)".to_owned()
         }
         WouldBlock | TimedOut => "the server did not respond within --timeout".to_owned(),
         UnexpectedEof | BrokenPipe | ConnectionReset => {
             "the server closed the connection".to_owned()
         }
-        _ => crate::client::security::describe_io(&error),
+        _ => coterie_client::security::describe_io(&error),
     })
 }

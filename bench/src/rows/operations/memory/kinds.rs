@@ -3,7 +3,7 @@
 use std::io::Write as _;
 
 use bytes::Bytes;
-use coterie::client::Client;
+use coterie_client::Client;
 use coterie_proto::transact_step::Action;
 use coterie_proto::{
     BatchGetRequest, BatchSetEntry, BatchSetRequest, GetRequest, RegisterQueryRequest,

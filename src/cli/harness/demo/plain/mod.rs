@@ -10,6 +10,7 @@ mod oracle;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use coterie_client::{Client, Consistency, Error, Options, ReadOptions, WriteOptions, Written};
 use futures_util::future::join_all;
 use rand::rngs::ChaCha8Rng;
 use tokio::time::{sleep, timeout};
@@ -20,7 +21,6 @@ pub use self::oracle::Tally;
 use self::oracle::{Oracle, ReadTime, Reply, Write};
 use super::text;
 use crate::cli::harness::load::{Done, Load, Operation, Phases};
-use crate::client::{Client, Consistency, Error, Options, ReadOptions, WriteOptions, Written};
 
 /// How long the client waits for one attempt. The demo pauses a node for longer than this.
 pub const DEADLINE: Duration = Duration::from_millis(400);

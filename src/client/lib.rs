@@ -49,6 +49,8 @@
 //! # }
 //! ```
 
+#![warn(missing_docs, clippy::missing_errors_doc)]
+
 mod admin;
 mod auto_batch;
 mod batch;
@@ -61,7 +63,6 @@ mod connector;
 mod credentials;
 mod error;
 mod follow;
-#[cfg(feature = "server")]
 mod full_scan;
 mod group;
 mod handle;
@@ -81,14 +82,15 @@ pub mod registers;
 mod results;
 mod ring;
 mod scan;
-pub(crate) mod security;
+#[doc(hidden)]
+pub mod security;
 mod sending;
 mod sort_key;
 mod stub;
 mod throttle;
 mod tls;
 mod trace;
-pub(crate) mod transport;
+mod transport;
 mod update;
 mod window;
 mod zone;
@@ -97,23 +99,20 @@ pub use coterie_base::Consistency;
 
 pub use self::batch::SetEntry;
 pub use self::builder::ClientBuilder;
-pub use self::connection::Connection;
-pub(crate) use self::connection::Dialer;
+pub use self::connection::{Connection, Dialer};
 pub use self::error::{Error, ErrorKind};
-#[cfg(feature = "server")]
-pub(crate) use self::full_scan::{FullPage, FullScan};
+pub use self::full_scan::{FullPage, FullScan};
 pub use self::group::Group;
 pub use self::handle::Client;
 pub use self::options::{BatchOptions, Options, ReadOptions, WriteOptions};
-pub(crate) use self::partial::Gaps;
+pub use self::partial::Gaps;
 pub use self::query::{Item, Items, Query};
 pub use self::results::{Conflict, Got, Reading, WriteReply, Written};
 pub use self::scan::{Entry, KeyOrder, Scan, ScanOptions, ScanPage};
 pub use self::sort_key::numeric_sort_key;
-pub(crate) use self::throttle::{Overload, Throttle};
-pub(crate) use self::tls::{
+pub use self::throttle::{Overload, Throttle};
+pub use self::tls::{
     TLS_HANDSHAKE_FAILED, TLS_NOT_OFFERED, TLS_UNTRUSTED_CERTIFICATE, TLS_WRONG_NAME,
 };
-pub use self::transport::ANSWER_BYTES_MAX;
-pub(crate) use self::update::Target;
-pub use self::update::UpdateOptions;
+pub use self::transport::{ANSWER_BYTES_MAX, was_refused_by_transport};
+pub use self::update::{Target, UpdateOptions};
