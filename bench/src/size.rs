@@ -3,7 +3,7 @@
 use std::fmt;
 
 use coterie::cli::term;
-use coterie::config::units;
+use coterie_node::config::units;
 use serde::{Deserialize, Serialize};
 
 /// The value size of a [`Size`] that names none.

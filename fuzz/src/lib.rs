@@ -1,4 +1,4 @@
-//! Connects the targets in `coterie::fuzz` to libFuzzer, and checks how much heap they use.
+//! Connects the targets in `coterie_node::fuzz` to libFuzzer, and checks how much heap they use.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::fs;
@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
-use coterie::fuzz::Target;
+use coterie_node::fuzz::Target;
 
 /// Heap bytes in use, and their maximum since the current input began.
 static USED: AtomicUsize = AtomicUsize::new(0);

@@ -107,7 +107,7 @@ impl AddressBook {
     /// If it cannot be read, or says something that cannot be meant.
     pub fn load() -> anyhow::Result<Self> {
         let Some(path) = path(|name| std::env::var_os(name)) else { return Ok(Self::default()) };
-        match crate::config::file::read(&path) {
+        match coterie_node::config::file::read(&path) {
             Ok(text) => Self::read(&path, &text),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
                 Ok(Self { path: Some(path), ..Self::default() })
@@ -120,7 +120,7 @@ impl AddressBook {
         let built = Config::builder().add_source(File::from_str(text, FileFormat::Toml)).build();
         let document = built.and_then(Config::try_deserialize::<Document>);
         let document = document.map_err(|error| {
-            wrong(path, without_tokens(crate::config::file::describe(&error, text), text))
+            wrong(path, without_tokens(coterie_node::config::file::describe(&error, text), text))
         })?;
         let mut all = SmallMap::new();
         for (name, cluster) in document.clusters {

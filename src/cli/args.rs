@@ -8,6 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use clap::{Arg, Args, Command, ValueEnum};
 use coterie_client as client;
+use coterie_node::config::units;
 use coterie_proto as proto;
 
 pub use super::address_book::address;
@@ -15,7 +16,6 @@ use super::address_book::{AddressBook, Cluster};
 use super::credentials::Credentials;
 use super::exit::{Coded, Exit};
 use crate::cli::term::Output;
-use crate::config::units;
 
 /// Which nodes to talk to.
 #[derive(Args, Clone, Debug, Default)]

@@ -6,6 +6,12 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use clap::Args;
 use coterie_client::{Client, Options};
+use coterie_node::backup::flaws::Flaws;
+use coterie_node::backup::hints::{HintWait, Pending};
+use coterie_node::backup::manifest::Totals;
+use coterie_node::backup::{
+    Backup, BackupEntry, Manifest, Method, Source, Writer, online, retention,
+};
 use coterie_proto::{ClusterView, CollectRequest, StatusResponse};
 use serde::Serialize;
 
@@ -16,10 +22,6 @@ use super::exit::{self, Coded, Exit};
 use super::nodes::ask_any;
 use super::series::{self, IfUnsure};
 use super::{failure, local_path};
-use crate::backup::flaws::Flaws;
-use crate::backup::hints::{HintWait, Pending};
-use crate::backup::manifest::Totals;
-use crate::backup::{Backup, BackupEntry, Manifest, Method, Source, Writer, online, retention};
 use crate::cli::term::{self, Output, ProgressMeter};
 
 /// The longest that one call may take. A call that fails is retried until `--timeout`.
@@ -259,7 +261,8 @@ async fn take(args: &BackupArgs) -> anyhow::Result<(PathBuf, Manifest, bool)> {
     // This refuses a user without the monitor role before anything is written.
     let view = first_view(&client, CollectRequest::default()).await?;
     let source = source_of(&client).await?;
-    let create = if args.keep.is_some() { crate::backup::series::next } else { Writer::create };
+    let create =
+        if args.keep.is_some() { coterie_node::backup::series::next } else { Writer::create };
     let mut writer = create(&args.dir, source)?;
     let (dir, resumed) = (writer.dir().to_owned(), !writer.position().is_empty());
     if resumed {

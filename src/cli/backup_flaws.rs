@@ -3,9 +3,9 @@
 use std::path::Path;
 
 use clap::Args;
+use coterie_node::backup::flaws::Flaws;
 
 use super::exit::{Coded, Exit};
-use crate::backup::flaws::Flaws;
 
 /// The flaws of a backup that the user accepts.
 #[derive(Args, Clone, Copy, Debug)]

@@ -1,10 +1,9 @@
 //! The JSON description of a backup, which several commands print.
 
+use coterie_node::backup::flaws::Flaws;
+use coterie_node::backup::manifest::Totals;
+use coterie_node::backup::{Manifest, Method};
 use serde::Serialize;
-
-use crate::backup::flaws::Flaws;
-use crate::backup::manifest::Totals;
-use crate::backup::{Manifest, Method};
 
 /// A backup, as `-o json` describes it.
 #[derive(Serialize)]

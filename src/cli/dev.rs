@@ -2,9 +2,10 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
+use coterie_node::config::{Config, SecurityMode};
+
 use super::exit::{Coded, Exit};
 use super::settings::Layers;
-use crate::config::{Config, SecurityMode};
 
 /// What `--dev` changes from the built-in defaults.
 const SETTINGS: [(&str, &str); 7] = [

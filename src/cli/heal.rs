@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap::Args;
 use coterie_client::Client;
 use coterie_health::advice::way_out;
+use coterie_node::config::{HEALING_TIME_MAX, is_heal_after};
 use coterie_proto::{Advice, HealingReport, Problem, SetPolicyRequest};
 use serde_json::json;
 
@@ -13,7 +14,6 @@ use super::args::{Show, duration, some_time};
 use super::exit::{self, Exit};
 use super::nodes::{ask_any, client};
 use crate::cli::term::{self, Output};
-use crate::config::{HEALING_TIME_MAX, is_heal_after};
 
 /// Show or change when the cluster removes a member that is down
 #[derive(Args, Debug)]

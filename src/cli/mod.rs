@@ -85,10 +85,9 @@ use std::sync::LazyLock;
 
 use clap::error::{ContextKind, ContextValue};
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+use coterie_node::server::COMMIT;
 use exit::Exit;
 use runtime::on_one_thread;
-
-use crate::node::COMMIT;
 
 static VERSION: LazyLock<String> = LazyLock::new(|| {
     let commit = COMMIT.get().filter(|hash| !hash.is_empty()).map(|hash| format!(" ({hash})"));
@@ -167,7 +166,7 @@ enum Command {
 ///
 /// `commit` labels this build in `--version` and in the status of a node.
 pub fn main(commit: &'static str) -> ExitCode {
-    crate::config::budget::allocator::start_small();
+    coterie_node::config::budget::allocator::start_small();
     COMMIT.get_or_init(|| commit);
     let words: Vec<OsString> = std::env::args_os().collect();
     if words.get(1).is_some_and(|word| word == "--version") {

@@ -3,16 +3,16 @@
 use std::time::Duration;
 
 use coterie_client::Client;
+use coterie_node::backup::compare::{Holds, compare};
+use coterie_node::backup::lineage::Relation;
+use coterie_node::backup::restore_marker::Mark;
+use coterie_node::backup::restore_target::Restore;
+use coterie_node::backup::{Backup, BackupEntry, KeySpace};
 use coterie_proto::StatusResponse;
 
 use super::backup::wait_for_hints;
 use super::backup_flaws::Accepted;
 use super::exit::{Coded, Exit};
-use crate::backup::compare::{Holds, compare};
-use crate::backup::lineage::Relation;
-use crate::backup::restore_marker::Mark;
-use crate::backup::restore_target::Restore;
-use crate::backup::{Backup, BackupEntry, KeySpace};
 use crate::cli::term::{self, ProgressMeter};
 
 /// Without a flag, a restore goes into a new cluster, or resumes there. A scan does not show which keys were

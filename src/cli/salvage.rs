@@ -6,13 +6,13 @@ use std::time::Instant;
 use anyhow::Context as _;
 use clap::Args;
 use coterie_base::Wall;
+use coterie_node::backup::salvage::{DirectoryReport, Salvage};
+use coterie_node::backup::{Incomplete, Manifest, Writer, ranges};
 use serde::Serialize;
 
 use super::backup_summary::Summary;
 use super::exit::{self, Coded, Exit};
 use super::local_path;
-use crate::backup::salvage::{DirectoryReport, Salvage};
-use crate::backup::{Incomplete, Manifest, Writer, ranges};
 use crate::cli::term::{self, Output, ProgressMeter};
 
 /// Make a backup from the data directories that survive a lost majority

@@ -2,14 +2,14 @@
 
 use std::path::Path;
 
+use coterie_node::backup::catalog::{BackupState, Stored};
+use coterie_node::backup::flaws::Flaws;
+use coterie_node::backup::lineage::Relation;
+use coterie_node::backup::{Backup, Source, catalog, retention, series};
 use serde::Serialize;
 
 use super::backup_summary::Summary;
 use super::exit;
-use crate::backup::catalog::{self, BackupState, Stored};
-use crate::backup::flaws::Flaws;
-use crate::backup::lineage::Relation;
-use crate::backup::{Backup, Source, retention, series};
 use crate::cli::term::{self, Output};
 
 /// What to do with a series whose newest backup may be the wrong choice.

@@ -7,6 +7,13 @@ use std::process::Command;
 
 use clap::Args;
 use coterie_base::{NodeId, NodeName};
+use coterie_node::config::budget::{Budget, allocator};
+use coterie_node::config::{Config, LogFormat, Redis, SecurityMode};
+use coterie_node::gossip::SeedError;
+use coterie_node::security::Security;
+use coterie_node::server::Reserved;
+use coterie_node::telemetry::log_queue;
+use coterie_node::{security, server as node, telemetry};
 use coterie_store::DataDirectory;
 use serde::Serialize;
 
@@ -16,12 +23,6 @@ use super::settings::Layers;
 use super::{dev, failure, local, shutdown};
 use crate::cli::term;
 use crate::cli::term::Output;
-use crate::config::budget::{Budget, allocator};
-use crate::config::{Config, LogFormat, Redis, SecurityMode};
-use crate::gossip::SeedError;
-use crate::node::{self, Reserved};
-use crate::security::{self, Security};
-use crate::telemetry::{self, log_queue};
 
 const FIRST_STEPS: &str = "To try Coterie without a configuration, run one of:
   coterie local          three nodes on this machine

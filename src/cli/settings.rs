@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use coterie_client::security::secrets::redact_setting;
+use coterie_node::config::{Config, ConfigError, Effective};
 use serde::Serialize;
 
 use super::address_book::AddressBook;
 use super::credentials::Credentials;
 use super::exit::{Coded, Exit};
 use crate::cli::term::{self, Output, table};
-use crate::config::{Config, ConfigError, Effective};
 
 /// How long a starting node waits for DNS. Kubernetes caches a pod's record for up to 30 s.
 const DNS_WAIT: Duration = Duration::from_secs(30);

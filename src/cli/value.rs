@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use coterie_client::{Error as CallError, Options};
+use coterie_node::config::VALUE_BYTES_MAX;
 
 use super::args::Target;
-use crate::config::VALUE_BYTES_MAX;
 
 /// Up to this size, a value is sent without asking for the limit, which would cost a round trip.
 pub(super) const SMALL_BYTES: u64 = 4 << 10;

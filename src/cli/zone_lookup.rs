@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
 use coterie_client::security::{Roots, client_config, connect};
+use coterie_node::config::ZONE_FILE;
 use coterie_store::replace_file;
 use futures_util::FutureExt as _;
 use http_body_util::BodyExt as _;
@@ -19,7 +20,6 @@ use tokio::net::TcpStream;
 
 use super::runtime::on_one_thread;
 use crate::cli::term;
-use crate::config::ZONE_FILE;
 
 const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const DEFAULT_LABEL: &str = "topology.kubernetes.io/zone";
@@ -95,8 +95,9 @@ fn save(file: &str, zone: &str) -> std::io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use coterie_node::config::Config;
+
     use super::*;
-    use crate::config::Config;
 
     #[test]
     fn a_refusal_is_not_mistaken_for_a_node_without_a_zone() {

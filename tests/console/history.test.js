@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { History } from "../../src/ports/http/console/assets/history.js";
+import { History } from "../../src/node/ports/http/console/assets/history.js";
 
 function node(process, uptime_ms, reads, hints) {
   const vitals = { uptime_ms, reads: { buckets: [reads], failed: 0 }, writes: { buckets: [], failed: 0 }, hints };

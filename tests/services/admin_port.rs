@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use coterie::ports::http::{self, Hosts};
 use coterie::proto::StatusResponse;
 use coterie_base::NodeName;
 use coterie_health::from_core;
+use coterie_node::ports::http;
+use coterie_node::ports::http::Hosts;
 use coterie_protocol::step::{RepairReport, Stats};
 use rand::{Rng, RngExt, SeedableRng};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -169,7 +170,7 @@ async fn the_front_page_links_to_the_console_and_stays_text_for_programs() {
 #[tokio::test]
 async fn every_file_of_the_console_is_served_under_a_strict_policy() {
     let admin = serve(&Fake::default()).await;
-    let assets = concat!(env!("CARGO_MANIFEST_DIR"), "/src/ports/http/console/assets");
+    let assets = concat!(env!("CARGO_MANIFEST_DIR"), "/src/node/ports/http/console/assets");
     for file in std::fs::read_dir(assets).unwrap().map(Result::unwrap) {
         let path = match file.file_name().to_str().unwrap() {
             "types.d.ts" => continue,

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use coterie::client::{Client, Consistency, Error, ErrorKind, Options, WriteOptions, Written};
-use coterie::ports::Settings;
+use coterie_node::ports::Settings;
 use coterie_protocol::model::{Failure, Reason};
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;

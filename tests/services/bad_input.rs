@@ -210,7 +210,8 @@ async fn before_the_bootstrap_requests_are_asked_to_wait() {
 async fn too_many_requests_are_turned_away_and_the_rest_is_served() {
     let node = Fake::default();
     node.state().delay = FOREVER;
-    let server = node.serve_with(coterie::ports::Settings { in_flight_max: 3, ..settings() }).await;
+    let server =
+        node.serve_with(coterie_node::ports::Settings { in_flight_max: 3, ..settings() }).await;
     let kv = kv(&server).await;
     let calls: Vec<_> = (0..10)
         .map(|_| {
@@ -237,7 +238,7 @@ async fn too_many_requests_are_turned_away_and_the_rest_is_served() {
 #[tokio::test]
 async fn a_request_that_does_not_end_is_given_up_and_says_so() {
     let within = Duration::from_millis(200);
-    let patience = coterie::ports::Settings { request_timeout: within, ..settings() };
+    let patience = coterie_node::ports::Settings { request_timeout: within, ..settings() };
     let server = Fake::default().serve_with(patience).await;
     let address = format!("http://{}", server.address);
     let channel = tonic::transport::Endpoint::from_shared(address).unwrap().connect().await;
@@ -328,7 +329,7 @@ async fn arbitrary_messages_do_not_hurt_the_services() {
 
 #[tokio::test]
 async fn connections_beyond_the_limit_are_closed_at_once_and_room_comes_back() {
-    let limit = coterie::ports::Settings { connections_max: 2, ..settings() };
+    let limit = coterie_node::ports::Settings { connections_max: 2, ..settings() };
     let server = Fake::default().serve_with(limit).await;
     let held = [
         TcpStream::connect(&server.address).await.unwrap(),
@@ -349,7 +350,7 @@ async fn stopping_lets_calls_end_but_not_for_ever() {
     for (grace, is_answered) in [(FOREVER, true), (settings().grace, false)] {
         let node = Fake::default();
         node.state().delay = FOREVER;
-        let server = node.serve_with(coterie::ports::Settings { grace, ..settings() }).await;
+        let server = node.serve_with(coterie_node::ports::Settings { grace, ..settings() }).await;
         let mut kv = kv(&server).await;
         let call = tokio::spawn(async move { kv.get(get("k")).await });
         until_begun(&node, 1).await;

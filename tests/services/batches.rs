@@ -126,7 +126,7 @@ async fn each_key_fails_by_itself_with_what_the_single_call_would_have_said() {
 #[tokio::test]
 async fn a_batch_that_is_too_large_or_names_a_key_twice_is_refused_whole() {
     let node = Fake::default();
-    let settings = coterie::ports::Settings { value_bytes_max: 3 << 20, ..settings() };
+    let settings = coterie_node::ports::Settings { value_bytes_max: 3 << 20, ..settings() };
     let server = node.serve_with(settings).await;
     let mut kv = kv(&server).await;
     let many = |count: usize| (0..count).map(|i| entry(format!("k{i}"), "v")).collect::<Vec<_>>();
@@ -184,7 +184,7 @@ async fn a_batch_takes_as_many_places_as_it_has_keys() {
     let node = Fake::default();
     node.state().delay = FOREVER;
     let server =
-        node.serve_with(coterie::ports::Settings { in_flight_max: 10, ..settings() }).await;
+        node.serve_with(coterie_node::ports::Settings { in_flight_max: 10, ..settings() }).await;
     let mut kv = kv(&server).await;
     let mut other = kv.clone();
     let first = tokio::spawn(async move { kv.batch_get(keys(["k"; 8])).await });
@@ -203,7 +203,7 @@ async fn a_batch_takes_as_many_places_as_it_has_keys() {
 async fn a_large_write_takes_several_places_alone_or_in_a_batch() {
     let node = Fake::default();
     let limits =
-        coterie::ports::Settings { in_flight_max: 10, value_bytes_max: 1 << 20, ..settings() };
+        coterie_node::ports::Settings { in_flight_max: 10, value_bytes_max: 1 << 20, ..settings() };
     let server = node.serve_with(limits).await;
     let mut kv = kv(&server).await;
     let write = |bytes: usize| crate::common::set("k", vec![0; bytes]);
@@ -297,7 +297,7 @@ async fn what_an_answer_has_no_room_for_is_asked_for_again() {
 #[tokio::test]
 async fn many_keys_are_split_written_and_read_back_in_order() {
     let node = Fake::default();
-    let room = || coterie::ports::Settings { in_flight_max: 1000, ..settings() };
+    let room = || coterie_node::ports::Settings { in_flight_max: 1000, ..settings() };
     let servers = [node.serve_with(room()).await, node.serve_with(room()).await];
     let client = client(&[&servers[0], &servers[1]], Options::default());
     let entries = (0..600).map(|i| SetEntry::set(format!("k{i}"), format!("v{i}")));
@@ -363,7 +363,7 @@ async fn a_key_that_keeps_failing_says_so_and_that_its_outcome_is_unknown() {
 
     let slow = Fake::default();
     slow.state().delay = FOREVER;
-    let room = coterie::ports::Settings { in_flight_max: 1000, ..settings() };
+    let room = coterie_node::ports::Settings { in_flight_max: 1000, ..settings() };
     let server = slow.serve_with(room).await;
     let client = self::client(&[&server], Options { timeout: FOREVER, ..Options::default() });
     let limit = Duration::from_millis(300);

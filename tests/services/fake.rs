@@ -7,18 +7,10 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use coterie::client::{Client, Options};
-use coterie::ports::calls::Calls;
-use coterie::ports::held_hints::{HintsHeld, TargetHints};
-use coterie::ports::node::{
-    Administration, ClusterState, DataPath, NodeApi, PolicyFailure, Readiness, Scanned, Trace,
-};
-use coterie::ports::{self, Pool, Settings};
 use coterie::proto::kv_client::KvClient;
 use coterie::proto::{
     ClusterView, CollectRequest, InspectRegisterResponse, MemberStatus, NodeReport, StatusResponse,
 };
-use coterie::security::Security;
-use coterie::telemetry::Traces;
 use coterie_base::metrics::Page;
 use coterie_base::{
     Actor, Boot, ClusterId, Dot, Key, Mono, NodeId, NodeName, Now, Partition, RequestId, Stamp,
@@ -27,6 +19,15 @@ use coterie_base::{
 use coterie_health::top::merge::Reports;
 use coterie_health::top::slow_log::SlowLog;
 use coterie_health::top::traffic::Traffic;
+use coterie_node::ports;
+use coterie_node::ports::calls::Calls;
+use coterie_node::ports::held_hints::{HintsHeld, TargetHints};
+use coterie_node::ports::node::{
+    Administration, ClusterState, DataPath, NodeApi, PolicyFailure, Readiness, Scanned, Trace,
+};
+use coterie_node::ports::{Pool, Settings};
+use coterie_node::security::Security;
+use coterie_node::telemetry::Traces;
 use coterie_protocol::control::{
     AdminCommand, Agreed, FeatureReport, PolicyChange, PolicyRefused, Refusal,
 };

@@ -1,9 +1,9 @@
 //! Compressed requests work on every service, and count at their decompressed size.
 
 use bytes::Bytes;
-use coterie::ports::{Pool, Settings};
 use coterie::proto::admin_client::AdminClient;
 use coterie::proto::{BatchGetRequest, GetRequest, StatusRequest};
+use coterie_node::ports::{Pool, Settings};
 use tonic::Code;
 use tonic::codec::CompressionEncoding::Gzip;
 use tonic_health::pb::HealthCheckRequest;

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use coterie::ports::Settings;
-use coterie::ports::http::{self, Hosts};
-use coterie::ports::node::NodeApi as _;
 use coterie::proto::ScanRequest;
+use coterie_node::ports::http::Hosts;
+use coterie_node::ports::node::NodeApi as _;
+use coterie_node::ports::{Settings, http};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;

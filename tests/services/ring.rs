@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coterie::client::{Client, ClientBuilder, Options, SetEntry};
-use coterie::ports::Settings;
-use coterie::ports::node::ClusterState as _;
 use coterie::proto::{MemberStatus, StatusResponse};
 use coterie_base::Key;
+use coterie_node::ports::Settings;
+use coterie_node::ports::node::ClusterState as _;
 
 use crate::common::wait_until;
 use crate::fake::{Fake, PARTITIONS, Server, not_reached, settings};

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use coterie::client::{Client, Options};
-use coterie::ports::Settings;
 use coterie::proto::kv_client::KvClient;
 use coterie::proto::{
     BatchGetRequest, Consistency, DeleteRequest, GetRequest, ScanRequest, SetRequest,
 };
-use coterie::telemetry::Traces;
+use coterie_node::ports::Settings;
+use coterie_node::telemetry::Traces;
 use opentelemetry::trace::{
     FutureExt, SpanContext, SpanId, SpanKind, Status, TraceContextExt, TraceFlags, TraceId,
     TraceState, TracerProvider,

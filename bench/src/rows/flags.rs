@@ -8,7 +8,7 @@ use coterie::cli::args;
 use coterie::cli::bench::LoadArgs;
 use coterie::cli::exit::{self, Coded, Exit};
 use coterie::cli::term::{self, Output};
-use coterie::config::units;
+use coterie_node::config::units;
 
 use super::lineup::BASELINES;
 use super::options::{Options, Peer, Row};

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use anyhow::Context as _;
 use clap::Args;
 use coterie_client::security::{Identity, Roots};
+use coterie_node::security;
 use rustls::ClientConfig;
 
 use crate::cli::exit::{Coded, Exit};
 use crate::cli::transfer::redis::{PASSWORD_VARIABLE, Server, Url};
-use crate::security;
 
 const HEADING: &str = "Redis";
 

@@ -4,11 +4,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
+use coterie_node::config::SECURITY_DIR;
+use coterie_node::security::{CertificateOptions, Step, Target};
 
 use crate::cli::args::some_time;
 use crate::cli::term::Output;
-use crate::config::SECURITY_DIR;
-use crate::security::{CertificateOptions, Step, Target};
 
 /// The most nodes that `--nodes` may count.
 const NODES_MAX: usize = 1000;

@@ -4,14 +4,14 @@ use std::fmt::Write as _;
 use std::io::{IsTerminal as _, stdin};
 
 use coterie_client::security::{Error, NODE_DOMAIN};
+use coterie_node::security::{
+    CertificateOptions, Directory, Inventory, Revocation, Step, Target, WILDCARD,
+};
 
 use super::args::{Command, Revoke, SecurityArgs};
 use crate::cli::confirm::confirm;
 use crate::cli::exit::Exit;
 use crate::cli::term::{self, Output};
-use crate::security::{
-    CertificateOptions, Directory, Inventory, Revocation, Step, Target, WILDCARD,
-};
 
 const COPY_ACCESS: &str = "It applies on each node that has the updated access.toml.";
 

@@ -4,9 +4,9 @@ use std::sync::{Arc, Mutex};
 
 use coterie_base::sync::lock;
 use coterie_client::Gaps;
+use coterie_node::backup::ranges;
 use serde::Serialize;
 
-use crate::backup::ranges;
 use crate::cli::term;
 
 /// How much of the ring a finished export covers.

@@ -4,10 +4,9 @@ use std::fmt;
 
 use coterie_base::item::ItemName;
 use coterie_base::{item, register_item};
+use coterie_node::config::VALUE_BYTES_MAX;
 use coterie_protocol::model::register::Kind;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
-
-use crate::config::VALUE_BYTES_MAX;
 
 /// Characters of the input that a message quotes.
 const EXCERPT_CHARS_MAX: usize = 40;

@@ -137,7 +137,7 @@ fn rpcs() -> Vec<String> {
 
 /// A router lists its paths only in its `Debug` output.
 fn http_routes() -> Vec<String> {
-    let router = format!("{:?}", coterie::ports::http::routes(Fake::default()));
+    let router = format!("{:?}", coterie_node::ports::http::routes(Fake::default()));
     let (routes, _) = router.split_once("fallback_router").unwrap();
     routes.split('"').filter(|part| part.starts_with('/')).map(str::to_owned).collect()
 }

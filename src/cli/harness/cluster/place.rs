@@ -216,7 +216,7 @@ fn split_section<'a>(header: &str, sections: &'a str) -> (&'a str, &'a str) {
 /// Whether a variable of the environment would override what a node's own file says.
 fn is_overriding(variable: &str) -> bool {
     let Some(key) = variable.strip_prefix("COTERIE__") else {
-        return variable == crate::config::SECURITY_DIR;
+        return variable == coterie_node::config::SECURITY_DIR;
     };
     let own = ["NODE__", "LISTEN__", "ADVERTISE__", "BOOTSTRAP__", "CLUSTER__", "REPLICATION__"];
     (own.iter().any(|section| key.starts_with(section))

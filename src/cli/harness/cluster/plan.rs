@@ -8,13 +8,13 @@ use clap::ValueEnum;
 use coterie_base::NodeName;
 use coterie_base::text::some_of;
 use coterie_client::{Client, ClientBuilder};
+use coterie_node::security::Directory;
 use coterie_store::DataDirectory;
 use tempfile::TempDir;
 
 use super::place::{PORT_STEP, Place, REPLICAS};
 use super::redis::RedisPorts;
 use super::secure::SecurityFiles;
-use crate::security::Directory;
 
 /// The limit of `bootstrap.expect`, because all nodes are initial members.
 pub const NODES_MAX: u16 = 100;
@@ -229,8 +229,9 @@ pub fn temporary_dir(purpose: &str) -> anyhow::Result<TempDir> {
 
 #[cfg(test)]
 mod tests {
+    use coterie_node::config::Config;
+
     use super::*;
-    use crate::config::Config;
 
     fn plan(nodes: u16, port: u16) -> anyhow::Result<Plan> {
         Plan::new(nodes, PathBuf::from("dir"), port, Durability::Fsync)

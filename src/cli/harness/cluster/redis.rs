@@ -2,8 +2,9 @@
 
 use std::net::SocketAddr;
 
+use coterie_node::config::Redis;
+
 use super::place::PORT_STEP;
-use crate::config::Redis;
 
 /// Where the nodes serve Redis clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,10 +6,10 @@
 use anyhow::bail;
 use coterie_base::SmallSet;
 use coterie_base::text::count;
+use coterie_node::config::Config;
 use coterie_store::DataDirectory;
 
 use super::plan::{NODES_MAX, Plan};
-use crate::config::Config;
 
 impl Plan {
     /// Checks the number of nodes against the cluster in the directory. Returns a warning if some

@@ -4,8 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::Context as _;
 use coterie_client::{Client, ClientBuilder};
-
-use crate::security::{CertificateOptions, Directory};
+use coterie_node::security::{CertificateOptions, Directory};
 
 /// The user that `Directory::init` creates.
 const ADMIN: &str = "admin";

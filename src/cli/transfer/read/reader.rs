@@ -5,6 +5,7 @@ use std::io::{self, Read};
 use std::path::Path;
 
 use anyhow::{bail, ensure};
+use coterie_node::ports::TTL_MS_MAX;
 
 use super::directory::Directory;
 use super::json::Json;
@@ -25,7 +26,6 @@ use crate::cli::transfer::precedence::{KNOWN_MAX, Occurrence, Occurrences};
 use crate::cli::transfer::prefix::prefixed;
 use crate::cli::transfer::record::{LineError, Parsed, Record, SourcePosition, check_value_size};
 use crate::cli::transfer::source::{Remarks, Source};
-use crate::ports::TTL_MS_MAX;
 
 /// The records of a file, a pipe or a directory.
 pub struct Reader {

@@ -2,10 +2,9 @@
 
 use std::io::{self, BufReader, Read, Write};
 
+use coterie_node::security;
 pub use coterie_redis::client::{Bounds, Reply, malformed};
 use coterie_redis::client::{Parser, encode};
-
-use crate::security;
 
 /// Commands are sent in pieces of about this size. The socket's buffers hold a piece, so sending does
 /// not wait for a server that has stopped reading until its replies are taken.

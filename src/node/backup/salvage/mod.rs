@@ -1,0 +1,32 @@
+//! Makes a backup from the data directories that survive the loss of a majority.
+//!
+//! ```text
+//!   directories ─▶ source ─▶ membership ─▶ survey ──────────────▶ merge ─▶ Writer
+//!                  engines   one cluster,  verifies each copy;    replicas and hints,
+//!                            its replicas  `coverage` judges it   key by key
+//! ```
+//!
+//! The survey reads everything before the first byte is written, so the operator learns of a loss
+//! first, and the merge knows which copies to distrust.
+//!
+//! Register partitions go through the same steps. Their records merge to the highest stamp. The newest
+//! journal of the merged copies is then replayed, so a complete partition has no half transaction.
+//!
+//! Invariants:
+//!
+//! - Nothing in a source directory changes.
+//! - A partition is reported as complete only if the backup has every write that a majority of its
+//!   replicas stored, or a successor.
+//! - Memory holds one record per copy, one journal, and a few bytes per partition.
+
+mod coverage;
+mod job;
+mod journal;
+mod membership;
+mod merge;
+mod source;
+#[cfg(test)]
+mod tests;
+
+pub(super) use self::job::origin;
+pub use self::job::{DirectoryReport, Salvage};

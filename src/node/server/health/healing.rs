@@ -1,0 +1,44 @@
+//! Changes the healing policy, and waits until the cluster has agreed.
+
+use std::time::{Duration, Instant};
+
+use coterie_base::sync::lock;
+use coterie_protocol::control::{Control, ControlInput, PolicyChange};
+
+use crate::ports::node::PolicyFailure;
+use crate::server::lifecycle::wires::Switchboard;
+
+/// A little longer than the control core proposes a policy.
+const AGREED_WITHIN: Duration = Duration::from_secs(21);
+const POLL_EVERY: Duration = Duration::from_millis(20);
+
+/// Implements `Administration::change_policy`.
+pub(crate) async fn change_policy(
+    node: &Switchboard,
+    change: PolicyChange,
+) -> Result<(), PolicyFailure> {
+    let steps = lock(&node.core).policy_steps(change);
+    for step in steps {
+        agree_on(node, step).await?;
+    }
+    Ok(())
+}
+
+async fn agree_on(node: &Switchboard, change: PolicyChange) -> Result<(), PolicyFailure> {
+    let now = node.clock.now();
+    let (before, target) = {
+        let mut core = lock(&node.core);
+        (core.policy_entry(), core.request_policy(now, change).map_err(PolicyFailure::Refused)?)
+    };
+    // A resume may leave the policy as it is, and takes effect only with its entry.
+    let is_agreed = |it: &Control| it.policy_entry() > before && it.policy() == target;
+    node.mailbox.input(ControlInput::Tick);
+    let start = Instant::now();
+    while !is_agreed(&lock(&node.core)) {
+        if start.elapsed() > AGREED_WITHIN {
+            return Err(PolicyFailure::Undecided);
+        }
+        tokio::time::sleep(POLL_EVERY).await;
+    }
+    Ok(())
+}
